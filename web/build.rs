@@ -24,7 +24,8 @@ fn main() -> ExitCode {
 }
 
 fn build(out: &Path) -> io::Result<()> {
-    let (source, bundle) = (out.join("source"), out.join("bundle"));
+    let source = out.join("source");
+    let bundle = out.join("bundle");
     for directory in [source.join("src"), out.join("docs"), bundle.clone()].iter().filter(|it| it.exists()) {
         fs::remove_dir_all(directory)?;
     }

@@ -60,7 +60,8 @@ fn digest_in(list: &str, name: &str) -> Option<String> {
 fn failed(url: &Url, error: reqwest::Error) -> CliError {
     let error = error.without_url();
     let causes = std::iter::successors(Some(&error as &dyn std::error::Error), |error| error.source());
-    let (host, name) = (url.host_str().unwrap_or_default(), file_name(url));
+    let host = url.host_str().unwrap_or_default();
+    let name = file_name(url);
     CliError::failed(format!("{name} cannot be downloaded from {host}"))
         .because(causes.map(ToString::to_string).collect::<Vec<_>>().join(": "))
         .remedy("check the URL, and https_proxy if this machine needs a proxy; or add a downloaded file")
@@ -71,7 +72,8 @@ async fn get(client: &Client, url: &Url) -> reqwest::Result<Response> {
 }
 
 async fn list(client: &Client, url: &Url) -> reqwest::Result<String> {
-    let (mut response, mut text) = (get(client, url).await?, Vec::new());
+    let mut response = get(client, url).await?;
+    let mut text = Vec::new();
     while text.len() < LIST_BYTES_MAX
         && let Some(chunk) = response.chunk().await?
     {

@@ -100,7 +100,8 @@ pub async fn through_tunnel<T: Send + 'static>(
     app: &App,
     work: impl FnOnce(&dyn Context) -> Result<T> + Send + 'static,
 ) -> Result<T> {
-    let (client, tunnel) = (app.client().await?, Tunnel::open(0).await?);
+    let client = app.client().await?;
+    let tunnel = Tunnel::open(0).await?;
     let context = ThisMachine { port: tunnel.port, file: files::path_of(file), out: app.out };
     let mut working = tokio::task::spawn_blocking(move || work(&context));
     let ended = tokio::select! {
@@ -112,7 +113,8 @@ pub async fn through_tunnel<T: Send + 'static>(
 
 pub async fn carry(database: &str, tunnel: Tunnel, traffic: Traffic, client: &Client) {
     let connect = || {
-        let (client, id) = (client.clone(), database.to_owned());
+        let client = client.clone();
+        let id = database.to_owned();
         async move {
             match traffic {
                 Traffic::Import => client.connect_for_import(&id).await,

@@ -89,7 +89,8 @@ fn parse(text: &str, now: &ZonedDateTime) -> Result<ZonedDateTime, String> {
     if read_at(nearby)?.timestamp() == at.timestamp() {
         return Ok(at.with_time_zone(zone));
     }
-    let (wall_clock, name) = (at.datetime(), zone.iana_name().unwrap_or("your time zone"));
+    let wall_clock = at.datetime();
+    let name = zone.iana_name().unwrap_or("your time zone");
     let written = wall_clock.strftime("%F %T");
     let with = |offset: Offset| {
         let at = wall_clock.to_zoned_datetime(TimeZone::fixed(offset));

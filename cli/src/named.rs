@@ -203,7 +203,8 @@ fn wrong_in_rust(source: &str, is_told: bool) -> Vec<String> {
     let mut found = Vec::new();
     strings(tokens, false, &mut found);
     let told = |Text { line, value, is_doc }: &Text| {
-        let (line, text) = (*line, filled(value));
+        let line = *line;
+        let text = filled(value);
         let lacking = if is_told && !is_doc { lacking_in(&text) } else { Vec::new() };
         wrong_in(&text).into_iter().chain(lacking).map(move |why| format!("{line}: {why}"))
     };
@@ -364,7 +365,8 @@ fn the_remedies_of_every_rejection_can_be_typed() {
         Subject::ApiToken(ApiTokenId::from_u128(id)),
     ];
     for subject in subjects {
-        let (by, state) = ("vm x".to_owned(), "deleting".to_owned());
+        let by = "vm x".to_owned();
+        let state = "deleting".to_owned();
         for rejection in [
             Rejection::NotFound { subject },
             Rejection::NameTaken { kind: subject.kind().into(), name: "web".into() },

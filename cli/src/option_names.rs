@@ -32,11 +32,13 @@ const OTHER_NAMES: [(&str, &str); 16] = [
 pub fn typed(matches: &ArgMatches) -> Command {
     let mut root = Cli::command();
     root.build();
-    let (mut command, mut matches) = (&root, matches);
+    let mut command = &root;
+    let mut matches = matches;
     while let Some((name, inner)) = matches.subcommand()
         && let Some(found) = command.find_subcommand(name)
     {
-        (command, matches) = (found, inner);
+        command = found;
+        matches = inner;
     }
     command.clone()
 }

@@ -285,7 +285,8 @@ impl Package {
             Some(folder) => self.tree = read::directory(folder, is_needed, &self.workspace)?.tree,
             None => self.tree.entries.retain(|name, _| is_needed(name)),
         }
-        (self.kind, self.original) = (Kind::Files, None);
+        self.kind = Kind::Files;
+        self.original = None;
         self.drop_virtual_environments();
         self.drop_config_files();
         self.tree.check_links()?;
@@ -313,7 +314,8 @@ impl Package {
         if matches!(self.kind, Kind::Jar | Kind::Oci) || !metadata.is_file() || metadata.len() == 0 {
             return Ok(Vec::new());
         }
-        let (original, mut copies) = (read::local_file(local, &metadata).content, Vec::new());
+        let original = read::local_file(local, &metadata).content;
+        let mut copies = Vec::new();
         for (name, file) in self.tree.files() {
             if file.content.equals(&original).map_err(|error| Error::unreadable(local, &error))? {
                 copies.push(name.to_owned());

@@ -185,7 +185,8 @@ pub fn prepare(request: &Request) -> Result<Prepared> {
 /// Opens an uploaded package and reads its configuration. It reads no file of this computer, whatever the
 /// archive's configuration names.
 pub fn prepare_upload(upload: &Upload, flags: Settings, workspace: Workspace) -> Result<Prepared> {
-    let (mut flags, archive) = (flags.validated()?, Package::open_upload(upload, workspace)?);
+    let mut flags = flags.validated()?;
+    let archive = Package::open_upload(upload, workspace)?;
     if is_yaml(&upload.name) {
         flags.compose.file = Some(upload.name.clone());
         return configure(&Request::default(), flags, None, Some(archive));

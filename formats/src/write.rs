@@ -99,6 +99,7 @@ pub(crate) fn zip(tree: &Tree, workspace: &Workspace) -> Result<FileEntry> {
 
 fn dos_time(mtime_s: u64) -> Option<zip::DateTime> {
     let utc = time::OffsetDateTime::from_unix_timestamp(mtime_s.try_into().ok()?).ok()?;
-    let (year, (hour, minute, second)) = (utc.year().try_into().ok()?, utc.to_hms());
+    let year = utc.year().try_into().ok()?;
+    let (hour, minute, second) = utc.to_hms();
     zip::DateTime::from_date_and_time(year, utc.month().into(), utc.day(), hour, minute, second).ok()
 }

@@ -36,6 +36,7 @@ pub fn nearly_full(state: &State, live: &BTreeMap<NodeId, LiveNode>) -> Vec<(Nod
 /// Returns the disk usage in percent. Gossip rounds free space down, so this assumes the most free space that
 /// the value can stand for.
 pub fn percent_full(free_mib: u64, all_mib: u64) -> u64 {
-    let (rounded_off, all) = (disk_step_mib(free_mib) - 1, all_mib.max(1));
+    let rounded_off = disk_step_mib(free_mib) - 1;
+    let all = all_mib.max(1);
     100 - ((free_mib + rounded_off).min(all) * 100).div_ceil(all)
 }

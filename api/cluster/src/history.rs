@@ -193,7 +193,8 @@ pub fn merge(kind: HistoryKind, nodes: &[Vec<Row>], steps: usize) -> Vec<History
     let column =
         |name| measures.iter().position(|measure| measure.name == name).expect("a series names a measure");
     let merged = |&(name, unit, measure, divisor): &Series| {
-        let (measure, divisor) = (column(measure), divisor.map(column));
+        let measure = column(measure);
+        let divisor = divisor.map(column);
         let scale = if unit == HistoryUnit::Percent { 100.0 } else { 1.0 };
         let value = |step: usize| {
             let known = |row: &Row, column: usize| row.get(column).copied().flatten();

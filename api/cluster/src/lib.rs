@@ -326,9 +326,11 @@ pub fn chunks(list: &[u8]) -> impl Iterator<Item = Digest> + '_ {
 /// replica that has it intact.
 pub async fn read_image(cluster: Arc<dyn Cluster>, image: &Image) -> Result<ByteStream, ClusterError> {
     let list = cluster.image_piece(image, image.content.manifest).await?;
-    let (digests, image) = (chunks(&list).collect::<Vec<_>>(), Arc::new(image.clone()));
+    let digests = chunks(&list).collect::<Vec<_>>();
+    let image = Arc::new(image.clone());
     Ok(Box::pin(stream::iter(digests).then(move |digest| {
-        let (cluster, image) = (cluster.clone(), image.clone());
+        let cluster = cluster.clone();
+        let image = image.clone();
         async move { cluster.image_piece(&image, digest).await.map_err(std::io::Error::other) }
     })))
 }

@@ -88,7 +88,8 @@ impl Fault {
     }
 
     fn body(&self, service: Service, status: StatusCode) -> Value {
-        let (code, message) = (status.as_u16(), &self.message);
+        let code = status.as_u16();
+        let message = &self.message;
         let title = status.canonical_reason().unwrap_or_default();
         match service {
             Service::Identity => json!({ "error": { "code": code, "message": message, "title": title } }),

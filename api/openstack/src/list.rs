@@ -68,7 +68,8 @@ impl Query {
 
     /// Takes `limit`, `marker`, `offset`, `page_reverse` and the sort order, which may use the keys in `sortable`.
     pub(super) fn page(&mut self, os: &Os, sortable: &[&str]) -> Result<Page> {
-        let (service, marker) = (os.service, self.take("marker"));
+        let service = os.service;
+        let marker = self.take("marker");
         let is_neutron_like = matches!(service, Service::Network | Service::LoadBalancer);
         let limit = self.number("limit")?.filter(|limit| *limit > 0 || !is_neutron_like);
         // Keystone's and Neutron's clients expect complete lists unless they set a limit.
@@ -83,7 +84,8 @@ impl Query {
             None => Ok(is_newest_first),
             Some(other) => Err(invalid("sort_dir", other, "asc or desc")),
         };
-        let (keys, directions) = (self.take_all("sort_key"), self.take_all("sort_dir"));
+        let keys = self.take_all("sort_key");
+        let directions = self.take_all("sort_dir");
         let mut order = Vec::new();
         for (at, key) in keys.into_iter().enumerate() {
             order.push((key, direction(directions.get(at).or(directions.first()).map(String::as_str))?));
@@ -114,7 +116,8 @@ impl Query {
                 continue;
             };
             views.retain(|view| {
-                let (mut tags, has) = (text.split(','), |tag| equals(&view["tags"], tag));
+                let mut tags = text.split(',');
+                let has = |tag| equals(&view["tags"], tag);
                 let matches = if key.ends_with("-any") { tags.any(has) } else { tags.all(has) };
                 matches != key.starts_with("not-")
             });
@@ -191,15 +194,14 @@ impl Page {
         if self.is_reverse {
             items.reverse();
         }
-        let (is_full, is_limited) = (self.limit == Some(items.len()), self.limit.is_some());
+        let is_full = self.limit == Some(items.len());
+        let is_limited = self.limit.is_some();
         let has_previous = matches!(os.service, Service::Network | Service::LoadBalancer) && is_limited;
         let link = |item: &T, extra| link(os, field(item, "id").as_str()?, extra);
         let next = if is_full || is_limited && self.is_reverse { items.last() } else { None };
         let previous = if has_previous && (is_full || !self.is_reverse) { items.first() } else { None };
-        let (next, previous) = (
-            next.and_then(|item| link(item, None)),
-            previous.and_then(|item| link(item, Some(("page_reverse", "True")))),
-        );
+        let next = next.and_then(|item| link(item, None));
+        let previous = previous.and_then(|item| link(item, Some(("page_reverse", "True"))));
         Ok(Paged { items, next, previous })
     }
 }
@@ -242,7 +244,8 @@ impl Os {
     /// Builds a complete list response from JSON views, ordered oldest first. Clients can filter and sort by
     /// `fields`; other parameters are refused.
     pub(super) fn list(&self, key: &str, mut query: Query, mut views: Vec<Value>, fields: &[&str]) -> Reply {
-        let (page, selected) = (query.page(self, fields)?, query.take_all("fields"));
+        let page = query.page(self, fields)?;
+        let selected = query.take_all("fields");
         query.filter(&mut views, fields);
         query.finish()?;
         let paged = page.of(self, views, |view, field| view[field].clone())?;

@@ -67,14 +67,16 @@ async fn set(
     body: Envelope,
     change: fn(AnnotationChange, Metadata) -> AnnotationChange,
 ) -> Reply {
-    let (subject, metadata) = (owner(&os, &id)?, body.open::<Metadata>("metadata")?);
+    let subject = owner(&os, &id)?;
+    let metadata = body.open::<Metadata>("metadata")?;
     check(&metadata)?;
     store(&mut os, subject, change(AnnotationChange::default(), metadata)).await?;
     shown(&os, subject)
 }
 
 async fn set_item(mut os: Os, owner: Owner, Ids(id, key): Ids, body: Envelope) -> Reply {
-    let (subject, metadata) = (owner(&os, &id)?, body.open::<Metadata>("meta")?);
+    let subject = owner(&os, &id)?;
+    let metadata = body.open::<Metadata>("meta")?;
     if !metadata.keys().eq([&key]) {
         return Err(Fault::bad_request("The body has to contain exactly the key in the URL."));
     }

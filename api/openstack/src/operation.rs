@@ -65,7 +65,8 @@ impl Steps {
             Self::Servers(_) => OperationKind::OpenStackServers,
             Self::Images(_) | Self::Backup(..) | Self::Clone(_) => OperationKind::OpenStackCopy,
         };
-        let (id, work) = (self.id(), workflow::new(os, kind, subject, names::of_operation(display_name)));
+        let id = self.id();
+        let work = workflow::new(os, kind, subject, names::of_operation(display_name));
         // Check the token's scope here, because the operation's runner acts with all of the user's roles.
         os.may(Action::ResourceManage, work.project.map_or(Scope::City, Scope::Project))?;
         let image = Subject::Image(ImageId(id));
@@ -87,9 +88,12 @@ impl Steps {
 
     /// Starts the steps, and waits for their end. They continue if this future is dropped.
     async fn perform(self, os: Os, mut work: Workflow) -> Result<()> {
-        let (id, mut call) = (OperationId(self.id()), os.step());
+        let id = OperationId(self.id());
+        let mut call = os.step();
         if os.state.level < Level::FOURTH {
-            let (run, v1, project) = (Run::unrecorded(call), os.v1, os.project);
+            let run = Run::unrecorded(call);
+            let v1 = os.v1;
+            let project = os.project;
             let task = tokio::spawn(async move {
                 let outcome = self.execute(&run, v1, project).await;
                 outcome.inspect_err(|fault| tracing::info!(%id, %fault, "a request's steps have failed"))

@@ -84,7 +84,8 @@ impl Os {
         let deadline = Instant::now() + cloud.server.shared.options.request_timeout * 2 / 3;
         let uri = parts.extensions.get::<OriginalUri>().map_or(&parts.uri, |uri| &uri.0).clone();
         let service = Service::of(uri.path()).expect("handlers are mounted below a service's prefix");
-        let (user, scope) = (token.claims.user, token.scoped.map(|scoped| scoped.scope));
+        let user = token.claims.user;
+        let scope = token.scoped.map(|scoped| scoped.scope);
         let call = Call::authenticated(parts, &cloud.server, Proof::Token(Credential::Access(token))).await?;
         let project = match (scope, service) {
             (Some(TokenScope::Project(project)), _) => project,
@@ -104,15 +105,19 @@ impl Os {
             return Err(Fault::bad_request("The project in the URL is not the token's project."));
         }
         let Origin(origin) = Origin::of(parts);
-        let (v1, quorum_wait) = (cloud.v1.clone(), Duration::ZERO);
+        let v1 = cloud.v1.clone();
+        let quorum_wait = Duration::ZERO;
         Ok(Self { call, v1, service, origin, uri, user, project, deadline, quorum_wait })
     }
 
     /// Creates the context for the steps of an operation. They write no response, so the service, the URL and
     /// the deadline are placeholders.
     pub(super) fn of_operation(call: Call, v1: Router, project: ProjectId) -> Self {
-        let (service, origin, uri) = (Service::Compute, String::new(), Uri::default());
-        let (user, deadline) = (requester(call.actor()).unwrap_or_default(), Instant::now());
+        let service = Service::Compute;
+        let origin = String::new();
+        let uri = Uri::default();
+        let user = requester(call.actor()).unwrap_or_default();
+        let deadline = Instant::now();
         Self { call, v1, service, origin, uri, user, project, deadline, quorum_wait: QUORUM_WAIT_MAX }
     }
 
@@ -213,7 +218,8 @@ impl Os {
         let read = || async { self.cluster().read(consistency).await.map_err(Problem::from) };
         let Snapshot { state, age_ms } = self.persist(read).await?;
         if state.index >= self.state.index {
-            (self.call.state, self.call.age_ms) = (state, age_ms);
+            self.call.state = state;
+            self.call.age_ms = age_ms;
         }
         Ok(())
     }

@@ -192,7 +192,8 @@ impl Os {
     ) -> Result<()> {
         let call = self.step_with(annotations)?;
         let request = || {
-            let (mut call, command) = (call.clone(), command.clone());
+            let mut call = call.clone();
+            let command = command.clone();
             async move { call.commit(command).await.map(|()| call.state.index) }
         };
         let index = self.persist(request).await?;

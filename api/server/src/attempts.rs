@@ -117,8 +117,8 @@ pub(super) async fn observed(
     let (response, trail) = TRAIL.scope(RefCell::default(), traced).await;
     let status = response.status();
     let Some(actor) = trail.actor.filter(|_| status.as_u16() >= 400) else { return response };
-    let (who, failure) =
-        (trail.visitor.map(|who| short(&who, NAME_CHARACTERS_MAX)), Some(reason(&server, &response)));
+    let who = trail.visitor.map(|who| short(&who, NAME_CHARACTERS_MAX));
+    let failure = Some(reason(&server, &response));
     let record = |attempt, subject| RecordAttempt {
         attempt,
         subject,
@@ -272,7 +272,8 @@ impl Budgets {
     }
 
     fn admit(&self, class: Class, actor: Actor, record: RecordAttempt) -> Admission {
-        let (mut windows, now) = (self.windows(), Instant::now());
+        let mut windows = self.windows();
+        let now = Instant::now();
         windows.retain(|_, window| now < window.ends || !window.omitted.is_empty());
         let new =
             || Window { ends: now + WINDOW, written: 0, sources: BTreeMap::new(), omitted: BTreeMap::new() };
@@ -328,7 +329,8 @@ async fn limited(server: &Server, class: Class, actor: Actor, record: RecordAtte
 }
 
 async fn write(cluster: &Arc<dyn Cluster>, actor: Actor, record: RecordAttempt) {
-    let (cluster, has_leader) = (cluster.clone(), cluster.leader().is_some());
+    let has_leader = cluster.leader().is_some();
+    let cluster = cluster.clone();
     let is_known = cluster.read(Consistency::Stale).await.is_ok_and(|read| read.state.level >= Level::THIRD);
     if !(has_leader && is_known) {
         return tracing::info!(?actor, ?record, "an attempt is not in the audit log");

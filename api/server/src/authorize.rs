@@ -89,7 +89,8 @@ pub enum Identity {
 impl Identity {
     /// The identity of a user, with the user's current roles.
     pub fn of(user: &User, token: Option<WithToken>) -> Self {
-        let (city_roles, grants) = (user.city_roles.clone(), user.grants.clone());
+        let city_roles = user.city_roles.clone();
+        let grants = user.grants.clone();
         Self::User { id: user.id, city_roles, grants, token }
     }
 

@@ -351,9 +351,11 @@ impl Call {
 
     /// Adds the request's precondition and label changes to the command.
     fn amended(&mut self, command: Command) -> Result<Command, Problem> {
-        let (tag, labels) = (self.read.take(), std::mem::take(&mut self.labels));
-        let (annotations, fence, protects) =
-            (self.annotations.take(), self.fence, std::mem::take(&mut self.protects));
+        let tag = self.read.take();
+        let labels = std::mem::take(&mut self.labels);
+        let annotations = self.annotations.take();
+        let fence = self.fence;
+        let protects = std::mem::take(&mut self.protects);
         let is_plain = tag.is_none() && labels.is_empty() && annotations.is_none() && fence.is_none();
         if is_plain && !protects || matches!(command, Command::Amend(_)) {
             return Ok(command);
@@ -376,7 +378,8 @@ impl Call {
 
     /// Changes only labels and annotations.
     pub async fn commit_labels(&mut self, subject: Subject) -> Result<(), Problem> {
-        let (tag, labels) = (self.read.take(), std::mem::take(&mut self.labels));
+        let tag = self.read.take();
+        let labels = std::mem::take(&mut self.labels);
         let amend = Amend {
             subject,
             tag,
@@ -424,15 +427,18 @@ impl Call {
         if state.index < answer.index {
             return Err(internal("a state older than what was applied was read"));
         }
-        (self.state, self.age_ms) = (state, age_ms);
+        self.state = state;
+        self.age_ms = age_ms;
         Ok(())
     }
 
     /// Applies a command to a copy of the state, to find out whether it would be refused.
     pub(crate) fn try_out(&self, command: Command) -> Result<(), Problem> {
-        let (name, project) = (Asked::of(&self.state, &command), self.state.project_concerned(&command));
+        let name = Asked::of(&self.state, &command);
+        let project = self.state.project_concerned(&command);
         name.as_ref().map_or(Ok(()), |name| name.is_free_in_any_case(&self.state))?;
-        let (request, time) = (Key::fresh().request(self.state.level), self.cluster().now());
+        let request = Key::fresh().request(self.state.level);
+        let time = self.cluster().now();
         let proposal = Proposal { request, actor: self.actor(), time, command };
         let applied = State::clone(&self.state).apply(self.state.index + 1, &proposal);
         applied.answer.result.map_err(|rejection| self.refused(name.as_ref(), project, rejection))

@@ -289,7 +289,9 @@ impl Visit {
             false => BTreeSet::new(),
         };
         let Asker { user, roles } = self.asker.clone();
-        let (city, country, data) = (resource.name.clone(), treaty.country, treaty.data);
+        let city = resource.name.clone();
+        let country = treaty.country;
+        let data = treaty.data;
         Ok(Visitor { city, country, user, roles, projects, data })
     }
 
@@ -312,7 +314,8 @@ impl Call {
         if parts.uri.path().contains("/pieces/") {
             return Ok(());
         }
-        let (city, user) = (visitor.city.clone(), Some(visitor.user.clone()));
+        let city = visitor.city.clone();
+        let user = Some(visitor.user.clone());
         self.question(Access::Question, Abroad { city, user, question: parts.uri.to_string() }).await
     }
 
@@ -356,7 +359,8 @@ impl Visits {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let (since, count) = all.entry(visit.treaty).or_insert((now, 0));
         if now.duration_since(*since) >= MINUTE {
-            (*since, *count) = (now, 0);
+            *since = now;
+            *count = 0;
         }
         if *count >= limit {
             return Err(Problem::new(

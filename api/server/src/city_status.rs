@@ -67,7 +67,8 @@ pub(crate) async fn status(
     let schedules = state.each::<BackupSchedule>().filter(|(resource, _)| is_visible(resource.project));
     let folders = schedules.flat_map(|(_, schedule)| plan::folder(state, schedule)).collect();
     let prober = |recency| Prober::new(cluster, state, recency).knowing(&contacts, &servers_there);
-    let (of_services, of_folders) = (prober(recency), prober(Recency::Minute));
+    let of_services = prober(recency);
+    let of_folders = prober(Recency::Minute);
     let (services, folders) = futures::join!(of_services.check(services), of_folders.gather(folders));
     let agreement = cluster.agreement();
     let drained = state.nodes_up().filter(|node| node.draining);

@@ -40,7 +40,8 @@ pub async fn frame(State(server): State<Server>, mut request: Request, next: Nex
     let method = request.method().clone();
     let route = request.extensions().get::<MatchedPath>().map_or(NO_ROUTE, MatchedPath::as_str).to_owned();
     let span = tracing::info_span!(target: LOG_TARGET, "request", request_id = %id, %method, %route);
-    let (translation, uri) = (&server.shared.translation, request.uri().clone());
+    let translation = &server.shared.translation;
+    let uri = request.uri().clone();
     let work = bounded(&server, request, next, &method, &route);
     let response =
         attempts::observed(server.clone(), method.clone(), uri.clone(), work).instrument(span.clone()).await;
@@ -49,7 +50,8 @@ pub async fn frame(State(server): State<Server>, mut request: Request, next: Nex
         false => finish(response, &id).await,
     };
     super::assets::restrict(response.headers_mut());
-    let (status, elapsed) = (response.status(), started.elapsed());
+    let status = response.status();
+    let elapsed = started.elapsed();
     server.shared.meter.answered(&method, &route, status, elapsed);
     span.in_scope(|| {
         tracing::info!(target: LOG_TARGET, status = status.as_u16(), elapsed_ms = elapsed.as_millis() as u64, "answered")

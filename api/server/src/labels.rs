@@ -55,7 +55,8 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for Reader<T> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, fields: A) -> Result<Self::Value, A::Error> {
-        let (mut labels, mut others) = (None, 0);
+        let mut labels = None;
+        let mut others = 0;
         let fields = Others { fields, labels: &mut labels, count: &mut others };
         let rest = T::deserialize(MapAccessDeserializer::new(fields))?;
         let is_alone = labels.is_some() && others == 0;

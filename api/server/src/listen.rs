@@ -80,7 +80,8 @@ pub async fn serve_tls(
             () = &mut stop => break,
         };
         let Some((stream, peer)) = taken(accepted).await else { continue };
-        let (acceptor, router) = (acceptor.clone(), router.clone());
+        let acceptor = acceptor.clone();
+        let router = router.clone();
         let stopping = connections.stopping.subscribe();
         tokio::spawn(async move {
             let _place = place;
@@ -109,7 +110,8 @@ pub async fn serve_unix(listener: UnixListener, router: Router, stop: impl Futur
             () = &mut stop => break,
         };
         let Some((stream, _)) = taken(accepted).await else { continue };
-        let (router, stopping) = (router.clone(), connections.stopping.subscribe());
+        let router = router.clone();
+        let stopping = connections.stopping.subscribe();
         tokio::spawn(async move {
             let _place = place;
             serve(stream, router, None, stopping).await;

@@ -33,7 +33,8 @@ impl Call {
         }
         let abroad = match &self.identity {
             Identity::Visitor(visitor) => {
-                let (city, user) = (visitor.city.clone(), Some(visitor.user.clone()));
+                let city = visitor.city.clone();
+                let user = Some(visitor.user.clone());
                 Some(Abroad { city, user, question: String::new() })
             }
             Identity::Local(_) | Identity::User { .. } => None,
@@ -77,7 +78,8 @@ impl Call {
         let Some(here) = self.state.nodes.get(&self.cluster().node()) else { return Ok(()) };
         let now = self.cluster().now();
         let Some(forbidden) = self.state.forbids_transit(subject, here, now) else { return Ok(()) };
-        let (node, country) = (here.profile.name.clone(), here.profile.country);
+        let node = here.profile.name.clone();
+        let country = here.profile.country;
         let what = format!("the data of {}", self.state.title(subject));
         let refused = Problem::from(Rejection::DataForbidden { what, node, country, forbidden });
         let other =

@@ -19,7 +19,8 @@ impl Asked {
     /// Extracts the requested name from a command that names an object.
     pub(crate) fn of(state: &State, command: &Command) -> Option<Self> {
         if let Command::ChangeVm(change) = command {
-            let (name, vm) = (change.name.clone()?, state.compute.vms.get(&change.vm)?);
+            let name = change.name.clone()?;
+            let vm = state.compute.vms.get(&change.vm)?;
             let scope = NameScope::Vms(vm.spec.project);
             return Some(Self { scope, name, kind: "vm", of: Some(Subject::Vm(vm.id)) });
         }
@@ -62,7 +63,8 @@ impl Asked {
         if state.named(self.scope, self.name.as_str()).is_some() {
             return Ok(());
         }
-        let (kind, name) = (self.kind.to_owned(), other.to_string());
+        let kind = self.kind.to_owned();
+        let name = other.to_string();
         let taken = Problem::from(Rejection::NameTaken { kind, name });
         let detail =
             format!("there is {other} already, and {} differs from it by capital letters alone", self.name);

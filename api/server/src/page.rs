@@ -120,7 +120,8 @@ impl<K: FromStr + Display + Ord + Clone, P: DeserializeOwned> Filter<K, P> {
         view: impl Fn(V) -> Option<T>,
     ) -> List<T> {
         let mut kept = all.filter(|(id, _)| self.after.as_ref().is_none_or(|after| id > after)).peekable();
-        let (mut items, mut last) = (Vec::new(), None);
+        let mut items = Vec::new();
+        let mut last = None;
         while items.len() < self.limit
             && let Some((id, value)) = kept.next()
         {

@@ -101,7 +101,8 @@ impl Passwords {
     /// Returns a dummy hash for unknown users. It has the current cost, and matches no known password.
     fn nobody(&self) -> String {
         let PasswordCost { memory_kib, passes, lanes } = self.cost;
-        let (salt, hash) = ("AAAAAAAAAAAAAAAAAAAAAA", "A".repeat(43));
+        let salt = "AAAAAAAAAAAAAAAAAAAAAA";
+        let hash = "A".repeat(43);
         format!("$argon2id$v=19$m={memory_kib},t={passes},p={lanes}${salt}${hash}")
     }
 

@@ -228,7 +228,8 @@ fn volume_in_use(state: &State, key: ResourceKey, rejection: Rejection) -> Probl
     let subject = Subject::Resource(key);
     let problem = with_name(state, subject, rejection);
     if let Some((detail, stop)) = problem.detail.split_once(", which runs: ") {
-        let (detail, remedy) = (format!("{detail}, which runs"), Some(format!("Stop it first: {stop}")));
+        let detail = format!("{detail}, which runs");
+        let remedy = Some(format!("Stop it first: {stop}"));
         return Problem { detail, remedy, ..problem };
     }
     if let Some((export, _)) = state.export_of(key.id) {
@@ -239,7 +240,8 @@ fn volume_in_use(state: &State, key: ResourceKey, rejection: Rejection) -> Probl
         return share_in_use(state, key, problem);
     }
     let remedy = || {
-        let (volume, name) = (state.spec_of::<Volume>(key.id)?, state.name_of(subject)?);
+        let volume = state.spec_of::<Volume>(key.id)?;
+        let name = state.name_of(subject)?;
         let vm = &state.compute.vms.get(&volume.vm?)?.spec.name;
         problem.detail.ends_with(&format!("by vm {vm}")).then(|| match volume.is_root {
             true => format!("The VM boots from it, and it goes with the VM: scpctl vm delete {vm}"),

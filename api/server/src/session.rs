@@ -86,7 +86,8 @@ pub(crate) fn masked(headers: &HeaderMap, token: &str, level: Level) -> Option<S
 /// Moves a browser key from the end of the query into its header. Event streams, WebSockets and links cannot set headers.
 pub(crate) fn take_browser_key(request: &mut Request) -> Option<()> {
     let (target, key) = request.uri().path_and_query()?.as_str().rsplit_once("browser_key=")?;
-    let (mut uri, key) = (request.uri().clone().into_parts(), HeaderValue::from_str(key).ok()?);
+    let mut uri = request.uri().clone().into_parts();
+    let key = HeaderValue::from_str(key).ok()?;
     uri.path_and_query = Some(target.strip_suffix(['?', '&'])?.parse().ok()?);
     *request.uri_mut() = Uri::from_parts(uri).ok().filter(|uri| uri.path() == request.uri().path())?;
     request.headers_mut().insert(BROWSER_KEY, key);

@@ -85,7 +85,8 @@ impl Staging {
         body: impl Stream<Item = io::Result<Bytes>>,
     ) -> Result<(File, Reserved), Problem> {
         let room = self.reserve(project, length).await?;
-        let (mut file, mut body) = (tokio::fs::File::from_std(self.new_file().await?), std::pin::pin!(body));
+        let mut file = tokio::fs::File::from_std(self.new_file().await?);
+        let mut body = std::pin::pin!(body);
         while let Some(bytes) = body.next().await {
             let broken = |error| Problem::new(Code::BadContent, format!("the upload is incomplete: {error}"));
             file.write_all(&bytes.map_err(broken)?).await.map_err(|error| unwritten(&error))?;
@@ -140,7 +141,8 @@ pub(crate) fn may_be_on(
     let node = state.nodes.get(&node).ok_or_else(|| Problem::not_found("node", &node.to_string()))?;
     let ban = feasibility::ban_of_new_image(state, project, Visibility::Private, node);
     let Some(Obstacle::Residency { country, forbidden }) = ban else { return Ok(()) };
-    let (what, node) = (format!("package {}", shown(file_name)), node.profile.name.clone());
+    let what = format!("package {}", shown(file_name));
+    let node = node.profile.name.clone();
     Err(Problem::from(Rejection::DataForbidden { what, node, country, forbidden })
         .remedy("Upload it to a node where it may be; for their addresses: scpctl node list"))
 }

@@ -60,7 +60,8 @@ pub(crate) fn read_secret(text: &str) -> Result<TotpSecret, String> {
 /// Returns the TOTP time step for which `code` is valid. The previous and the next step are accepted too, to
 /// allow for clock skew and slow typing.
 pub(crate) fn step_of(secret: &TotpSecret, code: &str, now: Timestamp) -> Option<u64> {
-    let (current, code) = (now.0 / 1000 / STEP_S, code.replace(' ', ""));
+    let current = now.0 / 1000 / STEP_S;
+    let code = code.replace(' ', "");
     let is_its = |step: &u64| totp_custom::<Sha1>(STEP_S, DIGITS, &secret.0, step * STEP_S) == code.trim();
     (current.saturating_sub(1)..=current + 1).find(is_its)
 }
@@ -138,7 +139,8 @@ impl Codes {
         // Include the password hash in the throttle's key, so that a new password lifts a delay caused by
         // somebody who knew the old one.
         let key = Sha256::new().chain_update(user.id.0).chain_update(&user.password_hash).finalize();
-        let (key, anywhere) = (HEXLOWER.encode(&key), Ipv4Addr::UNSPECIFIED.into());
+        let key = HEXLOWER.encode(&key);
+        let anywhere = Ipv4Addr::UNSPECIFIED.into();
         let allowed = match user.second_factor.delay_ms(cluster.now()) {
             0 => self.throttle.attempt(&key, anywhere),
             delay_ms => Err(Duration::from_millis(delay_ms)),
@@ -187,7 +189,8 @@ impl Codes {
 }
 
 async fn record(cluster: &dyn Cluster, used: UseSecondFactor, address: IpAddr) -> Result<Standing, Problem> {
-    let (request, actor) = (RequestId(Uuid::new_v4()), Actor::User(used.user, Some(address.to_canonical())));
+    let request = RequestId(Uuid::new_v4());
+    let actor = Actor::User(used.user, Some(address.to_canonical()));
     let proposal = Proposal { request, actor, time: cluster.now(), command: Command::UseSecondFactor(used) };
     // If there is no Raft leader, use a short timeout: the login has already spent time waiting for a leader,
     // and a client of release 0.3 gives up after ten seconds.

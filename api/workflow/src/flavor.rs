@@ -7,7 +7,8 @@ use crate::{Error, Exit, Host, Result};
 /// Finds or creates a flavor with the wanted vCPUs and memory. Only operators may create flavors, so other users get
 /// the smallest existing one that is large enough. If there is none, the error's remedy starts with the text `ask`.
 pub async fn fitting_flavor(wanted: v1::Resources, ask: &str, host: &dyn Host) -> Result<String> {
-    let (client, v1::Resources { vcpus, memory_mib, .. }) = (host.client().await?, &wanted);
+    let client = host.client().await?;
+    let v1::Resources { vcpus, memory_mib, .. } = &wanted;
     let flavors = collect(v1::ListQuery::default(), |query| client.list_flavors(query)).await?;
     let size = |flavor: &v1::Flavor| (flavor.resources.memory_mib, flavor.resources.vcpus);
     let fitting =
@@ -16,7 +17,8 @@ pub async fn fitting_flavor(wanted: v1::Resources, ask: &str, host: &dyn Host) -
     if let Some(exact) = smallest.as_ref().filter(|flavor| size(flavor) == (*memory_mib, *vcpus)) {
         return Ok(exact.id.clone());
     }
-    let (name, disk_mib) = (format!("c{vcpus}-m{memory_mib}"), wanted.disk_mib.max(1));
+    let name = format!("c{vcpus}-m{memory_mib}");
+    let disk_mib = wanted.disk_mib.max(1);
     let resources = v1::Resources { vcpus: *vcpus, memory_mib: *memory_mib, disk_mib };
     let new = v1::FlavorCreate { id: None, name: name.clone(), resources, nested_virtualisation: None };
     let create =

@@ -52,7 +52,8 @@ impl<'a> Tail<'a> {
         lines.retain(|line| !self.seen.contains(line));
         self.seen.extend(lines.iter().cloned());
         self.seen.retain(|line| line.time_us >= since);
-        (self.query.since_us, self.query.lines) = (Some(since), Some(LINES_MAX));
+        self.query.since_us = Some(since);
+        self.query.lines = Some(LINES_MAX);
         lines
     }
 }

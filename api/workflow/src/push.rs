@@ -202,7 +202,8 @@ async fn release(
     let data = ProjectData::fetch(&push.name, push.project.as_deref(), host).await?;
     let Claimed { push, own_share } = push.claim(existing, &data)?;
 
-    let (mut change, program) = (push.change.clone(), push.change.program.clone().unwrap_or_default());
+    let mut change = push.change.clone();
+    let program = push.change.program.clone().unwrap_or_default();
     let mut owner = Owner::new(&push.name, existing, push.project.clone(), &program);
     owner.share = own_share;
     (owner.network, owner.city.single_server) = (owner.network.or(push.network.clone()), push.single_server);
@@ -235,8 +236,10 @@ async fn submit(
     if let Some(existing) = existing {
         return Ok(client.change_resource(&existing.id, None, &settings).await?);
     }
-    let (id, name) = (Some(uuid::Uuid::now_v7().to_string()), owner.name.into());
-    let (project, network) = (owner.project.clone(), owner.network.clone());
+    let id = Some(uuid::Uuid::now_v7().to_string());
+    let name = owner.name.into();
+    let project = owner.project.clone();
+    let network = owner.network.clone();
     Ok(client.create_resource(&v1::AppCreate { id, name, project, network, settings }).await?)
 }
 
@@ -263,7 +266,8 @@ pub async fn check_capacity(
     demand: v1::CapacityQuery,
     host: &dyn Host,
 ) -> Result<v1::AppCapacity> {
-    let (client, mut missing) = (host.client().await?, Vec::new());
+    let client = host.client().await?;
+    let mut missing = Vec::new();
     for database in databases {
         if found(client.get_resource::<Database>(&database.name, owner.project.as_deref()).await)?.is_none() {
             missing.push(database.wanted());
@@ -384,7 +388,8 @@ fn check_user_is_new(database: &Resource<Database>, user: &String, host: &dyn Ho
 }
 
 async fn create_database(owner: &Owner<'_>, wanted: &WantedDatabase, host: &dyn Host) -> Result<()> {
-    let (client, name) = (host.client().await?, &wanted.name);
+    let client = host.client().await?;
+    let name = &wanted.name;
     let existing = client.get_resource::<Database>(name, owner.project.as_deref()).await;
     let Some(engine) = wanted.engine else { return Ok(existing.map(drop)?) };
     let existing = found(existing)?;
@@ -439,7 +444,8 @@ pub async fn create_shares(
     size_mib: Option<u64>,
     host: &dyn Host,
 ) -> Result<Vec<String>> {
-    let (client, project) = (host.client().await?, owner.project.as_deref());
+    let client = host.client().await?;
+    let project = owner.project.as_deref();
     let mut created = Vec::new();
     for name in &names {
         let existing = found(client.get_resource::<Volume>(name, project).await)?;

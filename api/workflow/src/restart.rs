@@ -56,7 +56,8 @@ pub(crate) async fn run(restart: &NodeRestart, host: &dyn Host) -> Result<()> {
     host.extend_wait(SLOW_WORK_S);
     let client = host.client().await?;
     let server = client.get_node(&restart.node).await?;
-    let (name, before) = (&server.name, before(host, client, &server).await?);
+    let name = &server.name;
+    let before = before(host, client, &server).await?;
     let drains = before.has_others && !restart.leave_vms;
     let steps = async {
         if before.has_others && !host.was_published() {

@@ -10,7 +10,8 @@ const UPGRADE_S: u64 = 48 * 3600;
 /// Returns when the last requested upgrade is done, and the database responds.
 pub async fn finish(id: &str, name: &str, host: &dyn Host) -> Result<()> {
     host.extend_wait(UPGRADE_S);
-    let (client, remedy) = (host.client().await?, format!("scpctl db show {name}"));
+    let client = host.client().await?;
+    let remedy = format!("scpctl db show {name}");
     let ended = wait::until(host, "the upgrade", &remedy, || async {
         let spec = client.get_resource::<Database>(id, None).await?.spec;
         let obstacles = obstacles(&spec);

@@ -159,8 +159,9 @@ fn rows(all: &[v1::Approval]) -> String {
     let row = |approval: &v1::Approval| {
         let project =
             approval.project.as_ref().map_or_else(|| "(city)".into(), |project| project.name.clone());
-        let (requester, what, reason) =
-            (approval.requester.clone(), approval.what.clone(), approval.reason.clone());
+        let requester = approval.requester.clone();
+        let what = approval.what.clone();
+        let reason = approval.reason.clone();
         [
             approval.number.to_string(),
             status(approval),

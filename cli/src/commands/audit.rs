@@ -143,7 +143,9 @@ fn describe(app: &App, found: &v1::AuditList) {
     let Some(export) = &found.export else {
         return app.out.talk("Its signer did not verify its files first, and does not name the filter.");
     };
-    let (node, from, to) = (&export.node.name, export.verified_from, export.verified_to);
+    let node = &export.node.name;
+    let from = export.verified_from;
+    let to = export.verified_to;
     app.out.talk(clean(&format!(
         "Requested by {}. Filter: {}.",
         export.requested_by,

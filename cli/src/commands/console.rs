@@ -86,7 +86,8 @@ pub async fn attached(
 /// Reopens the console of a VM that has stopped or moved, once it runs again; `None` if it stays stopped.
 /// Either outcome is reported.
 async fn again(vm: &str, app: &App) -> Result<Option<Console>> {
-    let (client, project) = (app.client().await?, app.within(vm));
+    let client = app.client().await?;
+    let project = app.within(vm);
     let begun = tokio::time::Instant::now();
     let mut said = None;
     loop {

@@ -98,7 +98,8 @@ fn refusal(noun: &Noun, target: &Target<'_>) -> CliError {
 
 fn question(loss: &str, names: &[&str], deletions: &[Deletion]) -> String {
     let lost = names.iter().zip(deletions).filter(|(_, deletion)| deletion.retention_s.is_none());
-    let (all, lost) = (names.join(", "), lost.map(|(name, _)| *name).collect::<Vec<_>>());
+    let all = names.join(", ");
+    let lost = lost.map(|(name, _)| *name).collect::<Vec<_>>();
     match deletions.iter().filter_map(|deletion| deletion.retention_s).min() {
         None => format!("Delete {all}, and {loss}? This cannot be undone."),
         Some(seconds) if lost.is_empty() => {

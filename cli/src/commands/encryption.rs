@@ -204,7 +204,8 @@ async fn report_old_keys(app: &App) -> Result<()> {
 }
 
 async fn check_code(app: &App, code: &RecoveryCode) -> Result<()> {
-    let (current, key) = (app.client().await?.get_encryption().await?, key_text(code.public_key()));
+    let current = app.client().await?.get_encryption().await?;
+    let key = key_text(code.public_key());
     if current.recovery_key.as_ref() != Some(&key) {
         let what = format!("the recovery code {} is not the one in force", id(&key));
         return Err(CliError::new(Exit::Refused, "wrong_code", what).remedy(

@@ -203,7 +203,9 @@ fn told(app: &App, said: &v1::Where) -> Result<()> {
     }
     for holding in said.holdings.iter().filter(|holding| holding.until.is_none()) {
         if let Some(forbidden) = &holding.forbidden {
-            let (kind, name, node) = (kind(&holding.kind), &holding.name, &holding.node.name);
+            let kind = kind(&holding.kind);
+            let name = &holding.name;
+            let node = &holding.node.name;
             app.out.talk(match &holding.outside {
                 Some(copy) => format!("The {kind} {name}, {}, may not be there ({forbidden}).", copy.place),
                 None => format!("The {kind} {name} may not be on {node} any more ({forbidden})."),

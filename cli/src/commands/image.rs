@@ -242,7 +242,8 @@ pub(super) async fn send(
             None => Member::whole(&part.file)?.size_bytes(),
         };
     }
-    let (client, id) = (app.client().await?, Client::new_image_id());
+    let client = app.client().await?;
+    let id = Client::new_image_id();
     let bar = if app.out.animated() { bar(length) } else { ProgressBar::hidden() };
     app.out.talk(format!("Uploading {shown} ({}) as {}.", bytes(length), about.name));
     let seen = bar.clone();

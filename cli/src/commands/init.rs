@@ -218,11 +218,12 @@ async fn begin_again(file: &Path, args: &Args, app: &App) -> Result<()> {
     let local = args.server.ready(app).await?;
     let disks = args.server.disks.confirm(&local).await?;
     let (backup, passphrase) = backup::read(file, args.passphrase_file.as_deref(), app)?;
-    let (node_name, zone) = (args.server.node_name.clone(), args.server.zone.clone());
+    let node_name = args.server.node_name.clone();
+    let zone = args.server.zone.clone();
     let given =
         args.recovery_code_file.as_deref().map(|file| encryption::read_code(Some(file), app)).transpose()?;
-    let (recovery_code, discard_keys) =
-        (given.as_ref().map(RecoveryCode::reveal), args.without_recovery_code);
+    let recovery_code = given.as_ref().map(RecoveryCode::reveal);
+    let discard_keys = args.without_recovery_code;
     let order = LocalBeginAgain { passphrase, node_name, zone, recovery_code, discard_keys };
     let spinner = app.spinner("The city is restored");
     let begun = local.begin_again(&order, &backup).await;

@@ -134,7 +134,8 @@ async fn with_password(
         })?;
     let password =
         terminal::password(&format!("Password of {user}"), args.password_file.as_deref(), app.out)?;
-    let (code, lifetime_s) = (args.code.clone(), args.lifetime);
+    let code = args.code.clone();
+    let lifetime_s = args.lifetime;
     let token =
         log_in(client, v1::TokenRequestWithCode { user: user.clone(), password, code, lifetime_s }).await?;
     Ok((user, token))

@@ -99,7 +99,9 @@ async fn authority(app: &App) -> Result<Vec<u8>> {
 
 async fn configure(config: &Config, app: &App) -> Result<()> {
     let client = app.client().await?;
-    let (city, node, project) = (client.status().await?.city, node(app).await?, project(app).await?);
+    let city = client.status().await?.city;
+    let node = node(app).await?;
+    let project = project(app).await?;
     let default_file = || Ok::<_, CliError>(contexts::path()?.with_file_name(format!("{city}-ca.pem")));
     let cacert = save(&config.ca_file.clone().map_or_else(default_file, Ok)?, &authority(app).await?)?;
     let is_root = client.whoami().await?.user.is_none();

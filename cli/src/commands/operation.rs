@@ -180,7 +180,8 @@ struct Shown<'a> {
 impl Shown<'_> {
     /// Fails if the operation has waited for longer than an explicit `--timeout`.
     fn update(&mut self, operation: Operation) -> Result<()> {
-        let (app, before) = (self.app, self.last.replace(operation.clone()));
+        let app = self.app;
+        let before = self.last.replace(operation.clone());
         let Operation { id, runner, report, attempts, .. } = operation;
         let mut lines = Vec::from_iter(match &before {
             _ if operation.phase != OperationPhase::Running => None,

@@ -70,7 +70,8 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
 }
 
 fn promises_too_much(node: &v1::NodeBrief) -> bool {
-    let (offered, allocated) = (&node.offered, &node.allocated);
+    let offered = &node.offered;
+    let allocated = &node.allocated;
     allocated.vcpus > offered.vcpus
         || allocated.memory_mib > offered.memory_mib
         || allocated.disk_mib > offered.disk_mib
@@ -85,7 +86,8 @@ pub fn ratios(overcommit: &v1::Overcommit) -> String {
 }
 
 fn show(overcommit: &v1::Overcommit, status: &v1::Status) -> String {
-    let (used, all) = (&status.allocated, &status.offered);
+    let used = &status.allocated;
+    let all = &status.offered;
     let of = |percent: u32, used: String, all: String| format!("{percent} %: {used} of {all} allocated");
     fields([
         ("vCPUs", of(overcommit.vcpus_percent, used.vcpus.to_string(), all.vcpus.to_string())),

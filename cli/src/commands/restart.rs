@@ -57,9 +57,10 @@ pub async fn run(args: &Args, app: &App, client: &Client) -> Result<()> {
     if !is_operation {
         return workflow::run_here(&request, app).await;
     }
-    let (is_here, started) =
-        (is_here(&server, app).await, client.start_operation(&request, app.global.timeout).await?);
-    let (id, note) = (started.id.clone(), ordered_note(name));
+    let is_here = is_here(&server, app).await;
+    let started = client.start_operation(&request, app.global.timeout).await?;
+    let id = started.id.clone();
+    let note = ordered_note(name);
     if is_here {
         app.out.talk(format!("{name} is this server. When it is back: scpctl operation wait {id}"));
     }
@@ -84,7 +85,9 @@ async fn is_here(server: &v1::Node, app: &App) -> bool {
 
 /// Reboots a server in a city that cannot run operations. Servers of release 0.3 have no boot ID.
 pub async fn reboot(server: &v1::Node, restart: &NodeRestart, app: &App) -> Result<Reboot> {
-    let (client, name, is_here) = (app.client().await?, &server.name, is_here(server, app).await);
+    let client = app.client().await?;
+    let name = &server.name;
+    let is_here = is_here(server, app).await;
     let ordered = Instant::now();
     match client.restart_node(&server.id, restart.leave_vms).await.map_err(CliError::from) {
         Ok(_) => app.out.talk(ordered_note(name)),

@@ -72,7 +72,8 @@ fn is_own(peer: SocketAddr, port: u16) -> bool {
     // Format addresses as `/proc/net/tcp` does, in native byte order. An IPv4-mapped address in
     // `/proc/net/tcp6` ends with the same text.
     let printed = |ip: Ipv4Addr, port: u16| format!("{:08X}:{port:04X}", u32::from_ne_bytes(ip.octets()));
-    let (from, to) = (printed(*peer.ip(), peer.port()), printed(Ipv4Addr::LOCALHOST, port));
+    let from = printed(*peer.ip(), peer.port());
+    let to = printed(Ipv4Addr::LOCALHOST, port);
     let tables = ["/proc/net/tcp", "/proc/net/tcp6"].map(|path| fs::read_to_string(path).unwrap_or_default());
     let owner = tables.iter().flat_map(|table| table.lines()).find_map(|line| {
         // Match only established sockets (state 01), because the kernel lists a closed socket as owned by the root user.

@@ -16,7 +16,8 @@ pub async fn run(app: &App) -> Result<()> {
     if let Some(city) = &screen.city
         && app.store().is_ok_and(|store| store.contexts.contexts.is_empty())
     {
-        let (nodes, socket) = (vec![address(&screen.url)], Some(app.socket()));
+        let nodes = vec![address(&screen.url)];
+        let socket = Some(app.socket());
         app.remember(
             city,
             Context { nodes, socket, project: Some("default".into()), ca, ..Context::default() },
@@ -27,7 +28,8 @@ pub async fn run(app: &App) -> Result<()> {
 
 /// Formats the setup instructions for the server's screen, within 80 columns.
 fn show(screen: &LocalSetup) -> String {
-    let (url, fingerprint) = (screen.url.clone(), ("fingerprint", screen.fingerprint.clone()));
+    let url = screen.url.clone();
+    let fingerprint = ("fingerprint", screen.fingerprint.clone());
     match &screen.city {
         Some(city) => fields([("city", city.clone()), ("console", url), fingerprint]),
         None => format!(

@@ -98,7 +98,8 @@ async fn connected(vm: &str, port: u16, app: &App) -> Result<Console> {
     let client = app.client().await?;
     let vm = client.get_vm(vm, app.within(vm).as_deref()).await?;
     let patient = client.clone().with_deadline(ANSWER_WITHIN);
-    let (patience, started) = (BOOT_WITHIN.min(Duration::from_secs(app.global.timeout)), Instant::now());
+    let patience = BOOT_WITHIN.min(Duration::from_secs(app.global.timeout));
+    let started = Instant::now();
     loop {
         match patient.connect(&vm.id, port, None).await.map_err(CliError::from) {
             Err(error) if error.exit == Exit::NotFound => app.out.detail(&error.what),
@@ -140,7 +141,8 @@ fn quoted(word: &str) -> String {
 /// Relays bytes in both directions until one side ends.
 async fn carry(connection: Console) -> Result<()> {
     let Console { mut input, mut output } = connection;
-    let (mut stdin, mut stdout) = (tokio::io::stdin(), tokio::io::stdout());
+    let mut stdin = tokio::io::stdin();
+    let mut stdout = tokio::io::stdout();
     let mut buffer = vec![0u8; 32 << 10];
     loop {
         tokio::select! {

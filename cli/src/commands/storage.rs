@@ -96,7 +96,8 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
 }
 
 async fn add(app: &App, client: &Client, order: &Add) -> Result<()> {
-    let (node, word) = (&order.node, order.device.as_deref().unwrap_or_default());
+    let node = &order.node;
+    let word = order.device.as_deref().unwrap_or_default();
     let mut request =
         v1::DiskAdd { san: order.san.clone(), overwrite: order.overwrite, ..Default::default() };
     if let Some((group, size)) = order.lvm.clone().zip(order.size) {
@@ -134,7 +135,8 @@ fn say_added(app: &App, disk: &v1::Disk) {
 /// Finds a disk that is attached to the server, and returns its persistent device name. If the disk is new to
 /// the platform, checks that it is unused and asks before formatting it.
 async fn confirm_device(client: &Client, order: &Add, word: &str) -> Result<String> {
-    let (node, yes) = (&order.node, order.yes);
+    let node = &order.node;
+    let yes = order.yes;
     let devices = client.list_devices(node).await?.items;
     let device = find(&devices, word).ok_or_else(|| {
         CliError::not_found(format!("{node} has no disk {word}"))

@@ -54,8 +54,8 @@ pub async fn replace_keys(args: &ReplaceKeys, app: &App) -> Result<()> {
 
 /// Polls the key replacement. The inner error describes what is still pending.
 async fn progress(client: &Client) -> std::result::Result<std::result::Result<(), String>, ClientError> {
-    let (encryption, behind) =
-        (client.get_encryption().await?, client.exposure().await?.servers_with_former_authority);
+    let encryption = client.get_encryption().await?;
+    let behind = client.exposure().await?.servers_with_former_authority;
     let is_up = |node: &&v1::Reference| {
         encryption.servers.iter().any(|server| server.node.id == node.id && server.unlocked.is_some())
     };
@@ -97,7 +97,8 @@ fn trust(app: &App, certificates: &str) -> Result<()> {
     let is_of_city =
         |known: &String| certificates.split_whitespace().collect::<String>().contains(&first_body(known));
     if context.ca.as_ref().is_some_and(|known| known != certificates && is_of_city(known)) {
-        let (name, mut context) = (name.to_owned(), context.clone());
+        let name = name.to_owned();
+        let mut context = context.clone();
         context.ca = Some(certificates.to_owned());
         store.update(&name, context)?;
     }
@@ -109,7 +110,8 @@ fn trust(app: &App, certificates: &str) -> Result<()> {
 pub async fn trusted(app: &App, name: Option<&str>) -> Result<Option<String>> {
     let store = app.store()?;
     let Some((_, context)) = store.find(name)? else { return Ok(None) };
-    let (socket, known) = (context.socket.as_ref().filter(|socket| socket.exists()), context.ca.clone());
+    let socket = context.socket.as_ref().filter(|socket| socket.exists());
+    let known = context.ca.clone();
     let Some(client) = socket.and_then(|socket| Client::unix(socket).ok()) else { return Ok(known) };
     let client =
         client.with_consistency(v1::Consistency::Stale).with_deadline(std::time::Duration::from_secs(2));

@@ -154,7 +154,8 @@ fn shown(api: &[v1::ApiToken], join: &[v1::JoinToken]) -> String {
     let time =
         |time: Option<v1::Time>, otherwise: &str| time.map_or(otherwise.to_owned(), |time| time.to_string());
     let api_rows = api.iter().map(|token| {
-        let (expires, used) = (time(token.expires_at, "never"), time(token.used_at, "never"));
+        let expires = time(token.expires_at, "never");
+        let used = time(token.used_at, "never");
         let may = if token.suspended { "nothing: suspended".to_owned() } else { rights(token) };
         [token.name.clone(), token.user.name.clone(), may, token.created_at.to_string(), expires, used]
     });

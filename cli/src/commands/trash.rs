@@ -99,7 +99,8 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             purge(app, &found, *yes).await
         }
         Command::Retention { retention } => {
-            let (client, project) = (app.client().await?, project(app).await?);
+            let client = app.client().await?;
+            let project = project(app).await?;
             let settings = match *retention {
                 Some(retention_s) => {
                     client.set_trash_settings(&project, v1::TrashSettingsSet { retention_s }).await?
@@ -156,7 +157,8 @@ fn exactly(entry: &TrashEntry) -> TrashQuery {
 }
 
 async fn restore(app: &App, entry: &TrashEntry, name: Option<String>) -> Result<()> {
-    let (client, id) = (app.client().await?, &entry.id);
+    let client = app.client().await?;
+    let id = &entry.id;
     let renamed = name.as_ref().map(|name| format!(" as {name}")).unwrap_or_default();
     client.restore_from_trash(id, &exactly(entry), &v1::TrashRestore { name }).await?;
     app.out.talk(format!("The {} {} is restored{renamed}.", entry.kind, entry.name));

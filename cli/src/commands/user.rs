@@ -249,7 +249,8 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
 }
 
 async fn describe(app: &App, name: &str, person: &Person) -> Result<()> {
-    let (full_name, email) = (person.full_name.clone(), person.email.clone());
+    let full_name = person.full_name.clone();
+    let email = person.email.clone();
     let update = v1::UserUpdate { full_name, email, ..v1::UserUpdate::default() };
     tell(app, &app.client().await?.update_user(name, &update).await?).await
 }

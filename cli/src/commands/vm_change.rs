@@ -29,7 +29,8 @@ pub struct Resize {
 }
 
 pub async fn resize(order: &Resize, app: &App) -> Result<()> {
-    let (name, flavor) = (&order.name, &order.flavor);
+    let name = &order.name;
+    let flavor = &order.flavor;
     if order.trial {
         return super::vm_control::resize_on_trial(name, flavor, app).await;
     }
@@ -117,7 +118,10 @@ pub async fn delete(names: &[String], options: deletion::Options, app: &App) -> 
         // Do not tell the user that a VM goes to the trash if it is already being deleted, because the
         // earlier request may have bypassed the trash.
         let has_lasting_data = vm.phase != v1::VmPhase::Deleting && has_lasting_disk(client, vm).await?;
-        let (id, name, project, is_protected) = (&vm.id, &vm.name, &vm.project, vm.protected);
+        let id = &vm.id;
+        let name = &vm.name;
+        let project = &vm.project;
+        let is_protected = vm.protected;
         if !vm.deleted_with_it.is_empty() && !is_protected {
             let volumes: Vec<&str> = vm.deleted_with_it.iter().map(|volume| volume.name.as_str()).collect();
             app.out.talk(format!("These volumes are deleted with {name}: {}.", volumes.join(", ")));

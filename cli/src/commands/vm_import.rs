@@ -175,7 +175,8 @@ fn warn(order: &Import, machine: &Machine, app: &App) {
 }
 
 async fn submit(order: &Import, request: &v1::VmImport, app: &App) -> Result<v1::VmImported> {
-    let (client, name) = (app.client().await?, &request.vm.name);
+    let client = app.client().await?;
+    let name = &request.vm.name;
     let error = match follow(app, async |client| client.import_vm(request).await).await {
         Ok(imported) => return Ok(imported),
         Err(error) => error,
@@ -307,7 +308,9 @@ async fn flavor(order: &Import, machine: &Machine, app: &App) -> Result<String> 
     if let Some(flavor) = &order.flavor {
         return Ok(flavor.clone());
     }
-    let (vcpus, memory_mib, disk_mib) = (machine.vcpus, machine.memory_mib, machine.disks[0].size_mib);
+    let vcpus = machine.vcpus;
+    let memory_mib = machine.memory_mib;
+    let disk_mib = machine.disks[0].size_mib;
     fitting_flavor(v1::Resources { vcpus, memory_mib, disk_mib }, "choose one with --flavor, or ask", app)
         .await
 }
@@ -325,7 +328,8 @@ fn fingerprint(medium: &Medium) -> Result<String> {
 }
 
 async fn upload(medium: &Medium, name: &str, digests: &Digests, app: &App) -> Result<v1::Image> {
-    let (client, place) = (app.client().await?, fingerprint(medium)?);
+    let client = app.client().await?;
+    let place = fingerprint(medium)?;
     // Prefer the file's digest for the image's source label, because it also matches a copy of the file at
     // another path. The web console computes the same label.
     let content =

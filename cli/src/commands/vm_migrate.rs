@@ -22,7 +22,8 @@ pub struct Args {
 }
 
 pub async fn run(args: &Args, app: &App) -> Result<()> {
-    let (client, name) = (app.client().await?, &args.name.name);
+    let client = app.client().await?;
+    let name = &args.name.name;
     let project = app.within(name);
     if args.cancel {
         let vm = client.cancel_migration(name, project.as_deref()).await?;

@@ -74,7 +74,8 @@ pub async fn create(vm: &str, create: &VmSnapshotCreate, app: &App) -> Result<()
              For that, install qemu-guest-agent in the guest.",
         );
     }
-    let (vm, name) = (&made.vm.name, &made.name);
+    let vm = &made.vm.name;
+    let name = &made.name;
     app.out.talk(format!("To go back to it: scpctl vm stop {vm} --wait && scpctl vm revert {vm} {name}"));
     app.out.data(&made, show)
 }

@@ -10,7 +10,8 @@ use super::{commands_in, files, tree};
 
 /// Returns the subcommand at the start of a text, such as `vm create`, with aliases resolved.
 fn subcommand(text: &str) -> Option<String> {
-    let (mut command, mut names) = (tree(), Vec::new());
+    let mut command = tree();
+    let mut names = Vec::new();
     let mut words =
         text.split_whitespace().map(|word| word.trim_matches(|c: char| "`\"'.,;:()]".contains(c)));
     while command.has_subcommands() {

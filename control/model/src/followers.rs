@@ -102,7 +102,9 @@ impl Followers {
     /// Call this after the engine has restarted. The engine then still waits for the synchronous replicas
     /// that it was last configured with.
     pub fn begin_anew(&mut self) {
-        (self.asked, self.settled_at, self.before) = (None, None, None);
+        self.asked = None;
+        self.settled_at = None;
+        self.before = None;
     }
 
     /// Returns the synchronous replicas to use from now on, if they have changed.

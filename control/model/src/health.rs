@@ -130,8 +130,8 @@ pub fn sentence(facts: &Facts) -> String {
     match facts.health() {
         Health::Healthy => format!("Healthy. {services}{}. {}.", survival(facts), members(facts)),
         Health::Warned => {
-            let (verb, warnings) =
-                (if problems.is_empty() { "Works" } else { "Upgrading" }, count(facts.warnings, "warning"));
+            let verb = if problems.is_empty() { "Works" } else { "Upgrading" };
+            let warnings = count(facts.warnings, "warning");
             format!("{verb}, with {warnings}. {services}{}. {}.", survival(facts), members(facts))
         }
         // The city has too few Raft voters but enough servers, which are promoted automatically within seconds.
@@ -214,7 +214,9 @@ fn troubles(facts: &Facts) -> String {
 }
 
 fn unavailable(facts: &Facts, problems: &[String], working: &str) -> String {
-    let (up, all, needed) = (facts.voters_up(), facts.voters(), facts.quorum());
+    let up = facts.voters_up();
+    let all = facts.voters();
+    let needed = facts.quorum();
     let cause = match up >= needed {
         true => "this node reaches no leader (an election is in progress, or the node is cut off)".to_owned(),
         false => format!("{up} of {all} voters up, {needed} needed for a quorum"),

@@ -141,7 +141,8 @@ impl Ord for Name {
 /// Converts the bytes to integers that sort in the same order and compare faster.
 #[inline]
 fn words(bytes: &[u8; SHORT_BYTES_MAX]) -> (u128, u64) {
-    let (mut high, mut low) = ([0; 16], [0; 8]);
+    let mut high = [0; 16];
+    let mut low = [0; 8];
     high.copy_from_slice(&bytes[..16]);
     low[..SHORT_BYTES_MAX - 16].copy_from_slice(&bytes[16..]);
     (u128::from_be_bytes(high), u64::from_be_bytes(low))

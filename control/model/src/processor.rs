@@ -122,7 +122,8 @@ impl Processor {
             |name: &&str| others.iter().chain([&self]).all(|other| other.usable_models.contains(*name));
         let Some(name) = MODELS.into_iter().find(is_usable) else { return self.host() };
         let is_common = |feature: &&String| others.iter().all(|other| other.features.contains(*feature));
-        let (name, features) = (name.into(), self.features.iter().filter(is_common).cloned().collect());
+        let name = name.into();
+        let features = self.features.iter().filter(is_common).cloned().collect();
         match machine {
             Some(machine) => GuestCpu::Pinned { name, features, machine, is_emulated: self.is_emulated },
             None => GuestCpu::Model { name, features },

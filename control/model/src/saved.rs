@@ -190,7 +190,8 @@ impl SavedSettings {
                 needs.entry(served).and_modify(|subjects| subjects.push(record.subject));
             }
         }
-        let (mut found, mut next) = (BTreeSet::new(), seeds.to_vec());
+        let mut found = BTreeSet::new();
+        let mut next = seeds.to_vec();
         while let Some(subject) = next.pop() {
             found.insert(subject);
             next.extend(needs.remove(&subject).unwrap_or_default());

@@ -90,7 +90,8 @@ pub fn opened<T: HasSecrets + Clone, E>(
     value: &T,
     open: impl Fn(&[u8]) -> Result<Vec<u8>, E>,
 ) -> Result<T, E> {
-    let (mut value, mut failure) = (value.clone(), None);
+    let mut value = value.clone();
+    let mut failure = None;
     value.replace_secrets(&mut |secret| {
         is_sealed(secret).then(|| open(secret))?.map_err(|error| failure = Some(error)).ok()
     });

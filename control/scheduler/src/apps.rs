@@ -164,7 +164,8 @@ impl<'a> Placeable<'a> for NewInstance<'a> {
     }
 
     fn rank(self, board: &Board<'a>, slot: &Slot<'_>) -> Self::Rank {
-        let (status, node) = (self.app.status, slot.node.id);
+        let status = self.app.status;
+        let node = slot.node.id;
         let zones = status.web_of(self.release).filter_map(|(_, instance)| board.slot(instance.node));
         let zone_mates = zones.filter(|other| other.zone == slot.zone).count();
         let has_failed = status.failures.as_ref().is_some_and(|failures| failures.node == node);
@@ -317,7 +318,8 @@ impl<'a> Plan<'_, 'a> {
     }
 
     fn scale(&self) -> Option<AppStep> {
-        let (status, scale) = (self.app.status, self.app.spec.scale);
+        let status = self.app.status;
+        let scale = self.app.spec.scale;
         let web = self.web_of(status.live);
         if scale.min == scale.max || status.next.is_some() || web.is_empty() {
             return None;
@@ -345,7 +347,8 @@ impl<'a> Plan<'_, 'a> {
     }
 
     fn cron(&self) -> Option<AppStep> {
-        let (status, now) = (self.app.status, self.round.view.now);
+        let status = self.app.status;
+        let now = self.round.view.now;
         status.live.filter(|live| self.app.spec.power == Power::Running && self.has_data(*live))?;
         self.app.spec.cron.iter().find_map(|(name, job)| {
             let after = Timestamp(now.0.saturating_sub(CRON_LATE_MS)).max(*status.cron_handled.get(name)?);

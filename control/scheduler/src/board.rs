@@ -90,7 +90,8 @@ impl<'a> Board<'a> {
         // Both maps have one entry per node, ordered by node id.
         let slots = state.nodes.values().zip(&state.derived.allocated).map(|(node, (id, allocated))| {
             assert_eq!(node.id, *id, "each node has its sum");
-            let (name, next) = (&node.profile.zone, zones.len());
+            let name = &node.profile.zone;
+            let next = zones.len();
             let at = zones.binary_search_by(|(zone, _)| (*zone).cmp(name)).unwrap_or_else(|at| {
                 zones.insert(at, (name, next));
                 at
@@ -99,8 +100,10 @@ impl<'a> Board<'a> {
             Slot { node, offered: state.offered(node), free: state.free_beside(node, *allocated), zone }
         });
         let slots: Vec<Slot<'_>> = slots.collect();
-        let (lifted, bound) = (BTreeSet::new(), BTreeMap::new());
-        let (order, copies) = (None, BTreeMap::new());
+        let lifted = BTreeSet::new();
+        let bound = BTreeMap::new();
+        let order = None;
+        let copies = BTreeMap::new();
         let looks_left = slots.len() * LOOKS_PER_NODE;
         Self {
             state,
@@ -128,7 +131,8 @@ impl<'a> Board<'a> {
             return None;
         }
         self.put_in_order(vm.spec.image);
-        let (board, zone_mates) = (&*self, self.zone_mates(vm));
+        let board = &*self;
+        let zone_mates = self.zone_mates(vm);
         let mut walk = Walk { board, vm, zone_mates, skip: &skip, best: None };
         if let Some([held, assigned]) = board.copies.get(&vm.spec.image) {
             walk.through(held, ImageDistance::Held);
@@ -150,8 +154,11 @@ impl<'a> Board<'a> {
 
     /// Finds the best node by checking every node.
     fn best_of_all(&mut self, vm: &'a Vm, skip: impl Fn(NodeId) -> bool) -> Option<NodeId> {
-        let (needs, zone_mates, image) = (self.needs(vm), self.zone_mates(vm), self.image_of(vm));
-        let (mut best, mut looks): (Option<Rank>, _) = (None, self.slots.len().div_ceil(GLANCES_PER_LOOK));
+        let needs = self.needs(vm);
+        let zone_mates = self.zone_mates(vm);
+        let image = self.image_of(vm);
+        let mut best: Option<Rank> = None;
+        let mut looks: _ = self.slots.len().div_ceil(GLANCES_PER_LOOK);
         for slot in self.slots.iter().filter(|slot| slot.free.holds(needs)) {
             looks += 1;
             // First rank the node as if it had the image. If it loses even then, the image lookup can be skipped.

@@ -169,7 +169,8 @@ fn replacement(
     if !status.can_fail_over(database, is_there) {
         return None;
     }
-    let (known, member) = (node(primary)?, status.members.get(&primary)?);
+    let known = node(primary)?;
+    let member = status.members.get(&primary)?;
     let is_lost = round.is_lost(known);
     let fails_for = round.view.now.since_ms(member.since);
     let is_failing = member.phase == MemberPhase::Failing

@@ -58,7 +58,8 @@ impl Round<'_> {
         match node.liveness {
             Liveness::Up => node.draining,
             Liveness::Down { since, .. } => {
-                let (settings, now) = (&self.state.settings, self.view.now);
+                let settings = &self.state.settings;
+                let now = self.view.now;
                 now.since_ms(since) >= u64::from(settings.rebuild_delay_s) * 1000
                     && !settings.is_in_maintenance(now)
             }

@@ -48,7 +48,8 @@ pub fn explain(state: &State, vm: VmId, now: Timestamp) -> Option<Explanation> {
 /// Explains where a volume's replicas or a database's members are, and why there are no more. Returns `None`
 /// for other kinds.
 pub fn explain_copies(state: &State, key: ResourceKey) -> Option<CopiesExplanation> {
-    let (copies, board) = (Replicated::find(state, key)?, Board::new(state));
+    let copies = Replicated::find(state, key)?;
+    let board = Board::new(state);
     let nodes = verdicts(&board, |slot| match copies.has_copy_on(slot.node.id) {
         // Skip the capacity checks: an existing replica already has its space on this node, and stays if the
         // node is only cordoned.
@@ -64,8 +65,10 @@ pub fn explain_copies(state: &State, key: ResourceKey) -> Option<CopiesExplanati
 
 /// Explains where an application's instances are, and why a needed one has no node.
 pub fn explain_app(state: &State, id: ResourceId) -> Option<CopiesExplanation> {
-    let (app, board) = (state.app(id)?, Board::new(state));
-    let (name, status) = (&app.resource.name, app.status);
+    let app = state.app(id)?;
+    let board = Board::new(state);
+    let name = &app.resource.name;
+    let status = app.status;
     let Some((number, release)) = status.next.or(status.live).zip(status.newest()) else {
         let summary = format!("{name} has no release that works.");
         let remedy = Some(format!("See `scpctl app releases {name}` and `scpctl app logs {name}`."));
@@ -93,7 +96,8 @@ pub fn explain_app(state: &State, id: ResourceId) -> Option<CopiesExplanation> {
     let places: Vec<&str> =
         placed.filter_map(|instance| Some(state.nodes.get(&instance.node)?.profile.name.as_str())).collect();
     let on = if places.is_empty() { String::new() } else { format!(", on {}", places.join(", ")) };
-    let (phase, count) = (release.phase.word(), places.len());
+    let phase = release.phase.word();
+    let count = places.len();
     let mut summary =
         format!("Release {number} of {name} is {phase}, with {count} of {wanted} instances{on}.");
     let is_stuck = count < wanted && nodes.iter().all(|verdict| verdict.obstacle.is_some());
@@ -112,7 +116,9 @@ fn judge_copies<'a>(
     copies: Replicated<'a>,
     nodes: &[NodeVerdict],
 ) -> (String, Option<String>) {
-    let (state, name, wanted) = (board.state(), &copies.resource.name, copies.wanted());
+    let state = board.state();
+    let name = &copies.resource.name;
+    let wanted = copies.wanted();
     let (is_lost, word) = match copies.data {
         Data::Volume(_, status) => (status.is_lost(), "copies"),
         Data::Database(_, status) => (status.is_lost(), "members"),
@@ -163,7 +169,8 @@ fn judge_copies<'a>(
 /// If members of a database fail on nodes that are up: how many members work, and a sentence for each failure.
 fn failing_members(copies: Replicated<'_>, holders: &[&NodeVerdict]) -> Option<(usize, String)> {
     let Data::Database(_, status) = copies.data else { return None };
-    let (mut working, mut causes) = (0, String::new());
+    let mut working = 0;
+    let mut causes = String::new();
     for holder in holders.iter().filter(|holder| holder.obstacle != Some(Obstacle::Down)) {
         let member = status.members.get(&holder.node)?;
         match member.phase {

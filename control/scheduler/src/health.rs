@@ -71,7 +71,8 @@ pub(crate) fn health(state: &State, view: &View, room: usize) -> Vec<Command> {
         let node = known.id;
         match suspicions.get(&node) {
             Some(suspicion) if settled && known.is_up() && node != view.me => {
-                let (enough, evidence) = (is_enough(state, view, suspicion), &suspicion.evidence);
+                let enough = is_enough(state, view, suspicion);
+                let evidence = &suspicion.evidence;
                 enough.then(|| Command::MarkNodeDown(MarkNodeDown { node, evidence: evidence.clone() }))
             }
             Some(_) => None,

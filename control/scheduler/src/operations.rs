@@ -18,7 +18,8 @@ pub(crate) fn operations(round: &Round<'_>, room: usize) -> Vec<Command> {
 }
 
 fn reassign(round: &Round<'_>, operation: &Operation) -> Option<OperationChange> {
-    let (state, Operation { epoch, runner, changed_at, .. }) = (round.state, operation);
+    let state = round.state;
+    let Operation { epoch, runner, changed_at, .. } = operation;
     let is_lost = state.nodes.get(runner).is_none_or(|node| round.is_lost(node));
     if !is_lost && round.view.now.since_ms(round.view.leader_since.max(*changed_at)) < SILENT_MS_MAX {
         return None;

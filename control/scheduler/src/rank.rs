@@ -79,7 +79,8 @@ impl Rank {
 pub(crate) const PARTS: u64 = 1_000_000;
 
 fn taken_ppm(free: u64, offered: u64) -> u64 {
-    let (taken, offered) = (offered.saturating_sub(free), offered.max(1));
+    let taken = offered.saturating_sub(free);
+    let offered = offered.max(1);
     match taken.checked_mul(PARTS) {
         Some(parts) => parts / offered,
         None => u64::try_from(u128::from(taken) * u128::from(PARTS) / u128::from(offered))

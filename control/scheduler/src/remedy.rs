@@ -159,7 +159,8 @@ fn add_disk<'a>(board: &Board<'a>, unit: impl Placeable<'a>) -> Option<String> {
     };
     let slots = unit.candidates(board).filter(|_| unit.uses_added_disks(board));
     let best = slots.filter(lacks_disk).min_by_key(|slot| unit.rank(board, slot))?;
-    let (name, needs) = (&best.node.profile.name, unit.needs(board).disk_mib);
+    let name = &best.node.profile.name;
+    let needs = unit.needs(board).disk_mib;
     Some(format!(
         "Add a disk with room for {needs} MiB to {name}. Those that it has and does not use: `scpctl storage add {name}`."
     ))
@@ -199,7 +200,8 @@ fn add_node<'a, P: Placeable<'a>>(board: &Board<'a>, unit: P) -> String {
     let too_large = !largest.clone().any(|slot| slot.offered.holds(needs));
     match largest.max_by_key(|slot| (slot.offered.memory_mib, slot.offered.vcpus)) {
         Some(slot) if too_large => {
-            let (name, offered) = (&slot.node.profile.name, slot.offered);
+            let name = &slot.node.profile.name;
+            let offered = slot.offered;
             format!(
                 "No node is that large: {name} has {} vCPUs, {} MiB of memory and {} MiB of disk in all. \
                  Choose a smaller {}, or add a node{zone} with {size}: {join}.",

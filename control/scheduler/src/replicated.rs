@@ -98,7 +98,8 @@ impl<'a> Replicated<'a> {
         round: &Round<'a>,
         board: &mut Board<'a>,
     ) -> Option<Command> {
-        let (unit, wanted) = (self.unit(), self.wanted());
+        let unit = self.unit();
+        let wanted = self.wanted();
         let stays = |replica: &&Replica| self.stays(replica, round);
         let staying = replicas.iter().filter(stays).count();
         let is_unready = |node| round.is_suspected(node) || round.state.evictions.contains_key(&(node, unit));
@@ -203,7 +204,8 @@ impl<'a> Placeable<'a> for Replicated<'a> {
     }
 
     fn obstacle(self, board: &Board<'a>, slot: &Slot<'_>) -> Option<Obstacle> {
-        let (state, id) = (board.state(), self.resource.id);
+        let state = board.state();
+        let id = self.resource.id;
         match self.data {
             Data::Volume(volume, _) => {
                 feasibility::obstacle_of_replica(state, id, volume, slot.node, slot.room())

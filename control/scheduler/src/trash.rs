@@ -25,7 +25,8 @@ const REMOVAL_MS_MAX: u64 = 60_000;
 /// Plans the purges from the trash. `planned` holds this round's other commands, including the rebuilds that
 /// wait for their turn.
 pub(crate) fn trash<'a>(round: &Round<'_>, mut planned: impl Iterator<Item = &'a Command>) -> Vec<Command> {
-    let (state, now) = (round.state, round.view.now);
+    let state = round.state;
+    let now = round.view.now;
     if state.trash().next().is_none() {
         return Vec::new();
     }

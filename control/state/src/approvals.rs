@@ -274,8 +274,8 @@ impl State {
             Command::SetDataRules(set) => (Guarded::LoosenPolicy, self.loosened(set, &title)?),
             Command::SetDataClass(set) => {
                 let or_project = |class: Option<DataClass>| class.unwrap_or(self.class_of_project(project));
-                let (before, after) =
-                    (or_project(self.residency.data_classes.get(&subject).copied()), or_project(set.class));
+                let before = or_project(self.residency.data_classes.get(&subject).copied());
+                let after = or_project(set.class);
                 (after < before)
                     .then(|| (Guarded::LoosenPolicy, format!("declare {title} to be {after} data")))?
             }
@@ -373,8 +373,8 @@ impl State {
 
     /// Describes a vault change that sends more data to a partner city, or retains fewer backups there.
     fn changed_vault(&self, change: &ChangeVault) -> Option<(Guarded, String)> {
-        let (city, before) =
-            (&change.city, self.residency.vaults.get(&change.city).map(|vault| &vault.settings));
+        let city = &change.city;
+        let before = self.residency.vaults.get(&change.city).map(|vault| &vault.settings);
         let after = match &change.change {
             VaultChange::Set(after) => after,
             VaultChange::Remove => {
@@ -407,10 +407,8 @@ impl State {
     /// change lets the data of one of its projects be in that country, or stay there longer.
     fn legal_basis_needs(&self, set: SetLegalBasis) -> Vec<ApprovalNeed> {
         let SetLegalBasis { country, basis } = set;
-        let (before, after) = (
-            self.law_in(country),
-            Location { country, basis: basis.unwrap_or_else(|| LegalBasis::of(country)) },
-        );
+        let before = self.law_in(country);
+        let after = Location { country, basis: basis.unwrap_or_else(|| LegalBasis::of(country)) };
         let opens = |rules: &DataRules| {
             let allows = |class, at, time| self.breaks(rules, Some(class), at, time).is_none();
             let ends = if let LegalBasis::Adequacy { ends: Some(day) } = before.basis {

@@ -138,7 +138,8 @@ impl AuditNote {
             None => (state.name_of(subject), state.project_of(subject)),
         };
         let project = project.or_else(|| concerned(command));
-        let (who, name) = (state.name_of(who).cloned(), name.cloned());
+        let who = state.name_of(who).cloned();
+        let name = name.cloned();
         Self {
             who,
             token,

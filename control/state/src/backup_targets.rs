@@ -123,7 +123,8 @@ impl State {
             TargetLocation::Folder { .. } | TargetLocation::Sftp { .. } | TargetLocation::S3 { .. } => None,
         };
         let project = project?;
-        let (parts, own) = (self.parts_of_project(project), self.vault_class(project));
+        let parts = self.parts_of_project(project);
+        let own = self.vault_class(project);
         let highest = own.max(self.class_of_parts(&parts).unwrap_or_default());
         if let Some(treaty) = treaty.filter(|treaty| highest > treaty.data) {
             return Some(message::class_beyond_treaty(highest, treaty.data));

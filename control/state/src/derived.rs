@@ -163,7 +163,8 @@ fn machines(state: &mut State, gathered: &mut Gathered) -> Result<(), String> {
 fn vms(state: &mut State, gathered: &mut Gathered) -> Result<(), String> {
     for vm in state.compute.vms.clone().values() {
         gathered.name(NameScope::Vms(vm.spec.project), &vm.spec.name, Subject::Vm(vm.id));
-        let (takes, counts) = (state.takes(vm), state.counts(vm));
+        let takes = state.takes(vm);
+        let counts = state.counts(vm);
         let usage = state.derived.usage.get_mut(&vm.spec.project);
         let usage = usage.ok_or_else(|| format!("vm {} is of no project", vm.id))?;
         usage.vms += 1;

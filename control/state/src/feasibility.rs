@@ -109,7 +109,8 @@ pub fn obstacle_of_member(
     room: Room,
 ) -> Option<Obstacle> {
     let missing = || {
-        let (engine, recipe) = (database.engine, database.recipe());
+        let engine = database.engine;
+        let recipe = database.recipe();
         if state.level >= Level::FOURTH && node.app_support.suite.is_some() {
             let is_built = state.root_archive(&recipe.into()).is_some() && has_sandboxes(node);
             return (!is_built && !state.node_has(node, recipe)).then(|| no_root(node, &recipe.into()));
@@ -270,10 +271,14 @@ pub fn shortage(needs: Resources, Room { offered, free }: Room) -> Option<Obstac
         return Some(Obstacle::Vcpus { needs: needs.vcpus, free: free.vcpus, total: offered.vcpus });
     }
     if needs.memory_mib > free.memory_mib {
-        let (needs, free, total) = (needs.memory_mib, free.memory_mib, offered.memory_mib);
+        let needs = needs.memory_mib;
+        let free = free.memory_mib;
+        let total = offered.memory_mib;
         return Some(Obstacle::Memory { needs, free, total });
     }
-    let (needs, free, total) = (needs.disk_mib, free.disk_mib, offered.disk_mib);
+    let needs = needs.disk_mib;
+    let free = free.disk_mib;
+    let total = offered.disk_mib;
     (needs > free).then_some(Obstacle::Disk { needs, free, total })
 }
 

@@ -53,7 +53,9 @@ impl State {
         data_bytes: u64,
         measured_mib: impl Fn(NodeId, Option<DiskId>) -> Option<u64>,
     ) -> Result<(), Rejection> {
-        let (unit, data_mib, mut most) = (Unit::Replica(volume), data_bytes.div_ceil(1 << 20), None::<u64>);
+        let unit = Unit::Replica(volume);
+        let data_mib = data_bytes.div_ceil(1 << 20);
+        let mut most = None::<u64>;
         for node in self.nodes.values().filter(|node| feasibility::refusal(node).is_none()) {
             if feasibility::ban(self, Holding::Unit(unit), node).is_some() {
                 continue;

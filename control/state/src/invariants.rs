@@ -195,7 +195,8 @@ fn references_lead_somewhere(state: &State) -> Verdict {
 fn derived_is_what_a_recount_gives(state: &State) -> Verdict {
     let mut counted = state.clone();
     derived::rebuild(&mut counted)?;
-    let (kept, counted) = (&state.derived, &counted.derived);
+    let kept = &state.derived;
+    let counted = &counted.derived;
     ensure(kept == counted, || format!("kept {kept:?}, counted {counted:?}"))
 }
 

@@ -83,7 +83,8 @@ impl State {
                 || matches!(copy.place, CopyPlace::Project { .. })
         });
         let broken = transfers.filter_map(|(number, copy)| {
-            let (forbidden, kind) = (self.copy_breaks(copy, project, rules, self.time)?, copy.content.word());
+            let forbidden = self.copy_breaks(copy, project, rules, self.time)?;
+            let kind = copy.content.word();
             Some(format!("copy {number} of {kind} {}, {} ({forbidden})", copy.name, copy.place))
         });
         broken.collect()
@@ -124,7 +125,8 @@ impl State {
     /// Records an outside copy of an object whose data was exported or transferred to `place`. Repeating that
     /// adds no entry.
     pub(crate) fn record_departure(&mut self, subject: Subject, place: CopyPlace, country: Option<Country>) {
-        let (content, parts) = (CopyContent::Object(subject), self.parts_of_copy(subject));
+        let content = CopyContent::Object(subject);
+        let parts = self.parts_of_copy(subject);
         let class = self.class_of_parts(&parts);
         let is_same = |copy: &OutsideCopy| {
             (copy.content, &copy.place, copy.country, copy.class) == (content, &place, country, class)
@@ -133,7 +135,8 @@ impl State {
             return;
         }
         let Some(name) = self.name_of(subject).cloned() else { return };
-        let (project, since) = (self.with_name(self.project_of(subject)), self.time);
+        let project = self.with_name(self.project_of(subject));
+        let since = self.time;
         self.add_outside(OutsideCopy { content, name, project, class, place, country, since, end: None });
     }
 

@@ -83,7 +83,8 @@ impl State {
         &self,
         account: &ExternalAccount,
     ) -> (BTreeSet<CityRole>, BTreeMap<ProjectId, ProjectRole>) {
-        let (mut city_roles, mut grants) = (BTreeSet::new(), BTreeMap::new());
+        let mut city_roles = BTreeSet::new();
+        let mut grants = BTreeMap::new();
         let mapping = self.provider(&account.provider).into_iter().flat_map(|provider| &provider.roles);
         for (_, role) in mapping.filter(|(group, _)| account.groups.contains(group)) {
             match *role {

@@ -67,7 +67,10 @@ impl State {
     /// Why the node cannot be removed yet: it has data or workloads, or has yet to remove some. `None` if it
     /// can.
     pub fn hold(&self, node: NodeId) -> Option<Hold> {
-        let (mut vms, mut replicas, mut members, mut instances) = (0, 0, 0, 0);
+        let mut vms = 0;
+        let mut replicas = 0;
+        let mut members = 0;
+        let mut instances = 0;
         for unit in self.units_on(node) {
             match unit {
                 Unit::Vm(_) => vms += 1,

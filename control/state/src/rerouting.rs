@@ -56,7 +56,8 @@ impl State {
             let removed = || vec![message::remove_outbound_proxy()];
             changes.extend(after.outbound_proxy.as_ref().map_or_else(removed, describe_proxy));
         }
-        let (old, new) = (&before.registries, &after.registries);
+        let old = &before.registries;
+        let new = &after.registries;
         let mirrors = [
             ("pypi", &old.pypi, &new.pypi),
             ("npm", &old.npm, &new.npm),

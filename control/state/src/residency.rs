@@ -268,7 +268,8 @@ impl State {
             let Some(at) = self.nodes.get(node).map(|node| self.location(node)) else { continue };
             let own = parts.into_iter().filter(|part| part.project == project);
             let forbidden = own.filter_map(|part| self.breaks(rules, part.class, at, self.time)).next();
-            let (node, holding) = (*node, *holding);
+            let node = *node;
+            let holding = *holding;
             found.extend(forbidden.map(|forbidden| Misplaced { node, holding, forbidden }));
         }
         found
@@ -383,7 +384,9 @@ impl State {
     pub(crate) fn end_holding(&mut self, holding: Holding, node: NodeId) {
         let Some(mut held) = self.residency.holdings.remove(&(node, holding)) else { return };
         let Some(known) = self.nodes.get(&node) else { return };
-        let (node_name, location, until) = (known.profile.name.clone(), self.location(known), self.time);
+        let node_name = known.profile.name.clone();
+        let location = self.location(known);
+        let until = self.time;
         // Merge successive instances of an application into one entry, or a cron job would push all other
         // history out.
         if let Holding::Unit(unit @ Unit::Instance(_)) = holding {

@@ -42,7 +42,8 @@ impl State {
             return Ok(());
         }
         let Some((_, project)) = created(command) else { return Ok(()) };
-        let (subject, retired) = (subject_of(command), &self.tenancy.retired_ids);
+        let subject = subject_of(command);
+        let retired = &self.tenancy.retired_ids;
         let is_retired = match subject {
             _ if matches!(command, Command::CreateProject(CreateProject { id: CITY_KEY, .. })) => true,
             // A new project with this id would own the deleted project's backups, without being bound by its

@@ -108,7 +108,8 @@ impl State {
     }
 
     pub fn saved_project(&self, id: ProjectId) -> Option<SavedRecord> {
-        let (tenancy, project) = (&self.tenancy, self.tenancy.projects.get(&id)?);
+        let tenancy = &self.tenancy;
+        let project = self.tenancy.projects.get(&id)?;
         let quota_of = |kind: Kind| Some((kind, *tenancy.resource_quotas.get(&(id, kind))?));
         let saved = SavedProject {
             department: tenancy.departments.get(&project.department)?.name.clone(),
@@ -162,7 +163,8 @@ impl State {
     }
 
     fn saved_resource(&self, resource: &Resource) -> Option<SavedRecord> {
-        let (mut spec, mut code) = (resource.spec.clone(), None);
+        let mut spec = resource.spec.clone();
+        let mut code = None;
         match &mut spec {
             Spec::Port(_) if self.derived.instance_ports.contains_key(&resource.id) => return None,
             Spec::App(app) => {
@@ -174,7 +176,9 @@ impl State {
             Spec::Alert(alert) => alert.told.clear(),
             // Do not save a database's keys and backup history, because a restored database gets its own.
             Spec::Database(it) => {
-                (it.secret, it.encryption, it.from) = (Digest::default(), Encryption::Off, None);
+                it.secret = Digest::default();
+                it.encryption = Encryption::Off;
+                it.from = None;
                 (it.former_versions, it.restored_at) = (Vec::new(), Timestamp(0));
                 it.main_schema = self.main_schema(resource.id).cloned();
             }

@@ -42,7 +42,8 @@ impl State {
 
     /// The distinct secrets of a record that are not sealed, in the order of their first occurrence.
     pub fn clear_secrets_of(&self, holder: &SecretHolder) -> Vec<&[u8]> {
-        let (all, mut seen) = (self.secrets_of(holder).map(|(_, all)| all), BTreeSet::new());
+        let all = self.secrets_of(holder).map(|(_, all)| all);
+        let mut seen = BTreeSet::new();
         all.into_iter().flatten().filter(|value| secret::is_clear(value) && seen.insert(*value)).collect()
     }
 

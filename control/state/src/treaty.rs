@@ -141,7 +141,8 @@ pub fn accept(
     let mut document = read(text)?;
     document.check(signer)?;
     let own = signer.party(controller.unwrap_or_default());
-    let (offered, with) = (&document.offered, document.terms.with.clone());
+    let offered = &document.offered;
+    let with = document.terms.with.clone();
     let is_ours = |party: &Party| party.id == own.id;
     let other = match &document.accepted {
         None if is_ours(offered) => return Err(TreatyError::OwnOffer(with)),
@@ -156,7 +157,8 @@ pub fn accept(
         Some(accepted) if is_ours(accepted) => offered.clone(),
         Some(accepted) if is_ours(offered) => accepted.clone(),
         Some(accepted) => {
-            let (first, second) = (offered.city.clone(), accepted.city.clone());
+            let first = offered.city.clone();
+            let second = accepted.city.clone();
             return Err(TreatyError::NotOurs(first, second, own.city.clone()));
         }
     };
@@ -251,7 +253,8 @@ fn write_party(text: &mut String, role: &str, party: &Party) {
     let string = |text: &str| Value::from(text).to_string();
     let addresses: Vec<String> = party.addresses.iter().map(ToString::to_string).collect();
     let Party { city, country, id, key, .. } = party;
-    let (controller, authority) = (string(&party.controller), party.authority.trim());
+    let controller = string(&party.controller);
+    let authority = party.authority.trim();
     write!(
         text,
         "\n[{role}]\ncity = {}\ncountry = \"{country}\"\n# Who answers for the data there.\ncontroller = {controller}\nid = \

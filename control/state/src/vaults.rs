@@ -79,7 +79,8 @@ impl State {
         };
         let mut parts = self.parts_of_subject(subject);
         parts.push(Part { project, class: None });
-        let (own, highest) = (self.vault_class(project), self.class_of_parts(&parts).unwrap_or_default());
+        let own = self.vault_class(project);
+        let highest = self.class_of_parts(&parts).unwrap_or_default();
         if own.max(highest) > treaty.data {
             return Some(format!("it has {} data, and the treaty covers {}", own.max(highest), treaty.data));
         }

@@ -31,7 +31,8 @@ impl Account {
     pub(crate) fn parse(stated: &str, passwd: &str, group: &str) -> io::Result<Self> {
         let (name, group_name) = stated.split_once(':').unwrap_or((stated, ""));
         let name = if name.is_empty() { "0" } else { name };
-        let (users, groups) = (rows(passwd, 6), rows(group, 4));
+        let users = rows(passwd, 6);
+        let groups = rows(group, 4);
         let row = users.iter().find(|row| row[0] == name || row[2] == name);
         let id = |text: &str| text.parse().ok().map(sandbox_id);
         let unknown = |file: &str| {

@@ -95,7 +95,8 @@ pub(crate) fn hosts(order: &EnsureInstance) -> String {
 
 /// Creates the network of a web instance, or connects a task to it.
 pub(crate) async fn ensure(spec: &Spec) -> io::Result<()> {
-    let (order, outer) = (&spec.order, spec.order.key.namespace());
+    let order = &spec.order;
+    let outer = spec.order.key.namespace();
     if !is_needed(order) {
         return Ok(());
     }
@@ -214,7 +215,8 @@ pub(crate) fn running_instance(spec: &Spec) -> io::Result<Option<InstanceKey>> {
 
 async fn join(spec: &Spec) -> io::Result<()> {
     let Some(outer) = running_instance(spec)?.map(InstanceKey::namespace) else { return Ok(()) };
-    let (inner, mut result) = (spec.order.key.namespace(), Ok(()));
+    let inner = spec.order.key.namespace();
+    let mut result = Ok(());
     // This link exists only if an earlier attempt left it.
     let _ = ip(&format!("-n {inner} link delete {TASK_CARD}")).await;
     for host in TASKS {

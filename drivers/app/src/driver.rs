@@ -84,7 +84,8 @@ impl Instances {
     /// Creates the instance's network, with a new veth pair, and starts its supervisor. If the instance
     /// already exists, only returns its state.
     pub async fn ensure(&self, order: &EnsureInstance, inputs: &Inputs) -> io::Result<InstanceFact> {
-        let (key, paths) = (order.key, self.config.instance(order.key));
+        let key = order.key;
+        let paths = self.config.instance(order.key);
         let _claim = self.claim(key).await;
         if let Some(run) = state(&paths)? {
             return Ok(InstanceFact { key, run });
@@ -286,7 +287,8 @@ impl Instances {
     /// Connects to the terminal of a `Work::Terminal`, which takes one connection. Closing it ends the command; shutting
     /// down only its writing half sends the end of input.
     pub async fn attach(&self, key: InstanceKey) -> io::Result<UnixStream> {
-        let (paths, deadline) = (self.config.instance(key), Instant::now() + self.config.limits.attach);
+        let paths = self.config.instance(key);
+        let deadline = Instant::now() + self.config.limits.attach;
         loop {
             match state(&paths)? {
                 Some(InstanceRun::Starting) if Instant::now() < deadline => {}
@@ -342,7 +344,8 @@ impl Instances {
 
     fn write_spec(&self, order: &EnsureInstance, inputs: &Inputs) -> io::Result<Spec> {
         let _store = lock(&self.store);
-        let (config, paths) = (self.config.clone(), self.config.instance(order.key));
+        let config = self.config.clone();
+        let paths = self.config.instance(order.key);
         self.make_dirs()?;
         make_private_dir(&paths.data)?;
         let first_id = self.first_id(order.key.app)?;

@@ -57,7 +57,9 @@ struct Rate {
 impl Log {
     pub(crate) fn new(spec: &Spec) -> Self {
         let order = &spec.order;
-        let (source, release, epoch) = (order.label.clone(), order.release, order.key.epoch.0);
+        let source = order.label.clone();
+        let release = order.release;
+        let epoch = order.key.epoch.0;
         Self {
             file: spec.config.logs.join(order.key.app.to_string()).join(FILE),
             template: LogLine { time_us: 0, source, release, epoch, text: String::new() },
@@ -79,7 +81,8 @@ impl Log {
 
     /// Logs a line from the platform itself. It is never dropped, so the caller must limit the rate.
     pub(crate) fn note(&self, text: &str) {
-        let (mut rate, mut batch) = (lock(&self.rate), Vec::new());
+        let mut rate = lock(&self.rate);
+        let mut batch = Vec::new();
         self.encode_dropped(&mut rate, &mut batch);
         self.encode(&mut rate, self.bounded(format!("[scp] {text}").as_bytes()), &mut batch);
         self.append(&batch);
@@ -87,7 +90,8 @@ impl Log {
 
     /// Copies a process's output until its end.
     pub(crate) async fn capture(&self, mut output: impl AsyncRead + Unpin) {
-        let (mut chunk, mut line) = (vec![0; 16 << 10], Vec::new());
+        let mut chunk = vec![0; 16 << 10];
+        let mut line = Vec::new();
         while let Ok(length @ 1..) = output.read(&mut chunk).await {
             self.write_output(&chunk[..length], &mut line);
             if lock(&self.rate).bytes >= BYTES_A_SECOND_MAX {
@@ -100,10 +104,12 @@ impl Log {
 
     /// Logs a chunk of output. `line` carries an incomplete line over from the previous call.
     fn write_output(&self, output: &[u8], line: &mut Vec<u8>) {
-        let (mut rate, mut batch) = (lock(&self.rate), Vec::new());
+        let mut rate = lock(&self.rate);
+        let mut batch = Vec::new();
         let second = now_us() / 1_000_000;
         if second != rate.second {
-            (rate.second, rate.bytes) = (second, 0);
+            rate.second = second;
+            rate.bytes = 0;
             self.encode_dropped(&mut rate, &mut batch);
         }
         for piece in output.split_inclusive(|byte| *byte == b'\n') {
@@ -230,7 +236,8 @@ pub(crate) fn read(dir: &Path, since_us: u64, limit: usize) -> Vec<LogLine> {
     // Open each file before its rotated predecessor, so that a concurrent rotation shows a file twice instead
     // of hiding it.
     names.sort();
-    let (mut lines, mut seen) = (Vec::new(), Vec::new());
+    let mut lines = Vec::new();
+    let mut seen = Vec::new();
     for file in names.iter().filter_map(|name| File::open(dir.join(name)).ok()).collect::<Vec<_>>() {
         let Ok(metadata) = file.metadata() else { continue };
         if !seen.contains(&metadata.ino()) {
@@ -244,7 +251,8 @@ pub(crate) fn read(dir: &Path, since_us: u64, limit: usize) -> Vec<LogLine> {
 
 /// Reads backwards, so that following a log costs little. Returns the newest first, and skips damaged lines.
 fn read_end(file: &File, mut end: u64, mut since_us: u64, limit: usize) -> Vec<LogLine> {
-    let (mut lines, mut rest) = (Vec::<LogLine>::new(), Vec::new());
+    let mut lines = Vec::<LogLine>::new();
+    let mut rest = Vec::new();
     while end > 0 {
         let start = end.saturating_sub(READ_BYTES as u64);
         let mut chunk = vec![0; (end - start) as usize];

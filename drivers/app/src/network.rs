@@ -49,7 +49,8 @@ pub(crate) async fn replace_table(namespace: &str, table: &str, chains: &[String
 /// Sets up the instance's network. An existing namespace is kept, because the router may have it open. The
 /// NIC is always recreated, so that its outer end is where the caller expects it.
 pub(crate) async fn ensure(spec: &Spec) -> io::Result<()> {
-    let (key, name) = (spec.order.key, spec.order.key.namespace());
+    let key = spec.order.key;
+    let name = spec.order.key.namespace();
     if Namespace::open(&name).is_ok() {
         remove_card(key).await?;
     } else {

@@ -257,7 +257,8 @@ impl Spool {
         total: u64,
         part: &[u8],
     ) -> io::Result<()> {
-        let (dir, path) = (self.dir(replica.id.app), self.replica_file(replica));
+        let dir = self.dir(replica.id.app);
+        let path = self.replica_file(replica);
         if !dir.exists() {
             self.create(replica.id.app)?;
         }

@@ -115,7 +115,8 @@ impl Tree {
 
     /// Opens a directory, and creates what is missing of its path.
     pub(crate) fn make_dirs(&self, path: impl AsRef<Path>) -> io::Result<File> {
-        let (mut dir, mut walked) = (self.dir("")?, PathBuf::new());
+        let mut dir = self.dir("")?;
+        let mut walked = PathBuf::new();
         for name in &relative(path)? {
             walked.push(name);
             dir = match self.dir(&walked) {

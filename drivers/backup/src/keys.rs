@@ -25,7 +25,8 @@ const KEY_BYTES: usize = 16;
 /// Derives the key with which a city opens backup folders that have this passphrase. Argon2 makes guessing
 /// the passphrase from the key expensive, as restic's scrypt does for the folder itself.
 pub fn derive(city: CityId, passphrase: &str) -> String {
-    let (salt, mut key) = (format!("volume backups of {city}"), [0; KEY_BYTES]);
+    let salt = format!("volume backups of {city}");
+    let mut key = [0; KEY_BYTES];
     let derived = Argon2::default().hash_password_into(passphrase.as_bytes(), salt.as_bytes(), &mut key);
     derived.expect("the lengths are within Argon2's limits");
     data_encoding::HEXLOWER.encode(&key)
@@ -71,7 +72,8 @@ pub async fn hint(repository: &Path, password: &str) -> io::Result<Hint> {
         return Ok(Hint::Unnecessary);
     }
     for key in keys {
-        let (view, name) = (tempfile::tempdir()?, key.file_name().unwrap_or_default());
+        let view = tempfile::tempdir()?;
+        let name = key.file_name().unwrap_or_default();
         fs::create_dir(view.path().join("keys"))?;
         tokio::fs::copy(&key, view.path().join("keys").join(name)).await?;
         tokio::fs::copy(repository.join("config"), view.path().join("config")).await?;
@@ -91,7 +93,8 @@ pub async fn hint(repository: &Path, password: &str) -> io::Result<Hint> {
 /// Lists the keys, most likely first. The oldest key is the passphrase's, and the newest ones are those of
 /// current schedules.
 async fn likeliest_first(repository: &Path) -> io::Result<Vec<PathBuf>> {
-    let (mut entries, mut keys) = (tokio::fs::read_dir(repository.join("keys")).await?, Vec::new());
+    let mut entries = tokio::fs::read_dir(repository.join("keys")).await?;
+    let mut keys = Vec::new();
     while let Some(entry) = entries.next_entry().await? {
         keys.push((entry.metadata().await?.modified()?, entry.path()));
     }

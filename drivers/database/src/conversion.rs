@@ -18,7 +18,8 @@ const WORKING_MAX: Duration = Duration::from_secs(48 * 3600);
 /// conversion fails.
 pub(crate) fn check_space(site: &Site) -> io::Result<()> {
     let disk = rustix::fs::statvfs(&site.data)?;
-    let (used, free) = (disk.f_blocks - disk.f_bfree, disk.f_bavail);
+    let used = disk.f_blocks - disk.f_bfree;
+    let free = disk.f_bavail;
     if free >= used / 2 {
         return Ok(());
     }
@@ -39,7 +40,8 @@ pub(crate) async fn convert(
     locale: Option<&str>,
 ) -> io::Result<()> {
     let engine = engine_of(kind, Site { programs: target.clone(), ..site.clone() }.with_default_settings());
-    let (sandboxes, both) = (&site.sandboxes, site.run.join(format!("{}.both", sandbox.name)));
+    let sandboxes = &site.sandboxes;
+    let both = site.run.join(format!("{}.both", sandbox.name));
     let vitals = Vitals { pid: site.sandbox_pid(), ..site.vitals() };
     let stalled = || Err(io::Error::other("the conversion has stopped making progress"));
     let checked = engine_of(kind, site.clone().with_default_settings()).check_convertible().await;

@@ -108,7 +108,8 @@ impl Databases {
     pub fn new(config: Config) -> Arc<Self> {
         let (facts, events) = mpsc::channel(EVENTS_MAX);
         let sandboxes = config.paths.sandboxes();
-        let (members, events) = (Mutex::default(), Mutex::new(Some(events)));
+        let members = Mutex::default();
+        let events = Mutex::new(Some(events));
         let proxy = tokio::sync::Mutex::default();
         let nodes = watch::Sender::default();
         let trials = Arc::default();
@@ -178,7 +179,8 @@ impl Databases {
         spec: &Database,
         files: ResourceId,
     ) -> io::Result<FetchedBackup> {
-        let (password, files) = (self.secrets(name, spec)?.password, KeyName { resource: files, ..name });
+        let password = self.secrets(name, spec)?.password;
+        let files = KeyName { resource: files, ..name };
         let fetched = FetchedBackup::open(self.vaults(), &self.config.keys, files, password)?;
         fetched.discard().map(|()| fetched)
     }
@@ -191,7 +193,8 @@ impl Databases {
 
     /// Lists a database's backup files, with one request to each server. The caller limits the rate at which they are read.
     pub async fn list_archive(&self, name: KeyName, spec: &Database) -> io::Result<ArchiveListing> {
-        let (vaults, secrets) = (Vaults { is_paced: false, ..self.vaults() }, self.secrets(name, spec)?);
+        let vaults = Vaults { is_paced: false, ..self.vaults() };
+        let secrets = self.secrets(name, spec)?;
         Ok(ArchiveListing::new(vaults, name.resource, secrets).await)
     }
 
@@ -285,7 +288,8 @@ impl Databases {
         let engine = self.running_engine(id)?;
         let disk = rustix::fs::statvfs(self.config.paths.mounted(id))?;
         let mib = |blocks: u64| (blocks * disk.f_frsize) >> 20;
-        let (used_mib, storage_mib) = (mib(disk.f_blocks - disk.f_bavail), mib(disk.f_blocks));
+        let used_mib = mib(disk.f_blocks - disk.f_bavail);
+        let storage_mib = mib(disk.f_blocks);
         Ok(Activity { used_mib, storage_mib, ..engine.activity().await? })
     }
 
@@ -304,7 +308,8 @@ impl Databases {
         };
         let mut command = Command::new(program);
         command.arg(PROXY).arg(serde_json::to_string(&config)?);
-        let (daemon, socket) = (self.proxy_process(), paths.proxy_socket());
+        let daemon = self.proxy_process();
+        let socket = paths.proxy_socket();
         if daemon.adopt_or_kill(&command).await? {
             return Ok(());
         }
@@ -431,7 +436,8 @@ fn starting(order: &EnsureMember) -> MemberFact {
 }
 
 fn without_order(database: ResourceId, epoch: Epoch) -> MemberFact {
-    let (run, health) = (MemberRun::Starting, MemberHealth::default());
+    let run = MemberRun::Starting;
+    let health = MemberHealth::default();
     MemberFact { database, epoch, generation: 0, revision: 0, run, sequence: 0, health }
 }
 
@@ -451,7 +457,8 @@ impl Driver for Databases {
             Op::EnsureMember(order) => self.ensure(order).await,
             Op::RemoveUnit { unit: Unit::Member(id), epoch } => self.remove(*id, *epoch).await,
             Op::RemoveDisk { disk } => {
-                let (vault, disk) = (self.config.paths.vault(), *disk);
+                let vault = self.config.paths.vault();
+                let disk = *disk;
                 let moved = tokio::task::spawn_blocking(move || crate::backup::evacuate(&vault, disk)).await;
                 let moved = moved.unwrap_or_else(|error| Err(error.into())).map(|()| Vec::new());
                 moved.map_err(|error| DriverError::retryable("moving database backups off a disk", error))

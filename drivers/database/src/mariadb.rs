@@ -279,7 +279,8 @@ impl Engine for MariaDb {
     async fn create(&self, _: Option<&str>) -> io::Result<()> {
         let _ = fs::remove_dir_all(self.data());
         config::write(&self.site)?;
-        let (first, password) = (self.site.data.join("first.sql"), quoted(&self.site.password()));
+        let first = self.site.data.join("first.sql");
+        let password = quoted(&self.site.password());
         let statements = [
             "FLUSH PRIVILEGES;\n".into(),
             "DROP USER 'root'@'localhost';\n".into(),

@@ -229,17 +229,20 @@ impl Member {
                     return Ok(MemberRun::Starting);
                 }
                 let seen = self.make_primary(&*engine, order).await?;
-                let (revision, may_be_alone) = (order.revision, *may_be_alone);
+                let revision = order.revision;
+                let may_be_alone = *may_be_alone;
                 let wanted = ReplicationSpec { revision, acks, confirmed, others, may_be_alone };
                 self.lead(&*engine, order, &wanted, seen).await
             }
             Role::Replica { is_needed, .. } => {
-                (self.keeper, self.held_since) = (None, None);
+                self.keeper = None;
+                self.held_since = None;
                 self.be_replica(&*engine, order, *is_needed).await
             }
             Role::Dormant => Ok(MemberRun::Starting),
             Role::Halted => {
-                (self.keeper, self.held_since) = (None, None);
+                self.keeper = None;
+                self.held_since = None;
                 self.halt(&*engine, order).await
             }
         }
@@ -321,7 +324,9 @@ impl Member {
     }
 
     async fn start(&mut self, engine: &dyn Engine, order: &EnsureMember, mode: Mode) -> io::Result<()> {
-        (self.may_have_strays, self.has_read_log, self.log_end) = (true, false, None);
+        self.may_have_strays = true;
+        self.has_read_log = false;
+        self.log_end = None;
         self.is_outdated = false;
         self.is_engine_settled = false;
         self.pace.disturb();
@@ -434,7 +439,10 @@ impl Member {
             period,
         };
         // Drop the backup tasks and the watchdog, because they hold references to the former engine.
-        (self.site, self.keeper, self.standby, self.watchdog) = (Some(site.clone()), None, None, None);
+        self.site = Some(site.clone());
+        self.keeper = None;
+        self.standby = None;
+        self.watchdog = None;
         self.engine = Some(engine_of(order.engine, site));
         self.is_engine_settled = false;
         Ok(())

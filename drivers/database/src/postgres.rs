@@ -267,7 +267,8 @@ impl Engine for Postgres {
     }
 
     async fn reach(&self) -> io::Result<()> {
-        let (ready, port) = (self.program("pg_isready"), UPSTREAM_PORT.to_string());
+        let ready = self.program("pg_isready");
+        let port = UPSTREAM_PORT.to_string();
         self.at_upstream(&[&ready, "--host=127.0.0.1", "--port", &port, "--timeout=5"]).await.map(drop)
     }
 
@@ -298,7 +299,8 @@ impl Engine for Postgres {
         let postgres = self.program("postgres");
         let words = [&postgres, "-c", "config_file=/data/conf/postgresql.conf"];
         let answered = async {
-            let (mut lacking, began) = (0, Instant::now());
+            let mut lacking = 0;
+            let began = Instant::now();
             while self.query("SELECT 1").await.is_err()
                 && lacking < LACKING_LOOKS
                 && !self.needs_removed_log()

@@ -75,7 +75,8 @@ impl Proof {
 
     /// Call after the data was replaced. The next sequence number is then raised and reported without delay.
     pub fn reset(&mut self) {
-        (self.raised, self.reported.1) = (None, None);
+        self.raised = None;
+        self.reported.1 = None;
     }
 
     /// Whether to raise the sequence number now, because the member's log has grown. If so, the caller must

@@ -228,7 +228,8 @@ impl Proxy {
         let of_replica = endpoint.follows.and_then(|_| {
             let door = fs::read_to_string(running(&self.way.run, database).join("door")).ok()?;
             let first = process::find(door.split_once(' ')?.1.as_ref())?;
-            let (side, wanted) = (Side::Sandbox(first.as_raw_nonzero().get()), ConnectionKind::Follow);
+            let side = Side::Sandbox(first.as_raw_nonzero().get());
+            let wanted = ConnectionKind::Follow;
             let address = SocketAddr::from((Ipv4Addr::LOCALHOST, UPSTREAM_PORT));
             Some(Door { side, address, database, wanted })
         });
@@ -260,7 +261,9 @@ impl Proxy {
     }
 
     fn route(&self, database: ResourceId, wanted: ConnectionKind) -> Route {
-        let (way, known, clients) = (self.way.clone(), self.known.subscribe(), self.clients.clone());
+        let way = self.way.clone();
+        let known = self.known.subscribe();
+        let clients = self.clients.clone();
         Route { database, wanted, way, known, clients, binding: None, dialled: None }
     }
 }

@@ -92,7 +92,8 @@ impl gateway::Others for Members {
             }
             ["sequence", id, member, number] => {
                 let member = member.parse().map_err(|_| io::Error::other("this is no node"))?;
-                let (dir, number) = (self.data.join(database(id)?.to_string()), number.parse());
+                let dir = self.data.join(database(id)?.to_string());
+                let number = number.parse();
                 let stored = witness::record(dir, member, number.map_err(io::Error::other)?).await?;
                 Ok(Box::new(tokio::io::join(io::Cursor::new(stored.to_be_bytes()), tokio::io::sink())))
             }

@@ -187,7 +187,8 @@ impl Route {
     }
 
     pub(crate) fn alias(&self, id: u64) -> Alias {
-        let (key, is_cancelled) = ((self.database, id), Arc::<AtomicBool>::default());
+        let key = (self.database, id);
+        let is_cancelled = Arc::<AtomicBool>::default();
         self.clients.lock().cancelled.insert(key, is_cancelled.clone());
         Alias { clients: self.clients.clone(), key, is_cancelled }
     }

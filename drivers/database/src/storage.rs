@@ -127,7 +127,8 @@ pub(crate) fn discard_damaged(image: &Path) -> io::Result<()> {
 /// Ensures that the disk exists, has the given size and owner, and is mounted.
 pub(crate) async fn ensure(disk: &Disk<'_>) -> io::Result<Mounted> {
     let Disk { image, size_mib, at, owner, key } = *disk;
-    let (size, dir) = (size_mib << 20, image.parent().unwrap_or(image));
+    let size = size_mib << 20;
+    let dir = image.parent().unwrap_or(image);
     if !is_mounted(at) {
         health::require_space(dir)?;
     }

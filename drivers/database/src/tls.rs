@@ -56,8 +56,8 @@ impl Certificate {
     }
 
     fn parse(pem: &[u8]) -> Option<Self> {
-        let (own, key) =
-            (CertificateDer::from_pem_slice(pem).ok()?, PrivateKeyDer::from_pem_slice(pem).ok()?);
+        let own = CertificateDer::from_pem_slice(pem).ok()?;
+        let key = PrivateKeyDer::from_pem_slice(pem).ok()?;
         let digest = Sha256::digest(&own).into();
         let config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
             .with_safe_default_protocol_versions();

@@ -68,7 +68,8 @@ pub(crate) async fn record(database: PathBuf, member: NodeId, number: u64) -> io
 fn store(database: &Path, member: NodeId, number: u64) -> io::Result<u64> {
     static WRITING: Mutex<BTreeMap<PathBuf, u64>> = Mutex::new(BTreeMap::new());
     let lock = || scp_host::lock(&WRITING);
-    let (file, mut writing) = (database.join(format!("sequence-of-{member}")), lock());
+    let file = database.join(format!("sequence-of-{member}"));
+    let mut writing = lock();
     if let Some(next) = writing.get_mut(&file) {
         *next = number.max(*next);
         return Ok(*next);

@@ -82,7 +82,8 @@ fn load_identity(path: &Path) -> io::Result<Arc<Papers>> {
 /// Waits until the connected peer `node` is removed from the city.
 pub async fn excluded(identity: &Path, node: NodeId) {
     let changed_at = || identity.metadata().and_then(|metadata| metadata.modified()).ok();
-    let (mut seen_at, mut before) = (changed_at(), load_identity(identity).ok());
+    let mut seen_at = changed_at();
+    let mut before = load_identity(identity).ok();
     loop {
         tokio::time::sleep(MEMBERS_CHECKED_EVERY).await;
         if std::mem::replace(&mut seen_at, changed_at()) == seen_at {

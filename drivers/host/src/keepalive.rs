@@ -56,7 +56,8 @@ impl Socket {
         // SAFETY: the struct consists of integers, for which zeroes are valid. The kernel writes at most `length` bytes to it.
         let (result, info) = unsafe {
             let mut info: libc::tcp_info = std::mem::zeroed();
-            let (socket, to) = (self.0.as_raw_fd(), (&raw mut info).cast());
+            let socket = self.0.as_raw_fd();
+            let to = (&raw mut info).cast();
             (libc::getsockopt(socket, libc::IPPROTO_TCP, libc::TCP_INFO, to, &raw mut length), info)
         };
         // A peer that does not read still answers each window probe, so at most one is outstanding.

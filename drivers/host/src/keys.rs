@@ -139,7 +139,9 @@ impl Keyring {
         secrets: BTreeMap<u64, ProjectKeyBytes>,
     ) {
         self.contents.send_modify(|contents| {
-            (contents.source, contents.projects, contents.secrets) = (source, projects, secrets)
+            contents.source = source;
+            contents.projects = projects;
+            contents.secrets = secrets;
         });
     }
 
@@ -235,7 +237,8 @@ impl Keyring {
     /// Encrypts a secret of a resource for the state, with the newest key: a random nonce, then ChaCha20-Poly1305.
     pub fn wrap(&self, name: KeyName, secret: &[u8]) -> Result<Wrapped, Locked> {
         let cipher = self.wrapping_key(self.keys().rotation(), name)?;
-        let (mut nonce, mut bytes) = ([0; NONCE_LEN], secret.to_vec());
+        let mut nonce = [0; NONCE_LEN];
+        let mut bytes = secret.to_vec();
         SystemRandom::new().fill(&mut nonce).expect("the kernel has randomness after it has booted");
         let tag =
             cipher.seal_in_place_separate_tag(Nonce::assume_unique_for_key(nonce), Aad::empty(), &mut bytes);
@@ -247,7 +250,8 @@ impl Keyring {
     pub fn open(&self, name: KeyName, wrapped: &Wrapped) -> Result<Option<Vec<u8>>, Locked> {
         let open = |cipher: LessSafeKey| {
             let (nonce, rest) = wrapped.0.split_first_chunk::<NONCE_LEN>()?;
-            let (nonce, mut bytes) = (Nonce::assume_unique_for_key(*nonce), Zeroizing::new(rest.to_vec()));
+            let nonce = Nonce::assume_unique_for_key(*nonce);
+            let mut bytes = Zeroizing::new(rest.to_vec());
             cipher.open_in_place(nonce, Aad::empty(), bytes.as_mut_slice()).ok().map(|secret| secret.to_vec())
         };
         let mut failure = Ok(None);

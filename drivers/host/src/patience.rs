@@ -34,7 +34,8 @@ pub async fn extended<F: Future>(
     future: F,
     is_excused: impl Fn() -> bool,
 ) -> Result<F::Output, Elapsed> {
-    let (mut future, mut extensions) = (pin!(future), 0);
+    let mut future = pin!(future);
+    let mut extensions = 0;
     loop {
         match tokio::time::timeout(if extensions == 0 { limit } else { limit / 4 }, &mut future).await {
             Err(_) if extensions < EXTENSIONS_MAX && is_excused() => extensions += 1,

@@ -38,7 +38,9 @@ fn began(pid: u32) -> Option<u64> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     // The name in parentheses may contain spaces, so fields are counted from after it.
     let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split(' ').collect();
-    let (state, threads, started) = (fields.first()?, fields.get(17)?, fields.get(19)?);
+    let state = fields.first()?;
+    let threads = fields.get(17)?;
+    let started = fields.get(19)?;
     // Check the thread count too, because the main thread can be a zombie while other threads still hold the
     // process's files and locks.
     let has_ended = matches!(*state, "Z" | "X") && matches!(*threads, "0" | "1");
@@ -139,7 +141,8 @@ pub fn find(file: &Path) -> Option<Pid> {
     let mut text = [0; 64];
     let length = fs::File::open(file).ok()?.read(&mut text).ok()?;
     let (number, since) = str::from_utf8(&text[..length]).ok()?.trim().split_once(' ')?;
-    let (number, since): (u32, u64) = (number.parse().ok()?, since.parse().ok()?);
+    let number: u32 = number.parse().ok()?;
+    let since: u64 = since.parse().ok()?;
     let pid = Pid::from_raw(i32::try_from(number).ok()?)?;
     let found = || lock(&FOUND);
     if found().get(&(number, since)).is_some_and(is_running) {

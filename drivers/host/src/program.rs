@@ -101,7 +101,8 @@ async fn until_stalled<F: Future>(
     mut has_worked: impl FnMut() -> bool,
     result: F,
 ) -> Option<F::Output> {
-    let (mut result, mut idle) = (std::pin::pin!(result), Duration::ZERO);
+    let mut result = std::pin::pin!(result);
+    let mut idle = Duration::ZERO;
     while idle < stall_max {
         if let Ok(result) = tokio::time::timeout(interval, &mut result).await {
             return Some(result);
@@ -281,8 +282,8 @@ impl Watch {
             // Ignore the error: the process may just have exited.
             let _ = kill_process(pid, Signal::KILL);
         }
-        let (name, seconds) =
-            (family.first().map_or("it", |process| &process.name), self.limit.period().as_secs());
+        let name = family.first().map_or("it", |process| &process.name);
+        let seconds = self.limit.period().as_secs();
         Err(io::Error::new(io::ErrorKind::TimedOut, format!("{name} {why} {seconds} s, and was killed")))
     }
 

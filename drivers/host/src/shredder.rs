@@ -216,7 +216,8 @@ fn shred(path: &Path) -> io::Result<()> {
 
 fn overwrite(file: &File) -> io::Result<()> {
     let zeros = vec![0; file.metadata()?.len().min(STEP_BYTES) as usize];
-    let (mut end, mut unsynced) = (0, 0);
+    let mut end = 0;
+    let mut unsynced = 0;
     loop {
         let start = match seek(file, SeekFrom::Data(end)) {
             Err(Errno::NXIO) => return file.sync_data(),

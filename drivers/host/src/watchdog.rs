@@ -93,7 +93,8 @@ pub struct Activity {
 }
 
 fn activity(pid: Pid, is_overloaded: fn() -> bool) -> Activity {
-    let (mut activity, mut is_stopped) = (Activity::default(), false);
+    let mut activity = Activity::default();
+    let mut is_stopped = false;
     for thread in fs::read_dir(format!("/proc/{}/task", pid.as_raw_nonzero())).into_iter().flatten().flatten()
     {
         let stat = fs::read_to_string(thread.path().join("stat")).unwrap_or_default();

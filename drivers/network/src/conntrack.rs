@@ -119,9 +119,12 @@ fn insertion(line: &str) -> Option<String> {
     let values = |key: &str| -> Option<[&str; 2]> {
         words.iter().filter_map(|word| word.strip_prefix(key)).collect::<Vec<_>>().try_into().ok()
     };
-    let ([from, reply_from], [to, reply_to]) = (values("src=")?, values("dst=")?);
-    let ([from_port, reply_from_port], [to_port, reply_to_port]) = (values("sport=")?, values("dport=")?);
-    let (protocol, timeout) = (*words.first()?, words.get(2)?);
+    let [from, reply_from] = values("src=")?;
+    let [to, reply_to] = values("dst=")?;
+    let [from_port, reply_from_port] = values("sport=")?;
+    let [to_port, reply_to_port] = values("dport=")?;
+    let protocol = *words.first()?;
+    let timeout = words.get(2)?;
     let state = match protocol {
         "tcp" if words.contains(&"ESTABLISHED") => " --state ESTABLISHED",
         "udp" if !words.contains(&"[UNREPLIED]") => "",

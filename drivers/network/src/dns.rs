@@ -58,7 +58,8 @@ pub(crate) struct DnsmasqContext<'a> {
 
 pub(crate) fn of_router(place: &DnsmasqContext<'_>, router: &Router) -> Files {
     let domain = &names::domain(&router.domain).unwrap_or_else(|| NO_DOMAIN.into());
-    let (mtu, dir) = (place.mtu, place.dir.display());
+    let mtu = place.mtu;
+    let dir = place.dir.display();
     let mut text = format!(
         "user={USER}\nno-resolv\nno-hosts\nno-ping\nbind-dynamic\nexcept-interface=lo\nexcept-interface={OUTSIDE}\n\
          domain={domain}\nlocal=/{domain}/\nbogus-priv\n\
@@ -82,7 +83,8 @@ pub(crate) fn of_router(place: &DnsmasqContext<'_>, router: &Router) -> Files {
 }
 
 fn add_segment(text: &mut String, router: &Router, number: NetNumber, mtu: u32) {
-    let (bridge, segment) = (names::bridge(number), &router.segments[&number]);
+    let bridge = names::bridge(number);
+    let segment = &router.segments[&number];
     let mut of_ipv6 = segment.subnets.iter().filter(|subnet| !subnet.range.is_ipv4()).peekable();
     let is_no_router = of_ipv6.peek().is_some() && of_ipv6.all(|subnet| subnet.options.has_no_gateway);
     let announced = if is_no_router { ANNOUNCED_WITHOUT_ROUTE } else { ANNOUNCED };
@@ -91,7 +93,8 @@ fn add_segment(text: &mut String, router: &Router, number: NetNumber, mtu: u32) 
         segment.subnets.iter().enumerate().filter(|(_, subnet)| !subnet.options.has_no_dhcp)
     {
         let range = subnet.range;
-        let (tag, first) = (format!("s{}x{place}", number.0), range.first());
+        let tag = format!("s{}x{place}", number.0);
+        let first = range.first();
         let range = match range.is_ipv4() {
             true => format!("{first},static,{},{LEASE}", mask(range.prefix())),
             false => format!("{first},static,{},{LEASE}", range.prefix()),

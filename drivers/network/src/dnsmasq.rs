@@ -103,7 +103,8 @@ impl Dnsmasq {
     ) -> Result<Option<Failure>, NetworkError> {
         let digest = names::digest(files.configuration.as_bytes());
         let configuration = self.dir.join(format!("conf-{digest:032x}"));
-        let (daemon, process) = (self.supervise()?, self.process());
+        let daemon = self.supervise()?;
+        let process = self.process();
         let is_right = process.as_ref().is_some_and(|(_, path)| *path == configuration);
         let failure = match listener.filter(|_| is_right) {
             Some(listener) => self.probe(&daemon, listener)?,

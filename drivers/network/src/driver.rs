@@ -112,7 +112,8 @@ impl Driver {
         scp_host::file::make_dir(&config.run_dir)
             .map_err(|error| NetworkError::file(&config.run_dir, &error))?;
         let home = Namespace::own().map_err(|error| NetworkError::namespace("of this process", &error))?;
-        let (transport, mut routers) = (Transport::new(&config), BTreeMap::new());
+        let transport = Transport::new(&config);
+        let mut routers = BTreeMap::new();
         // The directory is missing if no namespace was ever created.
         for entry in std::fs::read_dir(NAMES).into_iter().flatten().flatten() {
             if let Some(number) = entry.file_name().to_str().and_then(names::router_of) {
@@ -144,7 +145,8 @@ impl Driver {
     pub(crate) fn maintain(&mut self, order: NodeNetwork) -> Result<Vec<Repair>, NetworkError> {
         // Read the kernel's notifications first, so that any change during this reconciliation, even the
         // driver's own, makes the next one a full reconciliation.
-        let (news, settled) = (self.watch.news(), self.settled.take());
+        let news = self.watch.news();
+        let settled = self.settled.take();
         let is_idle = settled.as_ref().is_some_and(|(last, at)| *last == order && at.elapsed() < READ_EVERY)
             && !(news.links || news.rules || self.needs_polling(&order));
         if !is_idle {
@@ -175,7 +177,8 @@ impl Driver {
     }
 
     pub(crate) fn apply(&mut self, order: &NodeNetwork) -> Result<Vec<Repair>, NetworkError> {
-        (self.ports, self.settled) = (ports(order), None);
+        self.ports = ports(order);
+        self.settled = None;
         let has_routers = !(order.routers.is_empty() && self.routers.is_empty());
         let needs_rules = order.own.is_some()
             || uplinks::has_vlan_in_use(order)

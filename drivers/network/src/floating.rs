@@ -210,7 +210,8 @@ impl Ways {
             ways.rules.insert(format!("pref {PRIORITY} lookup {TABLE}"), String::new());
             // Add a route to each local router, or replies to this node's guests would leave by the uplink's gateway.
             for router in routers {
-                let (address, link) = (names::transit_address(*router, End::Router), names::transit(*router));
+                let address = names::transit_address(*router, End::Router);
+                let link = names::transit(*router);
                 ways.routes.insert(format!("{address} table {TABLE}"), format!("dev {link} scope link"));
             }
         }

@@ -109,7 +109,8 @@ pub(crate) fn shop() -> Router {
 
 #[test]
 fn a_router_is_made_as_reviewed() {
-    let (number, router) = (NetNumber(17), shop());
+    let number = NetNumber(17);
+    let router = shop();
     let taps: BTreeSet<_> = [names::tap(ResourceId::from_u128(1))].into();
     let place = RouterContext {
         router: number,
@@ -137,12 +138,14 @@ fn a_router_is_made_as_reviewed() {
 
 #[test]
 fn the_forwarding_entry_of_an_arriving_guest_is_moved_and_not_deleted() {
-    let (here, mut before) = (shop(), shop());
+    let here = shop();
+    let mut before = shop();
     let node = "10.77.0.11".parse().expect("an address");
     let segment = before.segments.get_mut(&NetNumber(101)).expect("the shop's segment");
     let LocalPort { id, mac, addresses, .. } = segment.here.remove(0);
     segment.elsewhere.push(RemotePort { mac, addresses, node: "10.77.0.13".parse().expect("an address") });
-    let (tap, taps) = (names::tap(id), [names::tap(id)].into());
+    let tap = names::tap(id);
+    let taps = [names::tap(id)].into();
     let place = RouterContext { router: NetNumber(17), node, mtu: 1450, taps: &taps };
     let entries = |wanted: &Router, seen: &Router| {
         let steps = Links::of_router(&place, wanted).steps_from(&Links::of_router(&place, seen));

@@ -355,7 +355,8 @@ fn clients(movable: &Movable) -> Result<Vec<(SocketAddr, u16)>, NetworkError> {
 
     let connection = |line: &str| {
         let column = |number| line.split_whitespace().nth(number)?.parse::<SocketAddr>().ok();
-        let (local, peer) = (column(3)?, column(4)?);
+        let local = column(3)?;
+        let peer = column(4)?;
         Some((SocketAddr::new(peer.ip().to_canonical(), peer.port()), local.port()))
     };
     Ok(listing.lines().filter_map(connection).filter(|it| matches!(it.0.ip(), IpAddr::V4(_))).collect())

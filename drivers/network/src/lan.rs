@@ -80,7 +80,8 @@ impl Lans {
         let rows = seen::links()?;
         let found = Found::of(order, &rows, own);
         let row = |name: &str| rows.iter().find(|row| row.name() == name);
-        let (mut attachments, mut missing) = (Vec::new(), None);
+        let mut attachments = Vec::new();
+        let mut missing = None;
         for (number, router) in &order.routers {
             let Some(lan) = &router.lan else { continue };
             match (row(&names::lan_link(*number)), found.device(lan.uplink).and_then(row)) {
@@ -102,7 +103,8 @@ impl Lans {
             repairs.push("rules of the bridged networks were changed".into());
         }
         for attachment in &attachments {
-            let (link, uplink) = (attachment.link, attachment.uplink.index());
+            let link = attachment.link;
+            let uplink = attachment.uplink.index();
             self.claims.extend(placed(attachment.router).map(|(_, vm, epoch)| (uplink, vm, epoch)));
             // Do not report the first setup of a link as a repair. A new link is recognised by its MAC, which is still random.
             if attachment.redirect()? && link.mac() == attachment.uplink.mac() {
@@ -178,7 +180,8 @@ impl Attachment<'_> {
     /// tc, because nftables cannot inject a frame into an interface's ingress. All other frames are left to nftables,
     /// because a frame that tc redirects skips the egress hook. Returns whether anything had to change.
     fn redirect(&self) -> Result<bool, NetworkError> {
-        let (link, uplink) = (self.link.name(), self.uplink.name());
+        let link = self.link.name();
+        let uplink = self.uplink.name();
         let mac = names::mac(self.uplink.mac().unwrap_or_default());
         let filters = [
             "protocol arp u32 match u8 1 1 at -14 action mirred ingress mirror".to_owned(),
@@ -304,7 +307,8 @@ pub(crate) fn screen(order: &NodeNetwork) -> Result<(Cow<'_, NodeNetwork>, Vec<N
     vital.extend(gateways.chain(order.uplinks.iter().filter_map(|uplink| uplink.gateway.map(IpAddr::V4))));
     let mut macs: BTreeSet<String> = seen::links()?.iter().filter_map(LinkRow::mac).map(names::mac).collect();
     macs.extend(seen::neighbour_macs(&vital)?);
-    let (mut order, mut errors) = (order.clone(), Vec::new());
+    let mut order = order.clone();
+    let mut errors = Vec::new();
     let segments = order
         .routers
         .values_mut()

@@ -178,7 +178,8 @@ impl Links {
         };
         let address = names::transit_address(router, end);
         self.address(IpAddr::V4(address), names::TRANSIT_PREFIX_LENGTH, device);
-        let (address, mac) = (names::transit_address(router, other), names::transit_mac(router, other));
+        let address = names::transit_address(router, other);
+        let mac = names::transit_mac(router, other);
         self.neighbour(IpAddr::V4(address), mac, device);
     }
 
@@ -195,7 +196,8 @@ impl Links {
     }
 
     fn add_segment(&mut self, place: &RouterContext<'_>, number: NetNumber, segment: &Segment) {
-        let (bridge, tunnel) = (names::bridge(number), names::tunnel(number));
+        let bridge = names::bridge(number);
+        let tunnel = names::tunnel(number);
         for subnet in &segment.subnets {
             self.address(subnet.gateway, subnet.range.prefix(), &bridge);
         }
@@ -241,7 +243,8 @@ impl Links {
 
     /// Adds a local port. Its guest announces its addresses itself; the rules ensure that no other guest does.
     fn add_port(&mut self, segment: NetNumber, local: &LocalPort, taps: &BTreeSet<String>) {
-        let (bridge, tap) = (names::bridge(segment), names::tap(local.id));
+        let bridge = names::bridge(segment);
+        let tap = names::tap(local.id);
         // The port's guest may not have been started yet.
         if taps.contains(&tap) {
             for mac in local.filter.pairs.iter().map(|(_, mac)| *mac).chain([local.mac]) {
@@ -252,7 +255,8 @@ impl Links {
     }
 
     fn add_remote(&mut self, segment: NetNumber, remote: &RemotePort) {
-        let (bridge, tunnel) = (names::bridge(segment), names::tunnel(segment));
+        let bridge = names::bridge(segment);
+        let tunnel = names::tunnel(segment);
         for address in &remote.addresses {
             self.neighbour(*address, remote.mac, &bridge);
         }
@@ -264,7 +268,8 @@ impl Links {
     /// Routes replies with `ENTRANCE_MARK` to this router's copy on another node. They go directly into the
     /// tunnel: both copies have the same MAC, so the bridge would deliver them locally.
     fn answer_through(&mut self, node: IpAddr, tunnel: &str) {
-        let (router, mac) = (names::ENTRANCE, names::GATEWAY_MAC);
+        let router = names::ENTRANCE;
+        let mac = names::GATEWAY_MAC;
         self.neighbour(IpAddr::V4(router), mac, tunnel);
         self.destinations.insert((Remote { link: tunnel.into(), mac: names::mac(mac) }, node));
         self.routes

@@ -82,7 +82,8 @@ impl Networks {
     /// Probes the uplinks and firewalls once, and repeats the gratuitous ARP announcements that are due. To
     /// be called every [`crate::PROBE_INTERVAL`].
     pub async fn probe(&self, round: ProbeRound) -> Result<Probed, NetworkError> {
-        let (mut probes, shared) = (self.probes.clone().lock_owned().await, self.shared.clone());
+        let mut probes = self.probes.clone().lock_owned().await;
+        let shared = self.shared.clone();
         blocking(move || probes.run(&round, &shared)).await
     }
 

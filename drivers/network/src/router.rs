@@ -133,7 +133,8 @@ impl LiveRouter {
         // Any difference from the last completely applied desired state was caused by another program.
         let is_known = self.known.is_some() && self.order.is_some();
         let is_new = self.order.as_ref() != Some(order);
-        let (news, is_due) = (self.watch.news(), self.unread >= UNREAD_MAX);
+        let news = self.watch.news();
+        let is_due = self.unread >= UNREAD_MAX;
         self.unread = if is_due { 0 } else { self.unread + 1 };
         let mut touched = self.inside(|| {
             let mut touched = Vec::new();
@@ -209,7 +210,8 @@ impl LiveRouter {
         let ordered = ordered_taps(order);
         let unused = seen.ports().into_iter().filter(|tap| !seen.links[tap].is_up && !ordered.contains(tap));
         seen.abandoned.extend(unused.collect::<Vec<_>>());
-        let (taps, mtu) = (seen.ports(), self.encryption.guest_mtu(node));
+        let taps = seen.ports();
+        let mtu = self.encryption.guest_mtu(node);
         let wanted = Links::of_router(&RouterContext { router: self.number, node, mtu, taps: &taps }, order);
         let steps = wanted.steps_from(&seen);
         self.order = Some(order.clone());
@@ -272,8 +274,8 @@ impl LiveRouter {
 
     /// Moves a tap to the node's namespace `home`, where a hypervisor opens it. A missing tap is created.
     pub(crate) fn give_back(&mut self, tap: &str, home: &str) -> Result<(), NetworkError> {
-        let (is_home, is_here) =
-            (seen::devices()?.contains_key(tap), self.inside(seen::devices)?.contains_key(tap));
+        let is_home = seen::devices()?.contains_key(tap);
+        let is_here = self.inside(seen::devices)?.contains_key(tap);
         let step = match (is_home, is_here) {
             (true, false) => return Ok(()),
             (false, true) => format!("link set dev {tap} netns {home}"),

@@ -66,7 +66,8 @@ impl Transport {
     }
 
     pub(crate) fn status(&mut self) -> TunnelStatus {
-        let (key, OvsOptions { mirror, sflow }) = (self.key(), self.ovs.clone().unwrap_or_default());
+        let key = self.key();
+        let OvsOptions { mirror, sflow } = self.ovs.clone().unwrap_or_default();
         let back_end = self.layer.back_end().unwrap_or(TunnelBackEnd::Ovs);
         let report = self.blocks_clear_text.map(|blocks_clear_text| NodeTunnels {
             back_end,

@@ -56,7 +56,8 @@ impl Found {
         wanted: &mut Links,
         error: &NetworkError,
     ) -> Result<Option<NetworkError>, NetworkError> {
-        let (rows, mut refused) = (seen::links()?, None);
+        let rows = seen::links()?;
+        let mut refused = None;
         for (name, link) in self.vlans.iter().filter(|(name, _)| rows.iter().all(|row| row.name() != *name)) {
             self.devices.iter_mut().for_each(|device| drop(device.take_if(|device| device == name)));
             if let (Some(_), Kind::Vlan { id, on }) = (wanted.links.remove(name), link.kind.clone()) {

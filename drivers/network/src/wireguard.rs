@@ -64,7 +64,8 @@ fn public_key(private: &str) -> Option<WireGuardKey> {
 fn configuration(private: &str, peers: &Peers) -> String {
     let mut text = format!("[Interface]\nListenPort = {WIREGUARD_PORT}\nPrivateKey = {}\n", private.trim());
     for (address, key) in peers {
-        let (key, endpoint) = (BASE64.encode(&key.0), SocketAddr::new(*address, WIREGUARD_PORT));
+        let key = BASE64.encode(&key.0);
+        let endpoint = SocketAddr::new(*address, WIREGUARD_PORT);
         write!(text, "[Peer]\nPublicKey = {key}\nEndpoint = {endpoint}\nAllowedIPs = {address}\n")
             .expect("a string takes all");
     }

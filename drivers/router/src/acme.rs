@@ -141,7 +141,9 @@ impl Account {
             let mut inner = send!(self.inner.new_order(&NewOrder::new(&[Identifier::Dns(host.to_owned())])))?;
             // The order caches its authorization, so only this first access sends a request.
             send!(async { inner.authorizations().next().await.transpose().map(|_| ()) })?;
-            let (mut challenge, mut dns_value, mut is_preauthorized) = (None, None, true);
+            let mut challenge = None;
+            let mut dns_value = None;
+            let mut is_preauthorized = true;
             if let Some(mut authorization) = inner.authorizations().next().await.transpose()? {
                 if authorization.status == AuthorizationStatus::Valid {
                     is_preauthorized = !authorization.challenges.iter().any(|challenge| {
@@ -151,7 +153,8 @@ impl Account {
                     let offered = authorization.challenge(kind.clone()).ok_or(NO_CHALLENGE)?;
                     let key_authorization = offered.key_authorization().as_str().to_owned();
                     challenge = Some(Challenge { token: offered.token.clone(), key_authorization });
-                    (dns_value, is_preauthorized) = (Some(offered.key_authorization().dns_value()), false);
+                    dns_value = Some(offered.key_authorization().dns_value());
+                    is_preauthorized = false;
                 }
             }
             Ok(Order { inner, host: host.to_owned(), kind, challenge, dns_value, is_preauthorized })

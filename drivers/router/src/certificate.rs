@@ -65,7 +65,8 @@ pub fn load(chain: &str, key: &str) -> io::Result<CertifiedKey> {
     })?;
     let mut rest: Vec<usize> =
         (0..parsed.len()).filter(|index| certificates[*index] != certificates[leaf]).collect();
-    let (mut order, mut last) = (vec![leaf], leaf);
+    let mut order = vec![leaf];
+    let mut last = leaf;
     while let Some(at) = rest.iter().position(|index| parsed[*index].subject() == parsed[last].issuer()) {
         last = rest.remove(at);
         order.push(last);

@@ -92,7 +92,9 @@ pub struct Server {
 /// Digest of the settings from which an instance is defined. If it is unchanged, no restart is needed.
 pub fn definition_digest(order: &EnsureVm) -> Digest {
     let mut order = order.clone();
-    (order.generation, order.reboots, order.epoch) = (0, 0, scp_model::Epoch(0));
+    order.generation = 0;
+    order.reboots = 0;
+    order.epoch = scp_model::Epoch(0);
     order.is_paused = false;
     order.devices.stores = Default::default();
     order.devices.cpu = None;
@@ -283,7 +285,8 @@ fn disk(
 /// Writes the XML of a volume, which is accessed through its head. The guest also finds it by its ID:
 /// `/dev/disk/by-id/virtio-…`.
 fn volume(xml: &mut Xml, sockets: &Path, id: ResourceId, target: &str) -> io::Result<()> {
-    let (socket, serial) = (guest_socket(sockets, id), id.0.simple().to_string());
+    let socket = guest_socket(sockets, id);
+    let serial = id.0.simple().to_string();
     let driver = [
         ("name", "qemu"),
         ("type", "raw"),

@@ -263,7 +263,8 @@ impl Fake {
     }
 
     fn ensure(&self, order: &EnsureVm) -> Result<Vec<Fact>, DriverError> {
-        let (vm, now) = (order.vm, (self.clock)());
+        let vm = order.vm;
+        let now = (self.clock)();
         let mut server = self.engine.lock();
         let present = server.instances.get(&vm).map(|instance| instance.record.epoch);
         match present {

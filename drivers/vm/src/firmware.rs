@@ -211,7 +211,8 @@ pub fn lacks_2023_cas(variables: &StoreContents) -> bool {
 /// in its place.
 fn read_durably(path: &Path) -> io::Result<Vec<u8>> {
     let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits().cast_signed();
-    let (file, mut bytes) = (File::options().read(true).custom_flags(flags).open(path)?, Vec::new());
+    let file = File::options().read(true).custom_flags(flags).open(path)?;
+    let mut bytes = Vec::new();
     (&file).take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
     file.sync_all()?;
     Ok(bytes)

@@ -36,7 +36,8 @@ pub enum SeedError {
 /// The seed volume of a VM.
 pub fn build(order: &EnsureVm) -> Result<Vec<u8>, SeedError> {
     let meta_data = meta_data(order)?;
-    let (network_config, vendor_data) = (network_config(order), vendor_data(&order.seed.setup));
+    let network_config = network_config(order);
+    let vendor_data = vendor_data(&order.seed.setup);
     let mut files: Vec<(&str, &[u8])> = vec![
         ("meta-data", meta_data.as_bytes()),
         ("network-config", network_config.as_bytes()),

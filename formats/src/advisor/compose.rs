@@ -8,7 +8,8 @@ use super::{Analysis, DatabaseNeed, Findings, Input, Level, Observation, Severit
 use crate::{Prepared, Settings, compose::Composition, push::Plan};
 
 pub(super) fn analyse(prepared: &Prepared, composition: &Composition, input: &Input<'_>) -> Analysis {
-    let (mut findings, mut sizes) = (Findings::default(), Settings::default());
+    let mut findings = Findings::default();
+    let mut sizes = Settings::default();
     findings.all.extend(composition.findings.iter().cloned());
     // Plan without the findings, so that the size is known even if the Compose file would be refused.
     match Plan::composed(prepared, &Composition { findings: Vec::new(), ..composition.clone() }, None) {

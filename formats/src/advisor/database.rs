@@ -284,8 +284,8 @@ impl Engines {
     ) -> Option<(&'static Product, Option<SourceLine>)> {
         let has = |engine: Engine| self.evidence.contains_key(&position(engine));
         if let Some((dump, (engine, line))) = dump.and_then(|dump| Some((dump, dump.engine?))) {
-            let (product, place) =
-                (&PRODUCTS[position(engine)], SourceLine { file: dump.name.clone(), line: Some(line) });
+            let product = &PRODUCTS[position(engine)];
+            let place = SourceLine { file: dump.name.clone(), line: Some(line) };
             if !has(engine) && Engine::ALL.into_iter().any(has) {
                 let message = format!("the dump is of {}, but the code uses another engine", product.name);
                 let advice = "Check that the dump belongs to this application";
@@ -300,7 +300,8 @@ impl Engines {
             ));
         }
         let weights = Engine::ALL.map(|engine| self.evidence.get(&position(engine)).map_or(0, |it| it.0));
-        let (least, most) = (weights[0].min(weights[1]), weights[0].max(weights[1]));
+        let least = weights[0].min(weights[1]);
+        let most = weights[0].max(weights[1]);
         if least * CLEAR_LEAD > most {
             findings.note_unknown(
                 "Which engine you use: the code supports MySQL and PostgreSQL. A dump settles that.",

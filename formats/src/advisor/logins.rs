@@ -194,7 +194,8 @@ impl<'a> Report<'a> {
     fn settings(&mut self, form: &Regex) {
         let source = self.source;
         for setting in form.captures_iter(&source.text) {
-            let (offset, key) = (setting.get_match().start(), &setting[1]);
+            let offset = setting.get_match().start();
+            let key = &setting[1];
             let value = setting.get(3).or(setting.get(4)).map_or("", |value| value.as_str());
             let lead = before(&source.text, offset, 16).trim_end_matches(['\'', '"', ' ', '(']);
             let is_pair = ["define", "env", "get", "Property", "put"].iter().any(|call| lead.ends_with(call));

@@ -140,7 +140,8 @@ impl<'a> Scope<'a> {
 
 /// Analyses a package. Fails only if it holds no application at all.
 pub fn analyse(input: &Input<'_>) -> Result<Analysis> {
-    let (index, mut findings) = (Index::new(input.files), Findings::default());
+    let index = Index::new(input.files);
+    let mut findings = Findings::default();
     let detection = detect_or_guess(input, &index, &mut findings)?;
     for link in input.omitted_links {
         let advice = format!("A push refuses it. {}", crate::tree::LINK_REMEDY);
@@ -153,7 +154,8 @@ pub fn analyse(input: &Input<'_>) -> Result<Analysis> {
 
     let runtime = versions::inspect(&scope, &detection, &mut settings, &mut findings);
     adopt(&detection, input.stated, &mut findings);
-    let (mut native, mut engines) = (native::Native::new(&scope), database::Engines::new(&scope));
+    let mut native = native::Native::new(&scope);
+    let mut engines = database::Engines::new(&scope);
     for (file, syntax) in &sources {
         let source = Source::read(&scope.index, file, *syntax);
         native.visit(&scope, &source);

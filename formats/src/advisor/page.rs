@@ -80,7 +80,8 @@ fn ranking(survey: &Survey) -> Markup {
 }
 
 fn application(analysis: &Analysis) -> Markup {
-    let (capacity, risks) = (&analysis.capacity, analysis.risks());
+    let capacity = &analysis.capacity;
+    let risks = analysis.risks();
     let warnings = analysis.with_severity(Severity::Warning);
     let mut subjects: Vec<&str> = warnings.iter().map(|warning| warning.subject.title()).collect();
     subjects.dedup();

@@ -46,7 +46,8 @@ impl Plan {
 }
 
 fn paas(analysis: &Analysis, package: &str, dump: Option<&str>) -> Plan {
-    let (mut settings, mut copies) = (analysis.settings.clone(), Vec::new());
+    let mut settings = analysis.settings.clone();
+    let mut copies = Vec::new();
     // Copy the overlays (local files that are added to the package) into the plan's directory, because an
     // `scp.toml` may only name files next to it.
     for (number, source) in (1..).zip(settings.overlays.values_mut()) {
@@ -124,7 +125,8 @@ fi
 }
 
 fn vm_script(analysis: &Analysis, dump: Option<&str>) -> String {
-    let (name, disk) = (&analysis.name, analysis.vm_disk_mib() >> 10);
+    let name = &analysis.name;
+    let disk = analysis.vm_disk_mib() >> 10;
     let mut script = format!(
         r#"{HEAD}# It needs jq, an image of Debian 12 with cloud-init, and a keypair whose private key ssh finds.
 {PRELUDE}: "${{IMAGE:=debian-12}}" "${{FLAVOR:=small}}" "${{KEYPAIR:=me}}" "${{SSH_USER:=debian}}" "${{DISK:={disk}GiB}}" "${{BOOT_SECONDS:=900}}"

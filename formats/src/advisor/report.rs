@@ -216,7 +216,9 @@ impl Observation {
     }
 
     pub(super) fn warning(subject: Subject, message: impl Into<String>, advice: impl Into<String>) -> Self {
-        let (message, advice, severity) = (message.into(), advice.into(), Severity::Warning);
+        let message = message.into();
+        let advice = advice.into();
+        let severity = Severity::Warning;
         Self {
             subject,
             severity,

@@ -83,7 +83,8 @@ pub fn list_folder(folder: &Path) -> Result<Folder> {
     let stem = |name: &str, ends: &[&str]| {
         ends.iter().find_map(|end| Some(name.to_lowercase().strip_suffix(end)?.to_owned()))
     };
-    let (mut members, mut is_application) = (Vec::new(), false);
+    let mut members = Vec::new();
+    let mut is_application = false;
     for name in names.iter().filter(|name| stem(name, &DUMPS).is_none()) {
         let package = folder.join(name);
         let own = if package.is_dir() { Some(name.to_lowercase()) } else { stem(name, &ARCHIVES) };

@@ -44,8 +44,11 @@ pub(super) struct Column {
 /// Splits a list that ends at a closing parenthesis. Returns the items with their offsets, and the offset
 /// after the list.
 pub(super) fn items(list: &str) -> (Vec<(usize, &str)>, usize) {
-    let (mut items, mut start, mut depth) = (Vec::new(), 0, 0);
-    let (mut quote, mut is_escaped) = (None, false);
+    let mut items = Vec::new();
+    let mut start = 0;
+    let mut depth = 0;
+    let mut quote = None;
+    let mut is_escaped = false;
     for (offset, byte) in list.bytes().enumerate() {
         match (quote, byte) {
             (Some(_), _) if is_escaped => is_escaped = false,

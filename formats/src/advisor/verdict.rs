@@ -216,7 +216,9 @@ fn database_storage_mib(input: &Input<'_>) -> u64 {
 }
 
 fn capacity(analysis: &Analysis, input: &Input<'_>) -> Capacity {
-    let (settings, mut total, mut parts) = (&analysis.settings, Capacity::default(), Vec::new());
+    let settings = &analysis.settings;
+    let mut total = Capacity::default();
+    let mut parts = Vec::new();
     let mut add = |count: u64, vcpus: u64, memory_mib: u64, storage_mib: u64| {
         total.vcpus += count.saturating_mul(vcpus);
         total.memory_mib += count.saturating_mul(memory_mib);
@@ -235,7 +237,8 @@ fn capacity(analysis: &Analysis, input: &Input<'_>) -> Capacity {
             parts.push(format!("shared files: {VOLUME_REPLICAS} replicas of {}", size(share)));
         }
     } else {
-        let (count, disk) = (analysis.vm_count(), analysis.vm_disk_mib());
+        let count = analysis.vm_count();
+        let disk = analysis.vm_disk_mib();
         add(count, 1, VM_MEMORY_MIB, VOLUME_REPLICAS * disk);
         parts.push(format!(
             "VMs: {count} × {}, each with {VOLUME_REPLICAS} replicas of {}",

@@ -172,7 +172,8 @@ impl Project {
             for mount in
                 service.spec.mounts.values().filter(|mount| mount.kind == PACKAGE && !mount.source.is_empty())
             {
-                let (place, source) = (&service.place, &mount.source);
+                let place = &service.place;
+                let source = &mount.source;
                 let is_missing = !tree.entries.contains_key(source);
                 let missing =
                     format!("./{source} is not among the pushed files, and starts as an empty folder");

@@ -246,14 +246,16 @@ impl Project {
         before: Option<&v1::App>,
         has_files: &dyn Fn(&str) -> bool,
     ) -> Option<(Form, Engine)> {
-        let (service, earlier) = (&self.services[name], before.and_then(|before| self.earlier(name, before)));
+        let service = &self.services[name];
+        let earlier = before.and_then(|before| self.earlier(name, before));
         let engine = service.engine().or(earlier.map(|it| it.1))?;
         let lists = [(Form::Container, &options.containers), (Form::Managed, &options.managed)];
         let stated = lists.iter().find(|list| list.1.iter().any(|listed| listed == name)).map(|list| list.0);
         let obstacle = self.obstacle(name, engine, has_files);
         let detected = if obstacle.is_some() { Form::Container } else { Form::Managed };
         let form = earlier.map(|it| it.0).or(stated).unwrap_or(detected);
-        let (place, report) = (&service.place, &mut self.report);
+        let place = &service.place;
+        let report = &mut self.report;
         if stated.is_some_and(|stated| stated != form)
             || earlier.is_some_and(|it| it.0 == Form::Managed && it.1 != engine)
         {
@@ -295,7 +297,8 @@ impl Project {
         if let Some(recorded) = before.stated.get(&format!("database.{name}")) {
             return Form::parse(recorded);
         }
-        let (service, program) = (&self.services[name], &before.program);
+        let service = &self.services[name];
+        let program = &before.program;
         // Other API clients do not record the choice between container and managed database, so infer it from
         // the deployed application.
         if program.database_hosts.iter().any(|host| host == name) {
@@ -325,7 +328,8 @@ impl Project {
     /// Returns a reason why a managed database might not be able to replace the container, if there is one.
     fn obstacle(&self, name: &str, engine: Engine, has_files: &dyn Fn(&str) -> bool) -> Option<String> {
         let service = &self.services[name];
-        let ((repository, tag), schema) = (service.image(), service.schema(engine));
+        let (repository, tag) = service.image();
+        let schema = service.schema(engine);
         if !["/library/postgres", "/library/mariadb", "/postgis/postgis"]
             .iter()
             .any(|suffix| format!("/{repository}").ends_with(suffix))

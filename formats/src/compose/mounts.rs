@@ -168,7 +168,8 @@ impl Reader<'_> {
     }
 
     fn checked(&mut self, target: &str, mount: AppServiceMount, place: &Place) -> Option<AppServiceMount> {
-        let (report, source) = (&mut self.report, mount.source.as_str());
+        let report = &mut self.report;
+        let source = mount.source.as_str();
         let is_system = ["/proc", "/sys", "/dev"].iter().any(|reserved| path::is_within(target, reserved));
         let is_run = matches!(target, "/run" | "/var/run");
         let inside =

@@ -45,8 +45,11 @@ pub(super) fn size_mib(text: &str) -> Option<u64> {
 /// The arguments of a command, and the shell operator at which Compose stops reading. `None` if a quotation
 /// is unterminated.
 pub(super) fn arguments(text: &str) -> Option<(Vec<String>, Option<char>)> {
-    let (mut all, mut word, mut quote) = (Vec::new(), None::<String>, None::<char>);
-    let (mut characters, mut operator) = (text.chars(), None);
+    let mut all = Vec::new();
+    let mut word = None::<String>;
+    let mut quote = None::<char>;
+    let mut characters = text.chars();
+    let mut operator = None;
     while let Some(c) = characters.next() {
         match (c, quote) {
             _ if Some(c) == quote => quote = None,

@@ -76,7 +76,9 @@ impl Reader<'_> {
     }
 
     fn environment(&mut self, keys: &mut Map) -> Variables {
-        let (mut stated, mut unset, mut all) = (Variables::new(), BTreeSet::new(), Variables::new());
+        let mut stated = Variables::new();
+        let mut unset = BTreeSet::new();
+        let mut all = Variables::new();
         for (name, node) in self.report.map(keys.remove("environment")) {
             if !is_variable(&name) {
                 self.report.expected(&node.place, "a variable's name with letters, digits and underscores");

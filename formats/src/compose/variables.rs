@@ -25,7 +25,8 @@ struct Scope<'a> {
 impl Reader<'_> {
     pub(super) fn load_variables(&mut self, options: &ComposeOptions) -> Result<()> {
         self.variables.clone_from(&options.variables);
-        let (mut all, none) = (Variables::new(), Variables::new());
+        let mut all = Variables::new();
+        let none = Variables::new();
         if options.env_files.is_empty()
             && let Some(text) = self.optional_file(".env")?
         {
@@ -139,7 +140,8 @@ impl Reader<'_> {
     /// Adds the variables of a dotenv file to `all`. A `$NAME` in a value is looked up in the project's
     /// variables, then in `stated`, then in `all`.
     pub(super) fn dotenv(&mut self, file: &str, text: &str, stated: &Variables, all: &mut Variables) {
-        let (mut rest, mut place) = (text, Place { file: file.into(), line: 1, key: "".into() });
+        let mut rest = text;
+        let mut place = Place { file: file.into(), line: 1, key: "".into() };
         let mut later_lines = text;
         while !rest.is_empty() {
             // A line can have many quoted values, so its end is searched only once.

@@ -47,7 +47,8 @@ pub(super) fn parse(file: &str, text: &str) -> Result<Node> {
 
 /// Refuses an alias to a redefined anchor, because the parser can resolve it to an unrelated node.
 fn check_anchors(file: &str, text: &str) -> Result<()> {
-    let (mut defined, mut redefined) = (BTreeSet::new(), BTreeMap::new());
+    let mut defined = BTreeSet::new();
+    let mut redefined = BTreeMap::new();
     for (number, line) in (1..).zip(text.lines()) {
         for word in line.split([' ', '\t', ',', '[', ']', '{', '}']).take_while(|word| !word.starts_with('#'))
         {

@@ -11,7 +11,10 @@ use crate::Result;
 /// Parses a dotenv file into `settings.env`. `file` is the name that messages use.
 pub fn parse_dotenv(file: &str, text: &str) -> Result<Parsed> {
     let text = plain_lines(text);
-    let (mut parsed, mut rest, mut line, mut bytes) = (Parsed::default(), text.as_str(), 1, 0);
+    let mut parsed = Parsed::default();
+    let mut rest = text.as_str();
+    let mut line = 1;
+    let mut bytes = 0;
     while !rest.is_empty() {
         let (first, after) = rest.split_once('\n').unwrap_or((rest, ""));
         let mut next = after;
@@ -44,7 +47,8 @@ fn split_value(text: &str) -> std::result::Result<(&str, Option<char>, &str), &'
         let end = [" #", "\t#"].iter().filter_map(|marker| line.find(marker)).min();
         return Ok((line[..end.unwrap_or(line.len())].trim(), None, rest));
     };
-    let (inside, mut is_escaped) = (&start[1..], false);
+    let inside = &start[1..];
+    let mut is_escaped = false;
     let is_end = |c: char| {
         let is_end = c == quote && !is_escaped;
         is_escaped = quote == '"' && c == '\\' && !is_escaped;
@@ -65,7 +69,8 @@ fn expand(
     quote: Option<char>,
     known: &BTreeMap<String, String>,
 ) -> (String, Option<&'static str>) {
-    let (mut value, mut doubt) = (String::new(), None);
+    let mut value = String::new();
+    let mut doubt = None;
     while quote != Some('\'')
         && value.len() as u64 <= FILE_BYTES_MAX
         && let Some(at) = rest.find(['\\', '$'])

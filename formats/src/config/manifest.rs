@@ -380,7 +380,8 @@ impl Reader<'_> {
             let value = application.get(format!("{family}-{key}")).filter(|value| !value.is_null());
             value.map(|value| self.scalar(value)).transpose()
         };
-        let (kind, endpoint) = (text("type")?.map(|kind| kind.trim().to_lowercase()), text("http-endpoint")?);
+        let kind = text("type")?.map(|kind| kind.trim().to_lowercase());
+        let endpoint = text("http-endpoint")?;
         match (kind.as_deref(), endpoint) {
             (None, None) => Ok(None),
             (Some("http") | None, endpoint) => {

@@ -244,7 +244,8 @@ impl<'a> Node<'a> {
         };
         let mut entries = Vec::new();
         for (key, value) in table {
-            let (start, key) = (key.span().start, &**key.get_ref());
+            let start = key.span().start;
+            let key = &**key.get_ref();
             let label = if self.label.is_empty() { key.to_owned() } else { format!("{}.{key}", self.label) };
             entries.push(Self { key, label, start, value, ..*self });
         }
@@ -314,8 +315,10 @@ impl Settings {
             false => table([("min", Some(min.into())), ("max", Some(max.into()))]).into(),
         };
         let database = |database: &Database| {
-            let (name, engine) = (text(database.name.as_ref()), text(database.engine.map(Engine::word)));
-            let (scheme, any_login) = (text(database.scheme.as_ref()), database.any_login.map(Value::from));
+            let name = text(database.name.as_ref());
+            let engine = text(database.engine.map(Engine::word));
+            let scheme = text(database.scheme.as_ref());
+            let any_login = database.any_login.map(Value::from);
             table([("name", name), ("engine", engine), ("scheme", scheme), ("any_login", any_login)]).into()
         };
         let shared = |directory: &SharedDirectory| match &directory.share {

@@ -17,7 +17,8 @@ pub(crate) fn admits(constraint: &str, version: Version) -> bool {
     constraint.split('|').filter(|range| !range.trim().is_empty() || !constraint.contains('|')).any(|range| {
         TERM.captures_iter(range).all(|term| {
             let bound: Vec<u32> = term[2].split('.').map(|part| part.parse().unwrap_or(u32::MAX)).collect();
-            let (bound, own) = (&bound[..], &version[..bound.len()]);
+            let own = &version[..bound.len()];
+            let bound = &bound[..];
             let fixed = (bound.len() - 1).max(1);
             match term.get(1).map_or("", |operator| operator.as_str().trim()) {
                 "^" => own >= bound && own[0] == bound[0],

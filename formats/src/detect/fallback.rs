@@ -59,7 +59,8 @@ fn php(source: &Source<'_>) -> Vec<Range<usize>> {
     for function in
         FUNCTION.captures_iter(&source.code).take(if ranges.is_empty() { 0 } else { FUNCTIONS_MAX })
     {
-        let (head, name) = (function.get_match(), &function[1]);
+        let head = function.get_match();
+        let name = &function[1];
         let mut uses =
             source.text.match_indices(name).map(|it| it.0).filter(|at| !head.range().contains(at)).peekable();
         if uses.peek().is_some() && uses.all(|at| ranges.iter().any(|range| range.contains(&at))) {
@@ -101,7 +102,8 @@ fn guarded_by(source: &Source<'_>, test: usize) -> Option<Range<usize>> {
 
 /// The offset after the block or the statement that starts at an offset.
 fn end_of_statement(source: &Source<'_>, start: usize) -> usize {
-    let (code, rest) = (&source.code, source.code[start..].trim_start());
+    let code = &source.code;
+    let rest = source.code[start..].trim_start();
     let end = match rest.starts_with('{') {
         true => source.rest_of_block(code.len() - rest.len() + 1).end,
         false => rest.find(';').map_or(code.len(), |at| code.len() - rest.len() + at),
@@ -112,7 +114,8 @@ fn end_of_statement(source: &Source<'_>, start: usize) -> usize {
 /// Finds the `except` blocks that handle a failed import.
 fn python(source: &Source<'_>) -> Vec<Range<usize>> {
     let block = |handler: regex::Captures<'_>| {
-        let (start, indent) = (handler.get_match().start(), handler[1].len());
+        let start = handler.get_match().start();
+        let indent = handler[1].len();
         let is_inside = |line: &str| line.trim().is_empty() || line.len() - line.trim_start().len() > indent;
         let lines = source.code[start..].split_inclusive('\n').enumerate();
         start

@@ -162,7 +162,9 @@ fn directories_in(index: &Index<'_>, root: &str, file: &str, text: &str) -> Vec<
             } else {
                 "the code writes files, and this line names it"
             };
-            let (directory, file, evidence) = (directory.clone(), file.to_owned(), evidence.to_owned());
+            let directory = directory.clone();
+            let file = file.to_owned();
+            let evidence = evidence.to_owned();
             written.push(Written { directory, file, line: Some(number), evidence, is_certain: false });
         }
     }

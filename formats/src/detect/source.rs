@@ -72,9 +72,12 @@ impl<'a> Source<'a> {
 
     pub fn new(file: &'a str, syntax: Syntax, raw: String) -> Self {
         let start = if syntax == Syntax::Php { after(&raw, "<?") } else { 0 };
-        let (mut text, mut code, mut strings) = (" ".repeat(start), " ".repeat(start), Vec::new());
+        let mut text = " ".repeat(start);
+        let mut code = " ".repeat(start);
+        let mut strings = Vec::new();
         while text.len() < raw.len() {
-            let (offset, rest) = (text.len(), &raw[text.len()..]);
+            let offset = text.len();
+            let rest = &raw[text.len()..];
             match token(rest, syntax) {
                 Token::Code(length) => {
                     text.push_str(&rest[..length]);
@@ -127,7 +130,9 @@ impl<'a> Source<'a> {
 
     /// The range from an offset to the end of its enclosing block or parentheses.
     pub fn rest_of_block(&self, offset: usize) -> Range<usize> {
-        let (code, mut end, mut depth) = (self.code.as_bytes(), offset, 1);
+        let code = self.code.as_bytes();
+        let mut end = offset;
+        let mut depth = 1;
         while end < code.len() {
             match code[end] {
                 b'{' | b'(' => depth += 1,
@@ -183,7 +188,8 @@ fn token(rest: &str, syntax: Syntax) -> Token {
 }
 
 fn string(rest: &str, opening: usize) -> Token {
-    let (bytes, mut end) = (rest.as_bytes(), opening);
+    let bytes = rest.as_bytes();
+    let mut end = opening;
     while end < bytes.len() {
         if bytes[end] == bytes[0] && bytes[end..].starts_with(&bytes[..opening]) {
             return Token::Text { opening, content: end - opening, closing: opening };
@@ -224,7 +230,9 @@ fn scriptlets(mut page: &str) -> String {
 /// The texts in the constant pool of a class file: its strings, and the names that it refers to.
 fn constants(class: &[u8]) -> String {
     let number = |at: usize| Some(usize::from(u16::from_be_bytes([*class.get(at)?, *class.get(at + 1)?])));
-    let (mut text, mut at, mut entry) = (String::new(), 10, 1);
+    let mut text = String::new();
+    let mut at = 10;
+    let mut entry = 1;
     while entry < number(8).unwrap_or_default() {
         let length = match class.get(at) {
             Some(1) => {

@@ -29,9 +29,13 @@ pub fn split(insert: Vec<u8>, syntax: Syntax, delimiter: &[u8]) -> Vec<u8> {
     if insert.len() < STATEMENT_BYTES_MIN || !syntax.backslash_escapes {
         return insert;
     }
-    let (mut before, mut statement, mut after, mut copied) = (Vec::new(), Vec::new(), Vec::new(), 0);
+    let mut before = Vec::new();
+    let mut statement = Vec::new();
+    let mut after = Vec::new();
+    let mut copied = 0;
     for (number, literal) in large_literals(&insert, syntax).into_iter().enumerate() {
-        let (variable, prefix) = (format!("@scp_value_{number}"), literal.prefix);
+        let variable = format!("@scp_value_{number}");
+        let prefix = literal.prefix;
         for (at, chunk) in chunks(literal.contents).enumerate() {
             let earlier = if at == 0 { String::new() } else { format!("{variable}, ") };
             let start = format!("SET {variable} = CONCAT({earlier}{prefix}'");
@@ -50,7 +54,8 @@ pub fn split(insert: Vec<u8>, syntax: Syntax, delimiter: &[u8]) -> Vec<u8> {
 /// Large literals that are a complete value in a row.
 fn large_literals(insert: &[u8], syntax: Syntax) -> Vec<Literal<'_>> {
     let text = |token: &Token| &insert[token.range.clone()];
-    let (mut found, mut value) = (Vec::new(), Vec::<Token>::new());
+    let mut found = Vec::new();
+    let mut value = Vec::<Token>::new();
     for token in lexer::tokens(insert, syntax) {
         if !matches!(text(&token), b"(" | b"," | b")") {
             value.push(token);

@@ -111,7 +111,8 @@ fn is_sandbox_line(text: &[u8]) -> bool {
 
 /// Returns the length of a quoted token. A doubled quote does not end it.
 fn quoted(text: &[u8], escape: Option<u8>) -> Option<usize> {
-    let (quote, mut at) = (text[0], 1);
+    let quote = text[0];
+    let mut at = 1;
     loop {
         at += match *text.get(at)? {
             byte if byte == quote && text.get(at + 1) != Some(&quote) => return Some(at + 1),
@@ -122,7 +123,8 @@ fn quoted(text: &[u8], escape: Option<u8>) -> Option<usize> {
 }
 
 fn nested_comment(text: &[u8]) -> Option<usize> {
-    let (mut depth, mut at) = (1, 2);
+    let mut depth = 1;
+    let mut at = 2;
     while depth > 0 {
         (depth, at) = match text.get(at..at + 2)? {
             b"/*" => (depth + 1, at + 2),

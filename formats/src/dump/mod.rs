@@ -241,7 +241,8 @@ impl Translation<'_> {
 
     /// Translates one piece; false at the end of the input.
     fn step(&mut self) -> Result<bool, DumpError> {
-        let (line, engine) = (self.script.line, self.options.engine);
+        let line = self.script.line;
+        let engine = self.options.engine;
         let Some((piece, text)) = self.script.next_piece()? else { return Ok(false) };
         match (piece, engine) {
             (Piece::Blank, _) | (Piece::Delimiter, Engine::Postgres) => self.skip_from(line)?,
@@ -342,7 +343,8 @@ impl Translation<'_> {
     }
 
     fn statement(&mut self, text: Vec<u8>, line: u64) -> Result<(), DumpError> {
-        let (syntax, delimiter) = (self.script.syntax, self.script.delimiter.clone());
+        let syntax = self.script.syntax;
+        let delimiter = self.script.delimiter.clone();
         self.hash(&text);
         if self.is_in_system_database() {
             self.grants.see_system_table(&text, syntax);

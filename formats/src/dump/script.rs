@@ -128,7 +128,8 @@ impl<'a> Script<'a> {
             _ if rest[..length].eq_ignore_ascii_case(b"DELIMITER") => {
                 let line = &rest[..lexer::line_length(rest)];
                 let argument = line[length..].split(u8::is_ascii_whitespace).find(|word| !word.is_empty());
-                let (argument, length) = (argument.map(<[u8]>::to_vec), line.len());
+                let argument = argument.map(<[u8]>::to_vec);
+                let length = line.len();
                 // Change the delimiter only for MariaDB. Adminer also writes `DELIMITER` lines into
                 // PostgreSQL dumps, where they have no effect.
                 if let (Some(argument), Engine::MariaDb) = (argument, self.syntax.engine) {
@@ -142,7 +143,8 @@ impl<'a> Script<'a> {
     }
 
     fn statement(&mut self) -> Result<(Piece, Vec<u8>), DumpError> {
-        let (mut at, mut nesting) = (0, Nesting::default());
+        let mut at = 0;
+        let mut nesting = Nesting::default();
         while let Some((kind, length)) = self.token_at(at)? {
             let rest = &self.rest()[at..];
             if nesting.is_closed() && rest.starts_with(&self.delimiter) {

@@ -122,7 +122,8 @@ impl Statement {
         if self.edits.is_empty() {
             return self.text;
         }
-        let (mut edited, mut copied) = (Vec::with_capacity(self.text.len()), 0);
+        let mut edited = Vec::with_capacity(self.text.len());
+        let mut copied = 0;
         for (at, replacement) in &self.edits {
             let Some(Token { range, .. }) = self.tokens.get(*at) else { break };
             edited.extend_from_slice(&self.text[copied..range.start]);

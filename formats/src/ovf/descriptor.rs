@@ -92,7 +92,8 @@ pub fn read(text: &str, configuration: Option<&str>) -> Result<ExportedVm, Strin
     let is_on = |key| setting(section, key).is_some_and(|value| value.eq_ignore_ascii_case("true"));
     let vbox_type = |name| vbox?.child(name)?.attribute("type");
     let firmware = setting(section, "firmware").or(vbox_type("Firmware")).map(firmware);
-    let (hard_drives, mut properties) = (of(&[DISK, LOGICAL_DISK]), Properties::new());
+    let hard_drives = of(&[DISK, LOGICAL_DISK]);
+    let mut properties = Properties::new();
     add_properties(&envelope, configuration, &mut properties);
     let mut disks = disks(&envelope, system, &hard_drives, &properties)?;
     // Without a CD to install from, a blank disk cannot boot, so move the first disk with data to the front.

@@ -99,7 +99,8 @@ impl Digest {
     }
 
     pub fn matches(&self, mut bytes: impl Read) -> std::io::Result<bool> {
-        let (mut check, mut buffer) = (self.check(), vec![0; 1 << 20]);
+        let mut check = self.check();
+        let mut buffer = vec![0; 1 << 20];
         loop {
             match bytes.read(&mut buffer)? {
                 0 => return Ok(check.matches()),

@@ -67,7 +67,8 @@ impl Member {
     /// Reads at most `count` bytes, starting at `offset`.
     pub fn bytes(&self, offset: u64, count: u64) -> Result<Vec<u8>> {
         let start = self.range.start + offset.min(self.size_bytes());
-        let (rest, mut bytes) = (Self { range: start..self.range.end, ..self.clone() }, Vec::new());
+        let rest = Self { range: start..self.range.end, ..self.clone() };
+        let mut bytes = Vec::new();
         let read = rest.open().and_then(|file| file.take(count).read_to_end(&mut bytes));
         read.map_err(|error| Error::file(&self.file, &error))?;
         Ok(bytes)
@@ -236,7 +237,8 @@ impl Package {
             files.push(next);
         }
         let extents = if file.is_gzip { None } else { vmdk::extents(&files[0], &self.folder)? };
-        let (has, needs) = (files.iter().map(Member::size_bytes).sum::<u64>(), file.size_bytes.unwrap_or(0));
+        let has = files.iter().map(Member::size_bytes).sum::<u64>();
+        let needs = file.size_bytes.unwrap_or(0);
         if extents.is_none() && has < needs {
             let what = format!("{} is truncated: it has {has} of {needs} bytes", file.name);
             return Err(Error::invalid(what).remedy(COPY_AGAIN));
@@ -301,7 +303,8 @@ fn is_sparse(entry: &mut tar::Entry<'_, fs::File>) -> io::Result<bool> {
 
 /// The regular files of a tar archive, without their directories.
 fn members(archive: &Member) -> io::Result<Vec<Member>> {
-    let (mut tar, mut members) = (tar::Archive::new(fs::File::open(&archive.file)?), Vec::new());
+    let mut tar = tar::Archive::new(fs::File::open(&archive.file)?);
+    let mut members = Vec::new();
     for (count, entry) in tar.entries_with_seek()?.enumerate() {
         let mut entry = entry?;
         let name = composed(&entry.path()?.file_name().unwrap_or_default().to_string_lossy());

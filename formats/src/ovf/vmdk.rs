@@ -44,7 +44,8 @@ fn extent(descriptor: &Member, line: &str, folder: &Folder) -> Result<Member> {
         );
     };
     let file = folder.get(name)?;
-    let (has, needs) = (file.size_bytes(), start.saturating_add(bytes));
+    let has = file.size_bytes();
+    let needs = start.saturating_add(bytes);
     if has < needs {
         let what = format!("{name} is truncated: it has {has} of {needs} bytes");
         return Err(Error::invalid(what).remedy("copy or export it again"));

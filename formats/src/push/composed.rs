@@ -57,7 +57,8 @@ impl Plan {
         let mut program =
             Program { needs_build: true, closed_paths: all.closed_paths.clone(), ..Program::default() };
         settings.apply(&mut program);
-        let (services, database_hosts) = (all.services.clone(), all.databases.hosts.clone());
+        let services = all.services.clone();
+        let database_hosts = all.databases.hosts.clone();
         let program = v1::AppProgram { services, database_hosts, ..v1::AppProgram::from(&program) };
         let new = Mode::NewPersistent { share_mib: composed_share_mib(&prepared.package) };
         Ok(Self {

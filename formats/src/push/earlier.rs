@@ -69,7 +69,8 @@ fn kept(before: Program, found: Option<Settings>, stated: &Settings, has_no_file
 /// the module or file that they start. Thread options are ignored, because release 0.3 added none.
 fn is_like(command: &str, detected: &str) -> bool {
     let [command, detected] = [command, detected].map(|text| text.replace(GUNICORN_THREADS, ""));
-    let (own, detected) = (command.split(' '), detected.split(' '));
+    let own = command.split(' ');
+    let detected = detected.split(' ');
     own.clone().count() == detected.clone().count() && own.zip(detected).filter(|(a, b)| a != b).count() <= 1
 }
 

@@ -85,7 +85,8 @@ impl Plan {
             &Prepared { stated: record.settings.clone().over(prepared.stated.clone()), ..prepared.clone() };
         let mut earlier = before.map(|before| earlier::settings(before, prepared)).unwrap_or_default();
         earlier.retain_recorded(|key| !record.is_dropped(key));
-        let (found, stated) = (prepared.detect(&earlier)?, prepared.stated.clone().over(earlier));
+        let found = prepared.detect(&earlier)?;
+        let stated = prepared.stated.clone().over(earlier);
         check_restrictions(&found.restrictions, prepared, before)?;
         let overlays = stated.overlays.keys().cloned().collect();
         let program = found.program(&stated);
@@ -95,7 +96,8 @@ impl Plan {
             before.map(|before| earlier::changes(&before.program, &program)).unwrap_or_default();
         changes.extend(record.summary());
         let recorded = record.kept.into_iter().chain(prepared.origins.clone()).collect();
-        let (mut settings, mode) = (found.settings_under(&stated), Mode::of(prepared, &program, before));
+        let mut settings = found.settings_under(&stated);
+        let mode = Mode::of(prepared, &program, before);
         if mode == Mode::Persistent
             && let Some(before) = before
         {
@@ -115,7 +117,8 @@ impl Plan {
         }
         let is_version_stated =
             prepared.stated.runtime.as_ref().is_some_and(|runtime| runtime.root.is_some());
-        let (findings, requirement) = (found.findings, found.requirement);
+        let findings = found.findings;
+        let requirement = found.requirement;
         let may_have_postgres = match &settings.databases {
             Some(databases) => databases.iter().any(|database| database.engine != Some(Engine::Mysql)),
             None => before
@@ -188,7 +191,8 @@ impl Plan {
         if let Some(before) = before {
             let present = composed::total_memory_mib(&before.program, before.memory_mib, None);
             let larger = Some(self.memory_mib(Some(before))).filter(|mib| *mib > present);
-            let (instance_memory_mib, resized_app) = (larger.unwrap_or(0), larger.map(|_| name.to_owned()));
+            let instance_memory_mib = larger.unwrap_or(0);
+            let resized_app = larger.map(|_| name.to_owned());
             return v1::CapacityQuery { instance_memory_mib, resized_app, ..v1::CapacityQuery::default() };
         }
         let settings = &self.settings;
@@ -211,7 +215,8 @@ impl Plan {
     /// Routes are only added, since others may have been added by hand; an empty list removes all, the default one included.
     /// Stated cron jobs replace all others.
     pub fn into_change(self, owner: &Owner<'_>, before: Option<&v1::App>) -> AppChange {
-        let (mounts, is_new) = (self.mounts(owner, before), self.is_newly_persistent());
+        let mounts = self.mounts(owner, before);
+        let is_new = self.is_newly_persistent();
         let guessed = self.settings.shared.iter().flatten().filter(|_| is_new);
         let inherited_directories = guessed.map(|directory| directory.path.clone()).collect();
         let Self { settings, program, serving, recorded, .. } = self;

@@ -28,7 +28,8 @@ impl Mode {
     /// Chooses the mode. An application that can write becomes persistent, unless it is declared disposable.
     /// An existing one keeps its mode; a static site has none until it gets code that can write.
     pub(super) fn of(prepared: &Prepared, program: &v1::AppProgram, before: Option<&v1::App>) -> Self {
-        let (stated, package) = (&prepared.stated, &prepared.package);
+        let stated = &prepared.stated;
+        let package = &prepared.package;
         if before.is_some_and(|app| app.persistent_share.is_some()) {
             return Self::Persistent;
         }

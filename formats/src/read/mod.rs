@@ -175,8 +175,8 @@ impl Builder {
         {
             return Err(Error::package(format!("the symbolic link {name:?} has no valid target. Remove it")));
         }
-        let (before, target_bytes) =
-            (self.tree.entries.len(), if let Entry::Link(target) = &entry { target.len() } else { 0 });
+        let before = self.tree.entries.len();
+        let target_bytes = if let Entry::Link(target) = &entry { target.len() } else { 0 };
         self.tree.insert(name.clone(), entry)?;
         self.name_bytes += self.tree.entries.len().saturating_sub(before) * name.len() + target_bytes;
         if self.name_bytes > NAME_BYTES_MAX {

@@ -113,7 +113,8 @@ fn choose_code_page(archive: &mut ZipArchive<impl Read + Seek>, builder: &mut Bu
         (0..archive.len()).filter_map(|at| Some(archive.by_index_raw(at).ok()?.name_raw().to_vec()));
     let names: Vec<Vec<u8>> = raw_names.filter(|name| str::from_utf8(name).is_err()).collect();
     let Some(example) = names.first() else { return CodePage::default() };
-    let (mut text, mut searched) = (String::new(), 0);
+    let mut text = String::new();
+    let mut searched = 0;
     for index in 0..archive.len() {
         let extension = path::extension(archive.name_for_index(index).unwrap_or_default());
         let mut bytes = Vec::new();

@@ -97,7 +97,8 @@ impl Post {
                  msmtp-mta, or name a mail server: scpctl alert add --help"
             )
         })?;
-        let (mut input, text) = (child.stdin.take().expect("it is piped"), message.formatted());
+        let mut input = child.stdin.take().expect("it is piped");
+        let text = message.formatted();
         // Ignore a write error. If sendmail has exited without reading, its error output says more than the broken pipe.
         tokio::spawn(async move { input.write_all(&text).await });
         let (status, mut why) = match wait(child, Limit::Deadline(SEND_TIMEOUT)).await {

@@ -192,7 +192,8 @@ impl Walk<'_> {
 
     fn fault(&mut self, entry: Option<u64>, why: &str) {
         if self.check.changed.len() < FAULTS_MAX {
-            let (file, after) = (Some(self.file.clone()).filter(|file| !file.is_empty()), self.last);
+            let file = Some(self.file.clone()).filter(|file| !file.is_empty());
+            let after = self.last;
             self.check.changed.push(AuditFault { file, entry, after, why: why.to_owned() });
         }
     }

@@ -55,7 +55,8 @@ pub struct Page {
 impl Page {
     /// Whether the page's hash chain is valid and ends where the gap ends.
     pub fn closes(&self, gap: &Gap) -> bool {
-        let (mut last, mut head) = (gap.after, self.head);
+        let mut last = gap.after;
+        let mut head = self.head;
         for record in &self.records {
             let Record { index, proposal, note, covers_notes, head: after } = record;
             let chain = Chain { head, covers_notes: *covers_notes };
@@ -198,7 +199,8 @@ async fn fetch_all(
     joined: &mut BTreeSet<PathBuf>,
 ) -> io::Result<bool> {
     loop {
-        let (dir, mut known) = (archive.dir.clone(), std::mem::take(joined));
+        let dir = archive.dir.clone();
+        let mut known = std::mem::take(joined);
         let looked = tokio::task::spawn_blocking(move || (newest_gap(&dir, &mut known), known)).await;
         let gap;
         (gap, *joined) = looked.map_err(io::Error::other)?;

@@ -118,8 +118,8 @@ impl Archive {
             return;
         }
         let Audited { note, redacted, starts_file, before, head } = audited;
-        let (proposal, note) =
-            (redacted.map_or_else(|| Bytes::copy_from_slice(proposal), Bytes::from), note.into());
+        let proposal = redacted.map_or_else(|| Bytes::copy_from_slice(proposal), Bytes::from);
+        let note = note.into();
         let record = Record { index, proposal, note, covers_notes: before.covers_notes, head };
         let entry = Encoded { index, before: before.head, head, frame: file::encode(&record), starts_file };
         // Ignore a send error: it means that the writer thread has exited, and it has already logged why.

@@ -29,7 +29,8 @@ impl Archive {
             return Ok(None);
         }
         let Some(oldest) = self.oldest() else { return Ok(None) };
-        let (days, promised) = (now.since_ms(oldest) * 100 / percent / DAY_MS, RETENTION_MS / DAY_MS);
+        let days = now.since_ms(oldest) * 100 / percent / DAY_MS;
+        let promised = RETENTION_MS / DAY_MS;
         Ok((days < promised)
             .then(|| format!("it is {percent}% full, and has space for {days} days instead of {promised}")))
     }
@@ -44,7 +45,8 @@ impl Service for AuditRetention {
     const NAME: &str = RETENTION_SERVICE;
 
     async fn reconcile(&mut self) -> Result<()> {
-        let (archive, now) = (self.archive.clone(), self.proposer.clock.now());
+        let archive = self.archive.clone();
+        let now = self.proposer.clock.now();
         let warning = tokio::task::spawn_blocking(move || archive.early_removal(now)).await??;
         warning.map_or(Ok(()), |warning| Err(anyhow!(warning)))
     }

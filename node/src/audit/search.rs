@@ -61,8 +61,8 @@ pub fn search(dir: &Path, search: &AuditSearch) -> io::Result<AuditFound> {
 }
 
 fn entry(record: &Record) -> Option<AuditEntry> {
-    let (proposal, note) =
-        (codec::from_payload(&record.proposal).ok()?, codec::from_payload(&record.note).ok()?);
+    let proposal = codec::from_payload(&record.proposal).ok()?;
+    let note = codec::from_payload(&record.note).ok()?;
     Some(AuditEntry { index: record.index, proposal, note, hash: record.head })
 }
 

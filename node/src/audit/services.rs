@@ -75,7 +75,8 @@ impl AuditVerifier {
     }
 
     async fn first_fault(&mut self) -> Result<Option<String>> {
-        let (state, now) = (self.proposer.published.state(), self.proposer.clock.now());
+        let state = self.proposer.published.state();
+        let now = self.proposer.clock.now();
         let complete_after = state.audit.complete_after;
         let check = super::check(Some(self.archive.clone()), state, now).await?;
         let mut gaps = self.archive.gaps();
@@ -96,7 +97,8 @@ impl Service for AuditVerifier {
 
     async fn reconcile(&mut self) -> Result<()> {
         if Instant::now() >= self.due {
-            let (archive, now) = (self.archive.clone(), self.proposer.clock.now());
+            let archive = self.archive.clone();
+            let now = self.proposer.clock.now();
             tokio::task::spawn_blocking(move || archive.expire(now)).await??;
             let started = Instant::now();
             self.fault = self.first_fault().await?;
@@ -157,7 +159,8 @@ impl Service for Countersigner {
     const NAME: &str = "audit-countersign";
 
     async fn reconcile(&mut self) -> Result<()> {
-        let (state, now) = (self.proposer.published.state(), self.proposer.clock.now());
+        let state = self.proposer.published.state();
+        let now = self.proposer.clock.now();
         let takes_part = state.level >= Level::THIRD && self.cluster.leader() == Some(self.proposer.me());
         let has_conflict =
             |id| state.audit_witnesses().any(|(resource, held)| resource.id == id && held.conflict.is_some());

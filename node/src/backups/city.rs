@@ -40,7 +40,8 @@ struct Contents {
 
 impl Saver<'_> {
     pub(super) async fn save_project(&self) -> Result<()> {
-        let (open, mut contents) = (self.job.open().await?, Contents::default());
+        let open = self.job.open().await?;
+        let mut contents = Contents::default();
         let entry = self.store_with_images(&open, &self.job.backups.state(), &mut contents).await?;
         self.finish(entry, contents.omission.map_or(Ok(()), Err)).await
     }
@@ -48,13 +49,16 @@ impl Saver<'_> {
     /// Backs up the city itself. This is the last item of a backup run, so it succeeds only once the run's
     /// files are locked against deletion.
     pub(super) async fn save_city(&self) -> Result<()> {
-        let (open, backups) = (self.job.open().await?, &self.job.backups);
+        let open = self.job.open().await?;
+        let backups = &self.job.backups;
         let state = backups.state();
         ensure!(self.job.target.has_current_key(&state), "the recovery code was replaced meanwhile");
 
         let stored = store_recovery_key(backups, &self.job.key, &open.target, &state);
         open.connection.run(stored.map(Ok)).await??;
-        let (node, saved, key) = (backups.clone(), state.clone(), self.job.key.clone());
+        let node = backups.clone();
+        let saved = state.clone();
+        let key = self.job.key.clone();
         let mut contents = spawn_blocking(move || city_contents(&node, &saved, &key)).await??;
         let entry = self.store_with_images(&open, &state, &mut contents).await?;
         let locked = self.job.lock_objects().await;
@@ -79,7 +83,8 @@ impl Saver<'_> {
             let bytes = images.values().map(|image| image.content.size_bytes).sum::<u64>()
                 + contents.audit.iter().map(|file| file.size_bytes).sum::<u64>()
                 + contents.files.iter().map(|it| it.1.len() as u64).sum::<u64>();
-            (about.backup.size_bytes, about.backup.data_bytes) = (bytes, bytes);
+            about.backup.size_bytes = bytes;
+            about.backup.data_bytes = bytes;
             about.backup.images = images.values().map(|image| image.content.digest).collect();
             let mut tree = self.tree(state, &about).await?;
             for (path, bytes) in &contents.files {
@@ -127,7 +132,8 @@ fn open_image(backups: Backups, image: Arc<Image>) -> BoxFuture<'static, io::Res
 
 /// Collects the contents of the city's snapshot. Blocks the thread.
 fn city_contents(backups: &Backups, state: &State, key: &RepositoryKey) -> Result<Contents> {
-    let (me, now) = (backups.proposer.me(), backups.now());
+    let me = backups.proposer.me();
+    let now = backups.now();
     let left_out: Vec<ProjectId> = state.left_out_of_target(&key.target, now).iter().map(|it| it.0).collect();
     let saved = if left_out.is_empty() { state.clone() } else { state.without_projects(&left_out, me)? };
     let mut file = Vec::new();

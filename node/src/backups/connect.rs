@@ -159,7 +159,8 @@ impl Backups {
         let identity =
             self.state().backups.targets.get(&key.target).map(|target| target.access.identity.clone());
         let Some(identity) = identity else { return Ok(()) };
-        let (node, target) = (self.proposer.me(), key.target.clone());
+        let node = self.proposer.me();
+        let target = key.target.clone();
         let report = TargetReport::Repository(key.project, RepositoryReport::Damage(Some(why)));
         let command = Command::ReportTarget(Box::new(ReportTarget { node, target, identity, report }));
         Ok(self.proposer.command(Actor::Node(node), command).boxed().await?.result?)

@@ -35,7 +35,8 @@ fn spec(state: &State, id: ResourceId) -> Result<&Database> {
 impl Saver<'_> {
     pub(super) async fn save_database(&self, id: ResourceId) -> Result<()> {
         let backups = &self.job.backups;
-        let (before, now) = (backups.state(), backups.now());
+        let before = backups.state();
+        let now = backups.now();
         let driver =
             backups.engines.databases.as_ref().context("this server has no support for databases")?;
         let name = KeyName { project: self.job.key.project.unwrap_or_default(), resource: id };
@@ -50,7 +51,8 @@ impl Saver<'_> {
         };
         backups.proposer.raft.linearizable().await?;
         let archive = Archive { id, listing: Arc::new(listing), state: backups.state() };
-        let (known, sent) = (spec(&archive.state, id)?, self.sent(&archive.state));
+        let known = spec(&archive.state, id)?;
+        let sent = self.sent(&archive.state);
         // A due backup (one with a ticket) needs its own restic snapshot, even if log shipping has just sent
         // everything. Force one by treating the last millisecond as unsent.
         let overlap_ms = u64::from(self.ticket.is_some());
@@ -100,7 +102,8 @@ impl Saver<'_> {
     /// Sends each chain (a full backup with its subsequent log) to the target. Reports each resulting
     /// snapshot to the state, except the last, which is returned.
     async fn send(&self, archive: &Archive, chains: Vec<Chain>) -> Result<CatalogEntry> {
-        let (Archive { id, listing, state }, mut last) = (archive, None);
+        let Archive { id, listing, state } = archive;
+        let mut last = None;
         let open = self.job.open().await?;
         for chain in chains {
             if let Some(entry) = last.take() {
@@ -111,13 +114,17 @@ impl Saver<'_> {
             let description = listing.describe(spec(state, *id)?, state.main_schema(*id).cloned(), &chain);
             let mut about = self.about(state, until)?;
             about.backup.chain = Some(SavedChain { started_at, from, position });
-            (about.backup.size_bytes, about.backup.data_bytes) = (bytes, bytes);
+            about.backup.size_bytes = bytes;
+            about.backup.data_bytes = bytes;
             about.database = Some(SavedDatabase { chain: chain.clone(), description });
             let mut tree = self.tree(state, &about).await?;
             for file in chain.files {
-                let (listing, path, name) = (listing.clone(), database_path(*id, &file.name), file.name);
+                let listing = listing.clone();
+                let path = database_path(*id, &file.name);
+                let name = file.name;
                 tree.add_stream(&path, file.bytes, move || {
-                    let (listing, name) = (listing.clone(), name.clone());
+                    let listing = listing.clone();
+                    let name = name.clone();
                     async move { io::Result::Ok(listing.read(&name, 0)) }
                 })?;
             }

@@ -116,7 +116,8 @@ impl Job {
             unknown.iter().filter(|snapshot| broken.contains(&snapshot.id)).cloned().collect();
         unknown.retain(|snapshot| !broken.contains(&snapshot.id));
         let reader = connection.run(repository.reader()).await?;
-        let (mut entries, mut incomplete) = (Vec::new(), Vec::new());
+        let mut entries = Vec::new();
+        let mut incomplete = Vec::new();
         let mut chains = BTreeMap::<Vec<String>, BackupDescription>::new();
         while let Some(snapshot) = unknown.pop() {
             let backup = if let Some(newest) = chains.get(&snapshot.tags) {

@@ -81,7 +81,8 @@ impl TargetHandle {
     }
 
     pub(super) fn is_for(&self, target: &BackupTarget) -> bool {
-        let (own, other) = (&self.access, &target.access);
+        let own = &self.access;
+        let other = &target.access;
         (&own.identity, &own.location, &own.credentials)
             == (&other.identity, &other.location, &other.credentials)
     }
@@ -100,7 +101,8 @@ impl TargetHandle {
     }
 
     pub(super) async fn report(&self, report: TargetReport) -> Result<()> {
-        let (node, identity) = (self.backups.proposer.me(), self.access.identity.clone());
+        let node = self.backups.proposer.me();
+        let identity = self.access.identity.clone();
         let command = Command::ReportTarget(Box::new(ReportTarget {
             node,
             target: self.name.clone(),
@@ -124,7 +126,8 @@ impl TargetHandle {
     /// the state.
     pub(super) async fn probe(&self, age_max: Duration) -> Result<Option<TargetFault>> {
         let mut last = self.last.lock().await;
-        let (target, me) = (self.record()?, self.backups.proposer.me());
+        let target = self.record()?;
+        let me = self.backups.proposer.me();
         let cached = last.clone().filter(|last| {
             last.trigger == trigger(&target) && last.at.elapsed() < last.valid_for.min(age_max)
         });

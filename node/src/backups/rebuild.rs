@@ -43,7 +43,8 @@ pub async fn store_recovery_key(
     state: &State,
 ) -> Result<()> {
     let recovery_key = state.keys.dealing.as_ref().context("the city has no recovery code")?.recovery_key;
-    let (label, entries) = (label_of(recovery_key), target.recovery().snapshots().await?.snapshots);
+    let label = label_of(recovery_key);
+    let entries = target.recovery().snapshots().await?.snapshots;
     let directory = state.sending_directory(&city.target);
 
     let is_stored = entries.last().is_some_and(|entry| {
@@ -108,7 +109,8 @@ pub(super) async fn revive_identity(
     name: &Name,
     connection: &Connection,
 ) -> engine::Result<()> {
-    let (state, key) = (backups.state(), RepositoryKey { target: name.clone(), project: None });
+    let state = backups.state();
+    let key = RepositoryKey { target: name.clone(), project: None };
     let is_first = state.is_inherited(&key) && state.backup_worker(&key, backups.now()).is_none();
     if may_write(&state, &key) && (is_first || state.awaits_revival(&key)) {
         revive(connection, RepositoryName::Recovery).await?;
@@ -124,7 +126,8 @@ impl Job {
     /// In a rebuilt city, prepares a repository that the lost city wrote for its first listing: undeletes its
     /// files and breaks its restic locks. Does nothing for other repositories.
     pub(super) async fn take_over(&self) -> Result<()> {
-        let (state, key) = (self.backups.state(), &self.key);
+        let state = self.backups.state();
+        let key = &self.key;
         if !state.is_inherited(key) {
             return Ok(());
         }

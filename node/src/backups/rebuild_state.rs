@@ -153,7 +153,8 @@ async fn unpack(
     directory: &Path,
     as_of: Option<Timestamp>,
 ) -> Result<(TargetLocation, Option<Timestamp>)> {
-    let (mut export, folder) = (SyncIoBridge::new(export), directory.join("export"));
+    let mut export = SyncIoBridge::new(export);
+    let folder = directory.join("export");
     let path = folder.display().to_string();
     let unpack = move || {
         let unpacked = export::unpack(&mut export, &folder, as_of);

@@ -43,8 +43,11 @@ impl Job {
     /// log can be shipped. If a long backup run is delaying that backup, the database is listed with a
     /// `BackupTicket`, so that this job makes the backup.
     fn shipments(&self) -> Vec<(Subject, Option<BackupTicket>)> {
-        let (state, now, run) = (self.backups.state(), self.backups.now(), self.activity_of(Work::Backups));
-        let (mut items, mut shipped) = (Vec::new(), Vec::new());
+        let state = self.backups.state();
+        let now = self.backups.now();
+        let run = self.activity_of(Work::Backups);
+        let mut items = Vec::new();
+        let mut shipped = Vec::new();
         for (id, until) in state.log_shipments(&self.key, now) {
             let item = Subject::Resource(ResourceKey { kind: Kind::Database, id });
             shipped.push(item);
@@ -62,7 +65,8 @@ impl Job {
     }
 
     async fn claim(&self) -> Result<()> {
-        let (state, me) = (self.backups.state(), self.backups.proposer.me());
+        let state = self.backups.state();
+        let me = self.backups.proposer.me();
         if state.may_send_backups(&self.key, me, self.backups.now()) {
             return Ok(());
         }
@@ -147,8 +151,8 @@ impl Saver<'_> {
     /// Chooses restic's parent snapshot, whose unchanged files are not read again. That is the newest
     /// snapshot with the same key; for a database, preferably one based on the same full backup.
     pub(super) fn parent(&self, about: &About) -> Option<Digest> {
-        let (state, start) =
-            (self.job.backups.state(), about.backup.chain.as_ref().map(|chain| chain.started_at));
+        let state = self.job.backups.state();
+        let start = about.backup.chain.as_ref().map(|chain| chain.started_at);
         let earlier =
             self.earlier(&state).into_iter().filter(|entry| entry.directory == self.job.target.directory);
         let parent =

@@ -103,7 +103,8 @@ impl BackupService {
     }
 
     fn supervise(&mut self, state: &State) -> Result<()> {
-        let (targets, now) = (&state.backups.targets, self.backups.now());
+        let targets = &state.backups.targets;
+        let now = self.backups.now();
         let has_lease = self.fresh.borrow().is_some_and(|at| at.elapsed() < LEASE);
         self.workers.retain(|name, worker| {
             has_lease
@@ -236,7 +237,8 @@ impl Worker {
         due.retain(|id| !self.is_paused(*id, state));
         due.sort_by_key(|id| (id.1, self.records.get(id).and_then(|record| record.started)));
         for id in admit(self.running.keys().copied().collect(), &due) {
-            let (backups, started) = (self.target.backups.clone(), Instant::now());
+            let backups = self.target.backups.clone();
+            let started = Instant::now();
             let job = Job { backups, target: self.target.clone(), key: self.key(id), work: id.1, started };
             self.running.insert(id, AbortOnDropHandle::new(tokio::spawn(job.execute())));
             self.records.entry(id).or_default().started = Some(started);
@@ -271,7 +273,8 @@ impl Worker {
 /// Selects which due jobs start now. Jobs of the city's repository are exempt from the concurrency limit, so
 /// that large projects do not delay them.
 fn admit(mut running: Vec<JobId>, due: &[JobId]) -> Vec<JobId> {
-    let (earlier, mut unlisted) = (running.len(), Vec::new());
+    let earlier = running.len();
+    let mut unlisted = Vec::new();
     for &(project, work) in due {
         let is_blocked = running.iter().any(|it| it.0 == project && work.waits_for(it.1));
         // A project's backups wait for its `Index` job, whose listing determines which backups still exist.

@@ -11,7 +11,8 @@ use crate::identity::secrets::{self, Unreadable};
 /// the repository's password suffices to read them.
 pub async fn of(backups: &Backups, state: &State, item: Subject) -> Result<Vec<u8>> {
     let mut settings = state.settings_to_back_up(item).context("it was deleted meanwhile")?;
-    let (keyring, key) = (backups.keyring(), secret::key_of(state.project_of(item)));
+    let keyring = backups.keyring();
+    let key = secret::key_of(state.project_of(item));
     for record in &mut settings.objects {
         let opened = secrets::opened(state, &keyring, key, &record.spec).await;
         // A secret whose key is gone must not prevent the backup of the data.

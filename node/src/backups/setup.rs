@@ -144,7 +144,8 @@ async fn rotation_at(backups: &Backups, connection: &Connection) -> Result<u64> 
 
 /// Returns the key rotation that the state records for a target's passwords, or `None` if the city does not have this target.
 fn known_rotation(backups: &Backups, target: &Target) -> Option<u64> {
-    let (state, identity) = (backups.state(), target.id().to_string());
+    let state = backups.state();
+    let identity = target.id().to_string();
     state
         .backups
         .targets

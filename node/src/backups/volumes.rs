@@ -58,7 +58,8 @@ impl VolumeSource for Source {
 
 impl Saver<'_> {
     pub(super) async fn save_volumes(&self) -> Result<()> {
-        let (open, backups) = (self.job.open().await?, &self.job.backups);
+        let open = self.job.open().await?;
+        let backups = &self.job.backups;
         let Capture { state, at, consistency, volumes } = capture_with_retries(backups, self.item).await?;
         let firmware = match self.item {
             Subject::Vm(vm) => firmware(backups, vm).await?,
@@ -66,7 +67,8 @@ impl Saver<'_> {
         };
         let mut about = self.about(&state, at)?;
         about.backup.consistency = consistency;
-        let (parent, mut mapped) = (self.parent(&about), Vec::new());
+        let parent = self.parent(&about);
+        let mut mapped = Vec::new();
         for (id, frozen) in volumes {
             let map = map_of(&open.repository, parent, id, &frozen).await?;
             about.backup.size_bytes += map.size_bytes;
@@ -112,7 +114,8 @@ async fn firmware(backups: &Backups, vm: VmId) -> Result<FirmwareFiles> {
 }
 
 async fn capture_with_retries(backups: &Backups, item: Subject) -> Result<Capture> {
-    let (started, mut failures) = (Instant::now(), 0);
+    let started = Instant::now();
+    let mut failures = 0;
     loop {
         let ids = written_volumes(&backups.state(), item)?;
         let error = match capture(backups, item, ids).boxed().await {
@@ -154,7 +157,9 @@ fn written_volumes(state: &State, item: Subject) -> Result<Vec<ResourceId>> {
 }
 
 async fn capture(backups: &Backups, item: Subject, ids: Vec<ResourceId>) -> Result<Capture> {
-    let (proposer, engines, before) = (&backups.proposer, &backups.engines, backups.state());
+    let proposer = &backups.proposer;
+    let engines = &backups.engines;
+    let before = backups.state();
     let (at, consistency, frozen) = match item {
         Subject::Vm(vm) if has_live_head(&before, &ids) => {
             let Captured { at, consistency, frozen } =
@@ -162,7 +167,8 @@ async fn capture(backups: &Backups, item: Subject, ids: Vec<ResourceId>) -> Resu
             (at, Some(consistency), frozen)
         }
         _ => {
-            let (mut first, mut frozen) = (None, Vec::new());
+            let mut first = None;
+            let mut frozen = Vec::new();
             for id in &ids {
                 let captured = volume_capture::freeze(proposer, engines, *id).await?;
                 first = first.or(Some((captured.at, captured.consistency)));

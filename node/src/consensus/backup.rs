@@ -93,7 +93,8 @@ pub fn write(state: &State, out: &mut dyn Write) -> Result<()> {
 
 /// Encodes a backup of the state, encrypted with the passphrase.
 pub async fn encrypted(state: &Arc<State>, passphrase: String) -> Result<Vec<u8>> {
-    let (state, salt) = (state.clone(), rand::random());
+    let state = state.clone();
+    let salt = rand::random();
     let made = tokio::task::spawn_blocking(move || {
         let mut plain = Vec::new();
         write(&state, &mut plain)?;
@@ -181,7 +182,8 @@ impl Service for CityBackups {
     }
 
     async fn reconcile(&mut self) -> Result<()> {
-        let (data_dir, state) = (self.data_dir.clone(), self.published.state());
+        let data_dir = self.data_dir.clone();
+        let state = self.published.state();
         let write = move || keep_todays(&dir(&data_dir), &state, free(&data_dir)?);
         tokio::task::spawn_blocking(write).await?.context("today's backup of the city's state is not written")
     }

@@ -173,7 +173,8 @@ fn millis(time: Duration) -> u64 {
 pub async fn keep(proposer: Proposer, stop: CancellationToken) {
     let mut ticks = tokio::time::interval(LOOK_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let (begun, mut asked_at) = (Instant::now(), None::<Instant>);
+    let begun = Instant::now();
+    let mut asked_at = None::<Instant>;
     loop {
         tokio::select! {
             () = stop.cancelled() => return,
@@ -202,7 +203,8 @@ impl Reading {
 }
 
 async fn compare(proposer: &Proposer, may_be_alone: bool) {
-    let (state, me) = (proposer.published.state(), proposer.me());
+    let state = proposer.published.state();
+    let me = proposer.me();
     let own = Reading { time: proposer.clock.own(), at: Instant::now() };
     let voters = proposer.raft.status().borrow().voters.clone();
     let others = state.nodes_up().map(|node| node.id).filter(|node| !voters.contains(node));
@@ -271,7 +273,8 @@ fn agreed(mut offs: Vec<i64>, passed: i64) -> i64 {
 /// Sets the city's time back if it is far ahead of the confirmed clocks. That happens after a server whose
 /// clock was ahead founded the city or dated a command.
 async fn correct_time(proposer: &Proposer) {
-    let (state, now) = (proposer.published.state(), proposer.clock.now());
+    let state = proposer.published.state();
+    let now = proposer.clock.now();
     let leads = proposer.raft.status().borrow().role == Role::Leader;
     let is_ahead = state.time.since_ms(now) > TIME_AHEAD_MS_MAX;
     if leads && is_ahead && proposer.clock.known().by_most && state.level >= Level::RESOURCES {

@@ -209,7 +209,8 @@ pub(crate) fn restored(snapshot: &mut dyn io::Read, place: &Executor) -> io::Res
         let (read, parts) = mpsc::sync_channel(FRAMES_AHEAD);
         scope.spawn(move || to_read.into_iter().map(Part::read).try_for_each(|part| read.send(part)));
         let gone = |_| io::Error::other("the thread that reads the snapshot ended");
-        let (mut ahead, mut ended) = (0, false);
+        let mut ahead = 0;
+        let mut ended = false;
         loop {
             while ahead < FRAMES_AHEAD && !ended {
                 match read_frame(snapshot)? {

@@ -71,7 +71,8 @@ async fn step(proposer: &Proposer, status: &Status) -> Result<(), ChangeError> {
 /// Proposes to raise the city's format level once all members support it. Waits until recently removed
 /// members have left the Raft group, because they still receive the log and may not support the level.
 async fn raise_level(proposer: &Proposer, status: &Status) {
-    let (state, me) = (proposer.published.state(), proposer.me());
+    let state = proposer.published.state();
+    let me = proposer.me();
     let mut group = status.voters.union(&status.learners);
     let Some(raise) = state.raise_level(me, proposer.clock.now()) else { return };
     if !group.all(|node| state.nodes.contains_key(node)) {

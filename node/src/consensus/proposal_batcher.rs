@@ -70,7 +70,8 @@ async fn gather(raft: Raft, transport: Arc<dyn Transport>, mut waiting: mpsc::Re
             entries.push(entry);
             callers.push(answer);
         }
-        let (raft, transport) = (raft.clone(), transport.clone());
+        let raft = raft.clone();
+        let transport = transport.clone();
         tokio::spawn(async move {
             let answers = attempt_many(&raft, &*transport, entries).await;
             drop(place);

@@ -37,7 +37,8 @@ const LEADS_WITHIN: Duration = Duration::from_secs(30);
 
 /// Reports which nodes remain, and what data they have.
 pub async fn look(member: &Member) -> LocalRecovery {
-    let (raft, me) = (&member.proposer.raft, member.proposer.me());
+    let raft = &member.proposer.raft;
+    let me = member.proposer.me();
     let state = member.proposer.published.state();
     let voters = raft.status().borrow().voters.clone();
     let nodes = state.nodes.iter().map(async |(id, node)| LocalRemaining {
@@ -127,7 +128,8 @@ pub async fn leads(member: &Member) -> Result<()> {
 /// Marks the `lost` nodes as down if they have been silent since `since`. This node decides alone, because no
 /// other node remains to confirm the silence.
 pub async fn give_up(member: &Member, lost: Vec<NodeId>, since: Instant) -> Result<()> {
-    let (proposer, me) = (&member.proposer, member.proposer.me());
+    let proposer = &member.proposer;
+    let me = member.proposer.me();
     tokio::time::sleep_until(since + Duration::from_millis(SILENCE_MS_MIN)).await;
     for node in lost {
         if last_entry(member, node).await.is_some() {

@@ -125,7 +125,8 @@ impl Service for TreatyLinks {
 
     async fn reconcile(&mut self) -> anyhow::Result<()> {
         let Some(proposer) = self.cities.proposer.get() else { return Ok(()) };
-        let (state, now) = (proposer.published.state(), proposer.clock.now());
+        let state = proposer.published.state();
+        let now = proposer.clock.now();
         let in_force = state.each::<Treaty>().filter(|(_, treaty)| treaty.is_in_force(now));
         let in_force: BTreeSet<ResourceId> = in_force.map(|(resource, _)| resource.id).collect();
         for link in self.cities.links_but(&in_force) {

@@ -69,7 +69,8 @@ impl History {
     }
 
     pub async fn rows(self: &Arc<Self>, asked: GetHistory) -> Vec<Row> {
-        let (history, place) = (self.clone(), self.readers.clone().acquire_owned().await);
+        let history = self.clone();
+        let place = self.readers.clone().acquire_owned().await;
         let read = spawn_blocking(move || {
             let _place = place;
             history.store.read(asked.object, asked.range, asked.first)
@@ -102,8 +103,10 @@ impl Service for Sampler {
 
     async fn reconcile(&mut self) -> Result<()> {
         self.step = (self.proposer.clock.now().0 + STEP_MS / 2) / STEP_MS;
-        let (me, state) = (self.proposer.me(), self.proposer.published.state());
-        let (history, started) = (self.history.clone(), Instant::now());
+        let me = self.proposer.me();
+        let state = self.proposer.published.state();
+        let history = self.history.clone();
+        let started = Instant::now();
         let own = spawn_blocking(move || server::read(&history.data_dir));
         let mut now = sources::read(&self.engines, &state, me).await;
         now.insert(Object::Node(me), (started, own.await?));
@@ -113,7 +116,8 @@ impl Service for Sampler {
         self.history.readings.store(Arc::new(readings.collect()));
         self.before = now;
 
-        let (history, is_pruning) = (self.history.clone(), self.rounds.is_multiple_of(PRUNE_EVERY_ROUNDS));
+        let history = self.history.clone();
+        let is_pruning = self.rounds.is_multiple_of(PRUNE_EVERY_ROUNDS);
         let at_s = self.step.saturating_sub(1) * STEP_MS / 1000;
         self.rounds += 1;
         let written = spawn_blocking(move || {

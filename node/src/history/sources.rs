@@ -25,7 +25,9 @@ pub(super) async fn read(
     state: &State,
     me: NodeId,
 ) -> BTreeMap<Object, (Instant, Reading)> {
-    let (mut vms, mut volumes, mut databases) = (Vec::new(), Vec::new(), Vec::new());
+    let mut vms = Vec::new();
+    let mut volumes = Vec::new();
+    let mut databases = Vec::new();
     for unit in state.units_on(me) {
         match unit {
             Unit::Vm(id) => vms.push(sample(Object::Vm(id), vm(engines, state, id))),
@@ -55,7 +57,8 @@ async fn vm(engines: &Engines, state: &State, id: VmId) -> Option<Reading> {
     let vm = state.compute.vms.get(&id).filter(|vm| vm.status.phase == VmPhase::Running)?;
     let it = engines.hypervisor.stats(id).await.ok()?;
     let mut reading = vec![Some(it.cpu_time_ms as f64 / 1000.0)];
-    let (vcpus, memory) = (state.size(vm).vcpus, it.memory_rss_kib << 10);
+    let vcpus = state.size(vm).vcpus;
+    let memory = it.memory_rss_kib << 10;
     let whole = [vcpus, memory, it.disk_read_bytes, it.disk_write_bytes, it.net_rx_bytes, it.net_tx_bytes];
     reading.extend(whole.map(|value| Some(value as f64)));
     Some(reading)
@@ -67,7 +70,8 @@ async fn volume(engines: &Engines, id: ResourceId) -> Option<Reading> {
 }
 
 async fn database(engines: &Engines, state: &State, id: ResourceId, me: NodeId) -> Option<Reading> {
-    let (databases, status) = (engines.databases.as_ref()?, state.storage.databases.get(&id)?);
+    let databases = engines.databases.as_ref()?;
+    let status = state.storage.databases.get(&id)?;
     let it = databases.activity(id).await.ok()?;
     // Count transactions only on the primary, because MariaDB's replicas also count those that they apply.
     let transactions = if status.primary == Some(me) { databases.transactions(id).await.ok() } else { None };
@@ -90,7 +94,8 @@ async fn apps(engines: &Engines, state: &State) -> Vec<Sample> {
     let mut samples = Vec::new();
     for app in state.apps() {
         let Some(pool) = pools.get(pool_name(app.resource.key()).as_str()) else { continue };
-        let (requests, [.., errors]) = (pool.requests.iter().sum::<u64>(), pool.requests);
+        let requests = pool.requests.iter().sum::<u64>();
+        let [.., errors] = pool.requests;
         let reading = [requests as f64, errors as f64, pool.latency_sum_us as f64 / 1e6].map(Some);
         samples.push((Object::App(app.resource.id), (Instant::now(), reading.into())));
     }

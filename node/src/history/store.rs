@@ -70,7 +70,8 @@ impl Store {
 
     /// Reads the rows of a range from step `first` on. Returns no rows if the object has no readable file.
     pub(super) fn read(&self, object: Object, range: HistoryRange, first: u64) -> Vec<Row> {
-        let (mut bytes, length) = (Vec::new(), HistoryRange::ALL.map(ring_bytes).iter().sum());
+        let mut bytes = Vec::new();
+        let length = HistoryRange::ALL.map(ring_bytes).iter().sum();
         if File::open(self.path(object)).and_then(|file| file.take(length).read_to_end(&mut bytes)).is_err() {
             return Vec::new();
         }
@@ -112,7 +113,8 @@ fn offset(range: HistoryRange, step: u64) -> u64 {
 fn add(path: &Path, at_s: u64, row: &Row) -> io::Result<()> {
     let file = File::options().read(true).write(true).create(true).truncate(false).open(path)?;
     for range in HistoryRange::ALL {
-        let (step, mut slot) = (at_s / range.step_s(), [0; SLOT_BYTES]);
+        let step = at_s / range.step_s();
+        let mut slot = [0; SLOT_BYTES];
         let is_whole = file.read_at(&mut slot, offset(range, step))? == SLOT_BYTES;
         let mut cells = decode(&slot, step).filter(|_| is_whole).unwrap_or_default();
         for ((mean, samples), value) in cells.iter_mut().zip(row) {

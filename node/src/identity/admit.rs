@@ -100,7 +100,8 @@ impl Admitter {
 
     /// Records that the server waits for an administrator, and refuses it.
     async fn request_approval(&self, admission: AdmitNode) -> Result<JoinReply, JoinRefusal> {
-        let (node, name) = (admission.node, admission.profile.name.to_string());
+        let node = admission.node;
+        let name = admission.profile.name.to_string();
         let command = Command::RequestJoin(Box::new(RequestJoin { admission }));
         self.proposer.command(Actor::Node(node), command).await.map_err(unavailable)?.result?;
         Err(JoinRefusal::ApprovalNeeded { name, node })

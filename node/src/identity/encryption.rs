@@ -55,7 +55,8 @@ impl City for Peers {
     }
 
     fn view(&self) -> View {
-        let (state, status) = (self.proposer.published.state(), self.proposer.raft.status().borrow().clone());
+        let state = self.proposer.published.state();
+        let status = self.proposer.raft.status().borrow().clone();
         View {
             keys: state.keys.clone(),
             members: state.nodes.keys().copied().collect(),
@@ -132,8 +133,8 @@ pub fn standing(proposer: &Proposer, custody: &Custody) -> KeyStanding {
 /// Creates a project's key if it has none, and waits briefly for it. On a server that stays without the city's
 /// secret, the key never arrives.
 pub async fn await_project_key(proposer: &Proposer, custody: &Arc<Custody>, project: ProjectId) {
-    let (peers, keyring) =
-        (Peers { proposer: proposer.clone(), custody: custody.clone() }, custody.keyring());
+    let peers = Peers { proposer: proposer.clone(), custody: custody.clone() };
+    let keyring = custody.keyring();
     peers.create_missing_key(project).await;
     let retries = async {
         loop {
@@ -171,7 +172,8 @@ impl Service for Unlocking {
     const RETRY: Duration = PAUSE;
 
     async fn reconcile(&mut self) -> Result<()> {
-        let (began, mut pause) = (Instant::now(), PAUSE);
+        let began = Instant::now();
+        let mut pause = PAUSE;
         loop {
             self.seen = self.peers.proposer.published.state().keys.clone();
             match self.peers.custody.unlock(&self.peers).await {
@@ -224,7 +226,8 @@ impl Service for Dealing {
 
     async fn reconcile(&mut self) -> Result<()> {
         self.log_share_fault();
-        let (peers, state) = (&self.peers, self.peers.proposer.published.state());
+        let peers = &self.peers;
+        let state = self.peers.proposer.published.state();
         self.seen = self.can_act(&state).then(|| state.clone());
         if self.seen.is_none() {
             return Ok(());

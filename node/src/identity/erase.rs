@@ -35,7 +35,8 @@ const FOLDERS: [(&str, &str); 17] = [
 
 /// Lists the existing locations of tenants' data, including the replicas on added disks.
 fn places(data_dir: &Path) -> io::Result<Vec<(PathBuf, &'static str)>> {
-    let (entries, mut places) = (children(data_dir)?, Vec::new());
+    let entries = children(data_dir)?;
+    let mut places = Vec::new();
     for (name, what) in FOLDERS {
         let has_prefix =
             |path: &&PathBuf| path.file_name().is_some_and(|file| file.to_string_lossy().starts_with(name));

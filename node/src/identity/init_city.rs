@@ -95,7 +95,9 @@ pub fn prepare_again(
     profile: NodeProfile,
 ) -> Result<(Identity, State)> {
     let before = backup.city.as_ref().context("the backup has no city in it")?;
-    let (key, now, id) = (directory.load_or_create_key()?, clock.now(), CityId(Uuid::new_v4()));
+    let key = directory.load_or_create_key()?;
+    let now = clock.now();
+    let id = CityId(Uuid::new_v4());
     let authority = Authority::create(id, &before.name, now)?;
     let city_key = CityKey::generate()?;
     let profile = located(profile, before.country);
@@ -110,7 +112,8 @@ pub fn prepare_again(
         ..before.clone()
     };
     let identity = Identity::new(key, &certificate, authority.certificate_pem())?;
-    let (node, public_key) = (identity.id(), identity.key.public_key());
+    let node = identity.id();
+    let public_key = identity.key.public_key();
     let state = backup.begin_again(&NewBeginning { city, node, public_key, profile, now })?;
     directory.store_city_key(&city_key)?;
     Ok((identity, state))
@@ -118,7 +121,8 @@ pub fn prepare_again(
 
 /// Adds an audit entry that marks the gap between the backup and the loss of the servers.
 pub async fn audit_rebuild(proposer: &Proposer) -> Result<()> {
-    let (attempt, subject) = (Attempt::Request("POST /local/begin-again".into()), scp_model::Subject::City);
+    let attempt = Attempt::Request("POST /local/begin-again".into());
+    let subject = scp_model::Subject::City;
     let record = RecordAttempt { attempt, subject, who: None, failure: None, omitted: 0 };
     Ok(proposer
         .command(Actor::Local(proposer.me()), Command::RecordAttempt(Box::new(record)))

@@ -69,7 +69,8 @@ impl Issuer {
     /// Returns the CA that issued this node's mesh and HTTPS certificates; `None` if different CAs issued the
     /// two.
     pub fn authority_in_use(&self) -> Option<String> {
-        let (identity, https) = (self.directory.load().ok()??, self.directory.load_https().ok()??);
+        let identity = self.directory.load().ok()??;
+        let https = self.directory.load_https().ok()??;
         (identity.authority_der() == https.authority_der()).then(|| identity.authority_pem().to_owned())
     }
 
@@ -196,7 +197,8 @@ impl Issuer {
         let me = transport.node();
         for holder in askable.iter().copied().filter(|node| *node != me) {
             let Ok(bytes) = wire::call(transport, holder, GetCityKey {}, ASK_TIMEOUT).await else { continue };
-            let (key, state) = (CityKey::from_bytes(bytes), self.published.state());
+            let key = CityKey::from_bytes(bytes);
+            let state = self.published.state();
             if !opens(&state, &key) {
                 tracing::warn!(%holder, "a node sent a city key that does not open the authority");
                 continue;

@@ -56,7 +56,8 @@ pub fn is_noted(data_dir: &Path) -> bool {
 
 /// The message for an operator whose server has lost its Raft log.
 pub fn log_is_gone(data_dir: &Path, raft_dir: &Path, name: &str) -> String {
-    let (data, raft) = (data_dir.display(), raft_dir.display());
+    let data = data_dir.display();
+    let raft = raft_dir.display();
     format!(
         "this server is a member of its city, and {raft}, what it promised there, is gone. Without it this server \
          could vote twice and vouch for changes that it no longer has, and the city could lose what it has \

@@ -133,7 +133,8 @@ pub(crate) async fn check_backups(
     let Some(server) = state.nodes.get(&node) else { return Ok(()) };
     let all: Vec<_> = state.resources_and_trash_of(Kind::Database).collect();
     for database in all {
-        let (id, content) = (database.id, CopyContent::Holding(Holding::Backup(database.id)));
+        let id = database.id;
+        let content = CopyContent::Holding(Holding::Backup(database.id));
         let holds =
             state.storage.databases.get(&id).is_some_and(|database| database.backup.holders.contains(&node))
                 || state.outside_copies().any(|(_, copy)| {

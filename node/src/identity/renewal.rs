@@ -66,14 +66,16 @@ impl Service for NodeCertificates {
     async fn reconcile(&mut self) -> anyhow::Result<()> {
         let stored = self.store_members();
         let Renewal { proposer, issuer, .. } = &self.renewal;
-        let (clock, state) = (&proposer.clock, self.seen.clone());
+        let clock = &proposer.clock;
+        let state = self.seen.clone();
         if state.city.as_ref().is_some_and(|city| !city.former_authorities.is_empty()) && !issuer.has_key() {
             issuer.fetch_key(&proposer.raft, &*proposer.transport).await;
         }
         // Wait for the clock's confirmation, because a wrong clock would produce certificates that no node
         // accepts.
         clock.confirmed(CONFIRMED_WITHIN).await;
-        let (names, now) = (self.renewal.names(), clock.now());
+        let names = self.renewal.names();
+        let now = clock.now();
         // Check the addresses in the certificate itself. They may have changed before this service started,
         // or the voter that signed it may not have known the new ones yet.
         let addresses: Vec<IpAddr> = names.iter().flat_map(|(_, mesh, api)| [*mesh, *api]).collect();
@@ -109,7 +111,8 @@ impl Service for NodeCertificates {
     }
 
     async fn wait(&mut self) {
-        let (published, seen) = (&self.renewal.proposer.published, &self.seen);
+        let published = &self.renewal.proposer.published;
+        let seen = &self.seen;
         let mut applied = published.applied();
         let authority = |state: &State| {
             state
@@ -145,8 +148,10 @@ impl NodeCertificates {
 
 impl Renewal {
     pub fn into_service(self, identity: Identity) -> NodeCertificates {
-        let (issued_for, https) = (self.names(), self.stored_https());
-        let (https_issued_for, seen) = (issued_for.clone(), Arc::default());
+        let issued_for = self.names();
+        let https = self.stored_https();
+        let https_issued_for = issued_for.clone();
+        let seen = Arc::default();
         NodeCertificates { renewal: self, identity, https_issued_for, issued_for, https, seen, members: None }
     }
 

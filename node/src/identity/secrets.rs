@@ -201,7 +201,9 @@ pub(super) fn sealing(
     holder: SecretHolder,
 ) -> Result<SealSecrets, Unreadable> {
     let (key, _) = state.secrets_of(&holder).ok_or(Unreadable::Lost)?;
-    let (clear, mut sealed, mut bytes) = (state.clear_secrets_of(&holder), Vec::new(), 0);
+    let clear = state.clear_secrets_of(&holder);
+    let mut sealed = Vec::new();
+    let mut bytes = 0;
     for value in &clear {
         if bytes >= BATCH_BYTES {
             break;
@@ -222,7 +224,8 @@ pub struct OpensSecrets {
 
 impl OpensSecrets {
     async fn open_vm(&self, order: &mut EnsureVm) -> Result<(), DriverError> {
-        let (state, doing) = (self.published.state(), "decrypting the user data");
+        let state = self.published.state();
+        let doing = "decrypting the user data";
         let vm = state
             .compute
             .vms
@@ -240,7 +243,8 @@ impl OpensSecrets {
     }
 
     async fn open_instance(&self, order: &mut EnsureInstance) -> Result<(), DriverError> {
-        let (state, doing) = (self.published.state(), "decrypting the application's variables");
+        let state = self.published.state();
+        let doing = "decrypting the application's variables";
         let gone = || DriverError::retryable(doing, "the instance is gone");
         let app = state.app(order.key.app).ok_or_else(gone)?;
         let template = &app.status.releases.get(&order.release).ok_or_else(gone)?.template;

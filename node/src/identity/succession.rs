@@ -26,7 +26,8 @@ pub async fn prepare(
     stolen: Option<NodeId>,
 ) -> Result<ReplaceAuthority, String> {
     proposer.raft.linearizable().await.map_err(|error| error.to_string())?;
-    let (present, state) = (issuer.authority()?, proposer.published.state());
+    let present = issuer.authority()?;
+    let state = proposer.published.state();
     let made = present.successor(proposer.clock.now()).and_then(|(next, cross)| {
         let key = CityKey::generate()?;
         Ok((next.seal(&key)?, next, cross, key))
@@ -47,6 +48,7 @@ pub async fn prepare(
     {
         return Err(format!("no second voter has stored the new key: {error}"));
     }
-    let (replaces, certificate) = (present.certificate_pem().to_owned(), next.certificate_pem().to_owned());
+    let replaces = present.certificate_pem().to_owned();
+    let certificate = next.certificate_pem().to_owned();
     Ok(ReplaceAuthority { replaces, certificate, cross_certificate, key_sealed, stolen })
 }

@@ -74,7 +74,8 @@ impl Service for Wrapping {
     const NAME: &str = "key-wrapper";
 
     async fn reconcile(&mut self) -> Result<()> {
-        let (me, state) = (self.proposer.me(), self.proposer.published.state());
+        let me = self.proposer.me();
+        let state = self.proposer.published.state();
         if !state.keys.is_enabled() || self.proposer.raft.status().borrow().leader != Some(me) {
             return Ok(());
         }

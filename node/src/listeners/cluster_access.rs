@@ -129,7 +129,9 @@ impl ClusterAccess {
         let state = self.proposer.published.state();
         let city = state.city.as_ref().ok_or_else(|| internal("there is no city yet"))?;
         let addresses = state.nodes.values().map(|node| node.profile.mesh_address).collect();
-        let (name, id, country) = (city.name.clone(), city.id, city.country);
+        let name = city.name.clone();
+        let id = city.id;
+        let country = city.country;
         Ok(Signer { identity, city: name, id, country, addresses, by, now: self.now() })
     }
 }

@@ -145,7 +145,8 @@ async fn init(
     if query.as_deref() == Some(REQUIRE_ENCRYPTION) {
         daemon.require_encryption().await?;
     }
-    let (founding, city) = (daemon.clone(), NewCity { name: city, country, password_hash: hash });
+    let founding = daemon.clone();
+    let city = NewCity { name: city, country, password_hash: hash };
     let member = to_its_end(async move { founding.init(city, names).await }).await?;
     let begun = initialised(&daemon, &member).await?;
     Ok(Json(LocalInitialised { admin_password: made, ..begun }))
@@ -208,7 +209,8 @@ async fn join(
     let token: JoinToken =
         asked.token.parse().map_err(|error| LifeError::Join(scp_mesh::JoinError::Token(error)))?;
     let names = names(asked.node_name, asked.zone)?;
-    let (own, joining) = (daemon.config.api_address, daemon.clone());
+    let own = daemon.config.api_address;
+    let joining = daemon.clone();
     let (member, joined) = to_its_end(async move { joining.join(address, token, names).await }).await?;
     let node = member.proposer.me();
     let state = member.proposer.published.state();

@@ -126,7 +126,8 @@ impl Session {
         if let Some(Refusal { code, text }) = self.command(&start).await? {
             bail!("the relay refuses the sender: {code} {text}");
         }
-        let (mut accepted, mut refused) = (Vec::new(), Vec::new());
+        let mut accepted = Vec::new();
+        let mut refused = Vec::new();
         for recipient in recipients {
             if refused.len() >= REFUSALS_MAX {
                 // Insert at the front, so that the next attempt starts with the recipients that were not
@@ -269,7 +270,8 @@ fn greeting(url: &Url, sender: &str) -> ClientId {
 
 /// Puts the sender's address into `From:`, and retains the display name. Replies still go to the original address.
 fn rewrite_from(message: &[u8], sender: &str) -> Vec<u8> {
-    let (mut headers, mut length) = (Vec::<Vec<u8>>::new(), 0);
+    let mut headers = Vec::<Vec<u8>>::new();
+    let mut length = 0;
     for line in message.split_inclusive(|byte| *byte == b'\n') {
         match headers.last_mut().filter(|_| matches!(line[0], b' ' | b'\t')) {
             Some(folded) => folded.extend_from_slice(line),

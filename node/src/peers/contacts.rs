@@ -128,7 +128,8 @@ impl Contacts {
     }
 
     async fn renew(&self, known: &mut Known) {
-        let (state, me) = (self.proposer.published.state(), self.proposer.me());
+        let state = self.proposer.published.state();
+        let me = self.proposer.me();
         let voters = self.proposer.raft.status().borrow().voters.clone();
         let others = state.nodes.keys().copied().filter(|node| !voters.contains(node));
         let asked = voters.iter().copied().chain(others).filter(|node| *node != me).take(ASKED_MAX);
@@ -139,7 +140,8 @@ impl Contacts {
             Some(Contact::Silent(_) | Contact::Answers(_)) | None => ASK_TIMEOUT,
         };
         let answers = join_all(asked.map(async |node| (node, self.ask(node, timeout(&node)).await))).await;
-        let (now, live) = (self.proposer.clock.now(), self.live.all());
+        let now = self.proposer.clock.now();
+        let live = self.live.all();
         known.answered_at.retain(|node, _| state.nodes.contains_key(node));
         let contact = |(node, answer): (NodeId, Option<Contact>)| {
             if let Some(answers) = answer {

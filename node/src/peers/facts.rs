@@ -71,7 +71,8 @@ impl Facts {
     pub async fn run(mut self, stop: CancellationToken) {
         let Some(gossip) = self.start(&stop).await else { return };
         let mut ticks = tokio::time::interval(INTERVAL);
-        let (begun, view) = (Instant::now(), gossip.view());
+        let begun = Instant::now();
+        let view = gossip.view();
         let mut published = BTreeSet::new();
         loop {
             tokio::select! {

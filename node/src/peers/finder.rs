@@ -104,7 +104,8 @@ impl Finder {
     }
 
     async fn look(&self, turns: &mut BTreeMap<NodeId, usize>) {
-        let (state, me) = (self.proposer.published.state(), self.proposer.me());
+        let state = self.proposer.published.state();
+        let me = self.proposer.me();
         let connected: BTreeSet<NodeId> = self.mesh.connected().into_iter().collect();
         let is_missing = |node: &&Node| node.id != me && !connected.contains(&node.id);
         let missing: Vec<&Node> = state.nodes.values().filter(is_missing).take(MISSING_MAX).collect();
@@ -136,7 +137,8 @@ impl Finder {
         let told = self.told.lock().unwrap_or_else(PoisonError::into_inner).get(&node.id).copied();
         let heard = heard.iter().filter(|(id, _)| *id == node.id).map(|(_, address)| *address);
         let mut places: Vec<SocketAddr> = [known].into_iter().chain(told).chain(heard).collect();
-        let (name, port) = (node.profile.name.to_string(), known.port());
+        let name = node.profile.name.to_string();
+        let port = known.port();
         let looked_up = tokio::task::spawn_blocking(move || (name.as_str(), port).to_socket_addrs());
         if let Ok(Ok(Ok(found))) = timeout(ASK_TIMEOUT, looked_up).await {
             places.extend(found.filter(|address| !address.ip().is_loopback()));

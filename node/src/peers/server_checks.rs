@@ -162,7 +162,8 @@ impl ServerChecks {
     }
 
     fn ask(&self, node: NodeId, address: SocketAddr) {
-        let (answer, checks) = ((self.ask)(node, address), self.checks.clone());
+        let answer = (self.ask)(node, address);
+        let checks = self.checks.clone();
         tokio::spawn(async move {
             if answer.await
                 && let Ok(mut checks) = checks.lock()

@@ -192,7 +192,8 @@ impl Service for NodeService {
             }
             Opening::BackupFiles { request } => Ok(relay(self.file_reader()?.open(*request))),
             Opening::HoldVm { vm, volumes } => {
-                let (proposer, engines) = (parts.admitter.proposer.clone(), parts.engines.clone());
+                let proposer = parts.admitter.proposer.clone();
+                let engines = parts.engines.clone();
                 Ok(Box::new(move |duplex| Box::pin(vm_capture::hold(proposer, engines, vm, volumes, duplex))))
             }
             Opening::Terminal { instance } => {
@@ -258,7 +259,8 @@ impl Parts {
 
     async fn answer_peer(&self, from: NodeId, request: PeerRequest) -> Result<Bytes, Refusal> {
         let proposer = &self.admitter.proposer;
-        let (raft, state) = (&proposer.raft, || proposer.published.state());
+        let raft = &proposer.raft;
+        let state = || proposer.published.state();
         let apps = || self.engines.apps.as_ref().ok_or_else(|| not_found("this server has no mail queue"));
         let reply = match request {
             PeerRequest::Propose(request) => request.reply(&propose_here(raft, request.entry.clone()).await),
@@ -376,7 +378,8 @@ impl Parts {
     }
 
     async fn answer_api(&self, request: NodeRequest) -> Result<Bytes, Refusal> {
-        let (proposer, engines) = (&self.admitter.proposer, &self.engines);
+        let proposer = &self.admitter.proposer;
+        let engines = &self.engines;
         let volumes = || engines.volumes.as_ref().ok_or_else(|| not_found("this server has no volumes"));
         let reply = match request {
             NodeRequest::GetConsoleLog(request) => {

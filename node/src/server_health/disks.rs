@@ -37,7 +37,8 @@ impl DiskProbe {
 
     pub(super) fn poll(&mut self, disk: Option<u32>) -> Option<ServerProblem> {
         let is_suspect = self.is_slow || self.samples.front().is_some_and(|last| *last >= SLOW);
-        let (interval, dir) = (if is_suspect { SUSPECT_INTERVAL } else { INTERVAL }, self.dir.clone());
+        let interval = if is_suspect { SUSPECT_INTERVAL } else { INTERVAL };
+        let dir = self.dir.clone();
         // Ignore errors, because full and failed disks have their own warnings.
         if let Some(sample) = self.check.poll(interval, move || sync_time(&dir).unwrap_or_default()) {
             self.record(sample);

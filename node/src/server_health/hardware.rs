@@ -18,8 +18,8 @@ pub(super) fn degraded() -> Vec<ServerProblem> {
 /// Parses `/proc/mdstat`. The line after an array's name has one character for each member, as in `[U_]`.
 fn degraded_arrays(mdstat: &str) -> Vec<ServerProblem> {
     let arrays = mdstat.lines().zip(mdstat.lines().skip(1)).filter_map(|(line, next)| {
-        let (array, members) =
-            (line.split_once(" : ")?.0, next.trim_end().strip_suffix(']')?.rsplit_once('[')?.1);
+        let array = line.split_once(" : ")?.0;
+        let members = next.trim_end().strip_suffix(']')?.rsplit_once('[')?.1;
         members.contains('_').then(|| ServerProblem::RaidDegraded { array: array.trim().into() })
     });
     arrays.collect()
@@ -45,7 +45,8 @@ fn failing(smartctl: impl Fn(&[&str]) -> Value) -> Vec<ServerProblem> {
     // Use `--scan-open`, because `--scan` would take SATA disks for SCSI disks.
     let scan = smartctl(&["--scan-open"]);
     let failing = scan["devices"].as_array().into_iter().flatten().filter_map(|found| {
-        let (device, device_type) = (found["name"].as_str()?, found["type"].as_str()?);
+        let device = found["name"].as_str()?;
+        let device_type = found["type"].as_str()?;
         let health = smartctl(&["--health", "--nocheck=standby", "--device", device_type, device]);
         (health["smart_status"]["passed"] == false)
             .then(|| ServerProblem::SmartFailing { device: device.into(), device_type: device_type.into() })

@@ -84,7 +84,8 @@ impl ServerMonitor {
 #[async_trait]
 impl Measure for ServerMonitor {
     async fn measure(&mut self) -> Measured {
-        let (system, added) = (self.data_dir.clone(), self.data_dir.join("disks"));
+        let system = self.data_dir.clone();
+        let added = self.data_dir.join("disks");
         let system = move || {
             rustix::fs::statvfs(system).map_or(0, |stats| stats.f_bavail.saturating_mul(stats.f_frsize) >> 20)
         };

@@ -120,8 +120,9 @@ impl Core {
             release: ports.release,
             custody: ports.custody.clone(),
         };
-        let (fresh, failing, live) =
-            (watch::Sender::new(None), watch::Sender::default(), LiveNodes::default());
+        let fresh = watch::Sender::new(None);
+        let failing = watch::Sender::default();
+        let live = LiveNodes::default();
         let own = (fresh.subscribe(), failing.subscribe());
         let core = Self {
             contacts: Arc::new(Contacts::new(proposer.clone(), live.clone(), ports.custody.clone(), own)),
@@ -144,7 +145,8 @@ impl Core {
         fresh: watch::Sender<Option<Instant>>,
         failing: watch::Sender<Vec<Failing>>,
     ) {
-        let (proposer, stop) = (&self.proposer, &self.stop);
+        let proposer = &self.proposer;
+        let stop = &self.stop;
         let watchlist = watch::Sender::new(Arc::<Watchlist>::default());
         let roster = watch::Sender::new(Arc::<Roster>::default());
         let server_checks = ServerChecks::new(ports.ask_kernel);
@@ -188,7 +190,8 @@ impl Core {
             failing,
             stage: self.power.stage(),
         };
-        let (raft, issuer) = (proposer.raft.clone(), ports.issuer);
+        let raft = proposer.raft.clone();
+        let issuer = ports.issuer;
         self.spawn(follow.run(stop.clone()));
         self.spawn(facts.run(stop.clone()));
         self.spawn(agent_loop.run(stop.clone()));

@@ -211,7 +211,8 @@ impl Daemon {
         let member = Arc::new(Member::start(start).await?);
         self.member.store(Some(member.clone()));
         self.entered_city.send_replace(());
-        let (mut told, too_new) = (member.proposer.published.too_new(), self.too_new.clone());
+        let mut told = member.proposer.published.too_new();
+        let too_new = self.too_new.clone();
         tokio::spawn(async move {
             // Ignore a closed channel: this `Member` has stopped, and the next one gets its own watcher.
             if let Ok(known) = told.wait_for(Option::is_some).await {
@@ -281,7 +282,8 @@ impl Daemon {
     pub async fn begin_again(&self, backup: State, names: Names) -> Result<Arc<Member>, LifeError> {
         let _alone = self.ready_for_a_city(&names).await?;
         let profile = self.server.profile(&self.config, names.or(self.config.names.clone()))?;
-        let (data_dir, raft_dir) = (&self.config.data_dir, self.raft_dir());
+        let data_dir = &self.config.data_dir;
+        let raft_dir = self.raft_dir();
         log_owner::wipe(data_dir, &raft_dir)?;
         let (identity, state) = init_city::prepare_again(&self.directory, &*self.clock, &backup, profile)?;
         let disk = Arc::new(FileDisk::open(&raft_dir).map_err(anyhow::Error::from)?);
@@ -361,8 +363,8 @@ impl Daemon {
     pub async fn leave(&self) -> Result<(), LifeError> {
         let _guard = self.change.lock().await;
         let Some(member) = self.member() else { return Err(LifeError::NoMember) };
-        let (apps, databases) =
-            (self.server.engines.apps.as_deref(), self.server.engines.databases.as_deref());
+        let apps = self.server.engines.apps.as_deref();
+        let databases = self.server.engines.databases.as_deref();
         leave::leave_without_loss(&member.proposer, &member.issuer, apps, databases).await?;
         self.member.store(None);
         member.shutdown().await;

@@ -284,7 +284,8 @@ fn name(config: &Config) -> String {
 
 /// The services that every node runs.
 fn start_city_services(start: &Start, core: &Core, cluster: &Arc<dyn Cluster>, audit: Option<Arc<Archive>>) {
-    let (proposer, data_dir) = (&core.proposer, &start.config.data_dir);
+    let proposer = &core.proposer;
+    let data_dir = &start.config.data_dir;
     let disk = DiskSizes::new(start.server.capacity.disk_mib);
     let profile = || Profile {
         proposer: proposer.clone(),
@@ -390,9 +391,11 @@ fn start_vaults(core: &Core, backups: &Backups) -> Router {
 
 /// The services for networks, databases, applications and volumes, where this server has them.
 fn start_workload_services(server: &Server, core: &Core, issuer: &Arc<Issuer>, api: &Api) {
-    let (proposer, published, fresh) = (&core.proposer, &core.proposer.published, &core.fresh);
-    let (shutdowns, stop) =
-        (core.power.clone().run(proposer.clone(), server.engines.clone()), core.stopping());
+    let proposer = &core.proposer;
+    let published = &core.proposer.published;
+    let fresh = &core.fresh;
+    let shutdowns = core.power.clone().run(proposer.clone(), server.engines.clone());
+    let stop = core.stopping();
     core.spawn(async move { stop.run_until_cancelled(shutdowns).await.unwrap_or_default() });
     core.start_service(crate::listeners::leavers::Leavers(api.clone()));
     if let Some(networks) = &server.networks {
@@ -422,7 +425,8 @@ fn start_workload_services(server: &Server, core: &Core, issuer: &Arc<Issuer>, a
     if let Some(volumes) = server.engines.volumes.clone() {
         core.start_service(ProcessWatchdog::new(volumes.clone()));
         core.start_service(SnapshotUpkeep::new(proposer, &server.engines, fresh.clone(), core.live.clone()));
-        let (published, fresh) = (published.clone(), fresh.clone());
+        let published = published.clone();
+        let fresh = fresh.clone();
         core.start_service(VolumeProcesses { volumes, published, fresh, replaced_at: Instant::now() });
     }
 }

@@ -103,7 +103,8 @@ impl Services {
             if failing_since.take().is_some() {
                 tracing::info!(service, "the service works again");
             }
-            (health.failures_in_a_row, health.error) = (0, None);
+            health.failures_in_a_row = 0;
+            health.error = None;
             return;
         };
         let error = format!("{error:#}");

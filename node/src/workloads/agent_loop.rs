@@ -66,7 +66,9 @@ impl AgentLoop {
         let mut agent = Agent::new(self.proposer.me());
         let mut events = self.driver.events();
         let mut applied = self.proposer.published.applied();
-        let (mut fresh, mut stage, mut waits) = (self.fresh.clone(), self.stage.clone(), GuestWaits::new());
+        let mut fresh = self.fresh.clone();
+        let mut stage = self.stage.clone();
+        let mut waits = GuestWaits::new();
         let mut running = JoinSet::new();
         let mut reporting = false;
         let mut observing = true;

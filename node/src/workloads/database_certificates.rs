@@ -48,7 +48,8 @@ impl services::Service for DatabaseCertificates {
 
     async fn reconcile(&mut self) -> anyhow::Result<()> {
         let mut outcome = Ok(());
-        let (state, now) = (self.proposer.published.state(), self.proposer.clock.now());
+        let state = self.proposer.published.state();
+        let now = self.proposer.clock.now();
         self.issued.retain(|id, _| {
             state.storage.databases.contains_key(id) || self.databases.remove_certificate(*id).is_err()
         });

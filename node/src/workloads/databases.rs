@@ -27,7 +27,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(1_200);
 /// This server's services other than volumes that are reached through the gateway. `volumes` gives the
 /// volumes' paths.
 pub fn behind_gate(volumes: &scp_volume::Paths) -> Box<dyn gate::Others> {
-    let (run, vault) = (volumes.run.with_file_name("databases"), scp_database::paths::vault(&volumes.data));
+    let run = volumes.run.with_file_name("databases");
+    let vault = scp_database::paths::vault(&volumes.data);
     Box::new(Members { run, data: volumes.data.with_file_name("databases"), vault })
 }
 
@@ -50,7 +51,8 @@ impl DatabaseLeases {
         published: Published,
         fresh: watch::Receiver<Option<Instant>>,
     ) -> Self {
-        let (applied, sent_for) = (published.applied(), published.state());
+        let applied = published.applied();
+        let sent_for = published.state();
         Self {
             databases,
             published,

@@ -125,8 +125,8 @@ impl JobSandboxes {
     ) -> io::Result<BoxStream<'static, io::Result<UnixStream>>> {
         let name = format!("job-{}", uuid::Uuid::new_v4().simple());
         let first_id = FIRST_ID + self.started.fetch_add(1, Ordering::Relaxed) % ID_RANGES * IDS;
-        let (parent, running) =
-            (self.sandboxes.run.join("data"), Running { sandboxes: self.sandboxes.clone(), name });
+        let parent = self.sandboxes.run.join("data");
+        let running = Running { sandboxes: self.sandboxes.clone(), name };
         let data = parent.join(&running.name);
         make_dir(&self.sandboxes.run).and(make_dir(&parent)).and(make_private_dir(&data))?;
         let listener = UnixListener::bind(data.join(SOCKET))?;
@@ -134,9 +134,11 @@ impl JobSandboxes {
         // Let the job enter the directory but not write to it, so that it cannot fill the server's /run.
         chown(&data, None, Some(first_id + USER))?;
         fs::set_permissions(&data, std::os::unix::fs::PermissionsExt::from_mode(0o751))?;
-        let (name, root) = (running.name.clone(), Root::of_node());
+        let name = running.name.clone();
+        let root = Root::of_node();
         let sandbox = Sandbox { name, first_id, memory_mib: MEMORY_MIB, vcpus: 2, root, data };
-        let (lease, mut writable) = (share.map(Arc::new), Vec::new());
+        let lease = share.map(Arc::new);
+        let mut writable = Vec::new();
         if let Some(lease) = &lease {
             let apps = self.apps.upgrade().ok_or_else(|| io::Error::other("this server mounts no shares"))?;
             // Only root can reach the mount point. That suffices, because runc opens it before entering the

@@ -41,7 +41,8 @@ impl Service for Leftovers {
     const NAME: &str = "leftovers";
 
     async fn reconcile(&mut self) -> Result<()> {
-        let (state, me) = (self.proposer.published.state(), self.proposer.me());
+        let state = self.proposer.published.state();
+        let me = self.proposer.me();
         if state.level >= Level::FOURTH && self.databases.is_some() {
             self.allow_added_disks().await;
         }
@@ -75,7 +76,8 @@ impl Service for Leftovers {
             };
             Some((number, check))
         });
-        let (checks, data_dir): (Vec<_>, _) = (checks.collect(), self.data_dir.clone());
+        let checks: Vec<_> = checks.collect();
+        let data_dir: _ = self.data_dir.clone();
         if checks.is_empty() && state.residency.erasures.is_empty() {
             return Ok(());
         }

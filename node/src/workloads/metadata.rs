@@ -113,7 +113,8 @@ async fn store_password(proposer: &Proposer, vm: VmId, body: Incoming) -> Status
     let bytes = axum::body::to_bytes(Body::new(body), PASSWORD_BYTES_MAX).await;
     let text = bytes.ok().and_then(|bytes| String::from_utf8(bytes.to_vec()).ok());
     let Some(password) = text.filter(|text| !text.is_empty()) else { return StatusCode::BAD_REQUEST };
-    let (subject, state) = (Subject::Vm(vm), proposer.published.state());
+    let subject = Subject::Vm(vm);
+    let state = proposer.published.state();
     if state.level < Level::THIRD {
         return StatusCode::METHOD_NOT_ALLOWED;
     }

@@ -100,7 +100,8 @@ impl InForce {
         for (router, port) in order.routers.iter().flat_map(|(number, router)| {
             router.segments.values().flat_map(|segment| &segment.here).map(move |port| (*number, port))
         }) {
-            let (id, addresses) = (port.id, port.addresses.clone());
+            let id = port.id;
+            let addresses = port.addresses.clone();
             let is_bridged = order.routers[&router].lan.is_some();
             match port.vm {
                 Some(vm) => in_force.ports.entry(vm).or_default().push(Port {
@@ -115,7 +116,8 @@ impl InForce {
         }
         for (number, router) in &order.routers {
             for (id, vm) in &router.arriving {
-                let (addresses, is_bridged) = (Vec::new(), router.lan.is_some());
+                let addresses = Vec::new();
+                let is_bridged = router.lan.is_some();
                 let port = Port { id: *id, router: *number, addresses, is_bridged, is_arriving: true };
                 in_force.ports.entry(*vm).or_default().push(port);
             }
@@ -184,7 +186,8 @@ impl TenantNetworks {
         fresh: watch::Receiver<Option<Instant>>,
     ) -> NetworkConfiguration {
         *self.published.write().unwrap_or_else(PoisonError::into_inner) = Some(proposer.published.clone());
-        let (applied, known) = (proposer.published.applied(), proposer.published.state());
+        let applied = proposer.published.applied();
+        let known = proposer.published.state();
         NetworkConfiguration {
             networks: self,
             proposer,
@@ -379,7 +382,8 @@ fn report_repairs(proposer: &Proposer, repairs: Vec<Repair>) {
 /// Proposes a report in the background. Without a quorum a proposal takes seconds, and waiting for it would
 /// keep the network service from replacing hung processes.
 fn report(proposer: &Proposer, report: Report) {
-    let (proposer, node) = (proposer.clone(), proposer.me());
+    let node = proposer.me();
+    let proposer = proposer.clone();
     let batch = Command::Report(ReportBatch { node, reports: vec![report] });
     tokio::spawn(async move {
         if let Err(error) = proposer.command(Actor::Node(node), batch).await {

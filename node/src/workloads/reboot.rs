@@ -75,7 +75,8 @@ pub(crate) async fn systemctl(verb: &str) -> Result<(), String> {
 
 /// Announces the reboot, so that the other nodes leave this server's VMs on it.
 async fn announce(proposer: &Proposer) {
-    let (state, me) = (proposer.published.state(), proposer.me());
+    let state = proposer.published.state();
+    let me = proposer.me();
     let others = state.nodes_up().map(|node| node.id).filter(|node| *node != me);
     join_all(others.map(|node| wire::call(&*proposer.transport, node, AnnounceRestart {}, ANSWERS_WITHIN)))
         .await;

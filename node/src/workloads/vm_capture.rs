@@ -99,7 +99,8 @@ async fn read(
 ) -> io::Result<Captured<Vec<FrozenVolume>>> {
     let driver = driver(engines)?;
     let held: Vec<HeldVolume> = receive(&mut stream).await?;
-    let (at, state) = (proposer.clock.now(), proposer.published.state());
+    let at = proposer.clock.now();
+    let state = proposer.published.state();
     let freezes = volumes.iter().zip(&held).map(async |(volume, held)| {
         let mut nodes: Vec<_> = held.sources.iter().filter_map(|node| state.nodes.get(node)).collect();
         nodes.sort_by_key(|node| node.id != proposer.me());
@@ -154,7 +155,8 @@ async fn hold_for_reader(
     volumes: &[ResourceId],
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
 ) -> io::Result<SnapshotConsistency> {
-    let (paths, state) = (driver(engines)?.paths(), proposer.published.state());
+    let paths = driver(engines)?.paths();
+    let state = proposer.published.state();
     if let Some(gone) = volumes.iter().find(|id| state.volumes_of(vm).all(|(volume, _)| volume.id != **id)) {
         return Err(about(&state, *gone, "it is no longer attached"));
     }

@@ -52,14 +52,17 @@ pub async fn freeze(
     };
     wait_while(proposer, SETTLEMENT_TIMEOUT, awaits_head).await;
     let state = proposer.published.state();
-    let (nodes, server) = (settled_sources(&state, proposer.me(), volume)?, share_server(&state, volume));
-    let (mut at, mut consistency) = (proposer.clock.now(), SnapshotConsistency::Crash);
+    let nodes = settled_sources(&state, proposer.me(), volume)?;
+    let server = share_server(&state, volume);
+    let mut at = proposer.clock.now();
+    let mut consistency = SnapshotConsistency::Crash;
     // Skip the sync if another node serves the share and may run release 0.3, which cannot sync shares.
     if let Some(server) =
         server.filter(|server| *server == proposer.me() || state.level >= scp_model::Level::FOURTH)
     {
         sync(proposer, engines, server, volume, SYNC_TIMEOUT).await?;
-        (at, consistency) = (proposer.clock.now(), SnapshotConsistency::FileSystem);
+        at = proposer.clock.now();
+        consistency = SnapshotConsistency::FileSystem;
         sync(proposer, engines, server, volume, SYNC_TIMEOUT).await?;
     }
     let (node, frozen) = freeze_idle_replica(engines, &state, volume, nodes).await?;

@@ -44,7 +44,8 @@ impl ImageRepair {
         let Some((epoch, digest)) = self.clone_of(volume) else { return Ok(()) };
         let is_wanted = || self.clone_of(volume) == Some((epoch, digest));
         let attempt = || {
-            let (paths, bases) = (self.volumes.paths().clone(), self.images.bases());
+            let paths = self.volumes.paths().clone();
+            let bases = self.images.bases();
             scp_host::background::detached(Self::NAME, move || {
                 scp_volume::maintain_image(&paths, &bases, volume, epoch, digest, need)
             })

@@ -279,7 +279,8 @@ impl Client {
         project: Option<&str>,
         labels: &LabelsSet,
     ) -> Result<T> {
-        let (path, body) = (["v1", kind, name], LabelsChange { labels: labels.clone() });
+        let path = ["v1", kind, name];
+        let body = LabelsChange { labels: labels.clone() };
         let call = Call::new(Method::PATCH, &path).body(&body);
         self.json(if project.is_some() { call.query(&within(project)) } else { call }).await
     }

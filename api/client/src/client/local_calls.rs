@@ -52,7 +52,8 @@ impl Client {
         backup: &[u8],
     ) -> Result<LocalBegunAgain> {
         let mut call = Call::new(Method::POST, &["local", "begin-again"]);
-        (call.body, call.attempt_timeout) = (Some(request.followed_by(backup)), LOCAL_TIMEOUT);
+        call.body = Some(request.followed_by(backup));
+        call.attempt_timeout = LOCAL_TIMEOUT;
         self.clone().with_deadline(LOCAL_TIMEOUT).json(call).await
     }
 

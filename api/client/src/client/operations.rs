@@ -60,8 +60,8 @@ impl Client {
         file: &Path,
         progress: impl Fn(u64, u64) + Send + Sync + 'static,
     ) -> Result<String> {
-        let (path, query) =
-            (["v1", "files", &Self::new_image_id().to_string()], v1::OneQuery { project, consistency: None });
+        let path = ["v1", "files", &Self::new_image_id().to_string()];
+        let query = v1::OneQuery { project, consistency: None };
         let call = Call::new(Method::PUT, &path).query(&query);
         let stored: v1::Reference = self.upload(call, &[FilePart::whole(file)], Arc::new(progress)).await?;
         Ok(stored.id)
@@ -110,7 +110,8 @@ impl Client {
 
     /// Waits for an operation to end, and returns it or its error. If the wait itself fails, the operation may still run.
     pub async fn wait_for_operation(&self, mut operation: Operation) -> Result<Operation> {
-        let (mut pause, mut available_at) = (None, Instant::now());
+        let mut pause = None;
+        let mut available_at = Instant::now();
         loop {
             self.observer.iter().for_each(|observer| observer(&operation));
             if operation.phase != OperationPhase::Running {

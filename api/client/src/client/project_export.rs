@@ -57,7 +57,8 @@ impl Client {
         archive: &Path,
         progress: impl Fn(u64, u64) + Send + Sync + 'static,
     ) -> Result<()> {
-        let (path, part) = (["v1", "volumes", share, "files"], FilePart::whole(archive));
+        let path = ["v1", "volumes", share, "files"];
+        let part = FilePart::whole(archive);
         self.upload_once(Call::new(Method::PUT, &path), &part, Arc::new(progress)).await
     }
 

@@ -88,8 +88,10 @@ impl Piece {
 
 /// Builds a request body that starts at offset `sent`, and advances `sent` as it is read.
 fn body(pieces: &[Piece], sent: Arc<AtomicU64>, progress: Progress) -> Body {
-    let (all, total) = (pieces.to_vec(), pieces.iter().map(Piece::length).sum());
-    let (mut rest, mut skip) = (all.clone(), sent.load(Ordering::Relaxed));
+    let all = pieces.to_vec();
+    let total = pieces.iter().map(Piece::length).sum();
+    let mut rest = all.clone();
+    let mut skip = sent.load(Ordering::Relaxed);
     progress(skip, total);
     for piece in &mut rest {
         let skipped = skip.min(piece.length());
@@ -115,7 +117,9 @@ impl Client {
         progress: Progress,
     ) -> Result<T> {
         let pieces = parts.iter().map(Piece::open).collect::<Result<Vec<_>>>()?;
-        let (call, pieces, progress) = (&call, &pieces[..], &progress);
+        let call = &call;
+        let pieces = &pieces[..];
+        let progress = &progress;
         self.until_taken(|key, round| async move {
             let answer = self.upload_to(&self.address(round), call, key, pieces, progress).await?;
             self.prefer(round);
@@ -131,7 +135,8 @@ impl Client {
         part: &FilePart,
         progress: Progress,
     ) -> Result<()> {
-        let (pieces, key) = ([Piece::open(part)?], RequestId(Uuid::now_v7()));
+        let pieces = [Piece::open(part)?];
+        let key = RequestId(Uuid::now_v7());
         self.upload_to(&self.address(0), &call, key, &pieces, &progress).await.map(drop)
     }
 
@@ -143,11 +148,13 @@ impl Client {
         pieces: &[Piece],
         progress: &Progress,
     ) -> Result<Bytes> {
-        let (id, total) = (Uuid::new_v4().to_string(), pieces.iter().map(Piece::length).sum::<u64>());
+        let id = Uuid::new_v4().to_string();
+        let total = pieces.iter().map(Piece::length).sum::<u64>();
         let mut url = self.url(address, call.path)?;
         url.query_pairs_mut().extend_pairs(&call.query);
         let mut request = self.request_for(call, url, Some(key)).header(v1::UPLOAD_ID, &id);
-        let (mut offset, mut fruitless) = (0, 0);
+        let mut offset = 0;
+        let mut fruitless = 0;
         loop {
             let sent = Arc::new(AtomicU64::new(offset));
             let with_body = request
@@ -184,8 +191,10 @@ impl Client {
     /// `None` if the node has lost the upload, or another node has to take over.
     async fn received_bytes(&self, address: &str, id: &str) -> Option<u64> {
         let Door::Https { addresses, .. } = &self.shared.door else { return None };
-        let (url, mut pauses) = (self.url(address, &["v1", "uploads", id]).ok()?, Pauses::default());
-        let (cut_at, mut offline_at) = (Instant::now(), Instant::now());
+        let url = self.url(address, &["v1", "uploads", id]).ok()?;
+        let mut pauses = Pauses::default();
+        let cut_at = Instant::now();
+        let mut offline_at = Instant::now();
         while cut_at.elapsed() / OFFLINE_DEADLINES < self.deadline && offline_at.elapsed() < self.deadline {
             sleep(pauses.next()).await;
             let request = self.request(Method::GET, url.clone()).header(v1::CONSISTENCY, "stale");

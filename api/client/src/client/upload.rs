@@ -84,7 +84,8 @@ impl Client {
         file: &Path,
         progress: impl Fn(u64, u64) + Send + Sync + 'static,
     ) -> Result<v1::Package> {
-        let (path, parts) = (["v1", "packages", &id.to_string()], [FilePart::whole(file)]);
+        let path = ["v1", "packages", &id.to_string()];
+        let parts = [FilePart::whole(file)];
         self.upload(Call::new(Method::PUT, &path).query(about), &parts, Arc::new(progress)).await
     }
 

@@ -67,13 +67,15 @@ impl Client {
         project: Option<&str>,
         node: &str,
     ) -> Result<Resource<Volume>> {
-        let (path, accept) = (["v1", "volumes", volume, "accept"], ReplicaAccept { node: node.into() });
+        let path = ["v1", "volumes", volume, "accept"];
+        let accept = ReplicaAccept { node: node.into() };
         self.json(Call::new(Method::POST, &path).query(&within(project)).body(&accept)).await
     }
 
     /// Compares a part of a volume's in-sync replicas, from `offset` on.
     pub async fn compare_replicas(&self, id: &str, offset: u64) -> Result<v1::ReplicaDifferences> {
-        let (path, compare) = (["v1", "volumes", id, "compare"], v1::ReplicaCompare { offset });
+        let path = ["v1", "volumes", id, "compare"];
+        let compare = v1::ReplicaCompare { offset };
         self.json(Call::new(Method::POST, &path).body(&compare)).await
     }
 

@@ -204,7 +204,8 @@ impl TryFrom<AppServing> for Serving {
             return Err("a PHP setting must be one line".to_owned());
         }
 
-        let (allowed, denied) = (allowed.into_iter().collect(), denied.into_iter().collect());
+        let allowed = allowed.into_iter().collect();
+        let denied = denied.into_iter().collect();
         Ok(Self { allowed, denied, login_file, fallback_page, php_directories })
     }
 }

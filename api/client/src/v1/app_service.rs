@@ -171,7 +171,8 @@ impl TryFrom<AppService> for Service {
 
     fn try_from(service: AppService) -> Result<Self, String> {
         let AppServiceCheck { test, interval_ms, timeout_ms, start_period_ms, retries } = service.healthcheck;
-        let (mut depends_on, mut mounts) = (BTreeMap::new(), BTreeMap::new());
+        let mut depends_on = BTreeMap::new();
+        let mut mounts = BTreeMap::new();
         for (name, condition) in &service.depends_on {
             depends_on.insert(service_name(name)?, value_of(&CONDITIONS, condition)?);
         }

@@ -20,8 +20,11 @@ impl std::fmt::Display for Time {
         let Ok(at) = OffsetDateTime::from_unix_timestamp_nanos(i128::from(self.0.0) * 1_000_000) else {
             return f.write_str("9999-12-31T23:59:59.999Z");
         };
-        let (date, (hour, minute, second, ms)) = (at.date(), at.time().as_hms_milli());
-        let (year, month, day) = (date.year(), u8::from(date.month()), date.day());
+        let date = at.date();
+        let (hour, minute, second, ms) = at.time().as_hms_milli();
+        let year = date.year();
+        let month = u8::from(date.month());
+        let day = date.day();
         write!(f, "{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{ms:03}Z")
     }
 }

@@ -176,8 +176,8 @@ async fn rebuild(os: &mut Os, vm: &Vm, mut arguments: Value) -> Reply {
     let image = image::find(os, &body.image).map_err(invalid)?.id;
     Status::of(&os.state, vm).allows("rebuild", &["ACTIVE", "SHUTOFF", "ERROR"])?;
     images::is_not_being_saved(os, vm, "rebuild")?;
-    let (mut problems, password) =
-        (Invalid::default(), body.admin_password.filter(|password| !password.is_empty()));
+    let mut problems = Invalid::default();
+    let password = body.admin_password.filter(|password| !password.is_empty());
     let setup = GuestSetup {
         root_password_hash: vm_control::password_hash(vm.id, password.as_deref(), &mut problems),
         keeps_partitions: described.keeps_partitions().unwrap_or(vm.spec.setup.keeps_partitions),

@@ -31,7 +31,8 @@ fn find(os: &Os, vm: &Vm, id: &str) -> Result<ResourceId> {
 
 pub(super) async fn list(os: Os, Id(id): Id, mut query: Query) -> Reply {
     let vm = os.vm(&id)?;
-    let (offset, limit) = (query.number("offset")?.unwrap_or(0), query.number("limit")?.unwrap_or(u64::MAX));
+    let offset = query.number("offset")?.unwrap_or(0);
+    let limit = query.number("limit")?.unwrap_or(u64::MAX);
     query.finish()?;
     let volumes = view::attached_volumes(&os.state, vm).skip(offset as usize).take(limit as usize);
     ok(

@@ -307,7 +307,8 @@ pub(super) async fn create(
         .annotations
         .attribute(RESERVATION, wants_reservation.then(|| reservation.clone()))
         .attribute(CREATE_REQUEST, Some(request));
-    let (id, project) = (plan.first.to_string(), Subject::Project(os.project));
+    let id = plan.first.to_string();
+    let project = Subject::Project(os.project);
     if plan.max > 1 || plan.disks.has_new_volume() {
         Steps::Servers(plan).start(&mut os, project, &name).await?;
     } else {

@@ -37,7 +37,8 @@ fn summary(os: &Os, image: &Image) -> Value {
 }
 
 fn detail(os: &Os, image: &Image) -> Value {
-    let (subject, mut view) = (Subject::Image(image.id), summary(os, image));
+    let subject = Subject::Image(image.id);
+    let mut view = summary(os, image);
     let metadata = &os.state.annotations(subject).metadata;
     for (key, value) in [
         ("status", json!(status(os, image))),
@@ -59,12 +60,14 @@ fn detail(os: &Os, image: &Image) -> Value {
 
 fn listed(os: &Os, mut query: Query, view: fn(&Os, &Image) -> Value) -> Reply {
     let page = query.page(os, &[])?;
-    let (name, wanted_status) = (query.take("name"), query.take("status"));
+    let name = query.take("name");
+    let wanted_status = query.take("status");
     // The `server` filter can be an id or a URL that ends with the id.
     let server = query.take("server").and_then(|text| Some(text.rsplit('/').next()?.to_owned()));
     let properties = [(SERVER, server), (TYPE, query.take("type"))];
     let since = query.take("changes-since").map(|text| time::parse("changes-since", &text)).transpose()?;
-    let (min_disk, min_ram) = (query.number("minDisk")?.unwrap_or(0), query.number("minRam")?.unwrap_or(0));
+    let min_disk = query.number("minDisk")?.unwrap_or(0);
+    let min_ram = query.number("minRam")?.unwrap_or(0);
     query.finish()?;
     let keeps = |image: &&Image| {
         let subject = Subject::Image(image.id);
@@ -174,7 +177,8 @@ fn plan(os: &Os, vm: &Vm, name: &str, mut properties: metadata::Metadata) -> Res
     properties.entry(TYPE.into()).or_insert_with(|| "snapshot".into());
     properties.insert(SERVER.into(), vm.id.to_string());
     let annotations = AnnotationChange::default().display_name(Some(name.to_owned()));
-    let (mut new, mut copies) = (image::NewImage::private(vm.spec.project, annotations), Vec::new());
+    let mut new = image::NewImage::private(vm.spec.project, annotations);
+    let mut copies = Vec::new();
     if os.state.boot_volume_of(vm.id).is_some() {
         properties.insert(IMAGE_PROPERTY.into(), plan_snapshots(os, vm, &new, &mut copies)?);
     }
@@ -182,7 +186,8 @@ fn plan(os: &Os, vm: &Vm, name: &str, mut properties: metadata::Metadata) -> Res
     let base =
         os.state.spec_of::<Volume>(root).and_then(|volume| os.state.compute.images.get(&volume.image?));
     if let Some(base) = base {
-        let (disk, memory) = (base.settings.min_disk_mib, base.settings.min_memory_mib);
+        let disk = base.settings.min_disk_mib;
+        let memory = base.settings.min_memory_mib;
         new.changes = vec![ImageChange::MinDiskMib(disk), ImageChange::MinMemoryMib(memory)];
     }
     // If volume snapshots were planned, the first is of the boot volume, so the image can reuse its data.
@@ -209,7 +214,8 @@ fn plan_snapshots(os: &Os, vm: &Vm, new: &image::NewImage, copies: &mut Vec<Volu
     let mut mappings = Vec::new();
     for (id, number) in view::attached_volumes(&os.state, vm).zip(1_u128..) {
         let (resource, spec) = volume::find(os, &id.to_string())?;
-        let (is_root, is_own) = (spec.is_root, resource.made_for == Some(vm.id));
+        let is_root = spec.is_root;
+        let is_own = resource.made_for == Some(vm.id);
         // Derive the snapshot's id from the image's, because the ids of one operation's images must be equal
         // except for their last 32 bits.
         let snapshot = ImageId::from_u128(new.id.0.as_u128() ^ number);

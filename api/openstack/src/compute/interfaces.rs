@@ -130,8 +130,8 @@ async fn new_port(os: &mut Os, project: ProjectId, body: NewInterface) -> Result
     if has_port_security(os, network) {
         groups.insert(ensure_default_group(os, project).await?);
     }
-    let (id, addresses) =
-        (ResourceId(Uuid::now_v7()), body.fixed_ips.iter().map(|ip| ip.ip_address).collect());
+    let id = ResourceId(Uuid::now_v7());
+    let addresses = body.fixed_ips.iter().map(|ip| ip.ip_address).collect();
     Ok((NewPort { network, addresses, groups: Some(groups), id: NewPortId::Chosen(id), mac: None }, id))
 }
 
@@ -173,7 +173,8 @@ pub(super) async fn add_address(os: &mut Os, vm: &Vm, body: NewAddress) -> Resul
         found.ok_or_else(|| Fault::bad_request("The instance has no port in this network."))?;
     let subnet = os.state.subnets_by_id(port.network).next().map(|(id, _)| id.to_string());
     let subnet = subnet.ok_or_else(|| Fault::bad_request("The network has no subnet."))?;
-    let (id, mut addresses) = (resource.id.to_string(), fixed_ips(&os.state, port));
+    let id = resource.id.to_string();
+    let mut addresses = fixed_ips(&os.state, port);
     addresses.push(json!({ "subnet_id": subnet }));
     Ports::update(os, &id, json!({ "fixed_ips": addresses })).await
 }
@@ -182,7 +183,8 @@ pub(super) async fn remove_address(os: &mut Os, vm: &Vm, body: OldAddress) -> Re
     let found = os.state.ports_of(vm.id).find(|(_, port)| port.addresses.contains(&body.address));
     let (resource, port) =
         found.ok_or_else(|| Fault::bad_request("The instance does not have this fixed IP."))?;
-    let (id, mut addresses) = (resource.id.to_string(), fixed_ips(&os.state, port));
+    let id = resource.id.to_string();
+    let mut addresses = fixed_ips(&os.state, port);
     addresses.retain(|fixed| fixed["ip_address"] != json!(body.address));
     Ports::update(os, &id, json!({ "fixed_ips": addresses })).await
 }

@@ -39,7 +39,8 @@ fn view(os: &Os, keypair: &Keypair) -> Value {
 
 pub(super) async fn list(os: Os, mut query: Query) -> Reply {
     os.may(Action::KeypairRead, Scope::Project(os.project))?;
-    let (marker, limit) = (query.take("marker"), query.number("limit")?);
+    let marker = query.take("marker");
+    let limit = query.number("limit")?;
     query.finish()?;
     let marker = marker.map(|name| find(&os, &name).map_err(|fault| fault.with_status(400))).transpose()?;
     let after = own(&os).filter(|keypair| marker.is_none_or(|marker| keypair.id > marker.id));

@@ -91,7 +91,8 @@ fn changes(os: &Os, project: ProjectId, mut body: Map<String, Value>) -> Result<
     let force = force.map_err(|_| Fault::bad_request("Invalid input for force: use true or false."))?;
     let rows = rows(os, Some(project));
     let path = format!("/v1/projects/{project}/quota");
-    let (mut fields, mut requests) = (Map::new(), Vec::new());
+    let mut fields = Map::new();
+    let mut requests = Vec::new();
     for (key, value) in body {
         let number = input::number::<i64, _>(value).ok().flatten().filter(|number| *number >= -1);
         let number = number.ok_or_else(|| Fault::bad_request("A quota is an integer of at least -1."))?;
@@ -131,7 +132,8 @@ pub(super) async fn limits(os: Os, mut query: Query) -> Reply {
     // Ignore `reserved`: the platform never reserves quota.
     query.take("reserved");
     query.finish()?;
-    let (rows, mut absolute) = (rows(&os, Some(project)), Map::new());
+    let rows = rows(&os, Some(project));
+    let mut absolute = Map::new();
     for (key, limit, used) in [
         ("instances", "maxTotalInstances", Some("totalInstancesUsed")),
         ("cores", "maxTotalCores", Some("totalCoresUsed")),

@@ -117,7 +117,8 @@ pub(super) async fn of_server(os: Os, Id(id): Id) -> Reply {
 }
 
 pub(super) async fn list(os: Os, mut query: Query) -> Reply {
-    let (of_all, page) = (query.flag("all_tenants")?.unwrap_or_default(), query.page(&os, &[])?);
+    let of_all = query.flag("all_tenants")?.unwrap_or_default();
+    let page = query.page(&os, &[])?;
     let mut groups = SecurityGroups::views(&os, &mut query, &[])?;
     query.finish()?;
     groups.retain(|group| of_all || group["project_id"] == hex(os.project.0));

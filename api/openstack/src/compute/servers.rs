@@ -83,7 +83,8 @@ impl Filter {
     }
 
     fn keeps<'a>(&self, os: &'a Os, viewer: &Viewer<'a>, vm: &'a Vm) -> bool {
-        let (state, subject) = (&*os.state, Subject::Vm(vm.id));
+        let state = &*os.state;
+        let subject = Subject::Vm(vm.id);
         let has_address = |pattern: &Regex, is_of_family: fn(&IpAddr) -> bool| {
             let addresses = state.ports_of(vm.id).flat_map(|(_, port)| &port.addresses);
             addresses
@@ -102,7 +103,8 @@ impl Filter {
 
 /// The value of a field by which a list is filtered or sorted.
 fn field<'a>(os: &'a Os, viewer: &Viewer<'a>, vm: &'a Vm, key: &str) -> Value {
-    let (state, subject) = (&*os.state, Subject::Vm(vm.id));
+    let state = &*os.state;
+    let subject = Subject::Vm(vm.id);
     match key {
         "created_at" => json!(vm.created_at.0),
         "updated_at" => json!(os.updated_at(subject, vm.status.since).0),
@@ -120,7 +122,8 @@ fn field<'a>(os: &'a Os, viewer: &Viewer<'a>, vm: &'a Vm, key: &str) -> Value {
 }
 
 fn listed<'a, V: Serialize>(os: &'a Os, mut query: Query, view: impl Fn(&Viewer<'a>, &'a Vm) -> V) -> Reply {
-    let (page, filter) = (query.page(os, &SORT_KEYS)?, Filter::take(os, &mut query)?);
+    let page = query.page(os, &SORT_KEYS)?;
+    let filter = Filter::take(os, &mut query)?;
     query.finish()?;
     os.may(Action::VmRead, filter.project.map_or(Scope::City, Scope::Project))?;
     let viewer = Viewer::new(os);
@@ -217,7 +220,8 @@ fn canonical<A: std::str::FromStr + ToString>(field: &str, text: Option<&str>) -
 
 /// Sets the VM's display name, and changes its platform name to the closest valid name that is not taken.
 pub(super) async fn rename(os: &mut Os, id: VmId, name: &str, annotations: AnnotationChange) -> Result<()> {
-    let (subject, project) = (Subject::Vm(id), os.vm(&id.to_string())?.spec.project);
+    let subject = Subject::Vm(id);
+    let project = os.vm(&id.to_string())?.spec.project;
     if os.state.display_name(subject) == name {
         return os.annotate(subject, annotations).await;
     }

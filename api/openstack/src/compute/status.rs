@@ -26,7 +26,8 @@ const BUILD: Status = settled("BUILD", "building");
 
 impl Status {
     pub(super) fn of(state: &State, vm: &Vm) -> Self {
-        let (phase, control) = (vm.status.phase, &vm.control);
+        let phase = vm.status.phase;
+        let control = &vm.control;
         let is_stopped = vm.spec.power == Power::Stopped;
         let is_executed = vm.status.observed_generation == vm.generation;
         let is_unreachable =

@@ -19,7 +19,8 @@ struct Period {
 fn period(os: &Os, mut query: Query) -> Result<Period> {
     let now = os.cluster().now();
     let mut take = |key: &str| query.take(key).map_or(Ok(now), |text| time::parse(key, &text));
-    let (start, end) = (take("start")?, take("end")?);
+    let start = take("start")?;
+    let end = take("end")?;
     query.finish()?;
     if start > end {
         return Err(Fault::bad_request("Invalid input for start: it is after the end."));

@@ -165,7 +165,8 @@ pub(super) fn group_names<'a>(state: &'a State, ports: &[(&Resource, &Port)]) ->
 }
 
 pub(super) fn addresses<'a>(state: &'a State, ports: &[(&Resource, &Port)], detail: Detail) -> Addresses<'a> {
-    let (mut all, is_extended) = (Addresses::new(), detail == Detail::Extended);
+    let mut all = Addresses::new();
+    let is_extended = detail == Detail::Extended;
     for (resource, port) in ports {
         let floating = state.derived.resources.floating_of.get(&resource.id);
         let floating = floating.and_then(|id| state.spec_of::<FloatingIp>(*id)?.address);
@@ -259,10 +260,12 @@ impl<'a> Viewer<'a> {
     }
 
     pub(super) fn server(&self, vm: &'a Vm, detail: Detail) -> Server<'a> {
-        let (os, subject) = (self.os, Subject::Vm(vm.id));
+        let os = self.os;
+        let subject = Subject::Vm(vm.id);
         let state: &'a State = &os.state;
-        let (annotations, status, ports) =
-            (state.annotations(subject), Status::of(state, vm), ports(state, vm));
+        let annotations = state.annotations(subject);
+        let status = Status::of(state, vm);
+        let ports = ports(state, vm);
         let reference = |collection, id: String| Reference { links: [bookmark(os, collection, &id)], id };
         let Summary { id, name, links } = summary(os, vm);
         let fault = || ServerFault {

@@ -103,7 +103,8 @@ pub(super) fn version(engine: Engine, text: &str) -> Result<&'static str> {
 }
 
 pub(super) fn datastore_of(os: &Os, resource: &Resource, database: &Database) -> Value {
-    let (engine, status) = (database.engine, os.state.storage.databases.get(&resource.id));
+    let engine = database.engine;
+    let status = os.state.storage.databases.get(&resource.id);
     let major = database.recipe().version;
     let installed = status.and_then(|status| os.state.engine_on(status.primary?, engine));
     let running = installed.filter(|version| engine.major(version) == major);

@@ -117,7 +117,8 @@ pub(super) async fn create(mut os: Os, body: Envelope) -> Reply {
     let annotations = AnnotationChange::default()
         .display_name(Some(body.name))
         .attribute(FLAVOR, Some(flavor.id.to_string()));
-    let (id, project) = (ResourceId(Uuid::now_v7()), Some(os.project));
+    let id = ResourceId(Uuid::now_v7());
+    let project = Some(os.project);
     let command = |os: &Os, name: Name| {
         let mut database = validated(os, &v1::DatabaseCreate { name: name.to_string(), ..request.clone() })?;
         database.users = source.as_ref().map(|database| database.users.clone()).unwrap_or_default();

@@ -220,7 +220,8 @@ struct Resize {
 
 async fn act(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
     find_own(&os, &id)?;
-    let (mut wanted, mut annotations) = (v1::DatabaseChange::default(), AnnotationChange::default());
+    let mut wanted = v1::DatabaseChange::default();
+    let mut annotations = AnnotationChange::default();
     let (action, body) = body.single()?;
     match action.as_str() {
         "restart" => wanted.restart = Some(true),

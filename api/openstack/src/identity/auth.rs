@@ -94,13 +94,16 @@ struct Login<'a> {
 }
 
 pub(super) async fn issue(Shared(cloud): Shared<Cloud>, request: Request) -> Reply {
-    let (server, address) = (&cloud.server, client_address(&request));
+    let server = &cloud.server;
+    let address = client_address(&request);
     let (mut parts, body) = request.into_parts();
-    let (Origin(origin), query) = (Origin::of(&parts), Query::from_request_parts(&mut parts, &()).await?);
+    let Origin(origin) = Origin::of(&parts);
+    let query = Query::from_request_parts(&mut parts, &()).await?;
     let catalog = tokens::catalog_origin(query, &origin)?;
     let request = scp_server::body::of_stranger(Request::from_parts(parts, body));
     let auth: Auth = Envelope::from_request(request, &()).await?.open("auth")?;
-    let (state, cluster) = (freshest(server).await?.state, &server.shared.cluster);
+    let state = freshest(server).await?.state;
+    let cluster = &server.shared.cluster;
     let login = authenticate(server, &state, auth.identity, address).await?;
     let has_role =
         |scope| Scoped { scope, ..login.scoped }.identity(login.user, &state, cluster.now()).is_ok();
@@ -170,7 +173,8 @@ async fn with_password<'a>(
         ),
         fault => fault,
     })?;
-    let (user, cluster) = (login.user, &*server.shared.cluster);
+    let user = login.user;
+    let cluster = &*server.shared.cluster;
     if user.totp.is_none() && state.settings.requires_second_factor {
         return Err(Problem::from(token::TokenError::NotEnrolled).into());
     }

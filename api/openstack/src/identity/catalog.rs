@@ -62,12 +62,14 @@ pub(super) fn of(state: &State, origin: &str, user: UserId, project: Option<Proj
         let Entry::Service(CatalogService { r#type: kind, name, enabled: true, .. }) = entry else { return None };
         let endpoints = state.entries(EntryKind::Endpoint).filter_map(|(id, entry)| match entry {
             Entry::Endpoint(endpoint) if endpoint.enabled && endpoint.service_id == service => {
-                let (url, region) = (expanded(&endpoint.url, user, project)?, &endpoint.region_id);
+                let url = expanded(&endpoint.url, user, project)?;
+                let region = &endpoint.region_id;
                 Some(json!({ "id": id, "interface": endpoint.interface, "region": region, "region_id": region, "url": url }))
             }
             _ => None,
         });
-        let (name, endpoints) = (name.as_deref().unwrap_or_default(), endpoints.collect::<Value>());
+        let name = name.as_deref().unwrap_or_default();
+        let endpoints = endpoints.collect::<Value>();
         Some(json!({ "id": service, "type": kind, "name": name, "endpoints": endpoints }))
     });
     own.chain(registered).collect()

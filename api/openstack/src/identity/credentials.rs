@@ -35,7 +35,9 @@ struct NamedRole {
 }
 
 fn view(os: &Os, token: &ApiToken) -> Value {
-    let (subject, id, user) = (Subject::ApiToken(token.id), hex(token.id.0), hex(token.user.0));
+    let subject = Subject::ApiToken(token.id);
+    let id = hex(token.id.0);
+    let user = hex(token.user.0);
     let annotations = os.state.annotations(subject);
     let limited = WithToken { id: token.id, limits: token.limits };
     let owner = os.state.tenancy.users.get(&token.user).map(|owner| Identity::of(owner, Some(limited)));

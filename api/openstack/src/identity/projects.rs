@@ -46,8 +46,10 @@ impl ProjectBody {
 }
 
 fn view(os: &Os, project: &Project) -> Value {
-    let (subject, id) = (Subject::Project(project.id), hex(project.id.0));
-    let (annotations, domain) = (os.state.annotations(subject), domains::of(&os.state, subject));
+    let subject = Subject::Project(project.id);
+    let id = hex(project.id.0);
+    let annotations = os.state.annotations(subject);
+    let domain = domains::of(&os.state, subject);
     json!({
         "links": links(os, "projects", &id),
         "id": id,

@@ -136,7 +136,8 @@ pub(super) async fn list_of_user(os: Os, Path(path): Path<Assignment>, query: Qu
 /// Checks, makes or removes one assignment.
 pub(super) async fn assignment(mut os: Os, method: Method, Path(path): Path<Assignment>) -> Reply {
     let (user, project) = path.target(&os)?;
-    let (id, role_id) = (user.id, path.role.clone().unwrap_or_default());
+    let id = user.id;
+    let role_id = path.role.clone().unwrap_or_default();
     let unsupported = || Fault::unsupported("A role other than admin and reader on the domain or the system");
     let role = match (Role::by_id(&role_id), project) {
         (Some(role), _) => role,

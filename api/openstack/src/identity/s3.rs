@@ -77,7 +77,8 @@ fn oidc_expiry(id: &str) -> Option<Timestamp> {
 pub(super) async fn validate(os: Os, body: Envelope) -> Reply {
     os.may(Action::UserRead, Scope::City)?;
     let signed: Signed = body.open("credentials")?;
-    let (state, now) = (&*os.state, os.cluster().now());
+    let state = &*os.state;
+    let now = os.cluster().now();
     let is_in_force = |id: &str| !state.is_entry_suspended(&EntryKind::Credential.key(id));
     let view =
         state.entries(EntryKind::Credential).filter(|(id, _)| is_in_force(id)).find_map(|(id, entry)| {

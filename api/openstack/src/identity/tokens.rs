@@ -93,7 +93,8 @@ pub(super) fn with_token(status: StatusCode, text: &str, body: &Value) -> Reply 
 
 pub(super) fn verified(server: &Server, state: &State, text: &str) -> Result<(Claims, Scoped, Identity)> {
     let token = token::parse_scoped(text).map_err(Problem::from)?;
-    let (claims, scoped) = (token.claims, token.scoped.expect("a token of Keystone has a scope"));
+    let claims = token.claims;
+    let scoped = token.scoped.expect("a token of Keystone has a scope");
     let identity = identify(&Proof::Token(Credential::Access(token)), state, server, Check::Signature)?;
     Ok((claims, scoped, identity))
 }
@@ -136,7 +137,8 @@ fn check_room_for_logout(os: &Os, claims: &Claims) -> Result<()> {
 
 pub(super) async fn revoke(mut os: Os, headers: HeaderMap) -> Reply {
     let (_, claims, ..) = subject(&os, &headers, Action::TokensRevoke)?;
-    let (server, is_program) = (os.server.clone(), os.identity.api_token().is_some());
+    let server = os.server.clone();
+    let is_program = os.identity.api_token().is_some();
     let _turn = if is_program { Some(server.shared.logouts.of_programs.lock().await) } else { None };
     if is_program {
         os.refresh().await?;

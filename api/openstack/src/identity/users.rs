@@ -58,7 +58,8 @@ pub(super) fn is_admin(user: &User) -> bool {
 }
 
 fn view(os: &Os, user: &User) -> Value {
-    let (subject, id) = (Subject::User(user.id), hex(user.id.0));
+    let subject = Subject::User(user.id);
+    let id = hex(user.id.0);
     let annotations = os.state.annotations(subject);
     let mut view = json!({
         "links": links(os, "users", &id),

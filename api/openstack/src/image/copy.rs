@@ -82,7 +82,8 @@ impl VolumeCopy {
 
     /// Registers the image as a snapshot in the volume's replicas. Returns false if the replicas cannot hold a snapshot.
     pub(crate) async fn try_snapshot(&self, os: &mut Os) -> Result<bool> {
-        let (volume, mut image) = (self.volume, self.image.clone());
+        let volume = self.volume;
+        let mut image = self.image.clone();
         os.may(Action::ResourceManage, Scope::Project(self.image.project))?;
         os.may(Action::ImageManage, Scope::Project(self.image.project))?;
         os.may_read(Access::Content, volume::subject(volume)).await?;

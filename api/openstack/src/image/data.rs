@@ -69,7 +69,8 @@ pub(super) async fn register(os: &mut Os, new: NewImage, pending: Pending) -> Re
         if pending != Pending::Queued && !changes.iter().any(inherits) {
             may_be_here(os, &About { id, project, name: name.clone(), visibility })?;
         }
-        let (pending, changes) = (pending.clone(), changes.clone());
+        let pending = pending.clone();
+        let changes = changes.clone();
         Ok(Command::RegisterImage(Box::new(RegisterImage {
             id,
             project,
@@ -150,7 +151,8 @@ impl Transfer {
     }
 
     async fn store(&self, os: &mut Os, data: Data) -> Result<()> {
-        let (id, cluster) = (self.id, os.server.shared.cluster.clone());
+        let id = self.id;
+        let cluster = os.server.shared.cluster.clone();
         let bytes = os.permit.clone().guard(data.bytes);
         let format = match data.format {
             ImageFormat::Raw => Format::Raw,
@@ -169,7 +171,8 @@ impl Transfer {
             };
         let checksums = self.hashes.as_ref().filter(|_| !self.is_converted).map(|hashes| {
             let hashes = hashes.lock().unwrap_or_else(PoisonError::into_inner);
-            let (md5, sha512) = (hashes.md5.clone().finalize(), hashes.sha512.clone().finish());
+            let md5 = hashes.md5.clone().finalize();
+            let sha512 = hashes.sha512.clone().finish();
             Checksums { md5: HEXLOWER.encode(&md5), sha512: HEXLOWER.encode(sha512.as_ref()) }
         });
         let fill = FillImage {
@@ -217,7 +220,8 @@ pub(super) async fn upload(mut os: Os, Id(id): Id, headers: HeaderMap, request: 
     let length = announced.map_or(1..=IMAGE_BYTES_MAX, |length| length..=length);
     let (place, bytes) = receive_within(&os, Some(project).into(), request, length)?;
     let bytes = declared.check(bytes).await?;
-    let (format, is_converted) = (declared.stored, declared.is_converted);
+    let format = declared.stored;
+    let is_converted = declared.is_converted;
 
     let hashes =
         Arc::new(Mutex::new(Hashes { md5: Md5::new(), sha512: digest::Context::new(&digest::SHA512) }));

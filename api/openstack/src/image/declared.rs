@@ -59,13 +59,15 @@ impl Declared {
     pub(super) async fn check(self, bytes: ByteStream) -> Result<ByteStream> {
         let needed =
             self.mark_at + self.marks.iter().map(|mark| mark.len()).max().unwrap_or(QCOW2_MAGIC.len());
-        let (mut bytes, mut start) = (bytes.fuse(), Vec::new());
+        let mut bytes = bytes.fuse();
+        let mut start = Vec::new();
         while start.len() < needed {
             let broken = |error| Fault::bad_request(format!("The image's data did not arrive: {error}."));
             let Some(more) = bytes.try_next().await.map_err(broken)? else { break };
             start.extend_from_slice(&more);
         }
-        let (name, marked) = (self.name, start.get(self.mark_at..).unwrap_or_default());
+        let name = self.name;
+        let marked = start.get(self.mark_at..).unwrap_or_default();
         if self.stored == ImageFormat::Raw && start.starts_with(QCOW2_MAGIC) {
             let why = "The data is in the format qcow2, not raw. Create the image with --disk-format qcow2.";
             return Err(Fault::new(415, why));

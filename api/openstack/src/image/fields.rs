@@ -105,7 +105,8 @@ impl Edit {
         let disk_formats = super::declared::FORMATS.map(|format| format.name);
         let known: &[&str] = if key == DISK_FORMAT { &disk_formats } else { &["bare"] };
         if let Some(name) = name.as_deref().filter(|name| !known.contains(name)) {
-            let (name, known) = (shown(name), known.join(" or "));
+            let name = shown(name);
+            let known = known.join(" or ");
             return Err(Fault::bad_request(format!(
                 "The {key} {name} is not supported by this cloud; use {known}."
             )));
@@ -158,7 +159,8 @@ pub(super) fn patch(os: &Os, image: &Image, headers: &HeaderMap, body: &[u8]) ->
     };
     let steps: Vec<Map<String, Value>> = serde_json::from_slice(body)
         .map_err(|_| Fault::bad_request("The body has to be an array of patch operations."))?;
-    let (mut edit, before) = (Edit::default(), os.state.annotations(Subject::Image(image.id)));
+    let mut edit = Edit::default();
+    let before = os.state.annotations(Subject::Image(image.id));
     let mut tags: Vec<Value> = before.tags.iter().map(|tag| tag.as_str().into()).collect();
     for mut step in steps {
         let value = step.remove("value");

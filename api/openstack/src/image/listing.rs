@@ -42,7 +42,8 @@ fn filter(mut query: Query, views: &mut Vec<Value>) -> Result<()> {
     if let Some(is_protected) = query.flag("protected")? {
         views.retain(|view| view["protected"] == is_protected);
     }
-    let (least, most) = (query.number("size_min")?, query.number("size_max")?);
+    let least = query.number("size_min")?;
+    let most = query.number("size_max")?;
     if least.or(most).is_some() {
         let sizes = least.unwrap_or_default()..=most.unwrap_or(u64::MAX);
         views.retain(|view| view["size"].as_u64().is_some_and(|size| sizes.contains(&size)));

@@ -99,7 +99,8 @@ struct Answer {
 
 pub(super) async fn answer(mut os: Os, Ids(id, text): Ids, Envelope(body): Envelope) -> Reply {
     let image = find(&os, &id)?;
-    let (image, project) = (image.id, member(&os, image, &text)?);
+    let project = member(&os, image, &text)?;
+    let image = image.id;
     os.may(Action::ImageManage, Scope::Project(project))?;
     let body: Answer = typed("member", body.into())?;
     let all = [Membership::Pending, Membership::Accepted, Membership::Rejected];
@@ -113,7 +114,8 @@ pub(super) async fn answer(mut os: Os, Ids(id, text): Ids, Envelope(body): Envel
 
 pub(super) async fn remove(mut os: Os, Ids(id, text): Ids) -> Reply {
     let image = find_own(&os, &id)?;
-    let (image, project) = (image.id, member(&os, image, &text)?);
+    let project = member(&os, image, &text)?;
+    let image = image.id;
     set(&mut os, image, project, None).await?;
     empty(StatusCode::NO_CONTENT)
 }

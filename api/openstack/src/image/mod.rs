@@ -147,7 +147,8 @@ fn format_name(format: ImageFormat) -> &'static str {
 }
 
 pub(super) fn view(os: &Os, image: &Image) -> Value {
-    let (subject, id) = (Subject::Image(image.id), image.id);
+    let subject = Subject::Image(image.id);
+    let id = image.id;
     let annotations = os.state.annotations(subject);
     let content = image.pending.is_none().then_some(&image.content);
     let (hash_name, hash) = match &image.checksums {

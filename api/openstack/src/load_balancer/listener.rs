@@ -100,7 +100,8 @@ async fn add(os: &mut Os, first: ResourceId, port: u16, texts: AnnotationChange)
     }
     balancer.may_change()?;
     let texts = texts.display_name(Some(format!("{}-{port}", balancer.resource.name)));
-    let (project, front) = (balancer.resource.project, with_port(&balancer.spec.front, Some(port)));
+    let project = balancer.resource.project;
+    let front = with_port(&balancer.spec.front, Some(port));
     super::commit(os, project, front, texts).await
 }
 

@@ -115,7 +115,8 @@ async fn create(mut os: Os, Id(pool): Id, body: Envelope) -> Reply {
     let balancer = parts::find(&os, Part::Pool, &pool)?;
     let body: NewMember = open(body, "member", &fixed())?;
     let vm = body.server(balancer)?;
-    let (id, member) = (balancer.resource.id, balancer.id_of(Part::Member(vm)));
+    let id = balancer.resource.id;
+    let member = balancer.id_of(Part::Member(vm));
     edit(&mut os, id, |before, spec| {
         if before.has(Part::Member(vm)) {
             return Err(Fault::conflict(format!("{} is a member of the pool already.", body.address)));

@@ -85,7 +85,8 @@ fn subnet_at(os: &Os, network: ResourceId, address: IpAddr) -> Option<&Resource>
 fn view(balancer: Balancer<'_>) -> Value {
     let Balancer { os, resource, spec } = balancer;
     let subject = Subject::Resource(resource.key());
-    let (annotations, private) = (os.state.annotations(subject), spec.private_address());
+    let annotations = os.state.annotations(subject);
+    let private = spec.private_address();
     let public = || router_addresses(&os.state).into_iter().next();
     let network = private.or(os.state.app_settings().address).map(|(network, _)| network.to_string());
     let group = balancer.group();
@@ -223,7 +224,8 @@ async fn commit(
     front: Front,
     annotations: AnnotationChange,
 ) -> Result<ResourceId> {
-    let (id, spec) = (ResourceId(uuid::Uuid::now_v7()), Spec::LoadBalancer(LoadBalancer::new(front)));
+    let id = ResourceId(uuid::Uuid::now_v7());
+    let spec = Spec::LoadBalancer(LoadBalancer::new(front));
     os.commit_new(NameScope::Resources(Kind::LoadBalancer, project), annotations, |_, name| {
         Ok(Command::CreateResource(Box::new(CreateResource { id, name, project, spec: spec.clone() })))
     })
@@ -235,7 +237,8 @@ async fn create(mut os: Os, body: Envelope) -> Reply {
     let body: NewBalancer = open(body, "loadbalancer", &merged(fixed(), json!({ "vip_port_id": null })))?;
     let project = os.project_or_own(body.project_id.as_deref())?;
     os.may(Action::ResourceManage, Scope::Project(project))?;
-    let (mut front, mut port) = (body.front(&os).map_err(|fault| fault.with_status(400))?, None);
+    let mut front = body.front(&os).map_err(|fault| fault.with_status(400))?;
+    let mut port = None;
     if let Front::Private(private) = &mut front
         && os.state.level >= Level::FOURTH
     {
@@ -262,7 +265,8 @@ async fn delete(mut os: Os, Id(id): Id, mut query: Query) -> Reply {
     let cascades = query.flag("cascade")?.unwrap_or_default();
     query.finish()?;
     let balancer = find_first(&os, &id)?;
-    let (port, mut group) = (balancer.spec.vip_port(), balancer.group());
+    let port = balancer.spec.vip_port();
+    let mut group = balancer.group();
     if group.iter().any(|balancer| balancer.has(Part::Listener)) && !cascades {
         return Err(Fault::bad_request(format!(
             "Load balancer {id} has a listener. Delete it first, or use cascade."

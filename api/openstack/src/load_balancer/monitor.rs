@@ -24,8 +24,8 @@ fn fixed() -> Value {
 }
 
 fn view(balancer: Balancer<'_>) -> Value {
-    let (monitor, path) =
-        (balancer.spec.monitor.clone().unwrap_or_default(), balancer.spec.health_path.as_ref());
+    let monitor = balancer.spec.monitor.clone().unwrap_or_default();
+    let path = balancer.spec.health_path.as_ref();
     let own = json!({
         "type": if path.is_some() { "HTTP" } else { "TCP" },
         "delay": monitor.interval_s,
@@ -122,7 +122,8 @@ async fn update(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
 async fn delete(mut os: Os, Id(id): Id) -> Reply {
     let balancer = parts::find(&os, PART, &id)?.resource.id;
     edit(&mut os, balancer, |_, spec| {
-        (spec.monitor, spec.health_path) = (None, None);
+        spec.monitor = None;
+        spec.health_path = None;
         Ok(AnnotationChange::default())
     })
     .await?;

@@ -136,7 +136,8 @@ impl<'a> Balancer<'a> {
             Part::Pool => "A listener",
             Part::Monitor | Part::Member(_) => "A pool",
         };
-        let (id, noun) = (self.id_of(part), part.noun().to_lowercase());
+        let id = self.id_of(part);
+        let noun = part.noun().to_lowercase();
         let why = format!("{owner} has only one {noun}, and this one has {id} already.");
         if self.has(part) { Err(Fault::conflict(why)) } else { Ok(()) }
     }

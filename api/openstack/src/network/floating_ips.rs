@@ -107,7 +107,8 @@ impl Collection for FloatingIps {
         let network = body.floating_network_id.as_deref();
         let network =
             network.ok_or_else(|| Fault::bad_request("A floating IP needs 'floating_network_id'."))?;
-        let (project, external) = (common.owner(os, None)?, external_network(os, network)?.id);
+        let project = common.owner(os, None)?;
+        let external = external_network(os, network)?.id;
         let is_other = |subnet: &str| subnet != external_subnet_id(external).to_string();
         refuse(&[
             ("name", common.name.is_some()),
@@ -137,7 +138,8 @@ impl Collection for FloatingIps {
         // stay.
         let disassociates =
             floating.port.is_some() && (body.port_id.is_some() || common.description.is_none());
-        let (key, target) = (resource.key(), body.target(os, floating.external)?);
+        let key = resource.key();
+        let target = body.target(os, floating.external)?;
         match target.or_else(|| disassociates.then(|| json!({ "vm": "" }))) {
             Some(change) => common.update(os, key.kind, key.id, change).await,
             None => os.annotate(scp_model::Subject::Resource(key), common.changes()?).await,

@@ -177,7 +177,8 @@ impl Collection for Networks {
     async fn create(os: &mut Os, body: Value) -> Result<String> {
         let (common, body) = Common::split::<Body>(Self::KEY, body)?;
         let external = body.provider(os)?;
-        let (project, mut body) = (common.owner(os, None)?, body.for_v1(os, external)?);
+        let project = common.owner(os, None)?;
+        let mut body = body.for_v1(os, external)?;
         if let Some(external) = external {
             body["external_network"] = json!(external.to_string());
         }

@@ -320,7 +320,8 @@ impl Collection for Ports {
         let network =
             body.network_id.as_deref().ok_or_else(|| Fault::bad_request("A port needs 'network_id'."))?;
         let (resource, network) = own_network(os, network)?;
-        let (project, id) = (common.owner(os, Some(resource))?, resource.id);
+        let project = common.owner(os, Some(resource))?;
+        let id = resource.id;
         let has_port_security = body.port_security_enabled.unwrap_or(!network.has_no_port_security);
         let mut settings = body.settings(os, id, &Value::Null)?;
         settings["port_security"] = has_port_security.into();
@@ -344,8 +345,10 @@ impl Collection for Ports {
         if body.network_id.is_some() {
             return Err(read_only("network_id"));
         }
-        let (route, settings) = (path(Kind::Port, resource.id), body.settings(os, port.network, &now)?);
-        let (annotations, groups) = (common.changes()?, body.groups(os).await?);
+        let route = path(Kind::Port, resource.id);
+        let settings = body.settings(os, port.network, &now)?;
+        let annotations = common.changes()?;
+        let groups = body.groups(os).await?;
         let request = |os: &Os| {
             let mut change = json!({ "security_groups": groups, "settings": settings });
             // Pass the port's current addresses explicitly. Otherwise the update would allocate an address in

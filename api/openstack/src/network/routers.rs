@@ -136,14 +136,16 @@ impl Collection for Routers {
 
     async fn create(os: &mut Os, body: Value) -> Result<String> {
         let (common, body) = Common::split::<Body>(Self::KEY, body)?;
-        let (project, (settings, has_way_out)) = (common.owner(os, None)?, body.for_v1(os)?);
+        let project = common.owner(os, None)?;
+        let (settings, has_way_out) = body.for_v1(os)?;
         let body = json!({ "no_way_out": has_way_out != Some(true), "settings": settings });
         common.create(os, Kind::Router, project, body).await
     }
 
     async fn update(os: &mut Os, id: &str, body: Value) -> Result<()> {
         let (common, body) = Common::split::<Body>(Self::KEY, body)?;
-        let ((resource, router), (settings, has_way_out)) = (managed(os, id)?, body.for_v1(os)?);
+        let (resource, router) = managed(os, id)?;
+        let (settings, has_way_out) = body.for_v1(os)?;
         let gateway = &router_view(os, resource, router)["external_gateway_info"]["network_id"];
         if has_way_out.is_some() && !gateway.is_null() && *gateway != settings["external_network"] {
             let subnets = os.state.connected_subnets(router);
@@ -225,7 +227,8 @@ async fn add_interface(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
 async fn remove_interface(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
     let (resource, router) = managed(&os, &id)?;
     let body: Interface = input::typed("interface", body.0.into())?;
-    let (subnet, port) = (given(body.subnet_id.as_deref()), given(body.port_id.as_deref()));
+    let subnet = given(body.subnet_id.as_deref());
+    let port = given(body.port_id.as_deref());
     let named = subnet.or(port).ok_or_else(|| Fault::bad_request("Specify 'subnet_id' or 'port_id'."))?;
     let is_named = |id: ResourceId| {
         subnet.is_none_or(|subnet| id.to_string() == subnet)
@@ -238,7 +241,8 @@ async fn remove_interface(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
         let message = format!("The route to {} needs this interface. Remove the route first.", route.to);
         return Err(Fault::conflict(message).of_type("RouterInterfaceInUseByRoute"));
     }
-    let (removed, route) = (interface_view(&os, &id, subnet)?, path(Kind::Router, resource.id));
+    let removed = interface_view(&os, &id, subnet)?;
+    let route = path(Kind::Router, resource.id);
     let port = router.options.interfaces.get(&subnet).copied().flatten();
     os.change(|_| Ok(V1::patch(&route, &json!({ "disconnect_subnets": [subnet.to_string()] })))).await?;
     if let Some(port) = port {
@@ -265,7 +269,8 @@ async fn remove_routes(os: Os, Id(id): Id, body: Envelope) -> Reply {
 async fn change_routes(mut os: Os, id: &str, removed: &[Route], added: &[Route]) -> Reply {
     let [removed, added] =
         [removed, added].map(|routes| routes.iter().map(Route::parsed).collect::<Result<Vec<_>>>());
-    let (removed, added) = (removed?, added?);
+    let removed = removed?;
+    let added = added?;
     let request = |os: &Os| {
         let (resource, router) = managed(os, id)?;
         let kept = router.options.routes.iter().filter(|route| !removed.contains(route));

@@ -80,7 +80,8 @@ impl Body {
 
     /// The protocol and its ports or ICMP type, as `/v1` takes them.
     fn allow(&self) -> Result<String> {
-        let (min, max) = (self.port_range_min, self.port_range_max);
+        let min = self.port_range_min;
+        let max = self.port_range_max;
         if let Some(port) = [min, max].into_iter().flatten().find(|port| !(0..=65535).contains(port)) {
             return invalid(format!("Invalid value for port {port}."));
         }
@@ -121,8 +122,8 @@ impl Body {
             Some("egress") => true,
             _ => return invalid("Invalid input for direction: it is ingress or egress."),
         };
-        let (prefix, remote) =
-            (given(self.remote_ip_prefix.as_deref()), given(self.remote_group_id.as_deref()));
+        let prefix = given(self.remote_ip_prefix.as_deref());
+        let remote = given(self.remote_group_id.as_deref());
         let is_ipv6 = self.is_ipv6()?;
         match prefix.map(loose_range) {
             Some(_) if remote.is_some() => {
@@ -134,7 +135,8 @@ impl Body {
             }
             Some(Some(_)) | None => {}
         }
-        let (allow, peer) = (self.allow()?, prefix.or(remote).map(str::to_owned));
+        let allow = self.allow()?;
+        let peer = prefix.or(remote).map(str::to_owned);
         let protocol_name = self.protocol_name();
         Ok(v1::GroupRule { id: None, egress, allow, peer, ipv6: Some(is_ipv6), description, protocol_name })
     }

@@ -149,7 +149,8 @@ impl Collection for SecurityGroups {
     }
 
     async fn update(os: &mut Os, id: &str, body: Value) -> Result<()> {
-        let (common, group) = (parse(body)?, group(os, id)?.into_owned());
+        let common = parse(body)?;
+        let group = group(os, id)?.into_owned();
         may_manage(os, group.project.unwrap_or_default())?;
         match (group.name.as_str() == DEFAULT, common.name.as_deref()) {
             (true, Some(name)) if name != DEFAULT => {

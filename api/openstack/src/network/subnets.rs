@@ -118,7 +118,9 @@ fn pools_without(range: IpRange, mut excluded: Vec<IpRange>) -> Vec<AddressPool>
     let hosts = AddressPool::hosts_of(range).filter(|hosts| hosts.first <= hosts.last);
     let hosts = hosts.unwrap_or(AddressPool { first: range.first(), last: range.last() });
     let place = |address| range.place_of(address).unwrap_or_default();
-    let (mut next, end, mut places) = (place(hosts.first), place(hosts.last) + 1, Vec::new());
+    let mut next = place(hosts.first);
+    let end = place(hosts.last) + 1;
+    let mut places = Vec::new();
     excluded.retain(|exclusion| exclusion.overlaps(range));
     excluded.sort();
     for exclusion in
@@ -247,7 +249,8 @@ impl Collection for Subnets {
                 Fault::conflict("A router has the subnet's gateway address.").of_type("GatewayIpInUse")
             );
         }
-        let (id, body) = (resource.id, body.for_v1(subnet.range)?);
+        let id = resource.id;
+        let body = body.for_v1(subnet.range)?;
         common.update(os, Kind::Subnet, id, body).await
     }
 

@@ -203,7 +203,8 @@ async fn upload(os: &mut Os, id: &str, body: Upload) -> Reply {
         volume,
         if body.force == Some(true) { &["available", "in-use"] } else { &["available"] },
     )?;
-    let (view, volume) = (basic_view(os, resource, volume), resource.id);
+    let view = basic_view(os, resource, volume);
+    let volume = resource.id;
     let annotations = AnnotationChange::default().display_name(Some(body.image_name.clone()));
     let new = NewImage::private(project_of(resource), annotations);
     let image = VolumeCopy::new(os, volume, new, Layout::Raw).start(os).await?;

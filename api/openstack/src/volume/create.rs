@@ -60,8 +60,8 @@ struct Start {
 }
 
 fn from_image(os: &Os, image: &Image, annotations: AnnotationChange) -> Start {
-    let (view, mut metadata) =
-        (image::view(os, image), os.state.annotations(Subject::Image(image.id)).metadata.clone());
+    let view = image::view(os, image);
+    let mut metadata = os.state.annotations(Subject::Image(image.id)).metadata.clone();
     let text = |key: &str| view[key].as_str().map_or_else(|| view[key].to_string(), str::to_owned);
     let fields = ["container_format", "disk_format", "min_disk", "min_ram", "size", "checksum"];
     let fields = fields.map(|key| (key, key)).into_iter().chain([("image_id", "id"), ("image_name", "name")]);
@@ -149,7 +149,8 @@ fn plan(os: &Os, new: NewVolume) -> Result<(VolumePlan, Option<VolumeCopy>)> {
             least_gib.max(1)
         )));
     }
-    let (id, size_mib) = (ResourceId(uuid::Uuid::now_v7()), size_gib.saturating_mul(1 << 10));
+    let id = ResourceId(uuid::Uuid::now_v7());
+    let size_mib = size_gib.saturating_mul(1 << 10);
     let copy = copy_of.map(|volume| {
         let name = AnnotationChange::default().display_name(Some(format!("clone-of-{volume}")));
         let source = ImageSource { volume, size_mib: size_mib_min, clone: Some(id) };

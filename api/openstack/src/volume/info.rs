@@ -176,7 +176,8 @@ fn quota_set(project: ProjectId, rows: &[Row], value: impl Fn(&Row) -> Value) ->
 }
 
 async fn show_quota(os: Os, Id(id): Id, mut query: Query) -> Reply {
-    let (project, has_usage) = (os.project_or_own(Some(&id))?, query.flag("usage")?.unwrap_or_default());
+    let project = os.project_or_own(Some(&id))?;
+    let has_usage = query.flag("usage")?.unwrap_or_default();
     query.finish()?;
     quota_set(project, &rows_of(&os, project)?, |row| match has_usage {
         true => json!({ "limit": row.limit, "in_use": row.in_use, "reserved": 0 }),
@@ -204,7 +205,8 @@ struct QuotaBody {
 
 async fn update_quota(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
     os.may(Action::ProjectManage, Scope::City)?;
-    let (project, body) = (os.project_or_own(Some(&id))?, body.open::<QuotaBody>("quota_set")?);
+    let project = os.project_or_own(Some(&id))?;
+    let body = body.open::<QuotaBody>("quota_set")?;
     let values = [body.volumes, body.snapshots, body.gigabytes];
     if values.iter().flatten().any(|limit| *limit < -1) || body.tenant_id.is_some_and(|tenant| tenant != id) {
         return Err(Fault::bad_request("A quota is at least -1, and is that of the project in the URL."));

@@ -143,7 +143,8 @@ fn or_null(text: &str) -> Option<&str> {
 
 /// The fields of the response to a creation or an update.
 fn basic_view(os: &Os, resource: &Resource, volume: &Volume) -> Value {
-    let (subject, id) = (Subject::Resource(resource.key()), resource.id.to_string());
+    let subject = Subject::Resource(resource.key());
+    let id = resource.id.to_string();
     let annotations = os.state.annotations(subject);
     let attachment = |vm: VmId| {
         json!({

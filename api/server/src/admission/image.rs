@@ -30,7 +30,8 @@ impl About {
     /// Returns the command that creates an image from a snapshot stored in a volume's replicas.
     pub fn claim(self, volume: ResourceId, snapshot: ImageId) -> Command {
         let Self { id, project, name, visibility } = self;
-        let (pending, changes) = (Pending::InReplicas, vec![ImageChange::Snapshot { volume, id: snapshot }]);
+        let pending = Pending::InReplicas;
+        let changes = vec![ImageChange::Snapshot { volume, id: snapshot }];
         Command::RegisterImage(Box::new(RegisterImage { id, project, name, visibility, pending, changes }))
     }
 
@@ -94,10 +95,12 @@ pub(crate) fn worth_sending(call: &Call, about: &About, images: u64) -> Result<(
     };
     may_be_here(call, about)?;
     if call.state.derived.names.contains_key(&(NameScope::Images(project.id), about.name.clone())) {
-        let (kind, name) = ("image".to_owned(), about.name.to_string());
+        let kind = "image".to_owned();
+        let name = about.name.to_string();
         return Err(scp_model::Rejection::NameTaken { kind, name }.into());
     }
-    let (used, limit) = (call.state.usage_of(project.id).images, project.quota.images);
+    let used = call.state.usage_of(project.id).images;
+    let limit = project.quota.images;
     if used + images > limit {
         let resource = scp_model::rejection::QuotaResource::Images;
         return Err(scp_model::Rejection::QuotaExceeded { resource, limit, used, asked: images }.into());

@@ -16,8 +16,8 @@ const BUFFER_BYTES: usize = 64 << 10;
 pub(crate) fn watched(call: Call, subject: Subject, database: Box<dyn Duplex>) -> Box<dyn Duplex> {
     let (outer, inner) = duplex(BUFFER_BYTES);
     tokio::spawn(async move {
-        let ((mut from_client, mut to_client), (mut from_database, mut to_database)) =
-            (split(inner), split(database));
+        let (mut from_client, mut to_client) = split(inner);
+        let (mut from_database, mut to_database) = split(database);
         let sent = std::sync::atomic::AtomicUsize::new(0);
         let order = std::sync::atomic::Ordering::Relaxed;
         let upload = async {
@@ -30,7 +30,9 @@ pub(crate) fn watched(call: Call, subject: Subject, database: Box<dyn Duplex>) -
             Some(())
         };
         let download = async {
-            let (mut buffer, mut returned, mut is_recorded) = (vec![0; BUFFER_BYTES], 0, false);
+            let mut buffer = vec![0; BUFFER_BYTES];
+            let mut returned = 0;
+            let mut is_recorded = false;
             while let count @ 1.. = from_database.read(&mut buffer).await.ok()? {
                 returned += count;
                 if !is_recorded && returned > ALLOWANCE_BYTES + sent.load(order) {

@@ -80,8 +80,11 @@ fn understood(call: &Call, body: v1::VmCreate, mut invalid: Invalid) -> Result<C
     let network = vm_network(&look, &body, &mut invalid);
     let hash = id.and_then(|id| password_hash(id, body.root_password.as_deref(), &mut invalid));
     invalid.finish()?;
-    let ((project, image, ssh_keys, hardware), flavor, id) = (valid(inside), valid(flavor), valid(id));
-    let (network, disk_mib) = (valid(network), boot.map(|(_, volume)| volume.size_mib).or(body.disk_mib));
+    let (project, image, ssh_keys, hardware) = valid(inside);
+    let flavor = valid(flavor);
+    let id = valid(id);
+    let network = valid(network);
+    let disk_mib = boot.map(|(_, volume)| volume.size_mib).or(body.disk_mib);
     let spec = VmSpec {
         name: valid(name),
         project,

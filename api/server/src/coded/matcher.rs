@@ -103,7 +103,8 @@ impl<'a> Search<'a> {
         }
         // Insert a placeholder first, so that a template that is only a parameter does not recurse for ever.
         self.best.insert(text, None);
-        let (mut most, mut best) = (0, None);
+        let mut most = 0;
+        let mut best = None;
         for template in self.candidates.clone() {
             let Some(rest) = template.after_prefix(text) else { continue };
             let Some((inner, values)) = self.fill(&template.slots, rest) else { continue };

@@ -68,7 +68,8 @@ fn owner(call: &Call) -> Aad<[u8; 16]> {
 /// Fails with [`Code::NoRoom`] if the city cannot store a file of `size_bytes` for an operation. `scpctl`
 /// then runs the operation's steps on the client instead.
 pub(crate) async fn has_room(call: &Call, project: ProjectId, size_bytes: u64) -> Result<(), Problem> {
-    let (state, shared) = (&call.state, &call.server.shared);
+    let state = &call.state;
+    let shared = &call.server.shared;
     let refused = |why: String| {
         Err(Problem::new(Code::NoRoom, why)
             .remedy("Stream the dump from your computer: scpctl db import --help"))
@@ -111,12 +112,15 @@ pub(crate) async fn store(
     expected_bytes: u64,
     bytes: ByteStream,
 ) -> Result<Command, Problem> {
-    let (cluster, key, owner) = (call.cluster(), rand::random::<[u8; 32]>(), owner(call));
+    let cluster = call.cluster();
+    let key = rand::random::<[u8; 32]>();
+    let owner = owner(call);
     let header =
         format!("{:HEADER_BYTES$}", cluster.seal_secret(key_of(Some(project)), BASE64.encode(&key)).await?);
     let cipher = cipher(&key).expect("the key has the cipher's length");
     let encrypted = stream::try_unfold((StreamReader::new(bytes.fuse()), 0), move |(mut reader, number)| {
-        let (mut chunk, cipher) = (header.clone().into_bytes(), cipher.clone());
+        let mut chunk = header.clone().into_bytes();
+        let cipher = cipher.clone();
         async move {
             chunk.reserve_exact(CHUNK_BYTES as usize - HEADER_BYTES);
             if (&mut reader).take(DATA_BYTES).read_to_end(&mut chunk).await? == 0 && number > 0 {
@@ -130,7 +134,8 @@ pub(crate) async fn store(
     let file = NewFile { id, project, format: Format::Raw, expected_bytes };
     let content = upload::store(call, file, Box::pin(encrypted)).await?;
     let held_by = cluster.node();
-    let (name, visibility) = (Name::new(name).expect("it is a name"), Visibility::Private);
+    let name = Name::new(name).expect("it is a name");
+    let visibility = Visibility::Private;
     Ok(Command::CreateArchive(Box::new(CreateArchive { id, project, name, visibility, content, held_by })))
 }
 
@@ -159,12 +164,15 @@ pub(crate) fn length(file: &Image) -> u64 {
 /// The file's bytes from an offset on. Fails with [`io::ErrorKind::InvalidData`] if the file is not the
 /// caller's.
 pub(crate) async fn read(call: &Call, file: &Image, offset: u64) -> Result<ByteStream, Problem> {
-    let (cluster, file, owner) = (call.server.shared.cluster.clone(), Arc::new(file.clone()), owner(call));
+    let cluster = call.server.shared.cluster.clone();
+    let file = Arc::new(file.clone());
+    let owner = owner(call);
     let list = cluster.image_piece(&file, file.content.manifest).await?;
     let wanted: Vec<_> =
         (0..).zip(chunks(&list)).filter(|(number, _)| *number >= offset / DATA_BYTES).collect();
     Ok(Box::pin(stream::iter(wanted).then(move |(number, digest)| {
-        let (cluster, file) = (cluster.clone(), file.clone());
+        let cluster = cluster.clone();
+        let file = file.clone();
         async move {
             let foreign =
                 || io::Error::new(io::ErrorKind::InvalidData, "it is not a file that you have uploaded");

@@ -107,14 +107,15 @@ pub(crate) async fn unpack(
     length: u64,
     archive: ByteStream,
 ) -> Result<()> {
-    let (job, input) =
-        (Job::UnpackShare(share.to_string()), Input::Uploaded(length, Mutex::new(Some(archive))));
+    let job = Job::UnpackShare(share.to_string());
+    let input = Input::Uploaded(length, Mutex::new(Some(archive)));
     execute(&Run::unrecorded(call), project, job, Some(input)).await.map(drop)
 }
 
 /// Runs a job. Its output is stored in `project`.
 async fn execute(run: &Run, project: Option<ProjectId>, job: Job, input: Option<Input>) -> Result<Outcome> {
-    let (shared, mut call) = (&run.call.server.shared, run.step());
+    let shared = &run.call.server.shared;
+    let mut call = run.step();
     let _slot = run.queue(&shared.runners.jobs, project, "other imports and exports on its server").await?;
     call.renew(Consistency::Stale).await?;
     let database = match job.login() {
@@ -191,7 +192,8 @@ impl Served<'_> {
     }
 
     async fn serve(&self, mut connection: Connection) -> Result<()> {
-        let (mut line, mut reply) = (String::new(), Value::Null);
+        let mut line = String::new();
+        let mut reply = Value::Null;
         (&mut connection).take(ASK_BYTES_MAX).read_line(&mut line).await.map_err(failed)?;
         match serde_json::from_str(&line).map_err(failed)? {
             Ask::Input(offset) => return self.send_input(connection, offset).await,
@@ -209,7 +211,8 @@ impl Served<'_> {
                 if checkpoint.publishes {
                     self.run.update(OperationUpdate::Publish).await?;
                 }
-                let (name, value) = (self.job.checkpoint_name(), format!("{:.64}", checkpoint.value));
+                let name = self.job.checkpoint_name();
+                let value = format!("{:.64}", checkpoint.value);
                 self.run.update(OperationUpdate::Checkpoint { name, value }).await?;
             }
         }
@@ -228,7 +231,8 @@ impl Served<'_> {
             Error::new(exit, "file", format!("the uploaded file cannot be read: {error}"))
                 .remedy("repeat the command")
         };
-        let (mut bytes, mut position) = (bytes.ok_or_else(|| failed("it has no input"))?, offset);
+        let mut bytes = bytes.ok_or_else(|| failed("it has no input"))?;
+        let mut position = offset;
         while let Some(chunk) = bytes.try_next().await.map_err(unreadable)? {
             for piece in chunk.chunks(BUFFER_BYTES / 4) {
                 // A failed write is not an error: the job closes the connection when it seeks.
@@ -241,7 +245,8 @@ impl Served<'_> {
     }
 
     async fn store_output(&self, connection: Connection) -> Result<()> {
-        let (id, live) = (self.run.image_id(), self.run.live.clone());
+        let id = self.run.image_id();
+        let live = self.run.live.clone();
         let project = self.project.filter(|_| !self.job.has_input() && self.output.set(id).is_ok());
         let project = project.ok_or_else(|| failed("it has no output"))?;
         let count = move |chunk: &bytes::Bytes| {

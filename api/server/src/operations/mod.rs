@@ -118,7 +118,8 @@ pub async fn perform(
         call.needs_level(kind.rules().since)?;
     }
     has_no_rival(call, id, &work)?;
-    let (subject, runner) = (work.subject(), first_runner(call, &work));
+    let subject = work.subject();
+    let runner = first_runner(call, &work);
     let start = ChangeOperation { id, subject, change: OperationChange::Start { work, runner } };
     // Use a new request id. With the old one, the state would return its stored answer instead of restarting
     // the failed operation.
@@ -133,7 +134,8 @@ pub async fn perform(
 /// Chooses an operation's initial runner. That is the local node, unless the operation acts on this node, or
 /// the data residency policy forbids its data here.
 fn first_runner(call: &Call, work: &Work) -> NodeId {
-    let (state, here) = (&call.state, call.cluster().node());
+    let state = &call.state;
+    let here = call.cluster().node();
     let suitable =
         state.nodes_up().filter(|node| matches!(work, Work::Workflow(_)) && state.may_run(work, node));
     let rank = |id: &NodeId| (work.subject() == Subject::Node(*id), *id != here);

@@ -100,7 +100,8 @@ fn kept_class(call: &Call, about: &v1::Image, project: ProjectId) -> Result<Opti
     let class = class.map_err(|_| broken("its data class is unknown here"))?;
     let Some(class) = class.filter(|class| *class > DataClass::Public) else { return Ok(None) };
     if call.state.level < Level::THIRD {
-        let (needed, level) = (Level::THIRD, call.state.level);
+        let needed = Level::THIRD;
+        let level = call.state.level;
         return Err(ClusterError::LevelTooLow { needed, level, behind: Vec::new() }.into());
     }
     let here = call.state.nodes.get(&call.cluster().node());
@@ -142,7 +143,8 @@ impl Source {
 
     /// Fetches and verifies one piece. Links break, so everything except a final refusal is retried.
     async fn piece(&self, digest: Digest) -> Result<Bytes, Problem> {
-        let (mut failures, started) = (0, Instant::now());
+        let mut failures = 0;
+        let started = Instant::now();
         loop {
             let problem = match self.ask(&["pieces", &digest.to_string()]).await {
                 Ok(bytes) if Sha256::digest(&bytes)[..] == digest.0 => return Ok(bytes),

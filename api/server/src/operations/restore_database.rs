@@ -80,7 +80,8 @@ pub async fn abandon(run: &mut Run, database: ResourceId) -> Result<(), Problem>
 
 /// Returns when the primary serves the restored data. Its replicas are copied afterwards.
 pub async fn await_start(run: &mut Run, id: ResourceId) -> Result<(), Problem> {
-    let (started_at, mut active_at) = (Instant::now(), Instant::now());
+    let started_at = Instant::now();
+    let mut active_at = Instant::now();
     loop {
         run.call.renew(Consistency::Stale).await?;
         let state = &run.call.state;
@@ -96,8 +97,8 @@ pub async fn await_start(run: &mut Run, id: ResourceId) -> Result<(), Problem> {
             return Ok(());
         }
         let primary = status.primary.filter(|node| state.nodes.get(node).is_some_and(|node| node.is_up()));
-        let (primary, view) =
-            (primary.and_then(|node| status.members.get(&node)), spec.view(state, resource));
+        let primary = primary.and_then(|node| status.members.get(&node));
+        let view = spec.view(state, resource);
         let is_building = view.awaited_runtime.is_some() && view.build_failure.is_none();
         let has_awaited_log =
             primary.is_some_and(|primary| primary.message.as_deref() == Some(RESTORE_AWAITS_LOG));

@@ -12,7 +12,8 @@ use crate::{Code, v1::Problem};
 impl Run {
     /// Stores and verifies the file that [`scp_cluster::read_image`] has returned. Does nothing unless the image is lost.
     pub async fn restore_image(&self, id: ImageId, file: ByteStream) -> Result<(), Problem> {
-        let (cluster, node) = (self.call.cluster(), self.call.cluster().node());
+        let cluster = self.call.cluster();
+        let node = self.call.cluster().node();
         let state = cluster.read(Consistency::Stale).await?.state;
         let Some(image) = state.compute.images.get(&id).filter(|image| image.is_lost()) else {
             return Ok(());

@@ -71,7 +71,8 @@ pub(super) async fn propose(
     live: &watch::Sender<Live>,
     command: Command,
 ) -> Result<u64, Problem> {
-    let (request, actor) = (RequestId(Uuid::new_v4()), Actor::Node(cluster.node()));
+    let request = RequestId(Uuid::new_v4());
+    let actor = Actor::Node(cluster.node());
     let send = || async {
         Ok(cluster
             .propose(Proposal { request, actor, time: cluster.now(), command: command.clone() })
@@ -188,7 +189,8 @@ impl Run {
     ) -> Result<(), Problem> {
         step.fence = fence;
         let request = || {
-            let (mut step, command) = (step.clone(), command.clone());
+            let mut step = step.clone();
+            let command = command.clone();
             async move { step.commit(command).await.map(|()| step.state) }
         };
         self.call.state =
@@ -231,7 +233,8 @@ impl Drop for Run {
 /// request.
 async fn delete_images(cluster: Arc<dyn Cluster>, ids: Vec<ImageId>) {
     for id in ids {
-        let (actor, command) = (Actor::Leader(cluster.node()), Command::DeleteImage(DeleteImage { id }));
+        let actor = Actor::Leader(cluster.node());
+        let command = Command::DeleteImage(DeleteImage { id });
         let proposal = Proposal { request: RequestId(Uuid::new_v4()), actor, time: cluster.now(), command };
         if let Err(error) = cluster.propose(proposal).await {
             tracing::warn!(image = %id, %error, "an image of an unfinished snapshot is left behind");

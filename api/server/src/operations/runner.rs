@@ -113,12 +113,15 @@ async fn adopt_current(server: &Server) {
 pub(super) fn adopt(server: &Server, state: &State) {
     let runners = &server.shared.runners;
     for operation in state.operations.running_on(server.shared.cluster.node()) {
-        let (id, live) = (operation.id, watch::Sender::default());
+        let id = operation.id;
+        let live = watch::Sender::default();
         match runners.tasks().entry(id) {
             Entry::Occupied(_) => continue,
             Entry::Vacant(entry) => entry.insert(live.subscribe()),
         };
-        let (server, operation, stop) = (server.clone(), operation.clone(), runners.stop.clone());
+        let server = server.clone();
+        let operation = operation.clone();
+        let stop = runners.stop.clone();
         let task = async move {
             Runner { server: server.clone(), operation, live }.run().await;
             sleep(POLL_INTERVAL).await;
@@ -275,7 +278,8 @@ impl Runner {
 
     /// Reports progress periodically, and returns if a report is rejected.
     async fn report_progress(&self) {
-        let (mut reported, mut report) = (self.operation.progress, OperationReport::default());
+        let mut reported = self.operation.progress;
+        let mut report = OperationReport::default();
         for round in 1_u64.. {
             sleep(PROGRESS_INTERVAL).await;
             self.report(&mut report).await;

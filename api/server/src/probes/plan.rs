@@ -319,7 +319,8 @@ pub(crate) fn vm(state: &State, vm: &Vm, now: Timestamp) -> Option<Service> {
     if vm.spec.power == Power::Stopped || vm.control.is_paused || vm.is_deleting() {
         return None;
     }
-    let (status, age_ms) = (&vm.status, now.since_ms(vm.status.since));
+    let status = &vm.status;
+    let age_ms = now.since_ms(vm.status.since);
     let fill = state.fill_of_vm(vm.id);
     let probes: Result<Vec<Probe>, String> = match vm.node().filter(|_| status.phase == VmPhase::Running) {
         Some(node) => {

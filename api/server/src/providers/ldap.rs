@@ -374,7 +374,8 @@ impl Connection {
         let has_member = |dn: &str| format!("(member={0})(uniqueMember={0})", ldap_escape(dn));
         let mut next = vec![has_member(entry.dn())];
         next.extend(entry.values("uid").first().map(|uid| format!("(memberUid={})", escaped(uid))));
-        let (mut groups, mut seen) = (Vec::new(), BTreeSet::new());
+        let mut groups = Vec::new();
+        let mut seen = BTreeSet::new();
         while !next.is_empty() {
             let mut found = self.groups(&next).await?;
             found.retain(|group| seen.insert(group.dn().to_owned()));
@@ -400,7 +401,8 @@ impl Connection {
         }
         let filter = format!("(&(|{names})(|(member=*)(uniqueMember=*)(objectClass=posixGroup)))");
         for other in self.groups(&[filter]).await? {
-            let (name, dn) = (other.group_name(), other.dn());
+            let name = other.group_name();
+            let dn = other.dn();
             if own_dns.contains(dn) {
                 continue;
             }

@@ -185,7 +185,8 @@ impl Issuer {
     }
 
     fn token_request(&self, grant: &[(&str, &str)]) -> Result<RequestBuilder, String> {
-        let (id, secret) = (&self.settings.account, &self.settings.secret.0);
+        let id = &self.settings.account;
+        let secret = &self.settings.secret.0;
         let mut request = self.http.post(self.endpoint("token_endpoint")?);
         let mut form = form_urlencoded::Serializer::new(String::new());
         form.extend_pairs(grant);

@@ -27,7 +27,8 @@ pub(crate) fn free_name(state: &State, login: &str) -> Name {
         letters.filter(|c| c.is_ascii_alphanumeric() || "-_.".contains(*c)).take(STEM_BYTES_MAX).collect();
     let stem = stem.trim_matches(['-', '_', '.']).to_ascii_lowercase();
     let stem = if stem.is_empty() { "user" } else { stem.as_str() };
-    let (mut name, mut number) = (stem.to_owned(), 1);
+    let mut name = stem.to_owned();
+    let mut number = 1;
     while state.tenancy.users.values().any(|user| user.name.as_str().eq_ignore_ascii_case(&name)) {
         number += 1;
         name = format!("{stem}-{number}");
@@ -130,7 +131,8 @@ pub(crate) async fn check_exclusions(state: &State, provider: &Opened, now: Time
         )
     };
     let mut connection = Connection::open(provider).await?;
-    let (mut outcome, mut includes_anybody) = (Ok(()), false);
+    let mut outcome = Ok(());
+    let mut includes_anybody = false;
     for (user, link) in state.users_of_provider(&provider.name) {
         let has_token = state.api_tokens_of(user.id).next().is_some();
         let is_relevant = user.enabled && user.has_role() && (has_token || !includes_anybody);
@@ -140,7 +142,8 @@ pub(crate) async fn check_exclusions(state: &State, provider: &Opened, now: Time
         let groups =
             connection.recheck(&link.subject, now).await?.map(|person| person.groups).unwrap_or_default();
         if provider.settings.roles.iter().any(|it| groups.contains(&it.0)) {
-            (outcome, includes_anybody) = (Ok(()), true);
+            outcome = Ok(());
+            includes_anybody = true;
         } else if has_token {
             return Err(refusal(&user.name));
         } else {

@@ -22,7 +22,8 @@ const USER: u32 = 0x1fff_0000;
 /// Executes one job. Call it before any thread is started.
 pub fn main() -> io::Result<()> {
     let file = |descriptor: &dyn AsFd| descriptor.as_fd().try_clone_to_owned().map(File::from);
-    let (mut socket, mut order) = (file(&io::stdout())?, Vec::new());
+    let mut socket = file(&io::stdout())?;
+    let mut order = Vec::new();
     socket.read_to_end(&mut order)?;
     let mut order: Order = serde_json::from_slice(&order)?;
     let files = Files { input: Some(file(&io::stdin())?), output: Some(file(&io::stderr())?) };
@@ -57,7 +58,8 @@ fn isolate(root: &Path) -> io::Result<()> {
     chown(root, Some(USER), Some(USER))?;
     chroot(root)?;
     chdir("/")?;
-    let (user, group) = (Uid::from_raw(USER), Gid::from_raw(USER));
+    let user = Uid::from_raw(USER);
+    let group = Gid::from_raw(USER);
     set_thread_groups(&[])?;
     set_thread_res_gid(group, group, group)?;
     Ok(set_thread_res_uid(user, user, user)?)

@@ -150,7 +150,8 @@ async fn conclude<'a>(
     address: IpAddr,
     first_factor: Result<(), Problem>,
 ) -> Result<CheckedLogin<'a>, Problem> {
-    let (codes, cluster) = (&server.shared.codes, &*server.shared.cluster);
+    let codes = &server.shared.codes;
+    let cluster = &*server.shared.cluster;
     let enabled = first_factor.and_then(|()| user.filter(|user| user.enabled).ok_or_else(login_failed));
     let checked = match enabled {
         Ok(user) => {
@@ -187,7 +188,8 @@ pub(crate) async fn check_password(
     hash: Option<String>,
     password: String,
 ) -> Result<(), Problem> {
-    let (throttle, passwords) = (&server.shared.throttle, &server.shared.passwords);
+    let throttle = &server.shared.throttle;
+    let passwords = &server.shared.passwords;
     let throttled = |wait| too_many("failed logins as this user from this address", wait);
     throttle.check(name, address).map_err(throttled)?;
     // An attempt counts as failed until it succeeds. Count it only once it has a hashing slot, so that logins
@@ -214,7 +216,9 @@ pub(crate) async fn whoami(call: Call) -> Answer {
     let Some(user) = user else {
         let city_roles = vec![v1::CityRole::Admin];
         let name = "root on this server".to_owned();
-        let (grants, expires_at, api_token) = (Vec::new(), None, None);
+        let grants = Vec::new();
+        let expires_at = None;
+        let api_token = None;
         return call.ok(&v1::Whoami {
             user: None,
             name,
@@ -233,7 +237,8 @@ pub(crate) async fn whoami(call: Call) -> Answer {
         call.state.requires_totp_of(user) && user.totp.is_none() && call.identity.api_token().is_none();
     let api_token = call.identity.api_token().and_then(|id| call.state.tenancy.api_tokens.get(&id));
     let api_token = api_token.map(|token| view::api_token(&call.state, token));
-    let (id, name) = (Some(user.id.to_string()), user.name.to_string());
+    let id = Some(user.id.to_string());
+    let name = user.name.to_string();
     call.ok(&v1::Whoami {
         user: id,
         name,

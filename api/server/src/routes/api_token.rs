@@ -87,7 +87,8 @@ pub(crate) async fn create_api_token(mut call: Call, Body(body): Body<v1::ApiTok
     let longest_s = if must_expire { OIDC_LIFETIME_S_MAX } else { API_TOKEN_LIFETIME_S_MAX };
     let lifetime_s = invalid.number("lifetime_s", body.lifetime_s, longest_s, 60..=longest_s);
     invalid.finish()?;
-    let (id, (secret, secret_digest)) = (valid(id), new_secret());
+    let id = valid(id);
+    let (secret, secret_digest) = new_secret();
     let now = call.cluster().now().max(call.state.time);
     let command = CreateApiToken {
         id,

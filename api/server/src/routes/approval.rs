@@ -67,7 +67,8 @@ impl Call {
     }
 
     async fn open_request(&self, need: ApprovalNeed) -> Result<v1::Approval, Problem> {
-        let (actor, time) = (self.actor(), self.time());
+        let actor = self.actor();
+        let time = self.time();
         let mut state = self.state.clone();
         if state.approval_for(actor, &need, time).is_none() {
             let request = RequestApproval { need: need.clone(), reason: String::new() };
@@ -184,7 +185,8 @@ pub(crate) async fn request_access(mut call: Call, Body(body): Body<v1::AccessRe
     let need = need.ok_or_else(|| {
         Problem::invalid_field("project", "has no two-person rule, so nothing needs approval")
     })?;
-    let (reason, is_emergency) = (body.reason, body.emergency_s.is_some());
+    let reason = body.reason;
+    let is_emergency = body.emergency_s.is_some();
     let command = match body.emergency_s {
         Some(duration_s) => Command::OpenEmergencyAccess(OpenEmergencyAccess { project, reason, duration_s }),
         None => Command::RequestApproval(Box::new(RequestApproval { need: need.clone(), reason })),

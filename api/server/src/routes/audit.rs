@@ -155,7 +155,8 @@ async fn projects(call: &Call, query: &v1::AuditQuery) -> Result<Vec<(ProjectId,
         return Err(unknown);
     }
     let name = text.rsplit('/').next().unwrap_or(text).to_owned();
-    let (state, seen) = (call.state.clone(), Mutex::new(BTreeSet::new()));
+    let state = call.state.clone();
+    let seen = Mutex::new(BTreeSet::new());
     let is_wanted = Arc::new(move |entry: &AuditEntry| {
         let (Subject::Project(id), Some(named)) = (entry.note.subject, &entry.note.name) else {
             return false;

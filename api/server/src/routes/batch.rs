@@ -68,7 +68,8 @@ pub(crate) async fn carry_out(State(Many { server, routes }): State<Many>, reque
         .into_iter()
         .enumerate()
         .map(|(at, request)| {
-            let (method, uri) = (request.method().clone(), request.uri().clone());
+            let method = request.method().clone();
+            let uri = request.uri().clone();
             let work =
                 routes.clone().oneshot(request).map(|answer| answer.unwrap_or_else(|never| match never {}));
             line(at, crate::attempts::observed(server.clone(), method, uri, work), id.clone())
@@ -149,7 +150,8 @@ async fn line(at: usize, answer: impl Future<Output = Response>, id: String) -> 
         Err(_) => internal("a change panicked").into_response(),
     };
     let answer = finish(answer, &id).await;
-    let (status, is_json) = (answer.status().as_u16(), is_json(&answer));
+    let status = answer.status().as_u16();
+    let is_json = is_json(&answer);
     let mut line = format!("{{\"at\":{at},\"status\":{status}").into_bytes();
     // The response to a change is a single object, of about the size of its request.
     let body = to_bytes(answer.into_body(), 4 * BODY_BYTES_MAX).await.unwrap_or_default();

@@ -65,7 +65,8 @@ pub(crate) async fn add_disk(
     let named_san = body.san.as_deref().and_then(|name| invalid.name("san", name));
     let source = source(&body, &mut invalid);
     invalid.finish()?;
-    let (is_lun, disk) = (matches!(source, Some(DiskSource::Lun { .. })), DiskId(call.made_id()));
+    let is_lun = matches!(source, Some(DiskSource::Lun { .. }));
+    let disk = DiskId(call.made_id());
     let added = match source {
         Some(source) => call.cluster().call(node, AttachDisk { source, disk }, SLOW).await?,
         None => call.cluster().call(node, FormatDisk { device: body.device, disk }, SLOW).await?,

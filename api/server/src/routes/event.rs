@@ -122,7 +122,8 @@ pub(crate) async fn watch(call: Call, headers: HeaderMap, Params(query): Params<
     let applied = call.server.shared.cluster.applied();
     let next = after.map_or(call.state.next_event, |after| after.saturating_add(1));
     let start = Position::of(&call.state, next);
-    let (server, proof) = (call.server.clone(), call.proof.clone());
+    let server = call.server.clone();
+    let proof = call.proof.clone();
     let silent_until = Instant::now() + KEEP_ALIVE;
     let watcher = Watcher { server, proof, wanted, applied, next: start.next, silent_until, _place: place };
     let first = stream::iter([Ok(Bytes::from(start.frame))]);

@@ -88,7 +88,8 @@ pub(crate) async fn download_file(
     Path(id): Path<String>,
     Params(query): Params<v1::FileQuery>,
 ) -> Answer {
-    let ((operation, file), offset) = (find(&call, &id)?, query.offset.unwrap_or(0));
+    let (operation, file) = find(&call, &id)?;
+    let offset = query.offset.unwrap_or(0);
     call.look(Access::DatabaseConnection, operation.work.subject()).await?;
     Ok(call.bytes(files::length(file).saturating_sub(offset), files::read(&call, file, offset).await?))
 }

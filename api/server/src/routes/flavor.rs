@@ -51,7 +51,8 @@ pub(crate) async fn create(mut call: Call, Body(body): Body<v1::FlavorCreate>) -
     let mut invalid = Invalid::default();
     let id = invalid.id(body.id.as_deref(), FlavorId(call.made_id()));
     let name = invalid.name("name", &body.name);
-    let (least, most) = (RESOURCES_MIN, Resources { vcpus: VCPUS_MAX, ..RESOURCES_MAX });
+    let least = RESOURCES_MIN;
+    let most = Resources { vcpus: VCPUS_MAX, ..RESOURCES_MAX };
     let mut number = |field: &str, value, range| invalid.number(field, Some(value), 0, range);
     let given = body.resources;
     let resources = Resources {

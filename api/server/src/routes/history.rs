@@ -39,7 +39,8 @@ pub(crate) async fn show_history(State(server): State<Server>, mut parts: Parts)
     parts.headers.entry(CONSISTENCY).or_insert(HeaderValue::from_static("stale"));
     let call = Call::from_request_parts(&mut parts, &server).await?;
     let Params(query) = Params::<v1::HistoryQuery>::from_request_parts(&mut parts, &server).await?;
-    let (object, range) = (find(&call, &query)?, query.range.unwrap_or_default());
+    let object = find(&call, &query)?;
+    let range = query.range.unwrap_or_default();
     let recorded_s =
         (call.cluster().now().0 / 1000).saturating_sub(RECORDED_AFTER_S + HistoryRange::Hour.step_s());
     let first = (recorded_s / range.step_s() + 1).saturating_sub(range.steps());

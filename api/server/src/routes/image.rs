@@ -95,9 +95,11 @@ pub(crate) async fn upload(
     request: Request,
 ) -> Answer {
     let command = about_image(&call, &image, &about)?;
-    let (id, project) = (command.id, command.project);
+    let id = command.id;
+    let project = command.project;
     call.may(action_for(command.visibility), Scope::Project(project))?;
-    let (operation, asked) = (OperationId(id.0), about.firmware.map(stated_firmware));
+    let operation = OperationId(id.0);
+    let asked = about.firmware.map(stated_firmware);
     let is_copying = call.state.operations.running.contains_key(&operation);
     if !is_copying && let Some(there) = call.state.compute.images.get(&id) {
         let same = !there.is_deleted
@@ -153,7 +155,8 @@ async fn stored(call: &Call, id: ImageId, about: &v1::ImageUpload) -> Result<v1:
 
 /// Resolves the source to copy the image from; `None` if the data is in the request's body.
 fn source(call: &Call, about: &v1::ImageUpload) -> Result<Option<CopySource>, Problem> {
-    let (project, origin) = (about.project.as_deref(), about.from.as_deref().map(parse_origin).transpose()?);
+    let project = about.project.as_deref();
+    let origin = about.from.as_deref().map(parse_origin).transpose()?;
     Ok(match (&about.volume, &about.backup) {
         (Some(volume), _) => Some(CopySource::Volume(readable_volume(call, volume, project)?)),
         (None, Some(text)) => {
@@ -183,7 +186,8 @@ async fn take_body(
     let digest = checksum.map(str::parse::<Digest>).transpose();
     let mut check =
         digest.map_err(|why| Problem::invalid_field("checksum", why))?.map(|digest| digest.check());
-    let (mut left, differs) = (content_length(&request)?, Arc::new(AtomicBool::new(false)));
+    let mut left = content_length(&request)?;
+    let differs = Arc::new(AtomicBool::new(false));
     let found = differs.clone();
     let file = NewFile { id, project, format: Format::Detected, expected_bytes: left };
     let (_place, body) = receive(call, Some(project).into(), request)?;
@@ -253,7 +257,8 @@ pub(crate) async fn change_image(
         body.min_memory_mib.map(ImageChange::MinMemoryMib),
         body.standalone.then_some(ImageChange::Standalone),
     ];
-    let (id, mut changes): (_, Vec<_>) = (image.id, settings.into_iter().flatten().collect());
+    let id: _ = image.id;
+    let mut changes: Vec<_> = settings.into_iter().flatten().collect();
     let project =
         |text: &str| text.parse::<ProjectId>().or_else(|_| call.find_project(text).map(|project| project.id));
     for text in &body.share_with {

@@ -59,7 +59,8 @@ pub(crate) async fn approve_join(mut call: Call, Body(body): Body<v1::JoinApprov
 /// Finds a server that awaits approval. Servers choose their own names, so a name counts only if exactly one
 /// server has it, and an ID is never treated as a name.
 fn find(call: &Call, text: &str) -> Result<ApproveJoin, Problem> {
-    let (id, now) = (text.parse().ok(), call.cluster().now());
+    let id = text.parse().ok();
+    let now = call.cluster().now();
     let is_usable = |token: &&JoinToken| token.used.is_none() && token.expires_at > now;
     let approval = |token: &JoinToken| {
         let applicant = token.applicant.as_ref()?;

@@ -65,7 +65,8 @@ pub(crate) async fn create(mut call: Call, Body(body): Body<v1::KeypairCreate>) 
     let name = invalid.name("name", &body.name);
     let key = invalid.take("public_key", public_key(&body.public_key));
     invalid.finish()?;
-    let (id, public_key) = (valid(id), valid(key).into());
+    let id = valid(id);
+    let public_key = valid(key).into();
     let command = CreateKeypair { id, project: valid(project), name: valid(name), public_key };
     call.commit(Command::CreateKeypair(command)).await?;
     call.created(&view::keypair(&call.state, call.made(call.state.tenancy.keypairs.get(&id))?))

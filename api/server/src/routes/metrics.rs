@@ -135,7 +135,8 @@ fn objects(registry: &mut Registry, state: &City) {
 }
 
 fn services(registry: &mut Registry, services: &[ServiceHealth]) {
-    let (rounds, failures) = (Family::<Labels, Counter>::default(), Family::<Labels, Counter>::default());
+    let rounds = Family::<Labels, Counter>::default();
+    let failures = Family::<Labels, Counter>::default();
     let failing = Family::<Labels, Number>::default();
     for service in services {
         let labels = vec![("service", service.name.clone())];

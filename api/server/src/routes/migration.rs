@@ -30,7 +30,8 @@ pub(crate) async fn migrate_vm(
 ) -> Answer {
     let vm: &Vm = call.find(Action::VmRead, &vm, query.project.as_deref())?;
     call.may(Action::NodeManage, Scope::City)?;
-    let (id, to) = (vm.id, destination(&call, vm, body.to.as_deref())?);
+    let id = vm.id;
+    let to = destination(&call, vm, body.to.as_deref())?;
     commit(call, id, MigrationStep::Begin { to }).await
 }
 
@@ -46,7 +47,8 @@ pub(crate) async fn cancel_migration(
 ) -> Answer {
     let vm: &Vm = call.find(Action::VmRead, &vm, query.project.as_deref())?;
     call.may(Action::NodeManage, Scope::City)?;
-    let (id, epoch) = (vm.id, vm.migration().map_or(Epoch(0), |migration| migration.epoch));
+    let id = vm.id;
+    let epoch = vm.migration().map_or(Epoch(0), |migration| migration.epoch);
     commit(call, id, MigrationStep::Cancel { epoch, why: "it was cancelled".into() }).await
 }
 

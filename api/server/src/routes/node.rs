@@ -46,7 +46,8 @@ pub(super) fn shown(call: &Call, node: NodeId) -> Answer {
 pub(crate) async fn list(call: Call, Params(query): Params<v1::ListQuery>) -> Answer {
     call.may(Action::NodeRead, Scope::City)?;
     let filter: Filter<NodeId, v1::NodePhase> = Filter::new(&call, &query, ByProject::No)?;
-    let (agreement, live) = (call.cluster().agreement(), call.cluster().live_nodes());
+    let agreement = call.cluster().agreement();
+    let live = call.cluster().live_nodes();
     let keep = |node: &scp_model::node::Node| {
         filter.keeps(Subject::Node(node.id), &node.profile.name, None)
             && filter.phase.is_none_or(|wanted| wanted == view::node_phase(node))

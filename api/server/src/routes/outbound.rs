@@ -40,18 +40,22 @@ const MICROSOFT_SCOPE: &str = "https://outlook.office365.com/.default";
         (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn test_outbound(call: Call, Body(body): Body<v1::OutboundTest>) -> Answer {
     call.may(Action::AppSourceManage, Scope::City)?;
-    let (mut all, mut invalid) = (destinations(&call.state), Invalid::default());
+    let mut all = destinations(&call.state);
+    let mut invalid = Invalid::default();
     if let Some(url) = &body.url {
         let url =
             invalid.take("url", alert::origin(url).ok_or("must begin with https://, http:// or sftp://"));
         all = url.into_iter().map(|url| (url.clone(), all.get(&url).cloned().flatten())).collect();
     }
     invalid.finish()?;
-    let (call, mut checks) = (&call, Vec::new());
+    let call = &call;
+    let mut checks = Vec::new();
     for (url, authority) in all {
         for node in call.state.nodes_up() {
             let request = TestOutbound { url: url.clone(), authority: authority.clone() };
-            let (id, node, destination) = (node.id, node.profile.name.to_string(), url.clone());
+            let id = node.id;
+            let node = node.profile.name.to_string();
+            let destination = url.clone();
             checks.push(async move {
                 let reply = call.cluster().call(id, request, SLOW).await;
                 let (proxy, outcome) = reply.unwrap_or_else(|error| (None, Err(error.to_string())));
@@ -93,7 +97,8 @@ pub(super) async fn mail_queues(
 ) -> Vec<(NodeId, Option<(u64, Vec<QueuedMail>)>)> {
     let mut requests = Vec::new();
     for node in call.state.nodes.values().filter(|node| knows(node, Level::FOURTH)) {
-        let (id, is_up) = (node.id, node.is_up());
+        let id = node.id;
+        let is_up = node.is_up();
         requests.push(async move {
             (id, if is_up { call.cluster().call(id, GetMailQueue {}, timeout).await.ok() } else { None })
         });
@@ -146,7 +151,8 @@ pub(super) fn changed_proxy(
     // Drop the stored credentials when the proxy's URL changes. Otherwise a caller could learn the password
     // by pointing the URL at their own server.
     if url != proxy.url {
-        (proxy.url, proxy.login) = (url, None);
+        proxy.url = url;
+        proxy.login = None;
     }
     if let Some(login) = &change.login {
         let is_valid = login.is_empty() || login.contains(':') && !login.contains(char::is_control);

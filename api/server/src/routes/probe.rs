@@ -92,7 +92,8 @@ async fn probe(call: &Call, service: Option<Service>) -> Answer {
 /// Marks the running VMs that are blocked on a disk. VM lists are requested often, so nodes are probed only
 /// if there is a full disk or a damaged block.
 pub(super) async fn mark_blocked(call: &Call, vms: &mut [v1::Vm]) {
-    let (state, cluster) = (&call.state, call.cluster());
+    let state = &call.state;
+    let cluster = call.cluster();
     let is_running = |vm: &&v1::Vm| vm.phase == v1::VmPhase::Running && !vm.node_down;
     if !vms.iter().any(|vm| is_running(&vm)) {
         return;

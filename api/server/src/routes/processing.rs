@@ -120,7 +120,8 @@ fn partners(state: &State, project: &Project, now: Timestamp) -> Vec<String> {
             || state.bars_from_vault(&city.name, Subject::Project(project.id), now).is_none()
     });
     let phrase = |(city, treaty): (&Resource, &Treaty)| {
-        let (basis, until) = (state.law_in(treaty.country).basis.at(now), Day::of(treaty.until));
+        let basis = state.law_in(treaty.country).basis.at(now);
+        let until = Day::of(treaty.until);
         format!(
             "{} in {} ({basis}), controller {}, until {until}",
             city.name, treaty.country, treaty.controller

@@ -195,7 +195,8 @@ pub(crate) async fn set_quota(
     Body(body): Body<QuotaSet>,
 ) -> Answer {
     let project = call.find_project(&project)?;
-    let (id, base) = (project.id, project.quota);
+    let id = project.id;
+    let base = project.quota;
     call.may(Action::ProjectManage, Scope::City)?;
     let mut invalid = Invalid::default();
     quota(base, &body, "", &mut invalid);

@@ -124,7 +124,8 @@ pub(crate) async fn start_export_download(
     Path(project): Path<String>,
     Body(body): Body<v1::ExportDownloadStart>,
 ) -> Answer {
-    let (subject, id) = (Subject::Project(managed(&call, &project)?.0), workflow::id(&call));
+    let subject = Subject::Project(managed(&call, &project)?.0);
+    let id = workflow::id(&call);
     if call.state.operations.get(id).is_none() {
         let mut plan = Plan::default();
         for text in &body.resumes {
@@ -186,7 +187,8 @@ pub(crate) async fn renew_export_download(
     Path((project, id)): Path<(String, String)>,
 ) -> Answer {
     let id = change_download(&mut call, &project, &id, OperationChange::Renew).await?;
-    let (operation, mut snapshots) = (call.made(call.state.operations.get(id))?, BTreeMap::new());
+    let operation = call.made(call.state.operations.get(id))?;
+    let mut snapshots = BTreeMap::new();
     for (volume, snapshot) in call.state.export_snapshots(id) {
         let new = v1::ExportSnapshot {
             id: snapshot.id.to_string(),

@@ -177,7 +177,8 @@ fn merged(
     provider.secret.0 = body.secret.clone().unwrap_or(provider.secret.0);
     provider.has_second_factor = body.has_second_factor.unwrap_or(provider.has_second_factor);
     for group in &body.unmap {
-        let (group, count) = (providers::folded(group), provider.roles.len());
+        let group = providers::folded(group);
+        let count = provider.roles.len();
         provider.roles.retain(|(mapped, _)| *mapped != group);
         invalid.check(provider.roles.len() < count, "unmap", format!("the group {group:?} has no role"));
     }
@@ -256,7 +257,8 @@ async fn store(mut call: Call, text: &str, before: Provider, body: v1::Directory
         && provider.user_filter == before.user_filter;
     let is_only_mapping = provider == Provider { roles: provider.roles.clone(), ..before };
     if !(body.skip_test || is_only_mapping) {
-        let (opened, mut steps) = (Opened::new(&call.server, &name, &provider)?, Vec::new());
+        let opened = Opened::new(&call.server, &name, &provider)?;
+        let mut steps = Vec::new();
         let mut tested = test(&call, &opened, None, &mut steps).await;
         if tested.is_ok() && !is_same_scope && provider.issuer().is_none() {
             tested = providers::users::check_exclusions(&call.state, &opened, call.cluster().now()).await;
@@ -301,7 +303,8 @@ pub(crate) async fn test_login_directory(
     Body(body): Body<v1::DirectoryTestRequest>,
 ) -> Answer {
     call.may(Action::UserManage, Scope::City)?;
-    let (provider, mut steps) = (Opened::named(&call.server, &call.state, &name)?, Vec::new());
+    let provider = Opened::named(&call.server, &call.state, &name)?;
+    let mut steps = Vec::new();
     let failure = test(&call, &provider, body.user.as_deref(), &mut steps).await.err();
     call.ok(&v1::DirectoryTest { steps, failure })
 }

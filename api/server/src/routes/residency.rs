@@ -240,7 +240,8 @@ pub(crate) async fn set_controller(mut call: Call, Body(body): Body<v1::Controll
 /// Finds the servers that currently have queued mail. Also returns descriptions of the data that the list of
 /// data locations omits.
 async fn queued_mail(call: &Call, query: &v1::WhereQuery) -> (view::MailHolders, Vec<String>) {
-    let (mut holders, mut omitted) = (view::MailHolders::new(), Vec::from(NOT_LISTED.map(str::to_owned)));
+    let mut holders = view::MailHolders::new();
+    let mut omitted = Vec::from(NOT_LISTED.map(str::to_owned));
     if query.at.is_some() || query.since.is_some() {
         omitted.push("logs and mail that have left their server".to_owned());
     }

@@ -35,7 +35,8 @@ pub(crate) async fn create_session(State(server): State<Server>, request: Reques
     // Check the origin, or another site could log the browser in to an attacker's account.
     session::check_origin(&parts)?;
     let request = body::of_stranger(Request::from_parts(parts, body));
-    let (address, sent) = (client_address(&request), request.headers().clone());
+    let address = client_address(&request);
+    let sent = request.headers().clone();
     let Body(v1::SessionCreate { user, password, code }) = Body::from_request(request, &server).await?;
     let login = v1::TokenRequestWithCode { user, password, code, lifetime_s: None };
     let (cookie, claims) = authenticate(&server, login, address, Purpose::Session).await?;

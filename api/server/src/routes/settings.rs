@@ -61,7 +61,8 @@ pub(crate) async fn change_city_settings(mut call: Call, Body(body): Body<v1::Se
 }
 
 fn respond(call: &Call) -> Answer {
-    let (settings, now) = (call.state.settings, call.cluster().now());
+    let settings = call.state.settings;
+    let now = call.cluster().now();
     let RegionSettings { time_zone, locale } = call.state.region();
     let view = v1::CitySettings {
         evacuation_delay_s: settings.evacuation_delay_s,

@@ -187,7 +187,8 @@ pub(crate) async fn exchange_login(State(server): State<Server>, request: Reques
         Body::from_request(body::of_stranger(request), &server).await?;
     let code = token::parse(code.trim(), Purpose::Approval)?;
     let state = freshest(&server).await?.state;
-    let (cluster, claims) = (&*server.shared.cluster, code.claims);
+    let cluster = &*server.shared.cluster;
+    let claims = code.claims;
     code.verify_once(&server.shared.signatures, &state, cluster.now())?;
     if id_of(&Sha256::digest(verifier)) != Some(claims.id) {
         return Err(TokenError::Signature.into());

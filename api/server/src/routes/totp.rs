@@ -33,7 +33,8 @@ fn managed<'a>(call: &'a Call, text: &str) -> Result<&'a User, Problem> {
         (status = 200, body = v1::TotpOffer),
         (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn offer_totp(call: Call, Path(user): Path<String>) -> Answer {
-    let (user, secret) = (&managed(&call, &user)?.name, totp::new_secret());
+    let user = &managed(&call, &user)?.name;
+    let secret = totp::new_secret();
     // No percent-encoding is needed, because city and user names contain only URI-safe characters.
     let city = call.state.city.as_ref().map_or("city", |city| city.name.as_str());
     let uri = format!("otpauth://totp/{city}:{user}?secret={secret}&issuer={city}");

@@ -127,7 +127,8 @@ fn addresses(spec: &Spec) -> (Option<String>, Vec<String>) {
 }
 
 fn view(state: &State, entry: &Resource) -> Option<v1::TrashEntry> {
-    let (trashed, subject) = (entry.trashed.as_ref()?, entry.trash_subject());
+    let trashed = entry.trashed.as_ref()?;
+    let subject = entry.trash_subject();
     let parts = entry.deleted_vm().into_iter().flat_map(|vm| &vm.parts).map(|part| &part.spec);
     let (outside, inside): (Vec<_>, Vec<_>) = parts.chain([&entry.spec]).map(addresses).unzip();
     let disks = entry.deleted_vm().into_iter().flat_map(|vm| &vm.disks);
@@ -249,7 +250,8 @@ pub(crate) async fn purge_trash_entry(
 }
 
 fn settings(call: &Call, project: ProjectId) -> Answer {
-    let (retention_s, available) = (call.state.trash_retention_s(project), call.state.level >= Level::THIRD);
+    let retention_s = call.state.trash_retention_s(project);
+    let available = call.state.level >= Level::THIRD;
     call.ok(&v1::TrashSettings { retention_s, available })
 }
 

@@ -85,7 +85,8 @@ pub(super) fn project_role(role: v1::ProjectRole) -> ProjectRole {
 }
 
 fn person(invalid: &mut Invalid, full_name: &str, email: &str) -> Person {
-    let (full_name, email) = (full_name.trim().to_owned(), providers::folded(email));
+    let full_name = full_name.trim().to_owned();
+    let email = providers::folded(email);
     invalid.check(control_character(&full_name).is_none(), "full_name", "must be one line");
     let is_address =
         email.split_once('@').is_some_and(|(name, domain)| !name.is_empty() && !domain.is_empty())
@@ -177,7 +178,8 @@ pub(crate) async fn update(
     }
     call.may(Action::TokensRevoke, Scope::User(id))?;
     let mut invalid = Invalid::default();
-    let (full_name, email) = (body.full_name.unwrap_or(before.full_name), body.email.unwrap_or(before.email));
+    let full_name = body.full_name.unwrap_or(before.full_name);
+    let email = body.email.unwrap_or(before.email);
     let person = is_described.then(|| person(&mut invalid, &full_name, &email));
     call.labels = labels::changes(&body.labels, &mut invalid);
     invalid.finish()?;
@@ -219,7 +221,9 @@ pub(crate) async fn set_password(
     Body(body): Body<v1::PasswordSet>,
 ) -> Answer {
     let user = find(&call, &user)?;
-    let (id, name, hash) = (user.id, user.name.to_string(), user.password_hash.clone());
+    let id = user.id;
+    let name = user.name.to_string();
+    let hash = user.password_hash.clone();
     call.may(Action::PasswordSet, Scope::User(id))?;
     if let Some(account) = &user.external {
         return Err(message::managed_by_provider(&name, &account.provider).invalid("user").into());

@@ -73,7 +73,8 @@ async fn change(mut call: Call, city: Name, change: VaultChange) -> Answer {
         (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn list_vaults(call: Call) -> Answer {
     call.may(Action::NodeRead, Scope::City)?;
-    let (state, now) = (&call.state, call.cluster().now());
+    let state = &call.state;
+    let now = call.cluster().now();
     call.ok(&v1::VaultList {
         vaults: state
             .residency

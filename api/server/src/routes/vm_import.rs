@@ -63,7 +63,9 @@ pub(crate) async fn import_vm(mut call: Call, prefer: Prefer, Body(mut body): Bo
     let project = call.project_for(Action::VmManage, body.vm.project.as_deref())?.id;
     call.may(Action::VmManage, Scope::Project(project))?;
     call.may(Action::ResourceManage, Scope::Project(project))?;
-    let (id, operation, mut notes) = (VmId(call.made_id()), workflow::id(&call), Vec::new());
+    let id = VmId(call.made_id());
+    let operation = workflow::id(&call);
+    let mut notes = Vec::new();
     if let (None, Some(answer)) = (call.state.operations.get(operation), call.repeated()) {
         answer?;
         notes = release_images(&mut call, id).await?;

@@ -82,7 +82,8 @@ pub(crate) async fn create_vm_snapshot(
     Body(body): Body<v1::VmSnapshotCreate>,
 ) -> Answer {
     let vm: &Vm = call.find(Action::VmRead, &vm, query.project.as_deref())?;
-    let (vm, project) = (vm.id, vm.spec.project);
+    let project = vm.spec.project;
+    let vm = vm.id;
     may_snapshot(&call, project)?;
     let name = Name::new(body.name).map_err(|error| Problem::invalid_field("name", error.to_string()))?;
     let id = OperationId(call.made_id());
@@ -148,7 +149,8 @@ pub(crate) async fn revert_vm(
     Body(body): Body<v1::VmRevert>,
 ) -> Answer {
     let vm: &Vm = call.find(Action::VmRead, &vm, query.project.as_deref())?;
-    let (vm, project) = (vm.id, vm.spec.project);
+    let project = vm.spec.project;
+    let vm = vm.id;
     call.may(Action::VmManage, Scope::Project(project))?;
     call.may(Action::ResourceManage, Scope::Project(project))?;
     let snapshot =

@@ -48,7 +48,8 @@ fn cipher(client_secret: &str) -> LessSafeKey {
 }
 
 fn encrypt(client_secret: &str, token: &str) -> Option<String> {
-    let (nonce, mut bytes) = (rand::random::<[u8; NONCE_LEN]>(), token.as_bytes().to_vec());
+    let nonce = rand::random::<[u8; NONCE_LEN]>();
+    let mut bytes = token.as_bytes().to_vec();
     cipher(client_secret)
         .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::empty(), &mut bytes)
         .ok()?;

@@ -84,7 +84,8 @@ impl StaffLogins {
     }
 
     async fn execute(&self, request: Request) -> Result<Reply, Refusal> {
-        let (server, cluster) = (&self.server, &*self.server.shared.cluster);
+        let server = &self.server;
+        let cluster = &*self.server.shared.cluster;
         let state = cluster.read(Consistency::Stale).await.map_err(|_| Refusal::Unavailable)?.state;
         let mut member = StaffMember::default();
         let (login, code, client) = match request {

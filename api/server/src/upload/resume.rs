@@ -141,8 +141,8 @@ pub(crate) async fn resumable(State(server): State<Server>, mut request: Request
     let Some((key, total_bytes)) = upload else { return next.run(request).await };
 
     let upload = v1::UploadStatus { received_bytes: 0, total_bytes };
-    let (status, (parts, later)) =
-        (watch::Sender::new(Status { upload, interrupted_at: None }), mpsc::channel(1));
+    let status = watch::Sender::new(Status { upload, interrupted_at: None });
+    let (parts, later) = mpsc::channel(1);
     let own = status.subscribe();
     server.shared.resumable.all().insert(key, Session { parts, status: own.clone() });
     let (output, mut input) = mpsc::channel(1);

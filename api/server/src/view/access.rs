@@ -21,7 +21,8 @@ fn warn_of_expiring_tokens(state: &State, names: Names, out: &mut Warnings) {
         (is_in_use && end.since_ms(token.created_at) >= LIFETIME_MS_MIN).then_some((token, end))
     });
     for (token, end) in expiring.take(WARNINGS_EACH) {
-        let (name, end) = (names.of(&token.name, token.id), crate::v1::Time(end));
+        let name = names.of(&token.name, token.id);
+        let end = crate::v1::Time(end);
         let remedy =
             format!("Its owner gives the program a new token, then: scpctl token revoke {}", token.id);
         out.add("token_expiring", format!("API token {name} is in use, and expires at {end}"), remedy)

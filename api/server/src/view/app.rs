@@ -46,7 +46,8 @@ fn warnings(state: &State, record: AppRecord<'_>) -> Vec<String> {
 
 pub(crate) fn app(state: &State, record: AppRecord<'_>) -> v1::App {
     let AppRecord { spec, status, .. } = record;
-    let (template, program) = (&spec.template, &spec.template.program);
+    let template = &spec.template;
+    let program = &spec.template.program;
     let routes =
         if program.health.kind == HealthKind::Process { Vec::new() } else { state.routes_of(&spec.site) };
     let (phase, message) = standing(state, record);
@@ -154,7 +155,8 @@ fn cron_job(job: &scp_model::app::CronJob) -> v1::CronJob {
 }
 
 fn origin(origin: &scp_model::app::publication::SignedOrigin) -> v1::AppOrigin {
-    let (city, name) = (origin.city.to_string(), origin.name.to_string());
+    let city = origin.city.to_string();
+    let name = origin.name.to_string();
     v1::AppOrigin { city, name, release: origin.release, document: origin.document.clone() }
 }
 
@@ -170,7 +172,8 @@ pub(super) fn healthy(state: &State, app: AppRecord<'_>) -> usize {
 
 /// The application's phase, and the reason for it.
 pub(super) fn standing(state: &State, app: AppRecord<'_>) -> (v1::AppPhase, Option<String>) {
-    let (status, healthy) = (app.status, healthy(state, app));
+    let status = app.status;
+    let healthy = healthy(state, app);
     let failed = status.releases.iter().next_back().and_then(|(number, release)| match &release.phase {
         ReleasePhase::Failed(why) => {
             Some(format!("release {number} failed: {}", release_failure(state, app, why)))

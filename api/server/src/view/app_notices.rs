@@ -93,7 +93,8 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
         out.add_coded("app_degraded", &message, &remedy).about(resource.id).of_project(resource.project);
     }
     for (resource, certificate) in state.each::<Certificate>() {
-        let (host, failure) = (names.words(&certificate.host), certificate.failure.as_ref());
+        let host = names.words(&certificate.host);
+        let failure = certificate.failure.as_ref();
         let is_renewed = certificate.is_acme && state.app_settings().acme.is_some();
         let message = match failure.filter(|_| is_renewed) {
             Some((_, why)) => Some(format!("ACME issued no certificate for {host}: {}", names.words(why))),
@@ -116,8 +117,8 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
         }
     }
     let settings = state.app_settings();
-    let (host, order) =
-        (format!("*.{}", settings.domain), settings.acme.as_ref().and_then(|acme| acme.wildcard.as_ref()));
+    let host = format!("*.{}", settings.domain);
+    let order = settings.acme.as_ref().and_then(|acme| acme.wildcard.as_ref());
     if let Some((_, why)) = order.and_then(|order| order.failure.as_ref()) {
         let message = scp_model::message::wildcard_not_issued(&host, why);
         out.add_coded(
@@ -139,7 +140,9 @@ fn is_lasting(state: &State, app: AppRecord<'_>) -> bool {
 }
 
 fn warn_of_app(state: &State, app: AppRecord<'_>, names: Names, out: &mut Warnings) {
-    let (id, healthy, wanted) = (app.resource.id, healthy(state, app), app.status.wanted);
+    let id = app.resource.id;
+    let healthy = healthy(state, app);
+    let wanted = app.status.wanted;
     let name = names.of(&app.resource.name, id);
     let why = why_unavailable(state, app).map_or_else(String::new, |why| format!(": {}", names.words(&why)));
     let message = format!("app {name} has {healthy} of {wanted} healthy instances{why}");

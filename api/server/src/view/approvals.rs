@@ -70,10 +70,13 @@ fn warn_of_exceptions(
         .filter(|(_, approval)| approval.agreed.len() < AGREEMENTS)
         .filter_map(|(number, approval)| Some((number, approval, approval.valid_from?)));
     for (number, approval, from) in exceptions.take(WARNINGS_EACH) {
-        let (who, what, from) = (requester(state, approval), &approval.need.english(), v1::Time(from));
+        let who = requester(state, approval);
+        let what = &approval.need.english();
+        let from = v1::Time(from);
         let (code, message, remedy) = match approval.is_emergency {
             true => {
-                let (until, reason) = (v1::Time(approval.expires_at), names.words(&approval.reason));
+                let until = v1::Time(approval.expires_at);
+                let reason = names.words(&approval.reason);
                 let message =
                     format!("emergency access: {who} may {what} from {from} until {until}: {reason}");
                 ("emergency_access", message, "An approver reviews the audit log, and then closes it")

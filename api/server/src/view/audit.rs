@@ -61,7 +61,8 @@ fn outcome(entry: &AuditEntry, concealed: impl Fn(Rejection) -> Rejection) -> (A
 /// Converts an audit entry, without its outcome.
 fn audit_entry(state: &State, entry: &AuditEntry) -> v1::AuditEntry {
     let AuditEntry { index, proposal, note, hash } = entry;
-    let (subject, command) = (note.subject, &proposal.command);
+    let subject = note.subject;
+    let command = &proposal.command;
     let name = note.name.as_ref().map_or_else(|| subject.id(), ToString::to_string);
     let on = match subject {
         Subject::City => "the city".to_owned(),

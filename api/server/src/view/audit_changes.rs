@@ -54,7 +54,8 @@ pub(super) fn changes(state: &State, command: &Command, previous: Option<&AuditP
         (Command::SetOvercommit(it), _) => compared(&Value::Null, &json(&it.overcommit)),
         (Command::SetResourceQuota(it), _) => vec![format!("{} = {}", it.kind.word(), it.limit)],
         (Command::SetDataRules(it), _) => {
-            let (classes, clauses) = (listed(&it.rules.classes, ","), listed(&it.rules.policy.clauses, " "));
+            let classes = listed(&it.rules.classes, ",");
+            let clauses = listed(&it.rules.policy.clauses, " ");
             vec![format!("classes = {classes}"), format!("policy = {clauses}")]
         }
         (Command::SetDataClass(it), _) => vec![format!("class = {}", listed(it.class, ""))],

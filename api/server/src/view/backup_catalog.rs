@@ -38,7 +38,8 @@ pub(crate) fn services(
         present.into_iter().map(|service| (service.subject, service)).collect();
     for history in &histories {
         for object in history.objects() {
-            let (subject, current) = (object.subject, state.saved_object(object.subject));
+            let subject = object.subject;
+            let current = state.saved_object(object.subject);
             let is_disk = object.kind == SavedKind::Volume
                 && history.entries(subject).iter().all(|entry| entry.backup.item.subject != subject);
             if wanted.map_or(current.is_none() && !is_disk, |text| history.is_named(subject, text)) {
@@ -67,7 +68,8 @@ fn service(
     object: &SavedObject,
     project: &v1::Reference,
 ) -> v1::ServiceBackups {
-    let (subject, own) = (object.subject, statuses(histories, object.subject));
+    let subject = object.subject;
+    let own = statuses(histories, object.subject);
     let items = state.backup_item_of(subject).into_iter().chain(object.uses.iter().copied());
     let failure = items.flat_map(|item| statuses(histories, item)).find_map(|status| status.failure.as_ref());
     let proof = own.iter().filter_map(|status| status.proof).max_by_key(|proof| proof.at);

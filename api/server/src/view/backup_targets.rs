@@ -53,7 +53,8 @@ pub(crate) fn target(
     now: Timestamp,
 ) -> v1::BackupTarget {
     let view = TargetView { state, name, target, items: state.backup_standings(name, now), names, now };
-    let (settings, mut warnings) = (&target.settings, Warnings::default());
+    let settings = &target.settings;
+    let mut warnings = Warnings::default();
     view.warn(&mut warnings);
     let (protection, caveat) = protection(&target.access.protection);
     let servers = state.nodes_up().filter_map(|node| {
@@ -119,8 +120,11 @@ impl TargetView<'_> {
     /// Returns the number of repositories with deletions in progress, and what else would be lost by removing
     /// the target.
     fn removal(&self) -> (u64, Vec<String>) {
-        let (state, deleted) = (self.state, self.state.deleted_projects_with_backups());
-        let (mut deleting, mut is_stuck, mut losses) = (0, false, Vec::new());
+        let state = self.state;
+        let deleted = self.state.deleted_projects_with_backups();
+        let mut deleting = 0;
+        let mut is_stuck = false;
+        let mut losses = Vec::new();
         for (key, repository) in state.backups.repositories.iter().filter(|(key, _)| key.target == *self.name)
         {
             if !repository.catalog.is_empty()
@@ -161,7 +165,8 @@ impl TargetView<'_> {
     /// snapshots, and none of them is the newest backup of an existing item.
     fn is_damage_superseded(&self, key: &RepositoryKey) -> bool {
         let Some(history) = self.state.backup_history(key) else { return false };
-        let (repository, status) = (history.repository, &history.repository.status);
+        let repository = history.repository;
+        let status = &history.repository.status;
         let mut newest = self.items.iter().filter_map(|standing| history.entries(standing.item).last());
         !status.broken.is_empty()
             && !self.state.has_new_damage(key)
@@ -173,7 +178,8 @@ impl TargetView<'_> {
     /// if all items were saved.
     fn fault_of(&self, key: &RepositoryKey) -> Option<String> {
         let repository = self.state.backups.repositories.get(key)?;
-        let (owner, task) = (self.title(key.owner()), RepositoryTask::Index);
+        let owner = self.title(key.owner());
+        let task = RepositoryTask::Index;
         let message = match repository.status.damage.as_ref().filter(|_| !self.is_damage_superseded(key)) {
             Some(_) if !repository.status.broken.is_empty() => self.broken(&owner, repository).0,
             Some((_, why)) => message::backups_damaged(&owner, self.name, self.names.words(why)),
@@ -277,7 +283,8 @@ impl TargetView<'_> {
 
     /// Returns the warning message and remedy for backup snapshots whose data is incomplete.
     fn broken(&self, owner: &str, repository: &Repository) -> (Message, String) {
-        let (name, broken) = (self.name, &repository.status.broken);
+        let name = self.name;
+        let broken = &repository.status.broken;
         let items =
             broken.keys().map(|id| match repository.catalog.get(id).map(|entry| &entry.backup.item) {
                 Some(object) => {
@@ -295,7 +302,8 @@ impl TargetView<'_> {
 
     fn warn_of_repository(&self, key: &RepositoryKey, repository: &Repository, out: &mut Warnings) {
         let Self { name, names, now, .. } = *self;
-        let (owner, status) = (self.title(key.owner()), &repository.status);
+        let owner = self.title(key.owner());
+        let status = &repository.status;
         let about = |subject: Subject| format!("{name}:{}", subject.id());
         let remedy = format!("Check the target's storage, then: scpctl backup target run {name} --wait");
         if let Some((at, why)) = &status.damage {

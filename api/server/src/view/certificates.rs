@@ -69,7 +69,8 @@ fn chain_warnings(chain: &str, now: Timestamp) -> Vec<String> {
     let all: Vec<_> = encoded.iter().filter_map(|der| Some(parse_x509_certificate(der).ok()?.1)).collect();
     let mut warnings = Vec::new();
     for (depth, certificate) in all.iter().enumerate() {
-        let (subject, issuer) = (certificate.subject(), certificate.issuer());
+        let subject = certificate.subject();
+        let issuer = certificate.issuer();
         if subject == issuer {
             warnings.extend((depth == 0).then(|| {
                 "the certificate is self-signed, so clients refuse it unless it is installed there".to_owned()
@@ -94,7 +95,8 @@ fn chain_warnings(chain: &str, now: Timestamp) -> Vec<String> {
 }
 
 fn defect(certificate: &X509Certificate<'_>, now: Timestamp) -> Option<String> {
-    let (validity, now_s) = (certificate.validity(), i64::try_from(now.0 / 1000).ok()?);
+    let validity = certificate.validity();
+    let now_s = i64::try_from(now.0 / 1000).ok()?;
     let usage = certificate.extended_key_usage().ok().flatten();
     if validity.not_after.timestamp() < now_s {
         Some(format!("expired at {}", validity.not_after))

@@ -56,7 +56,8 @@ fn apart(state: &State, seen: &Seen, out: &mut Warnings) {
         let Some(there) = clock(&node.id).filter(|there| there.0.abs_diff(here.0) > APART_MS_MAX) else {
             continue;
         };
-        let (name, by) = (&node.profile.name, health::duration_ms(there.0.abs_diff(here.0)));
+        let name = &node.profile.name;
+        let by = health::duration_ms(there.0.abs_diff(here.0));
         let message = format!("the clocks of {me} and {name} are {by} apart");
         out.add("clock_off", message, "On the one that is wrong: timedatectl set-ntp true").about(name);
     }

@@ -111,7 +111,8 @@ fn temporary_files_stopped(
 }
 
 fn service_fails(node: &str, service: &ServiceHealth, out: &mut Warnings) {
-    let (name, why) = (&service.name, service.error.as_deref().unwrap_or_default());
+    let name = &service.name;
+    let why = service.error.as_deref().unwrap_or_default();
     let times = plural(service.failures_in_a_row, "time");
     let message = format!("the service {name} on {node} failed {times} in a row: {why}");
     let remedy = format!("It is retried. On {node}, read its log: journalctl -u scpd --grep {name}");

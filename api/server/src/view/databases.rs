@@ -72,11 +72,10 @@ fn warn_of_members(
         state.spec_of::<Database>(resource.id).map_or(0, |database| database.resources.memory_mib);
     for (id, member) in &status.members {
         let Some(node) = state.nodes.get(id).filter(|node| node.is_up()) else { continue };
-        let (server, health) = (&node.profile.name, &member.health);
-        let (remedy, about) = (
-            format!("See its log: scpctl db logs {name} --server {server}"),
-            format!("{}:{id}", resource.id),
-        );
+        let server = &node.profile.name;
+        let health = &member.health;
+        let remedy = format!("See its log: scpctl db logs {name} --server {server}");
+        let about = format!("{}:{id}", resource.id);
         if health.lag_s > LAG_S_MAX {
             let message = format!("database {name}: the replica on {server} is {} s behind", health.lag_s);
             out.add("database_replica_lagging", message, &remedy).about(&about);

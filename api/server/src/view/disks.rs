@@ -71,7 +71,8 @@ pub(super) fn warn(state: &State, seen: &Seen, out: &mut Warnings) {
     state.storage.disks.iter().for_each(|((node, id), disk)| added_disk(state, *node, *id, disk, seen, out));
     old_heads(state, seen, out);
     sans_and_exports(state, seen, out);
-    let (mut lost, mut gone) = (Vec::new(), Vec::new());
+    let mut lost = Vec::new();
+    let mut gone = Vec::new();
     let mut needed = BTreeSet::new();
     data_loss(state, seen, out);
     restoring(state, seen, out);
@@ -120,7 +121,8 @@ pub(super) fn warn(state: &State, seen: &Seen, out: &mut Warnings) {
 
 fn sans_and_exports(state: &State, seen: &Seen, out: &mut Warnings) {
     for (resource, san) in state.on_one_san().take(WARNINGS_EACH) {
-        let (kind, name) = (resource.key().kind.word(), seen.names.of(&resource.name, resource.id));
+        let kind = resource.key().kind.word();
+        let name = seen.names.of(&resource.name, resource.id);
         let message = format!(
             "{kind} {name} has all its current replicas on SAN {san}, and would not survive its loss"
         );
@@ -157,7 +159,8 @@ fn restoring(state: &State, seen: &Seen, out: &mut Warnings) {
 }
 
 fn snapshots(state: &State, seen: &Seen, out: &mut Warnings) {
-    let (mut lost, mut alone) = (Vec::new(), Vec::new());
+    let mut lost = Vec::new();
+    let mut alone = Vec::new();
     for image in state.compute.images.values().filter(|image| image.is_in_replicas() && !image.is_deleted) {
         let status = image.source.and_then(|source| state.storage.volumes.get(&source.volume));
         match state.snapshot_of(image).map_or(0, |snapshot| snapshot.holders.len()) {
@@ -186,7 +189,8 @@ fn blocked_reverts(state: &State, seen: &Seen, out: &mut Warnings) {
         Some((volume, lacks_source.then_some(RevertFault::Unreachable).or(status.revert_fault)?))
     });
     for (volume, fault) in blocked.take(WARNINGS_EACH) {
-        let (name, id) = (seen.names.of(&volume.name, volume.id), volume.id);
+        let name = seen.names.of(&volume.name, volume.id);
+        let id = volume.id;
         let (text, cure) = match fault {
             RevertFault::NoSpace => {
                 (message::revert_lacks_space(name), "there is space; deleting other snapshots frees some")
@@ -205,7 +209,8 @@ fn data_loss(state: &State, seen: &Seen, out: &mut Warnings) {
     let volumes = state.resources_of(Kind::Volume);
     let damaged = volumes.filter_map(|volume| Some((volume, state.data_loss(volume.id)?)));
     for (volume, why) in damaged.take(WARNINGS_EACH) {
-        let (name, id) = (seen.names.of(&volume.name, volume.id), volume.id);
+        let name = seen.names.of(&volume.name, volume.id);
+        let id = volume.id;
         let message = format!("volume {name} has no usable replica: {why}");
         let mut remedy = "Bring back the server or the file with the newest data.".to_owned();
         let mut replicas = state.storage.volumes.get(&id).into_iter().flat_map(|status| &status.replicas);
@@ -238,7 +243,8 @@ fn damaged_blocks(state: &State, seen: &Seen, out: &mut Warnings) {
         (!places.is_empty()).then(|| (volume, places.join(" and ")))
     });
     for (volume, places) in damaged.take(WARNINGS_EACH) {
-        let (name, id) = (seen.names.of(&volume.name, volume.id), volume.id);
+        let name = seen.names.of(&volume.name, volume.id);
+        let id = volume.id;
         let remedy = format!(
             "Blocks that are intact on another replica are repaired automatically; a VM that reads any other block is \
              paused. Examine the disk, and see what is left and how to continue: scpctl volume check {id}"
@@ -249,7 +255,8 @@ fn damaged_blocks(state: &State, seen: &Seen, out: &mut Warnings) {
 
 /// Adds the warnings about a disk that was added for volumes.
 fn added_disk(state: &State, node: NodeId, id: DiskId, disk: &Disk, seen: &Seen, out: &mut Warnings) {
-    let (on, name) = (node_reference(state, node).name, &disk.seen.name);
+    let on = node_reference(state, node).name;
+    let name = &disk.seen.name;
     if let Some((why, since)) = disk.seen.fault.as_ref().zip(disk.faulty_since) {
         let copies = plural_copies(state.copies_on(node, id).count());
         let message = format!("disk {name} of {on} cannot be used: {why}; {copies} of volumes on it");

@@ -27,7 +27,9 @@ pub(crate) fn preview(state: &State, node: NodeId, impact: &Impact, names: Names
     let vms: Vec<&Vm> = state.vms_on(node).filter(|vm| !vm.is_deleting()).collect();
     let stays = |vm: &Vm| staying.iter().any(|staying| staying.unit == Unit::Vm(vm.id));
     let loses_its_disk = |vm: &&&Vm| state.root_of(vm.id).is_none() && !stays(vm);
-    let (mut staying_vms, mut staying_databases, mut staying_apps) = (Vec::new(), Vec::new(), Vec::new());
+    let mut staying_vms = Vec::new();
+    let mut staying_databases = Vec::new();
+    let mut staying_apps = Vec::new();
     for stay in staying {
         let Some((kind, unit)) = reference(state, stay.unit, names) else { continue };
         let why = names.words(&stay.why).to_owned();

@@ -170,7 +170,8 @@ fn how_to_unlock(state: &State, seen: &Seen, node: &str) -> String {
     let with_code = format!("enter the recovery code on {node}, as root: scpctl encryption unlock");
     let Some(dealing) = &state.keys.dealing else { return format!("If this persists, {with_code}") };
     let holders = dealing.holders.keys().filter_map(|holder| state.nodes.get(holder));
-    let (mut absent, mut intact) = (Vec::new(), 0);
+    let mut absent = Vec::new();
+    let mut intact = 0;
     for holder in holders {
         match seen.contacts.get(&holder.id) {
             Some(Contact::Answers(Some(standing))) if standing.keys.share_fault.is_some() => {}

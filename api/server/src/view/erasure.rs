@@ -170,8 +170,8 @@ fn in_state(state: &State, id: ProjectId, record: &ProjectErasure) -> Vec<Remain
 }
 
 fn awaited(state: &State, node: NodeId, kind: &str, name: impl ToString) -> RemainingData {
-    let (server, is_up) =
-        (node_reference(state, node).name, state.nodes.get(&node).is_some_and(|node| node.is_up()));
+    let server = node_reference(state, node).name;
+    let is_up = state.nodes.get(&node).is_some_and(|node| node.is_up());
     let until = match is_up {
         true => format!("until {server} confirms the removal"),
         false => format!("until {server}, which is down, returns and confirms the removal"),

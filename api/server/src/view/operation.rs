@@ -136,7 +136,8 @@ fn cause(call: &Call, operation: &Operation) -> Option<Problem> {
 }
 
 pub(crate) fn operation(call: &Call, operation: &Operation) -> v1::Operation {
-    let (state, is_running) = (&call.state, operation.phase == OperationPhase::Running);
+    let state = &call.state;
+    let is_running = operation.phase == OperationPhase::Running;
     let is_here = is_running && operation.runner == call.cluster().node();
     let live = if is_here { call.server.shared.runners.live(operation.id) } else { None };
     let progress = Some(live.as_ref().map_or(operation.progress, |live| live.progress));

@@ -28,7 +28,8 @@ pub(super) fn behind(state: &State, now: Timestamp) -> Vec<(String, String, Stri
     let held_back = state.held_back_by(Level(newest.profile.protocol), now);
     let held_back: BTreeSet<NodeId> = held_back.map(|node| node.id).collect();
     let told = |node: &Node| {
-        let (name, ahead) = (&node.profile.name, &newest.profile.name);
+        let name = &node.profile.name;
+        let ahead = &newest.profile.name;
         let so = match (level::knows(node, state.level), held_back.contains(&node.id)) {
             (false, _) => format!("; it is too old for the city, which is at {}", state.level),
             (true, true) => format!("; the city stays at {} until it is upgraded", state.level),

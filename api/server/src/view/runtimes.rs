@@ -67,8 +67,8 @@ fn services(state: &State, now: Timestamp) -> Vec<Service<'_>> {
     });
     let databases = state.each::<Database>().filter_map(|(resource, database)| {
         let status = state.storage.databases.get(&resource.id)?;
-        let (is_outdated, obstacle) =
-            (state.is_database_outdated(database, status), state.update_obstacle(database, status, now));
+        let is_outdated = state.is_database_outdated(database, status);
+        let obstacle = state.update_obstacle(database, status, now);
         let has_failed = matches!(obstacle, Some(UpdateObstacle::Failing | UpdateObstacle::Refused));
         Some(Service { resource, root: database.recipe().into(), is_outdated, has_failed, obstacle })
     });
@@ -103,8 +103,9 @@ pub(super) fn list(state: &State, now: Timestamp) -> Vec<v1::AppRuntime> {
         .roots
         .keys()
         .map(|name| RootSpec { name: name.clone(), packages: BTreeSet::new() });
-    let (services, to_build, due) =
-        (services(state, now), state.roots_to_build(state.time), state.roots_due(state.time));
+    let services = services(state, now);
+    let to_build = state.roots_to_build(state.time);
+    let due = state.roots_due(state.time);
     let roots: BTreeSet<RootSpec> = offered.chain(added).chain(to_build.iter().cloned()).collect();
     let named = roots.iter().map(|root| {
         let users = || services.iter().filter(|service| service.root == *root);
@@ -128,8 +129,8 @@ const NO_BUILDER: &str = "no server that is up has mmdebstrap";
 fn describe(state: &State, root: &RootSpec) -> v1::AppRuntime {
     let is_plain = root.packages.is_empty();
     let added = is_plain && state.app_settings().roots.contains_key(&root.name);
-    let (archive, recipe) =
-        (state.root_archive(root), root.recipe().filter(|_| state.level >= Level::FOURTH));
+    let archive = state.root_archive(root);
+    let recipe = root.recipe().filter(|_| state.level >= Level::FOURTH);
     let can_run = |node: &&Node| {
         archive.is_some() || is_plain && recipe.is_some_and(|recipe| state.node_has(node, recipe))
     };

@@ -161,7 +161,9 @@ fn network(state: &State, node: &Node, problem: &ServerProblem, out: &mut Warnin
 
 /// Adds a single warning for each problem that usually affects all servers.
 fn city_wide(problems: &[(&ServerProblem, &Node)], out: &mut Warnings) {
-    let (mut elections, mut emulating, mut first) = (0, Vec::new(), None);
+    let mut elections = 0;
+    let mut emulating = Vec::new();
+    let mut first = None;
     for (problem, node) in problems {
         match problem {
             ServerProblem::FrequentElections { count } => elections = elections.max(*count),
@@ -196,7 +198,8 @@ fn uplinks(state: &State, out: &mut Warnings) {
         let dead =
             state.nodes_up().filter_map(|node| Some((node, state.uplink_fault(node.id, resource.id)?)));
         for (node, fault) in dead.take(WARNINGS_EACH) {
-            let (name, network) = (&node.profile.name, &resource.name);
+            let name = &node.profile.name;
+            let network = &resource.name;
             let cause = match external.gateway.filter(|_| fault == UplinkState::GatewaySilent) {
                 Some(gateway) => format!("gateway {gateway} answers only other servers"),
                 None => format!(

@@ -161,7 +161,8 @@ fn fullest(usage: &ShareUsage) -> (u64, &'static str) {
 }
 
 fn warn_of_usage(share: &Service, usage: &ShareUsage, names: Names, out: &mut Warnings) {
-    let ((percent, what), id) = (fullest(usage), &share.id);
+    let (percent, what) = fullest(usage);
+    let id = &share.id;
     let message = format!("share {} uses {percent} % of its {what}", names.of(&share.name, id));
     let remedy = format!("Enlarge it: scpctl share resize {id} {}MiB", 2 * (usage.volume_bytes >> 20));
     out.add("share_fills_up", message, remedy).about(id).of_project(share.project);

@@ -84,7 +84,8 @@ pub(crate) fn stored(object: ResourceId, at: Timestamp, keep_ms: u64, count: usi
 /// The newest backup of the state and of each volume and database in a partner's target.
 pub(crate) fn in_target(state: &State, partner: &Name, to: Option<Timestamp>) -> Vec<StoredBackup> {
     let Some((name, target)) = state.target_in(partner) else { return Vec::new() };
-    let (keep_ms, mut all) = (target.settings.retention.span_ms(), Vec::new());
+    let keep_ms = target.settings.retention.span_ms();
+    let mut all = Vec::new();
     for key in state.repositories_of(name) {
         let Some(history) = state.backup_history(&key) else { continue };
         for object in history.objects() {

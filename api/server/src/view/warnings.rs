@@ -55,7 +55,8 @@ pub(super) struct Added<'a>(&'a mut Warnings);
 
 impl Warnings {
     pub(super) fn add(&mut self, code: &str, message: String, remedy: impl Into<String>) -> Added<'_> {
-        let (id, remedy) = (code.to_owned(), Some(remedy.into()));
+        let id = code.to_owned();
+        let remedy = Some(remedy.into());
         self.list.push(v1::Warning { code: code.to_owned(), message, remedy, id, ..Default::default() });
         Added(self)
     }
@@ -232,7 +233,8 @@ fn down_remedy(state: &State, node: &Node, seen: &Seen) -> String {
     let only_here = drain::only_copies(state, node.id, seen.names);
     let is_recent =
         matches!(node.liveness, Liveness::Down { since, .. } if seen.at.since_ms(since) < REBOOTED_WITHIN_MS);
-    let (data, remove) = (named(&only_here), format!("scpctl node remove {name} --force"));
+    let data = named(&only_here);
+    let remove = format!("scpctl node remove {name} --force");
     match (only_here.is_empty(), is_recent || has_only_replica(state, node.id)) {
         (true, true) => check,
         (false, true) => format!("{check} Only {name} has the current data of {data}."),
@@ -357,7 +359,8 @@ fn vm_warnings(state: &State, shown: Names, out: &mut Warnings) {
         VmPhase::Pending | VmPhase::Running | VmPhase::Stopped | VmPhase::Crashed => false,
     };
     for vm in state.compute.vms.values().filter(fails).take(WARNINGS_EACH) {
-        let (name, status) = (name(vm), &vm.status);
+        let name = name(vm);
+        let status = &vm.status;
         let why = shown.words(status.message.as_deref().unwrap_or_default());
         let message = format!("VM {name} failed {} times in a row; last error: {why}", status.failures);
         let remedy = format!("See where it is and why: scpctl explain {name}");

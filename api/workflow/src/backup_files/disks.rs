@@ -29,7 +29,9 @@ pub(super) fn find(order: &Order, tools: &Tools, notes: &mut Vec<String>) -> Res
     let windows = from_windows(&order.path);
     let path = Path::new(windows.as_ref().unwrap_or(&order.path));
     let partitions = partitions(order, tools).map_err(|error| order.unreadable(path, &error))?;
-    let (mut found, mut lacking, mut unread) = (Vec::new(), Vec::new(), Vec::new());
+    let mut found = Vec::new();
+    let mut lacking = Vec::new();
+    let mut unread = Vec::new();
     for partition in &partitions {
         let Partition { format, title, .. } = partition;
         let is_excluded = windows.is_some() && format.starts_with("ext");

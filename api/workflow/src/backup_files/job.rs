@@ -116,7 +116,8 @@ pub fn main() -> io::Result<()> {
 }
 
 pub fn serve(node: &UnixStream) -> io::Result<()> {
-    let (tools, mut line) = (Tools::new(receive_mount(node)?), String::new());
+    let tools = Tools::new(receive_mount(node)?);
+    let mut line = String::new();
     BufReader::new(node).read_line(&mut line)?;
     let order: Order = serde_json::from_str(&line)?;
     match run(&order, &tools, node) {
@@ -166,7 +167,8 @@ fn send_entry(
     {
         return Err(io::Error::other(why));
     }
-    let (kind, size) = (stat.file.kind, stat.file.size_bytes);
+    let kind = stat.file.kind;
+    let size = stat.file.size_bytes;
     send(
         output,
         FileRecord::Entry(SavedFile { path: SavedPath::new(path.as_os_str().as_bytes()), ..stat.file }),

@@ -104,7 +104,8 @@ pub(super) fn parse_stat(text: &str) -> Option<Stat> {
         text.split("\nDumping attribute ")
             .find(|attribute| attribute.starts_with(kind) && !attribute.contains("\tAttribute name:"))
     };
-    let (standard, reparse) = (unnamed("$STANDARD_INFORMATION")?, unnamed("$REPARSE_POINT"));
+    let standard = unnamed("$STANDARD_INFORMATION")?;
+    let reparse = unnamed("$REPARSE_POINT");
     let tag = reparse.and_then(|text| number(text, "Reparse tag:", 16)).unwrap_or(0);
     let mut file = if tag & NAME_SURROGATE != 0 {
         SavedFile::new(SavedFileKind::Special, 0o600)

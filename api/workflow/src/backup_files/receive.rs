@@ -81,7 +81,8 @@ impl<R: AsyncBufRead + Unpin> Receiver<'_, R> {
             .map_err(failed)?;
         // Open the directory before writing, because `syncfs` reports only the write errors since its
         // descriptor was opened.
-        let (handle, top) = (File::open(staging.path()).map_err(failed)?, staging.path().join("files"));
+        let handle = File::open(staging.path()).map_err(failed)?;
+        let top = staging.path().join("files");
         let saved = self.unpack(&top, &destination).await?;
         syncfs(&handle)
             .map_err(io::Error::from)
@@ -92,7 +93,8 @@ impl<R: AsyncBufRead + Unpin> Receiver<'_, R> {
 
     /// Writes the received entries at `top`. `destination` is used only in messages.
     async fn unpack(&mut self, top: &Path, destination: &Path) -> Result<Saved> {
-        let (mut saved, mut directories) = (Saved::default(), BTreeMap::<PathBuf, Option<Time>>::new());
+        let mut saved = Saved::default();
+        let mut directories = BTreeMap::<PathBuf, Option<Time>>::new();
         while let Some(entry) = self.next_entry().await? {
             let relative = entry.path.as_path();
             let [path, shown] =

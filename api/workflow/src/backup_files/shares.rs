@@ -39,7 +39,8 @@ impl Shares {
     }
 
     pub fn of_app(template: &Template) -> Self {
-        let (mut mounts, mut image_share) = (Vec::new(), None);
+        let mut mounts = Vec::new();
+        let mut image_share = None;
         if let Some(persistence) = &template.persistence {
             let mount = |path: &str, directory: String| Mount {
                 path: path.into(),
@@ -77,7 +78,8 @@ impl Shares {
         for (index, disk) in order.disks.iter().enumerate() {
             tree.systems.push(Box::new(Ext4::open(tools, &device(index, 0, disk.size_bytes))?));
         }
-        let (mut root, mut mounts) = (Node { path: "/".into(), layers: Vec::new() }, Vec::new());
+        let mut root = Node { path: "/".into(), layers: Vec::new() };
+        let mut mounts = Vec::new();
         for mount in &self.mounts {
             let Some(found) = on_share(&mut tree, order, mount.share, &mount.directory)? else { continue };
             if mount.path == "/" {
@@ -89,7 +91,8 @@ impl Shares {
         if let Some(share) = self.image_share
             && let Some(current) = on_share(&mut tree, order, share, &format!("{DIRECTORY}/roots/current"))?
         {
-            let (size_bytes, mut id) = (tree.stat(&current)?.file.size_bytes, Vec::<u8>::new());
+            let size_bytes = tree.stat(&current)?.file.size_bytes;
+            let mut id = Vec::<u8>::new();
             tree.copy(&current, size_bytes, &mut id)?;
             let upper = format!("{DIRECTORY}/roots/{}/upper", String::from_utf8_lossy(&id));
             root.layers

@@ -55,7 +55,8 @@ impl Tools {
     }
 
     pub(super) fn start(&self, program: &str, arguments: &[&str]) -> io::Result<Tool> {
-        let (mut command, errors) = (Command::new(program), tempfile::tempfile()?);
+        let mut command = Command::new(program);
+        let errors = tempfile::tempfile()?;
         command.args(arguments).current_dir(self.directory()).env("LC_ALL", "C.UTF-8").env("TZ", "UTC");
         let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(errors.try_clone()?).spawn();
         let child =

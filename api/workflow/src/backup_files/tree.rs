@@ -94,7 +94,8 @@ impl Tree {
     /// Resolves a path, following links in every component including the last.
     pub(super) fn find(&mut self, root: &Node, path: &Path) -> io::Result<Option<Node>> {
         let mut pending: Vec<OsString> = path.iter().rev().map(OsStr::to_owned).collect();
-        let (mut trail, mut links) = (Vec::<Node>::new(), 0);
+        let mut trail = Vec::<Node>::new();
+        let mut links = 0;
         while let Some(name) = pending.pop() {
             if name == "/" {
                 trail.clear();

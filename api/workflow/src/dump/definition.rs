@@ -28,7 +28,8 @@ pub(super) struct Definition {
 /// Works out a table's exact definition. `table` is its quoted name, and `printed` the output of
 /// `SHOW CREATE TABLE`.
 pub(super) async fn exact(server: &mut TcpStream, table: &str, printed: &[u8]) -> io::Result<Definition> {
-    let (mut definition, mut edits) = (Definition::default(), Vec::new());
+    let mut definition = Definition::default();
+    let mut edits = Vec::new();
     let known = exact::columns(server, table).await?;
     for tokens in elements(printed) {
         let [first, ..] = &tokens[..] else { continue };
@@ -56,7 +57,8 @@ pub(super) async fn exact(server: &mut TcpStream, table: &str, printed: &[u8]) -
 
 /// Splits a `CREATE TABLE` statement into one list of tokens for each column, key and constraint.
 fn elements(printed: &[u8]) -> Vec<Vec<Token>> {
-    let (mut elements, mut depth) = (Vec::new(), 0);
+    let mut elements = Vec::new();
+    let mut depth = 0;
     for token in lexer::tokens(printed, exact::SYNTAX) {
         let text = &printed[token.range.clone()];
         match (text, depth) {
@@ -91,11 +93,13 @@ impl Printed<'_> {
         edits: &mut Vec<Edit>,
         numbered: &mut BTreeSet<String>,
     ) -> io::Result<()> {
-        let (mut is_numbered, mut has_empty_member) = (false, false);
+        let mut is_numbered = false;
+        let mut has_empty_member = false;
         if matches!(self.token(1), b"enum" | b"set") {
             let listed = self.tokens.iter().skip(3).take_while(|token| self.text[token.range.start] != b')');
             let listed: Vec<&Token> = listed.filter(|token| token.kind == Kind::String).collect();
-            let (mut seen, edits_before) = (BTreeSet::new(), edits.len());
+            let mut seen = BTreeSet::new();
+            let edits_before = edits.len();
             for (at, member) in self.members(server, listed.len()).await?.split_terminator(',').enumerate() {
                 let (Some((is_found, hex)), Some(token)) = (member.split_at_checked(1), listed.get(at))
                 else {

@@ -145,8 +145,10 @@ pub(super) fn copy(
     mut to: impl Write,
     findings: &mpsc::Receiver<Finding>,
 ) -> io::Result<Vec<String>> {
-    let (mut line, mut inserts, mut warnings, mut is_in_routine) =
-        (Vec::new(), Vec::new(), Vec::new(), false);
+    let mut line = Vec::new();
+    let mut inserts = Vec::new();
+    let mut warnings = Vec::new();
+    let mut is_in_routine = false;
     while dump.read_until(b'\n', &mut line)? > 0 {
         for finding in findings.try_iter() {
             match finding {
@@ -177,7 +179,8 @@ pub(super) async fn relay(
     let server = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?;
     client.set_nodelay(true).and(server.set_nodelay(true))?;
     let mut session = Session { server, numbered: BTreeSet::new(), findings };
-    let (mut buffer, mut first_byte) = (vec![0; BUFFER_BYTES], [0]);
+    let mut buffer = vec![0; BUFFER_BYTES];
+    let mut first_byte = [0];
     loop {
         tokio::select! {
             read = session.server.read(&mut buffer) => match read? {
@@ -291,7 +294,8 @@ pub(super) async fn ask_one(server: &mut TcpStream, sql: &str) -> io::Result<Str
 
 /// Reads an answer: an OK packet, or a description and the rows, each followed by an end packet.
 async fn read_values(server: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<Vec<u8>>> {
-    let (mut values, mut is_described) = (Vec::new(), false);
+    let mut values = Vec::new();
+    let mut is_described = false;
     loop {
         match &read_packet(server).await?.body[..] {
             // The error code and the SQL state precede the message.

@@ -68,7 +68,8 @@ fn export_several(target: &Target, logins: &[Login], mut output: &File) -> Resul
 
     writeln!(output, "-- {header}").map_err(io_failed)?;
     for login in logins {
-        let (target, name) = (&Target { login, ..*target }, &login.database);
+        let target = &Target { login, ..*target };
+        let name = &login.database;
         match engine {
             Engine::Postgres => {
                 let definition = database_definition(target, output)?;

@@ -102,7 +102,8 @@ impl Load {
     }
 
     pub(crate) fn run(&self, target: &Target) -> Result<Outcome> {
-        let (import, context) = (Import { load: self, target }, target.context);
+        let import = Import { load: self, target };
+        let context = target.context;
         let report = import.check()?;
         import.check_grants_are_kept(&report)?;
         import.check_role_is_stated(&report.roles)?;
@@ -186,7 +187,8 @@ impl Import<'_> {
     }
 
     fn load_postgres(&self, report: &Report) -> Result<Loaded> {
-        let (Self { load, target }, marker) = (self, self.load.attempt.map(marker).unwrap_or_default());
+        let Self { load, target } = self;
+        let marker = self.load.attempt.map(marker).unwrap_or_default();
         for session in self.earlier_sessions() {
             target.query(&format!(
                 "SET ROLE NONE; SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE application_name = '{session}'"
@@ -230,7 +232,8 @@ impl Import<'_> {
     }
 
     fn load_mariadb(&self, report: &Report) -> Result<Loaded> {
-        let (Self { load, target }, name) = (self, &self.target.login.name);
+        let Self { load, target } = self;
+        let name = &self.target.login.name;
         for session in self.earlier_sessions() {
             // Tolerate an SQL error, because `KILL` fails if the earlier attempt's session has already ended.
             target.attempt(&format!("KILL CONNECTION (IS_USED_LOCK('{session}'))"))?;
@@ -276,7 +279,8 @@ impl Import<'_> {
     /// Whether the database has no tables other than the import marker. If an interrupted import left tables,
     /// a restore drops them first, and any other import fails.
     fn has_no_tables(&self) -> Result<bool> {
-        let (Login { name, database, .. }, tables) = (self.target.login, self.target.query(MARIADB_TABLES)?);
+        let Login { name, database, .. } = self.target.login;
+        let tables = self.target.query(MARIADB_TABLES)?;
         let is_partial = tables.lines().any(|table| table == MARKER) && tables.lines().count() > 1;
         match self.load.purpose {
             Purpose::Restore if is_partial => self.clear().map(|()| true),
@@ -322,7 +326,8 @@ impl Import<'_> {
 /// Applies the settings of the exported database, which a restore into an existing database leaves out.
 /// Returns the settings that the engine refused.
 fn apply_settings(target: &Target) -> Result<Vec<String>> {
-    let (mut dump, mut magic) = (target.context.input().map_err(io_failed)?, [0; ARCHIVE_MAGIC.len()]);
+    let mut dump = target.context.input().map_err(io_failed)?;
+    let mut magic = [0; ARCHIVE_MAGIC.len()];
     if dump.read_exact(&mut magic).is_err() {
         return Ok(Vec::new());
     }
@@ -331,7 +336,8 @@ fn apply_settings(target: &Target) -> Result<Vec<String>> {
         true => archived_settings(target, dump)?,
         false => commented_settings(dump, target.login.engine).map_err(io_failed)?,
     };
-    let (name, mut refused) = (&target.login.database, Vec::new());
+    let name = &target.login.database;
+    let mut refused = Vec::new();
     for setting in settings {
         let is_set = match target.login.engine {
             Engine::Postgres => set_default(target, &setting)?,

@@ -93,7 +93,8 @@ pub struct DumpExport {
 impl DatabaseLogin {
     pub fn of(database: &Resource<Database>, schema: &str, user: &DatabaseUser) -> Self {
         let DatabaseUser { name, password } = user.clone();
-        let (user, password) = (Some(name), Some(password));
+        let user = Some(name);
+        let password = Some(password);
         Self { name: database.id.clone(), project: None, database: Some(schema.into()), user, password }
     }
 
@@ -103,7 +104,8 @@ impl DatabaseLogin {
             return Ok(None);
         }
         let Some(attempt) = host.attempt() else { return Ok(None) };
-        let (name, password) = (format!("dump-{:08x}", attempt.operation.as_u128() as u32), new_password());
+        let name = format!("dump-{:08x}", attempt.operation.as_u128() as u32);
+        let password = new_password();
         let login = Self { user: Some(name.clone()), password: Some(password.clone()), ..self.clone() };
         let change = DatabaseChange { user: Some(DatabaseUser { name, password }), ..Default::default() };
         let client = host.client().await?;
@@ -226,7 +228,8 @@ async fn watched(job: Job, login: &Login, file: &str, host: &dyn Host) -> Result
                 answered_at = Instant::now();
             }
         }
-        let (name, seconds) = (&login.name, answered_at.elapsed().as_secs());
+        let name = &login.name;
+        let seconds = answered_at.elapsed().as_secs();
         Error::failed(format!("the database {name} has not answered for {seconds} s"))
             .remedy(format!("see why: scpctl db show {name}"))
     };

@@ -66,7 +66,8 @@ pub struct Login {
 
 impl Login {
     pub fn new(request: &DatabaseLogin, found: &Resource<Database>) -> Self {
-        let (Resource { id, name, spec, project, .. }, request) = (found.clone(), request.clone());
+        let Resource { id, name, spec, project, .. } = found.clone();
+        let request = request.clone();
         let is_database_stated = request.database.is_some();
         let database = request.database.unwrap_or_else(|| spec.main(&name, &spec.databases).into());
         Self {

@@ -35,7 +35,8 @@ impl Import<'_> {
             return Ok(None);
         }
 
-        let (name, record) = (&self.target.login.database, record(report));
+        let name = &self.target.login.database;
+        let record = record(report);
         Ok(Some(match self.target.login.engine {
             Engine::Postgres => format!("COMMENT ON DATABASE \"{name}\" IS '{record}'"),
             Engine::MariaDb => format!("ALTER DATABASE `{name}` COMMENT '{record}'"),

@@ -72,7 +72,9 @@ impl Import<'_> {
         checked: Option<&Report>,
         output: &mut dyn Write,
     ) -> std::result::Result<Report, DumpError> {
-        let (dump, context, engine) = (&self.load.dump, self.target.context, self.target.login.engine);
+        let dump = &self.load.dump;
+        let context = self.target.context;
+        let engine = self.target.login.engine;
         let owner = checked.and_then(|report| report.roles.owner()).map(str::to_owned);
         let options = Options { engine, only: dump.only.clone(), is_edited: dump.edited, owner };
         match context.directory() {
@@ -255,7 +257,8 @@ impl Import<'_> {
     }
 
     fn refusal(&self, error: DumpError) -> Error {
-        let (shown, name) = (self.shown(), &self.target.login.name);
+        let shown = self.shown();
+        let name = &self.target.login.name;
         let again = |file: &str| format!("scpctl db import {name} {file}") + &self.flags();
         let file = quoted(&self.load.dump.name);
         let truncated = |why: String| Error::failed(format!("{shown} is truncated or damaged")).because(why);
@@ -282,7 +285,8 @@ impl Import<'_> {
                     .remedy(format!("if you trust this script, run it yourself: scpctl db connect {name} < {file}"))
             }
             DumpError::OtherEngine(engine) => {
-                let (made_for, is) = (engine.name(), self.target.login.engine.name());
+                let made_for = engine.name();
+                let is = self.target.login.engine.name();
                 Error::failed(format!("{shown} is a dump for {made_for}, but {name} is {is}"))
                     .remedy(format!("create a {made_for} database: scpctl db create NEW --engine {}", made_for.to_lowercase()))
             }

@@ -63,12 +63,14 @@ fn request<T: DeserializeOwned>(ask: &Ask) -> io::Result<T> {
 pub fn main() -> io::Result<()> {
     let Order { job, input_bytes } = request(&Ask::Order)?;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-    let (_entered, listener) =
-        (runtime.enter(), runtime.block_on(TcpListener::bind((Ipv4Addr::LOCALHOST, 0)))?);
-    let (port, errors) = (listener.local_addr()?.port(), tempfile::tempfile()?);
+    let _entered = runtime.enter();
+    let listener = runtime.block_on(TcpListener::bind((Ipv4Addr::LOCALHOST, 0)))?;
+    let port = listener.local_addr()?.port();
+    let errors = tempfile::tempfile()?;
     runtime.spawn(forward(listener));
     let sandbox = Sandbox { port, input_bytes, errors, printed: Mutex::default() };
-    let (ended, errors) = (job.run(&sandbox), sandbox.last_errors()?);
+    let ended = job.run(&sandbox);
+    let errors = sandbox.last_errors()?;
     let ended = match ended {
         Ok(outcome) => {
             errors.iter().for_each(|line| sandbox.say(line));
@@ -87,7 +89,8 @@ pub fn main() -> io::Result<()> {
 
 async fn forward(listener: TcpListener) -> io::Result<()> {
     loop {
-        let (mut client, runner) = (listener.accept().await?.0, open(&Ask::Database)?);
+        let mut client = listener.accept().await?.0;
+        let runner = open(&Ask::Database)?;
         client.set_nodelay(true).and(runner.set_nonblocking(true))?;
         let mut runner = tokio::net::UnixStream::from_std(runner)?;
         tokio::spawn(async move {

@@ -52,7 +52,8 @@ pub(super) fn run(context: &dyn Context) -> Result<Outcome> {
 }
 
 fn unpack(context: &dyn Context) -> io::Result<()> {
-    let (mut archive, mut shell) = (context.input()?, Command::new("sh"));
+    let mut archive = context.input()?;
+    let mut shell = Command::new("sh");
     let mut child =
         shell.arg("-c").arg(command(MOUNT)).stdin(Stdio::piped()).stderr(context.errors()).spawn()?;
     let copied = io::copy(&mut archive, &mut child.stdin.take().expect("its input is a pipe"));

@@ -281,7 +281,8 @@ impl Description {
 
     /// Removes the objects that have no data yet, and lists them with everything else that the export omits.
     pub async fn note_omissions(&mut self, client: &Client) -> Result<()> {
-        let (id, notes) = (&self.project.id, &mut self.not_exported);
+        let id = &self.project.id;
+        let notes = &mut self.not_exported;
         for it in self.images.extract_if(.., |image| image.pending.is_some()) {
             notes.push(format!("image {}: it has no data", it.name));
         }
@@ -328,7 +329,8 @@ impl Description {
     /// live release's package with the newer release's settings.
     pub fn require_settled(&self) -> Result<()> {
         let Some(it) = self.apps.iter().find(|app| app.spec.next_release.is_some()) else { return Ok(()) };
-        let (name, project) = (&it.name, &self.project.name);
+        let name = &it.name;
+        let project = &self.project.name;
         Err(Error::new(Exit::Refused, "no_live_release", format!("app {name} has a release that is not live yet"))
             .remedy(format!(
                 "repeat the export when it is, or add --without app/{name}: scpctl app releases {name} --project {project}"

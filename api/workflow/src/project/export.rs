@@ -35,7 +35,8 @@ pub(crate) async fn run(request: &ProjectDump, host: &dyn Host) -> Result<Outcom
     // may still be running, with its own database user.
     let suffix = host.attempt().map(|attempt| format!("-{:08x}", attempt.operation.as_u128() as u32));
     let name = format!("{}{}", request.user, suffix.unwrap_or_default());
-    let (client, user) = (host.client().await?, DatabaseUser { name, password: new_password() });
+    let client = host.client().await?;
+    let user = DatabaseUser { name, password: new_password() };
     let change = DatabaseChange { user: Some(user.clone()), ..Default::default() };
     let database = client.change_resource::<Database>(&request.name, None, &change).await?;
     wait::ready_database(host, client, &database.id).await?;

@@ -84,7 +84,8 @@ pub fn asks_for_take_over(error: &Error) -> bool {
 impl Existing {
     fn new<T>(resource: &Resource<T>, last_app: Option<LastApp>) -> Self {
         let created_for = resource.labels.get(UNFINISHED_LABEL).cloned();
-        let (id, name) = (resource.id.clone(), resource.name.clone());
+        let id = resource.id.clone();
+        let name = resource.name.clone();
         Self { id, name, last_app, users: Vec::new(), created_for, can_be_taken: true }
     }
 

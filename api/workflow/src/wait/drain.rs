@@ -11,7 +11,8 @@ pub async fn drained(host: &dyn Host, client: &Client, id: &str) -> Result<v1::N
     until(host, "the drain", "scpctl vm list --all-projects shows what is still there", || async {
         let node = client.get_node(id).await?;
         let count = |number, what| count(to_usize(number), what);
-        let (vms, primaries) = (node.vms, node.database_primaries);
+        let vms = node.vms;
+        let primaries = node.database_primaries;
         let what =
             format!("{} still has {} and {}", node.name, count(vms, "VM"), count(primaries, "database"));
         if vms + primaries > 0 {
@@ -24,14 +25,16 @@ pub async fn drained(host: &dyn Host, client: &Client, id: &str) -> Result<v1::N
 
 /// Describes the instances and shares that a node still has, unless only the `staying` ones are left.
 fn serving(node: &v1::Node, staying: usize) -> Option<String> {
-    let (instances, shares) = (to_usize(node.app_instances), to_usize(node.shares_served));
+    let instances = to_usize(node.app_instances);
+    let shares = to_usize(node.shares_served);
     (instances + shares > staying)
         .then(|| format!("{} and {} still to move", count(instances, "app instance"), count(shares, "share")))
 }
 
 /// Names the guests that the last drain of a node had to switch off.
 pub async fn warn_of_forced_stops(host: &dyn Host, client: &Client, node: &str) -> Result<()> {
-    let (subject_kind, subject_id) = (Some("node".into()), Some(node.into()));
+    let subject_kind = Some("node".into());
+    let subject_id = Some(node.into());
     let query = v1::EventQuery {
         subject_kind,
         subject_id,

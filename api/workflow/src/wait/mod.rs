@@ -128,7 +128,8 @@ pub async fn until<T, F: Future<Output = Looked<T>>>(
     remedy: &str,
     look: impl Fn() -> F,
 ) -> Result<T> {
-    let (start, mut progress) = (Instant::now(), Progress::new(host, name.to_owned()));
+    let start = Instant::now();
+    let mut progress = Progress::new(host, name.to_owned());
     let deadline = start + host.wait_limit();
     loop {
         match look().await.map_err(Error::from) {

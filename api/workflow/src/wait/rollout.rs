@@ -104,9 +104,11 @@ fn health(app: &v1::App) -> String {
 pub async fn follow(changed: Application, host: &dyn Host) -> Result<Application> {
     let client = host.client().await?.clone().with_consistency(v1::Consistency::Linearizable);
     let is_stopped = matches!(changed.spec.phase, AppPhase::Stopped | AppPhase::Stopping);
-    let (id, release) = (changed.id.clone(), changed.spec.next_release.filter(|_| !is_stopped));
+    let id = changed.id.clone();
+    let release = changed.spec.next_release.filter(|_| !is_stopped);
     let start = Instant::now();
-    let (mut now, mut progress) = (changed, Progress::new(&id, release, host));
+    let mut now = changed;
+    let mut progress = Progress::new(&id, release, host);
     // For a persistent application, start reading the log immediately. The job that stages the release's
     // files may already have finished, and its output would be missed.
     progress.read_at = release.and(now.spec.persistent_share.as_ref()).map(|_| start);
@@ -231,8 +233,10 @@ struct Progress<'a> {
 impl<'a> Progress<'a> {
     fn new(id: &'a str, release: Option<u64>, host: &'a dyn Host) -> Self {
         let query = AppLogQuery { lines: Some(logs::LINES_MAX), release, ..AppLogQuery::default() };
-        let (tail, now) = (Tail::new(v1::App::PATH, id, query), Instant::now());
-        let (said, phases) = (String::new(), BTreeMap::new());
+        let tail = Tail::new(v1::App::PATH, id, query);
+        let now = Instant::now();
+        let said = String::new();
+        let phases = BTreeMap::new();
         Self { host, release, said, phases, tail, read_at: None, explained_at: now, placeable_at: now }
     }
 

@@ -43,7 +43,8 @@ pub struct Forget {
 }
 
 pub(super) async fn list(order: &List, app: &App) -> Result<()> {
-    let (client, services) = (app.client().await?, services(order, app).await?);
+    let client = app.client().await?;
+    let services = services(order, app).await?;
     if let Some(name) = &order.name {
         let older = beside(&services, volumes::list(name, app).await, app)?;
         if older.is_empty() && services.iter().all(|service| service.restore_points.is_empty()) {
@@ -145,7 +146,8 @@ fn point_rows(service: &ServiceBackups) -> String {
 }
 
 pub(super) async fn forget(order: &Forget, app: &App) -> Result<()> {
-    let (client, Forget { kind, name, from, yes }) = (app.client().await?, order);
+    let client = app.client().await?;
+    let Forget { kind, name, from, yes } = order;
     terminal::confirm(&format!("Delete all backups of {kind} {name}? It can then never be restored."), *yes)?;
     let request = BackupsForget {
         kind: kind.clone(),

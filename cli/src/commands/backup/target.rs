@@ -228,7 +228,8 @@ async fn add(name: &str, request: &BackupTargetSet, app: &App) -> Result<()> {
 }
 
 async fn change(order: &Change, app: &App) -> Result<()> {
-    let (client, name) = (app.slow_client().await?, &order.name);
+    let client = app.slow_client().await?;
+    let name = &order.name;
     let mut request = order.settings.request(order.login.given(order.url.as_deref(), app)?);
     request.paused = request.paused.or(order.resume.then_some(false));
     let poll = async || client.change_backup_target(name, &request).await.map(tested);
@@ -250,7 +251,8 @@ async fn finish(mut target: BackupTarget, app: &App) -> Result<BackupTarget> {
     }
     app.extend_wait(SLOW_WORK_S);
     let client = app.client().await?.clone().with_consistency(Consistency::Linearizable);
-    let (mut progress, mut advanced_at) = (Progress::new(app, name.clone()), Instant::now());
+    let mut progress = Progress::new(app, name.clone());
+    let mut advanced_at = Instant::now();
     let started_at = advanced_at;
     while target.run.requested > 0 {
         if target.run.blocked == target.run.requested && advanced_at.elapsed() >= REACHED_WITHIN {

@@ -164,10 +164,12 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
 
 async fn export(city: &str, file: &Path, moment: VaultMoment, app: &App) -> Result<()> {
     let to = moment.to.map(|to| format!(" --to {to}")).unwrap_or_default();
-    let (client, silence) = (app.client().await?, silence_max(app));
+    let client = app.client().await?;
+    let silence = silence_max(app);
     let response = timeout(silence, client.export_hosted_vault(city, moment)).await;
     let (length, chunks) = response.map_err(|_| stalled(silence))??;
-    let (mut chunks, mut header) = (std::pin::pin!(chunks), Vec::<u8>::new());
+    let mut chunks = std::pin::pin!(chunks);
+    let mut header = Vec::<u8>::new();
     write_file(file, async |part| {
         let failed = |error: std::io::Error| CliError::file(file, &error);
         let mut part = File::create(part).map_err(failed)?;
@@ -197,7 +199,8 @@ async fn export(city: &str, file: &Path, moment: VaultMoment, app: &App) -> Resu
 
 /// Shows a vault after a backup or restore was requested. With `--wait`, first waits for that backup or restore to end.
 async fn finish(vault: Vault, work: Work, app: &App) -> Result<()> {
-    let (client, partner) = (app.client().await?, vault.partner.clone());
+    let client = app.client().await?;
+    let partner = vault.partner.clone();
     let noun = if work == Work::Backup { "backup" } else { "restore" };
     if !app.global.wait {
         app.out.talk(format!("The {noun} has started. See its result: scpctl backup vault list"));

@@ -108,8 +108,9 @@ fn minutes_of(every: BackupEvery) -> u64 {
 /// Describes a schedule, as in `every day at 02:00 UTC`.
 fn rhythm(schedule: &BackupSchedule) -> String {
     const DAYS: [&str; 7] = ["Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday", "Sunday"];
-    let (day, hour, minute) =
-        (schedule.at_minute / 1440, schedule.at_minute / 60 % 24, schedule.at_minute % 60);
+    let day = schedule.at_minute / 1440;
+    let hour = schedule.at_minute / 60 % 24;
+    let minute = schedule.at_minute % 60;
     match schedule.every {
         BackupEvery::Hour => format!("every hour at :{minute:02}"),
         BackupEvery::Day => format!("every day at {hour:02}:{minute:02} UTC"),
@@ -240,7 +241,9 @@ enum Named {
 }
 
 async fn backups_named(name: &str, app: &App, named: Named) -> Result<Vec<(String, Backup)>> {
-    let (client, mut found, mut failure) = (app.client().await?, Vec::new(), None);
+    let client = app.client().await?;
+    let mut found = Vec::new();
+    let mut failure = None;
     for schedule in schedules(app, false).await? {
         match client.backups(&schedule.id).await {
             Ok(list) => {
@@ -282,8 +285,8 @@ pub(super) fn rows(found: &[Backup]) -> String {
         ["AT", "VOLUME", "SIZE", "ID", "CONSISTENCY", "ALL DISKS"],
         found.iter().map(|backup| {
             let consistency = backup.set.as_ref().map_or(SnapshotConsistency::Crash, |set| set.consistency);
-            let (consistency, all) =
-                (vm_snapshot::consistency(consistency).into(), resource::yes_no(has_all_disks(backup)));
+            let consistency = vm_snapshot::consistency(consistency).into();
+            let all = resource::yes_no(has_all_disks(backup));
             [
                 backup.at.to_string(),
                 backup.volume.name.clone(),
@@ -335,7 +338,8 @@ fn has_all_disks(backup: &Backup) -> bool {
 /// Restores the backups of all disks of a VM as a snapshot of that VM. If the VM is gone, creates an image
 /// from the boot disk and a volume from each other disk.
 async fn restore_set(schedule: &str, backup: &Backup, vm: &str, order: &Restore, app: &App) -> Result<()> {
-    let (client, name) = (app.client().await?, order.new.as_deref().unwrap_or("restored"));
+    let client = app.client().await?;
+    let name = order.new.as_deref().unwrap_or("restored");
     match client.get_vm(vm, None).await {
         _ if order.volumes => {}
         Ok(_) => {
@@ -374,7 +378,8 @@ async fn restore_one(
     order: &Restore,
     app: &App,
 ) -> Result<()> {
-    let (client, old) = (app.client().await?, &backup.volume.name);
+    let client = app.client().await?;
+    let old = &backup.volume.name;
     app.out.talk(format!("{name} will have what was in {old} at {}.", moment::shown(backup.at)));
     if (order.volumes || !backup.boots)
         && let Some(id) = fill(schedule, backup, &name, app).await?

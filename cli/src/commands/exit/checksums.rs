@@ -27,7 +27,8 @@ pub fn of_bytes(bytes: &[u8]) -> String {
 
 pub fn of_file(mut file: &File, out: Out) -> io::Result<String> {
     let bar = progress(out, file.metadata()?.len());
-    let (mut hash, mut buffer) = (Sha256::new(), vec![0; READ_BYTES]);
+    let mut hash = Sha256::new();
+    let mut buffer = vec![0; READ_BYTES];
     loop {
         let length = file.read(&mut buffer)?;
         if length == 0 {

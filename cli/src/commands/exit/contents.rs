@@ -77,7 +77,8 @@ pub async fn download(
             blocking(move || share_tar::write(&scratch, RAW, &output)).await
         }
         Item::Dump(it, inner) => {
-            let (path, user) = (files::reference(&scratch.join(OUTPUT)), dumps.user.clone());
+            let path = files::reference(&scratch.join(OUTPUT));
+            let user = dumps.user.clone();
             let request = ProjectDump { name: it.id.clone(), database: inner.into(), user, path };
             dumps.download(Request::ProjectExport(request), scratch.join(OUTPUT), app).await
         }
@@ -115,7 +116,8 @@ async fn image(image: &v1::Image, parts: &Path, to: &Path, app: &App) -> Result<
     let failed = |error: io::Error| CliError::file(parts, &error);
     if image.in_replicas {
         let mut file = Partial::open(partial::path(parts, &[&image.id])).map_err(failed)?;
-        let (client, start) = (app.client().await?, file.offset);
+        let client = app.client().await?;
+        let start = file.offset;
         let open = |offset| client.image_content(&image.id, offset);
         copies::receive(start, open, &mut |bytes| file.append(bytes).map_err(failed), app).await?;
         return file.finish(to).map_err(failed);
@@ -129,7 +131,8 @@ async fn image(image: &v1::Image, parts: &Path, to: &Path, app: &App) -> Result<
             false => Err(CliError::failed(format!("a piece of image {} arrived damaged", image.name))),
         }
     };
-    let (manifest, bar) = (piece(&image.manifest).await?, checksums::progress(app.out, image.size_bytes));
+    let manifest = piece(&image.manifest).await?;
+    let bar = checksums::progress(app.out, image.size_bytes);
     for digest in manifest.as_chunks::<32>().0.iter().skip(file.offset.div_ceil(CHUNK_BYTES) as usize) {
         file.append(&piece(&HEXLOWER.encode(digest)).await?).map_err(failed)?;
         bar.set_position(file.offset);

@@ -140,7 +140,8 @@ impl Args {
     fn resumable(&self, mut error: CliError) -> CliError {
         let without: String =
             self.without.iter().map(|omitted| format!(" --without {}", quoted(omitted))).collect();
-        let (name, dir) = (quoted(&self.name), quoted(&self.dir.to_string_lossy()));
+        let name = quoted(&self.name);
+        let dir = quoted(&self.dir.to_string_lossy());
         let direct = if self.direct { " --direct" } else { "" };
         error.why.extend(error.remedy.take());
         error.remedy(format!(
@@ -291,7 +292,8 @@ impl Directory {
 
     /// Discards the data of an interrupted export if a writer was stopped since, because the user then expects its last writes.
     fn review_earlier_data(&mut self, description: &Description, app: &App) -> Result<()> {
-        let (parts, journal) = (self.parts()?, &mut self.journal);
+        let parts = self.parts()?;
+        let journal = &mut self.journal;
         let items = description.items().into_iter();
         let changing = items.filter(|item| matches!(item, Item::Volume(_) | Item::Share(_) | Item::Dump(..)));
         let paths: BTreeSet<String> = changing.map(|item| item.path()).collect();
@@ -327,13 +329,15 @@ impl Directory {
     }
 
     fn prune_snapshots(&mut self, items: &[Item<'_>]) -> Result<()> {
-        let (missing, parts) = (self.missing(items), self.parts()?);
+        let missing = self.missing(items);
+        let parts = self.parts()?;
         self.journal.snapshots.prune(&missing, &parts);
         self.save_journal()
     }
 
     async fn download_all(&mut self, description: &Description, dumps: &Dumps, app: &App) -> Result<()> {
-        let (items, project) = (description.items(), &description.project.id);
+        let items = description.items();
+        let project = &description.project.id;
         self.remove_obsolete(&items)?;
         self.prune_snapshots(&items)?;
         let lost = self.journal.snapshots.lost(project, app).await?;
@@ -356,7 +360,8 @@ impl Directory {
         dumps: &Dumps,
         app: &App,
     ) -> Result<()> {
-        let (mut failures, mut lost) = (Vec::new(), Vec::new());
+        let mut failures = Vec::new();
+        let mut lost = Vec::new();
         for (item, number) in items.iter().zip(1..) {
             let title = format!("[{number}/{}] {}", items.len(), item.path());
             if let Some(taken_at) = self.intact_since(*item, app).await {
@@ -428,13 +433,16 @@ impl Directory {
 
     async fn intact_since(&self, item: Item<'_>, app: &App) -> Option<v1::Time> {
         let written = self.journal.files.get(&item.path()).filter(|file| file.version == item.version())?;
-        let (file, out) = (File::open(self.path.join(item.path())).ok()?, app.out);
+        let file = File::open(self.path.join(item.path())).ok()?;
+        let out = app.out;
         let sha256 = blocking(move || checksums::of_file(&file, out)).await.ok()?;
         (sha256 == written.sha256).then_some(written.taken_at)
     }
 
     async fn download(&mut self, item: Item<'_>, dumps: &Dumps, app: &App) -> Result<()> {
-        let (scratch, parts, out) = (self.scratch()?, self.parts()?, app.out);
+        let scratch = self.scratch()?;
+        let parts = self.parts()?;
+        let out = app.out;
         let snapshot = self.journal.snapshots.of(item).cloned();
         let taken_at =
             snapshot.as_ref().map_or_else(|| v1::Time(Timestamp(now_ms())), |snapshot| snapshot.taken_at);

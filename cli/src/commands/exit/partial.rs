@@ -154,7 +154,8 @@ impl Snapshots {
             }
             Err(error) => return Err(error.into()),
         };
-        let (interrupted, mut pause) = (self.operation.replace(id.clone()), None);
+        let interrupted = self.operation.replace(id.clone());
+        let mut pause = None;
         let download = loop {
             sleep(*pause.insert(READY_POLL.after(pause))).await;
             let download = running(client.renew_export_download(project, &id).await?)?;
@@ -245,7 +246,8 @@ pub async fn renew(project: &str, operation: Option<String>, app: &App) -> Resul
 pub async fn download(volume: &str, snapshot: &str, dir: &Path, to: &Path, app: &App) -> Result<()> {
     let failed = |error: io::Error| CliError::file(dir, &error);
     let mut file = Partial::open(path(dir, &[snapshot, volume])).map_err(failed)?;
-    let (client, start) = (app.client().await?, file.offset);
+    let client = app.client().await?;
+    let start = file.offset;
     let open = |offset| client.read_export_snapshot(volume, snapshot, offset);
     let received = copies::receive(start, open, &mut |bytes| file.append(bytes).map_err(failed), app).await;
     match received {

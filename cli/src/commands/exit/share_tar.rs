@@ -35,7 +35,8 @@ pub fn write(scratch: &Path, disk: &str, output: &File) -> Result<()> {
         let error = CliError::failed("debugfs cannot read all files of the share");
         return Err(errors.into_iter().fold(error, CliError::because));
     }
-    let (root, mut archive) = (scratch.join(EXPORTED), tar::Builder::new(BufWriter::new(output)));
+    let root = scratch.join(EXPORTED);
+    let mut archive = tar::Builder::new(BufWriter::new(output));
     let written = fs::remove_file(scratch.join(disk))
         .and_then(|()| append_tree(&mut archive, &root))
         .and_then(|()| archive.into_inner()?.flush());
@@ -47,7 +48,8 @@ fn append_tree(archive: &mut tar::Builder<impl Write>, root: &Path) -> io::Resul
     let mut pending = vec![root.to_owned()];
     while let Some(path) = pending.pop() {
         let name = path.strip_prefix(root).expect("it was found below the root");
-        let (metadata, mut header) = (fs::symlink_metadata(&path)?, Header::new_gnu());
+        let metadata = fs::symlink_metadata(&path)?;
+        let mut header = Header::new_gnu();
         header.set_metadata(&metadata);
         header.set_uid(0);
         header.set_gid(0);

@@ -156,7 +156,8 @@ impl Writer<'_> {
             self.resource(NETWORK, &network.name, body.maybe("port_security_enabled", port_security));
         }
         for it in description.subnets.iter().filter(|subnet| description.has_network(&subnet.spec.network)) {
-            let (settings, is_ipv6) = (&it.spec.settings, it.spec.range.contains(':'));
+            let settings = &it.spec.settings;
+            let is_ipv6 = it.spec.range.contains(':');
             let has_gateway = settings.default_route != Some(false) && !it.spec.gateway.is_empty();
             let pools = settings.pools.iter().flatten().filter_map(|pool| pool.split_once('-'));
             let pools = pools.map(|(start, end)| Body::default().text("start", start).text("end", end));
@@ -219,8 +220,8 @@ impl Writer<'_> {
         for (rule, number) in it.spec.all_rules.iter().zip(1..) {
             let (protocol, range) = rule.allow.split_once(':').unwrap_or((&rule.allow, ""));
             let (first, last) = range.split_once(['-', '/']).unzip();
-            let (first, last) =
-                (first.unwrap_or(range).parse::<u16>().ok(), last.and_then(|text| text.parse::<u16>().ok()));
+            let first = first.unwrap_or(range).parse::<u16>().ok();
+            let last = last.and_then(|text| text.parse::<u16>().ok());
             let (protocol, first, last) = match protocol {
                 "any" => (None, None, None),
                 "ip" => (Some(range), None, None),
@@ -245,7 +246,8 @@ impl Writer<'_> {
     }
 
     fn port(&mut self, it: &Resource<v1::Port>) {
-        let (port, subnets) = (&it.spec, &self.description.subnets);
+        let port = &it.spec;
+        let subnets = &self.description.subnets;
         let fixed = port.addresses.iter().filter_map(|address| {
             let has_it = |range: &str| {
                 let range = range.parse::<scp_model::network::IpRange>().ok();
@@ -303,7 +305,8 @@ impl Writer<'_> {
         for volume in &description.volumes {
             let vm =
                 volume.spec.vm.as_ref().and_then(|vm| description.vms.iter().find(|other| other.id == vm.id));
-            let (image, hardware) = (format!("volume-{}", volume.name), vm.map(|vm| vm.hardware.clone()));
+            let image = format!("volume-{}", volume.name);
+            let hardware = vm.map(|vm| vm.hardware.clone());
             self.image(&image, &image, Item::Volume(volume), hardware.unwrap_or_default());
             let body = Body::named(&volume.name).set("size", volume.spec.size_mib.div_ceil(1024));
             self.resource(VOLUME, &volume.name, body.set("image_id", id(IMAGE, &image)));
@@ -340,7 +343,8 @@ impl Writer<'_> {
                 .server_groups
                 .iter()
                 .find(|group| group.spec.members.iter().any(|member| member.id == vm.id));
-            let (flavor, v1::Resources { vcpus, memory_mib, .. }) = (string(&vm.flavor), vm.resources);
+            let flavor = string(&vm.flavor);
+            let v1::Resources { vcpus, memory_mib, .. } = vm.resources;
             let body = Body::named(&vm.name)
                 .set(
                     "flavor_name",

@@ -87,7 +87,8 @@ fn open(dir: &Path, name: &str) -> Result<File> {
 }
 
 fn text(dir: &Path, name: &str) -> Result<String> {
-    let (file, mut text) = (open(dir, name)?, String::new());
+    let file = open(dir, name)?;
+    let mut text = String::new();
     if file.metadata().is_ok_and(|metadata| metadata.len() > TEXT_BYTES_MAX) {
         return Err(refused(name, format!("it has more than {}", bytes(TEXT_BYTES_MAX))));
     }

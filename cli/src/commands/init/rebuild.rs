@@ -28,14 +28,16 @@ pub(super) enum Source {
 impl Source {
     /// Returns `None` if `path` is not a backup target, but a file or pipe with a backup of only the city's state.
     pub(super) fn of(path: &Path) -> Result<Option<Self>> {
-        let (text, failed) = (path.to_string_lossy(), |error: io::Error| CliError::file(path, &error));
+        let text = path.to_string_lossy();
+        let failed = |error: io::Error| CliError::file(path, &error);
         if path.is_dir() {
             let folder =
                 if path.is_absolute() { path.to_owned() } else { path.canonicalize().map_err(failed)? };
             return Ok(Some(Self::Url(folder.display().to_string())));
         }
         if path.is_file() {
-            let (file, mut header) = (File::open(path).map_err(failed)?, [0; EXPORT_HEADER.len()]);
+            let file = File::open(path).map_err(failed)?;
+            let mut header = [0; EXPORT_HEADER.len()];
             let is_export = file.read_exact_at(&mut header, 0).is_ok() && header == EXPORT_HEADER.as_bytes();
             return Ok(is_export.then_some(Self::Export(file)));
         }

@@ -253,7 +253,8 @@ pub async fn of_project(project: Option<&Reference>, app: &App) -> Result<Vec<Re
 
 /// Waits until ACME has issued the certificate, or has failed.
 pub async fn issued(set: &Resource<Certificate>, app: &App) -> Result<Resource<Certificate>> {
-    let (client, host) = (app.client().await?, &set.spec.host);
+    let client = app.client().await?;
+    let host = &set.spec.host;
     let remedy = format!("scpctl certificate show {}", set.name);
     let found = wait::until(app, &format!("the certificate of {host}"), &remedy, async || {
         let found = client.get_resource::<Certificate>(&set.id, None).await?;

@@ -98,7 +98,8 @@ pub(crate) async fn download(
     let (length, contents) = request.await.map_err(|_| stalled(silence_max))??;
     let bar = if app.out.animated() { bar(length) } else { ProgressBar::hidden() };
     let to = create(path).map_err(failed)?;
-    let (mut contents, mut at) = (pin!(contents), 0);
+    let mut contents = pin!(contents);
+    let mut at = 0;
     while let Some(piece) = timeout(silence_max, contents.next()).await.map_err(|_| stalled(silence_max))? {
         let piece = piece?;
         write(&to, at, &piece).map_err(failed)?;
@@ -126,12 +127,14 @@ where
     S: Stream<Item = std::result::Result<B, ClientError>>,
     B: AsRef<[u8]>,
 {
-    let (bar, mut received_at) = (progress(app.out, 0), Instant::now());
+    let bar = progress(app.out, 0);
+    let mut received_at = Instant::now();
     let silent = || stalled(silence_max(app));
     loop {
         let rest = async {
             let (length, pieces) = timeout(RECONNECT_AFTER, open(offset)).await.map_err(|_| silent())??;
-            let (end, mut pieces) = (offset + length, pin!(pieces));
+            let end = offset + length;
+            let mut pieces = pin!(pieces);
             bar.set_length(end);
             while let Some(piece) = timeout(RECONNECT_AFTER, pieces.next()).await.map_err(|_| silent())? {
                 let piece = piece?;

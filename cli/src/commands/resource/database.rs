@@ -237,7 +237,8 @@ struct Created {
 }
 
 async fn change(name: &str, change: DatabaseChange, app: &App) -> Result<()> {
-    let (client, project) = (app.client().await?, app.within(name));
+    let client = app.client().await?;
+    let project = app.within(name);
     let changed = client.change_resource::<Database>(name, project.as_deref(), &change).await?;
     let restarts = change.restart.is_some() || change.memory_mib.is_some() || change.vcpus.is_some();
     let changed = match app.global.wait {
@@ -263,7 +264,8 @@ async fn logs(name: &str, server: Option<&str>, app: &App) -> Result<()> {
 }
 
 async fn switch_over(name: &str, app: &App) -> Result<()> {
-    let (client, id) = (app.client().await?, find(name, app).await?.id);
+    let client = app.client().await?;
+    let id = find(name, app).await?.id;
     // Wait for starting replicas before the switchover. Commits on a new primary may be waiting for a
     // replica, and a switchover would close those clients' sessions.
     let database = wait::until(app, "the switchover", &format!("scpctl db show {id}"), async || {
@@ -358,7 +360,9 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             backups::restore(name, *to, *aside, new.as_deref(), *storage, *members, app).await
         }
         Command::Connect { name, user, database, listen, arguments } => {
-            let (user, database, project) = (user.clone(), database.clone(), app.within(name));
+            let user = user.clone();
+            let database = database.clone();
+            let project = app.within(name);
             let login = DatabaseLogin { name: name.clone(), project, database, user, password: None };
             connect::run(login, *listen, arguments, app).await
         }

@@ -89,7 +89,8 @@ pub async fn create(order: &Create, app: &App) -> Result<()> {
     let client = app.client().await?;
     let mut made = client.create_resource::<IscsiExport>(&create).await?;
     if app.global.wait {
-        let (id, remedy) = (made.id, format!("scpctl volume explain {}", create.volume));
+        let id = made.id;
+        let remedy = format!("scpctl volume explain {}", create.volume);
         made = wait::until(app, "the iSCSI export", &remedy, async || {
             let export = client.get_resource::<IscsiExport>(&id, None).await?;
             let is_served = export.spec.served_by.is_some();

@@ -219,13 +219,16 @@ impl Shown for LoadBalancer {
 }
 
 fn timing(monitor: &HealthMonitor) -> Option<String> {
-    let (interval, timeout, rise, fall) =
-        (monitor.interval_s?, monitor.timeout_s?, monitor.rise?, monitor.fall?);
+    let interval = monitor.interval_s?;
+    let timeout = monitor.timeout_s?;
+    let rise = monitor.rise?;
+    let fall = monitor.fall?;
     Some(format!("every {interval} s, timeout {timeout} s, rise {rise}, fall {fall}"))
 }
 
 pub async fn run(command: &Command, app: &App) -> Result<()> {
-    let (client, none) = (app.client().await?, LoadBalancerChange::default());
+    let client = app.client().await?;
+    let none = LoadBalancerChange::default();
     let (name, change) = match command {
         Command::Create { name, tcp, port, network, member, options } => {
             let order = LoadBalancerCreate {

@@ -147,7 +147,9 @@ async fn delete<T: Shown>(app: &App, names: &[String], options: deletion::Option
     let mut deletions = Vec::new();
     if let Some(loss) = T::LOSS {
         let targets = found.iter().filter_map(|resource| {
-            let (id, name, is_protected) = (&resource.id, &resource.name, resource.protected);
+            let id = &resource.id;
+            let name = &resource.name;
+            let is_protected = resource.protected;
             Some(Target {
                 id,
                 name,

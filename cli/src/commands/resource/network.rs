@@ -177,7 +177,9 @@ fn judged(trace: &NetworkTrace) -> String {
 
 /// Creates the network with all its ranges, or nothing at all.
 async fn create(app: &App, wanted: &Create) -> Result<()> {
-    let (name, ranges, router) = (wanted.name.as_str(), &wanted.range, wanted.router.as_deref());
+    let name = wanted.name.as_str();
+    let ranges = &wanted.range;
+    let router = wanted.router.as_deref();
     let client = app.client().await?;
     let project = app.project();
     let order = NetworkCreate {

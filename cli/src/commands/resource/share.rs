@@ -203,7 +203,8 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             app.out.data(&copies::snapshot(app, share, name).await?, image::show)
         }
         Command::Revert { share, snapshot, force, purge, yes } => {
-            let (volume, snapshot) = (share.clone(), snapshot.clone());
+            let volume = share.clone();
+            let snapshot = snapshot.clone();
             volume::run(
                 &volume::Command::Revert { volume, snapshot, force: *force, purge: *purge, yes: *yes },
                 app,
@@ -214,8 +215,9 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
 }
 
 async fn create(args: &Create, app: &App) -> Result<()> {
-    let (client, name, size_mib) =
-        (app.client().await?, &args.name, args.size.map(|size| size.mib_with_warning(app.out)));
+    let client = app.client().await?;
+    let name = &args.name;
+    let size_mib = args.size.map(|size| size.mib_with_warning(app.out));
     let mut made: Resource<Volume> = if args.from_volume.as_ref() == Some(name) {
         if args.network.is_some() || args.protect || args.unencrypted {
             return Err(CliError::usage(

@@ -307,7 +307,8 @@ async fn clone(app: &App, volume: &str, name: &str, vm: Option<String>) -> Resul
 }
 
 async fn encrypt(app: &App, volume: &str) -> Result<()> {
-    let (client, change) = (app.client().await?, VolumeChange { encrypt: true, ..VolumeChange::default() });
+    let client = app.client().await?;
+    let change = VolumeChange { encrypt: true, ..VolumeChange::default() };
     let mut changed =
         client.change_resource::<Volume>(volume, app.within(volume).as_deref(), &change).await?;
     if app.global.wait {

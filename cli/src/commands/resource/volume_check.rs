@@ -121,7 +121,8 @@ fn is_clone(volume: &Volume) -> bool {
 
 /// Fails unless the in-sync replicas have the same contents. Returns false if release 0.3 prevents the comparison.
 async fn compare(app: &App, name: &str, id: &str) -> Result<bool> {
-    let (client, mut next) = (app.client().await?, Some(0));
+    let client = app.client().await?;
+    let mut next = Some(0);
     while let Some(offset) = next {
         let step = match client.compare_replicas(id, offset).await {
             Ok(step) if step.skipped => return Ok(false),
@@ -146,7 +147,8 @@ async fn compare(app: &App, name: &str, id: &str) -> Result<bool> {
 
 pub(super) async fn zero_damaged(app: &App, name: &str, yes: bool) -> Result<()> {
     terminal::confirm(&format!("Replace the damaged blocks of volume {name} with zeros?"), yes)?;
-    let (client, mut zeroed) = (app.client().await?, ZeroedBlocks::default());
+    let client = app.client().await?;
+    let mut zeroed = ZeroedBlocks::default();
     // Defer any error, so that the blocks zeroed before it are still printed.
     let result = loop {
         match client.zero_damaged_blocks(name, app.within(name).as_deref()).await {

@@ -129,7 +129,8 @@ fn report(args: &Files, origin: &FilesOrigin, saved: &Saved, local: &str, app: &
         // another application.
         let is_plain = app.global.project.is_none() && args.name == origin.name;
         let name = if is_plain { &origin.name } else { &origin.id };
-        let (local, path) = (quoted(local), quoted(&args.path));
+        let local = quoted(local);
+        let path = quoted(&args.path);
         app.out.talk(format!(
             "To put it back (--force replaces files): scpctl app files put {name} {local} {path}"
         ));

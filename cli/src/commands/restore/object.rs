@@ -58,7 +58,8 @@ pub(super) async fn restore(kind: &str, args: &Restore, app: &App) -> Result<()>
 
 pub(crate) async fn prove(args: &Prove, app: &App) -> Result<()> {
     let Prove { kind, saved } = args;
-    let (name, from) = (saved.name.clone(), saved.from.clone());
+    let name = saved.name.clone();
+    let from = saved.from.clone();
     let request = BackupProve { kind: kind.clone(), project: app.within(&name), name, from };
     saved.follow(app.client().await?.prove_backup(&request).await?, "Proved the backup of", app).await
 }
@@ -71,7 +72,8 @@ impl Saved {
         let ended = operation::follow_through_outages(started, app).await?;
         let restored: BackupRestored = workflow::result(ended.report.result)?;
         app.out.data(&restored, |restored| {
-            let (at, took) = (shown(restored.at), duration_ms(restored.duration_ms));
+            let at = shown(restored.at);
+            let took = duration_ms(restored.duration_ms);
             let latest = restored.latest_at.map(|at| format!(" to {}", shown(at))).unwrap_or_default();
             format!(
                 "{done} {} {} as of {at}{latest} from {}, in {took}.\n",

@@ -95,7 +95,8 @@ impl FromStr for Schedule {
 }
 
 fn field(text: &str, what: &str, range: RangeInclusive<u8>, names: &[&str]) -> Result<u64, String> {
-    let (least, most) = (*range.start(), *range.end());
+    let least = *range.start();
+    let most = *range.end();
     let wrong = || {
         format!("{text:?} is no valid {what}: use *, numbers from {least} to {most}, ranges, lists and steps")
     };
@@ -145,8 +146,8 @@ impl Schedule {
         let seconds = i64::try_from(at.0 / 1000).unwrap_or(i64::MAX);
         let Ok(at) = time::OffsetDateTime::from_unix_timestamp(seconds) else { return false };
         let has = |bits: u64, value: u8| bits >> value & 1 == 1;
-        let (day, weekday) =
-            (has(self.days, at.day()), has(self.weekdays, at.weekday().number_days_from_sunday()));
+        let day = has(self.days, at.day());
+        let weekday = has(self.weekdays, at.weekday().number_days_from_sunday());
         has(self.minutes, at.minute())
             && has(self.hours, at.hour())
             && has(self.months, at.month().into())

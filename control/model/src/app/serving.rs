@@ -135,8 +135,11 @@ pub fn name_pattern() -> String {
     fn any<'a>(lists: impl IntoIterator<Item = &'a str>) -> String {
         lists.into_iter().flat_map(words).collect::<Vec<_>>().join("|").replace('.', r"\.")
     }
-    let (extensions, names) = (any(LIST.map(|it| it.1)), any(LIST.map(|it| it.2)));
-    let (endings, copies, public) = (any([ENDINGS]), any([COPIES_OF_CODE]), any([WELL_KNOWN]));
+    let extensions = any(LIST.map(|it| it.1));
+    let names = any(LIST.map(|it| it.2));
+    let endings = any([ENDINGS]);
+    let copies = any([COPIES_OF_CODE]);
+    let public = any([WELL_KNOWN]);
     let by_end =
         format!(r"\.(?:{extensions})(?:[.-](?:{endings}|[0-9]+))*|\.php[._-](?:{copies}|[0-9]+)|[~\x23]");
     format!(r"(?is:(?:.*/)?(?:(?!{public}(?:/|$))\..*|{names}|[^/]*(?:{by_end})))")

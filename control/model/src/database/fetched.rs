@@ -33,8 +33,10 @@ pub struct FetchedFiles {
 
 impl FetchedFiles {
     pub fn source(self) -> Restore {
-        let (secret, encryption) = (Digest([0; 32]), Encryption::Wrapped(self.secret));
-        let (period, at_least) = (Period::default(), Timestamp(0));
+        let secret = Digest([0; 32]);
+        let encryption = Encryption::Wrapped(self.secret);
+        let period = Period::default();
+        let at_least = Timestamp(0);
         Restore { of: self.id, secret, to: self.to, aside: None, encryption, period, at_least }
     }
 }

@@ -238,7 +238,8 @@ pub fn protocol(text: &str) -> Result<Protocol, String> {
             let port = text.trim().parse::<u16>().ok().filter(|port| *port > 0);
             port.ok_or_else(|| format!("{text:?} is not a port: 1 to 65535, or a range as 8000-8010"))
         };
-        let (first, last) = (port(first)?, port(last)?);
+        let first = port(first)?;
+        let last = port(last)?;
         if first > last {
             return Err(format!("the range {first}-{last} ends before it begins"));
         }

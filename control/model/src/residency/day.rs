@@ -51,14 +51,18 @@ impl FromStr for Day {
             part.len() == digits && part.bytes().all(|byte| byte.is_ascii_digit())
         };
         let mut parts = text.splitn(3, '-');
-        let (year, month, day) = (parts.next(), parts.next(), parts.next());
+        let year = parts.next();
+        let month = parts.next();
+        let day = parts.next();
         let (Some(year), Some(month), Some(day)) = (year, month, day) else {
             return Err(ResidencyError::Day);
         };
         if !is_digits(year, 4) || !is_digits(month, 2) || !is_digits(day, 2) {
             return Err(ResidencyError::Day);
         }
-        let (year, month, day) = (year.parse().ok(), month.parse().ok(), day.parse().ok());
+        let year = year.parse().ok();
+        let month = month.parse().ok();
+        let day = day.parse().ok();
         let day = year.zip(month).zip(day).and_then(|((year, month), day)| Self::new(year, month, day));
         day.ok_or(ResidencyError::Day)
     }

@@ -19,7 +19,8 @@ const EXPORT_KEPT_MS: u64 = 24 * 60 * MINUTE_MS;
 const DISKS_KEPT_MS: u64 = 24 * 60 * MINUTE_MS;
 
 pub(super) fn abandoned_disks(round: &Round<'_>) -> Vec<Command> {
-    let (state, is_recent) = (round.state, |at| round.view.now.since_ms(at) < DISKS_KEPT_MS);
+    let state = round.state;
+    let is_recent = |at| round.view.now.since_ms(at) < DISKS_KEPT_MS;
     let is_upload = |image: &&Image| {
         let labels = state.tenancy.labels.get(&Subject::Image(image.id));
         labels
@@ -57,7 +58,8 @@ pub(super) fn unused_archives(round: &Round<'_>) -> Vec<Command> {
 /// is being downloaded, and at least as long as an unused upload.
 fn keeps_files(round: &Round<'_>, operation: &Operation) -> bool {
     let Some(ended_at) = operation.ended_at else { return true };
-    let (work, age_ms) = (&operation.work, round.view.now.since_ms(ended_at));
+    let work = &operation.work;
+    let age_ms = round.view.now.since_ms(ended_at);
     if !work.is(OperationKind::ProjectExport) {
         return age_ms < EXPORT_KEPT_MS;
     }

@@ -95,7 +95,8 @@ impl<'a> Plan<'_, 'a> {
 
     /// Whether a release with a database or a share is unhealthy on several nodes, and healthy on none.
     fn has_common_fault(&self, release: u64) -> bool {
-        let (web, release) = (self.web_of(Some(release)), self.app.status.releases.get(&release));
+        let web = self.web_of(Some(release));
+        let release = self.app.status.releases.get(&release);
         release.is_some_and(|release| release.template.has_services())
             && web.iter().all(|(_, instance)| !instance.is_healthy())
             && web.iter().any(|(_, instance)| instance.node != web[0].1.node)

@@ -70,7 +70,8 @@ impl<'r, 'a> Resident<'r, 'a> {
 }
 
 fn can_move_to(round: &Round<'_>, app: AppRecord<'_>, template: &Template, node: &Node) -> bool {
-    let (state, needs) = (round.state, takes_of_instance(template, Job::Web(0)));
+    let state = round.state;
+    let needs = takes_of_instance(template, Job::Web(0));
     let room = Room::of(state, node);
     feasibility::obstacle_of_instance(state, app.resource.id, &template.program, needs, node, room).is_none()
 }
@@ -98,7 +99,8 @@ impl<'a> Plan<'_, 'a> {
 
     /// Whether an evicted instance may still use the files that a release needs.
     fn awaits_files(&self, release: u64) -> bool {
-        let (state, share) = (self.round.state, self.template(release).and_then(Template::local_share));
+        let state = self.round.state;
+        let share = self.template(release).and_then(Template::local_share);
         let is_fenced = |eviction: &Eviction| {
             self.is_stuck(eviction)
                 && share.is_some_and(|share| state.server_of(share) != Some(eviction.node))
@@ -204,7 +206,8 @@ impl<'a> Plan<'_, 'a> {
         else {
             return self.may_start(live).then(|| self.place(board, live, Job::Web(0)))?;
         };
-        let (state, template) = (self.round.state, self.template(live)?);
+        let state = self.round.state;
+        let template = self.template(live)?;
         let node = state.nodes.get(&instance.node).filter(|node| node.is_up())?;
         let is_leaving = self.must_leave(epoch, instance) || self.round.must_leave(Unit::Head(share), node);
         let must_stop = state.server_of(share) != Some(node.id)

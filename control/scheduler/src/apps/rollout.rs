@@ -49,7 +49,8 @@ impl<'a> Plan<'_, 'a> {
 
     /// Fails a release that no node has been able to take for too long. Time without a leader does not count.
     pub(super) fn fail_if_overdue(&self, board: &Board<'a>, number: u64, job: Job) -> Option<AppStep> {
-        let (state, release) = (self.round.state, self.app.status.releases.get(&number)?);
+        let state = self.round.state;
+        let release = self.app.status.releases.get(&number)?;
         if self.instances().any(|(_, instance)| instance.release == number)
             || state.is_held_by_restore(Subject::Resource(self.app.resource.key()))
         {
@@ -78,7 +79,8 @@ impl<'a> Plan<'_, 'a> {
             None => format!("{} does not answer", slot.node.profile.name),
         };
         let causes: Vec<String> = board.slots.iter().take(CAUSES_MAX).map(cause).collect();
-        let (label, causes) = (job.label(), causes.join("; "));
+        let label = job.label();
+        let causes = causes.join("; ");
         let why =
             format!("no node could take its instance {label} for {PLACEMENT_MINUTES_MAX} minutes: {causes}");
         Some(AppStep::FailRollout { why })
@@ -86,7 +88,8 @@ impl<'a> Plan<'_, 'a> {
 
     fn switch_over(&self, board: &mut Board<'a>, number: u64) -> Option<AppStep> {
         let status = self.app.status;
-        let (new, old) = (self.web_of(Some(number)), self.web_of(status.live));
+        let new = self.web_of(Some(number));
+        let old = self.web_of(status.live);
         if new.len() < usize::from(status.wanted)
             && let Some(step) = self.place(board, number, self.next_web(number))
         {

@@ -72,7 +72,8 @@ impl Effect for RecordAttempt {
 
 impl Effect for CountersignAudit {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
-        let (state, key) = (&*change.state, ResourceKey { kind: Kind::Treaty, id: self.treaty });
+        let state = &*change.state;
+        let key = ResourceKey { kind: Kind::Treaty, id: self.treaty };
         if !state.resources.contains_key(&key) {
             return Err(Rejection::NotFound { subject: Subject::Resource(key) });
         }

@@ -30,7 +30,9 @@ use crate::{
 
 impl Effect for CreateApiToken {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
-        let (id, user, now) = (self.id, self.user, change.now());
+        let id = self.id;
+        let user = self.user;
+        let now = change.now();
         let subject = Subject::ApiToken(id);
         if let Some(token) = change.state.tenancy.api_tokens.get(&id) {
             let same = token.user == user

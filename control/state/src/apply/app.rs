@@ -94,7 +94,8 @@ impl Change<'_> {
 
     /// Handles a new application, or a change of its spec.
     pub(super) fn change_app(&mut self, id: ResourceId) {
-        let (app, now) = (self.state.spec_of::<App>(id).expect(KNOWN).clone(), self.now());
+        let app = self.state.spec_of::<App>(id).expect(KNOWN).clone();
+        let now = self.now();
         self.resume_events(&app.template);
         let status = self.app_status(id);
         status.wanted = status.wanted.clamp(app.scale.min, app.scale.max);
@@ -128,7 +129,8 @@ impl Change<'_> {
     }
 
     fn create_release(&mut self, id: ResourceId, template: Template) {
-        let (root, created_at) = (self.state.archive_for(&template.program), self.now());
+        let root = self.state.archive_for(&template.program);
+        let created_at = self.now();
         let status = self.app_status(id);
         if let Some(release) = status.next.take().and_then(|next| status.releases.get_mut(&next)) {
             release.phase = ReleasePhase::Cancelled;
@@ -214,7 +216,8 @@ impl Change<'_> {
         is_terminal: bool,
         service: Option<Name>,
     ) {
-        let (phase, created_at) = (TaskPhase::Pending, self.now());
+        let phase = TaskPhase::Pending;
+        let created_at = self.now();
         let tasks = &mut self.app_status(app).tasks;
         let number = tasks.keys().next_back().map_or(1, |last| last + 1);
         let is_cron = cron.is_some();

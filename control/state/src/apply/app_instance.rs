@@ -27,7 +27,8 @@ impl Change<'_> {
     /// Places an instance, with this command's index as its epoch. An instance that gets no port has failed,
     /// and reports why.
     pub(super) fn place_instance(&mut self, app: ResourceId, number: u64, job: Job, node: NodeId) {
-        let (key, now) = (InstanceKey { app, epoch: Epoch(self.index) }, self.now());
+        let key = InstanceKey { app, epoch: Epoch(self.index) };
+        let now = self.now();
         let port = self.without_events(|change| change.whole(|change| change.make_port(key, job)));
         let root = self.select_root(app, number, node);
         let is_guarded = matches!(job, Job::Web(_)) && self.state.level >= Level::FIFTH;
@@ -142,14 +143,16 @@ impl Change<'_> {
 
     fn fail_instance(&mut self, key: InstanceKey, why: &str, exit_code: Option<i32>) {
         let Some(Instance { node, job, release, .. }) = self.state.instance(key).cloned() else { return };
-        let (why, now) = (clipped(why, MESSAGE_BYTES_MAX), self.now());
+        let why = clipped(why, MESSAGE_BYTES_MAX);
+        let now = self.now();
         let status = self.app_status(key.app);
         if matches!(job, Job::Web(_)) && status.live == Some(release) {
             // Keep the failed instance's record; the scheduler replaces it after a backoff.
             let count = status.failures.as_ref().map_or(1, |failures| failures.count.saturating_add(1));
             status.failures = Some(Failures { count, node, why: why.clone() });
             let instance = status.instances.get_mut(&key.epoch).expect(KNOWN);
-            (instance.run, instance.since) = (InstanceRun::Failed { why: why.clone(), exit_code }, now);
+            instance.run = InstanceRun::Failed { why: why.clone(), exit_code };
+            instance.since = now;
             return self.app_event(key.app, AppEvent::InstanceFailed { job, node, why });
         }
         self.remove_instance(key);

@@ -31,11 +31,13 @@ use crate::{
 
 impl Effect for StepApp {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
-        let (id, state) = (self.app, &*change.state);
+        let id = self.app;
+        let state = &*change.state;
         let app = state.app(id).filter(|app| !app.resource.is_trashed() && app.status.revision == self.basis);
         let app = app.ok_or_else(|| stale("the application has changed meanwhile"))?;
         check(state, app, &self.step)?;
-        let (key, now) = (|epoch: Epoch| InstanceKey { app: id, epoch }, change.now());
+        let key = |epoch: Epoch| InstanceKey { app: id, epoch };
+        let now = change.now();
         match &self.step {
             AppStep::Place { release, job, node } => change.place_instance(id, *release, *job, *node),
             AppStep::Drain(epoch) => {
@@ -52,7 +54,8 @@ impl Effect for StepApp {
             AppStep::Promote => promote(change, id),
             AppStep::Scale(instances) => {
                 let status = change.app_status(id);
-                (status.wanted, status.scaled_at) = (*instances, now);
+                status.wanted = *instances;
+                status.scaled_at = now;
                 change.app_event(id, AppEvent::Scaled { instances: *instances });
             }
             AppStep::RunCron { job, due } => run_cron(change, self, job, *due),
@@ -147,7 +150,8 @@ pub(super) fn promote(change: &mut Change<'_>, app: ResourceId) {
         former.phase = ReleasePhase::Retired;
     }
     status.releases.get_mut(&release).expect(KNOWN).phase = ReleasePhase::Live;
-    (status.failures, status.scaled_at) = (None, now);
+    status.failures = None;
+    status.scaled_at = now;
     for old in
         status.instances.values_mut().filter(|instance| instance.is_web() && instance.release != release)
     {

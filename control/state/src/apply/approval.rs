@@ -114,7 +114,8 @@ impl Change<'_> {
 
 impl Effect for SetTwoPersonRule {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
-        let (state, Self { project, approvers }) = (&mut *change.state, self);
+        let state = &mut *change.state;
+        let Self { project, approvers } = self;
         state.may_have_rule(*project)?;
         at_most("approvers of one rule", approvers.len(), APPROVERS_MAX)?;
         if (1..AGREEMENTS).contains(&approvers.len()) {
@@ -148,7 +149,8 @@ impl Effect for SetTwoPersonRule {
 
 impl Effect for RequestApproval {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
-        let (need, now) = (&self.need, change.now());
+        let need = &self.need;
+        let now = change.now();
         change.state.may_have_rule(need.project)?;
         if change.state.two_person_rule(need.project).map(|(rule, _)| rule) != Some(need.rule) {
             return Err(invalid("project", "has no two-person rule, so nothing needs approval"));
@@ -179,7 +181,9 @@ impl Effect for RequestApproval {
             expires_at: valid_from.map_or(now.plus_ms(REQUEST_MS), |from| from.plus_ms(REQUEST_MS)),
             is_emergency: false,
         })?;
-        let (number, what, messages) = (change.index, need.what.clone(), need.messages.clone());
+        let number = change.index;
+        let what = need.what.clone();
+        let messages = need.messages.clone();
         change.approval_event(need.project, ApprovalEvent::Requested { number, what, messages });
         Ok(())
     }
@@ -187,7 +191,8 @@ impl Effect for RequestApproval {
 
 impl Effect for DecideApproval {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
-        let (Self { number, project, agrees }, now) = (*self, change.now());
+        let Self { number, project, agrees } = *self;
+        let now = change.now();
         let known = change.state.tenancy.approvals.get(&number);
         let known = known.filter(|approval| approval.is_listed(now) && approval.need.project == project);
         let mut approval = known
@@ -240,7 +245,9 @@ impl Effect for DecideApproval {
 
 impl Effect for OpenEmergencyAccess {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
-        let (state, now, user) = (&*change.state, change.now(), requester(change.actor));
+        let state = &*change.state;
+        let now = change.now();
+        let user = requester(change.actor);
         state.known_project(self.project)?;
         let is_admin = |user| {
             state.tenancy.users.get(&user).is_some_and(|user| user.city_roles.contains(&CityRole::Admin))
@@ -255,7 +262,8 @@ impl Effect for OpenEmergencyAccess {
         if !(1..=ACCESS_MS / 1000).contains(&self.duration_s) {
             return Err(invalid("duration_s", format!("is 1 to {} seconds (4 hours)", ACCESS_MS / 1000)));
         }
-        let (reason, until) = (self.reason.trim().to_owned(), now.plus_ms(self.duration_s * 1000));
+        let reason = self.reason.trim().to_owned();
+        let until = now.plus_ms(self.duration_s * 1000);
         change.add_approval(Approval {
             need,
             requester: user,
@@ -266,7 +274,8 @@ impl Effect for OpenEmergencyAccess {
             expires_at: until,
             is_emergency: true,
         })?;
-        let (number, who) = (change.index, change.actor_name());
+        let number = change.index;
+        let who = change.actor_name();
         change.approval_event(
             Some(self.project),
             ApprovalEvent::EmergencyAccess { number, who, reason, until },

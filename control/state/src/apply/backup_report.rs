@@ -32,7 +32,8 @@ const BROKEN_MAX: usize = 10_000;
 
 impl Effect for ReportTarget {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
-        let (now, nodes) = (change.now(), change.state.nodes.clone());
+        let now = change.now();
+        let nodes = change.state.nodes.clone();
         let target = change.state.target_mut(&self.target)?;
         if target.access.identity != self.identity {
             return Err(message::other_target_there(&self.target).stale());
@@ -158,7 +159,8 @@ impl State {
 
     fn list_repository(&mut self, key: &RepositoryKey, locked_until: Option<Timestamp>) {
         let Some(target) = self.backups.targets.get(&key.target) else { return };
-        let (identity, country) = (target.access.identity.clone(), target.settings.country);
+        let identity = target.access.identity.clone();
+        let country = target.settings.country;
         let place = CopyPlace::Target { name: key.target.clone(), identity, locked_until };
         match self.copy_in_target(key).and_then(|number| self.residency.outside.get_mut(&number)) {
             Some(copy) => copy.place = place,
@@ -167,7 +169,8 @@ impl State {
     }
 
     fn record_backup(&self, repository: &mut Repository, ticket: Option<BackupTicket>, entry: &CatalogEntry) {
-        let (item, now) = (entry.backup.item.subject, self.time);
+        let item = entry.backup.item.subject;
+        let now = self.time;
         for object in entry.backup.objects() {
             let is_first = !repository.objects.contains_key(&object.subject);
             let status = repository.objects.entry(object.subject).or_default();
@@ -189,7 +192,8 @@ impl State {
         if ticket.rereads || status.reread_at == Timestamp(0) {
             status.reread_at = now;
         }
-        (status.saved_at, status.failure) = (Some(now), None);
+        status.saved_at = Some(now);
+        status.failure = None;
         // For the backup of the city's state, record the Raft index at which it was scheduled (`ticket.index`). Other
         // nodes may have reported backups since, and the saved state does not include those.
         status.saved_index = if item == Subject::City { ticket.index } else { self.index };
@@ -244,7 +248,8 @@ impl State {
 
 impl Change<'_> {
     fn record_report(&mut self, key: &RepositoryKey, node: NodeId, report: &RepositoryReport) {
-        let (now, reporter) = (self.now(), self.actor_name());
+        let now = self.now();
+        let reporter = self.actor_name();
         let state = &mut *self.state;
         let mut repository = state.backups.repositories.get(key).cloned().unwrap_or_default();
         match report {
@@ -253,7 +258,8 @@ impl Change<'_> {
                     // A new repository has nothing to prune.
                     repository.maintained(RepositoryTask::Prune, None, now);
                 }
-                (repository.status.worker, repository.status.locked_until) = (Some(node), None);
+                repository.status.worker = Some(node);
+                repository.status.locked_until = None;
                 state.list_repository(key, None);
             }
             RepositoryReport::Saved { ticket, entry } => state.record_backup(&mut repository, *ticket, entry),

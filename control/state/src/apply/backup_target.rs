@@ -29,7 +29,8 @@ pub(super) fn refuse(obstacle: Option<Message>) -> Verdict {
 
 impl Effect for ChangeTarget {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
-        let (name, state) = (&self.target, &mut *change.state);
+        let name = &self.target;
+        let state = &mut *change.state;
         if !matches!(self.change, TargetChange::Add(_)) {
             state.target_mut(name)?;
         }
@@ -110,7 +111,8 @@ impl State {
     }
 
     fn set_up_target(&mut self, name: &Name, setup: &TargetSetup) -> Verdict {
-        let (TargetSetup { access, settings, tested_by }, now) = (setup, self.time);
+        let TargetSetup { access, settings, tested_by } = setup;
+        let now = self.time;
         self.accepts_target(name, setup)?;
         for (other, known) in &self.backups.targets {
             match (other == name, known.access.identity == access.identity) {
@@ -286,7 +288,8 @@ impl State {
         let city = self.city.as_ref().ok_or(Rejection::NotInitialised)?.id;
         self.target_mut(name)?.access = access;
         let ancestor = self.backups.ancestor_mut(city, self.time);
-        (ancestor.target, ancestor.restored_to) = (Some(name.clone()), to);
+        ancestor.target = Some(name.clone());
+        ancestor.restored_to = to;
         Arc::make_mut(&mut self.backups.lineage).recovery = Some(name.clone());
         Ok(())
     }
@@ -294,7 +297,8 @@ impl State {
     /// Resets the backup status after a rebuild: no node is known to reach a target, every catalog may be
     /// outdated, and every item needs a new backup.
     pub(super) fn inherit_backups(&mut self, former: &Self) {
-        let (own, now) = (self.city.as_ref().map(|city| city.id), self.time);
+        let own = self.city.as_ref().map(|city| city.id);
+        let now = self.time;
         if let Some(city) =
             former.city.as_ref().filter(|city| Some(city.id) != own && former.level >= Level::FOURTH)
         {
@@ -311,7 +315,9 @@ impl State {
             repository.status.failures.clear();
             repository.status.done_at.remove(&RepositoryTask::Index);
             each(&mut repository.objects, |status| {
-                (status.turn, status.saved_at, status.failure) = (Timestamp(0), None, None)
+                status.turn = Timestamp(0);
+                status.saved_at = None;
+                status.failure = None;
             });
         });
     }

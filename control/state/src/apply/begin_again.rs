@@ -115,7 +115,8 @@ impl State {
     }
 
     fn lose_disks(&mut self) {
-        let (index, since) = (self.index, self.time);
+        let index = self.index;
+        let since = self.time;
         let without = |image: &Image| Image { replicas: Default::default(), ..image.clone() };
         self.compute.images = self.compute.images.iter().map(|(id, image)| (*id, without(image))).collect();
         // Volumes that were never written to are lost too: they may have been written after the backup.
@@ -143,10 +144,13 @@ impl State {
         if vm.is_deleting() {
             return Vm { placement: None, ..vm.clone() };
         }
-        let (phase, since, message) = (VmPhase::Pending, self.time, Some(DISK_IS_LOST.into()));
+        let phase = VmPhase::Pending;
+        let since = self.time;
+        let message = Some(DISK_IS_LOST.into());
         let status = VmStatus { phase, since, observed_generation: 0, message, failures: 0 };
         let mut vm = Vm { placement: None, status, ..vm.clone() };
-        (vm.control.migration, vm.control.cpu) = (None, None);
+        vm.control.migration = None;
+        vm.control.cpu = None;
         // Stop a VM whose ephemeral disk is lost, or it would restart from its image.
         if self.root_of(vm.id).is_none() {
             Arc::make_mut(&mut vm.spec).power = Power::Stopped;

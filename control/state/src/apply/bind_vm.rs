@@ -33,7 +33,8 @@ impl Effect for BindVm {
             )));
         }
         if let Some(holdout) = state.holdout(vm.id) {
-            let (vm, node) = (&vm.spec.name, &holdout.profile.name);
+            let vm = &vm.spec.name;
+            let node = &holdout.profile.name;
             return Err(stale(format!("node {node} has not yet removed vm {vm}")));
         }
         if let Some(volume) = state.lost_volume(vm.id) {
@@ -43,7 +44,8 @@ impl Effect for BindVm {
             )));
         }
         if let Some(holdout) = state.old_copy_on(vm.id) {
-            let (vm, node) = (&vm.spec.name, &holdout.profile.name);
+            let vm = &vm.spec.name;
+            let node = &holdout.profile.name;
             return Err(stale(format!("node {node} has not yet removed an old copy of a volume of vm {vm}")));
         }
         if let Some(obstacle) = state.obstacle(vm, node) {

@@ -52,7 +52,8 @@ impl Effect for FillImage {
         if let Some(obstacle) = feasibility::ban(change.state, Holding::Image(self.id), node) {
             return Err(unfit(format!("image {}", image.name), node, obstacle));
         }
-        let (project, source) = (image.project, image.source);
+        let project = image.project;
+        let source = image.source;
         // A snapshot's data was the project's already, and a volume may be waiting for its file.
         if !image.is_in_replicas() {
             change.state.may_store(project, self.content.size_bytes)?;

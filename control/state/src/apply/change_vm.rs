@@ -94,7 +94,8 @@ impl Change<'_> {
             let has = vm.spec.resources.disk_mib;
             return Err(invalid("disk_mib", format!("it has {has} MiB; a disk can only grow")));
         }
-        let (had, is_off) = (self.state.size(&vm), is_off(&vm));
+        let had = self.state.size(&vm);
+        let is_off = is_off(&vm);
         self.grow_root(&vm, size.resources.disk_mib)?;
         self.count_size(&vm, size)?;
         self.set_size(id, size);
@@ -200,7 +201,8 @@ pub(super) fn is_off(vm: &Vm) -> bool {
 /// Why the VM's current node cannot take the most recently requested size; `None` if it can.
 fn in_place(state: &State, vm: &Vm) -> Option<Obstacle> {
     let node = state.nodes.get(&vm.node()?)?;
-    let (wants, has) = (state.counts(vm), state.takes(vm));
+    let wants = state.counts(vm);
+    let has = state.takes(vm);
     let room = feasibility::Room::of(state, node);
     // Check only the resources that grow, so that a node that is overcommitted in one resource still lets the VM grow in another.
     feasibility::shortage(wants.minus(has), room)?;

@@ -58,7 +58,9 @@ fn begin(init: &InitCity, change: &mut Change<'_>) -> Verdict {
     let AdmitNode { node, public_key, profile, token: _, secret_digest: _ } = &init.node;
     admit_node::enrol(change, *node, *public_key, profile)?;
     CreateDepartment { id: init.department, name: default.clone() }.apply(change)?;
-    let (id, department, name) = (init.project, init.department, default);
+    let id = init.project;
+    let department = init.department;
+    let name = default;
     CreateProject { id, department, name, quota: Quota::default() }.apply(change)?;
     init.admin.apply(change)?;
     init.flavors.iter().try_for_each(|flavor| flavor.apply(change))

@@ -154,7 +154,8 @@ impl Change<'_> {
         }
         for (at, new) in ports.iter().enumerate() {
             // The first NIC gets the MAC address from the VM's spec.
-            let (port, mac) = (derived_id(id.0, &format!("port {at}")), (at == 0).then_some(spec.mac));
+            let port = derived_id(id.0, &format!("port {at}"));
+            let mac = (at == 0).then_some(spec.mac);
             self.plug_port(id, new, PortDefaults { id: port, mac, group: own_group })?;
         }
         match wanted.public {
@@ -191,7 +192,8 @@ impl Change<'_> {
         if names_no_group
             && self.state.spec_of::<Network>(network).is_some_and(|network| network.has_no_port_security)
         {
-            (port.groups, port.options.has_no_port_security) = (BTreeSet::new(), true);
+            port.groups = BTreeSet::new();
+            port.options.has_no_port_security = true;
         }
         self.make(id, spec.project, &spec.name, Spec::Port(port), Some(vm))
     }

@@ -122,13 +122,15 @@ impl Change<'_> {
     pub(super) fn begin_task(&mut self, id: VmId, task: VmTask) {
         if self.state.level >= Level::THIRD {
             let control = self.control(id);
-            (control.task, control.is_paused) = (Some(task), false);
+            control.task = Some(task);
+            control.is_paused = false;
         }
     }
 
     /// Processes the status that the VM's node has reported.
     pub(super) fn settle_task(&mut self, id: VmId) {
-        let (now, level) = (self.now(), self.state.level);
+        let now = self.now();
+        let level = self.state.level;
         let vm = self.vm_mut(id);
         let phase = vm.status.phase;
         let is_at_rest = matches!(phase, VmPhase::Running | VmPhase::Stopped | VmPhase::Crashed);

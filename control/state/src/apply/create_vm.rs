@@ -51,7 +51,8 @@ trait Create {
 
 impl Create for CreateVm {
     fn create(&self, change: &mut Change<'_>) -> Verdict {
-        let (id, spec) = (self.id, &self.spec);
+        let id = self.id;
+        let spec = &self.spec;
         let subject = Subject::Vm(id);
         if let Some(vm) = change.state.compute.vms.get(&id) {
             return if same(&vm.spec, spec) { Ok(()) } else { Err(Rejection::IdTaken { subject }) };
@@ -156,7 +157,8 @@ pub(super) fn setup_is_acceptable(setup: &GuestSetup) -> Verdict {
 pub(super) fn image_fits(state: &State, spec: &VmSpec) -> Verdict {
     state.known_project(spec.project)?;
     let image = state.usable_image(spec.image, spec.project)?;
-    let (has, needs) = (spec.resources.memory_mib, image.settings.min_memory_mib);
+    let has = spec.resources.memory_mib;
+    let needs = image.settings.min_memory_mib;
     if needs > has {
         let why =
             format!("image {} needs {needs} MiB, and the VM has {has}; take a larger flavor", image.name);

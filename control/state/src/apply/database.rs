@@ -197,7 +197,8 @@ impl Change<'_> {
     }
 
     fn add_member(&mut self, id: ResourceId, node: NodeId) {
-        let (epoch, since) = (Epoch(self.index), self.now());
+        let epoch = Epoch(self.index);
+        let since = self.now();
         let takes = self.state.takes_of_member(id);
         let disk = self.state.disk_for(Unit::Member(id), node, takes.disk_mib);
         let disk = if self.state.level >= Level::THIRD { disk } else { None };
@@ -213,7 +214,9 @@ impl Change<'_> {
             let is_first = status.members.is_empty();
             status.members.insert(node, member);
             if is_first {
-                (status.primary, status.term, status.since) = (Some(node), epoch, since);
+                status.primary = Some(node);
+                status.term = epoch;
+                status.since = since;
             }
             is_first
         });
@@ -288,11 +291,14 @@ impl Change<'_> {
         if self.state.storage.databases.get(&id).is_some_and(DatabaseStatus::is_converting) {
             self.set_upgrade_phase(id, UpgradePhase::Failed(message::upgrade_primary_lost()));
         }
-        let (term, since) = (Epoch(self.index), self.now());
+        let term = Epoch(self.index);
+        let since = self.now();
         let halted = self.database(id, |status| {
             let halted = status.primary.take();
-            (status.former, status.is_planned) = (halted.or(status.former), is_planned);
-            (status.term, status.since) = (term, since);
+            status.former = halted.or(status.former);
+            status.is_planned = is_planned;
+            status.term = term;
+            status.since = since;
             status.members.values_mut().for_each(|member| member.position = None);
             halted
         });
@@ -303,7 +309,8 @@ impl Change<'_> {
 
     /// Records a member's report about itself and its followers.
     pub(super) fn member_seen(&mut self, node: NodeId, fact: &MemberFact) {
-        let (id, now) = (fact.database, self.now());
+        let id = fact.database;
+        let now = self.now();
         let city_level = self.state.level;
         let Some(status) = self.state.storage.databases.get_mut(&id).filter(|status| !status.is_dormant)
         else {
@@ -318,7 +325,8 @@ impl Change<'_> {
         let (phase, message) = phase_of(&fact.run);
         let message = message.map(|message| clipped(message, MESSAGE_BYTES_MAX));
         if member.phase != phase {
-            (member.phase, member.since) = (phase, now);
+            member.phase = phase;
+            member.since = now;
         }
         member.message = message;
         member.is_encrypted |= fact.health.is_encrypted;
@@ -408,7 +416,8 @@ impl Change<'_> {
     /// reported its log position.
     fn choose(&mut self, id: ResourceId) {
         let Some(node) = successor(self.state, id) else { return };
-        let (term, since) = (Epoch(self.index), self.now());
+        let term = Epoch(self.index);
+        let since = self.now();
         let may_be_alone = self.state.spec_of::<Database>(id).is_some_and(Database::may_be_alone);
         let needs_replica = self.state.level >= Level::FOURTH && !may_be_alone;
         self.database(id, |status| {
@@ -427,8 +436,11 @@ impl Change<'_> {
                 // was to stay.
                 member.is_leaving &= *other != node;
             }
-            (status.primary, status.former, status.is_planned) = (Some(node), None, false);
-            (status.term, status.since) = (term, since);
+            status.primary = Some(node);
+            status.former = None;
+            status.is_planned = false;
+            status.term = term;
+            status.since = since;
         });
         self.database_event(id, EventKind::PrimaryChosen { node });
         self.let_go(id);

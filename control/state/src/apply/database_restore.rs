@@ -85,10 +85,12 @@ impl Change<'_> {
         if !self.state.is_fetching(files.id) {
             return Err(message::files_not_fetched().stale());
         }
-        let (holders, main_schema) = (status.backup.holders.clone(), self.state.main_schema(id).cloned());
+        let holders = status.backup.holders.clone();
+        let main_schema = self.state.main_schema(id).cloned();
         let restored_at = self.now().max(database.period().since.plus_ms(1));
         self.restore_lost_database(id, files, |database| {
-            (database.restored_at, database.main_schema) = (restored_at, main_schema);
+            database.restored_at = restored_at;
+            database.main_schema = main_schema;
             if database.recipe().version != version {
                 database.version = Some(version.into());
             }

@@ -34,7 +34,8 @@ pub enum UpgradeStep {
 
 impl Effect for StepDatabase {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
-        let (id, state) = (self.database, &*change.state);
+        let id = self.database;
+        let state = &*change.state;
         let (database, status) = known(state, id)?;
         match &self.step {
             DatabaseStep::Update => {
@@ -82,7 +83,8 @@ fn has_complete_replica(database: &Database, status: &DatabaseStatus) -> bool {
 }
 
 fn check_target(database: &Database, to: &str) -> Verdict {
-    let (current, product) = (database.recipe(), database.engine.product());
+    let current = database.recipe();
+    let product = database.engine.product();
     let later = Software::Engine(database.engine).recipes().filter(|recipe| recipe.suite > current.suite);
     let later: Vec<&str> = later.map(|recipe| recipe.version).collect();
     let why = match () {
@@ -113,7 +115,8 @@ impl State {
     /// The next step of a database's upgrade, if one is due.
     pub fn upgrade_step(&self, id: ResourceId, now: Timestamp) -> Option<UpgradeStep> {
         let status = self.storage.databases.get(&id)?;
-        let (upgrade, database) = (status.upgrade_in_progress()?, self.spec_of::<Database>(id)?);
+        let upgrade = status.upgrade_in_progress()?;
+        let database = self.spec_of::<Database>(id)?;
         let primary = status.primary.and_then(|node| status.members.get(&node));
         let report = primary
             .and_then(|member| member.health.upgrade.as_ref())
@@ -192,7 +195,8 @@ impl Change<'_> {
             return Err(message::too_many_upgrades(FORMER_VERSIONS_MAX).limit_reached());
         }
         let phase = if reverts_to.is_some() { UpgradePhase::Ready } else { UpgradePhase::Rehearsing };
-        let (from, since) = (database.recipe().version.to_owned(), self.now());
+        let from = database.recipe().version.to_owned();
+        let since = self.now();
         let upgrade = Upgrade { id: Epoch(self.index), from, to, reverts_to, phase, since };
         self.database(id, |status| status.upgrade = Some(Box::new(upgrade)));
         self.database_event(id, EventKind::ResourceChanged);
@@ -214,7 +218,8 @@ impl Change<'_> {
         let now = self.now();
         self.database(id, |status| {
             let upgrade = status.upgrade.as_mut().expect("a phase changes only during an upgrade");
-            (upgrade.phase, upgrade.since) = (phase, now);
+            upgrade.phase = phase;
+            upgrade.since = now;
         });
     }
 

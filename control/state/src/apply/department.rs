@@ -19,7 +19,9 @@ impl Effect for CreateDepartment {
         change.state.name_is_free(NameScope::Departments, &self.name, "department")?;
         room_for("departments", change.state.tenancy.departments.len(), DEPARTMENTS_MAX)?;
 
-        let (id, name, created_at) = (self.id, self.name.clone(), change.now());
+        let id = self.id;
+        let name = self.name.clone();
+        let created_at = change.now();
         change.state.derived.names.insert((NameScope::Departments, name.clone()), subject);
         change.state.tenancy.departments.insert(id, Department { id, name: name.clone(), created_at });
         change.event(subject, None, EventKind::DepartmentCreated { name });

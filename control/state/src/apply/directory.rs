@@ -20,7 +20,8 @@ use crate::{
 
 impl Effect for ChangeDirectory {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
-        let (state, key) = (&mut *change.state, &self.key);
+        let state = &mut *change.state;
+        let key = &self.key;
         line_within("id", &key.id, ENTRY_ID_BYTES_MAX)?;
         // Storing a suspended credential resumes it, even if it is unchanged.
         if state.entry(key) == self.entry.as_ref() && !state.is_entry_suspended(key) {

@@ -30,7 +30,8 @@ const FOLDERS_MAX: usize = 100;
 
 impl Effect for EraseProject {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
-        let (state, id) = (&*change.state, self.id);
+        let state = &*change.state;
+        let id = self.id;
         if state.residency.erasures.contains_key(&id) {
             return Ok(());
         }
@@ -78,7 +79,8 @@ fn with_fetched(database: &Resource) -> impl Iterator<Item = ResourceId> + use<>
 
 impl Effect for ConfirmFolderErasure {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
-        let (state, now) = (&*change.state, change.now());
+        let state = &*change.state;
+        let now = change.now();
         let key = ResourceKey { kind: Kind::BackupSchedule, id: self.schedule };
         let project = state.known_resource(key)?.project.filter(|project| state.is_being_erased(*project));
         let project = project.ok_or_else(|| stale("its project is not being erased"))?;
@@ -200,10 +202,12 @@ impl Change<'_> {
         if self.state.count_of(project, Kind::BackupSchedule) > 0 {
             return;
         }
-        let (now, had_key) = (self.now(), self.state.keys.projects.contains_key(&project));
+        let now = self.now();
+        let had_key = self.state.keys.projects.contains_key(&project);
         if (DeleteProject { id: project }).apply(self).is_ok() {
             let erasure = self.state.residency.erasures.get_mut(&project).expect("it is being erased");
-            (erasure.removed_at, erasure.had_key) = (Some(now), had_key);
+            erasure.removed_at = Some(now);
+            erasure.had_key = had_key;
         }
     }
 

@@ -107,8 +107,10 @@ impl Change<'_> {
         source: Digest,
         data_bytes: u64,
     ) -> Verdict {
-        let (id, state) = (volume.id, &*self.state);
-        let (status, runner) = (&state.storage.volumes[&id], state.known_node(operation.runner)?);
+        let id = volume.id;
+        let state = &*self.state;
+        let status = &state.storage.volumes[&id];
+        let runner = state.known_node(operation.runner)?;
         if status.fill.is_none() && !status.is_lost() {
             return Err(message::volume_not_lost(&volume.name).invalid("volume"));
         }

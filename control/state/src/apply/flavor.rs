@@ -24,7 +24,9 @@ impl Effect for CreateFlavor {
         change.state.name_is_free(NameScope::Flavors, &self.name, "flavor")?;
         room_for("flavors", change.state.compute.flavors.len(), FLAVORS_MAX)?;
 
-        let (id, name, resources) = (self.id, self.name.clone(), self.resources);
+        let id = self.id;
+        let name = self.name.clone();
+        let resources = self.resources;
         let created_at = change.now();
         change.state.derived.names.insert((NameScope::Flavors, name.clone()), subject);
         change.state.compute.flavors.insert(id, Flavor { id, name: name.clone(), resources, created_at });

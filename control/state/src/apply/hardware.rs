@@ -49,7 +49,8 @@ pub(super) fn is_acceptable(state: &State, spec: &VmSpec, before: Option<ImageId
 impl Change<'_> {
     pub(super) fn change_hardware(&mut self, id: VmId, change: HardwareChange) -> Verdict {
         let vm = self.state.known_vm(id)?.clone();
-        let (before, hardware) = (vm.spec.hardware, vm.spec.hardware.with(change));
+        let before = vm.spec.hardware;
+        let hardware = vm.spec.hardware.with(change);
         if hardware == before {
             return Ok(());
         }
@@ -109,7 +110,8 @@ impl Change<'_> {
     }
 
     pub(super) fn reset_store(&mut self, id: VmId, kind: StoreKind) {
-        let (serial, can_encrypt) = (self.index, self.state.keys.is_enabled());
+        let serial = self.index;
+        let can_encrypt = self.state.keys.is_enabled();
         let vm = self.state.compute.vms.get_mut(&id).expect("a VM whose store is reset is known");
         let is_encrypted = kind == StoreKind::Tpm && vm.spec.hardware.has_tpm && can_encrypt;
         *vm.control.stores.get_mut(kind) = FirmwareStore { serial, is_encrypted, ..Default::default() };

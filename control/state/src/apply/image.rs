@@ -68,7 +68,8 @@ impl Change<'_> {
         visibility: Visibility,
     ) -> Verdict {
         let limit = self.state.known_project(project)?.quota.images;
-        let (subject, scope) = (Subject::Image(id), NameScope::Images(project));
+        let subject = Subject::Image(id);
+        let scope = NameScope::Images(project);
         self.state.name_is_free(scope, name, "image")?;
         room_for("images", self.state.compute.images.len(), IMAGES_MAX)?;
         let used = self.state.usage_of(project).images;
@@ -147,11 +148,14 @@ impl Effect for DeleteImage {
 
 impl Effect for RetireImage {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
-        let (subject, image) = (Subject::Image(self.id), change.state.known_image(self.id)?);
+        let subject = Subject::Image(self.id);
+        let image = change.state.known_image(self.id)?;
         if image.settings.is_protected {
             return Err(Rejection::Protected { subject });
         }
-        let (project, name, source) = (image.project, image.name.clone(), image.source);
+        let project = image.project;
+        let name = image.name.clone();
+        let source = image.source;
         change.state.derived.names.remove(&(NameScope::Images(project), name));
         change.state.derived.usage.get_mut(&project).expect("a project has its usage").images -= 1;
         change.state.compute.images.get_mut(&self.id).expect("the image was found above").is_deleted = true;

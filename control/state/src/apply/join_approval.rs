@@ -79,7 +79,8 @@ pub(super) fn check(state: &State, token: &JoinToken, key: &PublicKey) -> Verdic
 
 impl Effect for RequestJoin {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
-        let (admission, now) = (&self.admission, change.now());
+        let admission = &self.admission;
+        let now = change.now();
         let token = change.state.join_tokens.get(&admission.token);
         let token = token.filter(|token| token.secret_digest == admission.secret_digest);
         let token = token.ok_or(Rejection::TokenUnknown)?;
@@ -115,7 +116,8 @@ impl Effect for RequestJoin {
 
 impl Effect for ApproveJoin {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
-        let (subject, now) = (Subject::JoinToken(self.token), change.now());
+        let subject = Subject::JoinToken(self.token);
+        let now = change.now();
         let mut token =
             change.state.join_tokens.get(&self.token).cloned().ok_or(Rejection::NotFound { subject })?;
         let applicant = token.applicant.as_mut().filter(|applicant| applicant.node == self.node);

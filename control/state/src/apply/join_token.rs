@@ -44,7 +44,9 @@ impl Effect for CreateJoinToken {
         room_for("join tokens that can still be used", usable, JOIN_TOKENS_MAX)?;
 
         forget_spent(change.state, now);
-        let (id, secret_digest, expires_at) = (self.id, self.secret_digest, self.expires_at);
+        let id = self.id;
+        let secret_digest = self.secret_digest;
+        let expires_at = self.expires_at;
         let token = JoinToken {
             id,
             secret_digest,

@@ -79,7 +79,9 @@ impl Change<'_> {
     }
 
     fn rotate_keys(&mut self, generation: u64) {
-        let (before, index, now) = (self.state.keys.rotation(), self.index, self.now());
+        let before = self.state.keys.rotation();
+        let index = self.index;
+        let now = self.now();
         let objects = self.state.objects_with_derived_keys();
         self.pin_keys(objects);
         Arc::make_mut(&mut self.state.keys).rotations.insert(generation, now);

@@ -51,7 +51,8 @@ impl Effect for MarkNodeUp {
         // The city's format level rose while the node was down. The node cannot be marked up until it is
         // upgraded and has reported its new protocol.
         if !level::knows(node, change.state.level) {
-            let (node, Level(city)) = (node.profile.protocol, change.state.level);
+            let node = node.profile.protocol;
+            let Level(city) = change.state.level;
             return Err(Rejection::ProtocolTooFar { node, city });
         }
         let node = change.state.nodes.get_mut(&self.node).expect("the node was found above");

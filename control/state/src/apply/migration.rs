@@ -86,7 +86,8 @@ impl Change<'_> {
     fn set_migration_phase(&mut self, id: VmId, phase: MigrationPhase) {
         let now = self.now();
         let migration = self.vm_mut(id).control.migration.as_mut().expect("the VM is being migrated");
-        (migration.phase, migration.since) = (phase, now);
+        migration.phase = phase;
+        migration.since = now;
         if !migration.is_before_handover() {
             self.state.derived.migrating.remove(&id);
         }

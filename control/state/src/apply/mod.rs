@@ -164,7 +164,8 @@ impl<'a> Change<'a> {
 
     /// Runs `steps` atomically: a cheap copy of the previous state is restored if any step is refused.
     fn whole<T>(&mut self, steps: impl FnOnce(&mut Self) -> Result<T, Rejection>) -> Result<T, Rejection> {
-        let (before, events) = (self.state.clone(), self.events.len());
+        let before = self.state.clone();
+        let events = self.events.len();
         let made = steps(self);
         if made.is_err() {
             *self.state = before;
@@ -181,7 +182,9 @@ impl<'a> Change<'a> {
 
     fn event(&mut self, subject: Subject, project: Option<ProjectId>, kind: EventKind) {
         let sequence = self.state.next_event + self.events.len() as u64;
-        let (index, time, actor) = (self.index, self.state.time, self.actor);
+        let index = self.index;
+        let time = self.state.time;
+        let actor = self.actor;
         self.events.push(Event { sequence, index, time, actor, subject, project, kind });
     }
 }
@@ -210,7 +213,8 @@ impl State {
             true => proposal.time,
             false => self.time.max(proposal.time),
         };
-        let (note, level) = (AuditNote::before(self, proposal), self.level);
+        let note = AuditNote::before(self, proposal);
+        let level = self.level;
         let chain = Chain { head: self.audit_head, covers_notes: self.level >= Level::RESOURCES };
 
         let actor = proposal.actor.without_address();

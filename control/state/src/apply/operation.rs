@@ -36,7 +36,8 @@ use crate::{
 
 impl Effect for ChangeOperation {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
-        let (id, state) = (self.id, &*change.state);
+        let id = self.id;
+        let state = &*change.state;
         let work = match &self.change {
             OperationChange::Start { work, .. } => Some(work),
             _ => state.operations.get(id).map(|operation| &operation.work),
@@ -44,7 +45,8 @@ impl Effect for ChangeOperation {
         if work.is_none_or(|work| work.subject() != self.subject) {
             return Err(message::unknown_operation().invalid("operation"));
         }
-        let (next, progress) = (Epoch(change.index), OperationProgress::default());
+        let next = Epoch(change.index);
+        let progress = OperationProgress::default();
         let changed = match self.change.clone() {
             OperationChange::Start { work, runner } => return change.start_operation(id, work, runner),
             OperationChange::Assign { epoch, runner } => {
@@ -130,14 +132,16 @@ fn updated(
                 operation.phase = OperationPhase::Cancelled;
             }
             operation.checkpoints = [(STAGE.into(), stage)].into();
-            (operation.is_published, operation.drained) = (false, None);
+            operation.is_published = false;
+            operation.drained = None;
         }
         OperationUpdate::Publish => {
             change.release_held(&operation);
             operation.is_published = true;
         }
         OperationUpdate::Succeed(report) => {
-            (operation.report, operation.phase) = (report, OperationPhase::Succeeded)
+            operation.report = report;
+            operation.phase = OperationPhase::Succeeded;
         }
     }
     if !operation.report.is_empty() {
@@ -337,8 +341,8 @@ impl Change<'_> {
                 ended.remove(&oldest);
             }
         }
-        let (id, ends_download) =
-            (operation.id, operation.work.is(OperationKind::ExportDownload) && operation.ended_at.is_some());
+        let id = operation.id;
+        let ends_download = operation.work.is(OperationKind::ExportDownload) && operation.ended_at.is_some();
         self.state.operations.store(operation);
         if ends_download {
             self.settle_download(id);

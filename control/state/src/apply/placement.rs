@@ -38,7 +38,8 @@ impl Change<'_> {
 
     /// Requires the node to remove a VM that a live migration has left there, and that cannot run.
     pub(super) fn evict_inert(&mut self, vm: VmId, node: NodeId, epoch: Epoch, takes: Resources) {
-        let (unit, since) = (Unit::Vm(vm), self.now());
+        let unit = Unit::Vm(vm);
+        let since = self.now();
         self.leave_eviction(Eviction { unit, node, epoch, takes, disk: None, since, is_inert: true });
     }
 
@@ -78,7 +79,8 @@ impl Change<'_> {
         self.connect_if_alone(id);
         self.close_disk_slots(id);
         self.begin_disk(id);
-        let (epoch, since) = (Epoch(self.index), self.now());
+        let epoch = Epoch(self.index);
+        let since = self.now();
         let vm = self.state.compute.vms.get_mut(&id).expect("a VM that is bound is known");
         let waited = derived::wait_of(vm);
         vm.placement = Some(Placement { node, epoch, since });
@@ -103,7 +105,8 @@ impl Change<'_> {
         let placement = vm.placement.take();
         // The next node starts over: the previous node's observations do not apply there.
         vm.status = VmStatus { phase, since, observed_generation: 0, message: None, failures: 0 };
-        let (waits, vm) = (derived::wait_of(vm), vm.clone());
+        let waits = derived::wait_of(vm);
+        let vm = vm.clone();
         if let Some(waited) = waited {
             self.state.derived.pending.remove(&waited);
         }
@@ -133,7 +136,9 @@ impl Change<'_> {
         if !vm.is_deleting() || self.state.holdout(id).is_some() {
             return;
         }
-        let (project, images, counts) = (vm.spec.project, vm.spec.images(), self.state.counts(vm));
+        let project = vm.spec.project;
+        let images = vm.spec.images();
+        let counts = self.state.counts(vm);
         if vm.goes_to_trash {
             self.trash_vm(id);
         }
@@ -149,7 +154,9 @@ impl Change<'_> {
         let from = vm.status.phase;
         let since = if from == seen.phase { vm.status.since } else { seen.since };
         vm.status = VmStatus { since, ..seen };
-        let (to, message, project) = (vm.status.phase, vm.status.message.clone(), vm.spec.project);
+        let to = vm.status.phase;
+        let message = vm.status.message.clone();
+        let project = vm.spec.project;
         if from != to {
             let kind = EventKind::VmPhaseChanged { from, to, message };
             self.event(Subject::Vm(id), Some(project), kind);

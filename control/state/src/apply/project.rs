@@ -31,8 +31,11 @@ impl Effect for CreateProject {
         change.state.name_is_free(scope, &self.name, "project")?;
         room_for("projects", change.state.tenancy.projects.len(), PROJECTS_MAX)?;
 
-        let (id, name, now) = (self.id, self.name.clone(), change.now());
-        let (department, quota) = (self.department, self.quota);
+        let id = self.id;
+        let name = self.name.clone();
+        let now = change.now();
+        let department = self.department;
+        let quota = self.quota;
         let project = Project {
             id,
             department,

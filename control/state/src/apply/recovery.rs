@@ -66,7 +66,8 @@ impl State {
 impl Change<'_> {
     /// Restarts a volume or database with empty contents. Does nothing unless it is lost.
     pub(super) fn restart_empty(&mut self, key: ResourceKey) -> Verdict {
-        let (project, since) = (self.state.known_resource(key)?.project, self.now());
+        let project = self.state.known_resource(key)?.project;
+        let since = self.now();
         if !self.state.is_store_lost(key) {
             return Ok(());
         }

@@ -93,7 +93,8 @@ impl Change<'_> {
 
     fn without_quota(&mut self, id: ProjectId, create: impl FnOnce(&mut Self) -> Verdict) -> Verdict {
         let mut project = self.state.known_project(id)?.clone();
-        let (tenancy, any) = (&mut self.state.tenancy, u64::MAX);
+        let tenancy = &mut self.state.tenancy;
+        let any = u64::MAX;
         let before = (tenancy.projects.clone(), tenancy.resource_quotas.clone());
         project.quota =
             Quota { vms: any, vcpus: any, memory_mib: any, disk_mib: any, images: any, keypairs: any };
@@ -168,7 +169,8 @@ impl Change<'_> {
     }
 
     fn recreate_resource(&mut self, create: &CreateResource, made_for: Option<VmId>) -> Verdict {
-        let (key, mut spec) = (ResourceKey { kind: create.spec.kind(), id: create.id }, create.spec.clone());
+        let key = ResourceKey { kind: create.spec.kind(), id: create.id };
+        let mut spec = create.spec.clone();
         let project = create.project.ok_or(Rejection::NotFound { subject: Subject::Resource(key) })?;
         restored::forget_lost_networks(self.state, project, &mut spec);
         self.fill_in_home(project, &mut spec)?;
@@ -189,21 +191,26 @@ impl Change<'_> {
         let status = self.app_status(app);
         status.live = status.next.take();
         for release in status.releases.values_mut() {
-            (release.code, release.phase) = (Some(code), ReleasePhase::Live);
+            release.code = Some(code);
+            release.phase = ReleasePhase::Live;
         }
     }
 
     fn recreate_vm(&mut self, create: &CreateVm, control: &SavedVmControl) -> Verdict {
-        let (id, project, mut spec) = (create.id, create.spec.project, create.spec.clone());
+        let id = create.id;
+        let project = create.spec.project;
+        let mut spec = create.spec.clone();
         let is_gone = |image: ImageId| self.state.usable_image(image, project).is_err();
         if control.root.is_none() {
             create_vm::image_fits(self.state, &spec)?;
         } else if spec.base_image().is_some_and(is_gone) {
-            (spec.image, spec.has_blank_disk) = (ImageId::default(), true);
+            spec.image = ImageId::default();
+            spec.has_blank_disk = true;
             spec.hardware.firmware = Some(control.firmware);
         }
         if spec.hardware.cd_drive.image().is_some_and(is_gone) {
-            (spec.hardware.cd_drive, spec.hardware.boot) = (CdDrive::Empty, BootDevice::Disk);
+            spec.hardware.cd_drive = CdDrive::Empty;
+            spec.hardware.boot = BootDevice::Disk;
         }
         // A root volume counts against the quota separately, so subtract its size from the VM's resources.
         let root = Resources {
@@ -230,7 +237,8 @@ impl Change<'_> {
         control: &SavedVmControl,
         owned: &[ResourceKey],
     ) -> Verdict {
-        let (id, root) = (create.id, control.root.map(|id| ResourceKey { kind: Kind::Volume, id }));
+        let id = create.id;
+        let root = control.root.map(|id| ResourceKey { kind: Kind::Volume, id });
         for key in root.iter().chain(&control.devices).copied() {
             // A volume that is being restored refuses ordinary changes, so it is attached directly below.
             let is_new = key.kind == Kind::Volume && self.state.restorer_of(Subject::Resource(key)).is_some();
@@ -264,8 +272,8 @@ impl Change<'_> {
         let has_no_port = self.state.ports_of(id).next().is_none();
         if let Some(own) = self.state.compute.vms.get_mut(&id).map(|vm| &mut vm.control) {
             let disks = control.devices.iter().filter(|device| device.kind == Kind::Volume);
-            (own.disk_slots, own.has_lost_port) =
-                (disks.map(|device| Some(device.id)).collect(), has_no_port);
+            own.disk_slots = disks.map(|device| Some(device.id)).collect();
+            own.has_lost_port = has_no_port;
             (own.is_locked, own.shutdown_timeout_s) = (control.is_locked, control.shutdown_timeout_s);
         }
         Ok(())
@@ -302,7 +310,8 @@ impl Change<'_> {
         match subject {
             Subject::Vm(id) => {
                 let vm = self.state.compute.vms.get_mut(&id)?;
-                (vm.is_protected, vm.control.is_locked) = (false, false);
+                vm.is_protected = false;
+                vm.control.is_locked = false;
             }
             Subject::Image(id) => self.state.compute.images.get_mut(&id)?.settings.is_protected = false,
             Subject::Resource(key) if matches!(key.kind, Kind::SecurityGroup | Kind::Port) => {

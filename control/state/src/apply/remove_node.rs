@@ -19,7 +19,8 @@ impl Effect for RemoveNode {
         match (self.force, node.is_up()) {
             (true, false) => {}
             (true, true) => {
-                let (subject, state) = (Subject::Node(self.node), "up".into());
+                let subject = Subject::Node(self.node);
+                let state = "up".into();
                 return Err(Rejection::WrongState { subject, state });
             }
             (false, _) => nothing_depends_on(change.state, node)?,

@@ -220,7 +220,8 @@ fn image_held(change: &mut Change<'_>, node: NodeId, image: ImageId) {
     if known.pending.is_some() || known.replicas.get(&node) == Some(&ReplicaStatus::Held) {
         return;
     }
-    let (project, is_restored_root) = (known.owner(), known.is_built_root() && known.is_lost());
+    let project = known.owner();
+    let is_restored_root = known.is_built_root() && known.is_lost();
     image_mut(change, image).replicas.insert(node, ReplicaStatus::Held);
     if is_restored_root && change.state.level >= Level::FOURTH {
         change.refresh_members(|_| true);
@@ -256,7 +257,8 @@ fn image_failed(change: &mut Change<'_>, node: NodeId, image: ImageId, message: 
         Some(ReplicaStatus::Failed { message: before, .. }) if *before == message => return,
         Some(ReplicaStatus::Assigned | ReplicaStatus::Held | ReplicaStatus::Failed { .. }) => {}
     }
-    let (project, at) = (known.owner(), change.now());
+    let project = known.owner();
+    let at = change.now();
     let status = ReplicaStatus::Failed { message: message.clone(), at };
     image_mut(change, image).replicas.insert(node, status);
     derived::settle_copy(change.state, image, node);

@@ -106,7 +106,8 @@ impl Effect for SetDataClass {
                 format!("the image came from {} as {least} data, and stays so", origin.city),
             ));
         }
-        let (now, before) = (change.now(), change.state.residency.data_classes.clone());
+        let now = change.now();
+        let before = change.state.residency.data_classes.clone();
         let places = |all: &[Misplaced]| {
             all.iter().map(|misplaced| (misplaced.node, misplaced.holding)).collect::<BTreeSet<_>>()
         };

@@ -167,8 +167,8 @@ impl State {
         } else if let Some(project) = project {
             let temporary =
                 self.proof_objects(project).filter(|object| object.kind() == kind.word()).count() as u64;
-            let (limit, used) =
-                (self.quota_of(project, kind), self.count_of(project, kind).saturating_sub(temporary));
+            let limit = self.quota_of(project, kind);
+            let used = self.count_of(project, kind).saturating_sub(temporary);
             self.known_project(project)?;
             QuotaRow { resource: QuotaResource::Of(kind), limit, used, asked: 1 }.check()?;
         }
@@ -303,7 +303,8 @@ impl Change<'_> {
         self.state.derived.names.remove(&(scope, before));
         self.state.derived.names.insert((scope, name.clone()), Subject::Resource(key));
         if key.kind == Kind::Volume {
-            let (copy, head) = (Unit::Replica(key.id), Unit::Head(key.id));
+            let copy = Unit::Replica(key.id);
+            let head = Unit::Head(key.id);
             for holding in [Holding::Unit(copy), Holding::Unit(head), Holding::VolumeBackup(key.id)] {
                 self.state.rename_holding(holding, &name);
             }

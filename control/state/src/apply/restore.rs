@@ -40,7 +40,8 @@ impl Change<'_> {
     /// Restores a resource from the trash. `resource` is the entry with its trash mark removed, and with the
     /// name that it is to have.
     fn restore_resource(&mut self, mut resource: Resource) -> Verdict {
-        let (key, name) = (resource.key(), resource.name.clone());
+        let key = resource.key();
+        let name = resource.name.clone();
         let project = resource.project.expect("kinds with a trash belong to projects");
         self.state.may_add(key.kind, Some(project), &name)?;
         if key.kind == Kind::Database
@@ -72,7 +73,8 @@ impl Change<'_> {
 
     /// Restores a VM from the trash. It is pending afterwards, as after an evacuation.
     fn restore_vm(&mut self, mut root: Resource, vm: &DeletedVm, name: &Name) -> Verdict {
-        let (id, project) = (vm.id, vm.spec.project);
+        let id = vm.id;
+        let project = vm.spec.project;
         let spec = VmSpec { name: name.clone(), reboots: 0, ..vm.spec.clone() };
         // Exclude the disk from the VM's quota usage, because its root volume is counted separately.
         let resources = Resources { disk_mib: 0, ..spec.resources };
@@ -125,7 +127,8 @@ impl Change<'_> {
         if vm.disks.is_empty() {
             return Ok(());
         }
-        let (id, project) = (vm.id, vm.spec.project);
+        let id = vm.id;
+        let project = vm.spec.project;
         for mut entry in volumes {
             if let Spec::Volume(volume) = &mut entry.spec {
                 volume.vm = Some(id);

@@ -13,7 +13,8 @@ use crate::limits::MESSAGE_BYTES_MAX;
 
 impl Change<'_> {
     pub(super) fn root_seen(&mut self, node: NodeId, root: &RootSpec, outcome: &RootOutcome) {
-        let (in_use, now) = (self.state.roots_in_use(), self.now());
+        let in_use = self.state.roots_in_use();
+        let now = self.now();
         // The application that needed this root file system may have been deleted during the build.
         let is_wanted = in_use.contains(root) || root.packages.is_empty();
         if root.recipe().is_none() || !is_wanted {
@@ -31,8 +32,11 @@ impl Change<'_> {
             RootOutcome::Unchanged => current(known.revision),
             RootOutcome::Failed(why) => failed(why),
             RootOutcome::Built { revision, content } => {
-                let (name, visibility, content) = (root.name.clone(), Visibility::Public, content.clone());
-                let (id, project) = (revision.archive, root::OWNER);
+                let name = root.name.clone();
+                let visibility = Visibility::Public;
+                let content = content.clone();
+                let id = revision.archive;
+                let project = root::OWNER;
                 match self.store_archive(&CreateArchive {
                     id,
                     project,

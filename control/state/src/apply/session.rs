@@ -15,7 +15,8 @@ impl Effect for EndSession {
     /// Records a logout. It is never refused for a limit: if the user has too many logouts on record, all of
     /// their logins end instead.
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
-        let (subject, now) = (Subject::User(self.user), change.now());
+        let subject = Subject::User(self.user);
+        let now = change.now();
         let user = change.state.tenancy.users.get_mut(&self.user).ok_or(Rejection::NotFound { subject })?;
         user.ended_sessions.insert(self.session, self.expires_at);
         user.ended_sessions.retain(|_, expires_at| now.since_ms(*expires_at) < ENDED_SESSION_MARGIN_MS);
@@ -41,13 +42,15 @@ impl Effect for SetTotp {
         if self.recovery_codes.len() > SecondFactor::RECOVERY_CODES {
             return Err(message::too_many_recovery_codes(SecondFactor::RECOVERY_CODES).limit_reached());
         }
-        let (enabled_at, is_recorded) = (change.now(), change.state.level >= Level::FOURTH);
+        let enabled_at = change.now();
+        let is_recorded = change.state.level >= Level::FOURTH;
         let user = change.state.tenancy.users.get_mut(&self.user).ok_or(Rejection::NotFound { subject })?;
         if user.totp == self.secret && user.second_factor.recovery_codes == self.recovery_codes {
             return Ok(());
         }
         let used = if user.totp == self.secret { user.second_factor.last_step } else { 0 };
-        let (last_step, recovery_codes) = (self.step.max(used), self.recovery_codes.clone());
+        let last_step = self.step.max(used);
+        let recovery_codes = self.recovery_codes.clone();
         user.totp.clone_from(&self.secret);
         user.second_factor = match self.secret.is_some() && is_recorded {
             true => SecondFactor { enabled_at, last_step, recovery_codes, ..SecondFactor::default() },
@@ -60,7 +63,8 @@ impl Effect for SetTotp {
 
 impl Effect for UseSecondFactor {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
-        let (subject, now) = (Subject::User(self.user), change.now());
+        let subject = Subject::User(self.user);
+        let now = change.now();
         let user = change.state.tenancy.users.get_mut(&self.user).ok_or(Rejection::NotFound { subject })?;
         let factor = &mut user.second_factor;
         let is_used = self.code != UsedCode::Wrong && !factor.accepts(self.code);
@@ -77,7 +81,8 @@ impl Effect for UseSecondFactor {
                 change.event(subject, None, EventKind::RecoveryCodeUsed);
             }
             UsedCode::Wrong => {
-                (factor.wrong_codes, factor.last_wrong_at) = (wrong_codes.saturating_add(1), now)
+                factor.wrong_codes = wrong_codes.saturating_add(1);
+                factor.last_wrong_at = now;
             }
         }
         Ok(())

@@ -14,7 +14,8 @@ impl Effect for CorrectTime {
     /// Timestamps that are now in the future are reset to now, so that nothing waits for a time that is days
     /// away.
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
-        let (from, to) = (change.state.time, self.to);
+        let from = change.state.time;
+        let to = self.to;
         if to >= from {
             return Ok(());
         }

@@ -279,7 +279,8 @@ impl Change<'_> {
     }
 
     fn set_dormant(&mut self, id: ResourceId, is_dormant: bool) {
-        let (before, now) = (self.state.takes_of_member(id), self.now());
+        let before = self.state.takes_of_member(id);
+        let now = self.now();
         let status = self.state.storage.databases.get_mut(&id).expect("a database that changes is known");
         // Start a new revision even if `is_dormant` does not change, so that a scheduler plan made while the
         // database was in the trash is stale after its restore.
@@ -289,7 +290,9 @@ impl Change<'_> {
         }
         status.since = now;
         for member in status.members.values_mut() {
-            (member.phase, member.since, member.message) = (MemberPhase::Starting, now, None);
+            member.phase = MemberPhase::Starting;
+            member.since = now;
+            member.message = None;
             member.health = MemberHealth { oom_kills: member.health.oom_kills, ..MemberHealth::default() };
         }
         let nodes: Vec<NodeId> = status.members.keys().copied().collect();
@@ -334,7 +337,9 @@ impl Change<'_> {
         self.keep_class(before.key());
         let mut entry = before.clone();
         if let (Some(trashed), Spec::Volume(volume)) = (&mut entry.trashed, &mut entry.spec) {
-            (trashed.vm, trashed.is_purged, volume.is_root) = (None, true, false);
+            trashed.vm = None;
+            trashed.is_purged = true;
+            volume.is_root = false;
         }
         self.replace_resource(entry);
         before.images().for_each(|image| self.release_image(image));
@@ -345,7 +350,8 @@ impl Change<'_> {
         self.drop_former_contents(key);
         // The entry may be gone already: a purged volume is removed with the last user of its snapshot.
         let Some(entry) = self.state.resources.get(&key).cloned() else { return };
-        let (subject, name) = (entry.trash_subject(), entry.trash_name().clone());
+        let subject = entry.trash_subject();
+        let name = entry.trash_name().clone();
         self.trash_event(subject, TrashEvent::Purged { name, reason });
         let is_forced = matches!(reason, PurgeReason::ProjectDeleted | PurgeReason::StorageRemoved);
         match !is_forced && self.state.is_needed_by_snapshot(key) {

@@ -65,7 +65,8 @@ impl Change<'_> {
     }
 
     pub(super) fn add_user(&mut self, user: User) -> Verdict {
-        let (subject, name) = (Subject::User(user.id), user.name.clone());
+        let subject = Subject::User(user.id);
+        let name = user.name.clone();
         self.state.name_is_free(NameScope::Users, &name, "user")?;
         room_for("users", self.state.tenancy.users.len(), USERS_MAX)?;
         self.state.derived.names.insert((NameScope::Users, name.clone()), subject);

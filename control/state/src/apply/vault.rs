@@ -40,7 +40,9 @@ use crate::{
 
 impl Effect for ChangeVault {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
-        let (city, index, now) = (&self.city, change.index, change.now());
+        let city = &self.city;
+        let index = change.index;
+        let now = change.now();
         let treaty = change.state.vault_treaty(city, now).map(|(_, treaty)| treaty.city);
         let treaty = treaty.map_err(|why| invalid("city", why));
         let of_target = change.state.target_change_of(self);
@@ -150,7 +152,8 @@ impl Change<'_> {
     /// Lists objects that were sent to a partner city as outside copies. An object has one entry for each
     /// partner, with the latest retention date.
     fn list_sent(&mut self, partner: &Name, subjects: &[Subject], until: Timestamp) -> Verdict {
-        let (state, now) = (&*self.state, self.now());
+        let state = &*self.state;
+        let now = self.now();
         let country = state.vault_treaty(partner, now).map_err(stale)?.1.country;
         if let Some(why) = subjects.iter().find_map(|subject| state.bars_from_vault(partner, *subject, now)) {
             return Err(Rejection::Forbidden { why });
@@ -169,7 +172,8 @@ impl Change<'_> {
             let known = listed.get(subject).copied();
             match known.and_then(|it| Some((it, self.state.residency.outside.get_mut(&it.0)?))) {
                 Some(((_, before, class), copy)) => {
-                    (copy.place, copy.class) = (place(before.max(until)), class)
+                    copy.place = place(before.max(until));
+                    copy.class = class;
                 }
                 None => self.state.record_departure(*subject, place(until), Some(country)),
             }
@@ -192,7 +196,9 @@ impl Change<'_> {
         let mut volume = Volume { image: None, reverts: before.reverts + 1, ..before };
         if let Some((image, content)) = image {
             let name = Name::new(format!("restored-{image}")).expect("a word and an id are a name");
-            let (visibility, content, firmware) = (Visibility::Private, content.clone(), Default::default());
+            let visibility = Visibility::Private;
+            let content = content.clone();
+            let firmware = Default::default();
             volume.size_mib = volume.size_mib.max(content.virtual_size_bytes.div_ceil(1 << 20));
             CreateImage {
                 id: *image,
@@ -234,7 +240,8 @@ impl Change<'_> {
         }
         let mut restored = Database { from: Some(files.source()), ..database.clone() };
         adjust(&mut restored);
-        let (term, since) = (status.term, self.now());
+        let term = status.term;
+        let since = self.now();
         self.database(id, |status| {
             *status = DatabaseStatus { term, since, revision: status.revision, ..DatabaseStatus::default() };
         });
@@ -303,7 +310,8 @@ impl State {
     pub fn without_projects(&self, left_out: &[ProjectId], node: NodeId) -> Result<Self, Rejection> {
         let city = self.city.clone().ok_or(Rejection::NotInitialised)?;
         let known = self.known_node(node)?;
-        let (public_key, profile) = (known.public_key, known.profile.clone());
+        let public_key = known.public_key;
+        let profile = known.profile.clone();
         let mut state =
             self.begin_again(&NewBeginning { city, node, public_key, profile, now: self.time })?;
         let index = state.index;

@@ -72,7 +72,8 @@ impl Change<'_> {
     pub(super) fn set_power(&mut self, id: VmId, power: Power) {
         let vm = self.state.compute.vms.get_mut(&id).expect("a VM whose power is set is known");
         Arc::make_mut(&mut vm.spec).power = power;
-        (vm.control.is_paused, vm.control.is_stop_forced) = (false, false);
+        vm.control.is_paused = false;
+        vm.control.is_stop_forced = false;
         vm.generation += 1;
         let project = vm.spec.project;
         self.event(Subject::Vm(id), Some(project), EventKind::VmPowerSet { power });

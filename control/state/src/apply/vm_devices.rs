@@ -58,7 +58,8 @@ impl Change<'_> {
     /// Called before one of the VM's volumes is attached or detached, so that the others keep their
     /// positions.
     pub(super) fn record_disk_slots(&mut self, vm: VmId) {
-        let (slots, level) = (self.state.disk_slots(vm), self.state.level);
+        let slots = self.state.disk_slots(vm);
+        let level = self.state.level;
         if level >= Level::THIRD
             && let Some(vm) = self.state.compute.vms.get_mut(&vm)
         {
@@ -101,7 +102,8 @@ impl Change<'_> {
     }
 
     pub(super) fn attach_port(&mut self, vm: VmId, id: ResourceId, group: Option<ResourceId>) -> Verdict {
-        let (key, project) = (ResourceKey { kind: Kind::Port, id }, self.state.known_vm(vm)?.spec.project);
+        let key = ResourceKey { kind: Kind::Port, id };
+        let project = self.state.known_vm(vm)?.spec.project;
         let resource = self.state.resource_of_project(key, project)?;
         let mut port = Port::of(&resource.spec).cloned().expect("it was looked up among the ports");
         self.state.is_unattached(key, port.vm)?;
@@ -116,7 +118,8 @@ impl Change<'_> {
         let key = ResourceKey { kind: Kind::Port, id };
         let found = self.state.ports_of(vm).find(|(port, _)| port.id == id);
         let (resource, port) = found.ok_or(Rejection::NotFound { subject: Subject::Resource(key) })?;
-        let (is_own, port) = (resource.made_for == Some(vm), port.clone());
+        let is_own = resource.made_for == Some(vm);
+        let port = port.clone();
         if is_own {
             self.release(key);
             self.drop_resource(key);

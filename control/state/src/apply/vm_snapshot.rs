@@ -70,7 +70,8 @@ impl Effect for RevertVm {
         let state = change.state.clone();
         state.is_unlocked(self.vm)?;
         let vm = state.name_of(Subject::Vm(self.vm)).expect("the VM was found above");
-        let (name, parts) = (&self.snapshot, state.vm_snapshot(self.vm, &self.snapshot));
+        let name = &self.snapshot;
+        let parts = state.vm_snapshot(self.vm, &self.snapshot);
         if parts.first().is_none_or(|(_, part)| part.disks != parts.len() as u64) {
             let fault = if parts.is_empty() { "does not exist" } else { "lacks an image that was deleted" };
             return Err(invalid("snapshot", format!("{name} {fault}; see: scpctl vm snapshots {vm}")));
@@ -106,7 +107,9 @@ impl Effect for RevertVm {
 }
 
 fn missing_volume(vm: &Name, image: &Image, part: &SnapshotPart) -> Rejection {
-    let (snapshot, volume, image) = (&part.name, &part.source.name, &image.name);
+    let snapshot = &part.name;
+    let volume = &part.source.name;
+    let image = &image.name;
     let why = format!(
         "{snapshot} includes volume {volume}, which vm {vm} no longer has; attach it again, or if it is deleted: \
          scpctl volume create {volume} --from-image {image} --vm {vm}"

@@ -57,7 +57,8 @@ impl Change<'_> {
     }
 
     fn add_replica_on(&mut self, id: ResourceId, node: NodeId, disk: Option<DiskId>) {
-        let (epoch, since) = (Epoch(self.index), self.now());
+        let epoch = Epoch(self.index);
+        let since = self.now();
         let volume = self.state.spec_of::<Volume>(id).expect("a volume that changes is known");
         let takes = derived::takes_of_replica(volume);
         self.status(id, |status| {
@@ -141,7 +142,8 @@ impl Change<'_> {
         let volume = *self.state.spec_of::<Volume>(id).expect("a volume that changes is known");
         if volume.size_mib != before.size_mib {
             let replicas = self.status(id, |status| status.replicas.clone());
-            let (less, more) = (derived::takes_of_replica(before), derived::takes_of_replica(&volume));
+            let less = derived::takes_of_replica(before);
+            let more = derived::takes_of_replica(&volume);
             for (node, replica) in replicas {
                 let allocated = self.state.derived.allocated.get_mut(&node).expect("a node has its sum");
                 *allocated = allocated.minus(less).plus(more);
@@ -186,7 +188,8 @@ impl Change<'_> {
     /// Places the head where it belongs. A head that must move is stopped first.
     pub(super) fn settle_head(&mut self, id: ResourceId) {
         let Some(status) = self.state.storage.volumes.get(&id) else { return };
-        let (head, wanted) = (status.head, place_of_head(self.state, id, status));
+        let head = status.head;
+        let wanted = place_of_head(self.state, id, status);
         if head.is_some() && head.map(|head| head.node) == wanted {
             return;
         }
@@ -244,7 +247,8 @@ impl Change<'_> {
             }
             status.refused.clear();
             status.head = Some(Placement { node, epoch, since });
-            (status.epoch, status.contents) = (epoch, Contents::MayDiffer);
+            status.epoch = epoch;
+            status.contents = Contents::MayDiffer;
         });
         self.set_in_sync(id, &left, false);
         derived::seat(self.state, Unit::Head(id), node);
@@ -259,7 +263,9 @@ impl Change<'_> {
                 let replica =
                     status.replicas.get_mut(&node).filter(|replica| replica.is_in_sync != is_in_sync);
                 let Some(replica) = replica else { return false };
-                (replica.is_in_sync, replica.since, replica.defect) = (is_in_sync, since, None);
+                replica.is_in_sync = is_in_sync;
+                replica.since = since;
+                replica.defect = None;
                 replica.accepted = None;
                 status.refused.remove(&node);
                 true

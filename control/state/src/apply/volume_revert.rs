@@ -133,8 +133,10 @@ impl Change<'_> {
     /// Drops a volume's snapshots. Call it after the volume's head and replicas are removed.
     pub(super) fn forget_snapshots(&mut self, volume: ResourceId) {
         let status = self.revert_status(volume);
-        (status.snapshots, status.revert_fault) = (Vec::new(), None);
-        let (revert, image) = (status.reverting.take(), status.former_image.take());
+        status.snapshots = Vec::new();
+        status.revert_fault = None;
+        let revert = status.reverting.take();
+        let image = status.former_image.take();
         self.release_sources(revert, image);
     }
 

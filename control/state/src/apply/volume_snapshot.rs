@@ -88,7 +88,8 @@ impl State {
     /// The snapshots to remove: those that their images no longer need, and those of older releases and
     /// exports.
     fn surplus_snapshots(&self, snapshots: &[VolumeSnapshot]) -> Vec<ImageId> {
-        let (mut releases, mut exports) = (0, 0);
+        let mut releases = 0;
+        let mut exports = 0;
         let is_surplus = |snapshot: &&VolumeSnapshot| match snapshot.owner {
             SnapshotOwner::Unclaimed => false,
             SnapshotOwner::Export(download) if !self.operations.running.contains_key(&download) => true,
@@ -147,7 +148,8 @@ impl Change<'_> {
             {
                 let holders = holders.iter().copied().filter(|holder| status.is_current(*holder)).collect();
                 let snapshot = &mut status.snapshots[index];
-                (snapshot.holders, snapshot.at) = (holders, at);
+                snapshot.holders = holders;
+                snapshot.at = at;
                 snapshot.is_taken = !snapshot.holders.is_empty();
             }
             (&SnapshotReport::Held { replica, is_held }, Some(index))

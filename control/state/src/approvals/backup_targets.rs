@@ -65,7 +65,8 @@ impl State {
     /// Describes a target change that sends data to a new place or weakens protection. The description
     /// ignores the result of testing the location, because that test runs after the approval.
     fn changed_target(&self, name: &Name, setup: &TargetSetup) -> Option<(Guarded, Vec<Message>)> {
-        let (location, after) = (&setup.access.location, &setup.settings);
+        let location = &setup.access.location;
+        let after = &setup.settings;
         let known = self.backups.targets.get(name).filter(|target| target.access.location == *location);
         let action = match known.map(|target| &target.settings) {
             Some(before) if after.accepts_old_key && !before.accepts_old_key => Guarded::LoosenPolicy,

@@ -35,7 +35,8 @@ const DIGEST_DIGITS: usize = 32;
 pub(super) fn emptied(command: &Command) -> Option<Command> {
     match command {
         Command::SetTotp(set @ SetTotp { secret: Some(_), .. }) => {
-            let (secret, recovery_codes) = (Some(TotpSecret(Vec::new())), Default::default());
+            let secret = Some(TotpSecret(Vec::new()));
+            let recovery_codes = Default::default();
             Some(Command::SetTotp(SetTotp { secret, recovery_codes, ..*set }))
         }
         Command::SealSecrets(seal) => Some(Command::SealSecrets(Box::new(SealSecrets {
@@ -49,7 +50,8 @@ pub(super) fn emptied(command: &Command) -> Option<Command> {
         }
         Command::ChangeDirectory(change) => {
             let entry = Some(change.entry.as_ref().filter(|entry| entry.blob().is_some())?.redacted());
-            let (key, version) = (change.key.clone(), change.version);
+            let key = change.key.clone();
+            let version = change.version;
             Some(Command::ChangeDirectory(Box::new(ChangeDirectory { key, version, entry })))
         }
         Command::CreateVm(create) if create.spec.setup.root_password_hash.is_some() => {

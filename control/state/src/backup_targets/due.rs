@@ -64,7 +64,9 @@ impl Plan<'_> {
     /// must be saved before this one; the item is due again if its own backup is older.
     fn standing(&self, backup: &BackupDescription, follows: u64) -> ItemStanding {
         let Self { state, target, repository, has_worker, now } = *self;
-        let (item, turn, every_ms) = (backup.item.subject, target.turn(now), target.settings.every_ms());
+        let item = backup.item.subject;
+        let turn = target.turn(now);
+        let every_ms = target.settings.every_ms();
         let status =
             repository.and_then(|repository| repository.objects.get(&item)).cloned().unwrap_or_default();
         let created_at = state.creation_time(item);
@@ -117,7 +119,8 @@ impl Plan<'_> {
     /// The backup status of a project's items. An item waits only for items before it in the list, so there
     /// is no cycle.
     fn of_project(&self, items: &[BackupDescription], project: Subject) -> Vec<ItemStanding> {
-        let (mut follows, mut all) = (BTreeMap::<Subject, u64>::new(), Vec::new());
+        let mut follows = BTreeMap::<Subject, u64>::new();
+        let mut all = Vec::new();
         for backup in items {
             let standing = self.standing(backup, follows.get(&backup.item.subject).copied().unwrap_or(0));
             // If this item is about to be saved, the items that must be saved after it become due too. A
@@ -204,8 +207,8 @@ impl State {
             return None;
         }
         let target = self.backups.targets.get(&key.target)?;
-        let (repository, has_worker) =
-            (self.backups.repositories.get(key), self.backup_worker(key, now).is_some());
+        let repository = self.backups.repositories.get(key);
+        let has_worker = self.backup_worker(key, now).is_some();
         Some(Plan { state: self, target, repository, has_worker, now })
     }
 

@@ -26,7 +26,8 @@ fn retained<'a>(
     settings: &TargetSettings,
     now: Timestamp,
 ) -> Vec<&'a CatalogEntry> {
-    let (mut chains, mut own) = (BTreeSet::new(), Vec::new());
+    let mut chains = BTreeSet::new();
+    let mut own = Vec::new();
     for entry in history.entries(item).iter().rev().copied().filter(|entry| entry.backup.item.subject == item)
     {
         if entry

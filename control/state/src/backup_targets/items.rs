@@ -187,7 +187,8 @@ impl State {
     pub(crate) fn has_lost_data(&self, subject: Subject) -> bool {
         self.stores_of(subject).into_iter().any(|store| {
             let Subject::Resource(ResourceKey { id, .. }) = store else { return false };
-            let (volume, database) = (self.storage.volumes.get(&id), self.storage.databases.get(&id));
+            let volume = self.storage.volumes.get(&id);
+            let database = self.storage.databases.get(&id);
             let is_readable = volume
                 .is_some_and(|volume| self.openable(volume).any(|node| volume.is_current(node)))
                 || database

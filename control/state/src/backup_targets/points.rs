@@ -149,7 +149,8 @@ impl<'a> BackupHistory<'a> {
         if !self.is_intact(entry) {
             return None;
         }
-        let (object, mut at) = (object_in(entry, subject)?, entry.backup.at.min(to));
+        let object = object_in(entry, subject)?;
+        let mut at = entry.backup.at.min(to);
         let mut used = Vec::new();
         if entry.backup.item.kind == SavedKind::Project {
             // An application without files has no backup of its own, so its restore point is as recent as its
@@ -246,7 +247,8 @@ impl State {
     /// match the name, the request is ambiguous.
     pub fn restore_point(&self, query: &RestoreQuery<'_>) -> Result<RestorePoint<'_>, Unresolved<'_>> {
         let histories = query.projects.iter().flat_map(|project| self.backup_histories(*project));
-        let (mut points, mut missing) = (Vec::<RestorePoint<'_>>::new(), Unresolved::NoBackup);
+        let mut points = Vec::<RestorePoint<'_>>::new();
+        let mut missing = Unresolved::NoBackup;
         for history in histories.filter(|history| query.from.is_none_or(|from| history.key.target == *from)) {
             for object in history.objects() {
                 if object.kind == query.kind && history.is_named(object.subject, query.name) {

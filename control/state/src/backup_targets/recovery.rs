@@ -266,7 +266,8 @@ impl State {
             );
         }
         for store in self.resources_of(Kind::Database).chain(self.resources_of(Kind::Volume)) {
-            let (key, subject) = (store.key(), Subject::Resource(store.key()));
+            let key = store.key();
+            let subject = Subject::Resource(store.key());
             let rank = match self.saved_object(subject).map(|object| object.kind) {
                 None => continue,
                 Some(SavedKind::Database) => 1,
@@ -279,7 +280,8 @@ impl State {
         }
         lost.retain(|it| !it.1.is_some_and(|project| self.is_being_erased(project)));
         lost.sort();
-        let (mut sources, mut plan) = (BTreeMap::new(), Vec::new());
+        let mut sources = BTreeMap::new();
+        let mut plan = Vec::new();
         for (_, project, subject) in lost {
             let sources = sources.entry(project).or_insert_with(|| Sources::new(self, choice, project));
             plan.push(LostObject { subject, source: sources.source(subject) });

@@ -140,7 +140,8 @@ pub(super) fn is_free(state: &State, subnet: &Subnet, wanted: IpAddr) -> Result<
 
 /// The first address of the subnet's pools that is neither allocated nor in `taken`.
 fn next_address(state: &State, subnet: &Subnet, taken: &BTreeSet<IpAddr>) -> Result<IpAddr, Rejection> {
-    let (range, network) = (subnet.range, subnet.network);
+    let range = subnet.range;
+    let network = subnet.network;
     let whole = if subnet.options.pools.is_empty() { AddressPool::hosts_of(range) } else { None };
     let pools = whole.iter().chain(&subnet.options.pools);
     let places = pools.filter_map(|pool| Some(range.place_of(pool.first)?..=range.place_of(pool.last)?));

@@ -102,7 +102,8 @@ pub(super) fn restored(
 ) -> Result<App, Rejection> {
     let used = Spec::App(app.clone()).uses();
     if let Some(gone) = used.into_iter().find(|used| !has(state, project, used.kind, used.id)) {
-        let (word, name) = (gone.kind.word(), state.name_of(Subject::Resource(gone)));
+        let word = gone.kind.word();
+        let name = state.name_of(Subject::Resource(gone));
         return Err(match name {
             Some(name) => invalid(word, format!("{name} is in the trash too: scpctl trash restore {name}")),
             None => invalid(word, "that the application used is deleted: push the package again"),

@@ -15,7 +15,8 @@ const MEMORY_MIB: std::ops::RangeInclusive<u64> = 32..=65_536;
 const MOUNTS_MAX: usize = 64;
 
 pub(super) fn services(template: &Template) -> Result<(), Rejection> {
-    let (program, all) = (&template.program, &template.program.services);
+    let program = &template.program;
+    let all = &template.program.services;
     if all.is_empty() {
         return Ok(());
     }

@@ -73,7 +73,8 @@ pub(super) fn database(state: &State, draft: &Draft<'_>, asked: Database) -> Res
         None => None,
     };
     let counted = |database: &Database| state.without_shared_vcpus(takes(database), database.members.into());
-    let (takes, took) = (counted(&asked), before.map(counted).unwrap_or_default());
+    let takes = counted(&asked);
+    let took = before.map(counted).unwrap_or_default();
     quota_suffices(state, draft.project, takes.minus(took))?;
     if state.level >= Level::THIRD
         && let Some(before) = before
@@ -192,7 +193,8 @@ fn names_fit(asked: &Database) -> Result<(), Rejection> {
 
 /// The resources that count towards a project's quota: vCPUs and memory for each member, but storage only once.
 pub(crate) fn takes(database: &Database) -> Resources {
-    let (members, each) = (u64::from(database.members), database.resources);
+    let members = u64::from(database.members);
+    let each = database.resources;
     Resources {
         vcpus: each.vcpus.saturating_mul(members),
         memory_mib: each.memory_mib.saturating_mul(members),

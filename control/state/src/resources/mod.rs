@@ -131,7 +131,8 @@ pub fn quota_suffices(state: &State, project: Option<ProjectId>, asked: Resource
     let Some(project) = project.and_then(|project| state.tenancy.projects.get(&project)) else {
         return Ok(());
     };
-    let (limit, used) = (&project.quota, state.charged_usage(project.id).resources);
+    let limit = &project.quota;
+    let used = state.charged_usage(project.id).resources;
     let rows = [
         (QuotaResource::Vcpus, limit.vcpus, used.vcpus, asked.vcpus),
         (QuotaResource::MemoryMib, limit.memory_mib, used.memory_mib, asked.memory_mib),

@@ -92,7 +92,8 @@ fn free_subdomain(state: &State, name: &Name, project: Option<ProjectId>) -> Opt
         label.trim_end_matches('-').to_owned()
     };
     let project = &state.tenancy.projects.get(&project?)?.name;
-    let (plain, with_project) = (label(name.as_str()), label(&format!("{name}-{project}")));
+    let plain = label(name.as_str());
+    let with_project = label(&format!("{name}-{project}"));
     let numbered = (2..).map(|number: u32| format!("{with_project}-{number}"));
     let mut all = [plain, with_project.clone()].into_iter().chain(numbered);
     all.find(|label| is_subdomain_free(state, label))

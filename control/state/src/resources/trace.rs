@@ -203,11 +203,13 @@ impl State {
 
     /// Whether routing and firewall rules let an application instance open a TCP connection to this address outside its networks.
     pub fn lets_out(&self, instance: InstanceKey, to: Ipv4Addr, tcp_port: u16) -> bool {
-        let (address, payload) = (IpAddr::V4(to), Payload::Tcp(tcp_port));
+        let address = IpAddr::V4(to);
+        let payload = Payload::Tcp(tcp_port);
         let verdict = || {
             let project = self.tenancy.projects.get(&self.app(instance.app)?.resource.project?)?;
             let instance = self.instance(instance)?;
-            let (port, server) = (instance.port?, self.nodes.get(&instance.node)?);
+            let port = instance.port?;
+            let server = self.nodes.get(&instance.node)?;
             let network = self.spec_of::<Port>(port)?.network;
             Some(
                 self.router_of(network)?.1.has_way_out

@@ -95,7 +95,8 @@ pub(super) fn volume(state: &State, draft: &Draft<'_>, asked: Volume) -> Result<
 /// overwritten instead of replaced, so they must be writable and allowed to store the new image's data.
 fn loses_no_snapshot(state: &State, draft: &Draft<'_>, asked: &Volume) -> Result<(), Rejection> {
     let Some((image, project)) = state.dependent_image(draft.id).zip(draft.project) else { return Ok(()) };
-    let (status, parts) = (&state.storage.volumes[&draft.id], state.volume_parts(project, draft.id, asked));
+    let status = &state.storage.volumes[&draft.id];
+    let parts = state.volume_parts(project, draft.id, asked);
     let mut nodes = status.replicas.keys().filter_map(|node| state.nodes.get(node));
     let is_writable = state.openable(status).any(|node| status.is_current(node))
         && nodes.all(|node| state.forbids_parts(&parts, state.location(node), state.time).is_none());
@@ -208,7 +209,8 @@ pub(crate) fn is_stopped(state: &State, id: ResourceId, vm: VmId) -> Result<(), 
     let runs =
         state.compute.vms.get(&vm).filter(|vm| vm.placement.is_some() && vm.status.phase != VmPhase::Stopped);
     let Some(vm) = runs else { return Ok(()) };
-    let (subject, name) = (Subject::Resource(ResourceKey { kind: Kind::Volume, id }), &vm.spec.name);
+    let subject = Subject::Resource(ResourceKey { kind: Kind::Volume, id });
+    let name = &vm.spec.name;
     Err(Rejection::InUse { subject, by: format!("vm {name}, which runs: scpctl vm stop {name} --wait") })
 }
 

@@ -20,7 +20,8 @@ use crate::{
 };
 
 pub(super) async fn create(spec: &Spec) -> io::Result<()> {
-    let (paths, limits) = (spec.paths(), &spec.config.limits);
+    let paths = spec.paths();
+    let limits = &spec.config.limits;
     let mib = if matches!(spec.order.work, Work::Build(_)) {
         spec.build_mib(limits.build_disk_mib)
     } else {
@@ -50,7 +51,8 @@ pub(crate) fn needs_new_disk(paths: &Paths) -> bool {
     const FREE_BYTES_MIN: u64 = 64 << 20;
     let has_problems = || -> Option<bool> {
         let device = rustix::fs::stat(paths.disk()).ok()?.st_dev;
-        let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
+        let major = rustix::fs::major(device);
+        let minor = rustix::fs::minor(device);
         let device = fs::read_link(format!("/sys/dev/block/{major}:{minor}")).ok()?;
         let counters = Path::new("/sys/fs/ext4").join(device.file_name()?);
         // Check ext4's warning counter too, because it counts a failed write of file data as a warning and not as an error.
@@ -66,7 +68,8 @@ pub(crate) fn needs_new_disk(paths: &Paths) -> bool {
 pub(super) fn overlay(paths: &Paths, lower: &Path, at: &Path, owner: u32) -> io::Result<()> {
     let layers = (0..).map(|number| paths.layers(number)).find(|dir| !dir.exists());
     let layers = layers.expect("there are more numbers than directories");
-    let (upper, work) = (layers.join("upper"), layers.join("work"));
+    let upper = layers.join("upper");
+    let work = layers.join("work");
     fs::create_dir_all(&upper)?;
     fs::create_dir(&work)?;
     chown(&upper, Some(owner), Some(owner))?;

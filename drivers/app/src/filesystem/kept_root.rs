@@ -80,7 +80,8 @@ pub(super) fn mount(spec: &Spec, name: &str, image: &Path, config: Option<&Image
     let lock = share.make_dirs(format!("{DIRECTORY}/{ROOTS}"))?;
     flock(&lock, FlockOperation::LockExclusive)?;
     let roots = Tree::without_links(&through(&lock), None)?;
-    let (kept, own) = (paths.disk().join(format!("kept-{name}")), paths.disk().join("own"));
+    let kept = paths.disk().join(format!("kept-{name}"));
+    let own = paths.disk().join("own");
     fs::create_dir(&kept)?;
     // Try to bind another instance's mount of this overlay. That can fail, because an instance that is
     // stopping may already have unmounted it.
@@ -104,7 +105,8 @@ pub(super) fn mount(spec: &Spec, name: &str, image: &Path, config: Option<&Image
     fs::create_dir(&own)?;
     overlay(&paths, image, &own, spec.first_id)?;
     let owner = Some(spec.first_id);
-    let (own, root) = (Tree::without_links(&own, owner)?, Tree::without_links(&paths.root(), owner)?);
+    let own = Tree::without_links(&own, owner)?;
+    let root = Tree::without_links(&paths.root(), owner)?;
     own.force_dir("var")?;
     root.force_dir("var")?;
     for path in OWN_DIRS {
@@ -141,7 +143,8 @@ fn layers(roots: &Tree, name: &str, first_id: u32) -> io::Result<[File; 2]> {
         let unused =
             (1..).map(|number| format!("{name}-imported-{number}")).find(|candidate| !roots.has(candidate));
         let unused = unused.expect("there are more numbers than directories");
-        let ((_dir, from), (_same, to)) = (roots.entry(name)?, roots.entry(unused)?);
+        let (_dir, from) = roots.entry(name)?;
+        let (_same, to) = roots.entry(unused)?;
         fs::rename(from, to)?;
     }
     let upper = roots.make_dirs(format!("{name}/{UPPER}"))?;

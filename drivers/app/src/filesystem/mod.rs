@@ -109,15 +109,19 @@ fn select_code(spec: &Spec, code: PathBuf) -> io::Result<(Content, PathBuf, Opti
     {
         return Ok((Content::OwnedImage, dir, Some(image)));
     }
-    let (content, image) = (Content::of_code(&spec.order), read_json(&code.join("config.json"))?);
+    let content = Content::of_code(&spec.order);
+    let image = read_json(&code.join("config.json"))?;
     Ok((if content == Content::Bundle { Content::Package } else { content }, code, image))
 }
 
 /// Builds the root directory. It can wait for the instance's local share, which must be attached.
 pub(crate) fn prepare(spec: &Spec, sources: Sources) -> io::Result<Filesystem> {
-    let (order, paths, Sources { code, added_root }) = (&spec.order, spec.paths(), sources);
+    let order = &spec.order;
+    let paths = spec.paths();
+    let Sources { code, added_root } = sources;
     let (content, code, image) = select_code(spec, code)?;
-    let (root_dir, is_image) = (paths.root(), content != Content::Package);
+    let root_dir = paths.root();
+    let is_image = content != Content::Package;
     fs::create_dir(&root_dir)?;
     let kept = if order.work != Work::Stage { kept_root::name(order, image.as_ref()) } else { None };
     let lock = kept.map(|name| kept_root::mount(spec, &name, &code.join("tree"), image.as_ref())).transpose();
@@ -234,7 +238,8 @@ pub(crate) fn hosts(spec: &Spec) -> String {
 }
 
 fn write_etc(spec: &Spec, root: &Tree, image: Option<&ImageConfig>) -> io::Result<()> {
-    let (hosts, own) = (hosts(spec), dns::address(&spec.order, image));
+    let hosts = hosts(spec);
+    let own = dns::address(&spec.order, image);
     let mut resolver = own.map(|address| format!("nameserver {address}\n")).unwrap_or_default();
     if let Some(card) = &spec.order.card {
         // If the sandbox has its own DNS server, list no other: musl queries all servers concurrently, and
@@ -291,7 +296,8 @@ impl Filesystem {
     /// symlinks resolved. Inside the package, a symlink at the end of the path is replaced, and any other
     /// symlink is an error.
     fn directory(&self, spec: &Spec, path: &str) -> io::Result<PathBuf> {
-        let (path, root) = (relative(Path::new(&self.code_dir).join(path))?, spec.paths().root());
+        let path = relative(Path::new(&self.code_dir).join(path))?;
+        let root = spec.paths().root();
         if self.root.file(&path).is_ok() {
             return Err(io::Error::other("it is a file; name its directory"));
         }
@@ -329,7 +335,8 @@ impl Filesystem {
     /// Mounts the shares and returns the mount points, relative to the root. Afterwards, access to a path in
     /// the root can block.
     pub(crate) async fn mount_shares(&self, spec: &Spec, mounts: &[Mount]) -> io::Result<Vec<PathBuf>> {
-        let (mut jobs, User { uid, gid, .. }) = (Vec::new(), self.user());
+        let mut jobs = Vec::new();
+        let User { uid, gid, .. } = self.user();
         for mount in mounts {
             let path = self
                 .directory(spec, &mount.path)

@@ -81,9 +81,11 @@ fn matches(dir: &Path, pattern: &str) -> Vec<PathBuf> {
 pub(super) fn lend_msmtp(root: &Tree) -> io::Result<Vec<Bind>> {
     root.link("usr/sbin/sendmail", &format!("{PLATFORM_DIR}/bin/sendmail"))?;
     let libraries = PathBuf::from(format!("/usr/lib/{}-linux-gnu", std::env::consts::ARCH));
-    let (msmtp, loader) = (Path::new("/usr/bin/msmtp"), matches(&libraries, "ld-linux*").pop());
+    let msmtp = Path::new("/usr/bin/msmtp");
+    let loader = matches(&libraries, "ld-linux*").pop();
     let Some(loader) = loader.filter(|_| msmtp.exists() && !root.has(msmtp)) else { return Ok(Vec::new()) };
-    let (lent, loader) = (format!("{PLATFORM_DIR}/node"), loader.file_name().unwrap_or_default().display());
+    let lent = format!("{PLATFORM_DIR}/node");
+    let loader = loader.file_name().unwrap_or_default().display();
     root.make_dirs(format!("{lent}/lib"))?;
     root.write(format!("{lent}/msmtp"), "", 0o755)?;
     let script =

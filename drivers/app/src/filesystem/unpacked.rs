@@ -261,7 +261,8 @@ pub(crate) fn image_of(bundle: &Path, service: &Service) -> io::Result<Option<(P
 
 /// Unpacks the images in `dir/layout` concurrently. The remaining files are the package, and become `dir/tree`.
 async fn split_bundle(config: &Config, first_id: u32, dir: &Path) -> io::Result<()> {
-    let (layout, mut images) = (dir.join("layout"), Vec::new());
+    let layout = dir.join("layout");
+    let mut images = Vec::new();
     // Do not follow symlinks, because a tenant can upload the bundle.
     let files = Tree::without_links(&layout, None)?;
     for name in files.list(IMAGES).into_iter().take(SERVICES_MAX) {

@@ -89,7 +89,8 @@ fn mounts_of(name: &Name, service: &Service, image: &ImageConfig) -> io::Result<
 
 /// Lists the usages in the order in which the services start.
 fn usages(spec: &Spec, bundle: &Path) -> io::Result<Vec<Usage>> {
-    let (services, mut all) = (&spec.order.program.services, Vec::new());
+    let services = &spec.order.program.services;
+    let mut all = Vec::new();
     for name in start_order(services) {
         let Some((dir, image)) = image_of(bundle, &services[name])? else { continue };
         let tree = Tree::rooted(&dir.join("tree"), None)?;
@@ -107,7 +108,8 @@ fn usages(spec: &Spec, bundle: &Path) -> io::Result<Vec<Usage>> {
 /// Creates missing mount sources before any service starts. A volume is seeded from the first image that has
 /// files at its mount point.
 pub(crate) async fn create(spec: &Spec, bundle: &Path) -> io::Result<()> {
-    let (usages, paths) = (usages(spec, bundle)?, spec.paths());
+    let usages = usages(spec, bundle)?;
+    let paths = spec.paths();
     let empty = Tree::without_links(&paths.disk(), None)?.make_dirs("empty")?;
     let is_empty = |dir: &File| fs::read_dir(through(dir)).is_ok_and(|mut entries| entries.next().is_none());
     let sources: BTreeSet<&PathBuf> = usages.iter().map(|usage| &usage.source).collect();
@@ -141,12 +143,15 @@ pub(crate) async fn create(spec: &Spec, bundle: &Path) -> io::Result<()> {
 
 /// Mounts all of the service's volumes. Can block on the share.
 pub(crate) fn mount(spec: &Spec, image: &ImageConfig) -> io::Result<()> {
-    let (order, paths) = (&spec.order, spec.paths());
+    let order = &spec.order;
+    let paths = spec.paths();
     let Some((name, service)) = order.service.as_ref().zip(order.own_service()) else { return Ok(()) };
     let share = Tree::without_links(&paths.local_share(), None)?;
     let root = Tree::rooted(&paths.root(), Some(spec.first_id))?;
-    let (mut mounts, mut read_only) = (mounts_of(name, service, image)?, Vec::new());
-    let (all, source) = (relative(VOLUMES_DIR)?, PathBuf::from(directory_of(VOLUMES_DIR)));
+    let mut mounts = mounts_of(name, service, image)?;
+    let mut read_only = Vec::new();
+    let all = relative(VOLUMES_DIR)?;
+    let source = PathBuf::from(directory_of(VOLUMES_DIR));
     let is_free = root.list(&all).is_empty() && !mounts.keys().any(|mounted| mounted.starts_with(&all));
     if matches!(order.work, Work::Terminal { .. }) && is_free && share.has(&source) {
         mounts.insert(all, Mount { source: Some(source), is_seeded: false, is_read_only: false });
@@ -204,7 +209,8 @@ fn attach(spec: &Spec, root: &Tree, source: Option<File>, target: &Path) -> io::
     match source {
         Some(source) => mount_bind(through(&source), through(&point))?,
         None => {
-            let (mib, id) = (spec.order.memory_mib, spec.first_id);
+            let mib = spec.order.memory_mib;
+            let id = spec.first_id;
             let options = CString::new(format!("mode=1777,size={mib}m,uid={id},gid={id}"))?;
             rustix::mount::mount("tmpfs", through(&point), "tmpfs", FLAGS, options.as_c_str())?;
         }

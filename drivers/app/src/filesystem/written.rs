@@ -59,7 +59,8 @@ impl WrittenFiles {
 impl Directory {
     /// Returns `None` if the instance has no disk any more.
     fn open(spec: &Spec, mount: &Mount, share: &Path) -> io::Result<Option<Self>> {
-        let (paths, code) = (spec.paths(), code_dir_of(spec));
+        let paths = spec.paths();
+        let code = code_dir_of(spec);
         let written_to_root = paths.layers(0).join("upper");
         let in_package = Path::new(CODE_DIR).join(&mount.path);
 

@@ -177,11 +177,13 @@ pub(super) fn pack(transfer: &Transfer) -> io::Result<()> {
     let file = File::create(&transfer.to)?;
     confine(&transfer.from, transfer.owner)?;
     let mut archive = Builder::new(zstd::Encoder::new(file, zstd::DEFAULT_COMPRESSION_LEVEL)?);
-    let (mut budget, mut pending) = (Budget::new(transfer.mib_max), vec![PathBuf::new()]);
+    let mut budget = Budget::new(transfer.mib_max);
+    let mut pending = vec![PathBuf::new()];
     while let Some(dir) = pending.pop() {
         for entry in fs::read_dir(Path::new("/").join(&dir)).context(dir.display())? {
             let entry = entry?;
-            let (path, metadata) = (dir.join(entry.file_name()), entry.metadata()?);
+            let path = dir.join(entry.file_name());
+            let metadata = entry.metadata()?;
             budget.charge(metadata.len())?;
             append(&mut archive, &path, &metadata).context(path.display())?;
             if metadata.is_dir() {

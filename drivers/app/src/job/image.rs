@@ -55,13 +55,15 @@ impl ImageConfig {
     /// Applies a service's settings, as Compose does.
     pub(crate) fn overridden_by(mut self, service: Service) -> Self {
         if let Some(entrypoint) = service.entrypoint {
-            (self.entrypoint, self.cmd) = (Some(entrypoint).filter(|words| *words != [""]), None);
+            self.entrypoint = Some(entrypoint).filter(|words| *words != [""]);
+            self.cmd = None;
         }
         self.cmd = service.command.or(self.cmd);
         self.user = service.user.or(self.user);
         self.working_dir = service.working_dir.or(self.working_dir);
         self.stop_signal = service.stop_signal.or(self.stop_signal);
-        let (stated, own) = (service.check, self.healthcheck.unwrap_or_default());
+        let stated = service.check;
+        let own = self.healthcheck.unwrap_or_default();
         let time = |ms: u32, own_ns: i64| if ms == 0 { own_ns } else { i64::from(ms) * 1_000_000 };
         self.healthcheck = Some(Healthcheck {
             test: Some(stated.test).filter(|test| !test.is_empty()).or(own.test),
@@ -180,7 +182,8 @@ pub(super) fn apply_layers(transfer: &Transfer, kind: Kind) -> io::Result<String
     let (parts, config) = describe(&layout)?;
     let layers: io::Result<Vec<_>> =
         parts.layers.iter().map(|path| layout.file(path).context(path)).collect();
-    let (layers, mut budget) = (layers?, Budget::new(transfer.mib_max));
+    let layers = layers?;
+    let mut budget = Budget::new(transfer.mib_max);
     let reference = layout.read(REFERENCE_FILE).ok().map(|text| text.trim().to_owned());
     let id = Sha256::digest(layout.read(&parts.config)?)
         .iter()

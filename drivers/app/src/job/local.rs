@@ -33,9 +33,10 @@ pub(crate) struct AttachShare {
 impl AttachShare {
     pub(super) fn run(&self) -> io::Result<()> {
         let enter = |file: &File| move_into_link_name_space(file.as_fd(), Some(LinkNameSpaceType::Mount));
-        let (own, servers) =
-            (File::open("/proc/self/ns/mnt")?, File::open(format!("/proc/{}/ns/mnt", self.server))?);
-        let (at, users) = (File::open(&self.at)?, user_namespace(&id_map(self.share.owner, self.first_id))?);
+        let own = File::open("/proc/self/ns/mnt")?;
+        let servers = File::open(format!("/proc/{}/ns/mnt", self.server))?;
+        let at = File::open(&self.at)?;
+        let users = user_namespace(&id_map(self.share.owner, self.first_id))?;
         enter(&servers)?;
         let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
         let mount = open_tree(CWD, &self.share.path, flags)?;
@@ -86,7 +87,8 @@ fn map_ids(mount: &OwnedFd, users: &File) -> io::Result<()> {
         propagation: libc::MS_PRIVATE,
         userns_fd: users.as_raw_fd() as u64,
     };
-    let (mount, size) = (mount.as_raw_fd(), size_of_val(&attributes));
+    let mount = mount.as_raw_fd();
+    let size = size_of_val(&attributes);
     // SAFETY: both descriptors are open, and the kernel only reads the path and `size` bytes of `attributes`.
     let result = unsafe {
         libc::syscall(

@@ -85,7 +85,8 @@ impl MountShare {
             return share.make_dirs(directory).map(drop);
         }
         let temporary = directory.with_file_name(format!(".scp-seed-{}", self.epoch));
-        let ((parent, from), (_parent, to)) = (share.entry(&temporary)?, share.entry(directory)?);
+        let (parent, from) = share.entry(&temporary)?;
+        let (_parent, to) = share.entry(directory)?;
         remove_any(&from)?;
         self.copy(&self.seed, share, &temporary)?;
         if self.keeps_owners {
@@ -109,7 +110,8 @@ impl MountShare {
         let dir = share.make_dirs(to)?;
         for entry in fs::read_dir(from)? {
             let entry = entry?;
-            let (metadata, new) = (entry.metadata()?, through(&dir).join(entry.file_name()));
+            let metadata = entry.metadata()?;
+            let new = through(&dir).join(entry.file_name());
             if metadata.is_dir() {
                 self.copy(&entry.path(), share, &to.join(entry.file_name()))?;
             } else if metadata.is_symlink() {
@@ -139,7 +141,9 @@ impl MountShare {
     /// Changes the owner of a tree. The directory itself comes last, so that the next instance continues an
     /// interrupted run.
     fn hand_over(&self, share: &Tree, path: &Path, heir: (u32, u32)) -> io::Result<()> {
-        let (dir, uid, gid) = (share.dir(path)?, Some(heir.0), Some(heir.1));
+        let dir = share.dir(path)?;
+        let uid = Some(heir.0);
+        let gid = Some(heir.1);
         for entry in fs::read_dir(through(&dir))? {
             let entry = entry?;
             let metadata = entry.metadata()?;

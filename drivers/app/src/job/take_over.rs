@@ -116,8 +116,8 @@ impl Copier<'_> {
         if !is_newer {
             return self.copy(from, &self.conflict_path(to));
         }
-        let ((_dir, entry), (_conflicts, saved)) =
-            (self.share.entry(to)?, self.share.entry(self.conflict_path(to))?);
+        let (_dir, entry) = self.share.entry(to)?;
+        let (_conflicts, saved) = self.share.entry(self.conflict_path(to))?;
         fs::rename(entry, saved)?;
         self.copy(from, to)
     }

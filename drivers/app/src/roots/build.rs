@@ -73,7 +73,8 @@ impl Instances {
         self.make_dirs()?;
         let options = options.iter().map(|line| format!("--aptopt={line}"));
         let arguments = options.chain(recipe.mmdebstrap_arguments(&root.packages, mirror)).collect();
-        let (dir, fallback) = (self.config.data.join("build"), recipe.fallback_argument());
+        let dir = self.config.data.join("build");
+        let fallback = recipe.fallback_argument();
         Ok(RootBuild { dir, arguments, fallback, _forwarder: forwarder, trusted })
     }
 }
@@ -175,7 +176,8 @@ impl RootBuild {
 /// Writes the child's id mapping, and reads its messages until it exits.
 async fn follow(mut child: Child) -> io::Result<BTreeSet<String>> {
     let mut lines = BufReader::new(child.stderr.take().expect("its messages are piped")).split(b'\n');
-    let (mut packages, mut errors) = (BTreeSet::new(), Vec::new());
+    let mut packages = BTreeSet::new();
+    let mut errors = Vec::new();
     let silent = |_| io::Error::other("mmdebstrap has stopped making progress");
     while let Some(line) = timeout(SILENT_MAX, lines.next_segment()).await.map_err(silent)?? {
         let line = String::from_utf8_lossy(&line);

@@ -27,7 +27,8 @@ pub(crate) const FILE_HEADER: &str = "x-scp-file";
 const WORKER_MIB: u64 = 20;
 
 pub(super) fn prepare(site: &Site, launch: &mut Launch) -> io::Result<()> {
-    let (order, files) = (&site.spec.order, site.files);
+    let order = &site.spec.order;
+    let files = site.files;
     let documents = format!("{CODE_DIR}{}", url_path(&order.program.document_root)?);
     if files.root.dir(&documents).is_err() {
         let name = &order.program.document_root;
@@ -138,7 +139,8 @@ pub(crate) fn mount_below_prefix(program: &Program, files: &Filesystem) -> io::R
 
 /// Returns the configuration of the served directories, and their list.
 fn directories(site: &Site, documents: &str) -> io::Result<(String, Vec<ServedDir>)> {
-    let (prefix, program) = (&site.prefix, &site.spec.order.program);
+    let prefix = &site.prefix;
+    let program = &site.spec.order.program;
     // Use no `Alias`, so that DOCUMENT_ROOT followed by a URL's path is the file's path.
     let is_in_place = prefix.is_empty() || program.serving.is_some() && program.runtime == Runtime::Php;
     let parent = documents.strip_suffix(prefix.as_str()).filter(|rest| is_in_place && !rest.is_empty());
@@ -168,7 +170,8 @@ fn directories(site: &Site, documents: &str) -> io::Result<(String, Vec<ServedDi
     }
     text += "</Directory>\n";
     for static_dir in &site.static_dirs {
-        let (url, dir) = (quoted(&format!("{}/", static_dir.url)), quoted(&format!("{}/", static_dir.dir)));
+        let url = quoted(&format!("{}/", static_dir.url));
+        let dir = quoted(&format!("{}/", static_dir.dir));
         text += &format!(
             "Alias {url} {dir}\n<Directory {dir}>\n  Require all granted\n  FallbackResource disabled\n  \
              <FilesMatch \"\\.(php|phtml)$\">\n    Require all denied\n  </FilesMatch>\n</Directory>\n"

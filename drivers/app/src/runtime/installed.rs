@@ -18,7 +18,8 @@ const MIGRATION_DIR: &str = "/usr/share/tomcat-jakartaee-migration/lib";
 /// The Debian packages that provide a runtime on this node's Debian release. The first package determines the
 /// runtime's version.
 pub fn packages(runtime: Runtime) -> Vec<String> {
-    let (software, suite) = (Software::Language(runtime), scp_host::os::suite());
+    let software = Software::Language(runtime);
+    let suite = scp_host::os::suite();
     let own = software.recipes().find(|recipe| recipe.suite.codename() == suite);
     let version = own.or(software.recipes().next_back()).map_or("", |recipe| recipe.version);
     root::packages(software, version).into_iter().chain(["catatonit".to_owned()]).collect()
@@ -72,7 +73,8 @@ pub fn runtimes() -> BTreeMap<Runtime, String> {
 
 /// Fails if the node lacks packages that the instance needs, or has them in another version.
 pub(crate) fn check(spec: &Spec) -> io::Result<()> {
-    let (order, program) = (&spec.order, &spec.order.program);
+    let order = &spec.order;
+    let program = &spec.order.program;
     if program.is_pulled() && matches!(order.work, Work::Build(_)) && !Path::new(SKOPEO).exists() {
         let why = "this server cannot pull images; as root on each server: apt install --no-install-recommends skopeo";
         return Err(io::Error::other(why));

@@ -111,7 +111,8 @@ fn configure_tomcat(site: &Site) -> io::Result<()> {
 
 /// Whether the WAR uses `javax.servlet`. Also extracts the `shared` directories of a packed WAR.
 async fn uses_javax(site: &Site<'_>, war: &str, shared: Vec<PathBuf>) -> io::Result<bool> {
-    let (spec, code) = (site.spec, site.spec.paths().root().join(relative(CODE_DIR)?));
+    let spec = site.spec;
+    let code = site.spec.paths().root().join(relative(CODE_DIR)?);
     let inspect = Job::InspectWar { code, war: war.into(), shared, owner: spec.owner() };
     Ok(inspect.run(&spec.config).await.context("the WAR cannot be read")? == "true")
 }
@@ -158,12 +159,14 @@ fn mime_mappings() -> String {
 
 /// Puts the application where Tomcat finds it. Returns shell commands that have to run before Tomcat.
 async fn deploy(site: &Site<'_>, war: &str) -> io::Result<String> {
-    let (spec, own) = (site.spec, &site.files.own);
+    let spec = site.spec;
+    let own = &site.files.own;
     let in_package = spec.order.mounts.iter().filter(|mount| !mount.path.starts_with('/'));
     let mut shared = in_package.map(|mount| relative(&mount.path)).collect::<io::Result<Vec<_>>>()?;
     shared.sort();
     shared.dedup_by(|inner, outer| inner.starts_with(outer));
-    let (uses_javax, context) = (uses_javax(site, war, shared.clone()).await?, context_name(site));
+    let uses_javax = uses_javax(site, war, shared.clone()).await?;
+    let context = context_name(site);
     if !shared.is_empty() && (uses_javax || war != ".") {
         site.files.platform.write("expand-war", include_str!("tomcat/expand-war.sh"), 0o755)?;
         let mut arguments = vec![war.to_owned(), context, uses_javax.to_string()];

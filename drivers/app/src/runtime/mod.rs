@@ -302,8 +302,10 @@ fn service(site: &Site, service: &Service, launch: &mut Launch) -> io::Result<()
         None => service.command.clone().unwrap_or_default(),
     });
     if let Some(port) = service.http_port {
-        let (prefix, static_dirs) = (site.prefix.clone(), site.static_dirs.clone());
-        (launch.port, launch.front) = (port, Some(Front { prefix, strips_prefix: true, static_dirs }));
+        let prefix = site.prefix.clone();
+        let static_dirs = site.static_dirs.clone();
+        launch.port = port;
+        launch.front = Some(Front { prefix, strips_prefix: true, static_dirs });
     }
     Ok(())
 }

@@ -42,7 +42,8 @@ pub(super) fn follow(instance: &Arc<Instance>, files: &Filesystem) -> io::Result
     let platform = Tree::without_links(&instance.paths.root().join(relative(PLATFORM_DIR)?), None)?;
     let file = instance.spec.config.city();
     let version = move || fs::metadata(&file).ok().map(|file| (file.ino(), file.mtime(), file.mtime_nsec()));
-    let (mut written, instance) = (version(), instance.clone());
+    let mut written = version();
+    let instance = instance.clone();
     write(&instance, &platform)?;
     tokio::spawn(async move {
         loop {
@@ -58,7 +59,8 @@ pub(super) fn follow(instance: &Arc<Instance>, files: &Filesystem) -> io::Result
 }
 
 fn write(instance: &Instance, platform: &Tree) -> io::Result<()> {
-    let (city, order) = (read(instance), &instance.spec.order);
+    let city = read(instance);
+    let order = &instance.spec.order;
     let bundles =
         [fs::read_to_string(SYSTEM_BUNDLE), platform.read(IMAGE_BUNDLE)].map(Result::unwrap_or_default);
     let bundle = [&*bundles[0], &bundles[1], &city.ca_pem].join("\n");

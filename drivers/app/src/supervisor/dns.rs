@@ -43,7 +43,8 @@ pub(crate) fn address(order: &EnsureInstance, image: Option<&ImageConfig>) -> Op
 
 pub(super) fn listen(instance: &Arc<Instance>, image: Option<&ImageConfig>) -> io::Result<()> {
     let Some(address) = address(&instance.spec.order, image) else { return Ok(()) };
-    let (address, own) = (SocketAddr::from((address, PORT)), instance.clone());
+    let address = SocketAddr::from((address, PORT));
+    let own = instance.clone();
     tokio::spawn(serve(instance.clone(), Arc::new(instance.network.bind_udp(address)?)));
     net::serve(instance.network.listen(address)?, FORWARDED_MAX, move |client| {
         let forwarded = timeout(ANSWER_WITHIN, forward_stream(own.clone(), client));
@@ -71,7 +72,8 @@ async fn forward_stream(instance: Arc<Instance>, mut client: TcpStream) -> io::R
 }
 
 async fn forward(instance: &Instance, query: &[u8]) -> io::Result<Vec<u8>> {
-    let (address, mut answer) = (upstream(instance)?, vec![0; MESSAGE_BYTES_MAX]);
+    let address = upstream(instance)?;
+    let mut answer = vec![0; MESSAGE_BYTES_MAX];
     let socket = instance.network.bind_udp((Ipv4Addr::UNSPECIFIED, 0).into())?;
     socket.connect(address).await?;
     socket.send(query).await?;
@@ -82,7 +84,8 @@ async fn forward(instance: &Instance, query: &[u8]) -> io::Result<Vec<u8>> {
 
 /// Serves DNS queries. Errors are ignored, because clients repeat a query whose response is lost.
 async fn serve(instance: Arc<Instance>, socket: Arc<UdpSocket>) {
-    let (hosts, permits) = (filesystem::hosts(&instance.spec), Arc::new(Semaphore::new(FORWARDED_MAX)));
+    let hosts = filesystem::hosts(&instance.spec);
+    let permits = Arc::new(Semaphore::new(FORWARDED_MAX));
     let mut buffer = vec![0; MESSAGE_BYTES_MAX];
     loop {
         let Ok((length, client)) = socket.recv_from(&mut buffer).await else { continue };
@@ -91,7 +94,8 @@ async fn serve(instance: Arc<Instance>, socket: Arc<UdpSocket>) {
         if let Some(address) = find(&hosts, &name) {
             let _ = socket.send_to(&reply(&query[..end], Some(address)), client).await;
         } else if let Ok(permit) = permits.clone().try_acquire_owned() {
-            let (instance, socket) = (instance.clone(), socket.clone());
+            let instance = instance.clone();
+            let socket = socket.clone();
             tokio::spawn(async move {
                 let answer = forward(&instance, &query).await.unwrap_or_else(|_| reply(&query[..end], None));
                 let _ = socket.send_to(&answer, client).await;
@@ -104,7 +108,8 @@ async fn serve(instance: Arc<Instance>, socket: Arc<UdpSocket>) {
 /// The name in a standard query with one question, and the offset of that question's end.
 pub(super) fn question(query: &[u8]) -> Option<(String, usize)> {
     query.get(..HEADER_BYTES).filter(|header| header[2] & 0xf8 == 0 && header[4..6] == [0, 1])?;
-    let (mut labels, mut at) = (Vec::new(), HEADER_BYTES);
+    let mut labels = Vec::new();
+    let mut at = HEADER_BYTES;
     while let length @ 1.. = usize::from(*query.get(at)?) {
         labels.push(String::from_utf8_lossy(query.get(at + 1..=at + length)?));
         at += 1 + length;

@@ -36,7 +36,8 @@ pub(super) async fn check(instance: &Arc<Instance>, files: &Filesystem) -> io::R
     let named = order.mounts.iter().map(|mount| &mount.path).chain(&order.program.writable);
     let kept: Vec<PathBuf> =
         named.map(|path| Path::new(&files.code_dir).join(path)).chain(image.volumes()).collect();
-    let (dir, next) = (instance.spec.share_dir(persistence.share)?, kept_root::name(order, Some(image)));
+    let dir = instance.spec.share_dir(persistence.share)?;
+    let next = kept_root::name(order, Some(image));
     let Some(Hidden { id, kept, document, volume, has_run_before }) =
         spawn_blocking(move || find(&dir, next, kept)).await??
     else {
@@ -82,12 +83,14 @@ pub(super) async fn check(instance: &Arc<Instance>, files: &Filesystem) -> io::R
 /// Warns if documents that a service wrote outside its volumes will be hidden by its new image, as they would
 /// be under Compose. The warning is logged only for a new release.
 pub(super) async fn warn_service(instance: &Instance, files: &Filesystem) -> io::Result<()> {
-    let (order, dir) = (&instance.spec.order, instance.paths.local_share());
+    let order = &instance.spec.order;
+    let dir = instance.paths.local_share();
     if order.waits_for_services {
         return Ok(());
     }
     let Some(service) = instance.spec.member() else { return Ok(()) };
-    let (own, prefix) = (kept_root::name(order, files.image.as_ref()), kept_root::prefix(order));
+    let own = kept_root::name(order, files.image.as_ref());
+    let prefix = kept_root::prefix(order);
     let search = move || {
         let tree = Tree::without_links(&dir, None).ok()?;
         let ids = tree.list(format!("{DIRECTORY}/{ROOTS}")).into_iter();

@@ -128,7 +128,8 @@ pub(super) async fn listen(
     syncer: Option<Arc<Syncer>>,
     closed: &[ClosedPath],
 ) -> io::Result<Option<Listening>> {
-    let (network, order) = (&instance.network, &instance.spec.order);
+    let network = &instance.network;
+    let order = &instance.spec.order;
     if order.work != Work::Web || order.own_service().is_some_and(|service| service.http_port.is_none()) {
         return Ok(None);
     }
@@ -209,10 +210,12 @@ impl Server {
     }
 
     fn accept(self: &Arc<Self>, listener: TcpListener) -> Listening {
-        let (server, is_closing) = (self.clone(), watch::Sender::new(false));
+        let server = self.clone();
+        let is_closing = watch::Sender::new(false);
         let closing = is_closing.clone();
         let accepting = net::serve(listener, CONNECTIONS_MAX, move |stream| {
-            let (server, is_closing) = (server.clone(), closing.subscribe());
+            let server = server.clone();
+            let is_closing = closing.subscribe();
             async move {
                 let acceptor = server.tls.as_ref().map(|identity| identity.acceptor.clone());
                 let peer = stream.peer_addr()?.ip().to_canonical();
@@ -299,7 +302,8 @@ impl Connection {
             return Ok(response.map(|body| body.map_err(io::Error::other).boxed_unsync()));
         }
 
-        let (front, uri) = (&self.server.front, request.uri().clone());
+        let front = &self.server.front;
+        let uri = request.uri().clone();
         let guard = &self.server.files.guard;
         if (self.is_from_router || !self.peer.is_loopback()) && guard.closes(uri.path()) {
             return Ok(empty(StatusCode::FORBIDDEN));
@@ -325,7 +329,8 @@ impl Connection {
             *request.uri_mut() = format!("{rest}{query}").parse().map_err(io::Error::other)?;
             request.headers_mut().insert("x-forwarded-prefix", value(&front.prefix)?);
         }
-        let (host, method) = (request.headers().get(header::HOST).cloned(), request.method().clone());
+        let host = request.headers().get(header::HOST).cloned();
+        let method = request.method().clone();
         let mut response = self.forward(request).await?;
         if guard.denies_response(&self.server.web_server, uri.path(), response.headers_mut()).await {
             // The rest of the file is not read, so the connection cannot be used again.
@@ -383,7 +388,9 @@ impl Connection {
     }
 
     async fn open(&self, source: Option<Ipv4Addr>) -> io::Result<TcpStream> {
-        let (instance, start, mut opened) = (&self.server.instance, Instant::now(), None);
+        let instance = &self.server.instance;
+        let start = Instant::now();
+        let mut opened = None;
         let patience = match instance.spec.order.persistence {
             Some(_) => CONNECT_PATIENCE,
             None if self.is_from_router => DISPOSABLE_PATIENCE,

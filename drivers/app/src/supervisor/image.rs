@@ -45,7 +45,8 @@ const SIGNALS: [(&str, Signal); 9] = [
 
 /// Fails if the image declares a `VOLUME` whose files would be lost with the instance.
 pub(super) fn check_volumes(instance: &Instance, files: &Filesystem) -> io::Result<()> {
-    let (order, name) = (&instance.spec.order, &instance.spec.order.name);
+    let order = &instance.spec.order;
+    let name = &instance.spec.order.name;
     let Some(image) = &files.image else { return Ok(()) };
     let absolute = |path: &String| Path::new(&files.code_dir).join(path);
     let writable: Vec<PathBuf> = order.program.writable.iter().map(absolute).collect();
@@ -209,9 +210,11 @@ impl Check {
 }
 
 async fn execute(instance: Arc<Instance>, process: Process, limit: Duration) -> io::Result<()> {
-    let (paths, (mut reader, writer)) = (&instance.paths, output_pipe(&instance)?);
+    let paths = &instance.paths;
+    let (mut reader, writer) = output_pipe(&instance)?;
     let pid = paths.sandboxes.spawn(&paths.sandbox, &process, ProcessOutput::Pipe(writer)).await?;
-    let (status, mut output) = (reap(pid)?, Vec::new());
+    let status = reap(pid)?;
+    let mut output = Vec::new();
     let read = async {
         // Ignore read errors: only the exit status decides the check's result.
         let _ = (&mut reader).take(OUTPUT_BYTES_KEPT).read_to_end(&mut output).await;

@@ -117,7 +117,8 @@ pub(crate) fn main(file: &Path) -> io::Result<()> {
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
     let network = Network::open(&spec.order)?;
-    let (paths, log) = (spec.paths(), Log::new(&spec));
+    let paths = spec.paths();
+    let log = Log::new(&spec);
     let instance = Arc::new(Instance { paths, log, network, spec, is_starting: true.into() });
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_all().max_blocking_threads(BLOCKING_THREADS_MAX).build()?;
@@ -201,7 +202,8 @@ async fn beat(file: PathBuf) {
 /// The instance's root directory, and the syncer of its local share.
 async fn prepare_files(instance: &Arc<Instance>) -> io::Result<(Filesystem, Option<Arc<Syncer>>)> {
     let sources = filesystem::unpack(&instance.spec).await?;
-    let (syncer, own) = (persistent::attach(instance).await?, instance.clone());
+    let syncer = persistent::attach(instance).await?;
+    let own = instance.clone();
     let files = spawn_blocking(move || filesystem::prepare(&own.spec, sources)).await??;
     image::check_volumes(instance, &files)?;
     Ok((files, syncer))
@@ -282,7 +284,8 @@ fn outcome(exit: &Exit, subject: &str) -> InstanceRun {
 }
 
 async fn build(instance: &Instance, prepared: &Prepared) -> io::Result<InstanceRun> {
-    let (spec, limit) = (&instance.spec, instance.spec.config.limits.build_time);
+    let spec = &instance.spec;
+    let limit = instance.spec.config.limits.build_time;
     let mut running = prepared.sandbox.start(&prepared.launch.process).await?;
     let cpu_time = || patience::cpu_time(prepared.sandbox.group());
     let Some(exit) = scp_host::program::while_computing(cpu_time, limit, running.exit()).await else {
@@ -294,7 +297,8 @@ async fn build(instance: &Instance, prepared: &Prepared) -> io::Result<InstanceR
     }
     if exit.code == 0 {
         prepared.sandbox.kill_processes().await;
-        let (from, to) = (instance.paths.root().join(relative(CODE_DIR)?), instance.paths.result());
+        let from = instance.paths.root().join(relative(CODE_DIR)?);
+        let to = instance.paths.result();
         let mib_max = spec.build_mib(spec.config.limits.unpacked_mib);
         let pack = async {
             let paths = &instance.paths;
@@ -313,7 +317,8 @@ async fn broken(instance: &Instance, prepared: &Prepared) -> String {
         loop {
             sleep(SHARE_CHECK_INTERVAL).await;
             for share in &prepared.shares {
-                let (root, path) = (prepared.sandbox.root(), share.clone());
+                let root = prepared.sandbox.root();
+                let path = share.clone();
                 let opened = spawn_blocking(move || root.dir(path).map(drop)).await;
                 if matches!(opened, Ok(Err(error)) if error.kind() == io::ErrorKind::NotConnected) {
                     return format!("the server's mount of the share at /{} has ended", share.display());

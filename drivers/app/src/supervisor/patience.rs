@@ -15,7 +15,8 @@ const HELD_UP_DIVISOR: u32 = 8;
 /// CPU, a disk or a share counts only partly.
 pub(super) async fn used_up(group: &Group, mut limit: Duration) {
     while !limit.is_zero() {
-        let (start, before) = (Instant::now(), cpu_time(group));
+        let start = Instant::now();
+        let before = cpu_time(group);
         sleep(TICK).await;
         let is_starved = cpu_time(group).saturating_sub(before) < start.elapsed() / 2;
         let is_held_up = is_starved && group.processes().into_iter().any(waits_for_server);

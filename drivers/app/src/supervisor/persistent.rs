@@ -52,7 +52,8 @@ pub(super) async fn attach(instance: &Instance) -> io::Result<Option<Arc<Syncer>
         if let Some(server) = process::find(&share.server)
             && register(instance, share).is_ok()
         {
-            let (first_id, pid) = (instance.spec.first_id, server.as_raw_nonzero().get());
+            let first_id = instance.spec.first_id;
+            let pid = server.as_raw_nonzero().get();
             let job = AttachShare { share: share.clone(), server: pid, at: at.clone(), first_id };
             let attached = Job::AttachShare(job).run(&instance.spec.config).await;
             // Check that the share's server is still the same process. If it exited meanwhile, it may have
@@ -102,9 +103,11 @@ pub(super) async fn merge(instance: &Instance, files: &Filesystem) -> io::Result
 }
 
 pub(super) async fn run(instance: &Instance, files: &Filesystem, operation: Operation) -> io::Result<String> {
-    let (spec, scratch) = (&instance.spec, instance.paths.disk().join("merge"));
+    let spec = &instance.spec;
+    let scratch = instance.paths.disk().join("merge");
     let persistence = spec.order.persistence.as_ref().expect("only a persistent instance merges");
-    let (share, package) = (spec.share_dir(persistence.share)?, files.package.clone());
+    let share = spec.share_dir(persistence.share)?;
+    let package = files.package.clone();
     fs::create_dir(&scratch)?;
     Job::Merge(MergeJob { scratch, share, owner: spec.owner(), package, operation }).run(&spec.config).await
 }
@@ -184,8 +187,9 @@ impl Syncer {
         let before = self.started.load(SeqCst);
         let mut finished = self.finished.lock().await;
         if *finished <= before {
-            let (number, dir, has_failed) =
-                (self.started.fetch_add(1, SeqCst) + 1, self.dir.clone(), self.has_failed.clone());
+            let number = self.started.fetch_add(1, SeqCst) + 1;
+            let dir = self.dir.clone();
+            let has_failed = self.has_failed.clone();
             spawn_blocking(move || has_failed.fetch_or(rustix::fs::syncfs(&dir).is_err(), SeqCst)).await?;
             *finished = number;
         }

@@ -35,10 +35,12 @@ pub(super) fn offer(instance: &Instance, launch: &mut Launch) -> io::Result<()> 
     direct.extend(order.env.get("no_proxy").or(order.env.get("NO_PROXY")).cloned());
 
     let listener = instance.network.listen((Ipv4Addr::LOCALHOST, 0).into())?;
-    let (url, environment) = (format!("http://{}", listener.local_addr()?), &mut launch.process.environment);
+    let url = format!("http://{}", listener.local_addr()?);
+    let environment = &mut launch.process.environment;
     environment.extend(VARIABLES.map(|name| (name.to_owned(), url.clone())));
     environment.extend(["no_proxy", "NO_PROXY"].map(|name| (name.to_owned(), direct.join(","))));
-    let (socket, key) = (instance.spec.config.proxy_socket(), order.key);
+    let socket = instance.spec.config.proxy_socket();
+    let key = order.key;
     net::serve(listener, CONNECTIONS_MAX, move |mut client: TcpStream| {
         let socket = socket.clone();
         async move {

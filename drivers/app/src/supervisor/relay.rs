@@ -52,7 +52,8 @@ pub(super) fn is_own_port(port: u16) -> bool {
 }
 
 pub(super) fn listen(instance: &Arc<Instance>, files: &Filesystem) -> io::Result<()> {
-    let (config, order) = (&instance.spec.config, &instance.spec.order);
+    let config = &instance.spec.config;
+    let order = &instance.spec.order;
     let shared = bridge::relay_address(order);
     // A service's supervisor opens no relays, because the instance's supervisor provides them for all
     // services at a shared address.
@@ -60,15 +61,16 @@ pub(super) fn listen(instance: &Arc<Instance>, files: &Filesystem) -> io::Result
         return Ok(());
     }
     let target = |name, socket: &PathBuf, greeting| {
-        let (instance, socket) = (instance.clone(), socket.clone());
+        let instance = instance.clone();
+        let socket = socket.clone();
         Arc::new(Target { instance, name, socket, greeting, is_down: AtomicBool::new(false) })
     };
     for (engine, binding) in &order.databases {
         // Omit the former hosts: the list can be long, and the proxy does not need it.
         let binding = &Binding { former_hosts: Vec::new(), ..binding.clone() };
         let greeting = format!("bound {}\n", serde_json::to_string(binding)?);
-        let (proxy, (port, sockets)) =
-            (target("database proxy", &config.database_socket, greeting), addresses(*engine));
+        let proxy = target("database proxy", &config.database_socket, greeting);
+        let (port, sockets) = addresses(*engine);
         if let Some(address) = shared {
             proxy.serve(instance.network.listen((address, port).into())?);
             continue;

@@ -88,7 +88,8 @@ pub(super) fn output_pipe(instance: &Instance) -> io::Result<(pipe::Receiver, Ow
 
 /// Returns a pipe to the log, and the task that reads it.
 fn log_pipe(instance: &Arc<Instance>) -> io::Result<(OwnedFd, JoinHandle<()>)> {
-    let ((reader, writer), instance) = (output_pipe(instance)?, instance.clone());
+    let (reader, writer) = output_pipe(instance)?;
+    let instance = instance.clone();
     Ok((writer, tokio::spawn(async move { instance.log.capture(reader).await })))
 }
 
@@ -99,7 +100,8 @@ impl Sandbox {
         binds: Vec<Bind>,
         entry_point: Option<&Process>,
     ) -> io::Result<Self> {
-        let (order, paths) = (&instance.spec.order, &instance.paths);
+        let order = &instance.spec.order;
+        let paths = &instance.paths;
         let custom = Custom {
             name: paths.sandbox.clone(),
             hostname: instance.spec.hostname().to_owned(),
@@ -175,7 +177,8 @@ impl Sandbox {
             self.is_spent.notify_one();
             return std::future::pending().await;
         }
-        let (paths, status) = (&self.instance.paths, reap(self.first)?);
+        let paths = &self.instance.paths;
+        let status = reap(self.first)?;
         paths.sandboxes.start_first(&paths.sandbox).await.context("cannot start the process")?;
         Ok(Running { sandbox: self, oom_kills: 0, status })
     }
@@ -187,7 +190,8 @@ impl Sandbox {
         process: &Process,
         output: ProcessOutput,
     ) -> io::Result<Running<'_>> {
-        let (paths, oom_kills) = (&self.instance.paths, self.oom_kills());
+        let paths = &self.instance.paths;
+        let oom_kills = self.oom_kills();
         let pid = paths.sandboxes.spawn(name, process, output).await.context("cannot start the process")?;
         self.main.set(Some(pid));
         Ok(Running { sandbox: self, oom_kills, status: reap(pid)? })
@@ -270,7 +274,8 @@ impl Running<'_> {
 
 impl Instance {
     pub(super) fn out_of_memory(&self) -> String {
-        let (name, mib) = (&self.spec.order.name, self.spec.order.memory_mib);
+        let name = &self.spec.order.name;
+        let mib = self.spec.order.memory_mib;
         let service = self
             .spec
             .order

@@ -126,8 +126,8 @@ fn is_answer(verdict: &Verdict) -> bool {
 /// Waits until a service without a health check counts as ready: it listens on a port that its image exposes,
 /// or has kept running for a short time.
 async fn settle(prepared: &Prepared) {
-    let (start, exposed) =
-        (Instant::now(), prepared.entry_point.as_ref().map(|entry_point| &entry_point.ports));
+    let start = Instant::now();
+    let exposed = prepared.entry_point.as_ref().map(|entry_point| &entry_point.ports);
     let is_exposed = |port: &u16| exposed.is_some_and(|ports| ports.contains(port));
     while start.elapsed() < PROCESS_SETTLES_AFTER
         && !net::ports(prepared.sandbox.first(), TcpState::Listening).iter().any(is_exposed)

@@ -91,7 +91,9 @@ impl StaticFiles {
         }
         let name = file_name(rest)?;
         let is_denied = self.serving.denies(in_package(dir), &name.to_string_lossy());
-        let (path, root, owner) = (Path::new(dir).join(&name), self.root.clone(), self.owner.clone());
+        let path = Path::new(dir).join(&name);
+        let root = self.root.clone();
+        let owner = self.owner.clone();
         let dir = dir.to_owned();
         let own_path = path.clone();
         let (file, metadata) =
@@ -100,7 +102,8 @@ impl StaticFiles {
             return Some(empty(StatusCode::FORBIDDEN));
         }
         let kind = mime_guess::from_path(&path).first_raw().unwrap_or("application/octet-stream");
-        let (length, text) = (metadata.len(), |name| headers.get(name).and_then(|value| value.to_str().ok()));
+        let length = metadata.len();
+        let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
         let tag = format!("\"{length:x}-{:x}-{:x}\"", metadata.mtime(), metadata.mtime_nsec());
         let mut response = Response::builder()
             .header(header::ETAG, &tag)
@@ -134,7 +137,8 @@ pub(super) fn file_name(encoded: &str) -> Option<PathBuf> {
 
 /// Opens a file as `reader`. Only the calling thread changes its user ids.
 fn open_as(reader: &Reader, root: &Tree, dir: &str, path: &Path) -> io::Result<(OpenFile, Metadata)> {
-    let (first_id, mut user) = (reader.first_id, reader.user.clone());
+    let first_id = reader.first_id;
+    let mut user = reader.user.clone();
     if user.uid == 0 {
         let dir = root.dir(dir)?.metadata()?;
         let inside = |id: u32| id.checked_sub(first_id).filter(|id| *id < IDS).unwrap_or(0);
@@ -172,7 +176,8 @@ fn body(file: OpenFile, range: Range<u64>) -> Body {
             if range.is_empty() {
                 return Ok(None);
             }
-            let (start, length) = (range.start, CHUNK_BYTES.min(range.end - range.start));
+            let start = range.start;
+            let length = CHUNK_BYTES.min(range.end - range.start);
             let chunk = spawn_blocking(move || file.read(start, length)).await??;
             Ok(Some((Frame::data(chunk), start + length..range.end)))
         }

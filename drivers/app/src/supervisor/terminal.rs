@@ -28,7 +28,8 @@ const HANGUP_POLL: Duration = Duration::from_millis(200);
 const FLUSH_WITHIN: Duration = Duration::from_secs(10);
 
 pub(super) async fn serve(instance: &Instance, prepared: &Prepared) -> io::Result<Exit> {
-    let (dir, limit) = (File::open(&instance.paths.run)?, instance.spec.config.limits.attach);
+    let dir = File::open(&instance.paths.run)?;
+    let limit = instance.spec.config.limits.attach;
     let listener = UnixListener::bind(through(&dir).join(TERMINAL_SOCKET))?;
     let nobody =
         |_| io::Error::other(format!("nobody attached to its terminal within {} s", limit.as_secs()));
@@ -106,7 +107,8 @@ fn running_service(instance: &Instance) -> io::Result<Option<String>> {
 async fn receive_descriptor(stream: &UnixStream) -> io::Result<OwnedFd> {
     let receive = || {
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
-        let (mut control, mut name) = (RecvAncillaryBuffer::new(&mut space), [0; 256]);
+        let mut control = RecvAncillaryBuffer::new(&mut space);
+        let mut name = [0; 256];
         recvmsg(stream, &mut [IoSliceMut::new(&mut name)], &mut control, RecvFlags::CMSG_CLOEXEC)?;
         let descriptor = control.drain().find_map(|message| match message {
             RecvAncillaryMessage::ScmRights(mut descriptors) => descriptors.next(),

@@ -25,7 +25,8 @@ impl Identity {
 
     fn generate() -> Result<Self, Box<dyn std::error::Error + Send + Sync>> {
         let made = rcgen::generate_simple_self_signed([Ipv4Addr::LOCALHOST.to_string()])?;
-        let (certificate, provider) = (made.cert.der().clone(), Arc::new(default_provider()));
+        let certificate = made.cert.der().clone();
+        let provider = Arc::new(default_provider());
         let key = PrivatePkcs8KeyDer::from(made.signing_key.serialize_der());
         let server =
             ServerConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions()?;

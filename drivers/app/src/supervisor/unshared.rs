@@ -28,12 +28,15 @@ const DISPOSABLE: [&str; 7] = ["cache", "tmp", "temp", "static", "staticfiles", 
 
 /// Returns one example document from each top-level directory that has any, relative to the package.
 pub(super) fn documents(upper: &Tree, is_shared: impl Fn(&Path) -> bool) -> BTreeMap<String, PathBuf> {
-    let (mut found, mut queue, mut seen) = (BTreeMap::new(), VecDeque::from([PathBuf::new()]), 0);
+    let mut found = BTreeMap::new();
+    let mut queue = VecDeque::from([PathBuf::new()]);
+    let mut seen = 0;
     while seen < ENTRIES_MAX
         && let Some(dir) = queue.pop_front()
     {
         for name in upper.list(&dir).into_iter().take(ENTRIES_MAX) {
-            let (path, lower_case) = (dir.join(&name), name.to_lowercase());
+            let path = dir.join(&name);
+            let lower_case = name.to_lowercase();
             let is_document =
                 lower_case.rsplit_once('.').is_some_and(|(_, extension)| DOCUMENTS.contains(&extension));
             if is_document && upper.file(&path).is_ok() {

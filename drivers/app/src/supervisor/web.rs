@@ -48,7 +48,8 @@ const EXIT_WITHIN: Duration = Duration::from_secs(5);
 
 /// Runs and monitors the web process. Returns only if it does not become healthy.
 pub(super) async fn serve(instance: &Instance, prepared: &Prepared) -> io::Result<InstanceRun> {
-    let (sandbox, process) = (&prepared.sandbox, &prepared.launch.process);
+    let sandbox = &prepared.sandbox;
+    let process = &prepared.launch.process;
     instance.log.note(&format!("starting release {}", instance.spec.order.release));
     let watch = Watch { instance, prepared, is_healthy: Cell::new(false), meter: Meter::new().into() };
     let mut backoff = first_backoff(instance);
@@ -98,11 +99,13 @@ pub(super) fn start_timeout(instance: &Instance, prepared: &Prepared) -> Duratio
 async fn become_healthy(instance: &Instance, prepared: &Prepared) -> Result<(), String> {
     // A worker's health check just waits for a fixed time, which the start timeout must not cut short.
     let is_worker = instance.spec.order.program.health.kind == HealthKind::Process;
-    let (limit, start) = (start_timeout(instance, prepared), Instant::now());
+    let limit = start_timeout(instance, prepared);
+    let start = Instant::now();
     let allowed = if is_worker { limit.max(STABLE_AFTER) } else { limit };
     let mut deadline = pin!(patience::used_up(prepared.sandbox.group(), allowed));
     let is_patient = instance.spec.order.program.health.timeout_s > HealthCheck::default().timeout_s;
-    let (mut last, mut broken) = (String::new(), 0);
+    let mut last = String::new();
+    let mut broken = 0;
     let cause = loop {
         let asked_at = Instant::now();
         let verdict = before(&mut deadline, health::check(instance, prepared, Depth::Redirects)).await;
@@ -197,7 +200,8 @@ impl<'a> Watch<'a> {
     }
 
     async fn keep_running(&self, first: Running<'a>) -> Infallible {
-        let (mut started, mut backoff) = (Ok(first), first_backoff(self.instance));
+        let mut started = Ok(first);
+        let mut backoff = first_backoff(self.instance);
         loop {
             let start = Instant::now();
             let why = match started {
@@ -286,7 +290,8 @@ impl<'a> Watch<'a> {
         let mut before = sample();
         loop {
             super::next_second().await;
-            let (now, load) = (sample(), self.meter.borrow().load());
+            let now = sample();
+            let load = self.meter.borrow().load();
             self.meter.borrow_mut().record(
                 now.1.saturating_sub(before.1),
                 now.0 - before.0,
@@ -305,7 +310,8 @@ impl<'a> Watch<'a> {
 
 /// Lets requests in progress finish, and asks the processes to exit. The listeners work meanwhile.
 pub(super) async fn stop(instance: &Instance, prepared: &Prepared) {
-    let (sandbox, drain) = (&prepared.sandbox, instance.spec.config.limits.drain);
+    let sandbox = &prepared.sandbox;
+    let drain = instance.spec.config.limits.drain;
     // Give a persistent instance only half the drain time, because the router holds new requests until the
     // next instance starts, and can do so only briefly.
     let is_persistent = instance.spec.order.persistence.is_some();

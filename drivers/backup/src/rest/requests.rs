@@ -174,7 +174,8 @@ impl Handler {
         let Some(Contents { size, chunks }) = self.storage.read(file, start..end).await? else {
             return Ok(StatusCode::NOT_FOUND.into_response());
         };
-        let (end, body) = (end.min(size), self.body(chunks, permit));
+        let end = end.min(size);
+        let body = self.body(chunks, permit);
         let length = (header::CONTENT_LENGTH, end.saturating_sub(start).to_string());
         Ok(if (start, end) == (0, size) {
             ([length], body).into_response()

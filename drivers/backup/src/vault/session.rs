@@ -63,7 +63,8 @@ impl Session {
     }
 
     pub async fn files(&self, record: Record) -> Result<Vec<File>, VaultError> {
-        let (mut sealed, key) = (Vec::new(), self.key);
+        let mut sealed = Vec::new();
+        let key = self.key;
         for number in 0..record.pieces {
             sealed.extend_from_slice(&self.get(record.piece(number)).await?);
         }
@@ -75,7 +76,8 @@ impl Session {
 
     async fn get_chunk(self, name: Option<String>, length: usize) -> Result<Bytes, VaultError> {
         let Some(name) = name else { return Ok(vec![0; length].into()) };
-        let (sealed, key) = (self.get(self.piece(&name)).await?, self.key);
+        let sealed = self.get(self.piece(&name)).await?;
+        let key = self.key;
         let chunk = blocking(move || crypto::open(&key, &name, &sealed)).await?;
         if chunk.len() == length {
             Ok(chunk.into())
@@ -86,7 +88,8 @@ impl Session {
 
     /// The chunks of a file that are not zeros and end after `cursor`, with their offsets.
     pub fn extents(&self, file: File, cursor: u64) -> BoxStream<'static, Result<(u64, Bytes), VaultError>> {
-        let (session, bytes) = (self.clone(), file.bytes);
+        let session = self.clone();
+        let bytes = file.bytes;
         let fetches = (0..bytes).step_by(CHUNK_BYTES).zip(file.chunks).filter_map(move |(offset, name)| {
             let length = (bytes - offset).min(CHUNK_BYTES as u64);
             let name = name.filter(|_| offset + length > cursor)?;
@@ -99,7 +102,8 @@ impl Session {
 
     /// The bytes of a file. The stream ends with an error unless all of them are authentic.
     pub fn contents(&self, file: File) -> impl Stream<Item = Result<Bytes, VaultError>> + Send + use<> {
-        let (session, bytes) = (self.clone(), file.bytes);
+        let session = self.clone();
+        let bytes = file.bytes;
         let fetches = file.chunks.into_iter().enumerate().map(move |(number, name)| {
             let left = bytes.saturating_sub(number as u64 * CHUNK_BYTES as u64);
             spawn(

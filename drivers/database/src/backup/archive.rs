@@ -94,7 +94,8 @@ impl Keeping {
     /// Archives the closed WAL or binlog files, and stores a checkpoint: a record that everything committed before its time is
     /// archived. Returns that time. `start` is the log position at the first call; no full backup by this task starts earlier.
     pub(super) async fn archive(&self, start: &mut Option<u64>) -> io::Result<Timestamp> {
-        let (id, started_at) = (self.site.database, now());
+        let id = self.site.database;
+        let started_at = now();
         let ClosedLogs { logs, end } = self.engine.close_logs().await?;
         let _uploading = self.uploads.lock().await;
         let holders = self.holders().await?;

@@ -192,7 +192,8 @@ impl Catalog {
     pub(super) fn unarchived<'a>(&self, logs: &'a [Log], start: u64) -> Vec<&'a Log> {
         let known: BTreeSet<&str> = self.of_kind("log-").map(file_of).collect();
         let oldest = self.oldest_full().map_or(start, number_of);
-        let (newest, ranges) = (self.newest_full().map_or(start, number_of), self.ranges());
+        let newest = self.newest_full().map_or(start, number_of);
+        let ranges = self.ranges();
         let fills_gap = |log: &Log| log.to > oldest && reach(&ranges, log.from.max(oldest)) < log.to;
         let is_needed = |log: &Log| log.from == log.to || log.to > newest || fills_gap(log);
         logs.iter().filter(|log| !known.contains(log.name.as_str()) && is_needed(log)).collect()
@@ -260,8 +261,10 @@ impl Catalog {
         let (_, first) = *fulls.first().ok_or(Refusal::NoBackup)?;
         let index = fulls.iter().rposition(|(_, done)| to.is_none_or(|to| *done <= to));
         let index = index.ok_or(Refusal::TooEarly { first })?;
-        let (full, next) = (fulls[index].0, fulls.get(index + 1));
-        let (reach, last) = (self.reach(full), self.complete_until(full));
+        let full = fulls[index].0;
+        let next = fulls.get(index + 1);
+        let reach = self.reach(full);
+        let last = self.complete_until(full);
         let checkpoints = self.checkpoints().map(|name| (time_of(name), number_of(name)));
         // Count each full backup as an approximate checkpoint, because release 0.2 wrote no other
         // checkpoints.

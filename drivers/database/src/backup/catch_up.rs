@@ -16,7 +16,8 @@ pub(crate) async fn catch_up(
     engine: &dyn Engine,
     logs: &[String],
 ) -> io::Result<()> {
-    let (servers, dir) = (vaults.found(site.database).await, site.data.join("restore"));
+    let servers = vaults.found(site.database).await;
+    let dir = site.data.join("restore");
     fs::create_dir_all(&dir)?;
     open_to_all(&dir)?;
     let mut count = 0;

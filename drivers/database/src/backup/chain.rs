@@ -119,8 +119,8 @@ fn spans<'a>(period: &'a Catalog, version: &'a str) -> Vec<Span<'a>> {
 
 impl<'a> Span<'a> {
     fn checkpoints(&self) -> impl Iterator<Item = &'a str> + use<'a> {
-        let (times, numbers) =
-            (self.range.from..=self.range.until, number_of(self.full)..=self.range.position);
+        let times = self.range.from..=self.range.until;
+        let numbers = number_of(self.full)..=self.range.position;
         self.period.checkpoints().filter(move |checkpoint| {
             times.contains(&time_of(checkpoint)) && numbers.contains(&number_of(checkpoint))
         })

@@ -232,7 +232,8 @@ fn unless_lost<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 pub(crate) fn evacuate(vault: &Path, disk: DiskId) -> io::Result<()> {
     make_private_dir(vault)?;
     write_private(leaving_marker(vault, disk), "")?;
-    let (markers, suffix) = (names(vault)?, format!(".{disk}"));
+    let markers = names(vault)?;
+    let suffix = format!(".{disk}");
     let mut databases =
         markers.iter().filter_map(|marker| marker.strip_suffix(&suffix)?.parse::<ResourceId>().ok());
     let moved = databases.try_for_each(|id| {

@@ -85,7 +85,9 @@ impl ArchiveListing {
     /// Makes the primary archive its log now, and returns when the backups reach the time `at`. Waits for a
     /// first full backup or a backlog of logs for as long as it makes progress.
     pub async fn await_moment(&mut self, spec: &Database, at: Timestamp) -> io::Result<()> {
-        let (mut furthest, mut progressed_at, mut polls) = ((0_u64, Timestamp(0)), Instant::now(), 0_u32);
+        let mut furthest = (0_u64, Timestamp(0));
+        let mut progressed_at = Instant::now();
+        let mut polls = 0_u32;
         while self.until(spec) < Some(at) {
             // Compare with high-water marks, so that a full backup that keeps failing and restarting does not
             // count as progress.
@@ -95,7 +97,8 @@ impl ArchiveListing {
                 self.vaults.request_archive(self.database).await;
             }
             if reached != furthest {
-                (furthest, progressed_at) = (reached, Instant::now());
+                furthest = reached;
+                progressed_at = Instant::now();
             } else if progressed_at.elapsed() > ARCHIVE_STALLED_AFTER {
                 return Err(self.behind(spec));
             }
@@ -150,7 +153,8 @@ impl ArchiveListing {
             return stream::empty().boxed();
         }
         let (to, mut chunks) = mpsc::channel(CHUNKS_AHEAD);
-        let (vaults, keys) = (self.vaults.clone(), self.secrets.backups);
+        let vaults = self.vaults.clone();
+        let keys = self.secrets.backups;
         let download = Download { vaults, database: self.database, keys, file: file.to_owned(), to };
         tokio::spawn(download.run(self.stored(file).cloned().unwrap_or_default(), offset));
         stream::poll_fn(move |context| chunks.poll_recv(context)).boxed()

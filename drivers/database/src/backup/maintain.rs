@@ -58,7 +58,9 @@ fn transfers<'a>(holders: &'a [Kept], others: &'a [Kept], expired: &BTreeSet<&st
 
 impl Keeping {
     pub(super) async fn run_maintenance(&self) {
-        let (mut archived, mut survey, mut failures) = (self.archived.subscribe(), Survey::default(), 0_u32);
+        let mut archived = self.archived.subscribe();
+        let mut survey = Survey::default();
+        let mut failures = 0_u32;
         archived.mark_changed();
         loop {
             match timeout(EXPIRY_EVERY, archived.changed()).await {
@@ -89,7 +91,8 @@ impl Keeping {
         let context = |what: &str, error: io::Error| io::Error::other(format!("{what}: {error}"));
         // If a gap in the archived log makes new writes unrestorable, take a full backup first. Syncing the
         // backup servers can take hours if a new one needs all files.
-        let (holders, mut closed) = (self.holders().await?, Ok(()));
+        let holders = self.holders().await?;
+        let mut closed = Ok(());
         if union(&holders).within(self.site.period).has_open_gap(end) {
             closed = self.full(&holders).await;
         }
@@ -98,8 +101,8 @@ impl Keeping {
         let mut synced = self.sync(survey).await;
         closed.map_err(|error| context("a full backup failed", error))?;
         let holders = self.holders().await?;
-        let (catalog, full_after) =
-            (union(&holders).within(self.site.period), self.wanted.borrow().full_after);
+        let catalog = union(&holders).within(self.site.period);
+        let full_after = self.wanted.borrow().full_after;
         let is_due = catalog.newest_full().is_none_or(|full| {
             time_of(full) < full_after
                 || now().since_ms(time_of(full)) >= FULL_EVERY_MS
@@ -187,7 +190,8 @@ impl Keeping {
     }
 
     async fn full_to(&self, place: NodeAddress) -> io::Result<()> {
-        let (id, started_at) = (self.site.database, now());
+        let id = self.site.database;
+        let started_at = now();
         let full = name("full", started_at, self.engine.close_logs().await?.end);
         let (mut near, far) = UnixStream::pair()?;
         let engine = self.engine.clone();

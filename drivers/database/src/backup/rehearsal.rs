@@ -27,7 +27,8 @@ pub(crate) struct Rehearsal {
 
 impl Keeping {
     pub(super) async fn run_rehearsals(&self) {
-        let (mut wanted, mut last) = (self.wanted.subscribe(), None);
+        let mut wanted = self.wanted.subscribe();
+        let mut last = None;
         loop {
             let is_new = |rehearsal: &Rehearsal| Some(rehearsal.id) != last;
             let due = wanted.wait_for(|wanted| wanted.rehearsal.as_ref().is_some_and(is_new)).await;
@@ -44,7 +45,8 @@ impl Keeping {
     async fn rehearse(&self, rehearsal: Rehearsal) -> io::Result<()> {
         crate::conversion::check_space(&self.site)?;
         // Archive first, because the rehearsal must include a table that was created a moment ago.
-        let (requested_at, mut report) = (now(), self.report.subscribe());
+        let requested_at = now();
+        let mut report = self.report.subscribe();
         self.report.send_modify(|report| report.archive_error = None);
         self.archive_now.notify_one();
         let has_ended = |report: &super::keep::Report| {
@@ -56,7 +58,9 @@ impl Keeping {
             return Err(io::Error::other(why));
         }
         let vaults = super::Vaults { is_paced: false, ..self.vaults.clone() };
-        let (engine, site, purpose) = (self.kind, self.site.clone(), Purpose::Rehearsal(rehearsal));
+        let engine = self.kind;
+        let site = self.site.clone();
+        let purpose = Purpose::Rehearsal(rehearsal);
         // Run the rehearsal as its own task, so that it cleans up whatever happens to the local member.
         tokio::spawn(Trial { vaults, engine, site, purpose }.run()).await?
     }

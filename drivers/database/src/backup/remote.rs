@@ -136,7 +136,8 @@ impl Vaults {
     /// within a minute.
     pub(super) async fn request_archive(&self, id: ResourceId) {
         let _ = request_archive(&self.way.run, id);
-        let (mut others, request) = (self.nodes.borrow().up.clone(), format!("archive {id}"));
+        let mut others = self.nodes.borrow().up.clone();
+        let request = format!("archive {id}");
         others.retain(|place| place.node != self.way.me);
         let _ =
             timeout(HINTED_WITHIN, join_all(others.into_iter().map(|place| self.way.ask(place, &request))))
@@ -170,7 +171,8 @@ impl Vaults {
         id: ResourceId,
         members: &BTreeMap<NodeId, bool>,
     ) -> io::Result<Vec<Kept>> {
-        let (mut kept, mut trouble) = (Vec::new(), None);
+        let mut kept = Vec::new();
+        let mut trouble = None;
         for place in self.holders(id, members) {
             match self.list(place, id).await {
                 Ok(list) => kept.push(list),

@@ -62,8 +62,8 @@ pub(crate) async fn restore(
     }
     // Remember a failed attempt: the member retries every second, and the same log files would end too early
     // again.
-    let (note, attempt) =
-        (logs.with_extension("refused"), format!("{full} {} {complete_at:?}", archived.len()));
+    let note = logs.with_extension("refused");
+    let attempt = format!("{full} {} {complete_at:?}", archived.len());
     if fs::read_to_string(&note).is_ok_and(|failed| failed == attempt) {
         return Err(refused(from, &catalog, otherwise));
     }

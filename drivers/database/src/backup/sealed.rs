@@ -40,7 +40,8 @@ pub(super) fn plain_bytes(sealed_bytes: u64) -> u64 {
 
 /// Whether a file lacks its last piece. It needs no key and reads four bytes, as all other pieces have one size.
 pub(super) fn is_truncated(path: &Path) -> io::Result<bool> {
-    let (file, mut length) = (fs::File::open(path)?, [0; 4]);
+    let file = fs::File::open(path)?;
+    let mut length = [0; 4];
     let size = file.metadata()?.len();
     let last = NONCE_BYTES as u64 + size.saturating_sub(NONCE_BYTES as u64 + 1) / STRIDE * STRIDE;
     if size < last + LENGTH_BYTES {
@@ -68,7 +69,9 @@ pub async fn seal(
     let nonce: [u8; NONCE_BYTES] = rand::random();
     let mut sealer = Encryptor::new(&key(secret), &nonce);
     to.write_all(&nonce).await?;
-    let (mut now, mut next, mut total) = (Vec::new(), Vec::new(), 0);
+    let mut now = Vec::new();
+    let mut next = Vec::new();
+    let mut total = 0;
     fill(from, &mut now).await?;
     loop {
         fill(from, &mut next).await?;

@@ -54,7 +54,8 @@ const WITHIN_MIN: Duration = Duration::from_secs(12 * 3600);
 /// If a test restore is due, picks a random marker file. Its name has the time to restore to, and the value
 /// that the restored database must contain.
 fn choose(catalog: &Catalog, requested_after: Timestamp, now: Timestamp) -> Option<&str> {
-    let ((_, first), (_, newest)) = (catalog.fulls().next()?, catalog.fulls().next_back()?);
+    let (_, first) = catalog.fulls().next()?;
+    let (_, newest) = catalog.fulls().next_back()?;
     let checked_at = catalog.checked_at();
     let requested =
         catalog.fulls().find(|(full, _)| requested_after.0 > 0 && time_of(full) >= requested_after);
@@ -80,7 +81,8 @@ impl Keeping {
             let Some(current) = archived.borrow_and_update().clone() else { continue };
             self.verify_failed(&current.catalog, &mut verification).await;
             let newest = current.catalog.newest_full().map(time_of);
-            let (started_at, requested_after) = (now(), self.wanted.borrow().full_after);
+            let started_at = now();
+            let requested_after = self.wanted.borrow().full_after;
             let marker = choose(&current.catalog, requested_after, started_at);
             if failed_with == newest {
                 continue;
@@ -179,9 +181,11 @@ impl Trial {
     async fn restore_and_check(&self, dir: &Path) -> io::Result<()> {
         let Self { vaults, site, .. } = self;
         make_dir(&vaults.vault)?;
-        let (data, owner) = (self.data(), FIRST_ID + USER);
+        let data = self.data();
+        let owner = FIRST_ID + USER;
         // Add space for the log to apply, beside the data.
-        let (image, size_mib) = (dir.join(IMAGE), site.resources.disk_mib * 3 / 2);
+        let image = dir.join(IMAGE);
+        let size_mib = site.resources.disk_mib * 3 / 2;
         // A random encryption key suffices, because the test restore's disk is never read after this process exits.
         let key = site.secrets.borrow().disk.is_some().then(|| VolumeKey::from_bytes(rand::random()));
         storage::ensure(&storage::Disk { image: &image, size_mib, at: &data, owner, key: key.as_ref() })
@@ -195,12 +199,17 @@ impl Trial {
             data: data.clone(),
         };
         site.sandboxes.ensure(&sandbox).await?;
-        let (logs, password) = (data.join("restore"), site.password());
+        let logs = data.join("restore");
+        let password = site.password();
         let to = if let Purpose::Check { moment, .. } = self.purpose { Some(moment) } else { None };
-        let (encryption, period) = (database::Encryption::default(), site.period);
-        let (of, secret, at_least) = (site.database, site.secret, Timestamp(0));
+        let encryption = database::Encryption::default();
+        let period = site.period;
+        let of = site.database;
+        let secret = site.secret;
+        let at_least = Timestamp(0);
         let from = Restore { of, secret, to, aside: None, encryption, period, at_least };
-        let (pid, log) = (site.run.join("trial.pid"), site.run.join(LOG));
+        let pid = site.run.join("trial.pid");
+        let log = site.run.join(LOG);
         let site = Site { name: sandbox.name.clone(), data, owner, pid, log, ..site.clone() }
             .with_default_settings();
         let engine = engine_of(self.engine, site.clone());

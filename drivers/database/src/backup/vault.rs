@@ -40,7 +40,8 @@ pub(super) const HALF: &str = ".half";
 /// Starts a request to this node's backup store, and returns the stream that carries its data. The requests
 /// are `list`, `sizes`, `size`, `expect BYTES`, `put NAME`, `get NAME` and `remove NAME`.
 pub(crate) async fn open(vault: &Path, id: ResourceId, words: &[&str]) -> io::Result<DuplexStream> {
-    let (vault, request) = (vault.to_owned(), words.join(" "));
+    let vault = vault.to_owned();
+    let request = words.join(" ");
     // Use a blocking thread, so that a hung disk cannot stall the replication gateway's only thread, which
     // also grants leases to primaries.
     spawn_blocking(move || start(&vault, id, &request)).await?

@@ -70,7 +70,8 @@ impl Keeping {
     /// Verifies a file on each backup server. A read error counts as damage: that server's disk may cause it,
     /// and replacing an intact file does no harm.
     async fn verify_file(&self, holders: &[Kept], name: &str) -> io::Result<()> {
-        let (id, mut intact) = (self.site.database, None);
+        let id = self.site.database;
+        let mut intact = None;
         let mut damaged: Vec<(NodeAddress, io::Error)> = Vec::new();
         for holder in holders.iter().filter(|holder| holder.names.contains(name)) {
             match self

@@ -119,7 +119,9 @@ async fn has_idle_interval(mut sample: impl FnMut() -> Option<Sample>) -> bool {
 /// Returns when the samples show no progress for `limit`. Samples are counted instead of time, so that a
 /// pause of the whole server counts once.
 async fn until_stalled(limit: Duration, mut sample: impl FnMut() -> Option<Sample>) {
-    let (mut before, mut idle, mut total) = (None, Duration::ZERO, Duration::ZERO);
+    let mut before = None;
+    let mut idle = Duration::ZERO;
+    let mut total = Duration::ZERO;
     while idle < STALLED_AFTER && total < limit {
         sleep(SAMPLE_INTERVAL).await;
         let now = sample();
@@ -146,7 +148,9 @@ impl ReplayProgress {
     pub(crate) fn stalled_for(&mut self, offset: u64) -> Duration {
         let requests = self.vitals.requests();
         if offset != self.offset || requests.is_active_since(self.requests) {
-            (self.offset, self.requests, self.at) = (offset, requests, Instant::now());
+            self.offset = offset;
+            self.requests = requests;
+            self.at = Instant::now();
         }
         self.at.elapsed()
     }

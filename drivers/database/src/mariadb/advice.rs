@@ -41,7 +41,8 @@ impl Advisor {
     pub(super) fn start(client: Client, probes: Arc<AtomicU64>) -> Self {
         let (sender, advice) = watch::channel(None);
         let task = tokio::spawn(async move {
-            let (mut writes, mut checks) = (None, 0);
+            let mut writes = None;
+            let mut checks = 0;
             loop {
                 let started = tokio::time::Instant::now();
                 let position = client.one("SELECT @@gtid_binlog_pos AS at").await.unwrap_or_default();

@@ -104,7 +104,9 @@ impl Scanner {
         let size = file.metadata()?.len();
         let mut reader = BufReader::new(file);
         reader.seek_relative(MAGIC_BYTES as i64)?;
-        let (mut offset, mut header, mut body) = (MAGIC_BYTES as u64, [0; HEADER_BYTES], Vec::new());
+        let mut offset = MAGIC_BYTES as u64;
+        let mut header = [0; HEADER_BYTES];
+        let mut body = Vec::new();
         while offset + HEADER_BYTES as u64 <= size {
             reader.read_exact(&mut header)?;
             let length = number::<4>(&header, LENGTH_AT).unwrap_or_default();

@@ -107,7 +107,8 @@ struct Limits {
 /// Returns how many of the oldest files to remove. The open file is never removed.
 fn excess(files: &[Binlog], archived: u64, limits: Limits, now: SystemTime) -> usize {
     let cost = |file: &Binlog| file.bytes.max(BYTES_PER_INODE);
-    let (mut total, mut count) = (files.iter().map(cost).sum::<u64>(), 0);
+    let mut total = files.iter().map(cost).sum::<u64>();
+    let mut count = 0;
     for (file, next) in files.iter().zip(files.iter().skip(1)) {
         let is_excess = match next.before <= archived {
             true => total > limits.bytes || files.len() - count > FILES_MAX || file.modified + AGE_MAX < now,
@@ -151,7 +152,8 @@ impl Binlogs {
     /// Lists the binlog files, oldest first.
     pub(super) async fn list(&self) -> io::Result<Vec<Binlog>> {
         let _index = self.index_lock.lock().await;
-        let (known, dir) = (self.listing.borrow().clone(), self.dir.clone());
+        let known = self.listing.borrow().clone();
+        let dir = self.dir.clone();
         let listing = spawn_blocking(move || known.refreshed(&dir)).await??;
         self.listing.send_replace(listing.clone());
         Ok(listing.files)
@@ -159,7 +161,8 @@ impl Binlogs {
 
     /// Removes the oldest files, so that they do not fill the disk.
     pub(super) async fn purge(&self) -> io::Result<()> {
-        let (files, archived) = (self.list().await?, self.archived.load(Ordering::Relaxed));
+        let files = self.list().await?;
+        let archived = self.archived.load(Ordering::Relaxed);
         let count = excess(&files, archived, self.limits, SystemTime::now()).min(PURGED_AT_ONCE_MAX);
         if count > 0 {
             let _index = self.index_lock.lock().await;
@@ -170,7 +173,8 @@ impl Binlogs {
 
     /// Size of the unarchived binlogs, as of the last listing.
     pub(super) fn unarchived_bytes(&self) -> u64 {
-        let (listing, archived) = (self.listing.borrow(), self.archived.load(Ordering::Relaxed));
+        let listing = self.listing.borrow();
+        let archived = self.archived.load(Ordering::Relaxed);
         let first = listing.files.iter().rposition(|file| file.before <= archived).unwrap_or_default();
         listing.files[first..].iter().map(|file| file.bytes).sum()
     }

@@ -149,7 +149,9 @@ impl Client {
         let current = || lock(&self.session);
         let session = current().clone();
         let answer = async {
-            let (client, statements, session) = (self.clone(), statements.to_vec(), session.clone());
+            let client = self.clone();
+            let statements = statements.to_vec();
+            let session = session.clone();
             let mut connection = session.connection.clone().lock_owned().await;
             tokio::task::spawn_blocking(move || client.ask_now(&session, &mut connection, &statements))
                 .await?
@@ -206,7 +208,8 @@ impl Client {
 const SILENT: &str = "MariaDB does not answer";
 
 fn all_rows(connection: &mut Conn, statements: &str) -> mysql::Result<Vec<Row>> {
-    let (mut results, mut rows) = (connection.query_iter(statements)?, Vec::new());
+    let mut results = connection.query_iter(statements)?;
+    let mut rows = Vec::new();
     while let Some(result) = results.iter() {
         rows.extend(result.collect::<mysql::Result<Vec<Row>>>()?);
     }

@@ -49,7 +49,8 @@ pub(super) fn write(site: &Site) -> io::Result<()> {
         }
         site.own(&dir)?;
     }
-    let (memory, disk) = (site.resources.memory_mib, site.resources.disk_mib);
+    let memory = site.resources.memory_mib;
+    let disk = site.resources.disk_mib;
     let character_set = match Defaults::of(site) {
         Defaults::Current => "utf8mb4",
         Defaults::Legacy => "latin1",

@@ -69,12 +69,14 @@ impl MariaDb {
             format!("SELECT type AS kind, db, name FROM mysql.proc WHERE db NOT IN {SYSTEM_SCHEMAS}"),
             "SELECT 'EVENT' AS kind, db, name FROM mysql.event".into(),
         ];
-        let (mut programs, mut broken) = (Vec::new(), Vec::new());
+        let mut programs = Vec::new();
+        let mut broken = Vec::new();
         for list in lists {
             programs.extend(self.here.ask(&[list]).await?);
         }
         for program in programs {
-            let (kind, name) = (column(&program, "kind"), qualified_name(&program));
+            let kind = column(&program, "kind");
+            let name = qualified_name(&program);
             let is_readable = match kind {
                 "TRIGGER" => false,
                 "EVENT" => self.parse_event(&program).await.is_ok(),
@@ -97,7 +99,8 @@ impl MariaDb {
     /// mode.
     async fn parse_event(&self, listed: &Line) -> io::Result<()> {
         let event = self.here.one(&format!("SHOW CREATE EVENT {}", qualified_name(listed))).await?;
-        let (definition, mode) = (quoted(column(&event, "Create Event")), quoted(column(&event, "sql_mode")));
+        let definition = quoted(column(&event, "Create Event"));
+        let mode = quoted(column(&event, "sql_mode"));
         let statements = [
             format!("SET @definition = {definition}"),
             format!("USE {}", quoted_name(column(listed, "db"))),

@@ -29,7 +29,8 @@ pub(super) fn create_table() -> String {
 
 /// Statements that enable an event, and leave the rest of it as it is.
 fn enable(event: &Line) -> [String; 2] {
-    let (db, name) = (column(event, "db"), column(event, "name"));
+    let db = column(event, "db");
+    let name = column(event, "name");
     let (user, address) = column(event, "definer").rsplit_once('@').unwrap_or_default();
     let preserved = PRESERVED.map(|name| format!("{name} = {}", quoted(column(event, name)))).join(", ");
     [
@@ -76,7 +77,8 @@ impl MariaDb {
                 EXISTS ({enabled} EXCEPT SELECT id FROM {ENABLED}) OR
                 EXISTS (SELECT id FROM {ENABLED} EXCEPT {enabled}) AS differs"
         );
-        let (status, is_stalled) = (self.here.one(&status).await?, self.has_waiting_commits());
+        let status = self.here.one(&status).await?;
+        let is_stalled = self.has_waiting_commits();
         let is_enabled = events::are_enabled(&self.site.settings.borrow());
         let wanted = if is_enabled && !is_stalled { "ON" } else { "OFF" };
         if column(&status, "scheduler") != wanted {
@@ -85,7 +87,8 @@ impl MariaDb {
         let mut listing = lock(&self.event_listing);
         let is_idle = listing.as_ref().is_none_or(JoinHandle::is_finished);
         if column(&status, "differs") == "1" && is_idle && !is_stalled {
-            let (client, database) = (self.here.replicated(), self.site.database);
+            let client = self.here.replicated();
+            let database = self.site.database;
             let update = [
                 format!("DELETE FROM {ENABLED} WHERE id NOT IN ({enabled})"),
                 format!("INSERT IGNORE INTO {ENABLED} {enabled}"),

@@ -160,7 +160,8 @@ impl BackupSource for MariaDb {
         }
         self.await_acknowledgements().await?;
         let logs = files.windows(2).filter(|pair| pair[0].before < pair[1].before).map(|pair| {
-            let (from, to) = (pair[0].before, pair[1].before);
+            let from = pair[0].before;
+            let to = pair[1].before;
             Log { name: format!("{from:020}_{to:020}"), from, to, path: self.data().join(pair[0].name()) }
         });
         Ok(ClosedLogs { logs: logs.collect(), end: end_of(&files) })

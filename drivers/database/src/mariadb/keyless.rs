@@ -177,7 +177,8 @@ impl MariaDb {
     async fn find_scan(&self) -> io::Result<Option<Remedy>> {
         let noted = fs::read(self.indexed_tables_file()).unwrap_or_default();
         let mut attempts: BTreeMap<String, u32> = serde_json::from_slice(&noted).unwrap_or_default();
-        let (mut kills, mut indexes) = (Vec::new(), Vec::new());
+        let mut kills = Vec::new();
+        let mut indexes = Vec::new();
         // Ignore errors, because the engine may be slow to answer during a large transaction.
         for applier in self.here.ask(&[SCANNING.into()]).await.unwrap_or_default() {
             kills.push(format!("KILL {}", column(&applier, "ID")));
@@ -295,7 +296,8 @@ fn index_parts(columns: &[Line]) -> Option<String> {
         return None;
     }
     let part = |line: &Line| {
-        let (name, kind) = (quoted_name(column(line, "COLUMN_NAME")), column(line, "DATA_TYPE"));
+        let name = quoted_name(column(line, "COLUMN_NAME"));
+        let kind = column(line, "DATA_TYPE");
         let is_spatial =
             ["geometry", "point", "linestring", "polygon"].iter().any(|word| kind.contains(word));
         match column(line, "length").parse::<u64>().ok().filter(|_| !matches!(kind, "enum" | "set")) {

@@ -50,7 +50,8 @@ impl PhysicalBackups {
         let (output, output_inside) = UnixStream::pair()?;
         let (lifeline, lifeline_inside) = UnixStream::pair()?;
         let script = killed_when_stdin_closes(&self.command().await);
-        let (stdin, stdout) = (whole(lifeline_inside.into_std()?)?, whole(output_inside.into_std()?)?);
+        let stdin = whole(lifeline_inside.into_std()?)?;
+        let stdout = whole(output_inside.into_std()?)?;
         let copied = async {
             let is_slow =
                 || self.site.vitals().requests().in_flight > 0 || scp_host::patience::is_overloaded();
@@ -99,7 +100,8 @@ async fn copy_unless_stalled(
     let stalled = |what: &str| io::Error::other(format!("{what} for {} s", STALLED_AFTER.as_secs()));
     let mut buffer = vec![0; BUFFER_BYTES];
     loop {
-        let (mut read, mut periods) = (timeout(STALLED_AFTER, from.read(&mut buffer)).await, 1);
+        let mut read = timeout(STALLED_AFTER, from.read(&mut buffer)).await;
+        let mut periods = 1;
         while read.is_err() && periods < SLOW_PERIODS_MAX && is_slow() {
             (read, periods) = (timeout(STALLED_AFTER, from.read(&mut buffer)).await, periods + 1);
         }

@@ -69,7 +69,8 @@ impl MariaDb {
     fn start_purge(&self, applied: Position) {
         let purge = &mut self.polled().purge;
         if purge.as_ref().is_none_or(|(at, task)| *at != applied && task.is_finished()) {
-            let (binlogs, database) = (self.binlogs.clone(), self.site.database);
+            let binlogs = self.binlogs.clone();
+            let database = self.site.database;
             let task = tokio::spawn(async move {
                 if let Err(error) = binlogs.purge().await {
                     tracing::warn!(%database, %error, "old binlogs were not removed");

@@ -65,7 +65,8 @@ impl MariaDb {
 
     /// Applies the relay logs up to `received`. Replication is stopped before and afterwards.
     pub(super) async fn apply_relay_logs(&self, received: Position) -> io::Result<()> {
-        let (staged, (_, applied)) = (staging(&self.site), self.applied().await?);
+        let staged = staging(&self.site);
+        let (_, applied) = self.applied().await?;
         if applied < received {
             if !staged.exists() {
                 self.stage(&staged)?;
@@ -89,7 +90,8 @@ impl MariaDb {
     /// replicate if a power cut has damaged one. Only the relay logs matter, so they are staged and the rest
     /// is removed.
     pub(super) fn reset_replication_files(&self) -> io::Result<()> {
-        let (data, staged) = (self.data(), staging(&self.site));
+        let data = self.data();
+        let staged = staging(&self.site);
         if !data.join("master.info").exists() {
             return Ok(());
         }

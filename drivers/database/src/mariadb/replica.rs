@@ -96,7 +96,8 @@ impl MariaDb {
     }
 
     pub(super) async fn wait_until_applied(&self, received: Position) -> io::Result<()> {
-        let (mut progress, mut scans) = (ReplayProgress::new(self.site.vitals()), ScanCheck::new());
+        let mut progress = ReplayProgress::new(self.site.vitals());
+        let mut scans = ScanCheck::new();
         while let (_, applied) = self.applied().await?
             && applied < received
         {
@@ -115,7 +116,8 @@ impl MariaDb {
 
     /// Reports this replica's position, if one is given, and asks the primary whether it requires and awaits acknowledgements.
     pub(super) async fn inquire(&self, position: Option<Position>) -> io::Result<Answer> {
-        let (me, user) = (quoted(&self.site.me.to_string()), quoted(&self.confirmer()));
+        let me = quoted(&self.site.me.to_string());
+        let user = quoted(&self.confirmer());
         let report = position.map_or_else(String::new, |Position { timeline, offset }| {
             format!("REPLACE INTO {FOLLOWERS} VALUES ({me}, {timeline}, {offset}, NOW(3));")
         });

@@ -40,7 +40,8 @@ pub(super) struct Waits {
 impl MariaDb {
     pub(super) fn forget_waits(&self) {
         let mut waits = lock(&self.waits);
-        (waits.since, waits.received) = (None, None);
+        waits.since = None;
+        waits.received = None;
     }
 
     /// Prompts a replica to acknowledge, if sessions are waiting for that. Returns the primary's position if

@@ -13,7 +13,8 @@ impl MariaDb {
     /// Applies the settings for sessions that start afterwards. A setting that fails does not hold up the
     /// others.
     pub(super) async fn set_globals(&self) -> io::Result<()> {
-        let (chosen, mut outcome) = (self.site.valid_settings(Engine::Mysql), Ok(()));
+        let chosen = self.site.valid_settings(Engine::Mysql);
+        let mut outcome = Ok(());
         // Leave the event scheduler to the next poll, because only a primary may run it.
         self.polled().events_checked_at = None;
         for setting in settings::all(Engine::Mysql).iter().filter(|setting| setting.name != events::SETTING) {

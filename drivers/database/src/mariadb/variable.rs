@@ -25,7 +25,8 @@ pub(super) struct Variable {
 impl Variable {
     pub(super) fn find(process: Pid, name: &str) -> io::Result<Self> {
         let path = |file: &str| format!("/proc/{}/{file}", process.as_raw_nonzero());
-        let (memory, program) = (fs::File::open(path("mem"))?, fs::File::open(path("exe"))?);
+        let memory = fs::File::open(path("mem"))?;
+        let program = fs::File::open(path("exe"))?;
         let header = read(&program, 0, HEADER_BYTES)?;
         let missing = || io::Error::other(format!("the program does not export {name}"));
         if !header.starts_with(ELF_64_LITTLE_ENDIAN) {
@@ -57,7 +58,9 @@ fn exported(program: &fs::File, header: &[u8], name: &str) -> io::Result<Option<
         return Ok(None);
     };
     let Some(names) = sections.get(number(&symbols[40..44]) as usize) else { return Ok(None) };
-    let (symbols, names, name) = (contents(symbols)?, contents(names)?, format!("{name}\0"));
+    let symbols = contents(symbols)?;
+    let names = contents(names)?;
+    let name = format!("{name}\0");
     let is_wanted = |symbol: &&[u8]| {
         let from_name = names.get(number(&symbol[..4]) as usize..).unwrap_or_default();
         from_name.starts_with(name.as_bytes()) && number(&symbol[16..]) == 8

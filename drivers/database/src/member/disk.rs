@@ -73,7 +73,10 @@ impl Member {
         self.disk.has_lost_writes = true;
         self.place.admit("write", false)?;
         self.place.admit("follow", false)?;
-        (self.keeper, self.standby, self.watchdog, self.outage) = (None, None, None, None);
+        self.keeper = None;
+        self.standby = None;
+        self.watchdog = None;
+        self.outage = None;
         self.place.sandboxes.remove(&self.place.sandbox()).await?;
         self.sequence.finish_writing().await;
         health::detach(&at).await?;
@@ -84,8 +87,10 @@ impl Member {
     pub(super) async fn prepare_disk(&mut self, order: &EnsureMember) -> io::Result<()> {
         let secrets = Secrets::of(&self.place.keys, order).map_err(io::Error::other)?;
         self.disk.secrets.send_replace(secrets.clone());
-        let (image, at) = (self.place.image(), self.place.paths.mounted(order.database));
-        let (size_mib, owner) = (order.resources.disk_mib, self.note().first_id + USER);
+        let image = self.place.image();
+        let at = self.place.paths.mounted(order.database);
+        let size_mib = order.resources.disk_mib;
+        let owner = self.note().first_id + USER;
         let disk = Disk { image: &image, size_mib, at: &at, owner, key: secrets.disk.as_ref() };
         self.disk.mounted = storage::ensure(&disk).await?;
         self.disk.is_conversion_due = self.is_conversion_due(order, &disk);
@@ -97,7 +102,8 @@ impl Member {
         }
         // Stop everything that writes to the disk before it is copied. If the copy missed a write of the
         // member's sequence number, its data would count as stale.
-        (self.keeper, self.standby) = (None, None);
+        self.keeper = None;
+        self.standby = None;
         self.sequence.finish_writing().await;
         self.place.sandboxes.remove(&self.place.sandbox()).await?;
         self.disk.error = None;
@@ -109,7 +115,8 @@ impl Member {
         } else {
             tracing::info!(database = %order.database, "a member's disk is encrypted");
         }
-        (self.disk.is_conversion_due, self.disk.is_growth_due) = (false, false);
+        self.disk.is_conversion_due = false;
+        self.disk.is_growth_due = false;
         self.disk.mounted = storage::ensure(&disk).await?;
         if self.disk.mounted.needs_remount {
             self.disk.failed = Some((order.generation, Instant::now()));

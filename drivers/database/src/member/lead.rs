@@ -46,7 +46,8 @@ impl Member {
         if wanted.others.is_empty()
             || !((has_new_program || self.has_new_root) && all_follow || engine.needs_renewal())
         {
-            (self.is_outdated, self.flushing) = (false, None);
+            self.is_outdated = false;
+            self.flushing = None;
         } else {
             self.request_switchover(engine);
         }
@@ -141,7 +142,8 @@ impl Member {
 
     /// Returns the tracker of the replicas that follow this primary, and creates it on first use.
     pub(super) fn followers(&mut self, engine: &dyn Engine) -> &mut Followers {
-        let (now, said_at) = (self.now(), self.note().said_at);
+        let now = self.now();
+        let said_at = self.note().said_at;
         self.followers.get_or_insert_with(|| {
             engine.asked().map_or_else(Followers::default, |asked| Followers::adopt(asked, said_at, now))
         })
@@ -162,7 +164,8 @@ impl Member {
     /// Returns the state of the backups, which run in the background.
     async fn back_up(&mut self, order: &EnsureMember) -> (Backup, Option<String>) {
         let wanted = backup::BackupSpec { rehearsal: self.rehearsal(order).await, ..self.backup_spec(order) };
-        let (engine, site) = (self.shared_engine(), self.current_site());
+        let engine = self.shared_engine();
+        let site = self.current_site();
         let keeper = self.keeper.get_or_insert_with(|| {
             Keeper::begin(engine, order.engine, site, self.place.vaults.clone(), wanted.clone())
         });

@@ -66,7 +66,8 @@ impl Monitor {
     fn poll(&mut self, interval: Duration, sample: impl Future<Output = MemberHealth> + Send + 'static) {
         if let Some((began, task)) = &mut self.sampling {
             let Some(health) = task.now_or_never() else { return };
-            let (began, mut health) = (*began, health.unwrap_or_default());
+            let began = *began;
+            let mut health = health.unwrap_or_default();
             let has_failed = health.write_error.is_some();
             self.failing_since = has_failed.then(|| self.failing_since.unwrap_or(began));
             let is_lasting = self.failing_since.is_some_and(|at| at.elapsed() >= FAILURE_REPORTED_AFTER);
@@ -77,7 +78,8 @@ impl Monitor {
                 health.lag_s = self.health.lag_s;
             }
             self.next_at = Some(Instant::now() + if has_failed { RETRY_INTERVAL } else { interval });
-            (self.health, self.sampling) = (health, None);
+            self.health = health;
+            self.sampling = None;
         }
         if self.next_at.is_none_or(|at| at <= Instant::now()) {
             self.sampling = Some((Instant::now(), tokio::spawn(sample)));

@@ -35,7 +35,8 @@ pub(super) struct Pace {
 
 impl Pace {
     pub(super) fn new() -> Self {
-        let (now, position) = (Instant::now(), Position::default());
+        let now = Instant::now();
+        let position = Position::default();
         Self { disturbed_at: now, starting_since: None, inspected_at: now, position, has_log_grown: true }
     }
 

@@ -19,7 +19,9 @@ fn revision(root: &Root) -> Option<Digest> {
 
 impl Member {
     async fn sources(&self, order: &EnsureMember, version: &str) -> io::Result<Sources> {
-        let (links, engine, major) = (self.place.paths.roots(), order.engine, version.to_owned());
+        let links = self.place.paths.roots();
+        let engine = order.engine;
+        let major = version.to_owned();
         Ok(spawn_blocking(move || Sources::find(&links, engine, &major)).await?)
     }
 

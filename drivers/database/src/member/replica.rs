@@ -74,7 +74,8 @@ impl Outage {
         if let Ok(Replay { offset, has_read_all }) = engine.replay().await
             && (!has_read_all || offset != self.progress.0)
         {
-            (self.progress, self.primary_seen_at) = ((offset, Instant::now()), None);
+            self.progress = (offset, Instant::now());
+            self.primary_seen_at = None;
         }
         if self.progress.1.elapsed() < patience && (self.supplied.is_some() || !engine.needs_removed_log()) {
             return false;
@@ -168,15 +169,20 @@ impl Member {
         if outage.supplied.as_ref() == logs.first() || outage.fetch_at > Instant::now() {
             return;
         }
-        let (database, log, started_at) = (site.database, logs.first().cloned(), Instant::now());
+        let database = site.database;
+        let log = logs.first().cloned();
+        let started_at = Instant::now();
         match catch_up(&self.place.vaults, site, engine, &logs).await {
             Ok(()) => {
                 tracing::info!(%database, log, "a replica catches up from the archive");
-                (outage.supplied, outage.progress.1, outage.primary_seen_at) = (log, Instant::now(), None);
+                outage.supplied = log;
+                outage.progress.1 = Instant::now();
+                outage.primary_seen_at = None;
             }
             Err(error) => {
                 tracing::warn!(%database, log, %error, "a replica lacks a log that its primary has removed");
-                (outage.supplied, outage.fetch_at) = (None, Instant::now() + FETCH_RETRY);
+                outage.supplied = None;
+                outage.fetch_at = Instant::now() + FETCH_RETRY;
                 outage.discount(started_at.elapsed());
             }
         }
@@ -216,8 +222,9 @@ impl Member {
         let nodes = order.peers.iter().map(|place| place.node).chain([self.place.me]);
         let members: BTreeMap<_, _> = nodes.map(|node| (node, is_primary(node))).collect();
         if self.standby.as_ref().is_none_or(|standby| standby.members != members) {
-            let (engine, site, vaults) =
-                (self.shared_engine(), self.current_site(), self.place.vaults.clone());
+            let engine = self.shared_engine();
+            let site = self.current_site();
+            let vaults = self.place.vaults.clone();
             self.standby = Some(Standby::start(engine, site, vaults, members));
         }
     }
@@ -242,7 +249,8 @@ impl Member {
     /// primary's commits may be waiting for this member.
     async fn set_aside(&self, engine: &dyn Engine) -> io::Result<()> {
         let site = self.site.as_ref().expect("a member that is prepared has its site");
-        let (vitals, database) = (Vitals { pid: site.sandbox_pid(), ..site.vitals() }, site.database);
+        let vitals = Vitals { pid: site.sandbox_pid(), ..site.vitals() };
+        let database = site.database;
         let started_at = Instant::now();
         loop {
             let is_last = started_at.elapsed() > ASIDE_WITHIN;

@@ -45,7 +45,8 @@ impl Member {
 
     async fn restore_once(&self, order: &EnsureMember, from: &Restore) -> io::Result<()> {
         let site = self.current_site();
-        let (logs, password) = (site.data.join("restore"), site.password());
+        let logs = site.data.join("restore");
+        let password = site.password();
         let source = Secrets::of_source(&self.place.keys, order, from).map_err(io::Error::other)?;
         let engine =
             engine_of(order.engine, Site { secret: source.password, ..site }.with_default_settings());

@@ -26,8 +26,10 @@ pub(super) async fn run(
     tells: Tells,
     is_disk_hung: Arc<AtomicBool>,
 ) {
-    let (mut member, mut order) = (None, orders.borrow().clone());
-    let (mut exit, engine_pid) = (ExitWatch::default(), place.running().join("engine.pid"));
+    let mut member = None;
+    let mut order = orders.borrow().clone();
+    let mut exit = ExitWatch::default();
+    let engine_pid = place.running().join("engine.pid");
     loop {
         let previous = std::mem::replace(&mut order, orders.borrow_and_update().clone());
         if let Some(run) = dormant::reason(&place, &order.role) {
@@ -85,7 +87,8 @@ fn report(member: &Member, order: &EnsureMember, run: MemberRun, Tells { facts, 
     {
         tracing::warn!(%database, %error, "a member of a database fails");
     }
-    let (sequence, health) = (member.sequence.reported(), member.health());
+    let sequence = member.sequence.reported();
+    let health = member.health();
     let fact = MemberFact { database, epoch, generation, revision, run, sequence, health };
     let is_new = said.send_replace(fact.clone()) != fact;
     // Always repeat the report of a halted member: a failover waits for it, and the agent may since have

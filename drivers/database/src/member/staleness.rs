@@ -30,7 +30,8 @@ impl Member {
         if !self.has_recalled && !engine.is_running() {
             let was_running = self.current_site().data.join(ENGINE_PID).symlink_metadata().is_ok();
             self.keep(|note| note.is_unverified |= was_running && order.level >= Level::FOURTH)?;
-            let (witnesses, nodes) = (self.witnesses(order), self.place.vaults.nodes.clone());
+            let witnesses = self.witnesses(order);
+            let nodes = self.place.vaults.nodes.clone();
             let is_up = |node| {
                 let up = &nodes.borrow().up;
                 up.is_empty() || up.iter().any(|place| place.node == node)

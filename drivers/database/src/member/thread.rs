@@ -39,8 +39,10 @@ impl MemberThread {
         orders: watch::Receiver<Arc<EnsureMember>>,
         tells: Tells,
     ) -> io::Result<Self> {
-        let (at, is_disk_hung) = (place.paths.mounted(place.database), Arc::<AtomicBool>::default());
-        let (facts, said) = (tells.facts.clone(), tells.said.clone());
+        let at = place.paths.mounted(place.database);
+        let is_disk_hung = Arc::<AtomicBool>::default();
+        let facts = tells.facts.clone();
+        let said = tells.said.clone();
         let member = spawn(super::run::run(place, orders, tells, is_disk_hung.clone()))?;
         let disk_watch = tokio::spawn(health::watch_for_hang(at, move |is_hung| {
             is_disk_hung.store(is_hung, Ordering::Relaxed);
@@ -80,7 +82,8 @@ impl Drop for OwnRuntime {
 fn spawn(work: impl Future<Output = ()> + Send + 'static) -> io::Result<AbortHandle> {
     let runtime = runtime::Builder::new_current_thread().enable_all().thread_name("member-io").build()?;
     let task = runtime.spawn(work);
-    let (handle, own) = (task.abort_handle(), OwnRuntime(Some(runtime)));
+    let handle = task.abort_handle();
+    let own = OwnRuntime(Some(runtime));
     std::thread::Builder::new().name("member".into()).spawn(move || {
         let runtime = own.0.as_ref().expect("only a drop takes the runtime");
         runtime.block_on(async {

@@ -41,9 +41,11 @@ impl Member {
         };
         let conversion = self.note().conversion;
         if conversion.as_ref().is_some_and(is_committed) {
-            (self.followers, self.settled) = (None, 0);
+            self.followers = None;
+            self.settled = 0;
             self.keep(|note| {
-                (note.conversion, note.timeline) = (None, 0);
+                note.conversion = None;
+                note.timeline = 0;
                 (note.version, note.period_since) = (order.version.clone(), order.period_since);
             })?;
         } else if conversion.is_some() && !is_primary {
@@ -67,7 +69,8 @@ impl Member {
         if scp_host::process::find(&self.place.running().join("engine.pid")).is_none() {
             return Ok(());
         }
-        (self.standby, self.watchdog) = (None, None);
+        self.standby = None;
+        self.watchdog = None;
         self.prepare(order).await?.stop().await
     }
 
@@ -99,16 +102,19 @@ impl Member {
     async fn convert(&mut self, order: &EnsureMember, upgrade: &Upgrade) -> io::Result<Timestamp> {
         self.require_data(order)?;
         conversion::check_space(&self.current_site())?;
-        let (target, engine) = (self.await_programs(order, &upgrade.to).await?, self.shared_engine());
+        let target = self.await_programs(order, &upgrade.to).await?;
+        let engine = self.shared_engine();
         tracing::info!(database = %order.database, to = upgrade.to, "its primary stops for a conversion");
         // A failure is harmless: this step only shortens the shutdown.
         let _ = engine.prepare_stop().await;
         self.close_to_clients().await?;
-        (self.keeper, self.watchdog) = (None, None);
+        self.keeper = None;
+        self.watchdog = None;
         engine.stop().await?;
         // Restart the engine, so that no session is left that could write after the last log is archived.
         self.start(&*engine, order, Mode::Primary).await?;
-        let (site, vaults) = (self.current_site(), self.place.vaults.clone());
+        let site = self.current_site();
+        let vaults = self.place.vaults.clone();
         let archived =
             Keeper::complete(engine.clone(), order.engine, site.clone(), vaults, self.backup_spec(order));
         let archived = archived.await;
@@ -146,11 +152,13 @@ impl Member {
     async fn roll_back(&mut self, order: &EnsureMember, archived_until: Timestamp) -> io::Result<()> {
         tracing::warn!(database = %order.database, "a conversion has failed, so its data is restored from its backups");
         let programs = self.find_programs(order, &order.version).await?;
-        (self.is_making, self.watchdog) = (true, None);
+        self.is_making = true;
+        self.watchdog = None;
         let period = Period { since: order.period_since, until: Some(archived_until) };
         self.restore_in_place(order, programs, period).await?;
         self.sync_disk().await?;
-        (self.followers, self.settled) = (None, 0);
+        self.followers = None;
+        self.settled = 0;
         self.keep(|note| note.conversion = None)?;
         self.inspect(order).await
     }
@@ -166,9 +174,13 @@ impl Member {
         self.place.sandboxes.remove(&sandbox.name).await?;
         self.place.sandboxes.ensure(&sandbox).await?;
         let site = Site { programs, ..self.current_site() }.with_default_settings();
-        let (of, secret, encryption) = (order.database, site.secret, Encryption::default());
+        let of = order.database;
+        let secret = site.secret;
+        let encryption = Encryption::default();
         let from = Restore { of, secret, to: None, aside: None, encryption, period, at_least: Timestamp(0) };
-        let (logs, password, keys) = (site.data.join("restore"), site.password(), site.backup_keys());
+        let logs = site.data.join("restore");
+        let password = site.password();
+        let keys = site.backup_keys();
         let vaults = backup::Vaults { is_paced: false, ..self.place.vaults.clone() };
         let restored =
             backup::restore(&vaults, &from, keys, &*engine_of(order.engine, site), &password, &logs).await;

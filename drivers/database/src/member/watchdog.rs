@@ -116,7 +116,8 @@ impl Pauses {
     fn of(pid: Pid) -> Option<(Self, u64)> {
         let id = pid.as_raw_nonzero();
         let read = |name: &str| fs::read_to_string(format!("/proc/{id}/task/{id}/{name}")).ok();
-        let (stat, status) = (read("stat")?, read("status")?);
+        let stat = read("stat")?;
+        let status = read("status")?;
         // The fields are numbered as in proc(5). Time in the kernel is left out, because it includes memory reclaim.
         let field = |number: usize| stat.rsplit_once(") ")?.1.split(' ').nth(number - 3)?.parse::<u64>().ok();
         let sleeps = status.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"))?;
@@ -162,7 +163,9 @@ async fn until_hung<T: PartialEq, F: Future<Output = Option<T>>>(
     period: Duration,
     mut inspect: impl FnMut() -> F,
 ) {
-    let (mut last, mut checks, mut ticks) = (None, 0, interval(period));
+    let mut last = None;
+    let mut checks = 0;
+    let mut ticks = interval(period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while checks < HUNG_AFTER_CHECKS {
         ticks.tick().await;

@@ -134,7 +134,8 @@ impl Log {
 fn scan(mut file: &fs::File, mut offset: u64, ports: &mut BTreeSet<u16>) -> io::Result<u64> {
     offset = after_hole(file, offset);
     file.seek(SeekFrom::Start(offset))?;
-    let (mut lines, mut line) = (BufReader::new(file), Vec::new());
+    let mut lines = BufReader::new(file);
+    let mut line = Vec::new();
     loop {
         line.clear();
         let length = lines.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line)? as u64;

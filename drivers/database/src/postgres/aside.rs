@@ -30,7 +30,8 @@ impl Postgres {
         const HISTORY: &str =
             "SELECT pg_read_file(format('pg_wal/%s.history', lpad(upper(to_hex(timeline_id)), 8, '0')),
             0, 1000000, true) FROM pg_control_checkpoint()";
-        let (psql, port) = (self.program("psql"), UPSTREAM_PORT.to_string());
+        let psql = self.program("psql");
+        let port = UPSTREAM_PORT.to_string();
         let words =
             [&psql, "--host=127.0.0.1", "--port", &port, "--username", ADMIN, "-Atqc", HISTORY, "postgres"];
         let history = self.at_upstream(&words).await?;
@@ -80,7 +81,8 @@ impl Postgres {
         let rows = self.query(ACTIVITY).await?;
         let mut numbers = rows.iter().flatten().map(|number| number.parse().ok());
         let mut next = || numbers.next().flatten();
-        let (connections, connections_max) = (next().unwrap_or_default(), next().unwrap_or_default());
+        let connections = next().unwrap_or_default();
+        let connections_max = next().unwrap_or_default();
         Ok(Activity { connections, connections_max, behind_ms: next(), ..Activity::default() })
     }
 }

@@ -22,7 +22,8 @@ impl Postgres {
         let first = self.site.sandboxes.find(&self.site.name);
         let first = first.ok_or_else(|| io::Error::other("the sandbox does not run"))?;
         let listener = listen(&Namespace::of_process(first)?, (Ipv4Addr::LOCALHOST, 0).into())?;
-        let (backup, port) = (self.program("pg_basebackup"), listener.local_addr()?.port().to_string());
+        let backup = self.program("pg_basebackup");
+        let port = listener.local_addr()?.port().to_string();
         let words = [
             &backup,
             "--pgdata=/data/new",

@@ -110,7 +110,8 @@ impl BackupSource for Postgres {
              --dbname=options=--wal_sender_timeout=0 --pgdata=-",
             self.program("pg_basebackup")
         );
-        let ((from, output), (mut into, input)) = (UnixStream::pair()?, UnixStream::pair()?);
+        let (from, output) = UnixStream::pair()?;
+        let (mut into, input) = UnixStream::pair()?;
         let read = self.site.shell(&backup, Stdio::null(), whole(output.into_std()?)?);
         let compressed = self.site.shell("zstd -qc", whole(input.into_std()?)?, to);
         let paced = async move {
@@ -147,7 +148,8 @@ impl BackupSource for Postgres {
                 return Err(ended_early());
             }
         }
-        let (name, password) = (escape_identifier(ADMIN), escape_literal(&how.password));
+        let name = escape_identifier(ADMIN);
+        let password = escape_literal(&how.password);
         self.query(&format!("ALTER ROLE {name} PASSWORD {password}")).await?;
         self.shut_down().await;
         fs::write(self.data().join("postgresql.auto.conf"), "")

@@ -125,7 +125,8 @@ pub(super) async fn check_objects(
             "its updates would rewrite the function {function} as the superuser. Rename that function"
         )));
     }
-    let (needed, scripts) = (with_needed(extension), scripts.to_owned());
+    let needed = with_needed(extension);
+    let scripts = scripts.to_owned();
     let objects = format!(
         "{needed} SELECT object.name FROM ({OBJECTS}) object (name, namespace, owner, runs_code)
         JOIN pg_roles ON pg_roles.oid = owner AND NOT rolsuper JOIN pg_namespace n ON n.oid = namespace

@@ -39,9 +39,11 @@ pub(crate) fn former_role(user: &str) -> String {
 /// The statements that bring a user's roles to the desired state, in one transaction. Roles that stay are
 /// removed from `known`.
 fn changes(user: &str, stored: &str, known: &mut BTreeMap<String, Role>) -> String {
-    let (mut verifiers, second) = (verifiers(stored), former_role(user));
+    let mut verifiers = verifiers(stored);
+    let second = former_role(user);
     let present = verifiers.next().unwrap_or_default();
-    let (name, password) = (escape_identifier(user), escape_literal(present));
+    let name = escape_identifier(user);
+    let password = escape_literal(present);
     let before = known.remove(user);
     let group = before.as_ref().map_or(OWNERS, |role| &role.group);
     let changes = match &before {
@@ -59,7 +61,8 @@ fn changes(user: &str, stored: &str, known: &mut BTreeMap<String, Role>) -> Stri
     let kept = known.get(&second).is_some_and(|role| role.verifier == present).then_some(present);
     let Some(former) = verifiers.next().or(kept) else { return changes };
     let verb = if known.remove(&second).is_some() { "ALTER" } else { "CREATE" };
-    let (second, password) = (escape_identifier(&second), escape_literal(former));
+    let second = escape_identifier(&second);
+    let password = escape_literal(former);
     let [from, to] = [&name, &second].map(|role| format!("{}::regrole", escape_literal(role)));
     // Policies may compare a row with `current_user`.
     let acts_as = if group == RESTRICTED {
@@ -108,7 +111,8 @@ impl Postgres {
     }
 
     pub(super) async fn remove_user(&self, role: &Role) -> io::Result<()> {
-        let (literal, name) = (escape_literal(&role.name), escape_identifier(&role.name));
+        let literal = escape_literal(&role.name);
+        let name = escape_identifier(&role.name);
         // Applications still log in under a restricted role's name.
         let login = if role.is_lasting() { "LOGIN" } else { "NOLOGIN" };
         self.query(&format!("ALTER ROLE {name} {login} PASSWORD NULL")).await?;

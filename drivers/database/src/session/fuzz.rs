@@ -62,7 +62,8 @@ fn is_complete<T>(login: io::Result<T>) -> bool {
 async fn relay<P: Protocol>(mut session: P, mut ends: Ends, turns: &[&[u8]]) -> bool {
     let Some((last, turns)) = turns.split_last() else { return false };
     for (number, turn) in turns.iter().enumerate() {
-        let (mut wire, mut to) = (saying(turn), Default::default());
+        let mut wire = saying(turn);
+        let mut to = Default::default();
         std::future::poll_fn(|context| std::task::Poll::Ready(wire.poll_receive(context))).await;
         let passed = wire.pass(P::size, &mut to, |message, to| match number % 2 {
             0 => session.request(message, to),

@@ -152,7 +152,8 @@ impl Ends {
     async fn connect(&mut self, route: &Route) {
         self.engine = Wire::new(Box::new(tokio::io::empty()));
         let (leads, engine) = route.find(self.kind).await;
-        (self.leads, self.engine) = (leads, Wire::new(engine));
+        self.leads = leads;
+        self.engine = Wire::new(engine);
     }
 
     async fn relay_until_saved<P: Protocol>(&mut self, session: &mut P) -> io::Result<()> {

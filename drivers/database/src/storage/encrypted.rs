@@ -65,9 +65,10 @@ async fn unlock(dir: &Path, key: &VolumeKey) -> io::Result<()> {
 }
 
 async fn mount(image: &Path, at: &Path, key: &VolumeKey, owner: u32) -> io::Result<()> {
-    let (root, options) =
-        (root_of(at), format!("loop,noinit_itable,errors=remount-ro,data_err=abort,{MOUNT_OPTIONS}"));
-    let (image, data) = (text(image)?, root.join("data"));
+    let root = root_of(at);
+    let options = format!("loop,noinit_itable,errors=remount-ro,data_err=abort,{MOUNT_OPTIONS}");
+    let image = text(image)?;
+    let data = root.join("data");
     [at, root.as_path()].into_iter().try_for_each(make_dir)?;
     tool("flock", &[image, "mount", "-t", "ext4", "-o", &options, image, text(&root)?]).await?;
     let bound = async {
@@ -148,7 +149,8 @@ async fn detach(image: &Path, at: &Path) -> io::Result<bool> {
 
 /// Checks that the server's disk can hold a second copy of the member's files.
 pub(crate) fn has_room_to_convert(image: &Path, at: &Path) -> io::Result<()> {
-    let (inner, outer) = (rustix::fs::statvfs(at)?, rustix::fs::statvfs(image)?);
+    let inner = rustix::fs::statvfs(at)?;
+    let outer = rustix::fs::statvfs(image)?;
     let needed = (inner.f_blocks - inner.f_bfree) * inner.f_frsize + SPARE_BYTES;
     match outer.f_bavail * outer.f_frsize >= needed || unfinished(image).exists() {
         true => Ok(()),
@@ -179,7 +181,8 @@ async fn discard_copy(disk: &Disk<'_>) -> io::Result<()> {
 }
 
 async fn copy_and_replace(disk: &Disk<'_>) -> io::Result<()> {
-    let (image, at) = (unfinished(disk.image), copy_of(disk.at));
+    let image = unfinished(disk.image);
+    let at = copy_of(disk.at);
     let key = disk.key.filter(|_| is_mounted(disk.at));
     let key = key.ok_or_else(|| io::Error::other("its disk is not mounted, or has no key"))?;
     let file = fs::File::options().write(true).create_new(true).mode(0o600).open(&image)?;

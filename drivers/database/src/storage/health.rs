@@ -49,7 +49,8 @@ impl Requests {
 
 /// Calls `report` at each check, with whether the disk has had requests for a minute and has completed none.
 pub(crate) async fn watch_for_hang(at: PathBuf, mut report: impl FnMut(bool)) {
-    let (mut before, mut checks) = (Requests::default(), 0);
+    let mut before = Requests::default();
+    let mut checks = 0;
     loop {
         sleep(HANG_CHECK_INTERVAL).await;
         let now = Requests::of(&at);

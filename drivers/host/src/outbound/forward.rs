@@ -166,7 +166,8 @@ impl Request {
             Err(error) => return refuse(client, 502, &error.to_string()).await,
         };
         client.write_all(&head).await?;
-        let ((mut input, mut output), mut discarded) = (split(client), sink());
+        let (mut input, mut output) = split(client);
+        let mut discarded = sink();
         // The client's own time-out ends a download that has stalled.
         tokio::select! {
             copied = copy(&mut response, &mut output) => copied.map(drop),
@@ -195,8 +196,9 @@ impl Loopback {
     fn open(proxy: OutboundProxy, host: String, tunnel_port: Option<u16>) -> io::Result<Self> {
         let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
         listener.set_nonblocking(true)?;
-        let (port, listener, mut task) =
-            (listener.local_addr()?.port(), TcpListener::from_std(listener)?, JoinSet::new());
+        let port = listener.local_addr()?.port();
+        let listener = TcpListener::from_std(listener)?;
+        let mut task = JoinSet::new();
         task.spawn(async move {
             let mut connections = JoinSet::new();
             loop {

@@ -217,7 +217,9 @@ impl Ovs {
     }
 
     fn set_up(&self, underlay: &Underlay) -> Result<(), NetworkError> {
-        let (local, number, is_userspace) = (self.local, flows::VXLAN_PORT, self.is_userspace()?);
+        let local = self.local;
+        let number = flows::VXLAN_PORT;
+        let is_userspace = self.is_userspace()?;
         if !is_userspace && !seen::devices()?.keys().any(|name| names::ovs_port_of(name).is_some()) {
             close_early_datapath()?;
         }
@@ -259,7 +261,8 @@ impl Ovs {
 
     /// Removes stale ports. Open vSwitch remembers ports across a reboot, and also a former mirror.
     fn remove_stale_ports(&self) -> Result<(), NetworkError> {
-        let (devices, ports) = (seen::devices()?, vsctl(&format!("list-ports {BRIDGE}"))?);
+        let devices = seen::devices()?;
+        let ports = vsctl(&format!("list-ports {BRIDGE}"))?;
         for port in
             ports.lines().filter(|line| *line != VXLAN && Some(*line) != self.options.mirror.as_deref())
         {
@@ -330,7 +333,8 @@ impl TunnelLayer for Ovs {
         remove_ports(&tunnels.values().map(|tunnel| tunnel.id).collect::<Vec<_>>())?;
         let devices = seen::devices()?;
         for (link, Tunnel { router, id, local }) in tunnels {
-            let (namespace, port) = (names::namespace(*router), names::ovs_port(*id));
+            let namespace = names::namespace(*router);
+            let port = names::ovs_port(*id);
             let stale = devices.contains_key(&port).then(|| format!("link del dev {port}"));
             let new = [
                 format!("link add {port} type veth peer name {link} netns {namespace}"),
@@ -378,7 +382,8 @@ impl TunnelLayer for Ovs {
     }
 
     fn observe(&self, router: NetNumber) -> Result<(Tunnels, Destinations), NetworkError> {
-        let (mut tunnels, mut destinations) = (Tunnels::new(), Destinations::new());
+        let mut tunnels = Tunnels::new();
+        let mut destinations = Destinations::new();
         for (row, id) in ends()? {
             self.check_outage()?;
             let seen = flows::parse(&list_flows(&flows::of_tunnel(id))?, &names::ovs_port(id));

@@ -130,7 +130,8 @@ impl Firewall {
 
 /// This node's predecessors and successors in the probe rings. The nodes that have ports behind the same router form one ring.
 fn neighbours(round: &ProbeRound, own: IpAddr) -> (BTreeSet<IpAddr>, BTreeSet<IpAddr>) {
-    let (mut predecessors, mut successors) = (BTreeSet::new(), BTreeSet::new());
+    let mut predecessors = BTreeSet::new();
+    let mut successors = BTreeSet::new();
     for router in round.order.routers.values().filter(|router| router.lan.is_none()) {
         if router.segments.values().any(|segment| !segment.here.is_empty()) {
             let others =

@@ -82,7 +82,8 @@ fn listed(scripts: &[&str]) -> Vec<String> {
 fn small_changes_give_what_a_new_start_gives() {
     let mut runner = TestRunner::new(Config { cases: CASES, failure_persistence: None, ..Config::default() });
     let tested = runner.run(&(router(), router()), |(old, new)| {
-        let (old, new): (Ruleset, Ruleset) = (rules(&old, 1450), rules(&new, 1450));
+        let old: Ruleset = rules(&old, 1450);
+        let new: Ruleset = rules(&new, 1450);
         let changes = new.changes(&old);
         prop_assert!(!changes.contains("delete table"), "{}", changes);
         prop_assert_eq!(listed(&[&old.whole(), &changes]), listed(&[&new.whole()]), "{}", changes);

@@ -31,7 +31,8 @@ pub(super) fn foreign_dhcp_rule(router: &Router) -> Option<String> {
 pub(super) fn add(bridge: &mut Table, inet: &mut Table, router: &Router, lan: &Lan) {
     let macs = enabled_ports(router).map(|port| (names::mac(port.mac), String::new()));
     bridge.set("local_macs", "type ether_addr").extend(macs);
-    let (from, to) = (format!("iifname \"{LAN}\""), format!("oifname \"{LAN}\""));
+    let from = format!("iifname \"{LAN}\"");
+    let to = format!("oifname \"{LAN}\"");
     let mut arriving = vec![
         // Redirect metadata requests to the router, because a guest with a static configuration sends them to
         // the LAN's gateway.

@@ -144,7 +144,8 @@ impl Table {
         let none = Entries::new();
         let before = |name: &String| old.sets.get(name).map_or(&none, |set| &set.elements);
         for (name, set) in &self.sets {
-            let (old, new) = (before(name), &set.elements);
+            let old = before(name);
+            let new = &set.elements;
             let mut gone = old.iter().filter(|(key, rest)| new.get(*key) != Some(rest)).peekable();
             if gone.peek().is_some() {
                 let keys = gone.map(|(key, _)| (key, &NOTHING));

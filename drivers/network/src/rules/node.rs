@@ -70,7 +70,8 @@ pub(crate) fn rules(around: &Surroundings) -> Ruleset {
     let (family, members) = if own.is_ipv4() { ("ip", "@members4") } else { ("ip6", "@members6") };
     let received = format!("udp dport {TUNNEL_PORT} {family} daddr {own} {family} saddr {members}");
     let sent = format!("udp dport {TUNNEL_PORT} {family} saddr {own} {family} daddr {members}");
-    let (mut incoming, mut outgoing) = (vec![format!("{received} notrack")], vec![format!("{sent} notrack")]);
+    let mut incoming = vec![format!("{received} notrack")];
+    let mut outgoing = vec![format!("{sent} notrack")];
     if around.encryption == TunnelEncryption::On {
         incoming.push(format!("{received} iifname != \"{WIREGUARD}\" drop"));
         // Drop unencrypted VXLAN to any address, because a removed member may still be a destination.

@@ -96,7 +96,8 @@ const ALWAYS_OUT: &str = "
 pub(super) fn add_egress(bridge: &mut Table, inet: &mut Table, router: &Router) {
     add_addresses(inet, "gateway", gateways(router));
     let policies: BTreeSet<_> = local_ports(router).filter_map(|port| port.filter.egress.as_ref()).collect();
-    let (mut marks, mut chains) = (Vec::new(), Vec::new());
+    let mut marks = Vec::new();
+    let mut chains = Vec::new();
     for (number, policy) in (1u32..).zip(policies) {
         let mark = format!("{:#x}", number << EGRESS_MARK_SHIFT);
         let ports = local_ports(router).filter(|port| port.filter.egress.as_ref() == Some(policy));
@@ -117,12 +118,14 @@ pub(super) fn add_pairs(bridge: &mut Table, inet: &mut Table, router: &Router) {
         router.segments.values().flat_map(|segment| &segment.services).map(|service| service.address);
     let platform: Vec<IpAddr> = gateways(router).chain(services).collect();
     add_addresses(bridge, "platform", platform.iter().copied());
-    let (mut from, mut to) = (Vec::new(), Vec::new());
+    let mut from = Vec::new();
+    let mut to = Vec::new();
     for port in local_ports(router).filter(|port| !port.filter.pairs.is_empty()) {
         from.push((tap(port), jump_to(bridge, "from_pairs", from_pairs(port, &platform))));
         to.push((tap(port), jump_to(bridge, "to_pairs", to_pairs(port, router))));
     }
-    let (mut replies, mut own) = (Vec::new(), Vec::new());
+    let mut replies = Vec::new();
+    let mut own = Vec::new();
     if !to.is_empty() {
         router.groups.iter().for_each(|(group, members)| add_group(bridge, *group, members));
         let pass = format!("oifname != \"{OUTSIDE}\" meta mark set {PASS_MARK}");

@@ -39,7 +39,8 @@ use crate::{
 /// The rules for the entire namespace. `mtu` is the MTU advertised to its guests.
 pub(crate) fn rules(router: &Router, mtu: u32) -> Ruleset {
     let here: Vec<_> = router.segments.values().flat_map(|segment| &segment.here).collect();
-    let (mut bridge, mut inet) = (guard(&here), filter(router, &here));
+    let mut bridge = guard(&here);
+    let mut inet = filter(router, &here);
     ports::add_disabled(&mut bridge, router);
     ports::add_egress(&mut bridge, &mut inet, router);
     ports::add_pairs(&mut bridge, &mut inet, router);
@@ -94,7 +95,8 @@ fn guard(ports: &[&LocalPort]) -> Table {
         set.elements.insert(element, String::new());
     };
     for port in ports {
-        let (tap, mac) = (format!("\"{}\"", names::tap(port.id)), names::mac(port.mac));
+        let tap = format!("\"{}\"", names::tap(port.id));
+        let mac = names::mac(port.mac);
         add("port_mac", format!("{tap} . {mac}"));
         for address in addresses(port) {
             match address {

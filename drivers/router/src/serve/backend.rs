@@ -113,7 +113,8 @@ impl Backend {
 
     pub fn record_response(&self) {
         let mut condition = lock(&self.condition);
-        (condition.has_responded, condition.awaited_since) = (true, None);
+        condition.has_responded = true;
+        condition.awaited_since = None;
     }
 
     pub fn close(&self) {

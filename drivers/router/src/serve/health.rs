@@ -27,7 +27,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) async fn run(server: &Arc<Server>) {
     loop {
         sleep(TICK).await;
-        let (table, now) = (server.table(), Instant::now());
+        let table = server.table();
+        let now = Instant::now();
         let mut unused = Vec::new();
         for pool in table.pools.values() {
             pool.backends().for_each(|backend| backend.idle.expire(now));
@@ -35,8 +36,8 @@ pub(super) async fn run(server: &Arc<Server>) {
             if std::mem::take(&mut usage.is_used) || pool.backends().any(|backend| backend.active() > 0) {
                 usage.used_at = Some(now);
             }
-            let (checked_at, is_in_use) =
-                (usage.checked_at, usage.used_at.is_some_and(|at| now - at < IN_USE));
+            let checked_at = usage.checked_at;
+            let is_in_use = usage.used_at.is_some_and(|at| now - at < IN_USE);
             drop(usage);
             if let Some(monitor) = &pool.monitor {
                 if checked_at.is_none_or(|at| now - at >= Duration::from_secs(monitor.interval_s.into())) {

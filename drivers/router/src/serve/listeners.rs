@@ -88,7 +88,8 @@ impl Listeners {
 
     /// Closes the sockets that are no longer configured, and binds the missing ones.
     pub async fn reconcile(&mut self, server: &Arc<Server>) {
-        let (table, is_retired) = (server.table(), server.retired.is_cancelled());
+        let table = server.table();
+        let is_retired = server.retired.is_cancelled();
         let mut ids = BTreeMap::new();
         let mut wanted = BTreeMap::new();
         if !is_retired {
@@ -127,7 +128,8 @@ impl Listeners {
             match socket {
                 Ok(socket) => {
                     let task = tokio::spawn(accept(server.clone(), endpoint.clone(), socket.clone()));
-                    let (bound, task) = (Bound { socket, namespace_id }, AbortOnDropHandle::new(task));
+                    let bound = Bound { socket, namespace_id };
+                    let task = AbortOnDropHandle::new(task);
                     self.open.insert(endpoint.clone(), Listener { bound, task });
                 }
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}

@@ -121,7 +121,8 @@ impl Server {
 
     async fn configure(self: &Arc<Self>, json: Vec<u8>) -> io::Result<()> {
         let mut listeners = self.listeners.lock().await;
-        let (server, old) = (self.clone(), self.table());
+        let server = self.clone();
+        let old = self.table();
         // Use a blocking thread, because parsing many keys takes a while.
         let build = tokio::task::spawn_blocking(move || Table::build(json, &old, &server.settings));
         let table = Arc::new(build.await??);

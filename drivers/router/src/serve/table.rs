@@ -80,11 +80,12 @@ impl Table {
         }
         for route in routing.routes {
             let routing::HttpRoute { host, path, pool, allows_http, owner } = route;
-            let (access, pool) =
-                (table.restricted.get(&owner).cloned(), restricted_pools.get(&owner).unwrap_or(&pool));
+            let access = table.restricted.get(&owner).cloned();
+            let pool = restricted_pools.get(&owner).unwrap_or(&pool);
             // Forbid plain HTTP for a site that requires a login, because its session cookie needs HTTPS.
             let allows_http = allows_http && access.as_ref().is_none_or(|access| access.groups.is_empty());
-            let (path, pool) = (path.trim_end_matches('/').to_owned(), table.pools.get(pool).cloned());
+            let path = path.trim_end_matches('/').to_owned();
+            let pool = table.pools.get(pool).cloned();
             let routes = table.routes.entry(host.clone()).or_default();
             let at = routes.partition_point(|other| other.path.len() >= path.len());
             routes.insert(at, Arc::new(Route { host, path, pool, allows_http, owner, access }));

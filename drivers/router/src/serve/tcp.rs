@@ -50,7 +50,8 @@ pub(super) fn spawn(
         return;
     }
 
-    let (connections, server) = (&server.connections, server.clone());
+    let connections = &server.connections;
+    let server = server.clone();
     connections.spawn(async move {
         let _permit = permit;
         let is_held = server.table().pools.get(&pool).is_some_and(|pool| pool.holds_requests);
@@ -70,7 +71,8 @@ pub(super) fn spawn(
 pub(super) async fn open_pool(server: &Server, name: &str, patience: Duration) -> io::Result<Opened> {
     let mut reason = "it has none".to_owned();
     let search = async {
-        let (mut tables, mut tried) = (server.table.subscribe(), Vec::new());
+        let mut tables = server.table.subscribe();
+        let mut tried = Vec::new();
         loop {
             let pool = tables.borrow_and_update().pools.get(name).cloned();
             let choice = pool.as_ref().and_then(|pool| pool.choose(&tried, None));

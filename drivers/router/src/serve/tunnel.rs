@@ -71,7 +71,8 @@ impl Peer {
     pub fn start(place: NodeAddress, settings: &Settings) -> Self {
         let (publish, link) = watch::channel(None);
         let is_unreachable = Arc::<AtomicBool>::default();
-        let (identity, gate_port) = (settings.identity.clone(), settings.gate_port);
+        let identity = settings.identity.clone();
+        let gate_port = settings.gate_port;
         let dialer = Dialer { place, identity, gate_port, is_unreachable: is_unreachable.clone() };
         Self { place, link, is_unreachable, _task: AbortOnDropHandle::new(tokio::spawn(dialer.run(publish))) }
     }
@@ -144,7 +145,8 @@ impl Dialer {
             .handshake(stream);
         let (sender, mut connection) = handshake.await.map_err(io::Error::other)?;
         let pings = connection.ping_pong().ok_or_else(|| io::Error::other("the tunnel cannot be pinged"))?;
-        let (ended, is_unreachable) = (CancellationToken::new(), self.is_unreachable.clone());
+        let ended = CancellationToken::new();
+        let is_unreachable = self.is_unreachable.clone();
         let guard = ended.clone().drop_guard();
         tokio::spawn(async move {
             let _guard = guard;

@@ -55,7 +55,8 @@ pub fn from_files(files: &FirmwareFiles, key: KeyName, keys: &Keyring) -> io::Re
         let contents = StoreContents(Arc::new(zstd::bulk::compress(bytes, zstd::DEFAULT_COMPRESSION_LEVEL)?));
         io::Result::Ok(FirmwareStore { contents, ..FirmwareStore::default() })
     };
-    let (mut stores, mut passphrase) = (FirmwareStores::default(), None);
+    let mut stores = FirmwareStores::default();
+    let mut passphrase = None;
     for (name, bytes) in files {
         match name.split('-').next().filter(|kind| file_name(kind, bytes) == *name) {
             Some(VARIABLES) => stores.variables = store(bytes)?,
@@ -65,7 +66,8 @@ pub fn from_files(files: &FirmwareFiles, key: KeyName, keys: &Keyring) -> io::Re
         }
     }
     stores.variables.lacks_2023_cas = lacks_2023_cas(&stores.variables.contents);
-    (stores.tpm.is_encrypted, stores.tpm.passphrase) = (passphrase.is_some(), passphrase);
+    stores.tpm.is_encrypted = passphrase.is_some();
+    stores.tpm.passphrase = passphrase;
     Ok(stores)
 }
 

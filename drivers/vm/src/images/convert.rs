@@ -138,7 +138,8 @@ impl Converter {
     fn job(&self, source: Source) -> Job {
         let name = format!("convert-{}", uuid::Uuid::new_v4());
         let first_id = FIRST_ID + self.started.fetch_add(1, Ordering::Relaxed) % ID_RANGES * IDS;
-        let (data, root) = (self.dir.join(&name), Root::of_node());
+        let data = self.dir.join(&name);
+        let root = Root::of_node();
         let sandbox = Sandbox { name, first_id, memory_mib: MEMORY_MIB, vcpus: 1, root, data };
         Job { sandboxes: self.sandboxes.clone(), sandbox, source }
     }
@@ -206,7 +207,8 @@ struct Job {
 
 impl Drop for Job {
     fn drop(&mut self) {
-        let (sandboxes, sandbox) = (self.sandboxes.clone(), self.sandbox.clone());
+        let sandboxes = self.sandboxes.clone();
+        let sandbox = self.sandbox.clone();
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         runtime.spawn(async move {
             if let Err(error) = remove(&sandboxes, &sandbox.name, &sandbox.data).await {
@@ -258,7 +260,8 @@ impl Job {
         let file = tokio::fs::File::create(self.sandbox.data.join(SOURCE)).await;
         let mut file =
             tokio::io::BufWriter::with_capacity(BUFFER_BYTES, file.map_err(|error| self.failed(&error))?);
-        let (mut body, mut received) = (std::pin::pin!(body), 0);
+        let mut body = std::pin::pin!(body);
+        let mut received = 0;
         while let Some(bytes) = body.next().await {
             let bytes = bytes.map_err(TakeError::Broken)?;
             received += bytes.len() as u64;
@@ -305,12 +308,14 @@ impl Job {
     /// too rarely to show a hang.
     async fn hangs(&self) {
         let cpu_time = || Group::of(self.sandboxes.find(&self.sandbox.name)?).ok()?.cpu_time();
-        let (mut used, mut since) = (None, Instant::now());
+        let mut used = None;
+        let mut since = Instant::now();
         while since.elapsed() < IDLE_MAX {
             tokio::time::sleep(IDLE_MAX / 12).await;
             let now = cpu_time();
             if now.is_none() || now != used {
-                (used, since) = (now, Instant::now());
+                used = now;
+                since = Instant::now();
             }
         }
     }
@@ -325,7 +330,8 @@ impl Job {
             return Err(self.source.has_parent().into());
         }
         if !(1..=VIRTUAL_BYTES_MAX).contains(&info.virtual_size) {
-            let (size, most) = (info.virtual_size, VIRTUAL_BYTES_MAX >> 40);
+            let size = info.virtual_size;
+            let most = VIRTUAL_BYTES_MAX >> 40;
             let why =
                 format!("the image claims a disk of {size} bytes; it must be above 0 and at most {most} TiB");
             return Err(Refusal::new("image_virtual_size", why).into());
@@ -368,7 +374,8 @@ impl Job {
     ) -> io::Result<T> {
         let (output, pipe) = io::pipe()?;
         let reading = tokio::task::spawn_blocking(move || {
-            let (mut output, mut record) = (BufReader::new(output), Vec::new());
+            let mut output = BufReader::new(output);
+            let mut record = Vec::new();
             while io::Read::take(&mut output, RECORD_BYTES_MAX).read_until(delimiter, &mut record)? > 0 {
                 fold(&mut state, &String::from_utf8_lossy(&record));
                 record.clear();
@@ -383,7 +390,8 @@ impl Job {
     fn refused(&self, error: &io::Error) -> TakeError {
         let message: String = error.to_string().chars().filter(|c| !c.is_control()).take(300).collect();
         let message = message.rsplit_once("': ").map_or(&*message, |(_, cause)| cause);
-        let (name, message) = (self.source.name(), message.trim_start_matches("qemu-img: "));
+        let name = self.source.name();
+        let message = message.trim_start_matches("qemu-img: ");
         let refusal = match self.source {
             _ if message.contains("said nothing") => return interrupted("was killed"),
             _ if message.contains("truncated") => self.source.truncated(),

@@ -204,7 +204,8 @@ impl Images {
         let arrival = self.disk.arrival(order.image);
         futures::stream::iter(wanted)
             .for_each_concurrent(FETCHES_MAX, |wanted| {
-                let (counters, failure) = (&counters, &failure);
+                let counters = &counters;
+                let failure = &failure;
                 let arrival = arrival.clone();
                 async move {
                     if failure.get().is_some() {

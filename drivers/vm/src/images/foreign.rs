@@ -79,7 +79,8 @@ fn field<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
 
 fn check_vmdk(head: &[u8]) -> Result<(), Refusal> {
     let number = |at| field(head, at).map_or(0, u64::from_le_bytes);
-    let (capacity, descriptor_sector) = (number(12), number(28));
+    let capacity = number(12);
+    let descriptor_sector = number(28);
     let start = usize::try_from(descriptor_sector).unwrap_or(usize::MAX).saturating_mul(SECTOR_BYTES);
     let text = head.get(start..).filter(|_| start > 0).and_then(|rest| rest.split(|byte| *byte == 0).next());
     let text = String::from_utf8_lossy(text.unwrap_or_default());

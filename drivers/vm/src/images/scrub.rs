@@ -128,8 +128,10 @@ fn rebuild_base(store: &Store, digest: Digest) -> io::Result<()> {
 
 /// Repairs a file in place, so that its hard links and open descriptors see the repair.
 pub fn overwrite_differences(intact: &File, damaged: &Path) -> io::Result<()> {
-    let (damaged, size) = (File::options().read(true).write(true).open(damaged)?, intact.metadata()?.len());
-    let (mut right, mut found) = (vec![0; REPAIR_BLOCK_BYTES], vec![0; REPAIR_BLOCK_BYTES]);
+    let damaged = File::options().read(true).write(true).open(damaged)?;
+    let size = intact.metadata()?.len();
+    let mut right = vec![0; REPAIR_BLOCK_BYTES];
+    let mut found = vec![0; REPAIR_BLOCK_BYTES];
     for offset in (0..size).step_by(REPAIR_BLOCK_BYTES) {
         let bytes =
             usize::try_from(size - offset).map_or(REPAIR_BLOCK_BYTES, |left| left.min(REPAIR_BLOCK_BYTES));

@@ -225,7 +225,8 @@ impl Drop for Leftovers {
         if self.chunks.is_empty() {
             return;
         }
-        let (store, chunks) = (self.store.clone(), std::mem::take(&mut self.chunks));
+        let store = self.store.clone();
+        let chunks = std::mem::take(&mut self.chunks);
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn_blocking(move || {
                 if let Err(error) = store.collect(&chunks) {
@@ -245,7 +246,8 @@ impl Images {
     where
         S: Stream<Item = std::io::Result<Bytes>> + Send,
     {
-        let (mut body, mut head) = (Box::pin(body.fuse()), Vec::new());
+        let mut body = Box::pin(body.fuse());
+        let mut head = Vec::new();
         let mut rest = Bytes::new();
         while head.len() < foreign::HEAD_BYTES
             && let Some(bytes) = body.next().await

@@ -115,7 +115,8 @@ fn record_of(domain: &Domain) -> Result<Result<Record, RecordError>, Error> {
 
 fn found(domain: &Domain) -> Result<Found, Error> {
     let (state, reason) = domain.get_state()?;
-    let (name, uuid) = (domain.get_name()?, VmId(domain.get_uuid()?));
+    let name = domain.get_name()?;
+    let uuid = VmId(domain.get_uuid()?);
     let record = record_of(domain)?.and_then(|record| {
         if record.vm == uuid && name == domain_name(uuid) {
             Ok(record)

@@ -124,7 +124,8 @@ impl Files {
     /// Ensures that every file of the instance is in place. Idempotent.
     pub(super) async fn prepare(&self, order: &EnsureVm) -> Result<(), DriverError> {
         let doing = format!("preparing the disk of VM {}", order.vm);
-        let (files, wanted) = (self.clone(), order.clone());
+        let files = self.clone();
+        let wanted = order.clone();
         let seed = crate::seed::build(order).map_err(|error| DriverError::terminal(&doing, error))?;
         let prepared = tokio::task::spawn_blocking(move || files.place_base_and_seed(&wanted, &seed)).await;
         prepared.expect("preparing a disk does not panic").map_err(|error| match error.kind() {
@@ -152,7 +153,8 @@ impl Files {
         if order.seed.user_data.is_empty() {
             return replace(&path, seed);
         }
-        let (memory, link) = (self.seed_in_memory(order.vm, order.epoch), path.with_extension("link"));
+        let memory = self.seed_in_memory(order.vm, order.epoch);
+        let link = path.with_extension("link");
         replace(&memory, seed)?;
         let _ = fs::remove_file(&link);
         std::os::unix::fs::symlink(memory, &link)?;
@@ -168,7 +170,8 @@ impl Files {
     /// Hard-links the CD drive's image into the instance's directory, and removes the links to earlier CDs.
     /// That is safe even while QEMU has one open.
     fn link_cd(&self, order: &EnsureVm) -> io::Result<()> {
-        let (dir, cd) = (self.dir(order.vm, order.epoch), self.cd(order));
+        let dir = self.dir(order.vm, order.epoch);
+        let cd = self.cd(order);
         if let Some((digest, link)) = order.devices.cd.zip(cd.as_ref()) {
             link_base(&self.bases.join(format!("{digest}.img")), link)?;
         }
@@ -179,7 +182,8 @@ impl Files {
 
     /// Links the image in the CD drive of a running guest.
     pub(super) async fn prepare_cd(&self, doing: &str, order: &EnsureVm) -> Result<(), DriverError> {
-        let (files, order) = (self.clone(), order.clone());
+        let files = self.clone();
+        let order = order.clone();
         let linked = tokio::task::spawn_blocking(move || files.link_cd(&order)).await;
         linked.expect("linking does not panic").map_err(|error| disk_error(doing, &error))
     }

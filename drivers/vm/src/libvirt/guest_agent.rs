@@ -100,7 +100,8 @@ impl Agent<'_> {
 
     /// Returns `None` if the agent is absent, refused the command, or did not respond in time.
     fn request(&self, command: &str, within: Duration) -> Option<Value> {
-        let (request, seconds) = (json!({ "execute": command }), i32::try_from(within.as_secs()).ok()?);
+        let request = json!({ "execute": command });
+        let seconds = i32::try_from(within.as_secs()).ok()?;
         let answer = self.with_domain(|domain| domain.qemu_agent_command(&request.to_string(), seconds, 0));
         serde_json::from_str::<Value>(&answer.ok()?).ok()?.get("return").cloned()
     }
@@ -140,7 +141,8 @@ impl Agent<'_> {
     /// attempt succeeded.
     fn thaw(&self, instance: Option<u32>) -> Option<u64> {
         let thaw = || self.request("guest-fsfreeze-thaw", AGENT_TIMEOUT).and_then(|count| count.as_u64());
-        let (first, instance) = (thaw(), instance.or_else(|| self.instance().ok().flatten()));
+        let first = thaw();
+        let instance = instance.or_else(|| self.instance().ok().flatten());
         let has_ended =
             || self.instance().is_ok_and(|now| now.is_none() || instance.is_some() && now != instance);
         while first.is_none() && !self.is_thawed() && !has_ended() && thaw().is_none() {

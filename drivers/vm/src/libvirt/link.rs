@@ -111,7 +111,8 @@ impl Link {
         let queue = Arc::new(Mutex::new(queue));
         let shared = Arc::new(Shared { uri, wakes, events: Mutex::default(), idle: Mutex::default() });
         for number in 0..THREADS {
-            let (queue, shared) = (queue.clone(), shared.clone());
+            let queue = queue.clone();
+            let shared = shared.clone();
             let work = move || {
                 loop {
                     let job = lock(&queue).blocking_recv();

@@ -86,12 +86,15 @@ impl Libvirt {
     }
 
     fn places(&self, vm: VmId, epoch: Epoch) -> Places {
-        let (instance, console) = (self.files.dir(vm, epoch), self.files.console_socket(vm));
+        let instance = self.files.dir(vm, epoch);
+        let console = self.files.console_socket(vm);
         Places { instance, volumes: self.config.volumes.clone(), console }
     }
 
     async fn receive(&self, order: &EnsureVm, from: NodeId) -> Result<MigrationRun, DriverError> {
-        let (vm, epoch, doing) = (order.vm, order.epoch, format!("preparing to receive VM {}", order.vm));
+        let vm = order.vm;
+        let epoch = order.epoch;
+        let doing = format!("preparing to receive VM {}", order.vm);
         self.refuse_newer_files(&doing, vm, epoch).await?;
         if Directory::of(epoch).is_published() {
             return Ok(MigrationRun::Receiving);
@@ -121,7 +124,8 @@ impl Libvirt {
     /// Connects the taps as soon as QEMU has opened them. Moving a tap takes tens of milliseconds, which
     /// would otherwise add to the guest's pause.
     fn connect_when_started(&self, vm: VmId, epoch: Epoch) {
-        let (link, connections) = (Arc::downgrade(&self.link), self.config.connections.clone());
+        let link = Arc::downgrade(&self.link);
+        let connections = self.config.connections.clone();
         tokio::spawn(async move {
             while let Some(link) = link.upgrade().filter(|_| Directory::of(epoch).is_published()) {
                 let found = link.run("receiving a guest", move |connect| domain::find(connect, vm)).await;
@@ -141,7 +145,8 @@ impl Libvirt {
         order: &EnsureVm,
         resume: impl Future<Output = Result<(), DriverError>>,
     ) -> Result<(), DriverError> {
-        let (dir, connections) = (Directory::of(order.epoch), &self.config.connections);
+        let dir = Directory::of(order.epoch);
+        let connections = &self.config.connections;
         let tracked = fs::read_to_string(dir.connections()).unwrap_or_default();
         let connect = async {
             connections.track(order.vm, &tracked).await;
@@ -163,7 +168,9 @@ impl Libvirt {
     }
 
     async fn send(&self, order: SendVm) -> Result<MigrationRun, DriverError> {
-        let (vm, epoch, doing) = (order.vm, order.epoch, format!("sending VM {}", order.vm));
+        let vm = order.vm;
+        let epoch = order.epoch;
+        let doing = format!("sending VM {}", order.vm);
         let known = self
             .senders
             .lock()
@@ -199,7 +206,8 @@ impl Libvirt {
             places: self.places(vm, order.instance),
             connections: self.config.connections.clone(),
         };
-        let ((abort, aborted), (outcome, run)) = (oneshot::channel(), watch::channel(MigrationRun::Sending));
+        let (abort, aborted) = oneshot::channel();
+        let (outcome, run) = watch::channel(MigrationRun::Sending);
         self.senders.lock().insert(vm, Sending { epoch, run, _abort: abort });
         let facts = self.facts.clone();
         tokio::spawn(async move {

@@ -84,7 +84,9 @@ impl Part {
 }
 
 fn devices(xml: &str) -> Result<Devices, quick_xml::Error> {
-    let (mut reader, mut found, mut part) = (Reader::from_str(xml), Devices::default(), Part::default());
+    let mut reader = Reader::from_str(xml);
+    let mut found = Devices::default();
+    let mut part = Part::default();
     loop {
         match reader.read_event()? {
             Event::Eof => return Ok(found),
@@ -94,7 +96,8 @@ fn devices(xml: &str) -> Result<Devices, quick_xml::Error> {
             Event::Start(element) | Event::Empty(element) => part.read(&element)?,
             Event::End(element) => match (element.local_name().as_ref(), std::mem::take(&mut part)) {
                 ("disk", Part { disk, file, .. }) if disk.target == "sdb" => {
-                    (found.has_cd_drive, found.cd) = (true, file);
+                    found.has_cd_drive = true;
+                    found.cd = file;
                 }
                 ("disk", Part { disk, volume, .. }) => {
                     found.targets.insert(disk.target.clone());
@@ -122,11 +125,13 @@ impl Libvirt {
         let cards: BTreeSet<String> = order.cards.iter().map(|card| mac_text(card.mac)).collect();
         self.unplug(doing, order, &disks, &cards).await?;
         let has = self.devices(doing, order).await?;
-        let (hardware, cd) = (order.devices.hardware, self.files.cd(order));
+        let hardware = order.devices.hardware;
+        let cd = self.files.cd(order);
         self.files.prepare_cd(doing, order).await?;
         // Only the CD can be changed in a running guest. The drive itself is added or removed at the next start.
         if has.has_cd_drive && has.cd != cd {
-            let (vm, drive) = (order.vm, cd_device(cd.as_deref()));
+            let vm = order.vm;
+            let drive = cd_device(cd.as_deref());
             self.link.run(doing, move |connect| domain::change_cd(connect, vm, &drive)).await?;
         }
         for disk in &disks {
@@ -204,7 +209,8 @@ impl Libvirt {
 
     /// Grows a running guest's disk, unless it is already large enough.
     async fn grow(&self, doing: &str, order: &EnsureVm, disk: &Disk, bytes: u64) -> Result<(), DriverError> {
-        let (vm, Disk { target, alias }) = (order.vm, disk.clone());
+        let vm = order.vm;
+        let Disk { target, alias } = disk.clone();
         let of = target.clone();
         if self.link.run(doing, move |connect| domain::disk_bytes(connect, vm, &of)).await? >= bytes {
             return Ok(());
@@ -215,7 +221,8 @@ impl Libvirt {
         tokio::time::sleep(AT_REST).await;
         self.link.run(doing, move |connect| domain::resume(connect, vm)).await?;
         let grow = || {
-            let (target, alias) = (target.clone(), alias.clone());
+            let target = target.clone();
+            let alias = alias.clone();
             self.link.run(doing, move |connect| domain::grow(connect, vm, &target, &alias, bytes))
         };
         for _ in 0..GROW_RETRIES {

@@ -54,7 +54,8 @@ fn is_portable(feature: &str) -> bool {
 
 /// Parses as much of the XML as is well-formed.
 fn parse(xml: &str) -> Described {
-    let (mut reader, mut found) = (Reader::from_str(xml), Described::default());
+    let mut reader = Reader::from_str(xml);
+    let mut found = Described::default();
     loop {
         let element = match reader.read_event() {
             Ok(Event::Start(element) | Event::Empty(element)) => element,

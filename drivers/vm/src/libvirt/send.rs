@@ -104,7 +104,8 @@ impl Sender {
             listeners.map_err(|error| format!("cannot listen for the stream: {error}"))?;
         let process = qemu_process(self.order.vm);
         let (destination, mut migrated) = self.start(dir, offer)?;
-        let (sent, (copied, are_copied)) = (AtomicU64::new(0), oneshot::channel());
+        let sent = AtomicU64::new(0);
+        let (copied, are_copied) = oneshot::channel();
         let copy_connections = async {
             let connections = self.connections.tracked(self.order.vm).await;
             if let Err(error) = self.peer.send_connections(&connections).await {
@@ -149,8 +150,12 @@ impl Sender {
         dir: &Directory,
         offer: Offer,
     ) -> Result<(oneshot::Receiver<Weak<Connection>>, oneshot::Receiver<Outcome>), String> {
-        let ((connected, destination), (done, migrated)) = (oneshot::channel(), oneshot::channel());
-        let (order, uri, places, dir) = (self.order, self.uri.clone(), self.places.clone(), dir.clone());
+        let (connected, destination) = oneshot::channel();
+        let (done, migrated) = oneshot::channel();
+        let order = self.order;
+        let uri = self.uri.clone();
+        let places = self.places.clone();
+        let dir = dir.clone();
         let migrate = move || -> Result<(), Error> {
             let source = Connection(Connect::open(Some(&uri))?);
             let uri = format!("qemu+unix:///system?socket={}", dir.libvirt().display());
@@ -190,7 +195,8 @@ async fn stall(sent: &AtomicU64, memory_mib: u64, accelerator: Accelerator) -> &
         Accelerator::Kvm => SILENCE_MAX,
         Accelerator::Tcg => SILENCE_MAX + Duration::from_millis(memory_mib * EMULATED_SILENCE_MS_PER_MIB),
     };
-    let (mut before, mut deadline) = (0, Instant::now() + START_WITHIN);
+    let mut before = 0;
+    let mut deadline = Instant::now() + START_WITHIN;
     loop {
         sleep(Duration::from_millis(250)).await;
         let now = sent.load(Ordering::Relaxed);
@@ -198,7 +204,8 @@ async fn stall(sent: &AtomicU64, memory_mib: u64, accelerator: Accelerator) -> &
             return "the guest changes its memory faster than it can be sent";
         }
         if now != before {
-            (before, deadline) = (now, Instant::now() + silence_max);
+            before = now;
+            deadline = Instant::now() + silence_max;
         } else if Instant::now() >= deadline {
             return "the transfer makes no progress";
         }

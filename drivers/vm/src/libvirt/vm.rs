@@ -177,8 +177,8 @@ impl Libvirt {
 
         if let Some(key) = order.devices.tpm_key {
             let passphrase = self.config.keys.passphrase_of_store(key, &order.devices.stores.tpm);
-            let (vm, passphrase) =
-                (order.vm, passphrase.map_err(|locked| DriverError::retryable(doing, locked))?);
+            let vm = order.vm;
+            let passphrase = passphrase.map_err(|locked| DriverError::retryable(doing, locked))?;
             self.link.run(doing, move |connect| domain::set_tpm_passphrase(connect, vm, &passphrase)).await?;
         }
         let record = Record {
@@ -216,8 +216,8 @@ impl Libvirt {
             return Err(DriverError::retryable(doing, format!("port {} is not there yet", card.port)));
         }
         let base = self.files.base(order.vm, order.epoch);
-        let (overlay, seed) =
-            (self.files.overlay(order.vm, order.epoch), self.files.seed(order.vm, order.epoch));
+        let overlay = self.files.overlay(order.vm, order.epoch);
+        let seed = self.files.seed(order.vm, order.epoch);
         let log = self.files.console_log(order.vm, order.epoch);
         let socket = self.files.console_socket(order.vm);
         let cd = self.files.cd(order);
@@ -238,7 +238,8 @@ impl Libvirt {
     /// Starts the defined domain. A guest with network ports stays paused until they are connected, or its
     /// DHCP request would go unanswered.
     async fn run(&self, doing: &str, record: Record) -> Result<(), DriverError> {
-        let (vm, connections) = (record.vm, &self.config.connections);
+        let vm = record.vm;
+        let connections = &self.config.connections;
         let running = Record { power: Power::Running, started_at: Some((self.config.clock)()), ..record };
         if connections.prepare(vm).await?.is_empty() {
             return self

@@ -90,7 +90,8 @@ pub async fn compute(config: &HypervisorConfig) -> Result<Compute, String> {
 
 async fn probe(dir: &Path) -> Result<Accelerator, String> {
     let memory = dir.join("probe.json");
-    let (kernel, qemu) = (kernel(), qemu_version().await?);
+    let kernel = kernel();
+    let qemu = qemu_version().await?;
     let kvm_device = Path::new("/dev/kvm").exists();
     let previous = recall(&memory);
     let failed_before = previous
@@ -241,7 +242,8 @@ fn memory_total_kib(meminfo: &str) -> Option<u64> {
 
 /// Bytes below `dir` on its own disk; a file with several links counts once.
 fn used_bytes(dir: &Path, counted: &mut BTreeSet<(u64, u64)>) -> io::Result<u64> {
-    let (mut bytes, disk) = (0u64, fs::metadata(dir)?.dev());
+    let mut bytes = 0u64;
+    let disk = fs::metadata(dir)?.dev();
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
         // Skip entries that vanish during the count.

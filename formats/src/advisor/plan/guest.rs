@@ -188,7 +188,8 @@ fn apache(analysis: &Analysis) -> String {
 pub(super) fn cloud_init(analysis: &Analysis) -> String {
     let settings = &analysis.settings;
     let (script, mut files) = server(analysis);
-    let (missing, start) = (missing_packages(analysis), start_services(analysis));
+    let missing = missing_packages(analysis);
+    let start = start_services(analysis);
     let mut load = String::new();
     if let Some(engine) = local_engine(analysis) {
         files.push(("/usr/local/sbin/load-database", local_database::program(&analysis.name, engine)));

@@ -107,7 +107,8 @@ impl Evidence {
     }
 
     fn push(&mut self, source: &Source<'_>, offset: usize, removed_in: u8, description: String) {
-        let (file, line) = (source.file.to_owned(), source.line(offset));
+        let file = source.file.to_owned();
+        let line = source.line(offset);
         self.constructs.push(Construct { file, line, removed_in, description, function: String::new() });
     }
 
@@ -135,7 +136,8 @@ impl Evidence {
         let mut seen = BTreeSet::new();
         for call in REMOVED.captures_iter(&source.code) {
             let Some(name) = call.get(1).or(call.get(2)) else { continue };
-            let (offset, function) = (name.start(), name.as_str());
+            let offset = name.start();
+            let function = name.as_str();
             if !source.is_global_call(offset) {
                 if is_global_definition(source, offset) {
                     self.defined.insert(function.to_owned());

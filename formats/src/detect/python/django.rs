@@ -78,7 +78,8 @@ pub(super) fn inspect(
     }
     warn(index, &settings, found);
     let media = settings.get("MEDIA_ROOT")?;
-    let (file, evidence) = (media.file.clone(), "it is Django's MEDIA_ROOT".to_owned());
+    let file = media.file.clone();
+    let evidence = "it is Django's MEDIA_ROOT".to_owned();
     Some(Written {
         directory: media.path.clone()?,
         file,

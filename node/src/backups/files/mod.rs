@@ -126,7 +126,8 @@ impl FileReader {
         progress: &'a Notify,
     ) -> Result<(Volumes<'a>, Vec<Disk>)> {
         let open = self.backups.open_to_restore(&request.repository).await?;
-        let (mut opened, mut disks) = (Vec::new(), Vec::new());
+        let mut opened = Vec::new();
+        let mut disks = Vec::new();
         for group in request.volumes.chunk_by(same_snapshot) {
             let backup = open.open(group[0].snapshot).await?;
             for volume in group {
@@ -165,7 +166,8 @@ fn shares_of_app(request: &FilesRequest, settings: &[u8]) -> Result<Shares> {
 }
 
 fn failure(request: &FilesRequest, error: &anyhow::Error) -> FileRecord {
-    let (name, target) = (&request.object.name, &request.repository.target);
+    let name = &request.object.name;
+    let target = &request.repository.target;
     let problem = Problem::new(Code::Failed, format!("the backup of {name} in {target} cannot be read"))
         .reason(format!("{error:#}"))
         .remedy(format!("Choose another backup with --to or --from, or check the target: scpctl backup target show {target}"));

@@ -29,7 +29,8 @@ impl Run {
     pub(super) async fn back_up(&mut self, vault: &Vault) -> Result<(), VaultError> {
         // List the vault first, to fail early if there is no treaty or vault, or the partner does not answer.
         self.link.list(Some(Timestamp(0))).await?;
-        let (before, partner) = (self.state(), self.link.partner.clone());
+        let before = self.state();
+        let partner = self.link.partner.clone();
         match before.target_in(&partner) {
             None => self.add_target(vault).await?,
             Some((_, target))
@@ -78,7 +79,8 @@ impl Run {
     }
 
     async fn add_target(&self, vault: &Vault) -> Result<(), VaultError> {
-        let (partner, json) = (&self.link.partner, serde_json::json!(TargetCredentials::None).to_string());
+        let partner = &self.link.partner;
+        let json = serde_json::json!(TargetCredentials::None).to_string();
         let test = TargetTest {
             id: RequestId(uuid::Uuid::now_v7()),
             step: TargetTestStep::Prepare,
@@ -115,23 +117,26 @@ impl Run {
             true => Name::new(format!("vault-{partner}")).map_err(failed)?,
             false => partner.clone(),
         };
-        let (settings, tested_by) = (vault.settings.applied_to(&base), Some(self.proposer().me()));
+        let settings = vault.settings.applied_to(&base);
+        let tested_by = Some(self.proposer().me());
         self.change_target(name, TargetChange::Add(TargetSetup { access, settings, tested_by })).await
     }
 
     /// Waits until the current backup run has attempted every item. No timeout is needed, because an attempt
     /// without progress ends by itself.
     async fn await_run(&self) -> Result<(Name, Vec<ItemStanding>), VaultError> {
-        let (mut first_turn, mut reached_at) = (None, Instant::now());
+        let mut first_turn = None;
+        let mut reached_at = Instant::now();
         loop {
-            let (state, now) = (self.state(), self.now());
+            let state = self.state();
+            let now = self.now();
             let (name, target) =
                 state.target_in(&self.link.partner).ok_or_else(|| failed("its target was removed"))?;
             if let Some(hold) = state.run_hold(name, now) {
                 return Err(failed(hold.english()));
             }
-            let (turn, items) =
-                (*first_turn.get_or_insert(target.turn(now)), state.backup_standings(name, now));
+            let turn = *first_turn.get_or_insert(target.turn(now));
+            let items = state.backup_standings(name, now);
             let open: Vec<&ItemStanding> =
                 items.iter().filter(|standing| standing.is_pending && standing.status.turn < turn).collect();
             if open.is_empty() {

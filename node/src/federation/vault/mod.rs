@@ -116,7 +116,8 @@ impl Vaults {
 
     /// Executes a request on this node's disk.
     pub async fn use_hosted(&self, city: Name, request: VaultRequest) -> Result<VaultReply, String> {
-        let (state, me) = (self.proposer.published.state(), self.proposer.me());
+        let state = self.proposer.published.state();
+        let me = self.proposer.me();
         let hosted = state.residency.hosted_vaults.get(&city).filter(|vault| vault.node == me);
         let hosted = hosted.ok_or("the vault is not on this server")?;
         let country = state.nodes.get(&me).map(|node| node.profile.country);
@@ -124,10 +125,8 @@ impl Vaults {
             return Err("the server with the vault is no longer in the country that the treaty names".into());
         }
         let now = self.proposer.clock.now();
-        let (limits, store) = (
-            Limits { quota_bytes: hosted.quota_bytes, keep_s_max: hosted.keep_s_max, now },
-            self.store.clone(),
-        );
+        let limits = Limits { quota_bytes: hosted.quota_bytes, keep_s_max: hosted.keep_s_max, now };
+        let store = self.store.clone();
         let reply = tokio::task::spawn_blocking(move || store.execute(&city, limits, &request)).await;
         reply.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
     }
@@ -173,7 +172,9 @@ impl VaultExpiry {
         if elapsed_ms < TARGET_EXPIRY_INTERVAL_MS || proposer.raft.linearizable().await.is_err() {
             return Ok(());
         }
-        let (store, state, now) = (store.clone(), proposer.published.state(), proposer.clock.now());
+        let store = store.clone();
+        let state = proposer.published.state();
+        let now = proposer.clock.now();
         let keep_s_max =
             move |city: &Name| state.residency.hosted_vaults.get(city).map(|vault| vault.keep_s_max);
         let removed = tokio::task::spawn_blocking(move || retention::remove_expired(&store, now, keep_s_max));
@@ -183,7 +184,8 @@ impl VaultExpiry {
     }
 
     async fn expire_generations(&self) -> anyhow::Result<()> {
-        let (store, now) = (self.0.store.clone(), self.0.proposer.clock.now());
+        let store = self.0.store.clone();
+        let now = self.0.proposer.clock.now();
         // List the expired backups, but remove them only with a quorum: an isolated server may have a wrong clock.
         let listed = store.clone();
         let expired = tokio::task::spawn_blocking(move || listed.expired(now)).await??;

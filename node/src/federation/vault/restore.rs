@@ -78,7 +78,8 @@ fn fits_restored_state(state: &State, backup: &StoredBackup) -> Result<(), Vault
 
 /// Streams a volume's data from a backup generation in the vault, starting at `cursor`.
 pub(crate) async fn read_volume(backups: &Backups, volume: &VaultVolume, cursor: u64) -> io::Result<Extents> {
-    let (run, record) = (Run::new(backups, &volume.partner), volume.record);
+    let run = Run::new(backups, &volume.partner);
+    let record = volume.record;
     let session = run
         .session(ResourceKey { kind: Kind::Volume, id: record.object }, record.until)
         .await
@@ -111,7 +112,8 @@ impl Run {
         let stored = self.link.list(to).await?.newest;
         let stored: BTreeMap<ResourceId, StoredBackup> =
             stored.iter().map(|stored| (stored.record.object, *stored)).collect();
-        let (state, choice) = (self.state(), RecoveryChoice { to, from: None });
+        let state = self.state();
+        let choice = RecoveryChoice { to, from: None };
         // Restore databases first, so that they can replay their logs while the volumes are fetched.
         let mut lost: Vec<&Resource> = state.each::<Database>().map(|(resource, _)| resource).collect();
         lost.extend(state.each::<Volume>().map(|(resource, _)| resource));
@@ -191,7 +193,8 @@ impl Run {
         lock: String,
         parameters: String,
     ) -> Result<(), VaultError> {
-        let (state, runner) = (self.state(), self.proposer().me());
+        let state = self.state();
+        let runner = self.proposer().me();
         let work = Work::Workflow(Workflow {
             kind,
             project: None,
@@ -254,7 +257,8 @@ impl Run {
     ) -> Result<(), VaultError> {
         let size_bytes = disk.map_or(0, |disk| disk.bytes);
         let data_bytes = disk.map_or(0, |disk| (disk.chunks.iter().flatten().count() * CHUNK_BYTES) as u64);
-        let (id, size_mib) = (resource.id, size_bytes.div_ceil(1 << 20));
+        let id = resource.id;
+        let size_mib = size_bytes.div_ceil(1 << 20);
         // Grow the volume if it was enlarged after the city's state was backed up.
         if let Some(volume) = Volume::of(&resource.spec).filter(|volume| volume.size_mib < size_mib) {
             let change = ChangeResource {
@@ -292,7 +296,8 @@ impl Run {
             )));
         }
         let fetched = databases.fetch_backup(key_name(resource), spec, fetched_id(resource.id));
-        let (fetched, cause) = (fetched.map_err(failed)?, Cause::default());
+        let fetched = fetched.map_err(failed)?;
+        let cause = Cause::default();
         let mut outcome = Ok(());
         for file in files {
             let name = file.name.clone();

@@ -73,7 +73,8 @@ impl Service for VaultRuns {
         self.runs.retain(|_, task| !task.is_finished());
         self.checks.retain(|_, task| !task.is_finished());
         let proposer = &self.backups.proposer;
-        let (state, now) = (proposer.published.state(), proposer.clock.now());
+        let state = proposer.published.state();
+        let now = proposer.clock.now();
         let is_unused =
             state.residency.vaults.is_empty() && state.resources_of(scp_model::Kind::Treaty).next().is_none();
         if is_unused || state.backups.lineage.is_rehearsal || state.vault_runner(now) != Some(proposer.me()) {
@@ -186,7 +187,8 @@ impl Run {
             return Ok(());
         };
         self.result.started_at = self.now();
-        let (state, partner) = (self.state(), &self.link.partner);
+        let state = self.state();
+        let partner = &self.link.partner;
         let is_due = lacks_target(&state, partner) || is_backup_due(&state, partner, &vault, self.now());
         let ended = match vault.restore_request {
             None if !is_due => return Ok(()),
@@ -225,7 +227,8 @@ impl Run {
 
     /// Proposes a report. If the outer result is an error, the command may or may not have been applied.
     pub(super) async fn propose(&self, report: VaultReport) -> Result<Result<(), Rejection>, VaultError> {
-        let (node, partner) = (self.proposer().me(), self.link.partner.clone());
+        let node = self.proposer().me();
+        let partner = self.link.partner.clone();
         let command = Command::ReportVault(Box::new(ReportVault { node, partner, report }));
         let answer = self.proposer().command(Actor::Node(node), command).await;
         answer.map(|answer| answer.result).map_err(|error| VaultError::Unreachable(error.to_string()))
@@ -258,7 +261,8 @@ impl Run {
     /// Opens a vault session with the encryption key of a volume or database. Fails if the residency rules
     /// forbid its data to pass through this node.
     pub(super) async fn session(&self, key: ResourceKey, until: Timestamp) -> Result<Session, VaultError> {
-        let (state, subject) = (self.state(), Subject::Resource(key));
+        let state = self.state();
+        let subject = Subject::Resource(key);
         let here = state.nodes.get(&self.proposer().me());
         if let Some(forbidden) = here.and_then(|node| state.forbids_transit(subject, node, self.now())) {
             return Err(failed(format!(

@@ -40,7 +40,8 @@ struct TargetLink {
 #[async_trait]
 impl Partner for TargetLink {
     async fn ask(&self, request: VaultRequest, disclosed: &[Subject]) -> Result<VaultReply, VaultError> {
-        let (state, now) = (self.vaults.proposer.published.state(), self.vaults.proposer.clock.now());
+        let state = self.vaults.proposer.published.state();
+        let now = self.vaults.proposer.clock.now();
         state
             .vault_treaty(&self.partner, now)
             .map_err(|why| failed(format!("{why}. See the treaties: scpctl federate list")))?;

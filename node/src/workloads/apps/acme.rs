@@ -118,7 +118,8 @@ impl AcmeOrders {
             external_account: None,
         };
         if let Some(credentials) = &acme.account {
-            let (state, key) = (self.0.published.state(), scp_model::secret::key_of(None));
+            let state = self.0.published.state();
+            let key = scp_model::secret::key_of(None);
             match secrets::opened(&state, &self.0.keyring(), key, credentials).await {
                 Err(Unreadable::Lost) => {}
                 opened => return Ok(Account::restore(&directory, &opened?).await?),
@@ -145,7 +146,8 @@ impl AcmeOrders {
     }
 
     async fn opened(&self, key: &MacKey) -> Result<MacKey> {
-        let (state, name) = (self.0.published.state(), scp_model::secret::key_of(None));
+        let state = self.0.published.state();
+        let name = scp_model::secret::key_of(None);
         let secret = secrets::opened(&state, &self.0.keyring(), name, &key.secret).await;
         Ok(MacKey {
             id: key.id.clone(),
@@ -240,8 +242,8 @@ impl Service for AcmeOrders {
 
     /// A failed order does not fail the service. It is recorded on the certificate.
     async fn reconcile(&mut self) -> Result<()> {
-        let (state, is_leader) =
-            (self.0.published.state(), self.0.raft.status().borrow().leader == Some(self.0.me()));
+        let state = self.0.published.state();
+        let is_leader = self.0.raft.status().borrow().leader == Some(self.0.me());
         let acme = if is_leader && !state.backups.lineage.is_rehearsal {
             state.app_settings().acme.as_ref()
         } else {
@@ -252,9 +254,11 @@ impl Service for AcmeOrders {
             return Box::pin(self.order_wildcard(acme, &state.app_settings().domain)).await;
         }
         let Some((id, project, host)) = due(&state, self.0.clock.now()) else { return Ok(()) };
-        let (outcome, now) = (Box::pin(self.obtain(acme, id, project, &host)).await, self.0.clock.now());
+        let outcome = Box::pin(self.obtain(acme, id, project, &host)).await;
+        let now = self.0.clock.now();
         let record = |certificate: &mut Certificate| {
-            (certificate.challenge, certificate.failure) = (None, None);
+            certificate.challenge = None;
+            certificate.failure = None;
             match outcome {
                 Ok(issued) => (certificate.issued, certificate.is_interim) = (Some(issued), false),
                 Err(error) => certificate.failure = Some((now, clipped(&format!("{error:#}")))),

@@ -91,7 +91,9 @@ fn destination(
     request: &Request,
     addresses: &[Ipv4Addr],
 ) -> Result<String, String> {
-    let (host, port, from) = (request.host.as_str(), request.port, &state.app_settings().registries);
+    let host = request.host.as_str();
+    let port = request.port;
+    let from = &state.app_settings().registries;
     let checked: &[Ipv4Addr] = if addresses.is_empty() { &[ANYWHERE] } else { addresses };
     // Only IPv4 leaves a project's network.
     if host.starts_with('[') || !checked.iter().all(|address| state.lets_out(build, *address, port)) {

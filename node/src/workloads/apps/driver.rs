@@ -111,7 +111,8 @@ impl Applications {
             tokio::time::sleep(if is_busy { POLL_INTERVAL } else { POLL_INTERVAL_AT_REST }).await;
             let Ok(facts) = self.instance_facts().await else { continue };
             self.copy_early(facts.iter().map(|fact| fact.key).collect(), &mut early_copies);
-            let (mut before, mut news) = (std::mem::take(&mut known), Vec::new());
+            let mut before = std::mem::take(&mut known);
+            let mut news = Vec::new();
             for InstanceFact { key, run } in facts {
                 let (is_due, repeat_at) = match before.remove(&key).filter(|(old, _)| *old == run) {
                     None => (true, Some(Instant::now() + REPEAT_AFTER)),

@@ -65,8 +65,8 @@ impl IscsiProcesses {
         if state.server_of(volume) != Some(self.me) {
             return None;
         }
-        let (size_mib, head_socket) =
-            (state.spec_of::<Volume>(volume)?.size_mib, self.apps.volumes.paths().guest_socket(volume));
+        let size_mib = state.spec_of::<Volume>(volume)?.size_mib;
+        let head_socket = self.apps.volumes.paths().guest_socket(volume);
         let head = Server { volume, epoch, size_mib, head_socket, local_use: scp_share::LocalUse::None };
         Some(IscsiTarget { head, address: export.address?, password: self.apps.chap_password(state, id) })
     }

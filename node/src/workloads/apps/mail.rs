@@ -97,7 +97,8 @@ impl Applications {
     /// The length of the queue, and its first mails.
     pub async fn mail_queue(&self) -> io::Result<(u64, Vec<QueuedMail>)> {
         let all = self.with_spool(scan).await?;
-        let (spool, failures) = (self.instances.spool(), lock(&self.mail_failures));
+        let spool = self.instances.spool();
+        let failures = lock(&self.mail_failures);
         let listed = all.iter().take(LISTED_MAX).map(|id| QueuedMail {
             app: id.app,
             queued_at: Timestamp(id.queued_at_us / 1000),
@@ -137,7 +138,8 @@ impl Service for MailQueues {
         if !freshness::is_caught_up(&self.fresh) {
             return Ok(());
         }
-        let (state, me) = (self.proposer.published.state(), self.proposer.me());
+        let state = self.proposer.published.state();
+        let me = self.proposer.me();
         let mut apps = BTreeSet::from_iter(self.apps.with_spool(Spool::apps).await?);
         if state.app_settings().mail.is_some() {
             let here =
@@ -222,7 +224,8 @@ impl MailDelivery {
                 return Ok(());
             }
         };
-        let (recipients, mut deferred_with) = (std::mem::take(&mut mail.recipients), None);
+        let recipients = std::mem::take(&mut mail.recipients);
+        let mut deferred_with = None;
         for (recipient, refusal) in session.send(&recipients, &mail.message).await? {
             if refusal.is_final() || has_expired {
                 note(format!("a mail to {recipient} was not delivered: {} {}", refusal.code, refusal.text));
@@ -250,8 +253,8 @@ impl MailDelivery {
 
     /// Lists the mails that are due. Also forgets the failures of mail that has left the queue.
     fn due(&self, all: &[MailId]) -> Vec<MailId> {
-        let (mut failures, queued) =
-            (lock(&self.apps.mail_failures), all.iter().copied().collect::<BTreeSet<_>>());
+        let mut failures = lock(&self.apps.mail_failures);
+        let queued = all.iter().copied().collect::<BTreeSet<_>>();
         failures.mails.retain(|id, _| queued.contains(id));
         let is_relay_due = failures.relay.as_ref().is_none_or(Failure::is_due);
         let is_due = |id: &MailId| is_relay_due && failures.mails.get(id).is_none_or(Failure::is_due);

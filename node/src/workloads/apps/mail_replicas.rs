@@ -140,7 +140,8 @@ impl MailReplicas {
         let total = file.len() as u64;
         self.retained.remove(&node);
         for (at, part) in file.chunks(PART_BYTES).enumerate() {
-            let (offset, part) = ((at * PART_BYTES) as u64, Bytes::copy_from_slice(part));
+            let offset = (at * PART_BYTES) as u64;
+            let part = Bytes::copy_from_slice(part);
             wire::call(&*self.proposer.transport, node, StoreMail { id, offset, total, part }, CALL_TIMEOUT)
                 .await?;
         }

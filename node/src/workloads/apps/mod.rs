@@ -109,10 +109,12 @@ impl Applications {
         volumes: Arc<Volumes>,
         networks: Option<Arc<TenantNetworks>>,
     ) -> io::Result<Self> {
-        let (program, data) = (std::env::current_exe()?, std::path::absolute(&config.data_dir)?);
+        let program = std::env::current_exe()?;
+        let data = std::path::absolute(&config.data_dir)?;
         let volumes_run = std::path::absolute(&volumes.paths().run)?;
         let run = |name: &str| volumes_run.with_file_name(name);
-        let (logs, router_socket) = (data.join("app-logs"), scp_router::socket(&run("router")));
+        let logs = data.join("app-logs");
+        let router_socket = scp_router::socket(&run("router"));
         let databases = scp_database::Paths { data: data.join("databases"), run: run("databases") };
         let instances = Instances::new(scp_app::Config {
             program: program.clone(),
@@ -126,7 +128,8 @@ impl Applications {
         let shares =
             Shares::new(scp_share::Config { program: program.clone(), run: run("shares"), router_socket });
         let iscsi = IscsiTargets::new(program.clone(), run("iscsi"));
-        let (identity, gate_port) = (data.join("identity"), config.mesh_address.port());
+        let identity = data.join("identity");
+        let gate_port = config.mesh_address.port();
         let router =
             Router::new(scp_router::Config { program, run: run("router"), logs, identity, me, gate_port });
         let support = Mutex::new(find_support());
@@ -158,7 +161,8 @@ impl Applications {
     }
 
     pub fn start_services(self: &Arc<Self>, core: &Core, issuer: &Arc<Issuer>) {
-        let (proposer, fresh) = (&core.proposer, &core.fresh);
+        let proposer = &core.proposer;
+        let fresh = &core.fresh;
         let certificate = router::RouterCertificates::new(self, proposer.clone(), issuer.clone());
         core.start_service(router::RouterConfiguration::new(
             self.clone(),
@@ -342,15 +346,16 @@ fn find_support() -> AppSupport {
 /// names that the certificate is valid for.
 pub fn inspect_certificate(chain: &str, key: &str) -> Result<(Issued, Vec<String>), String> {
     let it = scp_router::inspect(chain, key).map_err(|error| error.to_string())?;
-    let (not_before, not_after) = (it.not_before, it.not_after);
+    let not_before = it.not_before;
+    let not_after = it.not_after;
     Ok((Issued { chain: it.chain, key: key.to_owned(), issuer: it.issuer, not_before, not_after }, it.hosts))
 }
 
 /// The services other than volumes that other nodes reach through the gateway. `volumes` gives the volumes'
 /// paths.
 pub fn behind_gate(volumes: &scp_volume::Paths) -> Box<dyn Others> {
-    let (router, databases) =
-        (volumes.run.with_file_name("router"), crate::workloads::databases::behind_gate(volumes));
+    let router = volumes.run.with_file_name("router");
+    let databases = crate::workloads::databases::behind_gate(volumes);
     Box::new(BehindGate { router, databases })
 }
 

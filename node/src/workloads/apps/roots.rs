@@ -109,7 +109,8 @@ impl RootLinks {
         let Some(image) = image.filter(|image| image.holders().any(|node| node == self.proposer.me())) else {
             return Ok(None);
         };
-        let (apps, digest) = (&self.apps, image.content.digest);
+        let apps = &self.apps;
+        let digest = image.content.digest;
         if let Some(tree) = apps.instances.unpacked_root(digest) {
             return Ok(Some(tree));
         }
@@ -127,7 +128,8 @@ impl Service for RootLinks {
         if self.settled.as_ref().is_some_and(|settled| state.has_machines_of(settled)) {
             return Ok(());
         }
-        let (links, in_use) = (self.apps.databases.roots(), state.roots_in_use());
+        let links = self.apps.databases.roots();
+        let in_use = state.roots_in_use();
         let needed = needed_packages(&state, self.proposer.me(), &in_use);
         let path = self.apps.databases.data.with_file_name(NEEDED_PACKAGES);
         let mut outcome = Ok(());
@@ -183,7 +185,8 @@ fn lacks_engine(recipe: &Recipe, tree: &Path) -> bool {
 }
 
 fn link(links: &Path, name: &str, tree: &Path) -> io::Result<()> {
-    let (path, new) = (links.join(name), links.join(".new"));
+    let path = links.join(name);
+    let new = links.join(".new");
     if fs::read_link(&path).is_ok_and(|target| target == tree) {
         return Ok(());
     }

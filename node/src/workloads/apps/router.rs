@@ -210,7 +210,8 @@ impl Service for RouterCertificates {
     const NAME: &str = "router-certificate";
 
     async fn reconcile(&mut self) -> Result<()> {
-        let (state, now) = (self.proposer.published.state(), self.proposer.clock.now());
+        let state = self.proposer.published.state();
+        let now = self.proposer.clock.now();
         if state.resources_of(Kind::AppSettings).next().is_none() {
             return Ok(());
         }
@@ -221,7 +222,8 @@ impl Service for RouterCertificates {
                 .is_none_or(|identity| identity.is_due(now) || is_replaced(&state, &identity.authority_pem()))
         };
         let due: Vec<&String> = names.iter().filter(is_due).take(CERTIFIED_A_ROUND_MAX).collect();
-        let (mut issued, mut outcome) = (Vec::new(), Ok(()));
+        let mut issued = Vec::new();
+        let mut outcome = Ok(());
         for name in due {
             match self.certify(name).await {
                 Ok(identity) => issued.push((name.clone(), identity)),

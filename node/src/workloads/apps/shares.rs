@@ -44,13 +44,15 @@ impl ShareProcesses {
         proposer: &Proposer,
         fresh: watch::Receiver<Option<Instant>>,
     ) -> Self {
-        let (me, published) = (proposer.me(), proposer.published.clone());
+        let me = proposer.me();
+        let published = proposer.published.clone();
         *scp_host::lock(&apps.published) = Some(published.clone());
         Self { apps, me, published, fresh, known: None, unused_since: BTreeMap::new(), has_failed: false }
     }
 
     fn servers(&self, state: &State) -> Vec<Server> {
-        let (local, mounted) = (state.local_apps(), mounted_in_city(state));
+        let local = state.local_apps();
+        let mounted = mounted_in_city(state);
         let heads = state.units_on(self.me).filter_map(|unit| {
             let Unit::Head(volume) = unit else { return None };
             let spec = state.spec_of::<Volume>(volume)?;
@@ -81,7 +83,8 @@ impl ShareProcesses {
     }
 
     async fn serve(&self, state: &State) -> Result<()> {
-        let (shares, wanted) = (&self.apps.shares, self.servers(state));
+        let shares = &self.apps.shares;
+        let wanted = self.servers(state);
         let left = shares
             .served()
             .into_iter()
@@ -104,7 +107,8 @@ impl ShareProcesses {
     }
 
     async fn keep_mounts(&mut self, state: &State) -> Result<()> {
-        let (mut used, mounted) = (self.used(state), self.apps.shares.mounted());
+        let mut used = self.used(state);
+        let mounted = self.apps.shares.mounted();
         used.extend(self.apps.leased_shares());
         self.unused_since.retain(|volume, _| mounted.contains(volume) && !used.contains(volume));
         let mut outcome = Ok(());

@@ -43,7 +43,8 @@ impl Upkeep {
         fresh: watch::Receiver<Option<Instant>>,
         issuer: Arc<Issuer>,
     ) -> Self {
-        let (me, published) = (proposer.me(), proposer.published.clone());
+        let me = proposer.me();
+        let published = proposer.published.clone();
         Self {
             apps,
             me,
@@ -69,8 +70,8 @@ impl Upkeep {
         }
         let authorities = self.ca_pem.iter().chain(proxy.iter().flat_map(|proxy| &proxy.authority));
         let ca_pem = authorities.map(String::as_str).collect::<Vec<_>>().join("\n");
-        let (mail, proxy_exceptions) =
-            (state.app_settings().mail.clone(), proxy.map(|proxy| proxy.exceptions));
+        let mail = state.app_settings().mail.clone();
+        let proxy_exceptions = proxy.map(|proxy| proxy.exceptions);
         self.apps.instances.set_city(&scp_app::City { mail, ca_pem, proxy_exceptions })
     }
 
@@ -125,8 +126,10 @@ impl Service for Upkeep {
         let owners = state
             .log_owners()
             .filter(|owner| state.nodes.get(&self.me).is_none_or(|me| state.may_log_on(owner, me)));
-        let (owners, archives) = (owners.map(|owner| owner.id).collect(), self.kept_archives(&state));
-        let (apps, packages_changed_at) = (self.apps.clone(), packages_changed_at());
+        let owners = owners.map(|owner| owner.id).collect();
+        let archives = self.kept_archives(&state);
+        let apps = self.apps.clone();
+        let packages_changed_at = packages_changed_at();
         let has_new_packages =
             std::mem::replace(&mut self.packages_changed_at, packages_changed_at) != packages_changed_at;
         let cleaned = tokio::task::spawn_blocking(move || {

@@ -40,7 +40,8 @@ impl Service for NetworkProbes {
     async fn reconcile(&mut self) -> anyhow::Result<()> {
         let Some(order) = self.networks.applied.borrow().clone() else { return Ok(()) };
         let peers = tunnel_peers(&self.proposer.published.state(), self.proposer.me());
-        let (uplinks, is_current) = (order.uplinks.clone(), freshness::is_caught_up(&self.fresh));
+        let uplinks = order.uplinks.clone();
+        let is_current = freshness::is_caught_up(&self.fresh);
         let probed = self.networks.driver.probe(ProbeRound { order, is_current, peers }).await?;
         self.networks.blocked.send_replace(probed.blocked);
         if is_current {

@@ -44,7 +44,9 @@ pub(super) async fn place(folder: &str, repository: Digest) -> io::Result<Folder
 fn is_outside(mounts: &str, path: &Path) -> bool {
     let above = mounts.lines().filter_map(|line| {
         let mut fields = line.split(' ');
-        let (source, point, kind) = (fields.next()?, fields.next()?.replace("\\040", " "), fields.next()?);
+        let source = fields.next()?;
+        let point = fields.next()?.replace("\\040", " ");
+        let kind = fields.next()?;
         path.starts_with(&point).then_some((point.len(), source, kind))
     });
     // Pick the deepest mount point above the folder. If it has several mounts, `max_by_key` returns the last,

@@ -27,7 +27,8 @@ pub(crate) async fn answer(
     request: &RunProbes,
 ) -> Vec<Outcome> {
     let outcomes = request.targets.iter().map(|target| {
-        let (engines, own) = (engines.clone(), target.clone());
+        let engines = engines.clone();
+        let own = target.clone();
         let reached = cache.reached.clone();
         let bound = bound_logins(state, target);
         let probe = async move {

@@ -208,7 +208,8 @@ async fn wait_for_others(proposer: &Proposer, stage: Stage, deadline: Instant) {
 }
 
 async fn wait_for(proposer: &Proposer, node: NodeId, wanted: Stage, deadline: Instant) {
-    let (transport, mut seen_at) = (&*proposer.transport, Instant::now());
+    let transport = &*proposer.transport;
+    let mut seen_at = Instant::now();
     while seen_at.elapsed() < SILENCE_MAX {
         match wire::call(transport, node, GetShutdownStage {}, ANSWER_TIMEOUT).await {
             Ok(stage) if stage >= wanted => return,

@@ -107,7 +107,8 @@ impl Node {
     /// Stops storage. Closing a head first stops its share or iSCSI target, and leaves its replicas
     /// identical, so they need no resync.
     pub(super) async fn stop_storage(&self) {
-        let (state, me) = (self.proposer.published.state(), self.proposer.me());
+        let state = self.proposer.published.state();
+        let me = self.proposer.me();
         let close = |unit| match unit {
             Unit::Head(_) => Some(Op::RemoveUnit { unit, epoch: state.grant(unit, me)? }),
             Unit::Vm(_) | Unit::Replica(_) | Unit::Member(_) | Unit::Instance(_) => None,

@@ -275,10 +275,13 @@ impl Snapshots {
 
 fn due_before_merge(state: &State, key: InstanceKey) -> Option<(ResourceId, SnapshotOwner)> {
     let status = state.app(key.app)?.status;
-    let (live, next, instance) = (status.live?, status.next?, status.instances.get(&key.epoch)?);
-    let (old, new) = (&status.releases.get(&live)?.template, &status.releases.get(&next)?.template);
-    let (share, owner) =
-        (old.persistence.as_ref()?.share, SnapshotOwner::Release { app: key.app, live, next });
+    let live = status.live?;
+    let next = status.next?;
+    let instance = status.instances.get(&key.epoch)?;
+    let old = &status.releases.get(&live)?.template;
+    let new = &status.releases.get(&next)?.template;
+    let share = old.persistence.as_ref()?.share;
+    let owner = SnapshotOwner::Release { app: key.app, live, next };
     let is_due = instance.release == next
         && instance.job.merges()
         && new.persistence.is_some()

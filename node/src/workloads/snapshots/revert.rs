@@ -63,7 +63,8 @@ fn fullest(state: &State, status: &VolumeStatus, live: &LiveNodes) -> Option<(No
 impl Snapshots {
     /// Makes one attempt, and reports its success or a lasting failure.
     pub(super) async fn revert(&self, step: Step, failures: u32, live: &LiveNodes) -> io::Result<()> {
-        let (state, Step { volume, head, is_checked }) = (self.proposer.published.state(), step);
+        let state = self.proposer.published.state();
+        let Step { volume, head, is_checked } = step;
         let Some(status) = state.storage.volumes.get(&volume).filter(|volume| volume.epoch == head) else {
             return Ok(());
         };
@@ -122,7 +123,8 @@ impl Snapshots {
             let source = self.open(volume, revert.id).await.map_err(failed)?;
             return driver.write_snapshot(to, &source).await;
         }
-        let (status, mut sources) = (&state.storage.volumes[&volume], state.revert_sources(revert));
+        let status = &state.storage.volumes[&volume];
+        let mut sources = state.revert_sources(revert);
         sources.retain(|node| status.is_current(*node));
         sources.sort_by_key(|node| *node == self.proposer.me());
         let from =

@@ -83,7 +83,8 @@ impl Service for SnapshotUpkeep {
     const NAME: &str = "snapshots";
 
     async fn reconcile(&mut self) -> Result<()> {
-        let (state, me) = (self.snapshots.proposer.published.state(), self.snapshots.proposer.me());
+        let state = self.snapshots.proposer.published.state();
+        let me = self.snapshots.proposer.me();
         if state.level < Level::FOURTH || !freshness::is_caught_up(&self.fresh) {
             return Ok(());
         }
@@ -93,7 +94,8 @@ impl Service for SnapshotUpkeep {
             self.tasks.entry(task).or_insert_with(|| start(self.snapshots.clone(), self.live.clone(), task));
         }
         if Instant::now() >= self.replicas_due {
-            (self.replicas_due, self.replicas_error) = (Instant::now() + REPLICAS_INTERVAL, None);
+            self.replicas_due = Instant::now() + REPLICAS_INTERVAL;
+            self.replicas_error = None;
             let units: Vec<Unit> = state.units_on(me).collect();
             for unit in units {
                 if let Unit::Replica(volume) = unit
@@ -134,7 +136,8 @@ fn tasks_due(state: &State, me: NodeId) -> Vec<Task> {
 }
 
 fn start(snapshots: Arc<Snapshots>, live: LiveNodes, task: Task) -> Running {
-    let (stop, (errors, error)) = (CancellationToken::new(), watch::channel(None));
+    let stop = CancellationToken::new();
+    let (errors, error) = watch::channel(None);
     tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
         for failures in 0..u32::MAX {
             let (outcome, retry) = match task {
@@ -175,14 +178,17 @@ impl Snapshots {
     /// Reconciles a replica's snapshots with the state. `state` must have been read before the replica's
     /// list, or a new snapshot would be reported as lost.
     async fn reconcile_replica(&self, state: &State, volume: ResourceId) -> Result<()> {
-        let (driver, me) = (driver(&self.engines)?, self.proposer.me());
+        let driver = driver(&self.engines)?;
+        let me = self.proposer.me();
         let Some(status) = state.storage.volumes.get(&volume) else { return Ok(()) };
         let Some((replica, held)) = status.replicas.get(&me).zip(driver.snapshots(volume)) else {
             return Ok(());
         };
-        let (mut wanted, mut reports) = (Vec::new(), Vec::new());
+        let mut wanted = Vec::new();
+        let mut reports = Vec::new();
         for (index, snapshot) in status.snapshots.iter().enumerate() {
-            let (id, mut sources) = (snapshot.id, state.snapshot_sources(status, snapshot));
+            let id = snapshot.id;
+            let mut sources = state.snapshot_sources(status, snapshot);
             // Fetch a snapshot only once our replica is in sync. Before that, it would have to store all of
             // the snapshot's data.
             sources.retain(|node| *node != me && status.is_current(me));
@@ -215,7 +221,8 @@ impl Snapshots {
     }
 
     async fn copy(&self, volume: ResourceId, id: ImageId, image: ImageId) -> Result<()> {
-        let (frozen, me) = (self.open(volume, id).await?, self.proposer.me());
+        let frozen = self.open(volume, id).await?;
+        let me = self.proposer.me();
         let content = self.engines.images.take_disk(image, frozen.into_contents().1).await?;
         let firmware = self.engines.images.firmware(image).await.and_then(|it| it.ok()).unwrap_or_default();
         let fill = FillImage {

@@ -140,7 +140,8 @@ pub async fn open(
         let (repository, key) = find_and_prepare(proposer, &Keyring::default(), order).await?;
         return Ok(OpenedFolder { repository, key, wrapped_key: None });
     };
-    let (name, keyring) = (order.schedule, custody.keyring());
+    let name = order.schedule;
+    let keyring = custody.keyring();
     encryption::await_project_key(proposer, &custody, name.project).await;
     let wrap = |key: &str| {
         let wrapped = keyring.wrap(name, key.as_bytes());
@@ -255,7 +256,9 @@ pub async fn read(
     schedule: ResourceId,
     backup: SavedVolume,
 ) -> Result<(u64, ByteStream), ClusterError> {
-    let (proposer, state, length) = (&backups.proposer, backups.state(), backup.size_bytes);
+    let proposer = &backups.proposer;
+    let state = backups.state();
+    let length = backup.size_bytes;
     if let Ok(local) = send(backups, schedule, backup.clone()).await {
         return Ok((length, local.contents));
     }

@@ -242,7 +242,8 @@ impl VolumeBackups {
 
     /// Records a failure for all volumes of the schedule that are due.
     async fn fail_due(&self, id: ResourceId, why: &str) {
-        let (state, now) = (self.proposer.published.state(), self.proposer.clock.now());
+        let state = self.proposer.published.state();
+        let now = self.proposer.clock.now();
         let Some((resource, schedule)) = find(&state, id) else { return };
         let due: Vec<ResourceId> =
             state.backups_due(resource, schedule, now).iter().map(|due| due.resource.id).collect();
@@ -270,7 +271,9 @@ impl VolumeBackups {
             Ok(capture) => {
                 let set = Some(BackupSet { vm, consistency: capture.consistency, disks });
                 for (due, disk) in group.iter_mut().zip(capture.frozen) {
-                    (due.volume.at, due.volume.set, due.captured) = (capture.at, set, Some(disk));
+                    due.volume.at = capture.at;
+                    due.volume.set = set;
+                    due.captured = Some(disk);
                 }
             }
             Err(error) => {
@@ -288,7 +291,8 @@ impl VolumeBackups {
         id: ResourceId,
         due: Due,
     ) -> Result<(), FolderError> {
-        let (volume, name) = (due.volume.volume, due.volume.name.clone());
+        let volume = due.volume.volume;
+        let name = due.volume.name.clone();
         let saved = self.save(state, repository, id, due).await;
         let now = self.proposer.clock.now();
         match saved {
@@ -300,7 +304,8 @@ impl VolumeBackups {
             Ok(last) => {
                 let noted = |schedule: &mut BackupSchedule| {
                     let known = of(schedule, volume);
-                    (known.last, known.failure) = (Some(last), None);
+                    known.last = Some(last);
+                    known.failure = None;
                     known.checked_at = Some(now);
                 };
                 self.note(id, noted).await;
@@ -330,7 +335,8 @@ impl VolumeBackups {
                 captured.map(|captured| (captured.at, captured.frozen)).map_err(failed)?
             }
         };
-        let (size_bytes, workspace) = (frozen.size_bytes(), self.node.workspace().await.map_err(failed)?);
+        let size_bytes = frozen.size_bytes();
+        let workspace = self.node.workspace().await.map_err(failed)?;
         let volume = SavedVolume { at, size_bytes, ..due.volume };
         let parent = repository.parent(&volume).await?;
         let map = map_of(&repository.engine(workspace), parent, id, &frozen).await.map_err(failed)?;

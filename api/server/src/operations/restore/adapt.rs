@@ -64,7 +64,8 @@ impl Adapter<'_> {
     /// Names an object of a restored copy. In a copy of `market` named `market-old`, `market-files` becomes
     /// `market-old-files`, and `ledger` becomes `market-old-ledger`.
     fn name_of_copy(&self, record: &SavedRecord) -> Result<Name, Problem> {
-        let (old, root) = (record.name.as_str(), &self.request.object);
+        let old = record.name.as_str();
+        let root = &self.request.object;
         let text = match &self.request.purpose {
             Purpose::Copy(new) if record.subject == root.subject => new.to_string(),
             Purpose::Copy(new) if self.shares_networks() => match old.strip_prefix(root.name.as_str()) {
@@ -107,11 +108,13 @@ impl Adapter<'_> {
 
     pub fn make_copy(&self, record: &mut SavedRecord) -> Result<(), Problem> {
         self.check_separation(record)?;
-        (record.name, record.is_protected) = (self.name_of_copy(record)?, false);
+        record.name = self.name_of_copy(record)?;
+        record.is_protected = false;
         // Drop the copy's labels unless a whole project is restored, because load balancers and scripts
         // select by label and would pick up the copy.
         record.labels.retain(|_, _| self.request.is_of_project());
-        let (name, subject) = (&record.name, record.subject);
+        let name = &record.name;
+        let subject = record.subject;
         match &mut record.spec {
             SavedSpec::Project(_) | SavedSpec::Keypair(_) | SavedSpec::Image(_) => {}
             SavedSpec::Vm { spec, control } => {
@@ -132,7 +135,8 @@ impl Adapter<'_> {
                     // Make the test VM own the disk, so that the disk is deleted with the VM. The operation's
                     // cleanup alone is not enough, because a running VM is deleted only after that cleanup.
                     let vm = volume.vm.filter(|vm| Subject::Vm(*vm) == self.request.object.subject);
-                    (volume.replicas, record.made_for) = (1, vm);
+                    volume.replicas = 1;
+                    record.made_for = vm;
                 }
             }
             SavedSpec::Resource(Spec::Database(database)) => {
@@ -181,7 +185,8 @@ impl Adapter<'_> {
         (spec.name, spec.mac) = (name.clone(), self.other_mac(spec.mac));
         spec.power = if self.is_proof() { Power::Running } else { Power::Stopped };
         if !self.request.is_of_project() {
-            (spec.affinity, spec.anti_affinity) = (None, None);
+            spec.affinity = None;
+            spec.anti_affinity = None;
         }
         self.say(format!(
             "VM {name} stays stopped, because it would run the jobs of its original: scpctl vm start {name}"
@@ -216,7 +221,8 @@ impl Adapter<'_> {
     /// Returns the addresses at which a restored copy could reach the original project's databases. Empty for
     /// a test restore, whose networks have no router.
     fn addresses_of_databases(&self) -> Vec<IpAddr> {
-        let (state, mut all) = (&self.run.call.state, Vec::<IpAddr>::new());
+        let state = &self.run.call.state;
+        let mut all = Vec::<IpAddr>::new();
         for resource in state.resources_and_trash_of(Kind::Database) {
             let Spec::Database(Database { addresses, outside, .. }) = &resource.spec else { continue };
             let is_original = resource.project == Some(self.request.project)
@@ -259,7 +265,8 @@ impl Adapter<'_> {
             ));
         }
         if self.is_proof() {
-            (app.scale, app.power) = (Scale { min: 1, max: 1 }, Power::Running);
+            app.scale = Scale { min: 1, max: 1 };
+            app.power = Power::Running;
         } else if app.template.program.health.kind == HealthKind::Process {
             app.power = Power::Stopped;
             self.say(format!("App {name} is a worker, and stays stopped: scpctl app start {name}"));
@@ -292,7 +299,9 @@ impl Adapter<'_> {
 
     /// Applies the changes that every newly created object needs.
     pub fn prepare(&self, record: &mut SavedRecord) -> Result<(), Problem> {
-        let (state, subject, title) = (&self.run.call.state, record.subject, title(record));
+        let state = &self.run.call.state;
+        let subject = record.subject;
+        let title = title(record);
         let source = self.loaded.sources.get(&subject).map(|it| &it.0.backup);
         if state.project_of(subject) == Some(self.request.project) {
             record.class = state.residency.data_classes.get(&subject).copied();
@@ -331,7 +340,9 @@ impl Adapter<'_> {
                 let saved = source.and_then(|source| source.volumes().remove(&key.id));
                 volume.size_mib =
                     volume.size_mib.max(saved.map_or(0, |volume| volume.size_bytes.div_ceil(1 << 20)));
-                (volume.vm, volume.is_root, volume.flattening) = (None, false, Flattening::Off);
+                volume.vm = None;
+                volume.is_root = false;
+                volume.flattening = Flattening::Off;
                 volume.is_encrypted |= state.keys.is_enabled();
             }
             (SavedSpec::Resource(Spec::Database(database)), _) => {
@@ -401,7 +412,8 @@ impl Adapter<'_> {
     }
 
     fn replace_ids_in(&self, spec: &mut Spec) {
-        let (network, port) = (|id| self.id(Kind::Network, id), |id| self.id(Kind::Port, id));
+        let network = |id| self.id(Kind::Network, id);
+        let port = |id| self.id(Kind::Port, id);
         match spec {
             Spec::Subnet(it) => it.network = network(it.network),
             Spec::Router(router) => {

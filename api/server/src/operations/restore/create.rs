@@ -65,7 +65,8 @@ fn is_optional(record: &SavedRecord) -> bool {
 /// Otherwise the policy check would refuse the restore with no remedy, because an administrator cannot
 /// tighten the rules of a project that does not exist yet.
 fn inherit_policies(run: &Run, selection: &Selection, saved: &mut SavedProject) {
-    let (state, project) = (&run.call.state, selection.project);
+    let state = &run.call.state;
+    let project = selection.project;
     let images = selection.new.iter().filter_map(|record| match &record.spec {
         SavedSpec::Resource(Spec::Volume(volume)) => volume.image,
         _ => None,
@@ -202,7 +203,8 @@ impl Creation {
     fn add(&mut self, amend: Amend) -> Result<(), Problem> {
         let name = amend.command.as_ref().and_then(|command| Asked::of(&self.trial.state, command));
         name.as_ref().map_or(Ok(()), |name| name.is_free_in_any_case(&self.trial.state))?;
-        let (actor, command) = (self.trial.actor(), Command::Amend(Box::new(amend)));
+        let actor = self.trial.actor();
+        let command = Command::Amend(Box::new(amend));
         let applied = Arc::make_mut(&mut self.trial.state).rehearse(actor, &command);
         applied.map_err(|rejection| self.trial.refused(name.as_ref(), None, rejection))?;
         self.commands.push(command);
@@ -231,7 +233,8 @@ impl Creation {
                 Spec::Subnet(it) => it.may_be_made(&self.trial)?,
                 Spec::LoadBalancer(it) => it.may_be_made(&self.trial)?,
                 Spec::Volume(volume) if fills => {
-                    let (call, project) = (&self.trial, selection.project);
+                    let call = &self.trial;
+                    let project = selection.project;
                     let image = volume.image.take_if(|id| call.state.usable_image(*id, project).is_err());
                     self.copied.extend(image.map(Subject::Image));
                     // Skip the policy check for a test restore, which another project's data policy must not block.
@@ -260,8 +263,10 @@ impl Creation {
         record: &SavedRecord,
         selection: &Selection,
     ) -> Result<(Command, RestoredDetails), Problem> {
-        let (name, project) = (record.name.clone(), selection.project);
-        let (visibility, held_by) = (Visibility::Private, self.trial.cluster().node());
+        let name = record.name.clone();
+        let project = selection.project;
+        let visibility = Visibility::Private;
+        let held_by = self.trial.cluster().node();
         Ok(match (record.subject, record.spec.clone()) {
             (Subject::Project(id), SavedSpec::Project(saved)) => {
                 let create = CreateProject {
@@ -281,7 +286,9 @@ impl Creation {
                 (Command::CreateArchive(Box::new(create)), RestoredDetails::None)
             }
             (Subject::Image(id), SavedSpec::Image(saved)) => {
-                let (content, firmware, origin) = (saved.content, saved.firmware, saved.origin);
+                let content = saved.content;
+                let firmware = saved.firmware;
+                let origin = saved.origin;
                 let create =
                     CreateImage { id, project, name, visibility, content, held_by, firmware, origin };
                 (Command::CreateImage(Box::new(create)), RestoredDetails::Image(saved.settings))
@@ -318,7 +325,8 @@ impl Creation {
         let (Subject::Resource(key), SavedSpec::Resource(saved)) = (record.subject, &record.spec) else {
             return None;
         };
-        let (state, present) = (&self.trial.state, self.trial.state.resources.get(&key)?);
+        let state = &self.trial.state;
+        let present = self.trial.state.resources.get(&key)?;
         let is_new = |kind, id| {
             selection.new.iter().any(|record| record.subject == Subject::Resource(ResourceKey { kind, id }))
         };
@@ -329,8 +337,8 @@ impl Creation {
             }
             (Spec::FloatingIp(mut saved), Spec::FloatingIp(now)) if now.port.is_none() => {
                 saved.forwards.retain(|forward| is_new(Kind::Port, forward.port));
-                let (port, forwards) =
-                    (saved.port.filter(|id| is_new(Kind::Port, *id)), &saved.forwards | &now.forwards);
+                let port = saved.port.filter(|id| is_new(Kind::Port, *id));
+                let forwards = &saved.forwards | &now.forwards;
                 Spec::FloatingIp(FloatingIp { port, forwards, ..now.clone() })
             }
             _ => return None,

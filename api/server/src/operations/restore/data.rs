@@ -202,7 +202,8 @@ impl VolumeFill<'_> {
     }
 
     async fn complete(&self, run: &mut Run) -> Result<(), Problem> {
-        let (mut furthest, mut heads) = (0, 0);
+        let mut furthest = 0;
+        let mut heads = 0;
         loop {
             renew(run).await?;
             run.call.find_resource(Kind::Volume, &self.id.to_string(), None)?;
@@ -223,7 +224,8 @@ impl VolumeFill<'_> {
 
     /// Writes the rest of the data through a new head.
     async fn write(&self, run: &mut Run) -> Result<(), Problem> {
-        let (source, data_bytes) = (self.source, self.size.data_bytes);
+        let source = self.source;
+        let data_bytes = self.size.data_bytes;
         self.step(run, FillStep::Begin { source, data_bytes }).await?;
         let (head, cursor) = self.await_head(run).await?;
         let mut sink = restores(&run.call)?.write_volume(self.id, head).await.map_err(unwritable)?;
@@ -246,7 +248,8 @@ impl VolumeFill<'_> {
     /// Waits for the volume's head. Returns its epoch, and the offset at which writing resumes.
     async fn await_head(&self, run: &mut Run) -> Result<(Epoch, u64), Problem> {
         renew(run).await?;
-        let (id, deadline) = (self.id, Instant::now() + HEAD_WITHIN);
+        let id = self.id;
+        let deadline = Instant::now() + HEAD_WITHIN;
         loop {
             let name = &run.call.find_resource(Kind::Volume, &id.to_string(), None)?.name;
             if let Some((head, fill)) =
@@ -315,9 +318,11 @@ async fn start_database(
     at: Timestamp,
 ) -> Result<(), Problem> {
     let database = run.call.find_resource(Kind::Database, &id.to_string(), None)?;
-    let (name, project) = (database.name.clone(), run.call.made(database.project)?);
+    let name = database.name.clone();
+    let project = run.call.made(database.project)?;
     if run.call.state.storage.databases.get(&id).is_some_and(|database| database.is_lost()) {
-        let (original, saved) = (source.backup.database().map_err(unreadable)?, &source.entry.backup);
+        let original = source.backup.database().map_err(unreadable)?;
+        let saved = &source.entry.backup;
         let chain = saved.chain.as_ref().map_or(saved.at, |chain| chain.started_at);
         let key = KeyName { project, resource: register_files(run, project, id, name, chain).await? };
         let counted = |bytes: ByteStream| run.counted(bytes);

@@ -77,7 +77,9 @@ impl Fills {
         selection: &Selection,
         loaded: &Loaded,
     ) -> Result<Self, Problem> {
-        let (state, operation, mut fills) = (&*trial.state, run.call.made(run.record())?.id, Vec::new());
+        let state = &*trial.state;
+        let operation = run.call.made(run.record())?.id;
+        let mut fills = Vec::new();
         may_be_here(trial, selection)?;
         warn_of_omitted(run, request, loaded);
         let mut lost = lost_parts(state, selection.root);
@@ -97,7 +99,8 @@ impl Fills {
                 Subject::Image(id) => {
                     let content = &trial.made(state.compute.images.get(&id))?.content;
                     let source = loaded.with_image(state, request, content.digest).await?;
-                    let (destination, data_bytes) = (Destination::Image(id), content.size_bytes);
+                    let destination = Destination::Image(id);
+                    let data_bytes = content.size_bytes;
                     source.map(|source| Fill { subject, destination, source, data_bytes })
                 }
                 _ => of_service(trial, subject, selection.original(subject), loaded)?,
@@ -178,7 +181,9 @@ fn warn_of_omitted(run: &Run, request: &Request, loaded: &Loaded) {
         && request.purpose == Purpose::Return
         && let Some(first) = omitted.first()
     {
-        let (count, kind, name) = (omitted.len(), first.kind.word(), &first.name);
+        let count = omitted.len();
+        let kind = first.kind.word();
+        let name = &first.name;
         let what = format!("deleted objects that this backup lacks: {count}, such as {kind} {name}");
         note(run, format!("warning: {what}. Restore them by name: scpctl backup list --all-projects"));
     }
@@ -225,7 +230,8 @@ fn of_service(
 
 /// Checks that the servers together have room for one copy of everything.
 fn check_total(trial: &Call, fills: &[Fill]) -> Result<(), Problem> {
-    let (state, live) = (&trial.state, trial.cluster().live_nodes());
+    let state = &trial.state;
+    let live = trial.cluster().live_nodes();
     let sizes = fills.iter().filter_map(|fill| match fill.destination {
         Destination::Volume { id, .. } => Some(state.spec_of::<Volume>(id)?.size_mib),
         Destination::Database(id, _) => Some(state.spec_of::<Database>(id)?.resources.disk_mib),
@@ -254,7 +260,8 @@ fn check_member(trial: &Call, subject: Subject, id: ResourceId) -> Result<(), Pr
     if is_placed || state.nodes_up().any(|node| state.free(node).holds(needs)) {
         return Ok(());
     }
-    let (Resources { memory_mib, disk_mib, .. }, title) = (needs, state.title(subject));
+    let Resources { memory_mib, disk_mib, .. } = needs;
+    let title = state.title(subject);
     let why = format!("no server has {memory_mib} MiB of memory and {disk_mib} MiB of disk free for {title}");
     Err(Problem::new(Code::NoRoom, why).remedy("Free some, or add a server: scpctl node list"))
 }

@@ -41,7 +41,8 @@ async fn settings(source: &Source) -> Result<SavedSettings, Problem> {
     struct Header {
         version: u32,
     }
-    let (mut file, mut json) = (source.backup.file(SETTINGS_FILE).map_err(unreadable)?, Vec::<u8>::new());
+    let mut file = source.backup.file(SETTINGS_FILE).map_err(unreadable)?;
+    let mut json = Vec::<u8>::new();
     while let Some(bytes) = file.try_next().await.map_err(unreadable)? {
         json.extend_from_slice(&bytes);
     }
@@ -73,7 +74,8 @@ async fn newest_record(
 
 impl Loaded {
     pub async fn read(call: &Call, request: &Request) -> Result<Self, Problem> {
-        let (state, repository) = (&*call.state, Repository::connect(call, &request.repository()).await?);
+        let state = &*call.state;
+        let repository = Repository::connect(call, &request.repository()).await?;
         let mut loaded = Self { repository, records: BTreeMap::new(), sources: BTreeMap::new() };
         if !request.is_of_project() {
             for point in &request.services {
@@ -90,7 +92,8 @@ impl Loaded {
         }
         // Use the project's latest known settings, so that restoring an older backup does not bring back
         // revoked roles or weaker rules.
-        let (owner, mut project) = (Subject::Project(request.project), state.saved_project(request.project));
+        let owner = Subject::Project(request.project);
+        let mut project = state.saved_project(request.project);
         if project.is_none() {
             let newest =
                 call.made(entries(state, request).into_iter().max_by_key(|entry| entry.backup.at))?;
@@ -158,7 +161,8 @@ impl Loaded {
     /// Loads the settings saved in a restore point. A service gets its settings from the same restore point
     /// as its data. For any other object that appears in several restore points, the first one loaded wins.
     async fn add(&mut self, state: &State, request: &Request, point: &Point) -> Result<(), Problem> {
-        let (repository, mut sources) = (state.backups.repositories.get(&request.repository()), Vec::new());
+        let repository = state.backups.repositories.get(&request.repository());
+        let mut sources = Vec::new();
         for text in &point.snapshots {
             let entry =
                 repository.and_then(|repository| repository.catalog.get(&text.parse::<Digest>().ok()?));

@@ -132,7 +132,8 @@ impl Request {
     /// Builds the operation's record, without its parameters. An operation that creates a new project belongs
     /// to the city instead of a project.
     pub(crate) fn work(&self, call: &Call) -> Workflow {
-        let (owner, SavedObject { subject, name, kind, .. }) = (Subject::Project(self.project), &self.object);
+        let owner = Subject::Project(self.project);
+        let SavedObject { subject, name, kind, .. } = &self.object;
         let restore = |name: &Name| workflow::new(call, OperationKind::BackupRestore, owner, name.clone());
         let (mut work, lock) = match &self.purpose {
             Purpose::Return => (restore(name), format!("restore {}", subject.id())),
@@ -185,7 +186,8 @@ pub(super) async fn execute(run: &mut Run, work: &Workflow, request: Request) ->
 
 /// Executes the restore, and returns the restored object.
 async fn steps(run: &mut Run, request: &Request) -> Result<Subject, Problem> {
-    let (owner, is_proof) = (Subject::Project(request.project), request.purpose == Purpose::Proof);
+    let owner = Subject::Project(request.project);
+    let is_proof = request.purpose == Purpose::Proof;
     let state = &run.call.state;
     if state.residency.erasures.contains_key(&request.project) {
         return Err(Problem::new(Code::WrongState, "the project was erased meanwhile")

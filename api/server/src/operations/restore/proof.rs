@@ -36,7 +36,8 @@ pub(super) async fn record(
         Some(reason) => format!("{}: {reason}", error.detail),
         None => error.detail.clone(),
     });
-    let (state, cluster) = (&run.call.state, run.call.cluster());
+    let state = &run.call.state;
+    let cluster = run.call.cluster();
     let mut objects = vec![request.object.subject];
     // Record a success for the application's shares and databases too, but a failure only for the
     // application, so that it raises one warning.

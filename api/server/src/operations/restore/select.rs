@@ -47,10 +47,13 @@ pub(super) fn title(record: &SavedRecord) -> String {
 
 impl Selection {
     pub fn new(run: &Run, request: &Request, loaded: &Loaded) -> Result<Self, Problem> {
-        let (state, operation, root) =
-            (&*run.call.state, run.call.made(run.record())?, request.object.subject);
+        let state = &*run.call.state;
+        let operation = run.call.made(run.record())?;
+        let root = request.object.subject;
         let selector = Selector { state, operation, request };
-        let (mut ids, mut new, mut existing) = (BTreeMap::new(), Vec::new(), Vec::new());
+        let mut ids = BTreeMap::new();
+        let mut new = Vec::new();
+        let mut existing = Vec::new();
         for record in selector.needed(loaded) {
             match selector.existing(&record) {
                 Some(present) => {
@@ -82,7 +85,8 @@ impl Selection {
             adapter.prepare(record)?;
         }
         new.iter_mut().chain(&mut existing).for_each(|record| adapter.replace_ids(record));
-        let (root, project) = (*run.call.made(ids.get(&root))?, adapter.project());
+        let root = *run.call.made(ids.get(&root))?;
+        let project = adapter.project();
         Ok(Self { root, project, ids, new, existing })
     }
 
@@ -124,8 +128,8 @@ fn leave_out_unsaved(run: &Run, loaded: &Loaded, new: &mut Vec<SavedRecord>) {
 
 impl Selector<'_> {
     fn needed(&self, loaded: &Loaded) -> Vec<SavedRecord> {
-        let (root, mut objects) =
-            (self.request.object.subject, Vec::from_iter(loaded.records.values().cloned()));
+        let root = self.request.object.subject;
+        let mut objects = Vec::from_iter(loaded.records.values().cloned());
         if !self.request.is_of_project() {
             for record in objects.iter_mut() {
                 record.made_for.take_if(|vm| Subject::Vm(*vm) != root);
@@ -159,7 +163,9 @@ impl Selector<'_> {
 
     /// Finds the existing object for a backed-up record: the original, or a replacement that has the same name.
     fn existing(&self, record: &SavedRecord) -> Option<Subject> {
-        let (state, project, subject) = (self.state, self.request.project, record.subject);
+        let state = self.state;
+        let project = self.request.project;
+        let subject = record.subject;
         let is_present = match &record.spec {
             _ if record.is_service() => state.saved_object(subject).is_some(),
             SavedSpec::Image(saved) => matches!(subject, Subject::Image(id)
@@ -193,7 +199,8 @@ impl Selector<'_> {
     }
 
     fn id_for(&self, record: &SavedRecord) -> Subject {
-        let (old, created) = (record.subject, &self.operation.created);
+        let old = record.subject;
+        let created = &self.operation.created;
         let other = |id: Uuid| derived(id, &[self.operation.id.0.as_bytes().as_slice()]);
         let new = match old {
             Subject::Project(id) => Subject::Project(ProjectId(other(id.0))),

@@ -83,11 +83,10 @@ async fn await_service(
     subject: Subject,
     extra_s: u64,
 ) -> Result<(), Problem> {
-    let (started_at, limit) = (Instant::now(), WORKS_WITHIN + Duration::from_secs(extra_s));
-    let (title, unplaced_max) = (
-        run.call.state.title(subject),
-        if let Subject::Vm(_) = subject { PLACED_WITHIN } else { WORKS_WITHIN },
-    );
+    let started_at = Instant::now();
+    let limit = WORKS_WITHIN + Duration::from_secs(extra_s);
+    let title = run.call.state.title(subject);
+    let unplaced_max = if let Subject::Vm(_) = subject { PLACED_WITHIN } else { WORKS_WITHIN };
     let (code, why) = loop {
         match obstacle(run, &request.purpose, subject).await {
             None => return Ok(()),
@@ -115,7 +114,9 @@ async fn await_service(
 /// Returns why a service does not work. Returns `None` if it works or, except in a test restore, is not meant
 /// to run.
 async fn obstacle(run: &Run, purpose: &Purpose, subject: Subject) -> Option<Obstacle> {
-    let (state, cluster, is_proof) = (&*run.call.state, run.call.cluster(), *purpose == Purpose::Proof);
+    let state = &*run.call.state;
+    let cluster = run.call.cluster();
+    let is_proof = *purpose == Purpose::Proof;
     if state.saved_object(subject).is_none() {
         return Some(Obstacle::Failed("it was deleted meanwhile".into()));
     }

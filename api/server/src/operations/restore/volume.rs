@@ -81,7 +81,8 @@ pub(crate) async fn as_snapshot(
 
 async fn firmware(run: &Run, schedule: ResourceId, saved: SavedVolume) -> Result<Option<Firmware>, Problem> {
     let (_, bytes) = run.call.cluster().read_backup(schedule, saved).await?;
-    let (mut reader, mut start) = (StreamReader::new(run.counted(bytes)).take(BLOCK_BYTES), Vec::new());
+    let mut reader = StreamReader::new(run.counted(bytes)).take(BLOCK_BYTES);
+    let mut start = Vec::new();
     reader.read_to_end(&mut start).await.map_err(unreadable)?;
     Ok(restores(&run.call)?.detect_firmware(&start))
 }
@@ -119,9 +120,11 @@ pub(crate) async fn into_new_volume(
     }
     inherit_access_rule(run, &saved, id, project).await?;
     let cluster = run.call.server.shared.cluster.clone();
-    let (source, mut size) = (saved.id, VolumeSize { size_bytes: saved.size_bytes, data_bytes: 0 });
+    let source = saved.id;
+    let mut size = VolumeSize { size_bytes: saved.size_bytes, data_bytes: 0 };
     let read = move |cursor: u64| {
-        let (cluster, saved) = (cluster.clone(), saved.clone());
+        let cluster = cluster.clone();
+        let saved = saved.clone();
         let open = async move {
             let read = cluster.read_backup(schedule, saved).await;
             read.map(|(length, bytes)| without_zeros(bytes, cursor, length)).map_err(io::Error::other)

@@ -64,10 +64,12 @@ fn point_in<'a>(state: &'a State, query: &RestoreQuery<'_>) -> Result<RestorePoi
         }
         Unresolved::Ambiguous(points) => {
             let choices = points.iter().map(|point| {
-                let (subject, backup) = (point.object.subject, &point.entry.backup);
+                let subject = point.object.subject;
+                let backup = &point.entry.backup;
                 let project = backup.project.as_ref().map_or("", |it| it.1.as_str());
                 let fate = if state.saved_object(subject).is_some() { "exists" } else { "deleted" };
-                let (at, mib) = (v1::Time(point.at), backup.data_bytes.div_ceil(1 << 20));
+                let at = v1::Time(point.at);
+                let mib = backup.data_bytes.div_ceil(1 << 20);
                 format!("{} (project {project}, {fate}, {mib} MiB at {at})", subject.id())
             });
             Problem::new(Code::Ambiguous, format!("several objects with backups are or were called {what}"))

@@ -73,8 +73,10 @@ fn find_point<'a>(call: &'a Call, query: &v1::BackupFilesQuery) -> Result<Restor
         call.may(Action::ResourceManage, Scope::Project(only))?;
     }
     let from = query.from.as_deref().map(|text| find(call, text)).transpose()?;
-    let (name, to) = (query.name.as_str(), query.to.map(|time| time.0));
-    let (mut points, mut missing) = (Vec::new(), None);
+    let name = query.name.as_str();
+    let to = query.to.map(|time| time.0);
+    let mut points = Vec::new();
+    let mut missing = None;
     for kind in [SavedKind::App, SavedKind::Share, SavedKind::Vm, SavedKind::Volume] {
         let query = RestoreQuery { kind, name, projects: &projects, to, from: from.as_ref() };
         match call.state.restore_point(&query) {
@@ -111,7 +113,8 @@ fn volumes(
     point: &RestorePoint<'_>,
     query: &v1::BackupFilesQuery,
 ) -> Result<Vec<VolumeInBackup>, Problem> {
-    let (kind, name) = (point.object.kind, &point.object.name);
+    let kind = point.object.kind;
+    let name = &point.object.name;
     if matches!(kind, SavedKind::App | SavedKind::Share)
         && (query.disk.is_some() || query.partition.is_some())
     {
@@ -163,7 +166,8 @@ fn audited(call: &Call, project: ProjectId, volumes: &[VolumeInBackup]) -> BTree
 
 /// Opens the files on a node. Prefers the node that runs the repository's backups, which has restic's cache.
 async fn open(call: &Call, request: FilesRequest) -> Result<ByteStream, Problem> {
-    let (key, now) = (&request.repository, call.cluster().now());
+    let key = &request.repository;
+    let now = call.cluster().now();
     let worker = call.state.backup_worker(key, now);
     let mut nodes: Vec<_> = call.state.backup_nodes(key, now).iter().map(|node| node.id).collect();
     nodes.sort_by_key(|node| Some(*node) != worker);

@@ -48,7 +48,8 @@ pub(crate) async fn report_ready(mut call: Call) -> Answer {
     let has_started = call.state.operations.all().any(|it| it.work.is(OperationKind::CityRecovery));
     let pending = if has_started { None } else { call.state.backups.lineage.recovery.clone() };
     if let Some(target) = pending {
-        let (mut step, node) = (call.step(), call.cluster().node());
+        let mut step = call.step();
+        let node = call.cluster().node();
         step.commit(command(&target, TargetChange::ServerReady(node))).await?;
         call.state = step.state;
         match call.state.servers_awaited() {

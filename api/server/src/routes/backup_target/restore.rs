@@ -138,8 +138,8 @@ fn admit(call: &Call, body: &v1::BackupRestore, purpose: Purpose) -> Admitted {
     if projects.is_empty() {
         call.may(Action::ResourceManage, others.first().copied().map_or(Scope::City, Scope::Project))?;
     }
-    let (from, to) =
-        (body.from.as_deref().map(|text| find(call, text)).transpose()?, body.to.map(|time| time.0));
+    let from = body.from.as_deref().map(|text| find(call, text)).transpose()?;
+    let to = body.to.map(|time| time.0);
     let query = RestoreQuery { kind, name: &body.name, projects: &projects, to, from: from.as_ref() };
     let point = catalog::restore_point(call, &query)?;
     let request = Request::new(&call.state, &point, to, purpose.clone());
@@ -156,7 +156,8 @@ fn admit(call: &Call, body: &v1::BackupRestore, purpose: Purpose) -> Admitted {
         }
         Purpose::Copy(_) | Purpose::Proof => {}
     }
-    let (work, target) = (Work::Workflow(work), &point.repository.target);
+    let work = Work::Workflow(work);
+    let target = &point.repository.target;
     if !call.state.nodes_up().any(|node| call.state.may_run(&work, node)) {
         return Err(Problem::new(
             Code::WrongState,
@@ -189,7 +190,8 @@ fn overwrites_nothing(
     point: &RestorePoint<'_>,
     body: &v1::BackupRestore,
 ) -> Result<(), Problem> {
-    let (state, object) = (&call.state, point.object);
+    let state = &call.state;
+    let object = point.object;
     let is_intact =
         |subject: &Subject| state.saved_object(*subject).is_some() && lost_parts(state, *subject).is_empty();
     let mut replaced = vec![object.subject];

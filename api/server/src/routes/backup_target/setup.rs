@@ -90,7 +90,9 @@ pub(super) async fn set_up(mut call: Call, name: Name, body: v1::BackupTargetSet
         let identity = found
             .identity
             .ok_or_else(|| invalid("url", "has no backups, and a paused target is only read"))?;
-        let (location, protection, rotation) = (found.location, found.protection, found.rotation);
+        let location = found.location;
+        let protection = found.protection;
+        let rotation = found.rotation;
         setup.access = TargetAccess { location, identity, protection, rotation, ..setup.access };
         setup.tested_by = Some(node);
     }
@@ -208,7 +210,8 @@ async fn test(
     // Test a folder on all servers together, because the same path can be a different folder on each.
     let rounds: Vec<&[NodeId]> =
         if is_folder { vec![&nodes[..]] } else { nodes.chunks(1).take(LOGINS_MAX).collect() };
-    let (mut usable, mut failures) = (Vec::<(NodeId, TargetFindings)>::new(), Vec::new());
+    let mut usable = Vec::<(NodeId, TargetFindings)>::new();
+    let mut failures = Vec::new();
     for round in rounds {
         let polls: Vec<_> = round.iter().map(|node| poll(call, *node, test.clone())).collect();
         let outcomes = join_all(polls).await;

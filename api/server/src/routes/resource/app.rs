@@ -135,7 +135,8 @@ fn check_time_zone(state: &State, schedule: &str) -> Result<(), String> {
 }
 
 fn change_template(look: &Look<'_>, template: &mut Template, body: &v1::AppChange, invalid: &mut Invalid) {
-    let (old_package, honoured_image) = (template.package, template.program.honours_image);
+    let old_package = template.package;
+    let honoured_image = template.program.honours_image;
     if let Some(package) =
         body.package.as_deref().and_then(|id| invalid.take("package", id.parse::<ImageId>()))
     {

@@ -80,7 +80,8 @@ impl Served for BackupSchedule {
     fn changed(&self, _: &Look<'_>, body: &Self::Change, _: &mut Invalid) -> Option<Spec> {
         let every = body.every.map_or(self.every, every);
         let kept_minute = if every == self.every { self.at_minute } else { usual_minute(every) };
-        let (at_minute, keep) = (body.at_minute.unwrap_or(kept_minute), body.keep.unwrap_or(self.keep));
+        let at_minute = body.at_minute.unwrap_or(kept_minute);
+        let keep = body.keep.unwrap_or(self.keep);
         Some(Spec::BackupSchedule(Self { every, at_minute, keep, ..self.clone() }))
     }
 
@@ -147,7 +148,8 @@ pub(super) async fn create(mut call: Call, Body(body): Body<v1::BackupScheduleCr
         invalid.take("passphrase", v1::password_is_acceptable(passphrase));
     }
     invalid.finish()?;
-    let (id, project) = (valid(id), valid(project));
+    let id = valid(id);
+    let project = valid(project);
     let key = ResourceKey { kind: Kind::BackupSchedule, id };
     if let Some(there) = call.state.resources.get(&key) {
         if there.project != Some(project) {
@@ -187,8 +189,9 @@ pub(super) async fn create(mut call: Call, Body(body): Body<v1::BackupScheduleCr
 fn barred(state: &State, project: ProjectId, schedule: &BackupSchedule) -> Vec<(scp_model::NodeId, String)> {
     let barred = state.nodes.values().filter_map(|candidate| {
         let forbidden = state.forbids_schedule(project, schedule, candidate)?;
-        let (what, node, country) =
-            ("the backups".to_owned(), candidate.profile.name.clone(), candidate.profile.country);
+        let what = "the backups".to_owned();
+        let node = candidate.profile.name.clone();
+        let country = candidate.profile.country;
         Some((candidate.id, Rejection::DataForbidden { what, node, country, forbidden }.to_string()))
     });
     barred.collect()
@@ -206,7 +209,8 @@ pub(crate) async fn run_backups(
     Params(query): Params<v1::OneQuery>,
 ) -> Answer {
     let found = call.find_resource(Kind::BackupSchedule, &name, query.project.as_deref())?;
-    let (key, basis) = (found.key(), found.generation);
+    let key = found.key();
+    let basis = found.generation;
     call.may(Action::ResourceManage, scope(found.project))?;
     if let Some(answer) = call.repeated() {
         answer?;
@@ -252,14 +256,16 @@ pub(crate) async fn restore_scheduled_backup(
     Body(body): Body<v1::BackupScheduleRestore>,
 ) -> Answer {
     let schedule = call.find_resource(Kind::BackupSchedule, &name, query.project.as_deref())?;
-    let (key, project) = (schedule.key(), call.made(schedule.project)?);
+    let key = schedule.key();
+    let project = call.made(schedule.project)?;
     call.may(Action::ResourceManage, Scope::Project(project))?;
     call.needs_level(Level::FOURTH)?;
     let backup =
         body.backup.parse().map_err(|_| Problem::invalid_field("backup", "is not the id of a backup"))?;
     let new = Name::new(body.name).map_err(|error| Problem::invalid_field("name", error.to_string()))?;
     call.may_read(Access::Content, Subject::Resource(key)).await?;
-    let (id, lock) = (workflow::id(&call), Some(format!("restore {project} volume {new}")));
+    let id = workflow::id(&call);
+    let lock = Some(format!("restore {project} volume {new}"));
     let work = Workflow { lock, ..VolumeRestoreSteps::work(&call, Subject::Project(project), new) };
     let reference = BackupReference { schedule: key.id, backup };
     let started = VolumeRestoreSteps::start(&mut call, work, &reference).await;

@@ -100,7 +100,8 @@ pub(super) async fn replacement(
 /// Creates the host's certificate, or replaces it.
 pub(super) async fn set(mut call: Call, Body(body): Body<Labelled<v1::CertificateCreate>>) -> Answer {
     let Labelled { labels, rest: body, .. } = body;
-    let (host, mut invalid) = (body.name.trim_end_matches('.').to_ascii_lowercase(), Invalid::default());
+    let host = body.name.trim_end_matches('.').to_ascii_lowercase();
+    let mut invalid = Invalid::default();
     let project = call.project_for(Action::ResourceManage, body.project.as_deref()).map_err(Unusable::from);
     let project = invalid.take("project", project).map(|project| project.id);
     project.map_or(Ok(()), |project| call.may(Action::ResourceManage, Scope::Project(project)))?;

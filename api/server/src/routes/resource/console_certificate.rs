@@ -50,7 +50,8 @@ pub(crate) async fn set_console_certificate(
     Body(body): Body<v1::ConsoleCertificateSet>,
 ) -> Answer {
     call.may(Action::ConsoleCertificateManage, Scope::City)?;
-    let (host, mut invalid) = (body.host.trim_end_matches('.').to_ascii_lowercase(), Invalid::default());
+    let host = body.host.trim_end_matches('.').to_ascii_lowercase();
+    let mut invalid = Invalid::default();
     invalid.take("host", check_host(&host));
     invalid.check(body.files.is_some() || call.state.app_settings().acme.is_some(), "files", NEEDS_FILES);
     invalid.finish()?;

@@ -125,7 +125,8 @@ fn outside(
 
 /// The engine's product name, with the version on the primary's node.
 fn product(state: &State, database: &Database, status: &DatabaseStatus) -> String {
-    let (engine, recipe) = (database.engine, database.recipe());
+    let engine = database.engine;
+    let recipe = database.recipe();
     let primary = status
         .primary
         .filter(|node| status.members.get(node).is_some_and(|member| member.health.root.is_none()));
@@ -399,8 +400,8 @@ pub(crate) async fn connect(
     let database = call.find_resource(Kind::Database, &name, query.project.as_deref())?;
     call.may(Action::ResourceManage, scope(database.project))?;
     let admitted = console::place(&call, upgrade)?;
-    let (subject, is_import) =
-        (Subject::Resource(database.key()), query.import && call.state.level >= Level::FOURTH);
+    let subject = Subject::Resource(database.key());
+    let is_import = query.import && call.state.level >= Level::FOURTH;
     call.look(if is_import { Access::DatabaseImport } else { Access::DatabaseConnection }, subject).await?;
     let connection = call.cluster().connect_database(database.id).await?;
     let connection = if is_import { watched(call.clone(), subject, connection) } else { connection };

@@ -217,7 +217,8 @@ impl Made for FloatingIp {
         let external = invalid.take("external_network", external);
         let address = body.address.as_deref().map(|text| invalid.take("address", text.trim().parse()));
         let port = body.vm.as_deref().map(|vm| invalid.take("vm", port_of(look, vm)));
-        let (address, port) = (address.flatten(), port.flatten());
+        let address = address.flatten();
+        let port = port.flatten();
         invalid.check(body.vm.is_none() || body.port.is_none(), "port", "give either this or vm");
         let floating = Self { address, port, ..Self::of_network(external?) };
         Some(Spec::FloatingIp(at_port(

@@ -194,7 +194,8 @@ pub(crate) async fn load_balancer_health(
 ) -> Answer {
     let resource = call.find_resource(Kind::LoadBalancer, &name, query.project.as_deref())?;
     let balancer = LoadBalancer::of(&resource.spec).expect("it was looked for among its kind");
-    let (call, mut asked) = (&call, Vec::new());
+    let call = &call;
+    let mut asked = Vec::new();
     for vm in call.state.balanced_vms(resource, balancer) {
         asked.push(async move {
             let healthy = is_healthy(call, resource, vm).await;

@@ -263,7 +263,8 @@ async fn create<T: Made>(
     let labels = labels::changes(&labels, &mut invalid);
     invalid.finish()?;
     call.labels = labels;
-    let (id, mut spec) = (valid(id), valid(spec));
+    let id = valid(id);
+    let mut spec = valid(spec);
     T::of(&spec).map_or(Ok(()), |spec| spec.may_be_made(&call))?;
     if project.is_some() {
         alert::note_user(&call, &mut spec)?;
@@ -295,7 +296,9 @@ async fn change<T: Served>(
     Body(body): Body<Labelled<T::Change>>,
 ) -> Answer {
     let resource = call.find_resource(T::KIND, &name, query.project.as_deref())?;
-    let (key, basis, project) = (resource.key(), resource.generation, resource.project);
+    let key = resource.key();
+    let basis = resource.generation;
+    let project = resource.project;
     call.may(actions(T::KIND, project).1, scope(project))?;
     let reverted = T::is_revert(&body.rest).then_some(key.id);
     if let Some(answer) = call.repeated() {

@@ -61,7 +61,8 @@ fn page_of(item: &str) -> RefOr<Schema> {
 }
 
 pub(super) fn describe<T: Served>(document: &mut OpenApi) {
-    let (path, word) = (T::View::PATH, T::View::WORD);
+    let path = T::View::PATH;
+    let word = T::View::WORD;
     schema::<T::View>(document, T::View::name().into_owned());
     let view = schema::<Resource<T::View>>(document, format!("{}Resource", T::View::name()));
     let list = format!("{}List", T::View::name());
@@ -80,7 +81,8 @@ pub(super) fn describe<T: Served>(document: &mut OpenApi) {
         let parameter = ParameterBuilder::new().name("name").parameter_in(ParameterIn::Path);
         parameter.description(Some("id or name")).build()
     };
-    let (all, each) = (format!("/v1/{path}"), format!("/v1/{path}/{{name}}"));
+    let all = format!("/v1/{path}");
+    let each = format!("/v1/{path}/{{name}}");
     let mut add = |path: &str, method, operation: OperationBuilder| {
         document.paths.add_path_operation(path, vec![method], operation);
     };

@@ -99,8 +99,8 @@ impl Served for SecurityGroup {
     }
 
     fn changed(&self, look: &Look<'_>, body: &Self::Change, invalid: &mut Invalid) -> Option<Spec> {
-        let (added, removed) =
-            (rules(look, "add", &body.add, invalid)?, rules(look, "remove", &body.remove, invalid)?);
+        let added = rules(look, "add", &body.add, invalid)?;
+        let removed = rules(look, "remove", &body.remove, invalid)?;
         let present = ingress(self);
         if let Some(missing) = removed.difference(&present).next() {
             let has_other = present.iter().any(|rule| rule.protocol == missing.protocol);
@@ -178,7 +178,8 @@ impl Made for Port {
         let addresses = addresses("addresses", &body.addresses, invalid);
         let groups = groups(look, "security_groups", &body.security_groups, invalid);
         let mac = body.mac.as_deref().map(|text| invalid.take("mac", mac(text)));
-        let (vm, mac) = (vm.flatten(), mac.flatten());
+        let vm = vm.flatten();
+        let mac = mac.flatten();
         let mut port = Self { vm, mac, addresses: addresses?, groups: groups?, ..Self::in_network(network?) };
         let has_one_list = body.addresses.is_empty() || body.settings.fixed_ips.is_none();
         invalid.check(has_one_list, "addresses", "give either these or fixed_ips");

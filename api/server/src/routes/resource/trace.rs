@@ -42,7 +42,9 @@ pub(crate) async fn show(call: Call, Params(query): Params<v1::NetworkTraceQuery
     let to = invalid.take("to", end(&look, &query.to));
     let payload = invalid.take("packet", payload(&query.packet));
     invalid.finish()?;
-    let (from, mut to, mut payload) = (valid(from), valid(to), valid(payload));
+    let from = valid(from);
+    let mut to = valid(to);
+    let mut payload = valid(payload);
     let names = (query.from.trim(), query.to.trim());
     let mut packet = query.packet.clone();
     let own = floating_at(&call.state, names.1).filter(|(resource, _)| resource.project == Some(project));

@@ -112,8 +112,8 @@ impl Served for Volume {
                 invalid.take("image", image).map(|image| image.id)
             }
         };
-        let (size_mib, replicas) =
-            (body.size_mib.unwrap_or(self.size_mib), body.replicas.unwrap_or(self.replicas));
+        let size_mib = body.size_mib.unwrap_or(self.size_mib);
+        let replicas = body.replicas.unwrap_or(self.replicas);
         invalid.check(!body.revert || body.image.is_some(), "revert", "needs the image to revert to");
         let reverts = self.reverts + u64::from(body.revert && image == self.image);
         let share = self.share.or(body.share.then(Share::default));
@@ -148,7 +148,8 @@ impl Served for Volume {
         if state.has_snapshot(resource.id, image.id) {
             return Ok(());
         }
-        let (name, volume) = (&image.name, &resource.name);
+        let name = &image.name;
+        let volume = &resource.name;
         let is_own = |part: &SnapshotPart| {
             let replacement = state.volume_to_revert(part.vm, &part.source);
             part.source.id == resource.id

@@ -47,7 +47,8 @@ impl Export {
         }
         let (city, node) = hosted(call, city)?;
         let source = Source { server: call.server.clone(), node, city, view: View::History { to } };
-        let (mut files, mut stored_at) = (Vec::new(), Timestamp(0));
+        let mut files = Vec::new();
+        let mut stored_at = Timestamp(0);
         let later = if call.state.level < Level::FIFTH { Vec::new() } else { source.directories().await? };
         let later = later.into_iter().map(|directory| RepositoryName::Later(directory, None));
 
@@ -127,7 +128,8 @@ impl Source {
     }
 
     async fn list(&self, repository: RepositoryName, kind: FileKind) -> Result<Vec<FileEntry>, Problem> {
-        let (mut all, mut after) = (Vec::new(), None);
+        let mut all = Vec::new();
+        let mut after = None;
         loop {
             let request = RepositoryRequest::List { repository, kind, view: self.view, after };
             let RepositoryReply::Page { files, next } = self.send(request).await? else {

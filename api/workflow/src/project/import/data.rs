@@ -63,8 +63,10 @@ impl Import<'_> {
             ..Default::default()
         };
         self.client.change_image(&made.id, &change).await?;
-        let (id, name, labels, annotations) =
-            (&source.id, &source.name, &source.labels, source.annotations.as_ref());
+        let id = &source.id;
+        let name = &source.name;
+        let labels = &source.labels;
+        let annotations = source.annotations.as_ref();
         self.finish(
             Head { collection: "images", id, name, labels, annotations, is_protected: false },
             &made.id,
@@ -141,7 +143,9 @@ impl Import<'_> {
     }
 
     pub(super) async fn database(&self, source: &Resource<v1::Database>) -> Result<()> {
-        let (client, it, name) = (self.client, &source.spec, &source.name);
+        let client = self.client;
+        let it = &source.spec;
+        let name = &source.name;
         let owner = DatabaseUser { name: name.clone(), password: new_password() };
         let request = v1::DatabaseCreate {
             engine: it.engine.clone(),
@@ -184,7 +188,8 @@ impl Import<'_> {
         }
         let made = wait::database(self.host, client, &made.id).await?;
         for schema in &it.databases {
-            let (item, login) = (Item::Dump(source, schema), DatabaseLogin::of(&made, schema, &owner));
+            let item = Item::Dump(source, schema);
+            let login = DatabaseLogin::of(&made, schema, &owner);
             let file = Dump { file: self.files.provide(item).await?, name: item.path(), ..Dump::default() };
             for setting in dump::load(&login, &file, Purpose::Restore, self.host).await?.refused_settings {
                 self.warn(format!("database {name}: {schema} lacks the setting {setting}"));
@@ -196,7 +201,8 @@ impl Import<'_> {
     /// Reports each database user whose password must be set by hand after the import. Users bound to an
     /// application are skipped, because the binding supplies a new password.
     fn note_passwords(&self, source: &Resource<v1::Database>) {
-        let (name, project) = (&source.name, &self.project.name);
+        let name = &source.name;
+        let project = &self.project.name;
         let bindings = || self.source.apps.iter().flat_map(|app| &app.spec.databases);
         for user in &source.spec.users {
             if !bindings().any(|binding| binding.database.id == source.id && binding.user == *user) {

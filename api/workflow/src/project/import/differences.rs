@@ -105,7 +105,8 @@ impl Import<'_> {
         self.compare("volume", &self.source.volumes, volume).await?;
         self.compare("share", &self.source.shares, volume).await?;
         let database = |before: &Resource<v1::Database>, now: &Resource<v1::Database>| {
-            let (before, now) = (&before.spec, &now.spec);
+            let before = &before.spec;
+            let now = &now.spec;
             vec![
                 lost_encryption(before.encryption, now.encryption),
                 changed("the number of members", before.wanted_members, now.wanted_members),
@@ -134,7 +135,8 @@ impl Import<'_> {
         };
         self.compare("floating IP", &source.floating_ips, floating).await?;
         let application = |before: &Resource<v1::App>, now: &Resource<v1::App>| {
-            let (before, now) = (&before.spec, &now.spec);
+            let before = &before.spec;
+            let now = &now.spec;
             let own = if before.default_route { own_routes(&before.routes) } else { &before.routes };
             let is_listed = before.published_release.is_some() || before.origin.is_some();
             let catalog = is_listed.then(|| "it is not published, and has no origin in a catalog".into());
@@ -144,7 +146,8 @@ impl Import<'_> {
         };
         self.compare("app", &source.apps, application).await?;
         let balancer = |before: &Resource<v1::LoadBalancer>, now: &Resource<v1::LoadBalancer>| {
-            let (before, now) = (&before.spec, &now.spec);
+            let before = &before.spec;
+            let now = &now.spec;
             let mut all = routes(own_routes(&before.routes), &now.routes, &now.router_addresses);
             all.push(before.port.zip(now.port).and_then(|(before, now)| changed("its port", before, now)));
             let addresses = before.address.as_ref().zip(now.address.as_ref());

@@ -93,7 +93,8 @@ impl Files for ProjectImport {
 }
 
 pub(crate) async fn run(request: &ProjectImport, host: &dyn Host) -> Result<Imported> {
-    let (mut differences, mut bytes) = (request.run(request, host).await?, 0);
+    let mut differences = request.run(request, host).await?;
+    let mut bytes = 0;
     differences.retain(|difference| {
         bytes += json!(difference).to_string().len() + 1;
         bytes <= RESULT_BYTES_MAX
@@ -111,7 +112,8 @@ impl ProjectImport {
 
     /// The files that the steps will read, excluding those of objects that earlier imports completed.
     pub async fn needed_items(&self, host: &dyn Host) -> Result<Vec<Item<'_>>> {
-        let (import, mut needed) = (Import::new(self, self, host).await?, Vec::new());
+        let import = Import::new(self, self, host).await?;
+        let mut needed = Vec::new();
         for item in self.description.items() {
             let is_needed = match item {
                 Item::Image(_) => true,
@@ -166,8 +168,10 @@ struct Head<'a> {
 
 impl<'a, T: ResourceKind> From<&'a Resource<T>> for Head<'a> {
     fn from(resource: &'a Resource<T>) -> Self {
-        let (id, name, labels, annotations) =
-            (&resource.id, &resource.name, &resource.labels, resource.annotations.as_ref());
+        let id = &resource.id;
+        let name = &resource.name;
+        let labels = &resource.labels;
+        let annotations = resource.annotations.as_ref();
         Self { collection: T::PATH, id, name, labels, annotations, is_protected: resource.protected }
     }
 }
@@ -191,7 +195,9 @@ fn within(kind: &str, name: &str) -> impl FnOnce(Error) -> Error {
 
 impl<'a> Import<'a> {
     async fn new(request: &'a ProjectImport, files: &'a dyn Files, host: &'a dyn Host) -> Result<Self> {
-        let (client, source, mark) = (host.client().await?, &request.description, request.mark.as_str());
+        let client = host.client().await?;
+        let source = &request.description;
+        let mark = request.mark.as_str();
         let project = client.get_project(&request.project).await?;
         Ok(Self { request, files, host, client, source, project, mark, notes: Mutex::default() })
     }
@@ -379,7 +385,8 @@ impl<'a> Import<'a> {
 
     /// Sets the attributes common to all kinds on the object `id`, and marks it as complete.
     async fn finish(&self, source: Head<'_>, id: &str) -> Result<()> {
-        let (client, kind) = (self.client, source.collection.trim_end_matches('s').replace('-', "_"));
+        let client = self.client;
+        let kind = source.collection.trim_end_matches('s').replace('-', "_");
         if let Some(class) = self.source.data_classes.get(source.id) {
             let set = v1::DataClassSet { kind: kind.clone(), name: id.into(), class: Some(class.clone()) };
             let what = format!("the data class of {kind} {}", source.name);

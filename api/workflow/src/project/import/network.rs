@@ -70,7 +70,8 @@ impl Import<'_> {
     /// Imports a group's rules. A rule can name any group, so all groups are created first.
     pub(super) async fn rules(&self, source: &Resource<v1::SecurityGroup>) -> Result<()> {
         let Progress::Incomplete(made) = self.progress_of(source).await? else { return Ok(()) };
-        let (wanted, present) = (without_ids(&source.spec.all_rules), without_ids(&made.spec.all_rules));
+        let wanted = without_ids(&source.spec.all_rules);
+        let present = without_ids(&made.spec.all_rules);
         let change = v1::SecurityGroupChange {
             add_rules: wanted.iter().filter(|rule| !present.contains(rule)).cloned().collect(),
             remove_rules: present.iter().filter(|rule| !wanted.contains(rule)).cloned().collect(),
@@ -83,7 +84,8 @@ impl Import<'_> {
     }
 
     async fn router(&self, source: &Resource<v1::Router>) -> Result<()> {
-        let (all, router) = (self.source, &source.spec);
+        let all = self.source;
+        let router = &source.spec;
         let is_connected =
             |subnet: &&Resource<v1::Subnet>| router.subnets.iter().any(|connected| connected.id == subnet.id);
         let is_whole = |network: &&v1::Reference| {

@@ -51,7 +51,8 @@ impl Import<'_> {
         let there = found(self.client.get_keypair(&source.name, Some(&self.project.id)).await)?;
         let made = match self.progress(there, |there| &there.labels) {
             Progress::Missing => {
-                let (name, public_key) = (source.name.clone(), source.public_key.clone());
+                let name = source.name.clone();
+                let public_key = source.public_key.clone();
                 self.client
                     .create_keypair(&v1::KeypairCreate {
                         id: None,
@@ -64,8 +65,10 @@ impl Import<'_> {
             Progress::Incomplete(it) => it,
             Progress::Complete => return Ok(()),
         };
-        let (id, name, labels, annotations) =
-            (&source.id, &source.name, &source.labels, source.annotations.as_ref());
+        let id = &source.id;
+        let name = &source.name;
+        let labels = &source.labels;
+        let annotations = source.annotations.as_ref();
         self.finish(
             Head { collection: "keypairs", id, name, labels, annotations, is_protected: false },
             &made.id,
@@ -101,7 +104,9 @@ impl Import<'_> {
             Progress::Incomplete(it) => it,
             Progress::Complete => return Ok(()),
         };
-        let (id, labels, annotations) = (&source.id, &source.labels, source.annotations.as_ref());
+        let id = &source.id;
+        let labels = &source.labels;
+        let annotations = source.annotations.as_ref();
         self.finish(
             Head { collection: "vms", id, name, labels, annotations, is_protected: source.protected },
             &made.id,
@@ -138,8 +143,8 @@ impl Import<'_> {
     /// Builds the request for a VM. Omits the user data, because cloud-init may take the VM for a new
     /// instance, and run it again on a disk that already has data.
     async fn vm_request(&self, source: &v1::Vm, disks: &[&Resource<v1::Volume>]) -> Result<v1::VmCreate> {
-        let (it, size) =
-            (&source.hardware, |resources: &v1::Resources| (resources.vcpus, resources.memory_mib));
+        let it = &source.hardware;
+        let size = |resources: &v1::Resources| (resources.vcpus, resources.memory_mib);
         let cd = it.cdrom.as_ref().and_then(|cd| self.source.images.iter().find(|image| image.id == cd.id));
         let hardware = v1::HardwareChange {
             firmware: Some(it.firmware),
@@ -190,7 +195,9 @@ impl Import<'_> {
     }
 
     async fn application(&self, source: &Resource<v1::App>) -> Result<()> {
-        let (client, it, name) = (self.client, &source.spec, &source.name);
+        let client = self.client;
+        let it = &source.spec;
+        let name = &source.name;
         if self.lacks_data(it) {
             self.note(format!("app {name} is not imported: one of its databases or shares is missing"));
             return Ok(());
@@ -198,8 +205,8 @@ impl Import<'_> {
         let made = match self.progress_of(source).await? {
             Progress::Missing => {
                 self.host.say(format!("Creating app {name}."));
-                let (network, settings) =
-                    (self.network_of(it.network.as_ref()), self.app_settings(source).await?);
+                let network = self.network_of(it.network.as_ref());
+                let settings = self.app_settings(source).await?;
                 self.create(source, &v1::AppCreate { network, settings, ..Default::default() }).await?
             }
             Progress::Incomplete(made) if made.spec.phase == v1::AppPhase::Failed => {
@@ -228,10 +235,12 @@ impl Import<'_> {
 
     /// Builds an application's settings, and creates a user for it in each of its databases.
     async fn app_settings(&self, source: &Resource<v1::App>) -> Result<v1::AppChange> {
-        let (client, it) = (self.client, &source.spec);
+        let client = self.client;
+        let it = &source.spec;
         let item = if it.program.needs_build { Item::Built(source) } else { Item::Package(source) };
         let package = self.files.provide(item).await?;
-        let (owner, mut binds) = (Owner::new(&source.name, None, self.project_id(), &it.program), Vec::new());
+        let owner = Owner::new(&source.name, None, self.project_id(), &it.program);
+        let mut binds = Vec::new();
         for bound in &it.databases {
             let database =
                 client.get_resource::<v1::Database>(&bound.database.name, Some(&self.project.id)).await?;
@@ -296,7 +305,8 @@ impl Import<'_> {
 
     /// Imports a floating IP. It gets a new address, because the old one belongs to the exporting city.
     async fn floating_ip(&self, source: &Resource<v1::FloatingIp>) -> Result<()> {
-        let (it, client) = (&source.spec, self.client);
+        let it = &source.spec;
+        let client = self.client;
         let external =
             found(client.get_resource::<v1::ExternalNetwork>(&it.external_network.name, None).await)?;
         let port = it.port.as_ref().map(|port| port.name.clone());

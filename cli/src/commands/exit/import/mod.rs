@@ -72,7 +72,8 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     let authority = args.ca.as_ref().map(|path| files::text(path, CERTIFICATE_BYTES_MAX)).transpose()?;
     let export = Verified::read(&args.dir, authority.as_deref(), &args.without, app.out);
     let export = export.map_err(|error| error.because("nothing was created"))?;
-    let (said, description) = (&export.statement, &export.description);
+    let said = &export.statement;
+    let description = &export.description;
     app.out.talk(format!(
         "The export is intact: project {} of the city {} ({}), by {} on {}.",
         description.project.name, said.city.name, said.country, said.exported_by, said.answered_at

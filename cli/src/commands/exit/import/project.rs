@@ -24,7 +24,8 @@ fn rules_request(rules: &v1::DataRules) -> v1::DataRulesSet {
 /// Creates the project with the exported quota and policy.
 async fn create(args: &Args, export: &Verified, name: &str, app: &App) -> Result<v1::Project> {
     let source = &export.description;
-    let (client, quota) = (app.client().await?, &source.project.quota);
+    let client = app.client().await?;
+    let quota = &source.project.quota;
     let department = match &args.department {
         Some(given) => Some(given.clone()),
         None => found(client.get_department(&source.project.department.name).await)?
@@ -77,7 +78,9 @@ impl<'a> Import<'a> {
         report: &mut Report,
         app: &'a App,
     ) -> Result<Self> {
-        let (client, source, name) = (app.client().await?, &export.description, report.project.as_str());
+        let client = app.client().await?;
+        let source = &export.description;
+        let name = report.project.as_str();
         for application in source.apps.iter().filter(|app| app.spec.program.root.is_some()) {
             let checked = check_runtime(&application.spec.program, &client.app_settings().await?);
             checked.map_err(|error| CliError::not_found(error.what).remedy(error.remedy))?;
@@ -117,7 +120,8 @@ impl<'a> Import<'a> {
     /// Checks the residency policy, so that data does not lose its protection unnoticed.
     async fn check_policy(&self, country: &str, differences: &mut Vec<String>) -> Result<()> {
         let here = rules_request(&self.client.get_data_rules(&self.project.id).await?.rules);
-        let (name, there) = (&self.project.name, rules_request(&self.source.data_rules));
+        let name = &self.project.name;
+        let there = rules_request(&self.source.data_rules);
         let classes = there.classes.iter().filter(|class| !here.classes.contains(class));
         let lacking = classes.chain(there.policy.iter().filter(|clause| !here.policy.contains(clause)));
         let lacking = lacking.map(String::as_str).collect::<Vec<_>>().join(" and ");
@@ -151,7 +155,9 @@ impl<'a> Import<'a> {
     }
 
     async fn check_names(&self) -> Result<()> {
-        let (source, client, project) = (self.source, self.client, &self.project.id);
+        let source = self.source;
+        let client = self.client;
+        let project = &self.project.id;
         let mut taken = [
             self.taken(&source.networks).await?,
             self.taken(&source.subnets).await?,

@@ -73,7 +73,9 @@ impl Import<'_> {
     async fn upload_package(&self, item: Item<'_>, name: String) -> Result<String> {
         let about = v1::PackageUpload { name, project: Some(self.project.id.clone()), runtime: false };
         let bar = checksums::progress(self.app.out, self.export.size_bytes(item));
-        let (id, file, moved) = (Client::new_image_id(), self.export.file(item)?, bar.clone());
+        let id = Client::new_image_id();
+        let file = self.export.file(item)?;
+        let moved = bar.clone();
         let package =
             self.client.upload_package(id, &about, &file, move |sent, _| moved.set_position(sent)).await;
         bar.finish_and_clear();
@@ -82,7 +84,8 @@ impl Import<'_> {
 
     /// Waits for an import operation that an interrupted `scpctl project import` left running on the servers.
     pub(super) async fn join_running(&self) -> Result<()> {
-        let (project, phase) = (Some(self.project.id.clone()), Some("running".into()));
+        let project = Some(self.project.id.clone());
+        let phase = Some("running".into());
         let query = v1::ListQuery { project, phase, ..Default::default() };
         let running = collect(query, |query| self.client.list_operations(query)).await?;
         if let Some(earlier) = running.into_iter().find(|it| it.kind == "project_import") {
@@ -98,7 +101,8 @@ impl Import<'_> {
             self.app.out.talk(format!("This runs on this machine, and ends with scpctl: {why}."));
             Ok(None)
         };
-        let (mut request, items) = (plan.clone(), plan.needed_items(self.app).await?);
+        let mut request = plan.clone();
+        let items = plan.needed_items(self.app).await?;
         let (disks, mut others): (Vec<_>, Vec<_>) =
             items.into_iter().partition(|item| matches!(item, Item::Image(_) | Item::Volume(_)));
         if others.len() > FILES_MAX || json!(plan).to_string().len() > REQUEST_BYTES_MAX {

@@ -84,7 +84,8 @@ fn survey(args: &Args, members: &[Member], app: &App) -> Result<Survey> {
         return Err(CliError::usage("a folder of packages takes no dump")
             .remedy("put each dump beside its package, as NAME.sql or NAME.sql.gz"));
     }
-    let (mut applications, mut skipped) = (Vec::<Analysis>::new(), Vec::new());
+    let mut applications = Vec::<Analysis>::new();
+    let mut skipped = Vec::new();
     for member in members.iter().filter(|member| Some(&member.package) != args.write.as_ref()) {
         let file = member.package.file_name().unwrap_or_default();
         app.out.detail(format!("Analysing {}.", member.package.display()));
@@ -188,7 +189,8 @@ fn write_plan(
     fs::create_dir_all(directory).map_err(|error| CliError::file(directory, &error))?;
     // Create the files as private, because they may hold the package's secrets.
     let create = |name: &str, fill: &mut dyn FnMut(&mut File) -> io::Result<()>| {
-        let (path, mode) = (directory.join(name), if name == "deploy.sh" { 0o700 } else { 0o600 });
+        let path = directory.join(name);
+        let mode = if name == "deploy.sh" { 0o700 } else { 0o600 };
         let file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&path);
         file.and_then(|mut file| fill(&mut file)).map_err(|error| CliError::file(&path, &error))
     };

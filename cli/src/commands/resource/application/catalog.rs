@@ -60,8 +60,10 @@ pub struct Install {
 }
 
 pub async fn publish(args: &Publish, app: &App) -> Result<()> {
-    let (client, source) = (app.client().await?, find(&args.name, app).await?);
-    let (release, it) = (settled_release(&source)?, &source.spec);
+    let client = app.client().await?;
+    let source = find(&args.name, app).await?;
+    let release = settled_release(&source)?;
+    let it = &source.spec;
     let query = v1::AppPackageQuery { release: Some(release), ..Default::default() };
     let stored = save(client.app_package(&source.id, &query), push::temporary_file()?).await?;
     let mut package = Package::open(stored.path())?;
@@ -217,7 +219,8 @@ pub async fn list(app: &App) -> Result<()> {
 /// city's catalog entry, and only after the application's databases and shares were created.
 fn check_digest(package: &Path, digest: &str) -> Result<()> {
     let unreadable = |error: io::Error| CliError::file(package, &error);
-    let (mut file, mut hash) = (BufReader::new(File::open(package).map_err(unreadable)?), Sha256::new());
+    let mut file = BufReader::new(File::open(package).map_err(unreadable)?);
+    let mut hash = Sha256::new();
     while let block @ [_, ..] = file.fill_buf().map_err(unreadable)? {
         let length = block.len();
         hash.update(block);

@@ -154,7 +154,8 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         }
         Command::Rollback { name, release, with_data: true, yes, no_wait, .. } => {
             terminal::confirm(&format!("Return {name} to its data from before the push?"), *yes)?;
-            let (id, revert) = (find(name, app).await?.id, v1::AppRevert { release: *release });
+            let id = find(name, app).await?.id;
+            let revert = v1::AppRevert { release: *release };
             let started = app.client().await?.revert_app(&id, &revert).await?;
             if *no_wait {
                 return app.out.data(&started, operation::show);
@@ -174,7 +175,8 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         Command::Stop(Named { name }) => (name, AppChange { running: Some(false), ..none }),
         Command::Start(Named { name }) => (name, AppChange { running: Some(true), ..none }),
         Command::Bind { name, database, options, staff } => {
-            let (found, binding) = (find(name, app).await?, options.clone());
+            let found = find(name, app).await?;
+            let binding = options.clone();
             let options = DatabaseOptions::default();
             let wanted = services::database(database.clone(), None, binding, options);
             let bind = vec![bind(&owner(&found), &wanted, app).await?.bind];
@@ -195,8 +197,10 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             (name, AppChange { mounts: Some(mounts), ..none })
         }
         Command::Set { name, allow_http, default_route, security_group, staff } => {
-            let (allow_http, default_route) = (*allow_http, *default_route);
-            let (security_groups, staff_only) = (security_group.clone(), staff.change());
+            let allow_http = *allow_http;
+            let default_route = *default_route;
+            let security_groups = security_group.clone();
+            let staff_only = staff.change();
             (name, AppChange { allow_http, default_route, security_groups, staff_only, ..none })
         }
     };
@@ -236,7 +240,8 @@ fn directory(path: &str) -> &str {
 
 /// Returns all mounts of the application, including the new one.
 async fn mounted(args: &Mount, app: &App) -> Result<Vec<AppMount>> {
-    let (found, path) = (find(&args.name, app).await?, directory(&args.path).to_owned());
+    let found = find(&args.name, app).await?;
+    let path = directory(&args.path).to_owned();
     let mut mounts = found.spec.mounts.clone();
     mounts.retain(|mount| mount.path != path);
     match args.share.clone() {

@@ -51,7 +51,8 @@ pub async fn run(collection: &'static str, args: &Args, source: Option<String>, 
         warn_of_missing(&log, app);
         return app.out.data(&log, |log| log.lines.iter().map(|line| full(line) + "\n").collect());
     }
-    let (mut tail, mut is_first) = (Tail::new(collection, &args.name, query), true);
+    let mut tail = Tail::new(collection, &args.name, query);
+    let mut is_first = true;
     loop {
         match tail.next(app).await {
             Ok(lines) => lines.iter().try_for_each(|line| app.out.line(line, full))?,

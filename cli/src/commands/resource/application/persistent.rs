@@ -114,7 +114,8 @@ pub async fn changes(found: &Application, app: &App) -> Result<Vec<FileChange>> 
         ))
         .remedy(format!("to keep all that it writes: scpctl app mode {} persistent", found.name)));
     }
-    let (mut json, script) = (Vec::new(), format!("cat {CHANGES_FILE}"));
+    let mut json = Vec::new();
+    let script = format!("cat {CHANGES_FILE}");
     Pipe::open(app, app.client().await?, &found.id, &script).await?.receive(&mut json).await?;
     serde_json::from_slice(&json)
         .map_err(|error| CliError::failed(format!("the list of changes is damaged: {error}")))
@@ -132,7 +133,8 @@ pub async fn check_nothing_is_hidden(found: &Application, path: &str, app: &App)
                 || change.path.ends_with('/') && Path::new(path).starts_with(written))
     };
     let Some(written) = changes(found, app).await?.into_iter().find(overlaps) else { return Ok(()) };
-    let (name, quoted) = (&found.name, quoted(path));
+    let name = &found.name;
+    let quoted = quoted(path);
     Err(CliError::usage(format!("the share would hide files that {name} has written: {}", written.path)).remedy(format!(
         "mount it at another path and move them there with scpctl app run {name}, or copy them out first: \
          scpctl app files get {name} {quoted}"
@@ -157,7 +159,8 @@ async fn get(found: &Application, path: &Path, local: Option<&Path>, app: &App) 
             CliError::usage(format!("{} exists", files::shown(local))).remedy("add a path that does not")
         );
     }
-    let (mut archive, member) = (temporary_file()?, quoted(&format!("./{name}")));
+    let mut archive = temporary_file()?;
+    let member = quoted(&format!("./{name}"));
     // Pipe tar's output, because tar refuses to write to a terminal. The script must detect tar's failure
     // without `pipefail`, which some shells lack.
     let script =
@@ -185,7 +188,8 @@ enum Existing {
 }
 
 async fn put(found: &Application, local: &Path, path: &Path, existing: Existing, app: &App) -> Result<()> {
-    let ((dir, name), archive) = (split(path)?, temporary_file()?);
+    let (dir, name) = split(path)?;
+    let archive = temporary_file()?;
     let pack = || {
         let mut builder = tar::Builder::new(archive.as_file());
         builder.follow_symlinks(false);
@@ -229,7 +233,8 @@ async fn put(found: &Application, local: &Path, path: &Path, existing: Existing,
 
 async fn convert(args: &ModeArgs, app: &App) -> Result<()> {
     let found = find(&args.name, app).await?;
-    let (name, it) = (&found.name, &found.spec);
+    let name = &found.name;
+    let it = &found.spec;
     let share = match (args.mode, &it.persistent_share) {
         (Mode::Persistent, Some(_)) | (Mode::Disposable, None) => return app.out.data(&found, show),
         (Mode::Persistent, None) => {

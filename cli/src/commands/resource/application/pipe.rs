@@ -105,7 +105,9 @@ impl<'a> Pipe<'a> {
             self.pending.extend_from_slice(&bytes);
             self.pending.drain(..self.pending.len().saturating_sub(OUTPUT_BYTES_KEPT));
         }
-        let (client, owner, number) = (self.client, self.owner, self.number);
+        let client = self.client;
+        let owner = self.owner;
+        let number = self.number;
         let result =
             || async move { Ok(ended(client, owner, number).await?.ok_or("its task is ending".to_owned())) };
         let task = wait::until(self.app, "the application", "scpctl status", result).await?;

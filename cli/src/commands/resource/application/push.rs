@@ -231,7 +231,8 @@ impl Args {
         let wanted = owner.databases(&stated).into_iter().enumerate().map(|(at, wanted)| {
             let is_first = at == 0;
             let flags = if is_first { self.binding.clone() } else { BindOptions::default() };
-            let (any_login, scheme) = (flags.any_login.or(wanted.any_login), flags.scheme.or(wanted.scheme));
+            let any_login = flags.any_login.or(wanted.any_login);
+            let scheme = flags.scheme.or(wanted.scheme);
             let stated = self.database.db_setting.iter().filter(|_| is_first).cloned();
             let db_setting = wanted.settings.into_iter().chain(stated).collect();
             let binding = BindOptions {
@@ -291,7 +292,8 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         return Err(CliError::failed(NEEDS_PERSISTENCE).remedy("see the servers: scpctl status"));
     }
     let plan = settle_files(plan, &owner, before, app);
-    let (shares, share_size_mib) = (plan.shares(&owner, before), plan.share_size_mib());
+    let shares = plan.shares(&owner, before);
+    let share_size_mib = plan.share_size_mib();
     let package = pack(prepared).await?;
     let change = AppChange {
         conflicts: args.merge.conflicts.clone(),
@@ -368,9 +370,11 @@ async fn submit_once(push: AppPush, package: &Path, app: &App) -> Result<Applica
 
 /// Prints the application's settings and where they came from.
 fn describe(plan: &Plan, prepared: &Prepared, name: &str, app: &App) {
-    let (program, package) = (&plan.program, &prepared.package);
+    let program = &plan.program;
+    let package = &prepared.package;
     let runtime = program.root.as_ref().unwrap_or(&program.runtime);
-    let (files, size) = (count(package.file_count(), "file"), bytes(package.size_bytes()));
+    let files = count(package.file_count(), "file");
+    let size = bytes(package.size_bytes());
     app.out.talk(format!("Pushing {name}: {runtime}, {files}, {size}."));
     prepared.sources.iter().for_each(|file| app.out.talk(format!("  settings from {file}")));
     let is_about_instances = |topic| matches!(topic, Topic::Shared | Topic::DisposableWarning);
@@ -412,7 +416,8 @@ pub async fn upload(file: &Path, about: &v1::PackageUpload, app: &App) -> Result
     let length = file.metadata().map_err(|error| CliError::file(file, &error))?.len();
     let bar =
         if app.out.animated() && length >= BAR_FROM_BYTES { bar(length) } else { ProgressBar::hidden() };
-    let (client, moved) = (app.client().await?, bar.clone());
+    let client = app.client().await?;
+    let moved = bar.clone();
     let progress = move |sent, _| moved.set_position(sent);
     let package = client.upload_package(Client::new_image_id(), about, file, progress).await;
     bar.finish_and_clear();
@@ -422,7 +427,8 @@ pub async fn upload(file: &Path, about: &v1::PackageUpload, app: &App) -> Result
 }
 
 pub async fn report(pushed: &Application, app: &App) -> Result<()> {
-    let (name, it) = (&pushed.name, &pushed.spec);
+    let name = &pushed.name;
+    let it = &pushed.spec;
     it.warnings.iter().for_each(|warning| app.out.talk(format!("warning: {warning}")));
     app.out.talk(match (it.next_release, it.release) {
         (Some(next), _) => format!("Release {next} is being rolled out. See how far: scpctl app show {name}"),

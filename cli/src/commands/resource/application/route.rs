@@ -47,7 +47,8 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             let files = files.read()?;
             (change.add_routes, change.allow_http) = (vec![route.clone()], allow_http.then_some(true));
             let found = change::apply(name, &change, false, app).await?;
-            let (host, addresses) = (certificate::host(route), found.spec.router_addresses.join(" or "));
+            let host = certificate::host(route);
+            let addresses = found.spec.router_addresses.join(" or ");
             app.out.talk(format!("{host} must resolve to {addresses}."));
             let set = certificate::provide(&host, found.project.as_ref(), files, app).await?;
             if app.global.wait

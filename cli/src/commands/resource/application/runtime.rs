@@ -231,7 +231,8 @@ fn wait_while_working(child: Child) -> std::io::Result<ExitStatus> {
 
 /// Returns the city's outbound proxy, if it applies to the URL's host. Only the root user on a server can read this setting.
 async fn city_proxy(url: &str, app: &App) -> Option<OutboundProxy> {
-    let (url, proxy) = (Url::parse(url).ok()?, app.local().ok()?.outbound_proxy().await?);
+    let url = Url::parse(url).ok()?;
+    let proxy = app.local().ok()?.outbound_proxy().await?;
     proxy.serves(url.host_str()?).then_some(proxy)
 }
 
@@ -244,7 +245,8 @@ fn proxy_variables(proxy: &OutboundProxy) -> Vec<(&'static str, String)> {
 }
 
 async fn pull_image(image: &str, output: &Path, app: &App) -> Result<()> {
-    let (archive, trusted) = (push::temporary_file()?, push::temporary_file()?);
+    let archive = push::temporary_file()?;
+    let trusted = push::temporary_file()?;
     let mut skopeo = Command::new("skopeo");
     let registry = image.split(['/', ':']).next().unwrap_or_default();
     if let Some(proxy) = city_proxy(&format!("https://{registry}"), app).await {
@@ -289,7 +291,8 @@ async fn build_root(name: &Name, options: &BuildOptions, file: &Path, app: &App)
             )));
     };
     app.out.talk(format!("Building {name}, which takes some minutes."));
-    let (file, BuildOptions { mirror, package }) = (file.to_owned(), options.clone());
+    let file = file.to_owned();
+    let BuildOptions { mirror, package } = options.clone();
     let proxy = city_proxy(mirror.as_deref().unwrap_or("http://debian.org"), app).await;
     let environment = proxy.as_ref().map(proxy_variables).unwrap_or_default();
     let build = move || {

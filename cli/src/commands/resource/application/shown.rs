@@ -67,7 +67,9 @@ impl Shown for v1::App {
 
     fn details(&self) -> Vec<(&'static str, String)> {
         let [phase, healthy, url] = self.columns();
-        let (min, max, program) = (self.min_instances, self.max_instances, &self.program);
+        let min = self.min_instances;
+        let max = self.max_instances;
+        let program = &self.program;
         let range = if min == max { String::new() } else { format!(" ({min} to {max}, by load)") };
         let mount = |mount: &v1::AppMount| format!("{} on share {}", mount.path, mount.share);
         let job = |(name, job): (&String, &v1::CronJob)| format!("{name}: {} {}", job.schedule, job.command);

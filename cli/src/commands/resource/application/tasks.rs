@@ -115,7 +115,8 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
 
 fn rows(tasks: &[AppTask]) -> String {
     let row = |task: &AppTask| {
-        let (cron, why) = (task.cron.clone().unwrap_or_default(), task.message.clone().unwrap_or_default());
+        let cron = task.cron.clone().unwrap_or_default();
+        let why = task.message.clone().unwrap_or_default();
         [
             task.number.to_string(),
             task.phase.clone(),
@@ -171,13 +172,15 @@ fn with_terminal(script: &str) -> String {
 
 async fn run_task(args: &Run, app: &App) -> Result<()> {
     let client = app.client().await?.clone().with_consistency(v1::Consistency::Linearizable);
-    let (owner, terminal) = (find(&args.name, app).await?, args.tty || args.command.is_empty());
+    let owner = find(&args.name, app).await?;
+    let terminal = args.tty || args.command.is_empty();
     let command = if terminal { with_terminal(&script(&args.command)) } else { script(&args.command) };
     let mut signals = Signals::new()?;
     let task = client
         .run_task(&owner.id, None, &AppTaskCreate { command, terminal, service: args.service.clone() })
         .await?;
-    let (name, number) = (&owner.name, task.number);
+    let name = &owner.name;
+    let number = task.number;
     if args.detach {
         app.out.talk(format!("Its output: scpctl app logs {name} --source task.{number}"));
         return app.out.data(&task, |task| rows(std::slice::from_ref(task)));
@@ -319,7 +322,8 @@ impl Running<'_> {
                 return Ok(Some(ended));
             }
         };
-        let (is_typed, mut stdin) = (std::io::stdin().is_terminal(), tokio::io::stdin());
+        let is_typed = std::io::stdin().is_terminal();
+        let mut stdin = tokio::io::stdin();
         match console::attached(terminal.input, terminal.output, &mut stdin, is_typed, self.app.out).await? {
             Ended::ByPerson => Ok(None),
             Ended::ByGuest => match self.until(REPORTED_WITHIN, |_| false).await? {

@@ -107,7 +107,8 @@ impl Changed {
         let mut change = DatabaseChange::default();
         let name = match self {
             Self::Public { name, allow, external_network, require_tls } => {
-                let (external_network, allow) = (external_network.clone(), allow.clone());
+                let external_network = external_network.clone();
+                let allow = allow.clone();
                 change.public = Some(DatabasePublic { external_network, allow, requires_tls: *require_tls });
                 name
             }

@@ -89,7 +89,8 @@ async fn with_password(name: &str, request: DatabaseLogin, app: &App) -> Result<
 
 pub async fn import(args: &Import, app: &App) -> Result<()> {
     let into = DatabaseLogin { database: args.database.clone(), ..DatabaseLogin::default() };
-    let ((into, login), (dump, _spooled)) = (with_password(&args.name, into, app).await?, open(&args.file)?);
+    let (into, login) = with_password(&args.name, into, app).await?;
+    let (dump, _spooled) = open(&args.file)?;
     let dump = Dump { only: args.only.clone(), edited: args.edited, replace_data: args.replace_data, ..dump };
     // Fail if another operation is running on this database, even if this import will run locally. A dry run
     // with an empty password detects that, because the server checks for conflicts before the password.

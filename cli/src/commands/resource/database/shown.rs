@@ -166,7 +166,8 @@ struct Busy {
 }
 
 pub(super) async fn show_busy(name: &str, app: &App) -> Result<()> {
-    let (client, project) = (app.client().await?, app.within(name));
+    let client = app.client().await?;
+    let project = app.within(name);
     let database = client.get_resource::<Database>(name, project.as_deref()).await?;
     // The database is shown even if its activity cannot be read.
     let query = OneQuery::default();

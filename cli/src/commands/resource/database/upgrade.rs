@@ -33,13 +33,15 @@ pub struct Args {
 }
 
 pub async fn run(args: &Args, app: &App) -> Result<()> {
-    let (client, database) = (app.client().await?, find(&args.name, app).await?);
+    let client = app.client().await?;
+    let database = find(&args.name, app).await?;
     if args.revert && !args.yes {
         return Err(unconfirmed(&database));
     }
     let name = &database.name;
     if args.cancel {
-        let (project, phase) = (database.project.map(|project| project.id), Some("running".into()));
+        let project = database.project.map(|project| project.id);
+        let phase = Some("running".into());
         let query = v1::ListQuery { name: Some(name.clone()), project, phase, ..Default::default() };
         let running = client
             .list_operations(query)
@@ -64,7 +66,8 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
 }
 
 fn unconfirmed(database: &Resource<Database>) -> CliError {
-    let (name, last) = (&database.name, database.spec.former_versions.last());
+    let name = &database.name;
+    let last = database.spec.former_versions.last();
     let Some(last) = last else { return CliError::usage(format!("{name} has no upgrade to revert")) };
     CliError::usage(format!("a revert discards everything that was written to {name} after {}", last.until))
         .because(format!(

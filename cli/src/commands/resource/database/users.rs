@@ -55,8 +55,8 @@ pub async fn run(command: &UserCommand, app: &App) -> Result<()> {
     | UserCommand::Password { name, user }
     | UserCommand::Rotate { name, user, .. }
     | UserCommand::Remove { name, user }) = command;
-    let (new, mut order) =
-        (DatabaseUser { name: user.clone(), password: new_password() }, DatabaseChange::default());
+    let new = DatabaseUser { name: user.clone(), password: new_password() };
+    let mut order = DatabaseChange::default();
     let finish =
         format!("When all applications have the new password: scpctl db user rotate {name} {user} --finish");
     match command {

@@ -135,7 +135,8 @@ impl RepositoryFile {
     }
 
     pub fn path_in_repository(&self) -> String {
-        let (kind, name) = (self.kind.path(), self.name);
+        let kind = self.kind.path();
+        let name = self.name;
         match self.kind {
             FileKind::Config => kind.into(),
             FileKind::Pack => format!("{kind}/{:02x}/{name}", name.0[0]),

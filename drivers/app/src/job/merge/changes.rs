@@ -27,8 +27,10 @@ const ADDED_LINES_MAX: usize = 100;
 const GROUP_DEPTH: usize = 3;
 
 pub(super) fn list(tree: &Path) -> io::Result<Vec<FileChange>> {
-    let (manifest, app) = (Manifest::read(&tree.join(MANIFEST))?, tree.join(APP));
-    let (mut changes, mut present) = (Vec::new(), std::collections::BTreeSet::from([PathBuf::new()]));
+    let manifest = Manifest::read(&tree.join(MANIFEST))?;
+    let app = tree.join(APP);
+    let mut changes = Vec::new();
+    let mut present = std::collections::BTreeSet::from([PathBuf::new()]);
     for path in manifest.versions.keys().filter(|it| it.0.iter().all(|name| name != PYTHON_CACHE)) {
         if !path.0.parent().is_some_and(|dir| present.contains(dir)) {
             continue;
@@ -66,7 +68,8 @@ pub(super) fn written_to_root(
     omitted: &[PathBuf],
 ) -> io::Result<Vec<FileChange>> {
     let upper = tree.join(ROOTS).join(id).join(UPPER);
-    let (mut groups, mut pending) = (BTreeMap::<String, (u64, u64)>::new(), vec![PathBuf::new()]);
+    let mut groups = BTreeMap::<String, (u64, u64)>::new();
+    let mut pending = vec![PathBuf::new()];
     while let Some(path) = pending.pop() {
         if omitted.contains(&shown.join(&path))
             || PLATFORM_FILES.map(Path::new).contains(&&*path)
@@ -123,7 +126,9 @@ fn names(dir: &Path) -> io::Result<Vec<std::ffi::OsString>> {
 
 fn describe(file: &Path, shown: &Path, change: ChangeKind) -> io::Result<FileChange> {
     let slash = if fs::symlink_metadata(file).is_ok_and(|metadata| metadata.is_dir()) { "/" } else { "" };
-    let (mut files, mut size_bytes, mut pending) = (0, 0, vec![file.to_owned()]);
+    let mut files = 0;
+    let mut size_bytes = 0;
+    let mut pending = vec![file.to_owned()];
     while let Some(path) = pending.pop() {
         match fs::symlink_metadata(&path) {
             Ok(found) if found.is_dir() => pending.extend(names(&path)?.iter().map(|name| path.join(name))),

@@ -85,7 +85,8 @@ impl Entry {
 pub(super) type Files = BTreeMap<StoredPath, Entry>;
 
 pub(super) fn list(root: &Path) -> io::Result<Files> {
-    let (mut files, mut pending) = (Files::new(), vec![PathBuf::new()]);
+    let mut files = Files::new();
+    let mut pending = vec![PathBuf::new()];
     while let Some(dir) = pending.pop() {
         for child in fs::read_dir(root.join(&dir)).context(dir.display())? {
             let path = dir.join(child?.file_name());
@@ -147,7 +148,8 @@ impl Manifest {
     /// Starts a merge. From now on each path may have the old or the new version.
     pub(super) fn start_merge(&mut self, code: &str, package: &Files) {
         if let Some(merged) = self.code.take().filter(|_| self.previous.as_deref() != Some(code)) {
-            (self.previous, self.resolved) = (Some(merged), BTreeMap::new());
+            self.previous = Some(merged);
+            self.resolved = BTreeMap::new();
         }
         for path in package.keys() {
             self.versions.entry(path.clone()).or_insert_with(|| vec![Entry::Absent]);

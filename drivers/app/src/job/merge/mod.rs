@@ -126,7 +126,8 @@ impl MergeJob {
             None,
             CapabilitySets { effective: kept, permitted: kept, inheritable: CapabilitySet::empty() },
         )?;
-        let (tree, package) = (Path::new("/tree"), Path::new("/package"));
+        let tree = Path::new("/tree");
+        let package = Path::new("/package");
         Ok(match &self.operation {
             Operation::Stage(release) => serde_json::to_string(&Merge { tree, package, release }.stage()?),
             Operation::Merge(release) => serde_json::to_string(&Merge { tree, package, release }.merge()?),
@@ -181,7 +182,8 @@ impl Merge<'_> {
     }
 
     fn merge(&self) -> io::Result<Report> {
-        let (code, merged) = (&self.release.code, self.tree.join(MERGED));
+        let code = &self.release.code;
+        let merged = self.tree.join(MERGED);
         if self.is_merged() {
             return Ok(Report::default());
         }
@@ -221,10 +223,12 @@ impl Merge<'_> {
     }
 
     fn prepare(&self) -> io::Result<Result<Ready, Report>> {
-        let (mut manifest, staging) = (Manifest::read(&self.tree.join(MANIFEST))?, self.tree.join(STAGING));
+        let mut manifest = Manifest::read(&self.tree.join(MANIFEST))?;
+        let staging = self.tree.join(STAGING);
         let files =
             read_json(&self.staged().join(FILE_LIST))?.map_or_else(|| manifest::list(self.package), Ok)?;
-        let (app, conflicts) = (self.tree.join(APP), self.release.conflicts);
+        let app = self.tree.join(APP);
+        let conflicts = self.release.conflicts;
         let is_undo = manifest.previous.as_ref() == Some(&self.release.code);
         let planner =
             Planner { tree: self.tree, app: &app, manifest: &manifest, package: &files, conflicts, is_undo };
@@ -281,7 +285,8 @@ impl Merge<'_> {
         let mut notes = vec![format!("merging the package: {} paths change", ready.steps.len())];
         ready.manifest.start_merge(&self.release.code, &ready.files);
         for step in ready.steps.iter().filter(|step| step.is_conflict()) {
-            let (path, saved) = (step.path.0.display(), self.saved(&step.path));
+            let path = step.path.0.display();
+            let saved = self.saved(&step.path);
             let at = Path::new(HOME_DIR).join(&saved);
             let (original, note) = match step.action {
                 Action::Displace if step.found == Entry::Absent => (Original::Deleted, "is back".to_owned()),
@@ -322,7 +327,8 @@ impl Merge<'_> {
     }
 
     fn execute(&self, ready: &Ready, step: &Step) -> io::Result<()> {
-        let (at, copy) = (self.tree.join(APP).join(&step.path.0), ready.copies.get(&step.path));
+        let at = self.tree.join(APP).join(&step.path.0);
+        let copy = ready.copies.get(&step.path);
         let saved = self.tree.join(HOME).join(self.saved(&step.path));
         match (step.action, ready.manifest.resolved.get(&step.path)) {
             (Action::RemoveIfEmpty, _) => return Ok(()),

@@ -85,8 +85,10 @@ impl Planner<'_> {
         let all: BTreeSet<&StoredPath> = self.manifest.versions.keys().chain(self.package.keys()).collect();
         let changed = all.iter().filter(|path| self.is_changed(path));
         let affected: BTreeSet<&Path> = changed.flat_map(|path| path.0.ancestors()).collect();
-        let (mut steps, mut below) = (Vec::new(), None::<(PathBuf, Below)>);
-        let (mut restored, mut adopted) = (None::<&Path>, Files::new());
+        let mut steps = Vec::new();
+        let mut below = None::<(PathBuf, Below)>;
+        let mut restored = None::<&Path>;
+        let mut adopted = Files::new();
         for path in all {
             let wanted = self.wanted(path);
             match below.as_ref().filter(|(dir, _)| path.0.starts_with(dir)) {

@@ -85,7 +85,8 @@ async fn prepare(instance: &Arc<Instance>) -> io::Result<(Group<'_>, Arc<Syncer>
     let (files, syncer) = prepare_files(instance).await?;
     let syncer = syncer.ok_or_else(|| io::Error::other("services need a share on their own server"))?;
     persistent::merge(instance, &files).await?;
-    let (bundle, mut images) = (files.package.with_file_name(""), BTreeMap::new());
+    let bundle = files.package.with_file_name("");
+    let mut images = BTreeMap::new();
     if order.program.is_composed() {
         volumes::create(&instance.spec, &bundle).await?;
         relay::listen(instance, &files).context("cannot listen for the services")?;
@@ -95,7 +96,8 @@ async fn prepare(instance: &Arc<Instance>) -> io::Result<(Group<'_>, Arc<Syncer>
     }
     let mut roster = Roster::new(&order.program, Instant::now());
     roster.is_live = order.waits_for_services;
-    let (stopping_since, changed) = (Cell::new(None), Notify::new());
+    let stopping_since = Cell::new(None);
+    let changed = Notify::new();
     Ok((Group { instance, roster: RefCell::new(roster), images, stopping_since, changed }, syncer))
 }
 
@@ -135,7 +137,8 @@ impl Group<'_> {
 
     /// Keeps publishing the states of the instance and its services. Returns only when the instance has failed.
     async fn report(&self) -> InstanceRun {
-        let (paths, mut reported) = (&self.instance.paths, None);
+        let paths = &self.instance.paths;
+        let mut reported = None;
         loop {
             let run = self.roster.borrow_mut().state(Instant::now());
             if matches!(run, InstanceRun::Failed { .. }) {
@@ -174,7 +177,8 @@ impl Group<'_> {
     }
 
     async fn run_service(&self, name: &Name) {
-        let (spec, mut due) = (self.spec_of(name), Instant::now());
+        let spec = self.spec_of(name);
+        let mut due = Instant::now();
         let log = Log::new(&spec);
         while !self.is_stopping() {
             let is_started =
@@ -209,7 +213,9 @@ impl Group<'_> {
         // Run the current executable, because the file at the configured path may have been upgraded.
         let mut command = Command::new("/proc/self/exe");
         command.arg0(&spec.config.program).arg(COMMAND).arg(paths.spec()).kill_on_drop(true);
-        let (mut child, state, heartbeat) = (command.spawn()?, paths.state(), paths.heartbeat());
+        let mut child = command.spawn()?;
+        let state = paths.state();
+        let heartbeat = paths.heartbeat();
         tokio::select! {
             () = self.follow(name, &mut child, &state) => {}
             () = until_silent(&heartbeat) => {}
@@ -246,7 +252,8 @@ impl Group<'_> {
 }
 
 async fn until_silent(heartbeat: &Path) {
-    let (mut last, mut silent_s) = (None, 0);
+    let mut last = None;
+    let mut silent_s = 0;
     while silent_s < SILENT_S_MAX {
         next_second().await;
         let current = fs::metadata(heartbeat).and_then(|metadata| metadata.modified()).ok();

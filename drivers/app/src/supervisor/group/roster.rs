@@ -59,7 +59,8 @@ struct Member {
 impl Member {
     fn enter(&mut self, phase: Phase, now: Instant) {
         if self.phase != phase {
-            (self.phase, self.since) = (phase, now);
+            self.phase = phase;
+            self.since = now;
         }
     }
 
@@ -176,9 +177,11 @@ impl Roster {
         // Keep restarting during recovery: after a failover the database may come up late, and no operator is
         // there to restart the service.
         let is_recovering = self.is_live && !self.has_started;
-        let (is_proven, is_routed) = (self.is_live || self.has_started, self.routed.as_ref() == Some(name));
+        let is_proven = self.is_live || self.has_started;
+        let is_routed = self.routed.as_ref() == Some(name);
         let member = self.member(name);
-        let (is_success, policy) = (last == Some(InstanceRun::Succeeded), member.service.restart);
+        let is_success = last == Some(InstanceRun::Succeeded);
+        let policy = member.service.restart;
         member.has_run |= is_success || matches!(last, Some(InstanceRun::Failed { exit_code: Some(_), .. }));
         let (why, restarts) = match last {
             Some(InstanceRun::Succeeded) => (
@@ -215,7 +218,8 @@ impl Roster {
 
     /// Whether `service` depends on `name`, directly or through other services such as a completed migration.
     fn depends_on(&self, service: &Name, name: &Name) -> bool {
-        let (mut reached, mut pending) = (BTreeSet::new(), vec![service]);
+        let mut reached = BTreeSet::new();
+        let mut pending = vec![service];
         while let Some(next) = pending.pop() {
             let direct =
                 self.members.get(next).into_iter().flat_map(|member| member.service.depends_on.keys());

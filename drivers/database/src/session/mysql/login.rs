@@ -122,7 +122,8 @@ pub(in crate::session) async fn log_in(ends: &mut Ends, route: &Route) -> io::Re
     let greeting = Greeting::parse(&packet).inspect_err(|_| client.output.put_slice(&packet))?;
     // Give the client our own connection id, because after a move the engine's id would name another session.
     // Our ids are far above the engine's.
-    let (id, certificate) = (rand::random_range(1_u32 << 30..1 << 31), route.certificate());
+    let id = rand::random_range(1_u32 << 30..1 << 31);
+    let certificate = route.certificate();
     let alias = route.alias(id.into());
     packet[greeting.at..][..4].copy_from_slice(&id.to_le_bytes());
     set_capabilities(
@@ -150,7 +151,8 @@ pub(in crate::session) async fn log_in(ends: &mut Ends, route: &Route) -> io::Re
         return Err(io::ErrorKind::PermissionDenied.into());
     }
     let hello = Hello::parse(&packet)?;
-    let (mut proof, mut number) = (hello.proof.to_vec(), packet[3].wrapping_add(1));
+    let mut proof = hello.proof.to_vec();
+    let mut number = packet[3].wrapping_add(1);
     if hello.method != METHOD {
         put(&mut client.output, number, &[&[END], METHOD, b"\0", challenge, b"\0"]);
         (proof, number) = (next(client).await?[4..].to_vec(), number.wrapping_add(2));
@@ -305,7 +307,8 @@ impl Login {
         greeting: &Greeting,
         database: &[u8],
     ) -> io::Result<BytesMut> {
-        let (mut head, proof) = (self.head, self.proof(&greeting.challenge));
+        let mut head = self.head;
+        let proof = self.proof(&greeting.challenge);
         set_capabilities(
             &mut head,
             IN_ANSWER,

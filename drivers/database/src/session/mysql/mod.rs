@@ -172,7 +172,8 @@ impl Session {
     /// greeting.
     fn aim_kill(&self, text: &mut [u8]) {
         let Some(id) = KILLS.captures(text).and_then(|found| found.get(1)) else { return };
-        let (place, id) = (id.range(), String::from_utf8_lossy(id.as_bytes()).parse().unwrap_or(0));
+        let place = id.range();
+        let id = String::from_utf8_lossy(id.as_bytes()).parse().unwrap_or(0);
         text[place].copy_from_slice(format!("{:<10}", self.alias.resolve(id)).as_bytes());
     }
 }

@@ -79,7 +79,8 @@ impl Replies {
         if std::mem::replace(&mut self.is_continued, length(packet) == FULL) {
             return Ok(Seen::Other);
         }
-        let (payload, [first]) = (&packet[4..], bytes_at(packet, 4)?);
+        let payload = &packet[4..];
+        let [first] = bytes_at(packet, 4)?;
         // Check the length too, because a huge row can begin with the same byte as an end packet.
         let is_end = first == END && payload.len() < 9;
         match self.expected.pop_front() {
@@ -186,7 +187,9 @@ pub(super) struct Answer {
 
 pub(super) async fn ask(engine: &mut Wire, command: &[&[u8]], reply: Reply) -> io::Result<Answer> {
     put(&mut engine.output, 0, command);
-    let (mut replies, mut answer, mut room) = (Replies::default(), Answer::default(), HEAD_BYTES * 4);
+    let mut replies = Replies::default();
+    let mut answer = Answer::default();
+    let mut room = HEAD_BYTES * 4;
     replies.expect(reply);
     while !replies.expected.is_empty() {
         let packet = engine.next(Session::size, room).await?;

@@ -85,7 +85,8 @@ impl Statements {
 
     /// Translates a client's command for the engine. Returns the statement's text if the command executes it.
     pub(super) fn translate(&mut self, command: u8, body: &mut Vec<u8>) -> io::Result<Option<Text>> {
-        let (id, runs) = (u32::from_le_bytes(bytes_at(body, 0)?), matches!(command, EXECUTE | EXECUTE_MANY));
+        let id = u32::from_le_bytes(bytes_at(body, 0)?);
+        let runs = matches!(command, EXECUTE | EXECUTE_MANY);
         match (id, command) {
             // Refuse to close a statement by the placeholder id `LAST`. The engine would drop statements that
             // the proxy still keeps, so the proxy's memory would grow without bound.

@@ -43,8 +43,10 @@ pub(super) fn use_innodb(text: &mut Vec<u8>) {
         return;
     }
     let is = |token: &[u8], word: &str| token.eq_ignore_ascii_case(word.as_bytes());
-    let (mut edited, mut copied) = (Vec::<u8>::new(), 0);
-    let (mut earlier, mut previous): (&[u8], &[u8]) = (&[], &[]);
+    let mut edited = Vec::<u8>::new();
+    let mut copied = 0;
+    let mut earlier: &[u8] = &[];
+    let mut previous: &[u8] = &[];
     // The number of open parentheses, or `None` outside the definition of a temporary table.
     let mut depth: Option<usize> = None;
     for found in TOKENS.find_iter(text) {
@@ -72,7 +74,8 @@ pub(super) fn use_innodb(text: &mut Vec<u8>) {
             edited.extend([quote, replacement.as_bytes(), quote].concat());
             copied = found.end();
         }
-        (earlier, previous) = (previous, token);
+        earlier = previous;
+        previous = token;
     }
     if copied > 0 {
         edited.extend_from_slice(&text[copied..]);

@@ -191,7 +191,8 @@ async fn greet(ends: &mut Ends, route: &Route) -> io::Result<(Parameters, Option
 /// Parses the startup parameters. A client that requests a later protocol version is told that we speak 3.0,
 /// without extensions.
 fn parameters(version: u32, mut rest: &[u8], to_client: &mut BytesMut) -> io::Result<Parameters> {
-    let (mut parameters, mut extensions) = (Parameters::new(), Vec::new());
+    let mut parameters = Parameters::new();
+    let mut extensions = Vec::new();
     while let (name @ [_, ..], after) = zero_ended(rest)? {
         let value;
         (value, rest) = zero_ended(after)?;
@@ -217,7 +218,8 @@ async fn authenticate(
     put(&mut client.output, b'R', &[&MECHANISMS, offer.as_bytes()]);
     let first = client.next(Session::size, LOGIN_BYTES).await?;
     let (mechanism, rest) = zero_ended(&first[5..])?;
-    let (mechanism, first) = (text(mechanism)?, text(rest.get(4..).ok_or_else(malformed)?)?);
+    let mechanism = text(mechanism)?;
+    let first = text(rest.get(4..).ok_or_else(malformed)?)?;
     let Some(challenge) = Challenge::new(mechanism, first, &verifiers[0], certificate, &scram::nonce())
     else {
         return Ok(None);

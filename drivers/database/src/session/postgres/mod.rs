@@ -78,7 +78,8 @@ struct Traffic {
 
 impl Traffic {
     fn request(&mut self, message: &[u8]) {
-        let (kind, body) = (message[0], &message[5..]);
+        let kind = message[0];
+        let body = &message[5..];
         match kind {
             b'Q' | b'S' | b'F' => (self.open, self.lacks_sync) = (self.open + 1, false),
             b'P' | b'B' | b'E' | b'D' | b'C' => self.lacks_sync = true,
@@ -243,7 +244,9 @@ async fn execute(ends: &mut Ends, statement: &[u8], values: &[&[u8]]) -> io::Res
 /// connection stays usable.
 async fn sync(ends: &mut Ends) -> io::Result<io::Result<Vec<Row>>> {
     put(&mut ends.engine.output, b'S', &[]);
-    let (mut rows, mut refusal, mut room) = (Vec::new(), None, SAVED_BYTES_MAX);
+    let mut rows = Vec::new();
+    let mut refusal = None;
+    let mut room = SAVED_BYTES_MAX;
     loop {
         let message = ends.engine.next(Session::size, room).await?;
         room -= message.len();
@@ -266,7 +269,8 @@ fn refused(message: &[u8]) -> io::Error {
 }
 
 fn row(message: &[u8]) -> io::Result<Row> {
-    let (mut rest, mut row) = (message.get(7..).ok_or_else(malformed)?, Vec::new());
+    let mut rest = message.get(7..).ok_or_else(malformed)?;
+    let mut row = Vec::new();
     while !rest.is_empty() {
         let length = usize::try_from(i32::from_be_bytes(bytes_at(rest, 0)?)).unwrap_or(0);
         let (value, after) = rest[4..].split_at_checked(length).ok_or_else(malformed)?;

@@ -82,13 +82,15 @@ pub(super) fn check_password(password: &str, verifiers: &[Verifier]) -> Option<P
     static KEYS: Mutex<BTreeMap<[u8; 32], Vec<u8>>> = Mutex::new(BTreeMap::new());
     let Verifier { rounds, salt, .. } = verifiers.first()?;
     let id = Sha256::digest(format!("{rounds}:{salt}:{password}")).into();
-    let (rounds, salt) = (rounds.parse().ok()?, decode(salt)?);
+    let rounds = rounds.parse().ok()?;
+    let salt = decode(salt)?;
     let mut keys = lock(&KEYS);
     if keys.len() >= KEPT_MAX {
         keys.clear();
     }
     let client_key = keys.entry(id).or_insert_with(|| {
-        let (password, mut salted) = (stringprep::saslprep(password).unwrap_or(password.into()), [0; 32]);
+        let password = stringprep::saslprep(password).unwrap_or(password.into());
+        let mut salted = [0; 32];
         pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, rounds, &salt, password.as_bytes(), &mut salted);
         sign(&salted, "Client Key").as_ref().to_vec()
     });
@@ -126,7 +128,8 @@ impl Challenge {
         {
             return None;
         }
-        let (proof, signed) = (decode(proof)?, format!("{},{},{head}", self.client_first, self.text));
+        let proof = decode(proof)?;
+        let signed = format!("{},{},{head}", self.client_first, self.text);
         verifiers.iter().enumerate().find_map(|(place, verifier)| {
             let client_key = xor(&proof, sign(&verifier.stored_key, &signed).as_ref());
             let last_word = format!("v={}", BASE64.encode(sign(&verifier.server_key, &signed).as_ref()));

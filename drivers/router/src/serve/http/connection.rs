@@ -114,7 +114,8 @@ async fn serve_http1(client: Arc<Client>, stream: Box<dyn Stream>) {
             _ => return drop(Box::pin(timeout(LINGER, wire.stream.shutdown())).await),
         };
         wire.unread = [&wire.unread[..], &[byte]].concat().into();
-        let (progress, started) = (client.progress.load(Relaxed), Instant::now());
+        let progress = client.progress.load(Relaxed);
+        let started = Instant::now();
         let Some(parked) = Box::pin(serve_until_quiet(&client, wire)).await else { return };
         wire = parked;
         header_deadline = if client.progress.load(Relaxed) == progress {
@@ -175,7 +176,8 @@ async fn serve_http2(client: Arc<Client>, stream: Box<dyn Stream>) {
             .max_send_buf_size(BUFFER_BYTES_MAX)
             .serve_connection(TokioIo::new(stream), Requests(client.clone()))
     );
-    let (mut silence, mut is_closing) = (Silence::new(&client), false);
+    let mut silence = Silence::new(&client);
+    let mut is_closing = false;
     let idle_time = server.settings.limits.idle_time;
     let entry = client.recent.get_or_init(|| recent::Entry::new(&server.recent_http2));
     loop {
@@ -186,7 +188,8 @@ async fn serve_http2(client: Arc<Client>, stream: Box<dyn Stream>) {
             () = entry.evicted(), if !is_closing => true,
             () = sleep(idle_time / 16) => false,
         };
-        let (silent, is_busy) = (silence.measure(&client), client.is_busy());
+        let silent = silence.measure(&client);
+        let is_busy = client.is_busy();
         if silent >= if is_busy { client.stall_time() } else { idle_time + LINGER } {
             return;
         }

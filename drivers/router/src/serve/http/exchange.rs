@@ -30,7 +30,8 @@ const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
 /// Answers a request. `others` is the number of other requests and bodies that were in progress on the
 /// connection when it arrived.
 pub(super) async fn answer(busy: Busy, request: Request<Incoming>, others: usize) -> Response<ResponseBody> {
-    let (client, is_http1) = (&busy.0, request.version() < Version::HTTP_2);
+    let client = &busy.0;
+    let is_http1 = request.version() < Version::HTTP_2;
     let is_head = request.method() == Method::HEAD;
     let mut record = None;
     let is_concurrent = !is_http1 && others > 0;
@@ -123,7 +124,8 @@ async fn serve_site(
     body: Incoming,
     record: &mut Record,
 ) -> Result<Response<Content>, Failure> {
-    let (visit, mut person) = (Visit { client, visitor, host, head: &head }, None);
+    let visit = Visit { client, visitor, host, head: &head };
+    let mut person = None;
     if let Some(access) = &record.route.access {
         match Box::pin(visit.admit(&record.route, access)).await? {
             Verdict::Forward(admitted) => person = admitted,

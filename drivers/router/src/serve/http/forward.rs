@@ -90,7 +90,9 @@ impl<'a> Forward<'a> {
     }
 
     pub async fn run(mut self, record: &mut Record) -> Result<Forwarded, Failure> {
-        let (mut tried, mut sent, mut failure) = (Vec::new(), 0, Failure::NoBackend);
+        let mut tried = Vec::new();
+        let mut sent = 0;
+        let mut failure = Failure::NoBackend;
         let mut held_since = None;
         while tried.len() < BACKENDS_TRIED_MAX && sent < BACKENDS_SENT_TO_MAX {
             // Look the route up on each attempt, because the failure may be due to a new configuration.

@@ -54,7 +54,8 @@ pub(in crate::serve) struct IdleConnections(Mutex<Vec<(Instant, ThreadId, Connec
 
 impl IdleConnections {
     pub fn put(&self, connection: Connection) {
-        let (here, mut idle) = (thread::current().id(), lock(&self.0));
+        let here = thread::current().id();
+        let mut idle = lock(&self.0);
         let has_space = idle.len() < IDLE_MAX || idle.iter().filter(|it| it.1 == here).count() < IDLE_MAX;
         if has_space && !connection.sender.is_closed() {
             idle.push((Instant::now(), here, connection));
@@ -71,7 +72,8 @@ impl IdleConnections {
     }
 
     fn pop(&self) -> Option<Connection> {
-        let (here, mut idle) = (thread::current().id(), lock(&self.0));
+        let here = thread::current().id();
+        let mut idle = lock(&self.0);
         let at = idle.iter().rposition(|it| it.1 == here)?;
         Some(idle.remove(at).2)
     }
@@ -188,7 +190,8 @@ impl RequestBody {
 impl Drop for Streamed {
     fn drop(&mut self) {
         let mut state = lock(&self.upload.0);
-        (state.is_in_progress, state.awaits_client) = (false, false);
+        state.is_in_progress = false;
+        state.awaits_client = false;
     }
 }
 

@@ -68,7 +68,8 @@ fn next_number(app: AppRecord<'_>) -> u64 {
 
 impl Plan {
     pub(crate) fn new(state: &State, app: AppRecord<'_>, wanted: Option<u64>) -> Result<Self, Problem> {
-        let (id, name) = (app.resource.id, &app.resource.name);
+        let id = app.resource.id;
+        let name = &app.resource.name;
         let find = || {
             let share = app.spec.template.persistence.as_ref()?.share;
             let status = state.storage.volumes.get(&share)?;
@@ -85,7 +86,9 @@ impl Plan {
             }
             let bindings = app.status.releases.get(&release)?.template.databases.values();
             let databases = bindings.map(|it| (it.database, ResourceId(Uuid::now_v7()))).collect();
-            let (live, next, at) = (app.status.live?, next_number(app), snapshot.at);
+            let live = app.status.live?;
+            let next = next_number(app);
+            let at = snapshot.at;
             let plan = Self { app: id, share, snapshot: snapshot.id, at, release, live, next, databases };
             (!state.snapshot_sources(status, snapshot).is_empty()).then_some(plan)
         };
@@ -126,7 +129,8 @@ impl Plan {
     /// The command that restores the database `of` to the snapshot's moment.
     fn copy_database(&self, run: &Run, of: ResourceId, id: ResourceId) -> Result<Command, Problem> {
         let resource = run.call.find_resource(Kind::Database, &of.to_string(), None)?;
-        let (source, old) = (run.call.made(run.call.state.spec_of::<Database>(of))?, &resource.name);
+        let source = run.call.made(run.call.state.spec_of::<Database>(of))?;
+        let old = &resource.name;
         if !source.period().contains(self.at) {
             let why = format!("has database {old}, which was upgraded or restored after the snapshot");
             return Err(refused(&self.app(run)?.resource.name, &why));
@@ -186,7 +190,8 @@ impl Plan {
     }
 
     fn template(&self, run: &Run) -> Result<Template, Problem> {
-        let (state, app) = (&run.call.state, self.app(run)?);
+        let state = &run.call.state;
+        let app = self.app(run)?;
         let release = app.status.releases.get(&self.release).filter(|_| next_number(app) == self.next);
         let release =
             release.ok_or_else(|| refused(&app.resource.name, "has got another release meanwhile"))?;
@@ -374,7 +379,8 @@ async fn discard_snapshots(
     let discard = |(volume, id)| Report::Snapshot { volume, id, report: SnapshotReport::Discard };
     let reports: Vec<Report> = snapshots.into_iter().map(discard).collect();
     if !reports.is_empty() {
-        let (node, request) = (cluster.node(), RequestId(Uuid::new_v4()));
+        let node = cluster.node();
+        let request = RequestId(Uuid::new_v4());
         let command = Command::Report(ReportBatch { node, reports });
         cluster
             .propose(Proposal { request, actor: Actor::Node(node), time: cluster.now(), command })

@@ -65,7 +65,8 @@ pub(crate) async fn reboot(
     server: &v1::Node,
     restart: &NodeRestart,
 ) -> Result<(), Error> {
-    let (client, node) = (host.client().await?, find(&run.call, &server.id)?.id);
+    let client = host.client().await?;
+    let node = find(&run.call, &server.id)?.id;
     let before = match host.checkpoint("boot") {
         Some(saved) if host.was_published() => saved,
         _ => {

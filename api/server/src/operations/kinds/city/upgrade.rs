@@ -116,7 +116,9 @@ fn conclusion(run: &Run, request: &CityUpgrade) -> &'static str {
 /// Has all servers download their packages concurrently, and returns those that need an installation or a reboot.
 async fn prepare(run: &Run, work: &Workflow, request: &CityUpgrade) -> Result<Vec<NodeId>> {
     let step = if request.offline { Step::PrepareOffline } else { Step::Prepare };
-    let (mut servers, mut outdated, mut versions) = (Vec::new(), Vec::new(), Vec::new());
+    let mut servers = Vec::new();
+    let mut outdated = Vec::new();
+    let mut versions = Vec::new();
     for id in run.call.state.nodes.keys() {
         servers.push(Server::new(run, work, *id).await?);
     }
@@ -125,7 +127,8 @@ async fn prepare(run: &Run, work: &Workflow, request: &CityUpgrade) -> Result<Ve
         server.send(step, SLOW).await.map_err(Problem::from)?.map_err(|why| server.unprepared(&why))?;
     }
     for server in &servers {
-        let (name, status) = (&server.node.name, server.settle(Step::Status).await?);
+        let name = &server.node.name;
+        let status = server.settle(Step::Status).await?;
         match status.phase {
             Phase::Current => {}
             Phase::Prepared => outdated.push(server.id),
@@ -153,8 +156,8 @@ async fn prepare(run: &Run, work: &Workflow, request: &CityUpgrade) -> Result<Ve
 /// Lists the current faults, each as an id and a description: every service that does not work, and `node`
 /// itself if it is down or cannot run VMs.
 async fn faults(client: &Client, node: &str) -> scp_client::client::Result<Vec<(String, String)>> {
-    let (services, node) =
-        (client.status().await?.services.unwrap_or_default(), client.get_node(node).await?);
+    let services = client.status().await?.services.unwrap_or_default();
+    let node = client.get_node(node).await?;
     let mut all = Vec::new();
     for problem in services.problems {
         all.push((
@@ -277,7 +280,8 @@ impl<'a> Server<'a> {
     /// Otherwise the next stage would accept these faults as old ones, and the same Debian updates would break the next server.
     async fn check_recovery(&self) -> Result<()> {
         let Some(baseline) = baseline_of_failure(&self.run.call, self.id) else { return Ok(()) };
-        let (client, name) = (self.host.client().await?, &self.node.name);
+        let client = self.host.client().await?;
+        let name = &self.node.name;
         let faults = faults(client, &self.node.id).await?;
         if let Some((_, why)) = faults.into_iter().find(|it| !baseline.faults.contains(&it.0)) {
             let what =
@@ -291,7 +295,8 @@ impl<'a> Server<'a> {
 
     async fn upgrade(&self) -> Result<()> {
         let Self { host, node, .. } = self;
-        let (client, name) = (host.client().await?, &node.name);
+        let client = host.client().await?;
+        let name = &node.name;
         let before = restart::before(host, client, node).await?;
         let known = match host.checkpoint("faults") {
             Some(saved) => saved,
@@ -340,7 +345,8 @@ impl<'a> Server<'a> {
 
     /// Waits until only the `known` faults are left. Returns a new fault if it persists.
     async fn new_fault(&self, known: &str) -> Result<Option<String>> {
-        let (client, start) = (self.host.client().await?, Instant::now());
+        let client = self.host.client().await?;
+        let start = Instant::now();
         until(&self.host, &self.node.name, "scpctl status", || async {
             let found = faults(client, &self.node.id).await?.into_iter().find(|it| !known.contains(&it.0));
             Ok(match found.map(|it| it.1) {
@@ -353,7 +359,8 @@ impl<'a> Server<'a> {
 
     /// Installs and verifies the new packages. Fails if they are rolled back.
     async fn install(&self, known: &str, stale: &[String]) -> Result<()> {
-        let (mut status, mut fault) = (self.settle(Step::Install).await?, self.host.checkpoint("fault"));
+        let mut status = self.settle(Step::Install).await?;
+        let mut fault = self.host.checkpoint("fault");
         if status.phase == Phase::Installed && fault.is_none() {
             fault = tokio::select! {
                 outcome = self.verify(status.needs_reboot, known, stale).boxed() => {

@@ -43,7 +43,8 @@ pub(crate) fn is_needed(call: &Call, create: &CreateResource) -> bool {
 /// Starts the operation, and returns when the call's state has the new database.
 pub(crate) async fn start(call: &mut Call, create: CreateResource) -> Result<(), Problem> {
     let database = Subject::Resource(ResourceKey { kind: Kind::Database, id: create.id });
-    let (id, subject) = (OperationId(create.id.0), Subject::Project(call.made(create.project)?));
+    let id = OperationId(create.id.0);
+    let subject = Subject::Project(call.made(create.project)?);
     if let Some(known) = call.state.operations.get(id).map(|operation| &operation.work) {
         if !known.is(OperationKind::DatabaseRestore)
             || known.subject() != subject
@@ -77,7 +78,8 @@ impl Steps for DatabaseRestoreSteps {
         let Parameters { create, labels, protects } = Self::parameters(run, work)?;
         let database = create.id;
         if run.record().is_none_or(|record| record.created.is_empty()) {
-            (run.call.labels, run.call.protects) = (labels, protects);
+            run.call.labels = labels;
+            run.call.protects = protects;
             run.commit(Command::CreateResource(Box::new(create))).await?;
             run.say(format!("Created database {}.", work.name));
         }

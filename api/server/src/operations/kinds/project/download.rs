@@ -50,7 +50,8 @@ impl Steps for ExportDownloadSteps {
 
     async fn run(run: &mut Run, work: &Workflow) -> Result<Value, Problem> {
         run.call.may(Action::GrantManage, work.project.map_or(Scope::City, Scope::Project))?;
-        let (record, cluster) = (run.call.made(run.record())?, run.call.cluster());
+        let record = run.call.made(run.record())?;
+        let cluster = run.call.cluster();
         if !record.checkpoints.contains_key(READY) {
             let plan = Self::parameters(run, work)?;
             for id in plan.resumes {
@@ -66,7 +67,8 @@ impl Steps for ExportDownloadSteps {
         run.live.send_modify(|it| {
             it.report.waiting_for = Some("its client has not downloaded all files yet".into())
         });
-        let (mut renewal, mut silent_polls) = (None, 0);
+        let mut renewal = None;
+        let mut silent_polls = 0;
         while silent_polls < LEASE_POLLS {
             let read = || async { Ok(cluster.read(Consistency::Linearizable).await?) };
             let state = persist(&run.live, read).await?.state;
@@ -99,12 +101,14 @@ pub(crate) fn renewing(call: &Call, volume: ResourceId, id: ImageId, bytes: Byte
         .map(|snapshot| snapshot.owner);
     let Some(SnapshotOwner::Export(download)) = owner else { return bytes };
     let Some(download) = call.state.operations.get(download) else { return bytes };
-    let (renew, cluster) = (download.command(OperationChange::Renew), call.server.shared.cluster.clone());
+    let renew = download.command(OperationChange::Renew);
+    let cluster = call.server.shared.cluster.clone();
     let mut renewed_at = Instant::now();
     Box::pin(bytes.inspect(move |_| {
         if renewed_at.elapsed() >= RENEW_INTERVAL {
             renewed_at = Instant::now();
-            let (request, actor) = (RequestId(Uuid::new_v4()), Actor::Leader(cluster.node()));
+            let request = RequestId(Uuid::new_v4());
+            let actor = Actor::Leader(cluster.node());
             let proposal = Proposal { request, actor, time: cluster.now(), command: renew.clone() };
             let cluster = cluster.clone();
             tokio::spawn(async move { cluster.propose(proposal).await.is_ok() });
@@ -115,7 +119,8 @@ pub(crate) fn renewing(call: &Call, volume: ResourceId, id: ImageId, bytes: Byte
 /// Takes one snapshot of all disks of each VM, and a separate one of each other volume. A volume that cannot
 /// be snapshotted is downloaded from its live data.
 async fn take_snapshots(run: &Run, download: OperationId, volumes: &[ResourceId]) -> Result<(), Problem> {
-    let (state, mut groups) = (&run.call.state, BTreeMap::<Subject, Vec<ResourceId>>::new());
+    let state = &run.call.state;
+    let mut groups = BTreeMap::<Subject, Vec<ResourceId>>::new();
     let kept = state.export_snapshots(download);
     for &id in volumes {
         if kept.iter().all(|it| it.0 != id) {

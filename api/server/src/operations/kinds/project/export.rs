@@ -31,7 +31,8 @@ impl Steps for ProjectExportSteps {
 }
 
 pub(crate) fn admit(call: &Call, dump: &mut ProjectDump) -> Result<Admitted, Problem> {
-    let (name, database) = (dump.name.clone(), Some(dump.database.clone()));
+    let name = dump.name.clone();
+    let database = Some(dump.database.clone());
     let mut login = DatabaseLogin { name, database, ..Default::default() };
     let (work, size_mib) = on_database(call, ProjectExportSteps::KIND, &mut login)?;
     dump.name = login.name;

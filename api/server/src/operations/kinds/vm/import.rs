@@ -106,7 +106,8 @@ async fn use_snapshot(
     source: &CloneSource,
     volumes: &mut [NewVolume],
 ) -> Result<(), Problem> {
-    let (mut step, operation) = (call.step(), OperationId(derived(clone.0, &[b"snapshot"])));
+    let mut step = call.step();
+    let operation = OperationId(derived(clone.0, &[b"snapshot"]));
     operations::perform(&mut step, operation, Work::SnapshotVm(source.snapshot.clone()), Prefer::Wait)
         .await?;
     call.state = step.state;
@@ -142,7 +143,8 @@ async fn create(call: &mut Call, import: &Import) -> Result<(), Problem> {
         ..import.vm.clone()
     };
     let mut command = creation(call, vm)?;
-    (command.spec.image, command.spec.has_blank_disk) = (ImageId::default(), true);
+    command.spec.image = ImageId::default();
+    command.spec.has_blank_disk = true;
     *call = call.clone().publishing();
     call.commit(Command::CreateVm(Box::new(command))).await
 }
@@ -168,7 +170,8 @@ async fn copy_own_groups(call: &mut Call, source: VmId, clone: VmId) -> Result<(
 /// Makes the VM's encrypted volumes independent of the images that were uploaded for the import, and deletes those
 /// images. The VM works without this step, so a rejection is only a warning. The step is retried if the city is unavailable.
 pub(crate) async fn release_images(call: &mut Call, vm: VmId) -> Result<Vec<String>, Problem> {
-    let (state, mut notes) = (call.state.clone(), Vec::new());
+    let state = call.state.clone();
+    let mut notes = Vec::new();
     for (resource, volume) in state.volumes_of(vm).filter(|(_, volume)| volume.is_encrypted) {
         let Some(image) = volume.image.and_then(|id| state.compute.images.get(&id)) else { continue };
         // Skip a snapshot, such as a clone's, which has no file to remove.

@@ -61,7 +61,8 @@ pub(crate) async fn execute(run: &mut Run, work: &SnapshotVm) -> Result<(), Prob
         }
     };
     run.expect_bytes(disks.iter().map(|disk| disk.size_bytes).sum());
-    let (cluster, mut images) = (run.call.server.shared.cluster.clone(), BTreeMap::new());
+    let cluster = run.call.server.shared.cluster.clone();
+    let mut images = BTreeMap::new();
     for Disk { source, image, contents, size_bytes } in disks {
         let id = image.id;
         let file = NewFile { id, project: work.project, format: Format::Raw, expected_bytes: size_bytes };
@@ -100,7 +101,8 @@ async fn claim(
     taken: TakenSnapshot,
     disks: Vec<(SourceVolume, About)>,
 ) -> Result<(), Problem> {
-    let (TakenSnapshot { id, at: taken_at, consistency }, mut images) = (taken, BTreeMap::new());
+    let TakenSnapshot { id, at: taken_at, consistency } = taken;
+    let mut images = BTreeMap::new();
     for (source, image) in disks {
         let volume = source.id;
         images.insert(image.id, source);
@@ -196,7 +198,8 @@ async fn read_set(run: &Run, work: &SnapshotVm, reference: BackupReference) -> R
     let Taken { at, consistency, disks } = find_set(run, work, reference).await?;
     disks.iter().try_for_each(|(_, _, saved)| backup::fits_image(saved))?;
     let disks = disks.into_iter().map(|(source, image, saved)| {
-        let (cluster, size_bytes) = (run.call.server.shared.cluster.clone(), saved.size_bytes);
+        let cluster = run.call.server.shared.cluster.clone();
+        let size_bytes = saved.size_bytes;
         let contents = Box::pin(async move { Ok(cluster.read_backup(reference.schedule, saved).await?.1) });
         Disk { source, image, size_bytes, contents }
     });

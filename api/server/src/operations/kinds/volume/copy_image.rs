@@ -76,7 +76,8 @@ async fn snapshot(call: &Call, work: &CopyImage) -> Result<Option<Command>, Prob
 /// Stores the data on this node.
 async fn copy(run: &Run, work: &CopyImage) -> Result<CreateImage, Problem> {
     let CopyImage { image: id, project, visibility, .. } = *work;
-    let (call, about) = (&run.call, About { id, project, name: work.name.clone(), visibility });
+    let call = &run.call;
+    let about = About { id, project, name: work.name.clone(), visibility };
     worth_sending(call, &about, 1)?;
     if call.state.compute.images.contains_key(&id) {
         return Err(Rejection::IdTaken { subject: Subject::Image(id) }.into());

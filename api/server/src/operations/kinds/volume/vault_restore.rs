@@ -32,10 +32,12 @@ impl Steps for VaultRestoreSteps {
     async fn run(run: &mut Run, work: &Workflow) -> Result<Value, Problem> {
         run.call.may(Action::TreatyManage, Scope::City)?;
         let volume = Self::parameters(run, work)?;
-        let (id, node) = (volume.record.object, restores(&run.call)?);
+        let id = volume.record.object;
+        let node = restores(&run.call)?;
         let size = VolumeSize { size_bytes: volume.size_bytes, data_bytes: volume.data_bytes };
         let read = move |cursor: u64| {
-            let (node, volume) = (node.clone(), volume.clone());
+            let node = node.clone();
+            let volume = volume.clone();
             let open = async move { node.read_vault(&volume, cursor).await };
             io::Result::Ok((0_u64, open.boxed().try_flatten_stream().boxed()))
         };

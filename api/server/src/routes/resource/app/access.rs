@@ -138,8 +138,8 @@ pub(crate) async fn run_task(
     Params(query): Params<v1::OneQuery>,
     Body(body): Body<v1::AppTaskCreate>,
 ) -> Answer {
-    let (app, id) =
-        (managed(&call, Kind::App, &name, query.project.as_deref())?.id, ResourceId(call.made_id()));
+    let app = managed(&call, Kind::App, &name, query.project.as_deref())?.id;
+    let id = ResourceId(call.made_id());
     let service = body.service.map(scp_model::Name::new).transpose();
     let service = service.map_err(|error| Problem::invalid_field("service", error.to_string()))?;
     let task = RunTask { app, id, command: body.command, is_terminal: body.terminal, service };
@@ -183,7 +183,8 @@ pub(crate) async fn task_terminal(
     upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
 ) -> Answer {
     let key = managed(&call, Kind::App, &name, query.project.as_deref())?;
-    let (admitted, number) = (console::place(&call, upgrade)?, number(&task)?);
+    let admitted = console::place(&call, upgrade)?;
+    let number = number(&task)?;
     let task =
         call.state.app(key.id).and_then(|app| app.status.tasks.get(&number)).filter(|task| task.is_terminal);
     let instance = task.and_then(|task| task.epoch).map(|epoch| InstanceKey { app: key.id, epoch });

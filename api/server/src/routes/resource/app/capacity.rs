@@ -106,7 +106,8 @@ fn check_quota(state: &State, project: ProjectId, query: &CapacityQuery) -> Resu
         (Kind::Volume, query.share_mib > 0),
     ];
     for (kind, is_new) in kinds {
-        let (limit, used) = (state.quota_of(project, kind), state.count_of(project, kind));
+        let limit = state.quota_of(project, kind);
+        let used = state.count_of(project, kind);
         if is_new && used >= limit {
             return Err(Rejection::QuotaExceeded {
                 resource: QuotaResource::Of(kind),
@@ -138,7 +139,8 @@ impl Trial<'_> {
         needs: impl Fn(&Node) -> Resources,
     ) -> Result<(), Problem> {
         self.rooms.sort_by_key(|(_, room)| Reverse(room.free.memory_mib));
-        let (mut placed, mut obstacles) = (0, Vec::new());
+        let mut placed = 0;
+        let mut obstacles = Vec::new();
         for (node, room) in &mut self.rooms {
             let obstacle = feasibility::ban_of_new_image(self.state, self.project, Visibility::Private, node)
                 .or_else(|| feasibility::refusal(node))

@@ -48,9 +48,11 @@ async fn download(call: &Call, app: &Resource, id: ImageId) -> Result<Response, 
     let archive = archive.ok_or_else(|| Problem::not_found("package", app.name.as_str()))?;
     call.export(Subject::Resource(app.key())).await?;
     let list = call.cluster().image_piece(&archive, archive.content.manifest).await?;
-    let (length, reader) = (archive.content.size_bytes, call.clone());
+    let length = archive.content.size_bytes;
+    let reader = call.clone();
     let pieces = stream::iter(chunks(&list).collect::<Vec<_>>()).then(move |digest| {
-        let (reader, archive) = (reader.clone(), archive.clone());
+        let reader = reader.clone();
+        let archive = archive.clone();
         async move { reader.cluster().image_piece(&archive, digest).await.map_err(std::io::Error::other) }
     });
     Ok(call.bytes(length, Box::pin(pieces)))
@@ -126,7 +128,8 @@ pub(crate) async fn publish_app(
         vcpus: template.vcpus,
         published_at: call.cluster().now(),
     };
-    let (name, change) = (app.resource.name.clone(), with_publication(app, Some(publication)));
+    let name = app.resource.name.clone();
+    let change = with_publication(app, Some(publication));
     call.commit(change).await?;
     let (resource, publication) = published(&call, name.as_str())?;
     call.ok(&entry(&call, resource, publication))
@@ -151,7 +154,8 @@ pub(crate) async fn unpublish_app(
 
 fn with_publication(app: AppRecord<'_>, publication: Option<Publication>) -> Command {
     let spec = Spec::App(App { publication: publication.map(Box::new), ..app.spec.clone() });
-    let (id, basis) = (app.resource.id, app.resource.generation);
+    let id = app.resource.id;
+    let basis = app.resource.generation;
     Command::ChangeResource(Box::new(ChangeResource { id, basis, spec }))
 }
 

@@ -58,7 +58,8 @@ pub(crate) async fn deploy_package(
     prefer: Prefer,
     Body(body): Body<v1::PackageDeploy>,
 ) -> Answer {
-    let (operation, package) = (workflow::id(&call), package_id(&call));
+    let operation = workflow::id(&call);
+    let package = package_id(&call);
     let started = call.state.operations.get(operation).and_then(|operation| operation.work.project());
     // If the city cannot store operations yet, detect a retried request by checking whether its package is already in use.
     let released = || {
@@ -74,7 +75,8 @@ pub(crate) async fn deploy_package(
         return accepted.map_or_else(|| application(&call, project, &body.name), Ok);
     }
     let staged = stage::fetch(&call, &id).await?;
-    let (project, (name, flags)) = (staged.project, flags(&body)?);
+    let project = staged.project;
+    let (name, flags) = flags(&body)?;
     let (push, packed) = plan(&call, &staged, &body, flags.clone()).await?;
     if let Some(path) = &body.packaged_dump {
         Box::pin(store_dump(&call, &staged, flags, path)).await?;
@@ -103,7 +105,8 @@ async fn plan(
     body: &v1::PackageDeploy,
     flags: Settings,
 ) -> Result<(AppPush, File), Problem> {
-    let (project, name) = (staged.project, body.name.as_str());
+    let project = staged.project;
+    let name = body.name.as_str();
     let existing = find::<App>(&call.state, project, name);
     if body.create_only && existing.is_some() {
         return Err(Problem::invalid_field("name", format!("the application {name} exists already")));
@@ -127,8 +130,10 @@ async fn plan(
     if call.state.level >= scp_model::Level::FIFTH {
         databases.iter_mut().for_each(|database| database.stated_users.clone_from(&plan.database_users));
     }
-    let (shares, share_size_mib) = (plan.shares(&owner, before), plan.share_size_mib());
-    let (package, conflicts) = (Some(package_id(call).to_string()), body.conflicts.clone());
+    let shares = plan.shares(&owner, before);
+    let share_size_mib = plan.share_size_mib();
+    let package = Some(package_id(call).to_string());
+    let conflicts = body.conflicts.clone();
     let change = AppChange {
         package,
         conflicts,
@@ -193,7 +198,8 @@ fn dump_id(call: &Call) -> ImageId {
 
 /// Stores a dump from the archive as if the user had uploaded it.
 async fn store_dump(call: &Call, staged: &Staged, flags: Settings, path: &str) -> Result<(), Problem> {
-    let (staging, id) = (&call.server.shared.staging, dump_id(call));
+    let staging = &call.server.shared.staging;
+    let id = dump_id(call);
     if call.state.compute.images.contains_key(&id) {
         return Ok(());
     }
@@ -273,7 +279,8 @@ async fn pack(
     before: Option<v1::App>,
     dump: Option<String>,
 ) -> Result<(Plan, File), Problem> {
-    let (staging, file_name) = (&call.server.shared.staging, staged.file_name.clone());
+    let staging = &call.server.shared.staging;
+    let file_name = staged.file_name.clone();
     let packed = staging.new_file().await?;
     let job = Job::Pack { file_name, flags: Box::new(flags), before: before.map(Box::new), dump };
     Ok((staging.read(Some(staged.project), job, Some(&staged.file), Some(&packed)).await?, packed))

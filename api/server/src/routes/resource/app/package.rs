@@ -21,7 +21,8 @@ use crate::{
 };
 
 fn view(archive: &Image) -> v1::Package {
-    let (size_bytes, digest) = (archive.content.size_bytes, archive.content.digest.to_string());
+    let size_bytes = archive.content.size_bytes;
+    let digest = archive.content.digest.to_string();
     v1::Package { id: archive.id.to_string(), size_bytes, digest }
 }
 
@@ -43,9 +44,11 @@ pub(crate) async fn upload_package(
     let mut invalid = Invalid::default();
     let project = call.project_for(Action::ResourceManage, about.project.as_deref());
     let project = invalid.take("project", project.map_err(Unusable::from)).map(|project| project.id);
-    let (id, name) = (invalid.take("id", id.parse::<ImageId>()), invalid.name("name", &about.name));
+    let id = invalid.take("id", id.parse::<ImageId>());
+    let name = invalid.name("name", &about.name);
     invalid.finish()?;
-    let (id, project) = (valid(id), valid(project));
+    let id = valid(id);
+    let project = valid(project);
     call.may(Action::ResourceManage, Scope::Project(project))?;
     if about.runtime {
         call.may(Action::CityResourceManage, Scope::City)?;
@@ -58,7 +61,8 @@ pub(crate) async fn upload_package(
             Err(taken())
         };
     }
-    let (length, needed) = (content_length(&request)?, Command::DeleteArchive(DeleteArchive { id }).level());
+    let length = content_length(&request)?;
+    let needed = Command::DeleteArchive(DeleteArchive { id }).level();
     let mut invalid = Invalid::default();
     let limit = if call.state.level >= Level::FOURTH { BUNDLE_BYTES_MAX } else { ARCHIVE_BYTES_MAX };
     invalid.within("package", length, 1..=limit);

@@ -80,10 +80,12 @@ pub(crate) async fn change_app_settings(mut call: Call, Body(body): Body<v1::App
     if call.repeated().is_some_and(|answer| answer.is_ok()) {
         return call.ok(&view::app_settings(&call.state));
     }
-    let (mut settings, mut invalid) = (call.state.app_settings().clone(), Invalid::default());
+    let mut settings = call.state.app_settings().clone();
+    let mut invalid = Invalid::default();
     let domain = body.domain.as_deref().map(|domain| domain.trim_end_matches('.').to_ascii_lowercase());
     if let Some(domain) = domain.filter(|domain| *domain != settings.domain) {
-        (settings.domain, settings.wildcard) = (domain, None);
+        settings.domain = domain;
+        settings.wildcard = None;
     }
     match &body.wildcard {
         Some(files) if files.chain.is_empty() && files.encoded.is_empty() => settings.wildcard = None,
@@ -117,7 +119,8 @@ pub(crate) async fn change_app_settings(mut call: Call, Body(body): Body<v1::App
     if !call.state.reroutings(call.state.app_settings(), &settings).is_empty() {
         call.may(Action::AppSourceManage, Scope::City)?;
     }
-    let (id, spec) = (AppSettings::ID, Spec::AppSettings(settings));
+    let id = AppSettings::ID;
+    let spec = Spec::AppSettings(settings);
     let command = match call.state.resources.get(&ResourceKey { kind: Kind::AppSettings, id }) {
         Some(before) => {
             Command::ChangeResource(Box::new(ChangeResource { id, basis: before.generation, spec }))
@@ -183,8 +186,8 @@ fn set_mail(settings: &mut AppSettings, body: &v1::AppSettingsChange, invalid: &
     };
     let sender =
         sender.ok_or_else(|| "is needed with a relay".to_owned()).and_then(|sender| mail_address(&sender));
-    let (url, sender) =
-        (invalid.take("mail_relay", alert::relay(&relay)), invalid.take("mail_sender", sender));
+    let url = invalid.take("mail_relay", alert::relay(&relay));
+    let sender = invalid.take("mail_sender", sender);
     settings.mail = url.zip(sender).map(|(url, sender)| MailRelay::new(url, sender));
     if let Some(relay) = &mut settings.mail {
         outbound::set_mail_options(relay, before, body, invalid);

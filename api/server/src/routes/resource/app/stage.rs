@@ -62,7 +62,8 @@ pub(crate) async fn stage_package(
     Params(about): Params<v1::PackageStage>,
     request: Request,
 ) -> Answer {
-    let (file_name, mut invalid) = (about.file_name, Invalid::default());
+    let file_name = about.file_name;
+    let mut invalid = Invalid::default();
     let project = call.project_for(Action::ResourceManage, about.project.as_deref());
     let project = invalid.take("project", project.map_err(Unusable::from)).map(|project| project.id);
     let name = about.name.and_then(|name| invalid.name("name", &name));
@@ -93,7 +94,8 @@ pub(crate) async fn stage_package(
     let job = Job::Analyse { file_name: file_name.clone(), flags, apps: apps.collect() };
     let analysed =
         response(shared.staging.read(Some(project), job, Some(&file), None).await?, &call.state, project)?;
-    let (id, mut header) = (ImageId(Uuid::now_v7()), file_name.into_bytes());
+    let id = ImageId(Uuid::now_v7());
+    let mut header = file_name.into_bytes();
     header.resize(FILE_NAME_BYTES_MAX, 0);
     let bytes = stream::iter([io::Result::Ok(Bytes::from(header))]).chain(contents(file)?);
     let record = files::store(&call, id, project, files::STAGED_NAME, length, Box::pin(bytes)).await?;

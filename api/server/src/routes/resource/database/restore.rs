@@ -22,7 +22,8 @@ pub(super) fn source<'a>(
     text: &str,
     body: &v1::DatabaseCreate,
 ) -> Result<(&'a Database, Restore), String> {
-    let (to, aside) = (body.at.map(|at| at.0), body.aside.map(|at| at.0));
+    let to = body.at.map(|at| at.0);
+    let aside = body.aside.map(|at| at.0);
     let of = look.find(Kind::Database, text).map_err(|missing| missing.why)?;
     let source = look.state.spec_of::<Database>(of).ok_or("it is gone")?;
     let key = ResourceKey { kind: Kind::Database, id: of };
@@ -68,7 +69,8 @@ pub(super) fn source<'a>(
                 .or(last)
                 .and_then(|at| periods.find(|period| period.contains(at)))
                 .unwrap_or(source.period());
-            let (secret, encryption) = (source.secret, source.encryption);
+            let secret = source.secret;
+            let encryption = source.encryption;
             Ok((source, Restore { of, secret, to, aside, encryption, period, at_least: Timestamp(0) }))
         }
     }

@@ -107,7 +107,8 @@ pub(super) fn check_memory(database: &Database, invalid: &mut Invalid) {
         if let Some(value) = database.settings.get(setting.name)
             && setting.values.parse(value, memory_mib).is_none()
         {
-            let (name, valid) = (setting.name, setting.values.describe(memory_mib));
+            let name = setting.name;
+            let valid = setting.values.describe(memory_mib);
             invalid
                 .add("memory_mib", format!("is too little for {name} = {value}. Set that to {valid} first"));
         }

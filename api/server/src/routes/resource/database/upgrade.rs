@@ -86,7 +86,8 @@ pub(crate) async fn upgrade_database(
         (None, true) => DatabaseStep::Revert,
         _ => return Err(Problem::invalid_field("to", "give exactly one of to and revert")),
     };
-    let (id, order) = (workflow::id(&call), StepDatabase { database: database.id, step });
+    let id = workflow::id(&call);
+    let order = StepDatabase { database: database.id, step };
     if call.state.operations.get(id).is_none() {
         call.needs_level(Level::FOURTH)?;
         call.try_out(Command::StepDatabase(Box::new(order.clone())))?;

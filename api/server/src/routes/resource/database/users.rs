@@ -46,10 +46,12 @@ pub(super) fn accepts(engine: Engine, stored: &str, password: &str) -> bool {
 
 /// Computes a SCRAM verifier (RFC 5802). The function in `postgres-protocol` takes no salt.
 fn scram(password: &str, salt: &[u8]) -> String {
-    let (password, mut salted) = (stringprep::saslprep(password).unwrap_or(password.into()), [0; 32]);
+    let password = stringprep::saslprep(password).unwrap_or(password.into());
+    let mut salted = [0; 32];
     pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, ROUNDS, salt, password.as_bytes(), &mut salted);
     let key = |name: &[u8]| hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &salted), name);
-    let (stored, server) = (digest::digest(&digest::SHA256, key(b"Client Key").as_ref()), key(b"Server Key"));
+    let stored = digest::digest(&digest::SHA256, key(b"Client Key").as_ref());
+    let server = key(b"Server Key");
     let [salt, stored, server] = [salt, stored.as_ref(), server.as_ref()].map(|bytes| BASE64.encode(bytes));
     format!("SCRAM-SHA-256${ROUNDS}:{salt}${stored}:{server}")
 }

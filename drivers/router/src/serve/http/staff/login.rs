@@ -75,7 +75,8 @@ impl<'a> Attempt<'a> {
     /// Reads the login's destination site from the query. Fails unless that site requires a login and admits
     /// the client's network.
     fn new(visit: Visit<'a>, query: &str) -> Result<Self, Failure> {
-        let (table, target) = (visit.client.server.table(), field(query, "to"));
+        let table = visit.client.server.table();
+        let target = field(query, "to");
         let path = target.split('?').next().unwrap_or_default();
         let route = table.route(&field(query, "host"), path).cloned().ok_or(Failure::NoDestination)?;
         let access =
@@ -111,7 +112,8 @@ impl<'a> Attempt<'a> {
         if !provider.is_empty() {
             return self.start_oidc(provider).await;
         }
-        let (user, password) = (field(&form, "user").trim().to_owned(), field(&form, "password"));
+        let user = field(&form, "user").trim().to_owned();
+        let password = field(&form, "password");
         let code = LoginCode { code: field(&form, "code"), new_secret: field(&form, "secret") };
         self.log_in(Request::Password { user, password, code, client: visitor.address.unwrap_or(client.ip) })
             .await

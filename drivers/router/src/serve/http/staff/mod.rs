@@ -221,7 +221,8 @@ impl Visit<'_> {
         // Without the state cookie, just redirect. The target then starts a new login, so that a bookmarked
         // login page works.
         let Some(cookie) = self.cookie(STATE_COOKIE) else { return Ok(response) };
-        let (pass, audience) = (field(self.query(), "ticket"), ticket_audience(route, &state_of(&cookie)));
+        let pass = field(self.query(), "ticket");
+        let audience = ticket_audience(route, &state_of(&cookie));
         let login = match sessions.log_in(Request::Verify { pass, audience }).await {
             Err(Refusal::Denied) => None,
             verified => for_site(&verified?, access),

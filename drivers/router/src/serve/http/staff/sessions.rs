@@ -53,7 +53,8 @@ impl Cached {
 
 impl Sessions {
     pub fn new(run: PathBuf, recheck_interval: Duration) -> Arc<Self> {
-        let (login_turns, pass_turns) = (Semaphore::new(REQUESTS_MAX), Semaphore::new(REQUESTS_MAX));
+        let login_turns = Semaphore::new(REQUESTS_MAX);
+        let pass_turns = Semaphore::new(REQUESTS_MAX);
         Arc::new(Self { run, recheck_interval, cache: Mutex::default(), login_turns, pass_turns })
     }
 
@@ -123,7 +124,8 @@ impl Sessions {
     }
 
     pub(super) fn remember(&self, pass: Pass, login: Arc<Login>) {
-        let (mut cache, now) = (lock(&self.cache), Instant::now());
+        let mut cache = lock(&self.cache);
+        let now = Instant::now();
         if cache.len() >= cache.capacity().min(CACHED_MAX) {
             cache.retain(|_, cached| cached.is_valid());
         }

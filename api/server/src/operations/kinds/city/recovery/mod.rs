@@ -110,7 +110,8 @@ impl Steps for CityRecoverySteps {
 /// Shows why the operation waits, instead of its progress.
 fn show_wait(run: &Run, reason: String) {
     run.live.send_modify(|live| {
-        (live.report.waiting_for, live.progress) = (Some(reason), OperationProgress::default())
+        live.report.waiting_for = Some(reason);
+        live.progress = OperationProgress::default();
     });
 }
 
@@ -187,7 +188,8 @@ impl Recovery<'_> {
     }
 
     async fn advance(&mut self, object: &LostObject, total_bytes: u64) -> Outcome {
-        let (state, now) = (self.run.call.state.clone(), self.run.call.cluster().now());
+        let state = self.run.call.state.clone();
+        let now = self.run.call.cluster().now();
         match &object.source {
             RecoverySource::Missing => {
                 Outcome::Failed("it has no intact backup for the chosen time and target".into())
@@ -209,13 +211,16 @@ impl Recovery<'_> {
             RecoverySource::Backup(ChosenBackup { vanished: Some(newer), at, repository, .. })
                 if self.choice.to.is_none() =>
             {
-                let (newer, at, target) = (Time(*newer), Time(*at), &repository.target);
+                let newer = Time(*newer);
+                let at = Time(*at);
+                let target = &repository.target;
                 Outcome::Failed(format!(
                     "a backup of {newer} is damaged or missing in {target}; --to {newer} accepts the data of {at}"
                 ))
             }
             RecoverySource::Backup(backup) => {
-                let (key, here) = (&backup.repository, self.run.call.cluster().node());
+                let key = &backup.repository;
+                let here = self.run.call.cluster().node();
                 let may_read = state.backup_nodes(key, now).iter().any(|node| node.id == here);
                 if may_read {
                     return self.restore(object.subject, backup, total_bytes).await;
@@ -240,7 +245,8 @@ impl Recovery<'_> {
         if !is_temporary(&problem) && problem.code != Code::NoRoom.text() {
             return Outcome::Failed(report::text(&problem));
         }
-        let (title, remedy) = (report::title(&self.run.call.state, subject), problem.remedy.as_deref());
+        let title = report::title(&self.run.call.state, subject);
+        let remedy = problem.remedy.as_deref();
         let why = format!("{title} waits: {}. {}", report::text(&problem), remedy.unwrap_or_default());
         self.postponed.insert(subject, (Instant::now(), why.clone()));
         Outcome::Waits(why)

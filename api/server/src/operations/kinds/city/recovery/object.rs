@@ -111,7 +111,8 @@ pub(super) async fn restart_empty(run: &Run, key: ResourceKey) -> Result<(), Pro
 }
 
 async fn restore_volume(run: &mut Run, source: &Source, key: ResourceKey) -> Result<(), Problem> {
-    let (state, id) = (run.call.state.clone(), key.id);
+    let state = run.call.state.clone();
+    let id = key.id;
     let known = state.resources.get(&key).zip(state.spec_of::<Volume>(id));
     let (resource, volume) = known.ok_or_else(|| Problem::not_found("volume", &id.to_string()))?;
     let saved = source.backup.volumes().get(&id).copied();

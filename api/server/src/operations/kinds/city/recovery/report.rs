@@ -62,7 +62,8 @@ pub(super) fn unreachable(state: &State, key: &RepositoryKey, now: Timestamp) ->
 }
 
 pub(super) fn restored(run: &Run, subject: Subject, backup: &ChosenBackup) {
-    let (state, target) = (&run.call.state, &backup.repository.target);
+    let state = &run.call.state;
+    let target = &backup.repository.target;
     let title = title(state, subject);
     let files = backup.app.map(|app| format!(", the instant of the files of {}", state.title(app)));
     let snapshot = backup.entry.snapshot.to_string();
@@ -72,7 +73,9 @@ pub(super) fn restored(run: &Run, subject: Subject, backup: &ChosenBackup) {
         files.unwrap_or_default()
     );
     if let Some((later, object)) = backup.later.zip(state.saved_object(subject)) {
-        let (command, kind, id) = ("scpctl restore", object.kind.word(), subject.id());
+        let command = "scpctl restore";
+        let kind = object.kind.word();
+        let id = subject.id();
         note += &format!(
             " For a copy with its later changes: {command} {kind} {id} --to {} --as NEW",
             Time(later)
@@ -108,7 +111,8 @@ pub(super) async fn conclude(
             lines.push(format!("{} is lost{}", title(&state, object.subject), why.unwrap_or_default()));
         }
     }
-    let (lost, mut services) = (lines.len(), state.recovered_services());
+    let lost = lines.len();
+    let mut services = state.recovered_services();
     services.retain(|service| lost == 0 || !state.lacks_data(*service));
     let silent = await_services(run, services).await?;
     note_the_rest(run);
@@ -137,7 +141,8 @@ pub(super) async fn conclude(
 /// Adds messages for the user about objects that a recovery does not restore. If this recovery had nothing to
 /// do, repeats the previous recovery's messages, which may have gone unread.
 fn note_the_rest(run: &Run) {
-    let (state, is_silent) = (&run.call.state, run.live.borrow().report.notes.is_empty());
+    let state = &run.call.state;
+    let is_silent = run.live.borrow().report.notes.is_empty();
     let earlier = state
         .operations
         .ended
@@ -164,7 +169,8 @@ fn note_the_rest(run: &Run) {
     for (key, _) in
         state.backups.repositories.iter().filter(|(_, repository)| repository.status.damage.is_some())
     {
-        let (owner, target) = (state.title(key.owner()), &key.target);
+        let owner = state.title(key.owner());
+        let target = &key.target;
         run.say(format!("warning: some backups of {owner} in {target} are damaged, perhaps the newest"));
     }
     for (id, name) in state.deleted_projects_with_backups() {
@@ -191,7 +197,8 @@ async fn await_services(run: &mut Run, mut awaited: Vec<Subject>) -> Result<Vec<
     let mut answered_at = Instant::now();
     loop {
         renew(run).await?;
-        let (state, cluster) = (&run.call.state, run.call.cluster());
+        let state = &run.call.state;
+        let cluster = run.call.cluster();
         let (subjects, services): (Vec<_>, Vec<_>) =
             awaited.drain(..).filter_map(|it| service(state, it, cluster.now())).unzip();
         let checked = Prober::new(cluster, state, Recency::Now).check(services).await;

@@ -47,13 +47,16 @@ fn build(out: &Path) -> io::Result<()> {
         run(Command::new("npm").args(["ci", "--omit=dev", "--ignore-scripts", "--prefer-offline"]), &source)?;
         fs::copy(LOCK, installed)?;
     }
+
     for script in ["build.mjs", "embed.mjs"] {
         run(Command::new("node").arg(script).arg(&bundle), &source)?;
     }
+
     let mut names: Vec<String> = fs::read_dir(bundle.join("assets"))?
         .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
         .collect::<io::Result<_>>()?;
     names.sort();
+
     let bytes =
         |directory: &str, name: &str| format!("include_bytes!({:?})", bundle.join(directory).join(name));
     let row = |name: &String| format!("({name:?}, {}, {}),\n", bytes("assets", name), bytes("gzip", name));
@@ -64,6 +67,7 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
     if !from.is_dir() {
         return fs::write(to, fs::read(from)?);
     }
+
     fs::create_dir_all(to)?;
     fs::read_dir(from)?.try_for_each(|entry| {
         let name = entry?.file_name();

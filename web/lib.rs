@@ -18,6 +18,7 @@ mod tests {
         let named: Vec<&str> =
             PAGE.split("\"/assets/").skip(1).filter_map(|it| it.split('"').next()).collect();
         assert!(named.iter().any(|name| name.ends_with(".js")), "{PAGE}");
+
         for name in named {
             let (_, plain, gzip) = FILES.iter().find(|(known, ..)| *known == name).expect(name);
             // A gzip file ends with the length of its contents.

@@ -18,10 +18,12 @@ pub fn beside_us() -> Result<PathBuf> {
     if let Some(cargo) = std::env::var_os("CARGO") {
         build(&cargo, &order, dir.parent().context("a profile has a directory")?)?;
     }
+
     if !dir.join("scpd").exists() {
         let order = order.join(" ");
         bail!("there is no scpd in {}: build it with `cargo {order}`, or name --binaries DIR", dir.display());
     }
+
     Ok(dir.into())
 }
 
@@ -29,6 +31,7 @@ fn build(cargo: &OsStr, order: &[&str], target: &Path) -> Result<()> {
     let mut command = Command::new(cargo);
     // Pass the target directory explicitly, because the nested cargo does not inherit the outer cargo's `--target-dir`.
     command.args(order).arg("--target-dir").arg(target).current_dir(env!("CARGO_MANIFEST_DIR"));
+
     // Remove the environment variables that cargo set for this package. Build scripts rerun when those
     // change, which would recompile the TLS library each time.
     let ours = |name: &OsString| {
@@ -38,6 +41,7 @@ fn build(cargo: &OsStr, order: &[&str], target: &Path) -> Result<()> {
     for (name, _) in std::env::vars_os().filter(|(name, _)| ours(name)) {
         command.env_remove(name);
     }
+
     let status = command.stdin(Stdio::null()).stdout(std::io::stderr()).status();
     match status.context("cargo cannot be started")? {
         status if status.success() => Ok(()),

@@ -81,6 +81,7 @@ impl Testbed {
             count: plan.nodes + plan.spare,
             libvirt: plan.runs_anything(),
         })?;
+
         let programs = Programs::copy(&city.servers.run.dir, scenario, options)?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let clocks = scenario.moves_clocks().then(|| Clocks::new(&city.servers.run.dir));
@@ -96,21 +97,26 @@ impl Testbed {
             access: Access::default(),
             delays: BTreeMap::new(),
         };
+
         city.join_the_network()?;
         let names: Vec<_> = city.servers.servers.iter().map(|server| server.name.clone()).collect();
         for name in &names {
             city.switch_on(name)?;
         }
+
         for name in &names {
             city.wait_for_scpd(name)?;
         }
         city.found(&names[0])?;
+
         if plan.encrypted {
             city.enable_encryption(&names[0])?;
         }
+
         for name in &names[1..plan.nodes] {
             city.join(name)?;
         }
+
         Ok(city)
     }
 
@@ -142,6 +148,7 @@ impl Testbed {
         if let Some(mib) = self.disk_mib {
             let mut mount = self.server(name)?.command("mount")?;
             scp_servers::run(mount.args(["-t", "tmpfs", "-o", &format!("size={mib}m"), "tmpfs", DATA_DIR]))?;
+
             // Put the guests' console logs on a separate tmpfs, so that a full data disk does not affect
             // them. The checks read these logs, and libvirt stops writing a log after its first failed write.
             let mut mount = self.server(name)?.command("mount")?;
@@ -153,6 +160,7 @@ impl Testbed {
                 &format!("{DATA_DIR}/compute/vms"),
             ]))?;
         }
+
         self.spawn_scpd(name)
     }
 
@@ -189,9 +197,11 @@ impl Testbed {
         command.args(server.scpd_flags()).args(["--accelerator", self.accelerator]);
         // Turn off `scpd`'s request logging, because the test's own history records the clients' requests.
         command.env("SCPD_LOG", "info,openraft=warn,scp_api::server::frame=warn,scp_server::frame=warn");
+
         if let Some(clocks) = &self.clocks {
             clocks.govern(name, &mut command)?;
         }
+
         self.city.spawn(name, &mut command)
     }
 
@@ -233,6 +243,7 @@ impl Testbed {
             zone: None,
             admin_password: Some(password.clone()),
         };
+
         let made = self.ask(name, |client| async move { client.local_init(&order).await })?;
         self.members.insert(name.into(), made.node);
         self.access = Access { ca_certificate: made.ca_certificate, user: made.admin_user, password };
@@ -257,6 +268,7 @@ impl Testbed {
         if keys.shares_outside > 0 {
             return Some("a server that has left holds a valid share".into());
         }
+
         let lacking = keys.servers.iter().find(|it| !it.holds_share || it.unlocked != Some(true))?;
         Some(format!("{} is locked, or holds no share", lacking.node.name))
     }
@@ -313,6 +325,7 @@ impl Testbed {
                 Err(error) => return Some(format!("{error:#}")),
             };
             let members = self.members.len() as u64;
+
             if status.leader.is_none() || status.health == v1::Health::Unavailable {
                 return Some(format!("{name} says: {}", status.sentence));
             }
@@ -322,12 +335,15 @@ impl Testbed {
             if (status.nodes_total, status.nodes_up) != (members, members) {
                 return Some(format!("{name} knows {} nodes, {} up", status.nodes_total, status.nodes_up));
             }
+
             applied.insert(name, status.applied_index);
         }
+
         let asked = self.members.keys().next().filter(|_| self.is_encrypted);
         if let Some(trouble) = asked.and_then(|name| self.trouble_with_keys(name)) {
             return Some(trouble);
         }
+
         let (least, most) = (applied.values().min()?, applied.values().max()?);
         // Nodes are queried in turn under load, so their applied indexes may differ a little.
         (most - least > APPLIED_APART_MAX).then(|| format!("applied indexes are {applied:?}"))

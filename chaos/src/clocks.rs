@@ -92,6 +92,7 @@ mod tests {
     fn a_program_follows_the_clock_that_is_moved_under_it() {
         let dir = std::env::temp_dir().join(format!("scp-chaos-clocks-{}", std::process::id()));
         fs::create_dir_all(&dir).expect("writable");
+
         let clocks = Clocks::new(&dir);
         let year = || {
             let mut date = Command::new("date");
@@ -100,10 +101,13 @@ mod tests {
             let printed = scp_servers::output(&mut date).expect("date runs");
             printed.trim().parse::<i64>().expect("a number")
         };
+
         let real = clocks.of_clients().current_time().expect("after 1970").as_secs().cast_signed();
         assert!((year() - real).abs() < 60);
+
         clocks.shift("n1", 86_400 * 400).expect("writable");
         assert!((year() - real - 86_400 * 400).abs() < 60);
+
         clocks.shift("n1", -86_400).expect("writable");
         assert!((year() - real + 86_400).abs() < 60);
         fs::remove_dir_all(&dir).expect("it is ours");

@@ -63,6 +63,7 @@ pub fn put_back_without(city: &mut Testbed, name: &str, behind: &str, complete: 
     city.wait_for_scpd(name)?;
     city.wait_for_scpd(behind)?;
     pause(WITHOUT_LEADER);
+
     for asked in [name, behind] {
         let status = city.status(asked)?;
         let leads = status.leader.as_ref() == city.members.get(asked);
@@ -70,6 +71,7 @@ pub fn put_back_without(city: &mut Testbed, name: &str, behind: &str, complete: 
         let named = status.warnings.iter().any(|warning| warning.code == "old_copy");
         ensure!(named || asked == behind, "{asked} does not say that its data is an old copy");
     }
+
     city.spawn_scpd(complete)
 }
 
@@ -81,8 +83,10 @@ pub fn clone(city: &mut Testbed, of: &str, on: &str) -> Result<String> {
     city.wait_for_scpd(of)?;
     copy(&backup(city, of)?, &data(city, on)?)?;
     city.spawn_scpd(on)?;
+
     let ended = wait_until(SOON, || (!city.is_alive(on)).then_some(()));
     ended.with_context(|| format!("the copy of {of} runs on {on}"))?;
+
     let addresses = [of, on].map(|name| city.server(name).map(|server| server.address.clone()));
     let [first, second] = addresses;
     let (first, second) = (first?, second?);
@@ -92,6 +96,7 @@ pub fn clone(city: &mut Testbed, of: &str, on: &str) -> Result<String> {
         let says_both = named.is_some_and(|it| it.message.contains(&first) && it.message.contains(&second));
         ensure!(says_both || member == of, "{member} does not name {first} and {second}: {warnings:?}");
     }
+
     Ok(city.last_error(on).unwrap_or_default())
 }
 

@@ -84,6 +84,7 @@ pub fn supply(city: &Testbed, engine: Engine) -> Result<Database> {
         password: password.clone(),
         ..v1::DatabaseCreate::default()
     };
+
     let made = city.ask(asked, |client| async move {
         client.with_deadline(SOON).create_resource::<v1::Database>(&order).await
     })?;
@@ -96,7 +97,9 @@ pub fn supply(city: &Testbed, engine: Engine) -> Result<Database> {
         is_ready.then_some(())
     })
     .context("the database does not become ready")?;
+
     let node = city.local(asked)?;
+
     // `status` warns of a large MariaDB table without a key. A key on `n` would hide duplicated rows.
     let numbers = match engine {
         Engine::Postgres => "CREATE TABLE numbers (n bigint)",
@@ -105,6 +108,7 @@ pub fn supply(city: &Testbed, engine: Engine) -> Result<Database> {
     for statement in [numbers, "CREATE TABLE visits (n bigint)"] {
         city.runtime.block_on(database.numbers(&node, statement)).context("its table cannot be made")?;
     }
+
     Ok(database)
 }
 
@@ -150,11 +154,13 @@ pub fn old_answers(answers: &[Row], told: &[Row]) -> Option<String> {
     if answers.is_empty() {
         return Some("nobody was told what is in the database".into());
     }
+
     let is_old = |(greatest, asked_at): &&Row| {
         // Binary search is valid: a single client writes the rows in order, so they are sorted by acknowledgement time.
         let known = told.partition_point(|(_, told_at)| told_at < asked_at);
         told[..known].last().is_some_and(|(number, _)| number > greatest)
     };
+
     let old: Vec<_> = answers.iter().filter(is_old).collect();
     let (_, first) = old.first()?;
     let (_, last) = old.last()?;
@@ -177,6 +183,7 @@ pub fn verdict(city: &Testbed, database: &Database, told: &[Row]) -> Vec<String>
         });
         read.map_err(|error| trouble = Some(error)).ok()
     });
+
     match read {
         Some(numbers) => judge(&numbers, told),
         None => vec![format!(
@@ -191,6 +198,7 @@ fn judge(numbers: &[i64], told: &[Row]) -> Vec<String> {
     for number in numbers {
         *counts.entry(*number).or_default() += 1;
     }
+
     let lost: BTreeSet<_> =
         told.iter().map(|(number, _)| number).filter(|it| !counts.contains_key(it)).collect();
     let doubled: Vec<_> = counts.iter().filter(|(_, count)| **count > 1).map(|(number, _)| number).collect();
@@ -198,6 +206,7 @@ fn judge(numbers: &[i64], told: &[Row]) -> Vec<String> {
     if told.is_empty() {
         wrong.push("no row was ever said to be safe".into());
     }
+
     if !lost.is_empty() {
         let some: Vec<_> = lost.iter().take(TOLD_MAX).collect();
         wrong.push(format!(
@@ -206,10 +215,12 @@ fn judge(numbers: &[i64], told: &[Row]) -> Vec<String> {
             told.len()
         ));
     }
+
     if !doubled.is_empty() {
         let some: Vec<_> = doubled.iter().take(TOLD_MAX).collect();
         wrong.push(format!("{} rows are there more than once: {some:?}", doubled.len()));
     }
+
     wrong
 }
 

@@ -66,12 +66,14 @@ impl Delay {
             let _ = ready.send(());
             hold(queue, late, &is_over)
         });
+
         let thread = thread.context("the thread that holds packets cannot be started")?;
         let mut delay = Self { rules: rules(way, addresses), stop, thread: Some(thread) };
         if is_ready.recv().is_err() {
             delay.join()?;
             bail!("the thread that holds packets is gone");
         }
+
         for rule in &delay.rules {
             scp_servers::run(server.command("iptables")?.args(["-w", "-I"]).args(rule))?;
         }
@@ -108,6 +110,7 @@ impl Drop for Delay {
 fn rules(way: Way, addresses: &[&str]) -> Vec<Vec<String>> {
     let ways = [(Way::Out, "OUTPUT", "--destination"), (Way::In, "INPUT", "--source")];
     let meant = ways.into_iter().filter(|(this, _, _)| way == Way::Both || way == *this);
+
     let queue = QUEUE.to_string();
     let rule = |(_, chain, field): (Way, &str, &str)| {
         let addresses = addresses.join(",");
@@ -144,14 +147,17 @@ fn hold(mut queue: Queue, late: Late, is_over: &AtomicBool) -> Result<()> {
                 Err(error) => return Err(error).context("the queue of packets cannot be read"),
             }
         }
+
         while let Some(first) = held.first_entry().filter(|first| over || first.key().0 <= current) {
             let mut message = first.remove();
             message.set_verdict(Verdict::Accept);
             queue.verdict(message).context("a packet cannot be let go")?;
         }
+
         if over {
             return Ok(());
         }
+
         pause(GRAIN);
     }
 }

@@ -21,6 +21,7 @@ impl Controller {
         if Self::Blkio.root().join("cgroup.procs").exists() {
             return Ok(Self::Blkio);
         }
+
         let offered = fs::read_to_string(Self::Io.root().join("cgroup.controllers")).unwrap_or_default();
         if !offered.split_whitespace().any(|name| name == "io") {
             bail!(
@@ -30,6 +31,7 @@ impl Controller {
                 Self::Io.root().display()
             );
         }
+
         Ok(Self::Io)
     }
 
@@ -58,8 +60,10 @@ pub fn slow_down(group: &str, pid: u32, dir: &Path, writes_per_second: u32) -> R
         fs::write(root.join("cgroup.subtree_control"), "+io")
             .context("the controller io cannot be enabled")?;
     }
+
     let own = root.join(group);
     fs::create_dir_all(&own).with_context(|| format!("{} cannot be made", own.display()))?;
+
     let (file, limit) = controller.limit(&disk_of(dir)?, writes_per_second);
     let said = fs::write(own.join(file), &limit);
     said.with_context(|| format!("the kernel does not take the limit {limit:?}"))?;
@@ -75,6 +79,7 @@ pub fn speed_up(group: &str) -> Result<()> {
         // Ignore the error: the process may have exited.
         let _ = fs::write(root.join("cgroup.procs"), pid);
     }
+
     fs::remove_dir(&own).with_context(|| format!("{} cannot be removed", own.display()))
 }
 
@@ -87,6 +92,7 @@ fn disk_of(dir: &Path) -> Result<String> {
     if !known.join("partition").exists() {
         return Ok(device);
     }
+
     let disk = fs::read_to_string(known.join("../dev"));
     Ok(disk.with_context(|| format!("the disk of partition {device} is not told"))?.trim().into())
 }
@@ -117,16 +123,20 @@ mod tests {
     fn a_process_that_is_slowed_waits_for_its_writes() {
         let dir = PathBuf::from("/var/tmp").join(format!("scp-chaos-disk-{}", std::process::id()));
         fs::create_dir_all(&dir).expect("writable");
+
         // The script waits for input, so that the limit applies before it writes.
         let script = "read go; dd if=/dev/zero of=\"$0\" bs=4k count=10 oflag=dsync 2>&1";
         let mut shell = Command::new("sh");
         shell.args(["-c", script]).arg(dir.join("file"));
+
         let mut child = shell.stdin(Stdio::piped()).spawn().expect("sh starts");
         let group = format!("scp-chaos-test-{}", std::process::id());
         slow_down(&group, child.id(), &dir, 20).expect("it is slowed");
+
         let begin = scp_servers::now();
         drop(child.stdin.take());
         assert!(child.wait().expect("it ends").success());
+
         let (took, written) = (begin.elapsed(), writes(&group));
         speed_up(&group).expect("it is over");
         fs::remove_dir_all(&dir).expect("it is ours");

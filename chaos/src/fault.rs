@@ -41,11 +41,13 @@ pub fn inject(
         let notes: Result<Vec<_>> = targets.iter().map(|name| corrupt(city, name, file)).collect();
         return notes.map(|notes| Some(notes.join("; ")));
     }
+
     if step.fault == Fault::Clock {
         let seconds = step.shift_s.context("a scenario that was checked says how far")?;
         city.shift_clocks(targets, seconds)?;
         return Ok(Some(format!("{seconds:+} s")));
     }
+
     match step.fault {
         Fault::Renumber => return operator::renumber(city, targets).map(|()| None),
         Fault::LoseForGood => return operator::lose(city, targets).map(|()| None),
@@ -58,6 +60,7 @@ pub fn inject(
         }
         _ => {}
     }
+
     inject_each(city, step, targets, peers)
 }
 
@@ -140,6 +143,7 @@ pub fn take_back(city: &mut Testbed, step: &Step, targets: &[String]) -> Result<
         _ => None,
     };
     let notes: Vec<_> = targets.iter().filter_map(tell).collect();
+
     for name in targets {
         match step.fault {
             Fault::Kill | Fault::Terminate => city.wait_for_end(name)?,
@@ -181,6 +185,7 @@ pub fn take_back(city: &mut Testbed, step: &Step, targets: &[String]) -> Result<
             | Fault::Reinstall => {}
         }
     }
+
     if let (Fault::PowerCut, Some(seconds)) = (step.fault, step.shift_s) {
         city.shift_clocks(targets, seconds)?;
     }
@@ -252,9 +257,11 @@ fn rules(step: &Step, addresses: &[&str]) -> String {
         Some(percent) => format!("numgen random mod 100 < {percent} "),
         None => String::new(),
     };
+
     let mut commands = format!("add table inet {table}; delete table inet {table}; add table inet {table}");
     let addresses = addresses.join(", ");
     let ways = [(Way::Out, "input", "saddr"), (Way::In, "output", "daddr")];
+
     // Drop packets on input and on output, unless the step names only the opposite direction.
     for (_, hook, field) in ways.into_iter().filter(|(other, _, _)| *other != step.way) {
         commands.push_str(&format!(
@@ -262,6 +269,7 @@ fn rules(step: &Step, addresses: &[&str]) -> String {
              ; add rule inet {table} {hook} ip {field} {{ {addresses} }} {chance}drop"
         ));
     }
+
     commands
 }
 
@@ -282,6 +290,7 @@ fn others<'a>(city: &'a Testbed, name: &str, peers: &[String]) -> Result<Vec<&'a
     if peers == [CLIENTS] {
         return Ok(vec![CLIENTS_ADDRESS]);
     }
+
     let servers = peers.iter().filter(|peer| *peer != name).map(|peer| city.server(peer));
     let addresses: Vec<_> =
         servers.map(|server| server.map(|server| server.address.as_str())).collect::<Result<_>>()?;
@@ -325,6 +334,7 @@ fn fill(path: &Path) -> Result<()> {
             Err(error) => return Err(error).context("the filler cannot be written"),
         }
     }
+
     Ok(())
 }
 
@@ -335,10 +345,12 @@ const REFUSES_WITHIN: Duration = Duration::from_secs(20);
 fn corrupt(city: &mut Testbed, name: &str, file: &str) -> Result<String> {
     city.signal(name, Signal::KILL)?;
     city.wait_for_end(name)?;
+
     let dir = city.server(name)?.path(DATA_DIR)?;
     let path = first_file(&dir, file)?;
     let place = flip(&path)?;
     city.spawn_scpd(name)?;
+
     let ended = wait_until(REFUSES_WITHIN, || (!city.is_alive(name)).then_some(()));
     let shown = path.strip_prefix(&dir).unwrap_or(&path).display().to_string();
     Ok(match ended {
@@ -379,6 +391,7 @@ fn replace(city: &mut Testbed, name: &str) -> Result<()> {
     if city.is_alive(name) {
         return Ok(());
     }
+
     let id = city.members.remove(name).with_context(|| format!("{name} is not in the city"))?;
     let other = city.members.keys().next().context("there is no other node")?.clone();
     city.remove_lost(&other, &id).context("it cannot be removed")?;
@@ -403,10 +416,13 @@ mod tests {
         let both = rules(&step("fault='cut'"), &["10.0.0.2", "10.0.0.3"]);
         assert!(both.contains("input ip saddr { 10.0.0.2, 10.0.0.3 } drop"), "{both}");
         assert!(both.contains("output ip daddr { 10.0.0.2, 10.0.0.3 } drop"), "{both}");
+
         let deaf = rules(&step("fault='cut'\nway='in'"), &["10.0.0.2"]);
         assert!(deaf.contains("hook input") && !deaf.contains("hook output"), "{deaf}");
+
         let mute = rules(&step("fault='cut'\nway='out'"), &["10.0.0.2"]);
         assert!(!mute.contains("hook input") && mute.contains("hook output"), "{mute}");
+
         let lossy = rules(&step("fault='lose'\npercent=7"), &["10.0.0.2"]);
         assert!(lossy.contains("numgen random mod 100 < 7 drop"), "{lossy}");
     }
@@ -417,6 +433,7 @@ mod tests {
         fs::create_dir_all(dir.join("raft")).expect("writable");
         fs::write(dir.join("raft/segment-2"), [1]).expect("writable");
         fs::write(dir.join("raft/segment-1"), [1, 2, 3, 4, 5, 0, 0, 0]).expect("writable");
+
         let path = first_file(&dir, "raft/segment-").expect("it is there");
         assert_eq!(flip(&path).expect("writable"), 2);
         assert_eq!(fs::read(&path).expect("readable"), [1, 2, !3, 4, 5, 0, 0, 0]);

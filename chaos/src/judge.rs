@@ -63,6 +63,7 @@ fn registers(history: &History, holdings: &[Holding]) -> Vec<String> {
     for (register, operation) in history.requests.iter().filter_map(operation) {
         by_register.entry(register).or_default().push(operation);
     }
+
     for holding in holdings {
         for (register, value) in &holding.registers {
             let read =
@@ -70,6 +71,7 @@ fn registers(history: &History, holdings: &[Holding]) -> Vec<String> {
             by_register.entry(register).or_default().push(read);
         }
     }
+
     let mut wrong = Vec::new();
     for (register, mut operations) in by_register {
         // A register's initial value is 0.
@@ -92,14 +94,17 @@ fn creations(history: &History, holdings: &[Holding]) -> Vec<String> {
             *ids.entry(id).or_default() += 1;
             *names.entry(name).or_default() += 1;
         }
+
         let acknowledged = history.requests.iter().filter(|request| request.ended.is_some());
         let lost = acknowledged.filter_map(|request| match &request.what {
             What::Create { id, name } if !ids.contains_key(id.as_str()) => Some(name),
             What::Create { .. } | What::Write { .. } | What::Read { .. } | What::Refused { .. } => None,
         });
+
         for name in lost.take(TOLD_MAX) {
             wrong.push(format!("{}: department {name} was acknowledged and is not there", holding.node));
         }
+
         let doubled = ids.iter().chain(&names).filter(|(_, count)| **count > 1);
         for (which, count) in doubled.take(TOLD_MAX) {
             wrong.push(format!("{}: department {which} is there {count} times", holding.node));
@@ -112,10 +117,12 @@ fn differences(holdings: &[Holding]) -> Vec<String> {
     let Some((first, rest)) = holdings.split_first() else {
         return vec!["no node told what it holds".into()];
     };
+
     let set = |holding: &Holding| holding.departments.iter().cloned().collect::<BTreeSet<_>>();
     let differs = |other: &&Holding| {
         set(first) != set(other) || first.registers != other.registers || first.applied != other.applied
     };
+
     let tell = |other: &Holding| {
         format!(
             "{} and {} do not hold the same (index {} and {}, {} and {} departments)",
@@ -127,6 +134,7 @@ fn differences(holdings: &[Holding]) -> Vec<String> {
             other.departments.len()
         )
     };
+
     let unequal = |other: &Holding| {
         let lists = first.lists.iter().filter(|(name, list)| other.lists.get(*name) != Some(list));
         let names: Vec<_> = lists.map(|(name, _)| *name).collect();
@@ -177,6 +185,7 @@ mod tests {
             create(None, "b"),
             create(None, "c"),
         ];
+
         let holdings = [holding("n1", &["a", "b"], 2), holding("n2", &["b", "a"], 2)];
         assert_eq!(judged(requests, &holdings), Vec::<String>::new());
     }
@@ -206,9 +215,11 @@ mod tests {
     fn nodes_that_differ_are_told() {
         let wrong = judged(vec![], &[holding("n1", &["a"], 0), holding("n2", &[], 0)]);
         assert!(wrong[0].contains("n1 and n2 do not hold the same"), "{wrong:?}");
+
         let behind = Holding { applied: 6, ..holding("n2", &["a"], 0) };
         assert_eq!(judged(vec![], &[holding("n1", &["a"], 0), behind]).len(), 1);
         assert_eq!(judged(vec![], &[]).len(), 1);
+
         let [one, other] = ["n1", "n2"]
             .map(|node| Holding { lists: [("vms", node.into())].into(), ..holding(node, &[], 0) });
         assert_eq!(judged(vec![], &[one, other]), ["n1 and n2 tell different vms"]);

@@ -30,6 +30,7 @@ async fn ask(client: &Client) -> ClientResult<Vec<(&'static str, Value)>> {
         // them. Leadership is checked separately, from the Raft terms.
         (node["role"], node["live"]) = (Value::Null, Value::Null);
     }
+
     Ok(vec![
         ("nodes", nodes),
         ("vms", value(collect(query(), |query| client.list_vms(query)).await?)),

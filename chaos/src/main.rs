@@ -61,6 +61,7 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
+
     let options = Options {
         short: flags.short,
         seed,
@@ -69,6 +70,7 @@ fn main() -> ExitCode {
         guest: flags.guest,
         out: flags.out,
     };
+
     let mut failed = Vec::new();
     let (columns, pages) = (flags.report, flags.html.as_deref());
     for path in &flags.scenarios {
@@ -87,9 +89,11 @@ fn main() -> ExitCode {
             }
         }
     }
+
     if !flags.json {
         failed.iter().for_each(|why| println!("{why}"));
     }
+
     if failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
@@ -99,6 +103,7 @@ fn tell(Played { report, record }: &Played, columns: bool, pages: Option<&Path>)
         eprint!("\n{}", columns::report(record, colours));
     }
     eprint!("{report}");
+
     if let Some(dir) = pages {
         std::fs::create_dir_all(dir).with_context(|| format!("{} cannot be made", dir.display()))?;
         let path = dir.join(format!("{}.html", report.scenario));
@@ -106,5 +111,6 @@ fn tell(Played { report, record }: &Played, columns: bool, pages: Option<&Path>)
             .with_context(|| format!("{} cannot be written", path.display()))?;
         eprintln!("\n  page: {}", path.display());
     }
+
     Ok(())
 }

@@ -21,15 +21,18 @@ pub fn renumber(city: &mut Testbed, servers: &[String]) -> Result<()> {
     for name in servers {
         city.signal(name, Signal::TERM)?;
     }
+
     for name in servers {
         city.wait_for_end(name)?;
         let server = city.servers.get(name)?;
         let address = elsewhere(&server.address).context("an address of a server is one of IPv4")?;
         server.set_address(&address)?;
     }
+
     for name in servers {
         city.spawn_scpd(name)?;
     }
+
     let (first, others) = servers.split_first().context("nobody has an address")?;
     city.wait_for_scpd(first)?;
     let address = format!("{}:{MESH_PORT}", city.server(first)?.address);
@@ -38,6 +41,7 @@ pub fn renumber(city: &mut Testbed, servers: &[String]) -> Result<()> {
         let order = LocalLocate { node: first.clone(), address: address.clone() };
         city.ask(name, |client| async move { client.local_locate(&order).await })?;
     }
+
     Ok(())
 }
 
@@ -56,16 +60,20 @@ pub fn lose(city: &mut Testbed, servers: &[String]) -> Result<()> {
         lost.push((name.clone(), id));
         pause(BETWEEN_LOSSES);
     }
+
     let left = city.members.keys().next().context("nobody is left")?.clone();
     city.ask(&left, |client| async move { client.local_recover().await })?;
+
     for (name, id) in &lost {
         city.remove_lost(&left, id).with_context(|| format!("{name} cannot be removed"))?;
     }
+
     for (name, _) in &lost {
         city.spawn_scpd(name)?;
         city.wait_for_scpd(name)?;
         city.join(name)?;
     }
+
     Ok(())
 }
 

@@ -51,10 +51,12 @@ impl Programs {
             fs::copy(&from, &to).with_context(|| format!("{} cannot be copied", from.display()))?;
             Ok(to)
         };
+
         let today = copy(&options.binaries, "scpd")?;
         if !scenario.city.released {
             return Ok(Self { today, released: None, old: BTreeSet::new() });
         }
+
         let from = options.released.as_deref();
         let from = from.context(
             "the city begins with the released programs: --released DIR; `cargo xtask nightly` compiles them",
@@ -82,15 +84,18 @@ pub fn replace(city: &mut Testbed, name: &str, release: Release) -> Result<()> {
     if city.is_alive(name) {
         city.signal(name, Signal::TERM)?;
     }
+
     if city.wait_for_end(name).is_err() {
         // Fall back to SIGKILL, as systemd does.
         city.signal(name, Signal::KILL)?;
         city.wait_for_end(name)?;
     }
+
     match release {
         Release::Today => city.programs.old.remove(name),
         Release::Released => city.programs.old.insert(name.into()),
     };
+
     city.spawn_scpd(name)
 }
 
@@ -100,6 +105,7 @@ pub fn describe_downgrade(city: &Testbed, name: &str) -> String {
         let why = city.last_error(name).unwrap_or_else(|| "no reason is told".into());
         return format!("the released program does not run on {name} any more: {why}");
     }
+
     match city.trouble() {
         None => format!("the released program takes part on {name} as before"),
         Some(trouble) => format!("the released program runs on {name}, and something is wrong: {trouble}"),
@@ -128,6 +134,7 @@ pub fn moves(
             |other: &&VmSighting| (&other.vm, &other.server, other.epoch) == (&it.vm, &it.server, it.epoch);
         it.from >= since && vms.iter().filter(same).all(|other| other.from >= it.from)
     };
+
     let tell = |it: &VmSighting| {
         let leader =
             sightings.iter().filter(|look| look.leads && look.at <= it.from).max_by_key(|look| look.at);
@@ -140,6 +147,7 @@ pub fn moves(
             led,
         }
     };
+
     vms.iter().filter(is_new).map(tell).collect()
 }
 
@@ -151,16 +159,19 @@ pub fn reinstall(city: &mut Testbed, servers: &[String]) -> Result<String> {
         let of_each = city.servers.servers.iter().flat_map(|server| parts.map(|part| server.pids_of(part)));
         of_each.flatten().flatten().collect::<BTreeSet<u32>>()
     };
+
     let forced = |city: &Testbed| {
         servers.iter().map(|name| city.log(name).matches("not closed in order").count()).sum::<usize>()
     };
     let (old, forced_before) = (processes(city), forced(city));
     let new = city.programs.today.with_extension("new");
     fs::copy(&city.programs.today, &new).and_then(|_| fs::rename(&new, &city.programs.today))?;
+
     for name in servers {
         replace(city, name, Release::Today)?;
         city.wait_for_scpd(name)?;
     }
+
     let mut warning = None;
     let replaced = wait_until(SOON, || {
         pause(std::time::Duration::from_millis(100));
@@ -169,8 +180,10 @@ pub fn reinstall(city: &mut Testbed, servers: &[String]) -> Result<String> {
         warning = warning.take().or_else(|| warnings.find(|warning| warning.code == "old_volume_heads"));
         processes(city).is_disjoint(&old).then_some(())
     });
+
     replaced.context("processes of the earlier program go on")?;
     anyhow::ensure!(forced(city) == forced_before, "a head was ended by force");
+
     let said = warning.map(|warning| format!("; meanwhile status said: {}", warning.message));
     Ok(format!("{} processes were replaced{}", old.len(), said.unwrap_or_default()))
 }

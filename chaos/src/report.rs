@@ -124,6 +124,7 @@ impl Report {
                 (fault.to_string(), Value::Object(spreads.collect()))
             })
             .collect();
+
         let blows: Vec<_> = self
             .blows
             .iter()
@@ -136,6 +137,7 @@ impl Report {
                 told
             })
             .collect();
+
         json!({"scenario": self.scenario, "passed": self.is_good(), "seed": self.seed,
             "took_s": seconds(self.took), "writes": self.writes, "reads": self.reads,
             "creations": self.creations, "unknown": self.unknown, "violations": self.violations,
@@ -152,11 +154,13 @@ impl fmt::Display for Report {
             "  {} writes, {} reads, {} creations; {} changes without an answer",
             self.writes, self.reads, self.creations, self.unknown
         )?;
+
         let ms = |value: Option<Micros>| value.map_or("-".into(), |micros| (micros / 1000).to_string());
         writeln!(
             f,
             "\n     at s  fault       unavailable  declared dead  VM elsewhere  VM twice  database  healthy again  target"
         )?;
+
         for blow in self.blows.iter().take(BLOWS_SHOWN_MAX) {
             let [unavailable, declared, restarted, twice, database, healthy] =
                 MEASURES.map(|(_, of)| ms(of(blow)));
@@ -167,18 +171,22 @@ impl fmt::Display for Report {
                 blow.fault,
                 blow.targets.join(" ")
             )?;
+
             if let Some(note) = &blow.note {
                 writeln!(f, "{:11}{note}", "")?;
             }
         }
+
         if self.blows.len() > BLOWS_SHOWN_MAX {
             writeln!(f, "           and {} more", self.blows.len() - BLOWS_SHOWN_MAX)?;
         }
+
         writeln!(
             f,
             "\n  {:<10}  {:<18} {:>5} {:>8} {:>8} {:>8}   in ms",
             "fault", "measure", "count", "p50", "p99", "max"
         )?;
+
         for fault in self.faults() {
             for (name, of) in MEASURES {
                 if let Some(it) = self.spread(fault, of) {
@@ -194,15 +202,18 @@ impl fmt::Display for Report {
                 }
             }
         }
+
         for violation in &self.violations {
             writeln!(f, "\n  WRONG: {violation}")?;
         }
+
         if let Some(history) = &self.history {
             writeln!(f, "\n  history: {}", history.display())?;
         }
         if let Some(kept) = &self.kept {
             writeln!(f, "  with logs and the run's page in {}", kept.display())?;
         }
+
         Ok(())
     }
 }
@@ -216,6 +227,7 @@ pub fn longest_gap(times: &[Micros], from: Micros, to: Micros) -> Micros {
         longest = longest.max(time.saturating_sub(last));
         last = time;
     }
+
     longest
 }
 
@@ -251,6 +263,7 @@ mod tests {
             declared: Some(900_000),
             ..Blow::default()
         };
+
         let report = Report {
             scenario: "x".into(),
             blows: vec![blow],
@@ -258,11 +271,13 @@ mod tests {
             history: Some("/out/x/history.json".into()),
             ..Report::default()
         };
+
         let shown = report.to_string();
         for words in ["FAILED", "WRONG: something", "unavailable", "700", "900", "500", "/out/x/history.json"]
         {
             assert!(shown.contains(words), "{words}: {shown}");
         }
+
         let json = report.json();
         assert_eq!(json["passed"], false);
         assert_eq!(json["history"], "/out/x/history.json");

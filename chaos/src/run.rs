@@ -66,6 +66,7 @@ pub struct Played {
 pub fn play(path: &Path, options: &Options) -> Result<Played> {
     let scenario = Scenario::read(path, options.short)?;
     eprintln!("\n{}: {}\n  seed {}", scenario.name, scenario.about, options.seed);
+
     let clock = Clock::start();
     let wall_ms = SystemTime::now().duration_since(UNIX_EPOCH).context("the clock is before 1970")?;
     let mut run = Run {
@@ -84,6 +85,7 @@ pub fn play(path: &Path, options: &Options) -> Result<Played> {
         downs: BTreeMap::new(),
         violations: Vec::new(),
     };
+
     run.talk(&format!("a city of {} nodes is founded", scenario.city.nodes));
     let played = run.supply(&scenario, options).and_then(|()| run.play(&scenario));
     let (history, holdings) = match played {
@@ -95,9 +97,11 @@ pub fn play(path: &Path, options: &Options) -> Result<Played> {
             return Err(error.context(format!("logs are kept in {}", kept.display())));
         }
     };
+
     run.violations.extend(judge(&history, &holdings));
     run.violations.extend(watch::terms_gone_back(&run.watch.sightings()));
     run.violations.extend(run.vms.iter().flat_map(VmWatch::twins));
+
     let mut report = run.report(&scenario, options, &history);
     let short = if options.short { "--short " } else { "" };
     let again = format!("cargo run -p scp-chaos -- {short}--seed {} {}", options.seed, path.display());
@@ -111,6 +115,7 @@ pub fn play(path: &Path, options: &Options) -> Result<Played> {
         fs::write(dir.join("run.html"), page(&record)).context("the page cannot be written")?;
         report.kept = Some(dir);
     }
+
     run.city.end()?;
     Ok(Played { report, record })
 }
@@ -128,6 +133,7 @@ fn save(history: &History, dir: &Path) -> Result<PathBuf> {
 fn keep(city: &Testbed, scenario: &str, options: &Options) -> Result<PathBuf> {
     let dir = options.out.join(format!("{scenario}-{}", options.seed));
     fs::create_dir_all(&dir).with_context(|| format!("{} cannot be made", dir.display()))?;
+
     for server in &city.servers.servers {
         let log = server.disks().join("scpd.log");
         fs::copy(&log, dir.join(format!("{}.log", server.name))).context("a log cannot be copied")?;
@@ -179,10 +185,12 @@ impl Run {
             self.records = scenario.city.records.then(|| volume::watch(&self.city)).transpose()?;
             self.vms = Some(VmWatch::start(&self.city, self.clock));
         }
+
         if let Some(engine) = scenario.city.database {
             self.calm().context("the city does not become healthy")?;
             self.database = Some(database::supply(&self.city, engine)?);
         }
+
         Ok(())
     }
 
@@ -190,17 +198,20 @@ impl Run {
         self.calm().context("the city does not become healthy")?;
         self.talk("the city is healthy; clients begin");
         self.watch.follow(&self.city);
+
         let load = Workload::start(&scenario.load, &self.city, self.clock, self.database.clone())?;
         for name in self.city.members.keys() {
             load.add_node(name, self.city.api_address(name)?)?;
         }
         wait_until(SOON, || (load.last_acknowledged() > 0).then_some(())).context("no change is answered")?;
+
         // All VMs have started by now, so any later VM process counts as a restart.
         self.vms_seen = self.clock.now();
         for step in &scenario.steps {
             self.step(step, &load)?;
         }
         self.settle("all is taken back");
+
         let now = self.clock.now();
         if wait_until(SOON, || (load.last_acknowledged() > now).then_some(())).is_none() {
             self.violations.push("no change is acknowledged after all is healed".into());
@@ -208,8 +219,10 @@ impl Run {
         if self.vms.is_some() {
             self.violations.extend(vms::verdict(&self.city));
         }
+
         self.judge_records()?;
         self.rows = load.rows();
+
         let answers = load.greatest();
         let (history, registers) = load.end()?;
         if let Some(database) = &self.database {
@@ -217,6 +230,7 @@ impl Run {
             self.violations.extend(database::old_answers(&answers, &self.rows));
             self.violations.extend(self.lost_alone(database));
         }
+
         self.talk("clients have ended; what each node holds is compared");
         Ok((history, self.holdings(&registers)?))
     }
@@ -253,6 +267,7 @@ impl Run {
                 Target::Each => self.city.members.keys().map(|name| vec![name.clone()]).collect(),
                 _ => vec![Vec::new()],
             };
+
             for round in rounds {
                 pause(Duration::from_millis(step.after_ms));
                 // Choose the targets after the pause, during which the leader may have changed.
@@ -272,30 +287,37 @@ impl Run {
             Some(peers) => self.choose(peers)?,
             None => self.others(&targets),
         };
+
         let ids: Vec<_> = targets.iter().filter_map(|name| self.city.members.get(name).cloned()).collect();
         self.talk(&format!("{word} {}", targets.join(" ")));
+
         if matches!(step.fault, Fault::Leave | Fault::Renumber) {
             targets.iter().for_each(|name| load.remove_node(name));
         }
+
         let at = self.clock.now();
         let neighbour = self.neighbour(step, &targets);
         let note = fault::inject(&mut self.city, step, &targets, &peers)
             .with_context(|| format!("{word} cannot be done"))?;
         let note = self.play_on_data(step, &targets, load)?.or(note);
+
         if let Some(neighbour) = neighbour {
             self.write_alone(&neighbour);
         }
         self.visit_during_drain(step, &targets);
         pause(Duration::from_millis(step.for_ms));
+
         let last_note = fault::take_back(&mut self.city, step, &targets)
             .with_context(|| format!("{word} cannot be taken back"))?;
         let back = self.clock.now();
         self.watch.follow(&self.city);
+
         if matches!(step.fault, Fault::Join | Fault::Renumber) {
             for name in &targets {
                 load.add_node(name, self.city.api_address(name)?)?;
             }
         }
+
         let healthy = match step.settle {
             true => {
                 let healthy = self.settle_with_data(load, word);
@@ -305,6 +327,7 @@ impl Run {
             }
             false => None,
         };
+
         self.note_downs();
         let declared = self.declared(at, &ids);
         let is_replaced = matches!(step.fault, Fault::Upgrade | Fault::Downgrade);
@@ -312,9 +335,11 @@ impl Run {
         let notes = [note.or(last_note), moved, self.guest_pause(at)];
         let note =
             Some(notes.into_iter().flatten().collect::<Vec<_>>().join("; ")).filter(|it| !it.is_empty());
+
         let restarted = self.vms.as_ref().and_then(|vms| vms.restarted(at));
         self.violations.extend(vms::late(step, restarted));
         let ran_twice = self.vms.as_ref().map(|vms| vms.ran_twice(at, self.clock.now()));
+
         let blow = Blow {
             fault: word,
             seen: seen::kind(step),
@@ -329,6 +354,7 @@ impl Run {
             unavailable_max: step.unavailable_ms_max.map(|millis| millis * 1000),
             ..Blow::default()
         };
+
         self.blows.push(blow);
         Ok(())
     }
@@ -344,6 +370,7 @@ impl Run {
             self.violations.extend(moves.into_iter().map(|it| it.text));
             return None;
         }
+
         let notes: Vec<_> = moves.into_iter().map(|it| it.text).collect();
         (!notes.is_empty()).then(|| notes.join("; "))
     }
@@ -354,15 +381,18 @@ impl Run {
             // This scenario shifts the servers' clocks, so event timestamps cannot be converted to the run's clock.
             return;
         }
+
         let query = EventQuery {
             subject_kind: Some("node".into()),
             limit: Some(LIMIT_MAX),
             newest: true,
             ..EventQuery::default()
         };
+
         let names: Vec<_> = self.city.members.keys().cloned().collect();
         let ask =
             |name: &String| self.city.ask(name, |client| async move { client.list_events(&query).await });
+
         // Any node will do: all have the same events.
         let Some(events) = names.first().and_then(|name| ask(name).ok()) else { return };
         for event in events.items.into_iter().filter(|event| event.kind == "node_down") {
@@ -392,6 +422,7 @@ impl Run {
             }
             Some(())
         });
+
         if same.is_none() {
             // The checker reports differences; only an unresponsive node is an error here.
             return names.iter().map(|name| self.holding(name, registers)).collect();
@@ -406,6 +437,7 @@ impl Run {
             let query = ListQuery { limit: Some(LIMIT_MAX), ..ListQuery::default() };
             collect(query, |query| client.list_departments(query)).await
         })?;
+
         let values = self.city.ask(name, |client| async move {
             let client = client.with_consistency(Consistency::Stale).with_deadline(SOON);
             let mut values = BTreeMap::new();
@@ -414,9 +446,11 @@ impl Run {
             }
             Ok(values)
         })?;
+
         let lists = lists(&self.city, name)?;
         // If the node applied more entries during the reads, the results are not a consistent snapshot.
         ensure!(self.city.status(name)?.applied_index == applied, "{name} still applies what was committed");
+
         Ok(Holding {
             node: name.into(),
             at: self.clock.now(),
@@ -432,6 +466,7 @@ impl Run {
         let (scenario, report, history) = told;
         let nodes = self.city.servers.servers.iter().map(|server| server.name.clone());
         let ids = self.city.members.iter().map(|(name, id)| (id.clone(), name.clone()));
+
         let vms = self.vms.as_ref();
         let names = vms.map_or_else(Vec::new, |_| vms::names(&self.city));
         let servers = self.city.servers.names();
@@ -459,6 +494,7 @@ impl Run {
             let until = blow.healthy.unwrap_or(next);
             blow.unavailable = longest_gap(&acknowledged, blow.at, until);
             blow.database = self.database.as_ref().map(|_| longest_gap(&rows, blow.at, until));
+
             if let Some(max) = blow.unavailable_max.filter(|max| blow.unavailable > *max) {
                 let (took, max) = (seconds(blow.unavailable), seconds(max));
                 let (fault, target) = (blow.fault, blow.targets.join(" "));
@@ -467,6 +503,7 @@ impl Run {
                 ));
             }
         }
+
         Report {
             scenario: scenario.name.clone(),
             seed: options.seed,

@@ -197,6 +197,7 @@ impl Scenario {
                 step.repeat = step.repeat_short.unwrap_or(step.repeat);
             }
         }
+
         Ok(scenario)
     }
 
@@ -208,9 +209,11 @@ impl Scenario {
         if scenario.load.registers * scenario.load.writers == 0 {
             bail!("without writes nothing can be judged: [load] needs registers and writers");
         }
+
         for (at, step) in scenario.steps.iter().enumerate() {
             scenario.check(step).with_context(|| format!("step {}, {}", at + 1, step.fault.word()))?;
         }
+
         Ok(scenario)
     }
 
@@ -219,18 +222,21 @@ impl Scenario {
         if !is_link && (step.peers.is_some() || step.way != Way::Both) {
             bail!("peers and way are for cut, lose and delay");
         }
+
         match (step.fault, step.delay_ms) {
             (Fault::Delay, Some(1..=10_000)) if step.jitter_ms <= 10_000 => {}
             (Fault::Delay, _) => bail!("delay_ms is needed, 1 to 10000, and jitter_ms is 10000 at most"),
             (_, None) if step.jitter_ms == 0 => {}
             (_, _) => bail!("delay_ms and jitter_ms are for delay"),
         }
+
         match (step.fault, step.percent) {
             (Fault::Lose, Some(1..=100)) => {}
             (Fault::Lose, _) => bail!("percent is needed, 1 to 100"),
             (_, Some(_)) => bail!("percent is for lose"),
             (_, None) => {}
         }
+
         if (step.fault == Fault::Corrupt) != step.file.is_some() {
             bail!("file is for corrupt, and needed there");
         }
@@ -240,11 +246,13 @@ impl Scenario {
         if step.fault == Fault::SlowDisk && self.city.disk_mib.is_some() {
             bail!("a data directory of limited size lies in memory, which is never slow");
         }
+
         match (step.fault, step.shift_s) {
             (Fault::Clock, None) => bail!("shift_s is needed"),
             (Fault::Clock | Fault::PowerCut, _) | (_, None) => {}
             (_, Some(_)) => bail!("shift_s is for clock and power_cut"),
         }
+
         if step.fault == Fault::FillDisk && self.city.disk_mib.is_none() {
             bail!("it would fill this machine's disk: give the city a disk_mib");
         }
@@ -254,16 +262,19 @@ impl Scenario {
         if step.scpd_first_ms > 0 && step.fault != Fault::PowerCut {
             bail!("scpd_first_ms is for power_cut");
         }
+
         if step.without_others
             && (!matches!(step.fault, Fault::PutBack | Fault::DamageReplica) || self.city.nodes != 3)
         {
             bail!("without_others is for put_back and damage_replica in a city of three nodes");
         }
+
         if matches!(step.fault, Fault::Crash | Fault::Hang) {
             step.part()?;
         } else if step.process.is_some() {
             bail!("process is for crash and hang");
         }
+
         self.check_needs(step)
     }
 
@@ -278,6 +289,7 @@ impl Scenario {
         if step.replaced_within_ms.is_some() && step.fault != Fault::Hang {
             bail!("replaced_within_ms is for hang");
         }
+
         let is_of_member = step.target == Target::Standby;
         if step.damage.is_some() && !is_of_member && !self.city.records {
             bail!("it is judged by a guest's records: give the city records");
@@ -285,29 +297,34 @@ impl Scenario {
         if is_of_member && !matches!(step.damage, None | Some(Damage::Restore | Damage::Truncate)) {
             bail!("a member of a database is restored or truncated");
         }
+
         if step.replaced_within_ms.is_some() && !self.city.records && self.city.database.is_none() {
             bail!("it is judged by acknowledged writes: give the city records or a database");
         }
         if step.fault == Fault::Drain && step.target != Target::Primary {
             bail!("it is for the primary");
         }
+
         if self.city.vms == 0 && step.vms_back_ms.is_some() {
             bail!("there is no VM: give the city vms");
         }
         if step.fault.is_final() && step.for_ms > 0 {
             bail!("it is not taken back: no for_ms");
         }
+
         if (matches!(step.target, Target::VmNode | Target::CopyNode) || step.vms_stay || self.city.records)
             && self.city.vms == 0
         {
             bail!("there is no VM: give the city vms");
         }
+
         let is_about_database =
             matches!(step.target, Target::Primary | Target::Standby | Target::PrimaryAndLeader)
                 || step.fault == Fault::FillDatabase;
         if is_about_database && self.city.database.is_none() {
             bail!("there is no database: give the city one");
         }
+
         if step.target == Target::Clients || (step.peers == Some(Target::Clients) && step.fault != Fault::Cut)
         {
             bail!("clients are peers of a cut");
@@ -315,9 +332,11 @@ impl Scenario {
         if matches!(step.fault, Fault::Upgrade | Fault::Downgrade) && !self.city.released {
             bail!("there is no other release: let the city begin released");
         }
+
         for target in [Some(&step.target), step.peers.as_ref()].into_iter().flatten() {
             self.check_target(target)?;
         }
+
         match (step.fault, &step.target) {
             (Fault::Join, Target::Named(_)) => Ok(()),
             (Fault::Clone, Target::Named(_)) if self.city.spare > 0 => Ok(()),
@@ -396,6 +415,7 @@ mod tests {
         assert!(refused("[[step]]\nfault='kill'\ntarget='n1'\npercent=5\n").contains("lose"));
         assert!(refused("[[step]]\nfault='lose'\ntarget='n1'\n").contains("percent"));
         assert!(refused("[[step]]\nfault='kill'\ntarget='n1'\nway='in'\n").contains("way"));
+
         assert!(refused("[[step]]\nfault='delay'\ntarget='n1'\n").contains("delay_ms"));
         assert!(refused("[[step]]\nfault='kill'\ntarget='n1'\njitter_ms=5\n").contains("jitter_ms"));
         assert!(refused("[[step]]\nfault='fill_disk'\ntarget='n1'\n").contains("disk_mib"));
@@ -403,6 +423,7 @@ mod tests {
         assert!(refused("[[step]]\nfault='kill'\ntarget='primary'\n").contains("database"));
         assert!(refused("[[step]]\nfault='slow_disk'\ntarget='n1'\n").contains("writes_per_s"));
         assert!(refused("[[step]]\nfault='clock'\ntarget='n1'\n").contains("shift_s"));
+
         assert!(refused("[[step]]\nfault='kill'\ntarget='n1'\nshift_s=5\n").contains("shift_s"));
         assert!(refused("[[step]]\nfault='join'\ntarget='random'\n").contains("by name"));
         assert!(refused("[[step]]\nfault='corrupt'\ntarget='n1'\n").contains("file"));
@@ -410,6 +431,7 @@ mod tests {
         assert!(refused("[[step]]\nfault='kill'\ntarget='n1'\nwithout_others=true\n").contains("put_back"));
         assert!(refused("[[step]]\nfault='upgrade'\ntarget='n1'\n").contains("released"));
         assert!(refused("[[step]]\nfault='kill'\ntarget='n1'\nvms_stay=true\n").contains("vms"));
+
         let cut = "[city]\ndisk_mib=64\n[[step]]\nfault='power_cut'\ntarget='all'\n";
         assert!(refused(cut).contains("memory"));
     }

@@ -43,14 +43,17 @@ pub fn record(sources: &Sources) -> Record {
         end: report.took,
         ..Record::default()
     };
+
     report.blows.iter().for_each(|blow| strike(&mut record, blow));
     stand(&mut record, &sources.sightings);
     machines(&mut record, &sources.vms);
+
     for (at, id) in &sources.downs {
         let name = record.named(id);
         let node = place(&record, &name);
         record.push(*at, Event::Said { node, text: "is declared down".into() });
     }
+
     record.operations = history.requests.iter().map(operation).collect();
     record.finish();
     record
@@ -59,6 +62,7 @@ pub fn record(sources: &Sources) -> Record {
 fn facts(Sources { scenario, report, .. }: &Sources) -> Vec<(String, String)> {
     let Report { seed, took, writes, reads, creations, unknown, .. } = report;
     let requests = format!("{writes} writes, {reads} reads, {creations} creations, {unknown} unanswered");
+
     // Strip the type name and braces from `Debug` output. The remaining field names are those of the scenario file.
     let fields = |text: String| text.split_once('{').map_or(text.clone(), |(_, rest)| rest.replace('}', ""));
     [
@@ -127,6 +131,7 @@ fn strike(record: &mut Record, blow: &Blow) {
             }
         }
     }
+
     if seen.is_some() && !moves_clock {
         record.push(*back, Event::Said { node: None, text: format!("{} is taken back", blow.fault) });
     }
@@ -166,11 +171,13 @@ fn operation(request: &Request) -> Operation {
         What::Create { name, .. } => (format!("create department {name}"), false),
         What::Refused { asked, answer } => (format!("{asked}: {answer}"), true),
     };
+
     let outcome = match (is_refused, request.ended) {
         (true, _) => Outcome::Refused,
         (false, Some(_)) => Outcome::Ok,
         (false, None) => Outcome::Unknown,
     };
+
     let what = if request.tries > 1 { format!("{what} ({} tries)", request.tries) } else { what };
     let Request { client, begun, ended, .. } = request;
     Operation { client: client.clone(), node: None, begun: *begun, ended: *ended, what, outcome }

@@ -48,6 +48,7 @@ pub fn supply(city: &Testbed, guest: &Path, plan: &CityPlan) -> Result<()> {
         &asked,
         |client| async move { client.with_deadline(SOON).upload_image(&order, |_, _| {}).await },
     )?;
+
     for number in 1..=plan.vms {
         let order = VmCreate {
             name: format!("v{number}"),
@@ -58,6 +59,7 @@ pub fn supply(city: &Testbed, guest: &Path, plan: &CityPlan) -> Result<()> {
         };
         city.ask(&asked, |client| async move { client.with_deadline(SOON).create_vm(&order).await })?;
     }
+
     let running = || {
         let vms = places(city, &asked).ok()?;
         vms.values().all(|(phase, _)| *phase == VmPhase::Running).then_some(())
@@ -80,12 +82,14 @@ pub fn restart(city: &Testbed, server: &str) -> Result<()> {
                 }
             })?;
         }
+
         let reached = || {
             let places = places(city, server).ok()?;
             ours.iter().all(|id| places.get(id).is_some_and(|(seen, _)| *seen == phase)).then_some(())
         };
         wait_until(SOON, reached).with_context(|| format!("the VMs of {server} are not {phase:?}"))?;
     }
+
     let volumes = city
         .ask(server, |client| async move { client.list_resources::<Volume>(ListQuery::default()).await })?;
     let has_disk =
@@ -133,6 +137,7 @@ fn misplaced(city: &Testbed) -> Result<Option<String>> {
             return Ok(Some(format!("vm {id} is {phase:?} on {node:?}, and has processes on {on:?}")));
         }
     }
+
     // Require every process's epoch to be known. Otherwise the check for two processes with the same epoch
     // would pass without testing anything.
     let unknown = processes.iter().find(|(process, _)| epoch(process).is_none());
@@ -234,14 +239,17 @@ impl Seen {
                 None => spans.push((at, at)),
             }
         }
+
         let different: BTreeSet<&str> = running.iter().map(|process| process.uuid.as_str()).collect();
         if different.len() == running.len() {
             return None;
         }
+
         match (last, self.doubles.last_mut()) {
             (Some(_), Some(span)) => span.1 = at,
             (Some(_), None) | (None, _) => self.doubles.push((at, at)),
         }
+
         Some(at)
     }
 }
@@ -262,6 +270,7 @@ impl VmWatch {
     pub fn start(city: &Testbed, clock: Clock) -> Self {
         let servers: BTreeSet<u64> =
             city.servers.servers.iter().map(scp_servers::Server::namespace_inode).collect();
+
         let (seen, stop) = (Arc::<Mutex<Seen>>::default(), Arc::new(AtomicBool::new(false)));
         let (sightings, told) = (seen.clone(), stop.clone());
         let thread = std::thread::spawn(move || {
@@ -270,6 +279,7 @@ impl VmWatch {
                 // Skip a failed poll: the next one follows shortly.
                 let Ok(mut processes) = vm_processes() else { continue };
                 processes.retain(|process| servers.contains(&process.namespace) && !process.is_stopped());
+
                 let at = clock.now();
                 let with_epoch = |process| Some((epoch(process)?, process));
                 let epochs: Vec<_> = processes.iter().filter_map(with_epoch).collect();
@@ -281,6 +291,7 @@ impl VmWatch {
                 pause(LOOK_EVERY);
             }
         });
+
         Self { seen, stop, thread: Some(thread) }
     }
 
@@ -295,6 +306,7 @@ impl VmWatch {
                 |&(from, to): &Span| Sighting { vm: vm.clone(), server: server.clone(), epoch, from, to };
             sightings.extend(spans.iter().map(sighting));
         }
+
         sightings
     }
 
@@ -344,6 +356,7 @@ mod tests {
             let alive: Vec<_> = pids.iter().map(|pid| process(*pid, "vm")).collect();
             double = seen.look(at, &alive, double);
         }
+
         assert_eq!(seen.doubles, [(10, 20), (40, 40)]);
         assert_eq!(seen.first[&2], 10);
         assert_eq!(seen.spans[&(2, 2)], ("vm".to_string(), vec![(10, 40)]));

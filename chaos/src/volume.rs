@@ -49,5 +49,6 @@ pub fn verdict(city: &Testbed, records: &RecordWatch) -> Result<Vec<String>> {
             ));
         }
     }
+
     Ok(wrong)
 }

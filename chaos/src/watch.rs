@@ -130,6 +130,7 @@ pub fn terms_gone_back(sightings: &[Sighting]) -> Vec<String> {
             *led = *term;
         }
     }
+
     wrong
 }
 

@@ -115,6 +115,7 @@ impl Workload {
             rows: Mutex::default(),
             greatest: Mutex::default(),
         });
+
         let network = File::open(city.network()).context("the servers' network cannot be opened")?;
         let inside = Arc::clone(&shared);
         let thread = std::thread::Builder::new().name("clients".into()).spawn(move || {
@@ -186,6 +187,7 @@ impl Shared {
         let lanes = (0..self.load.registers).map(|lane| tokio::spawn(Arc::clone(self).lane(lane)));
         let creators = (0..self.load.creators).map(|at| tokio::spawn(Arc::clone(self).creator(at)));
         let ballast = (0..self.load.ballast).map(|_| tokio::spawn(Arc::clone(self).ballast()));
+
         let rows = self.database.clone().map(|database| tokio::spawn(Arc::clone(self).rows(database)));
         let reads = (0..3)
             .filter_map(|node| Some(tokio::spawn(Arc::clone(self).row_reader(self.database.clone()?, node))));
@@ -227,6 +229,7 @@ impl Shared {
                 let at = first.wrapping_add(u64::from(tries)) % (nodes.len().max(1) as u64);
                 nodes.get(at as usize).map(|(_, client)| client.clone())
             };
+
             if let Some(client) = client {
                 let token = self.token.lock().await.clone();
                 match request(client.clone().with_token(&token), tries).await {
@@ -241,12 +244,15 @@ impl Shared {
                     }
                     Err(_) => was_sent = true,
                 }
+
                 tries += 1;
             }
+
             if Instant::now() >= deadline {
                 let outcome = if was_sent { Outcome::Unknown } else { Outcome::NotSent };
                 return (outcome, begun, tries);
             }
+
             sleep(RETRY_PAUSE).await;
         }
     }
@@ -257,11 +263,13 @@ impl Shared {
         if *token != used {
             return;
         }
+
         let request = TokenRequest {
             user: self.access.user.clone(),
             password: self.access.password.clone(),
             lifetime_s: None,
         };
+
         // If the login fails, the next request is refused too and retries it.
         if let Ok(made) = client.clone().with_deadline(LOGIN_WITHIN).login(&request).await {
             *token = made.token;
@@ -293,11 +301,13 @@ impl Shared {
                 self.pace().await;
                 continue;
             };
+
             let until = Instant::now() + REGISTER_LIFE;
             let writers = (0..self.load.writers).map(|at| {
                 let name = format!("writer {lane}.{at}");
                 tokio::spawn(Arc::clone(&self).writer(name, register.clone(), until))
             });
+
             let readers = (0..self.load.readers).map(|at| {
                 let name = format!("reader {lane}.{at}");
                 tokio::spawn(Arc::clone(&self).reader(name, register.clone(), until))
@@ -318,11 +328,13 @@ impl Shared {
             department: Some("default".into()),
             quota: Some(quota),
         };
+
         let key = Client::new_request_id();
         let create = |client: Client, _| {
             let order = order.clone();
             async move { client.with_request(key).create_project(&order).await.map(drop) }
         };
+
         match self.ask(create).await.0 {
             Outcome::Answered(()) => {
                 lock(&self.registers).insert(id.clone());
@@ -359,6 +371,7 @@ impl Shared {
                 let register = register.clone();
                 async move { client.get_quota(&register).await }
             };
+
             // Record only a read's last attempt, because a shorter time interval makes the linearizability check stricter.
             let (outcome, begun, tries) = self.ask(read).await;
             let ended = Some(self.clock.now());
@@ -371,6 +384,7 @@ impl Shared {
                 }
                 Outcome::Unknown | Outcome::NotSent => None,
             };
+
             if let Some(what) = what {
                 self.record(Request { client: name.clone(), begun, ended, tries, what });
             }
@@ -390,6 +404,7 @@ impl Shared {
                 let client = if has_new_key { client } else { client.with_request(key) };
                 async move { client.create_department(&order).await.map(drop) }
             };
+
             let what = What::Create { id, name: department };
             self.change(format!("creator {at}"), what, create).await;
             self.pace().await;
@@ -408,6 +423,7 @@ impl Shared {
                 project: Some("default".into()),
                 public_key: format!("{BALLAST_KEY} {}", "x".repeat(BALLAST_BYTES)),
             };
+
             let create = |client: Client, _| {
                 let order = order.clone();
                 async move { client.create_keypair(&order).await.map(drop) }
@@ -415,6 +431,7 @@ impl Shared {
             if !matches!(self.ask(create).await.0, Outcome::Answered(())) {
                 self.pace().await;
             }
+
             let id = id.as_str();
             self.ask(|client, _| async move { client.delete_keypair(id, None).await }).await;
         }

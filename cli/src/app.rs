@@ -140,6 +140,7 @@ impl App {
             Door::Socket(path) => self.over(&path).await?,
             Door::Https(client) => client,
         };
+
         let client = client.with_deadline(self.deadline());
         let consistency = if self.global.stale { Consistency::Stale } else { Consistency::Linearizable };
         let client = client.with_consistency(consistency);
@@ -196,6 +197,7 @@ impl App {
         if let Some(socket) = &self.global.socket {
             return Ok(Door::Socket(socket.clone()));
         }
+
         let store = self.store()?;
         let context = store.find(self.global.context.as_deref())?;
         let has_token = of_environment("SCP_TOKEN").is_some();
@@ -233,11 +235,13 @@ impl App {
                 .remedy("on a server of the city: scpctl context show --ca > city.pem; then here: scpctl login --node ADDRESS --ca city.pem")
         })?;
         self.out.detail(format!("asking {}", nodes.join(", ")));
+
         let client = Client::https(nodes.iter().cloned(), ca)?;
         if let Some(token) = of_environment("SCP_TOKEN") {
             return Ok(client.with_token(token.trim()));
         }
         let Some((name, context)) = context else { return Ok(client) };
+
         match &context.token {
             Some(token) => {
                 self.check_expiry(name, context)?;
@@ -257,6 +261,7 @@ impl App {
         if expires.0.0 > now_ms() {
             return Ok(());
         }
+
         let user = context.user.as_deref().unwrap_or("your user");
         Err(CliError::new(
             Exit::Denied,
@@ -274,6 +279,7 @@ impl App {
             self.out.talk(format!("{text} …"));
             return indicatif::ProgressBar::hidden();
         }
+
         let spinner = indicatif::ProgressBar::new_spinner().with_message(text);
         spinner.enable_steady_tick(Duration::from_millis(100));
         spinner

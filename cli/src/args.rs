@@ -323,6 +323,7 @@ mod tests {
             TEMPLATE.lines().filter_map(|line| line.strip_prefix("  ")?.split(' ').next()).collect();
         let mut root = Cli::command();
         root.build();
+
         let mut commands: Vec<&str> = root.get_subcommands().map(clap::Command::get_name).collect();
         listed.sort_unstable();
         commands.sort_unstable();

@@ -74,6 +74,7 @@ pub fn path() -> Result<PathBuf> {
     if let Some(path) = set("SCP_CONFIG") {
         return Ok(path);
     }
+
     let base =
         set("XDG_CONFIG_HOME").or_else(|| set("HOME").map(|home| home.join(".config"))).ok_or_else(|| {
             CliError::usage(
@@ -184,11 +185,13 @@ pub fn replace(path: &Path, content: &[u8], mode: u32) -> std::io::Result<()> {
         std::fs::create_dir_all(directory)?;
         std::fs::set_permissions(directory, std::fs::Permissions::from_mode(0o700))?;
     }
+
     let beside = directory.join(format!(
         ".{}.{}",
         path.file_name().unwrap_or_default().to_string_lossy(),
         uuid::Uuid::new_v4().simple()
     ));
+
     let write = || {
         let mut file = std::fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(&beside)?;
         // Set the mode again, because the umask may have removed permission bits.
@@ -198,6 +201,7 @@ pub fn replace(path: &Path, content: &[u8], mode: u32) -> std::io::Result<()> {
         std::fs::rename(&beside, path)?;
         std::fs::File::open(directory)?.sync_all()
     };
+
     write().inspect_err(|_| {
         let _ = std::fs::remove_file(&beside);
     })
@@ -225,6 +229,7 @@ mod tests {
         let path = dir.path().join("new/config.toml");
         let mut store = Store::open(path.clone()).unwrap();
         store.put("lisboa", example()).unwrap();
+
         let again = Store::open(path.clone()).unwrap();
         assert_eq!(again.find(None).unwrap(), Some(("lisboa", &example())));
         assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
@@ -238,6 +243,7 @@ mod tests {
         std::fs::write(&path, "").unwrap();
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o644)).unwrap();
         Store::open(path.clone()).unwrap().put("a", example()).unwrap();
+
         let names: Vec<_> = std::fs::read_dir(dir.path()).unwrap().map(|e| e.unwrap().file_name()).collect();
         assert_eq!(names, ["config.toml"]);
         assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
@@ -251,6 +257,7 @@ mod tests {
         std::fs::create_dir(&path).unwrap();
         std::fs::write(path.join("kept"), "x").unwrap();
         assert!(replace(&path, b"new", 0o600).is_err());
+
         let names: Vec<_> = std::fs::read_dir(dir.path()).unwrap().map(|e| e.unwrap().file_name()).collect();
         assert_eq!(names, ["config.toml"], "the temporary file is gone");
         assert!(path.join("kept").exists());
@@ -275,6 +282,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut store = Store::open(dir.path().join("config.toml")).unwrap();
         assert_eq!(store.find(None).unwrap(), None);
+
         store.put("lisboa", example()).unwrap();
         let error = store.find(Some("porto")).unwrap_err();
         assert_eq!(error.exit, Exit::NotFound);

@@ -61,14 +61,17 @@ impl Daemon {
             Err(error) if error.exit == Exit::Unavailable => error,
             Err(error) => return Err(error),
         };
+
         if self.is_starting() {
             out.talk("scpd is starting: waiting for it");
             self.wait(&local, None).await?;
             return Ok(local);
         }
+
         if self.no_start {
             return Err(absent);
         }
+
         if is_run_by_systemd() {
             out.talk("scpd is not running: systemctl start scpd");
             start_unit()?;
@@ -84,6 +87,7 @@ impl Daemon {
             let child = self.spawn(&program, &log)?;
             self.wait(&local, Some((child, &log))).await?;
         }
+
         Ok(local)
     }
 
@@ -106,6 +110,7 @@ impl Daemon {
             ("--data-dir", (text(&self.data_dir), running.data_dir.clone())),
             ("--config", (text(&self.config), running.config.clone())),
         ];
+
         let differs =
             |asked: &Option<String>, is: &Option<String>| asked.is_some() && is.is_some() && asked != is;
         let Some((option, (Some(asked), Some(is)))) =
@@ -113,6 +118,7 @@ impl Daemon {
         else {
             return Ok(());
         };
+
         let wanted: Vec<(&str, &str)> =
             options.iter().filter_map(|(option, (asked, _))| Some((*option, asked.as_deref()?))).collect();
         let is = if is.is_empty() { "none" } else { is };
@@ -135,6 +141,7 @@ impl Daemon {
         if let Some(directory) = log.parent() {
             std::fs::create_dir_all(directory).map_err(|error| CliError::file(directory, &error))?;
         }
+
         let file = OpenOptions::new().create(true).append(true).open(log);
         let file = file.map_err(|error| CliError::file(log, &error))?;
         let twin = file.try_clone().map_err(|error| CliError::file(log, &error))?;
@@ -142,6 +149,7 @@ impl Daemon {
         if self.socket != Path::new(scp_client::local::SOCKET_PATH) {
             command.arg("--socket").arg(&self.socket);
         }
+
         if let Some(address) = &self.listen {
             command.arg("--listen").arg(address.to_string());
         }
@@ -151,6 +159,7 @@ impl Daemon {
         if let Some(config) = &self.config {
             command.arg("--config").arg(config);
         }
+
         // Use a separate process group: a Ctrl-C at our terminal is not meant for the daemon.
         command.stdin(Stdio::null()).stdout(file).stderr(twin).current_dir("/").process_group(0);
         command.spawn().map_err(|error| CliError::file(program, &error))
@@ -170,11 +179,13 @@ impl Daemon {
                 }
                 Err(error) => return Err(error),
             }
+
             if let Some((child, log)) = &mut child
                 && let Ok(Some(status)) = child.try_wait()
             {
                 return Err(died(status, log));
             }
+
             tokio::time::sleep(POLL).await;
         }
     }
@@ -193,6 +204,7 @@ pub fn say_address(out: Out, running: &LocalStatus) {
     let address = running.api_address.parse::<SocketAddr>().map(|address| address.ip().to_string());
     let address = address.unwrap_or_else(|_| running.api_address.clone());
     out.talk(format!("Other servers reach this one at {address}."));
+
     let Some(other) = running.other_addresses.first() else { return };
     let how = match is_run_by_systemd() {
         true => flags::restart_with(&[("--listen", other)]),
@@ -236,6 +248,7 @@ fn died(status: std::process::ExitStatus, log: &Path) -> CliError {
     for line in &lines[lines.len().saturating_sub(LAST_WORDS_LINES)..] {
         error = error.because(*line);
     }
+
     error.remedy(format!("see its log: {}", log.display()))
 }
 

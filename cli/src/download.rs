@@ -53,6 +53,7 @@ fn digest_in(list: &str, name: &str) -> Option<String> {
         };
         digest(hex).filter(|_| listed.trim().trim_start_matches('*').trim_start_matches("./") == name)
     };
+
     let list = list.trim_start_matches('\u{feff}');
     list.lines().find_map(of_line).or_else(|| digest(list))
 }
@@ -79,6 +80,7 @@ async fn list(client: &Client, url: &Url) -> reqwest::Result<String> {
     {
         text.extend_from_slice(&chunk);
     }
+
     Ok(String::from_utf8_lossy(&text).into_owned())
 }
 
@@ -90,6 +92,7 @@ async fn expected(client: &Client, file: &Url, checksum: Option<&str>, app: &App
         CliError::usage(what)
             .remedy("give the checksum from the publisher's page: --checksum SHA256_OR_SHA512")
     };
+
     let Some(checksum) = checksum else {
         for beside in LISTS.iter().filter_map(|list| file.join(list).ok()) {
             match list(client, &beside).await.map(|text| digest_in(&text, name)) {
@@ -103,6 +106,7 @@ async fn expected(client: &Client, file: &Url, checksum: Option<&str>, app: &App
         }
         return Err(missing(format!("there is no checksum of {name} in {} beside it", LISTS.join(", "))));
     };
+
     let text = match (digest(checksum), url(checksum)?) {
         (Some(digest), _) => return Ok(digest),
         (None, Some(url)) => list(client, &url).await.map_err(|error| failed(&url, error))?,
@@ -120,12 +124,14 @@ fn http_client(proxy: Option<OutboundProxy>) -> reqwest::Result<Client> {
     let client = Client::builder().connect_timeout(CONNECT_TIMEOUT).read_timeout(READ_TIMEOUT);
     let client = client.user_agent(concat!("scpctl/", env!("CARGO_PKG_VERSION")));
     let Some(proxy) = proxy else { return client.build() };
+
     let trusted = Certificate::from_pem_bundle(proxy.authority.as_deref().unwrap_or_default().as_bytes())?;
     let login = proxy.login.clone().unwrap_or_default();
     let mut route = Proxy::custom(move |url| proxy.serves(url.host_str()?).then(|| proxy.url.clone()));
     if let Some((user, password)) = login.split_once(':') {
         route = route.basic_auth(user, password);
     }
+
     client.proxy(route).tls_certs_merge(trusted).build()
 }
 
@@ -135,12 +141,14 @@ pub async fn verified(url: &Url, checksum: Option<&str>, app: &App) -> Result<Na
     let expected = expected(&client, url, checksum, app).await?;
     let mut hash: Box<dyn DynDigest + Send> =
         if expected.len() == 64 { Box::new(Sha256::default()) } else { Box::new(Sha512::default()) };
+
     let no_space = |error: std::io::Error| {
         CliError::file(&std::env::temp_dir(), &error).remedy("set TMPDIR to a directory with free space")
     };
     let mut file = NamedTempFile::new().map_err(no_space)?;
     let mut response = get(&client, url).await.map_err(|error| failed(url, error))?;
     app.out.talk(format!("Downloading {}.", file_name(url)));
+
     let length = response.content_length().filter(|_| app.out.animated());
     let bar = length.map_or_else(ProgressBar::hidden, crate::commands::image::bar);
     while let Some(chunk) = response.chunk().await.map_err(|error| failed(url, error))? {
@@ -148,6 +156,7 @@ pub async fn verified(url: &Url, checksum: Option<&str>, app: &App) -> Result<Na
         file.write_all(&chunk).map_err(no_space)?;
         bar.inc(chunk.len() as u64);
     }
+
     bar.finish_and_clear();
     let found = HEXLOWER.encode(&hash.finalize());
     if found != expected {
@@ -159,6 +168,7 @@ pub async fn verified(url: &Url, checksum: Option<&str>, app: &App) -> Result<Na
         .because(format!("received {found}"))
         .remedy("repeat the command; if the publisher has replaced the file, give its new checksum"));
     }
+
     Ok(file)
 }
 

@@ -38,11 +38,13 @@ pub async fn run(matches: &ArgMatches, app: &App) -> Result<()> {
     let treaties = collect(v1::ListQuery::default(), |query| client.list_resources::<v1::Treaty>(query));
     let mut cities = vec![own];
     cities.extend(treaties.await?.into_iter().map(|treaty| treaty.name));
+
     let answers = join_all(cities.into_iter().map(|city| ask(app, city, matches))).await;
     match app.out.format {
         Format::Table => answers.iter().try_for_each(|answer| app.out.raw(section(answer).as_bytes()))?,
         Format::Json => app.out.data(&answers.iter().map(entry).collect::<Vec<_>>(), |_| String::new())?,
     }
+
     let silent: Vec<&str> =
         answers.iter().filter(|answer| answer.said.is_err()).map(|answer| answer.city.as_str()).collect();
     match silent.is_empty() {
@@ -67,6 +69,7 @@ async fn ask(app: &App, city: String, matches: &ArgMatches) -> Answer {
         };
         (done, SAID.with(RefCell::take), app.age_ms())
     };
+
     let (done, said, age_ms) = SAID.scope(RefCell::default(), asking).await;
     Answer { city, age_ms, said: done.map(|()| said) }
 }

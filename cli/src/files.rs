@@ -49,6 +49,7 @@ pub fn bytes(path: &Path, limit: usize) -> Result<Vec<u8>> {
     } else {
         File::open(path).and_then(|file| file.take(most).read_to_end(&mut bytes))
     };
+
     read.map_err(|error| CliError::file(path, &error))?;
     if bytes.len() > limit {
         return Err(CliError::usage(format!(
@@ -57,6 +58,7 @@ pub fn bytes(path: &Path, limit: usize) -> Result<Vec<u8>> {
             crate::output::bytes(limit as u64)
         )));
     }
+
     Ok(bytes)
 }
 
@@ -73,6 +75,7 @@ pub fn certificates(path: &Path, limit: usize) -> Result<String> {
     if !matches!(content.as_slice(), [0x30, 0x82, _, _, 0x30, 0x81 | 0x82, ..]) {
         return decode(path, &content);
     }
+
     let lines: Vec<String> = content.chunks(48).map(|chunk| data_encoding::BASE64.encode(chunk)).collect();
     Ok(format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n")))
 }
@@ -94,11 +97,13 @@ pub fn whole(path: &Path) -> Result<(PathBuf, Option<NamedTempFile>)> {
     if !is_stdin(path) {
         return Ok((path.to_owned(), None));
     }
+
     let mut stdin = io::stdin().lock();
     if stdin.is_terminal() {
         return Err(CliError::usage("nothing comes in at standard input but what you type")
             .remedy("name a file, or give its contents through a pipe"));
     }
+
     let failed = |error: io::Error| {
         CliError::failed(format!("standard input cannot be kept in a file: {error}"))
             .remedy("choose a folder with room for it: TMPDIR=/var/tmp scpctl …")
@@ -133,11 +138,13 @@ pub fn write_report(path: &Path, content: impl AsRef<[u8]>) -> Result<()> {
             fchown(new.as_file(), Some(earlier.uid()), Some(earlier.gid()))?;
             new.as_file().set_permissions(earlier.permissions())?;
         }
+
         new.as_file_mut().write_all(content.as_ref())?;
         new.as_file().sync_all()?;
         new.persist(&path)?;
         File::open(folder_of(&path))?.sync_all()
     };
+
     let written = match is_replaceable(path).then(replace) {
         Some(Err(error)) if !matches!(error.kind(), PermissionDenied | ResourceBusy) => Err(error),
         Some(Ok(())) => Ok(()),
@@ -156,6 +163,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let [report, earlier, link] = ["report", "earlier", "link"].map(|name| dir.path().join(name));
         write_report(&report, "first").unwrap();
+
         fs::set_permissions(&report, Permissions::from_mode(0o640)).unwrap();
         fs::hard_link(&report, &earlier).unwrap();
         std::os::unix::fs::symlink(&report, &link).unwrap();

@@ -16,6 +16,7 @@ fn changed(file: &str, options: &[(&str, &str)]) -> String {
     let line =
         file.lines().rev().find_map(|line| line.trim().strip_prefix("SCPD_FLAGS=")).unwrap_or_default();
     let unquoted = ['"', '\''].into_iter().find_map(|quote| line.strip_prefix(quote)?.strip_suffix(quote));
+
     let mut is_replaced = false;
     let mut flags = Vec::new();
     for word in unquoted.unwrap_or(line).split_whitespace() {
@@ -26,6 +27,7 @@ fn changed(file: &str, options: &[(&str, &str)]) -> String {
             flags.push(word);
         }
     }
+
     flags.extend(options.iter().flat_map(|(option, value)| [option, value]));
     flags.join(" ")
 }

@@ -80,6 +80,7 @@ fn in_our_order(root: &Command, words: &[&str]) -> Option<String> {
     if let Some(noun) = root.find_subcommand(format!("{first}-{second}")) {
         return Some(line(&[noun.get_name()], &rest[1..]));
     }
+
     let (noun, verb, rest) = match (root.find_subcommand(first), root.find_subcommand(second)) {
         (Some(noun), _) if is_among(second, "describe|change|edit|modify|update") => {
             (noun, second, &rest[1..])
@@ -91,6 +92,7 @@ fn in_our_order(root: &Command, words: &[&str]) -> Option<String> {
             (root.find_subcommand(noun)?, *first, rest)
         }
     };
+
     let verb = match verb {
         "get" | "show" if rest.first().is_none_or(|word| word.starts_with('-')) => "list",
         "get" | "describe" => "show",
@@ -103,16 +105,19 @@ fn in_our_order(root: &Command, words: &[&str]) -> Option<String> {
 fn tip(error: &clap::Error, typed: &[String]) -> Option<String> {
     let mut root = Cli::command();
     root.build();
+
     let mut words: Vec<&str> = typed.iter().map(String::as_str).collect();
     if let Some(noun) = root.find_subcommand(words.first()?) {
         words[0] = noun.get_name();
     }
+
     if let Some((_, tip)) = COMMANDS.iter().find(|(pattern, _)| begins(&words, pattern)) {
         return Some((*tip).to_owned());
     }
     if error.kind() == ErrorKind::InvalidSubcommand {
         return in_our_order(&root, &words).map(|meant| format!("here that is: {meant}"));
     }
+
     let refused = error.get(ContextKind::InvalidArg)?.to_string();
     let option = refused.split([' ', '=']).next()?;
     let found =
@@ -127,11 +132,13 @@ pub fn explain_usage(mut error: clap::Error) -> clap::Error {
         // Drop clap's tip to pass an unknown option as a positional value, because it would then be taken for an object's name.
         error.remove(ContextKind::Suggested);
     }
+
     if let Some(tip) = tip(&error, &typed) {
         for guess in [ContextKind::SuggestedSubcommand, ContextKind::SuggestedArg, ContextKind::Usage] {
             error.remove(guess);
         }
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![StyledStr::from(tip)]));
     }
+
     error
 }

@@ -69,6 +69,7 @@ impl Host for App {
                 .await
                 .map(|()| Outcome::default());
         }
+
         let database = job.login().map(|login| login.id.clone()).unwrap_or_default();
         let traffic = if job.has_input() { Traffic::Import } else { Traffic::Any };
         let limit = Limit::Stall(SILENCE_MAX.max(App::wait_limit(self)));

@@ -76,18 +76,21 @@ pub fn main() -> u8 {
     global.is_timeout_default =
         matches.value_source("timeout") == Some(clap::parser::ValueSource::DefaultValue);
     let format = global.output;
+
     // An error means that a provider is already installed, which is fine.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return tell(&CliError::failed(format!("no runtime can be started: {error}")), format),
     };
+
     let app = App::new(global, city);
     let result = match all_cities {
         true => runtime.block_on(everywhere::run(&matches, &app)),
         false => runtime.block_on(run(command, &app)),
     };
     app.print_staleness();
+
     // A read of stdin may still be blocked in its thread; do not wait for it.
     runtime.shutdown_background();
     match result {
@@ -166,10 +169,12 @@ fn tell(error: &CliError, format: Format) -> u8 {
     if error.silent {
         return 0;
     }
+
     let text = match format {
         Format::Table => error.render(),
         Format::Json => error.render_json(),
     };
+
     // If stderr cannot be written, the exit code still reports the error.
     let _ = std::io::stderr().write_all(text.as_bytes());
     error.exit_code()

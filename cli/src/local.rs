@@ -144,12 +144,14 @@ impl Local {
             format!("scpd does not answer on {}", self.socket.display()),
         )
         .because(reason);
+
         if reason.contains("ermission denied") {
             return CliError { exit: Exit::Denied, ..out }.remedy("the socket is root's: run it with sudo");
         }
         if is_connect {
             return out.remedy("start it: systemctl start scpd (or, without systemd: scpd &)");
         }
+
         out.remedy("see the log of scpd: journalctl -u scpd -n 50 (or its scpd.log)")
     }
 }

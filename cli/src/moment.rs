@@ -60,6 +60,7 @@ fn past_moment(text: &str, now: &ZonedDateTime) -> Result<Time, String> {
             at.strftime("%H:%M")
         ));
     }
+
     to_time(&at)
 }
 
@@ -71,24 +72,29 @@ fn parse(text: &str, now: &ZonedDateTime) -> Result<ZonedDateTime, String> {
         }
         _ => (text, now.time_zone().clone()),
     };
+
     let has_year_first = |word: &str| word.find('/').is_none_or(|at| at == 4);
     if !text.split(' ').all(has_year_first) {
         return Err("the order of day and month is ambiguous; write the date as 2026-03-01".into());
     }
+
     let read_at = |offset: Offset| {
         let base = now.with_time_zone(TimeZone::fixed(offset));
         let parsed =
             if text.is_empty() { None } else { parse_datetime::parse_datetime_at_date(base, text).ok() };
         parsed.and_then(|it| it.into_zoned()).ok_or_else(|| format!("this is not a time; {EXAMPLES}"))
     };
+
     let offset = zone.to_offset(now.timestamp());
     let at = read_at(offset)?;
+
     // Parse again with a slightly different UTC offset. If the instant is the same, as for "2 hours ago" or
     // "14:29 UTC", the time zone is irrelevant. Otherwise the text is a local time.
     let nearby = Offset::from_seconds(offset.seconds() + 1).map_err(|error| error.to_string())?;
     if read_at(nearby)?.timestamp() == at.timestamp() {
         return Ok(at.with_time_zone(zone));
     }
+
     let wall_clock = at.datetime();
     let name = zone.iana_name().unwrap_or("your time zone");
     let written = wall_clock.strftime("%F %T");
@@ -96,6 +102,7 @@ fn parse(text: &str, now: &ZonedDateTime) -> Result<ZonedDateTime, String> {
         let at = wall_clock.to_zoned_datetime(TimeZone::fixed(offset));
         at.map(|time| time.strftime("%FT%T%:z").to_string()).unwrap_or_default()
     };
+
     match zone.to_ambiguous_timestamp(wall_clock).offset() {
         AmbiguousOffset::Unambiguous { .. } => {
             wall_clock.to_zoned_datetime(zone.clone()).map_err(|error| error.to_string())

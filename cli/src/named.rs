@@ -47,13 +47,16 @@ fn wrong(text: &str) -> Option<String> {
         let core =
             word.trim_matches(|c: char| "[](){}`\"'.,;:!?*|".contains(c) && !(c == '.' && word == "..."));
         let ends = word.ends_with(|c: char| ".,;:)`\"'!?|".contains(c));
+
         if core.is_empty() || core.starts_with('#') || word == "|" {
             return None;
         }
+
         // What follows `--` is another program's command line.
         if matches!(core, "--" | "--help" | "--version") {
             return None;
         }
+
         if let Some(option) = core.strip_prefix('-') {
             let (name, value) =
                 option.split_once('=').map_or((option, None), |(name, value)| (name, Some(value)));
@@ -64,6 +67,7 @@ fn wrong(text: &str) -> Option<String> {
             let Some(found) = found else {
                 return Some(format!("{} has no option {core}", command.get_name()));
             };
+
             // A full stop after an option's value ends the command.
             let has_value = found.get_action().takes_values() && value.is_none() && !ends;
             if has_value && words.next().is_some_and(|word| word.ends_with('.') && !word.starts_with('.')) {
@@ -83,10 +87,12 @@ fn wrong(text: &str) -> Option<String> {
             let value = core.chars().all(|c| c.is_ascii_uppercase() || "-_/".contains(c));
             return value.then(|| format!("{} takes no {core}", command.get_name()));
         }
+
         if ends {
             return None;
         }
     }
+
     None
 }
 
@@ -106,11 +112,13 @@ fn lacking(text: &str) -> Option<String> {
         if core.is_empty() || core.starts_with(['(', '#', '|']) {
             break;
         }
+
         typed.push(core.trim_matches(['[', ']', '\'']));
         if core != word {
             break;
         }
     }
+
     let error = tree().clone().try_get_matches_from(&typed).err()?;
     let is_lacking = error.kind() == clap::error::ErrorKind::MissingRequiredArgument;
     is_lacking.then(|| error.to_string().lines().take(2).collect::<Vec<_>>().join(" "))
@@ -202,6 +210,7 @@ fn wrong_in_rust(source: &str, is_told: bool) -> Vec<String> {
     let tokens = source.parse().expect("the source compiles, so it has tokens");
     let mut found = Vec::new();
     strings(tokens, false, &mut found);
+
     let told = |Text { line, value, is_doc }: &Text| {
         let line = *line;
         let text = filled(value);
@@ -248,6 +257,7 @@ fn wrong_in_markdown(text: &str) -> Vec<String> {
             found.extend(wrong_in(line).into_iter().map(|why| format!("{}: {why}", at + 1)));
         }
     }
+
     found
 }
 
@@ -272,13 +282,16 @@ fn every_command_that_is_named_anywhere_can_be_typed() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the crate lies in the repository");
     let mut paths = Vec::new();
     files(root, &mut paths);
+
     let mut found = Vec::new();
     let mut commands = 0;
+
     // Skip `docs/reference`. It is generated from help texts, which are already checked in the source files.
     let reference = root.join("docs/reference");
     for path in paths.iter().filter(|path| !path.ends_with(file!()) && !path.starts_with(&reference)) {
         let text = std::fs::read_to_string(path).expect("a source is text");
         commands += text.matches("scpctl ").count();
+
         let wrong = match path.extension().is_some_and(|extension| extension == "md") {
             true => wrong_in_markdown(&text),
             false if text.contains("scpctl ") => {
@@ -288,6 +301,7 @@ fn every_command_that_is_named_anywhere_can_be_typed() {
         };
         found.extend(wrong.into_iter().map(|why| format!("{}:{why}", path.display())));
     }
+
     assert!(commands > 200, "only {commands} were found: the search is broken");
     assert!(found.is_empty(), "\n{}", found.join("\n"));
 }
@@ -303,6 +317,7 @@ fn what_cannot_be_typed_is_found() {
     ] {
         assert_eq!(wrong_in(text).len(), 1, "{text}");
     }
+
     for text in [
         "scpctl node drain NAME --wait. Then repeat it.",
         "scpctl and scpd are of different releases: compare scpctl --version with scpd --version",
@@ -326,6 +341,7 @@ fn what_lacks_an_argument_is_found() {
     ] {
         assert_eq!(lacking_in(text).len(), 1, "{text}");
     }
+
     for text in
         ["scpctl vm log X", "scpctl status", "scpctl node", "scpctl vm delete web --wait. Then repeat it"]
     {
@@ -341,9 +357,11 @@ fn remedies_in_strings_and_examples_in_comments_are_read() {
             --now") }
         const RAW: &str = r#"scpctl node list"#; // scpctl nonsense in a plain comment
     "##;
+
     let found = wrong_in_rust(source, true);
     assert_eq!(found.len(), 2, "{found:?}");
     assert!(found[1].contains("scpctl node fix X --now"), "{found:?}");
+
     let text = "```sh\nscpctl vm create web --flavor f\nscpctl vm list # all\n```\n`scpctl vm explode`\n";
     assert_eq!(wrong_in_markdown(text).len(), 2, "an image is missing, and a command");
 }
@@ -364,6 +382,7 @@ fn the_remedies_of_every_rejection_can_be_typed() {
         Subject::Vm(VmId::from_u128(id)),
         Subject::ApiToken(ApiTokenId::from_u128(id)),
     ];
+
     for subject in subjects {
         let by = "vm x".to_owned();
         let state = "deleting".to_owned();

@@ -32,6 +32,7 @@ const OTHER_NAMES: [(&str, &str); 16] = [
 pub fn typed(matches: &ArgMatches) -> Command {
     let mut root = Cli::command();
     root.build();
+
     let mut command = &root;
     let mut matches = matches;
     while let Some((name, inner)) = matches.subcommand()
@@ -40,6 +41,7 @@ pub fn typed(matches: &ArgMatches) -> Command {
         command = found;
         matches = inner;
     }
+
     command.clone()
 }
 
@@ -50,6 +52,7 @@ fn option(command: &Command, field: &str) -> String {
     if let Some((list, _)) = field.split_once("s[").filter(|(list, _)| is_there(list)) {
         return format!("--{list}");
     }
+
     let path = field.replace("staff_only.", "staff_");
     let last = path.rsplit('.').next().unwrap_or(field);
     let word = last.split('[').next().unwrap_or(last);
@@ -57,6 +60,7 @@ fn option(command: &Command, field: &str) -> String {
     let single = word.strip_suffix('s').unwrap_or(&word).to_owned();
     let others = OTHER_NAMES.iter().filter(|(name, _)| *name == word).map(|(_, other)| (*other).to_owned());
     let names: Vec<String> = [word.clone(), single].into_iter().chain(others).collect();
+
     let is_positional = |name: &&String| command.get_positionals().any(|arg| arg.get_id() == name.as_str());
     match names.iter().find(|long| is_there(long)) {
         Some(long) => format!("--{long}"),
@@ -69,19 +73,23 @@ pub fn in_error(mut error: CliError, command: &Command) -> CliError {
     let Some(problem) = error.problem.take().filter(|problem| !problem.invalid.is_empty()) else {
         return error;
     };
+
     let as_typed = |field: &InvalidField| InvalidField {
         field: option(command, &field.field),
         why: why(field),
         ..field.clone()
     };
     let renamed = Problem::invalid(problem.invalid.iter().map(as_typed).collect());
+
     // In `why`, the lines about invalid fields come after the optional line with the reason.
     let lines = error.why.iter_mut().skip(problem.reason.iter().count());
     lines.zip(&renamed.invalid).for_each(|(line, invalid)| *line = problem::field_line(invalid));
+
     // Replace the summary too, unless it says more than the list of fields.
     if error.what == Problem::invalid(problem.invalid).detail {
         error.what = renamed.detail;
     }
+
     error
 }
 
@@ -92,6 +100,7 @@ fn why(invalid: &InvalidField) -> String {
         Some((name, "s")) if !name.ends_with("_mib") => seconds,
         _ => return invalid.why.clone(),
     };
+
     match invalid.min.zip(invalid.max) {
         Some((min, max)) => format!("must be between {} and {}", shown(min), shown(max)),
         None => invalid.why.clone(),

@@ -96,12 +96,14 @@ pub fn table<const N: usize>(headers: [&str; N], rows: impl IntoIterator<Item = 
     let mut table = comfy_table::Table::new();
     table.load_style(presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled);
     table.set_header(headers);
+
     for row in rows {
         table.add_row(row.map(|cell| {
             let cell = clean(&cell).replace('\n', " ");
             if cell.is_empty() { "-".into() } else { cell }
         }));
     }
+
     finish(&mut table)
 }
 
@@ -120,6 +122,7 @@ fn finish(table: &mut comfy_table::Table) -> String {
     for column in table.column_iter_mut() {
         column.set_padding((0, 2));
     }
+
     let mut text: String = table.lines().map(|line| format!("{}\n", line.trim_end())).collect();
     if text.is_empty() {
         text.push('\n');
@@ -170,6 +173,7 @@ mod tests {
         ] {
             assert_eq!(bytes(given), expected);
         }
+
         assert_eq!(mib(2048), "2 GiB");
         assert_eq!(mib(u64::MAX), bytes(u64::MAX));
     }

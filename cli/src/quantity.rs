@@ -116,6 +116,7 @@ mod tests {
         ] {
             assert_eq!(mib(text), Ok(expected), "{text}");
         }
+
         for bad in [
             "",
             "0",
@@ -186,6 +187,7 @@ mod tests {
         ] {
             assert_eq!(seconds(text), Ok(expected), "{text}");
         }
+
         for bad in ["", "0", "-1", "1y", "99999999999999999999d", "18446744073709551615d", "1.5h"] {
             assert!(seconds(bad).is_err(), "{bad}");
         }

@@ -21,6 +21,7 @@ pub fn read_public(path: &Path) -> Result<String> {
         true => (given.into_owned(), "what is given".to_owned()),
         false => (files::text(path, KEY_FILE_BYTES_MAX)?, files::shown(path)),
     };
+
     ssh_key::read(&text).map_err(|error| {
         CliError::usage(format!("{name} is not a public key for SSH: {error}")).remedy(error.remedy(&name))
     })
@@ -60,6 +61,7 @@ mod tests {
         for secret in [[7; 32], [0; 32], [0xff; 32]] {
             let pair = pair(secret, "web-1");
             crate::contexts::replace(&path, pair.private.as_bytes(), 0o600).unwrap();
+
             let output =
                 match std::process::Command::new("ssh-keygen").arg("-y").arg("-f").arg(&path).output() {
                     Ok(output) => output,

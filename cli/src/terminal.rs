@@ -66,6 +66,7 @@ pub fn password(prompt: &str, file: Option<&Path>, out: Out) -> Result<String> {
                 .remedy("give it in a file (--password-file FILE) or a pipe (--password-file -)")
         });
     };
+
     let name = files::shown(path);
     let password = first_line(&files::text(path, PASSWORD_FILE_BYTES_MAX)?, &name)?;
     if password.trim() != password {
@@ -97,12 +98,14 @@ fn typed(prompt: &str, no_terminal: impl Fn() -> CliError) -> Result<String> {
     if !terminal.is_terminal() {
         return Err(no_terminal());
     }
+
     let handle = terminal.try_clone().map_err(|_| no_terminal())?;
     // Turn echo off before the prompt: the user may type as soon as it appears.
     let restore = unseen(handle.into()).map_err(|_| no_terminal())?;
     let _ = write!(terminal, "{prompt}: ");
     let line = read_unseen(&mut terminal);
     drop(restore);
+
     let _ = writeln!(terminal);
     match line? {
         Some(password) if !password.is_empty() => Ok(password),
@@ -122,6 +125,7 @@ fn read_unseen(from: &mut impl Read) -> Result<Option<String>> {
             Err(error) if error.kind() == std::io::ErrorKind::Interrupted => continue,
             Err(error) => return Err(CliError::failed(format!("the terminal cannot be read: {error}"))),
         }
+
         match key[0] {
             b'\r' | b'\n' => {
                 let line =
@@ -151,13 +155,16 @@ pub fn confirm(question: &str, yes: bool) -> Result<()> {
     if yes {
         return Ok(());
     }
+
     let refused = || CliError::usage(format!("{question} Not confirmed")).remedy("add --yes to confirm");
     if !std::io::stdin().is_terminal() {
         return Err(refused());
     }
+
     let _ = write!(std::io::stderr(), "{question} [y/N] ");
     let mut answer = String::new();
     std::io::stdin().read_line(&mut answer).map_err(|_| refused())?;
+
     match answer.trim() {
         "y" | "Y" | "yes" => Ok(()),
         _ => Err(refused()),
@@ -176,9 +183,11 @@ pub fn confirm_by_name(question: &str, name: &str, given: Option<&str>) -> Resul
         }
         None => "",
     };
+
     if answer == name {
         return Ok(());
     }
+
     Err(CliError::usage("It is not confirmed; nothing was changed".to_owned())
         .remedy(format!("Add --confirm {name} to confirm")))
 }

@@ -33,6 +33,7 @@ const GZIP: &[u8] = b"\x1f\x8b";
 /// Reads user data from a file, and reports what was fixed and what will be ignored.
 pub fn read(path: &Path, out: Out) -> Result<Vec<u8>> {
     let name = files::shown(path);
+
     // Allow twice the limit, because a file in UTF-16 halves when it is converted.
     let given = files::bytes(path, 2 * USER_DATA_BYTES_MAX)?;
     let user_data::UserData { bytes, mended } = user_data::read(given);
@@ -40,12 +41,14 @@ pub fn read(path: &Path, out: Out) -> Result<Vec<u8>> {
         return Err(crate::error::CliError::usage(format!("{name} holds more than 64 KiB of user data"))
             .remedy("keep it small: have it fetch the rest from somewhere"));
     }
+
     if !mended.is_empty() {
         out.talk(format!("{name} was saved as Windows does it: its {}.", mended.join(", its ")));
     }
     if let Some(why) = ignored(&bytes) {
         out.talk(format!("warning: cloud-init will ignore {name}: {why}"));
     }
+
     Ok(bytes)
 }
 
@@ -57,26 +60,31 @@ fn ignored(bytes: &[u8]) -> Option<String> {
     let Ok(text) = std::str::from_utf8(bytes) else {
         return Some("it is neither text nor compressed with gzip".into());
     };
+
     let begins = |text: &str, known: &[&str]| {
         let first: String = text.chars().take(20).collect::<String>().to_lowercase();
         known.iter().any(|known| first.starts_with(known))
     };
+
     if begins(text, &["#cloud-config"]) {
         return fault_in_config(text);
     }
     if begins(text, &KNOWN) || begins(text, &KNOWN_TO_OTHERS) {
         return None;
     }
+
     if begins(text.trim_start(), &KNOWN) {
         return Some(
             "its first line is empty, where cloud-init looks for what it is: take the empty line out".into(),
         );
     }
+
     let compact: String = text.split_whitespace().collect();
     if BASE64.decode(compact.as_bytes()).is_ok_and(|inner| inner.starts_with(GZIP) || inner.starts_with(b"#"))
     {
         return Some("it is in base64 already: decode it first (base64 -d)".into());
     }
+
     let line = beginning(text.lines().next().unwrap_or_default());
     Some(format!("it begins with {line:?}; its first line has to be #cloud-config, or #! and a program"))
 }
@@ -106,6 +114,7 @@ fn fault_in_config(text: &str) -> Option<String> {
             Ok(_) => {}
         }
     }
+
     let is_blank = text.lines().all(|line| line.trim().is_empty() || line.starts_with('#'));
     (!settings && !is_blank).then(|| "below #cloud-config it has no settings (NAME: VALUE)".into())
 }

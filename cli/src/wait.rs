@@ -51,18 +51,21 @@ pub fn judge(vm: Option<&v1::Vm>, goal: Goal) -> Verdict {
             }
         };
     };
+
     let carried_out = vm.observed_generation >= vm.generation;
     let reached = match goal {
         Goal::Running | Goal::Rebooted => vm.phase == VmPhase::Running && carried_out && !vm.node_down,
         Goal::Stopped => vm.phase == VmPhase::Stopped,
         Goal::Gone => false,
     };
+
     if reached {
         return Verdict::Reached;
     }
     if let Some(why) = hopeless(vm, goal) {
         return Verdict::Hopeless(why);
     }
+
     let place = vm.node.as_ref().map(|node| format!(" on {}", node.name)).unwrap_or_default();
     let message = vm.message.as_ref().map(|message| format!(": {message}")).unwrap_or_default();
     Verdict::Waiting(format!("{}{place}{message}", known_phase(vm)))
@@ -75,11 +78,13 @@ fn hopeless(vm: &v1::Vm, goal: Goal) -> Option<String> {
     if vm.phase == VmPhase::Deleting {
         return Some("it is being deleted".into());
     }
+
     let crashed_for_good = vm.phase == VmPhase::Crashed && vm.restart == v1::RestartPolicy::Never;
     if crashed_for_good && goal != Goal::Stopped {
         let message = vm.message.as_deref().unwrap_or("no message");
         return Some(format!("it crashed and its restart policy is never: {message}"));
     }
+
     match (goal, vm.power) {
         (Goal::Running | Goal::Rebooted, v1::Power::Stopped) => {
             Some("it was stopped meanwhile, by somebody or from inside".into())
@@ -99,6 +104,7 @@ pub async fn vm(app: &App, client: &Client, id: &str, goal: Goal) -> Result<Opti
         subject_id: Some(id.to_owned()),
         ..v1::EventQuery::default()
     });
+
     let mut progress = Progress::new(app, format!("VM {id}"));
     let mut named = id.to_owned();
     loop {
@@ -110,6 +116,7 @@ pub async fn vm(app: &App, client: &Client, id: &str, goal: Goal) -> Result<Opti
                 app.extend_wait(vm.shutdown_timeout_s.unwrap_or(0).into());
             }
         }
+
         let deadline = start + app.wait_limit();
         let mut verdict = vm.as_ref().map(|vm| judge(vm.as_ref(), goal));
         if verdict == Some(Verdict::Reached)
@@ -118,6 +125,7 @@ pub async fn vm(app: &App, client: &Client, id: &str, goal: Goal) -> Result<Opti
         {
             verdict = Some(Verdict::Waiting(format!("not working: {why}")));
         }
+
         match verdict {
             Some(Verdict::Reached) => {
                 progress.done();
@@ -133,11 +141,13 @@ pub async fn vm(app: &App, client: &Client, id: &str, goal: Goal) -> Result<Opti
             // No node responds at the moment; the last known status still stands.
             None => {}
         }
+
         if Instant::now() >= deadline {
             progress.done();
             let error = timeout(app, &format!("{} is {}", progress.name, progress.last));
             return Err(told(app, client, id, &named, error).await);
         }
+
         pause(&mut watch, deadline).await;
     }
 }
@@ -218,9 +228,11 @@ pub async fn replicated(app: &App, client: &Client, id: &str) -> Result<v1::Imag
             image.replicas.iter().find_map(|replica| Some((&replica.node.name, replica.message.as_ref()?)));
         let failed = failed.map(|(node, message)| format!("; {node}: {message}")).unwrap_or_default();
         let what = format!("on {} of {} nodes{failed}", image.replicas_held, image.replicas_wanted);
+
         if image.phase == v1::ImagePhase::Ready {
             return Ok(Ok(image));
         }
+
         // Nodes that are down get their replicas when they return; do not wait for that.
         let possible = match image.replicas_possible {
             Some(possible) => possible,
@@ -278,6 +290,7 @@ pub async fn backups(
         })
     })
     .await?;
+
     let is_missing = |backups: &&v1::VolumeBackups| !backups.retired && backups.last < asked.spec.asked_at;
     let Some(missing) = done.spec.volumes.iter().find(is_missing) else { return Ok(done) };
     let why = missing.failure.as_deref().unwrap_or_default();
@@ -289,6 +302,7 @@ pub async fn backups(
 pub async fn migrated(app: &App, client: &Client, id: &str, epoch: u64) -> Result<v1::Vm> {
     use v1::MigrationPhase::{Done, Failed};
     app.extend_wait(SLOW_WORK_S);
+
     let client = &client.clone().with_consistency(v1::Consistency::Linearizable);
     until(app, "the migration", &format!("scpctl vm migrate {id} --cancel ends it"), async || {
         let vm = client.get_vm(id, None).await?;
@@ -323,6 +337,7 @@ mod tests {
             disk_mib_free: None,
             clock_ahead_s: None,
         };
+
         let ordered = Duration::from_secs(8);
         // Stale gossip: the node had an uptime of 2 s when it went down, just after the restart request.
         assert!(!began_within(&heard(Some(2), 7_900), ordered));

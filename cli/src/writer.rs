@@ -32,6 +32,7 @@ pub async fn changes(file: &Path, before: &Metadata) -> io::Result<bool> {
             return Ok(true);
         }
     }
+
     Ok(false)
 }
 
@@ -44,6 +45,7 @@ pub fn of(file: &Metadata) -> Option<String> {
         let id = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
         id != own && id.bytes().all(|digit| digit.is_ascii_digit())
     });
+
     others.into_iter().find(|process| writes(process, file)).map(|process| {
         let name = fs::read_to_string(process.join("comm")).unwrap_or_default();
         format!("{} (process {})", name.trim(), process.file_name().unwrap_or_default().to_string_lossy())
@@ -76,6 +78,7 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         let meta = fs::metadata(file.path()).unwrap();
         assert_eq!(of(&meta), None, "we ourselves do not count");
+
         for (writes, stdio) in [(false, fs::File::open(file.path())), (true, fs::File::create(file.path()))] {
             let mut child = Command::new("cat").stdin(Stdio::piped()).stdout(stdio.unwrap()).spawn().unwrap();
             let told = of(&meta);

@@ -36,14 +36,17 @@ fn a_login_is_remembered_without_the_password() {
     let (place, city) = as_ana();
     let text = std::fs::read_to_string(place.config()).unwrap();
     assert!(!text.contains(PASSWORD), "{text}");
+
     let context = place.run("context show --output json").ok().json();
     assert_eq!(
         (&context["name"], &context["user"], &context["nodes"][0], &context["has_token"]),
         (&json!("lisboa"), &json!("ana"), &json!(city.address), &json!(true))
     );
+
     place.run("vm list").ok();
     // Another machine needs the CA's certificate to log in.
     assert_eq!(place.run("context show --ca").ok().out, city.ca);
+
     // A second login needs only the password, because the context has saved everything else.
     place.run(&format!("login --password-file {}", place.path("password").display())).ok();
 }
@@ -70,6 +73,7 @@ fn an_expired_token_says_how_to_log_in_again() {
         })
         .collect();
     std::fs::write(place.config(), expired.join("\n")).unwrap();
+
     let told = place.run("vm list").failed(4);
     assert_eq!(
         told.err,
@@ -165,10 +169,12 @@ fn what_is_in_another_project_is_found_by_id_and_public_images_by_name() {
     let (place, _city) = as_ana();
     place.over_socket("project create library").ok();
     place.over_socket("--project library vm create web --image debian --flavor small").ok();
+
     let id = place.over_socket("vm list -A -o json").ok().json()[0]["id"].as_str().unwrap().to_owned();
     place.over_socket("--project default vm show web").failed(3);
     place.over_socket(&format!("--project default vm show {id}")).ok();
     place.over_socket("--project library image show debian").ok();
+
     let listed = place.over_socket("--project library image list -o json").ok().json();
     assert_eq!((listed.as_array().unwrap().len(), &listed[0]["name"]), (1, &json!("debian")));
     place.run("vm list -A").ok();
@@ -208,21 +214,28 @@ fn every_kind_of_failure_has_its_exit_code_and_its_remedy() {
     let (place, city) = as_ana();
     let told = place.run("vm show nothing").failed(3);
     assert!(told.err.starts_with("error: ") && told.err.contains("request: "), "{told:#?}");
+
     place.run("vm frob").failed(2);
     let told = place.run("vm create bad- --image debian --flavor small --zone ../etc").failed(2);
     assert!(told.err.contains("name: ") && told.err.contains("zone: "), "everything at once: {told:#?}");
+
     let told = place.run("node drain n1").failed(4);
     assert!(told.err.contains("remedy:"), "{told:#?}");
+
     place.run("keypair create me --generate").failed(2);
     place.run("vm create web --image debian --flavor small").ok();
+
     let told = place.run("vm create web --image debian --flavor small").failed(5);
     assert!(told.err.contains("web"), "{told:#?}");
+
     let told = place.run("vm list --node 127.0.0.1:1 --timeout 1 --output json").failed(6);
     let error: serde_json::Value = serde_json::from_str(told.err.lines().last().unwrap()).unwrap();
     assert!(error["error"]["why"][0].as_str().unwrap().starts_with("127.0.0.1:1: "), "{error}");
+
     city.cluster.set_quorum(false);
     place.run("vm stop web --timeout 1").failed(6);
     assert!(place.over_socket("mail queue").ok().out.contains("Queued mails: 0"));
+
     let told = place.run("vm list --stale").ok();
     assert!(told.err.ends_with("This is one node's state as of 7 s ago.\n"), "{told:#?}");
     let told = place.run("status").ok();
@@ -241,6 +254,7 @@ fn a_foreign_authority_is_not_trusted() {
         ca.display(),
         password.display()
     );
+
     let told = place.run(&format!("{words} --timeout 1")).failed(6);
     assert!(told.err.contains("certificate"), "{told:#?}");
 }
@@ -251,6 +265,7 @@ fn an_image_that_lies_is_refused_with_its_reason() {
     let file = place.write("liar.qcow2", "lies about its backing file");
     let told = place.run(&format!("image add {}", file.display())).failed(2);
     assert!(told.err.contains("backing file"), "{told:#?}");
+
     let file = place.write("good.img", "an honest disk");
     let told = place.run(&format!("image add {} --wait --timeout 60", file.display())).ok();
     assert!(told.out.contains("name      good"), "{told:#?}");
@@ -264,9 +279,11 @@ fn a_keypair_is_made_and_its_private_half_stays_here() {
     let made = place.run(&format!("keypair create web --generate {} -o json", key.display())).ok().json();
     assert!(made["public_key"].as_str().unwrap().starts_with("ssh-ed25519 "));
     assert!(std::fs::read_to_string(&key).unwrap().starts_with("-----BEGIN OPENSSH PRIVATE KEY-----"));
+
     // An existing key file is not overwritten, and a private key is not uploaded.
     place.run(&format!("keypair create again --generate {}", key.display())).failed(2);
     place.run(&format!("keypair create again --public-key {}", key.display())).failed(2);
+
     let words = "vm create web --image debian --flavor small --keypair web -o json";
     assert_eq!(place.run(words).ok().json()["ssh_keys"].as_array().unwrap().len(), 1);
 }
@@ -276,31 +293,39 @@ fn administrators_look_after_people_projects_and_machines() {
     let (place, _city) = as_ana();
     let root = |words: &str| place.over_socket(words);
     root("department create culture").ok();
+
     let made = root("project create library --department culture --vcpus 16 -o json").ok().json();
     assert_eq!(made["quota"]["vcpus"], 16);
     let made = root("project quota library --memory 8GiB -o json").ok().json();
     assert_eq!((&made["quota"]["vcpus"], &made["quota"]["memory_mib"]), (&json!(16), &json!(8192)));
+
     let password = place.write("new", "four unrelated words here");
     let file = password.display();
     root(&format!("user create eva --password-file {file} --grant library=member")).ok();
     root("user grant eva --city operator").ok();
     root("user grant eva --in default --role reader").ok();
     root("user revoke eva --in library").ok();
+
     let eva = root("user show eva -o json").ok().json();
     assert_eq!(eva["city_roles"], json!(["operator"]));
     assert_eq!(eva["grants"].as_array().unwrap().len(), 1);
+
     root("user disable eva").ok();
     assert_eq!(root("user show eva -o json").ok().json()["enabled"], false);
+
     root(&format!("user password eva --password-file {file}")).ok();
     root("user delete eva").ok();
     root("flavor create large --vcpus 4 --memory 8G --disk 40G").ok();
     root("flavor delete large").ok();
+
     let token = root("token create --expires 15m").ok();
     assert!(token.out.starts_with("scpctl join 10.0.0.1:7443 SCP-"), "{token:#?}");
+
     let id = root("token list -o json").ok().json()[0]["id"].as_str().unwrap().to_owned();
     root(&format!("token revoke {id}")).ok();
     root("node cordon n1").ok();
     assert!(root("node explain n1").ok().out.contains("scpctl node uncordon n1"));
+
     root("node uncordon n1").ok();
     root("node drain n1 --wait --timeout 60").ok();
     root("project delete library").ok();
@@ -313,6 +338,7 @@ fn status_is_one_sentence_first() {
     let told = place.over_socket("status").ok();
     assert_eq!(told.out.lines().next(), Some("Running, NOT highly available (1 of 3). Add two servers."));
     assert!(told.out.contains("NAME  ZONE    STATE  ROLE    COMPUTE  VMS  FREE MEMORY"), "{told:#?}");
+
     // A tenant sees the summary line, but no nodes.
     let told = place.run("status").ok();
     assert_eq!(told.out.lines().next(), Some("Running, NOT highly available (1 of 3). Add two servers."));
@@ -345,14 +371,18 @@ fn whoever_is_to_be_told_is_added_by_an_address_that_is_checked() {
     let root = |words: &str| place.over_socket(words);
     let told = root("alert add ops@town.example").failed(2);
     assert!(told.err.contains("did you mean mailto:ops@town.example?"), "{told:#?}");
+
     let told = root("alert add https://hook.example/x --relay smtp://mail.town.example").failed(2);
     assert!(told.err.contains("relay: "), "{told:#?}");
+
     root("alert add mailto:ops@town.example --relay smtp://ops:secret@mail.town.example").ok();
     root("alert add mailto:ops@town.example").failed(5);
+
     let told = root("alert list").ok();
     assert!(told.out.contains("ops-town.example") && !told.out.contains("secret"), "{told:#?}");
     let told = root("alert test mailto:ops@town.example").failed(1);
     assert!(told.err.contains("this server sends no warnings"), "{told:#?}");
+
     root("alert remove mailto:ops@town.example").ok();
     assert_eq!(root("alert list -o json").ok().json(), json!([]));
 }

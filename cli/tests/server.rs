@@ -62,6 +62,7 @@ impl Scpd {
             "admin_password": "correct horse battery staple", "ca_certificate": CA,
             "api_address": "127.0.0.1:8443", "join_token": "the-token", "join_address": "127.0.0.1:7443",
         });
+
         self.orders.lock().unwrap().push(order);
         answer
     }
@@ -79,6 +80,7 @@ impl Scpd {
         if self.city.lock().unwrap().is_some() {
             return problem(409, "already_member", "this server is a member already", "scpctl leave");
         }
+
         self.orders.lock().unwrap().push(order);
         Json(json!({
             "city": "lisboa", "node": "00000000000000a2", "node_name": "n2", "ca_certificate": CA,
@@ -157,20 +159,24 @@ fn status() -> Value {
 fn init_makes_a_context_and_tells_how_to_go_on() {
     let (place, scpd) = (TestHome::new(), Arc::new(Scpd::default()));
     scpd.serve(&place);
+
     let told = place.over_socket("init --city lisboa --country PT --zone rack-1").ok();
     assert!(told.out.contains("https://127.0.0.1:8443/"), "{told:#?}");
     assert!(told.out.contains("scpctl join 127.0.0.1:7443 the-token"), "{told:#?}");
     assert!(told.out.contains("correct horse battery staple"), "{told:#?}");
     assert!(told.err.ends_with("Running, NOT highly available (1 of 3). Add two servers.\n"), "{told:#?}");
+
     let order = scpd.orders.lock().unwrap().pop().unwrap();
     assert_eq!(
         (&order["city"], &order["country"], &order["zone"]),
         (&json!("lisboa"), &json!("PT"), &json!("rack-1"))
     );
+
     // The socket was saved in the context, so later commands need no `--socket`.
     let text = std::fs::read_to_string(place.config()).unwrap();
     assert!(text.contains("current = \"lisboa\"") && !text.contains("correct horse"), "{text}");
     assert_eq!(std::fs::metadata(place.config()).unwrap().permissions().mode() & 0o777, 0o600);
+
     let told = place.run("status").ok();
     assert!(told.out.starts_with("Running, NOT highly available (1 of 3). Add two servers.\n"), "{told:#?}");
 }
@@ -223,10 +229,12 @@ fn a_server_is_in_one_city_at_most() {
 fn join_returns_when_the_node_has_caught_up() {
     let (place, scpd) = (TestHome::new(), Arc::new(Scpd::default()));
     scpd.serve(&place);
+
     let told = place.over_socket("join 127.0.0.1:7443 the-token --node-name n2").ok();
     assert!(scpd.looks.load(Ordering::SeqCst) >= 3, "it looked until the node was a learner");
     assert!(told.err.contains("warning: the MTU towards n1 is 1400"), "{told:#?}");
     assert!(told.out.contains("lisboa") && told.out.contains("n2"), "{told:#?}");
+
     let order = scpd.orders.lock().unwrap().pop().unwrap();
     assert_eq!(order["node_name"], "n2");
     assert_eq!(place.run("context list --output json").ok().json()[0]["name"], "lisboa");
@@ -247,12 +255,14 @@ fn a_node_that_cannot_be_understood_is_told_at_once_with_what_it_said() {
 fn a_refused_join_is_told_with_its_remedy_and_leaves_no_context() {
     let (place, scpd) = (TestHome::new(), Arc::new(Scpd::default()));
     scpd.serve(&place);
+
     let told = place.over_socket("join 127.0.0.1:7443 used").failed(5);
     assert_eq!(
         last_error(&told),
         "error: the join token has been used\n  remedy:   scpctl token create\n  request:  0198-request (token_used)\n"
     );
     assert!(!place.config().exists());
+
     let told = place.over_socket("join 127.0.0.1:7443 used --output json --quiet").failed(5);
     let error: Value = serde_json::from_str(&told.err).unwrap();
     assert_eq!(error["error"]["code"], "token_used");
@@ -267,9 +277,11 @@ fn leaving_wants_to_be_confirmed_and_forgets_the_context() {
     let (place, scpd) = (TestHome::new(), Arc::new(Scpd::default()));
     scpd.serve(&place);
     place.over_socket("init --city lisboa --country PT").ok();
+
     let told = place.over_socket("leave").failed(2);
     assert!(told.err.contains("--yes"), "{told:#?}");
     assert!(scpd.city.lock().unwrap().is_some());
+
     place.over_socket("leave --yes").ok();
     assert!(scpd.city.lock().unwrap().is_none());
     assert_eq!(place.run("context list --output json").ok().json(), json!([]));
@@ -306,6 +318,7 @@ fn beside(place: &TestHome, scpd: &str) -> std::process::Command {
     std::fs::hard_link(env!("CARGO_BIN_EXE_scpctl"), bin.join("scpctl")).unwrap();
     std::fs::write(bin.join("scpd"), scpd).unwrap();
     std::fs::set_permissions(bin.join("scpd"), std::fs::Permissions::from_mode(0o755)).unwrap();
+
     let mut command = place.command_of(&bin.join("scpctl"));
     command.arg("--socket").arg(place.socket()).env("DIR", place.dir.path());
     command.args(["init", "--city", "lisboa", "--country", "PT", "--data-dir"]).arg(place.path("data"));
@@ -317,6 +330,7 @@ fn scpd_beside_scpctl_is_started_and_waited_for() {
     if has_systemd() {
         return;
     }
+
     let (place, scpd) = (TestHome::new(), Arc::new(Scpd::default()));
     // The mock exits when the test removes its directory.
     let mut command = beside(
@@ -325,14 +339,17 @@ fn scpd_beside_scpctl_is_started_and_waited_for() {
     );
     let child = command.stdout(std::process::Stdio::piped()).stderr(std::process::Stdio::piped()).spawn();
     let child = child.unwrap();
+
     let looks = (0..3000).map(|_| {
         std::thread::park_timeout(std::time::Duration::from_millis(10));
         place.path("args").exists()
     });
     assert!(looks.into_iter().any(|started| started), "the stand-in is never started");
     scpd.serve(&place);
+
     let told = said(child.wait_with_output().unwrap()).ok();
     assert!(told.err.contains("scpd is not running: starting"), "{told:#?}");
+
     let given = std::fs::read_to_string(place.path("args")).unwrap();
     let (socket, data) = (place.socket(), place.path("data"));
     assert_eq!(given, format!("--socket {} --data-dir {}\n", socket.display(), data.display()));
@@ -343,6 +360,7 @@ fn the_last_words_of_an_scpd_that_dies_are_told() {
     if has_systemd() {
         return;
     }
+
     let place = TestHome::new();
     let mut command = beside(&place, "#!/bin/sh\necho 'the port 8443 is taken' >&2\nexit 3\n");
     let told = said(command.output().unwrap()).failed(1);
@@ -364,11 +382,13 @@ fn a_disk_that_is_slow_to_format_is_waited_for() {
                      "offered_mib": 4096, "allocated_mib": 0, "copies": 0, "waits_for": [] }),
         )
     };
+
     let place = TestHome::new();
     serve(
         &place.socket(),
         Router::new().route("/v1/nodes/n1/devices", get(devices)).route("/v1/nodes/n1/disks", post(format)),
     );
+
     let said = place.over_socket("storage add n1 /dev/sdb --yes").ok();
     assert!(said.err.contains("ata-1 holds volumes of n1"), "{said:?}");
 }
@@ -393,6 +413,7 @@ fn a_refused_restore_reports_its_operation_or_in_an_older_city_what_to_delete() 
         "report": { "notes": ["Created database shop."] }, "started_at": "2026-11-24T03:00:00.000Z",
         "error": scp_client::v1::Problem::new(scp_client::problem::Code::Failed, "a gap"),
     });
+
     let current = Router::new().route("/v1/operations/{id}", get(move || std::future::ready(Json(failed))));
     for (router, expected) in [(current, "is deleted again"), (Router::new(), "scpctl db delete shop")] {
         let (place, database) =

@@ -40,9 +40,11 @@ impl Terminal {
         let person = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).unwrap();
         grantpt(&person).unwrap();
         unlockpt(&person).unwrap();
+
         let path = ptsname(&person, Vec::new()).unwrap();
         let line = rustix::fs::open(path, OFlags::RDWR | OFlags::NOCTTY, Mode::empty()).unwrap();
         let person = File::from(person);
+
         let shown = Arc::new((Mutex::new(Vec::new()), Condvar::new()));
         let (mut reader, screen) = (person.try_clone().unwrap(), shown.clone());
         std::thread::spawn(move || {
@@ -52,6 +54,7 @@ impl Terminal {
                 screen.1.notify_all();
             }
         });
+
         Self { person, line, shown }
     }
 
@@ -110,10 +113,12 @@ fn the_console_takes_every_key_and_gives_the_terminal_back() {
     let mut child = terminal.start(console(&place));
     terminal.expect("login: ");
     assert!(!terminal.settings().local_modes.intersects(LocalModes::ICANON | LocalModes::ISIG));
+
     terminal.type_keys(b"hello\x03again");
     terminal.expect("HELLO\u{3}AGAIN");
     terminal.type_keys(b"\x1d");
     assert!(child.wait().unwrap().success());
+
     terminal.expect("the VM keeps running");
     assert!(same(&terminal.settings(), &before));
 }
@@ -126,6 +131,7 @@ fn a_signal_ends_the_console_and_gives_the_terminal_back() {
     let mut child = terminal.start(console(&place));
     terminal.expect("login: ");
     assert!(!same(&terminal.settings(), &before));
+
     let pid = rustix::process::Pid::from_child(&child);
     rustix::process::kill_process(pid, rustix::process::Signal::TERM).unwrap();
     assert_eq!(child.wait().unwrap().code(), Some(1));
@@ -154,10 +160,12 @@ fn adding(place: &TestHome) -> Command {
 fn an_upload_has_a_bar_at_a_terminal() {
     let place = TestHome::new();
     ServedFakeCity::begin(&place);
+
     let terminal = Terminal::open();
     let before = terminal.settings();
     let mut child = terminal.start(adding(&place));
     assert!(child.wait().unwrap().success(), "{}", terminal.screen());
+
     terminal.expect("Image large is usable.");
     let screen = terminal.screen();
     assert!(screen.contains('█') && screen.contains(" % ") && screen.contains("of 9.00 MiB"), "{screen:?}");
@@ -182,16 +190,19 @@ fn a_typed_password_is_not_shown_and_the_terminal_is_given_back() {
     let ca = place.write("ca.pem", &city.ca);
     let mut terminal = Terminal::open();
     let before = terminal.settings();
+
     // Start a new session with this controlling terminal, because passwords are read from /dev/tty.
     let mut command = Command::new("setsid");
     command.args(["--ctty", "--wait"]).arg(env!("CARGO_BIN_EXE_scpctl"));
     command.args(["login", "--user", "ana", "--node", &city.address, "--ca"]).arg(ca);
     command.env("SCP_CONFIG", place.config());
+
     let mut child = terminal.start(command);
     terminal.expect("Password of ana: ");
     // Type the password with mistakes, corrected by Ctrl-U and Backspace.
     terminal.type_keys(format!("wrong\u{15}{PASSWORD}x\u{7f}\r").as_bytes());
     assert!(child.wait().unwrap().success(), "{}", terminal.screen());
+
     terminal.expect("lisboa");
     assert!(!terminal.screen().contains("horse"), "{}", terminal.screen());
     assert!(same(&terminal.settings(), &before));
@@ -202,12 +213,14 @@ fn a_password_broken_off_with_ctrl_c_gives_the_terminal_back() {
     let place = TestHome::new();
     let city = ServedFakeCity::begin(&place);
     let ca = place.write("ca.pem", &city.ca);
+
     let mut terminal = Terminal::open();
     let before = terminal.settings();
     let mut command = Command::new("setsid");
     command.args(["--ctty", "--wait"]).arg(env!("CARGO_BIN_EXE_scpctl"));
     command.args(["login", "--user", "ana", "--node", &city.address, "--ca"]).arg(ca);
     command.env("SCP_CONFIG", place.config());
+
     let mut child = terminal.start(command);
     terminal.expect("Password of ana: ");
     terminal.type_keys(b"correct\x03");
@@ -222,12 +235,14 @@ fn a_drain_says_what_would_be_lost_and_asks_where_somebody_is_there() {
     let mut terminal = Terminal::open();
     let mut command = place.command();
     command.arg("--socket").arg(place.socket()).args(["node", "drain", "n1"]);
+
     let mut child = terminal.start(command);
     terminal.expect("LOST with everything on them: the ephemeral disks of web.");
     terminal.expect("Drain n1? [y/N]");
     terminal.type_keys(b"n\r");
     assert!(!child.wait().unwrap().success());
     assert_eq!(place.over_socket("node show n1 -o json").ok().json()["draining"], false);
+
     // Without a terminal, the command proceeds without a prompt, as scripts expect.
     let told = place.over_socket("node drain n1").ok();
     assert!(told.err.contains("LOST with everything on them"), "{told:#?}");

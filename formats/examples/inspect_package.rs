@@ -24,11 +24,14 @@ fn inspect() -> Result<(), Box<dyn Error>> {
         prepared.package.file_count(),
         detection.needs_build
     );
+
     prepared.warnings.iter().for_each(|warning| println!("# Warning: {warning}"));
     detection.findings.iter().for_each(|finding| println!("# {:?}: {finding}", finding.topic));
     print!("{}", detection.settings_under(&prepared.stated).to_toml());
+
     if let Some(output) = arguments.next() {
         prepared.write(File::create(output)?)?;
     }
+
     Ok(())
 }

@@ -22,6 +22,7 @@ pub(crate) fn rules(read: impl Fn(&str) -> Option<Result<String>>) -> Result<Git
             rules.add_line(None, line.trim_start()).map_err(invalid)?;
         }
     }
+
     rules.build().map_err(|error| Error::settings(format!("the ignore patterns are invalid: {error}")))
 }
 

@@ -47,6 +47,7 @@ impl Limits {
         if bytes <= self.bytes {
             return Ok(());
         }
+
         Err(Error::package(format!(
             "the package exceeds the limit of {} MiB unpacked at {name:?}. {}",
             self.bytes >> 20,
@@ -58,6 +59,7 @@ impl Limits {
         if entries <= self.entries {
             return Ok(());
         }
+
         Err(Error::package(format!(
             "the package exceeds the limit of {} entries at {name:?}. {}",
             self.entries,
@@ -142,6 +144,7 @@ impl Package {
             let tree = Tree { entries: [(upload.name.clone(), Entry::File(file))].into() };
             return Ok(Self { tree, ..Self::empty(workspace, BadLinks::Refuse) });
         }
+
         Self::new(read::archive(&file, &workspace), &upload.name, workspace, BadLinks::Refuse)
     }
 
@@ -209,10 +212,12 @@ impl Package {
             Kind::War => "app.war",
             Kind::Jar => "app.jar",
         };
+
         let file = match original {
             Some(file) => file,
             None => write::zip(&tree, &self.workspace)?,
         };
+
         // Use a fixed modification time, because the file's own is only that of its download.
         let file = FileEntry { mtime_s: write::FIXED_MTIME_S, is_executable: false, ..file };
         write::tar_zst(
@@ -251,6 +256,7 @@ impl Package {
         let name = path::normalise(path).map_err(|fault| refusal(&fault.to_string()))?;
         let name =
             path::join(&self.tree.resolve(path::parent(&name)).map_err(refusal)?, path::file_name(&name));
+
         if self.kind == Kind::Oci {
             return Err(refusal("cannot be laid over an OCI image. Build the file into the image"));
         }
@@ -260,6 +266,7 @@ impl Package {
         if CONFIG_FILES.contains(&&*name) {
             return Err(refusal("is a configuration file, which is never deployed"));
         }
+
         if let Some(Entry::File(old)) = self.tree.entries.remove(&name) {
             file.is_executable |= old.is_executable;
         }
@@ -285,6 +292,7 @@ impl Package {
             Some(folder) => self.tree = read::directory(folder, is_needed, &self.workspace)?.tree,
             None => self.tree.entries.retain(|name, _| is_needed(name)),
         }
+
         self.kind = Kind::Files;
         self.original = None;
         self.drop_virtual_environments();
@@ -314,6 +322,7 @@ impl Package {
         if matches!(self.kind, Kind::Jar | Kind::Oci) || !metadata.is_file() || metadata.len() == 0 {
             return Ok(Vec::new());
         }
+
         let original = read::local_file(local, &metadata).content;
         let mut copies = Vec::new();
         for (name, file) in self.tree.files() {
@@ -321,6 +330,7 @@ impl Package {
                 copies.push(name.to_owned());
             }
         }
+
         copies.iter().for_each(|name| self.remove_file(name));
         Ok(copies)
     }
@@ -353,34 +363,42 @@ impl Package {
     fn adopt(&mut self, unpacked: Unpacked, name: &str, depth: usize) -> Result<()> {
         (self.tree, self.original) = (unpacked.tree, unpacked.original);
         self.warnings.extend(unpacked.warnings);
+
         let entries = self.tree.entries.len();
         self.drop_virtual_environments();
+
         let is_war = path::extension(name) == "war" && self.original.is_some();
         let has_top_folder = self.strip_top_folder();
+
         if self.bad_links == BadLinks::Omit {
             self.omitted_links.extend(self.tree.remove_bad_links());
         }
         self.tree.check_links()?;
+
         for name in CONFIG_FILES.into_iter().chain([PROCFILE]) {
             if let Some(file) = self.tree.file(name) {
                 self.config.entry(name).or_insert_with(|| file.clone());
             }
         }
+
         self.drop_config_files();
         if has_top_folder || self.tree.entries.len() != entries {
             self.original = None;
         }
+
         if self.tree.files().next().is_none() {
             return Err(Error::package(
                 "the package is empty: it has no files of an application. Check the path, and .cfignore or \
                  .scpignore if there is one",
             ));
         }
+
         if let Some((name, file)) = self.wrapped_archive().filter(|_| depth < NESTING_MAX) {
             let within = |error: Error| Error { message: format!("{name}: {error}"), ..error };
             let unpacked = read::archive(&file, &self.workspace).map_err(within)?;
             return self.adopt(unpacked, &name, depth + 1).map_err(within);
         }
+
         // A WAR that has only pages may lack `WEB-INF`. Add it, so that the package is detected as a WAR.
         if is_war && detect::kind(self) != Kind::War {
             self.tree.insert("WEB-INF".to_owned(), Entry::Directory)?;
@@ -425,9 +443,11 @@ impl Package {
             }
             top.clone_from(name);
         }
+
         if top.is_empty() {
             return false;
         }
+
         self.tree = std::mem::take(&mut self.tree).subtree(&top);
         self.top_folder = path::join(&self.top_folder, &top);
         true
@@ -439,11 +459,13 @@ impl Package {
             ["", "md", "txt", "pdf", "sql", "sha1", "sha256", "md5", "asc"].contains(&&*path::extension(name))
                 || name.ends_with(".sql.gz")
         };
+
         let (name, file) = {
             let mut others = self.tree.files().filter(|(name, _)| !is_companion(name));
             let (name, file) = others.next().filter(|_| others.next().is_none())?;
             (name.to_owned(), file.clone())
         };
+
         let left_out: Vec<&str> = self
             .tree
             .files()
@@ -457,10 +479,12 @@ impl Package {
             "zip" | "tar" | "tgz" | "gz" | "zst" => left_out.is_empty(),
             _ => false,
         };
+
         if is_wrapped && let Some(first) = left_out.first() {
             let count = left_out.len();
             self.warnings.push(format!("only {name} is deployed; files left out: {count}, such as {first}"));
         }
+
         is_wrapped.then_some((name, file))
     }
 }

@@ -28,6 +28,7 @@ pub fn normalise(text: &str) -> Result<String, PathError> {
     if text.contains('\0') {
         return Err(PathError::Nul);
     }
+
     let mut components = Vec::new();
     for component in text.split(['/', '\\']) {
         match component {
@@ -37,11 +38,13 @@ pub fn normalise(text: &str) -> Result<String, PathError> {
             name => components.push(name),
         }
     }
+
     let has_drive =
         components.first().is_some_and(|first| matches!(first.as_bytes(), [b'a'..=b'z' | b'A'..=b'Z', b':']));
     if text.starts_with(['/', '\\']) || has_drive {
         return Err(PathError::Absolute);
     }
+
     Some(components.join("/")).filter(|path| path.len() <= PATH_BYTES_MAX).ok_or(PathError::TooLong)
 }
 
@@ -92,5 +95,6 @@ pub(crate) fn to_local(path: &str) -> PathBuf {
             _ => bytes.extend_from_slice(c.encode_utf8(&mut [0; 4]).as_bytes()),
         }
     }
+
     OsString::from_vec(bytes).into()
 }

@@ -98,6 +98,7 @@ impl Prepared {
         let mut detection = detect(&self.package, &stated)?;
         let program = detection.program(&stated);
         detection.findings.retain(|finding| !is_overridden(finding.topic, &stated));
+
         if let Some(shared) = &stated.shared.as_ref().filter(|shared| !shared.is_empty()) {
             for found in detection.settings.shared.iter().flatten() {
                 let overlaps =
@@ -112,6 +113,7 @@ impl Prepared {
                 }
             }
         }
+
         self.check(&program)?;
         Ok(detection)
     }
@@ -139,6 +141,7 @@ impl Prepared {
                 "the document root {root:?} is not a directory of the package. {hint}"
             )));
         }
+
         Ok(())
     }
 }
@@ -165,6 +168,7 @@ pub fn prepare(request: &Request) -> Result<Prepared> {
     let start = request.path.clone().unwrap_or_else(|| ".".into());
     start.metadata().map_err(|error| Error::unreadable(&start, &error))?;
     flags.compose.reset |= request.reset.iter().any(|reset| reset == "compose");
+
     let real = |path: &Path| path.canonicalize().map_err(|error| Error::unreadable(path, &error));
     if start.is_file() && is_yaml(&start.to_string_lossy()) {
         // Start with an empty package. The files that the Compose services mount are read from the folder
@@ -175,6 +179,7 @@ pub fn prepare(request: &Request) -> Result<Prepared> {
         let folder = real(&start.with_file_name("."))?;
         return Ok(Prepared { default_name: default_name(&folder), folder: Some(folder), ..prepared });
     }
+
     // A directory is opened last, since its manifest may point to a small part of it.
     let archive = if start.is_dir() { None } else { Some(request.open(&start)?) };
     let prepared = configure(request, flags, Some(&start), archive)?;
@@ -191,6 +196,7 @@ pub fn prepare_upload(upload: &Upload, flags: Settings, workspace: Workspace) ->
         flags.compose.file = Some(upload.name.clone());
         return configure(&Request::default(), flags, None, Some(archive));
     }
+
     let prepared = configure(&Request::default(), flags, None, Some(archive))?;
     Ok(Prepared { default_name: archive_name(&upload.name), ..prepared })
 }
@@ -284,6 +290,7 @@ fn open_package(
             _ => {}
         }
     }
+
     archive.map_or_else(|| request.open(&location), Ok)
 }
 
@@ -373,6 +380,7 @@ fn near(file: &Path, relative: &Path, subject: &str) -> Result<PathBuf> {
             |error| format!("{}: cannot read {subject} {}: {error}", file.display(), relative.display());
         path.canonicalize().map_err(|error| Error::settings(fault(error)))
     };
+
     let directory = real(&file.with_file_name("."))?;
     let target = real(&directory.join(relative))?;
     if !target.starts_with(&directory) {
@@ -383,6 +391,7 @@ fn near(file: &Path, relative: &Path, subject: &str) -> Result<PathBuf> {
             directory.display()
         )));
     }
+
     Ok(target)
 }
 
@@ -418,6 +427,7 @@ fn renamed_archive_warning(kind: Kind, stated: &Settings) -> Option<String> {
         Kind::Jar => "app.jar",
         Kind::Files | Kind::Oci => return None,
     };
+
     let command = stated.command.as_ref().filter(|command| !command.is_empty())?;
     (!command.contains(name))
         .then(|| format!("the package is deployed as {name}, which the command does not name"))

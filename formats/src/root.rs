@@ -49,6 +49,7 @@ fn run_mmdebstrap(
 ) -> io::Result<()> {
     let mut command = Command::new("mmdebstrap");
     command.envs(environment.iter().cloned());
+
     let spawned = command.args(arguments).stdout(std::process::Stdio::piped()).spawn();
     let mut child = spawned.map_err(|error| {
         io::Error::other(format!("cannot run mmdebstrap (as root: apt install mmdebstrap): {error}"))
@@ -58,9 +59,11 @@ fn run_mmdebstrap(
     let written = fs::File::create(output).and_then(|file| zstd::stream::copy_encode(archive, file, 6));
     let status = waiter.join().expect("waiting does not panic")?;
     written.map_err(|error| io::Error::other(format!("{}: {error}", output.display())))?;
+
     if status.success() {
         return Ok(());
     }
+
     fs::remove_file(output)?;
     Err(io::Error::other(format!(
         "mmdebstrap could not build {} ({status}); its messages are above",
@@ -79,6 +82,7 @@ pub fn check_root(recipe: &Recipe, compressed: impl io::Read) -> io::Result<()> 
         let path = entry.path()?.to_string_lossy().into_owned();
         let path = path.trim_start_matches("./").trim_start_matches('/');
         is_accepted |= [program.as_str(), "oci-layout", "manifest.json"].contains(&path);
+
         if path == DPKG_STATUS {
             let status = io::read_to_string(entry)?;
             if let Some(version) = recipe.other_version(&status) {
@@ -86,6 +90,7 @@ pub fn check_root(recipe: &Recipe, compressed: impl io::Read) -> io::Result<()> 
             }
         }
     }
+
     if is_accepted { Ok(()) } else { Err(io::Error::other(format!("it lacks /{program}"))) }
 }
 
@@ -104,6 +109,7 @@ mod tests {
             header.set_size(text.len() as u64);
             tar.append_data(&mut header, path, text.as_bytes()).unwrap();
         }
+
         let bytes = zstd::encode_all(tar.into_inner().unwrap().as_slice(), 1).unwrap();
         let passes = |name: &str| check_root(Recipe::named(name).unwrap(), bytes.as_slice()).is_ok();
         assert_eq!(["postgres15", "mariadb10.11", "php8.4"].map(passes), [true; 3]);

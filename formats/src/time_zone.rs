@@ -31,6 +31,7 @@ pub fn of_jobs<'a>(jobs: impl Iterator<Item = &'a CronJob>, now: Timestamp) -> B
 fn offsets(name: &str, now: Timestamp) -> Option<Offsets> {
     let zone = TimeZone::get(name).or_else(|_| TimeZoneDatabase::bundled().get(name)).ok()?;
     let at = |second: i64| jiff::Timestamp::from_second(second).ok();
+
     // `preceding` excludes a change exactly at its argument, so pass the next second.
     let now_s = i64::try_from(now.0 / 1000).ok()?;
     let changed_s = zone

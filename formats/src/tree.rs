@@ -62,6 +62,7 @@ impl Content {
         if self.size != other.size {
             return Ok(false);
         }
+
         let mut readers = [self.open()?, other.open()?];
         let mut blocks = [[0; 8192]; 2];
         for offset in (0..self.size).step_by(8192) {
@@ -73,6 +74,7 @@ impl Content {
                 return Ok(false);
             }
         }
+
         Ok(true)
     }
 }
@@ -91,6 +93,7 @@ impl Read for ContentReader {
         if wanted == 0 {
             return Ok(0);
         }
+
         match self.file.read_at(&mut buffer[..wanted], self.start + self.position)? {
             0 => Err(io::Error::other("the file became shorter while it was read")),
             count => {
@@ -134,6 +137,7 @@ impl Tree {
             }
             _ => false,
         };
+
         if is_same { Ok(()) } else { Err(duplicate(&name)) }
     }
 
@@ -156,6 +160,7 @@ impl Tree {
             };
             return Err(Error::package(format!("{name:?} is below {obstacle}")));
         }
+
         Ok(())
     }
 
@@ -223,6 +228,7 @@ impl Tree {
                 }
             }
         }
+
         Ok(current)
     }
 

@@ -26,12 +26,14 @@ pub(crate) fn tar_zst(tree: &Tree, workspace: &Workspace, writer: impl Write) ->
     let failed = |error: io::Error| Error::io(format!("cannot write the package: {error}"));
     let mut encoder = zstd::Encoder::new(writer, ZSTD_LEVEL).map_err(failed)?;
     encoder.include_checksum(true).map_err(failed)?;
+
     let mut archive = tar::Builder::new(encoder);
     for (name, entry) in &tree.entries {
         workspace.check_running()?;
         append(&mut archive, name, entry)
             .map_err(|error| Error::io(format!("cannot add {name:?} to the package: {error}")))?;
     }
+
     archive.into_inner().and_then(zstd::Encoder::finish).and_then(|mut writer| writer.flush()).map_err(failed)
 }
 
@@ -42,6 +44,7 @@ fn append(archive: &mut tar::Builder<impl Write>, name: &str, entry: &Entry) -> 
     header.set_size(0);
     header.set_mode(0o755);
     header.set_mtime(FIXED_MTIME_S);
+
     match entry {
         Entry::Directory => {
             header.set_entry_type(EntryType::Directory);
@@ -90,6 +93,7 @@ pub(crate) fn zip(tree: &Tree, workspace: &Workspace) -> Result<FileEntry> {
         };
         added.map_err(|error| Error::io(format!("cannot add {name:?} to the WAR or JAR: {error}")))?;
     }
+
     let finished = archive.finish().map_err(io::Error::from);
     let size = finished.and_then(|mut writer| writer.flush().and_then(|()| writer.stream_position()));
     let size = size.map_err(Error::temporary)?;

@@ -167,6 +167,7 @@ impl Authority {
         if certified != pair.der_bytes() {
             return Err(AuthorityError::Mismatch);
         }
+
         Self::assemble(city, certificate, certificate_pem.to_owned(), pair)
     }
 
@@ -194,6 +195,7 @@ impl Authority {
     pub fn seal(&self, key: &CityKey) -> Result<Vec<u8>, AuthorityError> {
         let mut nonce = [0; aead::NONCE_LEN];
         SystemRandom::new().fill(&mut nonce).map_err(|_| AuthorityError::NoRandomness)?;
+
         let mut sealed = self.issuer.key().serialize_der();
         cipher(key)
             .seal_in_place_append_tag(
@@ -346,6 +348,7 @@ fn open(city: CityId, sealed: &[u8], key: &CityKey) -> Result<Vec<u8>, Authority
     let Some((nonce, rest)) = rest.split_first_chunk::<{ aead::NONCE_LEN }>() else {
         return Err(AuthorityError::Sealed);
     };
+
     let mut bytes = rest.to_vec();
     let nonce = aead::Nonce::assume_unique_for_key(*nonce);
     let opened = cipher(key).open_in_place(nonce, aead::Aad::from(city.0.as_bytes()), &mut bytes);
@@ -379,6 +382,7 @@ fn alternative_names(given: &[String], addresses: &[IpAddr]) -> Result<Vec<SanTy
             names.push(SanType::DnsName(name.try_into().map_err(issue_error)?));
         }
     }
+
     let mut addresses = addresses.to_vec();
     addresses.extend([IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)]);
     addresses.sort_unstable();

@@ -35,12 +35,14 @@ async fn nonsense_is_refused_with_a_sentence() {
     let scene = scene().await;
     let connection = scene.connect(scene.member_config()).await;
     let small = framed(b"hello");
+
     let limit = Lane::Probe.limits().bytes_max;
     let oversize = framed(&vec![0; limit + 1]);
     let later = scp_codec::frame(wire::VERSION + 1, b"hello").expect("small");
     let never = scp_codec::frame(0, b"hello").expect("small");
     let ask = |lane, frame: &[u8]| opening(lane, Kind::Request, frame);
     use RefusalKind::{Forbidden, Invalid};
+
     let cases = [
         ("beyond the lane's bound", ask(Lane::Probe, &oversize), Invalid, "exceeds the limit"),
         ("claims 4 GiB", ask(Lane::Raft, &claiming(u32::MAX)), Invalid, "exceeds the limit"),
@@ -54,6 +56,7 @@ async fn nonsense_is_refused_with_a_sentence() {
         ("a request where messages go", ask(Lane::Gossip, &small), Forbidden, "messages only"),
         ("a join of a member", ask(Lane::Join, &small), Forbidden, "strangers"),
     ];
+
     for (what, bytes, kind, word) in cases {
         let refusal = scene.refused(&connection, &bytes).await;
         assert!(refusal.kind == kind && refusal.why.contains(word), "{what}: {refusal:?}");
@@ -93,6 +96,7 @@ async fn a_damaged_message_is_dropped_and_the_next_is_heard() {
     let scene = scene().await;
     let connection = scene.connect(scene.member_config()).await;
     let mut gossip = scene.mesh.inbox(Lane::Gossip);
+
     let whole = [&[Lane::Gossip.code()][..], &framed(b"hello")].concat();
     let cut = (0..whole.len()).map(|at| whole[..at].to_vec());
     let flipped = (8..whole.len() * 8).map(|bit| {
@@ -100,11 +104,13 @@ async fn a_damaged_message_is_dropped_and_the_next_is_heard() {
         flipped[bit / 8] ^= 1 << (bit % 8);
         flipped
     });
+
     let send = async |bytes: &[u8]| {
         let mut stream = connection.open_uni().await.expect("a stream");
         stream.write_all(bytes).await.expect("it is sent");
         stream.finish().expect("it is sent");
     };
+
     for (at, bytes) in cut.chain(flipped).enumerate() {
         send(&bytes).await;
         // Wait for a reply now and then, so that no message is dropped merely because too many are queued.
@@ -112,9 +118,11 @@ async fn a_damaged_message_is_dropped_and_the_next_is_heard() {
             scene.refused(&connection, &[]).await;
         }
     }
+
     send(&whole).await;
     let (_, heard) = gossip.recv().await.expect("the mesh is there");
     assert_eq!(&heard[..], b"hello");
+
     scene.refused(&connection, &[]).await;
     assert!(gossip.try_recv().is_err(), "one message was whole");
     assert!(connection.close_reason().is_none(), "the connection survives it");

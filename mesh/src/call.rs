@@ -123,10 +123,12 @@ fn checked_peer(shared: &Arc<Shared>, call: Call, body: &Bytes) -> Result<Arc<Pe
     if body.len() > limit {
         return Err(MeshError::TooLarge { lane: call.lane, length: body.len(), limit });
     }
+
     let unreachable = |why: &str| MeshError::Unreachable { peer: call.peer, why: why.into() };
     if call.peer == shared.us() {
         return Err(unreachable("it is this node itself"));
     }
+
     shared.known_peer(call.peer).ok_or_else(|| unreachable("its address is not known"))
 }
 
@@ -150,13 +152,16 @@ async fn begin(
         if link.standing == Standing::RenewOnly && call.lane != Lane::Renew {
             return Err(MeshError::CertificateExpired { peer: call.peer });
         }
+
         let used = link.enter();
         // A link that has just broken fails here, before anything was sent, so it is safe to retry with
         // another link.
         let Ok((mut send, receive)) = link.connection.open_bi().await else { continue };
+
         // Ignore the error: it means that the stream is closed, which the write below reports.
         let _ = send.set_priority(call.lane.priority());
         progress.is(Progress::SENT);
+
         // Send the body without copying it: for large bodies, copies are a good part of the cost.
         let words = Bytes::from([preamble.encode().as_slice(), &header].concat());
         return match send.write_all_chunks(&mut [words, body.clone()]).await {
@@ -186,6 +191,7 @@ async fn link(shared: &Arc<Shared>, peer: &Arc<Peer>) -> Result<Arc<Link>, MeshE
             Way::Dial(attempt) => shared.spawn(dial(shared.clone(), peer.clone(), attempt)),
             Way::Wait => {}
         }
+
         // This cannot fail, because the sender lives in `peer`, which we hold.
         let _ = outcomes.changed().await;
         let outcome = outcomes.borrow_and_update().clone();
@@ -220,11 +226,13 @@ async fn dial(shared: Arc<Shared>, peer: Arc<Peer>, attempt: Dial) {
             _ = moved.changed() => {}
         }
     }
+
     let result = loop {
         let Some(address) = peer.address() else {
             let why = "its address was forgotten".into();
             break Err(MeshError::Unreachable { peer: peer.id, why });
         };
+
         tokio::select! {
             result = timeout(DIAL_TIMEOUT, connect(&shared, peer.id, address)) => {
                 let late = || format!("{address} does not answer");
@@ -233,6 +241,7 @@ async fn dial(shared: Arc<Shared>, peer: Arc<Peer>, attempt: Dial) {
             _ = moved.changed() => {}
         }
     };
+
     let link = result.as_ref().ok().cloned();
     if let Some(loser) = peer.dialed(result) {
         shared.spawn(retire(loser));
@@ -260,6 +269,7 @@ async fn connect(shared: &Arc<Shared>, peer: NodeId, address: SocketAddr) -> Res
         connection.close(CloseCode::NotAMember.number().into(), outsider.to_string().as_bytes());
         MeshError::NotAMember { peer, why: outsider.to_string() }
     })?;
+
     let hello = hello(&connection).await.map_err(|error| match closed_as_outsider(&connection) {
         Some(why) => MeshError::NotAMember { peer, why },
         None => unreachable(error),
@@ -298,10 +308,12 @@ pub(crate) fn send(shared: &Arc<Shared>, peer: NodeId, lane: Lane, message: Byte
     if shared.cancel.is_cancelled() {
         return Err(MeshError::ShutDown);
     }
+
     let link = link_now(shared, peer);
     if let (Lane::Probe, Ok(link)) = (lane, &link) {
         return probe_out(link, &message).map_err(|why| MeshError::Broken { peer, why });
     }
+
     let known = shared.known_peer(peer).filter(|known| known.address().is_some());
     let (link, known) = match (link, known) {
         (Ok(link), _) => (Some(link), shared.peer(peer)),
@@ -310,6 +322,7 @@ pub(crate) fn send(shared: &Arc<Shared>, peer: NodeId, lane: Lane, message: Byte
         (Err(MeshError::Unreachable { .. }), Some(known)) => (None, known),
         (Err(error), _) => return Err(error),
     };
+
     let permit = known.asking(lane).try_acquire_owned().map_err(|_| MeshError::Busy { peer })?;
     let waits = shared.clone();
     shared.spawn(async move {
@@ -323,6 +336,7 @@ pub(crate) fn send(shared: &Arc<Shared>, peer: NodeId, lane: Lane, message: Byte
         }
         drop(permit);
     });
+
     Ok(())
 }
 
@@ -346,6 +360,7 @@ async fn message_to(
     {
         return Ok(());
     }
+
     // There was no link, or the peer has restarted since it was opened, so connect again.
     let link = link(shared, peer).await.map_err(std::io::Error::other)?;
     message_out(&link, lane, message).await
@@ -355,12 +370,14 @@ async fn message_out(link: &Arc<Link>, lane: Lane, message: &[u8]) -> std::io::R
     if link.standing == Standing::RenewOnly {
         return Ok(());
     }
+
     let _use = link.enter();
     let frame = scp_codec::frame(wire::VERSION, message).map_err(std::io::Error::other)?;
     let mut stream = link.connection.open_uni().await?;
     stream.write_u8(lane.code()).await?;
     AsyncWriteExt::write_all(&mut stream, &frame).await?;
     stream.finish()?;
+
     // Wait until the message has arrived.
     stream.stopped().await?;
     Ok(())

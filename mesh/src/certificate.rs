@@ -103,6 +103,7 @@ pub fn chained_to(
     if direct != Err(CertificateError::Foreign) {
         return direct;
     }
+
     let authority = parse(authority_der)?;
     let mut last = parse(leaf)?;
     for cross in rest.iter().take(City::CROSS_CERTIFICATES_MAX) {
@@ -113,6 +114,7 @@ pub fn chained_to(
         }
         last = cross;
     }
+
     direct
 }
 
@@ -134,6 +136,7 @@ pub(crate) fn subject_names(der: &[u8]) -> Result<DistinguishedName, Certificate
     {
         names.push(kind, value.as_str().map_err(|_| CertificateError::Malformed)?);
     }
+
     Ok(names)
 }
 
@@ -148,12 +151,14 @@ fn is_signed_by(leaf: &X509Certificate<'_>, authority: &X509Certificate<'_>) -> 
     if !authority.is_ca() {
         return Err(CertificateError::NotAnAuthority);
     }
+
     if leaf.issuer().as_raw() != authority.subject().as_raw()
         || ![OID_SIG_ED25519, OID_SIG_ECDSA_WITH_SHA256].contains(&leaf.signature_algorithm.algorithm)
         || leaf.verify_signature(Some(authority.public_key())).is_err()
     {
         return Err(CertificateError::Foreign);
     }
+
     Ok(())
 }
 

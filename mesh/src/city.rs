@@ -132,6 +132,7 @@ impl Mesh {
             Ok(connected) => connected.map_err(|error| unreachable(said(&error)))?,
             Err(_) => return Err(unreachable("no answer".into())),
         };
+
         let link = CityLink::new(connection);
         match link.is_of(authority_pem, shared.ports.clock.now()) {
             Ok(_) => Ok(link),

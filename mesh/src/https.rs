@@ -37,6 +37,7 @@ pub fn https_authority(authority: Authority, key: &CityKey) -> Result<Authority,
     if authority.suits_browsers() {
         return Ok(authority);
     }
+
     let secret = Sha256::new().chain_update("scp https authority").chain_update(key.bytes()).finalize();
     let failed = |error: &dyn std::fmt::Display| AuthorityError::Issue { why: error.to_string() };
     let secret = p256::SecretKey::from_slice(&secret).map_err(|error| failed(&error))?;
@@ -44,6 +45,7 @@ pub fn https_authority(authority: Authority, key: &CityKey) -> Result<Authority,
     let pair = KeyPair::try_from(secret.as_bytes()).map_err(issue_error)?;
     let mut names = DistinguishedName::new();
     names.push(DnType::CommonName, format!("HTTPS of {}", authority.city()));
+
     // Use a fixed start of validity, so that every voter creates the same certificate, at whatever time.
     let (from, _) = certificate::validity(authority.certificate()).map_err(|error| failed(&error))?;
     Authority::with_key(authority.city(), names, pair, from.plus_ms(BACKDATE_MS), AUTHORITY_VALIDITY_MS)
@@ -129,10 +131,12 @@ impl HttpsIdentity {
         let key = PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(malformed)?;
         let chain = certificate::all_from_pem(pem)?;
         let [leaf, .., authority] = &chain[..] else { return Err(CertificateError::Malformed) };
+
         let pair = KeyPair::try_from(&key).map_err(|_| CertificateError::KeyType)?;
         if certificate::leaf_key(leaf, authority)? != pair.der_bytes() {
             return Err(CertificateError::KeyType);
         }
+
         let validity = certificate::validity(&chain[0])?;
         Ok(Self { pem: pem.to_owned(), key, chain, validity })
     }
@@ -214,6 +218,7 @@ mod tests {
         let first = https_authority(old, &city_key).expect("made");
         let second = https_authority(again, &city_key).expect("made");
         assert!(first.suits_browsers());
+
         // The two CA certificates differ only in their signatures, so each verifies what the other issued.
         let mixed = HttpsPapers { authority: second.certificate_pem().to_owned(), ..papers(&first, &key) };
         assert!(HttpsIdentity::new(&key, &mixed).is_ok());
@@ -237,6 +242,7 @@ mod tests {
         assert!(!kept.is_due(NOW) && !kept.is_due(NOW.plus_ms(3 * DAY_MS)));
         assert!(kept.is_due(NOW.plus_ms(4 * DAY_MS)) && kept.is_due(Timestamp(0)));
         assert!(HttpsIdentity::new(&other, &papers).is_err(), "it was issued for another key");
+
         let cut = &kept.pem()[..kept.pem().len() / 2];
         assert!(HttpsIdentity::from_pem(cut).is_err());
     }

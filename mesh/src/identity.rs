@@ -133,6 +133,7 @@ impl Identity {
         if facts.public_key != key.public_key() {
             return Err(IdentityError::WrongKey);
         }
+
         Ok(Self {
             key,
             certificate_pem: certificate_pem.to_owned(),
@@ -250,6 +251,7 @@ impl IdentityDirectory {
             self.replace(NODE_CERTIFICATE, whole.as_bytes())?;
             return self.replace(AUTHORITY_CERTIFICATE, identity.authority_pem.as_bytes());
         }
+
         self.replace(AUTHORITY_CERTIFICATE, identity.authority_pem.as_bytes())?;
         self.replace(NODE_CERTIFICATE, identity.certificate_pem.as_bytes())
     }
@@ -265,6 +267,7 @@ impl IdentityDirectory {
         {
             Self::remove_if_present(self.path.join(name))?;
         }
+
         self.sync_directory()
     }
 
@@ -358,6 +361,7 @@ impl IdentityDirectory {
     fn replace(&self, name: &str, bytes: &[u8]) -> Result<(), IdentityError> {
         let path = self.path.join(name);
         let temporary = self.path.join(format!("{name}.new"));
+
         let at = |path: &Path| {
             let path = path.to_path_buf();
             move |source| IdentityError::File { path, source }
@@ -380,6 +384,7 @@ fn write_synced(path: &Path, bytes: &[u8]) -> io::Result<()> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => return Err(error),
     }
+
     let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
     file.write_all(bytes)?;
     file.sync_all()

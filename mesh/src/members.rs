@@ -140,6 +140,7 @@ impl Members {
                 _ => {}
             }
         }
+
         Some(members)
     }
 

@@ -97,6 +97,7 @@ impl MemoryNetwork {
             let inner = self.inner();
             inner.delays.get(&(from, to)).copied().unwrap_or(inner.delay)
         };
+
         if !delay.is_zero() {
             sleep(delay).await;
         }
@@ -142,6 +143,7 @@ impl Transport for MemoryTransport {
         let asking = async {
             let _permit = network.permits(us, peer, Some(lane)).acquire_owned().await;
             network.service(us)?;
+
             let service = network.service(peer)?;
             network.travel(us, peer).await;
             let answer = match lane {
@@ -152,10 +154,12 @@ impl Transport for MemoryTransport {
                     Err(Refusal::new(RefusalKind::Forbidden, format!("lane {lane:?} takes no requests")))
                 }
             };
+
             network.service(peer).map_err(|_| broken(peer))?;
             network.travel(peer, us).await;
             answer.map_err(|refusal| MeshError::Refused { peer, refusal })
         };
+
         timeout(limit, asking).await.unwrap_or_else(|_| Err(timed_out(peer, limit)))
     }
 
@@ -169,6 +173,7 @@ impl Transport for MemoryTransport {
             network.travel(us, peer).await;
             let accepted = service.stream(us, opening).await;
             network.travel(peer, us).await;
+
             let handler = accepted.map_err(|refusal| MeshError::Refused { peer, refusal })?;
             let (ours, theirs) = tokio::io::duplex(PIPE_BYTES);
             tokio::spawn(async move {
@@ -177,6 +182,7 @@ impl Transport for MemoryTransport {
             });
             Ok(halves(ours))
         };
+
         timeout(limit, asking).await.unwrap_or_else(|_| Err(timed_out(peer, limit)))
     }
 
@@ -185,8 +191,10 @@ impl Transport for MemoryTransport {
         if !lane.is_one_way() {
             return Err(MeshError::TooLarge { lane, length: message.len(), limit: 0 });
         }
+
         self.network.service(self.us)?;
         self.network.service(peer)?;
+
         let us = self.us;
         let network = self.network.clone();
         let delivery = async move {
@@ -195,10 +203,12 @@ impl Transport for MemoryTransport {
             // Without a reader, or with a full inbox, the message is lost, as on the real channels.
             let _ = inbox.map(|inbox| inbox.try_send((us, message)));
         };
+
         let swallowed = self.network.inner().cut.contains(&(us, peer));
         if !swallowed {
             tokio::spawn(delivery);
         }
+
         Ok(())
     }
 
@@ -264,6 +274,7 @@ mod tests {
         network.cut(NodeId(2), NodeId(1));
         let ask = || a.request(NodeId(2), Lane::Forward, Bytes::from_static(b"x"), Duration::from_secs(1));
         assert_eq!(ask().await, Err(MeshError::Timeout { peer: NodeId(2), timeout_ms: 1_000 }));
+
         network.heal(NodeId(2), NodeId(1));
         assert_eq!(ask().await, Ok(Bytes::from_static(b"x")));
         drop(b);

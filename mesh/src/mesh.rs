@@ -166,6 +166,7 @@ impl Mesh {
             socket,
             runtime,
         );
+
         let unspecified = SocketAddr::from(([0, 0, 0, 0], 0));
         let endpoint = endpoint.map_err(|source| MeshStartError::Listen { address: unspecified, source })?;
         let shared = Arc::new(Shared {
@@ -180,6 +181,7 @@ impl Mesh {
             cancel: CancellationToken::new(),
             tasks: TaskTracker::new(),
         });
+
         shared.spawn(serve::accept(shared.clone()));
         shared.spawn(follow_members(shared.clone()));
         shared.spawn(pulse::watch(shared.clone()));
@@ -211,12 +213,15 @@ impl Mesh {
         if identity.id() != self.shared.us() {
             return Err(MeshStartError::Tls { why: "the certificate is another node's".into() });
         }
+
         let (server, clients) = tls_configs(&identity)?;
         self.shared.endpoint.set_server_config(Some(server));
         *self.shared.papers() = Papers::new(&identity, clients);
+
         for link in self.shared.links().into_iter().filter(|link| link.standing == Standing::RenewOnly) {
             link.close(CloseCode::Reauthenticate, "the certificate was renewed");
         }
+
         Ok(())
     }
 
@@ -238,10 +243,12 @@ impl Mesh {
         shared.cancel.cancel();
         shared.endpoint.close(CloseCode::Goodbye.number().into(), b"the node stops");
         shared.tasks.close();
+
         let gone = async {
             shared.tasks.wait().await;
             shared.endpoint.wait_idle().await;
         };
+
         // Limit the wait, because a dead peer never confirms.
         let _ = tokio::time::timeout(GOODBYE, gone).await;
         if shared.owns_socket.load(Ordering::Relaxed) {
@@ -341,6 +348,7 @@ impl Shared {
     ) -> Result<(Certificate, Standing), tls::Outsider> {
         let chain = peer_chain(connection).unwrap_or_default();
         let members = self.ports.members.borrow().clone();
+
         let now = self.ports.clock.now();
         let (authority, we_are_valid) = {
             let papers = self.papers();
@@ -350,6 +358,7 @@ impl Shared {
         if self.removed().contains(&facts.node()) {
             return Err(tls::Outsider::NotAMember(facts.node()));
         }
+
         Ok((facts, if we_are_valid { standing } else { Standing::RenewOnly }))
     }
 
@@ -411,19 +420,23 @@ async fn follow_members(shared: Arc<Shared>) {
             let mut removed = shared.removed();
             removed.extend(gone);
             removed.retain(|id| !now.contains_key(id));
+
             let removed = removed.clone();
             let is_out = |link: &Arc<Link>| {
                 removed.contains(&link.peer)
                     || before.as_ref().is_some_and(|before| now.excludes(link.peer, before))
                     || now.look_up(&link.certificate) == Known::Removed
             };
+
             for link in shared.links().into_iter().filter(is_out) {
                 link.close(CloseCode::NotAMember, "the node was removed from the city");
             }
+
             // Forget non-members, unless they have an address: those may be in the next member list, and the
             // mesh's owner clears their address when it is obsolete.
             shared.peers().retain(|id, peer| now.contains_key(id) || peer.address().is_some());
         }
+
         before = now.or(before);
         if members.changed().await.is_err() {
             return;
@@ -439,9 +452,11 @@ fn tls_configs(
     let mut server = quinn::ServerConfig::with_crypto(Arc::new(server));
     let transport = Arc::new(between_members());
     server.transport_config(transport.clone());
+
     let client = tls::client(identity.chain(), identity.key.to_tls(), tls::ALPN_MESH)?;
     let mut client = quinn::ClientConfig::new(Arc::new(client));
     client.transport_config(transport);
+
     let of_cities = tls::client(identity.chain(), identity.key.to_tls(), tls::ALPN_CITY)?;
     let mut of_cities = quinn::ClientConfig::new(Arc::new(of_cities));
     of_cities.transport_config(Arc::new(transport_config(DATAGRAM_BYTES_MAX)));
@@ -465,10 +480,12 @@ pub(crate) fn transport_config(datagram_bytes_max: u16) -> TransportConfig {
     let messages = u32::try_from(Lane::Gossip.limits().requests_max + 1).expect("the limits are small");
     let mut datagrams = MtuDiscoveryConfig::default();
     datagrams.upper_bound(datagram_bytes_max).interval(PATH_INTERVAL);
+
     let mut acknowledging = AckFrequencyConfig::default();
     // A gap in the packet numbers is still acknowledged immediately, so the rarer ACKs do not delay the
     // retransmission of lost packets.
     acknowledging.ack_eliciting_threshold(UNACKNOWLEDGED_MAX.into()).reordering_threshold(1u32.into());
+
     let mut transport = TransportConfig::default();
     transport
         .ack_frequency_config(Some(acknowledging))

@@ -260,6 +260,7 @@ impl Peer {
     pub(crate) fn way(&self) -> Way {
         let mut state = self.state();
         state.links.retain(|link| link.is_open());
+
         if let Some(link) = state.links.first() {
             return Way::Link(link.clone());
         }
@@ -269,6 +270,7 @@ impl Peer {
         if state.dialing {
             return Way::Wait;
         }
+
         state.dialing = true;
         Way::Dial(Dial { not_before: state.not_before })
     }
@@ -296,6 +298,7 @@ impl Peer {
         state.links.retain(|link| link.is_open());
         state.failures = 0;
         state.not_before = None;
+
         let loser = match state.links.first().cloned() {
             None => {
                 state.links.push(link);
@@ -310,8 +313,10 @@ impl Peer {
                 Some(current)
             }
         };
+
         drop(state);
         self.tell(None);
+
         // Only the dialer closes the redundant link. The accepting side could close the link that the dialer
         // has chosen to keep.
         loser.filter(|loser| loser.dialed_by_us)
@@ -322,10 +327,12 @@ impl Peer {
         if current.standing != new.standing {
             return current.standing == Standing::Full;
         }
+
         let simultaneous = new.established.duration_since(current.established) < SIMULTANEOUS;
         if !simultaneous || current.dialed_by_us == new.dialed_by_us {
             return false;
         }
+
         current.dialed_by_us == (self.us < self.id)
     }
 
@@ -343,8 +350,10 @@ impl Peer {
         if before == address {
             return vec![];
         }
+
         state.failures = 0;
         state.not_before = None;
+
         // If no address was known before, keep the links: the peer may have connected from another of its
         // addresses.
         let (keep, left): (Vec<_>, Vec<_>) = match (before, address) {
@@ -353,6 +362,7 @@ impl Peer {
             }
             (None, _) | (_, None) => (state.links.drain(..).collect(), vec![]),
         };
+
         state.links = keep;
         drop(state);
         self.moved.send_modify(|count| *count += 1);

@@ -83,12 +83,14 @@ impl Pulse {
             *self = Self { passed, heard: now, owing: None };
             return Verdict::Good;
         }
+
         if passed.sent != self.passed.sent {
             let since = *self.owing.get_or_insert(now);
             if now.saturating_duration_since(since) >= IDLE - LOOK {
                 return Verdict::Dead;
             }
         }
+
         if now.saturating_duration_since(self.heard) >= KEEP_ALIVE { Verdict::Ping } else { Verdict::Good }
     }
 }
@@ -97,6 +99,7 @@ impl Pulse {
 pub(crate) async fn watch(shared: Arc<Shared>) {
     let mut ticks = tokio::time::interval(LOOK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
     let mut last = Instant::now();
     loop {
         ticks.tick().await;
@@ -104,11 +107,13 @@ pub(crate) async fn watch(shared: Arc<Shared>) {
         let gap = now.duration_since(last).saturating_sub(LOOK);
         let lost = if gap > LATE { gap } else { Duration::ZERO };
         last = now;
+
         for link in shared.links() {
             if link.had_its_time(now) {
                 link.close(CloseCode::Reauthenticate, "certificates may have been renewed since");
                 continue;
             }
+
             let verdict = link.pulse().look(link.connection.stats().into(), now, lost);
             match verdict {
                 Verdict::Good => {}

@@ -90,6 +90,7 @@ mod tests {
             not_after: Timestamp(3_000),
             is_authority: false,
         };
+
         assert!(is_due(&certificate, Timestamp(500)), "it is not good yet");
         assert!(!is_due(&certificate, Timestamp(1_000)));
         assert!(!is_due(&certificate, Timestamp(1_999)));

@@ -81,6 +81,7 @@ mod tests {
         mesh.shared.tasks.close();
         mesh.shared.tasks.wait().await;
         mesh.shared.let_go_of_the_port();
+
         // Open connections release the old socket only when their tasks next run.
         let began = Instant::now();
         while std::net::UdpSocket::bind(listen).is_err() {
@@ -96,10 +97,12 @@ mod tests {
         let (here, first) = (start(&a, free).await, start(&b, free).await);
         let listen = first.local_address();
         here.set_address(b.id(), Some(listen));
+
         let ask = |timeout| here.request(b.id(), Lane::Raft, Bytes::from_static(b"x"), timeout);
         ask(4 * IDLE).await.expect("they are connected");
         kill(&first, listen).await;
         let _second = start(&b, listen).await;
+
         // The first request uses the old connection, which the peer's stateless reset then ends.
         let began = Instant::now();
         while ask(IDLE / 5).await.is_err() {

@@ -51,6 +51,7 @@ pub(crate) async fn accept(shared: Arc<Shared>) {
             let _ = incoming.retry();
             continue;
         }
+
         let Ok(permit) = handshakes.clone().try_acquire_owned() else {
             incoming.refuse();
             continue;
@@ -74,6 +75,7 @@ async fn greet(
     let Ok(connecting) = incoming.accept() else { return };
     let Ok(Ok(connection)) = timeout(HANDSHAKE_TIMEOUT, connecting).await else { return };
     drop(handshake);
+
     match alpn(&connection).as_deref() {
         Some(ALPN_JOIN) => match guests.strangers.try_acquire() {
             Ok(_permit) => server::serve(&shared, &connection).await,
@@ -108,15 +110,18 @@ async fn welcome(shared: &Arc<Shared>, link: Arc<Link>) {
         clock: shared.ports.clock.now(),
         renew_only: link.standing == Standing::RenewOnly,
     };
+
     let said = async {
         let frame = scp_codec::encode(wire::VERSION, &hello).map_err(std::io::Error::other)?;
         let mut stream = link.connection.open_uni().await?;
         AsyncWriteExt::write_all(&mut stream, &frame).await?;
         stream.finish().map_err(std::io::Error::from)
     };
+
     if !matches!(timeout(HANDSHAKE_TIMEOUT, said).await, Ok(Ok(()))) {
         return;
     }
+
     let peer = shared.peer(link.peer);
     if let Some(loser) = peer.adopt(link.clone()) {
         shared.spawn(retire(loser));
@@ -145,8 +150,10 @@ async fn request(shared: Arc<Shared>, peer: Arc<Peer>, link: Arc<Link>, mut stre
         Ok(Err(refusal)) => return refuse(streams, &refusal).await,
         Err(_) => return give_up(streams),
     };
+
     let Opened { preamble, body, permit, room: _room } = opened;
     let deadline = preamble.deadline + DEADLINE_GRACE;
+
     // An error means that the caller is gone.
     let _ = streams.0.set_priority(preamble.lane.priority());
     match preamble.kind {
@@ -189,12 +196,15 @@ async fn read_opening(
     let invalid = |error: WireError| Refusal::new(RefusalKind::Invalid, error.to_string());
     let mut bytes = [0; PREAMBLE_BYTES];
     AsyncReadExt::read_exact(receive, &mut bytes).await.map_err(|error| invalid(error.into()))?;
+
     let preamble = Preamble::decode(bytes).map_err(invalid)?;
     allowed(link.standing, preamble)?;
+
     let serving = match preamble.kind {
         Kind::Request => peer.serving(preamble.lane),
         Kind::Stream => peer.streams_in.clone(),
     };
+
     let busy =
         |_| Refusal::new(RefusalKind::Busy, format!("too much of lane {:?} is in progress", preamble.lane));
     let permit = serving.try_acquire_owned().map_err(busy)?;
@@ -206,6 +216,7 @@ async fn read_opening(
         .acquire_many_owned(kib)
         .await
         .map_err(|_| Refusal::new(RefusalKind::Busy, "the connection is closing"))?;
+
     let body = wire::read_payload(receive, header).await.map_err(invalid)?;
     Ok(Opened { preamble, body: body.into(), permit, room })
 }
@@ -254,6 +265,7 @@ async fn messages(shared: &Arc<Shared>, peer: &Arc<Peer>, link: &Arc<Link>) {
         if link.standing != Standing::Full {
             continue;
         }
+
         // Drop the stream if the peer is at its limit. Gossip tolerates lost messages.
         let Ok(permit) = peer.serving(Lane::Gossip).try_acquire_owned() else { continue };
         let shared = shared.clone();

@@ -29,6 +29,7 @@ impl Authority {
         let mut cross = authority_params(names.clone(), &key, from, validity_ms)?;
         cross.serial_number = Some(serial(self.certificate(), now));
         cross.use_authority_key_identifier_extension = true;
+
         let cross = signed(|| cross.signed_by(&key, self.issuer()))?.pem();
         Ok((Self::with_key(self.city(), names, key, from, validity_ms)?, cross))
     }
@@ -43,6 +44,7 @@ impl Authority {
         let key = self.issuer().key();
         let (from, validity_ms) = lifetime(now);
         let mut params = authority_params(self.names()?, key, from, validity_ms)?;
+
         // Derive the serial number from the domains, because Firefox refuses two certificates with the same
         // issuer and serial number.
         params.serial_number = Some(serial(domains.join(",").as_bytes(), now));
@@ -69,10 +71,12 @@ fn constraints(domains: &[String], servers: &[Subject]) -> NameConstraints {
         servers.iter().flat_map(|server| server.addresses.clone()).chain(loopback).collect();
     addresses.sort_unstable();
     addresses.dedup();
+
     let only =
         |address: IpAddr| CidrSubnet::from_addr_prefix(address, if address.is_ipv4() { 32 } else { 128 });
     let permitted =
         domains.iter().chain(&names).cloned().chain(["localhost".to_owned()]).map(GeneralSubtree::DnsName);
+
     // A permitted name also permits its subdomains. Exclude those for servers' names, because a server may be
     // named like a top-level domain, such as `cloud`.
     let below = names.iter().map(|name| format!(".{name}"));
@@ -80,6 +84,7 @@ fn constraints(domains: &[String], servers: &[Subject]) -> NameConstraints {
         domains.iter().chain(&names).any(|domain| domain.ends_with(suffix))
             || domains.iter().any(|domain| *domain == suffix[1..])
     };
+
     NameConstraints {
         permitted_subtrees: permitted
             .chain(addresses.into_iter().map(only).map(GeneralSubtree::IpAddress))
@@ -134,6 +139,7 @@ mod tests {
     fn client_accepts(trusted: &str, chain: &[rustls::pki_types::CertificateDer<'_>]) -> bool {
         let mut roots = RootCertStore::empty();
         roots.add(certificate::from_pem(trusted).unwrap()).unwrap();
+
         let (leaf, at) = (ParsedCertificate::try_from(&chain[0]).unwrap(), Duration::from_millis(NOW.0));
         let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms.all;
         verify_server_cert_signed_by_trust_anchor(
@@ -168,14 +174,17 @@ mod tests {
             [&late, &renewed].map(|it| (it.id(), it.key.public_key())).into_iter().collect();
         let before = members.clone().known_until(NOW).with_authorities([old.certificate_pem()]);
         let after = members.known_until(NOW).with_authorities([new.certificate_pem(), old.certificate_pem()]);
+
         let accepts = |judge: &Identity, members: &Members, peer: &Identity| {
             let members = Members::from_text(&members.to_text()).unwrap();
             tls::judge(&peer.chain(), judge.authority_der(), Some(&members), NOW)
                 .is_ok_and(|it| it.1 == Standing::Full)
         };
+
         assert!(accepts(&late, &before, &forged), "until the replacement, the CA's key makes members");
         assert!(accepts(&late, &before, &renewed) && accepts(&renewed, &before, &late));
         assert!(accepts(&renewed, &after, &late) && accepts(&late, &after, &renewed));
+
         for judge in [&late, &renewed] {
             assert!(!accepts(judge, &after, &forged) && !accepts(judge, &after, &node(&next(&old))));
         }
@@ -192,6 +201,7 @@ mod tests {
             let papers = https::issue_for_service(&authority, key.public_half(), &service, NOW).unwrap();
             client_accepts(&limited, &HttpsIdentity::new(&key, &papers).unwrap().chain())
         };
+
         assert!(accepts("*.apps.internal", vec![]) && accepts("cloud", vec![[10, 0, 0, 1].into()]));
         assert!(!accepts("bank.example", vec![]) && !accepts("bank.cloud", vec![]));
         assert!(!accepts("cloud", vec![[10, 0, 0, 2].into()]));

@@ -80,6 +80,7 @@ impl Service for Echo {
         if &opening[..] == b"refuse" {
             return Err(Refusal::new(RefusalKind::NotFound, "no such thing"));
         }
+
         Ok(Box::new(move |mut stream| {
             Box::pin(async move {
                 // Sends the peer's id, then echoes until the other end has finished.
@@ -101,6 +102,7 @@ pub async fn run(network: &dyn Network) {
     a_refusal_is_passed_on_as_it_was_said(network).await;
     what_is_too_large_is_refused(network).await;
     one_way_messages_arrive_from_a_proven_sender(network).await;
+
     lanes_are_not_mixed_up(network).await;
     a_stream_carries_bytes_both_ways(network).await;
     a_refused_stream_is_not_opened(network).await;
@@ -171,6 +173,7 @@ async fn one_way_messages_arrive_from_a_proven_sender(network: &dyn Network) {
                 }
             }
         };
+
         let (from, message) = timeout(PATIENCE, arrived).await.expect("a message arrives");
         assert_eq!((from, &message[..]), (a.node(), &b"tick"[..]));
     }
@@ -184,6 +187,7 @@ async fn lanes_are_not_mixed_up(network: &dyn Network) {
             other => panic!("a request on {lane:?} gave {other:?}"),
         }
     }
+
     for lane in [Lane::Raft, Lane::Forward, Lane::Bulk, Lane::Join, Lane::Renew] {
         assert!(a.send(b.node(), lane, Bytes::new()).is_err(), "{lane:?} has no one-way messages");
     }
@@ -199,6 +203,7 @@ async fn a_stream_carries_bytes_both_ways(network: &dyn Network) {
         writer.write_all(&sent).await.expect("the other end reads");
         writer.shutdown().await.expect("our direction ends");
     };
+
     let mut received = vec![];
     let reading = reader.read_to_end(&mut received);
     let both = async { tokio::join!(writing, reading) };
@@ -232,6 +237,7 @@ async fn a_dead_peer_delays_nobody_else(network: &dyn Network) {
     let [a, b, c] = &nodes[..] else { panic!("three nodes were asked for") };
     ask(a, b.node(), Lane::Raft, "connect").await.expect("they are connected");
     network.kill(c.node()).await;
+
     let dead = Duration::from_millis(800);
     let to_the_dead = a.request(c.node(), Lane::Raft, Bytes::from_static(b"x"), dead);
     let to_the_living = async {
@@ -241,6 +247,7 @@ async fn a_dead_peer_delays_nobody_else(network: &dyn Network) {
         }
         began.elapsed()
     };
+
     let (dead_answer, took) = tokio::join!(to_the_dead, to_the_living);
     assert!(dead_answer.is_err());
     // Twenty calls that each waited behind the dead peer would take sixteen seconds.
@@ -260,9 +267,11 @@ async fn requests_to_one_peer_are_bounded_and_none_is_lost(network: &dyn Network
     let echo = Echo::new();
     let nodes = network.nodes(vec![Echo::new(), echo.clone()]).await;
     let [a, b] = &nodes[..] else { panic!("two nodes were asked for") };
+
     let lane = Lane::Bulk;
     let limit = lane.limits().requests_max;
     let asking = join_all((0..3 * limit).map(|_| ask(a, b.node(), lane, "wait")));
+
     let serving = async {
         let full = async {
             while echo.waiting.load(Ordering::SeqCst) < limit {
@@ -272,6 +281,7 @@ async fn requests_to_one_peer_are_bounded_and_none_is_lost(network: &dyn Network
         timeout(PATIENCE, full).await.expect("as many as allowed are served at once");
         echo.gate.add_permits(3 * limit);
     };
+
     let (answers, ()) = tokio::join!(asking, serving);
     assert!(answers.into_iter().all(|answer| answer == Ok("wait".into())));
     assert_eq!(echo.waiting_most.load(Ordering::SeqCst), limit);

@@ -62,6 +62,7 @@ pub(crate) async fn scene() -> Scene {
         let certificate = authority.issue(&subject, NOW).expect("a certificate");
         Identity::new(key, &certificate, authority.certificate_pem()).expect("an identity")
     };
+
     let (_, members) = watch::channel(None);
     let ports = Ports { service: Arc::new(JoinOnly), clock: Arc::new(Fixed), members };
     let listen = ([127, 0, 0, 1], 0).into();

@@ -135,10 +135,12 @@ impl ServerCertVerifier for ProvenKey {
         if name == ANY_NODE {
             return Ok(ServerCertVerified::assertion());
         }
+
         let expected = name.strip_suffix(NAME_SUFFIX).and_then(|id| id.parse::<NodeId>().ok());
         if expected == Some(found) {
             return Ok(ServerCertVerified::assertion());
         }
+
         Err(Error::General(format!("another node answers at this address: {found}")))
     }
 

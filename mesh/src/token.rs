@@ -93,10 +93,12 @@ impl fmt::Display for JoinToken {
         bytes.extend_from_slice(&self.authority.0);
         bytes.extend_from_slice(&checksum(&bytes));
         f.write_str("SCP")?;
+
         for group in BASE32_NOPAD.encode(&bytes).as_bytes().chunks(GROUP) {
             f.write_str("-")?;
             group.iter().try_for_each(|byte| write!(f, "{}", char::from(*byte)))?;
         }
+
         Ok(())
     }
 }
@@ -110,6 +112,7 @@ impl FromStr for JoinToken {
             Some(prefix) if prefix.eq_ignore_ascii_case(PREFIX) => &text[PREFIX.len()..],
             Some(_) | None => return Err(TokenError::Prefix),
         };
+
         let mut characters = String::with_capacity(TEXT_CHARACTERS);
         for c in rest.chars().filter(|c| *c != '-' && !c.is_whitespace()) {
             let upper = c.to_ascii_uppercase();
@@ -120,9 +123,11 @@ impl FromStr for JoinToken {
                 characters.push(upper);
             }
         }
+
         if characters.len() != TEXT_CHARACTERS {
             return Err(TokenError::Length(characters.len()));
         }
+
         let bytes = BASE32_NOPAD.decode(characters.as_bytes()).map_err(|_| TokenError::Mistyped)?;
         Self::from_bytes(&bytes)
     }
@@ -136,6 +141,7 @@ impl JoinToken {
         if checksum(body) != *sum {
             return Err(TokenError::Mistyped);
         }
+
         let (Some((&[format], rest)), true) = (body.split_first_chunk::<1>(), body.len() == BODY_BYTES)
         else {
             return Err(TokenError::Mistyped);
@@ -143,6 +149,7 @@ impl JoinToken {
         if format != FORMAT {
             return Err(TokenError::Format(format));
         }
+
         let take =
             |from: usize| <[u8; 16]>::try_from(&rest[from..from + 16]).expect("the length was checked");
         let authority = <[u8; 32]>::try_from(&rest[32..]).expect("the length was checked");
@@ -229,6 +236,7 @@ mod tests {
             secret: JoinSecret([0x5a; 16]),
             authority: Digest([0xc3; 32]),
         };
+
         let text = "SCP-AEASG-RLHRG-V433Y-BENCW-PCNLZ-XXVUW-S2LJN-FUWS2-LJNFU-WS2LJ-NFVQ6-DYPB4-HQ6DY-\
                     PB4HQ-6DYPB-4HQ6D-YPB4H-Q6DYP-B4HQ6-DYPB4-HQ6DR-W77P5-Q";
         assert_eq!(token.to_string(), text);

@@ -140,6 +140,7 @@ pub(crate) fn answer_bytes(answer: Result<&[u8], &Refusal>) -> Result<Vec<u8>, C
             (1, scp_codec::encode(VERSION, &refusal)?)
         }
     };
+
     let mut bytes = Vec::with_capacity(1 + frame.len());
     bytes.push(status);
     bytes.extend_from_slice(&frame);

@@ -31,6 +31,7 @@ impl Core {
         if let Some(claimed) = speaker(&request).filter(|&claimed| claimed != from) {
             return Err(Refusal::Invalid(format!("node {from} speaks for {claimed}")));
         }
+
         self.returning.admits(&request)?;
         match request {
             Request::Append(append) => self.append(append).await,
@@ -102,6 +103,7 @@ impl Core {
         if is_leased && !canvass.transfer {
             return Ok(voted(VoteResponse::new(vote, self.log.last(), false)));
         }
+
         let request = VoteRequest {
             vote: canvass.ballot.into(),
             last_log_id: canvass.last.map(LogId::from),
@@ -117,6 +119,7 @@ impl Core {
         if !append.entries.is_empty() {
             self.takes_entries()?;
         }
+
         let request = AppendEntriesRequest {
             vote: Vote::from(append.leader),
             prev_log_id: append.previous.map(LogId::from),
@@ -124,6 +127,7 @@ impl Core {
             leader_commit: append.committed.map(LogId::from),
         };
         self.lease.record_message(append.leader);
+
         let _renewal = (Some(request.vote) >= self.log.vote()).then(|| self.lease.renew());
         let answer = self.raft.append_entries(request).await.map_err(|_| Refusal::Stopped)?;
         Ok(Response::Append(match answer {

@@ -123,6 +123,7 @@ impl Applier {
         if scp_mutant::on("snapshot-without-membership") {
             meta.last_membership = StoredMembership::default();
         }
+
         (meta, applied.machine.snapshot())
     }
 
@@ -198,9 +199,11 @@ impl Applier {
         let mut answers: Vec<(ApplyResponder<Types>, Answer)> = Vec::new();
         let mut applied = self.lock();
         let mut known = Ok(());
+
         if scp_mutant::on("apply-skips-an-entry") && batch.len() > 1 {
             batch.remove(batch.len() - 2);
         }
+
         for (entry, responder) in batch {
             let id = entry.log_id;
             let answer = match entry.payload {
@@ -217,13 +220,16 @@ impl Applier {
                     Answer::default()
                 }
             };
+
             applied.last = Some(id);
             answers.extend(responder.map(|responder| (responder, answer)));
         }
+
         self.show(applied);
         for (responder, answer) in answers {
             responder.send(answer);
         }
+
         known
     }
 }
@@ -245,6 +251,7 @@ impl RaftSnapshotBuilder<Types> for SyncBuilder {
                 Builder::Capture { applier, captured } => captured.take().map(|it| (applier.clone(), it)),
             }
         };
+
         let Some((applier, (meta, state))) = taken else {
             return Err(io::Error::other("a snapshot builder builds once"));
         };
@@ -280,9 +287,11 @@ impl RaftStateMachine<Types> for Applier {
                 self.apply_batch(std::mem::take(&mut batch)).await?;
             }
         }
+
         if !batch.is_empty() {
             self.apply_batch(batch).await?;
         }
+
         Ok(())
     }
 
@@ -304,16 +313,19 @@ impl RaftStateMachine<Types> for Applier {
         let installed = self.worker.run(move || {
             let known = applier.lock().machine.can_restore(&mut file.state()?);
             known.map_err(|too_new| applier.stop(too_new))?;
+
             let file = applier.snapshots.adopt(&file)?;
             let mut applied = applier.lock();
             applied.machine.restore(&mut file.state()?)?;
             applied.last = meta.last_log_id;
+
             if !scp_mutant::on("install-without-membership") {
                 applied.membership = meta.last_membership;
             }
             applier.show(applied);
             Ok(())
         });
+
         installed.await.unwrap_or_else(|_| Err(io::Error::other("the snapshot worker is gone")))
     }
 

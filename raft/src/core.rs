@@ -62,27 +62,33 @@ impl Core {
             tracing::warn!("an unfinished write was cut from the end of the log");
         }
         applier.settled().await;
+
         // A quorum may have committed entries that this node applied but could not sync. The state machine is
         // then ahead of the log, so a snapshot must cover the missing entries.
         if applier.last() > log.last() {
             applier.save_snapshot().await.map_err(|error| StartError::Core(error.to_string()))?;
         }
+
         if config.has_taken_part && !log.has_vote() {
             log.close().await;
             return Err(StartError::Forgotten(config.node));
         }
+
         let snapshot = applier.snapshots().current();
         let covered = snapshot.as_ref().and_then(|file| file.meta.last_log_id);
         let due = config.snapshot_due(snapshot.map_or(0, |file| file.offer.bytes));
         log.set_snapshot(covered.map(|id| id.index), due);
+
         let openraft_config = Arc::new(config.openraft().map_err(StartError::Config)?);
         let node = config.node;
         if config.goes_on_alone {
             log.go_on_alone(node).await.map_err(|error| StartError::Core(error.to_string()))?;
         }
+
         let delays = log.delays().clone();
         let silence = Silence::new(config.clone(), delays.clone());
         let lease = Lease::new(config.clone(), delays.clone());
+
         let peers = Peers {
             network,
             worker: applier.worker(),
@@ -90,13 +96,16 @@ impl Core {
             silence: silence.clone(),
             delays: delays.clone(),
         };
+
         applier.begin_replay();
         let raft = Openraft::new(node, openraft_config, peers, log.clone(), applier.clone()).await;
         applier.end_replay();
+
         let raft = raft.map_err(|error| match applier.too_new() {
             Some(too_new) => StartError::TooNew(too_new.clone()),
             None => StartError::Core(error.to_string()),
         })?;
+
         silence.watch(raft.server_metrics());
         tokio::spawn(
             Timers::new(raft.clone(), config.clone(), delays, lease.clone()).run(returning.standing()),
@@ -153,6 +162,7 @@ impl Core {
             true => ReadPolicy::LeaseRead,
             false => ReadPolicy::ReadIndex,
         };
+
         let wait = self.log.delays().extend(self.config.election_timeout_max);
         match self.raft.get_read_log_id(LinearizerOption::from(policy).with_wait_timeout(wait)).await {
             Ok((read, _)) => Ok(read.index()),
@@ -170,6 +180,7 @@ impl Core {
         if metrics.state != ServerState::Leader {
             return Err(Refusal::NotLeader);
         }
+
         // Use the commit index only if it is from the current term. Until a new leader commits an entry of
         // its own, it may not know all that its predecessor committed.
         let own = |id: &&LogId| id.committed_leader_id().term == metrics.current_term;

@@ -109,10 +109,13 @@ mod tests {
     async fn the_lease_grows_within_a_bound_and_returns_to_its_configured_length() {
         let (delays, config) = (Delays::default(), Config::new(NodeId(1)));
         assert_eq!(delays.follower_lease(&config).as_millis(), 220);
+
         delays.record_stall(Duration::from_millis(200));
         assert_eq!(delays.follower_lease(&config).as_millis(), 820);
+
         delays.record_stall(Duration::from_secs(3600));
         assert_eq!(delays.follower_lease(&config).as_millis(), 3220);
+
         tokio::time::advance(Duration::from_secs(86_400)).await;
         assert_eq!(delays.follower_lease(&config).as_millis(), 220);
     }

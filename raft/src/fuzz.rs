@@ -44,6 +44,7 @@ pub fn message_seeds() -> Vec<Vec<u8>> {
         Request::Vote(Canvass { ballot: LEADER, last: Some(LAST), transfer: false }),
         Request::SnapshotChunk { leader: LEADER, offer, offset: 0, bytes: Bytes::from_static(b"chunk") },
     ];
+
     let response = wire::encode_response(&Response::Append(Appended::HigherVote(LEADER)));
     let encoded = requests.iter().map(wire::encode_request).chain([response]);
     encoded.map(|message| message.expect("the message is small").to_vec()).collect()

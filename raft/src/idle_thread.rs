@@ -48,6 +48,7 @@ impl IdleThread {
         if let Ok(done) = timeout(PATIENCE, &mut done).await {
             return done;
         }
+
         // Raise the thread's priority in a loop, because another caller lowers it again if that caller's work finishes first.
         loop {
             self.schedule(libc::SCHED_OTHER);
@@ -98,11 +99,13 @@ mod tests {
         let idle_thread = IdleThread::spawn("patient").expect("a thread starts");
         let usual = idle_thread.run(policy).await.expect("the thread lives");
         assert_eq!(usual, if may_hurry() { libc::SCHED_IDLE } else { libc::SCHED_OTHER });
+
         let hurried = || {
             while policy() == libc::SCHED_IDLE {
                 std::thread::yield_now();
             }
         };
+
         // The thread returns to idle priority after the first job, so the second job must raise the priority again.
         let (first, second) = tokio::join!(idle_thread.run(hurried), idle_thread.run(hurried));
         first.and(second).expect("the thread lives");

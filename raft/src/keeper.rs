@@ -64,16 +64,19 @@ type Roles = openraft::alias::WatchReceiverOf<Types, RaftServerMetrics<Types>>;
 pub(crate) async fn keep(inner: Arc<Inner>, mut stop: watch::Receiver<bool>) {
     let mut retry = interval(inner.parts.config.retry);
     retry.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
     let compacting = Arc::new(AtomicBool::new(false));
     while let Some(core) = inner.core() {
         let mut logs = core.raft.data_metrics();
         let mut roles = core.raft.server_metrics();
         let mut space = core.log.space();
+
         let grown = core.log.grown();
         let mut standing = core.returning.standing();
         loop {
             let told = Told::now(&core);
             inner.publish(told.status(&inner, &core));
+
             match condition(&core) {
                 Condition::Sound => {}
                 Condition::Failed(why) => {
@@ -93,6 +96,7 @@ pub(crate) async fn keep(inner: Arc<Inner>, mut stop: watch::Receiver<bool>) {
                 }
                 Condition::Panicked => return panicked(&inner),
             }
+
             tokio::select! {
                 lasts = news(&core, &mut roles, &mut logs, &told) => {
                     // openraft has stopped although the disk is healthy. Unless the stop was requested, one
@@ -132,11 +136,13 @@ async fn news(core: &Core, roles: &mut Roles, logs: &mut Logs, told: &Told) -> b
             }
             Ok(())
         };
+
         let changed = tokio::select! {
             biased;
             changed = roles.changed() => changed,
             changed = paced => changed,
         };
+
         if changed.is_err() || told.is_old(core) {
             return changed.is_ok();
         }
@@ -230,6 +236,7 @@ fn condition(core: &Core) -> Condition {
     if core.applier.has_panicked() {
         return Condition::Panicked;
     }
+
     let running = core.raft.metrics().borrow_watched().running_state.clone();
     match running {
         Ok(()) | Err(Fatal::Stopped) => {
@@ -267,6 +274,7 @@ async fn hand_over(inner: &Arc<Inner>, core: &Core) {
     if status.read_only.is_none() || status.role != Role::Leader {
         return;
     }
+
     for voter in status.voters.into_iter().filter(|&voter| voter != inner.parts.config.node) {
         let timeout = core.log.delays().extend(inner.parts.config.election_timeout_max);
         let answer = ask(&*inner.parts.network, voter, &Request::Writable, timeout).await;
@@ -286,6 +294,7 @@ fn compact_aside(inner: &Arc<Inner>, core: &Core, compacting: &Arc<AtomicBool>) 
     if compacting.swap(true, Ordering::AcqRel) {
         return;
     }
+
     let inner = inner.clone();
     let core = core.clone();
     let compacting = compacting.clone();
@@ -308,19 +317,24 @@ pub(crate) async fn compact(inner: &Inner, core: &Core) -> io::Result<()> {
     if core.log.snapshot().is_some_and(|covered| covered >= applied) {
         return Ok(());
     }
+
     let file = core.applier.save_snapshot().await?;
     let Some(covered) = file.meta.last_log_id else { return Ok(()) };
+
     let stopped = |error: Fatal<Types>| io::Error::other(error.to_string());
     core.raft.trigger().snapshot().await.map_err(stopped)?;
+
     let mut metrics = core.raft.metrics();
     let seen = async {
         while metrics.borrow_watched().snapshot < Some(covered) && metrics.changed().await.is_ok() {}
     };
     let _ = tokio::time::timeout(SNAPSHOT_SEEN_TIMEOUT, seen).await;
     core.log.set_snapshot(Some(covered.index), inner.parts.config.snapshot_due(file.offer.bytes));
+
     if let Some(upto) = core.log.purge_point(covered.index, inner.parts.config.keep_log_bytes) {
         core.raft.trigger().purge_log(upto).await.map_err(stopped)?;
     }
+
     Ok(())
 }
 

@@ -45,6 +45,7 @@ impl Raft {
         if !status.joint && status.voters == voters {
             return Ok(status.last_log);
         }
+
         for &voter in voters.iter().filter(|&&voter| voter != self.inner.parts.config.node) {
             let Some(peer) = status.peers.get(&voter) else {
                 return Err(ChangeError::Impossible(format!("node {voter} is not a learner")));
@@ -54,6 +55,7 @@ impl Raft {
                 return Err(ChangeError::Impossible(format!("node {voter} is {behind} entries behind")));
             }
         }
+
         has_quorum(&core)?;
         changed(core.raft.change_membership(ChangeMembers::ReplaceAllVoters(voters), true).await)
     }
@@ -71,6 +73,7 @@ impl Raft {
         if !status.learners.contains(&node) {
             return Ok(status.last_log);
         }
+
         let change = ChangeMembers::RemoveNodes(BTreeSet::from([node]));
         has_quorum(&core)?;
         changed(core.raft.change_membership(change, false).await)

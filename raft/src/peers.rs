@@ -124,6 +124,7 @@ impl Client {
             }
             self.exchange(request, timeout).await
         };
+
         let mut first = pin!(attempt(self.call_timeout()));
         let mut repeats = FuturesUnordered::new();
         loop {
@@ -132,6 +133,7 @@ impl Client {
                     .min(self.config.heartbeat),
                 false => self.config.heartbeat,
             };
+
             let repeated = async {
                 while let Some(outcome) = repeats.next().await {
                     if let Ok(response) = outcome {
@@ -140,6 +142,7 @@ impl Client {
                 }
                 None
             };
+
             tokio::select! {
                 biased;
                 outcome = &mut first => return outcome,
@@ -214,6 +217,7 @@ impl Client {
                             NetworkError::from_string(format!("node {} takes no chunk", self.peer)).into()
                         }));
                     }
+
                     sleep(CHUNK_PAUSE).await;
                     if let Ok(answer) = self.ask(&Request::SnapshotOffer { leader, offer }, timeout).await {
                         at = self.at(answer)?;
@@ -221,6 +225,7 @@ impl Client {
                 }
             }
         }
+
         match self.ask(&Request::SnapshotInstall { leader, offer }, INSTALL_TIMEOUT).await? {
             Response::SnapshotInstalled(ballot) => Ok(SnapshotResponse::new(ballot.into())),
             other => Err(self.unexpected(other)),
@@ -266,11 +271,13 @@ impl RaftNetworkV2<Types> for Client {
             entries: rpc.entries.iter().map(LogEntry::from).collect(),
             committed: rpc.leader_commit.map(Into::into),
         });
+
         let answer = if rpc.entries.is_empty() {
             self.heartbeat(&request).await?
         } else {
             self.send_entries(&request, rpc.entries.iter().map(entry_bytes).sum()).await?
         };
+
         match answer {
             Response::Append(Appended::Success) => Ok(AppendEntriesResponse::Success),
             Response::Append(Appended::Partial(at)) => {
@@ -325,6 +332,7 @@ impl RaftNetworkV2<Types> for Client {
             to: *rpc.to_node_id(),
             last: rpc.last_log_id().copied().map(Into::into),
         };
+
         match self.ask(&request, self.call_timeout()).await? {
             Response::Transfer(TransferAnswer::Accepted) => Ok(Ok(())),
             Response::Transfer(TransferAnswer::VoteChanged { expected, actual }) => {

@@ -130,6 +130,7 @@ impl Raft {
         let worker = Worker::spawn(ports.disk.place()).map_err(unstarted)?;
         let disk = ports.disk.clone();
         let node = config.node;
+
         let about = config.clone();
         let opened = worker.run(move || {
             check_identity(&*disk, node)?;
@@ -137,12 +138,14 @@ impl Raft {
         });
         let (snapshots, returning) =
             opened.await.map_err(|_| StartError::Core("the runtime is shutting down".into()))??;
+
         let aside = matches!(ports.disk.place(), Executor::Thread).then(|| IdleThread::spawn("raft-apply"));
         let aside = aside.transpose().map_err(unstarted)?;
         let applier = Applier::new(ports.machine, snapshots, worker, aside);
         let returning = Arc::new(returning);
         let parts = Parts { config, disk: ports.disk, network: ports.network, applier, returning };
         let core = Core::open(&parts, None).await?;
+
         // Clear `goes_on_alone`, so that reopening the log does not remove voters that have joined since.
         let config = Config { goes_on_alone: false, ..Config::clone(&parts.config) };
         let parts = Parts { config: Arc::new(config), ..parts };
@@ -156,9 +159,11 @@ impl Raft {
             core: RwLock::new(Some(core.clone())),
             parts,
         });
+
         inner.publish(keeper::status(&inner, &core));
         let (reads, waiting) = reads::queue();
         tokio::spawn(reads::serve(Arc::downgrade(&inner), waiting));
+
         let (writes, waiting) = writes::queue(inner.parts.config.writes_max);
         tokio::spawn(writes::serve(Arc::downgrade(&inner), waiting));
         tokio::spawn(keeper::keep(inner.clone(), inner.stop.subscribe()));
@@ -179,6 +184,7 @@ impl Raft {
             }
             Err(RaftError::Fatal(_)) => return Err(ChangeError::Stopped),
         }
+
         let mut status = self.status();
         let leads = status.wait_for(|status| status.role == Role::Leader && status.applied > 0);
         match timeout(self.inner.parts.config.write_timeout, leads).await {
@@ -194,6 +200,7 @@ impl Raft {
         if scp_mutant::on("read-without-asking") {
             return Ok(self.applied());
         }
+
         let deadline = Instant::now() + self.inner.parts.config.read_timeout;
         let index = loop {
             let failure = match timeout_at(deadline, self.confirm()).await {
@@ -202,14 +209,18 @@ impl Raft {
                 Ok(Err(failure)) => failure,
                 Err(_) => ReadError::NoLeader,
             };
+
             if Instant::now() + READ_PAUSE >= deadline {
                 return Err(failure);
             }
+
             tokio::time::sleep(READ_PAUSE).await;
         };
+
         if scp_mutant::on("read-before-applied") {
             return Ok(index);
         }
+
         tokio::select! {
             biased;
             there = self.await_applied(index, deadline) => there.map(|()| index),
@@ -279,6 +290,7 @@ impl Raft {
         if applied.borrow().is_some_and(|applied| applied >= needed) {
             return Ok(());
         }
+
         let there = applied.wait_for(|applied| applied.is_some_and(|applied| applied >= needed));
         match timeout_at(deadline, there).await {
             Ok(Ok(_)) => Ok(()),
@@ -336,10 +348,12 @@ impl Raft {
         if status.role != Role::Leader {
             return Err(TransferError::NotLeader { leader: status.leader });
         }
+
         let reached = |voter: &NodeId| status.peers.get(voter).map(|peer| (peer.matched, peer.acked_at));
         let mut others: Vec<NodeId> =
             status.voters.iter().copied().filter(|voter| status.peers.contains_key(voter)).collect();
         others.sort_by_key(|voter| std::cmp::Reverse(reached(voter)));
+
         let mut failure = TransferError::NoCandidate;
         for voter in others {
             core.transfer_to(voter).await.map_err(|_| TransferError::Stopped)?;
@@ -353,6 +367,7 @@ impl Raft {
                     }
                 }
             };
+
             let limit = core.log.delays().extend(self.inner.parts.config.election_timeout_max) * 2;
             match timeout(limit, takes_over).await {
                 Ok(Some(leader)) => return Ok(leader),
@@ -419,8 +434,10 @@ pub(crate) fn check_identity(disk: &dyn Disk, expected: NodeId) -> Result<(), St
         }
         Err(error) => return Err(error.into()),
     };
+
     let mut bytes = vec![0; file.size()?.min(1024) as usize];
     file.read_at(0, &mut bytes)?;
+
     let found: NodeId =
         scp_codec::decode(IDENTITY_VERSION, &bytes, 1024).map_err(|error| damaged(error.to_string()))?;
     if found == expected { Ok(()) } else { Err(StartError::Identity { found, expected }) }

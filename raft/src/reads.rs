@@ -52,10 +52,12 @@ async fn confirm(inner: &Arc<Inner>) -> Result<u64, ReadError> {
     if leader == node {
         return core.read_index().await.map_err(|refusal| refused(leader, refusal));
     }
+
     let timeout = core.log.delays().extend(inner.parts.config.call_timeout);
     let mut status = inner.status();
     let known = status.borrow().leader;
     let sent_at = Instant::now();
+
     let response = tokio::select! {
         biased;
         response = ask(&*inner.parts.network, leader, &Request::ReadIndex, timeout) => response,
@@ -64,6 +66,7 @@ async fn confirm(inner: &Arc<Inner>) -> Result<u64, ReadError> {
     if matches!(response, Ok(Response::ReadIndex(_))) {
         core.log.delays().record_round_trip(sent_at.elapsed());
     }
+
     match response {
         Ok(Response::ReadIndex(index)) => Ok(index),
         Ok(Response::Refused(refusal)) => Err(refused(leader, refusal)),
@@ -80,6 +83,7 @@ pub(crate) async fn last_confirmed(inner: &Inner) -> Option<(u64, Duration)> {
     if leader == inner.parts.config.node {
         return core.last_confirmed().ok();
     }
+
     let timeout = inner.parts.config.election_timeout_max;
     match ask(&*inner.parts.network, leader, &Request::LastConfirmed, timeout).await {
         Ok(Response::LastConfirmed { index, ago }) => Some((index, ago)),

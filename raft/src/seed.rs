@@ -30,11 +30,13 @@ pub async fn seed(
     let node = config.node;
     let failed = |error: std::io::Error| StartError::Core(error.to_string());
     check_identity(&*disk, node)?;
+
     let at = Position { term: 1, leader: node, index };
     let all = BTreeSet::from([node]);
     let members = PlacedMembers { at: Some(at), members: Members { voters: vec![all.clone()], all } };
     let meta = SnapshotMeta { last_log_id: Some(at.into()), last_membership: members.into() };
     Snapshots::open(disk.clone())?.save(&meta, &*state).map_err(failed)?;
+
     let (mut log, _) = Log::open(disk, config.segment_bytes, None)?;
     log.purge(at.into()).await.map_err(failed)?;
     log.go_on_alone(node).await.map_err(failed)?;

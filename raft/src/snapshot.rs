@@ -92,6 +92,7 @@ impl SnapshotFile {
         if frames.at != bytes {
             return Err(invalid("bytes follow the last frame"));
         }
+
         let crc = checksum(&*file, bytes)?;
         let meta =
             SnapshotMeta { last_log_id: head.last.map(LogId::from), last_membership: head.members.into() };
@@ -113,6 +114,7 @@ fn checksum(file: &dyn DiskFile, bytes: u64) -> Result<u32, DiskError> {
         crc = crc32c::crc32c_append(crc, &buffer[..length]);
         at += length as u64;
     }
+
     Ok(crc)
 }
 
@@ -129,15 +131,18 @@ impl Frames {
         if self.end - self.at < HEADER_BYTES as u64 {
             return Err(invalid("the snapshot is cut short"));
         }
+
         self.file.read_at(self.at, &mut head)?;
         let header = Header::parse(&head, limit).map_err(invalid)?;
         if header.version != VERSION {
             return Err(invalid(format!("format {} is not known", header.version)));
         }
+
         let end = self.at + HEADER_BYTES as u64 + header.length as u64;
         if end > self.end {
             return Err(invalid("the snapshot is cut short"));
         }
+
         let mut payload = vec![0; header.length];
         self.file.read_at(self.at + HEADER_BYTES as u64, &mut payload)?;
         header.verify(&payload).map_err(invalid)?;
@@ -160,6 +165,7 @@ impl Read for State {
             self.at = 0;
             self.ended = self.buffer.is_empty();
         }
+
         let length = into.len().min(self.buffer.len() - self.at);
         into[..length].copy_from_slice(&self.buffer[self.at..self.at + length]);
         self.at += length;
@@ -211,8 +217,10 @@ impl Write for Body<'_> {
             self.append(bytes)?;
             return Ok(bytes.len());
         }
+
         let length = bytes.len().min(HEADER_BYTES + BODY_BYTES - self.frame.len());
         self.frame.extend_from_slice(&bytes[..length]);
+
         if self.frame.len() == HEADER_BYTES + BODY_BYTES {
             self.end_frame()?;
         }
@@ -243,6 +251,7 @@ impl Snapshots {
     pub(crate) fn open(disk: Arc<dyn Disk>) -> Result<Self, StartError> {
         disk.remove(NEW)?;
         disk.remove(INCOMING)?;
+
         let current = match disk.open(CURRENT) {
             Ok(file) => Some(
                 SnapshotFile::verify(file)
@@ -269,6 +278,7 @@ impl Snapshots {
             }
             Ok(SnapshotFile { meta: meta.clone(), offer, file })
         });
+
         let saved = written.and_then(|file| self.publish(NEW, file));
         if saved.is_err() {
             // Remove the partial file to free its space, especially if the disk was full.
@@ -287,6 +297,7 @@ impl Snapshots {
             last: meta.last_log_id.map(Position::from),
             members: PlacedMembers::from(&meta.last_membership),
         };
+
         let mut body = Body::new(file);
         scp_codec::append_payload(&mut body.frame, &head).map_err(invalid)?;
         body.end_frame()?;
@@ -311,10 +322,12 @@ impl Snapshots {
         if let Some(current) = self.current().filter(|current| Arc::ptr_eq(&current.file, &snapshot.file)) {
             return Ok(current);
         }
+
         let incoming = self.incoming.lock().expect("no one panics while holding it").take();
         if incoming.is_some_and(|incoming| Arc::ptr_eq(&incoming.file, &snapshot.file)) {
             return self.publish(INCOMING, snapshot.clone());
         }
+
         self.disk.remove(NEW)?;
         let file = self.disk.create(NEW, 0)?;
         let mut at = 0;
@@ -323,6 +336,7 @@ impl Snapshots {
             file.write_at(at, &bytes)?;
             at += bytes.len() as u64;
         }
+
         file.sync()?;
         let file = SnapshotFile::verify(file)?;
         self.publish(NEW, file)
@@ -334,8 +348,10 @@ impl Snapshots {
         if let Some(incoming) = incoming.as_ref().filter(|incoming| incoming.offer == offer) {
             return Ok(incoming.received);
         }
+
         *incoming = None;
         self.disk.remove(INCOMING)?;
+
         // Allocate the entire file, so that a full disk refuses the offer and not the last chunk.
         let file = self.disk.create(INCOMING, offer.bytes)?;
         *incoming = Some(Incoming { offer, file, received: 0 });
@@ -348,10 +364,12 @@ impl Snapshots {
         let Some(incoming) = incoming.as_mut().filter(|incoming| incoming.offer == offer) else {
             return Ok(None);
         };
+
         if offset == incoming.received && offset + bytes.len() as u64 <= offer.bytes {
             incoming.file.write_at(offset, bytes)?;
             incoming.received += bytes.len() as u64;
         }
+
         Ok(Some(incoming.received))
     }
 
@@ -364,6 +382,7 @@ impl Snapshots {
         if incoming.received != offer.bytes {
             return Err(invalid("chunks are missing"));
         }
+
         incoming.file.sync()?;
         let verified = SnapshotFile::verify(incoming.file.clone());
         match verified {

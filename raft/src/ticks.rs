@@ -103,10 +103,12 @@ impl Timers {
             let part =
                 if *standing.borrow_and_update() == Standing::TakesPart { part } else { Part::Passive };
             pulse = (part == Part::Leader).then(|| pulse.unwrap_or_else(Pulse::begin));
+
             let due = match &pulse {
                 Some(pulse) => Some(pulse.due(&self.raft.metrics().borrow_watched(), &self.config)),
                 None => self.election_due(part),
             };
+
             let now = Instant::now();
             if due.is_some_and(|due| due <= now) {
                 match &mut pulse {
@@ -118,6 +120,7 @@ impl Timers {
                 }
                 continue;
             }
+
             let wake_at = due.unwrap_or(now);
             tokio::select! {
                 changed = group.changed() => {
@@ -178,12 +181,14 @@ impl Timers {
         if self.election_due(part).is_none_or(|due| due > Instant::now()) {
             return Ok(());
         }
+
         let leader = vote.leader_id.node_id;
         if vote.committed && leader != self.config.node {
             // openraft starts no pre-vote during its own, longer lease. Simulating a transfer to another node
             // ends that lease and has no other effect.
             let _ = self.raft.handle_transfer_leader(TransferLeaderRequest::new(vote, leader, None)).await?;
         }
+
         (self.attempted_at, self.timeout) = (Instant::now(), self.config.random_election_timeout());
         self.voted_at.get_or_insert(self.attempted_at);
         self.raft.trigger().elect(part != Part::OnlyVoter).await

@@ -167,6 +167,7 @@ impl Request {
     /// The approximate encoded size, in bytes.
     fn room(&self) -> usize {
         const WORDS_BYTES: usize = 256;
+
         let content = match self {
             Self::Append(append) => append.entries.iter().map(LogEntry::room).sum(),
             Self::SnapshotChunk { bytes, .. } => bytes.len(),
@@ -180,6 +181,7 @@ impl Request {
             | Self::LastConfirmed
             | Self::Returned { .. } => 0,
         };
+
         WORDS_BYTES + content
     }
 }

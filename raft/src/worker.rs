@@ -25,6 +25,7 @@ impl Worker {
             Executor::Thread => return Self::thread("raft-snapshot", || {}),
             Executor::Task(gate) => gate,
         };
+
         let (queue, mut work) = mpsc::channel::<Work>(QUEUE_MAX);
         tokio::spawn(async move {
             while let Some(work) = work.recv().await {

@@ -68,6 +68,7 @@ impl Raft {
     pub async fn write_many(&self, commands: Vec<Bytes>) -> Result<Vec<Written>, WriteError> {
         let inner = &self.inner;
         let core = inner.core().ok_or(WriteError::Stopped)?;
+
         let limit = COMMAND_BYTES_MAX.min((inner.parts.config.segment_bytes / 4) as usize);
         if let Some(command) = commands.iter().find(|command| command.len() > limit) {
             return Err(WriteError::TooLarge { bytes: command.len(), limit });
@@ -75,12 +76,14 @@ impl Raft {
         if let Some(why) = core.read_only() {
             return Err(WriteError::ReadOnly { why });
         }
+
         let bytes: usize = commands.iter().map(Bytes::len).sum();
         let permits = |count: usize| u32::try_from(count).map_err(|_| WriteError::Overloaded);
         let overloaded = |_| WriteError::Overloaded;
         let _places = inner.writes.try_acquire_many(permits(commands.len())?).map_err(overloaded)?;
         let _bytes = inner.write_bytes.try_acquire_many(permits(bytes)?).map_err(overloaded)?;
         let count = commands.len();
+
         let (answer, answered) = oneshot::channel();
         self.writes.try_send(Waiting { commands, answer }).map_err(|_| WriteError::Overloaded)?;
         match timeout(inner.parts.config.write_timeout, answered).await {
@@ -108,8 +111,10 @@ pub(crate) async fn serve(inner: Weak<Inner>, mut waiting: mpsc::Receiver<Waitin
             // No limit is needed here, because the number of concurrent writes is already bounded.
             count = waiting.recv_many(&mut next, usize::MAX) => if count == 0 { break },
         }
+
         // Drop commands whose callers have already been told that the outcome is unknown.
         next.retain(|waiting| !waiting.answer.is_closed());
+
         let commands: usize = next.iter().map(|waiting| waiting.commands.len()).sum();
         // Allow a second batch in flight only if it has at least `COMPANY` commands, and half as many as the first.
         // Callers that were answered together send their next commands at about the same time, so the wait is short.
@@ -118,9 +123,11 @@ pub(crate) async fn serve(inner: Weak<Inner>, mut waiting: mpsc::Receiver<Waitin
             continue;
         }
         let Some(inner) = inner.upgrade() else { return };
+
         travelling += commands;
         under_way.push(carry_out(inner, std::mem::take(&mut next)).map(move |()| commands));
     }
+
     while under_way.next().await.is_some() {}
 }
 
@@ -155,9 +162,11 @@ async fn submit(inner: &Arc<Inner>, core: &Core, commands: Vec<Bytes>) -> Result
             tokio::time::sleep(LEADER_PAUSE).await;
             continue;
         }
+
         let submitted = core.raft.client_write_many(commands.iter().cloned().map(Command)).await;
         let answers = submitted.map_err(|error| WriteError::Unknown { why: error.to_string() })?;
         let mut written: Vec<Written> = answers.map(outcome).collect().await;
+
         // The core stopped halfway, so no more results will come.
         written.resize(commands.len(), Err(WriteError::Unknown { why: "agreement stopped".into() }));
         if !written.iter().all(|written| matches!(written, Err(WriteError::NotLeader { .. }))) {
@@ -166,6 +175,7 @@ async fn submit(inner: &Arc<Inner>, core: &Core, commands: Vec<Bytes>) -> Result
         if core.raft.current_leader().await != Some(inner.parts.config.node) {
             return Ok(written);
         }
+
         tokio::time::sleep(LEADER_PAUSE).await;
     }
     Err(WriteError::NotLeader { leader: Some(inner.parts.config.node) })

@@ -31,6 +31,7 @@ async fn alone(disk: &MemDisk) -> Result<Member, StartError> {
 async fn start_alone(config: Config, disk: &MemDisk) -> Result<Member, StartError> {
     let ledger = Ledger::default();
     let view = ledger.view();
+
     let ports = Ports {
         machine: Box::new(ledger),
         network: Switch::default().port(config.node),
@@ -43,6 +44,7 @@ async fn start_alone(config: Config, disk: &MemDisk) -> Result<Member, StartErro
 async fn until_it_dies(disk: &MemDisk, writes: usize) -> Vec<Vec<u8>> {
     let mut acknowledged = Vec::new();
     let Ok(member) = alone(disk).await else { return acknowledged };
+
     // If the disk dies now, the node never leads, so limit the wait in virtual time.
     let founded = timeout(Duration::from_secs(2), member.raft.initialize()).await;
     if matches!(founded, Ok(Ok(()))) {
@@ -54,6 +56,7 @@ async fn until_it_dies(disk: &MemDisk, writes: usize) -> Vec<Vec<u8>> {
             }
         }
     }
+
     member.raft.shutdown().await;
     acknowledged
 }
@@ -61,26 +64,32 @@ async fn until_it_dies(disk: &MemDisk, writes: usize) -> Vec<Vec<u8>> {
 #[tokio::test(start_paused = true)]
 async fn a_node_that_loses_power_at_any_operation_keeps_what_it_acknowledged() {
     const WRITES: usize = 28;
+
     let whole = MemDisk::new();
     assert_eq!(until_it_dies(&whole, WRITES).await.len(), WRITES);
     let operations = whole.operations();
     assert!(whole.list().expect("lists").contains(&"snapshot".to_owned()), "it crosses snapshots");
+
     let mut acknowledged_most = 0;
     for operation in 0..operations {
         let disk = MemDisk::new();
         disk.crash_at(operation);
+
         let acknowledged = until_it_dies(&disk, WRITES).await;
         acknowledged_most = acknowledged_most.max(acknowledged.len());
+
         let loss = [Loss::All, Loss::Torn(operation), Loss::Nothing][operation as usize % 3];
         let member = alone(&disk.crash(loss))
             .await
             .unwrap_or_else(|error| panic!("operation {operation} {loss:?}: {error}"));
         member.raft.initialize().await.expect("an empty node founds, another goes on");
         member.raft.linearizable().await.expect("it leads itself");
+
         let held = member.view.commands();
         assert!(held.len() >= acknowledged.len(), "operation {operation} {loss:?}");
         assert_eq!(held[..acknowledged.len()], acknowledged[..], "operation {operation} {loss:?}");
         assert!(held.len() <= acknowledged.len() + 1, "nothing was invented");
+
         member.raft.write("after".into()).await.expect("the disk works");
         member.raft.shutdown().await;
     }
@@ -106,11 +115,14 @@ async fn all_nodes_killed_at_once_lose_nothing_acknowledged() {
                 }
             });
         }
+
         let enough = 200 + 30 * seed as usize;
         while acknowledged.lock().expect("no panics").len() < enough {
             sleep(Duration::from_millis(1)).await;
         }
+
         let disks: Vec<_> = (1..=3).map(|node| (NodeId(node), seed * 3 + node)).collect();
+
         // Copy the list before the power loss: writes acknowledged later are not checked.
         let acknowledged = acknowledged.lock().expect("no panics").clone();
         let disks: Vec<_> =
@@ -130,6 +142,7 @@ async fn a_full_disk_makes_a_node_read_only_until_space_returns() {
     let mut written = group.fill(0, 10).await;
     let term = member.status().term;
     member.disk.set_capacity(Some(member.disk.used()));
+
     let why = loop {
         let command = format!("line {} {}", written.len(), "x".repeat(200));
         match member.raft.write(command.clone().into()).await {
@@ -138,9 +151,11 @@ async fn a_full_disk_makes_a_node_read_only_until_space_returns() {
             Err(error) => panic!("{error}"),
         }
     };
+
     assert_eq!(why, "no space left on the disk");
     let status = group.until(ONE, "says so", |status| status.read_only.is_some()).await;
     assert_eq!((status.role, status.term), (Role::Leader, term), "it is up");
+
     group.agree(&written).await;
     member.disk.set_capacity(None);
     group.until(ONE, "recovers", |status| status.read_only.is_none()).await;
@@ -155,6 +170,7 @@ async fn a_leader_with_a_full_disk_hands_over_and_catches_up_when_space_returns(
     let old = group.leader().await;
     let disk = group.member(old).disk.clone();
     disk.set_capacity(Some(disk.used()));
+
     let mut written = 0;
     let mut commands = Vec::new();
     // Writes continue, with at most one pause while another node takes over.
@@ -167,9 +183,11 @@ async fn a_leader_with_a_full_disk_hands_over_and_catches_up_when_space_returns(
             Err(error) => panic!("{error}"),
         }
     }
+
     assert_ne!(group.leader().await, old);
     let status = group.until(old, "says so", |status| status.read_only.is_some()).await;
     assert!(status.role == Role::Follower, "{status:?}");
+
     disk.set_capacity(None);
     group.until(old, "recovers", |status| status.read_only.is_none()).await;
     group.agree(&commands).await;
@@ -211,9 +229,11 @@ async fn a_follower_whose_reserve_is_used_up_says_so_at_once_and_holds_up_nobody
 async fn with_all_disks_full_reads_and_elections_go_on() {
     let mut group = Group::of(3, small).await;
     let mut commands = group.fill(0, 10).await;
+
     for member in group.members.values() {
         member.disk.set_capacity(Some(member.disk.used()));
     }
+
     let mut refused = 0;
     while refused < 20 {
         let command = format!("line {} {}", commands.len(), "x".repeat(200));
@@ -226,16 +246,19 @@ async fn with_all_disks_full_reads_and_elections_go_on() {
             Err(error) => panic!("{error}"),
         }
     }
+
     group.agree(&commands).await;
     let old = group.leader().await;
     let disk = group.kill(old, Loss::All);
     group.leader_but(Some(old)).await;
     group.agree(&commands).await;
     disk.set_capacity(None);
+
     for member in group.members.values() {
         member.disk.set_capacity(None);
     }
     group.boot(old, disk).await;
+
     while let Err(error) = group.write("after").await {
         assert!(matches!(error, WriteError::ReadOnly { .. }), "{error}");
         sleep(Duration::from_millis(100)).await;
@@ -249,13 +272,17 @@ async fn a_node_whose_disk_fails_comes_back_by_itself() {
     let mut group = Group::single(small).await;
     let mut commands = group.fill(0, 50).await;
     group.member(ONE).disk.fail_syncs(2);
+
     let lost = group.raft(ONE).write("lost".into()).await;
     assert!(matches!(lost, Err(WriteError::Unknown { .. })), "{lost:?}");
+
     group.until(ONE, "waits", |status| status.role == Role::Restarting && status.read_only.is_some()).await;
     assert_eq!(group.raft(ONE).applied(), group.member(ONE).status().applied, "its state is still read");
+
     group.until(ONE, "is back", |status| status.role == Role::Leader && status.read_only.is_none()).await;
     commands.extend(group.fill(50, 100).await);
     group.agree(&commands).await;
+
     // Cut the power, to check that the log recovered after the disk failure was durable.
     let disk = group.kill(ONE, Loss::All);
     group.boot(ONE, disk).await;
@@ -268,11 +295,13 @@ async fn a_leader_whose_disk_fails_is_replaced_and_rejoins() {
     let mut commands = group.fill(0, 50).await;
     let old = group.leader().await;
     group.member(old).disk.fail_syncs(1);
+
     let _ = group.raft(old).write("maybe".into()).await;
     group.write_but(Some(old), "after").await.expect("the others are a majority");
     commands.push("after".into());
     group.until(old, "is back", |status| status.read_only.is_none() && status.leader.is_some()).await;
     group.agree(&commands).await;
+
     let disk = group.kill(old, Loss::All);
     group.boot(old, disk).await;
     group.agree(&commands).await;
@@ -283,6 +312,7 @@ async fn without_snapshots_the_log_grows_to_a_bound_and_no_further() {
     let group = Group::single(small).await;
     let member = group.member(ONE);
     member.view.break_snapshots(true);
+
     let mut written = Vec::new();
     let why = loop {
         let command = format!("line {} {}", written.len(), "x".repeat(4000));
@@ -294,6 +324,7 @@ async fn without_snapshots_the_log_grows_to_a_bound_and_no_further() {
         assert!(written.len() < 1000, "a bound is kept");
     };
     assert!(why.contains("snapshot"), "{why}");
+
     group.agree(&written).await;
     member.view.break_snapshots(false);
     group.until(ONE, "recovers", |status| status.read_only.is_none()).await;
@@ -333,10 +364,12 @@ async fn a_node_that_has_taken_part_does_not_start_without_its_log() {
         config.segment_bytes = 16 << 10;
         start_alone(config, disk).await
     };
+
     let empty = MemDisk::new();
     for _ in 0..2 {
         assert_eq!(start(&empty).await.err(), Some(StartError::Forgotten(ONE)), "not by trying again either");
     }
+
     let disk = MemDisk::new();
     let member = alone(&disk).await.expect("an empty disk starts");
     member.raft.initialize().await.expect("founds");
@@ -349,6 +382,7 @@ async fn a_damaged_snapshot_is_an_error_and_not_ignored() {
     let mut group = Group::single(small).await;
     group.fill(0, 800).await;
     group.until(ONE, "took a snapshot", |status| status.snapshot > 100).await;
+
     let disk = group.kill(ONE, Loss::All);
     let length = disk.bytes("snapshot").len() as u64;
     for byte in [3, length / 2, length - 1] {
@@ -370,8 +404,10 @@ async fn a_group_on_real_files_keeps_everything_through_a_restart_of_all() {
         config.segment_bytes = 256 << 10;
         config.snapshot_log_bytes = 100 << 10;
         config.keep_log_bytes = 10 << 10;
+
         let ledger = Ledger::default();
         let view = ledger.view();
+
         // The directory's lock is released only when the previous run's last task ends.
         let open = async {
             loop {
@@ -381,16 +417,20 @@ async fn a_group_on_real_files_keeps_everything_through_a_restart_of_all() {
                 }
             }
         };
+
         let disk = timeout(common::PATIENCE, open).await.expect("the run before ends");
         let ports = Ports { machine: Box::new(ledger), network: switch.port(node), disk: Arc::new(disk) };
         let raft = Raft::start(config, ports).await.expect("starts");
         switch.plug(node, raft.clone());
         (raft, view)
     };
+
     let (one, _) = start(1).await;
     one.initialize().await.expect("founds");
+
     let (two, _) = start(2).await;
     one.add_learner(NodeId(2)).await.expect("adds");
+
     let caught_up = |status: &scp_raft::Status| {
         status.peers.get(&NodeId(2)).is_some_and(|peer| peer.matched == Some(status.last_log))
     };
@@ -400,6 +440,7 @@ async fn a_group_on_real_files_keeps_everything_through_a_restart_of_all() {
         .expect("in time")
         .expect("runs");
     one.change_voters([ONE, NodeId(2)].into()).await.expect("changes");
+
     for some in 0..6 {
         let line = |number| format!("line {some}/{number} {}", "x".repeat(400));
         let writes = (0..100).map(|number| one.write(line(number).into()));
@@ -407,17 +448,20 @@ async fn a_group_on_real_files_keeps_everything_through_a_restart_of_all() {
             outcome.expect("both are up");
         }
     }
+
     two.shutdown().await;
     one.shutdown().await;
     switch.unplug(ONE);
     switch.unplug(NodeId(2));
     drop((one, two));
+
     let (one, one_view) = start(1).await;
     let (two, two_view) = start(2).await;
     one.linearizable().await.expect("a leader is elected");
     two.linearizable().await.expect("a leader is elected");
     assert_eq!(one_view.lines().len(), 600);
     assert_eq!(one_view.lines(), two_view.lines());
+
     one.shutdown().await;
     two.shutdown().await;
 }
@@ -436,16 +480,19 @@ async fn a_snapshot_is_not_taken_again_while_what_is_too_much_waits_for_a_quorum
     for &other in group.members.keys().filter(|&&node| node != leader) {
         group.switch.cut(leader, other);
     }
+
     let mut waiting = Vec::new();
     for number in 20..32 {
         let (raft, command) = (group.raft(leader).clone(), format!("line {number} {}", "x".repeat(1_000)));
         commands.push(command.clone());
         waiting.push(tokio::spawn(async move { raft.write(command.into_bytes().into()).await }));
     }
+
     // Virtual time passes only while all tasks are idle, so a node that took snapshots in a loop would hang
     // the test here. The pause is too short for an election.
     sleep(Duration::from_millis(50)).await;
     group.switch.heal();
+
     for write in waiting {
         write.await.expect("the task ends").expect("it was appended, and the quorum is back");
     }

@@ -22,6 +22,7 @@ async fn copied(tune: fn(&mut Config)) -> (Group, MemDisk, [NodeId; 3], Vec<Stri
     let followers: Vec<NodeId> = group.members.keys().copied().filter(|&node| node != leader).collect();
     let copy = group.member(followers[0]).disk.fork(Loss::Nothing);
     lines.extend(group.fill(20, 80).await);
+
     let last = group.member(leader).status().last_log;
     group.until(followers[0], "has all", |status| status.applied >= last).await;
     (group, copy, [followers[0], followers[1], leader], lines)
@@ -42,6 +43,7 @@ async fn an_old_copy_is_brought_level_and_named_by_all() {
         drop(group.kill(old, Loss::Nothing));
         group.boot(old, copy).await;
         group.raft(old).takes_part().await;
+
         for by in [old, other, leader] {
             let said = said_of(&group, by, old).expect("it is named");
             assert!(said.is_level, "{said:?}");
@@ -49,6 +51,7 @@ async fn an_old_copy_is_brought_level_and_named_by_all() {
         lines.push("after".into());
         group.write("after").await.expect("all are up");
         group.agree(&lines).await;
+
         // The resynced node counts towards the quorum again.
         drop(group.kill(other, Loss::Nothing));
         lines.push("later".into());
@@ -64,14 +67,17 @@ async fn a_peer_that_missed_the_end_of_a_resync_learns_of_it_later() {
     // Slow the disk down, so that the resync lasts long enough to cut a link in the middle of it.
     copy.set_delay(Duration::from_millis(20));
     group.boot(old, copy).await;
+
     while said_of(&group, other, old).is_none() {
         sleep(Duration::from_millis(1)).await;
     }
     group.switch.cut(old, other);
     group.raft(old).takes_part().await;
     assert!(said_of(&group, other, old).is_some_and(|said| !said.is_level), "the report did not arrive");
+
     group.switch.heal();
     sleep(SOME).await;
+
     for by in [old, other, leader] {
         assert!(said_of(&group, by, old).is_some_and(|said| said.is_level), "as {by} sees it");
     }
@@ -86,9 +92,11 @@ async fn with_another_node_off_an_old_copy_elects_nobody_who_lacks_what_was_ackn
     else {
         panic!("three")
     };
+
     let copy = group.member(copied).disk.fork(Loss::Nothing);
     let absent_disk = group.kill(absent, Loss::Nothing);
     lines.extend(group.fill(20, 80).await);
+
     // Stop the leader, which has all entries, and start the restored node and the one that was absent.
     let leader_disk = group.kill(leader, Loss::Nothing);
     drop(group.kill(copied, Loss::Nothing));
@@ -96,14 +104,17 @@ async fn with_another_node_off_an_old_copy_elects_nobody_who_lacks_what_was_ackn
     group.boot_copy(copied, copy).await;
     sleep(SOME).await;
     assert!(nobody_leads(&group), "60 acknowledged lines would be gone");
+
     // Observe several rounds of the restored node's queries, each slowed by the latency.
     group.switch.set_latency(Duration::from_millis(20));
     sleep(Duration::from_secs(2)).await;
+
     for _ in 0..400 {
         let said = said_of(&group, absent, copied).expect("it is named");
         assert!(!said.is_level, "whenever it is asked: {said:?}");
         sleep(Duration::from_millis(5)).await;
     }
+
     group.switch.set_latency(Duration::ZERO);
     group.boot(leader, leader_disk).await;
     group.write("after").await.expect("all are up");
@@ -116,14 +127,17 @@ async fn a_leader_that_restarted_still_knows_what_others_confirmed() {
     let (mut group, copy, [old, other, leader], mut lines) = copied(whole_log).await;
     sleep(SOME).await;
     drop(group.kill(old, Loss::Nothing));
+
     let absent_disk = group.kill(other, Loss::Nothing);
     let leader_disk = group.kill(leader, Loss::Nothing);
     group.boot(leader, leader_disk).await;
     group.boot(old, copy).await;
     sleep(SOME).await;
     assert!(nobody_leads(&group), "whoever is off may know of a later leader");
+
     let said = said_of(&group, leader, old).expect("it is named");
     assert!(!said.is_level && said.confirmed > Some(said.has), "{said:?}");
+
     group.boot(other, absent_disk).await;
     group.write("after").await.expect("all are up");
     lines.push("after".into());
@@ -134,9 +148,11 @@ async fn a_leader_that_restarted_still_knows_what_others_confirmed() {
 async fn an_old_copy_that_restarts_while_it_is_brought_level_is_still_one() {
     let (mut group, copy, [old, other, leader], _) = copied(whole_log).await;
     drop(group.kill(old, Loss::Nothing));
+
     let absent = group.kill(other, Loss::Nothing);
     group.boot(old, copy).await;
     sleep(SOME).await;
+
     // Also stop the leader, the only node that told the restored node that its log is outdated.
     let copy = group.kill(old, Loss::Nothing);
     drop(group.kill(leader, Loss::Nothing));
@@ -153,6 +169,7 @@ async fn a_copy_that_is_complete_takes_part_at_once() {
     group.boot_copy(moved, disk).await;
     group.raft(moved).takes_part().await;
     assert_eq!(said_of(&group, other, moved), None, "nothing is missing");
+
     lines.push("after".into());
     group.write("after").await.expect("all are up");
     group.agree(&lines).await;
@@ -169,6 +186,7 @@ async fn a_whole_group_that_was_put_back_goes_on_from_the_newest_copy() {
         lines.extend(group.fill(20 + 10 * at, 30 + 10 * at).await);
     }
     nodes.iter().for_each(|node| drop(group.kill(*node, Loss::Nothing)));
+
     for (node, copy) in copies {
         group.boot_copy(node, copy).await;
     }
@@ -182,20 +200,24 @@ async fn the_only_voter_does_not_go_back_behind_what_a_learner_has() {
     let (one, two) = (NodeId(1), NodeId(2));
     group.add_learner(two).await;
     group.fill(0, 20).await;
+
     let copy = group.member(one).disk.fork(Loss::Nothing);
     let lines = group.fill(20, 60).await;
     let last = group.member(one).status().last_log;
     group.until(two, "has all", |status| status.applied >= last - 1).await;
+
     let newest = group.kill(one, Loss::Nothing);
     group.boot(one, copy).await;
     sleep(SOME).await;
     assert!(nobody_leads(&group), "the learner has applied what the copy lacks");
     assert!(said_of(&group, one, one).is_some_and(|said| !said.is_level));
+
     // With its newest disk back, the node continues normally.
     drop(group.kill(one, Loss::Nothing));
     group.boot(one, newest).await;
     group.write("after").await.expect("the only voter is up");
     group.agree(&lines).await;
+
     let status = group.member(one).status();
     assert_eq!(status.voters, BTreeSet::from([one]));
 }

@@ -55,6 +55,7 @@ async fn a_fast_node_waits_for_the_vote_of_a_slow_one() {
 async fn disks_that_suddenly_slow_down_cost_no_election() {
     let group = Group::of(3, whole_log).await;
     let before = term(&group);
+
     for (round, sync_ms) in [3_000, 0, 250, 250, 1_500, 0].into_iter().enumerate() {
         slow_down(&group, sync_ms);
         let commands = group.fill(round * 10, round * 10 + 10).await;
@@ -68,8 +69,10 @@ async fn a_congested_network_elects_a_leader_and_keeps_it() {
     let mut group = Group::of(3, whole_log).await;
     group.switch.set_latency(Duration::from_millis(150));
     sleep(Duration::from_secs(10)).await;
+
     let outage = fail_over(&mut group, "after").await;
     assert!(outage.as_secs() < 10, "{outage:?}");
+
     let before = term(&group);
     sleep(Duration::from_secs(60)).await;
     assert_eq!(term(&group), before);
@@ -79,14 +82,17 @@ async fn a_congested_network_elects_a_leader_and_keeps_it() {
 async fn repeated_stalls_keep_the_leader_and_failover_is_fast_again_afterwards() {
     let mut group = Group::of(3, whole_log).await;
     let before = term(&group);
+
     for stall_ms in [150, 300, 600].into_iter().chain([900; 20]) {
         group.switch.isolate(group.leader().await);
         sleep(Duration::from_millis(stall_ms)).await;
         group.switch.heal();
         sleep(Duration::from_secs(3)).await;
     }
+
     assert!(term(&group) - before <= 2, "{} elections", term(&group) - before);
     sleep(Duration::from_secs(200)).await;
+
     let outage = fail_over(&mut group, "after").await;
     assert!(outage < Duration::from_secs(1), "{outage:?}");
 }

@@ -133,8 +133,10 @@ fn unfinished_image(id: scp_model::ImageId, name: Name) -> (Command, Vec<Command
         command::{ChangeImage, FillImage, ImageChange, RegisterImage, RetireImage},
         image::{Firmware, ImageContent, Pending, Visibility},
     };
+
     let (visibility, pending) = (Visibility::Private, Pending::Queued);
     let register = RegisterImage { id, project: HOME, name, visibility, pending, changes: Vec::new() };
+
     let fill = FillImage {
         id,
         basis: Pending::Saving { node: NodeId(1), since: Timestamp(1) },
@@ -143,6 +145,7 @@ fn unfinished_image(id: scp_model::ImageId, name: Name) -> (Command, Vec<Command
         firmware: Firmware::Bios,
         checksums: None,
     };
+
     let later = vec![
         Command::FillImage(Box::new(fill)),
         Command::ChangeImage(ChangeImage { id, changes: vec![ImageChange::MinMemoryMib(64)] }),
@@ -167,6 +170,7 @@ fn approval(token: JoinTokenId, label: Name) -> Vec<Command> {
         reserved: Resources::default(),
         compute: Compute::Off,
     };
+
     let node = scp_state::node_id_of(&public_key);
     let admission = AdmitNode { token, secret_digest: Digest([9; 32]), node, public_key, profile };
     vec![
@@ -211,6 +215,7 @@ fn user(id: UserId, label: Name) -> (Command, Vec<Command>) {
         city_roles: BTreeSet::new(),
         grants: BTreeMap::new(),
     };
+
     let update = UpdateUser {
         id,
         password_hash: None,
@@ -220,6 +225,7 @@ fn user(id: UserId, label: Name) -> (Command, Vec<Command>) {
         enabled: Some(false),
         revoke_tokens: true,
     };
+
     // The commands run in any order, so a token may be requested for a deleted user.
     let token = ApiTokenId(id.0);
     let make = CreateApiToken {
@@ -230,6 +236,7 @@ fn user(id: UserId, label: Name) -> (Command, Vec<Command>) {
         limits: TokenLimits { project: Some(TIGHT), ..TokenLimits::default() },
         expires_at: None,
     };
+
     let credential =
         Credential { r#type: "cert".into(), user_id: id, project_id: None, blob: Blob("x".into()) };
     let (key, entry) = (EntryKind::Credential.key(&id.to_string()), Some(Entry::Credential(credential)));
@@ -248,6 +255,7 @@ fn user(id: UserId, label: Name) -> (Command, Vec<Command>) {
         Command::RevokeApiToken(RevokeApiToken { id: token }),
         Command::DeleteUser(DeleteUser { id }),
     ];
+
     (Command::CreateUser(create), later)
 }
 
@@ -268,6 +276,7 @@ fn network(rng: &mut SplitMix, id: u128) -> (Command, Vec<Command>) {
     let port = Port::in_network(id);
     let group = SecurityGroup { admits_members: rng.chance(500), ..SecurityGroup::default() };
     let limit = 100 + rng.below(100);
+
     let mut forwarding = |number| {
         let (protocol, to_number) = (ForwardProtocol::Tcp, 1 + rng.below(9) as u16);
         let forwards = [PortForward { protocol, number, port: id, to_number }].into();
@@ -291,6 +300,7 @@ fn network(rng: &mut SplitMix, id: u128) -> (Command, Vec<Command>) {
         delete(Kind::SecurityGroup, id),
         delete(Kind::Network, id),
     ];
+
     (create(id, false, Spec::Network(Network::default())), later)
 }
 
@@ -334,6 +344,7 @@ fn database(rng: &mut SplitMix, id: u128) -> (Command, Vec<Command>) {
     let id = ResourceId::from_u128(id);
     let members = rng.between(1, 3) as u8;
     let change = ChangeResource { id, basis: 1, spec: database_of(rng.between(1, 3) as u8) };
+
     let replace = ReplacePrimary { database: id, is_planned: true, basis: 0 };
     let later = vec![
         Command::ChangeResource(Box::new(change)),
@@ -380,6 +391,7 @@ fn law(rng: &mut SplitMix, number: u128) -> (Command, Vec<Command>) {
             Command::SetLegalBasis(SetLegalBasis { country, basis })
         }
     };
+
     let last = match rng.below(8) {
         0 => Command::ConfirmErasure(ConfirmErasure { copies: vec![1 + rng.below(4)], node: None }),
         1 => Command::SetController(SetController { controller: format!("Town hall {number}") }),
@@ -392,6 +404,7 @@ fn law(rng: &mut SplitMix, number: u128) -> (Command, Vec<Command>) {
         })),
         _ => Command::RecordAccess(Box::new(look)),
     };
+
     (first, vec![last])
 }
 
@@ -428,6 +441,7 @@ fn backups(rng: &mut SplitMix, id: u128) -> (Command, Vec<Command>) {
             volumes: last.is_some().then_some((id, saved)).into_iter().collect(),
         })
     };
+
     let (node, at) = (NodeId(rng.between(1, 3)), Timestamp(crate::clock::EPOCH_MS));
     let last = VolumeBackup { at, node, size_bytes: 1 << 20, added_bytes: 1 << 10 };
     let change = |basis, spec| Command::ChangeResource(Box::new(ChangeResource { id, basis, spec }));
@@ -455,12 +469,14 @@ fn floating(rng: &mut SplitMix, id: u128) -> (Command, Vec<Command>) {
         };
         return (create(EXTERNAL, true, Spec::ExternalNetwork(external)), Vec::new());
     }
+
     if rng.chance(300) {
         let allow = ["198.51.100.0/24".parse().expect("the constant is a range")].into();
         let export = create(id, false, Spec::IscsiExport(scp_model::iscsi::IscsiExport::new(id, allow)));
         let later = vec![export, delete(Kind::IscsiExport, id), delete(Kind::Volume, id)];
         return (create(id, false, volume_of(2)), later);
     }
+
     let floating = FloatingIp::of_network(EXTERNAL);
     (create(id, false, Spec::FloatingIp(floating)), vec![delete(Kind::FloatingIp, id)])
 }

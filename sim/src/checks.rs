@@ -65,6 +65,7 @@ impl Checks {
             *led = status.term;
             self.outranked.remove(&host);
         }
+
         match status.leader.filter(|_| status.term == *led) {
             Some(leader) if leader != host => {
                 self.outranked.insert(host);
@@ -74,9 +75,11 @@ impl Checks {
             }
             Some(_) | None => {}
         }
+
         if status.term < *led {
             return Err(Violation(format!("{host} led in term {led} and is back in term {}", status.term)));
         }
+
         let before = self.applied.insert(host, state.index).unwrap_or_default();
         if state.index < before {
             return Err(Violation(format!("{host} went back from index {before} to {}", state.index)));
@@ -84,6 +87,7 @@ impl Checks {
         if state.index == before {
             return Ok(());
         }
+
         let head = match self.heads.entry(state.index) {
             Entry::Occupied(known) => *known.get(),
             Entry::Vacant(new) => {
@@ -94,12 +98,14 @@ impl Checks {
                 *new.insert(state.audit_head)
             }
         };
+
         if head != state.audit_head {
             return Err(Violation(format!(
                 "{host} has another history than others at index {}",
                 state.index
             )));
         }
+
         if is_due(state.index, COMPARE_EVERY) {
             let known = self.states.entry(state.index).or_insert_with(|| state.clone());
             if known != state {
@@ -109,6 +115,7 @@ impl Checks {
                 )));
             }
         }
+
         Ok(())
     }
 
@@ -123,6 +130,7 @@ impl Checks {
                 Some(_) | None => {}
             }
         }
+
         Ok(())
     }
 }

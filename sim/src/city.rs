@@ -126,24 +126,29 @@ impl SimulatedCity {
         }
         options.nodes = settings.nodes.unwrap_or(options.nodes);
         options.is_slow = settings.is_slow;
+
         if settings.has_databases {
             options.add_databases();
         }
         if settings.has_apps {
             options.add_apps();
         }
+
         if let Some(quiet_ms) = settings.quiet_ms {
             options.safety_ms = quiet_ms;
             options.faults = Faults::default();
             options.link.loss_permille = 0;
         }
+
         let net = SharedNet::new(rng.fork(), options.link);
         net.lock().trace.aloud = settings.aloud;
+
         let mut city = Self::on(net, options, rng, settings, scratch);
         if settings.has_apps {
             city.shared.instances.install();
             city.ledger.apps = Some(Default::default());
         }
+
         if settings.has_departures {
             city.shared.instances.install();
             city.shared.databases.install_mariadb();
@@ -151,10 +156,12 @@ impl SimulatedCity {
         if settings.has_data_faults {
             city.shared.stalls.enable();
         }
+
         // Simulate no upgrade in runs with databases, because the earlier release does not support them.
         if !settings.has_databases && !settings.has_departures {
             city.upgrade = Upgrade::draw(settings.seed, &mut city.hosts, city.options.safety_ms);
         }
+
         city
     }
 
@@ -176,10 +183,12 @@ impl SimulatedCity {
             })
             .collect();
         net.lock().trace.recorder = settings.record.clone().map(|it| Recorder::new(it, &hosts, &options));
+
         let papers = match settings.tier {
             Tier::Memory => None,
             Tier::Quic => Some(Papers::hand_out(settings.seed, &mut hosts, &net)),
         };
+
         let laws = Laws::new(&options);
         Self {
             options,
@@ -278,20 +287,24 @@ impl SimulatedCity {
                 self.net.lock().overflow(host.id, self.now_us, self.options.buffer_packets);
             }
         }
+
         while let Some(at) = self.furthest_behind() {
             self.step(at)?;
         }
+
         self.second_lives();
         self.check_stalls()?;
         if let Some(forged) = self.ledger.forged.take() {
             return Err(Violation(forged));
         }
+
         for host in &self.hosts {
             if !host.is_running() {
                 host.time.pass(self.now_us);
                 drop(self.net.lock().arrived(host.id, self.now_us));
             }
         }
+
         Ok(())
     }
 
@@ -319,13 +332,16 @@ impl SimulatedCity {
         if let Some(why) = host.failure() {
             return Err(Violation(format!("{} did not start: {why}", host.name)));
         }
+
         if let Some(process) = host.process() {
             let has_returned = process.core.proposer.raft.is_taking_part();
             host.rot = None;
             host.is_copy &= !has_returned;
         }
+
         upgrade::all_is_read(host)?;
         let news = host.news().map(|news| (host.id, news));
+
         let runs: u64 = self.hosts.iter().map(|host| host.world.engine.changes()).sum();
         if runs != self.runs_seen {
             self.runs_seen = runs;
@@ -338,6 +354,7 @@ impl SimulatedCity {
             self.laws.starts(&running, &self.hosts)?;
             self.checks.instances(&running)?;
         }
+
         match news {
             None => Ok(()),
             Some((id, news)) => {
@@ -396,6 +413,7 @@ impl SimulatedCity {
             }
             self.tick()?;
         }
+
         Ok(())
     }
 
@@ -407,6 +425,7 @@ impl SimulatedCity {
             (0..1_000_000 / WINDOW_US).try_for_each(|_| self.tick())?;
             outcome = self.ask_once(at, request, command.clone())?;
         }
+
         match outcome {
             Outcome::Answered(answer) if answer.result.is_ok() => Ok(()),
             other => Err(Violation(format!("a command was refused: {command:?}: {other:?}"))),
@@ -426,6 +445,7 @@ impl SimulatedCity {
         let host = &self.hosts[at];
         let asked = host.asked().ok_or_else(|| Violation("the founder is not running".into()))?;
         host.spawn(workload::carry_out(asked, task, self.outcomes.clone()));
+
         let mut answered = None;
         self.until("a command is answered", |city| {
             // Skip late responses to clients that have given up.
@@ -446,6 +466,7 @@ impl SimulatedCity {
     pub(crate) fn finish(&mut self) -> Result<(), Violation> {
         let states = self.states().ok_or_else(|| Violation("a process is not up".into()))?;
         checks::converged(&states)?;
+
         let (_, state) = &states[0];
         let lost = self.ledger.answers.iter().find(|(id, answer)| state.requests.get(id) != Some(answer));
         if let Some((id, answer)) = lost {
@@ -453,22 +474,27 @@ impl SimulatedCity {
                 "request {id:?} was answered with {answer:?}, and nobody knows of it"
             )));
         }
+
         let left = self.ledger.deleted.iter().find(|id| state.compute.vms.contains_key(*id));
         if let Some(id) = left {
             return Err(Violation(format!("VM {id} is still there, and its deletion was acknowledged")));
         }
+
         let lost = self.ledger.departments.iter().find(|id| !state.tenancy.departments.contains_key(*id));
         if let Some(id) = lost {
             return Err(Violation(format!("acknowledged department {id} is lost")));
         }
+
         let lost = self.ledger.vms.keys().find(|id| !state.compute.vms.contains_key(*id));
         if let Some(id) = lost {
             return Err(Violation(format!("acknowledged VM {id} is lost")));
         }
+
         let lost = self.ledger.images.iter().find(|id| !state.compute.images.contains_key(*id));
         if let Some(id) = lost {
             return Err(Violation(format!("acknowledged image {id} is lost")));
         }
+
         for (project, history) in &self.ledger.history {
             match linear::check(history) {
                 linear::Verdict::Linearizable => {}
@@ -482,6 +508,7 @@ impl SimulatedCity {
                 }
             }
         }
+
         Ok(())
     }
 }

@@ -86,6 +86,7 @@ impl Clients {
                 let nodes: Vec<_> = city.hosts.iter().map(|host| host.id).collect();
                 let what = city.ledger.draw(&mut self.rng, now_us, &nodes);
                 let task = Task { client: number, request: request_id(&mut self.rng), what };
+
                 // Start the request at a random time within the simulation window, so that a fault at the next window's start can
                 // interrupt it. Record a slightly earlier start, because a host's timers may be up to a millisecond early.
                 let delay_ms = self.rng.below(WINDOW_US / 1000);
@@ -114,6 +115,7 @@ impl Clients {
                 workload::carry_out(asked, task, outcomes).await;
             });
         }
+
         at
     }
 
@@ -124,6 +126,7 @@ impl Clients {
         let Some(asking) = client.asking.as_mut().filter(|asking| same(asking, task.request)) else {
             return;
         };
+
         asking.over(city, Some(*at_us), seen(outcome));
         if let Outcome::Failed(_) = outcome {
             city.ledger.failed += 1;
@@ -131,6 +134,7 @@ impl Clients {
             asking.asked_us = now_us.saturating_sub(self.patience_us + 1);
             return;
         }
+
         city.ledger.answered(asking.begun_us, *at_us, task, outcome);
         client.asking = None;
         client.next_us = now_us + self.rng.below(2 * self.think_us + 1);

@@ -132,12 +132,14 @@ impl Databases {
         let lacks =
             |node: &NodeId| member(*node).is_none_or(|it| it.assumed().rows.binary_search(last).is_err());
         let laggard = status.confirmed().find(lacks)?;
+
         let is_newly_chosen = |chosen: &Member| !chosen.assumed().is_primary && !chosen.was_primary;
         if status.primary.and_then(member).is_some_and(is_newly_chosen) {
             return Some(format!(
                 "a member is confirmed without row {last}: database {database} on {laggard}"
             ));
         }
+
         let all_lack = status.confirmed().all(|node| lacks(&node));
         all_lack.then(|| format!("no confirmed member has acknowledged row {last} of database {database}"))
     }
@@ -242,6 +244,7 @@ impl Things {
         let member = self.members.get_mut(&key)?;
         let order = member.order.clone();
         member.was_primary &= !matches!(order.role, Role::Replica { .. });
+
         let run = match (member.is_running, self.stalls.is_enabled()) {
             (false, _) => MemberRun::Starting,
             (true, false) => self.take_role(key, &order),
@@ -251,6 +254,7 @@ impl Things {
                 run
             }),
         };
+
         let EnsureMember { database, epoch, generation, .. } = order;
         let member = &self.members[&key];
         // An engine that stopped with its server reports only its existence, with revision 0.
@@ -299,10 +303,12 @@ impl Things {
         if member.disk.is_primary {
             return;
         }
+
         (member.disk.is_primary, member.disk.is_made) = (true, true);
         member.followers.begin_anew();
         (member.asked, member.undamaged) = (None, None);
         member.disk.timeline = newest.unwrap_or(0) + 1;
+
         let known: BTreeSet<u64> = member.disk.rows.iter().copied().collect();
         let acknowledged = self.acknowledged.entry(key.1).or_default();
         let lost = acknowledged.difference(&known).count();
@@ -324,24 +330,29 @@ impl Things {
         for node in &here {
             self.follow(key, (*node, key.1));
         }
+
         // The previous row may have waited for a replica that lagged by it.
         self.acknowledge_last_row(key, &here);
         self.member(key).disk.rows.push(row);
+
         // Sometimes a replica lags by this row.
         let is_quick = |node: &&NodeId| !(row + node.0).is_multiple_of(3);
         let quick: BTreeSet<NodeId> = here.iter().filter(is_quick).copied().collect();
         quick.iter().for_each(|node| {
             self.follow(key, (*node, key.1));
         });
+
         let member = self.members.get_mut(&key).expect("whoever writes was found");
         let (position, now) = (member.disk.rows.len() as u64, Timestamp(member.looks * 500));
         member.looks += 1;
+
         let at = |node: &NodeId| (*node, if quick.contains(node) { position } else { position - 1 });
         let look = Look { now, position, followers: here.iter().map(at).collect() };
         if let Some(asked) = member.followers.ask(wanted, &look) {
             member.asked = Some(asked.clone());
             member.followers.record_applied(asked, now);
         }
+
         let News { level, lost } = member.followers.news(wanted, &look);
         self.acknowledge_last_row(key, &quick);
         let settled = self.members[&key].order.generation;
@@ -356,9 +367,11 @@ impl Things {
             Some(Asked::Nobody) => true,
             Some(Asked::AnyOf(asked)) => !asked.is_disjoint(holders),
         };
+
         if !is_safe {
             return;
         }
+
         *self.commits.entry(key.1).or_default() += 1;
         let is_async = matches!(primary.order.role, Role::Primary { acks: Acks::Primary, .. });
         if !is_async && let Some(row) = primary.disk.rows.last() {
@@ -382,6 +395,7 @@ impl Things {
         if !self.is_following(from, to) {
             return false;
         }
+
         let (rows, timeline) = (self.members[&from].disk.rows.clone(), self.members[&from].disk.timeline);
         let replica = self.members.get_mut(&to).expect("whoever follows is there");
         (replica.disk.rows, replica.disk.timeline) = (rows, timeline);

@@ -88,6 +88,7 @@ pub unsafe extern "C" fn getrandom(buffer: *mut u8, length: usize, flags: u32) -
         // SAFETY: the arguments are passed on as they came.
         return unsafe { system(buffer, length, flags) };
     };
+
     let mut stream = SplitMix::new(state);
     for at in (0..length).step_by(8) {
         let bytes = stream.draw().to_le_bytes();
@@ -95,6 +96,7 @@ pub unsafe extern "C" fn getrandom(buffer: *mut u8, length: usize, flags: u32) -
         // SAFETY: `at + count` is at most `length`, up to which the caller lets us write.
         unsafe { std::ptr::copy_nonoverlapping(bytes.as_ptr(), buffer.add(at), count) };
     }
+
     STREAM.set(Some(stream.0));
     length as isize
 }
@@ -132,6 +134,7 @@ pub unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::
         }
         (None, Err(_)) => return failed(Errno::INVAL),
     };
+
     // SAFETY: the caller guarantees that `time` is valid for writes.
     unsafe { time.write(now) };
     0
@@ -194,6 +197,7 @@ mod tests {
             .join()
             .expect("the thread ends")
         };
+
         assert_eq!(run(1), run(1));
         assert_ne!(run(1), run(2));
     }
@@ -208,6 +212,7 @@ mod tests {
             .join()
             .expect("the thread ends")
         };
+
         assert_eq!(run(1), run(1));
         assert_ne!(run(1), run(2));
     }
@@ -220,6 +225,7 @@ mod tests {
         while now().0 == begun.0 || now().1 == begun.1 {
             std::hint::spin_loop();
         }
+
         let _seeded = seed(1);
         let begun = now();
         assert!((0..1_000).all(|_| now() == begun));

@@ -132,16 +132,19 @@ impl Faulter {
         };
         let (due, later) = std::mem::take(&mut self.ends).into_iter().partition(is_due);
         self.ends = later;
+
         let due: Vec<(u64, End)> = due;
         due.into_iter().for_each(|(_, end)| self.end(city, end));
         if now_us < self.next_us {
             return;
         }
+
         if self.next_us > 0
             && let Some(kind) = self.draw(city)
         {
             self.begin(city, kind);
         }
+
         self.next_us = now_us + self.rng.between(1, 2 * city.options.fault_every_ms) * 1000;
     }
 
@@ -152,6 +155,7 @@ impl Faulter {
         }
         over(city, 0..city.hosts.len(), &Seen::ALL);
         city.net.lock().heal();
+
         for at in 0..city.hosts.len() {
             let host = &mut city.hosts[at];
             host.paused_until_us = 0;
@@ -161,6 +165,7 @@ impl Faulter {
             host.disk.set_capacity(None);
             host.disk.set_stalled(false);
             host.world.mend();
+
             if !city.hosts[at].is_running() {
                 city.start(at);
             }
@@ -208,10 +213,12 @@ impl Faulter {
             (Kind::Restart, faults.restart),
             (Kind::WrongClock, faults.wrong_clock),
         ];
+
         let total: u64 = weights.iter().map(|(_, weight)| weight).sum();
         if total == 0 {
             return None;
         }
+
         let mut at = self.rng.below(total);
         weights.into_iter().find_map(|(kind, weight)| {
             if at < weight {
@@ -225,6 +232,7 @@ impl Faulter {
     fn begin(&mut self, city: &mut SimulatedCity, kind: Kind) {
         let at = self.target(city);
         let name = city.hosts[at].name.to_string();
+
         let for_us = self.rng.between(100, 20_000) * 1000;
         let until_us = city.now_us() + for_us;
         let for_ms = for_us / 1000;
@@ -296,6 +304,7 @@ impl Faulter {
             (until_us - city.now_us()) / 1000
         );
         strike(city, host.name.as_str(), text, [(at, Seen::Hypervisor, None)]);
+
         match slow {
             true => host.world.slow_down(),
             false => host.world.set_failing(self.rng.between(100, 900)),
@@ -308,6 +317,7 @@ impl Faulter {
         if !city.hosts[at].is_running() {
             return;
         }
+
         let name = city.hosts[at].name.to_string();
         if let Stop::PowerCut(within_us) = how {
             // The disk loses power first, during one of its next operations.
@@ -320,6 +330,7 @@ impl Faulter {
             self.ends.push((city.now_us() + within_us, End::Dark(at, until_us)));
             return;
         }
+
         strike(city, &name, "its process is killed", [(at, Seen::Crash, None)]);
         city.kill(at);
         city.hosts[at].disk = city.hosts[at].disk.crash(Loss::Nothing);
@@ -341,6 +352,7 @@ impl Faulter {
         city.hosts[at].world.power_off();
         disks::damage_data(city, at);
         city.net.lock().set_kernel_off(city.hosts[at].id, u64::MAX);
+
         let torn = Loss::Torn(self.rng.draw());
         let loss = *self.rng.pick(&[Loss::All, torn, torn]);
         city.hosts[at].disk = city.hosts[at].disk.crash(loss);
@@ -355,12 +367,14 @@ impl Faulter {
             on.map(|(host, _)| host.name.to_string()).collect::<Vec<_>>().join(",")
         };
         let arrow = if both_ways { "|" } else { "-|" };
+
         // Report the smaller side as cut off; in a one-way partition, the side whose packets are dropped.
         let fewer = side.iter().filter(|on| **on).count() * 2 <= side.len();
         let (cut_off, fault) = if both_ways { (fewer, Seen::Partition) } else { (true, Seen::OneWay) };
         let met = side.iter().enumerate().filter(|(_, on)| **on == cut_off).map(|(at, _)| (at, fault, None));
         let met = met.filter(|_| side.windows(2).any(|pair| pair[0] != pair[1]));
         strike(city, "net", format!("partition {} {arrow} {}", names(true), names(false)), met);
+
         let mut net = city.net.lock();
         for (a, on_a) in city.hosts.iter().zip(&side) {
             for (b, on_b) in city.hosts.iter().zip(&side) {
@@ -369,6 +383,7 @@ impl Faulter {
                 }
             }
         }
+
         self.ends.push((until_us, End::HealNet));
     }
 
@@ -380,10 +395,12 @@ impl Faulter {
         let text = format!("is cut off from all for {} ms", for_us / 1000);
         strike(city, host.name.as_str(), text, [(at, Seen::Partition, None)]);
         city.net.lock().set_apart(host.id);
+
         if self.rng.chance(SUSPENDED_PERMILLE) {
             let until_us = city.now_us() + self.rng.between(600, 2_800) * 1000;
             stand_still(city, at, until_us);
         }
+
         for _ in 0..self.rng.between(1, 3) {
             let at_us = city.now_us() + self.rng.below(2_500_000);
             self.ends.push((at_us, End::Guest(at)));
@@ -401,6 +418,7 @@ impl Faulter {
             let at_us = city.now_us() + self.rng.between(5_000, 10_000) * 1000;
             self.ends.push((at_us, End::Behead));
         }
+
         for _ in 0..self.rng.between(1, most) {
             let at = left.swap_remove(self.rng.below(left.len() as u64) as usize);
             self.stop(city, at, until_us, how);
@@ -419,6 +437,7 @@ impl Faulter {
             let link = Link { loss_permille: self.rng.between(50, 500), ..good };
             (link, Seen::Lossy, format!("loses {} ‰", link.loss_permille))
         };
+
         let text = format!("its link to {} {how}", to.name);
         strike(city, from.name.as_str(), text, [(at, fault, None)]);
         city.net.lock().set_link(from.id, to.id, link);

@@ -75,6 +75,7 @@ impl HeadRig {
         let count = 2 + usize::from(rng.chance(500));
         let copied = |is_in_sync| Copied { epoch: Epoch(1), is_in_sync, is_away: false };
         let replicas = NODES[..count].iter().map(|node| (*node, copied(true))).collect();
+
         let mut rig = Self {
             rng,
             core: Core::new(NODES[0]),
@@ -95,6 +96,7 @@ impl HeadRig {
             broken: None,
             unanswered: None,
         };
+
         rig.core.order(&rig.city);
         rig
     }
@@ -126,6 +128,7 @@ impl HeadRig {
             97 => self.damage_replica(),
             _ => self.lose_head(),
         }
+
         self.act();
         self.begin();
     }
@@ -135,9 +138,11 @@ impl HeadRig {
         let Some(pending) = self.unanswered.take_if(|_| self.core.sync().is_ready) else { return };
         let in_sync = self.in_sync();
         self.ensure(in_sync.len() == 1, || format!("{in_sync:?} may differ, and all serve a new guest"));
+
         let chosen = in_sync[0];
         let disk = self.disks[&chosen].clone();
         self.ensure(disk.memory == disk.durable, || format!("{chosen} may forget what a new guest reads"));
+
         for at in 0..CELLS {
             let cell = self.cells[at];
             let found = disk.memory[at];
@@ -145,6 +150,7 @@ impl HeadRig {
                 matches!(command, Command::Write(range) | Command::Zero(range) if cells(*range).contains(&at))
                     && *number == found
             });
+
             let is_safe = if disk.has_forgotten { found >= cell.flushed } else { found == cell.answered };
             self.ensure(is_safe || is_pending, || {
                 format!("block {at} of {chosen} is {found} for a new guest, but {cell:?}")
@@ -159,6 +165,7 @@ impl HeadRig {
         if self.asked.len() >= 16 || !self.core.sync().is_ready {
             return;
         }
+
         let from = self.draw(CELLS);
         let to = (from + 1 + self.draw(3)).min(CELLS);
         let range = Range { from: from as u64 * CELL_BYTES, to: to as u64 * CELL_BYTES };
@@ -176,11 +183,13 @@ impl HeadRig {
             // A read must return the newest write that was requested before it.
             _ => (Command::Read(range), self.cells[from..to].iter().map(|cell| cell.asked).collect()),
         };
+
         let ticket = self.core.guest(command);
         if let Command::Write(_) | Command::Zero(_) = command {
             self.cells[from..to].iter_mut().for_each(|cell| cell.asked = bytes[0]);
             self.bytes.insert(ticket, bytes.clone());
         }
+
         let expected = match command {
             // A flush covers all writes acknowledged so far.
             Command::Flush => self.cells.iter().map(|cell| cell.answered).collect(),
@@ -194,6 +203,7 @@ impl HeadRig {
             if std::env::var("SEED").is_ok() {
                 eprintln!("{action:?}");
             }
+
             match action {
                 Action::Send { node, ticket, of, command } => {
                     let mark = self.core.mark_of(ticket).map(|mark| vec![mark.epoch.0, mark.flush]);
@@ -211,6 +221,7 @@ impl HeadRig {
                 Action::Compare { node, with } => {
                     let disk = self.disks.get_mut(&node).expect("it has a copy");
                     disk.durable = disk.memory;
+
                     let (one, other) = (&self.disks[&node], &self.disks[&with]);
                     let mut differing = Blocks::default();
                     for at in (0..CELLS).filter(|at| one.memory[*at] != other.memory[*at]) {
@@ -270,11 +281,13 @@ impl HeadRig {
         if busy.is_empty() {
             return;
         }
+
         let node = busy[self.draw(busy.len())];
         let which = self.draw(self.disks[&node].asked.len());
         let disk = self.disks.get_mut(&node).expect("it was listed");
         let (ticket, written, command) = disk.asked.swap_remove(which);
         Self::carry_out(disk, &mut self.bytes, ticket, &written, command);
+
         if std::env::var("SEED").is_ok() {
             eprintln!("done {node} {ticket} {command:?} {:?}", self.bytes.get(&ticket));
         }
@@ -319,6 +332,7 @@ impl HeadRig {
                 Self::carry_out(disk, &mut self.bytes, ticket, &written, command);
             }
         }
+
         if forgets {
             for at in 0..CELLS {
                 if self.rng.chance(500) {
@@ -328,6 +342,7 @@ impl HeadRig {
             (disk.durable, disk.has_forgotten) = (disk.memory, true);
             disk.files.restart();
         }
+
         disk.is_linked = false;
         if std::env::var("SEED").is_ok() {
             eprintln!("LOST {node} forgets {forgets} now {:?}", disk.memory);
@@ -354,23 +369,28 @@ impl HeadRig {
         if sync.revision != self.city.revision {
             return self.core.order(&self.city.clone());
         }
+
         if self.rng.chance(200) {
             self.city.required = self.city.required.max(sync.mark);
         }
+
         let before = self.city.replicas.clone();
         for (node, copied) in &mut self.city.replicas {
             copied.is_in_sync |= sync.level.contains(node);
         }
+
         let left = self.in_sync().iter().any(|node| !sync.lost.contains(node));
         for (node, copied) in &mut self.city.replicas {
             copied.is_in_sync &= !(left && sync.lost.contains(node));
         }
+
         if std::env::var("SEED").is_ok() {
             eprintln!("CITY {:?} by {sync:?}", self.city);
         }
         if self.city.replicas != before || !sync.level.is_empty() {
             self.city.revision += 1;
         }
+
         // The city's update may reach the head later, or never.
         if self.rng.chance(700) {
             self.core.order(&self.city.clone());
@@ -382,10 +402,12 @@ impl HeadRig {
     fn go_on_without_one(&mut self) {
         self.break_link(true);
         self.act();
+
         for _ in 0..8 {
             self.ask();
             self.act();
         }
+
         for _ in 0..1_000 {
             if self.asked.is_empty() {
                 return;
@@ -396,6 +418,7 @@ impl HeadRig {
             }
             self.act();
         }
+
         self.ensure(false, || "a guest waits for a copy that is away, though another has everything".into());
     }
 
@@ -411,22 +434,27 @@ impl HeadRig {
             {
                 break;
             }
+
             match self.draw(4) {
                 0 => self.tell_city(),
                 1 => self.link_one(),
                 2 => drop(self.core.copy(2 * BLOCK_BYTES)),
                 _ => self.carry_out_one(),
             }
+
             self.act();
             self.begin();
         }
+
         let (asked, core) = (format!("{:?}", self.asked), format!("{:?}", self.core));
         self.ensure(self.asked.is_empty(), || format!("{asked} are never answered by {core}"));
         self.ensure(self.in_sync().len() == self.disks.len(), || format!("copies are never level: {core}"));
+
         while self.disks.values().any(|disk| !disk.asked.is_empty()) {
             self.carry_out_one();
             self.act();
         }
+
         let expected = self.cells.map(|cell| cell.answered);
         for (node, disk) in self.disks.clone() {
             self.ensure(disk.memory == expected, || {
@@ -455,6 +483,7 @@ pub fn play(seed: u64) -> Result<u64, Violation> {
                 return Err(Violation(format!("a volume's head, world {number}, step {step}: {why}")));
             }
         }
+
         rig.calm_down();
         rig.go_on_without_one();
         rig.calm_down();
@@ -462,6 +491,7 @@ pub fn play(seed: u64) -> Result<u64, Violation> {
         if let Some(why) = rig.broken.take() {
             return Err(Violation(format!("a volume's head, world {number}, in the end: {why}")));
         }
+
         answers += rig.answers;
     }
     Ok(answers)

@@ -141,6 +141,7 @@ impl Host {
         let directory =
             IdentityDirectory::open(scratch.join(name.as_str())).expect("the scratch directory is writable");
         let key = directory.load_or_create_key().expect("a key can be made");
+
         // Store the city key now, so that the host need not request it.
         directory.store_city_key(&CityKey::from_bytes(CITY_KEY)).expect("the scratch directory is writable");
         Self {
@@ -169,6 +170,7 @@ impl Host {
     pub fn cloned(&self) -> Self {
         let SocketAddr::V4(address) = self.address else { unreachable!("simulated addresses are IPv4") };
         let [a, b, _, d] = address.ip().octets();
+
         let time = Arc::<HostTime>::default();
         time.age_ms.store(self.time.age_ms.load(Ordering::Relaxed), Ordering::Relaxed);
         Self {
@@ -226,6 +228,7 @@ impl Host {
             seen.status.mark_changed();
             seen
         });
+
         let changed =
             seen.status.has_changed().unwrap_or(false) | seen.applied.has_changed().unwrap_or(false);
         changed.then(|| {
@@ -241,12 +244,14 @@ impl Host {
             .start_paused(true)
             .build()
             .expect("a runtime without I/O can always be built");
+
         // Enter the runtime, on which the mesh spawns its tasks.
         let context = runtime.enter();
         let clock = Arc::new(CityClock::new(self.time.clone()));
         let (wire, ends) = self.connect(net, &clock);
         let process = Arc::new(OnceLock::new());
         let failed = Arc::new(OnceLock::new());
+
         let boot = Boot {
             site: self.site,
             key: self.key.clone(),
@@ -270,6 +275,7 @@ impl Host {
             },
             release: self.release,
         };
+
         runtime.spawn(boot.run(process.clone(), failed.clone()));
         self.time.begin(Instant::now());
         drop(context);
@@ -295,6 +301,7 @@ impl Host {
                     clock: clock.clone(),
                     members: members.subscribe(),
                 };
+
                 let identity = self.directory.load().expect("the scratch directory is readable");
                 let identity = identity.expect("papers were issued before anything is started");
                 let runtime = Arc::new(quinn::TokioRuntime);
@@ -303,6 +310,7 @@ impl Host {
                 let addresses = mesh.clone();
                 let set_address: SetAddress = Arc::new(move |peer, at| addresses.set_address(peer, at));
                 let transport = Arc::new(mesh.clone());
+
                 let asked = mesh.clone();
                 let listens: Listens = Arc::new(move |node, address| {
                     let mesh = asked.clone();
@@ -353,6 +361,7 @@ impl Host {
     pub fn live(&mut self, net: &SharedNet, to_us: u64) {
         let Some(running) = &self.running else { return };
         net.lock().hush();
+
         let until = self.time.turn(to_us);
         running.runtime.block_on(async {
             let mut sleep = std::pin::pin!(tokio::time::sleep_until(until));

@@ -187,9 +187,11 @@ impl Things {
             (_, Some("cron")) => Some(format!("{label} of epoch {}", key.epoch.0)),
             _ => Some(label.clone()),
         };
+
         if let Some(command) = command.filter(|it| !self.commands.insert((key.app, it.clone()))) {
             self.repeated.get_or_insert(format!("{command} of app {name} runs a second time"));
         }
+
         let ticks_left = 1 + key.epoch.0 % TICKS_MAX;
         self.sandboxes
             .insert((me, *key), Sandbox { order: order.clone(), run: InstanceRun::Starting, ticks_left });

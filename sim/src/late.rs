@@ -51,6 +51,7 @@ fn report_of(fact: &Fact) -> Option<Report> {
             level,
         });
     }
+
     let Fact::Member(member) = fact else { return None };
     let matters = match &member.run {
         MemberRun::Serving { level, lost, .. } => !lost.is_empty() || !level.is_empty(),
@@ -75,6 +76,7 @@ impl LateReports {
         if !rng.chance(WINDOWS_PERMILLE) {
             return;
         }
+
         let (from, to) = (rng.pick(&city.hosts), rng.pick(&city.hosts));
         let Some((report, process)) = from.world.old_report(rng).zip(to.process()) else { return };
         let (node, proposer) = (from.id, process.core.proposer.clone());

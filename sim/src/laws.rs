@@ -80,6 +80,7 @@ impl Laws {
         if state.index <= self.index {
             return Ok(());
         }
+
         let broken = |why: String| Violation(format!("index {}: {why}", state.index));
         let judged = self
             .time_goes_on(state)
@@ -101,6 +102,7 @@ impl Laws {
             .and_then(|()| self.data_stays_home(state))
             .and_then(|()| self.brake_holds(state))
             .and_then(|()| self.grace_is_given(state, hosts, net));
+
         self.remember(state, hosts);
         judged.map_err(broken)
     }
@@ -109,6 +111,7 @@ impl Laws {
         self.index = state.index;
         self.time = state.time;
         self.next_event = state.next_event;
+
         let is_home_only = state
             .residency
             .projects
@@ -116,6 +119,7 @@ impl Laws {
             .is_some_and(|it| it.all().any(|rules| *rules == home_only()));
         self.home_only_since = if is_home_only { self.home_only_since.or(Some(state.index)) } else { None };
         self.evictions = evicted_vms(state).collect();
+
         let granted = state.compute.vms.values().filter_map(|vm| Some((vm.id, vm.placement?.epoch)));
         let granted: BTreeMap<VmId, Epoch> = granted.collect();
         for (vm, epoch) in std::mem::take(&mut self.grants) {
@@ -130,10 +134,12 @@ impl Laws {
     /// Checks that VMs placed under a residency rule are where it allows. VMs declared public may be anywhere.
     fn data_stays_home(&self, state: &State) -> Result<(), String> {
         let Some(since) = self.home_only_since else { return Ok(()) };
+
         let all = state.residency.projects.get(&TIGHT).into_iter().flat_map(|it| it.all());
         if !all.into_iter().any(|rules| *rules == home_only()) {
             return Ok(());
         }
+
         let own = state.compute.vms.values().filter(|vm| vm.spec.project == TIGHT);
         let own = own.filter(|vm| !state.residency.data_classes.contains_key(&Subject::Vm(vm.id)));
         for (vm, placement) in own.filter_map(|vm| Some((vm, vm.placement?))) {
@@ -143,6 +149,7 @@ impl Laws {
                 return Err(format!("{} got a place abroad, where its data may not be", vm.spec.name));
             }
         }
+
         Ok(())
     }
 
@@ -159,9 +166,11 @@ impl Laws {
             if known.0 == node.is_up() {
                 continue;
             }
+
             *known = (node.is_up(), state.index);
             let host = hosts.iter().find(|host| host.id == node.id);
             let off_at = host.and_then(|host| Some(host.time.right(host.off_since_us?)));
+
             // Use the event's time, not the commit's: a leader's proposal may wait for a quorum.
             let is_word = |event: &&Event| {
                 event.subject == Subject::Node(node.id) && matches!(event.kind, EventKind::NodeUp)
@@ -183,6 +192,7 @@ impl Laws {
             let Some(placement) = placement.filter(|placement| placement.epoch > evicted) else {
                 continue;
             };
+
             let was_up = self.up.get(&node).is_some_and(|(up, since)| *up && *since < placement.epoch.0);
             if was_up {
                 return Err(format!(
@@ -205,6 +215,7 @@ impl Laws {
                 return Err(format!("{} told that VM {id} is gone, and it runs there", host.name));
             }
         }
+
         Ok(())
     }
 
@@ -235,10 +246,12 @@ impl Laws {
             | VmPhase::Stopping
             | VmPhase::Deleting => false,
         };
+
         let has_ended = |vm: &Vm, at: Placement| {
             let host = hosts.iter().find(|host| host.id == at.node);
             host.is_none_or(|host| host.world.engine.has_ended(vm.id, at.epoch))
         };
+
         let grants = state.compute.vms.values().filter_map(|vm| Some((vm, vm.placement?)));
         let mut wrong = grants.filter(|(vm, at)| told(vm, *at) && !has_ended(vm, *at));
         wrong.next().map_or(Ok(()), |(vm, at)| {
@@ -251,6 +264,7 @@ impl Laws {
         if !self.clocks_are_good {
             return Ok(());
         }
+
         let new = state.events.iter().rev().take_while(|event| event.sequence >= self.next_event);
         new.into_iter().try_for_each(|event| match event.kind {
             EventKind::VmEvacuated { node, .. } => brake_held(state, event, node),
@@ -263,18 +277,22 @@ impl Laws {
         if !self.clocks_are_good {
             return Ok(());
         }
+
         let new = state.events.iter().rev().take_while(|event| event.sequence >= self.next_event);
         for event in new {
             let EventKind::VmEvacuated { node: from, .. } = event.kind else { continue };
             let Some(node) = state.nodes.get(&from) else { continue };
             let Liveness::Down { since, .. } = node.liveness else { continue };
+
             let is_down = |other: &&Event| {
                 other.subject == Subject::Node(from) && matches!(other.kind, EventKind::NodeDown { .. })
             };
+
             // An evacuation from before the node went down may belong to a drain.
             let went_down = state.events.iter().rev().find(is_down);
             let is_later = went_down.is_none_or(|down| down.sequence < event.sequence);
             let is_recent = is_later && event.time.since_ms(since) < GRACE_MS;
+
             // A host that is not in the list was replaced.
             let Some(host) = hosts.iter().find(|host| host.id == from) else { continue };
             let missed_at = net.lock().missed_us(from).map(|missed_us| host.time.right(missed_us));
@@ -283,6 +301,7 @@ impl Laws {
                 return Err(format!("VMs are taken from {}, whose server answers", node.profile.name));
             }
         }
+
         Ok(())
     }
 
@@ -302,6 +321,7 @@ impl Laws {
                 )));
             }
         }
+
         Ok(())
     }
 }
@@ -322,6 +342,7 @@ fn room_is_kept(state: &State) -> Result<(), String> {
             return Err(format!("more is promised on {} than it has", node.profile.name));
         }
     }
+
     // Check only this project: other projects' quotas may be lowered below their usage.
     let Some(project) = state.tenancy.projects.get(&TIGHT) else { return Ok(()) };
     let (quota, used) = (project.quota, state.usage_of(TIGHT));
@@ -329,6 +350,7 @@ fn room_is_kept(state: &State) -> Result<(), String> {
     if used.vms > quota.vms || !most.holds(used.resources) {
         return Err(format!("project {} has {used:?}, above its quota {quota:?}", project.name));
     }
+
     Ok(())
 }
 
@@ -342,6 +364,7 @@ fn addresses_are_given_once(state: &State) -> Result<(), String> {
             }
         }
     }
+
     for (owner, spec) in state.each::<FloatingIp>() {
         let Some(address) = spec.address else { continue };
         let pool = state.spec_of::<ExternalNetwork>(spec.external).map(|external| external.range);
@@ -349,6 +372,7 @@ fn addresses_are_given_once(state: &State) -> Result<(), String> {
             return Err(format!("{} has {address}, which is another's or not in {pool:?}", owner.name));
         }
     }
+
     Ok(())
 }
 
@@ -357,6 +381,7 @@ fn addresses_are_answered_once(state: &State) -> Result<(), String> {
     if state.derived.resources.floating.is_empty() {
         return Ok(());
     }
+
     let mut answered = BTreeMap::new();
     for node in state.nodes.keys() {
         let order = node_network(state, *node);
@@ -366,6 +391,7 @@ fn addresses_are_answered_once(state: &State) -> Result<(), String> {
             }
         }
     }
+
     let is_anybody_up = state.nodes.values().any(Node::is_up);
     let mut lost = state.forwarding().filter_map(|(_, _, floating)| floating.address);
     match lost.find(|address| is_anybody_up && !answered.contains_key(address)) {
@@ -382,6 +408,7 @@ fn copies_are_there(state: &State, hosts: &[Host]) -> Result<(), String> {
         if let Some(host) = hosts.iter().find(lacks) {
             return Err(format!("{} counts as holding image {}, and never did", host.name, image.name));
         }
+
         // Every image starts on one node, and simulated image stores lose nothing. So an image may lack a
         // replica only if every node that had it was removed by force.
         let had_it = |host: &Host| state.nodes.contains_key(&host.id) && host.world.ever_held_image(image.id);
@@ -412,6 +439,7 @@ fn brake_held(state: &State, event: &Event, from: NodeId) -> Result<(), String> 
             Liveness::Up => {}
         }
     }
+
     lost.sort_unstable();
     let mut nodes_before = state.nodes.len();
     for group in lost.chunk_by(|(a, _), (b, _)| b.since_ms(*a) <= VANISHING_MS) {
@@ -423,6 +451,7 @@ fn brake_held(state: &State, event: &Event, from: NodeId) -> Result<(), String> 
         }
         nodes_before -= group.len();
     }
+
     Ok(())
 }
 

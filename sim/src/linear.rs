@@ -87,12 +87,14 @@ impl Search<'_> {
             if self.complete(&at) {
                 return Verdict::Linearizable;
             }
+
             for next in self.successors(&at) {
                 if self.seen.insert((next.done.clone(), next.value)) {
                     stack.push(next);
                 }
             }
         }
+
         Verdict::Violation
     }
 

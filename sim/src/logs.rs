@@ -30,11 +30,13 @@ pub fn listen(filter: Option<&str>) -> Result<()> {
         // Without a dispatcher, every span would be passed to the `log` crate, which drops it.
         return Ok(tracing::dispatcher::set_global_default(Dispatch::none())?);
     };
+
     if STATIC_MAX_LEVEL == LevelFilter::OFF {
         bail!(
             "this simulator was built without logs; `cargo run --profile sim -p scp-sim -- …` builds one with them"
         );
     }
+
     let lines = tracing_subscriber::fmt().with_env_filter(EnvFilter::try_new(filter)?).with_timer(Teller);
     let lines = lines.with_writer(io::stdout).with_ansi(false);
     Ok(tracing::dispatcher::set_global_default(lines.finish().into())?)

@@ -144,6 +144,7 @@ impl Flags {
         add("--quiet", self.quiet.map(|seconds| seconds.to_string()));
         #[cfg(feature = "mutations")]
         add("--mutation", self.mutation.clone());
+
         words.extend(self.two_cities.then(|| "--two-cities".to_owned()));
         words.extend(self.outages.then(|| "--outages".to_owned()));
         words.extend(self.departures.then(|| "--departures".to_owned()));
@@ -171,6 +172,7 @@ fn main() -> Result<ExitCode> {
         let plans: Vec<_> = members.iter().copied().map(plan).collect();
         return measure_curve(&plans, if *json { Form::Json } else { Form::Table });
     }
+
     #[cfg(feature = "mutations")]
     {
         if let Some(seeds) = flags.mutants {
@@ -182,6 +184,7 @@ fn main() -> Result<ExitCode> {
             bail!("there is no mutation {name:?}");
         }
     }
+
     match (flags.seed, &flags.seeds, flags.minutes) {
         (Some(seed), None, None) => one(seed, &flags),
         (None, Some(range), None) => many::run(range.clone(), None, &flags),
@@ -203,17 +206,20 @@ fn measure_curve(plans: &[curve::Plan], form: Form) -> Result<ExitCode> {
     if let Some(small) = plans.iter().map(|plan| plan.members).find(|size| *size <= curve::VOTERS) {
         bail!("{small} members are too few: {} vote and none of those is killed", curve::VOTERS);
     }
+
     let mut code = ExitCode::SUCCESS;
     for plan in plans.iter().copied() {
         let run = std::thread::spawn(move || {
             let _seeded = entropy::seed(plan.seed);
             curve::measure(plan, |next| eprintln!("city of {}: {next}", plan.members))
         });
+
         let Ok(point) = run.join() else { bail!("the city of {} panicked", plan.members) };
         match form {
             Form::Json => println!("{}", point.to_json()),
             Form::Table => println!("{point}"),
         }
+
         if !point.misses().is_empty() {
             code = ExitCode::FAILURE;
         }
@@ -234,6 +240,7 @@ fn hunt(seeds: u64, json: bool) -> Result<ExitCode> {
         print!("{}", mutants::table(&outcomes));
         println!("\n{found} of {seeded} found.");
     }
+
     Ok(if found * 100 >= seeded * FOUND_PERCENT_MIN { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
@@ -261,6 +268,7 @@ fn play(seed: u64, flags: &Flags, record: Option<SharedRecord>) -> Option<Played
         aloud: flags.replay,
         record,
     };
+
     // Create the directory outside the simulation's thread. After three name collisions `tempfile` requests
     // random bytes, which on that thread would come from the seed and change the run.
     let scratch = scratch().expect("a scratch directory can be made");
@@ -269,6 +277,7 @@ fn play(seed: u64, flags: &Flags, record: Option<SharedRecord>) -> Option<Played
     let run = std::thread::spawn(move || {
         let _seeded = entropy::seed(seed);
         let begun = [ClockId::Monotonic, ClockId::ThreadCPUTime].map(seconds);
+
         // Do not drop the city: the process exits soon, which frees the memory faster.
         let (mut verdict, company) = alone::watch(|| match two_cities {
             true => ManuallyDrop::new(Federation::new(&settings, scratch.path())).run(),
@@ -278,6 +287,7 @@ fn play(seed: u64, flags: &Flags, record: Option<SharedRecord>) -> Option<Played
         let ended = [ClockId::Monotonic, ClockId::ThreadCPUTime].map(seconds);
         Played { seed, verdict, wall_s: ended[0] - begun[0], cpu_s: ended[1] - begun[1] }
     });
+
     run.join().ok()
 }
 
@@ -291,6 +301,7 @@ fn one(seed: u64, flags: &Flags) -> Result<ExitCode> {
     if !flags.json {
         println!("seed {seed}");
     }
+
     let record = (flags.report || flags.html.is_some()).then(SharedRecord::default);
     let Some(played) = play(seed, flags, record.clone()) else {
         told::write_report(record, flags, None)?;
@@ -298,14 +309,17 @@ fn one(seed: u64, flags: &Flags) -> Result<ExitCode> {
         return Ok(ExitCode::FAILURE);
     };
     told::write_report(record, flags, Some(&played.verdict))?;
+
     if flags.json {
         println!("{}", played.to_json());
     }
+
     let Played { verdict, wall_s, cpu_s, .. } = played;
     let code = if verdict.violation.is_none() { ExitCode::SUCCESS } else { ExitCode::FAILURE };
     if flags.json {
         return Ok(code);
     }
+
     if flags.trace_hash {
         println!("trace {:016x}", verdict.digest);
     } else {
@@ -315,10 +329,12 @@ fn one(seed: u64, flags: &Flags) -> Result<ExitCode> {
             virtual_s / wall_s
         );
     }
+
     let work = format!(
         "{} ms virtual, {} answered, {} rejected, {} repeated, {} VMs at the end",
         verdict.virtual_ms, verdict.answered, verdict.rejected, verdict.failed, verdict.vms
     );
+
     match verdict.violation {
         None => println!("verdict: ok ({work})"),
         Some(violation) => {
@@ -328,6 +344,7 @@ fn one(seed: u64, flags: &Flags) -> Result<ExitCode> {
             println!("verdict: VIOLATION with seed {seed}: {} ({work})", violation.0);
         }
     }
+
     Ok(code)
 }
 

@@ -33,6 +33,7 @@ pub fn run(mut seeds: Range<u64>, at_most: Option<Duration>, flags: &Flags) -> R
     advise_large_pages();
     let workers = std::thread::available_parallelism().map_or(1, usize::from);
     base2histogram::LogScale::get(base2histogram::LogScale::DEFAULT_WIDTH);
+
     let begun = seconds(ClockId::Monotonic);
     let elapsed = || seconds(ClockId::Monotonic) - begun;
     let mut tally = Tally::default();
@@ -44,17 +45,21 @@ pub fn run(mut seeds: Range<u64>, at_most: Option<Duration>, flags: &Flags) -> R
             playing.insert(player, (seed, told));
             continue;
         }
+
         if playing.is_empty() {
             break;
         }
+
         let ended = rustix::process::wait(WaitOptions::empty()).context("cannot wait for a run")?;
         if let Some((seed, told)) = ended.and_then(|(player, _)| playing.remove(&player)) {
             tally.note(seed, told)?;
         }
     }
+
     let Tally { passed, failed, virtual_ms } = tally;
     let (city, here) = (virtual_ms as f64 / 1000.0, elapsed());
     println!("{city:.0} s of cities in {here:.1} s on {workers} cores: {:.0} times", city / here);
+
     let shown = if flags.two_cities { "--replay" } else { "--report" };
     for seed in &failed {
         let words = [vec![format!("scp-sim --seed {seed}")], flags.options(), vec![shown.into()]].concat();
@@ -83,6 +88,7 @@ fn start(seed: u64, flags: &Flags) -> Result<(Pid, File)> {
         // SAFETY: the child needs no cleanup, and must not run the parent's exit handlers.
         unsafe { libc::_exit(i32::from(!matches!(written, Some(Ok(()))))) }
     }
+
     let player = Pid::from_raw(player).filter(|_| player > 0);
     let player = player.ok_or_else(std::io::Error::last_os_error).context("no process for a seed")?;
     Ok((player, told))
@@ -102,6 +108,7 @@ impl Tally {
         let mut text = String::new();
         told.rewind()?;
         told.read_to_string(&mut text)?;
+
         // An aborted run leaves an empty file.
         let verdict: Value = serde_json::from_str(&text).unwrap_or_default();
         if verdict["ok"] == true {
@@ -109,13 +116,16 @@ impl Tally {
         } else {
             self.failed.push(seed);
         }
+
         let virtual_ms = verdict["virtual_ms"].as_u64().unwrap_or_default();
         self.virtual_ms += virtual_ms;
+
         let how = match (&verdict["ok"], &verdict["violation"]) {
             (Value::Bool(true), _) => "ok".to_owned(),
             (_, Value::String(violation)) => format!("VIOLATION: {violation}"),
             _ => "PANIC".to_owned(),
         };
+
         println!(
             "seed {seed:<8} trace {}  {:>6.1} s, {:>4} answered, {:>3} VMs at the end  {how}",
             verdict["trace"].as_str().unwrap_or("none"),

@@ -70,6 +70,7 @@ pub fn campaign(seeds: u64) -> Result<Vec<Outcome>> {
             });
         }
     });
+
     let mut outcomes = outcomes.into_inner().unwrap_or_else(PoisonError::into_inner);
     let place = |outcome: &Outcome| scp_mutant::ALL.iter().position(|known| *known == outcome.mutation);
     outcomes.sort_by_key(place);
@@ -89,6 +90,7 @@ fn hunt(program: &std::path::Path, mutation: Mutation, seeds: &[u64]) -> Outcome
             Err(error) => eprintln!("seed {seed} of {} did not run: {error:#}", mutation.name),
         }
     }
+
     Outcome { mutation, seeds_tried, found: None }
 }
 
@@ -96,14 +98,17 @@ fn hunt(program: &std::path::Path, mutation: Mutation, seeds: &[u64]) -> Outcome
 fn run(program: &std::path::Path, seed: u64, flags: &[&str]) -> Result<Option<String>> {
     let mut command = Command::new("timeout");
     command.arg(SECONDS_MAX).arg(program).args(["--seed", &seed.to_string(), "--json"]).args(flags);
+
     let output = command.output().context("the simulator does not start")?;
     if output.status.success() {
         return Ok(None);
     }
+
     let text = String::from_utf8_lossy(&output.stdout);
     let verdict: Option<serde_json::Value> =
         text.lines().last().and_then(|line| serde_json::from_str(line).ok());
     let violation = verdict.and_then(|verdict| Some(verdict["violation"].as_str()?.to_owned()));
+
     Ok(Some(violation.unwrap_or_else(|| match output.status.code() {
         Some(124) => "the run hangs".into(),
         _ => panicked(&String::from_utf8_lossy(&output.stderr)),

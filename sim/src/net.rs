@@ -112,9 +112,11 @@ impl SharedNet {
         if net.spoke {
             return Poll::Ready(());
         }
+
         if net.listener.as_ref().is_none_or(|known| !known.will_wake(context.waker())) {
             net.listener = Some(context.waker().clone());
         }
+
         Poll::Pending
     }
 }
@@ -190,20 +192,24 @@ impl Net {
                 None => (self.links.get(&way).copied().unwrap_or(self.default), false),
             };
         let lost = is_stopped || self.is_cut(way.0, way.1) || self.rng.chance(link.loss_permille);
+
         let size = match &packet.kind {
             PacketKind::Request { bytes, .. } | PacketKind::OneWay { bytes, .. } => bytes.len(),
             PacketKind::Reply { answer, .. } => answer.as_ref().map_or(0, Bytes::len),
             PacketKind::Datagram(datagram) => datagram.bytes.len(),
         };
         self.trace.event(now_us, u64::from(lost), [packet.from.0 ^ packet.to.0.rotate_left(1), size as u64]);
+
         if lost {
             return;
         }
+
         let due_us = now_us + link.delay_us + self.rng.below(link.jitter_us + 1);
         let number = self.next;
         self.next += 1;
         self.ways.entry(packet.to).or_default().insert((due_us, number), packet);
         self.spoke = true;
+
         if let Some(listener) = &self.listener {
             listener.wake_by_ref();
         }
@@ -215,6 +221,7 @@ impl Net {
         if datagram.bytes.len() > self.path.payload_bytes_max {
             return;
         }
+
         let packet = Packet { from, to, kind: PacketKind::Datagram(datagram) };
         if self.rng.chance(self.path.duplicate_permille) {
             self.send(now_us, packet.clone());
@@ -246,6 +253,7 @@ impl Net {
                 arrived.push(packet);
             }
         }
+
         arrived
     }
 }
@@ -317,6 +325,7 @@ impl Transport for SimTransport {
         if request.len() > limit {
             return Err(MeshError::TooLarge { lane, length: request.len(), limit });
         }
+
         let (sender, receiver) = oneshot::channel();
         let number = {
             let mut net = self.net.lock();
@@ -325,6 +334,7 @@ impl Transport for SimTransport {
         };
         self.waiting().replies.insert(number, sender);
         self.put(peer, PacketKind::Request { number, lane, bytes: request });
+
         let answer = tokio::time::timeout(timeout, receiver).await;
         self.waiting().replies.remove(&number);
         match answer {

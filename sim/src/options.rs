@@ -129,6 +129,7 @@ impl Options {
         let mut aside = SplitMix::new(rng.clone().draw() ^ ASIDE);
         let nodes = *rng.pick(&[3, 3, 3, 4, 5, 6, 6, 7]);
         let weight = |rng: &mut SplitMix, most| if rng.chance(500) { rng.between(1, most) } else { 0 };
+
         // Use a separate random generator, so that the seed's other draws do not change.
         let mut disks = aside.clone().fork();
         Self {

@@ -119,26 +119,31 @@ impl Papers {
         let mut net = net.lock();
         let path = Path::draw(&mut rng);
         net.path = path;
+
         let due_soon_ms = DUE_MS - rng.below(DUE_WITHIN_MS);
         let age_ms = *rng.pick(&[0, due_soon_ms, due_soon_ms, NODE_VALIDITY_MS]);
         let site = hosts[0].site;
         let name = Name::new(site.name).expect("a short name");
+
         let now = Timestamp(EPOCH_MS);
         let authority = Authority::create(site.id(), &name, now).expect("an authority can be made");
         for (number, host) in hosts.iter_mut().enumerate() {
             host.tier = Tier::Quic;
             net.homes.insert(host.address, host.id);
+
             let (public_key, name) = (host.key.public_key(), host.name.clone());
             let subject = Subject { public_key, name, addresses: vec![host.address.ip()] };
             let issued_at = now.plus_ms(rng.below(DUE_WITHIN_MS));
             let certificate = authority.issue(&subject, issued_at).expect("a certificate can be issued");
             let identity = Identity::new(host.key.clone(), &certificate, authority.certificate_pem())
                 .expect("the certificate is the key's and the authority's");
+
             if number > 0 {
                 host.directory.forget_city().expect("the scratch directory is writable");
             }
             host.directory.store(&identity).expect("the scratch directory is writable");
         }
+
         Self { authority, age_ms, path }
     }
 
@@ -215,8 +220,10 @@ impl Socket {
         if inner.waiting_bytes + datagram.bytes.len() > QUEUE_BYTES_MAX {
             return;
         }
+
         inner.waiting_bytes += datagram.bytes.len();
         inner.waiting.push_back(datagram);
+
         if let Some(reader) = inner.reader.take() {
             reader.wake();
         }
@@ -238,6 +245,7 @@ impl AsyncUdpSocket for Socket {
         if self.inner().closed {
             return Ok(());
         }
+
         let now_us = self.time.city_us();
         let mut net = self.net.lock();
         for bytes in transmit.contents.chunks(transmit.segment_size.unwrap_or(usize::MAX)) {
@@ -245,6 +253,7 @@ impl AsyncUdpSocket for Socket {
             let datagram = Datagram { source: self.address, ecn: transmit.ecn, bytes };
             net.send_datagram(now_us, self.me, transmit.destination, datagram);
         }
+
         Ok(())
     }
 
@@ -265,9 +274,11 @@ impl AsyncUdpSocket for Socket {
             *meta = RecvMeta { addr: source, len, stride: len, ecn, dst_ip: Some(self.address.ip()) };
             count += 1;
         }
+
         if count > 0 {
             return Poll::Ready(Ok(count));
         }
+
         inner.reader = Some(context.waker().clone());
         Poll::Pending
     }
@@ -384,6 +395,7 @@ mod tests {
             send(&here, &[0; 1_000], None);
         }
         deliver(&net, &there);
+
         let mut read = 0;
         loop {
             match receive(&there).len() {
@@ -391,6 +403,7 @@ mod tests {
                 some => read += some,
             }
         }
+
         assert_eq!(read, QUEUE_BYTES_MAX / 1_000);
         send(&here, b"x", None);
         deliver(&net, &there);

@@ -53,6 +53,7 @@ impl Recorder {
             record.names = hosts.iter().map(|host| (host.id.to_string(), host.name.to_string())).collect();
             record.facts.push(("options".into(), told(options)));
         }
+
         Self {
             record,
             nodes: hosts.iter().map(|host| host.id).collect(),
@@ -105,6 +106,7 @@ impl Recorder {
             scp_raft::Role::Leader => Role::Leader,
             scp_raft::Role::Restarting | scp_raft::Role::Stopped | scp_raft::Role::Panicked => Role::Out,
         };
+
         let standing = (role, status.term);
         if self.standings.insert(node, standing) != Some(standing) {
             self.push(at_us, What::Standing { node, role, term: status.term });
@@ -116,6 +118,7 @@ impl Recorder {
         if state.index <= self.index {
             return;
         }
+
         self.index = state.index;
         let new = state.events.iter().rev().take_while(|event| event.sequence >= self.next_event);
         let new: Vec<_> = new.collect();
@@ -125,6 +128,7 @@ impl Recorder {
                 self.push(at_us, What::Said { node, text });
             }
         }
+
         self.next_event = state.next_event;
         self.grants(at_us, state);
     }
@@ -137,16 +141,19 @@ impl Recorder {
                 self.record.lock().names.push((vm.id.to_string(), name.clone()));
                 self.names.insert(vm.id, name);
             }
+
             if let Some(placement) = vm.placement
                 && let Some(node) = self.place(placement.node)
             {
                 granted.insert(vm.id, (node, placement.epoch));
             }
         }
+
         let before = std::mem::replace(&mut self.grants, granted);
         for (vm, (node, epoch)) in before.iter().filter(|(vm, grant)| self.grants.get(*vm) != Some(*grant)) {
             self.push(at_us, What::GrantEnded { node: *node, vm: self.name(*vm), epoch: epoch.0 });
         }
+
         for (vm, (node, epoch)) in self.grants.iter().filter(|(vm, grant)| before.get(*vm) != Some(*grant)) {
             self.push(at_us, What::Granted { node: *node, vm: self.name(*vm), epoch: epoch.0 });
         }
@@ -160,6 +167,7 @@ impl Recorder {
                 self.push(at_us, What::Stopped { node, vm: self.name(*vm), epoch: epoch.0 });
             }
         }
+
         for (id, vm, epoch) in self.running.difference(&before) {
             if let Some(node) = self.place(*id) {
                 self.push(at_us, What::Started { node, vm: self.name(*vm), epoch: epoch.0 });

@@ -23,6 +23,7 @@ impl Rot {
         if files.is_empty() {
             return None;
         }
+
         let (file, end) = *rng.pick(&files);
         let at = (rng.between(0, end), rng.below(8) as u8);
         disk.flip(file, at.0, at.1);

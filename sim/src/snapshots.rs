@@ -23,6 +23,7 @@ pub fn round(vm: VmId, image: ImageId, number: u64) -> VecDeque<Command> {
         consistency: SnapshotConsistency::Crash,
         images: [(image, source)].into(),
     };
+
     let revert = Command::RevertVm(RevertVm { vm, snapshot });
     let power = |power| Command::SetVmPower(SetVmPower { vm, power });
     let accept = AcceptReplica { volume: ResourceId::default(), node: NodeId::default() };
@@ -43,6 +44,7 @@ pub fn complete(command: &mut Command, state: &State) {
         let root = state.root_of(record.vm).unwrap_or_default();
         record.images.values_mut().for_each(|source| source.id = root);
     }
+
     if let Command::AcceptReplica(accept) = command {
         // Choose a volume that has lost data, if any. For an intact volume, the state must refuse the command.
         let volume = state.storage.volumes.iter().max_by_key(|(id, _)| state.data_loss(**id).is_some());

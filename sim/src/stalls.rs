@@ -184,6 +184,7 @@ impl Stalls {
             self.start_if_exited(me, Process::Gateway);
             let probed = self.silent_volume_processes(me);
             sleep(PROBE_INTERVAL).await;
+
             let mut before = std::mem::take(&mut silences);
             for process in probed {
                 let activity = match self.cause(me, process) {
@@ -194,6 +195,7 @@ impl Stalls {
                         Activity { cpu_ticks: CPU_TICKS + probe, is_waiting: false }
                     }
                 };
+
                 let mut silence = before.remove(&process).unwrap_or_default();
                 if silence.is_hung(activity) {
                     self.kill(me, process);
@@ -222,10 +224,12 @@ impl Stalls {
                 silence = ProxySilence::default();
             }
             self.start_if_exited(me, Process::DatabaseProxy);
+
             let request = async {
                 self.answer(me, Process::DatabaseProxy).await;
                 Ok(())
             };
+
             // Ignore an error: the loop retries, and `silence` decides when the proxy counts as hung.
             drop(silence.await_answer(request).await);
             sleep(PROBE_INTERVAL).await;

@@ -19,12 +19,14 @@ pub fn write_report(record: Option<SharedRecord>, flags: &Flags, verdict: Option
     let seed = flags.seed.unwrap_or_default();
     record.title = format!("scp-sim, seed {seed}");
     record.again = vec![again(flags, "--report"), again(flags, "--html run.html")];
+
     let mut facts = vec![("seed".to_string(), seed.to_string())];
     if let Some(verdict) = verdict {
         let Verdict { answered, rejected, failed, vms, digest, packets, virtual_ms, .. } = verdict;
         facts.push(("digest".into(), format!("{digest:016x}")));
         facts.push(("virtual time".into(), format!("{}.{:03} s", virtual_ms / 1000, virtual_ms % 1000)));
         facts.push(("packets".into(), packets.to_string()));
+
         let requests = format!("{answered} answered, {rejected} refused, {failed} failed");
         facts.push(("requests".into(), requests));
         facts.push(("VMs at the end".into(), vms.to_string()));
@@ -34,9 +36,11 @@ pub fn write_report(record: Option<SharedRecord>, flags: &Flags, verdict: Option
             Some(violation) => End::Broken(vec![violation.0.clone()]),
         };
     }
+
     facts.append(&mut record.facts);
     record.facts = facts;
     record.finish();
+
     if let Some(path) = &flags.html {
         std::fs::write(path, page::page(&record))
             .with_context(|| format!("{} cannot be written", path.display()))?;
@@ -45,6 +49,7 @@ pub fn write_report(record: Option<SharedRecord>, flags: &Flags, verdict: Option
         let colours = if std::io::stdout().is_terminal() { Colours::Ansi } else { Colours::None };
         print!("{}", columns::report(&record, colours));
     }
+
     Ok(())
 }
 

@@ -94,6 +94,7 @@ impl Trace {
         self.mix(at_ms);
         self.mix_text(&line.who);
         self.mix_text(&line.what);
+
         if self.aloud {
             println!("{}", render(&line));
         }

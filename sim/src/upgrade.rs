@@ -43,11 +43,13 @@ impl Upgrade {
         if !rng.chance(OLD_PERMILLE) {
             return None;
         }
+
         hosts.iter_mut().for_each(|host| host.release = OLD[usize::from(seed % 2 == 1)]);
         let mut old: Vec<usize> = (0..hosts.len()).collect();
         for at in (1..old.len()).rev() {
             old.swap(at, rng.below(at as u64 + 1) as usize);
         }
+
         let every_us = lasts_ms * 1000 / hosts.len() as u64;
         Some(Self { rng, old, next_us: 0, every_us })
     }
@@ -57,12 +59,14 @@ impl Upgrade {
         if self.next_us == 0 {
             self.next_us = city.now_us() + self.rng.below(self.every_us);
         }
+
         let Some(&at) = self.old.last().filter(|_| city.now_us() >= self.next_us) else { return };
         let host = &city.hosts[at];
         // Do not upgrade a server while its disk is failing.
         if host.disk.is_dead() || host.rot.is_some() {
             return;
         }
+
         self.old.pop();
         self.next_us = city.now_us() + self.rng.between(1, 2 * self.every_us);
         upgrade(city, at);
@@ -81,6 +85,7 @@ fn upgrade(city: &mut SimulatedCity, at: usize) {
         assert!(state.level_needed() <= state.level, "the state holds what {} cannot store", state.level);
     }
     city.hosts[at].release = NEW;
+
     if city.hosts[at].is_running() {
         city.kill(at);
         city.hosts[at].disk = city.hosts[at].disk.crash(Loss::Nothing);

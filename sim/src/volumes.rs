@@ -139,6 +139,7 @@ impl Volumes {
             .iter_mut()
             .filter(|((node, _), _)| *node == me)
             .for_each(|(_, copy)| (copy.serves, copy.is_running) = (None, false));
+
         let heads = things.heads.iter_mut().filter(|((node, _), _)| *node == me);
         heads.filter(|(_, head)| head.ended.is_none()).for_each(|(_, head)| head.ended = Some(HeadRun::Lost));
     }
@@ -191,6 +192,7 @@ impl Volumes {
         let mut facts: Vec<Fact> = heads.into_iter().filter_map(|volume| things.look(me, volume)).collect();
         let copies = things.copies.iter().filter(|((node, _), _)| *node == me);
         facts.extend(copies.map(|((_, volume), copy)| copy.fact(*volume)));
+
         let disks = things.disks.iter().filter(|((node, _), _)| *node == me);
         facts.extend(disks.map(|((_, disk), seen)| Fact::Disk { disk: *disk, seen: seen.clone() }));
         facts
@@ -227,6 +229,7 @@ impl Copy {
             }
             (self.is_running, self.starts) = (self.defect.is_none(), self.starts + 1);
         }
+
         self.is_running &= !order.is_dormant;
         self.serves = order.serves.map(|head| head.epoch).filter(|_| self.is_running);
         self.size_mib = order.size_mib;
@@ -282,6 +285,7 @@ impl Things {
                 HeadRun::Running(head.sync())
             }
         };
+
         Some(Fact::Head(HeadFact { volume, epoch: head.order.epoch, run }))
     }
 
@@ -289,11 +293,13 @@ impl Things {
     fn close(&mut self, me: NodeId, volume: ResourceId) -> Vec<Fact> {
         let gone = vec![Fact::UnitGone { unit: Unit::Head(volume) }];
         self.look(me, volume);
+
         let Some(head) = self.heads.get_mut(&(me, volume)) else { return gone };
         if head.ended == Some(HeadRun::Closed) || head.is_writing() && head.close(&mut self.copies) {
             head.ended = Some(HeadRun::Closed);
             return vec![Fact::Head(HeadFact { volume, epoch: head.order.epoch, run: HeadRun::Closed })];
         }
+
         self.heads.remove(&(me, volume));
         gone
     }

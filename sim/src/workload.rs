@@ -117,11 +117,13 @@ impl Ledger {
         ];
         commands.extend((0..REGISTERS).map(|n| project(register(n), format!("register-{n}"), quota)));
         commands.push(Command::CreateImage(Box::new(image(IMAGE, "image"))));
+
         for n in 0..REGISTERS {
             // The register's first value is written by its creation, before any client.
             self.history
                 .insert(register(n), vec![Operation { begun: 0, ended: Some(0), kind: Kind::Write(0) }]);
         }
+
         commands
     }
 
@@ -132,6 +134,7 @@ impl Ledger {
             self.next += 1;
             return What::Write(apps.draw(rng, self.next));
         }
+
         match rng.below(100) {
             0..30 => What::ReadRegister(register(rng.below(REGISTERS))),
             30..55 => {
@@ -176,6 +179,7 @@ impl Ledger {
             let known: Vec<VmId> = self.vms.keys().copied().collect();
             return self.delete_vm(*rng.pick(&known));
         }
+
         let number = self.number();
         let spec = VmSpec {
             name: name(&format!("vm-{number}")),
@@ -203,15 +207,18 @@ impl Ledger {
             power: Power::Running,
             reboots: 0,
         };
+
         let vm = CreateVm {
             id: VmId::from_u128(u128::from(number)),
             spec,
             attachments: None,
             volumes: Vec::new(),
         };
+
         if number.is_multiple_of(2) {
             return Command::CreateVm(Box::new(vm));
         }
+
         let public = number.is_multiple_of(5).then_some(Public::Any);
         let network = VmNetwork { public, ..VmNetwork::default() };
         let disk = match number % 8 {
@@ -229,6 +236,7 @@ impl Ledger {
             self.images.remove(&id);
             return Command::DeleteImage(DeleteImage { id });
         }
+
         let number = self.number();
         let create = image(ImageId::from_u128(u128::from(number)), &format!("image-{number}"));
         if rng.chance(300) {
@@ -236,6 +244,7 @@ impl Ledger {
             let firmware = if rng.chance(500) { Firmware::Uefi } else { Firmware::Bios };
             return Command::CreateImage(Box::new(CreateImage { firmware, origin: Some(origin), ..create }));
         }
+
         Command::CreateImage(Box::new(create))
     }
 
@@ -245,6 +254,7 @@ impl Ledger {
             let (node, disk) = self.disks.remove(rng.below(self.disks.len() as u64) as usize);
             return Command::RemoveDisk(RemoveDisk { node, disk });
         }
+
         let (node, disk) = (*rng.pick(nodes), DiskId::from_u128(u128::from(self.number())));
         self.disks.push((node, disk));
         let seen = DiskSeen { name: format!("disk-{disk}"), size_mib: SIZE_MIB_MIN, fault: None };
@@ -271,6 +281,7 @@ impl Ledger {
                 basis: None,
             });
         }
+
         self.deleted.remove(&vm);
         Command::RestoreFromTrash(RestoreFromTrash { subject, name: None })
     }
@@ -283,6 +294,7 @@ impl Ledger {
         {
             self.reverting = snapshots::round(*rng.pick(&vms), image, self.number());
         }
+
         self.reverting.pop_front().map_or_else(|| self.change_vm(rng), What::Write)
     }
 
@@ -294,6 +306,7 @@ impl Ledger {
         if self.trashed.len() > TRASHED_MAX {
             return What::Write(self.leave_trash(rng));
         }
+
         let vm = *rng.pick(&known);
         What::Write(match rng.below(5) {
             0 => self.delete_vm(vm),

@@ -100,6 +100,7 @@ impl World {
             pieces: BTreeMap::new(),
             said: Said::default(),
         };
+
         Arc::new(Self {
             engine: Engine::default(),
             volumes: OnceLock::new(),
@@ -132,6 +133,7 @@ impl World {
         if healthy.is_empty() {
             return None;
         }
+
         let (order, _) = rng.pick(&healthy);
         self.instances().disturb(me, order.key, InstanceRun::Unhealthy("it crashed".into()), rng.below(12));
         Some(format!("{} of {}", order.label, order.name))
@@ -174,6 +176,7 @@ impl World {
     pub fn engines(self: &Arc<Self>, clock: Clock) -> Engines {
         let (me, _, databases) = self.volumes();
         databases.start_driver(*me, clock.clone());
+
         let hypervisor = Arc::new(Fake::new(&self.engine, clock));
         let driver = SimDriver { world: self.clone(), hypervisor: hypervisor.clone() };
         Engines {
@@ -257,6 +260,7 @@ impl World {
         if running.is_empty() {
             return None;
         }
+
         let (vm, _) = *rng.pick(&running);
         if rng.chance(500) {
             self.engine.crash(vm)
@@ -277,6 +281,7 @@ impl World {
             Unit::Member(database) => databases.epoch_of_member(*me, database),
             Unit::Vm(_) | Unit::Instance(_) => None,
         };
+
         match here.filter(|here| here > epoch) {
             Some(here) => {
                 Err(DriverError::Fenced { doing: format!("removing {unit}"), got: epoch.0, granted: here.0 })
@@ -318,6 +323,7 @@ impl Driver for SimDriver {
         if fails_before || !self.world.stalls().await_process_of(self.world.volumes().0, op).await {
             return Err(failed());
         }
+
         self.world.fence(op)?;
         let facts = match op.subject() {
             OpSubject::Unit(Unit::Vm(_)) => self.hypervisor.carry_out(op).await?,
@@ -337,6 +343,7 @@ impl Driver for SimDriver {
             }
             OpSubject::Image(_) => self.world.on_image(op),
         };
+
         self.world.things().said.keep(&facts);
         tokio::time::sleep(took / 2).await;
         if fails_after { Err(failed()) } else { Ok(facts) }
@@ -346,6 +353,7 @@ impl Driver for SimDriver {
         tokio::time::sleep(Duration::from_millis(3)).await;
         let mut facts = self.hypervisor.observe().await?;
         facts.extend(self.world.things().images.iter().map(|image| Fact::ImageHeld { image: *image }));
+
         let (me, volumes, databases) = self.world.volumes();
         facts.extend(volumes.observe(*me));
         facts.extend(databases.observe(*me));
@@ -359,11 +367,13 @@ impl Driver for SimDriver {
         let ((me, volumes, databases), mut told) = (self.world.volumes().clone(), Vec::new());
         let world = self.world.clone();
         world.stalls().supervise(me, &volumes, &facts);
+
         let stalls = world.stalls().clone();
         let is_sent = move |fact: &Fact| match fact {
             Fact::Head(head) => stalls.answers(me, Process::Head(head.volume)),
             fact => matches!(fact, Fact::Member(_) | Fact::Instance(_)),
         };
+
         tokio::spawn(async move {
             loop {
                 tokio::select! {
@@ -398,6 +408,7 @@ impl ImageStore for World {
             self.things().pieces.insert(digest, Bytes::copy_from_slice(piece));
             digest
         };
+
         let list: Vec<u8> = bytes.chunks(CHUNK_BYTES as usize).flat_map(|chunk| keep(chunk).0).collect();
         self.hold(image);
         Ok(ImageContent {

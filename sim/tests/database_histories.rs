@@ -75,17 +75,21 @@ impl DatabaseRig {
     fn new(members: u8) -> Self {
         let mut town = Town::new(&town::node(NODES[0]));
         NODES[1..].iter().for_each(|name| town.join(&town::node(name)));
+
         for name in NODES {
             let node = town.node(name);
             let profile =
                 scp_model::node::NodeProfile { protocol: 2, ..town.state.nodes[&node].profile.clone() };
             town.lead(Command::UpdateNode(Box::new(UpdateNode { node, profile }))).expect("a new release");
         }
+
         let (node, profile) = (town.node("n1"), town.state.nodes[&town.node("n1")].profile.clone());
         town.lead(Command::UpdateNode(Box::new(UpdateNode { node, profile }))).expect("the level rises");
+
         let (name, project, spec) = (town::name("shop"), Some(town::PROJECT), database_of(members));
         let create = CreateResource { id: SHOP, name, project, spec };
         town.lead(Command::CreateResource(Box::new(create))).expect("a database");
+
         let agents = town.state.nodes.keys().map(|node| (*node, Agent::new(*node))).collect();
         let past = vec![town.state.clone()];
         Self {
@@ -149,16 +153,19 @@ impl DatabaseRig {
 
     fn lead(&mut self) {
         let Some(leader) = self.leader() else { return };
+
         let up: Vec<NodeId> = self.town.state.nodes_up().map(|node| node.id).collect();
         for node in up.into_iter().filter(|node| self.off.contains(node)) {
             let name = self.town.node_name(node).to_owned();
             self.town.kill(&name);
         }
+
         let down = self.town.state.nodes.values().filter(|node| !node.is_up()).map(|node| node.id);
         let back: Vec<NodeId> = down.filter(|node| !self.off.contains(node)).collect();
         for node in back {
             self.propose(Actor::Leader(leader), Command::MarkNodeUp(MarkNodeUp { node }));
         }
+
         let view = View {
             now: self.town.now,
             me: leader,
@@ -168,6 +175,7 @@ impl DatabaseRig {
             time_zones: [].into(),
             servers_there: BTreeSet::new(),
         };
+
         for command in scp_scheduler::plan(&self.town.state, &view) {
             self.propose(Actor::Leader(leader), command);
         }
@@ -177,6 +185,7 @@ impl DatabaseRig {
         if self.off.contains(&node) {
             return;
         }
+
         let at = self.past.len().saturating_sub(behind + 1);
         let at = at.max(self.seen.get(&node).copied().unwrap_or(0));
         self.seen.insert(node, at);
@@ -184,6 +193,7 @@ impl DatabaseRig {
         let (facts, now) = (self.engines.observe(node), self.town.now);
         let agent = self.agents.get_mut(&node).expect("each node has its agent");
         agent.observed(facts);
+
         let mut reports = Vec::new();
         for _ in 0..3 {
             let plan = agent.plan(&state, Standing::CaughtUp, now);
@@ -196,6 +206,7 @@ impl DatabaseRig {
                 agent.finished(&op, Ok(facts), now);
             }
         }
+
         // Reports cannot be committed without a quorum.
         if !reports_lost && !reports.is_empty() && self.leader().is_some() {
             self.propose(Actor::Node(node), Command::Report(ReportBatch { node, reports }));
@@ -225,10 +236,12 @@ fn play(members: u8, steps: &[Step]) -> Result<(), TestCaseError> {
             rig.town.state.storage.databases
         );
     }
+
     rig.off.clear();
     for node in 0..NODES.len() {
         rig.take(&Step::Uncordon(node));
     }
+
     for _ in 0..120 {
         rig.take(&Step::Lead);
         for node in 0..NODES.len() {
@@ -236,8 +249,10 @@ fn play(members: u8, steps: &[Step]) -> Result<(), TestCaseError> {
         }
         rig.take(&Step::Wait(1_500));
     }
+
     prop_assert_eq!(rig.engines.broken(), None);
     prop_assert!(rig.is_whole(), "it does not become whole: {:?}", rig.town.state.storage.databases);
+
     Ok(())
 }
 
@@ -247,6 +262,7 @@ fn a_report_that_was_not_sent_is_planned_again_without_a_pause() {
     let (node, state, now) = (rig.node(0), rig.town.state.clone(), rig.town.state.time);
     let agent = rig.agents.get_mut(&node).expect("each node has its agent");
     agent.observed(vec![scp_model::Fact::Engine { engine: Engine::Postgres, version: "15".into() }]);
+
     let reports = agent.plan(&state, Standing::CaughtUp, now).reports;
     assert!(!reports.is_empty() && agent.plan(&state, Standing::CaughtUp, now).reports.is_empty());
     agent.not_sent(&reports);
@@ -273,6 +289,7 @@ fn an_op_for_a_member_is_one_order() {
         rig.take(&Step::Work { node: 0, behind: 0, reports_lost: false });
         rig.take(&Step::Wait(1_000));
     }
+
     let node = rig.town.node("n1");
     let (state, now) = (rig.town.state.clone(), rig.town.now);
     let agent = rig.agents.get_mut(&node).expect("each node has its agent");

@@ -98,6 +98,7 @@ fn hung_processes_are_replaced_and_damaged_members_cost_no_row() {
         let is_replaced = |line: &str| line.contains(process) && line.contains("is replaced after");
         assert!(trace.lines().any(is_replaced), "this seed does not hang {process}");
     }
+
     for damage in ["is deleted", "is truncated", "is restored"] {
         let is_damaged = |line: &str| line.contains("its member of database") && line.contains(damage);
         assert!(trace.lines().any(is_damaged), "with this seed no member {damage}");

@@ -70,6 +70,7 @@ pub fn free_ports(count: usize) -> Result<Vec<u16>> {
             held.push((port, tcp, udp));
         }
     }
+
     Ok(held.iter().map(|(port, ..)| *port).collect())
 }
 
@@ -103,6 +104,7 @@ impl Syncs {
         strace.end(Signal::INT)?;
         let text = fs::read_to_string(&self.report)?;
         ensure!(!text.is_empty(), "strace saw nothing: {}", strace.log_end());
+
         let is_sync = |line: &&str| {
             (line.contains("fdatasync") || line.contains("fsync")) && line.trim_end().ends_with("= 0")
         };

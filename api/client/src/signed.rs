@@ -90,12 +90,14 @@ impl Said {
         if let Some(json) = text.strip_prefix(ORIGIN) {
             return serde_json::from_str(json).ok().map(Self::Origin);
         }
+
         if let Some(json) = text.strip_prefix(EXPORT) {
             return serde_json::from_str(json).ok().map(Self::Export);
         }
         if let Some(json) = text.strip_prefix(ERASURE) {
             return serde_json::from_str(json).ok().map(Self::Erasure);
         }
+
         match text.strip_prefix(WHERE) {
             Some(json) => serde_json::from_str(json).ok().map(Self::Where),
             None => serde_json::from_str(text.strip_prefix(AUDIT)?).ok().map(Self::Audit),
@@ -124,14 +126,17 @@ pub fn verify_with_age(text: &str, authority: &str) -> Result<(Said, Option<Time
     let signature = last.strip_prefix(SIGNATURE).ok_or(SignedError::Form)?;
     let signature = data_encoding::BASE64.decode(signature.as_bytes()).map_err(|_| SignedError::Changed)?;
     let signature = Signature::from_slice(&signature).map_err(|_| SignedError::Changed)?;
+
     let (said, certificate) = body.split_at(body.find(CERTIFICATE).ok_or(SignedError::Form)?);
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(certificate.as_bytes()).collect();
     let chain = chain.map_err(|_| SignedError::Changed)?;
     let key = chain.first().and_then(key_of).ok_or(SignedError::Changed)?;
     key.verify_strict(body.as_bytes(), &signature).map_err(|_| SignedError::Changed)?;
+
     let said = Said::read(said).ok_or(SignedError::Form)?;
     let at_ms = said.answered_at().0.0;
     let Err(error) = is_of_city(&chain, authority, at_ms) else { return Ok((said, None)) };
+
     let mut former = former_authorities(authority).filter(|(until, _)| at_ms <= until.0.0);
     let signer = former.find(|(_, former)| is_of_city(&chain, former, at_ms).is_ok());
     signer.map(|(until, _)| (said, Some(until))).ok_or(error)
@@ -170,6 +175,7 @@ fn is_of_city(chain: &[CertificateDer<'_>], authority: &str, at_ms: u64) -> Resu
     let mut roots = RootCertStore::empty();
     let authority = CertificateDer::from_pem_slice(authority.as_bytes()).map_err(|error| bad(&error))?;
     roots.add(authority).map_err(|error| bad(&error))?;
+
     let signer = |error: rustls::Error| SignedError::Signer { why: error.to_string() };
     let (certificate, cross) = chain.split_first().ok_or(SignedError::Form)?;
     let parsed = ParsedCertificate::try_from(certificate).map_err(signer)?;

@@ -40,10 +40,12 @@ pub async fn statement(
     let newest = cluster.search_audit(newest_up_to(state.index, None)).await?.entries.pop();
     let newest = newest.filter(|entry| entry.hash == state.audit_head);
     let newest = newest.ok_or_else(|| refused("this server lacks the newest entry of the audit log"))?;
+
     let lacks = match held {
         Some(held) if lacks(cluster, &state, held).await? => Some(shown(held)),
         Some(_) | None => None,
     };
+
     let partner = state
         .resources
         .get(&ResourceKey { kind: Kind::Treaty, id })
@@ -57,6 +59,7 @@ pub async fn statement(
         countersigns: witness(&state, id).map(|witness| shown(witness.theirs)),
         lacks,
     };
+
     let certificate = cluster.certificate()?;
     Ok(signed::sign(&Said::AuditHash(Box::new(said)), &certificate, |message| cluster.sign(message)))
 }
@@ -76,6 +79,7 @@ pub async fn exchange_audit_hashes(
     if !parts.status.is_success() {
         return Err(format!("{}: {document:?}", parts.status));
     }
+
     let state = read().await?.state;
     let treaty = state.spec_of::<Treaty>(id).ok_or("the treaty is gone")?;
     let Said::AuditHash(said) =
@@ -83,6 +87,7 @@ pub async fn exchange_audit_hashes(
     else {
         return Err("the answer is another kind of signed text".into());
     };
+
     let theirs = point(&said.latest).ok_or("the answer has no hash")?;
     let ours = said.countersigns.as_ref().and_then(point);
     let conflict = match (held, ours) {
@@ -94,6 +99,7 @@ pub async fn exchange_audit_hashes(
         }
         _ => None,
     };
+
     let witness = AuditWitness { theirs, ours, signed_at: said.answered_at.0, document, conflict };
     Ok(CountersignAudit { treaty: id, witness })
 }
@@ -105,6 +111,7 @@ async fn lacks(cluster: &dyn Cluster, state: &Arc<State>, point: AuditPoint) -> 
     if found.entries.first().is_some_and(|entry| (entry.index, entry.hash) == (point.index, point.hash)) {
         return Ok(false);
     }
+
     let found = cluster.search_audit(newest_up_to(point.index, Some(state.clone()))).await?;
     let is_certain = !found.is_incomplete && !found.entries.is_empty();
     let has_it = found.entries.iter().any(|entry| (entry.index, entry.hash) == (point.index, point.hash));

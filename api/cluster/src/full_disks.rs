@@ -21,15 +21,18 @@ pub fn nearly_full(state: &State, live: &BTreeMap<NodeId, LiveNode>) -> Vec<(Nod
         let Some(live) = live.get(&node.id).filter(|live| live.heard_ms_ago <= MEASURED_WITHIN_MS) else {
             continue;
         };
+
         if is_full(live.disk_mib_free, node.profile.capacity.disk_mib) {
             full.push((node.id, None));
         }
+
         for (id, disk) in state.disks_on(node.id).filter(|(_, disk)| disk.faulty_since.is_none()) {
             if is_full(live.disks_mib_free.get(&LiveNode::short(id)).copied(), disk.seen.size_mib) {
                 full.push((node.id, Some(id)));
             }
         }
     }
+
     full
 }
 

@@ -207,5 +207,6 @@ pub fn merge(kind: HistoryKind, nodes: &[Vec<Row>], steps: usize) -> Vec<History
         };
         HistorySeries { name: name.into(), unit, values: (0..steps).map(value).collect() }
     };
+
     series_of(kind).iter().map(merged).collect()
 }

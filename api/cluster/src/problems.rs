@@ -70,8 +70,10 @@ mod tests {
         let told =
             "this needs level 2 of the city, which is at level 1 because of n2 (release 0.1.0, level 1)";
         assert_eq!((problem.code.as_str(), problem.detail.as_str()), ("level_too_low", told));
+
         let remedy = problem.remedy.expect("it can be fixed");
         assert!(remedy.contains("then on each: systemctl restart scpd"), "{remedy}");
+
         // If no server runs an old release, the leader is about to raise the format level, so the remedy is to retry.
         let problem = Problem::from(ClusterError::LevelTooLow { needed, level, behind: vec![] });
         assert!(problem.remedy.expect("it can be fixed").starts_with("Repeat it in a second"));

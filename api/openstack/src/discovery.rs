@@ -61,6 +61,7 @@ impl Version {
         if let Some(media_type) = self.media_type {
             view["media-types"] = json!([{ "base": "application/json", "type": media_type }]);
         }
+
         view
     }
 
@@ -92,6 +93,7 @@ fn root(path: &str, versions: &[Version], origin: &str) -> Value {
         }
         _ => {}
     }
+
     json!({ "versions": views })
 }
 

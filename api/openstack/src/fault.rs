@@ -121,12 +121,14 @@ impl Fault {
         if status == StatusCode::UNAUTHORIZED {
             headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Keystone uri=\"/identity\""));
         }
+
         // Omit `Retry-After` for Trove, whose client raises a `TypeError` for this header instead of showing
         // the message.
         let is_temporary = matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE);
         if is_temporary && !matches!(service, Service::Database) {
             headers.insert(header::RETRY_AFTER, self.retry_after_s.unwrap_or(1).into());
         }
+
         response
     }
 }
@@ -152,6 +154,7 @@ impl From<Problem> for Fault {
         let code = Code::ALL.iter().copied().find(|code| code.text() == problem.code);
         let fields: Vec<_> =
             problem.invalid.iter().map(|invalid| format!("{}: {}", invalid.field, invalid.why)).collect();
+
         // Include the problem's remedy only for these statuses. Remedies for other statuses mention headers and routes of `/v1`.
         let remedy = if matches!(problem.status, 403 | 409 | 507) { problem.remedy.as_ref() } else { None };
         let message = match (code, remedy) {
@@ -164,11 +167,13 @@ impl From<Problem> for Fault {
             (_, Some(remedy)) => format!("{}: {}. {remedy}", problem.title, problem.detail),
             (_, None) => format!("{}: {}.", problem.title, problem.detail),
         };
+
         let status = match problem.status {
             422 => 400,
             412 => 409,
             status => status,
         };
+
         let retry_after_s = problem.retry_after_s;
         Self { message, status, problem: Some(Box::new(problem)), error_type: None, retry_after_s }
     }

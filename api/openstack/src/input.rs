@@ -57,6 +57,7 @@ pub(super) fn typed<T: DeserializeOwned>(key: &str, value: Value) -> Result<T> {
     if value.is_array() && accepts(Map::new().into()) && !accepts(0.into()) {
         return Err(Fault::bad_request(format!("Invalid input for {key}: expected an object.")));
     }
+
     serde_path_to_error::deserialize(value).map_err(|error| {
         let path = error.path().to_string();
         let field = if path == "." { key.to_owned() } else { format!("{key}.{path}") };

@@ -124,11 +124,13 @@ impl Translation for OpenStack {
                 None if response.status().as_u16() >= 400 => Some(frame::foreign(&mut response).await.into()),
                 fault => fault,
             };
+
         if let Some(fault) = fault {
             let allowed = response.headers_mut().remove(header::ALLOW);
             response = fault.rendered(service);
             response.headers_mut().extend(allowed.map(|methods| (header::ALLOW, methods)));
         }
+
         let value =
             |text: String| HeaderValue::try_from(text).expect("a request id has harmless characters only");
         let headers = response.headers_mut();

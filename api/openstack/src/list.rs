@@ -72,11 +72,13 @@ impl Query {
         let marker = self.take("marker");
         let is_neutron_like = matches!(service, Service::Network | Service::LoadBalancer);
         let limit = self.number("limit")?.filter(|limit| *limit > 0 || !is_neutron_like);
+
         // Keystone's and Neutron's clients expect complete lists unless they set a limit.
         let most = (!is_neutron_like && service != Service::Identity).then_some(LIMIT_MAX);
         let limit = limit.into_iter().chain(most).min().map(|limit| limit as usize);
         let offset = self.number("offset")?.unwrap_or_default() as usize;
         let is_reverse = self.flag("page_reverse")?.unwrap_or_default();
+
         let is_newest_first = matches!(service, Service::Compute | Service::Image | Service::Volume);
         let direction = |text: Option<&str>| match text {
             Some("desc") => Ok(true),
@@ -84,19 +86,23 @@ impl Query {
             None => Ok(is_newest_first),
             Some(other) => Err(invalid("sort_dir", other, "asc or desc")),
         };
+
         let keys = self.take_all("sort_key");
         let directions = self.take_all("sort_dir");
         let mut order = Vec::new();
         for (at, key) in keys.into_iter().enumerate() {
             order.push((key, direction(directions.get(at).or(directions.first()).map(String::as_str))?));
         }
+
         for item in self.take("sort").iter().flat_map(|text| text.split(',')) {
             let (key, given) = item.split_once(':').map_or((item, None), |(key, given)| (key, Some(given)));
             order.push((key.trim().to_owned(), direction(given)?));
         }
+
         if let Some((key, _)) = order.iter().find(|(key, _)| !sortable.contains(&key.as_str())) {
             return Err(invalid("sort_key", key, &format!("one of {}", sortable.join(", "))));
         }
+
         let is_descending = direction(directions.first().map(String::as_str))?;
         Ok(Page { limit, marker, offset, is_reverse, order, is_descending })
     }
@@ -108,9 +114,11 @@ impl Query {
             let wanted = self.take_all(field);
             views.retain(|view| wanted.is_empty() || wanted.iter().any(|text| equals(&view[*field], text)));
         }
+
         if !fields.contains(&"tags") {
             return;
         }
+
         for key in ["tags", "tags-any", "not-tags", "not-tags-any"] {
             let Some(text) = Some(self.take_all(key).join(",")).filter(|text| !text.is_empty()) else {
                 continue;
@@ -173,14 +181,17 @@ impl Page {
         if self.is_descending {
             items.reverse();
         }
+
         for (key, is_descending) in self.order.iter().rev() {
             let mut keyed: Vec<_> = items.into_iter().map(|item| (field(&item, key), item)).collect();
             keyed.sort_by(|a, b| if *is_descending { compare(&b.0, &a.0) } else { compare(&a.0, &b.0) });
             items = keyed.into_iter().map(|(_, item)| item).collect();
         }
+
         if self.is_reverse {
             items.reverse();
         }
+
         let mut start = self.offset;
         if let Some(marker) = &self.marker {
             let status = if os.service == Service::Volume { 404 } else { 400 };
@@ -189,11 +200,13 @@ impl Page {
                 1 + at.ok_or_else(|| Fault::not_found("Marker", marker).with_status(status))?,
             );
         }
+
         let mut items: Vec<T> =
             items.into_iter().skip(start).take(self.limit.unwrap_or(usize::MAX)).collect();
         if self.is_reverse {
             items.reverse();
         }
+
         let is_full = self.limit == Some(items.len());
         let is_limited = self.limit.is_some();
         let has_previous = matches!(os.service, Service::Network | Service::LoadBalancer) && is_limited;
@@ -226,8 +239,10 @@ impl<T> Paged<T> {
             Items(Vec<V>),
             Links(Value),
         }
+
         let mut body = std::collections::BTreeMap::new();
         body.insert(key.to_owned(), Part::Items(self.items.into_iter().map(view).collect()));
+
         if os.service == Service::Identity {
             let links = json!({ "self": os.url(os.uri.path()), "next": self.next, "previous": null });
             body.insert("links".to_owned(), Part::Links(links));

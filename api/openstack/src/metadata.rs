@@ -24,6 +24,7 @@ pub(super) fn routes(collection: &str, owner: Owner) -> Router<Cloud> {
         .post(move |os: Os, id: Id, body: Envelope| {
             set(os, owner, id, body, AnnotationChange::merge_metadata)
         });
+
     let one = get(move |os: Os, Ids(id, key): Ids| async move { item(&os, owner(&os, &id)?, &key) })
         .put(move |os: Os, ids: Ids, body: Envelope| set_item(os, owner, ids, body))
         .delete(move |os: Os, ids: Ids| delete_item(os, owner, ids));
@@ -56,6 +57,7 @@ async fn store(os: &mut Os, subject: Subject, change: AnnotationChange) -> Resul
         os.may_annotate(subject)?;
         return Err(Fault::conflict(format!("Instance {id} is locked.")));
     }
+
     let stored = os.annotate(subject, change).await;
     stored.map_err(|fault| if fault.is(Code::LimitReached) { fault.with_status(403) } else { fault })
 }
@@ -80,6 +82,7 @@ async fn set_item(mut os: Os, owner: Owner, Ids(id, key): Ids, body: Envelope) -
     if !metadata.keys().eq([&key]) {
         return Err(Fault::bad_request("The body has to contain exactly the key in the URL."));
     }
+
     check(&metadata)?;
     store(&mut os, subject, AnnotationChange::default().merge_metadata(metadata)).await?;
     item(&os, subject, &key)

@@ -18,6 +18,7 @@ pub(super) fn free(state: &State, scope: NameScope, display_name: &str) -> Name 
             && state.named(scope, name.as_str()).is_none()
             && state.name_in_another_case(scope, name).is_none()
     };
+
     let stem = nearest(display_name, NAME_BYTES_MAX - SUFFIX_BYTES);
     let stem = stem.as_ref().map_or("unnamed", Name::as_str);
     let suffixed = std::iter::repeat_with(|| {
@@ -72,6 +73,7 @@ mod tests {
         assert_eq!(name(&state, " my web/server!"), "my-web-server");
         assert_eq!(free(&state, NameScope::Vms(Default::default()), "Web_1.prod").as_str(), "web-1-prod");
         assert!(name(&state, "").starts_with("unnamed-"));
+
         state.derived.names.insert((NameScope::Users, Name::new("web").unwrap()), Subject::City);
         assert!(name(&state, "web").starts_with("web-"));
         assert!(name(&state, "WEB").starts_with("WEB-"));

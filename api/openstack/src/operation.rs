@@ -65,21 +65,25 @@ impl Steps {
             Self::Servers(_) => OperationKind::OpenStackServers,
             Self::Images(_) | Self::Backup(..) | Self::Clone(_) => OperationKind::OpenStackCopy,
         };
+
         let id = self.id();
         let work = workflow::new(os, kind, subject, names::of_operation(display_name));
         // Check the token's scope here, because the operation's runner acts with all of the user's roles.
         os.may(Action::ResourceManage, work.project.map_or(Scope::City, Scope::Project))?;
+
         let image = Subject::Image(ImageId(id));
         let mut performed = pin!(self.perform(os.clone(), work));
         loop {
             let ended = timeout(POLL_INTERVAL, &mut performed).await;
             os.catch_up(0).await?;
+
             let record = os.state.operations.get(OperationId(id));
             if os.state.name_of(image).is_some()
                 || record.is_some_and(|operation| operation.created.contains(&image))
             {
                 return Ok(id);
             }
+
             if let Ok(outcome) = ended {
                 return outcome.map(|()| id);
             }
@@ -100,6 +104,7 @@ impl Steps {
             });
             return task.await.map_err(|error| internal(&error.to_string()))?;
         }
+
         work.parameters = workflow::seal(call.cluster(), work.project, &self).await?;
         operations::perform(&mut call, id, Work::Workflow(work), Prefer::Wait).await?;
         Ok(())

@@ -87,11 +87,13 @@ impl Os {
         let user = token.claims.user;
         let scope = token.scoped.map(|scoped| scoped.scope);
         let call = Call::authenticated(parts, &cloud.server, Proof::Token(Credential::Access(token))).await?;
+
         let project = match (scope, service) {
             (Some(TokenScope::Project(project)), _) => project,
             (_, Service::Identity) => ProjectId::default(),
             _ => return Err(Fault::forbidden("This service needs a token that is scoped to a project.")),
         };
+
         // Check that the user has a platform role in the project. The token does not prove that, because
         // Keystone directory roles alone are enough to get one.
         if service != Service::Identity && !call.allowed(Action::ResourceRead, Scope::Project(project)) {
@@ -99,11 +101,13 @@ impl Os {
                 "This service needs the role reader, member or manager in the project.",
             ));
         }
+
         service.check_microversion(&parts.headers)?;
         let named = path_parameters(parts).await?.into_iter().find(|(key, _)| key == PATH_PROJECT);
         if named.is_some_and(|(_, text)| text.parse::<ProjectId>() != Ok(project)) {
             return Err(Fault::bad_request("The project in the URL is not the token's project."));
         }
+
         let Origin(origin) = Origin::of(parts);
         let v1 = cloud.v1.clone();
         let quorum_wait = Duration::ZERO;
@@ -242,6 +246,7 @@ impl Os {
             sleep(POLL_INTERVAL).await;
             self.read(Consistency::Stale).await?;
         }
+
         Ok(true)
     }
 }

@@ -45,6 +45,7 @@ impl Service {
 
     pub(super) fn check_microversion(self, headers: &HeaderMap) -> Result<()> {
         let Some((name, supported)) = self.microversion() else { return Ok(()) };
+
         let lines = headers.get_all(API_VERSION).into_iter().filter_map(|line| line.to_str().ok());
         let mut items = lines.flat_map(|line| line.split(',')).filter_map(|item| item.trim().split_once(' '));
         let legacy = || headers.get(NOVA_API_VERSION).filter(|_| self == Self::Compute)?.to_str().ok();
@@ -53,6 +54,7 @@ impl Service {
         if requested == supported || requested == "latest" {
             return Ok(());
         }
+
         let is_number = |text: &str| text.parse::<u32>().is_ok();
         match requested.split_once('.') {
             Some((major, minor)) if is_number(major) && is_number(minor) => Err(Fault::new(

@@ -131,12 +131,14 @@ impl Os {
             let name = names::free(&self.state, scope, display_name);
             let mut request = request(self, name.into())?;
             request.annotations.get_or_insert_default().display_name = Some(display_name.to_owned());
+
             match self.fetch::<Created>(request).await {
                 Err(fault) if (is_race(&fault) || fault.is(Code::NameTaken)) && attempt < ATTEMPTS_MAX => {
                     attempt += 1;
                 }
                 result => return result.map(|created| created.id),
             }
+
             self.refresh().await?;
         }
     }

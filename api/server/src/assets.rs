@@ -90,6 +90,7 @@ async fn page(bundle: Bundle, server: Server, request: Request) -> Response {
             .headers_mut()
             .insert(header::STRICT_TRANSPORT_SECURITY, HeaderValue::from_static("max-age=2592000"));
     }
+
     response
 }
 
@@ -110,12 +111,14 @@ fn file(bundle: Bundle, name: &str, request: &HeaderMap) -> Response {
             .remedy("Reload the page.")
             .into_response();
     };
+
     let media = mime_guess::from_path(name).first_raw().unwrap_or("application/octet-stream");
     let headers = [
         (header::CONTENT_TYPE, media),
         (header::CACHE_CONTROL, "public, max-age=31536000, immutable"),
         (header::VARY, "Accept-Encoding"),
     ];
+
     match accepts_gzip(request) {
         true => (headers, [(header::CONTENT_ENCODING, "gzip")], *gzip).into_response(),
         false => (headers, *plain).into_response(),

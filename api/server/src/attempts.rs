@@ -117,6 +117,7 @@ pub(super) async fn observed(
     let (response, trail) = TRAIL.scope(RefCell::default(), traced).await;
     let status = response.status();
     let Some(actor) = trail.actor.filter(|_| status.as_u16() >= 400) else { return response };
+
     let who = trail.visitor.map(|who| short(&who, NAME_CHARACTERS_MAX));
     let failure = Some(reason(&server, &response));
     let record = |attempt, subject| RecordAttempt {
@@ -126,6 +127,7 @@ pub(super) async fn observed(
         failure: failure.clone(),
         omitted: 0,
     };
+
     let is_denied =
         status == StatusCode::FORBIDDEN || who.is_some() && status == StatusCode::TOO_MANY_REQUESTS;
     if !trail.accesses.is_empty() {
@@ -148,6 +150,7 @@ pub(super) async fn observed(
         limited(&server, Class::Denial, actor, record(request, trail.project.map_or(own, Subject::Project)))
             .await;
     }
+
     response
 }
 
@@ -175,14 +178,17 @@ pub(super) async fn login(
         // Record nothing yet: the client repeats the login with its second factor.
         return;
     }
+
     let failure = error.map(|problem| match user {
         None if is(Code::LoginFailed) => "there is no such user".to_owned(),
         Some(user) if is(Code::LoginFailed) && !user.enabled => "the user is disabled".to_owned(),
         Some(_) if is(Code::LoginFailed) => "the password is wrong".to_owned(),
         None | Some(_) => short(&problem.detail, TEXT_CHARACTERS_MAX),
     });
+
     let address = Some(address.to_canonical()).filter(|address| !address.is_unspecified());
     let class = if failure.is_some() { Class::FailedLogin } else { Class::Login };
+
     let record = RecordAttempt {
         attempt: Attempt::Login,
         subject: user.map_or(Subject::City, |user| Subject::User(user.id)),
@@ -278,21 +284,25 @@ impl Budgets {
         let new =
             || Window { ends: now + WINDOW, written: 0, sources: BTreeMap::new(), omitted: BTreeMap::new() };
         let window = windows.entry(class).or_insert_with(new);
+
         let address = match actor {
             Actor::User(_, address) | Actor::Program { address, .. } => address.map(origin),
             Actor::Node(_) | Actor::Leader(_) | Actor::Local(_) => None,
         };
         let source = (actor.without_address(), address);
         let written = window.sources.get(&source).copied();
+
         let budget = match class {
             Class::Login | Class::StaffLogin => LOGINS_MAX,
             Class::FailedLogin | Class::FailedStaffLogin | Class::Denial => FAILURES_MAX,
         };
+
         if window.written < budget && written.unwrap_or(0) < EACH_SOURCE_MAX {
             window.written += 1;
             *window.sources.entry(source).or_default() += 1;
             return Admission::Write(record);
         }
+
         let is_first = window.omitted.is_empty();
         let key = written.map(|_| source);
         let omitted = window.omitted.get(&key).map_or(0, |(_, last)| last.omitted) + 1;
@@ -303,6 +313,7 @@ impl Budgets {
                 (Actor::User(NOBODY, None), RecordAttempt { subject: Subject::City, who, omitted, ..record })
             }
         };
+
         window.omitted.insert(key, summary);
         if is_first { Admission::FirstOmitted(window.ends) } else { Admission::Omitted }
     }
@@ -335,6 +346,7 @@ async fn write(cluster: &Arc<dyn Cluster>, actor: Actor, record: RecordAttempt) 
     if !(has_leader && is_known) {
         return tracing::info!(?actor, ?record, "an attempt is not in the audit log");
     }
+
     let written = tokio::spawn(async move {
         let command = Command::RecordAttempt(Box::new(record.clone()));
         let proposal = Proposal { request: RequestId(Uuid::new_v4()), actor, time: cluster.now(), command };

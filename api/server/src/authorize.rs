@@ -54,12 +54,14 @@ impl WithToken {
         if is_read_only && !action.only_reads() {
             return Err("an API token that may change things".into());
         }
+
         if rule.everyone {
             return Ok(());
         }
         if let Some(project) = project.filter(|project| scope != Scope::Project(*project)) {
             return Err(format!("an API token for more than project {project}"));
         }
+
         match (role, rule.project) {
             (Some(role), Some(least)) if role < least => {
                 Err(format!("an API token with the role {least:?}").to_lowercase())
@@ -242,6 +244,7 @@ const fn project(role: ProjectRole, city: &'static [CityRole]) -> Rule {
 const fn rule(action: Action) -> Rule {
     use CityRole::{Admin, Auditor, Operator};
     use ProjectRole::{Manager, Member, Reader};
+
     match action {
         Action::StatusRead | Action::FlavorRead | Action::DepartmentRead | Action::CityResourceRead => {
             Rule { everyone: true, own: false, city: &[], project: None }
@@ -289,6 +292,7 @@ pub fn authorize(identity: &Identity, action: Action, scope: Scope) -> Result<()
         Identity::Visitor(visitor) => return visit(visitor, &rule, scope),
         Identity::User { id, city_roles, grants, token } => (id, city_roles, grants, token),
     };
+
     let granted = match scope {
         Scope::City => false,
         Scope::Project(project) => match (rule.project, grants.get(&project)) {
@@ -297,9 +301,11 @@ pub fn authorize(identity: &Identity, action: Action, scope: Scope) -> Result<()
         },
         Scope::User(user) => rule.own && user == *id,
     };
+
     if !(rule.everyone || granted || rule.city.iter().any(|role| city_roles.contains(role))) {
         return Err(Denial { needs: needs(&rule, scope), by_token: false });
     }
+
     let permitted = token.map_or(Ok(()), |token| token.permits(action, &rule, scope));
     permitted.map_err(|needs| Denial { needs, by_token: true })
 }
@@ -400,6 +406,7 @@ mod tests {
             asker(None, Some(ProjectRole::Reader)),
             asker(None, None),
         ];
+
         let mut rows = TABLE.lines().map(str::trim).filter(|line| !line.is_empty()).skip(1);
         for action in Action::ALL {
             let mut row = rows.next().expect("the table has a row an action").split_whitespace();
@@ -430,11 +437,13 @@ mod tests {
         let own: Vec<_> =
             Action::ALL.iter().filter(|action| authorize(&me, **action, Scope::User(ME)).is_ok()).collect();
         use Action::*;
+
         let account = [UserRead, PasswordSet, TokensRevoke, ApiTokenManage];
         let expected =
             [&[StatusRead, DepartmentRead][..], &account, &[FlavorRead, CityResourceRead, TotpManage]]
                 .concat();
         assert_eq!(own, expected.iter().collect::<Vec<_>>());
+
         let other = Scope::User(UserId::from_u128(9));
         assert!(authorize(&me, PasswordSet, other).is_err());
         assert!(authorize(&me, UserRead, other).is_err());

@@ -58,6 +58,7 @@ async fn carry(cluster: Arc<dyn Cluster>, mut waiting: mpsc::Receiver<Waiting>) 
             Some(()) = under_way.next(), if !under_way.is_empty() => {}
         }
     }
+
     while under_way.next().await.is_some() {}
 }
 

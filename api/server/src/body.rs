@@ -98,6 +98,7 @@ fn retry_or_explain(bytes: &[u8], error: &ParseError, parser: &mut Parser<'_>) -
     if !matches!(error.inner().classify(), serde_json::error::Category::Data) {
         return Err(malformed(error.inner()));
     }
+
     let body: serde_json::Value = serde_json::from_slice(bytes).map_err(|error| malformed(&error))?;
     if faults::parses_with_whole_numbers(&body, parser) {
         return Ok(());

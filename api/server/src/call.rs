@@ -96,12 +96,14 @@ impl FromRequestParts<Server> for Call {
         if let Some(OnBehalfOf(call)) = parts.extensions.remove() {
             return Ok(call);
         }
+
         if let Some(company) = parts.extensions.remove::<BatchContext>() {
             let BatchContext { call, proposals } = company;
             attempts::note_caller(&call);
             let key = Key::new(idempotency_key(&parts.headers)?, &call.identity, parts);
             return Ok(Self { key, read: tag::read(&parts.headers)?, proposals: Some(proposals), ..call });
         }
+
         let proof = match server.door {
             Door::Local => Proof::Socket,
             Door::Network => Proof::Token(match session::cookie(&parts.headers) {
@@ -156,6 +158,7 @@ impl Call {
         let check = if is_enrolment(parts) { Check::Enrolment } else { Check::Signature };
         let identity = identify(&proof, &state, server, check)?;
         let key = Key::new(key, &identity, parts);
+
         let peer = parts.extensions.get::<ConnectInfo<SocketAddr>>();
         let address = peer.map(|ConnectInfo(peer)| peer.ip().to_canonical());
         let read = tag::read(&parts.headers)?;
@@ -163,11 +166,13 @@ impl Call {
         if let Some(PermitSlot(slot)) = parts.extensions.get() {
             slot.get_or_init(|| call.permit.clone());
         }
+
         if let Some(frame::CallerSlot(slot)) = parts.extensions.remove() {
             let taken =
                 server.shared.callers.try_take((&call.identity).into()).ok_or_else(frame::overloaded)?;
             slot.get_or_init(|| taken);
         }
+
         record_use(&call.server.shared.cluster, &call.state, call.actor());
         attempts::note_caller(&call);
         call.is_questioned(parts).await?;
@@ -200,10 +205,12 @@ const ORDER_BYTES: usize = 6;
 pub fn derived(from: Uuid, parts: &[&[u8]]) -> Uuid {
     let mut hash = Sha256::new();
     hash.update(from.as_bytes());
+
     for part in parts {
         hash.update((part.len() as u64).to_be_bytes());
         hash.update(part);
     }
+
     let hash: [u8; 32] = hash.finalize().into();
     let mut bytes: [u8; 16] = *hash.first_chunk().expect("SHA-256 has 32 bytes");
     bytes[..ORDER_BYTES].copy_from_slice(&from.as_bytes()[..ORDER_BYTES]);
@@ -322,6 +329,7 @@ impl Call {
         if let Some(problem) = response.extensions_mut().remove::<Problem>() {
             return Err(problem);
         }
+
         if response.status().is_success() { Ok(response) } else { Err(frame::foreign(&mut response).await) }
     }
 
@@ -360,10 +368,12 @@ impl Call {
         if is_plain && !protects || matches!(command, Command::Amend(_)) {
             return Ok(command);
         }
+
         let subject = subject_of(&command);
         if tag.is_some() && !tag::applies_to(&command) {
             return Err(tag::is_of_no_use());
         }
+
         Ok(Command::Amend(Box::new(Amend {
             subject,
             tag,
@@ -399,21 +409,25 @@ impl Call {
         let request = self.request();
         let name = Asked::of(&self.state, &command);
         let project = self.state.project_concerned(&command);
+
         if !self.state.requests.contains(&request) {
             self.key.is_not_used_for_another(&self.state)?;
             name.as_ref().map_or(Ok(()), |name| name.is_free_in_any_case(&self.state))?;
         }
+
         let command = self.amended(command)?;
         let proposal = Proposal { request, actor: self.actor(), time: cluster.now(), command };
         let answer = match &self.proposals {
             Some(proposals) => proposals.propose(proposal).await?,
             None => cluster.propose(proposal).await?,
         };
+
         match answer.result.inspect_err(|_| attempts::note_rejection()) {
             Ok(()) => {}
             Err(Rejection::ApprovalNeeded { need }) => return Err(self.unapproved(*need).await),
             Err(rejection) => return Err(self.refused(name.as_ref(), project, rejection)),
         }
+
         let mut applied = cluster.applied();
         let here =
             matches!(timeout(CATCH_UP_MAX, applied.wait_for(|at| *at >= answer.index)).await, Ok(Ok(_)));
@@ -423,10 +437,12 @@ impl Call {
             // The applied index is published slightly before the state, so the snapshot can still be too old.
             snapshot = cluster.read(Consistency::Linearizable).await?;
         }
+
         let Snapshot { state, age_ms } = snapshot;
         if state.index < answer.index {
             return Err(internal("a state older than what was applied was read"));
         }
+
         self.state = state;
         self.age_ms = age_ms;
         Ok(())
@@ -437,6 +453,7 @@ impl Call {
         let name = Asked::of(&self.state, &command);
         let project = self.state.project_concerned(&command);
         name.as_ref().map_or(Ok(()), |name| name.is_free_in_any_case(&self.state))?;
+
         let request = Key::fresh().request(self.state.level);
         let time = self.cluster().now();
         let proposal = Proposal { request, actor: self.actor(), time, command };

@@ -116,12 +116,14 @@ pub(crate) async fn doorkeeper(State(server): State<Server>, mut request: Reques
                 return Problem::new(Code::NoTreaty, why).into_response();
             }
         }
+
         let mut answer = next.run(request).await;
         if let Some(addresses) = addresses(&server).await {
             answer.headers_mut().insert(v1::ADDRESSES, addresses);
         }
         return answer;
     }
+
     match request.headers().get(v1::CITY).cloned() {
         None => next.run(request).await,
         Some(city) => match pass_on(&server, &city, request).await {
@@ -167,11 +169,14 @@ async fn pass_on(server: &Server, city: &HeaderValue, request: Request) -> Resul
         return Err(Problem::new(Code::NoTreaty, "another city can be asked, and not changed from here")
             .remedy("Log in there with an account of that city: scpctl login --node ADDRESS --ca FILE"));
     }
+
     let name = Name::new(text.trim()).map_err(|_| no_treaty(&text))?;
     let treaty = treaty_in_force(&call, &name).await?;
+
     // Use only path and query: in HTTP/2 the URI also has a scheme and a host.
     let path = parts.uri.path_and_query().map_or("/", |path| path.as_str()).to_owned();
     call.asks_abroad(name, path.clone()).await?;
+
     let headers = asked_by(&call, &parts.headers)?;
     let question = CityQuestion { treaty, path, headers };
     let answer = call.cluster().ask_city(question).await?;
@@ -263,6 +268,7 @@ impl Visit {
     pub(crate) fn judge(&self, state: &CityState, now: Timestamp) -> Result<Visitor, Problem> {
         let own = state.city.as_ref().map(|city| city.name.to_string()).unwrap_or_default();
         let refused = |why: String| Problem::new(Code::NoTreaty, why);
+
         let key = scp_model::ResourceKey { kind: scp_model::Kind::Treaty, id: self.treaty };
         let known = state.resources.get(&key).zip(state.spec_of::<scp_model::treaty::Treaty>(self.treaty));
         let (resource, treaty) = known.ok_or_else(|| refused(format!("{own} has left the treaty")))?;
@@ -270,11 +276,13 @@ impl Visit {
             return Err(refused(format!("{own} has suspended the treaty, or its time is over"))
                 .remedy("Ask the administrators there."));
         }
+
         if !treaty.questions.contains(&self.question) && !scp_mutant::on("any-question-answered") {
             let named = self.question.word();
             return Err(refused(format!("the treaty with {own} does not let you ask about its {named}"))
                 .remedy("Another treaty can: scpctl federate invite CITY --controller TEXT --until DAY"));
         }
+
         // Grant access to projects only for queries about projects, so that a query about images or servers
         // reveals no project's private data.
         let projects = match self.question == Question::Projects {
@@ -288,6 +296,7 @@ impl Visit {
             }
             false => BTreeSet::new(),
         };
+
         let Asker { user, roles } = self.asker.clone();
         let city = resource.name.clone();
         let country = treaty.country;
@@ -331,6 +340,7 @@ impl Call {
             );
             return Err(Problem::new(Code::NoTreaty, why));
         }
+
         self.may_know(image)
     }
 
@@ -362,6 +372,7 @@ impl Visits {
             *since = now;
             *count = 0;
         }
+
         if *count >= limit {
             return Err(Problem::new(
                 Code::TooManyQuestions,
@@ -369,6 +380,7 @@ impl Visits {
             )
             .remedy("Try again in a minute."));
         }
+
         *count += 1;
         Ok(())
     }
@@ -386,6 +398,7 @@ mod tests {
         let reads = document.paths.paths.iter().filter(|(_, item)| item.get.is_some());
         let open = reads.filter_map(|(path, _)| Some(format!("{} {path}", question_of(path)?.word())));
         let open: BTreeSet<String> = open.collect();
+
         let expected = [
             "apps /v1/catalog",
             "apps /v1/catalog/{name}/package",

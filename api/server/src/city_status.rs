@@ -56,6 +56,7 @@ pub(crate) async fn status(
             false => cluster.servers_there(in_grace).await,
         }
     };
+
     // Run both concurrently, because each waits for unresponsive nodes.
     let (contacts, servers_there) = futures::join!(cluster.contacts(), servers_there);
     let Audience { projects, names, recency } = audience;
@@ -64,6 +65,7 @@ pub(crate) async fn status(
     };
     let mut services = plan::all(state, cluster.now());
     services.retain(|service| is_visible(service.project));
+
     let schedules = state.each::<BackupSchedule>().filter(|(resource, _)| is_visible(resource.project));
     let folders = schedules.flat_map(|(_, schedule)| plan::folder(state, schedule)).collect();
     let prober = |recency| Prober::new(cluster, state, recency).knowing(&contacts, &servers_there);
@@ -71,9 +73,11 @@ pub(crate) async fn status(
     let of_folders = prober(Recency::Minute);
     let (services, folders) = futures::join!(of_services.check(services), of_folders.gather(folders));
     let agreement = cluster.agreement();
+
     let drained = state.nodes_up().filter(|node| node.draining);
     let stuck_drains =
         drained.map(|node| (node.id, cluster.impact(state, node.id, Departure::Drain).staying));
+
     // A city with fewer voters is not expected to survive the loss of one, so skip the rehearsals.
     let rehearsed = (agreement.voters.len() >= VOTERS_MIN).then(|| state.nodes_up()).into_iter().flatten();
     let losses = rehearsed.map(|node| (node.id, cluster.impact(state, node.id, Departure::Loss)));
@@ -91,6 +95,7 @@ pub(crate) async fn status(
         stuck_drains: stuck_drains.filter(|(_, staying)| !staying.is_empty()).collect(),
         exposed: view::exposed(state, losses, is_visible),
     };
+
     let quorum = quorum(&agreement, &seen, reading);
     view::status(state, &agreement, quorum, seen)
 }

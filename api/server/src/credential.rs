@@ -50,6 +50,7 @@ impl Credential {
         let Some(hex) = text.strip_prefix(PREFIX) else {
             return token::parse(text, Purpose::Bearer).map(Self::Access);
         };
+
         let bytes = HEXLOWER.decode(hex.as_bytes()).map_err(|_| TokenError::ApiUnknown)?;
         let bytes: [u8; ID_BYTES + SECRET_BYTES] = bytes.try_into().map_err(|_| TokenError::ApiUnknown)?;
         let (id, secret) = bytes.split_first_chunk::<ID_BYTES>().expect("an id is at the beginning");
@@ -76,6 +77,7 @@ impl Credential {
             Self::Access(token) => return token.identity(token.check(state, now)?, state, now),
             Self::Api { id, secret_digest } => (id, secret_digest),
         };
+
         let token = state.tenancy.api_tokens.get(id).filter(|token| token.secret_digest == *secret_digest);
         let token = token.ok_or(TokenError::ApiUnknown)?;
         if token.has_expired(now) {
@@ -84,6 +86,7 @@ impl Credential {
         if token.is_suspended {
             return Err(TokenError::ApiSuspended);
         }
+
         let owner =
             state.tenancy.users.get(&token.user).filter(|user| user.enabled).ok_or(TokenError::User)?;
         Ok(Identity::of(owner, Some(WithToken { id: *id, limits: token.limits })))
@@ -113,6 +116,7 @@ pub fn record_use(cluster: &std::sync::Arc<dyn Cluster>, state: &State, actor: A
     let Some(token) = state.tenancy.api_tokens.get(&id).filter(|token| use_is_due(token, now)) else {
         return;
     };
+
     // Derive the request id from the token and the current time period, so that the use is recorded once even
     // if several nodes propose it.
     let last = token.used_at.map_or(0, |used| used.0).to_be_bytes();
@@ -134,10 +138,12 @@ mod tests {
         let text = api_token_text(id, &secret);
         assert_eq!(text.len(), 76);
         assert_eq!(Credential::parse(&text), Ok(Credential::Api { id, secret_digest }));
+
         for cut in PREFIX.len()..text.len() {
             assert_eq!(Credential::parse(&text[..cut]), Err(TokenError::ApiUnknown), "{cut}");
         }
         assert_eq!(Credential::parse(&text.to_uppercase()), Err(TokenError::Malformed));
+
         let other = format!("{}{}", &text[..text.len() - 1], if text.ends_with('0') { '1' } else { '0' });
         assert_ne!(Credential::parse(&other), Credential::parse(&text));
     }

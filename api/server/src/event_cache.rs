@@ -39,8 +39,10 @@ impl EventCache {
                 out.extend_from_slice(frame.as_bytes());
                 continue;
             }
+
             let frame = frame(SSE_EVENT, event.sequence, &view::event(state, event));
             out.extend_from_slice(frame.as_bytes());
+
             let is_late = frames.first_key_value().is_some_and(|(oldest, _)| event.sequence < *oldest);
             if frames.len() == FRAMES_MAX {
                 if is_late {
@@ -48,6 +50,7 @@ impl EventCache {
                 }
                 frames.pop_first();
             }
+
             frames.insert(event.sequence, frame.into());
         }
     }
@@ -98,6 +101,7 @@ mod tests {
         assert!(first[0].starts_with("event: event\nid: 1\ndata: {"), "{}", first[0]);
         assert_eq!(told(&kept, &events), first);
         assert_eq!(kept.frames().len(), FRAMES_MAX);
+
         let newest: Vec<u64> = kept.frames().keys().copied().collect();
         assert_eq!(newest.last(), Some(&(2 * FRAMES_MAX as u64)), "who is late takes nobody's place");
     }

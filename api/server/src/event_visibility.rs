@@ -100,9 +100,11 @@ mod tests {
             Subject::Keypair(KeypairId::from_u128(1)),
             Subject::Vm(VmId::from_u128(1)),
         ];
+
         for subject in subjects {
             assert_eq!(SubjectKind::of(&subject).word(), subject.kind());
         }
+
         for kind in SubjectKind::ALL {
             assert_eq!(SubjectKind::from_word(kind.word()), Some(*kind));
         }

@@ -94,6 +94,7 @@ fn first(body: &Value, parser: &mut Parser<'_>) -> Option<Fault> {
     if message.starts_with("missing field") {
         place.extend(quoted(&message));
     }
+
     Some(Fault { place, message })
 }
 
@@ -136,6 +137,7 @@ pub(super) fn all(mut body: Value, parser: &mut Parser<'_>) -> Vec<InvalidField>
             None => break,
         }
     }
+
     found
 }
 
@@ -149,6 +151,7 @@ fn shown(place: &[String]) -> String {
             Err(_) => text += &format!(".{part}"),
         }
     }
+
     if text.is_empty() { "body".into() } else { text }
 }
 
@@ -161,6 +164,7 @@ fn mended(body: &Value, Fault { place, message }: &Fault, parser: &mut Parser<'_
     let of_each_kind = [json!(""), json!(0), json!(false), json!([]), json!({})];
     let stand_ins = known_word.into_iter().chain(of_each_kind).map(Some).chain([None]);
     let mut stand_ins = stand_ins.filter(|it| it.is_none() || !message.starts_with("unknown field"));
+
     stand_ins.find_map(|stand_in| {
         let mut body = body.clone();
         let mut parent = &mut body;
@@ -170,6 +174,7 @@ fn mended(body: &Value, Fault { place, message }: &Fault, parser: &mut Parser<'_
                 other => other.get_mut(part)?,
             };
         }
+
         match (parent, stand_in) {
             (Value::Object(fields), Some(value)) => drop(fields.insert(last.clone(), value)),
             (Value::Object(fields), None) => drop(fields.remove(last)),
@@ -184,6 +189,7 @@ pub(super) fn in_plain_words(message: &str) -> String {
     if message.starts_with("missing field") {
         return "is needed".into();
     }
+
     if let Some((_, known)) =
         message.split_once(", expected one of ").or_else(|| message.split_once(", expected `"))
     {
@@ -195,6 +201,7 @@ pub(super) fn in_plain_words(message: &str) -> String {
             format!("is one of: {known}")
         };
     }
+
     let Some((is, expected)) = message.split_once(", expected ") else { return message.to_owned() };
     let needed =
         KINDS.iter().find(|(kind, _)| expected.starts_with(kind)).map_or(expected, |(_, words)| words);
@@ -230,6 +237,7 @@ mod tests {
                 "name is needed"
             ]
         );
+
         let grants = json!([{ "project": "default", "role": "owner" }]);
         assert_eq!(
             told::<UserCreate>(json!({ "name": 7, "password": "x", "grants": grants })),

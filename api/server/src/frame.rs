@@ -35,13 +35,16 @@ pub struct RequestId(pub String);
 pub async fn frame(State(server): State<Server>, mut request: Request, next: Next) -> Response {
     let started = Instant::now();
     super::session::take_browser_key(&mut request);
+
     let id = request_id(request.headers());
     request.extensions_mut().insert(RequestId(id.clone()));
+
     let method = request.method().clone();
     let route = request.extensions().get::<MatchedPath>().map_or(NO_ROUTE, MatchedPath::as_str).to_owned();
     let span = tracing::info_span!(target: LOG_TARGET, "request", request_id = %id, %method, %route);
     let translation = &server.shared.translation;
     let uri = request.uri().clone();
+
     let work = bounded(&server, request, next, &method, &route);
     let response =
         attempts::observed(server.clone(), method.clone(), uri.clone(), work).instrument(span.clone()).await;
@@ -50,6 +53,7 @@ pub async fn frame(State(server): State<Server>, mut request: Request, next: Nex
         false => finish(response, &id).await,
     };
     super::assets::restrict(response.headers_mut());
+
     let status = response.status();
     let elapsed = started.elapsed();
     server.shared.meter.answered(&method, &route, status, elapsed);
@@ -79,11 +83,13 @@ async fn bounded(
     if let Err(problem) = header_bounds(&request) {
         return problem.into_response();
     }
+
     let _place = match place(server, route) {
         Ok(place) => place,
         Err(problem) => return problem.into_response(),
     };
     let _caller = request.extensions_mut().get_or_insert_default::<CallerSlot>().clone();
+
     let is_upload = super::upload::is_upload(method, route)
         || *method == Method::PATCH && route == "/v1/uploads/{id}"
         || *method == Method::POST
@@ -95,6 +101,7 @@ async fn bounded(
                     | "/v1/projects/{project}/export/downloads"
             )
         || server.shared.translation.is_transfer(method, route);
+
     let upload = is_upload.then(|| request.extensions_mut().get_or_insert_default::<PermitSlot>().clone());
     let work = AssertUnwindSafe(next.run(request)).catch_unwind();
     let limit = server.shared.options.request_timeout;
@@ -107,6 +114,7 @@ async fn bounded(
         },
         None => timeout(limit, work).await,
     };
+
     match done {
         Ok(Ok(response)) => response,
         Ok(Err(_)) => internal("a request panicked").into_response(),
@@ -126,6 +134,7 @@ fn header_bounds(request: &Request) -> Result<(), Problem> {
             format!("headers have at most {HEADER_BYTES_MAX} bytes, paths {URI_BYTES_MAX}"),
         ));
     }
+
     Ok(())
 }
 
@@ -157,6 +166,7 @@ pub(crate) async fn finish(mut response: Response, id: &str) -> Response {
         None if response.status().as_u16() >= 400 => Some(foreign(&mut response).await),
         None => None,
     };
+
     if let Some(mut problem) = problem {
         problem.request_id = id.to_owned();
         let body = serde_json::to_vec(&problem).expect("a problem is plain data");
@@ -165,6 +175,7 @@ pub(crate) async fn finish(mut response: Response, id: &str) -> Response {
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(PROBLEM_JSON));
         *response.body_mut() = Body::from(body);
     }
+
     let id = HeaderValue::from_str(id).expect("a request id has harmless characters only");
     response.headers_mut().insert(REQUEST_ID, id);
     response
@@ -184,6 +195,7 @@ pub async fn foreign(response: &mut Response) -> Problem {
         _ if status.is_server_error() => return Problem { status: status.as_u16(), ..internal(&text) },
         _ => Code::MalformedRequest,
     };
+
     Problem {
         status: status.as_u16(),
         ..Problem::new(code, if text.is_empty() { code.title().into() } else { text })

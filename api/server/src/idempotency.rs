@@ -52,6 +52,7 @@ impl Key {
             Identity::Local(_) | Identity::Visitor(_) => Uuid::nil(),
             Identity::User { id, .. } => id.0,
         };
+
         let route = format!("{} {}", parts.method, parts.uri.path());
         let scoped = derived(given, &[b"request", who.as_bytes(), route.as_bytes()]);
         let body = BodySum::default();
@@ -70,6 +71,7 @@ impl Key {
             // servers derive the same id and recognise a retry.
             return RequestId(self.scoped);
         }
+
         let sum = self.body.0.load(Ordering::Relaxed).to_be_bytes();
         let hidden = derived(self.given, &[b"body", &sum]);
         self.with_end(*hidden.as_bytes().last_chunk().expect("an id is longer than its end"))

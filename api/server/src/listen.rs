@@ -75,11 +75,13 @@ pub async fn serve_tls(
             place = connections.place() => place,
             () = &mut stop => break,
         };
+
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
             () = &mut stop => break,
         };
         let Some((stream, peer)) = taken(accepted).await else { continue };
+
         let acceptor = acceptor.clone();
         let router = router.clone();
         let stopping = connections.stopping.subscribe();
@@ -93,6 +95,7 @@ pub async fn serve_tls(
             }
         });
     }
+
     connections.drain().await;
 }
 
@@ -100,16 +103,19 @@ pub async fn serve_tls(
 pub async fn serve_unix(listener: UnixListener, router: Router, stop: impl Future<Output = ()>) {
     let connections = Connections::new();
     tokio::pin!(stop);
+
     loop {
         let place = tokio::select! {
             place = connections.place() => place,
             () = &mut stop => break,
         };
+
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
             () = &mut stop => break,
         };
         let Some((stream, _)) = taken(accepted).await else { continue };
+
         let router = router.clone();
         let stopping = connections.stopping.subscribe();
         tokio::spawn(async move {
@@ -142,6 +148,7 @@ where
         let router = router.clone();
         async move { Ok::<_, Infallible>(answer(router, request).await) }
     });
+
     let mut builder = Builder::new(TokioExecutor::new());
     builder
         .http1()
@@ -155,8 +162,10 @@ where
         .max_header_list_size(HEADER_BYTES_MAX as u32)
         .keep_alive_interval(Duration::from_secs(20))
         .keep_alive_timeout(Duration::from_secs(20));
+
     let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
     tokio::pin!(connection);
+
     let stop = async move { drop(stopping.wait_for(|stopping| *stopping).await) };
     let done = tokio::select! {
         done = connection.as_mut() => done,
@@ -165,6 +174,7 @@ where
             connection.await
         }
     };
+
     if let Err(error) = done {
         tracing::debug!(?peer, %error, "a connection ended badly");
     }

@@ -31,6 +31,7 @@ impl Call {
         if !matches!(access, Access::Environment | Access::ZeroDamagedBlocks) {
             self.may_pass_here(subject)?;
         }
+
         let abroad = match &self.identity {
             Identity::Visitor(visitor) => {
                 let city = visitor.city.clone();
@@ -47,6 +48,7 @@ impl Call {
     pub(crate) async fn follow_log(&self, subject: Subject) -> Result<(), Problem> {
         self.may_pass_here(subject)?;
         self.may_read(Access::AppLog, subject).await?;
+
         let read = format!("{:?} {subject} {}", self.actor(), self.cluster().now().0 / FOLLOWING_PERIOD_MS);
         let request = RequestId(derived(Uuid::nil(), &[b"follow", read.as_bytes()]));
         let access = RecordAccess { access: Access::AppLog, subject, abroad: None };
@@ -78,12 +80,14 @@ impl Call {
         let Some(here) = self.state.nodes.get(&self.cluster().node()) else { return Ok(()) };
         let now = self.cluster().now();
         let Some(forbidden) = self.state.forbids_transit(subject, here, now) else { return Ok(()) };
+
         let node = here.profile.name.clone();
         let country = here.profile.country;
         let what = format!("the data of {}", self.state.title(subject));
         let refused = Problem::from(Rejection::DataForbidden { what, node, country, forbidden });
         let other =
             self.state.nodes_up().find(|node| self.state.forbids_transit(subject, node, now).is_none());
+
         Err(refused.remedy(match other.filter(|_| !matches!(self.identity, Identity::Visitor(_))) {
             Some(other) => {
                 format!("Repeat it through {}: add --node {}", other.profile.name, other.profile.api_address)
@@ -109,10 +113,12 @@ impl Call {
             command: Command::RecordAccess(Box::new(access.clone())),
         };
         self.permit.record_access(proposal.actor, proposal.command.clone());
+
         let is_export = matches!(access.access, Access::Export | Access::DatabaseConnection);
         let is_copy = matches!(access.access, Access::Copy { .. });
         let must_be_listed =
             is_export && self.proof.is_remote() && self.state.level >= scp_model::Level::THIRD || is_copy;
+
         // A remote caller's export, or a copy between projects, is refused unless it is recorded. A slow commit must
         // not refuse it, so only the proposal's own deadline applies instead of the short timeout.
         let limit = if must_be_listed { Duration::MAX } else { WRITTEN_WITHIN };
@@ -133,6 +139,7 @@ impl Call {
             Ok(Err(error)) => return Err(error.into()),
             Err(_) => "the city did not answer in time".to_owned(),
         };
+
         if is_copy {
             return Err(ClusterError::NoQuorum { why }.into());
         }
@@ -140,10 +147,12 @@ impl Call {
             let why = format!("a query between cities must be recorded in the audit log first: {why}");
             return Err(ClusterError::NoQuorum { why }.into());
         }
+
         self.may_read(access.access, access.subject).await?;
         if must_be_listed {
             return Err(needs_quorum("an export or a database connection must be recorded first").reason(why));
         }
+
         tracing::warn!(who = self.who(), ?access, why, "access was allowed without an audit log entry");
         Ok(())
     }

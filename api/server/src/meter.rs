@@ -63,6 +63,7 @@ impl Meter {
             | Method::OPTIONS => method.as_str(),
             _ => "other",
         };
+
         let labels = Answered { route: route.into(), method: method.into(), status: status.as_u16() };
         self.requests.get_or_create(&labels).inc();
         self.durations.get_or_create(&Route { route: route.into() }).observe(elapsed.as_secs_f64());

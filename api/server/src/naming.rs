@@ -24,6 +24,7 @@ impl Asked {
             let scope = NameScope::Vms(vm.spec.project);
             return Some(Self { scope, name, kind: "vm", of: Some(Subject::Vm(vm.id)) });
         }
+
         if let Command::RestoreFromTrash(restore) = command {
             let entry = state.trashed(restore.subject)?;
             let scope = match restore.subject {
@@ -33,6 +34,7 @@ impl Asked {
             let name = restore.name.as_ref().unwrap_or(entry.trash_name()).clone();
             return Some(Self { scope, name, kind: restore.subject.kind(), of: None });
         }
+
         let (scope, name, kind) = match command {
             Command::CreateDepartment(it) => (NameScope::Departments, &it.name, "department"),
             Command::CreateProject(it) => (NameScope::Projects(it.department), &it.name, "project"),
@@ -49,6 +51,7 @@ impl Asked {
             }
             _ => return None,
         };
+
         Some(Self { scope, name: name.clone(), kind, of: None })
     }
 
@@ -63,6 +66,7 @@ impl Asked {
         if state.named(self.scope, self.name.as_str()).is_some() {
             return Ok(());
         }
+
         let kind = self.kind.to_owned();
         let name = other.to_string();
         let taken = Problem::from(Rejection::NameTaken { kind, name });

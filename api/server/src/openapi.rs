@@ -25,9 +25,11 @@ pub(crate) fn finish(mut document: OpenApi) -> String {
         .license(Some(LicenseBuilder::new().name("Apache-2.0").identifier(Some("Apache-2.0")).build()))
         .contact(Some(ContactBuilder::new().url(Some(env!("CARGO_PKG_REPOSITORY"))).build()))
         .build();
+
     let scheme = SecurityScheme::Http(Http::new(HttpAuthScheme::Bearer));
     document.components.get_or_insert_default().security_schemes.insert("token".into(), scheme.into());
     document.security = Some(vec![SecurityRequirement::new("token", Vec::<String>::new())]);
+
     let mut document = serde_json::to_value(document).expect("the document is plain data");
     let ids = repeated_ids(&document);
     let paths = document["paths"].as_object_mut().expect("a document has paths");
@@ -37,6 +39,7 @@ pub(crate) fn finish(mut document: OpenApi) -> String {
             complete(operation, method, path, &ids);
         }
     }
+
     limits(&mut document["components"]["schemas"]);
     document.to_string()
 }
@@ -70,9 +73,11 @@ fn complete(operation: &mut Value, method: &str, path: &str, repeated: &BTreeSet
         let one = if id == "list" { &noun } else { noun.strip_suffix('s').unwrap_or(&noun) };
         operation["operationId"] = format!("{id}_{one}").into();
     }
+
     if let Some((_, clear)) = CLEARER_IDS.iter().find(|(id, _)| operation["operationId"] == *id) {
         operation["operationId"] = (*clear).into();
     }
+
     for (status, response) in operation["responses"].as_object_mut().into_iter().flatten() {
         if response["description"].as_str().unwrap_or_default().is_empty() {
             let text = match status.as_str() {
@@ -84,6 +89,7 @@ fn complete(operation: &mut Value, method: &str, path: &str, repeated: &BTreeSet
             response["description"] = text.into();
         }
     }
+
     for parameter in operation.get_mut("parameters").and_then(Value::as_array_mut).into_iter().flatten() {
         if parameter["in"] == "path" {
             parameter["required"] = true.into();
@@ -92,12 +98,14 @@ fn complete(operation: &mut Value, method: &str, path: &str, repeated: &BTreeSet
             parameter["schema"] = json!({ "type": "string" });
         }
     }
+
     if let Some(body) = operation.pointer_mut("/requestBody/content/application~1octet-stream") {
         body["schema"] = json!({ "type": "string", "format": "binary" });
     }
     if is_tagged(path) {
         conditions(operation, method);
     }
+
     if method != "get" && !["/v1/tokens", "/v1/session", "/v1/batch"].contains(&path) {
         // Do not declare the header's format as UUID: generated clients would then take a UUID object, which
         // they cannot send as a header.
@@ -131,6 +139,7 @@ fn conditions(operation: &mut Value, method: &str) {
             "description": "What it is like now. Send it as If-Match with a change.",
         });
     }
+
     if ["patch", "delete"].contains(&method) {
         add_parameter(
             operation,
@@ -152,6 +161,7 @@ fn limits(schemas: &mut Value) {
             field["pattern"] = NAME_PATTERN.into();
             field["maxLength"] = NAME_BYTES_MAX.into();
         }
+
         if ["UserCreate", "PasswordSet"].contains(&name.as_str())
             && let Some(field) = fields.get_mut("password")
         {

@@ -50,10 +50,12 @@ impl<K: FromStr + Display + Ord + Clone, P: DeserializeOwned> Filter<K, P> {
             invalid.take("page_token", page_token(token).ok_or("is not a next_page_token of this list"))
         });
         let name = query.name.as_deref().and_then(|name| invalid.take("name", Name::new(name)));
+
         let phase = query.phase.as_ref().and_then(|phase| {
             let phase = serde_json::from_value(serde_json::Value::String(phase.clone()));
             invalid.take("phase", phase.map_err(|error| super::faults::in_plain_words(&error.to_string())))
         });
+
         let selector = query.label.as_deref().map(|text| invalid.take("label", text.parse()));
         let project = match (&query.project, by_project) {
             (Some(_), ByProject::No) => {
@@ -65,6 +67,7 @@ impl<K: FromStr + Display + Ord + Clone, P: DeserializeOwned> Filter<K, P> {
                 .map(|project| project.id),
             (None, _) => None,
         };
+
         invalid.finish()?;
         let selector = selector.flatten().unwrap_or_default();
         let search = query.search.as_deref().map(|text| text.trim().to_ascii_lowercase());
@@ -106,8 +109,10 @@ impl<K: FromStr + Display + Ord + Clone, P: DeserializeOwned> Filter<K, P> {
         let Some(project) = self.project else {
             return self.page(map, keep, view);
         };
+
         let mut ids: Vec<K> = names_in(state, V::scope(project)).filter_map(V::id_of).collect();
         ids.sort_unstable();
+
         let after = |id: &K| self.after.as_ref().is_none_or(|after| id > after);
         let values = ids.iter().filter(|id| after(id)).filter_map(|id| Some((id, map.get(id)?)));
         self.cut(values.filter(|(_, value)| keep(value)), view)
@@ -128,6 +133,7 @@ impl<K: FromStr + Display + Ord + Clone, P: DeserializeOwned> Filter<K, P> {
             items.extend(view(value));
             last = Some(id);
         }
+
         let more = last.filter(|_| kept.peek().is_some());
         List { items, next_page_token: more.map(|id| BASE64URL_NOPAD.encode(id.to_string().as_bytes())) }
     }
@@ -146,6 +152,7 @@ impl<K: FromStr + Display + Ord + Clone, P: DeserializeOwned> Filter<K, P> {
             items.push(view(value));
             last = Some(id);
         }
+
         let more = last.filter(|_| kept.next().is_some());
         List { items, next_page_token: more.map(|id| BASE64URL_NOPAD.encode(id.to_string().as_bytes())) }
     }

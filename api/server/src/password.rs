@@ -164,6 +164,7 @@ mod tests {
         };
         let (first, second) = (flood(1), flood(2));
         assert_eq!([first.len(), second.len(), flood(3).len()], [128, 128, 0]);
+
         drop(first);
         assert_eq!(flood(3).len(), 128);
     }

@@ -49,6 +49,7 @@ impl Call {
                 let project = asked.and_then(Asked::project).or(project);
                 let wanted = used.saturating_add(*more);
                 let trashed_mib = project.map_or(0, |project| trashed_files_mib(state, project));
+
                 let project = project.and_then(|project| project_name(state, project));
                 let command = quota_command(project.as_deref().unwrap_or("PROJECT"), *resource, wanted);
                 let is_trash_at_fault = trashed_mib >= wanted.saturating_sub(*limit).max(1);
@@ -146,6 +147,7 @@ impl Call {
             !self.allowed(Action::ResourceRead, Scope::City)
                 && !named.any(|resource| self.sees(Subject::Resource(resource.key())))
         };
+
         match rejection {
             Rejection::InUse { subject, by } if is_shared(subject) => {
                 let (user, rest) = by.split_at(by.find(',').unwrap_or(by.len()));
@@ -180,26 +182,31 @@ impl Call {
                 .next()
                 .filter(|(resource, _)| hidden.is_empty() && self.sees(Subject::Resource(resource.key())));
             let Some((Resource { name, .. }, volume)) = volume else { return problem };
+
             if volume.is_encrypted {
                 return problem.remedy(format!(
                     "The volume still reads from it. To copy its data into the volume: scpctl volume encrypt {name}"
                 ));
             }
+
             return problem.remedy(format!(
                 "The volume was created from it or reverted to it, and still reads from it. To free the image, stop the \
                  volume's VM, then: scpctl image create {name}-base --from-volume {name} && scpctl volume revert {name} {name}-base --purge"
             ));
         }
+
         if let Some(vm) = seen.iter().find(|vm| vm.spec.base_image() != Some(image)) {
             let name = &vm.spec.name;
             let reason = format!("it is in the CD drive of {name}");
             return problem.reason(reason).remedy(format!("Eject it first: scpctl vm eject {name}"));
         }
+
         let mut names: Vec<String> = seen.iter().take(NAMED_MAX).map(|vm| vm.spec.name.to_string()).collect();
         let more = seen.len() + hidden.len() - names.len();
         if more > 0 {
             names.push(format!("{more} more"));
         }
+
         let reason = format!("VMs created from it: {}", names.join(", "));
         problem.reason(reason).remedy(format!(
             "Keep it, or delete those VMs with their boot disks: scpctl vm delete {}",
@@ -232,6 +239,7 @@ fn volume_in_use(state: &State, key: ResourceKey, rejection: Rejection) -> Probl
         let remedy = Some(format!("Stop it first: {stop}"));
         return Problem { detail, remedy, ..problem };
     }
+
     if let Some((export, _)) = state.export_of(key.id) {
         return problem
             .remedy(format!("Log the initiator out, then: scpctl iscsi-export delete {}", export.name));
@@ -239,6 +247,7 @@ fn volume_in_use(state: &State, key: ResourceKey, rejection: Rejection) -> Probl
     if state.is_share_in_use(key.id) {
         return share_in_use(state, key, problem);
     }
+
     let remedy = || {
         let volume = state.spec_of::<Volume>(key.id)?;
         let name = state.name_of(subject)?;
@@ -264,6 +273,7 @@ fn share_in_use(state: &State, key: ResourceKey, problem: Problem) -> Problem {
             .collect();
         problem.detail.ends_with(&format!("by app {}", user.name)).then(|| commands.join("; "))
     };
+
     let remedy =
         state.users_of(key).find_map(unmount).map(|commands| format!("Unmount it first: {commands}"));
     let detail = problem.detail.replacen("volume", "share", 1);

@@ -105,6 +105,7 @@ impl Call {
         if self.allowed(action, Scope::City) {
             return self.state.tenancy.projects.keys().copied().collect();
         }
+
         match &self.identity {
             super::Identity::Local(_) => Vec::new(),
             super::Identity::Visitor(visitor) => {
@@ -134,6 +135,7 @@ impl Call {
         if let Some(project) = by_id.filter(visible) {
             return Ok(project);
         }
+
         let found: Vec<&Project> = match text.split_once('/') {
             Some((department, name)) => {
                 let department = self.state.find_department(department);
@@ -145,6 +147,7 @@ impl Call {
             }
             None => self.projects_named(text),
         };
+
         match found[..] {
             [] => Err(Problem::not_found("project", text)),
             [project] => Ok(project),
@@ -171,6 +174,7 @@ impl Call {
         if let Some(text) = text {
             return self.find_project(text);
         }
+
         match self.projects(action)[..] {
             [only] => self
                 .state
@@ -194,6 +198,7 @@ impl Call {
                     || object.shared_with().into_iter().any(sees))
                 && within.is_none_or(|project| object.project() == project)
         };
+
         let by_id = T::Id::from_str(text).ok().and_then(|id| T::get(&self.state, &id));
         if let Some(found) = by_id.filter(|object| visible(object)) {
             return Ok(found);
@@ -201,16 +206,19 @@ impl Call {
         let Ok(name) = Name::new(text) else {
             return Err(Problem::not_found(T::KIND, text));
         };
+
         let projects = within.map_or_else(|| self.projects(see), |project| vec![project]);
         let named = projects.iter().filter_map(|project| {
             let subject = self.state.derived.names.get(&(T::scope(*project), name.clone()))?;
             T::get(&self.state, &T::id_of(*subject)?)
         });
+
         let mut found: Vec<&T> = named.filter(|object| visible(object)).collect();
         if found.is_empty() {
             found = T::public(&self.state, &name);
             found.retain(|object| visible(object));
         }
+
         match found[..] {
             [] => Err(Problem::not_found(T::KIND, text)),
             [found] => Ok(found),

@@ -99,6 +99,7 @@ impl Permit {
         if !self.accesses.lock().unwrap_or_else(PoisonError::into_inner).is_empty() {
             self.confirm(age_ms).await?;
         }
+
         let identity = match (expiry, self.proof.token()) {
             (Expiry::Ignored, Some(token)) => {
                 self.server.shared.logouts.check(token)?;
@@ -106,10 +107,12 @@ impl Permit {
             }
             (Expiry::Ends, _) | (_, None) => identify(&self.proof, &state, &self.server, Check::Again)?,
         };
+
         let now = self.server.shared.cluster.now().max(state.time);
         for (actor, access) in self.accesses.lock().unwrap_or_else(PoisonError::into_inner).iter() {
             state.approvals_of(*actor, access, now).map_err(|need| Rejection::ApprovalNeeded { need })?;
         }
+
         let used = self.used.lock().unwrap_or_else(PoisonError::into_inner);
         used.iter()
             .try_for_each(|(action, scope)| authorize(&identity, *action, *scope))

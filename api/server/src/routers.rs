@@ -87,6 +87,7 @@ fn assemble(server: Server, console: Option<Bundle>) -> Router {
     let (router, mut document) = V1.clone();
     let (of_many, document_of_many) = routes::of_many().split_for_parts();
     document.merge(document_of_many);
+
     let document: Arc<str> = openapi::finish(document).into();
     let console = console.filter(|_| door == Door::Network).map(assets::routes);
     let router = router
@@ -108,6 +109,7 @@ fn assemble(server: Server, console: Option<Bundle>) -> Router {
         })
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .with_state(server.clone());
+
     let of_many = of_many
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .with_state(routes::Many { server: server.clone(), routes: router.clone() });

@@ -130,11 +130,13 @@ pub(crate) fn check_origin(parts: &Parts) -> Result<(), Problem> {
         let origin = origin.to_str().ok().and_then(|text| text.strip_prefix("https://"));
         origin.zip(authority(parts)).is_some_and(|(origin, own)| origin.eq_ignore_ascii_case(own))
     };
+
     // Browsers send no `Origin` with a GET of the same origin, but always with a WebSocket's handshake.
     let has_own_origin = match parts.headers.get(header::ORIGIN) {
         Some(origin) => is_own(origin),
         None => !parts.headers.contains_key(header::UPGRADE),
     };
+
     let site = parts.headers.get("sec-fetch-site");
     match has_own_origin && site.is_none_or(|site| site == "same-origin" || site == "none") {
         true => Ok(()),
@@ -145,11 +147,13 @@ pub(crate) fn check_origin(parts: &Parts) -> Result<(), Problem> {
 /// The credential in a request's cookie, if the request may use it.
 pub fn credential(parts: &Parts, cookie: &str) -> Result<Credential, Problem> {
     check_origin(parts)?;
+
     // Compare digests, so that the comparison's timing reveals nothing.
     let is_right = |sent: &HeaderValue| Sha256::digest(sent) == Sha256::digest(csrf_token(cookie));
     if !parts.method.is_safe() && !parts.headers.get(v1::CSRF_TOKEN).is_some_and(is_right) {
         return Err(cross_origin("the request lacks the session's X-CSRF-Token"));
     }
+
     let unmasked = toggle_mask(&parts.headers, cookie, MASKED, '.');
     Ok(Credential::Access(token::parse(unmasked.as_deref().unwrap_or(cookie), Purpose::Session)?))
 }
@@ -189,8 +193,10 @@ pub async fn log_out(server: &Server, actor: Actor, end: EndSession) -> Result<O
         }
         pending.insert(end.session);
     }
+
     let (report, first_attempt) = tokio::sync::oneshot::channel();
     let server = server.clone();
+
     // Use a separate task, so that closing the browser does not cancel the logout.
     tokio::spawn(async move {
         let request = RequestId(Uuid::now_v7());
@@ -199,9 +205,11 @@ pub async fn log_out(server: &Server, actor: Actor, end: EndSession) -> Result<O
             let _ = report.send(None);
             return;
         };
+
         if let Err(error) = store(&server, actor, end.clone()).await {
             reason = format!("{reason}; a restart of this node would undo the logout: {error}");
         }
+
         let _ = report.send(Some(reason));
         retry(server, request, actor, end).await;
     });
@@ -235,6 +243,7 @@ async fn store(server: &Server, actor: Actor, end: EndSession) -> io::Result<()>
     let Some((dir, path)) = server.shared.options.logouts_dir.clone().zip(logout_file(server, &end)) else {
         return Ok(());
     };
+
     spawn_blocking(move || {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
         let mut file = tempfile::NamedTempFile::new_in(&dir)?;
@@ -255,6 +264,7 @@ async fn retry(server: Server, request: RequestId, actor: Actor, end: EndSession
             break;
         }
     }
+
     server.shared.logouts.pending().remove(&end.session);
     if let Some(path) = logout_file(&server, &end) {
         // Ignore a failure: a leftover file only repeats the logout after the next restart.
@@ -271,6 +281,7 @@ async fn commit(server: &Server, request: RequestId, actor: Actor, end: &EndSess
         cluster.propose(proposal).await?;
         cluster.read(Consistency::Linearizable).await
     };
+
     match timeout(COMMIT_WITHIN, applied).await {
         Ok(applied) => applied.map(drop).map_err(|error| error.to_string()),
         Err(_) => Err("the city did not answer in time".into()),

@@ -45,6 +45,7 @@ impl SignatureCache {
         if self.generations().contains(&hash) {
             return true;
         }
+
         let right = verify();
         if right {
             self.generations().insert(hash);
@@ -62,6 +63,7 @@ impl Generations {
         if self.young.contains(hash) {
             return true;
         }
+
         let known = self.old.remove(hash);
         if known {
             self.insert(*hash);
@@ -109,6 +111,7 @@ mod tests {
         }
         assert!(is_known(&proven, 0));
         assert!(!is_known(&proven, 1));
+
         let generations = proven.generations();
         assert!(generations.young.len() + generations.old.len() <= 2 * GENERATION_MAX);
     }

@@ -107,6 +107,7 @@ impl Slot {
             }
             false
         });
+
         if is_admitted {
             self.amount += amount;
         }

@@ -91,6 +91,7 @@ impl Staging {
             let broken = |error| Problem::new(Code::BadContent, format!("the upload is incomplete: {error}"));
             file.write_all(&bytes.map_err(broken)?).await.map_err(|error| unwritten(&error))?;
         }
+
         file.flush().await.map_err(|error| unwritten(&error))?;
         file.sync_data().await.map_err(|error| unwritten(&error))?;
         Ok((file.into_std().await, room))
@@ -115,6 +116,7 @@ impl Staging {
         let _place = timeout(WAIT_MAX, self.readers.take(project.into())).await.map_err(|_| busy())?;
         let usual = Limits::default().bytes;
         let bytes_max = usual.min(self.spare_bytes(project).await? / COPIES);
+
         let own =
             |file: Option<&File>| file.map(File::try_clone).transpose().map_err(|error| unwritten(&error));
         let files = Files { input: own(input)?, output: own(output)? };

@@ -30,6 +30,7 @@ pub(crate) fn read(headers: &HeaderMap) -> Result<Option<u64>, Problem> {
     if text == "*" {
         return Ok(None);
     }
+
     let digits = text.strip_prefix('"').and_then(|text| text.strip_suffix('"'));
     let tag = digits.filter(|digits| digits.len() == 16).and_then(|text| u64::from_str_radix(text, 16).ok());
     match (tag, values.next()) {

@@ -117,6 +117,7 @@ impl Throttle {
         if failures.count > 0 && since < failures.wait(&self.backoff) {
             return Err(failures.wait(&self.backoff) - since);
         }
+
         if table.len() >= KEYS_MAX && !table.contains_key(&key) {
             table.retain(|_, failures| now - failures.last < self.forget);
             let oldest = table.iter().min_by_key(|(_, failures)| failures.last).map(|(key, _)| key.clone());
@@ -126,6 +127,7 @@ impl Throttle {
                 table.remove(&oldest);
             }
         }
+
         table.insert(key, Failures { count: failures.count + 1, last: now });
         Ok(())
     }
@@ -151,13 +153,16 @@ mod tests {
         for _ in 0..=FREE {
             assert_eq!(throttle.attempt("ana", HERE), Ok(()));
         }
+
         assert_eq!(throttle.attempt("ana", HERE), Err(Duration::from_secs(1)));
         assert_eq!(throttle.attempt("ana", NEXT_DOOR), Err(Duration::from_secs(1)), "the same network");
         assert_eq!(throttle.attempt("ana", ELSEWHERE), Ok(()), "a stranger locks nobody out");
         assert_eq!(throttle.attempt("rui", HERE), Ok(()));
+
         advance(Duration::from_secs(1)).await;
         assert_eq!(throttle.attempt("ana", HERE), Ok(()));
         assert_eq!(throttle.attempt("ana", HERE), Err(Duration::from_secs(2)));
+
         advance(Duration::from_secs(2)).await;
         throttle.succeeded("ana", HERE);
         assert_eq!(throttle.attempt("ana", HERE), Ok(()));
@@ -171,8 +176,10 @@ mod tests {
             let _ = throttle.attempt("ana", HERE);
             advance(WAIT_MAX).await;
         }
+
         let _ = throttle.attempt("ana", HERE);
         assert_eq!(throttle.attempt("ana", HERE), Err(WAIT_MAX));
+
         advance(FORGET).await;
         assert_eq!(throttle.attempt("ana", HERE), Ok(()));
         assert_eq!(throttle.attempt("ana", HERE), Ok(()));

@@ -250,6 +250,7 @@ pub(crate) fn parse(text: &str, purpose: Purpose) -> Result<Unverified, TokenErr
     if text.len() != TOKEN_CHARACTERS {
         return Err(TokenError::Malformed);
     }
+
     let (payload, signature) = text.split_once('.').ok_or(TokenError::Malformed)?;
     let payload = decode(payload).ok_or(TokenError::Malformed)?;
     let signature = decode(signature).ok_or(TokenError::Malformed)?;
@@ -297,6 +298,7 @@ impl Unverified {
         if !right {
             return Err(TokenError::Signature);
         }
+
         self.check(state, now)
     }
 
@@ -311,14 +313,17 @@ impl Unverified {
         if !state.nodes.contains_key(&signer) {
             return Err(TokenError::SignerUnknown);
         }
+
         let longest = now.plus_ms(TOKEN_LIFETIME_S_MAX * 1000 + CLOCK_SKEW_MS);
         if now >= expires_at || expires_at > longest {
             return Err(TokenError::Expired);
         }
+
         let user = state.tenancy.users.get(&user).filter(|user| user.enabled).ok_or(TokenError::User)?;
         if issued_at > now.max(state.time).plus_ms(CLOCK_SKEW_MS) {
             return Err(TokenError::Future);
         }
+
         // A token issued in the same millisecond as the revocation is revoked too.
         if issued_at <= user.tokens_valid_from {
             return Err(TokenError::Revoked);
@@ -329,6 +334,7 @@ impl Unverified {
         if user.ended_sessions.contains_key(&SessionId(id)) {
             return Err(TokenError::LoggedOut);
         }
+
         Ok(user)
     }
 }

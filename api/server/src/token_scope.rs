@@ -51,6 +51,7 @@ impl Scoped {
             TokenScope::Domain => (2, Uuid::nil()),
             TokenScope::System => (3, Uuid::nil()),
         };
+
         let mut bytes = [0; SCOPED_BYTES];
         // The top bit of the second byte says whether an API token is present. An id of all zeros cannot mean
         // "none", because it is a valid id.
@@ -70,6 +71,7 @@ impl Scoped {
             3 => TokenScope::System,
             _ => return None,
         };
+
         let api_token = (bytes[1] & 0x80 != 0).then(|| ApiTokenId(uuid(18)));
         Some(Self { methods: bytes[0], scope, api_token }).filter(|scoped| scoped.to_bytes() == bytes)
     }
@@ -94,6 +96,7 @@ impl Scoped {
             Some(token) => Ok(WithToken { id, limits: token.limits }),
             None => Err(TokenError::ApiUnknown),
         });
+
         let token = token.transpose()?;
         let (mut city_roles, mut grants) = Default::default();
         let has_role = match self.scope {
@@ -113,6 +116,7 @@ impl Scoped {
                 !user.city_roles.is_empty() && !token.is_some_and(|token| token.is_for_projects())
             }
         };
+
         has_role
             .then_some(Identity::User { id: user.id, city_roles, grants, token })
             .ok_or(TokenError::NoRole)

@@ -136,6 +136,7 @@ impl Codes {
             )
             .remedy("Log in with the current code, or with a recovery code: scpctl login --code CODE"));
         };
+
         // Include the password hash in the throttle's key, so that a new password lifts a delay caused by
         // somebody who knew the old one.
         let key = Sha256::new().chain_update(user.id.0).chain_update(&user.password_hash).finalize();
@@ -146,19 +147,23 @@ impl Codes {
             delay_ms => Err(Duration::from_millis(delay_ms)),
         };
         allowed.map_err(|wait| too_many("wrong codes for this user", wait))?;
+
         let mut used = UsedCode::Recovery(recovery_hash(code));
         if !user.second_factor.accepts(used) {
             used = self.new_step(cluster, user, secret, code)?;
         }
+
         let standing = match state.level >= Level::FOURTH {
             true => record(cluster, UseSecondFactor { user: user.id, code: used }, address).await?,
             false => Standing::Recorded,
         };
+
         if used == UsedCode::Wrong {
             let reset = reset_hint(user);
             return Err(Problem::new(Code::TotpRefused, "the code is wrong or has expired")
                 .remedy(format!("Check the authenticator's clock. If it is lost, {reset}")));
         }
+
         self.throttle.succeeded(&key, anywhere);
         Ok(standing)
     }
@@ -176,9 +181,11 @@ impl Codes {
             Problem::new(Code::TotpRefused, format!("the code cannot be checked: {error}"))
                 .remedy(format!("Try another server; or {reset}"))
         })?;
+
         let Some(step) = step_of(&TotpSecret(secret), code, cluster.now()) else {
             return Ok(UsedCode::Wrong);
         };
+
         let mut used = self.used.lock().unwrap_or_else(PoisonError::into_inner);
         // Forget old codes. `step` is at most one ahead of the current step, so everything that is dropped
         // has expired.
@@ -192,6 +199,7 @@ async fn record(cluster: &dyn Cluster, used: UseSecondFactor, address: IpAddr) -
     let request = RequestId(Uuid::new_v4());
     let actor = Actor::User(used.user, Some(address.to_canonical()));
     let proposal = Proposal { request, actor, time: cluster.now(), command: Command::UseSecondFactor(used) };
+
     // If there is no Raft leader, use a short timeout: the login has already spent time waiting for a leader,
     // and a client of release 0.3 gives up after ten seconds.
     let within =
@@ -215,6 +223,7 @@ impl Call {
         if is_fresh || user.totp.is_none() || self.state.level < Level::FOURTH {
             return Ok(());
         }
+
         let what = format!("this needs a login with a code from the last {} minutes", FRESH_MS / 60_000);
         Err(Problem::new(Code::FreshLoginRequired, what).remedy("Log in again, and repeat it: scpctl login"))
     }

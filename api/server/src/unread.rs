@@ -74,6 +74,7 @@ impl HttpBody for Lent {
             self.body = None;
             return Poll::Ready(Some(Err(reset.into())));
         }
+
         Poll::Ready(frame.map(|frame| frame.map_err(BoxError::from)))
     }
 

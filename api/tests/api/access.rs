@@ -12,10 +12,12 @@ async fn a_password_gives_a_token_and_the_token_says_who_one_is() {
     let city = FakeCity::new().await;
     let token = city.login("member", PASSWORD).await.ok();
     assert_eq!(token["token"].as_str().expect("text").len(), scp_server::TOKEN_CHARACTERS);
+
     let me = city.get("member", "/v1/whoami").await.ok();
     assert_eq!(me["name"], "member");
     assert_eq!(me["grants"][0]["role"], "member");
     assert_eq!(me["expires_at"], token["expires_at"]);
+
     let root = city.ask(Method::GET, "/v1/whoami").local().send().await.ok();
     assert_eq!((&root["user"], &root["city_roles"][0]), (&json!(null), &json!("admin")));
 }
@@ -37,8 +39,10 @@ async fn guessing_is_slowed_down_and_says_how_long() {
     for _ in 0..6 {
         city.login("member", "wrong horse").await.problem("login_failed");
     }
+
     let slowed = city.login("member", PASSWORD).await;
     assert_eq!(slowed.status, StatusCode::TOO_MANY_REQUESTS);
+
     slowed.problem("too_many_logins");
     tokio::time::advance(std::time::Duration::from_secs(1)).await;
     city.login("member", PASSWORD).await.ok();
@@ -50,10 +54,12 @@ async fn without_a_token_there_is_nothing_and_the_answer_says_how_to_get_one() {
     let none = city.ask(Method::GET, "/v1/vms").send().await;
     assert_eq!(none.headers["www-authenticate"], "Bearer");
     assert!(none.problem("unauthenticated")["remedy"].as_str().expect("a remedy").contains("login"));
+
     for value in ["Basic YTpi", "Bearer", ""] {
         let reply = city.ask(Method::GET, "/v1/vms").header("authorization", value).send().await;
         reply.problem("unauthenticated");
     }
+
     let twice = city.by("member", Method::GET, "/v1/vms").header("authorization", "Bearer x");
     twice.send().await.problem("unauthenticated");
 }
@@ -63,8 +69,10 @@ async fn without_a_token_there_is_nothing_and_the_answer_says_how_to_get_one() {
 async fn a_token_altered_by_a_bit_is_refused() {
     let city = FakeCity::new().await;
     let token = city.token("admin").to_owned();
+
     // Use the valid token first: its cached signature must not validate an altered one.
     city.get("admin", "/v1/whoami").await.ok();
+
     for at in 0..token.len() {
         for bit in 0..7 {
             let mut bytes = token.clone().into_bytes();
@@ -77,8 +85,10 @@ async fn a_token_altered_by_a_bit_is_refused() {
             assert_eq!(reply.status, StatusCode::UNAUTHORIZED, "byte {at} bit {bit}: {altered}");
         }
     }
+
     let cut = city.ask(Method::GET, "/v1/whoami").header("authorization", &format!("Bearer {}", &token[1..]));
     cut.send().await.problem("token_refused");
+
     let padded = city.ask(Method::GET, "/v1/whoami").header("authorization", &format!("Bearer {token}="));
     padded.send().await.problem("token_refused");
     city.get("admin", "/v1/whoami").await.ok();
@@ -115,6 +125,7 @@ async fn a_revocation_ends_tokens_whatever_the_clock_of_their_node_said() {
     let city = FakeCity::new().await;
     // The signing node's clock is an hour ahead; the revoking node's clock is correct.
     city.cluster.advance_ms(3_600_000);
+
     let token = city.login("member", PASSWORD).await.ok();
     city.cluster.now.fetch_sub(3_600_000, std::sync::atomic::Ordering::Relaxed);
     city.cluster.advance_ms(1);
@@ -123,9 +134,11 @@ async fn a_revocation_ends_tokens_whatever_the_clock_of_their_node_said() {
         .send()
         .await
         .ok();
+
     let value = format!("Bearer {}", token["token"].as_str().expect("a token"));
     let reply = city.ask(Method::GET, "/v1/whoami").header("authorization", &value).send().await;
     assert!(reply.problem("token_refused")["detail"].as_str().expect("text").contains("revoked"));
+
     city.cluster.advance_ms(1);
     city.login("member", PASSWORD).await.ok();
 }
@@ -138,6 +151,7 @@ async fn disabling_deleting_and_a_new_password_end_tokens_at_once() {
     city.login("reader", PASSWORD).await.problem("login_failed");
     city.delete("admin", "/v1/users/stranger").await.ok();
     city.get("stranger", "/v1/whoami").await.problem("token_refused");
+
     let body = json!({ "password": "a wholly new sentence", "current_password": PASSWORD });
     city.put("member", "/v1/users/member/password", body).await.ok();
     city.get("member", "/v1/whoami").await.problem("token_refused");
@@ -153,6 +167,7 @@ async fn ones_own_password_needs_the_current_one() {
         city.put("member", "/v1/users/member/password", new.clone()).await.invalid(),
         ["current_password"]
     );
+
     let wrong = json!({ "password": "a wholly new sentence", "current_password": "guessed" });
     // The token is valid, so the error must not be 401, which would make clients log in again.
     city.put("member", "/v1/users/member/password", wrong).await.problem("forbidden");
@@ -160,6 +175,7 @@ async fn ones_own_password_needs_the_current_one() {
         city.put("admin", "/v1/users/member/password", json!({ "password": "short" })).await.invalid(),
         ["password"]
     );
+
     city.put("admin", "/v1/users/member/password", new).await.ok();
 }
 

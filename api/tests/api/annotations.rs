@@ -49,6 +49,7 @@ async fn annotations_stay_in_the_trash_and_go_with_the_purge() {
     city.delete("member", "/v1/volumes/data").await.ok();
     city.post("member", "/v1/trash/data/restore", json!({})).await.ok();
     assert_eq!(city.get("member", "/v1/volumes/data").await.ok()["annotations"]["description"], "minutes");
+
     city.delete("member", "/v1/volumes/data").await.ok();
     city.delete("member", "/v1/trash/data").await.ok();
     assert!(city.cluster.snapshot().tenancy.annotations.is_empty());
@@ -60,11 +61,13 @@ async fn a_rename_through_v1_replaces_the_display_name_for_good() {
     let id = city.vm("web").await;
     let (os, target) = (city.openstack("member").await, format!("/compute/v2.1/servers/{id}"));
     os.put(&target, json!({ "server": { "name": "Web server #1" } })).await.expect(200);
+
     let vm = city.get("member", &format!("/v1/vms/{id}")).await.ok();
     assert_eq!(
         (&vm["name"], &vm["annotations"]["display_name"]),
         (&json!("web-server-1"), &json!("Web server #1"))
     );
+
     for name in ["shop", "web-server-1"] {
         patch(&city, &format!("/v1/vms/{id}"), json!({ "name": name })).await.ok();
         assert_eq!(os.get(&target).await.expect(200)["server"]["name"], name);

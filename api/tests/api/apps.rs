@@ -46,6 +46,7 @@ pub fn report(city: &FakeCity, report: Report) {
 pub fn go_live(city: &FakeCity) {
     let runtimes = [(Runtime::Static, "1".into())].into();
     report(city, Report::AppSupport(AppSupport { runtimes, ..AppSupport::default() }));
+
     let status = || city.cluster.snapshot().apps.statuses.get_min().cloned().expect("an application");
     let ((app, before), node) = (status(), city.cluster.node);
     let take = |step| {
@@ -53,6 +54,7 @@ pub fn go_live(city: &FakeCity) {
         city.cluster.apply_as(Actor::Leader(node), command).result.expect("the step is due");
     };
     take(AppStep::Place { release: before.next.expect("a rollout"), job: Job::Web(0), node });
+
     let key = InstanceKey { app, epoch: *status().1.instances.keys().last().expect("it was placed") };
     report(city, Report::Instance(InstanceFact { key, run: InstanceRun::Healthy(Load::Low) }));
     take(AppStep::Promote);
@@ -63,8 +65,10 @@ async fn a_server_that_is_down_causes_no_build_of_a_runtime() {
     let city = FakeCity::risen().await;
     let runtimes = [(Runtime::Oci, "1".into()), (Runtime::Php, "8.2.7".into())].into();
     report(&city, Report::AppSupport(AppSupport { runtimes, ..AppSupport::default() }));
+
     let settings = json!({ "package": package(&city, "member").await, "program": { "runtime": "php" } });
     city.post("member", "/v1/apps", json!({ "name": "shop", "settings": settings })).await.ok();
+
     let (node, mut state) = (city.cluster.node, city.cluster.snapshot());
     let builds = |state: &scp_state::State| {
         (state.apps().filter_map(|app| state.awaited_root(app)).count(), state.roots_due(state.time).len())
@@ -72,6 +76,7 @@ async fn a_server_that_is_down_causes_no_build_of_a_runtime() {
     let evidence = Evidence { leader_silence_ms: 2500, observers: Vec::new() };
     state.nodes[&node].liveness = Liveness::Down { since: state.time, evidence };
     assert_eq!(builds(&state), (0, 0));
+
     state.nodes[&node].app_support.runtimes.remove(&Runtime::Php);
     assert_eq!(builds(&state), (1, 1));
 }
@@ -80,6 +85,7 @@ async fn a_server_that_is_down_causes_no_build_of_a_runtime() {
 async fn city_with_secrets() -> FakeCity {
     let city = FakeCity::risen().await;
     report(&city, Report::Engines([(Engine::Mysql, "10".into())].into()));
+
     let database = json!({ "name": "ledger", "engine": "mysql", "members": 1, "password": "a long s3cret of the database" });
     let database = city.post("member", "/v1/databases", database).await.ok();
     let bind = json!({ "database": "ledger", "user": database["users"][0], "schema": "ledger", "password": "s3cret-binding" });
@@ -88,13 +94,16 @@ async fn city_with_secrets() -> FakeCity {
         .ok();
     go_live(&city);
     patch(&city, "member", "/v1/apps/shop", json!({ "env": { "TOKEN": "s3cret-second" } })).await.ok();
+
     // Also send a secret in a request that is refused, because refusals are audited too.
     patch(&city, "member", "/v1/apps/shop", json!({ "env": { "1": "s3cret-refused" } }))
         .await
         .problem("invalid");
+
     let files = |host: &str| json!({ "chain": host, "key": "s3cret-key" });
     let certificate = json!({ "name": "shop.example.org", "files": files("shop.example.org") });
     city.post("member", "/v1/certificates", certificate).await.ok();
+
     let settings = json!({
         "wildcard": files("*.apps.internal"),
         "mail_relay": "smtps://town:s3cret-relay@mail.example.org",
@@ -103,6 +112,7 @@ async fn city_with_secrets() -> FakeCity {
     });
     let answer = patch(&city, "admin", "/v1/app-settings", settings).await.ok().to_string();
     assert!(!answer.contains("s3cret"), "{answer}");
+
     city
 }
 
@@ -147,8 +157,10 @@ async fn a_package_is_neither_an_image_nor_another_projects() {
     let city = FakeCity::risen().await;
     let id = package(&city, "member").await;
     city.get("reader", &format!("/v1/images/{id}")).await.problem("not_found");
+
     let digest = city.cluster.snapshot().compute.images.values().next().expect("the package").content.digest;
     city.get("reader", &format!("/v1/images/{id}/pieces/{digest}")).await.problem("not_found");
+
     let settings = json!({ "package": id, "program": { "runtime": "static" } });
     let theirs = city.post("stranger", "/v1/apps", json!({ "name": "copy", "settings": settings })).await;
     assert_eq!(theirs.invalid(), ["package"]);
@@ -158,9 +170,11 @@ async fn a_package_is_neither_an_image_nor_another_projects() {
 async fn a_restricted_host_name_needs_an_administrator_once() {
     let city = FakeCity::risen().await;
     patch(&city, "admin", "/v1/settings", json!({ "restricts_hosts": true })).await.ok();
+
     let claim = json!({ "add_routes": ["shop.example.org"] });
     push(&city, "member", "shop", claim.clone()).await.problem("forbidden");
     city.get("member", "/v1/app-capacity?host=shop.example.org").await.problem("forbidden");
+
     let certificate =
         json!({ "name": "shop.example.org", "files": { "chain": "shop.example.org", "key": "key" } });
     city.post("member", "/v1/certificates", certificate.clone()).await.problem("forbidden");
@@ -188,6 +202,7 @@ async fn a_project_cannot_take_the_host_name_of_another() {
             ["host"],
             "{route}"
         );
+
         let balancer = json!({ "name": "front", "protocol": "http", "settings": settings });
         assert_eq!(
             city.post("stranger", "/v1/load-balancers", balancer).await.invalid(),
@@ -208,14 +223,18 @@ async fn a_rollback_returns_to_the_package_and_the_variables_that_were_live() {
     let city = FakeCity::risen().await;
     let first = push(&city, "member", "shop", json!({ "env": { "A": "1" } })).await.ok();
     go_live(&city);
+
     let rollback = || patch(&city, "member", "/v1/apps/shop", json!({ "rollback": 0 }));
     assert_eq!(rollback().await.invalid(), ["rollback"]);
+
     let change = json!({ "package": package(&city, "member").await, "env": { "A": "2" } });
     patch(&city, "member", "/v1/apps/shop", change).await.ok();
     go_live(&city);
+
     let app = rollback().await.ok();
     assert_eq!((&app["package"], &app["next_release"]), (&first["package"], &json!(3)));
     assert_eq!(city.get("member", "/v1/apps/shop/env").await.ok()["env"], json!({ "A": "1" }));
+
     let task = city.post("member", "/v1/apps/shop/tasks", json!({ "command": "true" })).await.ok();
     assert_eq!((&task["number"], &task["phase"]), (&json!(1), &json!("pending")));
 }
@@ -258,10 +277,12 @@ async fn a_database_is_not_deleted_while_the_live_release_uses_it() {
 async fn a_rollback_undoes_an_unbind_and_never_skips_to_older_code() {
     let city = city_with_secrets().await;
     go_live(&city);
+
     let change = async |body: Value| patch(&city, "member", "/v1/apps/shop", body).await;
     change(json!({ "unbind": ["ledger"] })).await.ok();
     go_live(&city);
     assert_eq!(change(json!({ "rollback": 0 })).await.ok()["databases"][0]["database"]["name"], "ledger");
+
     go_live(&city);
     change(json!({ "memory_mib": 256 })).await.ok();
     go_live(&city);
@@ -274,8 +295,10 @@ async fn the_refusal_to_delete_a_mounted_share_has_the_command_that_unmounts_it(
     let city = FakeCity::risen().await;
     report(&city, Report::AppSupport(AppSupport { serves_shares: true, ..AppSupport::default() }));
     city.post("member", "/v1/volumes", json!({ "name": "files", "size_mib": 64, "share": true })).await.ok();
+
     let mounts = json!([{ "path": "old scans", "share": "files", "directory": "" }]);
     push(&city, "member", "shop", json!({ "mounts": mounts })).await.ok();
+
     let problem = city.by("member", Method::DELETE, "/v1/volumes/files").send().await.problem("in_use");
     assert_eq!(problem["detail"], "share files is in use by app shop");
     assert_eq!(problem["remedy"], "Unmount it first: scpctl app unmount shop 'old scans' --wait");
@@ -287,11 +310,13 @@ async fn services_are_validated_and_keep_their_limits_but_not_removed_variables(
     report(&city, Report::AppSupport(AppSupport { serves_shares: true, ..AppSupport::default() }));
     city.post("member", "/v1/volumes", json!({ "name": "files", "size_mib": 64, "share": true })).await.ok();
     push(&city, "member", "shop", json!({ "persistent_share": "files" })).await.ok();
+
     let change = async |body: Value| patch(&city, "member", "/v1/apps/shop", body).await;
     let with = |name: &str, service: Value| {
         let services = json!({ "web": { "image": "a.example/web:1", "http_port": 80 }, name: service });
         json!({ "program": { "runtime": "oci", "needs_build": true, "services": services } })
     };
+
     let refused = [
         json!({ "image": "--option" }),
         json!({ "image": "a", "http_port": 81 }),
@@ -299,6 +324,7 @@ async fn services_are_validated_and_keep_their_limits_but_not_removed_variables(
         json!({ "image": "a", "command": ["SCP_ARGUMENT_0"] }),
         json!({ "image": "a", "mounts": { "/x": { "kind": "package", "source": "../x" } } }),
     ];
+
     for service in refused {
         change(with("php", service)).await.problem("invalid");
     }
@@ -306,8 +332,10 @@ async fn services_are_validated_and_keep_their_limits_but_not_removed_variables(
     change(json!({ "max_instances": 2 })).await.problem("invalid");
     change(json!({ "env": { "other/A": "1" } })).await.problem("invalid");
     change(json!({ "env": { "php/A": "1", "web/A": "2" }, "service_memory_mib": { "web": 64 } })).await.ok();
+
     let app = change(with("cache", json!({ "image": "a" }))).await.ok();
     assert_eq!((&app["env"], &app["services"][1]["memory_mib"]), (&json!(["web/A"]), &json!(64)));
+
     let state = city.cluster.snapshot();
     assert_eq!(state.apps().next().expect("the shop").spec.template.total_memory_mib(), 512 + 64);
 }

@@ -36,11 +36,13 @@ impl Reply {
     pub fn problem(self, code: &str) -> Value {
         let media = self.headers.get("content-type").and_then(|value| value.to_str().ok());
         assert_eq!(media, Some("application/problem+json"), "{}: {:?}", self.status, self.bytes);
+
         let problem = self.json();
         assert_eq!(problem["code"], code, "{problem}");
         assert_eq!(problem["type"], format!("/errors/{code}"));
         assert_eq!(problem["status"], self.status.as_u16());
         assert_eq!(problem["request_id"], self.headers["x-request-id"].to_str().expect("it is text"));
+
         problem
     }
 
@@ -131,14 +133,17 @@ impl Frames {
                     let line = frame.lines().find_map(|line| line.strip_prefix(&format!("{name}: ")));
                     line.unwrap_or_default().to_owned()
                 };
+
                 let found = (field("event"), field("id"), field("data"));
                 self.text = rest.to_owned();
                 if !found.2.is_empty() {
                     let data = serde_json::from_str(&found.2).expect("data is JSON");
                     return Some((found.0, found.1, data));
                 }
+
                 continue;
             }
+
             let bytes = self.body.next().await?.expect("the stream does not break");
             self.text.push_str(std::str::from_utf8(&bytes).expect("a stream is text"));
         }

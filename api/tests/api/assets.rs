@@ -55,6 +55,7 @@ async fn files_are_immutable_and_compressed_for_clients_that_accept_it() {
         assert!(header(&file, "cache-control").ends_with("immutable"));
         assert!(header(&file, "content-type").starts_with("text/javascript"));
     }
+
     city.ask(Method::GET, "/assets/console-0.js").send().await.problem("not_found");
     assert_eq!(city.ask(Method::GET, "/assets/licenses.txt").send().await.bytes, "notices");
 }

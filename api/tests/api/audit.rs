@@ -24,6 +24,7 @@ async fn furnished() -> FakeCity {
     let city = FakeCity::new().await;
     let key = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl";
     city.post("member", "/v1/keypairs", json!({ "name": "ana", "public_key": key })).await.ok();
+
     let vm = city.vm("web").await;
     city.place(&vm);
     city.get("manager", "/v1/vms/web/console-log").await;
@@ -46,12 +47,15 @@ async fn entries_are_read_by_those_whom_they_concern_and_by_nobody_else() {
             assert_eq!(sees, may.contains(&user), "{what:?} by {user}: {:#?}", list.items);
         }
     }
+
     let of_object = read(&city, "member", "&object=web").await.items;
     assert!(!of_object.is_empty() && of_object.iter().all(|it| it.what.contains("web")), "{of_object:#?}");
     assert!(read(&city, "stranger", "&object=web").await.items.is_empty());
+
     let of_project = read(&city, "member", "&project=default").await;
     assert!(of_project.items.iter().all(|it| it.project.as_ref().is_some_and(|it| it.name == "default")));
     city.get("stranger", "/v1/audit?project=default").await.problem("not_found");
+
     for user in ALL {
         let may = ["admin", "auditor"].contains(&user);
         let status = city.get(user, "/v1/audit/check").await.status;
@@ -64,13 +68,16 @@ async fn a_list_says_who_asked_for_what_and_how_it_ended() {
     let city = furnished().await;
     let taken = json!({ "name": "ana", "public_key": "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJm" });
     city.post("manager", "/v1/keypairs", taken).await;
+
     let by_manager = read(&city, "admin", "&user=manager").await;
     assert!(!by_manager.items.is_empty());
     assert!(by_manager.items.iter().all(|entry| entry.who == "manager"), "{by_manager:#?}");
+
     let newest = city.get("admin", "/v1/audit?limit=2").await.ok();
     let newest: AuditList = serde_json::from_value(newest).expect("a list of entries");
     assert_eq!(newest.items.len(), 2);
     assert!(newest.items[0].index < newest.items[1].index);
+
     let older = read(&city, "admin", &format!("&before={}", newest.before.expect("there are more"))).await;
     assert!(older.items.iter().all(|entry| entry.index < newest.items[0].index));
     assert_eq!(older.items.len() + 2, read(&city, "admin", "").await.items.len());
@@ -91,11 +98,13 @@ async fn a_snapshot_is_a_look_into_its_volume() {
 async fn following_a_log_is_recorded_once_for_each_user_in_ten_minutes() {
     let city = FakeCity::risen().await;
     crate::apps::push(&city, "member", "shop", json!({})).await.ok();
+
     let log = format!("/v1/apps/shop/log?since_us={}", (crate::cluster::BEGINNING + 600_000) * 1000);
     for (user, pause_ms) in [("member", 1000), ("member", 0), ("manager", 600_000), ("member", 0)] {
         city.get(user, &log).await.ok();
         city.cluster.advance_ms(pause_ms);
     }
+
     let entries = read(&city, "reader", "").await.items;
     let reads = entries.iter().filter(|it| it.what == "read log of app shop");
     assert_eq!(reads.map(|it| it.who.as_str()).collect::<Vec<_>>(), ["member", "manager", "member"]);

@@ -38,6 +38,7 @@ async fn login_from(city: &FakeCity, address: &str, user: &str, password: &str) 
 async fn an_entry_says_what_changed() {
     let city = FakeCity::risen().await;
     crate::apps::push(&city, "member", "shop", json!({ "env": { "A": "one", "B": "two" } })).await.ok();
+
     let (user, quota) = ("/v1/users/ghost", "/v1/projects/default/quota");
     for (method, target, body, what) in [
         (Method::PATCH, user, json!({ "city_roles": ["admin"] }), "user ghost: grant city role admin"),
@@ -127,22 +128,26 @@ async fn a_flood_of_failed_logins_is_bounded_counted_and_hides_no_login() {
     for _ in 0..30 {
         login_from(&city, "192.0.2.7", "member", "guess").await;
     }
+
     for host in 0..150 {
         login_from(&city, &format!("198.51.100.{host}"), "member", "guess").await;
     }
     login_from(&city, "192.0.2.8", "admin", PASSWORD).await;
+
     let logins = async || {
         let all = entries(&city, "limit=1000").await;
         all.into_iter().filter(|it| it.what.starts_with("log in")).collect::<Vec<_>>()
     };
     let written = logins().await;
     assert_eq!((written.len(), &*written[100].who), (101, "admin"));
+
     tokio::time::sleep(Duration::from_secs(601)).await;
     let summaries: Vec<_> =
         logins().await[101..].iter().map(|it| format!("{} {}", it.who, it.what)).collect();
     let summary =
         |who, count| format!("{who} log in (the last of {count} more that have no entry of their own)");
     assert_eq!(summaries, [summary("(various)", 60), summary("member", 20)]);
+
     login_from(&city, "192.0.2.9", "reader", "guess").await;
     assert_eq!(last(&city).await.who, "reader", "the next window has a new budget");
 }
@@ -154,9 +159,11 @@ async fn a_deleted_project_is_found_by_its_name_also_when_the_name_is_used_again
     create().await.ok();
     city.put("admin", "/v1/users/member/grants/health", json!({ "role": "reader" })).await.ok();
     city.delete("admin", "/v1/projects/health").await.ok();
+
     let found = entries(&city, "project=health").await;
     assert_eq!(found.len(), 3, "{found:#?}");
     assert!(found.iter().all(|it| it.project.as_ref().is_some_and(|it| it.name == "health")), "{found:#?}");
+
     city.get("member", "/v1/audit?project=health").await.problem("not_found");
     city.get("auditor", "/v1/audit?project=never").await.problem("not_found");
     create().await.ok();
@@ -173,8 +180,10 @@ async fn verifying_all_nodes_names_the_entries_that_none_of_them_has() {
         *city.cluster.audit_gaps.lock().expect("no panic") = gaps.into();
         city.get("auditor", "/v1/audit/check?all_nodes=true").await.ok()["lost"].clone()
     };
+
     assert_eq!(lost((start, start + 9), (start + 20, start + 30)).await, json!(null));
     assert_eq!(lost((0, 3), (0, 3)).await, json!(null), "they precede format level 3");
+
     let both = format!("entries after {start} and before {}", start + 9);
     assert_eq!(lost((0, start + 9), (start, start + 30)).await, json!([both]));
 }

@@ -60,6 +60,7 @@ async fn a_target_is_tested_before_it_is_stored_and_a_real_mount_wins() {
 async fn each_failed_backup_has_a_warning_of_its_own() {
     let city = city().await;
     city.put("admin", NAS, at("/mnt/usb")).await.ok();
+
     for (project, item) in [(Some(DEFAULT), Subject::Project(DEFAULT)), (None, Subject::City)] {
         let failed = RepositoryReport::Failed { ticket: None, item, why: "unreadable".into() };
         let (node, report) = (city.cluster.node, TargetReport::Repository(project, failed));
@@ -68,6 +69,7 @@ async fn each_failed_backup_has_a_warning_of_its_own() {
             .apply_as(Actor::Node(node), Command::ReportTarget(Box::new(report)))
             .result
             .expect("a report");
+
         let message =
             warning(&city, &format!("backup_failed:nas:{}", item.id())).await["message"].to_string();
         assert!(message.contains("unreadable"), "{message}");
@@ -78,10 +80,12 @@ async fn each_failed_backup_has_a_warning_of_its_own() {
 async fn namesakes_are_listed_apart_and_neither_is_chosen_silently() {
     let (city, mut ids) = (city().await, Vec::new());
     city.put("admin", NAS, at("/mnt/usb")).await.ok();
+
     for number in 0..2 {
         let made = city.post("manager", "/v1/volumes", json!({ "name": "files", "size_mib": 10 })).await.ok();
         let id = made["id"].as_str().expect("an id").to_owned();
         let item = Subject::Resource(ResourceKey { kind: Kind::Volume, id: id.parse().expect("an id") });
+
         let (state, node) = (city.cluster.snapshot(), city.cluster.node);
         let backup = state.describe_backup(item, state.time).expect("the volume exists");
         let entry = CatalogEntry { snapshot: Digest([number; 32]), backup, added_bytes: 0, directory: None };
@@ -94,13 +98,16 @@ async fn namesakes_are_listed_apart_and_neither_is_chosen_silently() {
         city.delete("manager", "/v1/volumes/files").await.ok();
         ids.push(id);
     }
+
     assert!(city.get("admin", "/v1/where").await.ok().to_string().contains("backed up in the target nas"));
     assert_eq!(city.get("stranger", "/v1/backups?name=files").await.ok()["items"], json!([]));
+
     let forget =
         |name: &str| city.post("admin", "/v1/backups/forget", json!({ "kind": "volume", "name": name }));
     let problem = forget("files").await.problem("ambiguous").to_string();
     assert!(ids.iter().all(|id| problem.contains(id.as_str())), "{problem}");
     assert_eq!(forget(&ids[1]).await.ok()["snapshots"], 1);
+
     let left = city.get("reader", "/v1/backups?name=files").await.ok();
     assert_eq!((&left["items"][0]["id"], &left["items"][1]), (&json!(ids[0]), &Value::Null));
 }

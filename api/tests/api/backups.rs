@@ -49,6 +49,7 @@ async fn administrators_name_folders_and_members_use_the_backups() {
 async fn members_may_extend_a_schedule_but_not_shorten_or_delete_it() {
     let city = city().await;
     city.post("admin", SCHEDULES, order("/mnt/backup")).await.ok();
+
     let change = async |user, body| city.by(user, Method::PATCH, NIGHTLY).json(body).send().await;
     for user in ["member", "manager"] {
         for less in [json!({ "keep": 6 }), json!({ "every": "week" }), json!({ "every": "hour" })] {
@@ -56,6 +57,7 @@ async fn members_may_extend_a_schedule_but_not_shorten_or_delete_it() {
         }
         city.delete(user, NIGHTLY).await.problem("forbidden");
     }
+
     change("member", json!({ "every": "hour", "keep": 168 })).await.ok();
     assert_eq!(change("admin", json!({ "keep": 1 })).await.ok()["keep"], 1);
 }
@@ -107,13 +109,16 @@ async fn backups_of_other_projects_in_the_same_folder_are_not_shown_and_not_give
 async fn a_volume_is_not_reverted_to_an_image_whose_servers_are_down() {
     let city = city().await;
     city.image("monday").await;
+
     let revert = async || {
         let change = city.by("manager", Method::PATCH, "/v1/volumes/archive");
         change.json(json!({ "image": "monday", "revert": true })).send().await
     };
     revert().await.ok();
+
     let (node, evidence) = (city.cluster.node, Evidence { leader_silence_ms: 2500, observers: Vec::new() });
     city.cluster.must(Command::MarkNodeDown(MarkNodeDown { node, evidence }));
+
     let problem = revert().await.problem("invalid");
     assert!(problem.to_string().contains("no server that is up has image monday"), "{problem}");
 }

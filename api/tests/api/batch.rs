@@ -32,6 +32,7 @@ async fn answers(city: &FakeCity, user: &str, changes: Value) -> Vec<Value> {
     let reply = city.post(user, "/v1/batch", json!({ "changes": changes })).await;
     assert!(reply.status.is_success(), "{:?}", reply.bytes);
     assert_eq!(reply.headers["content-type"], "application/x-ndjson");
+
     let lines = reply.bytes.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
     let mut answers: Vec<Value> =
         lines.map(|line| serde_json::from_slice(line).expect("a line is JSON")).collect();
@@ -44,8 +45,10 @@ async fn each_change_is_answered_as_if_it_had_come_alone() {
     let city = FakeCity::new().await;
     let mut repeated = create("twice");
     repeated["idempotency_key"] = json!(KEY);
+
     let alone = city.by("member", Method::POST, "/v1/keypairs").header("idempotency-key", KEY);
     let made = alone.json(repeated["body"].clone()).send().await.ok();
+
     let changes = json!([
         create("one"),
         create("-"),
@@ -54,9 +57,11 @@ async fn each_change_is_answered_as_if_it_had_come_alone() {
         { "method": "POST", "path": "/v1/batch", "body": { "changes": [create("nested")] } },
         { "method": "DELETE", "path": "/v1/flavors/small" },
     ]);
+
     let answers = answers(&city, "member", changes).await;
     let told: Vec<_> =
         answers.iter().map(|answer| (answer["status"].as_u64(), &answer["body"]["code"])).collect();
+
     let codes = [
         json!(null),
         json!("invalid"),
@@ -65,6 +70,7 @@ async fn each_change_is_answered_as_if_it_had_come_alone() {
         json!("route_unknown"),
         json!("forbidden"),
     ];
+
     let statuses = [201, 422, 404, 201, 404, 403];
     let expected: Vec<_> = statuses.into_iter().map(Some).zip(&codes).collect();
     assert_eq!(told, expected);
@@ -81,8 +87,10 @@ async fn what_makes_no_batch_changes_nothing() {
     };
     assert_eq!(invalid(json!([])).await, ["changes"]);
     assert_eq!(invalid(vec![create("many"); 513].into()).await, ["changes"]);
+
     let read = json!({ "method": "GET", "path": "/v1/keypairs" });
     assert_eq!(invalid(json!([create("one"), read])).await, ["changes[1].method"]);
+
     let nowhere = json!({ "method": "POST", "path": "no path" });
     assert_eq!(invalid(json!([create("one"), nowhere])).await, ["changes[1].path"]);
     assert!(city.cluster.snapshot().tenancy.keypairs.is_empty());
@@ -95,6 +103,7 @@ async fn cut(cut_at: usize, batches: Arc<AtomicUsize>, request: Request, next: N
     if !first {
         return response;
     }
+
     let mut left = cut_at;
     response.map(|body| {
         Body::from_stream(body.into_data_stream().map(move |bytes| {
@@ -121,8 +130,10 @@ fn serve(city: &FakeCity, batches: &Arc<AtomicUsize>, cut_at: usize) -> (tempfil
 #[tokio::test]
 async fn many_callers_share_requests_and_each_is_served_once_though_an_answer_is_cut() {
     const CALLERS: usize = 300;
+
     let city = FakeCity::new().await;
     city.put("admin", "/v1/projects/default/quota", json!({ "keypairs": CALLERS })).await.ok();
+
     let batches = Arc::new(AtomicUsize::new(0));
     let (_dir, client) = serve(&city, &batches, 1000);
     let made = join_all((0..CALLERS).map(|number| {
@@ -133,6 +144,7 @@ async fn many_callers_share_requests_and_each_is_served_once_though_an_answer_is
             client.create_keypair(&order).await
         }
     }));
+
     for (number, made) in made.await.into_iter().enumerate() {
         assert_eq!(made.expect("it is made").name, format!("key-{number}"));
     }

@@ -45,9 +45,11 @@ pub async fn partners() -> (FakeCity, FakeCity) {
             document: "signed".into(),
             has_new_authority: false,
         });
+
         let create = CreateResource { id: TREATY, name: name(OTHER_CITY), project: None, spec };
         city.cluster.must(Command::CreateResource(Box::new(create)));
     }
+
     asking.cluster.partner.set(asked.api.router_for_cities()).expect("it has none yet");
     let atlas = format!("/v1/images/{}?name=atlas&project=default&visibility=public", Uuid::new_v4());
     let upload = asked.by("admin", Method::PUT, &atlas).header("content-length", "9");
@@ -95,6 +97,7 @@ async fn questions_and_copies_are_in_the_audit_logs_of_both_cities() {
             "member: ask braga /v1/images/atlas"
         ]
     );
+
     assert_eq!(
         last_entries(&asked, 3).await,
         [
@@ -161,6 +164,7 @@ async fn an_image_with_more_pieces_than_questions_a_minute_is_copied() {
 async fn a_copy_that_is_under_way_ends_when_its_own_city_suspends_the_treaty() {
     let (asking, asked) = partners().await;
     change_treaty(&asked, |treaty| treaty.questions_a_minute = 1);
+
     let suspend = async {
         tokio::time::sleep(Duration::from_secs(1)).await;
         change_treaty(&asking, |treaty| treaty.is_suspended = true);

@@ -76,6 +76,7 @@ impl FakeCity {
     pub async fn with(options: Options) -> Self {
         let cluster = Arc::new(TestCluster::new(1));
         found(&cluster);
+
         let api = Api::new(cluster.clone(), options);
         let router = api.router();
         let mut city = Self { cluster, api, router, tokens: BTreeMap::new() };
@@ -83,6 +84,7 @@ impl FakeCity {
             let token = city.login(user, PASSWORD).await.ok()["token"].as_str().expect("a token").to_owned();
             city.tokens.insert(user, token);
         }
+
         city
     }
 
@@ -159,6 +161,7 @@ impl FakeCity {
         let (token, secret_digest) = (JoinTokenId(Uuid::new_v4()), Digest([text.len() as u8; 32]));
         let expires_at = self.cluster.now().plus_ms(1000);
         self.cluster.must(Command::CreateJoinToken(CreateJoinToken { id: token, secret_digest, expires_at }));
+
         let node = node_id_of(&key);
         let admit = AdmitNode { token, secret_digest, node, public_key: key, profile: profile(text) };
         self.cluster.must(Command::AdmitNode(Box::new(admit)));
@@ -176,6 +179,7 @@ fn found(cluster: &TestCluster) {
         city_roles: city.iter().copied().collect(),
         grants: grants.iter().copied().collect(),
     };
+
     let node = AdmitNode {
         token: JoinTokenId::default(),
         secret_digest: Digest::default(),
@@ -183,6 +187,7 @@ fn found(cluster: &TestCluster) {
         public_key: PublicKey(cluster.key.verifying_key().to_bytes()),
         profile: profile("n1"),
     };
+
     let small = Resources { vcpus: 1, memory_mib: 512, disk_mib: 1024 };
     cluster.must(Command::InitCity(Box::new(InitCity {
         city: CityId::from_u128(1),
@@ -201,9 +206,11 @@ fn found(cluster: &TestCluster) {
             nesting: false,
         }],
     })));
+
     let other =
         CreateProject { id: OTHER, department: DEPARTMENT, name: name("other"), quota: Quota::default() };
     cluster.must(Command::CreateProject(other));
+
     for user in [
         user(2, "operator", &[CityRole::Operator], &[]),
         user(3, "auditor", &[CityRole::Auditor], &[]),
@@ -216,5 +223,6 @@ fn found(cluster: &TestCluster) {
     ] {
         cluster.must(Command::CreateUser(user));
     }
+
     cluster.advance_ms(1000);
 }

@@ -203,6 +203,7 @@ impl TestCluster {
                 hash: audited.head,
             });
         }
+
         self.applied.send_replace(index);
         answer
     }
@@ -242,11 +243,13 @@ impl Consensus for TestCluster {
             interceptor.send((proposal, reply)).await.map_err(|_| ClusterError::Overloaded)?;
             return answer.await.unwrap_or(Err(ClusterError::Overloaded));
         }
+
         let meeting = self.meeting.lock().expect("no panic").clone();
         if let Some(meeting) = meeting {
             meeting.wait().await;
             *self.meeting.lock().expect("no panic") = None;
         }
+
         let fault = self.fault.lock().expect("no panic").take();
         let why = || "the test wants it".to_owned();
         match fault {
@@ -277,10 +280,12 @@ impl Consensus for TestCluster {
             (Consistency::Stale, true) => 7,
             (Consistency::Stale, false) => self.outage_ms.load(Ordering::Relaxed),
         };
+
         let mut state = self.snapshot();
         if let Some(change) = self.seen_as.get() {
             change(&mut state, self.node);
         }
+
         Ok(Snapshot { state: Arc::new(state), age_ms })
     }
 
@@ -420,6 +425,7 @@ impl Placement for TestCluster {
             let view = scp_scheduler::VoterView { now: self.now(), me: self.node, voters, caught_up };
             voters = scp_scheduler::choose_voters(state, &view).unwrap_or(view.voters);
         }
+
         scp_scheduler::impact(state, &voters, node, departure, self.now())
     }
 

@@ -62,6 +62,7 @@ pub fn findings(
         "/mnt/nas" if node == cluster.node => TargetProtection::OwnDisk { device: "/dev/sda1".into() },
         _ => TargetProtection::Deletable,
     };
+
     let is_known = cluster.snapshot().backups.targets.values().any(|it| it.access.identity == url);
     let identity = (is_known || test.step == TargetTestStep::Prepare).then_some(url);
     Some(Ok(TargetFindings { location: test.location.clone(), identity, protection, rotation: 0 }))

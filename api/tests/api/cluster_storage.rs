@@ -59,6 +59,7 @@ impl Storage for TestCluster {
             else {
                 return Ok(None);
             };
+
             self.report_snapshot(volume, id, SnapshotReport::Begin(owner));
             self.report_snapshot(
                 volume,
@@ -66,6 +67,7 @@ impl Storage for TestCluster {
                 SnapshotReport::Taken { head: status.epoch, holders: [self.node].into() },
             );
         }
+
         Ok(Some(TakenSnapshot { id, at: self.now(), consistency: SnapshotConsistency::Crash }))
     }
 
@@ -78,6 +80,7 @@ impl Storage for TestCluster {
             };
             bytes.extend_from_slice(&chunk.map_err(broken)?);
         }
+
         if *self.is_disk_full.lock().expect("no panic") {
             return Err(ClusterError::DiskFull { why: "the disk is full".into() });
         }
@@ -85,9 +88,11 @@ impl Storage for TestCluster {
             let why = "has a backing file, which could be any file of the server".to_owned();
             return Err(ClusterError::BadContent { code: "backing_file", why });
         }
+
         let digest = Digest(sha2::Sha256::digest(&bytes).into());
         let size_bytes = bytes.len() as u64;
         self.images.lock().expect("no panic").insert(image, bytes.into());
+
         let format = ImageFormat::Raw;
         let manifest = Digest(sha2::Sha256::digest(digest.0).into());
         Ok(ImageContent { format, size_bytes, virtual_size_bytes: size_bytes, digest, manifest })
@@ -106,6 +111,7 @@ impl Storage for TestCluster {
             let manifest = || chunks().flat_map(sha2::Sha256::digest).collect();
             return Ok(found.map_or_else(manifest, Bytes::copy_from_slice));
         }
+
         Ok(match piece == image.content.manifest {
             true => Bytes::copy_from_slice(&image.content.digest.0),
             false => self.images.lock().expect("no panic")[&image.id].clone(),
@@ -126,6 +132,7 @@ impl Storage for TestCluster {
             };
             return Ok((1 << 40, Box::pin(futures::stream::unfold((), chunk))));
         }
+
         Ok((4, Box::pin(futures::stream::iter([Ok(Bytes::from_static(b"disk"))]))))
     }
 

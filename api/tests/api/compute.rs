@@ -14,11 +14,14 @@ async fn a_node_with_the_only_copy_of_an_image_is_not_to_be_drained() {
     let city = FakeCity::new().await;
     city.image("debian").await;
     city.add_node("second");
+
     let problem = city.delete("operator", "/v1/nodes/n1").await.problem("in_use");
     let remedy = problem["remedy"].as_str().expect("a remedy");
     assert!(remedy.contains("scpctl image delete ") && !remedy.contains("drain"), "{problem}");
+
     let vm = city.vm("web").await;
     city.place(&vm);
+
     let problem = city.delete("operator", "/v1/nodes/n1").await.problem("in_use");
     assert!(
         problem["remedy"].as_str().expect("a remedy").contains("scpctl node drain n1 --wait"),
@@ -32,6 +35,7 @@ async fn a_drained_node_is_not_empty_while_a_guest_shuts_down() {
     let vm = city.vm("web").await;
     city.place(&vm);
     city.by("operator", Method::POST, "/v1/nodes/n1/drain").send().await.ok();
+
     let vm = vm.parse().expect("an id");
     let epoch = city.cluster.snapshot().compute.vms[&vm].placement.expect("it was placed").epoch;
     let evacuate = Command::EvacuateVm(EvacuateVm { vm, epoch });
@@ -46,14 +50,17 @@ async fn nodes_are_cordoned_drained_and_uncordoned() {
     assert_eq!((&list["items"][0]["name"], &list["items"][0]["phase"]), (&json!("n1"), &json!("up")));
     assert_eq!(list["items"][0]["role"], "leader");
     assert_eq!(list["items"][0]["offered"]["vcpus"], 28, "overcommitted fourfold, less the reserve");
+
     let act = async |what: &str| {
         let reply = city.by("operator", Method::POST, &format!("/v1/nodes/n1/{what}")).send().await;
         reply.ok()["phase"].clone()
     };
+
     assert_eq!(act("cordon").await, "cordoned");
     assert_eq!(act("drain").await, "draining");
     assert_eq!(act("uncordon").await, "up");
     assert_eq!(city.get("auditor", "/v1/nodes?phase=down").await.ok()["items"], json!([]));
+
     let id = list["items"][0]["id"].as_str().expect("an id");
     assert_eq!(city.get("auditor", &format!("/v1/nodes/{id}")).await.ok()["name"], "n1");
 }
@@ -76,9 +83,11 @@ async fn a_join_token_tells_its_secret_once() {
     let text = made["token"].as_str().expect("a token");
     assert!(text.starts_with("SCP-"));
     assert_eq!(made["join_address"], "10.0.0.1:7100");
+
     let list = city.get("admin", "/v1/join-tokens").await.ok();
     assert_eq!(list["items"][0]["id"], made["id"]);
     assert!(!list.to_string().contains(text), "it is not told again");
+
     let id = made["id"].as_str().expect("an id");
     city.delete("operator", &format!("/v1/join-tokens/{id}")).await.ok();
     assert_eq!(city.get("admin", "/v1/join-tokens").await.ok()["items"], json!([]));
@@ -92,6 +101,7 @@ async fn keypairs_come_and_go() {
     assert_eq!(made["project"]["name"], "default", "the member's only project");
     assert_eq!(city.get("reader", "/v1/keypairs/ana").await.ok(), made);
     assert_eq!(city.get("reader", "/v1/keypairs?project=default").await.ok()["items"], json!([made]));
+
     city.delete("member", "/v1/keypairs/ana").await.ok();
     city.get("member", "/v1/keypairs/ana").await.problem("not_found");
 }
@@ -104,6 +114,7 @@ async fn flavors_come_and_go() {
         city.post("operator", "/v1/flavors", json!({ "name": "medium", "resources": size })).await.ok();
     assert_eq!(made["resources"], size);
     assert_eq!(city.get("nobody", "/v1/flavors/medium").await.ok(), made);
+
     city.delete("operator", "/v1/flavors/medium").await.ok();
     assert_eq!(city.get("nobody", "/v1/flavors").await.ok()["items"].as_array().expect("a list").len(), 1);
 }
@@ -131,6 +142,7 @@ async fn an_image_is_uploaded_shown_and_deleted() {
     assert_eq!(image["replicas"][0]["node"]["name"], "n1");
     assert_eq!(image["replicas"][0]["state"], "held");
     assert_eq!(city.get("reader", "/v1/images?phase=replicating").await.ok()["items"], json!([]));
+
     city.delete("member", "/v1/images/debian").await.ok();
     city.get("reader", "/v1/images/debian").await.problem("not_found");
 }
@@ -146,10 +158,12 @@ async fn an_image_that_lies_breaks_off_or_has_no_length_is_refused() {
         }
         ask.send()
     };
+
     let problem = upload(Some("4"), "lies").await.problem("bad_content");
     assert_eq!(problem["reason"], "backing_file");
     let problem = upload(Some("9"), "short").await.problem("bad_content");
     assert!(problem["detail"].as_str().expect("text").contains("4 bytes are missing"));
+
     upload(Some("2"), "longer").await.problem("bad_content");
     upload(None, "some disk").await.problem("length_required");
     upload(Some("-1"), "some disk").await.problem("length_required");
@@ -162,11 +176,13 @@ async fn an_image_that_lies_breaks_off_or_has_no_length_is_refused() {
 async fn an_upload_that_cannot_succeed_takes_no_bytes() {
     let city = FakeCity::new().await;
     city.image("debian").await;
+
     let target = format!("/v1/images/{}?name=debian", Uuid::new_v4());
     let again =
         city.by("member", Method::PUT, &target).header("content-length", "9").body("a/b", "some disk");
     again.send().await.problem("name_taken");
     city.put("admin", "/v1/projects/default/quota", json!({ "images": 1 })).await.ok();
+
     let target = format!("/v1/images/{}?name=second", Uuid::new_v4());
     let second =
         city.by("member", Method::PUT, &target).header("content-length", "9").body("a/b", "some disk");
@@ -179,10 +195,12 @@ async fn a_vm_is_created_stopped_started_rebooted_and_deleted() {
     let city = FakeCity::new().await;
     city.image("debian").await;
     city.post("member", "/v1/keypairs", json!({ "name": "ana", "public_key": KEY })).await.ok();
+
     let body = json!({
         "name": "web", "flavor": "small", "image": "debian", "keypairs": ["ana", "ana"],
         "user_data_base64": "I2Nsb3VkLWNvbmZpZw==", "zone": "z1", "anti_affinity": "web", "restart": "always",
     });
+
     let made = city.post("member", "/v1/vms", body).await.ok();
     assert_eq!(
         (&made["phase"], &made["power"], &made["node"]),
@@ -190,20 +208,25 @@ async fn a_vm_is_created_stopped_started_rebooted_and_deleted() {
     );
     assert_eq!((&made["image"]["name"], &made["ssh_keys"]), (&json!("debian"), &json!([KEY])));
     assert_eq!(made["user_data_bytes"], 13);
+
     let first = made["mac"].as_str().and_then(|mac| u8::from_str_radix(&mac[..2], 16).ok()).expect("a MAC");
     assert_eq!(first & 3, 2, "locally administered, unicast");
+
     let act =
         async |what: &str| city.by("member", Method::POST, &format!("/v1/vms/web/{what}")).send().await.ok();
     assert_eq!(act("stop").await["power"], "stopped");
     assert_eq!(act("start").await["power"], "running");
+
     city.place(made["id"].as_str().expect("an id"));
     assert_eq!(act("reboot").await["reboots"], 1);
+
     let shown = city.get("reader", "/v1/vms/web?project=default").await.ok();
     assert_eq!((&shown["node"]["name"], &shown["phase"]), (&json!("n1"), &json!("bound")));
     assert_eq!(
         city.get("reader", "/v1/vms?phase=bound&project=default%2Fdefault").await.ok()["items"],
         json!([shown])
     );
+
     city.delete("member", "/v1/vms/web").await.ok();
     assert_eq!(city.get("reader", "/v1/vms/web").await.ok()["phase"], "deleting");
 }
@@ -258,9 +281,11 @@ async fn what_a_vm_does_can_be_asked() {
         (&explained["nodes"][0]["feasible"], &explained["remedy"]),
         (&json!(false), &json!("add a node"))
     );
+
     city.get("reader", "/v1/vms/web/stats").await.problem("not_found");
     city.place(&vm);
     assert_eq!(city.get("reader", "/v1/vms/web/stats").await.ok()["cpu_time_ms"], 12);
+
     let log = city.get("member", "/v1/vms/web/console-log?bytes=99").await;
     assert_eq!(
         (&log.bytes[..], &log.headers["content-type"]),
@@ -268,6 +293,7 @@ async fn what_a_vm_does_can_be_asked() {
     );
     assert_eq!(log.headers["x-content-type-options"], "nosniff");
     assert_eq!(city.get("member", "/v1/vms/web/console-log?bytes=0").await.invalid(), ["bytes"]);
+
     // The console route refuses a request that is not a WebSocket upgrade.
     city.get("member", "/v1/vms/web/console").await.problem("malformed_request");
 }

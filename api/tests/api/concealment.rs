@@ -43,6 +43,7 @@ async fn what_uses_a_shared_resource_is_named_only_to_those_who_may_see_it() {
             assert!(problem.contains(&format!("a {kind} of another project")), "{problem}");
             assert!(!problem.contains("secret"), "{problem}");
         }
+
         let problem = city.delete("admin", target).await.problem("in_use").to_string();
         assert!(problem.contains(&format!("{kind} secret")), "{problem}");
     }

@@ -66,9 +66,11 @@ pub fn allow_exports(city: &FakeCity) {
         sealed: Wrapped::default(),
         former: BTreeMap::new(),
     };
+
     std::sync::Arc::make_mut(&mut city.cluster.state.lock().expect("no panic").keys)
         .dealing
         .get_or_insert(dealing);
+
     let (node, support) = (city.cluster.node(), AppSupport { serves_iscsi: true, ..AppSupport::default() });
     let reports = vec![Report::AppSupport(support)];
     city.cluster
@@ -94,6 +96,7 @@ async fn a_lun_is_on_a_san_and_its_password_is_in_no_response() {
         let problem = city.post("admin", DISKS, invalid).await.problem("invalid");
         assert!(!format!("{problem:?}").contains(password), "{problem:?}");
     }
+
     let disk = city.post("admin", DISKS, json!({ "device": lun, "chap": chap })).await.ok();
     assert_eq!(disk["san"], "default");
     assert!(!format!("{disk} {:?}", city.cluster.snapshot()).contains(password));

@@ -23,6 +23,7 @@ fn flip(city: &FakeCity, vm: &str, power: Power) {
 async fn events_are_listed_oldest_first_and_go_on_from_where_one_was() {
     let city = FakeCity::new().await;
     city.vm("web").await;
+
     let all = city.get("auditor", "/v1/events?limit=1000").await.ok();
     let sequences: Vec<u64> = all["items"]
         .as_array()
@@ -32,12 +33,15 @@ async fn events_are_listed_oldest_first_and_go_on_from_where_one_was() {
         .collect();
     assert!(sequences.is_sorted());
     assert_eq!(all["more"], false);
+
     let page = city.get("auditor", "/v1/events?limit=2").await.ok();
     assert_eq!((&page["more"], &page["items"]), (&json!(true), &json!([all["items"][0], all["items"][1]])));
     let next = city.get("auditor", &format!("/v1/events?limit=2&after={}", page["after"])).await.ok();
     assert_eq!(next["items"][0], all["items"][2]);
+
     let newest = city.get("auditor", "/v1/events?limit=1&newest=true").await.ok();
     assert_eq!(newest["items"][0], *all["items"].as_array().expect("a list").last().expect("some"));
+
     let vms = city.get("reader", "/v1/events?subject_kind=vm&project=default").await.ok();
     assert_eq!(vms["items"][0]["kind"], "vm_created");
     assert_eq!(vms["items"][0]["message"], "vm web was created");
@@ -53,6 +57,7 @@ async fn a_watch_tells_what_happens_after_it_began_to_those_who_may_see_it() {
     let mut stranger = watch(&city, "stranger", "", None).await;
     assert_eq!(member.next().await.expect("it begins").0, "ready");
     assert_eq!(stranger.next().await.expect("it begins").0, "ready");
+
     flip(&city, &vm, Power::Stopped);
     let (name, id, event) = member.next().await.expect("it happened");
     assert_eq!(
@@ -60,9 +65,11 @@ async fn a_watch_tells_what_happens_after_it_began_to_those_who_may_see_it() {
         ("event", &json!("vm_power_set"), &json!(vm))
     );
     assert_eq!(id, event["sequence"].to_string());
+
     let target = format!("/v1/images/{}?name=theirs", uuid::Uuid::new_v4());
     let upload = city.by("stranger", Method::PUT, &target).header("content-length", "9");
     upload.body("a/b", "some disk").send().await.ok();
+
     let (_, _, event) = stranger.next().await.expect("their own");
     assert_eq!(event["kind"], "image_created", "the stranger did not see the VM's");
 }
@@ -74,10 +81,12 @@ async fn a_watch_resumes_without_a_gap_and_without_a_repetition() {
     let mut first = watch(&city, "reader", "?subject_kind=vm", None).await;
     first.next().await.expect("ready");
     flip(&city, &vm, Power::Stopped);
+
     let (_, id, _) = first.next().await.expect("the first");
     drop(first);
     flip(&city, &vm, Power::Running);
     flip(&city, &vm, Power::Stopped);
+
     let last: u64 = id.parse().expect("a sequence number");
     let mut second = watch(&city, "reader", "?subject_kind=vm&after=0", Some(last)).await;
     let (name, _, ready) = second.next().await.expect("it begins");
@@ -86,6 +95,7 @@ async fn a_watch_resumes_without_a_gap_and_without_a_repetition() {
         ("ready", &json!(last)),
         "the header goes before the query"
     );
+
     for power in ["running", "stopped"] {
         assert_eq!(second.next().await.expect("missed ones").2["details"]["power"], power);
     }
@@ -95,6 +105,7 @@ async fn a_watch_resumes_without_a_gap_and_without_a_repetition() {
 async fn a_watch_that_comes_too_late_is_told_to_look_again_and_goes_on() {
     let city = FakeCity::new().await;
     let vm = city.vm("web").await;
+
     {
         // Drop the oldest events, as the ring buffer does when it is full.
         let mut state = city.cluster.state.lock().expect("no panic");
@@ -104,12 +115,15 @@ async fn a_watch_that_comes_too_late_is_told_to_look_again_and_goes_on() {
             event.sequence = 1000 + at as u64;
         }
     }
+
     let mut late = watch(&city, "reader", "", Some(5)).await;
     let (name, id, resync) = late.next().await.expect("it begins");
     assert_eq!((name.as_str(), &resync["asked"], &resync["oldest"]), ("resync", &json!(5), &json!(1000)));
     assert_eq!(id, resync["sequence"].to_string());
+
     flip(&city, &vm, Power::Stopped);
     assert_eq!(late.next().await.expect("it goes on").2["kind"], "vm_power_set");
+
     let mut other_city = watch(&city, "reader", "", Some(999_999)).await;
     assert_eq!(other_city.next().await.expect("it begins").0, "resync");
 }
@@ -124,6 +138,7 @@ async fn a_watch_ends_with_its_token_and_changes_with_its_roles() {
     flip(&city, &vm, Power::Stopped);
     // The user still sees events about their own account, but no longer those of the VM.
     assert_eq!(reader.next().await.expect("their own").2["kind"], "user_changed");
+
     city.by("admin", Method::PATCH, "/v1/users/reader").json(json!({ "enabled": false })).send().await.ok();
     assert_eq!(reader.next().await, None);
 }
@@ -136,8 +151,10 @@ async fn watches_have_a_bound() {
     let first = watch(&city, "reader", "", None).await;
     city.get("reader", "/v1/events/watch").await.problem("overloaded");
     drop(first);
+
     let mut again = watch(&city, "reader", "", None).await;
     assert_eq!(again.next().await.expect("it begins").0, "ready");
+
     let odd = city.by("reader", Method::GET, "/v1/events/watch").header("last-event-id", "x").send().await;
     assert_eq!(odd.invalid(), ["Last-Event-ID"]);
 }

@@ -23,6 +23,7 @@ async fn run(city: &FakeCity, block: &str) -> crate::ask::Reply {
         let (name, value) = line.split_once(": ").expect("a header");
         ask = ask.header(&name.to_lowercase(), &value.replace("TOKEN", city.token("member")));
     }
+
     ask.json_after(body).send().await
 }
 
@@ -30,15 +31,19 @@ async fn run(city: &FakeCity, block: &str) -> crate::ask::Reply {
 async fn the_requests_of_the_guide_do_what_it_says() {
     let city = FakeCity::new().await;
     city.image("debian").await;
+
     let requests = blocks("http");
     assert_eq!(requests.len(), 5);
     assert!(run(&city, requests[0]).await.ok()["token"].is_string());
+
     let made = run(&city, requests[1]).await;
     assert_eq!(made.status, 201);
     assert_eq!(run(&city, requests[1]).await.ok(), made.ok(), "repeated, and done once");
     assert_eq!(run(&city, requests[2]).await.ok()["labels"], serde_json::json!({ "team": "water" }));
+
     let city = city.rise();
     assert_eq!(run(&city, requests[3]).await.ok()["metadata"], serde_json::json!({ "owner": "ana" }));
+
     let told = run(&city, requests[4]).await;
     let lines = std::str::from_utf8(&told.bytes).expect("it is text").lines();
     let mut statuses: Vec<u64> = lines
@@ -46,6 +51,7 @@ async fn the_requests_of_the_guide_do_what_it_says() {
             serde_json::from_str::<Value>(line).expect("a line is JSON")["status"].as_u64().expect("a status")
         })
         .collect();
+
     statuses.sort_unstable();
     assert_eq!(statuses, [201, 204]);
 }
@@ -69,12 +75,15 @@ async fn the_frames_of_the_guide_are_those_of_a_watch() {
     let ready = watch.next().await.expect("it begins");
     assert!(frames.contains(&format!("event: {}", ready.0)) && ready.2["sequence"].is_u64());
     city.image("debian").await;
+
     let event = watch.next().await.expect("it happened");
     assert!(frames.contains(&format!("event: {}", event.0)) && event.2["kind"].is_string());
+
     let late =
         city.by("member", Method::GET, "/v1/events/watch").header("last-event-id", "999999").raw().await;
     let (name, _, resync) = Frames::new(late).next().await.expect("it begins");
     assert!(frames.contains(&format!("event: {name}")));
+
     for field in ["asked", "oldest", "sequence"] {
         assert!(resync[field].is_u64() && frames.contains(field));
     }

@@ -28,9 +28,11 @@ fn first<const N: usize>(history: &History, name: &str) -> [Option<f32>; N] {
 async fn requests_are_summed_over_the_routers_and_latency_is_weighted_by_them() {
     let city = FakeCity::risen().await;
     push(&city, "member", "shop", json!({})).await.ok();
+
     let row = |requests, errors, waited| vec![Some(requests), Some(errors), Some(waited)];
     record(&city, city.cluster.node, Some(vec![row(3.0, 1.0, 0.75), row(0.0, 0.0, 0.0), Vec::new()]));
     record(&city, city.add_node("second"), Some(vec![row(1.0, 0.0, 1.25)]));
+
     let shop = history(&city, "reader", "kind=app&id=shop").await;
     assert_eq!(first(&shop, "requests"), [Some(4.0), Some(0.0), None]);
     assert_eq!(first(&shop, "errors"), [Some(1.0), Some(0.0), None]);
@@ -41,9 +43,11 @@ async fn requests_are_summed_over_the_routers_and_latency_is_weighted_by_them() 
 async fn a_vm_that_moved_has_the_records_of_both_nodes_and_counts_once() {
     let city = FakeCity::new().await;
     city.vm("web").await;
+
     let row = |busy, memory| vec![Some(busy), Some(2.0), Some(memory)];
     record(&city, city.cluster.node, Some(vec![row(1.0, 100.0), row(1.0, 100.0)]));
     record(&city, city.add_node("second"), Some(vec![Vec::new(), row(2.0, 300.0), row(0.5, 300.0)]));
+
     let web = history(&city, "reader", "kind=vm&id=web&range=week").await;
     assert_eq!(first(&web, "cpu"), [Some(50.0), Some(75.0), Some(25.0)]);
     assert_eq!(first(&web, "memory_used"), [Some(100.0), Some(200.0), Some(300.0)]);
@@ -55,6 +59,7 @@ async fn without_a_quorum_and_with_a_hung_node_the_others_records_come_in_time()
     record(&city, city.cluster.node, Some(vec![vec![Some(2.0), Some(8.0)]]));
     record(&city, city.add_node("second"), None);
     city.cluster.set_quorum(false);
+
     let started = Instant::now();
     let all = history(&city, "operator", "kind=city").await;
     assert!(started.elapsed() < Duration::from_secs(3));
@@ -66,6 +71,7 @@ async fn without_a_quorum_and_with_a_hung_node_the_others_records_come_in_time()
 async fn each_range_ends_with_the_last_recorded_step_and_bad_queries_are_refused() {
     let city = FakeCity::new().await;
     city.cluster.advance_ms(60_000);
+
     let now_s = crate::cluster::BEGINNING / 1000 + 61;
     for (range, step_s, steps, end_s) in
         [("hour", 15, 240, now_s - 16), ("day", 300, 288, now_s + 239), ("week", 1800, 336, now_s + 1739)]
@@ -74,6 +80,7 @@ async fn each_range_ends_with_the_last_recorded_step_and_bad_queries_are_refused
         assert_eq!((it.step_s, it.start + step_s * steps), (step_s, end_s), "{range}");
         assert!(it.series.iter().all(|series| series.values == vec![None; steps as usize]));
     }
+
     for (query, field) in [
         ("kind=vm", "id"),
         ("kind=city&id=n1", "id"),
@@ -82,6 +89,7 @@ async fn each_range_ends_with_the_last_recorded_step_and_bad_queries_are_refused
     ] {
         assert_eq!(city.get("admin", &format!("/v1/history?{query}")).await.invalid(), [field]);
     }
+
     city.get("admin", "/v1/history?kind=database&id=none").await.problem("not_found");
 }
 

@@ -18,14 +18,18 @@ async fn keyed(city: &FakeCity, method: Method, target: &str, body: Value) -> cr
 async fn a_lost_answer_repeated_makes_one_vm() {
     let city = FakeCity::new().await;
     city.image("debian").await;
+
     let body = json!({ "name": "web", "flavor": "small", "image": "debian" });
     city.cluster.fail_next(Fault::AnswerLost);
+
     let lost = keyed(&city, Method::POST, "/v1/vms", body.clone()).await.problem("no_quorum");
     assert!(lost["remedy"].as_str().expect("a remedy").contains("Idempotency-Key"));
+
     let first = keyed(&city, Method::POST, "/v1/vms", body.clone()).await.ok();
     let second = keyed(&city, Method::POST, "/v1/vms", body.clone()).await.ok();
     assert_eq!(first, second);
     assert_eq!(city.cluster.snapshot().compute.vms.len(), 1);
+
     // Without the idempotency key this is a new request, so the name is taken.
     city.post("member", "/v1/vms", body).await.problem("name_taken");
 }
@@ -34,10 +38,12 @@ async fn a_lost_answer_repeated_makes_one_vm() {
 async fn with_an_id_of_the_clients_a_repeat_is_safe_even_when_the_key_is_forgotten() {
     let city = FakeCity::new().await;
     city.image("debian").await;
+
     let body =
         json!({ "id": Uuid::new_v4().to_string(), "name": "web", "flavor": "small", "image": "debian" });
     let first = city.post("member", "/v1/vms", body.clone()).await.ok();
     assert_eq!(city.post("member", "/v1/vms", body.clone()).await.ok(), first);
+
     let mut other = body;
     other["name"] = json!("elsewhere");
     city.post("member", "/v1/vms", other).await.problem("id_taken");
@@ -51,6 +57,7 @@ async fn a_repeated_deletion_succeeds_though_nothing_is_left() {
     city.cluster.fail_next(Fault::AnswerLost);
     keyed(&city, Method::DELETE, "/v1/vms/web", json!({})).await.problem("no_quorum");
     keyed(&city, Method::DELETE, "/v1/vms/web", json!({})).await.ok();
+
     // A new deletion of a missing object gets `not_found`, not the first request's response.
     let proposals = city.cluster.proposals.load(Ordering::Relaxed);
     city.delete("member", "/v1/keypairs/none").await.problem("not_found");
@@ -63,8 +70,10 @@ async fn a_key_counts_for_its_user_and_route_only() {
     city.vm("web").await;
     keyed(&city, Method::POST, "/v1/vms/web/stop", json!({})).await.ok();
     assert_eq!(keyed(&city, Method::POST, "/v1/vms/web/start", json!({})).await.ok()["power"], "running");
+
     let by_reader = city.by("reader", Method::POST, "/v1/vms/web/stop").header("idempotency-key", KEY);
     by_reader.send().await.problem("forbidden");
+
     let by_another = city.by("manager", Method::POST, "/v1/vms/web/stop").header("idempotency-key", KEY);
     assert_eq!(by_another.send().await.ok()["power"], "stopped");
 }
@@ -85,21 +94,26 @@ async fn a_key_names_one_request_on_every_route() {
     let city = FakeCity::new().await;
     // Raise the format level, as an upgrade of all servers would.
     city.cluster.state.lock().expect("no panic").rise_to(scp_model::Level::RESOURCES);
+
     let keyed = async |method: Method, target: &str, body: Value| {
         city.by("admin", method, target).header("idempotency-key", KEY).json(body).send().await
     };
     let change = |password: &str| json!({ "password": password });
     keyed(Method::PUT, "/v1/users/member/password", change("a first new password")).await.ok();
+
     // Reusing the key with another body is neither executed nor reported as a success.
     keyed(Method::PUT, "/v1/users/member/password", change("a second new password"))
         .await
         .problem("key_reused");
     keyed(Method::PUT, "/v1/users/member/password", change("a first new password")).await.ok();
+
     let quota = |vms: u64| json!({ "vms": vms });
     keyed(Method::PUT, "/v1/projects/default/quota", quota(3)).await.ok();
     keyed(Method::PUT, "/v1/projects/default/quota", quota(4)).await.problem("key_reused");
+
     let shown = city.get("admin", "/v1/projects/default/quota").await.ok();
     assert_eq!(shown["quota"]["vms"], 3);
+
     let volume = |name: &str| json!({ "name": name, "project": "default", "size_mib": 64 });
     keyed(Method::POST, "/v1/volumes", volume("one")).await.ok();
     keyed(Method::POST, "/v1/volumes", volume("two")).await.problem("key_reused");
@@ -140,6 +154,7 @@ async fn a_join_token_is_not_told_twice() {
         ask.json(json!({})).send()
     };
     create().await.ok();
+
     let problem = create().await.problem("secret_told");
     assert!(problem["remedy"].as_str().expect("a remedy").contains("Revoke"));
     assert_eq!(city.cluster.snapshot().join_tokens.len(), 1);
@@ -153,6 +168,7 @@ async fn a_repeated_upload_is_answered_with_the_image_that_is_there() {
         let ask = city.by("member", Method::PUT, &target).header("content-length", "9");
         ask.body("application/octet-stream", "some disk").send()
     };
+
     let first = upload().await.ok();
     assert_eq!(upload().await.ok(), first);
     assert_eq!(city.cluster.snapshot().compute.images.len(), 1);

@@ -15,8 +15,10 @@ async fn with_things() -> (FakeCity, [&'static str; 8]) {
     city.post("member", "/v1/keypairs", json!({ "name": "ana", "public_key": KEY })).await.ok();
     city.post("member", "/v1/networks", json!({ "name": "lan" })).await.ok();
     city.post("member", "/v1/volumes", json!({ "name": "archive", "size_mib": 5 })).await.ok();
+
     let external = json!({ "name": "public", "range": "192.0.2.0/29" });
     city.post("admin", "/v1/external-networks", external).await.ok();
+
     let things = ["vms/web", "images/debian", "keypairs/ana", "networks/lan", "volumes/archive"];
     let [vm, image, keypair, network, volume] = things;
     let of_city = ["external-networks/public", "projects/default", "nodes/n1"];
@@ -100,6 +102,7 @@ async fn a_change_of_something_else_than_was_read_is_refused() {
         let odd = change(&city, thing, Some("W/\"5\""), json!({ "labels": { "a": "4" } })).await;
         assert_eq!(odd.invalid(), ["If-Match"], "{thing}");
     }
+
     // `If-Match` also applies to changes of users and quotas.
     let user = tag(&city.get("admin", "/v1/users/member").await);
     let disable = |tag: &str| {
@@ -108,6 +111,7 @@ async fn a_change_of_something_else_than_was_read_is_refused() {
     };
     disable(&user).await.ok();
     disable(&user).await.problem("changed");
+
     let create = city.by("admin", Method::POST, "/v1/users").header("if-match", &user);
     let body = json!({ "name": "new", "password": "correct horse battery staple" });
     assert_eq!(create.json(body).send().await.invalid(), ["If-Match"]);

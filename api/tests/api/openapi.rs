@@ -46,13 +46,16 @@ async fn the_document_is_openapi_3_1_and_whole() {
     assert!(document["openapi"].as_str().expect("a version").starts_with("3.1."));
     assert_eq!(document["info"]["title"], "Storm Cloud Platform");
     assert_eq!(document["components"]["securitySchemes"]["token"]["scheme"], "bearer");
+
     let mut found = Vec::new();
     references(&document, &mut found);
     assert!(found.len() > 100, "types are referred to");
+
     for reference in found {
         let pointer = reference.strip_prefix('#').expect("references stay within the document");
         assert!(document.pointer(pointer).is_some(), "{reference} leads nowhere");
     }
+
     let mut ids = BTreeSet::new();
     for (method, path, operation) in operations(&document) {
         let id = operation["operationId"].to_string();
@@ -60,23 +63,28 @@ async fn the_document_is_openapi_3_1_and_whole() {
             operation["summary"].is_string() && ids.insert(id),
             "{method} {path} has a summary and its own id"
         );
+
         for (status, response) in operation["responses"].as_object().expect("an operation has responses") {
             let text = response["description"].as_str().unwrap_or_default();
             assert!(!text.is_empty(), "{method} {path} describes its {status}");
         }
+
         let parameters = operation["parameters"].as_array();
         for parameter in parameters.into_iter().flatten() {
             let is_whole = parameter["schema"].is_object()
                 && (parameter["in"] != "path" || parameter["required"] == true);
             assert!(is_whole, "{method} {path}: {parameter}");
         }
+
         let has_key = parameters.is_some_and(|all| all.iter().any(|it| it["name"] == "idempotency-key"));
         let takes_key =
             method != Method::GET && !["/v1/tokens", "/v1/session", "/v1/batch"].contains(&path.as_str());
         assert_eq!(has_key, takes_key, "{method} {path} says whether it takes an Idempotency-Key");
+
         let problem =
             &operation["responses"]["default"]["content"]["application/problem+json"]["schema"]["$ref"];
         assert_eq!(problem, "#/components/schemas/Problem", "{method} {path}");
+
         let named: BTreeSet<&str> = operation["parameters"]
             .as_array()
             .into_iter()
@@ -84,6 +92,7 @@ async fn the_document_is_openapi_3_1_and_whole() {
             .filter(|parameter| parameter["in"] == "path")
             .filter_map(|parameter| parameter["name"].as_str())
             .collect();
+
         let wanted: BTreeSet<&str> =
             path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}')).collect();
         assert_eq!(named, wanted, "{method} {path} describes its path parameters");
@@ -98,6 +107,7 @@ async fn the_document_in_the_reference_is_current() {
     if std::env::var_os("REWRITE").is_some() {
         std::fs::write(path, format!("{document:#}\n")).expect("docs/reference is writable");
     }
+
     let stored = std::fs::read(path).ok().and_then(|bytes| serde_json::from_slice::<Value>(&bytes).ok());
     let regenerate = "REWRITE=1 cargo test --workspace --test api reference";
     assert!(stored == Some(document), "docs/reference/openapi.json is stale. Regenerate it: {regenerate}");
@@ -110,8 +120,10 @@ async fn the_document_says_what_the_server_enforces() {
     let upload =
         "/paths/~1v1~1images~1{image}/put/requestBody/content/application~1octet-stream/schema/format";
     assert_eq!(document.pointer(upload), Some(&Value::from("binary")));
+
     let name = &document["components"]["schemas"]["VmCreate"]["properties"]["name"];
     assert_eq!((&name["maxLength"], name["pattern"].is_string()), (&Value::from(63), true));
+
     let listed = "/paths/~1v1~1volumes/get/responses/200/content/application~1json/schema/$ref";
     assert_eq!(document.pointer(listed), Some(&Value::from("#/components/schemas/VolumeList")));
 }

@@ -32,11 +32,13 @@ pub fn settle(city: &FakeCity, id: &str) {
         unit => Report::UnitGone { unit, epoch: eviction.epoch },
     });
     report(city, gone.collect());
+
     let vm: VmId = id.parse().expect("the answer has this shape");
     let find = || city.cluster.snapshot().compute.vms.get(&vm).cloned();
     if find().is_some_and(|it| it.placement.is_none()) {
         city.place(id);
     }
+
     let Some(now) = find() else { return };
     let phase = if now.spec.power == Power::Running { VmPhase::Running } else { VmPhase::Stopped };
     let (epoch, observed_generation) =
@@ -103,11 +105,13 @@ async fn servers_and_volumes_take_the_same_zones_and_show_the_requested_one() {
         assert_eq!(os.server(&id).await["OS-EXT-AZ:availability_zone"], zone);
         let vm: VmId = id.parse().unwrap();
         assert_eq!(city.cluster.snapshot().compute.vms[&vm].spec.zone.is_some(), is_pinned);
+
         let body = json!({ "volume": { "size": 1, "availability_zone": zone } });
         assert_eq!(
             os.post("/volume/v3/volumes", body).await.expect(202)["volume"]["availability_zone"],
             zone
         );
+
         let listed = os.get("/volume/v3/os-availability-zone").await.expect(200);
         assert!(listed["availabilityZoneInfo"].as_array().unwrap().iter().any(|it| it["zoneName"] == zone));
     }
@@ -154,9 +158,11 @@ async fn a_server_gets_its_hardware_from_the_properties_of_its_image_or_boot_vol
         ("os_secure_boot", "required"),
         ("os_type", "windows"),
     ];
+
     let steps =
         properties.map(|(key, value)| json!({ "op": "add", "path": format!("/{key}"), "value": value }));
     os.patch_image(&format!("/image/v2/images/{image}"), "v2.1", json!(steps)).await.expect(200);
+
     let mapping = json!({
         "boot_index": 0, "source_type": "image", "destination_type": "volume", "uuid": image, "volume_size": 1,
     });
@@ -365,9 +371,11 @@ async fn the_password_and_the_disk_config_are_settings_of_the_guest() {
     let setup = || city.cluster.snapshot().compute.vms[&id.parse::<VmId>().unwrap()].spec.setup.clone();
     let first = setup();
     assert!(first.keeps_partitions && first.root_password_hash.as_ref().unwrap().starts_with("$6$"));
+
     os.through(&id, json!({ "rebuild": { "imageRef": image, "adminPass": "second" } })).await;
     assert!(setup().keeps_partitions && setup().root_password_hash.is_some() && setup() != first);
     os.through(&id, json!({ "rebuild": { "imageRef": image } })).await;
+
     let auto = json!({ "server": { "OS-DCF:diskConfig": "AUTO" } });
     let updated = os.put(&format!("{NOVA}/servers/{id}"), auto).await.expect(200);
     assert_eq!((setup(), &updated["server"]["OS-DCF:diskConfig"]), (Default::default(), &json!("AUTO")));
@@ -379,28 +387,36 @@ async fn a_volume_keeps_its_device_when_others_come_and_go() {
     let (os, image) = (city.openstack("member").await, city.image("debian").await);
     let id = os.running(json!({ "imageRef": image })).await;
     let [oldest, older, newest] = [os.volume(None).await, os.volume(None).await, os.volume(None).await];
+
     let path = format!("servers/{id}/os-volume_attachments");
     let attach = async |volume: &str| {
         let body = json!({ "volumeAttachment": { "volumeId": volume, "device": "/dev/vdz" } });
         os.add(&path, body, 200).await["volumeAttachment"]["device"].take()
     };
+
     let device =
         async |volume: &str| os.nova(&format!("{path}/{volume}")).await["volumeAttachment"]["device"].take();
     assert_eq!([attach(&newest).await, attach(&older).await], ["/dev/vdc", "/dev/vdd"]);
+
     os.through(&id, json!({ "pause": null })).await;
     os.remove(&format!("{path}/{newest}"), 409).await;
+
     let resize = json!({ "action": "resize", "flavor": "small" });
     assert_eq!(city.post("member", &format!("/v1/vms/{id}/actions"), resize).await.status, 409);
+
     os.through(&id, json!({ "unpause": null })).await;
     os.through(&id, json!({ "os-stop": null })).await;
     os.act_on(&id, json!({ "lock": null }), 202).await;
+
     let revert =
         city.by("member", Method::PATCH, &format!("/v1/volumes/{older}")).json(json!({ "image": image }));
     assert_eq!(revert.send().await.status, 409, "a lock keeps the contents of the disks");
+
     os.act_on(&id, json!({ "unlock": null }), 202).await;
     os.remove(&format!("{path}/{newest}"), 202).await;
     assert_eq!([device(&older).await, attach(&newest).await], ["/dev/vdd", "/dev/vdc"]);
     assert_eq!(attach(&oldest).await, "/dev/vde");
+
     os.remove(&format!("{path}/{older}"), 202).await;
     os.through(&id, json!({ "os-start": null })).await;
     assert_eq!([device(&newest).await, device(&oldest).await], ["/dev/vdc", "/dev/vdd"]);
@@ -412,6 +428,7 @@ async fn a_server_without_ports_gets_none_when_it_is_placed_again() {
     let (os, image) = (city.openstack("member").await, city.image("debian").await);
     let id = os.running(json!({ "imageRef": image })).await;
     os.through(&id, json!({ "os-stop": null })).await;
+
     let interfaces = format!("servers/{id}/os-interface");
     let port = os.nova(&interfaces).await["interfaceAttachments"][0]["port_id"].take();
     os.remove(&format!("{interfaces}/{}", port.as_str().unwrap()), 202).await;
@@ -429,9 +446,11 @@ async fn lists_are_filtered_and_paged() {
     let first =
         os.add("servers", json!({ "server": server, "os:scheduler_hints": { "group": group } }), 202).await;
     settle(&city, &id_of(&first["server"]));
+
     let members = os.nova(&format!("os-server-groups/{group}")).await["server_group"]["members"].take();
     assert_eq!(members.as_array().unwrap().len(), 3);
     assert_eq!(city.get("member", "/v1/vms/web-2").await.ok()["anti_affinity"], "apart");
+
     let names = |list: &Value| {
         list["servers"].as_array().unwrap().iter().map(|it| it["name"].clone()).collect::<Vec<_>>()
     };
@@ -444,11 +463,13 @@ async fn lists_are_filtered_and_paged() {
     ] {
         assert_eq!(names(&os.nova(&format!("servers/detail?{query}")).await), expected, "{query}");
     }
+
     let page = os.nova("servers?limit=2&sort_key=display_name").await;
     let next =
         page["servers_links"][0]["href"].as_str().unwrap().trim_start_matches("https://cloud.test:8443");
     assert_eq!(names(&page), ["web-3", "web-2"]);
     assert_eq!(names(&os.get(next).await.expect(200)), ["web-1"]);
+
     for (query, status) in [("limit=-1", 400), ("tags=a", 400), ("all_tenants=1", 403)] {
         os.get(&format!("{NOVA}/servers?{query}")).await.expect(status);
     }
@@ -464,9 +485,11 @@ async fn a_key_pair_is_returned_as_it_was_uploaded() {
     let body = json!({ "keypair": { "name": "me", "public_key": key } });
     os.add("os-keypairs", body.clone(), 200).await;
     os.add("os-keypairs", body, 409).await;
+
     let shown = os.nova("os-keypairs/me").await["keypair"].take();
     assert_eq!(shown["public_key"], key);
     assert_eq!(shown["fingerprint"], "65:96:2d:fc:e8:d5:a9:11:64:0c:0f:ea:00:6e:5b:bd");
+
     os.remove("os-keypairs/me", 202).await;
     os.remove("os-keypairs/me", 404).await;
 }

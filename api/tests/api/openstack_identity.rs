@@ -47,6 +47,7 @@ async fn every_service_of_the_catalog_has_its_versions_and_its_own_error_body() 
     let os = city.openstack("member").await;
     let catalog = os.get("/identity/v3/auth/catalog").await.expect(200);
     assert_eq!(catalog["catalog"][1]["endpoints"][0]["url"], "https://cloud.test:8443/compute/v2.1");
+
     for (root, key) in [
         ("/identity", "error"),
         ("/compute", "itemNotFound"),
@@ -63,6 +64,7 @@ async fn every_service_of_the_catalog_has_its_versions_and_its_own_error_body() 
                 .await
                 .expect(200);
         }
+
         let unknown = os.get(&format!("{root}/v9/nothing")).await;
         assert_eq!(unknown.headers["content-type"], "application/json");
         assert!(unknown.headers["x-openstack-request-id"].as_bytes().starts_with(b"req-"));
@@ -86,6 +88,7 @@ async fn only_the_base_microversions_are_served() {
         assert!(reply.headers.contains_key("openstack-api-version"));
         reply.expect(status);
     }
+
     os.get(&format!("/volume/v3/{}/volumes", hex(DEFAULT))).await.expect(200);
     os.get(&format!("/volume/v3/{}/volumes", hex(OTHER))).await.expect(400);
 }
@@ -131,6 +134,7 @@ async fn a_revoked_token_ends_with_those_made_from_it_and_no_other() {
     let (first, second) = (city.openstack("member").await, city.openstack("member").await);
     let derived = city.client(city.keystone(with_token(&first), Value::Null).await);
     assert_eq!(about(&second, Method::GET, &first).await.expect(200)["token"]["user"]["name"], "member");
+
     about(&city.openstack("manager").await, Method::DELETE, &first).await.expect(403);
     about(&second, Method::DELETE, &first).await.expect(204);
     about(&second, Method::GET, &first).await.expect(404);
@@ -278,6 +282,7 @@ async fn a_manager_assigns_roles_in_the_project_but_never_admin() {
         let target = format!("/identity/v3/projects/{project}/users/{MEMBER}/roles/{role}");
         manager.ask(Method::PUT, &target).send().await.expect(status);
     }
+
     assert!(city.cluster.snapshot().tenancy.users[&MEMBER].city_roles.is_empty());
     manager.get("/identity/v3/users").await.expect(403);
 }
@@ -290,10 +295,12 @@ async fn what_is_not_implemented_is_refused() {
     {
         admin.post("/identity/v3/projects", json!({ "project": body })).await.expect(400);
     }
+
     for query in ["colour=red", "limit=-1", "marker=missing", "sort_key=colour", "sort_dir=up"] {
         admin.get(&format!("/identity/v3/projects?{query}")).await.expect(400);
     }
     admin.post("/identity/v3/domains", json!({ "domain": { "name": "a", "tags": ["b"] } })).await.expect(400);
+
     let mut both = password("member");
     both["methods"] = json!(["password", "totp"]);
     both["totp"] = json!({ "user": { "name": "member", "passcode": "123456" } });
@@ -322,14 +329,17 @@ async fn credential(city: &FakeCity, request: Value) -> Value {
 async fn a_limited_api_token_gets_no_wider_or_longer_token() {
     let city = FakeCity::risen().await;
     city.put("admin", "/v1/users/member/grants/other", json!({ "role": "member" })).await.ok();
+
     let request = json!({ "name": "ci", "project": "default", "role": "reader", "lifetime_s": 60 });
     let limited = credential(&city, request).await;
     let unscoped = city.client(city.keystone(limited.clone(), json!("unscoped")).await);
     for identity in [limited, with_token(&unscoped)] {
         city.keystone(identity, project("other")).await.expect(401);
     }
+
     let scoped = city.keystone(with_token(&unscoped), project("default")).await;
     assert_eq!(names(&scoped.json()["token"]["roles"]), ["reader"]);
+
     let scoped = city.client(scoped);
     city.cluster.advance_ms(61_000);
     scoped.get("/identity/v3/auth/catalog").await.expect(401);
@@ -344,6 +354,7 @@ async fn an_api_token_cannot_end_its_owners_logins_by_revoking_its_own_tokens() 
     for session in (1..ENDED_SESSIONS_MAX as u128 / 2).map(SessionId::from_u128) {
         city.cluster.must(Command::EndSession(EndSession { user: MEMBER, session, expires_at }));
     }
+
     let logins = join_all((0..3).map(|_| city.keystone(reading.clone(), Value::Null))).await;
     let programs: Vec<_> = logins.into_iter().map(|login| city.client(login)).collect();
     let replies = join_all(programs.iter().map(|it| about(it, Method::DELETE, it))).await;
@@ -380,6 +391,7 @@ async fn a_reader_of_the_system_is_an_auditor() {
         async |role| format!("/identity/v3/system/users/{MEMBER}/roles/{}", role_id(&admin, role).await);
     let (reader, administrator) = (target("reader").await, target("admin").await);
     admin.ask(Method::PUT, &target("member").await).send().await.expect(400);
+
     for reply in join_all([&reader, &administrator].map(|it| admin.ask(Method::PUT, it).send())).await {
         reply.expect(204);
     }
@@ -397,6 +409,7 @@ async fn next_links_lead_through_a_sorted_list_once() {
         seen.extend(names(&page["users"]).into_iter().map(str::to_owned));
         next = page["links"]["next"].clone();
     }
+
     assert_eq!(
         seen,
         ["stranger", "reader", "operator", "nobody", "member", "manager", "ghost", "auditor", "admin"]

@@ -144,6 +144,7 @@ async fn an_upload_survives_an_election_at_its_end() {
         sender.unbounded_send(Ok(b"disk")).unwrap();
         let upload = os.ask(Method::PUT, &format!("{image}/file"));
         let upload = upload.body("application/octet-stream", Body::from_stream(data)).send();
+
         let end = async {
             assert_eq!(os.status_after(&image, "queued").await, "saving");
             city.cluster.fail_next(fault);
@@ -227,6 +228,7 @@ async fn images_are_filtered_sorted_and_paged() {
         .await
         .expect(204);
     os.register_image(json!({ "name": "c", "os_hidden": true })).await;
+
     for (query, names) in [
         ("sort=size:asc", json!(["b", "a"])),
         ("tag=x&tag=y", json!(["a"])),
@@ -238,6 +240,7 @@ async fn images_are_filtered_sorted_and_paged() {
     ] {
         assert_eq!(os.image_names(query).await, names, "{query}");
     }
+
     let first = os.get(&format!("{IMAGES}?limit=1&sort=name:asc")).await.expect(200);
     let second = os.get(&format!("/image{}", first["next"].as_str().unwrap())).await.expect(200);
     assert_eq!([&first["images"][0]["name"], &second["images"][0]["name"]], ["a", "b"]);

@@ -53,11 +53,13 @@ fn rows() -> Vec<String> {
             ["$_= PUT @/k", "DELETE @/k", r#"PUT @ {"tags":[]}"#, r#"POST @ {"tags":[]}"#, "DELETE @"];
         rows.extend(requests.map(|row| row.replace('@', &format!("/networking/v2.0/{object}/tags"))));
     }
+
     for object in "compute/v2.1/servers/$SERVER compute/v2.1/images/$IMAGE volume/v3/volumes/$VOLUME volume/v3/snapshots/$SNAPSHOT".split(' ') {
         let requests =
             [r#"PUT @ {"metadata":{}}"#, r#"POST @ {"metadata":{}}"#, r#"PUT @/k {"meta":{"k":"v"}}"#, "DELETE @/k"];
         rows.extend(requests.map(|row| row.replace('@', &format!("/{object}/metadata"))));
     }
+
     rows
 }
 
@@ -79,6 +81,7 @@ impl Caller<'_> {
                 .expect("a row has a method and a path"),
             words.next().expect("a row has a method and a path"),
         );
+
         let media = match &method {
             _ if target.ends_with("/file") => "application/octet-stream",
             &Method::PATCH if target.starts_with("/image") => "application/openstack-images-v2.1-json-patch",
@@ -132,6 +135,7 @@ async fn play(city: &FakeCity) -> (Vec<String>, Vec<String>) {
         if refused.status != 403 {
             failures.push(format!("reader: {template}: {} {:?}", refused.status, refused.bytes));
         }
+
         if template.contains('$') || template.ends_with("/secret") {
             let refused = stranger.send(&request).await;
             let text = String::from_utf8_lossy(&refused.bytes);
@@ -141,9 +145,11 @@ async fn play(city: &FakeCity) -> (Vec<String>, Vec<String>) {
                 failures.push(format!("stranger: {template}: {} {text}", refused.status));
             }
         }
+
         let Some(name) = name else { continue };
         let made = member.send(&request).await;
         assert!(made.status.is_success(), "{template}: {} {:?}", made.status, made.bytes);
+
         complete_backups(city);
         if name != "$_" {
             let made = made.json();
@@ -164,6 +170,7 @@ async fn targets(owner: &Caller<'_>, route: &str, values: &[String]) -> Vec<Stri
         let (before, rest) = route.split_once('{')?;
         Some((format!("{before}{value}"), rest.split_once('}')?.1.to_owned()))
     };
+
     let mut targets = BTreeSet::new();
     for value in values {
         let Some((object, rest)) = fill(route, value) else { return vec![route.to_owned()] };
@@ -173,6 +180,7 @@ async fn targets(owner: &Caller<'_>, route: &str, values: &[String]) -> Vec<Stri
             targets.extend(values.iter().map(|value| format!("{object}{}", second(value))));
         }
     }
+
     targets.into_iter().filter(|target| !target.contains('{')).collect()
 }
 
@@ -189,11 +197,13 @@ async fn a_reader_changes_nothing_and_another_project_changes_and_sees_nothing()
         "member_status=all",
         "project_id=0000000000000000000000000000000d",
     ];
+
     for route in routes(&city) {
         for target in targets(&member, &route, &values).await {
             let seen = member.send(&format!("GET {target}")).await;
             shown +=
                 usize::from(seen.status == 200 && String::from_utf8_lossy(&seen.bytes).contains("secret"));
+
             let is_list = !route.contains('{');
             for filter in [""].iter().chain(filters.iter().filter(|_| is_list)) {
                 let reply = stranger.send(&format!("GET {target}?{filter}")).await;
@@ -205,6 +215,7 @@ async fn a_reader_changes_nothing_and_another_project_changes_and_sees_nothing()
             }
         }
     }
+
     assert!(failures.is_empty(), "{}", failures.join("\n"));
     assert!(shown > 40, "the member saw the project's objects in only {shown} responses");
 }
@@ -221,6 +232,7 @@ async fn every_route_needs_a_token_and_each_that_changes_something_has_a_row() {
             if status == 405 || EXEMPT.contains(&&*request) {
                 continue;
             }
+
             assert_eq!(status, 401, "{request}");
             let is_for_it = |row: &String| {
                 let mut words = row.split([' ', '?']).skip_while(|word| word.ends_with('='));
@@ -232,6 +244,7 @@ async fn every_route_needs_a_token_and_each_that_changes_something_has_a_row() {
                         .zip(route.split('/'))
                         .all(|(ours, its)| ours == its || its.starts_with('{'))
             };
+
             if method != Method::GET && !rows.iter().any(is_for_it) {
                 missing.push(request);
             }

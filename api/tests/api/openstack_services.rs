@@ -80,6 +80,7 @@ async fn an_instance_that_cannot_start_is_in_error_until_it_is_deleted() {
     let (node, status) = (city.cluster.node, || city.cluster.snapshot().storage.databases[&database].clone());
     let assign = AssignMember { database, node, wanted: true, basis: status().revision };
     city.cluster.apply_as(Actor::Leader(node), Command::AssignMember(assign)).result.unwrap();
+
     let path = trove(&format!("/instances/{database}"));
     for (why, minutes, expected) in
         [("no answer", 0, "BUILD"), ("the restore is refused: a gap", 0, "ERROR"), ("no answer", 11, "ERROR")]

@@ -31,6 +31,7 @@ impl Client<'_> {
             applied.changed().await.expect("the city outlives the test");
         }
         assert_eq!(self.get(&path).await.expect(200)[kind]["status"], "available");
+
         path
     }
 
@@ -163,6 +164,7 @@ async fn a_server_with_a_new_volume_gives_an_image_and_a_snapshot_also_during_an
     for level in [Level::THIRD, Level::FOURTH] {
         let city = FakeCity::risen().await;
         city.cluster.state.lock().unwrap().level = level;
+
         let (os, image) = (city.openstack("member").await, city.image("debian").await);
         let disk =
             json!({ "boot_index": 0, "source_type": "image", "destination_type": "volume", "uuid": image });
@@ -171,6 +173,7 @@ async fn a_server_with_a_new_volume_gives_an_image_and_a_snapshot_also_during_an
         let created = os.post("/compute/v2.1/servers", json!({ "server": server })).await.expect(202);
         let id = created["server"]["id"].as_str().unwrap();
         settle(&city, id);
+
         let action = format!("/compute/v2.1/servers/{id}/action");
         os.post(&action, json!({ "createImage": { "name": "copy" } })).await.expect(202);
         sleep(Duration::from_secs(1)).await;
@@ -244,8 +247,10 @@ async fn invalid_volumes_get_cinders_statuses() {
     let quota = format!("/volume/v3/os-quota-sets/{}", hex(DEFAULT));
     os.put(&quota, json!({ "quota_set": { "gigabytes": 9000 } })).await.expect(403);
     admin.put(&quota, json!({ "quota_set": { "gigabytes": 5, "volumes": -1 } })).await.expect(200);
+
     let limits = &os.get("/volume/v3/limits").await.expect(200)["limits"]["absolute"];
     assert_eq!([&limits["maxTotalVolumeGigabytes"], &limits["maxTotalVolumes"]], [5, -1]);
+
     let unknown = Uuid::nil();
     for (fields, status) in [
         (json!({}), 400),
@@ -259,5 +264,6 @@ async fn invalid_volumes_get_cinders_statuses() {
     ] {
         assert_eq!(os.post(VOLUMES, json!({ "volume": fields })).await.status, status, "{fields}");
     }
+
     os.get(&format!("{VOLUMES}/")).await.expect(404);
 }

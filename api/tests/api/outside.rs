@@ -92,6 +92,7 @@ async fn the_end_of_a_transfers_treaty_or_adequacy_decision_is_warned_of() {
     let (asking, asked) = with_a_personal_image().await;
     asking.put("admin", RULES, rules("personal:eea")).await.ok();
     pull(&asking).await.ok();
+
     let warns_of = async |text: &str| {
         let status = asked.get("admin", "/v1/status").await.ok()["warnings"].to_string();
         let listed = asked.get("reader", "/v1/where").await.ok()["warnings"].to_string();
@@ -99,8 +100,10 @@ async fn the_end_of_a_transfers_treaty_or_adequacy_decision_is_warned_of() {
         status.contains(text)
     };
     assert!(warns_of("the treaty with braga ends on 2026-01-01").await);
+
     change_treaty(&asked, |treaty| treaty.until = treaty.until.plus_ms(365 * 24 * 3_600_000));
     assert!(!warns_of("braga").await);
+
     // The test clock's date is 1 January 2026.
     for (ends, warns) in [("2026-04-02", false), ("2026-04-01", true)] {
         asked.put("admin", "/v1/legal-bases/GB", json!({ "basis": format!("adequacy:{ends}") })).await.ok();
@@ -119,12 +122,15 @@ async fn an_export_is_listed_and_passes_no_forbidden_server() {
     move_to(&city, "US");
     city.get("member", "/v1/volumes/register/content").await.problem("data_forbidden");
     assert!(outside(&city, "admin", "").await.is_empty());
+
     move_to(&city, "PT");
     city.cluster.fail_next(Fault::NoQuorum);
     city.get("member", "/v1/volumes/register/content").await.problem("no_quorum");
+
     for _ in 0..2 {
         assert_eq!(city.get("member", "/v1/volumes/register/content").await.status, 200);
     }
+
     let listed = outside(&city, "reader", "").await;
     let [v1::Holding { country, outside: Some(copy), .. }] = &listed[..] else { panic!("{listed:?}") };
     assert_eq!((country.as_str(), copy.place.as_str()), ("ZZ", "exported by member"));
@@ -136,13 +142,16 @@ async fn a_partner_sees_no_names_of_a_project_whose_policy_forbids_its_country()
     let (asking, asked) = partners().await;
     asked.image("debian").await;
     asked.vm("register").await;
+
     let sees = async |target: &str, name: &str| {
         let answer = asking.by("admin", Method::GET, target).header(v1::CITY, OTHER_CITY).send().await;
         answer.ok().to_string().contains(name)
     };
     assert!(sees("/v1/vms", "register").await && sees("/v1/images", "atlas").await);
+
     asked.put("admin", RULES, rules("personal:home")).await.ok();
     assert!(!sees("/v1/vms", "register").await && sees("/v1/images", "atlas").await);
+
     asked.put("admin", RULES, rules("public:home")).await.ok();
     assert!(!sees("/v1/images", "atlas").await);
 }
@@ -156,12 +165,15 @@ async fn codes_that_are_no_countries_are_refused_and_stored_ones_are_warned_of()
         assert!(refused.to_string().contains(meant), "{refused}");
         city.put("admin", &format!("/v1/legal-bases/{code}"), json!({ "basis": "eea" })).await.invalid();
     }
+
     let warnings = async || city.get("admin", "/v1/status").await.ok()["warnings"].to_string();
     move_to(&city, "UK");
     assert!(warnings().await.contains("the code of the United Kingdom is GB"));
+
     city.put("admin", "/v1/legal-bases/UK", json!({ "basis": "adequacy" })).await.ok();
     city.put("admin", RULES, rules("personal:PT,UK")).await.ok();
     assert!(!warnings().await.contains("country_unknown"));
+
     move_to(&city, "GB");
     assert!(warnings().await.contains("the policy of project default names UK"));
 }
@@ -171,9 +183,11 @@ async fn a_load_balancers_logs_follow_its_members_policy_and_are_listed_on_forme
     let city = FakeCity::risen().await;
     city.put("admin", RULES, rules("personal:home")).await.ok();
     city.vm("web").await;
+
     let balancer = json!({ "name": "front", "protocol": "http", "settings": { "add_members": ["web"] } });
     city.post("member", "/v1/load-balancers", balancer).await.ok();
     city.cluster.must(Command::RemoveNode(RemoveNode { node: city.add_node("n2"), force: false }));
+
     let servers = async || {
         let said: v1::Where =
             serde_json::from_value(city.get("reader", "/v1/where").await.ok()).expect("a list");
@@ -181,6 +195,7 @@ async fn a_load_balancers_logs_follow_its_members_policy_and_are_listed_on_forme
         said.holdings.into_iter().filter(|it| it.name == "front").map(|it| it.node.name).collect::<Vec<_>>()
     };
     assert_eq!(servers().await, ["n1", "n2"]);
+
     let copy = outside(&city, "reader", "").await.pop().and_then(|it| it.outside).expect("a copy");
     city.post("admin", "/v1/where/erasures", json!({ "copies": [copy.number] })).await.ok();
     move_to(&city, "US");
@@ -232,22 +247,26 @@ async fn a_restored_backup_with_another_projects_data_needs_as_strict_a_policy()
     city.post("stranger", "/v1/volumes", json!({ "name": "maps", "image": "atlas", "size_mib": 8 }))
         .await
         .ok();
+
     let schedule = json!({
         "name": "nightly", "project": "other", "volume": "maps", "folder": "/mnt/backup",
         "passphrase": "correct horse battery staple",
     });
     city.post("admin", "/v1/backup-schedules", schedule).await.ok();
+
     let (state, id) = (city.cluster.snapshot(), Digest([1; 32]));
     let volume = state.find_resource(Kind::Volume, Some(OTHER), "maps").expect("the volume exists").id;
     let (project, name, at) = (OTHER, name("maps"), state.time);
     let saved =
         SavedVolume { set: None, last_app: None, id, volume, project, name, at, size_bytes: 4, boots: false };
     city.cluster.backups.lock().expect("no panic").push(saved);
+
     let restore = async || {
         let target = format!("/v1/images/{}?name=old&project=other&backup=nightly:{id}", Uuid::new_v4());
         city.by("stranger", Method::PUT, &target).send().await
     };
     restore().await.problem("data_forbidden");
+
     // The restore is refused even if the backup's volume is gone, because the register of copies still names
     // the project that owns the data.
     city.cluster.backups.lock().expect("no panic")[0].volume = scp_model::ResourceId::from_u128(7);
@@ -260,12 +279,14 @@ async fn a_restored_backup_with_another_projects_data_needs_as_strict_a_policy()
 async fn an_erasure_leaves_a_load_balancers_logs_on_a_server_that_is_down() {
     let city = FakeCity::risen().await;
     city.post("stranger", "/v1/load-balancers", json!({ "name": "front", "protocol": "http" })).await.ok();
+
     let (node, mut state) = (city.add_node("n2"), city.cluster.snapshot());
     let evidence = Evidence { leader_silence_ms: 2500, observers: Vec::new() };
     state.nodes[&node].liveness = Liveness::Down { since: state.time, evidence };
     city.cluster.reset(state);
     city.by("admin", Method::POST, "/v1/projects/other/erase").send().await.ok();
     assert!(city.get("admin", "/v1/erasures/other").await.ok()["left"].to_string().contains("app_logs"));
+
     city.cluster.must(Command::RemoveNode(RemoveNode { node: city.add_node("n33"), force: false }));
     let said: v1::Where = serde_json::from_value(city.get("reader", "/v1/where").await.ok()).expect("a list");
     let logs = said.holdings.into_iter().filter(|it| it.kind == "app_logs" && it.name == "(leftovers)");

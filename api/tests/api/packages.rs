@@ -62,6 +62,7 @@ pub fn with_ready_databases(state: &mut State, node: NodeId) {
             health: MemberHealth { configured: generation, ..MemberHealth::default() },
             ..Member::new(Epoch(1), Timestamp(0))
         };
+
         (status.primary, status.generation) = (Some(node), generation);
         status.members.insert(node, member);
         state.storage.databases.insert(id, status);
@@ -85,8 +86,10 @@ async fn an_upload_gives_the_findings_and_the_settings_and_only_stores_the_archi
     let staged = upload(&city, "member", "Shop_2.1.zip", zip(&SHOP)).await.ok();
     assert_eq!((&staged["name"], &staged["existing"]), (&json!("shop"), &Value::Null));
     assert_eq!(staged["advice"]["database"]["engine"], "mysql");
+
     let findings = staged["advice"]["findings"].as_array().expect("findings");
     assert!(findings.iter().any(|it| it["file"] == "index.php"), "{findings:?}");
+
     let settings = &staged["settings"];
     assert_eq!(settings["program"]["runtime"], "php");
     assert_eq!((&settings["shared"], &settings["env"]), (&json!(["uploads"]), &json!(["TOKEN"])));
@@ -235,12 +238,14 @@ async fn a_deployment_that_cannot_fit_is_refused_before_anything_is_created() {
     let city = city().await;
     let target = target(&upload(&city, "member", "shop.zip", zip(&SHOP)).await.ok());
     let index = city.cluster.snapshot().index;
+
     let post = |mib: u64| {
         city.post("member", &target, json!({ "name": "shop", "database": "mysql", "memory_mib": mib }))
     };
     let problem = post(20_000).await.problem("no_room");
     assert!(problem["remedy"].as_str().is_some_and(|it| it.contains("--memory")), "{problem}");
     post(60_000).await.problem("quota_exceeded");
+
     let without_database = json!({ "name": "shop", "memory_mib": 20_000 });
     city.post("member", &target, without_database).await.problem("no_room");
     assert_eq!(city.cluster.snapshot().index, index);
@@ -253,6 +258,7 @@ async fn a_refused_deployment_can_be_repeated_with_the_same_package() {
     let post = |body| city.post("member", &target, body);
     let bad = json!({ "name": "a b", "runtime": "cobol", "instances": 0 });
     assert_eq!(post(bad).await.invalid(), ["name", "runtime", "instances"]);
+
     post(json!({ "name": "shop", "database": "ledger" })).await.problem("not_found");
     post(json!({ "name": "shop", "runtime": "php5.6" })).await.problem("not_found");
     city.put("admin", "/v1/projects/default/quota/database", json!({ "limit": 0 })).await.ok();
@@ -268,6 +274,7 @@ async fn bad_archives_are_refused_and_none_reads_a_file_of_the_server() {
         FakeCity::with(Options { password_cost: CHEAP, staging_dir, ..Options::default() }).await.rise();
     let own = directory.path().join("scp.toml");
     std::fs::write(&own, "name = \"of-the-server\"").expect("it is written");
+
     let overlay = format!("[overlay]\n\"leak.txt\" = {:?}\n", own.display().to_string());
     let whole = zip(&[PAGE]);
     for (bytes, why) in [
@@ -280,12 +287,14 @@ async fn bad_archives_are_refused_and_none_reads_a_file_of_the_server() {
         let problem = upload(&city, "member", "site.zip", bytes).await.problem("bad_content");
         assert!(problem["detail"].as_str().is_some_and(|it| it.contains(why)), "{problem}");
     }
+
     assert_eq!(upload(&city, "member", "../site.zip", whole.clone()).await.invalid(), ["file_name"]);
     for (length, code) in [("2000000000", "too_large"), ("99999", "bad_content")] {
         let ask =
             city.by("member", Method::POST, "/v1/packages?file_name=a.zip").header("content-length", length);
         ask.body("application/zip", whole.clone()).send().await.problem(code);
     }
+
     assert_eq!(upload(&city, "member", "site.zip", whole).await.ok()["name"], "site");
     assert_eq!(
         std::fs::read_dir(directory.path()).expect("it exists").count(),
@@ -302,10 +311,13 @@ async fn a_tar_archive_and_a_war_are_read_and_what_cannot_start_says_why() {
     header.set_mode(0o644);
     header.set_mtime(0);
     tar.append_data(&mut header, PAGE.0, PAGE.1.as_bytes()).expect("memory takes it");
+
     let tar = upload(&city, "member", "site.tar", tar.into_inner().expect("memory takes it")).await.ok();
     assert_eq!(tar["settings"]["program"]["runtime"], "static");
+
     let war = upload(&city, "member", "portal.war", zip(&[("index.jsp", "hello")])).await.ok();
     assert_eq!(war["settings"]["program"]["runtime"], "java");
+
     let library =
         zip(&[("META-INF/MANIFEST.MF", "Manifest-Version: 1.0\n"), ("a/A.class", ""), ("a/A.java", "")]);
     let jar = upload(&city, "member", "library.jar", library).await.ok();

@@ -12,9 +12,11 @@ use crate::city::{DEPARTMENT, FakeCity, name};
 async fn pages_give_everything_once_and_in_order() {
     let city = FakeCity::new().await;
     city.put("admin", "/v1/projects/default/quota", json!({ "vms": 30 })).await.ok();
+
     for number in 0..23 {
         city.vm(&format!("vm{number}")).await;
     }
+
     for filter in ["", "&project=default"] {
         let (mut seen, mut token, mut pages) = (Vec::new(), String::new(), 0);
         loop {
@@ -28,10 +30,12 @@ async fn pages_give_everything_once_and_in_order() {
                 None => break,
             }
         }
+
         assert_eq!((seen.len(), pages), (23, 5), "{filter}");
         assert!(seen.is_sorted());
         assert_eq!(seen.iter().collect::<BTreeSet<_>>().len(), 23);
     }
+
     let exact = city.get("reader", "/v1/vms?limit=23").await.ok();
     assert_eq!(exact["next_page_token"], json!(null), "nothing follows");
 }
@@ -43,6 +47,7 @@ async fn a_search_finds_a_part_of_the_name_in_any_case_across_pages() {
         city.vm(name).await;
         city.post("member", "/v1/networks", json!({ "name": name })).await.ok();
     }
+
     for list in ["vms", "networks"] {
         let first = city.get("reader", &format!("/v1/{list}?search=wEB&limit=1")).await.ok();
         let token = first["next_page_token"].as_str().expect("another follows");
@@ -52,6 +57,7 @@ async fn a_search_finds_a_part_of_the_name_in_any_case_across_pages() {
         assert_eq!(second["items"].as_array().map(Vec::len), Some(1));
         assert_eq!(city.get("stranger", &format!("/v1/{list}?search=web")).await.ok()["items"], json!([]));
     }
+
     for list in ["users", "projects", "departments", "nodes", "flavors", "images"] {
         let found = city.get("admin", &format!("/v1/{list}?search=%25%C3%A9")).await.ok();
         assert_eq!(found["items"], json!([]), "{list}");
@@ -64,9 +70,11 @@ async fn what_is_deleted_between_two_pages_does_not_break_them() {
     for number in 0..4 {
         city.vm(&format!("vm{number}")).await;
     }
+
     let first = city.get("reader", "/v1/vms?limit=2").await.ok();
     let last = first["items"][1]["id"].as_str().expect("an id");
     city.delete("member", &format!("/v1/vms/{last}")).await.ok();
+
     let token = first["next_page_token"].as_str().expect("more follow");
     let second = city.get("reader", &format!("/v1/vms?limit=2&page_token={token}")).await.ok();
     assert_eq!(second["items"].as_array().expect("a list").len(), 2);
@@ -79,6 +87,7 @@ async fn a_page_token_is_this_lists_or_none() {
         let reply = city.get("reader", &format!("/v1/vms?page_token={token}")).await;
         assert_eq!(reply.invalid(), ["page_token"], "{token}");
     }
+
     assert_eq!(city.get("reader", "/v1/vms?phase=flying").await.invalid(), ["phase"]);
     assert_eq!(city.get("reader", "/v1/flavors?phase=up").await.invalid(), ["phase"]);
     assert_eq!(city.get("reader", "/v1/flavors?project=default").await.invalid(), ["project"]);
@@ -89,13 +98,16 @@ async fn a_page_token_is_this_lists_or_none() {
 async fn a_name_that_two_projects_have_asks_which() {
     let city = FakeCity::new().await;
     city.image("debian").await;
+
     for project in ["default", "other"] {
         let target = format!("/v1/images/{}?name=same&project={project}", uuid::Uuid::new_v4());
         let upload = city.by("admin", axum::http::Method::PUT, &target).header("content-length", "9");
         upload.body("a/b", "some disk").send().await.ok();
     }
+
     let problem = city.get("admin", "/v1/images/same").await.problem("ambiguous");
     assert!(problem["remedy"].as_str().expect("a remedy").contains("project"));
+
     let one = city.get("admin", "/v1/images/same?project=default%2Fother").await.ok();
     assert_eq!(one["project"]["name"], "other");
     assert_eq!(
@@ -103,8 +115,10 @@ async fn a_name_that_two_projects_have_asks_which() {
         "default",
         "sees one only"
     );
+
     let body = json!({ "name": "web", "flavor": "small", "image": "same" });
     assert_eq!(city.post("admin", "/v1/vms", body).await.invalid(), ["project"], "an admin has several");
+
     let department = city.post("admin", "/v1/departments", json!({ "name": "culture" })).await.ok();
     let department = department["id"].as_str().expect("an id").parse().expect("an id");
     let twin = CreateProject {
@@ -113,6 +127,7 @@ async fn a_name_that_two_projects_have_asks_which() {
         name: name("other"),
         quota: Quota::default(),
     };
+
     city.cluster.must(Command::CreateProject(twin));
     city.get("admin", "/v1/projects/other").await.problem("ambiguous");
     assert_eq!(city.get("admin", "/v1/projects/culture%2Fother").await.ok()["department"]["name"], "culture");

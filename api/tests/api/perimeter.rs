@@ -16,6 +16,7 @@ fn report_subnet(city: &FakeCity, prefix: u8) {
         let address = text.parse().expect("an address");
         InterfaceAddress { address, subnet: IpRange::around(address, prefix).expect("a prefix") }
     };
+
     let found = [("10.0.0.1", prefix), ("172.17.0.1", 16)].map(interface).into();
     let (node, reports) = (city.cluster.node, vec![Report::Interfaces(found)]);
     let answer = city.cluster.apply_as(Actor::Node(node), Command::Report(ReportBatch { node, reports }));

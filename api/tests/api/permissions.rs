@@ -42,6 +42,7 @@ impl Row {
     fn parse(line: &str) -> Self {
         let (who, request) = line.split_once(" | ").expect("who, and what");
         let (cells, question) = who.trim().rsplit_once(' ').expect("cells, and a treaty's word");
+
         let (request, told) =
             request.split_once(" => ").map_or((request, None), |(it, told)| (it, Some(told)));
         let mut words = request.trim_start_matches('+').splitn(3, ' ');
@@ -83,6 +84,7 @@ impl Row {
             to_bytes(if is_endless { Body::empty() } else { body }, usize::MAX).await.expect("a body");
         let (status, text) = (parts.status, String::from_utf8_lossy(&bytes));
         let is_served = self.told.as_ref().map_or(status.is_success(), |told| text.contains(told));
+
         // An object that the caller may not see is reported as unknown, even if the body names it.
         let is_unknown = ["project", "user"].iter().any(|it| text.contains(&format!(r#""field":"{it}""#)));
         let is_refused = [401, 403, 404].contains(&status.as_u16()) || is_unknown;
@@ -96,6 +98,7 @@ impl Row {
         for (user, may) in USERS.into_iter().map(Some).chain([None]).zip(&self.may) {
             wrong.extend(self.wrong(user.unwrap_or("anybody"), *may, self.by(city, user)).await);
             let after = std::mem::replace(&mut *city.cluster.state.lock().expect("no panic"), before.clone());
+
             // A denied request may add an audit entry, but must change nothing else.
             let entries = city.cluster.audit.lock().expect("no panic").split_off(audited);
             let is_denial = matches!(entries.last(), Some(it) if matches!(it.proposal.command, Command::RecordAttempt(_)));
@@ -105,6 +108,7 @@ impl Row {
                 self.line
             );
         }
+
         wrong
     }
 
@@ -114,11 +118,13 @@ impl Row {
         for (user, may) in USERS.into_iter().zip(&self.may[USERS.len() + 1..]) {
             wrong.extend(self.wrong(&format!("{user} abroad"), *may, ask(user)).await);
         }
+
         if let Some(question) = self.question {
             change_treaty(city, |treaty| treaty.questions.retain(|named| *named != question));
             ask("admin").send().await.problem("no_treaty");
             change_treaty(city, |treaty| treaty.questions = Question::ALL.into());
         }
+
         wrong
     }
 }
@@ -129,11 +135,13 @@ async fn every_route_serves_the_roles_of_the_table_and_no_other() {
     city.image("debian").await;
     city.place(&city.vm("web").await);
     city.add_node("second");
+
     let (node, reports) = (city.cluster.node, vec![Report::Engines([(Engine::Mysql, "10".into())].into())]);
     city.cluster
         .apply_as(Actor::Node(node), Command::Report(ReportBatch { node, reports }))
         .result
         .expect("it is told");
+
     let mut wrong = Vec::new();
     for row in table() {
         if row.stays && row.target == "/v1/iscsi-exports" {
@@ -158,6 +166,7 @@ async fn no_change_is_taken_from_a_city_that_passes_one_on() {
         let Ok(answer) = door.clone().oneshot(request.body(Body::from(row.body)).expect("a request")).await;
         assert_eq!(answer.status(), StatusCode::FORBIDDEN, "{}", row.line);
     }
+
     // The only new log entries are the records of these refusals.
     let audit = city.cluster.audit.lock().expect("no panic").clone();
     let refusals = audit

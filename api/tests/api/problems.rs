@@ -51,6 +51,7 @@ async fn too_many_requests_at_once_are_turned_away_and_health_is_still_told() {
     };
     let city = FakeCity::with(options).await;
     city.cluster.fail_next(Fault::Hang);
+
     let hanging = city.by("admin", Method::POST, "/v1/departments").json(json!({ "name": "culture" })).send();
     let mut hanging = Box::pin(hanging);
     let started = async {
@@ -58,14 +59,17 @@ async fn too_many_requests_at_once_are_turned_away_and_health_is_still_told() {
             tokio::task::yield_now().await;
         }
     };
+
     tokio::select! {
         _ = &mut hanging => panic!("it hangs"),
         () = started => {}
     }
+
     let turned_away = city.get("admin", "/v1/vms").await;
     assert_eq!(turned_away.headers["retry-after"], "1");
     turned_away.problem("overloaded");
     assert_eq!(city.ask(Method::GET, "/healthz").send().await.status, 200);
+
     drop(hanging);
     city.get("admin", "/v1/vms").await.ok();
 }
@@ -78,6 +82,7 @@ async fn answers_say_which_state_they_are_from() {
     assert_eq!(fresh.headers["x-scp-applied-index"], index.as_str());
     assert_eq!(fresh.headers["x-scp-age-ms"], "0");
     assert_eq!(city.get("admin", "/v1/vms?consistency=stale").await.headers["x-scp-age-ms"], "7");
+
     let header = city.by("admin", Method::GET, "/v1/vms").header("x-scp-consistency", "stale").send().await;
     assert_eq!(header.headers["x-scp-age-ms"], "7");
     assert_eq!(header.headers["cache-control"], "no-store");

@@ -37,6 +37,7 @@ async fn a_volume_with_one_usable_replica_is_reported_at_once() {
     let city = city.rise();
     let id = create(&city, "/v1/volumes", json!({ "name": "archive", "size_mib": 8 })).await;
     assert_eq!(stale_with_names(&city).await.0, HEALTHY, "a new volume holds no data");
+
     let (since, storage) = (city.cluster.snapshot().time, ReplicaStorage::default());
     let good = Replica {
         epoch: Epoch(1),
@@ -47,6 +48,7 @@ async fn a_volume_with_one_usable_replica_is_reported_at_once() {
         accepted: None,
         storage,
     };
+
     let has = |other: Replica| {
         let replicas = [(first, good), (second, other)].into();
         let status = VolumeStatus { replicas, contents: Contents::Equal, ..VolumeStatus::default() };
@@ -54,8 +56,10 @@ async fn a_volume_with_one_usable_replica_is_reported_at_once() {
         state.storage.volumes.insert(id, status);
         state.derived.seats.extend([first, second].map(|node| (node, Unit::Replica(id))));
     };
+
     has(good);
     assert_eq!(stale_with_names(&city).await.0, HEALTHY);
+
     for (replica, why) in [
         (Replica { is_in_sync: false, ..good }, "is not in sync yet"),
         (Replica { defect: Some(Defect::Corrupt), ..good }, "has damaged metadata"),
@@ -65,6 +69,7 @@ async fn a_volume_with_one_usable_replica_is_reported_at_once() {
         let message = format!("1 volume on fewer servers than wanted: archive (the replica on second {why})");
         assert_eq!(warning(&city, "volume_under_replicated").await["message"], message);
     }
+
     has(Replica { storage: ReplicaStorage { damaged_blocks: 1, ..storage }, ..good });
     assert_eq!(stale_with_names(&city).await.0, EXPOSED);
 }
@@ -131,6 +136,7 @@ pub(crate) async fn encrypted() -> (FakeCity, [NodeId; 3]) {
         keys.projects
             .insert(ProjectId::from_u128(1), ProjectKey { generation: 1, wrapped: Wrapped::default() });
     }
+
     (city, nodes)
 }
 
@@ -146,14 +152,17 @@ async fn a_locked_node_is_one_warning_from_the_start() {
     let (city, [_, second, _]) = encrypted().await;
     let id = create(&city, "/v1/volumes", json!({ "name": "archive", "size_mib": 8 })).await;
     answers(&city, second, |standing| standing.keys.is_locked = true);
+
     let (sentence, codes) = stale(&city).await;
     assert!(sentence.starts_with("Works, with 1 warning."), "{sentence}");
     assert_eq!(codes, ["locked"]);
+
     let failing = Failing { subject: OpSubject::Unit(Unit::Replica(id)), tries: 7, why: "no key".into() };
     answers(&city, second, |standing| {
         lock(standing, None);
         standing.failing = vec![failing];
     });
+
     let (sentence, codes) = stale(&city).await;
     assert!(sentence.starts_with("Degraded: second is locked."), "{sentence}");
     assert_eq!(codes, ["locked"]);
@@ -163,14 +172,18 @@ async fn a_locked_node_is_one_warning_from_the_start() {
 async fn a_damaged_share_is_named_and_the_remedy_counts_only_intact_ones() {
     let (city, [first, second, third]) = encrypted().await;
     answers(&city, first, |standing| standing.keys.share_fault = Some("damaged".into()));
+
     let message = warning(&city, "key_share_unusable:n1").await["message"].to_string();
     assert!(message.contains("on n1 is damaged"), "{message}");
+
     let remedy = async || warning(&city, "locked:n1").await["remedy"].as_str().expect("text").to_owned();
     answers(&city, first, |standing| lock(standing, Some("damaged")));
     assert!(remedy().await.starts_with("Wait:"));
+
     answers(&city, second, |standing| lock(standing, None));
     is_silent(&city, third);
     assert!(remedy().await.starts_with("Start third."));
+
     answers(&city, third, |standing| lock(standing, Some("missing")));
     assert!(remedy().await.starts_with("Too few intact shares are left"));
 }
@@ -194,6 +207,7 @@ async fn a_volume_over_a_private_image_is_counted_apart_until_images_are_encrypt
 #[tokio::test]
 async fn a_new_replica_is_not_shown_as_a_conversion() {
     use scp_model::volume::ReplicaFormat::{Encrypted, Plain};
+
     let (city, [first, second, _]) = encrypted().await;
     let id = create(&city, "/v1/volumes", json!({ "name": "archive", "size_mib": 8 })).await;
     let replica = |epoch, format| Replica {

@@ -32,17 +32,21 @@ async fn rules_that_data_would_break_are_refused_with_the_list_or_wait_for_the_m
 async fn everybody_sees_where_their_own_data_is() {
     let city = FakeCity::risen().await;
     city.image("scans").await;
+
     let kinds = async |user: &str| {
         let said = city.get(user, "/v1/where").await.ok();
         let kinds = said["holdings"].as_array().expect("a list").iter().map(|it| it["kind"].clone());
         kinds.collect::<Vec<_>>()
     };
+
     for user in ["admin", "auditor", "reader"] {
         assert_eq!(kinds(user).await, ["city_log", "image_copy"], "{user}");
     }
+
     for user in ["operator", "nobody"] {
         assert_eq!(kinds(user).await, ["city_log"], "{user}");
     }
+
     let early = city.get("admin", "/v1/where?at=2020-01-01T00:00:00Z").await.ok();
     assert_eq!(early["holdings"], json!([]));
     assert!(early["known_from"].as_str() > Some("2020-01-01"), "what was before is not known");
@@ -53,10 +57,13 @@ async fn everybody_sees_where_their_own_data_is() {
 async fn an_administrator_knows_the_law_of_a_country_better() {
     let city = FakeCity::risen().await;
     assert_eq!(city.get("auditor", "/v1/legal-bases").await.ok()["items"][0]["basis"], "eea");
+
     let set = city.put("admin", "/v1/legal-bases/GB", json!({ "basis": "none" })).await.ok();
     assert_eq!((&set["basis"], &set["is_set"]), (&json!("none"), &json!(true)));
+
     let known = city.put("admin", "/v1/legal-bases/GB", json!({})).await.ok();
     assert_eq!((&known["basis"], &known["is_set"]), (&json!("adequacy:2031-12-27"), &json!(false)));
+
     city.put("operator", "/v1/legal-bases/GB", json!({ "basis": "eea" })).await.problem("forbidden");
     city.put("admin", "/v1/legal-bases/England", json!({})).await.invalid();
 }
@@ -65,8 +72,10 @@ async fn an_administrator_knows_the_law_of_a_country_better() {
 async fn status_and_where_warn_from_90_days_before_a_decision_ends() {
     let city = FakeCity::risen().await;
     city.image("scans").await;
+
     let rules = json!({ "classes": ["personal"], "policy": ["personal:eea,adequacy"] });
     city.put("admin", "/v1/projects/default/data-rules", rules).await.ok();
+
     // The test clock's date is 1 January 2026.
     for (ends, warns) in [("2026-04-02", false), ("2026-04-01", true)] {
         city.put("admin", "/v1/legal-bases/PT", json!({ "basis": format!("adequacy:{ends}") })).await.ok();

@@ -53,6 +53,7 @@ impl Revocation {
 async fn furnished() -> Served {
     let city = FakeCity::risen().await;
     city.place(&city.vm("web").await);
+
     let (node, reports) = (city.cluster.node, vec![Report::Engines([(Engine::Mysql, "10".into())].into())]);
     city.cluster
         .apply_as(Actor::Node(node), Command::Report(ReportBatch { node, reports }))
@@ -80,6 +81,7 @@ async fn tunnels(served: &Served, token: &str) -> Open {
         ("ssh", client.connect("web", 22, None).await),
         ("database", client.connect_database("shop", None).await),
     ];
+
     let read = |(name, console): (_, Result<scp_client::client::Console, _>)| {
         let mut console = console.expect("a member may");
         (name, tokio::spawn(async move { while let Ok(Some(_)) = console.output.receive().await {} }))
@@ -97,6 +99,7 @@ async fn streams(city: &FakeCity, token: &str) -> Open {
         assert!(response.status().is_success(), "{name}: {}", response.status());
         open.push((name, tokio::spawn(response.into_body().into_data_stream().count().map(drop))));
     }
+
     let target = format!("/v1/images/{}?name=large&project=default", uuid::Uuid::now_v7());
     let slow = stream::repeat(()).then(|()| sleep(Duration::from_millis(50)));
     let body = Body::from_stream(slow.map(|()| Ok::<_, Infallible>(Bytes::from_static(b"disk"))));
@@ -150,6 +153,7 @@ async fn a_server_that_stays_cut_off_serves_data_only_to_root() {
     let open = streams(city, city.token("member")).await;
     sleep(LIMIT).await;
     city.cluster.set_quorum(false);
+
     for (outage_ms, is_trusted) in [(30_000, true), (30_001, false)] {
         city.cluster.outage_ms.store(outage_ms, std::sync::atomic::Ordering::Relaxed);
         sleep(LIMIT).await;
@@ -157,6 +161,7 @@ async fn a_server_that_stays_cut_off_serves_data_only_to_root() {
         city.cluster.fail_next(Fault::NoQuorum);
         assert_eq!(city.get("member", log).await.status, if is_trusted { 200 } else { 503 });
     }
+
     assert_eq!(still_open(&open), ["watch", "upload"]);
     city.cluster.fail_next(Fault::NoQuorum);
     assert_eq!(city.ask(Method::GET, log).local().send().await.status, 200);

@@ -128,6 +128,7 @@ async fn every_write_is_done_for_those_who_may() {
                 reply.bytes
             );
         }
+
         let (city, _) = furnished().await;
         let reply = city.ask(method.clone(), target).json(body).local().send().await;
         assert!(reply.status.is_success(), "{method} {target} by root: {} {:?}", reply.status, reply.bytes);
@@ -141,14 +142,18 @@ async fn what_is_others_does_not_exist() {
     let nothing =
         city.get("stranger", "/v1/vms/00000000-0000-4000-8000-000000000000").await.problem("not_found");
     assert_eq!(strange["title"], nothing["title"]);
+
     let events = city.get("stranger", "/v1/events?limit=1000").await.ok().to_string();
     assert!(events.contains("project other was created") && !events.contains("vm_created"), "{events}");
+
     for list in ["/v1/vms", "/v1/images", "/v1/keypairs", "/v1/events?subject_kind=vm"] {
         assert_eq!(city.get("stranger", list).await.ok()["items"], json!([]), "{list}");
     }
+
     let projects = city.get("stranger", "/v1/projects").await.ok();
     assert_eq!(projects["items"].as_array().expect("a list").len(), 1);
     assert_eq!(city.get("stranger", "/v1/vms?project=default").await.invalid(), ["project"]);
+
     let body = json!({ "name": "x", "flavor": "small", "image": "debian", "project": "default" });
     assert_eq!(city.post("stranger", "/v1/vms", body).await.invalid(), ["project"]);
 }
@@ -159,9 +164,11 @@ async fn an_operator_sees_counts_and_no_tenant_names() {
     assert_eq!(city.get("operator", "/v1/vms").await.ok()["items"], json!([]));
     assert_eq!(city.get("operator", "/v1/nodes/n1").await.ok()["vms"], 1);
     assert_eq!(city.get("operator", "/v1/status").await.ok()["vms"]["bound"], 1);
+
     let explained = city.get("operator", &format!("/v1/vms/{vm}/explain")).await.ok();
     assert!(!explained.to_string().contains("secret"), "{explained}");
     assert!(city.get("reader", "/v1/vms/web/explain").await.ok().to_string().contains("secret-vm"));
+
     let events = city.get("operator", "/v1/events?limit=1000").await.ok().to_string();
     assert!(events.contains("node_admitted") && !events.contains("vm_created"));
     assert!(city.get("auditor", "/v1/events?limit=1000").await.ok().to_string().contains("vm_created"));
@@ -177,10 +184,12 @@ async fn public_images_are_the_operators_and_everybody_sees_them() {
         let ask = city.by(user, Method::PUT, &target(text)).header("content-length", "9");
         ask.body("application/octet-stream", "some disk").send()
     };
+
     upload("stranger", "alpine").await.problem("forbidden");
     upload("operator", "alpine").await.ok();
     city.get("nobody", "/v1/images/alpine").await.ok();
     assert_eq!(city.get("nobody", "/v1/images").await.ok()["items"].as_array().expect("a list").len(), 1);
+
     let body = json!({ "name": "x", "flavor": "small", "image": "alpine" });
     city.post("member", "/v1/vms", body).await.ok();
     city.delete("stranger", "/v1/images/alpine").await.problem("forbidden");

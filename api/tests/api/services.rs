@@ -35,6 +35,7 @@ async fn assert_begins(city: &FakeCity, expected: &str) {
 async fn run_vm(city: &FakeCity) {
     let id = city.vm("web").await;
     city.place(&id);
+
     let vm: scp_model::VmId = id.parse().expect("an id");
     let placed = city.cluster.snapshot().compute.vms[&vm].clone();
     let (epoch, observed_generation) = (placed.placement.expect("it was placed").epoch, placed.generation);
@@ -49,6 +50,7 @@ async fn shop() -> (FakeCity, [NodeId; 3]) {
     let (city, nodes) = three().await;
     let city = city.rise();
     apps::report(&city, Report::Engines([(Engine::Mysql, "10".into())].into()));
+
     let password = "a long password of it";
     let id = create(
         &city,
@@ -56,15 +58,18 @@ async fn shop() -> (FakeCity, [NodeId; 3]) {
         json!({ "name": "ledger", "engine": "mysql", "members": 1, "password": password }),
     )
     .await;
+
     let bind = json!({ "database": "ledger", "user": "ledger", "schema": "ledger", "password": password });
     apps::push(&city, "member", "shop", json!({ "bind": [bind] })).await.ok();
     assert!(stale_with_names(&city).await.0.contains("1 application and 1 database are starting."));
+
     apps::go_live(&city);
     {
         let mut state = city.cluster.state.lock().expect("no panic");
         let status = state.storage.databases.get_mut(&id).expect("it was created");
         (status.primary, status.generation) = (Some(nodes[1]), 1);
     }
+
     assert!(stale_with_names(&city).await.0.contains("1 application and 1 database work."));
     (city, nodes)
 }
@@ -165,6 +170,7 @@ async fn a_new_release_works_only_when_every_router_serves_it() {
         })
     });
     assert_eq!(city.get("member", "/v1/apps/shop/probe").await.ok()["state"], "working");
+
     let change = city.by("member", axum::http::Method::PATCH, "/v1/apps/shop");
     change.json(json!({ "env": { "A": "b" } })).send().await.ok();
     apps::go_live(&city);
@@ -180,6 +186,7 @@ async fn a_switchover_is_refused_while_a_replica_starts() {
         let id = *state.storage.databases.keys().next().expect("it was created");
         state.storage.databases.get_mut(&id).expect("it was found").members.insert(first, member);
     }
+
     let reply = city.post("member", "/v1/databases/ledger/switchover", json!({})).await;
     assert!(String::from_utf8_lossy(&reply.bytes).contains("does not follow yet"));
 }
@@ -196,6 +203,7 @@ async fn a_database_is_down_with_its_outside_address_and_its_application_is_not(
         database.outside = Some(Outside { external, address, ..Outside::default() });
         state.resources.insert(key, resource.into());
     }
+
     set_probes(&city, |it| {
         Some(if matches!(it, Target::Entrance { .. }) {
             Outcome::Failed("no link".into())
@@ -211,9 +219,11 @@ async fn a_new_database_is_starting_until_its_primary_fails() {
     let (city, [first, second, _]) = three().await;
     let city = city.rise();
     apps::report(&city, Report::Engines([(Engine::Mysql, "10".into())].into()));
+
     let order = json!({ "name": "ledger", "engine": "mysql", "password": "a long password of it" });
     let id = create(&city, "/v1/databases", order).await;
     set_probes(&city, |_| Some(Outcome::Failed("no answer".into())));
+
     for (phase, expected) in [
         (MemberPhase::Starting, "1 database is starting."),
         (MemberPhase::Failing, "1 of 1 database is down"),
@@ -226,6 +236,7 @@ async fn a_new_database_is_starting_until_its_primary_fails() {
             status.primary = Some(first);
             status.members = [(first, member(phase)), (second, member(MemberPhase::Failing))].into();
         }
+
         let sentence = stale_with_names(&city).await.0;
         assert!(sentence.contains(expected), "{sentence}");
     }
@@ -241,6 +252,7 @@ async fn a_service_that_was_not_checked_is_not_claimed_to_work() {
     city.cluster.state.lock().expect("no panic").level = Level::THIRD;
     assert_begins(&city, "Upgrading, with").await;
     assert_eq!(city.get("member", "/v1/apps/shop/probe").await.ok()["needs_upgrade"], true);
+
     set_probes(&city, |_| Some(Outcome::Passed));
     is_silent(&city, second);
     assert_begins(&city, &format!("Degraded: {unchecked}, second does not answer.")).await;
@@ -258,9 +270,11 @@ async fn a_share_is_reported_at_four_fifths_of_its_bytes_or_inodes() {
         };
         Some(if matches!(target, Target::Share(_)) { Outcome::Share(usage) } else { Outcome::Passed })
     }
+
     let (city, [node, ..]) = three().await;
     let city = city.rise();
     apps::report(&city, Report::AppSupport(AppSupport { serves_shares: true, ..AppSupport::default() }));
+
     let id = create(&city, "/v1/volumes", json!({ "name": "files", "size_mib": 256, "share": true })).await;
     let head = Some(Placement { node, epoch: Epoch(1), since: city.cluster.snapshot().time });
     city.cluster
@@ -270,11 +284,13 @@ async fn a_share_is_reported_at_four_fifths_of_its_bytes_or_inodes() {
         .storage
         .volumes
         .insert(id, VolumeStatus { head, ..VolumeStatus::default() });
+
     let message = async || warning(&city, &format!("share_fills_up:{id}")).await["message"].clone();
     set_probes(&city, usage::<79, 79>);
     assert_begins(&city, "Healthy. 1 share works.").await;
     set_probes(&city, usage::<80, 1>);
     assert_eq!(message().await, "share files uses 80 % of its space");
+
     set_probes(&city, usage::<1, 100>);
     assert_eq!(message().await, "share files uses 100 % of its inodes (one for each file)");
     assert_begins(&city, "Degraded: 1 of 1 share is down (files).").await;
@@ -285,8 +301,10 @@ async fn an_export_names_no_server_whose_target_is_not_running() {
     let (city, [node, ..]) = three().await;
     let city = city.rise();
     crate::disks::allow_exports(&city);
+
     let external = json!({ "name": "public", "range": "192.0.2.8/29" });
     city.post("admin", "/v1/external-networks", external).await.ok();
+
     let id = create(&city, "/v1/volumes", json!({ "name": "archive", "size_mib": 256 })).await;
     create(
         &city,
@@ -294,15 +312,18 @@ async fn an_export_names_no_server_whose_target_is_not_running() {
         json!({ "name": "lent", "volume": "archive", "allow": ["198.51.100.7/32"] }),
     )
     .await;
+
     let head = Some(Placement { node, epoch: Epoch(1), since: city.cluster.snapshot().time });
     let status = VolumeStatus { head, server: Some(node), ..VolumeStatus::default() };
     city.cluster.state.lock().expect("no panic").storage.volumes.insert(id, status);
+
     let is_served = async || {
         let one = city.get("admin", "/v1/iscsi-exports/lent").await.ok();
         let all = city.get("admin", "/v1/iscsi-exports").await.ok();
         [one["served_by"].is_object(), all["items"][0]["served_by"].is_object()]
     };
     assert_eq!(is_served().await, [true; 2]);
+
     set_probes(&city, |_| Some(Outcome::Failed("its iSCSI target is not running".into())));
     assert_eq!(is_served().await, [false; 2]);
 }
@@ -321,9 +342,11 @@ async fn a_guest_that_waits_for_a_full_disk_is_not_just_running() {
 async fn a_load_balancer_without_a_healthy_member_degrades_the_city() {
     let city = FakeCity::risen().await;
     run_vm(&city).await;
+
     let settings = json!({ "member_port": 80, "add_members": ["web"] });
     create(&city, "/v1/load-balancers", json!({ "name": "front", "protocol": "http", "settings": settings }))
         .await;
+
     let warns = async || stale_with_names(&city).await.1.contains(&"load_balancer_unavailable".into());
     set_probes(&city, |it| {
         Some(if matches!(it, Target::Member { .. }) {
@@ -333,8 +356,10 @@ async fn a_load_balancer_without_a_healthy_member_degrades_the_city() {
         })
     });
     assert!(!warns().await, "the guest may still be booting");
+
     city.cluster.advance_ms(121_000);
     assert!(warns().await);
+
     assert_begins(&city, "Degraded").await;
     set_probes(&city, |_| Some(Outcome::Passed));
     assert!(!warns().await);
@@ -346,12 +371,14 @@ async fn each_crashed_vm_has_a_warning_of_its_own() {
     for name in ["test", "production"] {
         let id = city.vm(name).await;
         city.place(&id);
+
         let vm: scp_model::VmId = id.parse().expect("an id");
         let placed = city.cluster.snapshot().compute.vms[&vm].clone();
         let (epoch, observed_generation) =
             (placed.placement.expect("it was placed").epoch, placed.generation);
         let phase = VmPhase::Crashed;
         apps::report(&city, Report::Vm { vm, epoch, observed_generation, phase, message: None, failures: 1 });
+
         let message = warning(&city, &format!("vm_unavailable:{id}")).await["message"].to_string();
         assert!(message.contains(name), "{message}");
     }
@@ -364,11 +391,13 @@ async fn the_remedy_for_a_lost_server_names_what_its_removal_loses() {
         since: city.cluster.snapshot().time,
         evidence: Evidence { leader_silence_ms: 2500, observers: Vec::new() },
     };
+
     {
         let mut state = city.cluster.state.lock().expect("no panic");
         state.nodes.get_mut(&second).expect("it has joined").liveness = liveness;
     }
     city.cluster.now.fetch_add(20 * 60_000, Ordering::Relaxed);
+
     let remedy = warning(&city, "node_down:second").await["remedy"].to_string();
     assert!(
         remedy.contains("removing it loses database ledger: scpctl node remove second --force"),

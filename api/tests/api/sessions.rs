@@ -41,6 +41,7 @@ impl Browser {
         let (cookie, attributes) = line.split_once("; ").expect("it has attributes");
         assert!(cookie.starts_with("__Host-"), "{cookie}");
         assert_eq!(attributes, "Path=/; Secure; HttpOnly; SameSite=Strict");
+
         let csrf_token = reply.ok()["csrf_token"].as_str().expect("a token").to_owned();
         Self { cookie: cookie.to_owned(), csrf_token }
     }
@@ -113,6 +114,7 @@ async fn a_masked_cookie_is_useless_without_its_browser_key() {
             let reply = browser.ask(&city, Method::GET, &format!("/v1/vms{query}")).send().await;
             assert_eq!(reply.status, status, "{query}");
         }
+
         assert!(!relabelled.is_logged_in(&city).await);
         assert_eq!(browser.log_out(&city).header("x-scp-browser-key", "right").send().await.status, 204);
     }
@@ -124,6 +126,7 @@ async fn a_change_needs_the_sessions_own_csrf_token() {
     let (browser, other) = (Browser::log_in(&city).await, Browser::log_in(&city).await);
     let session = browser.ask(&city, Method::GET, "/v1/session").send().await.ok();
     assert_eq!(session["csrf_token"], browser.csrf_token);
+
     for (target, body) in [
         ("/v1/networks", json!({ "name": "a" })),
         (
@@ -246,15 +249,18 @@ async fn the_record_of_logouts_is_bounded_and_revives_no_session() {
     let city = FakeCity::risen().await;
     let browser = Browser::log_in(&city).await;
     browser.log_out(&city).send().await.ok();
+
     let user = UserId::from_u128(5);
     let recorded = || city.cluster.snapshot().tenancy.users[&user].ended_sessions.len();
     let end = |number: usize| {
         let (session, expires_at) = (SessionId::from_u128(number as u128), city.cluster.now().plus_ms(1000));
         city.cluster.must(Command::EndSession(EndSession { user, session, expires_at }));
     };
+
     city.cluster.advance_ms(1000);
     (0..=scp_state::limits::ENDED_SESSIONS_MAX).for_each(end);
     assert_eq!((recorded(), browser.is_logged_in(&city).await), (1, false));
+
     city.cluster.advance_ms(2 * 3_600_000);
     end(0);
     assert_eq!(recorded(), 1, "the expired one is dropped");
@@ -264,14 +270,17 @@ async fn the_record_of_logouts_is_bounded_and_revives_no_session() {
 async fn a_serial_console_opens_for_the_consoles_origin_only_and_ends_with_the_logout() {
     let city = FakeCity::risen().await;
     city.place(&city.vm("web").await);
+
     let served = Served::of(city).await;
     let browser = Browser::log_in(&served.city).await;
     for origin in [None, Some("https://10.0.0.1")] {
         let refusal = browser.console(&served, origin).await.err();
         assert!(matches!(&refusal, Some(tungstenite::Error::Http(it)) if it.status() == 403), "{refusal:?}");
     }
+
     let mut socket = browser.console(&served, Some("https://10.0.0.1:8443")).await.expect("it may");
     browser.log_out(&served.city).send().await.ok();
+
     let closed = async {
         loop {
             if let Message::Close(frame) = socket.next().await.expect("a frame").expect("a message") {

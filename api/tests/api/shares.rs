@@ -109,11 +109,13 @@ async fn only_administrators_learn_whose_files_fill_a_disk() {
     let city = FakeCity::risen().await;
     package(&city, "stranger").await;
     *city.cluster.disk_mib_free.lock().expect("no panic") = Some(12 << 10);
+
     let remedy = async |user: &str| {
         let status = city.get(user, "/v1/status").await.ok();
         let warnings = status["warnings"].as_array().cloned().unwrap_or_default();
         warnings.into_iter().find(|warning| warning["code"] == "disk_fills_up").unwrap_or(Value::Null)["remedy"].to_string()
     };
+
     assert!(remedy("admin").await.contains("scpctl project files other"));
     assert!(remedy("operator").await.starts_with("\"Free space"));
     assert!(!remedy("member").await.contains("other"));

@@ -25,6 +25,7 @@ async fn a_city_of_one_server_says_what_it_lacks_in_a_sentence() {
         (&json!("not_highly_available"), &json!("porto"), &json!([]))
     );
     assert_eq!(status["nodes"][0]["role"], "leader");
+
     let tenant = city.get("reader", "/v1/status").await.ok();
     assert_eq!((&tenant["sentence"], &tenant["nodes"]), (&status["sentence"], &json!([])));
     assert_eq!((&status["overcommit"]["vcpus_percent"], &tenant["overcommit"]), (&json!(400), &json!(null)));
@@ -36,11 +37,14 @@ async fn a_node_that_is_down_is_a_warning_with_a_remedy() {
     let node = city.add_node("second");
     let evidence = Evidence { leader_silence_ms: 2500, observers: Vec::new() };
     city.cluster.must(Command::MarkNodeDown(MarkNodeDown { node, evidence }));
+
     let status = city.get("operator", "/v1/status").await.ok();
     assert_eq!((&status["health"], &status["nodes_up"]), (&json!("degraded"), &json!(1)));
     assert_eq!(status["warnings"][0]["code"], "node_down");
+
     let remedy = status["warnings"][0]["remedy"].as_str().expect("a remedy");
     assert!(remedy.starts_with("Check the power") && !remedy.contains("--force"), "{remedy}");
+
     let shown = city.get("operator", "/v1/nodes/second").await.ok();
     assert_eq!((&shown["phase"], &shown["down"]["leader_silence_ms"]), (&json!("down"), &json!(2500)));
 }
@@ -54,6 +58,7 @@ async fn a_disk_that_fills_up_is_a_warning_in_time() {
         city.get("operator", "/v1/status").await.ok()["warnings"].clone()
     };
     assert_eq!(warned(capacity / 4).await, json!([]));
+
     let warnings = warned(capacity / 8).await;
     assert_eq!(warnings[0]["code"], "disk_fills_up");
     assert!(warnings[0]["message"].as_str().expect("a message").contains("% full"), "{warnings}");
@@ -65,6 +70,7 @@ pub async fn three() -> (FakeCity, [NodeId; 3]) {
     let me = Consensus::node(&*city.cluster);
     let nodes = [me, city.add_node("second"), city.add_node("third")];
     city.cluster.set_voters(nodes.to_vec());
+
     for node in nodes {
         answers(&city, node, |_| ());
     }
@@ -105,13 +111,16 @@ async fn a_node_is_never_told_healthy_by_one_that_nobody_answers() {
     let (city, [_, second, third]) = three().await;
     assert_eq!(stale(&city).await.0, "Healthy. Survives any 1 node. 3 nodes, 3 voters.");
     is_silent(&city, second);
+
     let (sentence, codes) = stale(&city).await;
     assert!(sentence.starts_with("Degraded: second does not answer."), "{sentence}");
     assert_eq!(codes, ["node_silent"]);
+
     is_silent(&city, third);
     let (sentence, codes) = stale(&city).await;
     assert!(sentence.starts_with("Unavailable: 1 of 3 voters up, 2 needed"), "{sentence}");
     assert_eq!(codes, ["no_quorum", "node_silent", "node_silent"]);
+
     let status = city.get("operator", "/v1/status?consistency=stale").await.ok();
     let silent = status["nodes"].as_array().expect("nodes").iter().find(|node| node["name"] == "third");
     let silent = silent.expect("it is a node");
@@ -125,6 +134,7 @@ async fn a_leader_that_does_not_answer_leads_nobody() {
     city.cluster.set_leader(second);
     answers(&city, third, |_| ());
     assert!(stale(&city).await.0.starts_with("Healthy"));
+
     is_silent(&city, second);
     let (sentence, codes) = stale(&city).await;
     assert!(sentence.starts_with("Unavailable: this node reaches no leader"), "{sentence}");
@@ -143,6 +153,7 @@ async fn a_full_disk_degrades_the_city() {
 #[tokio::test]
 async fn a_servers_own_problems_are_warnings_and_a_hung_disk_degrades_the_city() {
     use scp_cluster::server_health::ServerProblem;
+
     let (city, _) = three().await;
     *city.cluster.problems.lock().expect("no panic") = vec![
         ServerProblem::Emulation,
@@ -151,6 +162,7 @@ async fn a_servers_own_problems_are_warnings_and_a_hung_disk_degrades_the_city()
         ServerProblem::ForwardingBlocked { chain: "ip filter FORWARD".into() },
         ServerProblem::HungDisk { disk: None },
     ];
+
     let (sentence, codes) = stale(&city).await;
     assert!(sentence.starts_with("Degraded: the system disk of n1 does not respond."), "{sentence}");
     assert_eq!(codes, ["disk_hung", "firewall_blocks", "raid_degraded", "frequent_elections", "emulation"]);
@@ -209,10 +221,12 @@ async fn a_city_whose_time_is_ahead_of_its_clocks_says_so() {
 async fn what_keeps_failing_is_told_with_its_last_reason() {
     let (city, [_, second, _]) = three().await;
     city.image("debian").await;
+
     let image = city.cluster.snapshot().compute.images.keys().next().copied().expect("the test's image");
     let why = "the disk does not answer".to_owned();
     let failing = Failing { subject: OpSubject::Image(image), tries: 7, why };
     answers(&city, second, |standing| standing.failing = vec![failing]);
+
     let status = city.get("operator", "/v1/status").await.ok();
     let failing =
         status["warnings"].as_array().expect("warnings").iter().find(|it| it["code"] == "keeps_failing");
@@ -227,6 +241,7 @@ async fn a_service_that_keeps_failing_is_named_with_its_node_and_its_error() {
     let (name, error) = ("city-backups".into(), Some("the disk is full".into()));
     let failing = ServiceHealth { name, error, failures_in_a_row: 4, ..ServiceHealth::default() };
     answers(&city, second, |standing| standing.failing_services = vec![failing]);
+
     let status = city.get("operator", "/v1/status").await.ok();
     let warnings = status["warnings"].as_array().expect("warnings");
     let warning = warnings.iter().find(|it| it["code"] == "service_failing").expect("a warning");
@@ -342,6 +357,7 @@ async fn without_a_quorum_the_status_is_still_told_and_says_so() {
     city.cluster.set_quorum(false);
     let reply = city.get("admin", "/v1/status").await;
     assert_eq!(reply.headers["x-scp-age-ms"], "7000");
+
     let status = reply.ok();
     assert_eq!((&status["health"], &status["leader"]), (&json!("unavailable"), &json!(null)));
     assert!(status["sentence"].as_str().expect("text").starts_with("Unavailable"), "{}", status["sentence"]);
@@ -354,19 +370,23 @@ async fn the_word_for_programs_and_the_sentence_for_people_say_the_same() {
     let second = city.add_node("second");
     let third = city.add_node("third");
     city.cluster.set_voters(vec![Consensus::node(&*city.cluster), second, third]);
+
     let seen = async || {
         let status = city.get("operator", "/v1/status").await.ok();
         let sentence = status["sentence"].as_str().expect("text").to_owned();
         (status["health"].as_str().expect("text").to_owned(), sentence)
     };
+
     let begins = |(health, sentence): (String, String), word: &str, beginning: &str| {
         assert!(health == word && sentence.starts_with(beginning), "{health}: {sentence}");
     };
     begins(seen().await, "healthy", "Healthy. Survives any 1 node.");
+
     let compute = Compute::None { reason: "libvirtd does not answer".into() };
     let profile = NodeProfile { compute, ..profile("second") };
     city.cluster.must(Command::UpdateNode(Box::new(UpdateNode { node: second, profile })));
     begins(seen().await, "warned", "Works, with 1 warning.");
+
     let evidence = Evidence { leader_silence_ms: 2500, observers: [(second, Some(2400))].into() };
     city.cluster.must(Command::MarkNodeDown(MarkNodeDown { node: third, evidence }));
     begins(seen().await, "degraded", "Degraded: third is down");
@@ -383,16 +403,21 @@ async fn what_the_city_promises_beyond_what_it_has_is_set_as_a_whole_and_shown_w
     let city = FakeCity::new().await;
     let before = city.get("operator", "/v1/overcommit").await.ok();
     assert_eq!(before, json!({ "vcpus_percent": 400, "memory_percent": 100, "disk_percent": 100 }));
+
     let ratios = json!({ "vcpus_percent": 200, "memory_percent": 150, "disk_percent": 100 });
     assert_eq!(city.put("admin", "/v1/overcommit", ratios.clone()).await.ok(), ratios);
+
     let node = city.get("operator", "/v1/nodes/n1").await.ok();
     assert_eq!((&node["overcommit"], &node["offered"]["vcpus"]), (&ratios, &json!(14)));
     assert_eq!(city.get("operator", "/v1/status").await.ok()["overcommit"], ratios);
+
     let events = city.get("auditor", "/v1/events?subject_kind=city&newest=true&limit=1").await.ok();
     assert_eq!(events["items"][0]["kind"], "settings_changed");
+
     let absurd = json!({ "vcpus_percent": 99, "memory_percent": 4_294_967_295_u32, "disk_percent": 3201 });
     let all = ["vcpus_percent", "memory_percent", "disk_percent"];
     assert_eq!(city.put("admin", "/v1/overcommit", absurd).await.invalid(), all);
+
     city.put("admin", "/v1/overcommit", json!({ "vcpus_percent": 200 })).await.problem("invalid");
     assert_eq!(city.get("operator", "/v1/overcommit").await.ok(), ratios, "nothing was changed");
 }
@@ -402,6 +427,7 @@ async fn metrics_count_the_city_and_the_requests() {
     let city = FakeCity::new().await;
     city.vm("web").await;
     city.get("admin", "/v1/vms/none").await.problem("not_found");
+
     let text = String::from_utf8(city.get("operator", "/metrics").await.bytes.to_vec()).expect("it is text");
     for line in [
         "scp_raft_term 3",
@@ -416,6 +442,7 @@ async fn metrics_count_the_city_and_the_requests() {
     ] {
         assert!(text.lines().any(|found| found == line), "{line} is not in\n{text}");
     }
+
     assert!(text.contains("scp_http_request_duration_seconds_bucket"));
     city.cluster.set_quorum(false);
     assert!(
@@ -441,6 +468,7 @@ async fn an_operator_is_warned_without_the_names_of_what_tenants_have() {
     let vm = city.vm("mayors-letters").await;
     city.cluster.advance_ms(60_000);
     city.vm("later").await;
+
     let warning = async |user: &str| {
         let status = city.get(user, "/v1/status").await.ok();
         let warnings = status["warnings"].as_array().expect("warnings").clone();
@@ -449,6 +477,7 @@ async fn an_operator_is_warned_without_the_names_of_what_tenants_have() {
     };
     assert_eq!(warning("admin").await, "1 VM without a node: mayors-letters");
     assert_eq!(warning("operator").await, format!("1 VM without a node: {vm}"));
+
     city.get("operator", "/v1/alerts").await.ok();
     city.post("operator", "/v1/alerts", json!({ "name": "me", "address": "mailto:me@town.example" }))
         .await

@@ -66,14 +66,17 @@ async fn every_route_is_open_to_exactly_the_tokens_of_the_table() {
     let city = FakeCity::risen().await;
     let vm = city.vm("web").await;
     city.place(&vm);
+
     let mut tokens = Vec::new();
     for (at, (user, limits)) in columns().into_iter().enumerate() {
         tokens.push((format!("{user} {limits}"), make(&city, user, limits, &format!("t{at}")).await));
     }
+
     for row in TABLE.lines().map(str::trim).filter(|line| !line.is_empty()) {
         let words: Vec<&str> = row.split_whitespace().collect();
         let [method, path, cells @ ..] = &words[..] else { panic!("{row}") };
         assert_eq!(cells.len(), tokens.len(), "{row}");
+
         for ((whose, token), cell) in tokens.iter().zip(cells) {
             let reply = with(&city, token, method.parse().expect("a method"), path).await;
             let told = format!("{method} {path} with {whose}: {} {:?}", reply.status, reply.bytes);
@@ -113,20 +116,26 @@ async fn a_token_is_told_once_and_revoked_alone() {
 async fn a_token_may_what_its_owner_may_at_that_moment_and_ends_with_them() {
     let city = FakeCity::risen().await;
     city.vm("web").await;
+
     let token = make(&city, "member", json!({}), "ci").await;
     let status = async |method: Method, path: &str| with(&city, &token, method, path).await.status;
     assert_eq!(status(Method::POST, "/v1/vms/web/stop").await, StatusCode::OK);
+
     city.put("admin", "/v1/users/member/grants/default", json!({ "role": "reader" })).await.ok();
     assert_eq!(status(Method::POST, "/v1/vms/web/start").await, StatusCode::FORBIDDEN);
     assert_eq!(status(Method::GET, "/v1/vms/web").await, StatusCode::OK);
+
     city.delete("admin", "/v1/users/member/grants/default").await.ok();
     assert_eq!(status(Method::GET, "/v1/vms/web").await, StatusCode::NOT_FOUND);
+
     // A reset of the password suspends API tokens.
     city.put("admin", "/v1/users/member/password", json!({ "password": "a wholly new sentence" })).await.ok();
     assert_eq!(status(Method::GET, "/v1/whoami").await, StatusCode::UNAUTHORIZED);
     assert_eq!(status(Method::POST, "/v1/api-tokens/ci/resume").await, StatusCode::UNAUTHORIZED);
+
     city.post("admin", "/v1/api-tokens/ci/resume", json!({})).await.ok();
     assert_eq!(status(Method::GET, "/v1/whoami").await, StatusCode::OK);
+
     city.delete("admin", "/v1/users/member").await.ok();
     assert_eq!(status(Method::GET, "/v1/whoami").await, StatusCode::UNAUTHORIZED);
     assert!(city.cluster.snapshot().tenancy.api_tokens.is_empty());
@@ -149,8 +158,10 @@ async fn a_token_ends_by_itself_when_it_said_so() {
 async fn what_a_program_does_is_in_the_audit_log_with_the_name_of_its_token() {
     let city = FakeCity::risen().await;
     city.vm("web").await;
+
     let token = make(&city, "member", json!({}), "ci").await;
     with(&city, &token, Method::POST, "/v1/vms/web/stop").await.ok();
+
     let entries = city.get("member", "/v1/audit?limit=1000&user=member").await.ok();
     let entry = |what: &str| {
         let items = entries["items"].as_array().expect("a list");
@@ -158,6 +169,7 @@ async fn what_a_program_does_is_in_the_audit_log_with_the_name_of_its_token() {
     };
     assert_eq!(entry("stop vm web")["api_token"], "ci");
     assert_eq!(entry("create api token ci: user = member").get("api_token"), None);
+
     // The token's use is recorded once, asynchronously.
     let used = || city.cluster.snapshot().tenancy.api_tokens.values().all(|token| token.used_at.is_some());
     for _ in 0..1000 {
@@ -166,6 +178,7 @@ async fn what_a_program_does_is_in_the_audit_log_with_the_name_of_its_token() {
         }
         tokio::task::yield_now().await;
     }
+
     assert!(used());
     let proposals = || city.cluster.proposals.load(std::sync::atomic::Ordering::Relaxed);
     let before = proposals();

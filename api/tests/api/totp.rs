@@ -28,9 +28,11 @@ async fn enrolled_with_codes() -> (FakeCity, String, Vec<String>) {
     let offer = city.by("member", Method::POST, ROUTE).send().await.ok();
     let secret = offer["secret"].as_str().expect("a secret").to_owned();
     assert_eq!(offer["uri"], format!("otpauth://totp/porto:member?secret={secret}&issuer=porto"));
+
     let enable = json!({ "secret": secret, "code": code(&city, &secret), "password": PASSWORD });
     let user = city.put("member", ROUTE, enable).await.ok();
     assert_eq!(user["has_totp"], true);
+
     // Advance to the next TOTP code, because the enrolment has used the current one.
     city.cluster.advance_ms(30_000);
     (city, secret, serde_json::from_value(user["recovery_codes"].clone()).expect("a list of codes"))
@@ -53,6 +55,7 @@ async fn enabling_needs_the_password_a_matching_code_and_a_login() {
         body[field] = "22222222".into();
         assert_eq!(city.put("member", ROUTE, body).await.invalid(), [field]);
     }
+
     let made = city.post("member", "/v1/api-tokens", json!({ "name": "ci" })).await.ok();
     let bearer = format!("Bearer {}", made["token"].as_str().expect("a token"));
     for method in [Method::PUT, Method::DELETE] {
@@ -74,9 +77,11 @@ async fn every_login_needs_an_unused_code_until_an_administrator_resets_it() {
         log_in(&city, route, PASSWORD, Some("12345")).await.problem("totp_refused");
         log_in(&city, route, PASSWORD, Some(&code)).await.ok();
         city.cluster.advance_ms(30_000);
+
         let replay = log_in(&city, "/v1/tokens", PASSWORD, Some(&code)).await.problem("totp_refused");
         assert_eq!(replay["detail"], "the code was used already");
     }
+
     assert_eq!(city.delete("admin", ROUTE).await.ok()["has_totp"], false);
     city.login("member", PASSWORD).await.ok();
 }
@@ -88,6 +93,7 @@ async fn neither_the_right_password_nor_another_node_lifts_the_delay_after_wrong
         log_in(&city, "/v1/tokens", PASSWORD, Some("12345")).await.problem("totp_refused");
         log_in(&city, "/v1/tokens", PASSWORD, None).await.problem("totp_required");
     }
+
     let code = code(&city, &secret);
     log_in(&city, "/v1/session", PASSWORD, Some(&code)).await.problem("too_many_logins");
     log_in(&another_node(&city), "/v1/session", PASSWORD, Some(&code)).await.problem("too_many_logins");
@@ -105,10 +111,12 @@ fn with_token<'a>(city: &'a FakeCity, login: &Value, method: Method, target: &st
 async fn a_code_and_a_recovery_code_work_once_in_the_whole_city() {
     let (city, secret, recovery) = enrolled_with_codes().await;
     assert_eq!(recovery.len(), 10);
+
     for code in [code(&city, &secret), recovery[3].to_uppercase()] {
         log_in(&city, "/v1/tokens", PASSWORD, Some(&code)).await.ok();
         log_in(&another_node(&city), "/v1/session", PASSWORD, Some(&code)).await.problem("totp_refused");
     }
+
     let user = city.get("admin", "/v1/users/member").await.ok();
     assert!(!user.to_string().contains(&recovery[0]), "{user}");
     assert_eq!(city.get("member", "/v1/whoami").await.ok()["recovery_codes_left"], 9);
@@ -118,11 +126,14 @@ async fn a_code_and_a_recovery_code_work_once_in_the_whole_city() {
 async fn a_change_of_the_second_factor_needs_a_recent_login_with_it() {
     let (city, secret) = enrolled().await;
     city.delete("member", ROUTE).await.problem("fresh_login_required");
+
     let login = log_in(&city, "/v1/tokens", PASSWORD, Some(&code(&city, &secret))).await.ok();
     city.cluster.advance_ms(11 * 60_000);
+
     let program = with_token(&city, &login, Method::POST, "/v1/api-tokens").json(json!({ "name": "ci" }));
     program.send().await.problem("fresh_login_required");
     with_token(&city, &login, Method::DELETE, ROUTE).send().await.problem("fresh_login_required");
+
     let login = log_in(&city, "/v1/tokens", PASSWORD, Some(&code(&city, &secret))).await.ok();
     assert_eq!(with_token(&city, &login, Method::DELETE, ROUTE).send().await.ok()["has_totp"], false);
 }
@@ -134,12 +145,14 @@ async fn where_it_is_required_a_login_without_a_second_factor_can_only_enable_on
     city.ask(Method::PATCH, "/v1/settings").local().json(required).send().await.ok();
     city.get("member", "/v1/vms").await.problem("second_factor_required");
     city.delete("admin", ROUTE).await.problem("not_found");
+
     let secret = city.by("member", Method::POST, ROUTE).send().await.ok()["secret"].clone();
     let secret = secret.as_str().expect("a secret");
     city.put("member", ROUTE, json!({ "secret": secret, "code": code(&city, secret), "password": PASSWORD }))
         .await
         .ok();
     city.cluster.advance_ms(30_000);
+
     let login = log_in(&city, "/v1/tokens", PASSWORD, Some(&code(&city, secret))).await.ok();
     with_token(&city, &login, Method::GET, "/v1/vms").send().await.ok();
 }
@@ -155,8 +168,10 @@ async fn enabling_a_user_revives_no_login() {
             .await
             .ok();
     }
+
     assert_eq!(city.get("member", "/v1/whoami").await.status, 401);
     city.cluster.advance_ms(1000);
+
     let login = city.login("member", PASSWORD).await.ok();
     with_token(&city, &login, Method::GET, "/v1/whoami").send().await.ok();
 }

@@ -20,8 +20,10 @@ async fn below_the_third_level_a_deletion_is_final_and_no_trash_is_promised() {
     let city = FakeCity::new().await;
     city.cluster.state.lock().expect("no panic").rise_to(Level::RESOURCES);
     volume(&city).await;
+
     let settings = city.get("member", "/v1/projects/default/trash-settings").await.ok();
     assert_eq!(settings, json!({ "retention_s": 0, "available": false }));
+
     city.delete("member", "/v1/volumes/data").await.ok();
     let state = city.cluster.snapshot();
     assert!(state.storage.volumes.is_empty() && state.level_needed() <= Level::RESOURCES);
@@ -71,6 +73,7 @@ async fn a_disk_is_purged_from_by_a_recent_measurement_only() {
 async fn an_object_is_created_and_protected_in_one_commit() {
     let city = FakeCity::risen().await;
     city.image("debian").await;
+
     let vm = json!({ "name": "deeds", "flavor": "small", "image": "debian" });
     for (path, body) in [("/v1/volumes", json!({ "name": "data", "size_mib": 10 })), ("/v1/vms", vm)] {
         let before = city.cluster.snapshot().index;

@@ -59,16 +59,20 @@ async fn erasure(city: &FakeCity, user: &str) -> v1::ProjectErasure {
 async fn an_administrator_reads_a_guarded_project_only_after_two_approvers_agree() {
     let city = guarded().await;
     served(city.get("member", LOG).await);
+
     let number = opened(city.get("admin", LOG).await);
     assert_eq!(opened(city.get("admin", LOG).await), number, "a repetition opens no other request");
     assert_ne!(opened(city.ask(Method::GET, LOG).local().send().await), number, "root has its own");
     assert_eq!(city.get("stranger", "/v1/approvals").await.ok()["items"], json!([]));
+
     approve(&city, "stranger", &number).await.problem("not_found");
     approve(&city, "admin", &number).await.problem("forbidden");
     approve(&city, "member", &number).await.problem("forbidden");
     assert_eq!(approve(&city, "manager", &number).await.ok()["status"], "waiting");
+
     opened(city.get("admin", LOG).await);
     assert_eq!(approve(&city, "auditor", &number).await.ok()["status"], "approved");
+
     served(city.get("admin", LOG).await);
     served(city.delete("manager", &format!("/v1/approvals/{number}")).await);
     assert_ne!(opened(city.get("admin", LOG).await), number);
@@ -81,6 +85,7 @@ async fn the_rule_holds_without_a_quorum_and_for_reads_that_are_not_audited() {
     served(city.get("member", &chunk).await);
     opened(city.get("admin", &chunk).await);
     city.cluster.set_quorum(false);
+
     let stale = format!("{LOG}?consistency=stale");
     served(city.get("member", &stale).await);
     city.get("admin", &stale).await.problem("approval_needed");
@@ -118,8 +123,10 @@ async fn openstack_obeys_the_rule_and_names_the_request() {
     let id = |name: &str| state.find_user(name).expect("a user").id.0.simple().to_string();
     let vm = state.compute.vms.keys().next().expect("a VM");
     crate::openstack_compute::settle(&city, &vm.to_string());
+
     let action = format!("/compute/v2.1/servers/{vm}/action");
     let project = crate::openstack::hex(crate::city::DEFAULT);
+
     let roles = admin.get("/identity/v3/roles?name=member").await.expect(200);
     let role = roles["roles"][0]["id"].as_str().expect("a role");
     let replies = [
@@ -136,6 +143,7 @@ async fn openstack_obeys_the_rule_and_names_the_request() {
             .await,
         admin.delete(&format!("/compute/v2.1/servers/{vm}")).await,
     ];
+
     for reply in replies {
         let text = reply.expect(403).to_string();
         assert!(text.contains("two approvers must agree") && text.contains("is open"), "{text}");
@@ -215,12 +223,15 @@ async fn a_manager_erases_backups_only_with_a_second_person() {
     city.post("admin", "/v1/backup-schedules", schedule).await.ok();
     erase(&city, "manager").await.problem("forbidden");
     city.put("manager", RULE, json!({ "approvers": ["manager", "auditor"] })).await.ok();
+
     let number = opened(erase(&city, "manager").await);
     approve(&city, "auditor", &number).await.ok();
     erase(&city, "manager").await.ok();
+
     let waiting = erasure(&city, "reader").await;
     assert_eq!((waiting.removed_at, waiting.approved_by.len()), (None, 2));
     assert!(waiting.left.iter().any(|it| it.place == "in /mnt/backup" && it.in_progress), "{waiting:?}");
+
     city.post("member", "/v1/volumes", json!({ "name": "late", "size_mib": 10 }))
         .await
         .problem("wrong_state");

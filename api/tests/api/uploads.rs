@@ -36,6 +36,7 @@ async fn cutting_proxy(listener: TcpListener, to: std::net::SocketAddr, after: u
                 to_server.write_all(&buffer[..count]).await.expect("the server reads");
             }
         };
+
         tokio::select! {
             () = upstream => {}
             _ = copy(&mut from_server, &mut to_client) => {}
@@ -49,9 +50,11 @@ async fn an_upload_that_is_cut_twice_arrives_intact_and_resends_less_than_a_tent
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let client = served.client_at(listener.local_addr()).with_token(served.city.token("member"));
     tokio::spawn(cutting_proxy(listener, served.address, 13 << 20, sent.clone()));
+
     let data: Vec<u8> = (0..2_u128 << 20).map(u128::to_le_bytes).collect::<Vec<_>>().into_flattened();
     let (file, length) = (tempfile::NamedTempFile::new().expect("a file"), data.len() as u64);
     std::fs::write(&file, &data).expect("it is written");
+
     let parts = [0..20 << 20, 20 << 20..length]
         .map(|range| FilePart { file: file.path().into(), range: Some(range) });
     let (id, about) =

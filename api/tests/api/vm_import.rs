@@ -28,10 +28,12 @@ async fn volumes(city: &FakeCity) -> Vec<String> {
 async fn an_import_creates_a_vm_once_and_the_vm_does_not_keep_its_image() {
     let city = FakeCity::risen().await;
     city.image("disk").await;
+
     let key = Uuid::now_v7().to_string();
     let import = || city.by("member", Method::POST, "/v1/vm-imports").header("idempotency-key", &key);
     let started = import().header("prefer", "respond-async").json(order("payroll", 8)).send().await;
     assert_eq!(started.expect(202)["kind"], "vm_import");
+
     let first = import().json(order("payroll", 8)).send().await.ok();
     let repeat = import().json(order("payroll", 8)).send().await.ok();
     assert_eq!(first["vm"]["id"], repeat["vm"]["id"]);
@@ -48,12 +50,15 @@ async fn a_clone_needs_one_request_and_has_the_disks_of_its_source() {
     let city = FakeCity::risen().await;
     city.vm("web").await;
     city.post("member", "/v1/volumes", json!({ "name": "data", "size_mib": 10, "vm": "web" })).await.ok();
+
     let vm = json!({ "name": "twin", "flavor": "small", "image": "" });
     let clone = json!({ "vm": vm, "disks": [], "clone_of": "web" });
     city.post("member", "/v1/vm-imports", clone.clone()).await.ok();
     city.post("member", "/v1/vm-imports", clone).await.problem("name_taken");
+
     let snapshots = city.get("member", "/v1/vms/web/snapshots").await.ok();
     assert_eq!(snapshots["items"][1], Value::Null, "a refused clone takes no snapshot");
+
     let snapshot = snapshots["items"][0]["name"].as_str().expect("a snapshot");
     for (volume, source) in [("twin", "web"), ("twin-disk2", "data")] {
         let volume = city.get("member", &format!("/v1/volumes/{volume}")).await.ok();
@@ -121,10 +126,12 @@ async fn only_an_image_that_was_uploaded_for_an_import_is_deleted() {
     city.image("template").await;
     let label = city.by("member", Method::PATCH, &format!("/v1/images/{uploaded}"));
     label.json(json!({ "labels": { "import-source": "0" } })).send().await.ok();
+
     let mut order = order("payroll", 8);
     order["disks"][1]["image"] = json!("template");
     let notes = city.post("member", "/v1/vm-imports", order).await.ok()["notes"].to_string();
     assert!(notes.contains("image template remains"), "{notes}");
+
     city.get("member", "/v1/images/template").await.ok();
     city.get("member", "/v1/images/disk").await.problem("not_found");
 }
@@ -145,12 +152,14 @@ async fn a_descriptor_in_utf16_with_accents_and_a_blank_first_disk_gives_a_usabl
 async fn a_dry_run_finds_taken_names_and_addresses_and_a_small_quota_and_creates_nothing() {
     let city = FakeCity::risen().await;
     city.image("disk").await;
+
     let dry_run = |mut order: Value| {
         order["dry_run"] = json!(true);
         city.post("member", "/v1/vm-imports", order)
     };
     assert_eq!(dry_run(order("payroll", 8)).await.ok()["vm"], Value::Null);
     assert!(volumes(&city).await.is_empty());
+
     city.put("admin", "/v1/projects/default/quota", json!({ "disk_mib": 100 })).await.ok();
     dry_run(order("payroll", 100)).await.problem("quota_exceeded");
     city.post("member", "/v1/volumes", json!({ "name": "tax-disk2", "size_mib": 1 })).await.ok();

@@ -40,6 +40,7 @@ impl Authority {
     fn server(&self) -> Arc<rustls::ServerConfig> {
         let mut params = CertificateParams::new(["some-node.scp".to_owned()]).expect("a name");
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+
         let key = KeyPair::generate().expect("a key");
         let certificate = params.signed_by(&key, &self.issuer).expect("a certificate");
         let key = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(key.serialize_der()));
@@ -232,19 +233,23 @@ async fn a_watch_that_comes_too_late_pages_and_metrics_over_the_wire() {
     let mut watch = reader.watch(EventQuery { after: Some(999_999), ..EventQuery::default() });
     let Ok(Watched::Resync(resync)) = watch.next().await else { panic!("it is told to look again") };
     assert_eq!(resync.asked, 999_999);
+
     let vm = served.city.vm("web").await;
     let Ok(Watched::Event(event)) = watch.next().await else { panic!("it goes on by itself") };
     assert_eq!(event.subject.kind, "image", "what the VM starts from comes first: {vm}");
+
     served.city.vm("more").await;
     let one = ListQuery { limit: Some(1), ..ListQuery::default() };
     let first = reader.list_vms(one.clone()).await.expect("a page");
     let next = ListQuery { page_token: first.next_page_token.clone(), ..one.clone() };
     let second = reader.list_vms(next).await.expect("the next page");
     assert!(second.next_page_token.is_none() && second.items[0].id > first.items[0].id);
+
     let odd = ListQuery { page_token: Some("bm9uc2Vuc2U".into()), ..one };
     let error = reader.list_vms(odd).await.expect_err("no such page");
     let invalid = &error.problem().expect("the node says why").invalid;
     assert_eq!(invalid.iter().map(|it| &*it.field).collect::<Vec<_>>(), ["page_token"]);
+
     let nobody = served.client_at([served.address]).metrics().await.expect_err("no token");
     assert_eq!(nobody.code(), "unauthenticated");
     assert_eq!(reader.metrics().await.expect_err("not for readers").code(), "forbidden");
@@ -257,9 +262,11 @@ async fn an_image_that_lies_is_told_through_the_client() {
     let directory = tempfile::tempdir().expect("a directory");
     let file = directory.path().join("disk.qcow2");
     std::fs::write(&file, b"lies, all lies").expect("a file");
+
     let error =
         served.client("member").upload_image(&upload("bad", &file), |_, _| {}).await.expect_err("it lies");
     assert_eq!(error.problem().and_then(|problem| problem.reason.as_deref()), Some("backing_file"));
+
     let missing = upload("none", &directory.path().join("none"));
     assert_eq!(
         served.client("member").upload_image(&missing, |_, _| {}).await.expect_err("no file").code(),
@@ -271,11 +278,14 @@ async fn an_image_that_lies_is_told_through_the_client() {
 async fn a_large_upload_that_is_refused_at_once_tells_why() {
     let served = Served::new().await;
     served.city.image("debian").await;
+
     let directory = tempfile::tempdir().expect("a directory");
     let file = directory.path().join("disk.raw");
     std::fs::File::create(&file).and_then(|file| file.set_len(32 << 20)).expect("a file");
+
     let error = served.client("member").upload_image(&upload("debian", &file), |_, _| {}).await;
     assert_eq!(error.expect_err("the name is taken").code(), "name_taken");
+
     let error = served.client("reader").upload_image(&upload("other", &file), |_, _| {}).await;
     assert_eq!(error.expect_err("a reader uploads nothing").code(), "forbidden");
     assert_eq!(served.city.cluster.images.lock().expect("no panic").len(), 1);
@@ -288,12 +298,15 @@ async fn a_dead_node_is_passed_over_and_a_lost_answer_repeated_once() {
     let client = served.client_at([dead, served.address]).with_token(served.city.token("admin"));
     client.whoami().await.expect("the second answers");
     served.city.cluster.fail_next(Fault::AnswerLost);
+
     let made = client.create_department(&DepartmentCreate { id: None, name: "culture".into() }).await;
     made.expect("it was made at the first try and told at the second");
     assert_eq!(served.city.cluster.snapshot().tenancy.departments.len(), 2);
+
     served.city.cluster.fail_next(Fault::AnswerLost);
     client.delete_department("culture").await.expect("deleted at the first try, told at the second");
     served.city.cluster.fail_next(Fault::AnswerLost);
+
     let token =
         client.create_join_token(&JoinTokenCreate::default()).await.expect("a second one, in its place");
     let tokens = served.city.cluster.snapshot().join_tokens;
@@ -310,14 +323,17 @@ async fn nobody_there_is_an_error_that_says_who_was_tried() {
         matches!(&error, ClientError::Unreachable { .. }) && error.to_string().contains(&dead.to_string()),
         "{error}"
     );
+
     served.city.cluster.set_quorum(false);
     let error =
         served.client("admin").with_deadline(Duration::from_millis(200)).list_vms(ListQuery::default()).await;
     assert_eq!(error.expect_err("no quorum").code(), "no_quorum");
+
     let slow = served.client("admin").with_deadline(Duration::from_secs(120));
     let slow = slow.with_quorum_deadline(Duration::from_millis(100));
     let ended = tokio::time::timeout(Duration::from_secs(30), slow.list_vms(ListQuery::default())).await;
     assert_eq!(ended.expect("it ends before its deadline").expect_err("no quorum").code(), "no_quorum");
+
     for part in ["", ".", ".."] {
         assert_eq!(
             served.client("admin").delete_vm(part, None).await.expect_err("no name").code(),
@@ -353,6 +369,7 @@ impl Node {
         let runtime = runtime.expect("a runtime");
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
         listener.set_nonblocking(true).expect("it can");
+
         let address = listener.local_addr().expect("an address");
         let (router, tls) = (city.router.clone(), authority.server());
         runtime.spawn(async move {
@@ -382,8 +399,10 @@ async fn a_watch_goes_on_when_its_node_stops() {
     let mut watch = client.watch(EventQuery { subject_kind: Some("vm".into()), ..EventQuery::default() });
     assert!(matches!(watch.next().await, Ok(Watched::Ready(_))));
     first.kill();
+
     // This event occurs while the watch is disconnected; the second node must deliver it.
     city.by("member", axum::http::Method::POST, &format!("/v1/vms/{vm}/stop")).send().await.ok();
+
     let event = loop {
         match watch.next().await.expect("it goes on") {
             Watched::Event(event) => break event,
@@ -391,6 +410,7 @@ async fn a_watch_goes_on_when_its_node_stops() {
             Watched::Resync(resync) => panic!("nothing was missed: {resync:?}"),
         }
     };
+
     assert_eq!(event.kind, "vm_power_set");
     second.kill();
 }
@@ -401,20 +421,24 @@ async fn a_node_that_dies_between_the_write_and_its_answer_doubles_nothing() {
     let (first, second) = (Node::start(&city, &authority), Node::start(&city, &authority));
     let client = client_of([&first, &second], &city, &authority, "member");
     city.image("debian").await;
+
     let vm = VmCreate {
         name: "web".into(),
         flavor: "small".into(),
         image: "debian".into(),
         ..VmCreate::default()
     };
+
     let before = city.cluster.proposals.load(std::sync::atomic::Ordering::Relaxed);
     city.cluster.fail_next(Fault::AppliedAndHang);
+
     let creating = tokio::spawn(async move { client.create_vm(&vm).await });
     let mut applied = Consensus::applied(&*city.cluster);
     while city.cluster.snapshot().compute.vms.is_empty() {
         applied.changed().await.expect("the city goes on");
     }
     first.kill();
+
     let made = creating.await.expect("no panic").expect("the second node tells what the first did");
     let vms = city.cluster.snapshot().compute.vms;
     assert_eq!(vms.keys().map(ToString::to_string).collect::<Vec<_>>(), [made.id]);
@@ -431,18 +455,24 @@ async fn root_on_the_server_needs_no_token() {
     let (stop, stopped) = oneshot::channel::<()>();
     let serving =
         tokio::spawn(listen::serve_unix(listener, city.api.router_local(), async { drop(stopped.await) }));
+
     let client = Client::unix(&path).expect("a client");
     assert_eq!(client.whoami().await.expect("root").name, "root on this server");
+
     city.vm("web").await;
     assert_eq!(client.list_vms(ListQuery::default()).await.expect("all").items.len(), 1);
     client.stop_vm("web", None).await.expect("stopped");
+
     let file = directory.path().join("disk.raw");
     std::fs::File::create(&file).and_then(|file| file.set_len(32 << 20)).expect("a file");
     client.upload_image(&upload("alpine", &file), |_, _| {}).await.expect("an image");
+
     let taken = client.upload_image(&upload("debian", &file), |_, _| {}).await;
     assert_eq!(taken.expect_err("refused while the bytes still come").code(), "name_taken");
+
     let mut console = client.console("web", None).await.expect("a console");
     assert!(console.output.receive().await.expect("open").is_some());
+
     console.input.close().await.expect("closed");
     drop((console, client));
     stop.send(()).expect("it listens");

@@ -121,12 +121,14 @@ impl Error {
         for (at, why) in self.why.iter().enumerate() {
             line(if at == 0 { "why:" } else { "" }, why);
         }
+
         if let Some(remedy) = &self.remedy {
             line("remedy:", remedy);
         }
         if let Some(request) = &self.request {
             line("request:", &format!("{request} ({})", self.code));
         }
+
         text
     }
 

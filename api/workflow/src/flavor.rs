@@ -10,6 +10,7 @@ pub async fn fitting_flavor(wanted: v1::Resources, ask: &str, host: &dyn Host) -
     let client = host.client().await?;
     let v1::Resources { vcpus, memory_mib, .. } = &wanted;
     let flavors = collect(v1::ListQuery::default(), |query| client.list_flavors(query)).await?;
+
     let size = |flavor: &v1::Flavor| (flavor.resources.memory_mib, flavor.resources.vcpus);
     let fitting =
         flavors.into_iter().filter(|flavor| size(flavor).0 >= *memory_mib && size(flavor).1 >= *vcpus);
@@ -17,6 +18,7 @@ pub async fn fitting_flavor(wanted: v1::Resources, ask: &str, host: &dyn Host) -
     if let Some(exact) = smallest.as_ref().filter(|flavor| size(flavor) == (*memory_mib, *vcpus)) {
         return Ok(exact.id.clone());
     }
+
     let name = format!("c{vcpus}-m{memory_mib}");
     let disk_mib = wanted.disk_mib.max(1);
     let resources = v1::Resources { vcpus: *vcpus, memory_mib: *memory_mib, disk_mib };

@@ -49,6 +49,7 @@ impl<'a> Tail<'a> {
         let overlap = lines.last().map(|line| line.time_us.saturating_sub(OVERLAP_US));
         let since =
             now_us.saturating_sub(WINDOW_US).max(cut.max(overlap).max(self.query.since_us).unwrap_or(0));
+
         lines.retain(|line| !self.seen.contains(line));
         self.seen.extend(lines.iter().cloned());
         self.seen.retain(|line| line.time_us >= since);

@@ -28,6 +28,7 @@ pub fn from_problem(problem: Problem) -> Error {
     let mut error = Error::new(exit, &problem.code, sentence(&problem));
     error.why.extend(problem.reason.iter().flat_map(|reason| reason.lines()).map(String::from));
     error.why.extend(problem.invalid.iter().map(field_line));
+
     let of_field = || problem.invalid.iter().find_map(|invalid| invalid.remedy.clone());
     let remedy = own_remedy(&problem.code).or_else(|| problem.remedy.clone());
     error.remedy = remedy.or_else(of_field).or_else(|| default_remedy(problem.status));
@@ -148,6 +149,7 @@ impl From<Error> for Problem {
         {
             return *original;
         }
+
         let similar = match error.exit {
             Exit::Failed => Code::Failed,
             Exit::Usage => Code::BadContent,
@@ -157,6 +159,7 @@ impl From<Error> for Problem {
             Exit::Unavailable => Code::NodeUnreachable,
             Exit::Timeout => Code::Timeout,
         };
+
         let code = if error.exit == Exit::Failed { similar.text().into() } else { error.code.into() };
         let reason = Some(error.why.join("\n")).filter(|why| !why.is_empty());
         Self { code, reason, remedy: error.remedy, ..Self::new(similar, error.what) }

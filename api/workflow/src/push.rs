@@ -182,6 +182,7 @@ pub(crate) async fn run(push: &AppPush, host: &dyn Host) -> Result<Pushed> {
             (app, next)
         }
     };
+
     for route in &push.change.add_routes {
         // Only warn if a certificate cannot be ordered through ACME. The city's own CA provides one
         // meanwhile, so the release still works.
@@ -191,6 +192,7 @@ pub(crate) async fn run(push: &AppPush, host: &dyn Host) -> Result<Pushed> {
             host.say(format!("warning: no certificate is ordered for {name}: {}", error.what));
         }
     }
+
     Ok(Pushed { app: app.id, release })
 }
 
@@ -236,6 +238,7 @@ async fn submit(
     if let Some(existing) = existing {
         return Ok(client.change_resource(&existing.id, None, &settings).await?);
     }
+
     let id = Some(uuid::Uuid::now_v7().to_string());
     let name = owner.name.into();
     let project = owner.project.clone();
@@ -273,6 +276,7 @@ pub async fn check_capacity(
             missing.push(database.wanted());
         }
     }
+
     let Some(query) = owner.capacity_query(missing.iter(), demand) else { return Ok(Default::default()) };
     match client.check_app_capacity(&query).await.map_err(Error::from) {
         // The next request reports an unknown project or an invalid value, with the name of its field.
@@ -324,8 +328,10 @@ pub async fn bind(owner: &Owner<'_>, wanted: &PushDatabase, host: &dyn Host) -> 
             client.change_resource::<Database>(&database.id, None, &change).await?;
             wait::database(host, client, &database.id).await?;
         }
+
         let seeded =
             dump::seed(&DatabaseLogin::of(&database, &schema, &importer), dump, default_owner, host).await;
+
         if bind.user.as_ref() != Some(&importer.name) {
             remove_user(&database, &importer.name, host).await?;
         }
@@ -358,9 +364,11 @@ fn default_owner(
         // An existing binding beside row security has passed this check before.
         (None, None) | (Some(_), _) => return None,
     };
+
     let of_compose_file = wanted.logins.iter().map(|login| &login.user);
     let stated_users =
         wanted.stated_users.iter().chain(of_compose_file).chain(owner.login_users).cloned().collect();
+
     is_default_user(user, owner.name).then(|| DefaultOwner {
         app: owner.name.into(),
         user: user.clone(),
@@ -379,6 +387,7 @@ fn check_user_is_new(database: &Resource<Database>, user: &String, host: &dyn Ho
     if !database.spec.users.contains(user) || host.attempt().is_some_and(|attempt| attempt.number > 1) {
         return Ok(());
     }
+
     let name = &database.name;
     Err(Error::new(Exit::Refused, "name_taken", format!("the database {name} already has the user {user}"))
         .because("the application would replace its password")
@@ -392,6 +401,7 @@ async fn create_database(owner: &Owner<'_>, wanted: &WantedDatabase, host: &dyn 
     let name = &wanted.name;
     let existing = client.get_resource::<Database>(name, owner.project.as_deref()).await;
     let Some(engine) = wanted.engine else { return Ok(existing.map(drop)?) };
+
     let existing = found(existing)?;
     // All major versions have two digits, so string comparison is correct.
     let versions =
@@ -399,6 +409,7 @@ async fn create_database(owner: &Owner<'_>, wanted: &WantedDatabase, host: &dyn 
     if let Some((present, needed)) = versions.filter(|it| it.0 < it.1) {
         host.say(format!("warning: the database {name} has version {present}, and the application expects a later one: scpctl db upgrade {name} --to {needed}"));
     }
+
     let order = owner.database_order(wanted, existing.as_ref().map(|existing| &existing.spec));
     let order =
         order.map_err(|error| Error::new(Exit::Refused, "name_taken", error.what).remedy(error.remedy))?;
@@ -406,11 +417,13 @@ async fn create_database(owner: &Owner<'_>, wanted: &WantedDatabase, host: &dyn 
     let made = client.create_resource::<Database>(&order).await?;
     claims::mark_unfinished::<Database>(&made.id, owner.name, host).await?;
     host.say(format!("Created the {} database {name}.", engine.product()));
+
     if owner.city.single_server {
         host.say(
             "The city has one server, so the database commits without a replica whenever it has none.".into(),
         );
     }
+
     warn_of_two_servers(&made, host).await?;
     warn_if_unplaceable::<Database>(&made.id, host).await
 }
@@ -462,6 +475,7 @@ pub async fn create_shares(
             ShareStep::Keep => {}
         }
     }
+
     Ok(created)
 }
 
@@ -506,6 +520,7 @@ pub async fn provide_certificate(
             CertificateSource::Acme => {}
         }
     }
+
     let order = CertificateCreate {
         id: None,
         name: name.into(),
@@ -516,6 +531,7 @@ pub async fn provide_certificate(
     for warning in set.spec.issued.iter().flat_map(|issued| &issued.warnings) {
         host.say(format!("warning: {warning}"));
     }
+
     if set.spec.acme {
         host.say(format!("A certificate is ordered by ACME: scpctl certificate show {}", set.name));
     }

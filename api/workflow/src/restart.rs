@@ -57,6 +57,7 @@ pub(crate) async fn run(restart: &NodeRestart, host: &dyn Host) -> Result<()> {
     let client = host.client().await?;
     let server = client.get_node(&restart.node).await?;
     let name = &server.name;
+
     let before = before(host, client, &server).await?;
     let drains = before.has_others && !restart.leave_vms;
     let steps = async {
@@ -69,12 +70,14 @@ pub(crate) async fn run(restart: &NodeRestart, host: &dyn Host) -> Result<()> {
         }
         Ok::<_, Error>(reboot)
     };
+
     let cordoned = format!("{name} takes no VMs until: scpctl node uncordon {name}");
     let reboot = match steps.await {
         // Without an operation, nothing undoes the drain, so tell the user that the node stays cordoned.
         Err(error) if drains && host.attempt().is_none() => return Err(error.because(cordoned)),
         outcome => outcome?,
     };
+
     if reboot == Reboot::Complete {
         wait_for_resync(host, client, &server, &before.stale).await?;
         host.say(format!("{name} is back."));
@@ -82,6 +85,7 @@ pub(crate) async fn run(restart: &NodeRestart, host: &dyn Host) -> Result<()> {
     if before.was_cordoned || drains && reboot == Reboot::Ordered {
         host.say(cordoned);
     }
+
     Ok(())
 }
 
@@ -97,6 +101,7 @@ pub async fn before(host: &dyn Host, client: &Client, server: &v1::Node) -> Resu
     {
         return Ok(saved);
     }
+
     let has_others = has_others(&may_restart(client, server).await?, &server.id);
     let mut stale = stale_on(client, &server.id).await?;
     stale.truncate(STALE_MAX);
@@ -179,11 +184,13 @@ pub async fn may_restart(client: &Client, server: &v1::Node) -> Result<Vec<v1::N
     {
         return Err(refused().because(warning.message).remedy(warning.remedy.unwrap_or_default()));
     }
+
     let nodes = collect(v1::ListQuery::default(), |query| client.list_nodes(query)).await?;
     let is_voter = |node: &&v1::Node| matches!(node.role, NodeRole::Leader | NodeRole::Voter);
     let down =
         nodes.iter().filter(is_voter).find(|voter| voter.id != server.id && voter.phase == NodePhase::Down);
     let Some(down) = down else { return Ok(nodes) };
+
     match client.preview_drain(&server.id, v1::Departure::Loss).await?.loses_quorum {
         true => Err(refused()
             .because(format!("{} is down: without {name}, too, the city would have no quorum", down.name))

@@ -24,12 +24,14 @@ pub fn mib(amount: u64) -> String {
 /// A size in the largest binary unit that keeps at least one digit before the point.
 pub fn bytes(amount: u64) -> String {
     const UNITS: [&str; 6] = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
+
     let mut unit = 0;
     let mut scale = 1u64;
     while unit + 1 < UNITS.len() && amount / scale >= 1024 {
         unit += 1;
         scale *= 1024;
     }
+
     let tenths = u128::from(amount) * 10 / u128::from(scale);
     if tenths.is_multiple_of(10) {
         format!("{} {}", tenths / 10, UNITS[unit])

@@ -23,12 +23,14 @@ pub async fn finish(id: &str, name: &str, host: &dyn Host) -> Result<()> {
             (upgrade, None) => Err(upgrade.as_ref().map(describe).unwrap_or_default() + &obstacles),
         })
     });
+
     let ended = ended.await?;
     if let Some(why) = ended.message {
         return Err(Error::failed(format!("{name} keeps version {}", ended.from))
             .because(why)
             .remedy(format!("correct that, and repeat the command. See its state: scpctl db show {name}")));
     }
+
     wait::database(host, client, id).await?;
     host.say(format!("{name} has version {}.", ended.to));
     Ok(())
@@ -43,6 +45,7 @@ pub fn describe(upgrade: &DatabaseUpgrade) -> String {
         "resyncing" => "copying the replicas, and making a full backup",
         phase => phase,
     };
+
     let message = upgrade.message.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
     format!("from {} to {}: {doing}{message}", upgrade.from, upgrade.to)
 }

@@ -26,6 +26,7 @@ pub fn find_alone(city: &Testbed, database: &Database, row: i64, at: Timestamp) 
     if !city.runtime.block_on(database.numbers(&node, &statement))?.is_empty() {
         return Ok(true);
     }
+
     let is_kept = wait_until(SOON, || {
         let all = show(city, asked, NAME)?.backup?.aside;
         let kept = all.into_iter().map(|aside| aside.at).find(|aside| aside.0.plus_ms(ROUNDED_MS) >= at);
@@ -34,6 +35,7 @@ pub fn find_alone(city: &Testbed, database: &Database, row: i64, at: Timestamp) 
         }
         kept
     });
+
     let aside = is_kept.context("nothing was set aside")?;
     let id = database.id.clone();
     let source =
@@ -48,6 +50,7 @@ pub fn find_alone(city: &Testbed, database: &Database, row: i64, at: Timestamp) 
         aside: Some(aside),
         ..v1::DatabaseCreate::default()
     };
+
     let made: Resource<v1::Database> =
         city.ask(asked, |client| async move { client.with_deadline(SOON).create_resource(&order).await })?;
     let restored = Database { id: made.id, ..database.clone() };

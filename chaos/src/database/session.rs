@@ -51,6 +51,7 @@ impl Session {
         let way = tokio::spawn(async move { drop(console.carry(far).await) });
         let mut config = Config::new();
         config.user(NAME).password(password).dbname(NAME);
+
         let (client, connection) = timeout(CONNECTED_WITHIN, config.connect_raw(near, NoTls)).await??;
         let protocol = tokio::spawn(async move { drop(connection.await) });
         Ok(Self { client: Client::Postgres(client), carried: vec![way, protocol] })
@@ -64,6 +65,7 @@ impl Session {
                 drop(console.carry(stream).await);
             }
         });
+
         let options = OptsBuilder::new()
             .ip_or_hostname(Some(address.ip().to_string()))
             .tcp_port(address.port())

@@ -30,6 +30,7 @@ pub fn lose_primary_with_lag(city: &mut Testbed, primary: &str, lag: Duration) -
         database::commit_through(city, primary)?;
         city.power_off(primary)
     })?;
+
     let next = wait_until(SOON, || database::primary(city).filter(|next| next != primary));
     let next = next.context("nobody takes over")?;
     ensure!(next != behind, "{behind} was behind, and took over");
@@ -47,6 +48,7 @@ pub fn while_lagging(
         "add table inet lag; add chain inet lag input {{ type filter hook input priority 0; }}; \
          add rule inet lag input tcp sport {MESH_PORT} drop"
     );
+
     nft(city, behind, &rules)?;
     pause(lag);
     fault(city)?;

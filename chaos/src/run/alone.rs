@@ -44,6 +44,7 @@ impl Run {
         if database.engine == Engine::Mysql {
             return None;
         }
+
         match database::find_alone(&self.city, database, ROW, self.lone_row_at?) {
             Ok(true) => None,
             Ok(false) => Some("what only a former primary had is not in what was set aside".into()),

@@ -43,9 +43,11 @@ impl Run {
             self.violations
                 .push(format!("the database takes no row within {} s after {after}", SOON.as_secs()));
         }
+
         if let Some(Err(error)) = self.records.as_ref().map(|records| records.wait_for(10)) {
             self.violations.push(format!("after {after}: {error}"));
         }
+
         self.settle(after)
     }
 
@@ -59,6 +61,7 @@ impl Run {
     pub(super) fn judge_records(&mut self) -> Result<()> {
         let Some(records) = &self.records else { return Ok(()) };
         self.talk(&format!("each copy is compared with {} records", records.count()));
+
         // Retry reading the replicas. On a busy machine the volume's head may reconnect at any time, which
         // disconnects other readers.
         let read = || volume::verdict(&self.city, records);
@@ -86,12 +89,14 @@ impl Run {
             tokio::time::sleep(Duration::from_millis(300)).await;
             session.ask("COMMIT".into()).await
         };
+
         while database::primary(&self.city).is_none_or(|primary| drained.contains(&primary)) {
             ensure!(begun.elapsed() < SOON, "the primary stays");
             self.city
                 .runtime
                 .block_on(futures::future::try_join_all(self.city.members.keys().map(&visit)))?;
         }
+
         Ok(())
     }
 }

@@ -23,6 +23,7 @@ impl Run {
         let primary = wait_until(SOON, || database::primary(&self.city)).context("there is no primary")?;
         let off = [name.to_owned(), primary.clone()];
         let behind = self.others(&off).pop().context("there is no third member")?;
+
         let (stored, backup) =
             (copies::data(&self.city, name)?.join("databases").join(&id), copies::backup(&self.city, name)?);
         if damage == Damage::Restore {
@@ -32,10 +33,12 @@ impl Run {
             copies::copy(&stored, &backup).and(freeze("--unfreeze"))?;
             pause(BACKUP_AGE);
         }
+
         databases::while_lagging(&mut self.city, &behind, LAG, |city| {
             off.iter().try_for_each(|name| city.server(name)?.set_cable(false))?;
             off.iter().try_for_each(|name| city.power_off(name))
         })?;
+
         match damage {
             Damage::Restore => copies::copy(&backup, &stored)?,
             Damage::Truncate => {
@@ -46,12 +49,14 @@ impl Run {
             }
             Damage::RestoreVolumes | Damage::Delete => bail!("a member is restored or truncated"),
         }
+
         self.city.switch_on(name)?;
         let successor = wait_until(WITHOUT_PRIMARY, || {
             pause(LOOK_EVERY);
             database::primary(&self.city).filter(|next| *next != primary)
         });
         self.city.switch_on(&primary)?;
+
         let outcome =
             successor.map_or_else(|| "the database waited for it".into(), |next| format!("{next} took over"));
         Ok(format!("{damage:?} with {behind} behind and the primary on {primary} lost: {outcome}"))

@@ -58,14 +58,17 @@ impl Run {
                 .ok()
                 .filter(|pids| !pids.is_empty() && pids.iter().all(|pid| !hung.contains(pid)))
         };
+
         wait_until(SOON, is_replaced)
             .with_context(|| format!("the hung {part:?} on {name} is not replaced"))?;
+
         let (replaced_ms, rows) = (start.elapsed().as_millis(), load.rows().len() + 2);
         self.records.iter().try_for_each(|records| records.wait_for(2).map(drop))?;
         if self.database.is_some() {
             wait_until(SOON, || (load.rows().len() >= rows).then_some(()))
                 .context("the database takes no row")?;
         }
+
         let note = format!(
             "{part:?} replaced after {replaced_ms} ms, writes after {} ms",
             start.elapsed().as_millis()
@@ -73,6 +76,7 @@ impl Run {
         if start.elapsed() > Duration::from_millis(limit_ms) {
             self.violations.push(format!("{note}; {limit_ms} ms are allowed"));
         }
+
         Ok(note)
     }
 
@@ -85,22 +89,27 @@ impl Run {
             let has_checksums = |format: Option<&str>| format.is_some_and(|format| format != "qcow2");
             volume.spec.replicas.iter().all(|it| has_checksums(it.format.as_deref())).then_some(volume)
         });
+
         let volume = converted.context("the replicas are not in sync, or are still qcow2")?;
         let mut holders = volume.spec.replicas.iter().map(|replica| replica.node.name.clone());
         let other = holders.find(|holder| holder != name).context("there is no other replica")?;
+
         if matches!(damage, Damage::Restore | Damage::RestoreVolumes) {
             self.back_up(name)?;
         }
         self.records()?.wait_for(RECORDS_AT_RISK)?;
+
         // Both servers go off at the same instant, so that neither replica becomes stale.
         let off = if step.without_others { vec![name, &other] } else { vec![name] };
         off.iter().try_for_each(|name| self.city.server(name)?.set_cable(false))?;
         off.iter().try_for_each(|name| self.city.power_off(name))?;
         self.damage_files(damage, name, &volume.id)?;
         self.city.switch_on(name)?;
+
         if step.without_others {
             self.expect_waiting(name, &other, damage)?;
         }
+
         self.city.wait_for_scpd(name)?;
         self.records()?.wait_for(10)?;
         self.calm().context("the damaged replica is not resynced")?;
@@ -146,6 +155,7 @@ impl Run {
     fn expect_waiting(&mut self, name: &str, other: &str, damage: Damage) -> Result<()> {
         pause(Duration::from_secs(1));
         let before = self.records()?.count();
+
         // Expect no warning if the whole data directory was restored. A server with an outdated Raft log does
         // not participate until both other servers are up, so the city has no quorum.
         if damage != Damage::Restore {
@@ -160,6 +170,7 @@ impl Run {
             });
             self.talk(&warning.context("status does not name the damaged replica")?.message);
         }
+
         pause(Duration::from_secs(5));
         ensure!(self.records()?.count() == before, "the guest writes to the damaged replica on {name}");
         self.city.switch_on(other)

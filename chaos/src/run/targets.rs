@@ -23,6 +23,7 @@ impl Run {
             let leader = wait_until(SOON, || city.leader());
             leader.context("nobody leads the city")
         };
+
         Ok(match target {
             Target::Leader => vec![led(&self.city)?],
             Target::Follower => {

@@ -45,11 +45,13 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         description: args.description.clone(),
         metadata: removed.chain(set).collect(),
     };
+
     let kind = match args.kind.as_str() {
         "db" => "database",
         "lb" => "load_balancer",
         kind => kind,
     };
+
     let project = app.within(&args.name);
     let annotations = app.client().await?.annotate(kind, &args.name, project.as_deref(), &change).await?;
     app.out.data(&annotations, |annotations| fields(rows(Some(annotations))))

@@ -110,6 +110,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                 reason: reason.clone(),
                 emergency_s: Some(*seconds),
             };
+
             let access = client.request_access(&request).await?;
             app.out.data(&access, show)?;
             app.out.talk(format!(
@@ -160,6 +161,7 @@ fn rows(all: &[v1::Approval]) -> String {
         let project =
             approval.project.as_ref().map_or_else(|| "(city)".into(), |project| project.name.clone());
         let requester = approval.requester.clone();
+
         let what = approval.what.clone();
         let reason = approval.reason.clone();
         [
@@ -173,6 +175,7 @@ fn rows(all: &[v1::Approval]) -> String {
             reason,
         ]
     };
+
     table(
         ["NUMBER", "STATUS", "PROJECT", "REQUESTER", "WHAT", "AGREED", "EXPIRES", "REASON"],
         all.iter().map(row),

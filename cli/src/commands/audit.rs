@@ -143,6 +143,7 @@ fn describe(app: &App, found: &v1::AuditList) {
     let Some(export) = &found.export else {
         return app.out.talk("Its signer did not verify its files first, and does not name the filter.");
     };
+
     let node = &export.node.name;
     let from = export.verified_from;
     let to = export.verified_to;
@@ -152,15 +153,18 @@ fn describe(app: &App, found: &v1::AuditList) {
         export.filter.join("; ")
     )));
     app.out.talk(clean(&format!("{node} verified entries {from} to {to} before it signed.")));
+
     if let Some(before) = found.before {
         app.out.talk(format!("It is not complete: matching entries before {before} exceed its limit."));
     }
+
     if found.is_incomplete {
         let missing =
             export.missing.iter().map(|gap| format!(" It does not have {gap}.")).collect::<String>();
         app.out
             .talk(clean(&format!("It is not complete: {node} lacks entries or cannot read them.{missing}")));
     }
+
     export
         .countersignatures
         .iter()
@@ -185,6 +189,7 @@ pub fn print_statement(app: &App, said: &v1::AuditStatement) -> Result<()> {
     let of = |city: &v1::Reference, hash: &v1::AuditHash| {
         format!("entry {} of {}: {}", hash.entry, city.name, hash.hash)
     };
+
     app.out.data(said, |said| {
         let countersigns = said.countersigns.as_ref().map(|it| ("countersigns", of(&said.partner, it)));
         let lacks = said.lacks.as_ref().map(|it| ("lacks", of(&said.city, it)));
@@ -196,9 +201,11 @@ async fn export(args: &Export, app: &App) -> Result<()> {
     let client = app.client().await?.clone().with_deadline(CHECK_TIMEOUT);
     let signed = client.list_audit_signed(&args.wanted.query(app)).await?;
     files::write_report(&args.file, &signed.text)?;
+
     if let Some(Said::Audit(found)) = signed::unverified(&signed.text) {
         describe(app, &found);
     }
+
     let file = files::shown(&args.file);
     app.out.talk(format!("{file} is written. Anybody can check it: scpctl verify {file} --ca city.pem"));
     Ok(())
@@ -209,6 +216,7 @@ async fn newest(app: &App, mut query: v1::AuditQuery, count: u64) -> Result<v1::
     let client = app.client().await?;
     let page = |left: u64| Some(left.clamp(1, v1::LIMIT_MAX));
     query.limit = page(count);
+
     let mut all = client.list_audit(&query).await?;
     while let Some(before) = all.before
         && (all.items.len() as u64) < count
@@ -253,6 +261,7 @@ async fn verify(args: &Verify, app: &App) -> Result<()> {
     let client = app.client().await?.clone().with_deadline(CHECK_TIMEOUT);
     let checks = client.check_audit(&query).await?;
     app.out.data(&checks, |checks| checked(&checks.items))?;
+
     for check in &checks.items {
         let node = &check.node.name;
         check
@@ -263,18 +272,22 @@ async fn verify(args: &Verify, app: &App) -> Result<()> {
             app.out.talk(format!("{node} keeps no entries at the moment: {why}"));
         }
     }
+
     checks
         .countersignatures
         .iter()
         .for_each(|countersignature| app.out.talk(countersigned(countersignature)));
+
     if let Some(bad) = checks.items.iter().find(|check| !check.is_unchanged) {
         return Err(fault(bad));
     }
+
     if !checks.lost.is_empty() {
         return Err(CliError::failed(format!("no server has the {}", checks.lost.join(", or the ")))
             .because("they were removed from every server, or every server's disk was full")
             .remedy("export what is left: scpctl audit export audit.txt --nodes"));
     }
+
     match checks.countersignatures.iter().find_map(|countersignature| countersignature.conflict.clone()) {
         None => Ok(()),
         Some(conflict) => Err(CliError::failed(conflict)
@@ -292,6 +305,7 @@ fn checked(checks: &[v1::AuditCheck]) -> String {
                 0 => "not verified".into(),
                 places => format!("changed in {}", count(places, "place")),
             };
+
             [
                 check.node.name.clone(),
                 check.entries.to_string(),
@@ -313,11 +327,13 @@ fn fault(check: &v1::AuditCheck) -> CliError {
             .because(why)
             .remedy("ask the others: scpctl audit verify --all-nodes");
     };
+
     let entry = match (first.entry, first.after) {
         (Some(entry), _) => format!("entry {entry}"),
         (None, 0) => "the first entry".to_owned(),
         (None, after) => format!("the entry after {after}"),
     };
+
     let file = first.file.as_ref().map(|file| format!(" in {file}")).unwrap_or_default();
     CliError::failed(format!("{entry}{file} on {node} is not what was applied"))
         .because(first.why.clone())

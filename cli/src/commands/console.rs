@@ -43,11 +43,13 @@ pub async fn run(vm: &str, app: &App) -> Result<()> {
     let project = app.within(vm);
     let interactive = std::io::stdin().is_terminal();
     let mut console = app.client().await?.console(vm, project.as_deref()).await?;
+
     if interactive {
         app.out.talk(format!(
             "Console of {vm}. Ctrl-] leaves it, and so does Enter ~ . (one after the other); Enter shows a prompt."
         ));
     }
+
     // Share one reader across connections: it may hold a key typed while the guest restarted.
     let mut stdin = tokio::io::stdin();
     loop {
@@ -80,6 +82,7 @@ pub async fn attached(
         })?),
         _ => None,
     };
+
     relay(input, output, from, Keys::new(interactive), out).await
 }
 
@@ -120,11 +123,13 @@ async fn again(vm: &str, app: &App) -> Result<Option<Console>> {
             }
             Err(_) => {}
         }
+
         if begun.elapsed() > AGAIN_WITHIN || now.as_ref().is_err_and(|error| error.exit != Exit::Unavailable)
         {
             let error = now.err().unwrap_or_else(|| CliError::failed(format!("VM {vm} does not run")));
             return Err(error.remedy(format!("see why: scpctl explain {vm}")));
         }
+
         tokio::time::sleep(FOLLOW).await;
     }
 }
@@ -211,6 +216,7 @@ impl Keys {
                 (true, _) => passed.push(b'~'),
                 (false, _) => {}
             }
+
             passed.push(*key);
             self.at_start = self.interactive && matches!(key, b'\r' | b'\n');
         }
@@ -226,6 +232,7 @@ impl Signals {
         let catch = |kind| {
             signal(kind).map_err(|error| CliError::failed(format!("signals cannot be caught: {error}")))
         };
+
         Ok(Self([
             catch(SignalKind::interrupt())?,
             catch(SignalKind::terminate())?,
@@ -251,9 +258,11 @@ pub async fn log(vm: &str, follow: bool, bytes: Option<u64>, app: &App) -> Resul
     let mut seen = client.console_log(&id, &query).await?;
     let mut shown = Shown::new(app.out);
     shown.write(&seen)?;
+
     if !follow {
         return Ok(());
     }
+
     let query = v1::ConsoleLogQuery::default();
     loop {
         tokio::time::sleep(FOLLOW).await;
@@ -266,6 +275,7 @@ pub async fn log(vm: &str, follow: bool, bytes: Option<u64>, app: &App) -> Resul
             }
             Err(error) => return Err(error),
         };
+
         shown.write(unseen(&seen, &now))?;
         seen = now;
     }
@@ -303,6 +313,7 @@ fn unseen<'a>(seen: &[u8], now: &'a [u8]) -> &'a [u8] {
         }
         border[at] = length + usize::from(now[at] == now[length]);
     }
+
     let mut matched = 0;
     for byte in seen {
         while matched > 0 && (matched == now.len() || now[matched] != *byte) {
@@ -332,6 +343,7 @@ mod tests {
             let (passed, leave) = Keys::new(true).pass(typed.as_bytes());
             assert_eq!((std::str::from_utf8(&passed), leave), (Ok(expected.0), expected.1), "{typed:?}");
         }
+
         // Pass the keys one at a time, as they are typed.
         let mut keys = Keys::new(true);
         let each: Vec<_> = b"a\r~.".iter().map(|key| keys.pass(&[*key])).collect();
@@ -350,6 +362,7 @@ mod tests {
             let end = |at: usize| &log[at.saturating_sub(window)..at];
             let mut shown = end(100).to_vec();
             let from = shown.len();
+
             let mut at = 100;
             while at < log.len() {
                 let next = (at + window.min(33)).min(log.len());

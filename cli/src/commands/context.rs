@@ -83,6 +83,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             let Some((name, context)) = store.find(wanted)? else {
                 return Err(CliError::not_found("there is no current context").remedy("scpctl context list"));
             };
+
             if *ca {
                 let missing =
                     || CliError::not_found(format!("the context {name} has no certificate authority"));
@@ -90,6 +91,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                     .out
                     .raw(super::theft::trusted(app, wanted).await?.ok_or_else(missing)?.as_bytes());
             }
+
             app.out.data(&view(&store, name, context), show)
         }
         Command::Delete { name } => {
@@ -106,6 +108,7 @@ fn list(app: &App, store: &Store) -> Result<()> {
     if views.is_empty() {
         app.out.talk("No contexts yet: scpctl login --node ADDRESS --ca FILE, or scpctl init on a server.");
     }
+
     app.out.data(&views, |views| {
         table(
             ["", "NAME", "USER", "PROJECT", "NODES"],

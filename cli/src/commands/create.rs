@@ -130,12 +130,15 @@ pub async fn run(order: &Create, app: &App) -> Result<()> {
     let client = app.client().await?;
     let mut base = request(order, app.project(), app.out)?;
     super::create_addresses::assign(&mut base.ports, &order.address, app).await?;
+
     if order.protect {
         deletion::require_protection(app).await?;
     }
+
     let mut made = Vec::new();
     for number in 1..=order.count {
         let name = if order.count == 1 { order.name.clone() } else { format!("{}-{number}", order.name) };
+
         // The client chooses the ID, so that a retry after a lost response creates the same VM.
         let id = Some(uuid::Uuid::now_v7().to_string());
         let request = v1::VmCreate { id, name: name.clone(), ..base.clone() };
@@ -154,6 +157,7 @@ pub async fn run(order: &Create, app: &App) -> Result<()> {
             Err(error) => return Err(ended_at(&name, order.count, error.into(), &made, app.out)),
         }
     }
+
     let has_login =
         !order.keypair.is_empty() || order.user_data.is_some() || order.root_password_file.is_some();
     if !has_login && order.hardware.cdrom.is_none() {
@@ -161,6 +165,7 @@ pub async fn run(order: &Create, app: &App) -> Result<()> {
             "warning: without --keypair and --user-data nobody can log in, unless the image has a password of its own",
         );
     }
+
     if app.global.wait {
         let target = if order.stopped { wait::Goal::Stopped } else { wait::Goal::Running };
         for vm in &mut made {
@@ -172,6 +177,7 @@ pub async fn run(order: &Create, app: &App) -> Result<()> {
             false => format!("It is starting; see it with: scpctl vm show {}", vm.name),
         });
     }
+
     match made.as_slice() {
         [vm] => app.out.data(vm, show),
         many => app.out.data(&many, |vms| rows(vms)),
@@ -186,6 +192,7 @@ fn ended_at(name: &str, count: u16, error: CliError, made: &[v1::Vm], out: Out) 
     if let Err(error) = out.data(&made, |vms| rows(vms)) {
         return error;
     }
+
     let rest = usize::from(count) - made.len();
     error.because(format!(
         "{} of {count} are made and stay; {name} and what comes after it are not ({rest})",
@@ -210,9 +217,11 @@ fn request(order: &Create, project: Option<String>, out: Out) -> Result<v1::VmCr
         return Err(CliError::usage("--user-data and --root-password-file cannot both read stdin")
             .remedy("give one of them a file"));
     }
+
     let user_data = order.user_data.as_deref().map(|file| user_data::read(file, out)).transpose()?;
     let root_password =
         password_file.map(|file| terminal::password("Password of root", Some(file), out)).transpose()?;
+
     let volume = |name: &String| v1::VmVolume { volume: name.clone(), delete_with_vm: order.delete_volumes };
     let existing =
         order.port.iter().map(|port| v1::VmPort { port: Some(port.clone()), ..Default::default() });
@@ -268,6 +277,7 @@ fn is_name_of_keypair(text: &str) -> Result<()> {
     if scp_model::Name::new(text).is_ok() || sshkey::read_public(path).is_err() {
         return Ok(());
     }
+
     Err(CliError::usage("--keypair takes the name of a key that the city knows, not the key").remedy(
         format!(
             "give the city the key once: scpctl keypair create me --public-key '{text}'; then: --keypair me"

@@ -14,19 +14,23 @@ pub(super) async fn assign(ports: &mut Vec<VmPort>, addresses: &[IpAddr], app: &
     if addresses.is_empty() {
         return Ok(());
     }
+
     if ports.iter().all(|port| port.port.is_some()) {
         ports.push(VmPort::default());
     }
+
     let mut new: Vec<_> = ports.iter_mut().filter(|port| port.port.is_none()).collect();
     if let [only] = new.as_mut_slice() {
         only.addresses = addresses.iter().map(ToString::to_string).collect();
         return Ok(());
     }
+
     let mut left = addresses.to_vec();
     for port in new {
         let name = port.network.clone().unwrap_or_else(|| "default".into());
         let network =
             app.client().await?.get_resource::<Network>(&name, app.within(&name).as_deref()).await?;
+
         // Give this port at most one requested address from each of its network's ranges. Further addresses
         // are left for the VM's other ports in the same network.
         for range in network.spec.ranges.iter().filter_map(|text| text.parse::<IpRange>().ok()) {
@@ -35,6 +39,7 @@ pub(super) async fn assign(ports: &mut Vec<VmPort>, addresses: &[IpAddr], app: &
             }
         }
     }
+
     match left.first() {
         None => Ok(()),
         Some(address) => {

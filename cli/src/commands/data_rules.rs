@@ -31,6 +31,7 @@ impl Rules {
         if self.classes.is_empty() && self.clauses.is_empty() && !self.anywhere {
             return None;
         }
+
         let kept = |given: &[String], now: Vec<String>| if given.is_empty() { now } else { given.to_vec() };
         let clauses = now.rules.policy.iter().map(|clause| clause.rule.clone()).collect();
         Some(v1::DataRulesSet {
@@ -69,6 +70,7 @@ pub async fn classify(app: &App, args: &Classify) -> Result<()> {
     let class = Some(args.class.clone()).filter(|class| class != "default");
     let set = v1::DataClassSet { kind: args.kind.clone(), name: args.name.clone(), class };
     client.set_data_class(&project, &set).await?;
+
     let says =
         if args.class == "default" { "data as its project says" } else { &format!("{} data", args.class) };
     app.out.talk(format!("The {} {} holds {says}.", args.kind, args.name));
@@ -82,6 +84,7 @@ fn told(app: &App, data: &v1::ProjectData) -> Result<()> {
             "The next rules come into force when all data is where they allow it. New data obeys them now.",
         );
     }
+
     data.misplaced.iter().for_each(|what| app.out.talk(format!("To be moved: {what}")));
     Ok(())
 }
@@ -93,15 +96,18 @@ fn show(data: &v1::ProjectData) -> String {
         let clauses: Vec<String> = clauses.collect();
         if clauses.is_empty() { "data may be everywhere".into() } else { clauses.join("\n") }
     };
+
     let mut rows = vec![
         ("project", data.project.name.clone()),
         ("classes of data", data.rules.classes.join(", ")),
         ("policy", clauses(&data.rules)),
     ];
+
     if let Some(next) = &data.next {
         rows.push(("next classes", next.classes.join(", ")));
         rows.push(("next policy", clauses(next)));
     }
+
     fields(rows)
 }
 
@@ -121,6 +127,7 @@ pub async fn law(app: &App, args: &Law) -> Result<()> {
         let basis = Some(basis.clone()).filter(|basis| basis != "default");
         client.set_legal_basis(country, &v1::LegalBasisSet { basis }).await?;
     }
+
     let mut all = client.list_legal_bases().await?.items;
     all.retain(|basis| args.country.as_ref().is_none_or(|country| *country == basis.country));
     app.out.data(&all, |all| {

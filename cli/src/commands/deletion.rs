@@ -82,11 +82,13 @@ pub async fn confirm(
         let retention_s = is_kept.then_some(settings.retention_s);
         deletions.push(Deletion { retention_s, skips_trash: options.purge && settings.available });
     }
+
     let is_final = deletions.iter().any(|deletion| deletion.retention_s.is_none());
     if terminal::is_there() || noun.needs_yes && is_final && !options.purge {
         let names: Vec<&str> = targets.iter().map(|target| target.name).collect();
         terminal::confirm(&question(noun.loss, &names, &deletions), options.yes)?;
     }
+
     Ok(deletions)
 }
 
@@ -117,6 +119,7 @@ pub async fn require_protection(app: &App) -> Result<()> {
     if client.get_trash_settings(&any.id).await?.available {
         return Ok(());
     }
+
     Err(CliError::new(Exit::Refused, "level_too_low", "--protect needs release 0.3 on every server")
         .remedy("Leave it out, or upgrade the servers first. See which are behind: scpctl status"))
 }

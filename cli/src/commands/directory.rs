@@ -116,6 +116,7 @@ fn request(settings: &Settings, app: &App) -> Result<v1::DirectorySettings> {
         || settings.ca.is_some()
         || settings.account.is_some()
         || settings.password_file.is_some();
+
     let secret = || {
         terminal::password(
             "Service account's password, or client secret",
@@ -123,6 +124,7 @@ fn request(settings: &Settings, app: &App) -> Result<v1::DirectorySettings> {
             app.out,
         )
     };
+
     Ok(v1::DirectorySettings {
         urls: settings.url.clone(),
         ca: settings.ca.as_deref().map(|path| files::certificates(path, CA_FILE_BYTES_MAX)).transpose()?,
@@ -193,5 +195,6 @@ fn show(directory: &v1::LoginDirectory) -> String {
         ("roles", if roles.is_empty() { "none; give some with --map".into() } else { roles }),
         ("users", directory.users.to_string()),
     ];
+
     fields(rows.into_iter().filter(|(_, value)| !value.is_empty()))
 }

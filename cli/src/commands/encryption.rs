@@ -99,6 +99,7 @@ async fn put_in_force(
 ) -> Result<()> {
     let request = v1::RecoveryKeySet { recovery_key: key_text(code.public_key()), replaces };
     client.set_recovery_key(&request).await?;
+
     let is_in_force = async || -> std::result::Result<bool, scp_client::client::ClientError> {
         Ok(client.get_encryption().await?.recovery_key.as_ref() == Some(&request.recovery_key))
     };
@@ -108,6 +109,7 @@ async fn put_in_force(
             return Ok(());
         }
     }
+
     wait::until(app, "the recovery code", "scpctl encryption show", async || {
         let waiting = || "waiting for the servers to store their shares".to_owned();
         Ok(is_in_force().await?.then_some(()).ok_or_else(waiting))
@@ -129,6 +131,7 @@ pub async fn enable_here(app: &App, code: &RecoveryCode) {
             }
         }
     };
+
     match enabled.await {
         Ok(()) => app.out.talk(KEEP_THE_CODE),
         Err(error) => app.out.talk(format!(
@@ -143,6 +146,7 @@ async fn set_code(app: &App, replaces: Option<String>) -> Result<()> {
     let key = key_text(code.public_key());
     let shown = serde_json::json!({ "recovery_code": code.reveal(), "recovery_key": key });
     app.out.data(&shown, |_| fields([("recovery code", code.reveal()), ("id", id(&key).to_owned())]))?;
+
     let set = put_in_force(app, app.client().await?, &code, replaces).await;
     let pending =
         "the code above is not in force yet, but may be at any moment. Keep it, and any earlier one";
@@ -161,6 +165,7 @@ async fn enable(app: &App) -> Result<()> {
         return Err(CliError::new(Exit::Refused, "already_enabled", "encryption is enabled already")
             .remedy("for a new recovery code: scpctl encryption replace-code"));
     }
+
     if client.status().await?.level < scp_model::Level::THIRD.0 {
         return Err(CliError::new(
             Exit::Refused,
@@ -169,6 +174,7 @@ async fn enable(app: &App) -> Result<()> {
         )
         .remedy("see which are not upgraded: scpctl status"));
     }
+
     set_code(app, current.pending_recovery_key).await
 }
 
@@ -181,12 +187,15 @@ async fn report_old_keys(app: &App) -> Result<()> {
         app.out.talk(OLD_CODE_STILL_OPENS);
         return Ok(());
     }
+
     app.out.talk(
         "New objects and secrets get new keys. With an earlier copy of the state, the old code still opens:",
     );
+
     for step in steps.iter().filter(|step| step.code.starts_with("old_key_")) {
         app.out.talk(format!("- {}\n  {}", step.what, step.remedy));
     }
+
     for target in client.list_backup_targets().await?.items {
         let name = target.name;
         app.out.talk(match target.hold {
@@ -197,6 +206,7 @@ async fn report_old_keys(app: &App) -> Result<()> {
             ),
         });
     }
+
     app.out.talk(
         "Keep the old code as long as the earlier backups: only it rebuilds the city as it was before now.",
     );
@@ -212,6 +222,7 @@ async fn check_code(app: &App, code: &RecoveryCode) -> Result<()> {
             "if that one is lost, replace it while the city is unlocked: scpctl encryption replace-code",
         ));
     }
+
     app.out.talk(format!("This is the city's recovery code, {}.", id(&key)));
     Ok(())
 }
@@ -275,6 +286,7 @@ fn show(encryption: &v1::Encryption) -> String {
         }
         .into();
     };
+
     let protection = match encryption.threshold {
         1 => "NOT protected against the loss of a system disk: with fewer than three servers, each has the whole secret.\n\
               Only added disks and a SAN's LUNs are useless by themselves."
@@ -284,6 +296,7 @@ fn show(encryption: &v1::Encryption) -> String {
              One system disk does have the key of the city's CA, and what is never encrypted: scpctl encryption exposure"
         ),
     };
+
     let pending = encryption
         .pending_recovery_key
         .as_ref()
@@ -295,11 +308,13 @@ fn show(encryption: &v1::Encryption) -> String {
         ("databases", counts(encryption.databases, "scpctl db encrypt NAME")),
         ("never encrypted", "public images, ephemeral disks, logs of applications, the audit log".into()),
     ];
+
     if encryption.volumes_on_private_images > 0 {
         let count = encryption.volumes_on_private_images;
         let why = "began as a private image, snapshot or backup; only what was written since is encrypted";
         rows.insert(3, ("partly encrypted", format!("{count} of those volumes {why}")));
     }
+
     if encryption.shares_outside > 0 {
         rows.push((
             "removed servers",
@@ -309,8 +324,10 @@ fn show(encryption: &v1::Encryption) -> String {
             ),
         ));
     }
+
     let mut servers: Vec<&v1::EncryptionServer> = encryption.servers.iter().collect();
     servers.sort_by_key(|server| &server.node.name);
+
     let servers = servers.into_iter().map(|server| {
         let state = server
             .unlocked

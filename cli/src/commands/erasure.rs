@@ -59,6 +59,7 @@ pub async fn erase(app: &App, args: &Erase) -> Result<()> {
         }))
     })
     .await?;
+
     let path = args.signed.clone().unwrap_or_else(|| format!("erasure-{name}.txt").into());
     certify(app, &id, &path).await
 }
@@ -79,6 +80,7 @@ async fn start(client: &Client, args: &Erase) -> Result<v1::ProjectErasure> {
         }
         other => other?,
     };
+
     let question = format!(
         "This erases the project {} with all its VMs, data, trash and backups, and cannot be undone. Type its name",
         project.name
@@ -99,10 +101,12 @@ async fn certify(app: &App, project: &str, path: &Path) -> Result<()> {
     let Some(Said::Erasure(erasure)) = signed::unverified(&text) else {
         return Err(CliError::failed("the city's answer is not a certificate of erasure"));
     };
+
     print(app, &erasure)?;
     files::write_report(path, &text).map_err(|error| {
         error.remedy(format!("Write it elsewhere: scpctl project erasure {project} --signed FILE"))
     })?;
+
     let file = files::shown(path);
     app.out.talk(format!("{file} is written. Anybody can check it: scpctl verify {file} --ca city.pem"));
     Ok(())
@@ -119,6 +123,7 @@ pub fn print(app: &App, erasure: &v1::ProjectErasure) -> Result<()> {
         count(erasure.erased.len(), "removal"),
         erasure.left.len()
     ));
+
     erasure.limits.iter().for_each(|limit| app.out.talk(limit));
     Ok(())
 }
@@ -137,6 +142,7 @@ fn render(erasure: &v1::ProjectErasure) -> String {
         ("removed", time(erasure.removed_at).or_else(|| Some("not yet".into()))),
         ("key destroyed", time(erasure.key_destroyed_at)),
     ];
+
     let erased = erasure.erased.iter().map(|erased| {
         [
             kind(&erased.kind),
@@ -146,6 +152,7 @@ fn render(erasure: &v1::ProjectErasure) -> String {
             erased.confirmed_by.clone(),
         ]
     });
+
     let left = erasure.left.iter().map(|remaining| {
         [
             kind(&remaining.kind),
@@ -155,6 +162,7 @@ fn render(erasure: &v1::ProjectErasure) -> String {
             remaining.until.clone(),
         ]
     });
+
     let mut parts = vec![fields(head.into_iter().filter_map(|(name, value)| Some((name, value?))))];
     parts.extend(
         (!erasure.erased.is_empty())

@@ -51,21 +51,26 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         newest: !forward,
         consistency: None,
     };
+
     loop {
         let page = client.list_events(&query).await?;
         gap(app, args.since, page.oldest);
+
         for event in &page.items {
             app.out.line(event, line)?;
         }
         query.after = Some(page.after);
+
         // A query for the newest events has only one page; `more` matters only when paging forward.
         if query.newest || !page.more {
             break;
         }
     }
+
     if !args.follow {
         return Ok(());
     }
+
     let mut watch = client.watch(v1::EventQuery { limit: None, newest: false, ..query });
     loop {
         match watch.next().await.map_err(CliError::from) {

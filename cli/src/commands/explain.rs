@@ -69,6 +69,7 @@ fn text(summary: &str, nodes: &[v1::NodeVerdict], remedy: Option<&str>) -> Strin
             }),
         ));
     }
+
     if let Some(remedy) = remedy {
         text.push_str(&format!("\nRemedy: {}\n", clean(remedy)));
     }
@@ -88,6 +89,7 @@ mod tests {
             obstacle: why.map(|_| "memory".into()),
             why: why.map(Into::into),
         };
+
         let explanation = v1::Explanation {
             vm: "id".into(),
             summary: "web waits: no node is feasible.".into(),
@@ -97,6 +99,7 @@ mod tests {
             ],
             remedy: Some("scpctl node uncordon n2".into()),
         };
+
         assert_eq!(
             render(&explanation),
             "web waits: no node is feasible.\n\

@@ -139,6 +139,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                 questions_a_minute: None,
                 until: until.clone(),
             };
+
             let offered = client.offer_treaty(&offer).await?;
             let file = file.clone().unwrap_or_else(|| format!("treaty-with-{with}.txt").into());
             write_new(&file, &offered.document)?;
@@ -146,6 +147,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                 "Send {0} to the administrator of {with}, who reads it and runs: scpctl federate accept {0}",
                 file.display()
             ));
+
             app.out.data(&offered, |_| format!("{}\n", file.display()))
         }
         Command::Accept { file, controller, yes } => accept(app, file, controller.as_deref(), *yes).await,
@@ -181,11 +183,14 @@ async fn accept(app: &App, file: &Path, controller: Option<&str>, yes: bool) -> 
         CliError::usage(format!("{} is not a treaty of {own} with another city", files::shown(file)))
             .remedy("One that this city offers is written by: scpctl federate invite CITY --controller TEXT --until DAY")
     })?;
+
     if !yes {
         app.out.talk(&document);
     }
+
     let question = format!("Does the administrator of {city} read the same key to you by telephone: {key}?");
     terminal::confirm(&question, yes)?;
+
     let order =
         v1::TreatyAccept { id: None, document: document.clone(), controller: controller.map(Into::into) };
     let kept = client.accept_treaty(&order).await?;
@@ -197,6 +202,7 @@ async fn accept(app: &App, file: &Path, controller: Option<&str>, yes: bool) -> 
             signed.display()
         ));
     }
+
     app.out.data(&kept, show)
 }
 

@@ -119,6 +119,7 @@ fn show(flavor: &v1::Flavor) -> String {
         ("nested", if flavor.nested_virtualisation { "yes" } else { "no" }.into()),
         ("created", flavor.created_at.to_string()),
     ];
+
     fields(
         about
             .into_iter()

@@ -145,14 +145,17 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         Command::Insert { name, image } => (name, cd(image), false),
         Command::Eject(name) => (name, cd(""), false),
     };
+
     let client = app.client().await?;
     let before = client.get_vm(name, app.within(name).as_deref()).await?;
     if hardware.is_empty() {
         return app.out.data(&before.hardware, show);
     }
+
     if before.hardware.tpm && hardware.tpm == Some(false) && terminal::is_there() {
         terminal::confirm(&format!("Remove the TPM of VM {}, and lose the keys in it?", before.name), yes)?;
     }
+
     let change = v1::VmChange { hardware, ..Default::default() };
     let vm = client.change_vm(&before.id, None, &change).await?;
     let is_running = vm.power == v1::Power::Running;
@@ -162,10 +165,12 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             vm.name
         ));
     }
+
     if app.global.wait {
         let goal = if is_running { wait::Goal::Running } else { wait::Goal::Stopped };
         wait::vm(app, client, &vm.id, goal).await?;
     }
+
     app.out.data(&vm.hardware, show)
 }
 
@@ -184,28 +189,34 @@ fn all_rows(hardware: &v1::Hardware) -> [(&'static str, String); 8] {
         v1::Firmware::Bios => "bios",
         v1::Firmware::Uefi => "uefi",
     };
+
     let disk_bus = match hardware.disk_bus {
         v1::DiskBus::Virtio => "virtio",
         v1::DiskBus::Sata => "sata",
     };
+
     let nic_model = match hardware.nic_model {
         v1::NicModel::Virtio => "virtio",
         v1::NicModel::E1000e => "e1000e",
     };
+
     let tpm = match (hardware.tpm, hardware.tpm_encrypted) {
         (false, _) => "off",
         (true, false) => "on, not encrypted",
         (true, true) => "on, encrypted",
     };
+
     let clock = match hardware.clock {
         v1::GuestClock::Utc => "utc",
         v1::GuestClock::Local => "local",
     };
+
     let drive = if hardware.cd_drive { "empty" } else { "none" };
     let boot = match hardware.boot {
         v1::BootDevice::Disk => "disk",
         v1::BootDevice::Cdrom => "cdrom, then disk",
     };
+
     let secure_boot = match &hardware.secure_boot_warning {
         Some(warning) => format!("on; {warning}"),
         None => if hardware.secure_boot { "on" } else { "off" }.into(),

@@ -88,10 +88,12 @@ pub async fn run(args: &Where, app: &App) -> Result<()> {
         since: text(&args.since),
         consistency: None,
     };
+
     let client = app.client().await?;
     if !args.confirm_erased.is_empty() {
         return confirm_erased(app, &args.confirm_erased, &client.get_where(&query).await?).await;
     }
+
     if let Some(path) = &args.signed {
         let signed = client.get_where_signed(&query).await?;
         files::write_report(path, &signed.text)?;
@@ -99,6 +101,7 @@ pub async fn run(args: &Where, app: &App) -> Result<()> {
         app.out.talk(format!("{file} is written. Anybody can check it: scpctl verify {file} --ca city.pem"));
         return Ok(());
     }
+
     let said = client.get_where(&query).await?;
     told(app, &said)
 }
@@ -109,6 +112,7 @@ async fn confirm_erased(app: &App, wanted: &[String], listed: &v1::Where) -> Res
         Ok(number) => number == copy.number,
         Err(_) => copy.on_former_server && holding.node.name == text,
     };
+
     if let Some(text) =
         wanted.iter().find(|text| !outside().any(|(holding, copy)| is_named(text, holding, copy)))
     {
@@ -117,10 +121,12 @@ async fn confirm_erased(app: &App, wanted: &[String], listed: &v1::Where) -> Res
         ))
         .remedy("see the list: scpctl where"));
     }
+
     let named: Vec<_> =
         outside().filter(|(holding, copy)| wanted.iter().any(|text| is_named(text, holding, copy))).collect();
     let copies = named.iter().map(|(_, copy)| copy.number).collect();
     let confirmed = app.client().await?.confirm_erasure(&v1::ErasureConfirm { copies }).await?;
+
     for (holding, copy) in named {
         app.out.talk(format!(
             "Confirmed as erased: {} {}, {}.",
@@ -129,6 +135,7 @@ async fn confirm_erased(app: &App, wanted: &[String], listed: &v1::Where) -> Res
             copy.place
         ));
     }
+
     app.out.data(&confirmed, |_| String::new())
 }
 
@@ -138,11 +145,13 @@ pub async fn verify(args: &Verify, app: &App) -> Result<()> {
         Some(path) => files::text(path, CERTIFICATE_BYTES_MAX)?,
         None => authority(app).await?,
     };
+
     let file = files::shown(&args.file);
     let (said, replaced_at) = signed::verify_with_age(&text, &authority).map_err(|error| {
         CliError::failed(format!("{file} is not what the city signed: {error}"))
             .remedy("ask for a new one: scpctl where --signed FILE, or scpctl audit export FILE")
     })?;
+
     let (city, at) = match &said {
         Said::Where(said) => (&said.city.name, said.answered_at),
         Said::Audit(said) => (&said.city.name, said.answered_at),
@@ -152,11 +161,13 @@ pub async fn verify(args: &Verify, app: &App) -> Result<()> {
         Said::Erasure(said) => (&said.city.name, said.answered_at),
     };
     app.out.talk(format!("{file} is what the city {city} signed on {at}, unchanged."));
+
     if let Some(replaced_at) = replaced_at {
         app.out.talk(format!(
             "Its CA was replaced on {replaced_at}. A thief of that CA can forge an earlier date: rely on it only if you had it before the theft."
         ));
     }
+
     match &said {
         Said::Where(said) => told(app, said),
         Said::Erasure(said) => super::erasure::print(app, said),
@@ -185,9 +196,11 @@ fn told(app: &App, said: &v1::Where) -> Result<()> {
     let countries: BTreeSet<&str> = said.holdings.iter().map(country).collect();
     let countries = countries.into_iter().collect::<Vec<_>>().join(", ");
     app.out.talk(format!("{} in {countries}.", count(said.holdings.len(), "holding")));
+
     if !said.not_listed.is_empty() {
         app.out.talk(format!("Not listed: {}.", said.not_listed.join("; ")));
     }
+
     let outside =
         said.holdings.iter().filter(|holding| holding.outside.is_some() && holding.until.is_none()).count();
     if outside > 0 {
@@ -195,12 +208,14 @@ fn told(app: &App, said: &v1::Where) -> Result<()> {
             "The city does not manage {outside} of them. Once one is erased: scpctl where --confirm-erased NUMBER"
         ));
     }
+
     if let Some(controller) = &said.controller {
         app.out.talk(format!("Controller: {controller}"));
     }
     if said.at < said.known_from {
         app.out.talk(format!("What ended before {} is not known any more.", said.known_from));
     }
+
     for holding in said.holdings.iter().filter(|holding| holding.until.is_none()) {
         if let Some(forbidden) = &holding.forbidden {
             let kind = kind(&holding.kind);
@@ -212,6 +227,7 @@ fn told(app: &App, said: &v1::Where) -> Result<()> {
             });
         }
     }
+
     said.warnings.iter().for_each(|warning| app.out.talk(format!("Soon: {warning}.")));
     Ok(())
 }

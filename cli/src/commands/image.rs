@@ -200,6 +200,7 @@ async fn add(app: &App, given: &Path, about: v1::ImageUpload) -> Result<()> {
     let file = file.as_path();
     let meta = std::fs::metadata(file).map_err(|error| CliError::file(file, &error))?;
     is_whole(file, &meta)?;
+
     let mut parts = vec![FilePart::whole(file)];
     if !files::is_stdin(given) {
         is_at_rest(file, &meta).await?;
@@ -211,6 +212,7 @@ async fn add(app: &App, given: &Path, about: v1::ImageUpload) -> Result<()> {
             parts = extents.iter().map(Member::part).collect();
         }
     }
+
     upload(app, &parts, given, about).await
 }
 
@@ -220,10 +222,12 @@ fn has_vhd_footer(file: &Path, given: &Path) -> Result<()> {
     if !given.extension().is_some_and(|ending| ending.eq_ignore_ascii_case("vhd")) {
         return Ok(());
     }
+
     let file = Member::whole(file)?;
     if file.bytes(file.size_bytes().saturating_sub(VHD_FOOTER_BYTES), 8)? == b"conectix" {
         return Ok(());
     }
+
     Err(CliError::usage(format!("{} is truncated: it lacks the footer of a VHD", given.display()))
         .remedy("copy or export it again; if it has another format, give it another ending"))
 }
@@ -242,16 +246,19 @@ pub(super) async fn send(
             None => Member::whole(&part.file)?.size_bytes(),
         };
     }
+
     let client = app.client().await?;
     let id = Client::new_image_id();
     let bar = if app.out.animated() { bar(length) } else { ProgressBar::hidden() };
     app.out.talk(format!("Uploading {shown} ({}) as {}.", bytes(length), about.name));
+
     let seen = bar.clone();
     let upload = client.upload_image_parts(id, about, parts, move |sent, total| {
         seen.set_length(total);
         seen.set_position(sent);
         seen.set_message(if sent == total { "being checked" } else { "" });
     });
+
     let conversion = async {
         let mut printed = None;
         loop {
@@ -259,19 +266,23 @@ pub(super) async fn send(
             if bar.position() < length {
                 continue;
             }
+
             // The upload itself reports any failure.
             let answer = client.image_conversion(id, about.project.as_deref()).await;
             let Some(percent) = answer.ok().and_then(|answer| answer.percent) else { continue };
             bar.set_message(format!("converting: {percent} %"));
+
             if bar.is_hidden() && printed.replace(percent / 10) != Some(percent / 10) {
                 app.out.talk(format!("Converting: {percent} %"));
             }
         }
     };
+
     let result = tokio::select! {
         result = upload => result,
         never = conversion => never,
     };
+
     bar.finish_and_clear();
     Ok(result?)
 }
@@ -291,12 +302,14 @@ async fn upload(app: &App, parts: &[FilePart], given: &Path, about: v1::ImageUpl
             image.name
         )),
     }
+
     if app.global.wait {
         image = wait::replicated(app, client, &image.id).await?;
         let later =
             if image.replicas_held < image.replicas_wanted { later(client).await } else { String::new() };
         app.out.talk(format!("It is on {} of {} nodes{later}.", image.replicas_held, image.replicas_wanted));
     }
+
     app.out.data(&image, show)
 }
 
@@ -324,6 +337,7 @@ async fn pull(app: &App, from: &str, name: Option<&str>, public: bool) -> Result
         checksum: None,
         firmware: None,
     };
+
     let client = app.client().await?;
     app.out.talk(format!("Copying {from} …"));
     let mut image =
@@ -331,6 +345,7 @@ async fn pull(app: &App, from: &str, name: Option<&str>, public: bool) -> Result
     if app.global.wait {
         image = wait::replicated(app, client, &image.id).await?;
     }
+
     app.out.data(&image, show)
 }
 
@@ -343,6 +358,7 @@ pub(super) fn is_whole(file: &Path, meta: &std::fs::Metadata) -> Result<()> {
     if !meta.is_file() {
         return Err(CliError::usage(format!("{shown} is not a file")));
     }
+
     let ending = file.extension().and_then(|ending| ending.to_str()).unwrap_or_default().to_lowercase();
     if UNFINISHED.contains(&ending.as_str()) {
         return Err(CliError::usage(format!(
@@ -350,6 +366,7 @@ pub(super) fn is_whole(file: &Path, meta: &std::fs::Metadata) -> Result<()> {
         ))
         .remedy("wait until it has its own name, or download it again; then add it"));
     }
+
     match writer::of(meta) {
         None => Ok(()),
         Some(program) => Err(CliError::usage(format!("{shown} is not finished: {program} is writing it"))
@@ -374,6 +391,7 @@ fn stem(file: &Path) -> Result<String> {
             CliError::usage("an image from standard input needs a name").remedy("give one: --name NAME")
         );
     }
+
     let name = file.file_stem().and_then(|name| name.to_str()).unwrap_or_default();
     scp_model::Name::new(name).map(String::from).map_err(|error| {
         CliError::usage(format!("no name can be made of {}: {error}", file.display()))
@@ -426,6 +444,7 @@ fn replica(replica: &v1::Replica) -> String {
         v1::ReplicaState::Held => "held",
         v1::ReplicaState::Failed => "failed",
     };
+
     match &replica.message {
         Some(message) => format!("{}: {state}: {message}", replica.node.name),
         None => format!("{}: {state}", replica.node.name),
@@ -456,6 +475,7 @@ pub(super) fn show(image: &v1::Image) -> String {
         v1::Firmware::Bios => "BIOS",
         v1::Firmware::Uefi => "UEFI",
     };
+
     let copied_from = image.origin.iter().map(|origin| ("copied from", origin.clone()));
     let about = [
         ("name", image.name.clone()),
@@ -471,6 +491,7 @@ pub(super) fn show(image: &v1::Image) -> String {
         ("replicas", image.replicas.iter().map(replica).collect::<Vec<_>>().join("\n")),
         ("created", image.created_at.to_string()),
     ];
+
     fields(
         about
             .into_iter()

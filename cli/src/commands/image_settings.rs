@@ -50,10 +50,12 @@ pub async fn apply(set: &Set, app: &App) -> Result<v1::Image> {
         unshare_with: set.unshare_with.clone(),
         standalone: set.standalone,
     };
+
     let changed = client.change_image(&image.id, &change).await?;
     if !(app.global.wait && changed.in_replicas && (set.standalone || set.public == Some(true))) {
         return Ok(changed);
     }
+
     wait::until(app, "the image", "scpctl status", async || {
         let found = client.get_image(&image.id, None).await?;
         Ok(if found.in_replicas { Err("it is being copied".into()) } else { Ok(found) })

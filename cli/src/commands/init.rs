@@ -125,6 +125,7 @@ impl Server {
                 .map(|path| std::path::absolute(path).map_err(|error| CliError::file(path, &error)));
             path.transpose()
         };
+
         Ok(Daemon {
             socket: app.socket(),
             listen: self.listen,
@@ -177,12 +178,14 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
             None => begin_again(backup, args, app).await,
         };
     }
+
     args.has_no_target_options()?;
     let given = args.admin_password_file.as_deref();
     let admin_password =
         given.map(|file| terminal::password("Password of admin", Some(file), app.out)).transpose()?;
     let local = args.server.ready(app).await?;
     let disks = args.server.disks.confirm(&local).await?;
+
     let order = LocalInit {
         city: args.city.clone().unwrap_or_default(),
         country: args.country.as_deref().unwrap_or_default().to_uppercase(),
@@ -190,20 +193,24 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         zone: args.server.zone.clone(),
         admin_password: admin_password.clone(),
     };
+
     let spinner = app.spinner(format!("{} begins", order.city));
     let made = local.init(&order).await;
     spinner.finish_and_clear();
     let made = made?;
+
     // Print before anything else can fail: the password and the token are never shown again.
     let code = RecoveryCode::generate();
     app.out.data(&WithCode { answer: &made, recovery_code: Some(code.reveal()) }, |shown| {
         show(&made, shown.recovery_code.as_deref())
     })?;
     remember(app, &made, admin_password.or(made.admin_password.clone())).await;
+
     if made.admin_password.is_some() {
         app.out.talk(format!("The password of {} is shown this once.", made.admin_user));
     }
     encryption::enable_here(app, &code).await;
+
     if let Err(warning) = Client::unix(app.socket())?.configure_new_city(&order.country).await {
         app.out.talk(warning);
     }
@@ -220,6 +227,7 @@ async fn begin_again(file: &Path, args: &Args, app: &App) -> Result<()> {
     let (backup, passphrase) = backup::read(file, args.passphrase_file.as_deref(), app)?;
     let node_name = args.server.node_name.clone();
     let zone = args.server.zone.clone();
+
     let given =
         args.recovery_code_file.as_deref().map(|file| encryption::read_code(Some(file), app)).transpose()?;
     let recovery_code = given.as_ref().map(RecoveryCode::reveal);
@@ -228,12 +236,15 @@ async fn begin_again(file: &Path, args: &Args, app: &App) -> Result<()> {
     let spinner = app.spinner("The city is restored");
     let begun = local.begin_again(&order, &backup).await;
     spinner.finish_and_clear();
+
     let begun = begun?;
     let shown_code = given.is_none().then(RecoveryCode::generate);
     let shown = WithCode { answer: &begun, recovery_code: shown_code.as_ref().map(RecoveryCode::reveal) };
     app.out.data(&shown, |shown| show(&begun.city, shown.recovery_code.as_deref()))?;
+
     let LocalBegunAgain { city, backup_of, lost } = &begun;
     remember(app, city, None).await;
+
     // Enable encryption with the recovery code. If the user supplied the code, the restored city is already
     // encrypted, unless the backup was made before encryption was enabled.
     if let Some(code) = given.or(shown_code) {
@@ -244,6 +255,7 @@ async fn begin_again(file: &Path, args: &Args, app: &App) -> Result<()> {
          scpctl context show --ca",
         city.city
     ));
+
     if !lost.is_empty() {
         let rows = lost.iter().map(|lost| [lost.kind.clone(), lost.name.clone(), lost.project.clone()]);
         let remedy = match backup.starts_with(VAULT_BACKUP.as_bytes()) {
@@ -254,11 +266,13 @@ async fn begin_again(file: &Path, args: &Args, app: &App) -> Result<()> {
                 "See their backups: scpctl backup list. To restore all of them from a backup target: scpctl restore city"
             }
         };
+
         app.out.talk(format!(
             "What was on its old servers is lost. The city knows that there were:\n{}{remedy}",
             table(["LOST", "NAME", "PROJECT"], rows)
         ));
     }
+
     app.out.talk("The join command is for the next server, as root; for further ones: scpctl token create");
     disks.add(app, &city.node_name).await
 }
@@ -289,12 +303,14 @@ async fn remember(app: &App, made: &LocalInitialised, password: Option<String>) 
         ca: Some(made.ca_certificate.clone()),
         ..Context::default()
     };
+
     if let Some(password) = password {
         let request = v1::TokenRequest { user: made.admin_user.clone(), password, lifetime_s: None };
         let login = async {
             let client = Client::https([made.api_address.clone()], &made.ca_certificate)?;
             client.with_deadline(LOGIN_DEADLINE).login(&request).await
         };
+
         match login.await {
             Ok(token) => {
                 context.token = Some(token.token);
@@ -304,6 +320,7 @@ async fn remember(app: &App, made: &LocalInitialised, password: Option<String>) 
             Err(error) => app.out.talk(format!("No token for --node yet ({error}); later: scpctl login")),
         }
     }
+
     app.remember(&made.city, context);
 }
 
@@ -314,6 +331,7 @@ fn show(made: &LocalInitialised, recovery_code: Option<&str>) -> String {
         ("console", format!("https://{}/", made.api_address)),
         ("user", made.admin_user.clone()),
     ];
+
     if let Some(password) = &made.admin_password {
         rows.push(("password", password.clone()));
     }

@@ -53,27 +53,33 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         args.server.confirm_address(app, &status)?;
     }
     let disks = args.server.disks.confirm(&local).await?;
+
     let order = LocalJoin {
         address: mesh_address(&args.address),
         token: args.token.clone(),
         node_name: args.server.node_name.clone(),
         zone: args.server.zone.clone(),
     };
+
     let spinner = app.spinner(format!("joining the city at {}", args.address));
     let joined = local.join(&order).await;
     spinner.finish_and_clear();
+
     let mut joined = match joined {
         Ok(joined) => joined,
         // If the server is already in a city, report that instead of the join error.
         Err(error) => return init::not_in_a_city(&status).and(Err(error)),
     };
+
     if joined.node_name.is_empty() {
         // The node does not know its name until it has applied the Raft entry that admits it, so show its id.
         joined.node_name = joined.node.clone();
     }
+
     for warning in &joined.warnings {
         app.out.talk(format!("warning: {warning}"));
     }
+
     app.remember(
         &joined.city,
         Context {
@@ -84,6 +90,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
             ..Context::default()
         },
     );
+
     caught_up(app, &joined).await?;
     disks.add(app, &joined.node_name).await?;
     app.out.data(&joined, show)?;
@@ -105,6 +112,7 @@ pub fn mesh_address(text: &str) -> String {
 async fn caught_up(app: &App, joined: &LocalJoined) -> Result<()> {
     let client = Client::unix(app.socket())?.with_deadline(ANSWER_TIMEOUT);
     let spinner = app.spinner(format!("{} catches up with {}", joined.node_name, joined.city));
+
     let begun = Instant::now();
     let deadline = begun + Duration::from_secs(app.global.timeout);
     let mut last = None;
@@ -130,6 +138,7 @@ async fn caught_up(app: &App, joined: &LocalJoined) -> Result<()> {
             }
             Err(error) => last = Some(CliError::from(error)),
         }
+
         if Instant::now() >= deadline {
             spinner.finish_and_clear();
             let mut error = CliError::new(
@@ -140,6 +149,7 @@ async fn caught_up(app: &App, joined: &LocalJoined) -> Result<()> {
             error.why.extend(last.map(|last| last.what));
             return Err(error.remedy("it continues in the background; see its progress: scpctl node list"));
         }
+
         tokio::time::sleep(POLL).await;
     }
 }

@@ -29,6 +29,7 @@ pub async fn approval(app: &App, client: &Client, switch: Option<Switch>) -> Res
         Some(switch) => client.set_join_approval(v1::JoinApproval { required: switch == Switch::On }).await?,
         None => client.get_join_approval().await?,
     };
+
     let tokens = collect(v1::ListQuery::default(), |query| client.list_join_tokens(query)).await;
     let mut waiting = match tokens.map_err(CliError::from) {
         // Auditors may read the approval setting but not the join tokens, so show no tokens.
@@ -44,10 +45,12 @@ fn show(overview: &Overview) -> String {
         true => "on: servers that operators invite wait for an administrator",
         false => "off: operators add servers alone",
     };
+
     let setting = fields([("approval", setting.to_owned())]);
     if overview.waiting.is_empty() {
         return setting;
     }
+
     let rows = overview.waiting.iter().filter_map(|token| {
         let v1::JoinApplicant { id, name, address, approved } = token.applicant.clone()?;
         let approved = if approved { "yes" } else { "no" };

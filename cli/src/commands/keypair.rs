@@ -98,16 +98,19 @@ async fn create(app: &App, name: &str, public: Option<&Path>, private: Option<&P
         (None, Some(path)) => generate(path, name)?,
         (None, None) => return Err(CliError::usage("a public key is needed")),
     };
+
     let order = v1::KeypairCreate {
         id: Some(uuid::Uuid::now_v7().to_string()),
         name: name.to_owned(),
         project: app.project(),
         public_key,
     };
+
     let made = match app.client().await {
         Ok(client) => client.create_keypair(&order).await.map_err(CliError::from),
         Err(error) => Err(error),
     };
+
     let keypair = match (made, private) {
         (Ok(keypair), _) => keypair,
         (Err(error), Some(path)) => {
@@ -117,9 +120,11 @@ async fn create(app: &App, name: &str, public: Option<&Path>, private: Option<&P
         }
         (Err(error), None) => return Err(error),
     };
+
     if let Some(path) = private {
         app.out.talk(format!("The private key is in {}; it is kept nowhere else.", path.display()));
     }
+
     app.out.data(&keypair, show)
 }
 
@@ -128,10 +133,12 @@ fn generate(path: &Path, name: &str) -> Result<String> {
     if path.exists() {
         return Err(CliError::usage(format!("{} exists already and is not overwritten", path.display())));
     }
+
     let mut secret = [0u8; 32];
     rand::rngs::OsRng
         .try_fill_bytes(&mut secret)
         .map_err(|error| CliError::failed(format!("the system gives no randomness: {error}")))?;
+
     let pair = sshkey::pair(secret, name);
     contexts::replace(path, pair.private.as_bytes(), 0o600).map_err(|error| CliError::file(path, &error))?;
     Ok(pair.public)
@@ -160,6 +167,7 @@ fn show(keypair: &v1::Keypair) -> String {
         ("public key", keypair.public_key.clone()),
         ("created", keypair.created_at.to_string()),
     ];
+
     fields(
         about
             .into_iter()

@@ -40,28 +40,35 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         return Ok(());
     };
     let name = status.node_name.unwrap_or(status.node);
+
     // If the city cannot be asked, the request to leave fails too, and says why.
     let client = Client::unix(app.socket())?;
     if let Ok(preview) = client.preview_drain(&name, v1::Departure::Removal).await {
         impact::say(app, impact::describe_removal(&name, &preview));
     }
+
     let and_erase = if args.erase { ", and erase its data" } else { "" };
     terminal::confirm(&format!("Take {name} out of the city {city}{and_erase}?"), args.yes)?;
+
     if let Ok(node) = client.get_node(&name).await {
         wait::handed_over(app, &client, &node).await?;
     }
+
     let spinner = app.spinner(format!("{name} is leaving {city}"));
     let result = local.leave().await;
     spinner.finish_and_clear();
+
     let left = result?;
     app.out.talk(format!("{name} has left {city}."));
     app.forget_local_context(&city)?;
     if args.erase {
         return erase(app, &name).await;
     }
+
     if !left.remnants.is_empty() {
         app.out.talk(format!("This stays on {name}:\n{}\nTo remove it: scpctl leave --erase", listed(&left)));
     }
+
     Ok(())
 }
 
@@ -71,6 +78,7 @@ async fn erase(app: &App, name: &str) -> Result<()> {
         return Err(CliError::failed(format!("this could not be erased:\n{}", listed(&left)))
             .remedy("make it available, and repeat: scpctl leave --erase"));
     }
+
     app.out.talk(format!(
         "The tenants' data is erased; backup folders are not touched. Confirm it in the city, as an administrator: \
          scpctl where --confirm-erased {name}\nBefore this server joins a city again: systemctl restart scpd"

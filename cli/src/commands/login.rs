@@ -68,6 +68,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     let mut store = app.store()?;
     let wanted = app.global.context.as_deref().or(store.contexts.current.as_deref()).map(str::to_owned);
     let known = wanted.as_ref().and_then(|name| store.contexts.contexts.get(name)).cloned();
+
     // With both `--node` and `--ca` but no `--context`, the user is logging in to another city, so do not
     // reuse the current context.
     let fresh = app.global.context.is_none() && app.global.node.is_some() && args.ca.is_some();
@@ -75,32 +76,38 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     if let Some(path) = &args.ca {
         context.ca = Some(authority(path)?);
     }
+
     if let Some(node) = &app.global.node {
         let node = address(node);
         context.nodes.retain(|known| *known != node);
         context.nodes.insert(0, node);
     }
+
     let client = client(&context, wanted.as_deref())?.with_deadline(app.deadline());
     let (user, token) = match args.browser {
         true => through_console(&client, &context).await?,
         false => with_password(args, app, &client, &context).await?,
     };
+
     let client = client.with_token(&token.token);
     let status = client.status().await;
     if status.as_ref().is_err_and(|error| error.code() == "second_factor_required") {
         app.out.talk("This city requires a second factor. Enable one: scpctl user totp secret; then: scpctl user totp enable");
     }
+
     // Skip these requests without a quorum, because each would wait in vain.
     if !status.as_ref().is_err_and(|error| error.code() == "no_quorum") {
         learn_nodes(&client, &mut context).await;
         super::theft::warn_if_outdated(app, &client, context.ca.as_deref().unwrap_or_default()).await;
     }
+
     let city = status.map_or_else(|_| "city".to_owned(), |status| status.city);
     let name = match (app.global.context.clone(), fresh) {
         (Some(name), _) => name,
         (None, true) => city.clone(),
         (None, false) => wanted.unwrap_or_else(|| city.clone()),
     };
+
     // Remove the local socket from the context, so that later commands run as the logged-in user instead of
     // the server's root user.
     context.socket = None;
@@ -108,8 +115,10 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     context.token = Some(token.token);
     context.token_expires_at = Some(token.expires_at.to_string());
     context.project = app.global.project.clone().or(context.project);
+
     let nodes = context.nodes.clone();
     store.put(&name, context)?;
+
     let done = LoggedIn { context: name, city, user, expires_at: token.expires_at, nodes };
     app.out.data(&done, |done| {
         fields([
@@ -132,6 +141,7 @@ async fn with_password(
         args.user.clone().or(context.user.clone()).ok_or_else(|| {
             CliError::usage("who logs in?").remedy("name the user: scpctl login --user NAME")
         })?;
+
     let password =
         terminal::password(&format!("Password of {user}"), args.password_file.as_deref(), app.out)?;
     let code = args.code.clone();
@@ -149,8 +159,10 @@ async fn through_console(client: &Client, context: &Context) -> Result<(String, 
     eprint!(
         "Open this page, and approve the login:\n\n  {console}/#/approve-login/{challenge}\n\nThen paste its code: "
     );
+
     let mut code = String::new();
     std::io::stdin().read_line(&mut code).map_err(|error| CliError::failed(error.to_string()))?;
+
     let token = client.exchange_login(&v1::LoginExchange { code, verifier }).await;
     let token = token.map_err(|error| {
         CliError::from(error).remedy("start again, and paste the whole code: scpctl login --browser")
@@ -165,15 +177,18 @@ pub async fn log_out(app: &App) -> Result<()> {
     let found = store.find(app.global.context.as_deref())?;
     let (name, mut context) =
         found.map(|(name, stored)| (name.to_owned(), stored.clone())).unwrap_or_default();
+
     if crate::app::of_environment("SCP_TOKEN").is_some() {
         app.out.note(
             "warning: the token in SCP_TOKEN stays valid. To revoke it, find its name: scpctl token list",
         );
     }
+
     let Some(token) = context.token.take() else {
         app.out.talk("There is no saved login.");
         return Ok(());
     };
+
     let client = client(&context, Some(&name))?.with_deadline(app.deadline()).with_token(&token);
     match client.logout().await {
         Err(error) if error.code() != "token_refused" => {
@@ -183,6 +198,7 @@ pub async fn log_out(app: &App) -> Result<()> {
         }
         _ => {}
     }
+
     context.token_expires_at = None;
     store.update(&name, context)?;
     app.out.talk(format!("Logged out of {name}."));
@@ -195,6 +211,7 @@ async fn log_in(client: &Client, mut request: v1::TokenRequestWithCode) -> Resul
         request.code = Some(super::totp::typed_code()?);
         answer = client.login_with_code(&request).await;
     }
+
     answer.map_err(|error| match error.code() {
         "totp_refused" | "forbidden" => error.into(),
         _ => refused(error.into(), &request.user),
@@ -204,11 +221,13 @@ async fn log_in(client: &Client, mut request: v1::TokenRequestWithCode) -> Resul
 /// Reads a CA certificate. The argument is either a file's path or the certificate itself.
 pub fn authority(path: &Path) -> Result<String> {
     const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
+
     let given = path.to_string_lossy();
     let text = if given.contains(BEGIN) { given.into_owned() } else { files::text(path, CA_FILE_BYTES_MAX)? };
     if text.contains(BEGIN) {
         return Ok(text);
     }
+
     Err(CliError::usage(format!("{} holds no certificate (PEM)", files::shown(path)))
         .remedy("get it on a server of the city, as root: scpctl context show --ca > city.pem"))
 }
@@ -218,6 +237,7 @@ fn client(context: &Context, wanted: Option<&str>) -> Result<Client> {
         return Err(CliError::usage("which city? No node's address is known")
             .remedy("name one of its nodes: scpctl login --node ADDRESS --ca FILE --user NAME"));
     }
+
     let Some(ca) = &context.ca else {
         return Err(CliError::new(
             Exit::Usage,
@@ -229,6 +249,7 @@ fn client(context: &Context, wanted: Option<&str>) -> Result<Client> {
             "on a server of the city, as root: scpctl context show --ca > city.pem; then here: --ca city.pem",
         ));
     };
+
     Ok(Client::https(context.nodes.iter().cloned(), ca)?)
 }
 

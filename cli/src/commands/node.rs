@@ -105,6 +105,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         app.out.talk(format!("{name} is looked for at {address}. Whether it is found: scpctl status"));
         return Ok(());
     }
+
     let client = app.client().await?;
     match command {
         Command::Law(args) => data_rules::law(app, args).await,
@@ -229,12 +230,14 @@ pub fn consequences(name: &str, preview: &v1::DrainPreview) -> String {
             "Live migration, without a restart: {live}. A VM is restarted only if that fails twice."
         ));
     }
+
     lines.extend(
         preview
             .restarted
             .iter()
             .map(|restarted| format!("VM {} cannot move live: {}.", restarted.vm.name, restarted.why)),
     );
+
     if preview.live > 0 && !preview.restarted.is_empty() {
         lines.push("These are shut down and started elsewhere. A guest that does not react is powered off after its shutdown timeout.".into());
     } else if preview.vms > 0 && preview.live == 0 {
@@ -244,17 +247,21 @@ pub fn consequences(name: &str, preview: &v1::DrainPreview) -> String {
                 .to_owned(),
         );
     }
+
     lines.extend(
         preview.staying.iter().map(|staying| format!("VM {} cannot move: {}.", staying.vm.name, staying.why)),
     );
+
     let databases = preview.staying_databases.iter();
     lines.extend(
         databases.map(|staying| format!("Database {} cannot move: {}.", staying.database.name, staying.why)),
     );
     lines.extend(preview.staying_apps.iter().map(|app| format!("Cannot move: {app}.")));
+
     if is_blocked(preview) {
         lines.push("The drain does not end while they are there.".into());
     }
+
     let lost = preview.disks_lost.iter().map(|vm| vm.name.as_str()).collect::<Vec<_>>();
     if !lost.is_empty() {
         let lost = lost.join(", ");
@@ -262,12 +269,14 @@ pub fn consequences(name: &str, preview: &v1::DrainPreview) -> String {
             "LOST with everything on them: the ephemeral disks of {lost}. They restart from their images."
         ));
     }
+
     if !preview.only_copies.is_empty() {
         let only = preview.only_copies.join(", ");
         lines.push(format!(
             "Nowhere but on {name}: {only}. Do not switch it off before they are elsewhere, too: scpctl status"
         ));
     }
+
     lines.iter().map(|line| crate::output::clean(line) + "\n").collect()
 }
 

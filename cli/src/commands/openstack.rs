@@ -94,6 +94,7 @@ async fn authority(app: &App) -> Result<Vec<u8>> {
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
+
     Ok(client.router_authority().await?.into())
 }
 
@@ -104,6 +105,7 @@ async fn configure(config: &Config, app: &App) -> Result<()> {
     let project = project(app).await?;
     let default_file = || Ok::<_, CliError>(contexts::path()?.with_file_name(format!("{city}-ca.pem")));
     let cacert = save(&config.ca_file.clone().map_or_else(default_file, Ok)?, &authority(app).await?)?;
+
     let is_root = client.whoami().await?.user.is_none();
     let suffix = uuid::Uuid::new_v4().as_fields().0;
     let request = v1::ApiTokenCreate {
@@ -114,6 +116,7 @@ async fn configure(config: &Config, app: &App) -> Result<()> {
         lifetime_s: config.expires,
         ..Default::default()
     };
+
     let token = client.create_api_token(&request).await?;
     let cloud = Cloud {
         name: city,
@@ -122,8 +125,10 @@ async fn configure(config: &Config, app: &App) -> Result<()> {
         application_credential_secret: token.token,
         cacert,
     };
+
     protect_stdout();
     app.out.data(&cloud, if config.openrc { openrc } else { clouds_yaml })?;
+
     if !config.openrc {
         app.out.talk(format!("Select this cloud in the clients: export OS_CLOUD={}", cloud.name));
     }
@@ -140,6 +145,7 @@ async fn node(app: &App) -> Result<String> {
     if let Some(node) = app.global.node.as_deref().map(address).or(of_context) {
         return Ok(node);
     }
+
     let nodes = app.client().await?.list_nodes(v1::ListQuery::default()).await?.items;
     let first = nodes.into_iter().next().map(|node| node.api_address);
     first.ok_or_else(|| CliError::usage("the city lists no node").remedy("name one: --node ADDRESS"))
@@ -150,6 +156,7 @@ async fn project(app: &App) -> Result<String> {
     if let Some(project) = app.project() {
         return Ok(project);
     }
+
     let client = app.client().await?;
     let projects = collect(v1::ListQuery::default(), |query| client.list_projects(query)).await?;
     let chosen = projects.iter().find(|project| projects.len() == 1 || project.name == "default");
@@ -194,6 +201,7 @@ fn clouds_yaml(cloud: &Cloud) -> String {
         "    identity_api_version: \"3\"".to_owned(),
         format!("    cacert: {}", text(&cloud.cacert)),
     ];
+
     lines.join("\n") + "\n"
 }
 

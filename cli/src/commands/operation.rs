@@ -74,6 +74,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                     file.ok_or_else(|| CliError::usage("this operation has written no dump for you"))?;
                 workflow::write_file(path, async |part| workflow::download(&file, part, app).await).await?;
             }
+
             ended
         }
         Command::Cancel(which) => app.client().await?.cancel_operation(&find(which, app).await?.id).await?,
@@ -94,6 +95,7 @@ async fn find(which: &Which, app: &App) -> Result<Operation> {
     if uuid::Uuid::try_parse(name).is_ok() {
         return Ok(app.client().await?.get_operation(name).await?);
     }
+
     let all = list(v1::ListQuery { name: Some(name.clone()), ..app.list_query(false) }, app).await?;
     let (mut running, mut ended): (Vec<_>, Vec<_>) =
         all.into_iter().partition(|operation| operation.phase == OperationPhase::Running);
@@ -101,6 +103,7 @@ async fn find(which: &Which, app: &App) -> Result<Operation> {
         return Err(CliError::usage(format!("several running operations are named {name}"))
             .remedy("use an id: scpctl operation list --running"));
     }
+
     running.pop().or_else(|| ended.pop()).ok_or_else(|| {
         CliError::not_found(format!("no operation is named {name}"))
             .remedy("see all: scpctl operation list --all-projects")
@@ -122,11 +125,13 @@ pub(crate) async fn follow<T>(
             Some(operation) = seen.recv() => if let Err(late) = shown.update(operation) { break Err(late) },
         }
     };
+
     while let Ok(operation) = seen.try_recv() {
         let _ = shown.update(operation);
     }
     shown.bar.iter().for_each(ProgressBar::finish_and_clear);
     app.waiting(None);
+
     outcome.map_err(|error| match shown.last {
         Some(operation) => explained(error, &operation),
         None => error,
@@ -151,9 +156,11 @@ fn explained(mut error: CliError, operation: &Operation) -> CliError {
         }
         return error.remedy(format!("follow it again: scpctl operation wait {}", operation.id));
     }
+
     if let Some(late) = operation.error.as_ref().filter(|error| error.code == "timeout") {
         (error.exit, error.remedy) = (Exit::Timeout, late.remedy.clone());
     }
+
     match operation.created.is_empty() {
         true if operation.report.notes.iter().any(|note| note.starts_with("Created ")) => {
             error.because("what the operation had created is deleted again")
@@ -191,23 +198,29 @@ impl Shown<'_> {
                 .contains(&before.attempts)
                 .then(|| format!("It was interrupted, and starts again on {}.", runner.name)),
         });
+
         let before = before.map(|operation| operation.report).unwrap_or_default();
         let known = report.notes.iter().zip(&before.notes).take_while(|(new, old)| new == old).count();
         lines.extend_from_slice(&report.notes[known..]);
+
         if let Some(bar) = self.bar.take_if(|_| operation.progress.is_none()) {
             bar.finish_and_clear();
         }
+
         for line in lines {
             self.bar.clone().unwrap_or_else(ProgressBar::hidden).suspend(|| app.say(line));
         }
+
         if report.waiting_for != before.waiting_for {
             app.waiting(report.waiting_for.clone());
         }
+
         if let Some(v1::OperationProgress { done_bytes, total_bytes }) = operation.progress {
             let bar = self.bar.get_or_insert_with(|| progress(app.out, 0));
             bar.set_length(total_bytes);
             bar.set_position(done_bytes);
         }
+
         match report.waiting_for.filter(|_| !app.global.is_timeout_default) {
             Some(what) if self.working_at.elapsed() >= app.wait_limit() => {
                 return Err(wait::timeout(app, &what));
@@ -215,6 +228,7 @@ impl Shown<'_> {
             Some(_) => {}
             None => self.working_at = Instant::now(),
         }
+
         Ok(())
     }
 }
@@ -268,6 +282,7 @@ pub(crate) fn show(operation: &Operation) -> String {
         ("remedy", error.and_then(|error| error.remedy.clone())),
         ("created", Some(created(operation)).filter(|text| !text.is_empty())),
     ];
+
     let always = ["name", "kind", "phase", "node", "started", "id"].into_iter().zip(row(operation));
     fields(always.chain(further.into_iter().filter_map(|(name, value)| Some((name, value?)))))
 }

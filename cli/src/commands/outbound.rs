@@ -83,6 +83,7 @@ fn change_of(values: &Values, app: &App) -> Result<OutboundProxyChange> {
             Some(format!("{user}:{password}"))
         }
     };
+
     Ok(OutboundProxyChange {
         url: values.url.clone(),
         login,
@@ -99,6 +100,7 @@ pub async fn proxy(command: &Proxy, app: &App) -> Result<()> {
         Proxy::Set(values) => Some(change_of(values, app)?),
         Proxy::Remove => Some(OutboundProxyChange { url: Some(String::new()), ..Default::default() }),
     };
+
     let client = app.client().await?;
     let settings = if outbound_proxy.is_some() {
         let changed =
@@ -108,6 +110,7 @@ pub async fn proxy(command: &Proxy, app: &App) -> Result<()> {
     } else {
         client.app_settings().await?
     };
+
     app.out.data(&settings.outbound_proxy, |proxy| match proxy {
         None => "The city has no outbound proxy.\n".to_owned(),
         Some(proxy) => fields([
@@ -126,6 +129,7 @@ async fn test(url: Option<String>, app: &App) -> Result<()> {
         return Err(CliError::usage("the city's settings name no destination to test")
             .remedy("give one: scpctl proxy test URL"));
     }
+
     app.out.data(&report, |report| {
         let rows = report.checks.iter().cloned().map(|check| {
             let through = check.proxy.unwrap_or_else(|| "direct".into());
@@ -133,6 +137,7 @@ async fn test(url: Option<String>, app: &App) -> Result<()> {
         });
         table(["NODE", "DESTINATION", "THROUGH", "RESULT"], rows)
     })?;
+
     match report.checks.iter().filter(|check| check.failure.is_some()).count() {
         0 => Ok(()),
         failed => Err(CliError::failed(format!("{failed} of {} connections failed", report.checks.len()))
@@ -145,6 +150,7 @@ pub async fn mail(command: &Mail, app: &App) -> Result<()> {
         // Use a stale read: each server reports its own mail queue, so no quorum is needed.
         Mail::Queue => app.slow_client().await?.with_consistency(Consistency::Stale).mail_queue().await?,
     };
+
     app.out.data(&queue, |queue| {
         let rows = queue.mails.iter().cloned().map(|mail| {
             [
@@ -156,14 +162,17 @@ pub async fn mail(command: &Mail, app: &App) -> Result<()> {
                 mail.error.unwrap_or_default(),
             ]
         });
+
         let list = table(["QUEUED", "NODE", "PROJECT", "APP", "BYTES", "LAST ERROR"], rows);
         format!("{}Queued mails: {}\n", if queue.mails.is_empty() { "" } else { list.as_str() }, queue.total)
     })?;
+
     if !queue.unreachable.is_empty() {
         app.out.talk(format!(
             "These nodes did not respond, and may have more: {}",
             queue.unreachable.join(", ")
         ));
     }
+
     Ok(())
 }

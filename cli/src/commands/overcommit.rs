@@ -60,12 +60,14 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
     };
     let status = client.status().await?;
     app.out.data(&set, |set| show(set, &status))?;
+
     for node in status.nodes.iter().filter(|node| promises_too_much(node)) {
         app.out.talk(format!(
             "{} is now allocated beyond its limit: it takes no further VMs until it has free capacity.",
             node.name
         ));
     }
+
     Ok(())
 }
 

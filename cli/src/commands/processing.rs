@@ -64,18 +64,22 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                     .remedy("scpctl processing record record.html"));
                 }
             };
+
             let record = app.client().await?.get_processing(app.global.project.as_deref()).await?;
             files::write_report(file, write(&record))?;
             app.out.talk(format!("{} is written.", files::shown(file)));
+
             if record.controller.is_none() {
                 app.out.talk("It names no controller. Set one: scpctl processing controller TEXT");
             }
+
             if let Some(activity) = record.activities.iter().find(|activity| activity.purposes.is_none()) {
                 let name = &activity.project.name;
                 app.out.talk(format!(
                     "Not every project states its purposes: scpctl annotate project {name} --description TEXT"
                 ));
             }
+
             Ok(())
         }
     }
@@ -124,6 +128,7 @@ fn page(record: &v1::ProcessingRecord) -> String {
             }
         }
     };
+
     page.into_string()
 }
 
@@ -137,6 +142,7 @@ fn csv(record: &v1::ProcessingRecord) -> String {
         let city = [record.city.name.clone(), controller.to_owned(), record.answered_at.to_string()];
         text += &row(city.into_iter().chain(FIELDS.map(|(_, value)| value(activity))).collect());
     }
+
     text
 }
 

@@ -174,6 +174,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
     if let Command::Import(args) = command {
         return exit::import::run(args, app).await;
     }
+
     let client = app.client().await?;
     match command {
         Command::List(label) => {
@@ -247,6 +248,7 @@ fn file_rows(files: &[v1::StoredFile]) -> String {
             v1::StoredFileKind::Build => "build",
             v1::StoredFileKind::Transfer => "upload or dump",
         };
+
         let releases: Vec<String> = file.releases.iter().map(u64::to_string).collect();
         let in_use = if file.is_needed { "yes" } else { "no" };
         [
@@ -310,6 +312,7 @@ fn show(project: &v1::Project) -> String {
         ("networks", resources.join(", ")),
         ("created", project.created_at.to_string()),
     ];
+
     fields(
         about
             .into_iter()

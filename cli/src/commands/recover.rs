@@ -27,11 +27,13 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     let local = app.local()?;
     let left = local.recovery().await?;
     app.out.data(&left, rows)?;
+
     if left.can_agree {
         let what = format!("{} has a quorum: there is nothing to recover", left.city);
         let next = "remove a server that is lost for good: scpctl node remove NODE --force";
         return Err(CliError::new(Exit::Refused, "not_recovered", what).remedy(next));
     }
+
     let lost: Vec<&LocalRemaining> = left.nodes.iter().filter(|node| node.last_entry.is_none()).collect();
     let names: Vec<&str> = lost.iter().map(|node| node.node_name.as_str()).collect();
     app.out.talk(format!(
@@ -40,19 +42,23 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         left.city,
         names.join(", ")
     ));
+
     if !left.lost_data.is_empty() {
         app.out.talk(format!(
             "LOST with them: {}. A server stays a member until what it alone had is deleted.",
             left.lost_data.join(", ")
         ));
     }
+
     terminal::confirm_by_name("Type the name of the city to continue", &left.city, args.confirm.as_deref())?;
     let spinner = app.spinner(format!("{} is recovered", left.city));
     let recovered = local.recover().await;
     spinner.finish_and_clear();
+
     let recovered = recovered?;
     app.out
         .talk(format!("The city can be changed again. Its log from before is kept in {}.", recovered.kept));
+
     let client = app.client().await?;
     for node in lost {
         match client.remove_node(&node.node, true).await {
@@ -64,6 +70,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
             )),
         }
     }
+
     if let Some(advice) = client.get_encryption().await.ok().as_ref().and_then(advice_on_keys) {
         app.out.talk(advice);
     }

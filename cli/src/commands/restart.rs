@@ -41,6 +41,7 @@ pub async fn run(args: &Args, app: &App, client: &Client) -> Result<()> {
     let mut request =
         Request::NodeRestart(NodeRestart { node: server.id.clone(), leave_vms: args.leave_vms });
     let is_operation = workflow::runs_on_servers(&mut request, app).await?;
+
     let has_others = has_others(&nodes, &server.id);
     let drains = has_others && !args.leave_vms;
     let departure = if drains { v1::Departure::Restart } else { v1::Departure::Loss };
@@ -52,11 +53,13 @@ pub async fn run(args: &Args, app: &App, client: &Client) -> Result<()> {
         app.out.talk(off(name, has_others, &all_vms(client, &server).await?));
         preview.affected.retain(|service| service.kind != "VM" || service.cause != v1::EffectCause::Restart);
     }
+
     impact::say(app, impact::describe(&format!("until {name} is back"), &preview));
     terminal::confirm(&format!("Restart {name}?"), args.yes)?;
     if !is_operation {
         return workflow::run_here(&request, app).await;
     }
+
     let is_here = is_here(&server, app).await;
     let started = client.start_operation(&request, app.global.timeout).await?;
     let id = started.id.clone();
@@ -64,6 +67,7 @@ pub async fn run(args: &Args, app: &App, client: &Client) -> Result<()> {
     if is_here {
         app.out.talk(format!("{name} is this server. When it is back: scpctl operation wait {id}"));
     }
+
     // If `scpctl` runs on the server being restarted, return as soon as the reboot is requested, before the
     // reboot kills this process.
     let ordered = async {
@@ -71,6 +75,7 @@ pub async fn run(args: &Args, app: &App, client: &Client) -> Result<()> {
             sleep(LOOK / 10).await;
         }
     };
+
     app.extend_wait(SLOW_WORK_S);
     tokio::select! {
         ended = operation::follow_through_outages(started, app) => ended.map(drop),
@@ -89,6 +94,7 @@ pub async fn reboot(server: &v1::Node, restart: &NodeRestart, app: &App) -> Resu
     let name = &server.name;
     let is_here = is_here(server, app).await;
     let ordered = Instant::now();
+
     match client.restart_node(&server.id, restart.leave_vms).await.map_err(CliError::from) {
         Ok(_) => app.out.talk(ordered_note(name)),
         // Tolerate a lost response, because the server may go down before it replies. Its uptime later shows whether it rebooted.
@@ -97,9 +103,11 @@ pub async fn reboot(server: &v1::Node, restart: &NodeRestart, app: &App) -> Resu
         }
         Err(error) => return Err(error),
     }
+
     if is_here {
         return Ok(Reboot::Ordered);
     }
+
     wait::restarted(app, client, name, ordered).await.map(|()| Reboot::Complete)
 }
 
@@ -114,6 +122,7 @@ fn off(name: &str, has_others: bool, vms: &[String]) -> String {
     if vms.is_empty() {
         return format!("{name} has no VMs.");
     }
+
     let why = match has_others {
         false => "there is no other server",
         true => "they wait for it, and start elsewhere after five minutes",

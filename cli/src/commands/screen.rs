@@ -35,6 +35,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     let client = app.client().await?;
     let vm = client.get_vm(&args.name, app.within(&args.name).as_deref()).await?;
     let tunnel = Tunnel::open(args.listen.unwrap_or(0)).await?;
+
     // Connect once now, so that a refusal is reported immediately and not when a viewer connects.
     let _ = client.screen(&vm.id, None).await?.input.close().await;
     let port = tunnel.port;
@@ -42,6 +43,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         "The screen of {} is at 127.0.0.1:{port} until Ctrl-C. Open it with a VNC viewer: vncviewer 127.0.0.1::{port}",
         vm.name
     ));
+
     let mut viewers = JoinSet::new();
     loop {
         tokio::select! {
@@ -69,6 +71,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
 /// Whether the socket that has connected to `port` belongs to this user or to root.
 fn is_own(peer: SocketAddr, port: u16) -> bool {
     let SocketAddr::V4(peer) = peer else { return false };
+
     // Format addresses as `/proc/net/tcp` does, in native byte order. An IPv4-mapped address in
     // `/proc/net/tcp6` ends with the same text.
     let printed = |ip: Ipv4Addr, port: u16| format!("{:08X}:{port:04X}", u32::from_ne_bytes(ip.octets()));

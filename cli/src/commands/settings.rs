@@ -106,6 +106,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             client.change_settings(&change).await?
         }
     };
+
     app.out.data(&settings, |settings| {
         fields([
             ("evacuation delay", seconds(settings.evacuation_delay_s.into())),

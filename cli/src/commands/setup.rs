@@ -23,6 +23,7 @@ pub async fn run(app: &App) -> Result<()> {
             Context { nodes, socket, project: Some("default".into()), ca, ..Context::default() },
         );
     }
+
     app.out.data(&screen, show)
 }
 

@@ -28,11 +28,13 @@ pub struct Args {
 pub async fn run(args: &Args, app: &App) -> Result<()> {
     let client = app.client().await?;
     terminal::confirm("Stop all services of the city, and power off ALL of its servers?", args.yes)?;
+
     let shutdown = client.shut_down_city(&v1::ShutdownRequest { deadline_s: Some(args.deadline) }).await?;
     let row = |shutdown: &v1::NodeShutdown| {
         [shutdown.node.name.clone(), shutdown.error.clone().unwrap_or_else(|| "started".into())]
     };
     app.out.data(&shutdown, |shutdown| table(["NODE", "SHUTDOWN"], shutdown.nodes.iter().map(row)))?;
+
     let failed: Vec<&str> = shutdown
         .nodes
         .iter()
@@ -47,10 +49,12 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
             })
             .remedy("on each server that stays on: systemctl poweroff"));
     }
+
     app.out.talk(format!("The servers start to power off within {}.", duration_ms(args.deadline * 1000)));
     if !app.global.wait {
         return Ok(());
     }
+
     app.extend_wait(args.deadline);
     let client = client.clone().with_consistency(v1::Consistency::Stale);
     wait::until(app, "the city", "on a server: journalctl -u scpd --grep shutdown", async || {

@@ -68,6 +68,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     if args.proxy {
         return carry(connected(name, args.port, app).await?).await;
     }
+
     let vm = client.get_vm(name, app.within(name).as_deref()).await?;
     let program = std::env::current_exe()
         .map_err(|error| CliError::failed(format!("the path of scpctl cannot be determined: {error}")))?;
@@ -75,16 +76,20 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     ssh.arg("-o").arg(format!("ProxyCommand={}", proxy(&program.to_string_lossy(), app, &vm, args.port)));
     // Remember host keys by ID, because a name may be reused for another VM with another key.
     ssh.arg("-o").arg(format!("HostKeyAlias={}", vm.id)).args(["-o", "StrictHostKeyChecking=accept-new"]);
+
     let known_keys = contexts::path()?.with_file_name("known_hosts");
     ssh.arg("-o").arg(format!("UserKnownHostsFile=\"{}\"", known_keys.display()));
+
     if let Some(user) = user.or_else(|| image_user(&vm)) {
         ssh.args(["-l", user]);
     }
     if let Some(identity) = &args.identity {
         ssh.arg("-i").arg(identity);
     }
+
     ssh.arg(&vm.name).args(&args.command);
     app.out.detail(format!("{ssh:?}"));
+
     let error = ssh.exec();
     Err(match error.kind() {
         std::io::ErrorKind::NotFound => CliError::failed("there is no ssh client on this machine")
@@ -98,6 +103,7 @@ async fn connected(vm: &str, port: u16, app: &App) -> Result<Console> {
     let client = app.client().await?;
     let vm = client.get_vm(vm, app.within(vm).as_deref()).await?;
     let patient = client.clone().with_deadline(ANSWER_WITHIN);
+
     let patience = BOOT_WITHIN.min(Duration::from_secs(app.global.timeout));
     let started = Instant::now();
     loop {
@@ -105,12 +111,14 @@ async fn connected(vm: &str, port: u16, app: &App) -> Result<Console> {
             Err(error) if error.exit == Exit::NotFound => app.out.detail(&error.what),
             other => return other,
         }
+
         if started.elapsed() >= patience {
             let what = format!("VM {} does not answer at port {port}", vm.name);
             return Err(CliError::not_found(what)
                 .because("it is still booting, or its SSH server is not running")
                 .remedy(format!("see how far it is: scpctl vm log {}", vm.name)));
         }
+
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
 }
@@ -128,6 +136,7 @@ fn proxy(program: &str, app: &App, vm: &Vm, port: u16) -> String {
     for (option, value) in [("--node", &global.node), ("--context", &global.context), ("--socket", &socket)] {
         words.extend(value.iter().flat_map(|value| [option.to_owned(), value.clone()]));
     }
+
     words.extend(["vm", "ssh", "--proxy", "--port"].map(str::to_owned));
     words.extend([port.to_string(), vm.id.clone()]);
     words.iter().map(|word| quoted(word)).collect::<Vec<_>>().join(" ")

@@ -35,6 +35,7 @@ pub async fn run(_: &Args, app: &App) -> Result<()> {
         sleep(VERDICT_POLL).await;
         (status, reader) = ask(app, client).await?;
     }
+
     // Tenants may not see machines; the brief list in the status is all there is then.
     let mut nodes =
         collect(v1::ListQuery::default(), |query| reader.list_nodes(query)).await.unwrap_or_default();
@@ -65,6 +66,7 @@ async fn ask(app: &App, client: &Client) -> Result<(v1::Status, Client)> {
             if error.exit != Exit::Unavailable || app.global.stale {
                 return Err(error);
             }
+
             let stale = client.clone().with_consistency(v1::Consistency::Stale);
             let Ok(status) = stale.status().await else { return Err(error) };
             app.out.talk(format!(
@@ -100,6 +102,7 @@ pub fn render(status: &v1::Status, nodes: &[v1::Node]) -> String {
             parts.push(format!("{number} {what}"));
         }
     }
+
     let leader = status.leader.as_ref().map(|id| name_of(status, id)).unwrap_or("none".into());
     text.push_str(&clean(&format!(
         "City {} ({}), leader {leader}, term {}, index {}. VMs: {}. Memory: {} of {} allocated{}.\n",
@@ -112,9 +115,11 @@ pub fn render(status: &v1::Status, nodes: &[v1::Node]) -> String {
         mib(status.offered.memory_mib),
         overcommitted(status.overcommit.as_ref()),
     )));
+
     if let Some(encryption) = status.tunnel_encryption {
         text.push_str(&format!("Tunnels between servers: {}.\n", network_encryption::state(encryption)));
     }
+
     if !nodes.is_empty() {
         text.push('\n');
         let is_silent =
@@ -126,6 +131,7 @@ pub fn render(status: &v1::Status, nodes: &[v1::Node]) -> String {
         nodes.sort_by(|a, b| a.name.cmp(&b.name));
         text.push_str(&brief(&nodes));
     }
+
     if !status.warnings.is_empty() {
         text.push('\n');
         for warning in &status.warnings {
@@ -138,12 +144,15 @@ pub fn render(status: &v1::Status, nodes: &[v1::Node]) -> String {
             }
         }
     }
+
     for note in &status.notes {
         text.push_str(&clean(&format!("\nNote: {note}.\n")));
     }
+
     for node in nodes.iter().filter(|node| node.down.is_some()) {
         text.push_str(&clean(&format!("Why {0} is down: scpctl node explain {0}\n", node.name)));
     }
+
     text
 }
 

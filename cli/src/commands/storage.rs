@@ -114,10 +114,12 @@ async fn add(app: &App, client: &Client, order: &Add) -> Result<()> {
     } else {
         request.device = confirm_device(client, order, word).await?;
     }
+
     if let Some(user) = order.chap_user.clone() {
         let password = terminal::password("CHAP password", order.password_file.as_deref(), app.out)?;
         request.chap = Some(v1::ChapCredentials { user, password });
     }
+
     let disk = app.slow_client().await?.add_disk(node, &request).await?;
     say_added(app, &disk);
     Ok(())
@@ -142,10 +144,12 @@ async fn confirm_device(client: &Client, order: &Add, word: &str) -> Result<Stri
         CliError::not_found(format!("{node} has no disk {word}"))
             .remedy(format!("see which it has: scpctl storage add {node}"))
     })?;
+
     if device.disk.is_none() {
         is_unused(node, device)?;
         terminal::confirm(&format_question(node, device), yes)?;
     }
+
     Ok(device.name.clone())
 }
 
@@ -180,10 +184,12 @@ async fn remove(app: &App, client: &Client, node: &str, word: &str) -> Result<()
         // Look the name up in the node's device list, because only the node knows the disk's current device name.
         None => find(&client.list_devices(node).await?.items, word).and_then(|device| device.disk.clone()),
     };
+
     let id = id.ok_or_else(|| {
         CliError::not_found(format!("{node} has no disk {word} that was added for volumes"))
             .remedy("see which there are: scpctl storage list")
     })?;
+
     let disk = client.remove_disk(node, &id).await?;
     let name = &disk.name;
     app.out.talk(format!(
@@ -192,12 +198,14 @@ async fn remove(app: &App, client: &Client, node: &str, word: &str) -> Result<()
         copies(disk.copies + disk.database_members),
         disk.waits_for.iter().map(|what| format!("\n  {what}")).collect::<String>()
     ));
+
     if app.global.wait {
         wait::disk_removed(app, client, &id, name).await?;
         app.out.talk(format!(
             "{name} is unused. What was on it can still be read from the raw disk: erase it before it leaves the building."
         ));
     }
+
     Ok(())
 }
 
@@ -321,10 +329,12 @@ mod tests {
             database_members: 0,
             san: None,
         };
+
         let disks = [
             disk("ata-A", v1::DiskPhase::InUse, None),
             disk("ata-B", v1::DiskPhase::Faulty, Some("it is missing")),
         ];
+
         assert_eq!(
             rows(&disks),
             "NODE  DEVICE  SIZE   UNUSED  ALLOCATED       REPLICAS  STATE\n\

@@ -20,35 +20,42 @@ pub struct ReplaceKeys {
 pub async fn replace_keys(args: &ReplaceKeys, app: &App) -> Result<()> {
     let client = app.client().await?;
     let before = client.get_encryption().await?;
+
     if let Some(name) = &args.stolen {
         app.out.talk(node::losses(name, &client.preview_drain(name, v1::Departure::Loss).await?));
     }
+
     let removal = args.stolen.as_ref().map(|name| format!("Remove {name} for good, and replace"));
     terminal::confirm(
         &format!("{} the city's CA and keys?", removal.as_deref().unwrap_or("Replace")),
         args.yes,
     )?;
+
     let authority = client.replace_authority(&v1::AuthorityReplace { stolen: args.stolen.clone() }).await?;
     app.out.talk("The CA is replaced. The servers renew their certificates.");
     trust(app, &authority.certificates)?;
     wait::until(app, "the new keys", "scpctl encryption exposure", async || progress(client).await).await?;
+
     let secret = match client.get_encryption().await?.generation > before.generation {
         true => ", and a new secret is dealt",
         false => "",
     };
     app.out.talk(format!("Every server that is up has a certificate of the new CA{secret}."));
+
     if args.stolen.is_none() {
         app.out.talk(
             "WARNING: no server is locked out, so a copy of a system disk still passes for its server. If one is disclosed, switch that \
              server off, and run: scpctl encryption replace-keys --stolen NODE",
         );
     }
+
     if before.threshold == 1 && args.stolen.is_some() {
         app.out.talk(
             "WARNING: the city had fewer than three servers, so the stolen system disk opens all encrypted data and secrets on it. \
              Treat them as disclosed.",
         );
     }
+
     exposure(app).await
 }
 
@@ -76,6 +83,7 @@ pub async fn exposure(app: &App) -> Result<()> {
                 node.name
             )
         });
+
         let steps = exposure.steps.iter().map(|step| format!("\n- {}\n  {}\n", step.what, step.remedy));
         behind
             .chain(["After a theft, people must change or assess the following:\n".to_owned()])
@@ -93,6 +101,7 @@ fn first_body(pem: &str) -> String {
 fn trust(app: &App, certificates: &str) -> Result<()> {
     let mut store = app.store()?;
     let Some((name, context)) = store.find(app.global.context.as_deref())? else { return Ok(()) };
+
     // Update the context only if it belongs to the city that responded. `--socket` and `SCP_CA` may have selected another city.
     let is_of_city =
         |known: &String| certificates.split_whitespace().collect::<String>().contains(&first_body(known));
@@ -102,6 +111,7 @@ fn trust(app: &App, certificates: &str) -> Result<()> {
         context.ca = Some(certificates.to_owned());
         store.update(&name, context)?;
     }
+
     Ok(())
 }
 
@@ -113,11 +123,13 @@ pub async fn trusted(app: &App, name: Option<&str>) -> Result<Option<String>> {
     let socket = context.socket.as_ref().filter(|socket| socket.exists());
     let known = context.ca.clone();
     let Some(client) = socket.and_then(|socket| Client::unix(socket).ok()) else { return Ok(known) };
+
     let client =
         client.with_consistency(v1::Consistency::Stale).with_deadline(std::time::Duration::from_secs(2));
     let Some(live) = client.authority().await.ok().filter(|authority| authority.replaced_at.is_some()) else {
         return Ok(known);
     };
+
     trust(app, &live.certificates)?;
     Ok(Some(live.certificates))
 }

@@ -107,8 +107,10 @@ async fn make_api_token(name: &str, create: &Create, app: &App) -> Result<()> {
         read_only: create.read_only,
         lifetime_s: create.expires,
     };
+
     let made = app.client().await?.create_api_token(&order).await?;
     app.out.data(&made, |made| format!("{}\n", made.token))?;
+
     let end = made.expires_at.map_or_else(|| "it is revoked".to_owned(), |end| end.to_string());
     app.out.talk(format!("Valid until {end}. It is not shown again. Pass it to programs as SCP_TOKEN."));
     Ok(())
@@ -120,9 +122,11 @@ async fn make_join_token(lifetime_s: Option<u64>, app: &App) -> Result<()> {
     app.out.talk("On the new server, as root:");
     app.out.data(&made, |made| format!("scpctl join {} {}\n", made.join_address, made.token))?;
     app.out.talk(format!("Valid for one server, until {}. It is not shown again.", made.expires_at));
+
     if made.needs_approval {
         app.out.talk("The server will wait for an administrator's approval: scpctl node approval");
     }
+
     Ok(())
 }
 
@@ -135,6 +139,7 @@ async fn list(only_api: bool, filter: &label::Filter, app: &App) -> Result<()> {
     if only_api || filter.selector.is_some() {
         return app.out.data(&api, |api| shown(api, &[]));
     }
+
     // Only users who may add servers see join tokens.
     let join = collect(v1::ListQuery::default(), |query| client.list_join_tokens(query)).await;
     let join = unless(Exit::Denied, join.map_err(CliError::from))?;
@@ -159,10 +164,12 @@ fn shown(api: &[v1::ApiToken], join: &[v1::JoinToken]) -> String {
         let may = if token.suspended { "nothing: suspended".to_owned() } else { rights(token) };
         [token.name.clone(), token.user.name.clone(), may, token.created_at.to_string(), expires, used]
     });
+
     let join_rows = join.iter().map(|token| {
         let used_by = token.used_by.clone().unwrap_or_default();
         [token.id.clone(), token.expires_at.to_string(), used_by, time(token.used_at, "")]
     });
+
     let api_table = table(["API TOKEN", "OWNER", "MAY", "CREATED", "EXPIRES", "LAST USED"], api_rows);
     let join_table = table(["JOIN TOKEN", "EXPIRES", "USED BY", "USED AT"], join_rows);
     match (api.is_empty(), join.is_empty()) {
@@ -179,12 +186,14 @@ fn rights(token: &v1::ApiToken) -> String {
         v1::ProjectRole::Member => "member",
         v1::ProjectRole::Manager => "manager",
     });
+
     let what = match (role, token.read_only) {
         (Some(role), true) => format!("read as {role}"),
         (Some(role), false) => role.to_owned(),
         (None, true) => "read".to_owned(),
         (None, false) => "all that its owner may".to_owned(),
     };
+
     match &token.project {
         Some(project) => format!("{what} in {}", project.name),
         None => what,
@@ -204,6 +213,7 @@ async fn revoke(token: &str, app: &App) -> Result<()> {
             }
         }
     }
+
     client.revoke_api_token(token).await?;
     app.out.talk(format!("The API token {token} is refused from now on."));
     Ok(())

@@ -60,6 +60,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                 },
                 code: code.clone().map_or_else(typed_code, Ok)?,
             };
+
             let codes = client.enable_totp(&user, &request).await?.recovery_codes;
             app.out.talk(format!("Logins of {user} need a code from now on."));
             if !codes.is_empty() {
@@ -76,6 +77,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             app.out.talk(format!("Logins of {} need only the password from now on.", user.name));
         }
     }
+
     Ok(())
 }
 

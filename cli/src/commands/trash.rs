@@ -91,9 +91,11 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                 found = list(app, query).await?;
                 found.retain(|entry| kind.kind.as_ref().is_none_or(|kind| *kind == entry.kind));
             }
+
             for entry in entries {
                 found.push(find(app, entry, kind).await?);
             }
+
             // Purge VMs last. Purging a VM also purges its disks, which the user may have listed as separate arguments.
             found.sort_by_key(|entry| !entry.volumes.is_empty());
             purge(app, &found, *yes).await
@@ -107,6 +109,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                 }
                 None => client.get_trash_settings(&project).await?,
             };
+
             app.out.data(&settings, |settings| match (settings.available, settings.retention_s) {
                 (false, _) => "Deletions are final until every server runs release 0.3.\n".into(),
                 (true, 0) => "Deletions are final.\n".into(),
@@ -123,6 +126,7 @@ async fn project(app: &App) -> Result<String> {
     if let Some(project) = app.project() {
         return Ok(project);
     }
+
     match &app.client().await?.list_projects(v1::ListQuery::default()).await?.items[..] {
         [only] => Ok(only.id.clone()),
         _ => Err(CliError::usage("which project is meant?")
@@ -149,6 +153,7 @@ async fn find(app: &App, entry: &str, kind: &Kind) -> Result<TrashEntry> {
     {
         wait::vm(app, client, &vm.id, wait::Goal::Gone).await?;
     }
+
     Ok(client.get_trash_entry(entry, &query).await?)
 }
 
@@ -162,25 +167,30 @@ async fn restore(app: &App, entry: &TrashEntry, name: Option<String>) -> Result<
     let renamed = name.as_ref().map(|name| format!(" as {name}")).unwrap_or_default();
     client.restore_from_trash(id, &exactly(entry), &v1::TrashRestore { name }).await?;
     app.out.talk(format!("The {} {} is restored{renamed}.", entry.kind, entry.name));
+
     let warn_of_addresses = |now: Vec<&String>| {
         for lost in entry.addresses.iter().filter(|address| !now.contains(address)) {
             app.out.talk(format!("warning: its former address {lost} is not available any more."));
         }
     };
+
     match entry.kind.as_str() {
         "vm" => {
             let mut vm = client.get_vm(id, None).await?;
             let forwarded = vm.forwards.iter().map(|forward| &forward.address);
             warn_of_addresses(vm.addresses.iter().chain(&vm.floating_ip).chain(forwarded).collect());
+
             for lost in entry.volumes.iter().filter(|volume| vm.volumes.iter().all(|now| now.id != volume.id))
             {
                 app.out.talk(format!("warning: its former volume {} is deleted or in other use.", lost.name));
             }
+
             if app.global.wait {
                 let goal =
                     if vm.power == v1::Power::Running { wait::Goal::Running } else { wait::Goal::Stopped };
                 vm = wait::vm(app, client, id, goal).await?.unwrap_or(vm);
             }
+
             app.out.data(&vm, vm::show)
         }
         "database" => {
@@ -200,12 +210,14 @@ async fn restore(app: &App, entry: &TrashEntry, name: Option<String>) -> Result<
                     restored.name
                 ));
             }
+
             if entry.lost_share {
                 app.out.talk("warning: its share was deleted for good, so it starts from its package, on an empty share.");
             }
             if app.global.wait {
                 restored = resource::application::rollout::follow(restored, app).await?;
             }
+
             app.out.data(&restored, resource::show)
         }
         "volume" if app.global.wait => app.out.data(&wait::volume(app, client, id).await?, resource::show),
@@ -220,13 +232,16 @@ async fn purge(app: &App, entries: &[TrashEntry], yes: bool) -> Result<()> {
         app.out.talk("The trash is empty.");
         return Ok(());
     }
+
     if terminal::is_there() {
         terminal::confirm(&format!("Purge {}? This cannot be undone.", named(entries)), yes)?;
     }
+
     for entry in entries {
         app.client().await?.purge_from_trash(&entry.id, &exactly(entry)).await?;
         app.out.talk(format!("The {} {} is purged.", entry.kind, entry.name));
     }
+
     Ok(())
 }
 

@@ -37,6 +37,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         show_interruptions(app, client).await?;
         terminal::confirm("Upgrade all servers, and reboot those that need it?", args.yes)?;
     }
+
     let wait_s = app.global.timeout.try_into().unwrap_or(u32::MAX);
     let started =
         client.upgrade_city(&v1::CityUpgrade { check: args.check, offline: args.offline, wait_s }).await?;
@@ -53,6 +54,7 @@ async fn show_interruptions(app: &App, client: &Client) -> Result<()> {
         app.out.talk("There is no other server: all services are off during a reboot.");
         return Ok(());
     }
+
     let mut affected = Vec::new();
     let mut stops = String::new();
     for node in nodes {
@@ -66,6 +68,7 @@ async fn show_interruptions(app: &App, client: &Client) -> Result<()> {
         stops += &impact::stops(&format!("if {} reboots", node.name), &preview);
         affected.extend(preview.affected);
     }
+
     impact::say(app, impact::pauses(&affected) + &stops);
     Ok(())
 }

@@ -268,9 +268,11 @@ async fn city_role(app: &App, name: &str, role: v1::CityRole, granted: bool) -> 
     let user = client.get_user(name).await?;
     let mut roles = user.city_roles;
     roles.retain(|has| *has != role);
+
     if granted {
         roles.push(role);
     }
+
     let update = v1::UserUpdate { city_roles: Some(roles), ..v1::UserUpdate::default() };
     client.update_user(&user.id, &update).await?;
     Ok(())
@@ -286,6 +288,7 @@ fn new_password(user: &str, given: &Secret, out: Out) -> Result<String> {
             v1::PASSWORD_CHARS_MIN
         )));
     }
+
     if file.is_none() && terminal::password("Once more", None, out)? != password {
         return Err(CliError::usage("the two passwords differ"));
     }
@@ -394,6 +397,7 @@ fn show(user: &v1::User, projects: &[v1::Project]) -> String {
         ("totp", if user.has_totp { "yes" } else { "no" }.into()),
         ("created", user.created_at.to_string()),
     ];
+
     let directory = user.directory.clone().unwrap_or_default();
     let person =
         [("full name", user.full_name.clone()), ("email", user.email.clone()), ("directory", directory)];

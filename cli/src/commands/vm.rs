@@ -211,6 +211,7 @@ async fn list(app: &App, all_projects: bool, phase: Option<&str>, label: &label:
     if vms.is_empty() && phase.is_none() && label.selector.is_none() {
         app.out.talk("No VMs. Create one: scpctl vm create NAME --image IMAGE --keypair KEYPAIR");
     }
+
     app.out.data(&vms, |vms| rows(vms))
 }
 
@@ -231,6 +232,7 @@ async fn change(app: &App, names: &[String], change: Change) -> Result<()> {
     for name in names {
         vms.push(client.get_vm(name, app.within(name).as_deref()).await?);
     }
+
     for vm in &vms {
         match change {
             Change::Start => client.start_vm(&vm.id, None).await.map(drop)?,
@@ -243,6 +245,7 @@ async fn change(app: &App, names: &[String], change: Change) -> Result<()> {
                 client.control_vm(&vm.id, None, &v1::VmActionKind::HardReboot.into()).await.map(drop)?
             }
         }
+
         let what = match change {
             Change::Start => "is being started",
             Change::Stop => "is being stopped",
@@ -250,6 +253,7 @@ async fn change(app: &App, names: &[String], change: Change) -> Result<()> {
             Change::Reboot | Change::HardReboot => "is being rebooted",
         };
         app.out.talk(format!("VM {} {what}.", vm.name));
+
         if let (Change::Stop, v1::VmPhase::Running | v1::VmPhase::Stopping, Some(seconds)) =
             (change, vm.phase, vm.shutdown_timeout_s)
         {
@@ -260,12 +264,14 @@ async fn change(app: &App, names: &[String], change: Change) -> Result<()> {
             ));
         }
     }
+
     if app.global.wait {
         let goal = match change {
             Change::Start => wait::Goal::Running,
             Change::Stop | Change::PowerOff => wait::Goal::Stopped,
             Change::Reboot | Change::HardReboot => wait::Goal::Rebooted,
         };
+
         for vm in &vms {
             let goal = if vm.phase == v1::VmPhase::Deleting { wait::Goal::Gone } else { goal };
             let reached = wait::vm(app, client, &vm.id, goal).await?;
@@ -276,6 +282,7 @@ async fn change(app: &App, names: &[String], change: Change) -> Result<()> {
             }
         }
     }
+
     Ok(())
 }
 
@@ -341,15 +348,18 @@ pub fn show(vm: &v1::Vm) -> String {
     let until = vm.resources_until_start.as_ref();
     let until = until.map(|resources| format!(" from its next start on; until then {}", size(resources)));
     let flavor = format!("{} ({}){}", vm.flavor, size(&vm.resources), until.unwrap_or_default());
+
     let restart = match vm.restart {
         v1::RestartPolicy::Always => "always",
         v1::RestartPolicy::OnFailure => "on-failure",
         v1::RestartPolicy::Never => "never",
     };
+
     let wanted = match vm.power {
         v1::Power::Running => "running",
         v1::Power::Stopped => "stopped",
     };
+
     let image = (!vm.image.id.is_empty()).then(|| format!("{} ({})", vm.image.name, vm.image.id));
     let about = [
         ("name", vm.name.clone()),
@@ -375,6 +385,7 @@ pub fn show(vm: &v1::Vm) -> String {
         ("user data", bytes(vm.user_data_bytes)),
         ("created", vm.created_at.to_string()),
     ];
+
     fields(
         about
             .into_iter()
@@ -396,6 +407,7 @@ fn forwards(vm: &v1::Vm) -> Option<(&'static str, String)> {
             super::resource::floating_ip::forward(&forward.port, forward.to, "")
         )
     };
+
     let told: Vec<String> = vm.forwards.iter().map(told).collect();
     (!told.is_empty()).then(|| ("forwarded ports", told.join(", ")))
 }
@@ -423,6 +435,7 @@ async fn stats(name: &str, app: &App) -> Result<()> {
         return Err(CliError::new(Exit::Refused, "wrong_state", what)
             .remedy(format!("start it: scpctl vm start {}", vm.name)));
     }
+
     app.out.data(&client.vm_stats(&vm.id, None).await?, usage)
 }
 

@@ -34,6 +34,7 @@ pub async fn resize(order: &Resize, app: &App) -> Result<()> {
     if order.trial {
         return super::vm_control::resize_on_trial(name, flavor, app).await;
     }
+
     let client = app.client().await?;
     let change = v1::VmChange { flavor: Some(flavor.clone()), ..v1::VmChange::default() };
     let before = client.get_vm(name, app.within(name).as_deref()).await?;
@@ -42,6 +43,7 @@ pub async fn resize(order: &Resize, app: &App) -> Result<()> {
         let disk = crate::output::mib(vm.resources.disk_mib);
         app.out.talk(format!("The disk of {name} grows to {disk}, and cannot shrink again."));
     }
+
     if order.restart && vm.resources_until_start.is_some() {
         vm = restart(&vm, app, client).await?;
         if let Some(has) = &vm.resources_until_start {
@@ -71,10 +73,12 @@ async fn restart(vm: &v1::Vm, app: &App, client: &Client) -> Result<v1::Vm> {
     app.out.talk(format!("VM {name} is stopped and starts again. If this is interrupted: {start}"));
     client.stop_vm(&vm.id, None).await?;
     wait::vm(app, client, &vm.id, wait::Goal::Stopped).await.map_err(stays_stopped)?;
+
     let started = client.start_vm(&vm.id, None).await.map_err(|error| stays_stopped(error.into()))?;
     if !app.global.wait {
         return Ok(started);
     }
+
     let running = wait::vm(app, client, &vm.id, wait::Goal::Running).await?;
     Ok(running.unwrap_or(started))
 }
@@ -108,11 +112,13 @@ async fn has_lasting_disk(client: &Client, vm: &v1::Vm) -> Result<bool> {
 pub async fn delete(names: &[String], options: deletion::Options, app: &App) -> Result<()> {
     const NOUN: Noun = Noun { collection: "vms", loss: "all data on its disk", needs_yes: false };
     let client = app.client().await?;
+
     // Resolve all names first, so that nothing is done unless all VMs exist.
     let mut vms = Vec::new();
     for name in names {
         vms.push(client.get_vm(name, app.within(name).as_deref()).await?);
     }
+
     let mut targets = Vec::new();
     for vm in &vms {
         // Do not tell the user that a VM goes to the trash if it is already being deleted, because the
@@ -121,11 +127,13 @@ pub async fn delete(names: &[String], options: deletion::Options, app: &App) -> 
         let id = &vm.id;
         let name = &vm.name;
         let project = &vm.project;
+
         let is_protected = vm.protected;
         if !vm.deleted_with_it.is_empty() && !is_protected {
             let volumes: Vec<&str> = vm.deleted_with_it.iter().map(|volume| volume.name.as_str()).collect();
             app.out.talk(format!("These volumes are deleted with {name}: {}.", volumes.join(", ")));
         }
+
         if vm.phase == v1::VmPhase::Running
             && vm.volumes.len() > usize::from(has_lasting_data)
             && !is_protected
@@ -136,6 +144,7 @@ pub async fn delete(names: &[String], options: deletion::Options, app: &App) -> 
         }
         targets.push(Target { id, name, project, has_lasting_data, is_protected });
     }
+
     let is_repeated = !options.purge && vms.iter().all(|vm| vm.phase == v1::VmPhase::Deleting);
     let options = deletion::Options { yes: options.yes || is_repeated, ..options };
     for (vm, deletion) in vms.iter().zip(deletion::confirm(app, &NOUN, &targets, options).await?) {
@@ -145,10 +154,12 @@ pub async fn delete(names: &[String], options: deletion::Options, app: &App) -> 
         }
         app.out.talk(format!("VM {} is being deleted.{}", vm.name, deletion.remark(&vm.id)));
     }
+
     if app.global.wait {
         for vm in vms.iter() {
             wait::vm(app, client, &vm.id, wait::Goal::Gone).await?;
         }
     }
+
     Ok(())
 }

@@ -79,6 +79,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                     *yes,
                 )?;
             }
+
             let action = v1::VmAction { image: image.clone(), purge: *purge, ..VmActionKind::Rebuild.into() };
             act(name, &action, "is being rebuilt.", app).await?;
             return if *purge { Ok(()) } else { vm_snapshot::name_former_contents(name, app).await };
@@ -99,6 +100,7 @@ async fn act(name: &str, action: &v1::VmAction, outcome: &str, app: &App) -> Res
     let client = app.client().await?;
     let mut vm = client.control_vm(name, app.within(name).as_deref(), action).await?;
     app.out.talk(format!("VM {} {outcome}", vm.name));
+
     if app.global.wait
         && !matches!(
             action.action,

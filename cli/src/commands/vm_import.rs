@@ -97,10 +97,12 @@ pub async fn run(order: &Import, app: &App) -> Result<()> {
     let media =
         machine.disks.iter().map(|disk| disk.file.as_ref().map(|file| package.medium(file)).transpose());
     let media: Vec<Option<Medium>> = media.collect::<std::result::Result<_, _>>()?;
+
     let cd = if order.hardware.cdrom.is_none() { machine.cd.as_ref() } else { None };
     let cd = cd.map(|file| package.medium(file)).transpose()?;
     let mut request = request(order, &machine, app)?;
     warn(order, &machine, app);
+
     if order.dry_run {
         return app.out.data(&machine, describe);
     }
@@ -108,15 +110,18 @@ pub async fn run(order: &Import, app: &App) -> Result<()> {
         return Err(CliError::usage("the VM's boot disk is blank, and it has no CD")
             .remedy("choose another disk with --boot-disk NUMBER, or an ISO image with --cdrom IMAGE"));
     }
+
     let without_network = request.vm.ports.split_off(order.network.len().max(1));
     super::create_addresses::assign(&mut request.vm.ports, &order.address, app).await?;
     request.vm.ports.extend(without_network);
+
     for member in media.iter().flatten().chain(&cd).flat_map(|medium| &medium.data) {
         let meta = std::fs::metadata(&member.file).map_err(|error| CliError::file(&member.file, &error))?;
         image::is_whole(&member.file, &meta)?;
     }
     request.vm.flavor = flavor(order, &machine, app).await?;
     submit(order, &v1::VmImport { dry_run: true, ..request.clone() }, app).await?;
+
     let digests = package.verify(media.iter().flatten().chain(&cd), &app.out)?;
     for ((disk, medium), number) in request.disks.iter_mut().zip(&media).zip(1..) {
         let Some(medium) = medium else { continue };
@@ -129,10 +134,12 @@ pub async fn run(order: &Import, app: &App) -> Result<()> {
         }
         disk.image = Some(image.id);
     }
+
     if let Some(cd) = &cd {
         request.vm.hardware.cdrom =
             Some(upload(cd, &format!("{}-cd", machine.name), &digests, app).await?.id);
     }
+
     let imported = submit(order, &request, app).await.map_err(|error| {
         error.because("the uploaded images remain, and the same import uses them when it is repeated")
     })?;
@@ -140,12 +147,14 @@ pub async fn run(order: &Import, app: &App) -> Result<()> {
     app.out.talk(format!("VM {} is imported ({}).", vm.name, vm.id));
     imported.notes.iter().for_each(|note| app.out.talk(note));
     remark(order, &machine, &vm, app);
+
     if app.global.wait {
         let goal = if order.stopped { wait::Goal::Stopped } else { wait::Goal::Running };
         vm = wait::vm(app, app.client().await?, &vm.id, goal)
             .await?
             .expect("a VM that reached its phase is there");
     }
+
     app.out.data(&vm, show)
 }
 
@@ -160,12 +169,14 @@ fn warn(order: &Import, machine: &Machine, app: &App) {
         app.out
             .talk(format!("warning: {name:?} is not imported: it is no hard disk with data in this export"));
     }
+
     for at in unplugged(order, machine) {
         app.out.talk(format!(
             "Card {} stays unplugged. To connect it: scpctl port set PORT --enabled true",
             at + 1
         ));
     }
+
     if machine.lacks_ahci_driver {
         app.out.talk(
             "warning: Windows before Vista has no AHCI (SATA) driver of its own, and there is no IDE here. Before the export, \
@@ -187,6 +198,7 @@ async fn submit(order: &Import, request: &v1::VmImport, app: &App) -> Result<v1:
             error.remedy(format!("to import a copy: scpctl vm import {file} --name {name}-2 --new-mac"))
         );
     }
+
     match error.remedy.is_none() && error.why.iter().any(|why| why.starts_with("mac: ")) {
         true => Err(error.remedy("repeat the import with --new-mac, or with another --network")),
         false => Err(error),
@@ -200,6 +212,7 @@ fn machine(order: &Import, package: &Package) -> Result<Machine> {
         .map_err(|why| CliError::usage(format!("{} cannot be imported: {why}", file.name)))?;
     let name = order.name.clone().unwrap_or_else(|| machine.name.clone());
     let unusable = |why: String| CliError::usage(format!("{name:?} cannot be the VM's name: {why}"));
+
     let checked = match Name::new(&name) {
         Ok(_) if name.len() > IMPORT_NAME_BYTES_MAX => {
             Err(format!("it has more than {IMPORT_NAME_BYTES_MAX} characters"))
@@ -209,6 +222,7 @@ fn machine(order: &Import, package: &Package) -> Result<Machine> {
     };
     checked.map_err(|why| unusable(why).remedy("give another: --name NAME"))?;
     machine.name = name;
+
     let total = machine.disks.len();
     let missing = || CliError::usage(format!("there is no disk {}: the VM has {total}", order.boot_disk));
     machine.disks.get_mut(..usize::from(order.boot_disk)).ok_or_else(missing)?.rotate_right(1);
@@ -222,17 +236,20 @@ fn describe(machine: &Machine) -> String {
         Some(v1::Firmware::Bios) => "bios",
         None => "detected from the boot disk",
     };
+
     let disks = machine.disks.iter().zip(1..).map(|(disk, number)| {
         let file = disk.file.as_ref().map_or("blank", |file| &file.name);
         let size = if disk.size_mib == 0 { "its size".into() } else { mib(disk.size_mib) };
         ("disk", format!("{number}: {size}, {file}"))
     });
+
     let cards = machine.cards.iter().zip(1..).map(|(card, number)| {
         (
             "card",
             format!("{number}: {}, was in {}", card.mac.as_deref().unwrap_or("no MAC address"), card.network),
         )
     });
+
     let about = [
         ("name", machine.name.clone()),
         ("vCPUs", machine.vcpus.to_string()),
@@ -241,6 +258,7 @@ fn describe(machine: &Machine) -> String {
         ("TPM", if machine.tpm { "on" } else { "off" }.into()),
         ("clock", if machine.clock == v1::GuestClock::Local { "local" } else { "utc" }.into()),
     ];
+
     fields(
         about
             .into_iter()
@@ -257,6 +275,7 @@ fn request(order: &Import, machine: &Machine, app: &App) -> Result<v1::VmImport>
         let has = count(cards, "network card");
         return Err(CliError::usage(format!("the VM has {has}: give --network once for each at most")));
     }
+
     // Generate ascending port ids (UUID version 7). NICs are sorted by port id, so this preserves their original order.
     let port = |at: usize| v1::VmPort {
         id: Some(uuid::Uuid::now_v7().to_string()),
@@ -265,6 +284,7 @@ fn request(order: &Import, machine: &Machine, app: &App) -> Result<v1::VmImport>
         security_groups: Some(order.security_group.clone()).filter(|groups| !groups.is_empty()),
         ..Default::default()
     };
+
     let given = order.hardware.change();
     let has_secure_boot = machine.secure_boot && given.firmware != Some(v1::Firmware::Bios);
     let secure_boot = given.secure_boot.or(has_secure_boot.then_some(true));
@@ -278,6 +298,7 @@ fn request(order: &Import, machine: &Machine, app: &App) -> Result<v1::VmImport>
         cd_drive: given.cd_drive.or(machine.cd_drive.then_some(true)),
         ..given
     };
+
     let vm = v1::VmCreate {
         name: machine.name.clone(),
         project: app.project(),
@@ -291,6 +312,7 @@ fn request(order: &Import, machine: &Machine, app: &App) -> Result<v1::VmImport>
         hardware,
         ..Default::default()
     };
+
     let disks = machine.disks.iter().map(|disk| v1::ImportedDisk { size_mib: disk.size_mib, image: None });
     let disabled_ports =
         unplugged(order, machine).into_iter().filter_map(|at| vm.ports[at].id.clone()).collect();
@@ -308,6 +330,7 @@ async fn flavor(order: &Import, machine: &Machine, app: &App) -> Result<String> 
     if let Some(flavor) = &order.flavor {
         return Ok(flavor.clone());
     }
+
     let vcpus = machine.vcpus;
     let memory_mib = machine.memory_mib;
     let disk_mib = machine.disks[0].size_mib;
@@ -324,12 +347,14 @@ fn fingerprint(medium: &Medium) -> Result<String> {
         let identity = identity.map_err(|error| CliError::file(&member.file, &error))?;
         hash.update(format!("{identity:?} {:?}\n", member.range));
     }
+
     Ok(HEXLOWER.encode(&hash.finalize()[..16]))
 }
 
 async fn upload(medium: &Medium, name: &str, digests: &Digests, app: &App) -> Result<v1::Image> {
     let client = app.client().await?;
     let place = fingerprint(medium)?;
+
     // Prefer the file's digest for the image's source label, because it also matches a copy of the file at
     // another path. The web console computes the same label.
     let content =
@@ -340,6 +365,7 @@ async fn upload(medium: &Medium, name: &str, digests: &Digests, app: &App) -> Re
             app.out.talk(format!("Image {name} is there from an earlier import of this file."));
             return Ok(earlier);
         }
+
         return Err(CliError::new(
             Exit::Refused,
             "name_taken",
@@ -347,6 +373,7 @@ async fn upload(medium: &Medium, name: &str, digests: &Digests, app: &App) -> Re
         )
         .remedy(format!("give the VM another --name, or delete the image: scpctl image delete {name}")));
     }
+
     let about = v1::ImageUpload { name: name.into(), project: app.project(), ..Default::default() };
     let (parts, _temporary) = medium.unpacked(&app.out)?;
     let image = image::send(app, &parts, &medium.data[0].name, &about).await?;
@@ -363,11 +390,13 @@ fn remark(order: &Import, machine: &Machine, vm: &v1::Vm, app: &App) {
     if !order.new_mac && machine.cards.iter().any(|card| card.mac.is_none()) {
         app.out.talk("warning: the export lacks a card's MAC address, so the card has a new one");
     }
+
     if machine.has_properties {
         app.out.talk(
             "warning: the appliance's OVF properties are not passed to it; configure it on its console",
         );
     }
+
     if order.stopped {
         app.out.talk(format!("Shut the original down, then: scpctl vm start {}", vm.name));
     }

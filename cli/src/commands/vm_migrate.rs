@@ -30,9 +30,11 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         app.out.talk(format!("The migration of VM {} is cancelled.", vm.name));
         return app.out.data(&vm, show);
     }
+
     let mut vm = client.migrate_vm(name, project.as_deref(), &v1::VmMigrate { to: args.to.clone() }).await?;
     let Some(begun) = vm.migration.clone() else { return app.out.data(&vm, show) };
     app.out.talk(format!("VM {} is moving from {} to {}.", vm.name, begun.from.name, begun.to.name));
+
     if app.global.wait {
         vm = wait::migrated(app, client, &vm.id, begun.epoch).await?;
         if let Some(why) = vm.migration.as_ref().and_then(|migration| migration.error.clone()) {
@@ -42,6 +44,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         }
         app.out.talk(format!("VM {} has moved.", vm.name));
     }
+
     app.out.data(&vm, show)
 }
 
@@ -53,6 +56,7 @@ pub fn describe(migration: &v1::VmMigration) -> String {
         MigrationPhase::Done => "done",
         MigrationPhase::Failed => "failed",
     };
+
     let why = migration.error.as_ref().map(|why| format!(" ({why})")).unwrap_or_default();
     format!("{} to {}: {phase}{why}", migration.from.name, migration.to.name)
 }

@@ -68,12 +68,14 @@ pub async fn create(vm: &str, create: &VmSnapshotCreate, app: &App) -> Result<()
             wait::replicated(app, client, &disk.image.id).await?;
         }
     }
+
     if made.consistency == SnapshotConsistency::Crash {
         app.out.talk(
             "The disks are as after a power cut: no guest agent froze their file systems. \
              For that, install qemu-guest-agent in the guest.",
         );
     }
+
     let vm = &made.vm.name;
     let name = &made.name;
     app.out.talk(format!("To go back to it: scpctl vm stop {vm} --wait && scpctl vm revert {vm} {name}"));
@@ -85,6 +87,7 @@ pub async fn list(vm: &str, app: &App) -> Result<()> {
     if snapshots.is_empty() {
         app.out.talk(format!("No snapshots. Take one: scpctl vm snapshot {vm} NAME"));
     }
+
     app.out.data(&snapshots, |snapshots| {
         let row = |snapshot: &VmSnapshot| {
             [
@@ -109,6 +112,7 @@ pub async fn revert(revert: &Revert, app: &App) -> Result<()> {
     if terminal::is_there() {
         terminal::confirm(&format!("Revert VM {vm} to {name}?{}", finality(revert.purge)), revert.yes)?;
     }
+
     let request = VmRevert { snapshot: name.clone(), purge: revert.purge };
     let snapshot = app.client().await?.revert_vm(vm, app.within(vm).as_deref(), &request).await?;
     for disk in &snapshot.disks {
@@ -120,10 +124,12 @@ pub async fn revert(revert: &Revert, app: &App) -> Result<()> {
             return Err(error);
         }
     }
+
     app.out.talk(format!("VM {vm} is reverted to {name}. Start it: scpctl vm start {vm}"));
     if !revert.purge {
         name_former_contents(vm, app).await?;
     }
+
     app.out.data(&snapshot, show)
 }
 
@@ -142,6 +148,7 @@ pub async fn name_former_contents(vm: &str, app: &App) -> Result<()> {
         app.out
             .talk(format!("Its contents of {taken_at} are kept until {until}: scpctl vm revert {vm} {name}"));
     }
+
     Ok(())
 }
 

@@ -45,11 +45,13 @@ pub async fn perform_with<T: DeserializeOwned>(
         complete(&mut request).await?;
         return run_here(&request, app).await;
     }
+
     let client = app.client().await?;
     for file in request.files() {
         *file = upload(&files::path_of(file), project.clone(), app).await?;
     }
     complete(&mut request).await?;
+
     let started = client.start_operation(&request, app.global.timeout).await?;
     match follow_through_outages(started, app).await {
         Err(error) if *error.code == *Code::NoRoom.text() && is_export(&request) => {
@@ -99,18 +101,21 @@ pub async fn runs_on_servers(request: &mut Request, app: &App) -> Result<bool> {
             .filter(|metadata| metadata.is_file() && metadata.len() > 0)
             .map(|metadata| metadata.len())
     };
+
     let size_bytes: Option<u64> = request.files().into_iter().map(size).sum();
     // With `--stale`, run an export locally, because only that works without a quorum.
     let Some(size_bytes) = size_bytes else { return Ok(false) };
     if app.global.stale && is_export(request) {
         return Ok(false);
     }
+
     if request.files().into_iter().any(|file| needs_postgres_17(&files::path_of(file))) {
         let runtimes = app.client().await?.app_settings().await?.runtimes;
         if !runtimes.iter().any(|runtime| runtime.name == "postgres17" && !runtime.nodes.is_empty()) {
             return Ok(false);
         }
     }
+
     match app.client().await?.check_operation(request, size_bytes).await {
         Ok(()) => Ok(true),
         Err(error) if error.code() == Code::LevelTooLow.text() => Ok(false),
@@ -138,6 +143,7 @@ pub async fn write_file(path: &Path, fill: impl AsyncFnOnce(&Path) -> Result<()>
             )
             .remedy("name a new file, such as export.dump"));
     }
+
     let failed = |error: std::io::Error| CliError::file(path, &error);
     let folder = files::folder_of(path);
     let part =
@@ -146,6 +152,7 @@ pub async fn write_file(path: &Path, fill: impl AsyncFnOnce(&Path) -> Result<()>
         filled = fill(part.path()) => filled,
         Ok(()) = tokio::signal::ctrl_c() => Err(CliError::failed("the export was interrupted")),
     };
+
     filled.map_err(|error| error.because(format!("{} was not written", path.display())))?;
     part.as_file().sync_all().map_err(failed)?;
     part.persist(path).map_err(|error| failed(error.error))?;
@@ -161,6 +168,7 @@ pub async fn download(id: &str, path: &Path, app: &App) -> Result<()> {
     let open = |offset| client.read_file(id, offset);
     copies::receive(0, open, &mut |bytes| file.write_all(bytes).map_err(failed), app).await?;
     file.sync_all().map_err(failed)?;
+
     // Errors are ignored, because the city deletes the file after a day anyway.
     let _ = client.delete_file(id).await;
     Ok(())

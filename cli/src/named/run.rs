@@ -33,6 +33,7 @@ fn subcommand(text: &str) -> Option<String> {
             }
         }
     }
+
     Some(names.join(" "))
 }
 
@@ -55,14 +56,17 @@ fn run_by_table(text: &str) -> Vec<String> {
             let end = rest.chars().next().filter(|first| "'\"".contains(*first)).unwrap_or(' ');
             subcommand(rest.get(1..)?.split_once(end)?.1)
         });
+
         // The tests' shell helper `db ARGS…` runs `scpctl db ARGS…`.
         let of_databases = line.match_indices(" db ").filter_map(|(at, _)| subcommand(&line[at..]));
+
         // The tests' shell helper `by USER ARGS…` runs `scpctl ARGS…` as another user, and `in_partner ARGS…`
         // runs it in another city.
         let of_users = line.split(" by ").skip(1).filter_map(|rest| subcommand(rest.split_once(' ')?.1));
         let of_partner = line.split(" in_partner ").skip(1).filter_map(subcommand);
         shown.chain(of_databases).chain(of_users).chain(of_partner).chain(named_in(line)).collect::<Vec<_>>()
     };
+
     text.lines().filter(|line| !is_expectation(line)).flat_map(run).collect()
 }
 
@@ -92,6 +96,7 @@ fn every_subcommand_of_the_manual_is_run_by_a_table_or_the_demo() {
     let tables = files_in(&root.join("cli/tests/inputs")).filter(|path| !path.ends_with("main.rs"));
     let mut demo = Vec::new();
     files(&root.join("tools/acceptance/src/demo"), &mut demo);
+
     let run = &found(tables, run_by_table) | &found(demo, run_by_demo);
     assert!(shown.len() > 100, "only {} were found: the search is broken", shown.len());
     let missing = &shown - &run;

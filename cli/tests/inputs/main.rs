@@ -37,6 +37,7 @@ fn no_shell_function_is_defined_twice() {
         if path.extension().is_none_or(|it| it != "sh") {
             continue;
         }
+
         for line in std::fs::read_to_string(&path).unwrap().lines() {
             let Some((name, _)) = line.split_once("() ").filter(|(name, _)| !name.contains(' ')) else {
                 continue;

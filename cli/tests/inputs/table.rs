@@ -41,6 +41,7 @@ fn rows(table: &str) -> Vec<Row<'_>> {
             rows.last_mut().unwrap().texts.push((word, rest));
         }
     }
+
     rows
 }
 
@@ -52,12 +53,14 @@ impl Row<'_> {
             programs.join("scpd").exists(),
             "scpd is not built: cargo nextest run --workspace --test inputs --test scpd -E 'binary(inputs)'"
         );
+
         let mut command = server.command("timeout").unwrap();
         command.arg((PATIENCE_S + 2 * size_mib).to_string()).args([
             "bash",
             "-c",
             &format!(". \"$HERE/prelude.sh\"; {}", self.command),
         ]);
+
         command.env_clear().env("PATH", format!("{}:/usr/sbin:/usr/bin:/sbin:/bin", programs.display()));
         command.env("HERE", HERE).env("FOLDER", folder).env("HOME", server.disks());
         command.envs(std::env::var_os("SCP_GUEST_IMAGE").map(|image| ("GUEST_IMAGE", image)));
@@ -78,10 +81,12 @@ impl Row<'_> {
             "not" => has(&out, text) || has(&err, text),
             other => panic!("below line {}: {other:?} is no word of a table", self.line),
         });
+
         let mut unmet: Vec<String> = unmet.map(|(word, text)| format!("{word} {text}")).collect();
         if output.status.code() != Some(self.exit) {
             unmet.push(format!("exit {}", self.exit));
         }
+
         let Self { line, command, .. } = self;
         (!unmet.is_empty())
             .then(|| format!("{line}: {command}\nexpected {unmet:?}; {}\n{out}{err}", output.status))
@@ -95,6 +100,7 @@ pub fn play_with_data(options: &Options, tables: &[&str], size_mib: u64) {
     let mut city = City::new(options).unwrap();
     city.on_all(Server::start).unwrap();
     scp_servers::mirror::start(&city.servers).unwrap();
+
     let folder = city.servers.run.dir.join("files");
     scp_servers::run(Command::new("cp").arg("-r").arg(format!("{HERE}/files")).arg(&folder)).unwrap();
     std::fs::copy(
@@ -102,6 +108,7 @@ pub fn play_with_data(options: &Options, tables: &[&str], size_mib: u64) {
         folder.join("ovf/vmware.ovf"),
     )
     .unwrap();
+
     let mut differing = 0;
     for name in tables {
         let table = std::fs::read_to_string(Path::new(HERE).join(format!("{name}.txt"))).unwrap();
@@ -112,6 +119,7 @@ pub fn play_with_data(options: &Options, tables: &[&str], size_mib: u64) {
                 let (seconds, out) = (began.elapsed().as_secs_f64(), String::from_utf8_lossy(&output.stdout));
                 eprint!("{seconds:7.1} s  {name}.txt:{}: {:.100}\n{out}", row.line, row.command);
             }
+
             if let Some(difference) = row.difference(&output) {
                 eprintln!("{name}.txt:{difference}");
                 differing += 1;
@@ -122,6 +130,7 @@ pub fn play_with_data(options: &Options, tables: &[&str], size_mib: u64) {
             }
         }
     }
+
     if differing > 0 {
         city.print_logs();
     }

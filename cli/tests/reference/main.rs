@@ -21,6 +21,7 @@ fn with_subcommands(command: &Command, level: usize) -> String {
 fn pages() -> BTreeMap<String, String> {
     let mut root = scp_cli::command();
     root.build();
+
     let mut pages = BTreeMap::new();
     let mut index = section(&root, 1) + "## Commands\n\n| command | purpose |\n|---|---|\n";
     for command in subcommands(&root) {
@@ -29,6 +30,7 @@ fn pages() -> BTreeMap<String, String> {
         let footer = "Every command also takes the [global options](scpctl.md).\n\n";
         pages.insert(format!("scpctl-{name}.md"), with_subcommands(command, 1) + footer);
     }
+
     pages.insert("scpctl.md".into(), index + "\n");
     pages
 }

@@ -38,17 +38,21 @@ pub fn section(command: &Command, level: usize) -> String {
     if !aliases.is_empty() {
         text += &format!("Aliases: {}\n\n", aliases.join(", "));
     }
+
     // Put the description in a code block, because it is laid out for a terminal, with indented examples.
     let usage = command.clone().render_usage();
     text += &format!("```text\n{}\n```\n\n", format!("{usage}\n\n{details}").trim_end());
+
     let is_listed = |arg: &&Arg| {
         let is_inherited = arg.is_global_set() || ["help", "version"].contains(&arg.get_id().as_str());
         !arg.is_hide_set() && (!is_inherited || !name.contains(' '))
     };
+
     let rows: String = command.get_arguments().filter(is_listed).map(row).collect();
     if !rows.is_empty() {
         text += &format!("| argument | meaning |\n|---|---|\n{rows}\n");
     }
+
     text
 }
 
@@ -60,6 +64,7 @@ fn row(arg: &Arg) -> String {
             meaning += &format!(" [{label}: {}]", values.join(", "));
         }
     };
+
     if arg.get_action().takes_values() {
         let values = arg.get_possible_values().into_iter().filter(|value| !value.is_hide_set());
         let described = values.map(|value| match value.get_help() {
@@ -69,10 +74,12 @@ fn row(arg: &Arg) -> String {
         add("values", described.filter(|_| !arg.is_hide_possible_values_set()).collect());
         add("default", arg.get_default_values().iter().map(|it| it.to_string_lossy().into_owned()).collect());
     }
+
     add(
         "alias",
         arg.get_visible_aliases().unwrap_or_default().iter().map(|it| format!("`--{it}`")).collect(),
     );
+
     let variable = arg.get_env().filter(|_| !arg.is_hide_env_set());
     add("env", variable.iter().map(|it| it.to_string_lossy().into_owned()).collect());
     format!("| {short}`{}` | {} |\n", arg.to_string().replace('|', "\\|"), escaped(&meaning))

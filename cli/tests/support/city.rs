@@ -42,8 +42,10 @@ impl ServedFakeCity {
         let unix = std::os::unix::net::UnixListener::bind(place.socket()).unwrap();
         tcp.set_nonblocking(true).unwrap();
         unix.set_nonblocking(true).unwrap();
+
         let address = tcp.local_addr().unwrap();
         let (tls, ca) = certificates();
+
         let cluster = Arc::new(TestCluster::begin(address));
         let served = cluster.clone();
         std::thread::spawn(move || {
@@ -58,6 +60,7 @@ impl ServedFakeCity {
                 listen::serve_tls(tcp, tls, api.router(), std::future::pending()).await;
             });
         });
+
         Self { address: address.to_string(), ca, cluster }
     }
 }
@@ -66,11 +69,13 @@ fn certificates() -> (Arc<rustls::ServerConfig>, String) {
     let ca_key = KeyPair::generate().unwrap();
     let mut ca = CertificateParams::new(Vec::<String>::new()).unwrap();
     ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+
     let ca_pem = ca.self_signed(&ca_key).unwrap().pem();
     let issuer = Issuer::new(ca, ca_key);
     let key = KeyPair::generate().unwrap();
     let mut node = CertificateParams::new(vec!["node".to_owned()]).unwrap();
     node.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+
     let certificate = node.signed_by(&key, &issuer).unwrap();
     let key = rustls::pki_types::PrivateKeyDer::Pkcs8(key.serialize_der().into());
     let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -96,6 +101,7 @@ impl TestCluster {
         let key = SigningKey::from_bytes(&[1; 32]);
         let public_key = PublicKey(key.verifying_key().to_bytes());
         let node = node_id_of(&public_key);
+
         let cluster = Self {
             key,
             node,
@@ -103,6 +109,7 @@ impl TestCluster {
             applied: watch::Sender::new(0),
             quorum: Mutex::new(true),
         };
+
         let profile = NodeProfile {
             name: name("n1"),
             zone: name("rack-1"),
@@ -115,6 +122,7 @@ impl TestCluster {
             reserved: Resources::default(),
             compute: Compute::Tcg,
         };
+
         let admit = AdmitNode {
             token: JoinTokenId::default(),
             secret_digest: Digest::default(),
@@ -122,6 +130,7 @@ impl TestCluster {
             public_key,
             profile,
         };
+
         let project = ProjectId::from_u128(0xd);
         cluster.must(Command::InitCity(Box::new(InitCity {
             city: CityId::from_u128(1),
@@ -184,10 +193,12 @@ impl TestCluster {
         if let Some(eviction) = state.evictions.values().next() {
             return report(Report::UnitGone { unit: eviction.unit, epoch: eviction.epoch });
         }
+
         let bind = |vm: &Vm| {
             let bind = BindVm { vm: vm.id, node: self.node, basis: vm.generation };
             (Actor::Leader(self.node), Command::BindVm(bind))
         };
+
         for vm in state.compute.vms.values().filter(|vm| !vm.spec.name.as_str().starts_with("stuck")) {
             let Some(placement) = vm.placement else {
                 if vm.status.phase == VmPhase::Pending {
@@ -196,12 +207,14 @@ impl TestCluster {
                     continue;
                 };
             };
+
             let broken = vm.spec.name.as_str().starts_with("broken");
             let phase = match vm.spec.power {
                 Power::Running if broken => VmPhase::Crashed,
                 Power::Running => VmPhase::Running,
                 Power::Stopped => VmPhase::Stopped,
             };
+
             if vm.status.phase != phase || vm.status.observed_generation != vm.generation {
                 return report(Report::Vm {
                     vm: vm.id,
@@ -213,6 +226,7 @@ impl TestCluster {
                 });
             }
         }
+
         None
     }
 }

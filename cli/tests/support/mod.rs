@@ -64,6 +64,7 @@ impl TestHome {
                 command.env_remove(name);
             }
         }
+
         command.env("HOME", self.dir.path()).env("SCP_CONFIG", self.config()).stdin(Stdio::null());
         command
     }

@@ -19,6 +19,7 @@ pub(crate) const STORAGE_PAUSE_MS_MAX: u64 = 10_000;
 pub(crate) fn pause_ms(node: NodeId, subject: OpSubject, failures: u32) -> u64 {
     let Some(doublings) = failures.checked_sub(1) else { return 0 };
     let whole = Backoff::from_millis(PAUSE_MS_MIN, PAUSE_MS_MAX).pause_ms(doublings);
+
     let id = match subject {
         OpSubject::Image(image) => image.0.as_u128(),
         OpSubject::Disk(disk) => disk.0.as_u128(),
@@ -49,10 +50,12 @@ mod tests {
     fn pauses_double_up_to_the_longest_and_never_exceed_it() {
         let pause = |failures| pause_ms(NodeId(7), OpSubject::Unit(Unit::Vm(VmId::from_u128(1))), failures);
         assert_eq!(pause(0), 0);
+
         for failures in 1..=9 {
             let whole = 1_000 << (failures - 1);
             assert!((whole * 3 / 4..=whole).contains(&pause(failures)), "{failures}: {}", pause(failures));
         }
+
         for failures in [10, 40, u32::MAX] {
             assert!((PAUSE_MS_MAX * 3 / 4..=PAUSE_MS_MAX).contains(&pause(failures)));
         }

@@ -31,6 +31,7 @@ pub(crate) fn claim(state: &State, me: NodeId, unit: Unit, epoch: Epoch) -> Clai
         let evicted = state.evictions.get(&(me, unit)).is_some_and(|order| order.epoch >= epoch);
         return if evicted { Claim::Ended } else { Claim::Orphan };
     }
+
     match state.grant(unit, me) {
         Some(granted) if granted == epoch => Claim::Ours,
         // The unit's epoch is newer than its placement in the state, so it comes from another Raft log: the

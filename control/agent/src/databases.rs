@@ -31,11 +31,13 @@ impl Round<'_> {
             else {
                 continue;
             };
+
             // Remove the remains of an earlier placement first.
             if !self.is_removing(unit) {
                 self.member(resource, status);
             }
         }
+
         let known = state.storage.engines.get(&self.me);
         if state.level >= Level::RESOURCES && known != Some(&self.world.engines) {
             self.queue_report(Report::Engines(self.world.engines.clone()));
@@ -47,6 +49,7 @@ impl Round<'_> {
         let id = resource.id;
         let me = self.me;
         let Some(epoch) = self.state.grant(Unit::Member(id), me) else { return };
+
         let fact = self.world.members.get(&(id, epoch));
         let readable = fact.cloned().map(|mut fact| {
             fact.health.is_outdated &= self.state.level >= Level::FOURTH;
@@ -58,9 +61,11 @@ impl Round<'_> {
             }
             if self.state.level >= Level::THIRD { fact } else { as_of_second_level(fact) }
         });
+
         if let Some(fact) = readable.filter(|fact| self.state.is_news(me, fact)) {
             self.queue_report(Report::Member(fact));
         }
+
         let has_order =
             |fact: &MemberFact| (fact.revision, fact.generation) == (status.revision, resource.generation);
         if fact.is_some_and(has_order) || !self.may_serve {
@@ -69,6 +74,7 @@ impl Round<'_> {
         let Some((database, role)) = Database::of(&resource.spec).zip(self.state.role_of(id, me)) else {
             return;
         };
+
         let peers = status.members.keys().filter(|node| **node != me);
         let order = EnsureMember {
             database: id,
@@ -145,6 +151,7 @@ pub fn endpoints(state: &State, me: NodeId) -> Endpoints {
         }
         Some((resource.id, endpoint))
     });
+
     let up = state.nodes.values().filter(|node| node.is_up());
     let nodes = up.map(|node| NodeAddress { node: node.id, address: node.profile.mesh_address.ip() });
     let logins = logins::policies(state, me);
@@ -157,6 +164,7 @@ fn barred(state: &State) -> BTreeMap<ResourceId, BTreeSet<NodeId>> {
     if state.residency.projects.is_empty() {
         return BTreeMap::new();
     }
+
     let barred = state.storage.databases.keys().map(|id| {
         let forbids = |node: &&Node| state.forbids(Holding::Backup(*id), node, state.time).is_some();
         (*id, state.nodes.values().filter(forbids).map(|node| node.id).collect::<BTreeSet<_>>())
@@ -181,10 +189,12 @@ fn endpoint(
         Some(Role::Replica { of, .. }) => place(of),
         Some(Role::Primary { .. } | Role::Halted | Role::Dormant) | None => None,
     };
+
     let serves = |node: &NodeId| state.nodes.get(node).is_some_and(|node| node.is_up() && !node.draining);
     let replicas = status.members.iter().filter(|(node, member)| {
         member.phase == MemberPhase::Following && serves(node) && status.primary != Some(**node)
     });
+
     let doors: BTreeSet<(NetNumber, IpAddr)> = routers
         .iter()
         .filter(|(network, _)| Some(*network) == database.network)

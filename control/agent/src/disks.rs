@@ -15,11 +15,13 @@ impl Round<'_> {
         if !self.world.complete {
             return;
         }
+
         let state = self.state;
         let me = self.me;
         let mut seen: BTreeMap<DiskId, DiskSeen> = BTreeMap::new();
         let mut is_news = false;
         self.memory.missing_disks.retain(|disk, _| !self.world.disks.contains_key(disk));
+
         for (id, disk) in state.disks_on(me) {
             match self.world.disks.get(&id) {
                 Some(found) => {
@@ -36,11 +38,13 @@ impl Round<'_> {
                     }
                 }
             }
+
             let is_empty = disk.is_leaving && state.promised_on(me, id) == 0;
             if is_empty && self.world.disks.contains_key(&id) {
                 self.ask(Op::RemoveDisk { disk: id });
             }
         }
+
         if is_news {
             self.queue_report(Report::Disks(seen));
         }

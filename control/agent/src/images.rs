@@ -42,20 +42,24 @@ impl Round<'_> {
                 false => self.image_missing(image, replica),
             }
         }
+
         self.images_left();
         let world = self.world;
+
         // An image that is registered without data counts as unknown too, because its local data comes from
         // an upload that is not committed.
         let unknown = |id: &ImageId| state.compute.images.get(id).is_none_or(|image| image.pending.is_some());
         let now = self.now;
         self.memory.missing_images.retain(|id, _| state.compute.images.contains_key(id));
         self.memory.unknown_images.retain(|id, _| unknown(id) && world.images.contains(id));
+
         for id in world.images.iter().copied().filter(unknown) {
             // Restart the grace period before the unknown image is deleted. An operation on this node may
             // still commit it, even after a long loss of quorum.
             if state.operations.running_on(self.me).any(|operation| operation.may_store(id)) {
                 self.memory.unknown_images.insert(id, now);
             }
+
             let since: Timestamp = *self.memory.unknown_images.entry(id).or_insert(now);
             let drop_at = since.plus_ms(UNKNOWN_IMAGE_MS);
             match drop_at <= now {
@@ -71,15 +75,18 @@ impl Round<'_> {
         let wanted = |id: &ImageId| {
             self.state.compute.images.get(id).is_some_and(|image| image.replicas.contains_key(&self.me))
         };
+
         let held = self.state.holdings_on(self.me).filter_map(|(holding, _)| match holding {
             Holding::Image(image) => Some(image),
             Holding::Unit(_) | Holding::Backup(_) | Holding::VolumeBackup(_) | Holding::Log => None,
         });
+
         let is_coming = |id: &ImageId| self.memory.in_flight.contains_key(&OpSubject::Image(*id));
         let gone = held.filter(|id| !wanted(id) && !is_coming(id) && !self.world.images.contains(id));
         let gone: BTreeSet<ImageId> = gone.collect();
         let seen = self.world.observations;
         self.memory.left_images.retain(|id, _| gone.contains(id));
+
         for image in gone {
             let since = *self.memory.left_images.entry(image).or_insert(seen);
             if seen >= since + GONE_OBSERVATIONS {
@@ -143,12 +150,14 @@ impl Round<'_> {
             }
             Some(ReplicaStatus::Failed { .. }) | None => false,
         };
+
         let wanted = assigned || self.images_needed.contains(&image.id);
         let sources = self.sources(image);
         if wanted && self.hold.is_none() && !sources.is_empty() {
             let content = image.content.clone();
             self.ask(Op::EnsureImage(EnsureImage { image: image.id, content, sources }));
         }
+
         let pace = self.memory.pace(OpSubject::Image(image.id)).filter(|_| assigned);
         let failed = pace.and_then(|pace| Some((pace.attempts, pace.failure.as_ref()?)));
         if let Some((attempts, failure)) = failed
@@ -188,6 +197,7 @@ impl Round<'_> {
                 Claim::Ahead | Claim::Orphan => true,
             }
         });
+
         if self.hold.is_none() && !self.is_used(image) && !seen && self.world.orphans.is_empty() {
             self.ask(Op::RemoveImage { image });
         }

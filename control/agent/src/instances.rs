@@ -32,6 +32,7 @@ impl Round<'_> {
                 self.instance_of_app(key, app, instance);
             }
         }
+
         let known = state.nodes.get(&self.me).map(|node| &node.app_support);
         let support = self.world.app_support.clone().readable_at(state.level);
         if state.level >= Level::THIRD && known.is_some_and(|known| *known != support) {
@@ -50,6 +51,7 @@ impl Round<'_> {
             // that it gets no requests until it is healthy.
             None => self.start_instance(key, app, instance).or(Some(InstanceRun::Starting)),
         };
+
         if let Some(run) = seen.map(clipped).filter(|run| instance.is_news(run)) {
             self.queue_report(Report::Instance(InstanceFact { key, run }));
         }
@@ -117,6 +119,7 @@ fn order(state: &State, key: InstanceKey, app: AppRecord<'_>, instance: &Instanc
     let release = app.status.releases.get(&instance.release)?;
     let template = &release.template;
     let digest = |id: &ImageId| Some(state.compute.images.get(id)?.content.digest);
+
     let (work, label) = match instance.job {
         Job::Web(_) => (Work::Web, None),
         Job::Build => (Work::Build(state.app_settings().registries.clone()), None),
@@ -129,13 +132,16 @@ fn order(state: &State, key: InstanceKey, app: AppRecord<'_>, instance: &Instanc
             (work, task.cron.as_ref().map(|job| format!("cron.{job}")))
         }
     };
+
     let routes = routes_seen_by(state, app);
     let mut hosts: Vec<String> = routes.iter().map(|route| route.host.clone()).collect();
     hosts.dedup();
+
     // A build gets no databases or shares, because its result is reused by releases that bind different ones.
     let has_services = instance.job != Job::Build;
     let is_live = app.status.live == Some(instance.release);
     let persistence = if has_services { template.persistence.clone() } else { None };
+
     // For the live release, resolve merge conflicts by keeping the application's files. After a failed rollout that
     // release is merged into the persistent files again, and must start regardless of what the failed release left.
     let merge =
@@ -144,6 +150,7 @@ fn order(state: &State, key: InstanceKey, app: AppRecord<'_>, instance: &Instanc
         Job::Task(number) => app.status.tasks.get(&number)?.service.clone(),
         Job::Web(_) | Job::Build | Job::Release | Job::Stage => None,
     };
+
     Some(EnsureInstance {
         key,
         name: app.resource.name.clone(),
@@ -185,6 +192,7 @@ fn card(state: &State, app: AppRecord<'_>, instance: &Instance) -> Option<Instan
         let subnet = state.subnets_of(port.network).find(|subnet| subnet.range.contains(*address))?;
         Some(CardAddress { address: *address, subnet: subnet.range, gateway: subnet.gateway? })
     };
+
     let project = state.tenancy.projects.get(&app.resource.project?)?;
     Some(InstanceCard {
         port: id,

@@ -210,8 +210,10 @@ impl Agent {
             },
             Err(failure) => Some(failure),
         };
+
         self.memory.doubt(op, failure.as_ref(), self.world.observations);
         self.memory.finished(op, failure, now);
+
         let is_paused = |key| self.world.vms.get(&key).is_some_and(|fact| fact.run == RunState::Paused);
         if matches!(op, Op::EnsureReplica(_) | Op::EnsureHead(_) | Op::EnsureMember(_))
             || matches!(op, Op::EnsureVm(order) if is_paused((order.vm, order.epoch)))
@@ -230,6 +232,7 @@ impl Agent {
         if !self.world.complete {
             return Plan::default();
         }
+
         self.memory.follow_clock(now);
         let place = round::NodeView {
             me: self.me,
@@ -239,6 +242,7 @@ impl Agent {
             is_shutting_down: self.is_shutting_down,
             is_probing_kvm: self.is_probing_kvm,
         };
+
         let plan = round::Round::plan(&place, &self.world, &mut self.memory);
         self.world.forget_removals(|unit| state.evictions.contains_key(&(self.me, unit)));
         self.world.forget_migrations(|vm| state.migration_of(vm).map(|migration| migration.epoch));

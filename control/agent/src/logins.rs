@@ -37,6 +37,7 @@ pub(crate) fn policies(state: &State, me: NodeId) -> BTreeMap<ResourceId, BTreeM
                 Some(LoginCheck::Observed) if status.scans.is_empty() => LoginCheck::Any,
                 Some(check) => check,
             };
+
             let policy = LoginPolicy {
                 app: app.resource.id,
                 check,

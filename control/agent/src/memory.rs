@@ -197,6 +197,7 @@ impl Memory {
         if back_ms == 0 {
             return;
         }
+
         let times = (self.paces.values_mut().map(|pace| &mut pace.not_before))
             .chain(self.vms.values_mut().map(|vm| &mut vm.restart_at))
             .chain(self.given.values_mut().map(|(_, at)| at))
@@ -210,6 +211,7 @@ impl Memory {
         if self.in_flight.contains_key(&subject) {
             return Leave::Busy;
         }
+
         match self.paces.get(&subject) {
             Some(pace) if pace.key == OpKey::of(op) && pace.not_before > now => Leave::At(pace.not_before),
             Some(_) | None => Leave::Now,
@@ -232,6 +234,7 @@ impl Memory {
     pub(crate) fn doubt(&mut self, op: &Op, failure: Option<&Failure>, observations: u64) {
         let OpSubject::Unit(Unit::Vm(vm)) = op.subject() else { return };
         let Some(memory) = self.vms.get_mut(&vm) else { return };
+
         let begins = matches!(op, Op::EnsureVm(_) | Op::RebootVm { .. });
         match failure.map(|failure| failure.class) {
             // A successful op returns the VM's actual state, which ends any uncertainty about whether it runs.
@@ -249,6 +252,7 @@ impl Memory {
     pub(crate) fn finished(&mut self, op: &Op, failure: Option<Failure>, now: Timestamp) {
         let subject = op.subject();
         self.in_flight.remove(&subject);
+
         if let Op::EnsureVm(order) = op
             && let Some(memory) = self.vms.get_mut(&order.vm).filter(|memory| memory.epoch == order.epoch)
         {
@@ -261,8 +265,10 @@ impl Memory {
                 Some(Failure { class: FailureClass::Fenced, .. }) => {}
             }
         }
+
         let Some(pace) = self.paces.get_mut(&subject) else { return };
         pace.attempts = pace.attempts.saturating_add(1);
+
         let pause = match failure.as_ref().map(|failure| failure.class) {
             Some(FailureClass::Terminal) => PAUSE_MS_MAX,
             Some(FailureClass::Retryable | FailureClass::Fenced) | None => {
@@ -334,6 +340,7 @@ impl Memory {
     ) -> (Vec<Report>, Option<Timestamp>) {
         let keys: BTreeSet<ReportKey> = wanted.iter().map(ReportKey::of).collect();
         self.given.retain(|key, _| keys.contains(key));
+
         let mut reports = Vec::new();
         let mut again_at = None;
         for report in wanted {
@@ -445,6 +452,7 @@ impl VmMemory {
             | VmPhase::Stopped
             | VmPhase::Deleting => (status.failures, false),
         };
+
         let pause = if end_counted { pause_ms(me, OpSubject::Unit(Unit::Vm(vm.id)), failures) } else { 0 };
         Self {
             epoch,
@@ -481,6 +489,7 @@ impl VmMemory {
         if stable_at <= now {
             self.failures = 0;
         }
+
         (self.failures > 0).then_some(stable_at)
     }
 }

@@ -27,18 +27,21 @@ impl<'a> Round<'a> {
     pub(crate) fn migrations(&mut self) {
         let state = self.state;
         let world = self.world;
+
         let known = state.nodes.get(&self.me).and_then(|node| node.processor.as_deref());
         if let Some(processor) = self.processor().filter(|processor| Some(processor) != known)
             && state.level >= Level::THIRD
         {
             self.queue_report(Report::Processor(processor));
         }
+
         for (&(vm, epoch), run) in &world.migrations {
             let is_over = state.migration_of(vm).is_none_or(|migration| migration.epoch != epoch);
             if is_over && *run == MigrationRun::Sending {
                 self.ask(Op::Migrate(Box::new(MigrationOp::Abort { vm, epoch })));
             }
         }
+
         for (vm, migration) in state.migrations() {
             if migration.from == self.me && migration.phase == MigrationPhase::Copying {
                 self.send(vm, migration);
@@ -97,6 +100,7 @@ impl<'a> Round<'a> {
                     return;
                 }
                 let Some((placement, to)) = known else { return };
+
                 let send = SendVm {
                     vm: vm.id,
                     instance: placement.epoch,
@@ -123,6 +127,7 @@ impl<'a> Round<'a> {
                 closed.insert(volume.id);
             }
         }
+
         if have_ended {
             self.report_migration(vm, migration, MigrationReport::HandOver { closed });
         }
@@ -136,6 +141,7 @@ impl<'a> Round<'a> {
             return;
         }
         let Ok(parts) = self.parts(vm, vm.control.cpu.as_deref().cloned()) else { return };
+
         let epoch = migration.epoch;
         let mut is_ready = true;
         for (volume, spec) in self.state.volumes_of(vm.id) {
@@ -148,6 +154,7 @@ impl<'a> Round<'a> {
                 self.ask_or_fail(vm, migration, Op::EnsureHead(Box::new(order)));
             }
         }
+
         if !self.world.migrations.contains_key(&(vm.id, epoch)) {
             let receive = MigrationOp::Receive { order: vm::order(vm, epoch, parts), from: migration.from };
             self.ask_or_fail(vm, migration, Op::Migrate(Box::new(receive)));
@@ -200,6 +207,7 @@ impl<'a> Round<'a> {
         if fact.cpu == known.map(GuestCpu::fingerprint) || self.state.level < Level::THIRD {
             return;
         }
+
         let cpu = self.cpu_of(vm, fact);
         if cpu.as_ref() != known {
             self.queue_report(Report::GuestCpu { vm: vm.id, epoch, cpu });

@@ -29,6 +29,7 @@ pub(crate) fn orphan(unit: Unit, epoch: Epoch) -> Orphan {
         Unit::Member(database) => (database.to_string(), "a member"),
         Unit::Instance(key) => (key.app.to_string(), "an instance"),
     };
+
     let of = match unit {
         Unit::Vm(_) => "VM",
         Unit::Replica(_) | Unit::Head(_) => "volume",

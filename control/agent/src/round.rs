@@ -109,6 +109,7 @@ impl<'a> Round<'a> {
             cancelled: Vec::new(),
             wake_at: None,
         };
+
         let held_up = round.removals(place);
         let up = round.state.nodes.get(&round.me).is_some_and(|node| node.is_up());
         round.hold = match (round.caught_up, up, held_up) {
@@ -121,6 +122,7 @@ impl<'a> Round<'a> {
         round.disks();
         round.volumes();
         round.databases();
+
         if !place.is_shutting_down {
             round.instances();
             round.vms();
@@ -128,6 +130,7 @@ impl<'a> Round<'a> {
             round.images();
             round.orphans();
         }
+
         round.into_plan()
     }
 
@@ -141,6 +144,7 @@ impl<'a> Round<'a> {
         } else {
             self.reports.clear();
         }
+
         Plan { ops: self.ops, cancelled: self.cancelled, reports: self.reports, wake_at: self.wake_at }
     }
 
@@ -156,17 +160,21 @@ impl<'a> Round<'a> {
                 Claim::Orphan => self.world.is_waiting(unit, epoch),
                 Claim::Ours | Claim::Ahead => false,
             });
+
         let evicted = self.state.evictions_on(self.me).map(|eviction| (eviction.unit, eviction.epoch));
         for (unit, epoch) in evicted.chain(ended) {
             let up_to = lost.entry(unit).or_insert(epoch);
             *up_to = (*up_to).max(epoch);
         }
         lost.retain(|unit, epoch| !self.is_gone(*unit, *epoch));
+
         if scp_mutant::on("eviction-forgotten") {
             lost.clear();
         }
+
         let mut held_up = false;
         self.memory.removals.retain(|unit, _| lost.contains_key(unit));
+
         for (unit, epoch) in &lost {
             let since = *self.memory.removals.entry(*unit).or_insert(self.now);
             // A graceful shutdown does not block other starts on this node, because the VM has not been placed elsewhere yet.
@@ -177,6 +185,7 @@ impl<'a> Round<'a> {
             }
             held_up |= strict;
             self.removing.insert(*unit);
+
             match unit {
                 // Issue no op: the server's own shutdown stops this guest gracefully, and the VM has not been
                 // placed elsewhere yet.
@@ -196,6 +205,7 @@ impl<'a> Round<'a> {
                 }
             }
         }
+
         self.tell_gone();
         held_up
     }
@@ -286,6 +296,7 @@ impl<'a> Round<'a> {
         else {
             return;
         };
+
         let message = Some(crate::report::message(failure.message.clone()));
         if vm.status.message != message {
             let phase = VmPhase::Deleting;
@@ -308,6 +319,7 @@ impl<'a> Round<'a> {
             self.world.vms.contains_key(guest)
                 || self.state.evictions.contains_key(&(self.me, Unit::Vm(guest.0)))
         });
+
         let evicted = self.state.evictions_on(self.me).map(|eviction| (eviction.unit, eviction.epoch));
         let gone: Vec<(Unit, Epoch)> = evicted.filter(|(unit, epoch)| self.is_gone(*unit, *epoch)).collect();
         for (unit, epoch) in gone {
@@ -344,6 +356,7 @@ impl<'a> Round<'a> {
         let found: BTreeSet<_> =
             self.world.orphans.iter().cloned().map(crate::report::clip).chain(unknown).collect();
         let orphans: Vec<_> = found.into_iter().take(scp_state::limits::ORPHANS_MAX).collect();
+
         let known = self.state.nodes.get(&self.me).map(|node| &node.orphans);
         if known.is_some_and(|known| *known != orphans) {
             self.queue_report(Report::Orphans { orphans });

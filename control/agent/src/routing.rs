@@ -46,9 +46,11 @@ pub fn routing(state: &State, me: NodeId) -> Routing {
     builder.shares();
     state.each::<IscsiExport>().for_each(|(resource, export)| builder.iscsi_export(resource, export));
     builder.certificates();
+
     if builder.routing.login_host.is_some() {
         builder.routing.disabled_accounts = state.disabled_accounts().map(str::to_owned).collect();
     }
+
     builder.routing
 }
 
@@ -99,12 +101,14 @@ impl Builder<'_> {
         self.routing.http = Some(everywhere(settings.http_port));
         self.routing.https = Some(everywhere(settings.https_port));
         self.routing.trusted_proxies = settings.trusted_proxies.iter().copied().collect();
+
         let mut pool = pool_name(resource.key());
         if !site.access.is_public() {
             let pool = std::mem::take(&mut pool);
             let access = self.state.rule_in_force(&site.access);
             self.routing.restricted.push(RestrictedSite { owner: resource.id, pool, access });
         }
+
         if !site.access.groups.is_empty() {
             self.routing.login_host = Some(format!("{LOGIN_LABEL}.{}", settings.domain));
         }
@@ -123,12 +127,14 @@ impl Builder<'_> {
         if feasibility::ban_of_app(state, id, self.node).is_some() {
             return;
         }
+
         let live =
             app.status.live.and_then(|live| app.status.releases.get(&live)).map(|release| &release.template);
         let program = live.map(|template| &template.program);
         if program.is_some_and(|program| program.health.kind == HealthKind::Process) {
             return;
         }
+
         self.site(app.resource, &app.spec.site);
         let backend = |epoch: Epoch, node: NodeId, is_draining: bool| {
             let instance = app.status.instances.get(&epoch);
@@ -138,6 +144,7 @@ impl Builder<'_> {
             let port = if has_front { FRONT_PORT } else { PORT };
             let namespace = InstanceKey { app: id, epoch }.namespace();
             let address = (Ipv4Addr::LOCALHOST, port).into();
+
             Some(Backend {
                 id: format!("instance-{}", epoch.0),
                 place: self.place(node)?,
@@ -146,9 +153,11 @@ impl Builder<'_> {
                 is_draining,
             })
         };
+
         let serving = serving(app);
         let web = app.status.instances.iter().filter(|(_, instance)| instance.is_web());
         let placed = web.filter_map(|(epoch, it)| backend(*epoch, it.node, !serving.contains(epoch)));
+
         // Keep an evicted instance among the router's backends so that it can finish its requests, unless its node is down.
         let unit = |epoch| Unit::Instance(InstanceKey { app: id, epoch: Epoch(epoch) });
         let evicted =
@@ -156,6 +165,7 @@ impl Builder<'_> {
         let evicted = evicted.filter(|(_, node)| state.nodes.get(node).is_some_and(Node::is_up));
         let evicted = evicted
             .filter_map(|(unit, node)| backend(state.evictions.get(&(*node, *unit))?.epoch, *node, true));
+
         let pool = Pool {
             backends: placed.chain(evicted).collect(),
             check: program.map_or(Check::Connect, |program| app_check(state, app, program)),
@@ -275,6 +285,7 @@ impl Builder<'_> {
                     let place = self.place(head.node)?;
                     Some(Backend { id, place, namespace, address, is_draining: false })
                 });
+
                 if port != APPEND_LOCK_PORT
                     && let Some(((_, router), address)) = router.zip(share.open_address())
                 {
@@ -287,6 +298,7 @@ impl Builder<'_> {
                         sources: None,
                     });
                 }
+
                 let backends = server.into_iter().collect();
                 self.routing
                     .pools
@@ -303,6 +315,7 @@ impl Builder<'_> {
         let inner = export.inner().filter(|_| state.server_of(volume) == Some(me));
         let Some((network, address)) = inner else { return };
         let Some(router) = network::router_of(state, network) else { return };
+
         let pool = format!("iscsi-{volume}");
         let target = state.grant(Unit::Head(volume), me).and_then(|epoch| {
             // In its namespace, tgtd listens on the export's public address, because iSCSI discovery tells
@@ -313,9 +326,11 @@ impl Builder<'_> {
             let place = self.place(me)?;
             Some(Backend { id, place, namespace, address, is_draining: false })
         });
+
         let namespace = Some(router.namespace());
         let address = (address, ISCSI_PORT).into();
         self.routing.listeners.push(TcpRoute { namespace, address, pool: pool.clone(), sources: None });
+
         let backends = target.into_iter().collect();
         self.routing.pools.insert(pool, Pool { backends, project: resource.project, ..Pool::default() });
     }
@@ -327,20 +342,24 @@ impl Builder<'_> {
             self.routing.http = Some(everywhere(self.state.app_settings().http_port));
             self.routing.challenges.extend(console.challenge.clone());
         }
+
         if self.routing.https.is_none() {
             return;
         }
+
         let of = |host: String, it: &Issued| HostCertificate {
             hosts: vec![host],
             chain: it.chain.clone(),
             key: it.key.clone(),
         };
+
         for (_, certificate) in self.state.each::<Certificate>() {
             self.routing
                 .certificates
                 .extend(certificate.issued.as_ref().map(|issued| of(certificate.host.clone(), issued)));
             self.routing.challenges.extend(certificate.challenge.clone());
         }
+
         let settings = self.state.app_settings();
         self.routing.certificates.extend(
             settings.wildcard.as_ref().map(|wildcard| of(format!("*.{}", settings.domain), wildcard)),

@@ -69,6 +69,7 @@ pub(crate) fn intent(vm: &Vm, fact: Option<&VmFact>) -> Intent {
             Power::Stopped => Intent::Rest,
         };
     };
+
     match vm.spec.power {
         Power::Stopped => match fact.run {
             RunState::Running | RunState::Paused => Intent::Stop,
@@ -82,6 +83,7 @@ fn intent_running(vm: &Vm, fact: &VmFact) -> Intent {
     let changed = fact.generation < vm.generation || fact.reboots < vm.spec.reboots;
     let is_hard_reboot = vm.control.task == Some(VmTask::HardReboot) && fact.reboots < vm.spec.reboots;
     let is_paused = vm.control.is_paused;
+
     // Each reboot adds one generation. A further one is a change, such as a new volume, that the guest may still lack.
     let pending_reboots = vm.spec.reboots.saturating_sub(fact.reboots);
     let has_old_hardware = fact.generation < vm.control.hardware_generation
@@ -134,6 +136,7 @@ pub(crate) fn order(vm: &Vm, epoch: Epoch, parts: Parts) -> EnsureVm {
         devices,
     } = parts;
     let spec = &vm.spec;
+
     // For a pre-existing boot volume, use the VM's id as the cloud-init instance id, so that the first-boot
     // steps run again whenever another VM boots from the volume.
     let instance_id =

@@ -36,19 +36,23 @@ impl<'a> Round<'a> {
             let vm = state.compute.vms.get(id);
             vm.and_then(|vm| vm.placement).is_some_and(|placement| placement.epoch == memory.epoch)
         });
+
         for (vm, epoch) in placed {
             if self.is_departing(vm) {
                 continue;
             }
             let Ok(fact) = self.instance(vm, epoch).map_err(|NewerIsHere| ()) else { continue };
+
             let me = self.me;
             self.memory.vms.entry(vm.id).or_insert_with(|| VmMemory::from_state(me, vm, epoch));
+
             let intent = self.intent(vm, fact);
             let mut here = Here { vm, epoch, fact, intent, waits_for: None };
             self.remember(&here);
             here.waits_for = self.carry_out(&here);
             self.tell_vm(&here);
             self.report_cpu(vm, epoch, fact);
+
             if !self.is_arriving(vm) || matches!(intent, Intent::Rest | Intent::Leave) {
                 self.report_arrival(vm, epoch, fact);
             }
@@ -142,12 +146,14 @@ impl<'a> Round<'a> {
         if self.is_removing(Unit::Vm(here.vm.id)) {
             return Some("waits until its earlier instance here is removed".into());
         }
+
         // A VM that has just migrated here is paused and its clients are waiting, so resume it even while
         // other starts on this node are blocked. Its volume heads queue its I/O until they are ready.
         let is_urgent = here.intent == Intent::Resume && self.is_arriving(here.vm) && self.may_serve;
         if !is_urgent && let Some(hold) = self.hold {
             return Some(hold.into());
         }
+
         // Keep the CPU model of a running guest, so that the VM's definition still matches the driver's
         // record of it at the next start.
         let running = here.fact.filter(|fact| matches!(fact.run, RunState::Running | RunState::Paused));
@@ -156,12 +162,14 @@ impl<'a> Round<'a> {
             Ok(parts) => parts,
             Err(waits_for) => return Some(waits_for),
         };
+
         if !is_urgent && let Some(waits_for) = self.unready_volume(here.vm.id) {
             return Some(waits_for);
         }
         if self.is_probing_kvm {
             return Some("waits until its server has tested KVM".into());
         }
+
         self.ask(Op::EnsureVm(Box::new(vm::order(here.vm, here.epoch, parts))));
         None
     }
@@ -175,12 +183,14 @@ impl<'a> Round<'a> {
         let (roots, mut volumes): (Vec<_>, Vec<_>) = volumes.partition(|(is_root, _)| *is_root);
         let slots = self.state.disk_slots(vm.id);
         volumes.sort_by_key(|(_, disk)| slots.iter().position(|slot| *slot == Some(disk.volume)));
+
         let status = roots.first().and_then(|(_, disk)| self.state.storage.volumes.get(&disk.volume));
         let began_as = status.and_then(|status| status.began_as);
         let root = match roots.first() {
             Some((_, disk)) => Root::Volume(*disk),
             None => Root::Local(self.local_disk(vm)?),
         };
+
         let nested_virtualisation = self.state.compute.nesting.contains(&Subject::Vm(vm.id));
         Ok(vm::Parts {
             resources: self.state.size(vm),
@@ -200,6 +210,7 @@ impl<'a> Round<'a> {
         let stores = vm.control.stores.clone();
         let eject = |why| format!("{why}. To go on without its CD: scpctl vm eject {}", vm.spec.name);
         let cd = hardware.cd_drive.image().map(|id| self.local_image(id).map_err(eject)).transpose()?;
+
         let tpm_key = stores.tpm.is_encrypted.then(|| vm.key_name());
         let variables_key = self.state.key_of_variables(vm);
         Ok(VmDevices {
@@ -221,6 +232,7 @@ impl<'a> Round<'a> {
         if image.is_in_replicas() {
             return Err(format!("waits for a copy of snapshot {}", image.name));
         }
+
         if !self.world.images.contains(&id) {
             self.images_needed.insert(id);
             if image.holders().next().is_none() {
@@ -229,10 +241,12 @@ impl<'a> Round<'a> {
                     image.name
                 ));
             }
+
             let why = self.memory.failure(OpSubject::Image(id));
             let why = why.map_or_else(String::new, |why| format!(": {why}"));
             return Err(format!("waits for image {}{why}", image.name));
         }
+
         Ok(image)
     }
 
@@ -254,9 +268,11 @@ impl<'a> Round<'a> {
             self.queue_report(Report::VmShutdown { vm: vm.id, epoch: here.epoch });
             return;
         }
+
         let (phase, message) = self.phase(here);
         let message = message.map(report::message);
         let failures = self.memory.vms.get(&vm.id).map_or(0, |memory| memory.failures);
+
         // Do not report a reboot as applied until its op has ended. The driver counts the reboot before it
         // starts the guest again.
         let is_rebooting = self.memory.is_in_flight(vm.id, |op| matches!(op, Op::RebootVm { .. }));
@@ -268,10 +284,12 @@ impl<'a> Round<'a> {
             seen if phase == VmPhase::Starting => seen.min(status.observed_generation),
             seen => seen,
         };
+
         let shown = status.phase == phase
             && status.observed_generation == observed_generation
             && status.message == message
             && status.failures == failures;
+
         if !shown {
             let vm = vm.id;
             let epoch = here.epoch;

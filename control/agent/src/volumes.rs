@@ -19,10 +19,12 @@ impl Round<'_> {
                 continue;
             };
             let Some(epoch) = state.grant(unit, self.me) else { continue };
+
             // Remove the remains of an earlier placement first.
             if self.is_removing(unit) {
                 continue;
             }
+
             match unit {
                 Unit::Replica(_) => self.replica(id, epoch, volume),
                 Unit::Head(_) if self.has_sent_guest_of(id) => {}
@@ -42,9 +44,11 @@ impl Round<'_> {
             let is_same = fact.serves == serves.map(|head| head.epoch) && fact.size_mib == volume.size_mib;
             if is_dormant { !fact.is_running } else { is_same && fact.is_running }
         });
+
         let Some(status) = self.state.storage.volumes.get(&id) else { return };
         let replica = status.replicas.get(&self.me);
         let Some(replica) = replica.filter(|replica| self.state.is_there(self.me, replica)) else { return };
+
         // A replica is checked for defects when its process starts. If it is neither running nor known to be
         // defective, as after a reboot, there is no result to report yet.
         let checked = fact.filter(|fact| fact.is_running || fact.defect.is_some());
@@ -54,8 +58,10 @@ impl Round<'_> {
         {
             self.queue_report(Report::ReplicaChecked { volume: id, revision: status.revision, defect });
         }
+
         let accepted = replica.accepted;
         let storage = self.storage_order(id, volume, status);
+
         let mut file = fact.filter(|fact| fact.is_running).map(|fact| fact.file);
         if self.state.level < Level::FOURTH
             && let Some(file) = file.as_mut()
@@ -63,20 +69,24 @@ impl Round<'_> {
             file.storage.converted_percent = 0;
             file.storage.is_unsettled = false;
         }
+
         if let Some(storage) = file.map(|file| file.storage).filter(|storage| *storage != replica.storage)
             && storage.format.is_some()
             && self.state.level >= Level::THIRD
         {
             self.queue_report(Report::ReplicaStorage { volume: id, epoch, storage });
         }
+
         // The damaged blocks may belong to the volume's base image. Repairing those needs an intact copy of
         // the image on this node.
         let is_damaged = replica.storage.damaged_blocks > 0;
         self.images_needed.extend(self.state.base_image_of(id).filter(|_| is_damaged));
+
         let is_as_wanted = is_as_wanted && file.is_none_or(|file| has_received(file, storage));
         if is_as_wanted && fact.is_some_and(|fact| fact.accepted == accepted) || !self.may_serve {
             return;
         }
+
         let base = match self.state.base_image_of(id) {
             None => None,
             Some(image) => {
@@ -90,6 +100,7 @@ impl Round<'_> {
                 Some((known.content.format, known.content.digest))
             }
         };
+
         let file = status.began_as.filter(|file| file.replica == epoch);
         let disk = replica.disk;
         let size_mib = volume.size_mib;
@@ -120,11 +131,13 @@ impl Round<'_> {
             Some(_) => ReplicaFormat::Encrypted,
             None => ReplicaFormat::Plain,
         };
+
         let is_sound = |(node, replica): (&NodeId, &Replica)| {
             status.is_current(*node)
                 && self.state.is_there(*node, replica)
                 && replica.storage.damaged_blocks == 0
         };
+
         let flattens = volume.flattening == Flattening::InProgress;
         let order = StorageOrder { format, converts: false, check: volume.checks, flattens };
         let next = status.replicas.iter().find(|(_, replica)| order.is_unmet_by(replica.storage));
@@ -146,6 +159,7 @@ impl Round<'_> {
                     let refused = sync.refused.clone();
                     self.queue_report(Report::VolumeProof { volume: id, epoch, mark, refused });
                 }
+
                 if !is_known(sync, status) && (sync.lost.is_empty() || !scp_mutant::on("lost-copy-awaited")) {
                     let HeadSync { revision, lost, level, .. } = sync.clone();
                     self.queue_report(Report::VolumeSync { volume: id, epoch, revision, lost, level });
@@ -159,6 +173,7 @@ impl Round<'_> {
         if !self.may_serve {
             return;
         }
+
         let replica = |(node, replica): (&NodeId, &Replica)| {
             let address = self.state.nodes.get(node)?.profile.mesh_address.ip();
             let is_away = !self.state.is_there(*node, replica) || replica.defect.is_some();
@@ -167,12 +182,14 @@ impl Round<'_> {
                 HeadReplica { epoch: replica.epoch, address, is_in_sync: replica.is_in_sync, is_away },
             ))
         };
+
         let replicas = status.replicas.iter().filter_map(replica).collect();
         let revision = status.revision;
         let size_mib = spec.size_mib;
         let required = status.mark;
         let opened_as = status.opened_as;
         let damaged = status.with_damaged_blocks().collect();
+
         // The I/O limits are meant for the guest, so lift them while they would slow a restore.
         let limits = if status.fill.is_some() || status.reverting.is_some() {
             Default::default()
@@ -191,12 +208,14 @@ impl Round<'_> {
         {
             return Some(format!("waits for volume {}, whose data is being written", volume.name));
         }
+
         let is_ready = |id: ResourceId, size_mib: u64| {
             let epoch = self.state.grant(Unit::Head(id), self.me);
             let head = epoch.and_then(|epoch| self.world.heads.get(&(id, epoch)));
             let is_ready = |sync: &HeadSync| sync.is_ready && sync.size_mib >= size_mib;
             head.is_some_and(|head| matches!(&head.run, HeadRun::Running(sync) if is_ready(sync)))
         };
+
         let mut volumes = self.state.volumes_of(vm);
         let (volume, _) = volumes.find(|(volume, spec)| !is_ready(volume.id, spec.size_mib))?;
         let why = [Unit::Head(volume.id), Unit::Replica(volume.id)].map(OpSubject::Unit);

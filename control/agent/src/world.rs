@@ -91,11 +91,13 @@ impl World {
     pub(crate) fn observe(&mut self, facts: Vec<Fact>) {
         self.complete = true;
         self.observations += 1;
+
         let updated = self.updated.take().unwrap_or_default();
         self.vms.retain(|&(id, epoch), _| updated.contains(&(Unit::Vm(id), epoch)));
         self.replicas.retain(|&(id, epoch), _| updated.contains(&(Unit::Replica(id), epoch)));
         self.heads.retain(|&(id, epoch), _| updated.contains(&(Unit::Head(id), epoch)));
         self.members.retain(|&(id, epoch), _| updated.contains(&(Unit::Member(id), epoch)));
+
         self.instances.retain(|&key, _| updated.contains(&(Unit::Instance(key), key.epoch)));
         self.app_support = AppSupport::default();
         self.engines.clear();
@@ -103,6 +105,7 @@ impl World {
         self.images.clear();
         self.image_digests.clear();
         self.orphans.clear();
+
         for fact in facts {
             match fact {
                 _ if unit_of(&fact).is_some_and(|unit| updated.contains(&unit)) => {}
@@ -143,6 +146,7 @@ impl World {
                 | Fact::DiskGone { .. } => {}
             }
         }
+
         let mut removed = std::mem::take(&mut self.removed);
         removed.retain(|unit, removed| {
             removed.confirmed = true;
@@ -182,14 +186,17 @@ impl World {
                 }
                 return;
             }
+
             // Ignore an event that is older than the known state.
             if matches!(&fact, Fact::Head(head) if self.is_overtaken(head)) {
                 return;
             }
+
             if let Some(updated) = &mut self.updated {
                 updated.insert((unit, epoch));
             }
         }
+
         match fact {
             Fact::Member(fact) => {
                 self.members.insert((fact.database, fact.epoch), fact);

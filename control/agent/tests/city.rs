@@ -79,9 +79,11 @@ impl ControlPlane {
         let mut town = Town::new(&shape(0));
         (1..NODES.len()).for_each(|at| town.join(&shape(at)));
         town.image("cirros", "n1");
+
         let ids: Vec<NodeId> = NODES.iter().map(|name| town.node(name)).collect();
         let mut servers: BTreeMap<NodeId, Server> = ids.iter().map(|id| (*id, Server::default())).collect();
         servers.get_mut(&ids[0]).expect("n1 has a server").images.insert(town.image_id("cirros"));
+
         let agents = ids.iter().map(|id| (*id, Agent::new(*id))).collect();
         let heard_at = ids.iter().map(|id| (*id, town.now)).collect();
         Self { town, agents, servers, heard_at, away: None }
@@ -122,8 +124,10 @@ impl ControlPlane {
         if self.away.is_some() {
             return;
         }
+
         let node = self.town.node(NODES[at]);
         self.away = Some(node);
+
         if power {
             self.servers.get_mut(&node).expect("it has a server").power_cut();
             self.agents.insert(node, Agent::new(node));
@@ -158,12 +162,14 @@ impl ControlPlane {
             if !plan.reports.is_empty() {
                 self.town.report(&name, plan.reports);
             }
+
             let (server, agent) = (self.servers.get_mut(&node), self.agents.get_mut(&node));
             let (server, agent) = (server.expect("it has a server"), agent.expect("it has an agent"));
             for op in plan.ops {
                 agent.finished(&op, server.carry_out(&op), now);
             }
         }
+
         for command in self.schedule() {
             let told = format!("{command:?}");
             self.lead(command).unwrap_or_else(|rejection| panic!("{told}: {rejection}"));
@@ -188,6 +194,7 @@ impl ControlPlane {
             let observers = self.present().map(|observer| (observer, Some(silence(&node)))).collect();
             Suspicion { node, evidence: Evidence { leader_silence_ms: silence(&node), observers } }
         });
+
         let heard: BTreeSet<NodeId> = self.present().collect();
         let (me, suspicions) = (self.leader(), suspicions.collect());
         scp_scheduler::plan(
@@ -218,20 +225,24 @@ impl ControlPlane {
             let plan = self.look(node);
             assert_eq!((plan.ops, plan.reports), (Vec::new(), Vec::new()), "the agent rests");
         }
+
         let mut running: BTreeMap<VmId, Vec<NodeId>> = BTreeMap::new();
         for (node, server) in &self.servers {
             for vm in server.vms.keys() {
                 running.entry(*vm).or_default().push(*node);
             }
         }
+
         let wanted = self.town.state.compute.vms.values().map(|vm| (vm.id, vm.node().into_iter().collect()));
         assert_eq!(running, wanted.collect(), "every VM is where the state says, once, and nothing else is");
+
         let run = self.servers.values().flat_map(|server| server.vms.values());
         assert!(
             run.clone().all(|instance| instance.fact.run == RunState::Running),
             "{:?}",
             run.collect::<Vec<_>>()
         );
+
         let image = self.town.image_id("cirros");
         let holders: Vec<NodeId> = self.town.state.compute.images[&image].holders().collect();
         assert!(holders.len() >= IMAGE_REPLICAS);
@@ -261,11 +272,13 @@ fn a_vm_of_a_lost_node_runs_elsewhere_within_five_seconds_and_never_twice_in_the
     (0..20).for_each(|_| city.tick(TICK_MS));
     city.happens(&Happening::Create(4));
     (0..10).for_each(|_| city.tick(TICK_MS));
+
     let vm = city.town.vm_id("v5");
     let first = city.town.vm("v5").node().expect("it is placed");
     let at = NODES.iter().position(|name| city.town.node(name) == first).expect("on one of them");
     let lost_at = city.town.now;
     city.happens(&Happening::Lose { node: at, power: false });
+
     let mut down_after = None;
     let started_after = loop {
         city.tick(100);
@@ -278,8 +291,10 @@ fn a_vm_of_a_lost_node_runs_elsewhere_within_five_seconds_and_never_twice_in_the
         }
         assert!(after < 10_000, "it is not restarted");
     };
+
     assert!(down_after.is_some_and(|after| after <= 3_000), "declared dead after {down_after:?} ms");
     assert!(started_after <= 5_000, "started after {started_after} ms");
+
     city.happens(&Happening::Return);
     city.calm_down();
     city.check_quiet();

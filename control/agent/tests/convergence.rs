@@ -76,6 +76,7 @@ fn a_step() -> impl Strategy<Value = Step> {
         1 => Just(Outcome::Failed(FailureClass::Terminal)),
         1 => Just(Outcome::DoneAndFailed),
     ];
+
     prop_oneof![
         3 => vm.clone().prop_map(Step::Create),
         3 => vm.clone().prop_map(Step::Bind),
@@ -124,10 +125,12 @@ impl Life {
     fn new() -> Self {
         let mut town = Town::of(&["n1", "n2"], 1);
         town.image("cirros", "n2");
+
         let me = town.node("n1");
         let mut server = Server { now: town.now, ..Server::default() };
         server.orphans.insert(orphan());
         server.vms.insert(stranger().fact.vm, stranger());
+
         let mut agent = Agent::new(me);
         agent.observed(server.observe());
         let (under_way, behind, evicted_since) = (Vec::new(), None, BTreeMap::new());
@@ -206,6 +209,7 @@ impl Life {
         self.lead(Command::EvacuateVm(EvacuateVm { vm: self.id(at), epoch: placement.epoch }));
         self.bind(at);
         self.lead(Command::MarkNodeUp(MarkNodeUp { node: placement.node }));
+
         // `n2` has no agent or real VMs in this test, so confirm its evictions immediately.
         let gone = self.town.state.evictions_on(self.town.node("n2"));
         let gone =
@@ -240,16 +244,19 @@ impl Life {
             self.evicted_since.entry(vm).or_insert(self.town.now);
         }
         self.evicted_since.retain(|vm, _| state.evictions.contains_key(&(self.me, (*vm).into())));
+
         let plan = self.agent.plan(&state, standing, self.town.now);
         plan.ops.iter().for_each(|op| self.check(op, &state, standing));
         self.under_way.extend(plan.ops.iter().cloned());
         plan.reports.iter().for_each(|report| self.check_told(report));
+
         if standing == Standing::Behind {
             assert!(plan.reports.is_empty(), "what is seen from an old state is not told");
         }
         if !lose_reports && !plan.reports.is_empty() {
             self.town.report("n1", plan.reports.clone());
         }
+
         plan
     }
 
@@ -257,10 +264,12 @@ impl Life {
     fn check(&self, op: &Op, state: &State, standing: Standing) {
         let same = |other: &&Op| other.subject() == op.subject();
         assert!(!self.under_way.iter().any(|other| same(&other)), "two ops at once on one subject: {op:?}");
+
         let placed = |vm: VmId, epoch: Epoch| {
             let placement = state.compute.vms.get(&vm).and_then(|vm| vm.placement);
             placement.is_some_and(|placement| placement.node == self.me && placement.epoch == epoch)
         };
+
         match op {
             Op::EnsureVm(order) => {
                 assert_eq!(standing, Standing::CaughtUp, "nothing is started from an old state");
@@ -318,6 +327,7 @@ impl Life {
         if self.under_way.is_empty() {
             return;
         }
+
         let op = self.under_way.remove(which % self.under_way.len());
         let result = match outcome {
             Outcome::Done => self.server.carry_out(&op),
@@ -368,6 +378,7 @@ impl Life {
                 }
                 other => panic!("{name} came out as {other:?}"),
             }
+
             assert_eq!(vm.status.observed_generation, vm.generation, "{name} is told to be carried out");
             if let Some(instance) = instance.filter(|instance| instance.fact.run == RunState::Running) {
                 assert_eq!(instance.fact.epoch, epoch, "{name} runs by its present grant");
@@ -375,13 +386,16 @@ impl Life {
                 assert_eq!(vm.status.failures, 0, "{name} has run for long");
             }
         }
+
         for (vm, instance) in self.server.vms.iter().filter(|(vm, _)| **vm != stranger().fact.vm) {
             let placed = state.compute.vms.get(vm).and_then(|vm| vm.node());
             assert_eq!(placed, Some(self.me), "{instance:?} is left behind");
         }
         assert_eq!(state.evictions_on(self.me).count(), 0, "every order to remove is fulfilled");
+
         let here = self.server.vms.get(&stranger().fact.vm).expect("an orphan is never removed");
         assert_eq!((here.starts, here.fact.generation), (1, 1), "an orphan is never touched");
+
         let listed = state.nodes.get(&self.me).map(|node| node.orphans.len());
         assert_eq!(listed, Some(2), "orphans are listed");
     }
@@ -434,15 +448,20 @@ fn an_instance_beyond_what_the_copy_of_the_state_knows_is_left_alone() {
     let mut life = Life::new();
     let old = life.town.state.clone();
     life.create(0);
+
     let vm = life.id(0);
     life.heal();
+
     let epoch = life.server.vms[&vm].fact.epoch;
     assert!(epoch.0 > old.index);
+
     let mut agent = Agent::new(life.me);
     agent.observed(life.server.observe());
+
     let plan = agent.plan(&old, Standing::CaughtUp, life.town.now);
     let about = |op: &Op| op.subject() == OpSubject::Unit(Unit::Vm(vm));
     assert!(!plan.ops.iter().any(about), "{:?}", plan.ops);
+
     let listed = |report: &Report| match report {
         Report::Orphans { orphans } => orphans.iter().any(|orphan| orphan.name == vm.to_string()),
         _ => false,
@@ -455,12 +474,14 @@ fn a_late_word_of_a_removed_instance_does_not_bring_it_back() {
     let mut life = Life::new();
     life.create(0);
     life.heal();
+
     let vm = life.id(0);
     let last_word = Fact::Vm(VmFact { run: RunState::Crashed, ..life.server.vms[&vm].fact.clone() });
     life.lead(Command::DeleteVm(DeleteVm { vm }));
     life.plan(true);
     life.finish(0, Outcome::Done);
     life.agent.noticed(last_word);
+
     let plan = life.plan(false);
     assert_eq!(plan.ops, Vec::new());
     assert!(plan.reports.iter().any(|report| matches!(report, Report::VmGone { .. })), "{:?}", plan.reports);

@@ -66,12 +66,14 @@ fn entrance(town: &Town) -> &'static str {
     let routers = routers(town);
     let answering: Vec<_> = routers.iter().filter(|(_, router)| !router.floating.is_empty()).collect();
     let [(name, _)] = answering[..] else { panic!("{} nodes answer for the address", answering.len()) };
+
     // The VM's node must send replies through the node that answers for the floating IP (the entrance),
     // unless it is that node itself.
     let (_, of_vm) = routers.iter().find(|(name, _)| *name == "n1").expect("the VM's node has its router");
     let back = of_vm.entrance.as_ref().map(|entrance| entrance.node);
     let node = &town.state.nodes[&town.node(name)];
     assert_eq!(back, (*name != "n1").then(|| node.profile.mesh_address.ip()));
+
     name
 }
 
@@ -81,8 +83,10 @@ fn one_node_answers_for_an_address_and_another_one_as_soon_as_that_is_down_or_dr
     let first = entrance(&town);
     town.lead(Command::DrainNode(DrainNode { node: town.node(first), keeps_data: false }))
         .expect("it drains");
+
     let second = entrance(&town);
     assert_ne!(first, second);
+
     town.kill(second);
     let third = entrance(&town);
     assert!(third != first && third != second);
@@ -95,6 +99,7 @@ fn addresses_leave_a_dead_uplink_only_for_one_that_works() {
         town.report(node, vec![Report::Uplinks([(ResourceId::from_u128(1), state)].into())]);
     };
     let first = entrance(&town);
+
     // The external gateway fails and recovers, and the nodes report that one after another. The floating IP
     // must stay on the same node throughout.
     use UplinkState::{GatewaySilent, Uncertain, Working};
@@ -104,6 +109,7 @@ fn addresses_leave_a_dead_uplink_only_for_one_that_works() {
             assert_eq!(entrance(&town), first);
         }
     }
+
     report(&mut town, first, GatewaySilent);
     assert_ne!(entrance(&town), first);
 }

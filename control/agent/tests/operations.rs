@@ -19,6 +19,7 @@ const COPY: ImageId = ImageId::from_u128(1 << 64);
 fn town() -> Town {
     let mut town = Town::of(&["n1", "n2", "n3"], 4);
     town.image("cirros", "n1");
+
     let work = Work::CopyImage(CopyImage {
         is_standalone: false,
         image: COPY,
@@ -28,6 +29,7 @@ fn town() -> Town {
         firmware: None,
         source: CopySource::Volume(Default::default()),
     });
+
     let (subject, change) = (work.subject(), OperationChange::Start { work, runner: town.node("n2") });
     town.lead(Command::ChangeOperation(Box::new(ChangeOperation { id: OPERATION, subject, change })))
         .expect("it starts");

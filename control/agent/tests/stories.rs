@@ -140,6 +140,7 @@ impl Story {
             }
             _ => panic!("{line} is not in the vocabulary"),
         }
+
         String::new()
     }
 
@@ -201,6 +202,7 @@ impl Story {
                 let resources =
                     Resources { memory_mib: 2 * vm.spec.resources.memory_mib, ..vm.spec.resources };
                 let size = Some(VmSize { flavor: vm.spec.flavor.clone(), resources });
+
                 self.lead(Command::ChangeVm(Box::new(ChangeVm {
                     vm: vm.id,
                     name: None,
@@ -224,6 +226,7 @@ impl Story {
             Some("never") => RestartPolicy::Never,
             _ => RestartPolicy::OnFailure,
         };
+
         let image = option("image").unwrap_or("cirros");
         self.town.create(&VmShape { restart, image, ..town::vm(name) });
     }
@@ -253,6 +256,7 @@ impl Story {
             "fenced" => FailureClass::Fenced,
             other => panic!("{other} is no class of failures"),
         };
+
         let op = self.under_way.remove(0);
         self.agent.finished(&op, Err(Failure { class, message: message.into() }), self.town.now);
     }
@@ -265,18 +269,22 @@ impl Story {
         for op in &plan.ops {
             writeln!(out, "op: {}", self.tell_op(op)).expect("a String takes everything");
         }
+
         for report in &plan.reports {
             writeln!(out, "report: {}", self.tell_report(report)).expect("a String takes everything");
         }
+
         if !plan.reports.is_empty() {
             self.town.report("n1", plan.reports);
         }
+
         let quiet = out.is_empty();
         if let Some(at) = plan.wake_at.filter(|_| quiet) {
             writeln!(out, "nothing until {}", at.since_ms(self.began)).expect("a String takes everything");
         } else if quiet {
             out.push_str("nothing\n");
         }
+
         self.under_way.extend(plan.ops);
         out
     }
@@ -293,6 +301,7 @@ impl Story {
                 self.done();
             }
         }
+
         panic!("it never ends:\n{out}")
     }
 
@@ -394,6 +403,7 @@ impl Story {
             let name = self.town.vm_name(*vm);
             format!("vm {name} {:?}, started {} times\n", instance.fact.run, instance.starts)
         });
+
         let images =
             self.server.images.iter().map(|image| format!("image {}\n", self.town.image_name(*image)));
         let out: String = vms.chain(images).collect();

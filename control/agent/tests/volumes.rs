@@ -30,17 +30,21 @@ fn town() -> Town {
     let mut town = Town::of(&["n1", "n2", "n3"], 2);
     town.image("cirros", "n1");
     town.create(&town::vm("other"));
+
     let other = town.vm("other").clone();
     let spec = VmSpec { name: town::name("web"), mac: [2; 6], ..(*other.spec).clone() };
     let attachments = VmAttachments { network: VmNetwork::default(), disk: VmDisk::Volume { replicas: 1 } };
     let create = CreateVm { id: WEB, spec, volumes: Vec::new(), attachments: Some(attachments) };
     town.lead(Command::CreateVm(Box::new(create))).expect("a VM");
+
     let spec = Spec::Volume(Volume { vm: Some(WEB), ..Volume::new(2048, 1) });
     town.add(DATA, "data", spec);
+
     for vm in [WEB, other.id] {
         let basis = town.state.compute.vms[&vm].generation;
         town.lead(Command::BindVm(BindVm { vm, node: town.node("n1"), basis })).expect("a place");
     }
+
     town
 }
 
@@ -60,6 +64,7 @@ fn observed(town: &Town, other: u64) -> Vec<Fact> {
         Fact::Vm(guest(town, town.vm_id("other"), epoch(town, town.vm_id("other")), other)),
         Fact::ImageHeld { image: town.image_id("cirros") },
     ];
+
     for (resource, volume) in town.state.volumes_of(WEB) {
         let (volume, size_mib, status) =
             (resource.id, volume.size_mib, &town.state.storage.volumes[&resource.id]);
@@ -75,9 +80,11 @@ fn observed(town: &Town, other: u64) -> Vec<Fact> {
             defect: None,
             file: Default::default(),
         }));
+
         let sync = HeadSync { revision: status.revision, is_ready: true, size_mib, ..HeadSync::default() };
         facts.push(Fact::Head(HeadFact { volume, epoch: head, run: HeadRun::Running(sync) }));
     }
+
     facts
 }
 
@@ -144,11 +151,13 @@ fn a_reboot_powers_a_guest_off_if_it_lacks_an_attached_volume() {
         let mut town = town();
         let mut agent = Agent::new(town.node("n1"));
         agent.observed(observed(&town, 0));
+
         if is_attached {
             let spec = Spec::Volume(Volume { vm: Some(WEB), ..Volume::new(2048, 1) });
             town.add(ResourceId::from_u128(3), "more", spec);
         }
         town.lead(Command::RebootVm(RebootVm { vm: WEB })).expect("it is to reboot");
+
         let ops = plan(&mut agent, &town);
         match about_web(&ops) {
             Some(Op::StopVm { grace_ms: 1.., .. }) if is_attached => {}
@@ -163,19 +172,24 @@ fn a_deleted_guest_shuts_down_for_the_volumes_that_remain_until_it_is_forced() {
     let mut town = town();
     town.rise_to(Level::THIRD.0);
     town.rise_to(Level::FOURTH.0);
+
     let (mut agent, other) = (Agent::new(town.node("n1")), town.vm_id("other"));
     agent.observed(observed(&town, 0));
+
     for vm in [WEB, other] {
         town.lead(Command::DeleteVm(DeleteVm { vm })).expect("it is deleted");
     }
+
     let ops = plan(&mut agent, &town);
     assert!(
         matches!(about_web(&ops), Some(Op::StopVm { grace_ms: 1.., .. })) && !closes(&ops, DATA),
         "{ops:?}"
     );
     assert!(ops.iter().any(|op| matches!(op, Op::RemoveVm { vm, .. } if *vm == other)), "{ops:?}");
+
     let force = ControlVm { vm: WEB, action: VmAction::PowerOff };
     town.lead(Command::ControlVm(Box::new(force))).expect("it is powered off");
+
     let cancelled = agent.plan(&town.state, Standing::CaughtUp, town.now).cancelled;
     assert_eq!(cancelled, [OpSubject::Unit(Unit::Vm(WEB))]);
 }
@@ -239,13 +253,17 @@ fn a_late_observation_of_the_pause_during_a_start_is_no_crash() {
         let mut facts = observed(&town, 0);
         facts.remove(0);
         agent.observed(facts);
+
         let first = agent.plan(&town.state, Standing::CaughtUp, town.now);
         town.report("n1", first.reports);
+
         let ops = first.ops;
         agent.finished(about_web(&ops).expect("it starts"), Ok(vec![Fact::Vm(running.clone())]), town.now);
         agent.noticed(Fact::Vm(VmFact { run: RunState::Paused, is_held, ..running }));
+
         let reports = agent.plan(&town.state, Standing::CaughtUp, town.now).reports;
         town.report("n1", reports);
+
         let status = &town.state.compute.vms[&WEB].status;
         assert_eq!((status.phase, status.observed_generation > 0), expected);
     }
@@ -259,13 +277,16 @@ fn a_stop_that_a_drain_had_to_force_is_told_once_to_the_owner_and_to_operators()
     agent.observed(observed(&town, 0));
     town.lead(Command::DrainNode(DrainNode { node, keeps_data: false })).expect("it drains");
     town.lead(Command::EvacuateVm(EvacuateVm { vm: WEB, epoch })).expect("it moves");
+
     let forced = VmFact { run: RunState::Stopped, was_forced: true, ..guest(&town, WEB, epoch, 1) };
     for answer in [Fact::Vm(forced), Fact::VmGone { vm: WEB }] {
         let ops = plan(&mut agent, &town);
         agent.finished(about_web(&ops).expect("it is stopped, then removed"), Ok(vec![answer]), town.now);
     }
+
     let reports = agent.plan(&town.state, Standing::CaughtUp, town.now).reports;
     town.report("n1", [reports.clone(), reports].concat());
+
     for kind in [
         EventKind::VmForcedOff { node },
         EventKind::GuestForcedOff { vm: WEB },
@@ -303,6 +324,7 @@ fn a_disk_is_told_to_be_gone_only_when_it_is_and_let_go_when_nothing_is_on_it() 
     let seen = DiskSeen { name: "ata-1".into(), size_mib: 50_000, fault: None };
     let add = AddDisk { node: me, disk, seen: seen.clone(), san: None };
     town.lead(Command::AddDisk(Box::new(add))).expect("a disk");
+
     let mut agent = Agent::new(me);
     let told = |agent: &mut Agent, town: &Town| {
         let reports = agent.plan(&town.state, Standing::CaughtUp, town.now).reports;
@@ -311,16 +333,20 @@ fn a_disk_is_told_to_be_gone_only_when_it_is_and_let_go_when_nothing_is_on_it() 
             _ => None,
         })
     };
+
     // One observation without the disk is not conclusive, because it may have begun before the disk was added.
     agent.observed(observed(&town, 0));
     assert_eq!(told(&mut agent, &town), None);
+
     agent.observed(observed(&town, 0));
     agent.observed(observed(&town, 0));
     assert_eq!(told(&mut agent, &town), Some([].into()));
+
     let there = |town: &Town| [observed(town, 0), vec![Fact::Disk { disk, seen: seen.clone() }]].concat();
     agent.observed(there(&town));
     assert_eq!(told(&mut agent, &town), None);
     assert!(plan(&mut agent, &town).iter().all(|op| op.subject() != OpSubject::Disk(disk)));
+
     town.lead(Command::RemoveDisk(RemoveDisk { node: me, disk })).expect("nothing is on it");
     let ops = plan(&mut agent, &town);
     let remove = ops.iter().find(|op| op.subject() == OpSubject::Disk(disk)).expect("it is let go of");
@@ -338,6 +364,7 @@ fn a_resized_guest_is_not_taken_from_a_node_that_is_down_by_a_reboot() {
         let (vm, resources) = (VmId::from_u128(3), Resources { vcpus: 2, ..spec.resources });
         let spec = VmSpec { name: town::name("shop"), mac: [6; 6], ..spec };
         let (network, disk) = (VmNetwork::default(), VmDisk::Volume { replicas: 2 });
+
         let create = CreateVm {
             id: vm,
             spec,
@@ -345,10 +372,12 @@ fn a_resized_guest_is_not_taken_from_a_node_that_is_down_by_a_reboot() {
             attachments: Some(VmAttachments { network, disk }),
         };
         town.lead(Command::CreateVm(Box::new(create))).expect("a VM");
+
         let volume = town.state.root_of(vm).expect("its disk is a volume");
         let copy = AssignReplica { volume, node: town.node("n1"), wanted: true, basis: 0 };
         town.lead(Command::AssignReplica(copy)).expect("a copy elsewhere");
         town.lead(Command::BindVm(BindVm { vm, node, basis: 1 })).expect("a place");
+
         let size = Some(VmSize { flavor: town::name("large"), resources });
         town.lead(Command::ChangeVm(Box::new(ChangeVm {
             vm,
@@ -357,6 +386,7 @@ fn a_resized_guest_is_not_taken_from_a_node_that_is_down_by_a_reboot() {
             hardware: Default::default(),
         })))
         .expect("there is room");
+
         if is_down {
             town.kill("n2");
         }
@@ -369,9 +399,11 @@ fn a_resized_guest_is_not_taken_from_a_node_that_is_down_by_a_reboot() {
 fn the_only_replica_is_kept_when_it_has_lost_data_and_its_vm_waits_for_it() {
     let mut town = town();
     town.rise_to(Level::THIRD.0);
+
     let head = town.state.storage.volumes[&DATA].epoch;
     let mark = Mark { epoch: head, flush: 7 };
     town.report("n1", vec![Report::VolumeProof { volume: DATA, epoch: head, mark, refused: [].into() }]);
+
     for defect in [Some(Defect::Truncated), None] {
         let mut facts = observed(&town, 0);
         for fact in &mut facts {
@@ -379,11 +411,14 @@ fn the_only_replica_is_kept_when_it_has_lost_data_and_its_vm_waits_for_it() {
                 (fact.defect, fact.is_running) = (defect, defect.is_none());
             }
         }
+
         let mut agent = Agent::new(town.node("n1"));
         agent.observed(facts);
+
         let plan = agent.plan(&town.state, Standing::CaughtUp, town.now);
         let keeps = |op: &Op| matches!(op, Op::EnsureReplica(order) if order.required == Some(mark));
         assert_eq!(plan.ops.iter().any(keeps), defect.is_some(), "{:?}", plan.ops);
+
         town.report("n1", plan.reports);
         assert_eq!(town.state.lost_volume(WEB).map(|volume| volume.id), defect.map(|_| DATA));
         assert_eq!(town.state.data_loss(DATA).as_deref(), defect.map(|_| "the replica on n1 is truncated"));
@@ -401,10 +436,12 @@ fn the_progress_of_a_conversion_is_reported_only_from_level_4_on() {
                 (file.storage.format, file.storage.converted_percent) = (format, 40);
             }
         }
+
         let mut agent = Agent::new(town.node("n1"));
         agent.observed(facts);
         let plan = agent.plan(&town.state, Standing::CaughtUp, town.now);
         town.report("n1", plan.reports);
+
         let stored = town.state.storage.volumes[&DATA].replicas[&town.node("n1")].storage;
         assert_eq!((stored.format, stored.converted_percent), (format, percent));
     }
@@ -413,18 +450,23 @@ fn the_progress_of_a_conversion_is_reported_only_from_level_4_on() {
 #[test]
 fn replicas_are_converted_one_at_a_time_and_only_while_all_are_intact() {
     use scp_model::volume::{ReplicaFormat::*, ReplicaStorage};
+
     let mut town = town();
     town.rise_to(Level::THIRD.0);
+
     let volume = ResourceId::from_u128(3);
     let spec = Spec::Volume(Volume { vm: None, replicas: 2, ..*town.state.spec_of::<Volume>(DATA).unwrap() });
     town.add(volume, "old", spec);
+
     let mut names = ["n2", "n3"];
     names.sort_by_key(|name| town.node(name));
+
     for node in names.map(|name| town.node(name)) {
         let basis = town.state.storage.volumes[&volume].revision;
         town.lead(Command::AssignReplica(AssignReplica { volume, node, wanted: true, basis }))
             .expect("a replica");
     }
+
     for (formats, damaged_blocks, expected) in [
         ([Qcow2, Qcow2], 0, [true, false]),
         ([Plain, Qcow2], 1, [false, false]),
@@ -437,6 +479,7 @@ fn replicas_are_converted_one_at_a_time_and_only_while_all_are_intact() {
                 ReplicaStorage { format: Some(format), damaged_blocks, ..ReplicaStorage::default() };
             town.report(name, vec![Report::ReplicaStorage { volume, epoch, storage }]);
         }
+
         let converts = names.map(|name| {
             let mut agent = Agent::new(town.node(name));
             agent.observed(Vec::new());
@@ -452,6 +495,7 @@ fn a_drained_guest_has_its_whole_timeout_unless_its_owner_forces_it_off() {
     let mut town = town();
     town.rise_to(Level::THIRD.0);
     town.rise_to(Level::FOURTH.0);
+
     let control = |action| Command::ControlVm(Box::new(ControlVm { vm: WEB, action }));
     let (node, epoch) = (town.node("n1"), epoch(&town, WEB));
     let mut agent = Agent::new(node);
@@ -459,10 +503,13 @@ fn a_drained_guest_has_its_whole_timeout_unless_its_owner_forces_it_off() {
     town.lead(control(VmAction::SetShutdownTimeout(Some(3600)))).expect("it is set");
     town.lead(Command::DrainNode(DrainNode { node, keeps_data: false })).expect("it drains");
     town.lead(Command::EvacuateVm(EvacuateVm { vm: WEB, epoch })).expect("it moves");
+
     let stop = about_web(&plan(&mut agent, &town)).cloned().expect("it is stopped");
     assert!(matches!(stop, Op::StopVm { grace_ms: 3_600_000, .. }), "{stop:?}");
+
     town.pass_ms(3_000_000);
     assert_eq!(agent.plan(&town.state, Standing::CaughtUp, town.now).cancelled, []);
+
     town.lead(control(VmAction::PowerOff)).expect("it is forced");
     assert_eq!(agent.plan(&town.state, Standing::CaughtUp, town.now).cancelled, [stop.subject()]);
 }
@@ -472,9 +519,11 @@ fn a_guest_that_a_full_disk_pauses_is_resumed_every_few_seconds() {
     let mut town = town();
     let mut agent = Agent::new(town.node("n1"));
     agent.observed(observed(&town, 0));
+
     let running = guest(&town, WEB, epoch(&town, WEB), town.state.compute.vms[&WEB].generation);
     let paused = Fact::Vm(VmFact { run: RunState::Paused, ..running });
     agent.noticed(paused.clone());
+
     for _ in 0..20 {
         let resume = about_web(&plan(&mut agent, &town)).cloned().expect("it is resumed");
         agent.finished(&resume, Ok(vec![paused.clone()]), town.now);

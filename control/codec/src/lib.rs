@@ -93,12 +93,14 @@ impl Header {
         let Some(head) = bytes.first_chunk::<HEADER_BYTES>() else {
             return Err(CodecError::Incomplete { have: bytes.len(), need: HEADER_BYTES });
         };
+
         let [v0, v1, l0, l1, l2, l3, c0, c1, c2, c3] = *head;
         let length = u32::from_le_bytes([l0, l1, l2, l3]) as usize;
         let limit = limit.min(PAYLOAD_BYTES_MAX);
         if length > limit {
             return Err(CodecError::TooLong { length, limit });
         }
+
         Ok(Self { version: u16::from_le_bytes([v0, v1]), length, crc: u32::from_le_bytes([c0, c1, c2, c3]) })
     }
 
@@ -122,6 +124,7 @@ pub fn header(version: u16, payload: &[u8]) -> Result<[u8; HEADER_BYTES], CodecE
     let Some(length) = length else {
         return Err(CodecError::TooLong { length: payload.len(), limit: PAYLOAD_BYTES_MAX });
     };
+
     let mut head = [0; HEADER_BYTES];
     head[..2].copy_from_slice(&version.to_le_bytes());
     head[2..6].copy_from_slice(&length.to_le_bytes());
@@ -144,6 +147,7 @@ pub fn unframe(bytes: &[u8], limit: usize) -> Result<(u16, &[u8], &[u8]), CodecE
     if bytes.len() < need {
         return Err(CodecError::Incomplete { have: bytes.len(), need });
     }
+
     let (payload, rest) = bytes[HEADER_BYTES..].split_at(header.length);
     header.verify(payload)?;
     Ok((header.version, payload, rest))
@@ -234,6 +238,7 @@ pub fn decode<T: DeserializeOwned>(version: u16, bytes: &[u8], limit: usize) -> 
     if !rest.is_empty() {
         return Err(CodecError::Trailing(rest.len()));
     }
+
     from_payload(payload)
 }
 

@@ -104,6 +104,7 @@ impl<const LEVEL: u32> Since<LEVEL> {
         if serializer.is_human_readable() {
             return value.serialize(serializer);
         }
+
         let ordinal = current(|trailer| trailer.next_ordinal(LEVEL));
         if *value == T::default() {
             return serializer.serialize_unit();
@@ -111,6 +112,7 @@ impl<const LEVEL: u32> Since<LEVEL> {
         let Some(ordinal) = ordinal else {
             return serializer.serialize_newtype_variant(MARKER, LEVEL, MARKER, value);
         };
+
         let payload = crate::to_payload(value).map_err(serde::ser::Error::custom)?;
         current(|trailer| trailer.fields.push_back(Field { level: LEVEL, ordinal, payload }));
         serializer.serialize_unit()
@@ -142,6 +144,7 @@ pub(crate) fn decode_with_trailer<'a, T: Deserialize<'a>>(
         Ok((fields, used)) if used == trailer.len() && !fields.is_empty() => fields,
         Ok(_) | Err(_) => return Err(unknown),
     };
+
     let (decoded, left) = with_trailer(fields, || crate::decode_prefix(value));
     let (value, _) = decoded?;
     if left.is_empty() { Ok(value) } else { Err(unknown) }

@@ -145,12 +145,14 @@ impl AnnotationChange {
             after.display_name =
                 differs.then(|| DisplayName { text: text.clone(), stands_for: name.clone() });
         }
+
         if let Some(description) = &self.description {
             after.description.clone_from(description);
         }
         if self.clears_metadata {
             after.metadata.clear();
         }
+
         merge(&mut after.metadata, &self.metadata);
         merge(&mut after.attributes, &self.attributes);
         after.tags.retain(|tag| !self.clears_tags && !self.tags.contains_key(tag));

@@ -219,6 +219,7 @@ mod tests {
         let mut plan = schedule(Every::Day, 120);
         let (turn, now) = (MONDAY + 2 * HOUR, Timestamp(MONDAY + 3 * HOUR));
         assert!(plan.is_due(VOLUME, now), "a new one at once");
+
         let node = NodeId(1);
         let last = VolumeBackup { at: Timestamp(turn + 1), node, size_bytes: 1, added_bytes: 1 };
         plan.volumes.insert(VOLUME, VolumeBackups { last: Some(last), ..VolumeBackups::default() });
@@ -226,6 +227,7 @@ mod tests {
         assert!(plan.is_due(VOLUME, Timestamp(turn + DAY)));
         assert!(!plan.has_expired(VOLUME, Timestamp(turn + 1 + 7 * DAY)));
         assert!(plan.has_expired(VOLUME, Timestamp(turn + 2 + 7 * DAY)));
+
         plan.asked_at = Some(now);
         assert!(plan.is_due(VOLUME, now));
     }

@@ -458,6 +458,7 @@ mod tests {
             (Engine::Mysql, "10.11.6", "10.11"),
             (Engine::Mysql, "11.8", "11.8"),
         ];
+
         for (engine, version, major) in cases {
             assert_eq!(engine.major(version), major);
         }

@@ -113,6 +113,7 @@ impl Followers {
         // Clear the pending report only for a strictly newer revision, because a restarted node may briefly
         // see an older one.
         self.bound = self.bound.take().filter(|bound| wanted.revision <= bound.revision);
+
         let next = match &self.bound {
             Some(bound) => bound.asked.clone(),
             None => self.choose(wanted, look),
@@ -174,6 +175,7 @@ impl Followers {
         if self.settled_at.is_none() && look.now.since_ms(since) >= SETTLED_AFTER_MS {
             self.settled_at = Some(look.position);
         }
+
         let has = |node: &NodeId, position: Option<u64>| {
             position.is_some_and(|position| look.followers.get(node) >= Some(&position))
         };
@@ -204,10 +206,12 @@ impl Followers {
                 (News { level, lost }, binds)
             }
         };
+
         if binds && self.bound.is_none() {
             let asked = self.asked.as_ref().map_or(Asked::Nobody, |(asked, _)| asked.clone());
             self.bound = Some(Bound { asked, revision: wanted.revision });
         }
+
         news
     }
 }
@@ -242,6 +246,7 @@ mod tests {
             others: &both,
             may_be_alone: false,
         };
+
         let mut of = Followers::default();
         assert_eq!(turn(&mut of, &wanted, &look(0, 10, &[(A, 10), (B, 10)])), News::default());
         // Replica A is disconnected, but may still reconnect.
@@ -250,11 +255,13 @@ mod tests {
         // a commit a moment ago.
         assert_eq!(turn(&mut of, &wanted, &look(3_100, 30, &[(B, 30)])), News::default());
         assert_eq!(turn(&mut of, &wanted, &look(4_200, 40, &[(B, 30)])), News::default());
+
         let lost = News { level: BTreeSet::new(), lost: [A].into() };
         assert_eq!(turn(&mut of, &wanted, &look(4_300, 50, &[(B, 40)])), lost);
         // A was reported as lost, so it must not become synchronous again until the city has responded, even
         // though it has reconnected.
         assert_eq!(of.ask(&wanted, &look(4_400, 60, &[(A, 60), (B, 50)])), None);
+
         let next = ReplicationSpec { revision: 2, ..wanted };
         assert_eq!(of.ask(&next, &look(4_500, 60, &[(A, 60), (B, 60)])), Some(Asked::AnyOf(both.clone())));
     }
@@ -270,6 +277,7 @@ mod tests {
             others: &other,
             may_be_alone: true,
         };
+
         let mut of = Followers::default();
         for (at_ms, position, at) in [(0, 10, 10), (100, 20, 20), (900, 30, 30), (1_100, 40, 30)] {
             assert_eq!(turn(&mut of, &wanted, &look(at_ms, position, &[(A, at)])), News::default());
@@ -290,6 +298,7 @@ mod tests {
             others: &none,
             may_be_alone: false,
         };
+
         let mut of = Followers::default();
         turn(&mut of, &wanted, &look(0, 10, &[]));
         let alone = ReplicationSpec { acks: &joins, may_be_alone: true, ..wanted };
@@ -307,6 +316,7 @@ mod tests {
             others: &both,
             may_be_alone: false,
         };
+
         let mut of = Followers::adopt(Asked::AnyOf(one), 7, Timestamp(0));
         let all = |at_ms| look(at_ms, 10, &[(A, 10), (B, 10)]);
         for (revision, at_ms) in [(6, 0), (7, 100), (7, 60_000)] {
@@ -316,6 +326,7 @@ mod tests {
                 "revision {revision}"
             );
         }
+
         assert_eq!(of.said_at(), Some(7));
         // With the new revision, the replica must become synchronous again immediately. Otherwise it would be
         // reported as lost and in sync alternately.

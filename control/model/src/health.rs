@@ -124,6 +124,7 @@ impl Facts {
 pub fn sentence(facts: &Facts) -> String {
     let problems = services::problems(&facts.services);
     let working = maintenance(facts) + &services::summary(&facts.services);
+
     // Unless the city is degraded, `problems` lists only services that an older release cannot probe.
     let services =
         if problems.is_empty() { working.clone() } else { format!("{}. {working}", problems.join(", ")) };
@@ -199,17 +200,20 @@ fn troubles(facts: &Facts) -> String {
             None => format!("{} does not answer", node.name),
         }));
     }
+
     if facts.vms_waiting > 0 {
         parts.push(format!("{} waiting", count(facts.vms_waiting, "VM")));
     }
     if facts.vms_crashed > 0 {
         parts.push(format!("{} crashed", count(facts.vms_crashed, "VM")));
     }
+
     match facts.failures.as_slice() {
         [] => {}
         failures if facts.names_shown => parts.extend(failures.iter().take(NAMED_MAX).cloned()),
         failures => parts.push(count(failures.len(), "failure")),
     }
+
     parts.join(", ")
 }
 
@@ -266,10 +270,12 @@ mod tests {
         let warned_alone = Facts { warnings: 2, ..city("v") };
         let to_a_tenant = Facts { names_shown: false, ..city("vVv") };
         let pending_alone = Facts { vms_waiting: 1, ..city("v") };
+
         let full = Facts { failures: vec!["the disk of n2 is full".into()], ..city("vvv") };
         let full_to_a_tenant = Facts { names_shown: false, ..full.clone() };
         let on_san = Facts { warnings: 1, depends_on_san: true, ..city("vvv") };
         assert!(sentence(&on_san).contains("Survives any 1 node, but not the loss of a SAN."));
+
         let table = [
             (full, "Degraded: the disk of n2 is full. Survives any 1 node."),
             (full_to_a_tenant, "Degraded: 1 failure. Survives any 1 node."),
@@ -310,6 +316,7 @@ mod tests {
                 "Unavailable: this node reaches no leader (an election is in progress, or the node is cut off). Changes and failovers wait.",
             ),
         ];
+
         for (facts, expected) in table {
             assert_eq!(sentence(&facts), expected, "{facts:?}");
         }
@@ -412,6 +419,7 @@ mod tests {
         };
         assert_eq!(survival(&with(&["database a"])), "Losing n2 would stop database a");
         assert_eq!(survival(&with(&["VM a"; 5])), "Losing n2 would stop VM a, VM a, VM a and 2 more");
+
         let to_a_tenant = Facts { names_shown: false, ..with(&["database a"]) };
         assert_eq!(survival(&to_a_tenant), "Losing a node would stop database a");
     }

@@ -139,6 +139,7 @@ impl FromStr for Digest {
         if text.len() != 64 || !text.bytes().all(|b| b.is_ascii_hexdigit()) {
             return Err(error());
         }
+
         let mut out = [0u8; 32];
         for (at, byte) in out.iter_mut().enumerate() {
             *byte = u8::from_str_radix(&text[2 * at..2 * at + 2], 16).map_err(|_| error())?;

@@ -96,19 +96,23 @@ impl FromStr for Lun {
         if text.contains('@') {
             return Err("must not contain a user or a password: CHAP credentials are given separately".into());
         }
+
         let parts: Vec<&str> = text.strip_prefix(Self::SCHEME).unwrap_or_default().split('/').collect();
         let [portal, target, number] = parts[..] else {
             return Err("is written as iscsi://10.0.0.9/iqn.2001-04.org.example:storage/1".into());
         };
+
         let portal = portal.parse::<SocketAddr>().or_else(|_| format!("{portal}:{ISCSI_PORT}").parse());
         let portal = portal.ok().filter(|portal| portal.port() != 0 && !portal.ip().is_unspecified());
         let portal = portal.ok_or("needs an IP address as its portal, such as 10.0.0.9 or 10.0.0.9:3260")?;
+
         let is_name = ["iqn.", "eui.", "naa."].iter().any(|prefix| target.starts_with(prefix))
             && target.len() <= Self::TARGET_BYTES_MAX
             && target.bytes().all(|c| c.is_ascii_alphanumeric() || b".-:_".contains(&c));
         if !is_name {
             return Err("needs a target name that starts with iqn., eui. or naa.".into());
         }
+
         let number = number.parse().map_err(|_| "needs the number of the LUN at its end")?;
         Ok(Self { portal, target: target.to_owned(), number })
     }

@@ -137,6 +137,7 @@ impl CityKeys {
         if Some(next.recovery_key) != self.recovery_key {
             return Some("the city has another recovery code");
         }
+
         let drops_a_secret = self.needed_secrets().any(|generation| !next.former.contains_key(&generation));
         drops_a_secret.then_some("it lacks a secret that a project key needs")
     }

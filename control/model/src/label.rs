@@ -101,6 +101,7 @@ impl FromStr for Condition {
             return Ok(Self { key: Name::new(key.unwrap_or(text))?, value: None, wanted: key.is_none() });
         };
         let (key, wanted) = key.strip_suffix('!').map_or((key, true), |key| (key, false));
+
         // Also accept `team==water`, as kubectl does.
         let value = value.strip_prefix('=').unwrap_or(value);
         let value = LabelValue::try_from(value.trim().to_owned())?;
@@ -135,6 +136,7 @@ mod tests {
             let selector: Selector = selector.parse().expect("a selector");
             assert_eq!(selector.matches(Some(&web)), expected, "{selector:?}");
         }
+
         assert!(Selector::default().matches(None));
         assert!(!"team".parse::<Selector>().expect("a selector").matches(None));
     }

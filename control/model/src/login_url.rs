@@ -76,6 +76,7 @@ impl<'a> LoginUrl<'a> {
         if self.is_ambiguous {
             return Err(AmbiguousLogin);
         }
+
         Ok(match (self.user(), self.password()) {
             (Some(user), Some(password)) => {
                 self.with_login(&format!("{}:{}", escape(user), escape(password)))

@@ -55,6 +55,7 @@ impl Name {
     pub fn new(text: impl Into<String>) -> Result<Self, NameError> {
         let text = text.into();
         let inner = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
+
         if text.is_empty() {
             return Err(NameError::Empty);
         }
@@ -64,10 +65,12 @@ impl Name {
         if text.len() > NAME_BYTES_MAX {
             return Err(NameError::TooLong(text.len()));
         }
+
         let edge = |c: Option<char>| c.is_some_and(|c| c.is_ascii_alphanumeric());
         if !edge(text.chars().next()) || !edge(text.chars().next_back()) {
             return Err(NameError::Edge);
         }
+
         Ok(Self(Text::of(text)))
     }
 
@@ -97,6 +100,7 @@ impl Name {
             let edge = |c: Option<char>| c.is_some_and(|c| c.is_ascii_alphanumeric());
             edge(label.chars().next()) && edge(label.chars().next_back()) && !label.contains('_')
         };
+
         // Decide whether a dot starts a domain, as in `web.prod`. In `ubuntu22.04` it does not, or that VM
         // and `ubuntu22.10` would both get the host name `ubuntu22`.
         let has_domain =
@@ -104,6 +108,7 @@ impl Name {
         if has_domain && text.split('.').all(is_label) {
             return self.clone();
         }
+
         let parts: Vec<&str> = text.split(['.', '_', '-']).filter(|part| !part.is_empty()).collect();
         Self::new(parts.join("-")).expect("the parts of a name, joined by hyphens, are a name")
     }

@@ -41,6 +41,7 @@ pub fn covers(exception: &str, host: &str) -> bool {
         let domain = exception.trim_start_matches(['*', '.']).to_ascii_lowercase();
         return host.strip_suffix(domain.as_str()).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'));
     };
+
     match (block(exception), address) {
         (Some((IpAddr::V4(base), prefix)), IpAddr::V4(it)) => {
             (base.to_bits() ^ it.to_bits()).leading_zeros() >= prefix
@@ -71,6 +72,7 @@ mod tests {
         for host in ["town.example", "NAS.town.example.", "10.9.8.7", "[fd00::1]", "localhost", "127.0.0.2"] {
             assert!(!proxy.serves(host), "{host}");
         }
+
         for host in ["downtown.example", "town.example.org", "11.0.0.1", "2001:db8::1"] {
             assert!(proxy.serves(host), "{host}");
         }

@@ -118,9 +118,11 @@ impl Processor {
         if machine.is_none() && (self.is_emulated || others.iter().all(|other| other.host() == self.host())) {
             return self.host();
         }
+
         let is_usable =
             |name: &&str| others.iter().chain([&self]).all(|other| other.usable_models.contains(*name));
         let Some(name) = MODELS.into_iter().find(is_usable) else { return self.host() };
+
         let is_common = |feature: &&String| others.iter().all(|other| other.features.contains(*feature));
         let name = name.into();
         let features = self.features.iter().filter(is_common).cloned().collect();
@@ -167,6 +169,7 @@ mod tests {
             machine: MachineType::from_name(machine),
             ..processor(&["EPYC", "qemu64"], features)
         };
+
         let (old, updated) = (with("pc-q35-7.2", &["aes"]), with("pc-q35-10.0", &["aes", "sbpb"]));
         let before = old.common([&old, &old].into_iter());
         assert!(matches!(&before, GuestCpu::Pinned { name, .. } if name == "EPYC"));

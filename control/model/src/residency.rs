@@ -73,6 +73,7 @@ impl LegalBasis {
         if EEA.contains(&country) {
             return Self::Eea;
         }
+
         match ADEQUATE.contains(&country) {
             // Implementing decision (EU) 2021/1772, as it was prolonged in December 2025.
             true if country == "GB" => Self::Adequacy { ends: Day::new(2031, 12, 27) },
@@ -214,12 +215,14 @@ impl Clause {
             DataClass::Personal => "personal and special data",
             DataClass::Special => "special data",
         };
+
         let places = self.places.iter().map(|place| match place {
             Place::Home => "the city's own country".into(),
             Place::Eea => "the EEA".into(),
             Place::Adequacy => "countries with an adequacy decision".into(),
             Place::Country(country) => country.to_string(),
         });
+
         let places: Vec<String> = places.collect();
         let places = match places.split_last() {
             Some((last, [])) => last.clone(),
@@ -402,15 +405,19 @@ mod tests {
         for text in ["personal:home,eea,adequacy,GB", "public:PT", "special:eea"] {
             assert_eq!(text.parse::<Clause>().expect(text).to_string(), text);
         }
+
         for text in ["eea", "adequacy", "adequacy:2031-12-27", "none"] {
             assert_eq!(text.parse::<LegalBasis>().expect(text).to_string(), text);
         }
+
         for bad in ["", "personal", "personal:", "secret:eea", "personal:gb", "personal:eea,,PT"] {
             assert!(bad.parse::<Clause>().is_err(), "{bad:?}");
         }
+
         for bad in ["2031-2-29", "2031-02-29", "1969-12-31", "2031-12-27T00:00", "+031-12-27", ""] {
             assert_eq!(bad.parse::<Day>(), Err(ResidencyError::Day), "{bad:?}");
         }
+
         let json = serde_json::to_string(&Policy::default()).expect("a policy is plain text");
         assert_eq!(json, r#"{"clauses":["personal:home,eea,adequacy"]}"#);
         assert_eq!(serde_json::from_str::<Policy>(&json).expect("it reads itself"), Policy::default());
@@ -421,14 +428,17 @@ mod tests {
         let data = Data { class: DataClass::Personal, home: country("PT") };
         let before = Timestamp(day("2031-12-27").0 - 1);
         assert_eq!(Day::of(before).to_string(), "2031-12-26");
+
         let policy = Policy::default();
         assert_eq!(policy.forbids(data, at("GB"), before), None);
+
         let forbidden = policy.forbids(data, at("GB"), day("2031-12-27")).expect("it has ended");
         assert_eq!(
             forbidden.to_string(),
             "clause 1: personal and special data only in the city's own country, the EEA and countries with an \
              adequacy decision"
         );
+
         // A British city may store its own data in the United Kingdom.
         let own = Data { home: country("GB"), ..data };
         assert_eq!(policy.forbids(own, at("GB"), day("2040-01-01")), None);
@@ -441,6 +451,7 @@ mod tests {
             let data = Data { class, home: country("PT") };
             policy.forbids(data, at(code), Timestamp(0)).map_or(0, |forbidden| forbidden.clause)
         };
+
         let rows = [
             (DataClass::Public, [0, 0, 0, 0]),
             (DataClass::Internal, [0, 0, 0, 1]),

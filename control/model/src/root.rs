@@ -223,6 +223,7 @@ impl Recipe {
         included.extend((self.suite >= Suite::Trixie).then(|| "tzdata-legacy".into()));
         included.extend(self.optional_packages().split_whitespace().map(String::from));
         included.extend(further.iter().cloned());
+
         let options = [
             "--variant=essential",
             "--format=tar",
@@ -239,6 +240,7 @@ impl Recipe {
             // machine that built it.
             "--customize-hook=cd \"$1/etc\" && rm -f ssl/private/* hostname resolv.conf apt/apt.conf.d/99mmdebstrap",
         ];
+
         let suite = self.suite.codename();
         let sources = mirror.map(|url| url.trim_end_matches('/')).into_iter().flat_map(|url| {
             [
@@ -247,6 +249,7 @@ impl Recipe {
                 format!("deb {url}-security {suite}-security main"),
             ]
         });
+
         let target = [format!("--include={}", included.join(",")), "--".into(), suite.into(), "-".into()];
         options.into_iter().map(String::from).chain(target).chain(sources).collect()
     }

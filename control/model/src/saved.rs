@@ -179,6 +179,7 @@ impl SavedSettings {
         if seeds.iter().any(|seed| matches!(seed, Subject::Project(_))) {
             return self;
         }
+
         let mut needs: BTreeMap<Subject, Vec<Subject>> = self
             .objects
             .iter()
@@ -190,12 +191,14 @@ impl SavedSettings {
                 needs.entry(served).and_modify(|subjects| subjects.push(record.subject));
             }
         }
+
         let mut found = BTreeSet::new();
         let mut next = seeds.to_vec();
         while let Some(subject) = next.pop() {
             found.insert(subject);
             next.extend(needs.remove(&subject).unwrap_or_default());
         }
+
         self.objects.retain(|object| {
             found.contains(&object.subject) || matches!(object.subject, Subject::Project(_))
         });

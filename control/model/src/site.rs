@@ -48,6 +48,7 @@ impl std::str::FromStr for Route {
             host: host.trim_end_matches('.').to_ascii_lowercase(),
             path: path.trim_end_matches('/').to_owned(),
         };
+
         check_host(&route.host).and_then(|()| check_url_path(&route.path))?;
         Ok(route)
     }
@@ -61,6 +62,7 @@ pub fn check_host(host: &str) -> Result<(), String> {
             && !label.starts_with('-')
             && !label.ends_with('-')
     };
+
     let is_address = host.rsplit('.').next().is_some_and(|last| last.bytes().all(|c| c.is_ascii_digit()));
     match host.len() <= 253 && host.split('.').all(is_label) && !is_address {
         true => Ok(()),

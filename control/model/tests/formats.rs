@@ -88,12 +88,14 @@ fn declared(source: &str, released: u32) -> Vec<(String, Type)> {
         let members = item.variants.iter().map(|it| variant(it, released)).collect();
         (text(&item.ident), Type { is_enum: true, attributes: serde_attributes(&item.attrs), members })
     };
+
     let of_kinds = |mut spec: syn::ItemEnum| {
         spec.variants.iter_mut().for_each(|variant| variant.discriminant = None);
         let mut kind = syn::ItemEnum { ident: quote::format_ident!("Kind"), ..spec.clone() };
         kind.variants.iter_mut().for_each(|variant| variant.fields = Fields::Unit);
         vec![of_enum(spec), of_enum(kind)]
     };
+
     let of_item = |item| match item {
         Item::Struct(item) if is_read(&item.attrs) => {
             let (attributes, members) = (serde_attributes(&item.attrs), fields(&item.fields, released));
@@ -109,6 +111,7 @@ fn declared(source: &str, released: u32) -> Vec<(String, Type)> {
         }
         _ => None,
     };
+
     let types = syn::parse_file(source).unwrap().items.into_iter().flat_map(|item| match item {
         Item::Macro(item) if item.mac.path.is_ident("kinds") => of_kinds(item.mac.parse_body().unwrap()),
         item => of_item(item).into_iter().collect(),
@@ -134,6 +137,7 @@ fn declared_below(dir: &Path, released: u32) -> Vec<(String, Type)> {
 fn stored(released: u32) -> Types {
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
     let all = ["src", "../state/src"].map(|dir| declared_below(&here.join(dir), released)).concat();
+
     // `VmAttachments` has a custom encoding that consists of these two types.
     let mut wanted: BTreeSet<String> =
         ROOTS.into_iter().chain(["VmNetwork", "VmDisk"]).map(Into::into).collect();
@@ -149,6 +153,7 @@ fn stored(released: u32) -> Types {
         wanted.extend(shapes.flat_map(|shape| words(shape)).map(Into::into));
         types.insert(name, first.clone());
     }
+
     types
 }
 
@@ -182,10 +187,12 @@ fn departure(then: &Type, now: Option<&Type>, released: u32) -> Option<String> {
     if now.members == then.members {
         return None;
     }
+
     let has_new_variants = now.is_enum && now.members.starts_with(&then.members);
     if has_new_variants {
         return (Level::KNOWN.0 == released).then(|| "has a new variant: raise PROTOCOL first".into());
     }
+
     let changed = now.members.iter().find(|member| !then.members.contains(member));
     let changed = changed.map_or("a member that was removed or moved", |member| &member.name);
     Some(format!(
@@ -203,6 +210,7 @@ fn release(levels: &BTreeMap<(String, String), u32>) {
             lines.push(format!("  {level} {} {}", member.name, member.shape));
         }
     }
+
     let text: String = lines.iter().map(|line| format!("{}\n", line.trim_end())).collect();
     fs::write(concat!(env!("CARGO_MANIFEST_DIR"), "/src/released/formats.txt"), text).unwrap();
 }
@@ -215,9 +223,11 @@ fn stored_types_keep_their_released_formats() {
     let departed = |(name, then)| Some(format!("{name} {}", departure(then, now.get(name), released)?));
     let departures: Vec<_> = then.iter().filter_map(departed).collect();
     assert!(departures.is_empty(), "see docs/guides/add-a-field.md\n{}", departures.join("\n"));
+
     if std::env::var_os("RELEASE").is_some() {
         return release(&levels);
     }
+
     assert!(then.len() > 100, "only {} types are frozen", then.len());
 }
 
@@ -230,6 +240,7 @@ fn a_change_that_the_release_would_misread_is_found() {
         |level| format!("struct A {{ a: u8, #[serde(default, with = \"Since::<{level}>\")] b: bool }}");
     assert!(!is_refused("struct A { a: u8 }", &added(released + 1)));
     assert!(!is_refused("enum E { X, Y }", "enum E { X, Y, Z }"));
+
     for now in [&added(released), &added(released + 2), "struct A { a: u8, b: bool }", "struct A { a: u16 }"]
     {
         assert!(is_refused("struct A { a: u8 }", now), "{now}");

@@ -61,6 +61,7 @@ fn what_is_not_an_id_is_refused_and_named() {
         let error = text.parse::<NodeId>().expect_err("not a node id");
         assert_eq!(error, ParseIdError { kind: "node", text: text.into() });
     }
+
     let long = "f".repeat(10_000);
     assert_eq!(long.parse::<NodeId>().expect_err("too long").text.len(), 64, "errors stay small");
     assert!("sha256:00".parse::<Digest>().is_err());
@@ -81,6 +82,7 @@ fn a_shared_spec_is_written_as_a_plain_one() {
     let name: Name = "web".parse().expect("a name");
     let plain = VmSpec::new(name.clone(), Default::default(), name, resources, Default::default(), [2; 6]);
     let spec = VmSpec { user_data: vec![1, 2, 3], ..plain };
+
     let since = Timestamp(1);
     let status =
         VmStatus { phase: VmPhase::Pending, since, observed_generation: 0, message: None, failures: 0 };

@@ -422,6 +422,7 @@ mod tests {
         let all = || ALL.iter().chain(OF_NETWORKS).chain(OF_DATA);
         let names: BTreeSet<_> = all().map(|mutation| mutation.name).collect();
         assert_eq!(names.len(), all().count());
+
         for mutation in all() {
             let text = std::fs::read_to_string(root.join(mutation.place)).expect("the file is there");
             let name = mutation.name;

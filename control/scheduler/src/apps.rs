@@ -74,12 +74,14 @@ pub(crate) fn apps<'a>(round: &Round<'a>, board: &mut Board<'a>, room: usize) ->
         let step = Plan { round, app }.next_step(board)?;
         Some(Command::StepApp(Box::new(StepApp { app: app.resource.id, basis: app.status.revision, step })))
     });
+
     let overdue = round.state.apps().filter_map(|app| {
         let (task, waiting) = app.status.tasks.iter().find(|(_, task)| task.phase == TaskPhase::Pending)?;
         let cancel = Command::CancelTask(CancelTask { app: app.resource.id, task: *task });
         (round.view.now.since_ms(waiting.created_at.max(round.view.leader_since)) >= TASK_MS)
             .then_some(cancel)
     });
+
     let unused = archives::unused_archives(round).into_iter().chain(archives::abandoned_disks(round));
     steps.chain(overdue).chain(unused).take(room).collect()
 }
@@ -136,6 +138,7 @@ impl<'a> NewInstance<'a> {
                 best = Some(ranked);
             }
         }
+
         best.map(|(_, node)| node)
     }
 
@@ -226,6 +229,7 @@ impl<'a> Plan<'_, 'a> {
                 Job::Release | Job::Stage => RELEASE_MS,
                 Job::Task(_) => TASK_MS,
             };
+
             let is_overdue = instance.run == InstanceRun::Starting && self.age_ms(instance.since) >= limit_ms;
             let why = match () {
                 () if self.round.is_lost(node) => format!("its server {} was lost", node.profile.name),
@@ -242,6 +246,7 @@ impl<'a> Plan<'_, 'a> {
         let failures = status.failures.as_ref().map_or(0, |failures| failures.count);
         let retry = if failures < EARLY_FAILURES { EARLY_RETRY } else { RETRY };
         let pause_ms = retry.pause_ms(failures.saturating_sub(1));
+
         self.instances().find_map(|(epoch, instance)| {
             let is_current = [status.live, status.next].contains(&Some(instance.release));
             let has_served = status.releases.get(&instance.release)?.phase.was_live();
@@ -324,6 +329,7 @@ impl<'a> Plan<'_, 'a> {
         if scale.min == scale.max || status.next.is_some() || web.is_empty() {
             return None;
         }
+
         let lasting = |load: Load, for_ms: u64| {
             let has_it = |instance: &Instance| {
                 instance.run == InstanceRun::Healthy(load)
@@ -331,6 +337,7 @@ impl<'a> Plan<'_, 'a> {
             };
             web.iter().filter(|(_, instance)| has_it(instance)).count()
         };
+
         let is_complete = web.len() == usize::from(status.wanted);
         match () {
             () if status.wanted < scale.max

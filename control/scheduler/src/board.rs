@@ -99,10 +99,12 @@ impl<'a> Board<'a> {
             let zone = zones[at].1;
             Slot { node, offered: state.offered(node), free: state.free_beside(node, *allocated), zone }
         });
+
         let slots: Vec<Slot<'_>> = slots.collect();
         let lifted = BTreeSet::new();
         let bound = BTreeMap::new();
         let order = None;
+
         let copies = BTreeMap::new();
         let looks_left = slots.len() * LOOKS_PER_NODE;
         Self {
@@ -126,10 +128,12 @@ impl<'a> Board<'a> {
         if self.looks_left > 0 {
             return self.best_of_all(vm, skip);
         }
+
         let order = self.order.get_or_insert_with(|| Order::of(&self.slots));
         if !order.has_room(self.state.needs(vm)) {
             return None;
         }
+
         self.put_in_order(vm.spec.image);
         let board = &*self;
         let zone_mates = self.zone_mates(vm);
@@ -138,6 +142,7 @@ impl<'a> Board<'a> {
             walk.through(held, ImageDistance::Held);
             walk.through(assigned, ImageDistance::Assigned);
         }
+
         board.order.iter().for_each(|order| walk.through(order, ImageDistance::Elsewhere));
         walk.best.map(|rank| rank.node)
     }
@@ -157,21 +162,25 @@ impl<'a> Board<'a> {
         let needs = self.needs(vm);
         let zone_mates = self.zone_mates(vm);
         let image = self.image_of(vm);
+
         let mut best: Option<Rank> = None;
         let mut looks: _ = self.slots.len().div_ceil(GLANCES_PER_LOOK);
         for slot in self.slots.iter().filter(|slot| slot.free.holds(needs)) {
             looks += 1;
+
             // First rank the node as if it had the image. If it loses even then, the image lookup can be skipped.
             let at_best = Rank::new(zone_mates[slot.zone], ImageDistance::Held, slot, needs);
             if best.is_some_and(|best| best < at_best) {
                 continue;
             }
+
             let rank = Rank { image: ImageDistance::of(image, slot.node.id), ..at_best };
             let is_better = best.is_none_or(|best| rank < best);
             if is_better && !skip(slot.node.id) && self.obstacle(vm, slot).is_none() {
                 best = Some(rank);
             }
         }
+
         self.looks_left = self.looks_left.saturating_sub(looks);
         best.map(|rank| rank.node)
     }
@@ -184,6 +193,7 @@ impl<'a> Board<'a> {
             return;
         };
         let mut near = vec![ImageDistance::Elsewhere; self.slots.len()];
+
         // Slots and replicas are both ordered by node id.
         let mut slots = self.slots.iter().enumerate().peekable();
         for (node, status) in replicas {
@@ -192,6 +202,7 @@ impl<'a> Board<'a> {
                 near[at] = status.into();
             }
         }
+
         let order = self.order.get_or_insert_with(|| Order::of(&self.slots));
         let part = |distance| order.part(|at| near[at] == distance);
         self.copies.insert(image, [part(ImageDistance::Held), part(ImageDistance::Assigned)]);
@@ -252,6 +263,7 @@ impl<'a> Board<'a> {
             let needs = self.needs(vm);
             self.change(node, |free| free.minus(needs));
         }
+
         if let Some(group) = group_of(vm) {
             self.bound.entry(group).or_default().push((node, vm));
         }

@@ -55,9 +55,11 @@ pub(crate) fn databases<'a>(round: &Round<'a>, board: &mut Board<'a>, room: usiz
             false => commands.extend(next_step(*id, status, round, board)),
         }
     }
+
     if commands.len() < room {
         commands.extend(next_step_in_trash(&trashed, round, board));
     }
+
     commands
 }
 
@@ -82,6 +84,7 @@ fn next_step<'a>(
             step: DatabaseStep::Advance,
         })));
     }
+
     let is_planned = replacement(round, id, database, status).filter(|is_planned| {
         !(*is_planned && status.is_converting() || scp_mutant::on("primary-never-replaced"))
     });
@@ -111,11 +114,13 @@ fn next_step_in_trash<'a>(
         if step.is_some() {
             return step;
         }
+
         // A running database delays the dormant ones for `TURN_MS`, unless its primary is failing: each
         // failover resets `since`, so it would delay them forever.
         is_turn_taken |= round.view.now.since_ms(status.since) < TURN_MS
             && !status.primary.is_some_and(|primary| has_phase(status, primary, MemberPhase::Failing));
     }
+
     let (id, status) = trashed.iter().find(|(id, status)| {
         // Checked last, because placing a member reserves its capacity on the board.
         let mut can_move = || next_member(*id, status, round, board).is_some();
@@ -140,6 +145,7 @@ fn is_unsettled(id: ResourceId, status: &DatabaseStatus, round: &Round<'_>) -> b
         |node: NodeId| round.is_misplaced(Unit::Member(id), node) || leaves_disk(round, status, node);
     let can_hand_over =
         is_misplaced(primary) && status.confirmed().any(|member| is_up(&member) && !is_misplaced(member));
+
     let must_move_backups = |node: &NodeId| {
         !round.state.nodes.contains_key(node)
             || round.misplaced.get(node).is_some_and(|holdings| holdings.contains(&Holding::Backup(id)))
@@ -166,9 +172,11 @@ fn replacement(
         let is_late = round.view.now.since_ms(status.since) >= switchover_limit_ms(status, former);
         return (is_late || !is_there(former)).then_some(false);
     };
+
     if !status.can_fail_over(database, is_there) {
         return None;
     }
+
     let known = node(primary)?;
     let member = status.members.get(&primary)?;
     let is_lost = round.is_lost(known);
@@ -176,6 +184,7 @@ fn replacement(
     let is_failing = member.phase == MemberPhase::Failing
         && fails_for >= FAILING_MS
         && !scp_mutant::on("failing-primary-kept");
+
     // A node can be down because only `scpd` is gone, or the entire server. The primary is really gone only
     // if no confirmed replica still follows it.
     let is_alone = |member: &Member| {
@@ -186,10 +195,12 @@ fn replacement(
     let leaves =
         |node: &Node| round.must_leave(Unit::Member(id), node) || leaves_disk(round, status, node.id);
     let replicas = || status.confirmed().filter_map(node).filter(|node| node.is_up());
+
     // Require a replica that stays: if all members must leave, they would otherwise hand over to each other
     // forever.
     let has_heir =
         replicas().any(|replica| !leaves(replica) && has_phase(status, replica.id, MemberPhase::Following));
+
     // Delay the switchover while a replica is starting, because the new primary's commits may depend on
     // exactly that replica.
     let awaits_replica = replicas().any(|replica| has_phase(status, replica.id, MemberPhase::Starting));
@@ -221,6 +232,7 @@ fn is_last_to_update(status: &DatabaseStatus, primary: &Member) -> bool {
             || member.health.root != primary.health.root
             || primary.health.root == status.update_to
     };
+
     let is_ready = |member: &Member| {
         member.phase == MemberPhase::Following && !member.health.is_outdated && is_updated(member)
     };
@@ -249,6 +261,7 @@ fn next_member<'a>(
     if status.is_lost() || status.primary.is_none() && !status.members.is_empty() {
         return None;
     }
+
     let database = Replicated::find(round.state, ResourceKey { kind: Kind::Database, id })?;
     database.next_step(&members(round, status), round, board).or_else(|| {
         let spec = round.state.spec_of::<Database>(id)?;
@@ -286,6 +299,7 @@ fn moves_within(round: &Round<'_>, database: &Database, status: &DatabaseStatus,
     if !leaves_disk(round, status, node) || status.primary == Some(node) {
         return false;
     }
+
     let is_faulty = |node| disk_of(state, status, node).is_some_and(|disk| disk.faulty_since.is_some());
     let works = |other: NodeId| !is_faulty(other) && state.nodes.get(&other).is_some_and(Node::is_up);
     let has_room = |node: &Node| {
@@ -293,21 +307,25 @@ fn moves_within(round: &Round<'_>, database: &Database, status: &DatabaseStatus,
             && state.rooms_on(node).is_some_and(|mut rooms| rooms.take(database.resources.disk_mib).is_ok())
     };
     let has_room = state.nodes.get(&node).is_some_and(has_room);
+
     // A member on a failed disk acknowledges nothing, so commits wait until it is replaced.
     let is_replaceable = state.level >= Level::FOURTH
         && is_faulty(node)
         && has_room
         && status.primary.is_some_and(|primary| has_phase(status, primary, MemberPhase::Serving));
+
     let is_needed = status.members[&node].is_confirmed
         && !is_replaceable
         && !database.may_be_alone()
         && !status.confirmed().any(|other| other != node && works(other));
+
     if is_needed
         || !status.primary.is_some_and(works)
         || status.members.values().any(|member| member.is_leaving)
     {
         return false;
     }
+
     let is_complete = status.members.len() >= usize::from(database.members)
         && status
             .members

@@ -50,6 +50,7 @@ pub(crate) fn evacuate<'a>(round: &Round<'a>, board: &mut Board<'a>, room: usize
         if commands.len() + 2 > room {
             break;
         }
+
         let mut leaving: Vec<&Vm> = match node.is_up() {
             false if braked.contains(&node.id) || !round.is_lost(node) => continue,
             false if state.evacuation_hold(node, view.now).is_some() => continue,
@@ -59,10 +60,12 @@ pub(crate) fn evacuate<'a>(round: &Round<'a>, board: &mut Board<'a>, room: usize
             true if round.is_suspected(node.id) => continue,
             true => movable(state, &waiting, vms_among(state, round.leaving(node))),
         };
+
         if node.is_up() && !leaving.is_empty() {
             reserve_for_evicted(round, node.id, board);
         }
         large_first(&mut leaving);
+
         let mut moves = match node.is_up() {
             true => DRAIN_MOVES_MAX.saturating_sub(
                 state
@@ -72,11 +75,13 @@ pub(crate) fn evacuate<'a>(round: &Round<'a>, board: &mut Board<'a>, room: usize
             ),
             false => room,
         };
+
         let mut is_sending = state.migrations().any(|(_, migration)| migration.from == node.id);
         for vm in leaving {
             if moves == 0 || commands.len() + 2 > room {
                 break;
             }
+
             match if node.is_up() { migrate::way(round, board, vm, is_sending) } else { Way::Restart } {
                 Way::Restart => {}
                 Way::Wait => continue,
@@ -87,11 +92,13 @@ pub(crate) fn evacuate<'a>(round: &Round<'a>, board: &mut Board<'a>, room: usize
                     continue;
                 }
             }
+
             let sent = send_away(round, vm, board);
             moves -= usize::from(!sent.is_empty());
             commands.extend(sent);
         }
     }
+
     commands
 }
 
@@ -115,9 +122,11 @@ fn send_away<'a>(round: &Round<'a>, vm: &'a Vm, board: &mut Board<'a>) -> Vec<Co
     if round.state.lost_volume(vm.id).is_some() {
         return Vec::new();
     }
+
     let unfit = |node: NodeId| node == placement.node || round.is_suspected(node);
     let Some(node) = board.best(vm, unfit) else { return Vec::new() };
     board.bind(vm, node);
+
     let evacuation = Command::EvacuateVm(EvacuateVm { vm: vm.id, epoch: placement.epoch });
     let gone = round.state.nodes.get(&placement.node).is_some_and(|node| !node.is_up());
     let binding = Command::BindVm(BindVm { vm: vm.id, node, basis: vm.generation });

@@ -33,6 +33,7 @@ pub fn explain(state: &State, vm: VmId, now: Timestamp) -> Option<Explanation> {
     let vm = state.compute.vms.get(&vm)?;
     let mut board = Board::new(state);
     board.lift(vm);
+
     let nodes = verdicts(&board, |slot| board.obstacle(vm, slot));
     let feasible = nodes.iter().filter(|verdict| verdict.obstacle.is_none()).count();
     let helpless = feasible == 0 && is_waiting(state, vm);
@@ -59,6 +60,7 @@ pub fn explain_copies(state: &State, key: ResourceKey) -> Option<CopiesExplanati
         }),
         false => copies.obstacle(&board, slot),
     });
+
     let (summary, remedy) = judge_copies(&board, copies, &nodes);
     Some(CopiesExplanation { summary, nodes, remedy })
 }
@@ -74,11 +76,13 @@ pub fn explain_app(state: &State, id: ResourceId) -> Option<CopiesExplanation> {
         let remedy = Some(format!("See `scpctl app releases {name}` and `scpctl app logs {name}`."));
         return Some(CopiesExplanation { summary, nodes: Vec::new(), remedy });
     };
+
     if let Some(awaited) = state.awaited_data(release) {
         let summary = format!("Release {number} of {name} cannot start: {}.", awaited.english());
         let remedy = Some("It starts when its data is restored. See `scpctl operation list`.".to_owned());
         return Some(CopiesExplanation { summary, nodes: Vec::new(), remedy });
     }
+
     let (job, wanted) = match release.phase {
         ReleasePhase::Building => (Job::Build, 1),
         ReleasePhase::Preparing => (Job::Release, 1),
@@ -87,6 +91,7 @@ pub fn explain_app(state: &State, id: ResourceId) -> Option<CopiesExplanation> {
     };
     let new = NewInstance::of(app, number, job)?;
     let nodes = verdicts(&board, |slot| new.obstacle(&board, slot));
+
     let placed = status
         .instances
         .values()
@@ -96,6 +101,7 @@ pub fn explain_app(state: &State, id: ResourceId) -> Option<CopiesExplanation> {
     let places: Vec<&str> =
         placed.filter_map(|instance| Some(state.nodes.get(&instance.node)?.profile.name.as_str())).collect();
     let on = if places.is_empty() { String::new() } else { format!(", on {}", places.join(", ")) };
+
     let phase = release.phase.word();
     let count = places.len();
     let mut summary =
@@ -107,6 +113,7 @@ pub fn explain_app(state: &State, id: ResourceId) -> Option<CopiesExplanation> {
     if let Some(failures) = &status.failures {
         summary = format!("{summary} The last instance did not start: {}", failures.why);
     }
+
     Some(CopiesExplanation { summary, nodes, remedy: is_stuck.then(|| remedy(state, &board, new)) })
 }
 
@@ -119,6 +126,7 @@ fn judge_copies<'a>(
     let state = board.state();
     let name = &copies.resource.name;
     let wanted = copies.wanted();
+
     let (is_lost, word) = match copies.data {
         Data::Volume(_, status) => (status.is_lost(), "copies"),
         Data::Database(_, status) => (status.is_lost(), "members"),
@@ -126,6 +134,7 @@ fn judge_copies<'a>(
     if is_lost {
         return (format!("{name} was lost with the servers that had it."), None);
     }
+
     if let Some(vm) = copies.first_beside(state).filter(|vm| vm.placement.is_none()) {
         let vm = &vm.spec.name;
         return (
@@ -133,6 +142,7 @@ fn judge_copies<'a>(
             Some(format!("See `scpctl explain {vm}`.")),
         );
     }
+
     let (holders, others): (Vec<_>, Vec<_>) = nodes.iter().partition(|node| copies.has_copy_on(node.node));
     let is_stale = |node| matches!(copies.data, Data::Volume(_, status) if !status.is_current(node));
     let places = holders.iter().map(|holder| match &holder.obstacle {
@@ -140,6 +150,7 @@ fn judge_copies<'a>(
         None => holder.name.to_string(),
         Some(obstacle) => format!("{} (which {obstacle})", holder.name),
     });
+
     let places = if holders.is_empty() { "no node".into() } else { places.collect::<Vec<_>>().join(", ") };
     if let Some((working, causes)) = failing_members(copies, &holders) {
         return (
@@ -147,12 +158,14 @@ fn judge_copies<'a>(
             Some(format!("A member restarts by itself when the cause is gone. See `scpctl db show {name}`.")),
         );
     }
+
     let current = holders.iter().filter(|holder| !is_stale(holder.node)).count();
     let placed = format!("{name} is on {places}: {current} of {wanted} {word}.");
     let feasible = |nodes: &[&NodeVerdict]| nodes.iter().filter(|node| node.obstacle.is_none()).count();
     if feasible(&holders) >= wanted {
         return (placed, None);
     }
+
     let down = holders.iter().find(|holder| holder.obstacle == Some(Obstacle::Down));
     let restart = down.map(|holder| start_server(&holder.name));
     match feasible(&others) {
@@ -182,6 +195,7 @@ fn failing_members(copies: Replicated<'_>, holders: &[&NodeVerdict]) -> Option<(
             }
         }
     }
+
     (!causes.is_empty()).then_some((working, causes))
 }
 
@@ -221,10 +235,12 @@ fn summary(state: &State, vm: &Vm, feasible: usize, now: Timestamp) -> String {
     if vm.is_deleting() {
         return format!("{name} is being deleted (for {for_long}).");
     }
+
     if let Some(placement) = vm.placement {
         let node = state.nodes.get(&placement.node);
         let on = node.map_or_else(|| placement.node.to_string(), |node| node.profile.name.to_string());
         let since = lasting(now.since_ms(placement.since));
+
         let phase = phase_word(vm.status.phase);
         let why = vm.status.message.as_deref().map_or_else(String::new, |why| format!(": {why}"));
         if feasible > 0
@@ -232,6 +248,7 @@ fn summary(state: &State, vm: &Vm, feasible: usize, now: Timestamp) -> String {
         {
             return format!("{name} is placed on {on}, which is down; its {hold}.");
         }
+
         return match node.is_some_and(|node| node.is_up()) {
             true => format!("{name} is placed on {on} (for {since}) and is {phase}{why}."),
             false if feasible == 0 => {
@@ -240,25 +257,30 @@ fn summary(state: &State, vm: &Vm, feasible: usize, now: Timestamp) -> String {
             false => format!("{name} is placed on {on}, which is down; {feasible} other nodes are feasible."),
         };
     }
+
     if let Some(node) = state.holdout(vm.id) {
         let node = &node.profile.name;
         return format!("{name} has waited {for_long} for {node} to confirm its removal.");
     }
+
     let subject = Subject::Vm(vm.id);
     let holder = state.held_by_operation(subject).map(|operation| operation.id);
     if let Some(operation) = state.fill_of_vm(vm.id).map(|fill| fill.operation).or(holder) {
         return format!("{name} waits for the restore of its disks: scpctl operation show {operation}");
     }
+
     if let Some(node) = state.old_copy_on(vm.id) {
         let node = &node.profile.name;
         return format!(
             "{name} has waited {for_long} for {node} to remove an outdated replica of its volume."
         );
     }
+
     if let Some(volume) = state.lost_volume(vm.id) {
         if let Some(why) = state.data_loss(volume.id) {
             return format!("{name} has waited {for_long} for its volume {}: {why}.", volume.name);
         }
+
         let holders = state.storage.volumes.get(&volume.id).into_iter().flat_map(|status| status.in_sync());
         let holders =
             holders.filter_map(|node| state.nodes.get(&node)).map(|node| node.profile.name.to_string());
@@ -267,11 +289,13 @@ fn summary(state: &State, vm: &Vm, feasible: usize, now: Timestamp) -> String {
             let lost = &volume.name;
             return format!("{name} cannot start: its volume {lost} was lost with the servers that had it.");
         }
+
         return format!(
             "{name} has waited {for_long} for its volume {}: all in-sync replicas are down ({holders}).",
             volume.name
         );
     }
+
     let nodes = state.nodes.len();
     match feasible {
         0 => format!("{name} has waited {for_long} for a node: none of {nodes} is feasible."),

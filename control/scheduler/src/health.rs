@@ -85,6 +85,7 @@ pub(crate) fn health(state: &State, view: &View, room: usize) -> Vec<Command> {
             }
         }
     };
+
     state.nodes.values().filter_map(declare).take(room).collect()
 }
 
@@ -98,17 +99,20 @@ fn is_enough(state: &State, view: &View, Suspicion { node: gone, evidence }: &Su
     if scp_mutant::on("evidence-not-required") {
         return true;
     }
+
     if evidence.leader_silence_ms
         < SILENCE_LEADER_MS * if scp_mutant::on("death-noticed-late") { 5 } else { 1 }
     {
         return false;
     }
+
     let counts = |observer: &NodeId| state.nodes.get(observer).is_some_and(Node::is_up);
     let answers = evidence.observers.iter().filter(|(observer, _)| counts(observer));
     let answers: Vec<u64> = answers.filter_map(|(_, silence)| *silence).collect();
     if answers.is_empty() {
         return !state.nodes_up().any(|node| node.id != view.me && node.id != gone);
     }
+
     let silent = answers.iter().filter(|silence| **silence >= SILENCE_MS_MIN).count();
     silent * 2 > answers.len()
 }
@@ -130,6 +134,7 @@ pub fn vanishings(state: &State, view: &View) -> Vec<Vanishing> {
     let lost = state.nodes.values().filter_map(|node| lost_at(node, view, &suspicions));
     let mut lost: Vec<(Timestamp, NodeId)> = lost.collect();
     lost.sort_unstable();
+
     let present = state.nodes.len() - lost.len();
     let mut nodes_before = state.nodes.len();
     let mut vanishings = Vec::new();
@@ -142,6 +147,7 @@ pub fn vanishings(state: &State, view: &View) -> Vec<Vanishing> {
         vanishings.push(Vanishing { nodes, nodes_before, braked });
         nodes_before -= group.len();
     }
+
     vanishings
 }
 

@@ -70,6 +70,7 @@ impl<'a> Copies<'a> {
             .into_iter()
             .filter(|node| answers(node) && self.may_ask(*node) && self.may_be_on(*node))
             .collect();
+
         let counted = self.counted();
         let mut chosen: Vec<NodeId> = counted.iter().chain(&ask).copied().collect();
         while chosen.len() < IMAGE_REPLICAS {
@@ -77,6 +78,7 @@ impl<'a> Copies<'a> {
             chosen.push(next);
             ask.push(next);
         }
+
         ask
     }
 
@@ -85,6 +87,7 @@ impl<'a> Copies<'a> {
         if self.round.misplaced.is_empty() || !missing.is_empty() {
             return None;
         }
+
         let stays = |node: &NodeId| self.is_up(*node) && self.may_be_on(*node);
         let is_elsewhere = self.image.holders().any(|node| stays(&node));
         let is_used =
@@ -111,6 +114,7 @@ impl<'a> Copies<'a> {
         if spare.is_empty() || self.is_for_all() {
             return None;
         }
+
         let held: Vec<NodeId> = self.image.holders().filter(|node| self.is_up(*node)).collect();
         let last = held.iter().filter(|node| lasting(node)).count();
         let left_without = |node: &NodeId| last - usize::from(lasting(node));
@@ -118,6 +122,7 @@ impl<'a> Copies<'a> {
         held.iter()
             .filter_map(|node| self.zone(*node))
             .for_each(|zone| *by_zone.entry(zone).or_default() += 1);
+
         let in_zone = |node: NodeId| self.zone(node).and_then(|zone| by_zone.get(zone));
         let least = if scp_mutant::on("only-copy-dropped") { 0 } else { IMAGE_REPLICAS };
         let spare = spare.into_iter().filter(|node| left_without(node) >= least);
@@ -134,6 +139,7 @@ impl<'a> Copies<'a> {
                 held_up >= HELD_MIN && !node.draining && self.round.view.now.since_ms(*since) < DOWN_GRACE_MS
             }
         };
+
         let good = self.image.replicas.iter().filter(|(_, status)| match status {
             ReplicaStatus::Held | ReplicaStatus::Assigned => true,
             ReplicaStatus::Failed { .. } => false,
@@ -149,11 +155,13 @@ impl<'a> Copies<'a> {
         let up = self.round.state.nodes.values().filter(|node| self.takes_copies(node));
         let able =
             up.filter(|node| !chosen.contains(&node.id) && !self.image.replicas.contains_key(&node.id));
+
         let retried = self.round.state.nodes.values().filter(|node| {
             let failed = matches!(self.image.replicas.get(&node.id), Some(ReplicaStatus::Failed { .. }));
             let fit = self.takes_copies(node) && !chosen.contains(&node.id);
             fit && failed && self.may_ask(node.id)
         });
+
         let best = able.chain(retried).min_by_key(|node| {
             let runs_none = !node.profile.compute.runs_vms() || !node.schedulable;
             let failed = self.image.replicas.contains_key(&node.id);

@@ -98,37 +98,51 @@ pub fn plan(state: &State, view: &View) -> Vec<Command> {
         Command::MarkNodeUp(up) => Some(up.node),
         _ => None,
     });
+
     let mut misplaced: BTreeMap<NodeId, BTreeSet<Holding>> = BTreeMap::new();
     for found in state.misplaced(view.now) {
         misplaced.entry(found.node).or_default().insert(found.holding);
     }
+
     let round =
         Round { state, view, suspected, rising: rising.collect(), misplaced, local_apps: state.local_apps() };
     let mut board = Board::new(state);
     commands.extend(place::place(&round, &mut board, COMMANDS_MAX / 4 * 3 - commands.len()));
+
     let room = COMMANDS_MAX - commands.len();
     commands.extend(evacuate::evacuate(&round, &mut board, room));
+
     let room = COMMANDS_MAX - commands.len();
     commands.extend(migrate::cancel_overdue(&round).into_iter().take(room / 4));
+
     let room = COMMANDS_MAX - commands.len();
     commands.extend(databases::databases(&round, &mut board, room / 4));
+
     let room = COMMANDS_MAX - commands.len();
     commands.extend(volumes::volumes(&round, &mut board, room / 2));
+
     let (mut commands, deferred) = rebuilds::admit(&round, commands);
     let room = COMMANDS_MAX - commands.len();
     commands.extend(routing::routing(&round, &commands, room / 4));
+
     let room = COMMANDS_MAX - commands.len();
     commands.extend(apps::apps(&round, &mut board, room / 2));
+
     let room = COMMANDS_MAX - commands.len();
     commands.extend(updates::updates(&round, room / 4));
+
     let room = COMMANDS_MAX - commands.len();
     commands.extend(operations::operations(&round, room / 4));
+
     let room = COMMANDS_MAX - commands.len();
     commands.extend(images::images(&round, room));
+
     let room = COMMANDS_MAX - commands.len();
     commands.extend(residency::residency(state, room));
+
     let room = COMMANDS_MAX - commands.len();
     commands.extend(trash::trash(&round, commands.iter().chain(&deferred)).into_iter().take(room));
+
     let room = COMMANDS_MAX - commands.len();
     commands.extend(trash::expired_images(&round).take(room));
     commands

@@ -29,15 +29,18 @@ pub(crate) fn way<'a>(round: &Round<'a>, board: &mut Board<'a>, vm: &'a Vm, is_s
     if last.is_some_and(|migration| migration.is_before_handover()) {
         return Way::Wait;
     }
+
     let failures = state.failed_migrations(vm, round.view.now);
     let has_tries = failures < LIVE_TRIES || scp_mutant::on("migration-retried-forever");
     if !has_tries || state.why_not_live(vm).is_some() {
         return Way::Restart;
     }
+
     let is_unfit = |id: NodeId| {
         let node = state.nodes.get(&id);
         round.is_suspected(id) || node.is_none_or(|node| state.why_not_live_on(vm, node).is_some())
     };
+
     let failed = last.filter(|_| failures > 0).map(|migration| migration.to);
     let untried = board.best(vm, |node| is_unfit(node) || Some(node) == failed);
     match untried.or_else(|| board.best(vm, is_unfit)) {

@@ -24,6 +24,7 @@ fn reassign(round: &Round<'_>, operation: &Operation) -> Option<OperationChange>
     if !is_lost && round.view.now.since_ms(round.view.leader_since.max(*changed_at)) < SILENT_MS_MAX {
         return None;
     }
+
     let others = state.nodes_up().filter(|node| node.id != *runner && state.may_run(&operation.work, node));
     let rank = |node: &&Node| {
         let is_leaving = node.draining || operation.work.subject() == Subject::Node(node.id);

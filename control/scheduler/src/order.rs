@@ -112,6 +112,7 @@ impl Class {
         let chunk = &mut self.chunks[at];
         let within = chunk.entries.binary_search(&entry).expect("what is taken out was put in");
         chunk.entries.remove(within);
+
         match chunk.entries.is_empty() {
             true => drop(self.chunks.remove(at)),
             false => chunk.recount(),
@@ -122,10 +123,12 @@ impl Class {
         if self.chunks.is_empty() {
             return self.chunks.push(Chunk::new(vec![entry]));
         }
+
         let at = self.chunks.partition_point(|chunk| chunk.last() < entry).min(self.chunks.len() - 1);
         let chunk = &mut self.chunks[at];
         let within = chunk.entries.partition_point(|other| *other < entry);
         chunk.entries.insert(within, entry);
+
         if chunk.entries.len() > CHUNK_MAX {
             let tail = chunk.entries.split_off(CHUNK_MAX / 2);
             chunk.recount();
@@ -144,8 +147,10 @@ impl Order {
             .filter(|(_, slot)| slot.takes_vms())
             .map(|(at, slot)| ((slot.zone, slot.is_emulated()), slot.offered, Entry::of(at, slot)))
             .collect();
+
         let size = |kind: (usize, bool), offered: Resources| (kind, offered.memory_mib, offered.vcpus);
         open.sort_unstable_by_key(|(kind, offered, entry)| (size(*kind, *offered), *entry));
+
         let mut order = Self { classes: Vec::new(), class_of: vec![None; slots.len()] };
         for group in open.chunk_by(|a, b| size(a.0, a.1) == size(b.0, b.1)) {
             order.append(group.iter().map(|(_, _, entry)| *entry).collect());
@@ -207,20 +212,24 @@ impl Walk<'_, '_> {
         if self.vm.spec.zone.as_ref().is_some_and(|zone| *zone != like.node.profile.zone) {
             return;
         }
+
         // Ranks round vCPU usage to one part in `PARTS`. On nodes with at most that many vCPUs the rounding
         // creates no ties, so entries sort exactly as their ranks do.
         let exact = like.offered.vcpus <= PARTS;
         let needs = self.board.needs(self.vm);
+
         // Nodes with this amount of free memory are skipped, because the best of them has already been seen.
         let mut settled = None;
         for chunk in &class.chunks {
             if settled.is_some_and(|memory| chunk.is_of(memory)) || !chunk.free_max.holds(needs) {
                 continue;
             }
+
             for entry in &chunk.entries {
                 if settled == Some(entry.memory) || !entry.free().holds(needs) {
                     continue;
                 }
+
                 let slot = &self.board.slots[entry.at];
                 let rank = Rank::new(self.zone_mates[slot.zone], image, slot, needs);
                 if self.best.is_some_and(|best| rank.bound() > best.bound()) {
@@ -229,6 +238,7 @@ impl Walk<'_, '_> {
                 if (self.skip)(slot.node.id) || self.board.obstacle(self.vm, slot).is_some() {
                     continue;
                 }
+
                 self.best = Some(self.best.map_or(rank, |best| best.min(rank)));
                 settled = exact.then_some(entry.memory);
             }

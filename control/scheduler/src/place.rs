@@ -18,6 +18,7 @@ use crate::{Round, board::Board};
 /// Binds at most `room` VMs to nodes, and records each binding on the board.
 pub(crate) fn place<'a>(round: &Round<'a>, board: &mut Board<'a>, room: usize) -> Vec<Command> {
     let state = round.state;
+
     // Sizes that fit nowhere. Free capacity only shrinks during the round, so they need not be tried again.
     let mut unfit: BTreeSet<(Option<&Name>, Resources)> = BTreeSet::new();
     let mut commands = Vec::new();
@@ -25,10 +26,12 @@ pub(crate) fn place<'a>(round: &Round<'a>, board: &mut Board<'a>, room: usize) -
         if commands.len() == room {
             break;
         }
+
         let needs = (vm.spec.zone.as_ref(), state.needs(vm));
         if unfit.contains(&needs) || !round.may_bind(vm) {
             continue;
         }
+
         let is_in_no_group = vm.spec.anti_affinity.is_none() && vm.spec.affinity.is_none();
         match board.best(vm, |node| round.is_suspected(node)) {
             Some(node) => {
@@ -43,5 +46,6 @@ pub(crate) fn place<'a>(round: &Round<'a>, board: &mut Board<'a>, room: usize) -
             None => {}
         }
     }
+
     commands
 }

@@ -45,6 +45,7 @@ fn source_and_destination(round: &Round<'_>, command: &Command) -> Option<[NodeI
         Command::AssignMember(it) if it.wanted => (Unit::Member(it.database), it.node),
         _ => return None,
     };
+
     let data = replicated(round, unit)
         .filter(|replicated| round.view.now.since_ms(replicated.resource.created_at) >= NEW_MS)?
         .data;
@@ -77,6 +78,7 @@ fn takes_part(round: &Round<'_>, data: Data<'_>, node: NodeId) -> bool {
             && state.nodes.get(&to).is_some_and(|node| node.is_up())
             && round.view.now.since_ms(since.plus_ms(OVERDUE_MS)) / 1000 <= expected_s
     };
+
     match data {
         Data::Volume(volume, status) => status.replicas.iter().any(|(to, replica)| {
             !replica.is_in_sync

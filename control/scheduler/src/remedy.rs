@@ -92,9 +92,11 @@ fn free_up<'a>(state: &State, board: &Board<'a>, unit: impl Placeable<'a>) -> Op
             | Obstacle::ShareUsed { .. }
             | Obstacle::Residency { .. } => return None,
         };
+
         let memory_mib: u64 = victims.iter().map(|victim| victim.spec.resources.memory_mib).sum();
         Some(((victims.len(), memory_mib, slot.node.id), slot, victims))
     });
+
     let (_, slot, victims) = offers.min_by_key(|(cost, ..)| *cost)?;
     let missing = missing_text(unit.needs(board).minus(slot.free));
     let commands: Vec<String> =
@@ -114,11 +116,13 @@ fn victims<'a>(
     let mut here: Vec<&Vm> =
         state.vms_on(slot.node.id).filter(|vm| vm.spec.project == project && !vm.is_deleting()).collect();
     here.sort_by_key(|vm| (Reverse(vm.spec.resources.memory_mib), vm.id));
+
     let freed = |vm: &Vm| state.takes(vm).plus(state.vm_overhead(vm));
     let enough = |vms: &[&Vm]| vms.iter().fold(slot.free, |free, vm| free.plus(freed(vm))).holds(needs);
     if let Some(one) = here.iter().rev().find(|vm| enough(&[vm])) {
         return Some(vec![one]);
     }
+
     (2..=DELETIONS_MAX.min(here.len())).map(|count| here[..count].to_vec()).find(|vms| enough(vms))
 }
 
@@ -160,6 +164,7 @@ fn add_disk<'a>(board: &Board<'a>, unit: impl Placeable<'a>) -> Option<String> {
     let slots = unit.candidates(board).filter(|_| unit.uses_added_disks(board));
     let best = slots.filter(lacks_disk).min_by_key(|slot| unit.rank(board, slot))?;
     let name = &best.node.profile.name;
+
     let needs = unit.needs(board).disk_mib;
     Some(format!(
         "Add a disk with room for {needs} MiB to {name}. Those that it has and does not use: `scpctl storage add {name}`."
@@ -177,6 +182,7 @@ fn install_engine<'a>(board: &Board<'a>, unit: impl Placeable<'a>) -> Option<Str
             }
             _ => return None,
         };
+
         let name = &slot.node.profile.name;
         Some(format!("Install {engine} on {name}, then see `scpctl node show {name}`."))
     })
@@ -191,11 +197,13 @@ fn add_node<'a, P: Placeable<'a>>(board: &Board<'a>, unit: P) -> String {
             format!("{vcpus} vCPUs, {memory_mib} MiB of memory and {disk_mib} MiB of disk to give")
         }
     };
+
     let zone = unit.zone().map_or_else(String::new, |zone| format!(" in zone {zone}"));
     let is_banned = |slot| matches!(unit.obstacle(board, slot), Some(Obstacle::Residency { .. }));
     let zone =
         if board.slots.iter().any(is_banned) { format!("{zone} where its data may be,") } else { zone };
     let join = "`scpctl token create` here, `scpctl join ADDRESS TOKEN` there";
+
     let largest = board.slots.iter().filter(|slot| slot.node.profile.compute.runs_vms());
     let too_large = !largest.clone().any(|slot| slot.offered.holds(needs));
     match largest.max_by_key(|slot| (slot.offered.memory_mib, slot.offered.vcpus)) {

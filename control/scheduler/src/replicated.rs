@@ -102,12 +102,14 @@ impl<'a> Replicated<'a> {
         let wanted = self.wanted();
         let stays = |replica: &&Replica| self.stays(replica, round);
         let staying = replicas.iter().filter(stays).count();
+
         let is_unready = |node| round.is_suspected(node) || round.state.evictions.contains_key(&(node, unit));
         if staying < wanted
             && let Some(node) = self.place(board, is_unready)
         {
             return Some(self.assign(node, true));
         }
+
         let current = replicas.iter().filter(stays).filter(|replica| replica.has_everything).count();
         let spare = replicas.iter().filter(|replica| {
             // A replica that violates its data policy is removed once two others are current. It does not
@@ -115,6 +117,7 @@ impl<'a> Replicated<'a> {
             let needed = if round.is_misplaced(unit, replica.node) { wanted.min(2) } else { wanted };
             replica.is_removable && current >= needed && (!stays(replica) || staying > wanted)
         });
+
         let first = spare.min_by_key(|replica| {
             let is_up = round.state.nodes.get(&replica.node).is_some_and(|node| node.is_up());
             let shares_san = self.shares_san(round.state, replica.node);
@@ -221,6 +224,7 @@ impl<'a> Placeable<'a> for Replicated<'a> {
             Data::Volume(..) => (slot.offered.disk_mib.max(1), slot.free.disk_mib),
             Data::Database(..) => (slot.offered.memory_mib.max(1), slot.free.memory_mib),
         };
+
         Rank {
             is_away_from_vm: self.first_beside(board.state()).and_then(Vm::node) != Some(slot.node.id),
             shares_a_san: self.shares_san(board.state(), slot.node.id),

@@ -19,6 +19,7 @@ pub(crate) fn routing(round: &Round<'_>, earlier: &[Command], room: usize) -> Ve
     let shares = volumes.filter(|(_, volume)| volume.share.is_some());
     let exported = round.state.each::<IscsiExport>().map(|(_, export)| export.volume);
     let shares = shares.map(|(resource, _)| resource.id).chain(exported);
+
     // Skip a share whose replicas change in this round, because that would make the plan stale. A new share
     // therefore has all its replicas before it is first written to.
     let changes = |id| earlier.iter().any(|it| matches!(it, Command::AssignReplica(it) if it.volume == id));
@@ -31,12 +32,15 @@ pub(crate) fn routing(round: &Round<'_>, earlier: &[Command], room: usize) -> Ve
 pub(crate) fn share_server(round: &Round<'_>, volume: ResourceId) -> Option<Command> {
     let state = round.state;
     let status = state.storage.volumes.get(&volume)?;
+
     if state.is_closed_by_restore(volume) {
         return None;
     }
+
     let can_serve = |node: &Node| {
         feasibility::obstacle_of_share_server(state, volume, node).is_none() && !round.is_suspected(node.id)
     };
+
     let export = state.each::<IscsiExport>().find(|(_, export)| export.volume == volume);
     let portal = export.and_then(|(_, export)| export.portal());
     let is_cut_off =
@@ -46,6 +50,7 @@ pub(crate) fn share_server(round: &Round<'_>, volume: ResourceId) -> Option<Comm
             && !is_cut_off(node)
             && !node.app_support.unserved.contains(&volume)
     };
+
     let present = status.server.and_then(|node| state.nodes.get(&node)).filter(|node| !round.is_lost(node));
     let is_equipped = |node: &Node| feasibility::has_server_programs(state, volume, node);
     let resident = Resident::of(round, volume);
@@ -55,12 +60,14 @@ pub(crate) fn share_server(round: &Round<'_>, volume: ResourceId) -> Option<Comm
     if present.is_some_and(|node| is_occupied(node) || may_serve(node) && (!node.is_up() || suits(node))) {
         return None;
     }
+
     // Prefer a node with a current replica. Without any current replica, the share cannot be served.
     let openable: Vec<NodeId> = state.openable(status).collect();
     let is_better = |node: &Node| match present {
         None => true,
         Some(present) => stays(node) && (suits(node) || !may_serve(present)),
     };
+
     let candidates = state.nodes.values().filter(|node| can_serve(node) && is_better(node));
     let draw = |node: &Node| node.id.0 ^ (volume.0.as_u128() as u64);
     let best =
@@ -76,11 +83,13 @@ fn router_address(round: &Round<'_>) -> Option<Command> {
     let state = round.state;
     let (external, _) = state.app_settings().address?;
     let home = state.city.as_ref()?.country;
+
     // Requests pass through this node in plain text, so prefer a node in the city's home country.
     let drawbacks = |node: &Node| {
         let is_cut_off = state.must_avoid_uplink(node.id, external);
         (!node.profile.compute.runs_vms(), is_cut_off, node.profile.country != home, node.draining)
     };
+
     let candidates = state.nodes_up().filter(|node| !round.is_suspected(node.id));
     let best = candidates.min_by_key(|node| (drawbacks(node), node.id))?;
     let present = state.apps.router_node.and_then(|node| state.nodes.get(&node)).filter(|node| node.is_up());

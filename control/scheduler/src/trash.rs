@@ -27,9 +27,11 @@ const REMOVAL_MS_MAX: u64 = 60_000;
 pub(crate) fn trash<'a>(round: &Round<'_>, mut planned: impl Iterator<Item = &'a Command>) -> Vec<Command> {
     let state = round.state;
     let now = round.view.now;
+
     if state.trash().next().is_none() {
         return Vec::new();
     }
+
     let has_expired =
         |entry: &&Resource| entry.trashed.as_ref().is_some_and(|trashed| trashed.expires_at <= now);
     let expired = state.trash().take_while(has_expired).take(COMMANDS_MAX);
@@ -37,6 +39,7 @@ pub(crate) fn trash<'a>(round: &Round<'_>, mut planned: impl Iterator<Item = &'a
     if !expired.is_empty() {
         return expired;
     }
+
     // Do not free capacity while this round is placing anything, because it is not yet known which units will
     // be left waiting.
     let is_busy = planned
@@ -44,6 +47,7 @@ pub(crate) fn trash<'a>(round: &Round<'_>, mut planned: impl Iterator<Item = &'a
     if is_busy || !may_be_waiting(round) {
         return Vec::new();
     }
+
     free_memory(round).or_else(|| purge_for_rebuild(round)).into_iter().collect()
 }
 
@@ -93,6 +97,7 @@ fn oldest_on<'a>(
     {
         return None;
     }
+
     let entries = state.trash_on(node).filter(helps).map(|copy| copy.entry);
     entries.min_by_key(|entry| (entry.trashed.as_ref().map(|trashed| trashed.deleted_at), entry.key()))
 }
@@ -118,6 +123,7 @@ fn free_memory(round: &Round<'_>) -> Option<Command> {
         .databases
         .iter()
         .find(|(id, status)| !status.is_dormant && state.is_trashed(Unit::Member(**id).subject()))?;
+
     let supposed = state.without_trash(|takes| Resources { disk_mib: 0, ..takes });
     let helps = !placements(round, &supposed).is_empty();
     helps.then_some(Command::SetDormant(SetDormant {
@@ -153,6 +159,7 @@ fn replaces_lost_replica(round: &Round<'_>, command: &Command) -> bool {
         Command::AssignMember(assign) => Unit::Member(assign.database),
         _ => return false,
     };
+
     let is_lost = |node: NodeId, disk: Option<DiskId>| {
         let disk = disk.and_then(|disk| state.storage.disks.get(&(node, disk)));
         disk.is_some_and(|disk| disk.faulty_since.is_some())
@@ -172,6 +179,7 @@ fn placements(round: &Round<'_>, supposed: &State) -> Vec<(NodeId, Command)> {
         rising: round.rising.clone(),
         misplaced: round.misplaced.clone(),
     };
+
     let mut board = Board::new(supposed);
     let mut commands = place::place(&round, &mut board, 1);
     commands.extend(evacuate::evacuate(&round, &mut board, COMMANDS_MAX));

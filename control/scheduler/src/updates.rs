@@ -62,6 +62,7 @@ fn next_app(round: &Round<'_>, is_due: impl Fn(AppRecord<'_>) -> bool) -> Option
     if outdated().filter(running).any(|app| app.status.next.is_some()) {
         return None;
     }
+
     let app = outdated().filter(running).find(|app| !has_just_failed(round, *app))?;
     let step = StepApp { app: app.resource.id, basis: app.status.revision, step: AppStep::Update };
     Some(Command::StepApp(Box::new(step)))

@@ -30,12 +30,14 @@ pub(crate) fn volumes<'a>(round: &Round<'a>, board: &mut Board<'a>, room: usize)
     for (node, disk) in &disks {
         due.extend(state.copies_on(*node, *disk).map(|(volume, _)| volume));
     }
+
     for node in state.nodes.values() {
         due.extend(round.leaving(node).filter_map(|unit| match unit {
             Unit::Replica(volume) => Some(volume),
             Unit::Vm(_) | Unit::Head(_) | Unit::Member(_) | Unit::Instance(_) => None,
         }));
     }
+
     due.into_iter().filter_map(|id| next_step(id, round, &disks, board)).take(room).collect()
 }
 
@@ -54,6 +56,7 @@ fn next_step<'a>(
     if copies.resource.is_trashed() && status.replicas.is_empty() || state.fill_defers_replicas(id) {
         return None;
     }
+
     let replicas = replicas(round, status, disks);
     copies.next_step(&replicas, round, board).or_else(|| {
         // A replica makes room for its successor only if another one can be read now. If that one is on a leaving disk too,
@@ -63,6 +66,7 @@ fn next_step<'a>(
             let remains = replica.is_unwanted || copies.stays(replica, round);
             replica.has_everything && remains && is_there(replica.node) && !round.is_suspected(replica.node)
         };
+
         let gives_way = |replica: &&Replica| {
             (replica.is_removable || !is_there(replica.node))
                 && replicas.iter().any(|other| other.node != replica.node && is_source(other))

@@ -48,6 +48,7 @@ pub fn choose_voters(state: &State, view: &VoterView) -> Option<BTreeSet<NodeId>
         let left = candidates.iter().filter(|node| chosen.iter().all(|taken| taken.id != node.id));
         chosen.push(left.min_by_key(|node| Candidate::new(node, view, &chosen))?);
     }
+
     let chosen: BTreeSet<NodeId> = chosen.iter().map(|node| node.id).collect();
     (has_quorum(state, &chosen) && chosen != view.voters).then_some(chosen)
 }
@@ -94,6 +95,7 @@ impl Candidate {
             Liveness::Up => false,
             Liveness::Down { since, .. } => view.now.since_ms(since) >= DEAD_MS,
         };
+
         Self {
             dead,
             leaves: node.draining,

@@ -21,6 +21,7 @@ fn city() -> Town {
     let mut town = Town::with_postgres(&["n1", "n2", "n3"]);
     let (dealer, key) = (town.node("n1"), PublicKey([1; 32]));
     town.lead(Command::SetRecoveryKey(SetRecoveryKey { key, replaces: None })).expect("it is the first");
+
     let dealing = Dealing {
         generation: 1,
         check: Digest([1; 32]),
@@ -30,6 +31,7 @@ fn city() -> Town {
         sealed: Wrapped(vec![3]),
         former: BTreeMap::new(),
     };
+
     let deal = Command::DealSecret(Box::new(DealSecret { dealer, dealing }));
     town.propose(Actor::Node(dealer), deal).expect("it is the first");
     town
@@ -44,9 +46,11 @@ fn database(encryption: Encryption) -> Spec {
 fn round(town: &mut Town, generation: u64, converted: &mut Vec<NodeId>) {
     town.pass_ms(1_000);
     town.schedule(town.node("n1"));
+
     let status = town.state.storage.databases[&SHOP].clone();
     assert!(status.restarting.is_none() || status.restarting != status.primary);
     converted.extend(status.restarting.filter(|node| !converted.contains(node)));
+
     for (node, member) in &status.members {
         let run = match town.state.role_of(SHOP, *node).expect("a member has a role") {
             Role::Primary { others: level, .. } => {
@@ -56,6 +60,7 @@ fn round(town: &mut Town, generation: u64, converted: &mut Vec<NodeId>) {
             Role::Replica { .. } => MemberRun::Following(Position::default()),
             Role::Halted | Role::Dormant => MemberRun::Halted(Position::default()),
         };
+
         let is_encrypted = converted.contains(node);
         let needs_restart = generation > 1 && !is_encrypted && matches!(run, MemberRun::Following(_));
         let health =

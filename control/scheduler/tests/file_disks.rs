@@ -16,11 +16,13 @@ fn city() -> (Town, NodeId) {
     let mut town = Town::of(&["n1", "n2"], 1);
     town.image("cirros", "n1");
     town.create(&town::vm("web"));
+
     let (vm, node) = (town.vm_id("web"), town.node("n1"));
     bind(&mut town, node);
     seen(&mut town, VmPhase::Running);
     town.rise();
     assert_eq!(town.state.root_of(vm), None, "it runs, and goes on as it is");
+
     (town, node)
 }
 
@@ -77,10 +79,13 @@ fn a_vm_that_starts_where_it_was_off_keeps_its_disk_as_a_volume_of_two_copies() 
 fn a_vm_that_begins_anew_elsewhere_has_a_volume_from_then_on() {
     let (mut town, node) = city();
     town.kill("n1");
+
     let evacuate = EvacuateVm { vm: town.vm_id("web"), epoch: epoch(&town) };
     town.lead(Command::EvacuateVm(evacuate)).expect("its server is down");
+
     let n2 = town.node("n2");
     bind(&mut town, n2);
+
     let status = &town.state.storage.volumes[&root(&town).expect("its disk is a volume")];
     assert!(status.began_as.is_none() && !status.replicas.contains_key(&node), "{status:?}");
 }

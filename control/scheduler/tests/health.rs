@@ -25,6 +25,7 @@ fn dead(town: &Town, subjects: &[usize], leader_silence_ms: u64, answers: &[Opti
         let observers = others.zip(answers.iter().copied()).collect();
         Suspicion { node: town.node(NAMES[*subject]), evidence: Evidence { leader_silence_ms, observers } }
     };
+
     let view =
         View { suspicions: subjects.iter().map(suspicion).collect(), ..town.view(town.node(NAMES[0])) };
     let declared = scp_scheduler::plan(&town.state, &view).into_iter().filter_map(|command| match command {

@@ -23,6 +23,7 @@ fn settle(town: &mut Town) {
     for _ in 0..5 {
         town.pass_ms(1_000);
         while town.schedule(town.node("n1")) > 0 {}
+
         for (database, status) in town.state.storage.databases.clone() {
             for (node, member) in status.members {
                 let run = match town.state.role_of(database, node) {
@@ -35,6 +36,7 @@ fn settle(town: &mut Town) {
                     },
                     _ => MemberRun::Following(Position::default()),
                 };
+
                 let revision = town.state.storage.databases[&database].revision;
                 let health = MemberHealth::default();
                 let fact = MemberFact {

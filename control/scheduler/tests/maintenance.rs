@@ -55,6 +55,7 @@ fn each_hold_keeps_a_vm_in_place_until_it_expires_and_is_explained() {
         (Command::ChangeSettings(SettingsChange { evacuation_delay_s: Some(60), ..none.clone() }), "delay"),
         (Command::ChangeSettings(SettingsChange { maintenance_s: Some(60), ..none }), "maintenance"),
     ];
+
     for (command, reason) in holds {
         let mut town = lost.clone();
         town.lead(command).expect("the hold is valid");
@@ -88,6 +89,7 @@ fn with_volumes(replicas: u8) -> Town {
         run_after(&mut town, 0);
         town.state.storage.volumes.get_mut(&id).expect("the volume exists").contents = Contents::Equal;
     }
+
     town.join(&town::node("n3"));
     run_after(&mut town, 60 * MINUTE_MS);
     town
@@ -121,6 +123,7 @@ fn a_restart_starts_no_rebuild_unless_the_server_stays_away() {
     town.kill("n1");
     run_after(&mut town, 29 * MINUTE_MS);
     assert_eq!(rebuilds(&town), 0);
+
     run_after(&mut town, MINUTE_MS);
     assert!(rebuilds(&town) > 0);
 }
@@ -142,6 +145,7 @@ fn maintenance_postpones_rebuilds_until_it_expires() {
     town.kill("n1");
     run_after(&mut town, 119 * MINUTE_MS);
     assert_eq!(rebuilds(&town), 0);
+
     run_after(&mut town, MINUTE_MS);
     assert!(rebuilds(&town) > 0);
 }
@@ -151,12 +155,14 @@ fn a_server_rebuilds_three_volumes_at_a_time_and_stuck_ones_do_not_block_the_res
     let mut town = with_volumes(2);
     configure(&mut town, SettingsChange { rebuild_delay_s: Some(0), ..Default::default() });
     town.kill("n1");
+
     let mut stuck = town.clone();
     for expected in [3, 3, 2, 0] {
         run_after(&mut town, 1_000);
         assert_eq!(rebuilds(&town), expected);
         finish_rebuilds(&mut town);
     }
+
     for expected in [3, 6, 8] {
         run_after(&mut stuck, 15 * MINUTE_MS);
         assert_eq!(rebuilds(&stuck), expected);

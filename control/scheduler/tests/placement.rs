@@ -53,6 +53,7 @@ fn a_node() -> impl Strategy<Value = NodePlan> {
         1 => Just(Fate::Draining),
         1 => Just(Fate::Down),
     ];
+
     (0..ZONES.len(), 1..4u64, 1..9u64, 1..6u64, fate).prop_map(|(zone, vcpus, memory, disk, fate)| NodePlan {
         zone,
         capacity: Resources { vcpus, memory_mib: memory * 256, disk_mib: disk * 1000 },
@@ -73,6 +74,7 @@ fn a_vm() -> impl Strategy<Value = VmPlan> {
 fn city(nodes: &[NodePlan], vms: &[VmPlan]) -> Town {
     let mut town = Town::new(&town::node("first"));
     town.image("cirros", "first");
+
     for (plan, name) in nodes.iter().zip(NAMES) {
         let compute = match plan.fate {
             Fate::NoCompute => Compute::None { reason: "no libvirt".into() },
@@ -81,6 +83,7 @@ fn city(nodes: &[NodePlan], vms: &[VmPlan]) -> Town {
         let shape =
             NodeShape { zone: ZONES[plan.zone], capacity: plan.capacity, compute, ..town::node(name) };
         town.join(&shape);
+
         let node = town.node(name);
         match plan.fate {
             Fate::Ordinary | Fate::NoCompute => {}
@@ -94,11 +97,13 @@ fn city(nodes: &[NodePlan], vms: &[VmPlan]) -> Town {
             Fate::Down => town.kill(name),
         }
     }
+
     for (plan, name) in vms.iter().zip(NAMES) {
         let (zone, group) = (plan.zone.map(|at| ZONES[at]), plan.group.map(|at| GROUPS[at]));
         town.create(&VmShape { resources: plan.resources, zone, group, ..town::vm(name) });
         town.pass_ms(1);
     }
+
     town
 }
 
@@ -117,6 +122,7 @@ fn oracle(state: &State, id: VmId) -> Option<NodeId> {
                 && vm.spec.anti_affinity.is_some()
                 && other.spec.anti_affinity == vm.spec.anti_affinity
         };
+
         let in_zone =
             |node_id: NodeId| state.nodes.get(&node_id).map(|n| &n.profile.zone) == Some(&node.profile.zone);
         let mates =
@@ -124,10 +130,12 @@ fn oracle(state: &State, id: VmId) -> Option<NodeId> {
         let (free, offered) = (state.free(node).minus(vm.spec.resources), state.offered(node));
         let taken = |free: u64, offered: u64| (offered - free) * 1_000_000 / offered;
         let memory = taken(free.memory_mib, offered.memory_mib);
+
         let image = state.compute.images.get(&vm.spec.image).expect("it exists");
         let fetch = u8::from(!image.holders().any(|holder| holder == node.id));
         (mates, memory / 125_000, fetch, memory, taken(free.vcpus, offered.vcpus), node.id)
     });
+
     best.map(|node| node.id)
 }
 
@@ -142,6 +150,7 @@ fn round(town: &mut Town) -> BTreeMap<VmId, NodeId> {
         let told = format!("{command:?}");
         town.propose(Actor::Leader(view.me), command).unwrap_or_else(|why| panic!("{told}: {why}"));
     }
+
     bound
 }
 

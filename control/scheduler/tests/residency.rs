@@ -28,6 +28,7 @@ fn city() -> Town {
         let update = Command::UpdateNode(Box::new(UpdateNode { node, profile }));
         town.propose(Actor::Node(node), update).expect("it is one release ahead");
     }
+
     let first = town.node("porto1");
     let raise = town.state.raise_level(first, town.now).expect("all are upgraded");
     town.propose(Actor::Leader(first), raise).expect("it is the leader's own profile");
@@ -71,6 +72,7 @@ fn reports(town: &Town) -> Vec<(NodeId, Report)> {
         };
         (it.node, gone)
     });
+
     let copy = |node: &NodeId, image: ImageId| state.compute.images.get(&image)?.replicas.get(node);
     let images = state.residency.holdings.keys().filter_map(|(node, holding)| match holding {
         Holding::Image(image) => match copy(node, *image) {
@@ -95,16 +97,19 @@ fn places(town: &Town) -> BTreeSet<&str> {
 fn filled() -> Town {
     let mut town = city();
     set_rules(&mut town, &["personal:eea,adequacy"], false);
+
     for name in ["a", "b", "c", "d"] {
         town.create(&VmShape {
             resources: scp_model::Resources { vcpus: 1, memory_mib: 1024, disk_mib: 1000 },
             ..town::vm(name)
         });
     }
+
     for (id, replicas) in [(1, 2), (2, 3)] {
         let spec = Spec::Volume(Volume::new(1000, replicas));
         town.add(ResourceId::from_u128(id), &format!("volume{id}"), spec);
     }
+
     let (id, content) =
         (ImageId::from_u128(77), town.state.compute.images[&town.image_id("cirros")].content.clone());
     let (held_by, visibility) = (town.node("leeds1"), Visibility::Private);
@@ -118,6 +123,7 @@ fn filled() -> Town {
         firmware: Default::default(),
         origin: None,
     };
+
     town.propose(Actor::Node(held_by), Command::CreateImage(Box::new(own))).expect("the image is made");
     settle(&mut town);
     town
@@ -146,8 +152,10 @@ fn data_leaves_a_country_when_its_adequacy_decision_ends() {
 fn new_rules_come_into_force_when_the_data_was_moved() {
     let mut town = filled();
     set_rules(&mut town, &["public:eea"], true);
+
     let rules = |town: &Town| town.state.residency.projects[&PROJECT].clone();
     assert!(rules(&town).next.is_some());
+
     settle(&mut town);
     assert_eq!(rules(&town).next, None);
     assert_eq!(rules(&town).rules.policy.clauses[0].to_string(), "public:eea");

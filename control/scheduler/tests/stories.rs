@@ -69,6 +69,7 @@ fn vms_stay_where_only_scpd_is_gone_and_leave_a_lost_server() {
     let mut story = Story::default();
     let mut tell = |lines: &[&str]| lines.iter().map(|line| story.line(line)).collect::<String>();
     tell(&["node n1", "node n2", "node n3", "image cirros on=n1", "vm web", "rounds", "running web"]);
+
     let at = tell(&["where"]);
     let node = at.trim().rsplit(' ').next().expect("it has a node").to_owned();
     let others = ["n1", "n2", "n3"].into_iter().filter(|other| *other != node);
@@ -76,6 +77,7 @@ fn vms_stay_where_only_scpd_is_gone_and_leave_a_lost_server() {
     let silent = format!("silent {node} 2600 by={}", said.join(","));
     let told = tell(&[&format!("server {node} answers"), &silent, "rounds", "wait 60000", "rounds", "where"]);
     assert!(told.ends_with(&at) && !told.contains("evacuate"), "{told}");
+
     let told = tell(&[&format!("server {node} silent"), "rounds", "where"]);
     assert!(told.contains("evacuate web") && !told.ends_with(&at), "{told}");
 }
@@ -132,17 +134,20 @@ impl Story {
             Some(_) => Compute::None { reason: "libvirt is not installed".into() },
             None => plain.compute.clone(),
         };
+
         let capacity = Resources {
             vcpus: words.number("vcpus", plain.capacity.vcpus),
             memory_mib: words.number("memory", plain.capacity.memory_mib),
             disk_mib: words.number("disk", plain.capacity.disk_mib),
         };
+
         let zone = words.named.get("zone").copied().unwrap_or(plain.zone);
         let shape = NodeShape { zone, capacity, compute, ..plain };
         match &mut self.town {
             None => self.town = Some(Town::new(&shape)),
             Some(town) => town.join(&shape),
         }
+
         String::new()
     }
 
@@ -185,6 +190,7 @@ impl Story {
             "removed" | "running" | "crashed" | "held" | "failed" => self.report(words),
             other => panic!("{other} is not in the vocabulary"),
         }
+
         String::new()
     }
 
@@ -202,6 +208,7 @@ impl Story {
             memory_mib: words.number("memory", plain.resources.memory_mib),
             disk_mib: words.number("disk", plain.resources.disk_mib),
         };
+
         let named = |name| words.named.get(name).copied();
         let power = if named("power") == Some("stopped") { Power::Stopped } else { Power::Running };
         let (zone, group) = (named("zone"), named("group"));
@@ -219,6 +226,7 @@ impl Story {
             let (name, silence) = said.split_once(':').expect("observer:milliseconds");
             (town.node(name), silence.parse().ok())
         });
+
         let observers = observers.collect();
         self.heard.remove(&node);
         self.silent.insert(node, (since, observers));
@@ -264,6 +272,7 @@ impl Story {
         let town = self.town();
         let up = town.state.nodes_up().map(|node| node.id).filter(|node| !silent.contains_key(node));
         let me = up.min_by_key(|node| town.node_name(*node).to_owned()).expect("somebody leads");
+
         let now = town.now;
         let evidence =
             |(since, observers): Silence| Evidence { leader_silence_ms: now.since_ms(since), observers };
@@ -281,6 +290,7 @@ impl Story {
         if commands.is_empty() {
             return "nothing\n".into();
         }
+
         let mut out = String::new();
         for command in commands {
             let told = self.tell(&command);
@@ -337,6 +347,7 @@ impl Story {
                 format!("{} {:?} on {at}\n", vm.spec.name, vm.status.phase)
             })
             .collect();
+
         lines.sort();
         lines.concat()
     }
@@ -353,6 +364,7 @@ impl Story {
                 format!("  {} {obstacle}\n", verdict.name)
             })
             .collect();
+
         lines.sort();
         let remedy = explanation.remedy.map_or_else(String::new, |remedy| format!("  remedy: {remedy}\n"));
         format!("{}\n{}{remedy}", explanation.summary, lines.concat())
@@ -364,6 +376,7 @@ impl Story {
             scp_model::Unit::Vm(vm) => town.vm_name(vm).to_owned(),
             other => other.to_string(),
         };
+
         let staying = town.impact(node, Departure::Drain).staying.into_iter();
         let lines: Vec<String> = staying.map(|it| format!("{} stays: {}\n", name(it.unit), it.why)).collect();
         if lines.is_empty() { "nothing stays\n".into() } else { lines.concat() }
@@ -389,6 +402,7 @@ impl Story {
             voters: set(words.at(1)),
             caught_up: words.named.get("caught_up").map(|text| set(text)).unwrap_or_default(),
         };
+
         match scp_scheduler::choose_voters(&town.state, &view) {
             None => "as they are\n".into(),
             Some(voters) => {

@@ -53,9 +53,11 @@ fn draining() -> (Town, NodeId, [NodeId; 2]) {
 fn serving() -> (Town, NodeId, [NodeId; 2]) {
     let mut town = Town::with_postgres(&["n1", "n2", "n3"]);
     town.add(SHOP, "shop", Spec::Database(town::postgres(3, 256)));
+
     for _ in 0..10 {
         town.pass_ms(1_000);
         town.schedule(town.node("n1"));
+
         let nodes: Vec<NodeId> = town.state.storage.databases[&SHOP].members.keys().copied().collect();
         for node in nodes {
             let (lost, backup) = (BTreeSet::new(), Backup::default());
@@ -68,6 +70,7 @@ fn serving() -> (Town, NodeId, [NodeId; 2]) {
             report(&mut town, node, run);
         }
     }
+
     let status = town.state.storage.databases[&SHOP].clone();
     let (node, replicas) = (status.primary.expect("it has one"), status.confirmed().collect::<Vec<_>>());
     (town, node, replicas.try_into().expect("both are confirmed"))
@@ -78,9 +81,11 @@ fn a_switchover_waits_until_the_replicas_follow() {
     let (mut town, _, [first, second]) = draining();
     report(&mut town, first, MemberRun::Starting);
     assert_eq!(replacement(&town), None, "commits may wait for the one that starts");
+
     report(&mut town, first, failing());
     report(&mut town, second, failing());
     assert_eq!(replacement(&town), None, "nobody would get the end of the log");
+
     report(&mut town, second, following());
     assert_eq!(replacement(&town), Some(true));
 }
@@ -112,12 +117,14 @@ fn a_slow_switchover_has_more_time_than_one_that_is_stuck() {
 fn an_outdated_primary_hands_over_after_its_replicas_have_restarted() {
     let (mut town, primary, [replica, _]) = serving();
     town.rise_to(4);
+
     let outdated = MemberHealth { is_outdated: true, ..MemberHealth::default() };
     let (level, lost, backup) = Default::default();
     let run = MemberRun::Serving { settled: 1, warning: None, level, lost, backup };
     report_health(&mut town, primary, run, outdated.clone());
     report_health(&mut town, replica, following(), outdated);
     assert_eq!(replacement(&town), None);
+
     report(&mut town, replica, following());
     assert_eq!(replacement(&town), Some(true));
 }
@@ -160,12 +167,14 @@ fn unverified() -> MemberHealth {
 fn a_primary_that_may_be_restored_continues_only_if_no_replica_is_ahead() {
     let (mut town, former, [first, second]) = serving();
     town.rise_to(4);
+
     // Report twice. The first report starts the choice of a new primary, and with it a new revision; only the
     // second report is valid for that revision.
     report_health(&mut town, former, halted(5), unverified());
     report_health(&mut town, former, halted(5), unverified());
     report(&mut town, first, halted(5));
     assert_eq!(town.state.storage.databases[&SHOP].primary, None);
+
     for (node, run, chosen) in
         [(second, halted(6), second), (second, halted(5), former), (former, halted(5), first)]
     {
@@ -173,6 +182,7 @@ fn a_primary_that_may_be_restored_continues_only_if_no_replica_is_ahead() {
         report(&mut town, node, run);
         assert_eq!(town.state.storage.databases[&SHOP].primary, Some(chosen));
     }
+
     report(&mut town, second, failing());
     report(&mut town, first, halted(5));
     assert_eq!(town.state.storage.databases[&SHOP].primary, Some(former), "a broken member is not awaited");
@@ -184,10 +194,12 @@ fn replicas_that_may_be_restored_wait_for_a_former_primary_that_is_up() {
     town.rise_to(4);
     report_health(&mut town, former, halted(6), unverified());
     report(&mut town, former, MemberRun::Starting);
+
     for node in replicas {
         report_health(&mut town, node, halted(5), unverified());
     }
     assert_eq!(town.state.storage.databases[&SHOP].primary, None);
+
     report(&mut town, former, halted(6));
     assert_eq!(town.state.storage.databases[&SHOP].primary, Some(former));
 }
@@ -199,6 +211,7 @@ fn replicas_stay_confirmed_if_their_primary_continues_ahead_of_all() {
     report_health(&mut town, former, halted(6), unverified());
     report_health(&mut town, former, halted(6), unverified());
     report(&mut town, first, halted(5));
+
     for (offset, confirmed) in [(5, 2), (6, 1)] {
         let mut town = town.clone();
         report(&mut town, second, halted(offset));

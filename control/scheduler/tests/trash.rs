@@ -44,6 +44,7 @@ fn create_and_delete(town: &mut Town, number: u128, spec: Spec) -> ResourceKey {
         _ => !town.state.storage.databases[&key.id].members.is_empty(),
     };
     assert!(is_placed, "{key} found no room");
+
     town.lead(Command::MoveToTrash(MoveToTrash::new(Subject::Resource(key)))).expect("it is unused");
     key
 }
@@ -57,10 +58,12 @@ fn round(town: &mut Town) -> bool {
     town.pass_ms(1_000);
     let evictions: Vec<_> = town.state.evictions.values().copied().collect();
     let is_done = town.schedule(town.leader()) == 0 && evictions.is_empty();
+
     // Confirm removals one round late, so that a plan sees space that is still being freed.
     for it in evictions {
         town.report_from(it.node, vec![Report::UnitGone { unit: it.unit, epoch: Epoch(u64::MAX) }]);
     }
+
     for (database, status) in town.state.storage.databases.clone() {
         for (node, member) in &status.members {
             let run = match town.state.role_of(database, *node).expect("a member has a role") {
@@ -80,6 +83,7 @@ fn round(town: &mut Town) -> bool {
                 Role::Halted => MemberRun::Halted(Position::default()),
                 Role::Dormant => continue,
             };
+
             // Read the revision again, because the previous member's report may have raised it.
             let revision = town.state.storage.databases[&database].revision;
             let (epoch, health) = (member.epoch, Default::default());
@@ -98,6 +102,7 @@ fn settle(town: &mut Town) {
             return;
         }
     }
+
     panic!("the city does not come to rest");
 }
 
@@ -143,6 +148,7 @@ fn a_lost_replica_takes_space_from_the_trash() {
 fn a_volume_does_not_grow_into_the_trash() {
     let mut town = Town::of(&["n1"], 5);
     (1..=2).for_each(|number| _ = create_and_delete(&mut town, number, volume(30_000)));
+
     let id = create(&mut town, 3, volume(30_000)).id;
     let mut grow = |size_mib| {
         town.lead(Command::ChangeResource(Box::new(ChangeResource { id, basis: 1, spec: volume(size_mib) })))
@@ -155,6 +161,7 @@ fn a_volume_does_not_grow_into_the_trash() {
 fn entries_go_when_they_expire_or_their_disk_is_full() {
     let mut town = Town::with_postgres(&["n1"]);
     (1..=3).for_each(|number| _ = create_and_delete(&mut town, number, volume(10)));
+
     let full = [(town.node("n1"), None)];
     for left in [&[2, 3], &[2, 3]] {
         for command in purges_for_full_disks(&town.state, &full, town.now) {
@@ -162,9 +169,11 @@ fn entries_go_when_they_expire_or_their_disk_is_full() {
         }
         assert_eq!(trash(&town), left, "the next one waits until the first is removed");
     }
+
     town.pass_ms(RETENTION_S * 1000 - 60_000);
     settle(&mut town);
     assert_eq!(trash(&town), [2, 3]);
+
     town.pass_ms(60_000);
     settle(&mut town);
     assert!(town.state.storage.volumes.is_empty());
@@ -177,11 +186,13 @@ fn a_dormant_database_wakes_to_leave_a_drained_node_and_sleeps_again() {
     let status = |town: &Town| -> DatabaseStatus { town.state.storage.databases[&id].clone() };
     settle(&mut town);
     assert!(status(&town).is_dormant);
+
     let node = status(&town).primary.expect("it has a member");
     town.lead(Command::DrainNode(DrainNode { node, keeps_data: false })).expect("it is a node");
     settle(&mut town);
     town.pass_ms(120_000);
     settle(&mut town);
+
     let moved = status(&town);
     assert!(moved.is_dormant && moved.members.len() == 1 && !moved.members.contains_key(&node), "{moved:?}");
 }
@@ -190,11 +201,13 @@ fn a_dormant_database_wakes_to_leave_a_drained_node_and_sleeps_again() {
 fn a_database_that_cannot_move_does_not_keep_the_others_dormant() {
     let mut town = Town::with_postgres(&["n1"]);
     (1..=2).for_each(|number| _ = create_and_delete(&mut town, number, database(256)));
+
     // No member reports any more, so no primary is ever chosen.
     for id in [1, 2].map(ResourceId::from_u128) {
         let status = town.state.storage.databases.get_mut(&id).expect("it is in the trash");
         status.former = status.primary.take();
     }
+
     for (pause_ms, awake) in [(1_000, 1), (120_000, 1), (600_000, 2)] {
         town.pass_ms(pause_ms);
         town.schedule(town.leader());
@@ -211,16 +224,19 @@ fn members_leave_removed_disks_one_at_a_time_also_without_another_node() {
         town.lead(Command::AddDisk(Box::new(AddDisk { node: town.node(name), disk, seen, san: None })))
             .expect("a disk");
     }
+
     let Spec::Database(spec) = database(256) else { unreachable!("it is a database") };
     let key = create(&mut town, 1, Spec::Database(Database { members: 3, ..spec }));
     let disks = |town: &Town| {
         town.state.storage.databases[&key.id].members.values().map(|it| it.disk).collect::<Vec<_>>()
     };
     assert_eq!(disks(&town), [Some(disk); 3]);
+
     for name in names {
         town.lead(Command::RemoveDisk(RemoveDisk { node: town.node(name), disk }))
             .expect("it has other members");
     }
+
     for _ in 0..100 {
         round(&mut town);
         assert!(disks(&town).len() >= 2, "{:?}", town.state.storage.databases[&key.id]);
@@ -233,16 +249,19 @@ fn members_leave_removed_disks_one_at_a_time_also_without_another_node() {
 fn the_only_replica_of_a_database_is_replaced_after_its_disk_has_failed() {
     let (mut town, disk) = (Town::with_postgres(&["n1", "n2"]), DiskId::from_u128(1));
     town.rise_to(4);
+
     let seen = DiskSeen { name: "ata-1".into(), size_mib: 20_000, fault: None };
     for node in [town.node("n1"), town.node("n2")] {
         town.lead(Command::AddDisk(Box::new(AddDisk { node, disk, seen: seen.clone(), san: None }))).unwrap();
     }
+
     let key = create(&mut town, 1, Spec::Database(town::postgres(2, 256)));
     let replica = town.state.storage.databases[&key.id].confirmed().next().expect("it is in sync");
     let failed = DiskSeen { fault: Some("it is missing".into()), ..seen };
     town.report_from(replica, vec![Report::Disks([(disk, failed)].into())]);
     town.lead(Command::RemoveDisk(RemoveDisk { node: replica, disk })).expect("the primary has the data");
     settle(&mut town);
+
     let member = &town.state.storage.databases[&key.id].members[&replica];
     assert_eq!((member.disk, member.is_confirmed), (None, true));
 }
@@ -255,6 +274,7 @@ fn the_unused_disks_of_an_import_expire_a_day_after_its_last_upload() {
         town.schedule(town.leader());
         town.state.compute.images.values().map(|it| it.name.to_string()).collect::<Vec<_>>().join(" ")
     };
+
     let upload = |town: &mut Town, name: &str| {
         town.image(name, "n1");
         let (subject, value) =
@@ -264,12 +284,15 @@ fn the_unused_disks_of_an_import_expire_a_day_after_its_last_upload() {
             .labels
             .insert(subject, std::sync::Arc::new([(town::name(UPLOAD_LABEL.0), value.unwrap())].into()));
     };
+
     town.image("import-0123456789abcdef", "n1");
     upload(&mut town, "used");
     town.create(&town::VmShape { image: "used", ..town::vm("web") });
+
     let lasting = left(&mut town, 0);
     upload(&mut town, "first");
     assert_eq!(left(&mut town, 23), format!("{lasting} first"));
+
     upload(&mut town, "second");
     assert_eq!(left(&mut town, 23), format!("{lasting} first second"));
     assert_eq!(left(&mut town, 1), lasting);
@@ -284,6 +307,7 @@ fn an_image_that_expires_is_deleted_then_unless_it_is_protected() {
             vec![ImageChange::ExpiresAt(town.now.plus_ms(60_000)), ImageChange::Protected(is_protected)];
         town.lead(Command::ChangeImage(ChangeImage { id: town.image_id(name), changes })).expect("it exists");
     }
+
     for (pause_ms, left) in [(59_000, [true, true]), (1_000, [false, true])] {
         town.pass_ms(pause_ms);
         town.schedule(town.leader());

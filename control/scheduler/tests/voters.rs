@@ -39,6 +39,7 @@ fn city(plans: &[NodePlan]) -> (Town, VoterView) {
     let shape = |at: usize| NodeShape { zone: ZONES[plans[at].zone], ..town::node(NAMES[at]) };
     let mut town = Town::new(&shape(0));
     (1..plans.len()).for_each(|at| town.join(&shape(at)));
+
     for long in [100_000, 5_000] {
         for (plan, name) in plans.iter().zip(NAMES).skip(1) {
             if plan.down_for == Some(long) {
@@ -47,17 +48,20 @@ fn city(plans: &[NodePlan]) -> (Town, VoterView) {
         }
         town.pass_ms(if long == 100_000 { 95_000 } else { 5_000 });
     }
+
     for (plan, name) in plans.iter().zip(NAMES).filter(|(plan, _)| plan.draining) {
         let node = town.node(name);
         town.lead(Command::DrainNode(DrainNode { node, keeps_data: false }))
             .unwrap_or_else(|why| panic!("{plan:?}: {why}"));
     }
+
     // The leader is a voter and has caught up with itself.
     let me = town.node("n1");
     let named = |pick: fn(&NodePlan) -> bool| {
         let picked = plans.iter().zip(NAMES).filter(|(plan, _)| pick(plan));
         picked.map(|(_, name)| town.node(name)).chain([me]).collect::<BTreeSet<NodeId>>()
     };
+
     let voters = named(|plan| plan.voter);
     let caught_up = named(|plan| plan.caught_up).difference(&voters).copied().collect();
     let view = VoterView { now: town.now, me, voters, caught_up };

@@ -65,6 +65,7 @@ impl State {
             let messages = vec![message::restore_deleted_project(name.unwrap_or_default(), project)];
             return self.coded_need(Some(project), Guarded::Access, subject, messages);
         }
+
         self.need(
             Some(project),
             Guarded::Access,
@@ -101,6 +102,7 @@ impl State {
         {
             return Ok(Vec::new());
         }
+
         let fence = if let Command::Amend(it) = command { it.fence } else { None };
         if fence
             .zip(self.running_recovery())
@@ -108,6 +110,7 @@ impl State {
         {
             return Ok(Vec::new());
         }
+
         let covering = |need: ApprovalNeed| match self.approval_for(actor, &need, now) {
             Some((number, approval)) if approval.is_valid(now) => Ok(number),
             Some(_) | None => Err(Box::new(need)),
@@ -154,6 +157,7 @@ impl State {
     fn approval_needs(&self, actor: Actor, command: &Command) -> Vec<ApprovalNeed> {
         let mut needs = self.account_needs(actor, command);
         needs.extend(self.city_need(command));
+
         if let Some(changes) = self.rerouting(command) {
             let rules = self.tenancy.approvers.keys();
             needs.extend(
@@ -162,22 +166,27 @@ impl State {
                 }),
             );
         }
+
         if let Command::ChangeTarget(change) = command {
             needs.extend(self.target_needs(change));
         }
+
         if let Command::ChangeVault(change) = command
             && let Some(change) = self.target_change_of(change)
         {
             // Add only the projects' rules, because the city's rule is already covered.
             needs.extend(self.target_needs(&change).into_iter().filter(|need| need.rule.is_some()));
         }
+
         if let Command::SetLegalBasis(set) = command {
             needs.extend(self.legal_basis_needs(*set));
         }
+
         let project =
             self.project_of_command(command).filter(|project| self.tenancy.projects.contains_key(project));
         let Some(project) = project.or_else(|| self.deleted_project_of(command)) else { return needs };
         let own = self.project_need(project, command);
+
         // A deletion or policy change that has its own approval discloses no data, so it needs no approval for access as well.
         let is_covered = own.is_some()
             || is_upkeep(command)
@@ -186,6 +195,7 @@ impl State {
         if !is_covered && self.role_in_project(actor, project) < Some(ProjectRole::Member) {
             needs.extend(self.access_need(project));
         }
+
         needs.extend(
             own.and_then(|(action, what)| self.need(Some(project), action, subject_of(command), what)),
         );
@@ -214,6 +224,7 @@ impl State {
                 .filter(|project| self.role_in_project(actor, *project) >= Some(ProjectRole::Member))
                 .collect::<Vec<_>>()
         };
+
         let is_public =
             |id| self.compute.images.get(&id).is_some_and(|image| image.visibility == Visibility::Public);
         match command {
@@ -317,6 +328,7 @@ impl State {
         {
             return None;
         }
+
         let owner = set.project.map_or("the city".into(), |project| self.title(Subject::Project(project)));
         let name = |user: &UserId| {
             self.name_of(Subject::User(*user)).map_or_else(|| user.to_string(), ToString::to_string)
@@ -368,6 +380,7 @@ impl State {
             ),
             _ => return None,
         };
+
         self.need(None, action, subject, what)
     }
 
@@ -382,6 +395,7 @@ impl State {
             }
             VaultChange::BackUp | VaultChange::Restore { .. } | VaultChange::Host { .. } => return None,
         };
+
         let action = match before {
             Some(former)
                 if former.classes == after.classes
@@ -395,6 +409,7 @@ impl State {
             }
             Some(_) | None => Guarded::LoosenPolicy,
         };
+
         let classes: Vec<&str> = after.classes.iter().map(|class| class.word()).collect();
         let VaultSettings { every_s, keep_s, .. } = after;
         Some((
@@ -420,6 +435,7 @@ impl State {
                 rules.classes.iter().flat_map(|class| [(*class, self.time), (*class, ends.max(self.time))]);
             cases.any(|(class, time)| allows(class, after, time) && !allows(class, before, time))
         };
+
         let affected = self.residency.projects.iter().filter(|(_, residency)| residency.all().any(opens));
         let rules: BTreeSet<_> =
             affected.filter_map(|(project, _)| Some(self.two_person_rule(Some(*project))?.0)).collect();
@@ -447,6 +463,7 @@ fn is_upkeep(command: &Command) -> bool {
     if let Command::ChangeOperation(it) = command {
         return it.change != scp_model::operation::OperationChange::Cancel;
     }
+
     matches!(
         command,
         Command::SetQuota(_) | Command::SetResourceQuota(_) | Command::ChangeEgress(_) | Command::SetVmPower(_)
@@ -475,6 +492,7 @@ fn new_treaty(spec: &Spec, before: Option<&Treaty>) -> Option<String> {
     }) {
         return None;
     }
+
     let questions: Vec<&str> = after.questions.iter().map(|question| question.word()).collect();
     let Treaty { key, country, data, .. } = after;
     Some(format!(

@@ -144,6 +144,7 @@ impl State {
         let mut used: BTreeSet<ImageId> =
             self.app_settings().roots.values().map(|root| root.archive).collect();
         used.extend(self.apps.roots.values().filter_map(|root| Some(root.revision?.archive)));
+
         for (id, status) in &self.apps.statuses {
             let app = self.spec_of::<App>(*id);
             used.extend(app.map(|app| app.template.package));
@@ -175,6 +176,7 @@ impl State {
                 balancer.selector.iter().all(|(key, value)| labels.get(key) == Some(value))
             })
         };
+
         let mut members: Vec<&Vm> =
             balancer.members.iter().filter_map(|id| self.compute.vms.get(id)).collect();
         if !balancer.selector.is_empty() {

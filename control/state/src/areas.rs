@@ -170,6 +170,7 @@ impl State {
             events: _,
             next_event: _,
         } = self;
+
         (*level, *overcommit, *settings) == (before.level, before.overcommit, before.settings)
             && nodes.ptr_eq(&before.nodes)
             && evictions.ptr_eq(&before.evictions)
@@ -221,6 +222,7 @@ impl ResidencyTables {
             vaults: _,
             hosted_vaults: _,
         } = self;
+
         projects.ptr_eq(&before.projects)
             && data_classes.ptr_eq(&before.data_classes)
             && legal_bases.ptr_eq(&before.legal_bases)

@@ -123,20 +123,24 @@ impl AuditNote {
             Actor::User(user, _) | Actor::Program { user, .. } => Subject::User(user),
             Actor::Node(node) | Actor::Leader(node) | Actor::Local(node) => Subject::Node(node),
         };
+
         let token = match proposal.actor {
             Actor::Program { token, .. } => state.name_of(Subject::ApiToken(token)).cloned(),
             _ => None,
         };
+
         let amended = match &proposal.command {
             Command::Amend(amend) => amend.command.as_ref(),
             _ => None,
         };
+
         let command = amended.unwrap_or(&proposal.command);
         let subject = subject_of(command);
         let (name, project) = match created(command) {
             Some((name, project)) => (Some(name), project),
             None => (state.name_of(subject), state.project_of(subject)),
         };
+
         let project = project.or_else(|| concerned(command));
         let who = state.name_of(who).cloned();
         let name = name.cloned();
@@ -163,6 +167,7 @@ pub(crate) fn redacted(level: Level, proposal: &Proposal) -> Option<Vec<u8>> {
         false => None,
     };
     let command = digested.or(emptied)?;
+
     Some(
         scp_codec::to_payload(&Proposal { command, ..*proposal })
             .expect("it is far below the largest payload"),
@@ -174,6 +179,7 @@ fn previous(state: &State, proposal: &Proposal, command: &Command) -> Option<Aud
     if state.level < Level::THIRD || matches!(proposal.actor, Actor::Node(_) | Actor::Leader(_)) {
         return None;
     }
+
     Some(match command {
         Command::UpdateUser(it) if it.city_roles.is_some() => {
             AuditPrevious::CityRoles(state.tenancy.users.get(&it.id)?.city_roles.clone())
@@ -426,6 +432,7 @@ mod tests {
                     Chain { head, covers_notes }.head_after(*index, &payload, &[*note])
                 })
             };
+
             let head = links(&[(1, 1, 0), (2, 2, 0)]);
             for other in [
                 &[(1, 2, 0), (2, 1, 0)][..],
@@ -453,6 +460,7 @@ mod tests {
                 let note: AuditNote = scp_codec::from_payload(&audited.note).expect("a note");
                 assert_eq!(note.result, Err(Rejection::NotInitialised), "rejected commands are in it, too");
             }
+
             let head = state.audit_head;
             assert_eq!(state.apply(3, &proposal(2)).audit, None);
             assert_eq!((state.audit_head, state.index), (head, 3));

@@ -100,6 +100,7 @@ impl State {
         let Some(target) = self.backups.targets.get(&key.target) else {
             return Some(message::unknown_target(&key.target));
         };
+
         match key.project {
             Some(id) if !self.tenancy.projects.contains_key(&id) || self.is_being_erased(id) => {
                 Some(message::project_is_gone())
@@ -122,6 +123,7 @@ impl State {
             },
             TargetLocation::Folder { .. } | TargetLocation::Sftp { .. } | TargetLocation::S3 { .. } => None,
         };
+
         let project = project?;
         let parts = self.parts_of_project(project);
         let own = self.vault_class(project);
@@ -132,6 +134,7 @@ impl State {
         if !target.settings.classes.contains(&own) {
             return Some(message::class_not_selected(own));
         }
+
         match target.settings.country {
             Some(country) => self
                 .forbids_parts(&parts, self.law_in(country), now)

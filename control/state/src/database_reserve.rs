@@ -21,6 +21,7 @@ impl State {
         if self.level < Level::THIRD || self.storage.databases.is_empty() {
             return Resources::default();
         }
+
         let held =
             self.residency.holdings.range((node, Holding::Backup(FIRST))..=(node, Holding::Backup(LAST)));
         let sizes = held.filter_map(|((_, holding), _)| {
@@ -38,6 +39,7 @@ impl State {
             let Unit::Member(id) = unit else { return None };
             Some(self.spec_of::<Database>(*id)?.resources)
         });
+
         sizes.fold(Resources::default(), |most, each| Resources {
             vcpus: 0,
             memory_mib: most.memory_mib.max(each.memory_mib),

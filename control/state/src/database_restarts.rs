@@ -28,10 +28,12 @@ impl State {
     /// The member that may restart from now on.
     pub(crate) fn member_to_restart(&self, id: ResourceId, status: &DatabaseStatus) -> Option<NodeId> {
         let Some(primary) = status.primary else { return status.restarting };
+
         let holder = self.members_up(status).find(|(node, _)| Some(*node) == status.restarting);
         if holder.is_some_and(|(_, member)| member.health.needs_restart || !is_running(member)) {
             return status.restarting;
         }
+
         let waiting = self.members_up(status).filter(|(_, member)| member.health.needs_restart);
         let (next, _) = waiting.min_by_key(|(node, _)| *node == primary)?;
         let generation = self.database_generation(id);

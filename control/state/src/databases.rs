@@ -50,6 +50,7 @@ impl State {
         else {
             return false;
         };
+
         let is_up = |node: &NodeId| self.nodes.get(node).is_some_and(|node| node.is_up());
         let primary = status.primary.filter(is_up).and_then(|node| status.members.get(&node));
         primary
@@ -63,15 +64,18 @@ impl State {
         if status.is_dormant {
             return Some(Role::Dormant);
         }
+
         let is_needed = status.members.get(&node).is_some_and(|member| member.is_confirmed);
         let follows = |primary| match primary == node {
             true => self.primary_role(database, status),
             false => Role::Replica { of: primary, is_needed },
         };
+
         let stops = status.former.filter(|former| {
             let has_stopped = status.members.get(former).is_none_or(|member| member.position.is_some());
             status.is_planned && !has_stopped
         });
+
         Some(match (status.primary, stops) {
             (Some(primary), _) => follows(primary),
             // In a switchover, the former primary stops first, and the other members keep replicating from it
@@ -88,6 +92,7 @@ impl State {
         let confirmed: BTreeSet<NodeId> = status.confirmed().collect();
         let stays = |node: &&NodeId| status.members.get(node).is_some_and(|member| !member.is_leaving);
         let staying: BTreeSet<NodeId> = confirmed.iter().filter(stays).copied().collect();
+
         let may_be_alone = database.may_be_alone();
         let acks = match (database.durability, staying.is_empty(), confirmed.is_empty()) {
             (Durability::Local, ..) => Acks::Primary,
@@ -98,6 +103,7 @@ impl State {
             (_, true, true) if may_be_alone => Acks::Joining(others.iter().filter(stays).copied().collect()),
             (_, true, true) => Acks::AnyOf(BTreeSet::new()),
         };
+
         let member = primary.and_then(|primary| status.members.get(&primary));
         let is_new = status.generation == 0 && member.is_some_and(|member| member.epoch == status.term);
         Role::Primary { is_new, acks, confirmed, others, may_be_alone }

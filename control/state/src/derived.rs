@@ -77,12 +77,14 @@ impl Gathered {
                 return Err(format!("{other} and {subject} are both named {name}"));
             }
         }
+
         self.macs.sort_unstable();
         for (mac, vm) in self.macs {
             if let Some(other) = state.derived.macs.insert(mac, vm) {
                 return Err(format!("vms {other} and {vm} have the same hardware address"));
             }
         }
+
         self.seats.sort_unstable();
         self.seats.into_iter().for_each(|(node, unit)| insert_seat(state, unit, node));
         Ok(())
@@ -96,8 +98,10 @@ pub(crate) fn rebuild(state: &mut State) -> Result<(), String> {
         allocated: state.nodes.keys().map(|id| (*id, Resources::default())).collect(),
         ..Derived::default()
     };
+
     let mut gathered = Gathered::default();
     tenancy(state, &mut gathered)?;
+
     // Resources come first, because a VM's allocation depends on its disk.
     for resource in state.resources.clone().values() {
         let scope = NameScope::Resources(resource.spec.kind(), resource.project);
@@ -106,6 +110,7 @@ pub(crate) fn rebuild(state: &mut State) -> Result<(), String> {
         }
         state.derived.resources.add(resource)?;
     }
+
     machines(state, &mut gathered)?;
     vms(state, &mut gathered)?;
     volumes(state, &mut gathered)?;
@@ -118,21 +123,26 @@ fn tenancy(state: &mut State, gathered: &mut Gathered) -> Result<(), String> {
     for department in state.tenancy.departments.clone().values() {
         gathered.name(NameScope::Departments, &department.name, Subject::Department(department.id));
     }
+
     for project in state.tenancy.projects.clone().values() {
         gathered.name(NameScope::Projects(project.department), &project.name, Subject::Project(project.id));
     }
+
     for user in state.tenancy.users.clone().values() {
         gathered.name(NameScope::Users, &user.name, Subject::User(user.id));
     }
+
     for token in state.tenancy.api_tokens.clone().values() {
         gathered.name(NameScope::ApiTokens(token.user), &token.name, Subject::ApiToken(token.id));
     }
+
     for keypair in state.tenancy.keypairs.clone().values() {
         let scope = NameScope::Keypairs(keypair.project);
         gathered.name(scope, &keypair.name, Subject::Keypair(keypair.id));
         let usage = state.derived.usage.get_mut(&keypair.project);
         usage.ok_or_else(|| format!("keypair {} is of no project", keypair.id))?.keypairs += 1;
     }
+
     Ok(())
 }
 
@@ -140,9 +150,11 @@ fn machines(state: &mut State, gathered: &mut Gathered) -> Result<(), String> {
     for node in state.nodes.clone().values() {
         gathered.name(NameScope::Nodes, &node.profile.name, Subject::Node(node.id));
     }
+
     for flavor in state.compute.flavors.clone().values() {
         gathered.name(NameScope::Flavors, &flavor.name, Subject::Flavor(flavor.id));
     }
+
     for image in state.compute.images.clone().values() {
         image.replicas.keys().for_each(|node| settle_copy(state, image.id, *node));
         if image.is_deleted {
@@ -152,11 +164,13 @@ fn machines(state: &mut State, gathered: &mut Gathered) -> Result<(), String> {
         let usage = state.derived.usage.get_mut(&image.project);
         usage.ok_or_else(|| format!("image {} is of no project", image.id))?.images += 1;
     }
+
     for ((node, unit), eviction) in &state.evictions.clone() {
         allocate(state, *node, *unit, eviction.takes)?;
         promise_on(state, (*node, eviction.disk), 0, eviction.takes.disk_mib);
         state.derived.evictions_of.insert((*unit, *node));
     }
+
     Ok(())
 }
 
@@ -165,17 +179,20 @@ fn vms(state: &mut State, gathered: &mut Gathered) -> Result<(), String> {
         gathered.name(NameScope::Vms(vm.spec.project), &vm.spec.name, Subject::Vm(vm.id));
         let takes = state.takes(vm);
         let counts = state.counts(vm);
+
         let usage = state.derived.usage.get_mut(&vm.spec.project);
         let usage = usage.ok_or_else(|| format!("vm {} is of no project", vm.id))?;
         usage.vms += 1;
         usage.resources = usage.resources.plus(counts);
         use_images(state, &vm.spec);
         gathered.macs.push((vm.spec.mac, vm.id));
+
         if let Some(node) = vm.node() {
             allocate(state, node, vm.id.into(), takes)?;
             gathered.seats.push((node, vm.id.into()));
             seat_beside(state, vm.id.into(), node);
         }
+
         if let Some(migration) = vm.migration() {
             allocate(state, migration.to, vm.id.into(), migration.takes)?;
             state.derived.migrating.insert(vm.id);
@@ -198,6 +215,7 @@ fn volumes(state: &mut State, gathered: &mut Gathered) -> Result<(), String> {
             gathered.seats.push((*node, unit));
             seat_beside(state, unit, *node);
         }
+
         if let Some(head) = status.head {
             gathered.seats.push((head.node, Unit::Head(*id)));
             seat_beside(state, Unit::Head(*id), head.node);
@@ -243,6 +261,7 @@ pub(crate) fn settle_replicas(state: &mut State, id: ResourceId) {
     let wanted = state.spec_of::<Volume>(id).map_or(0, |volume| usize::from(volume.replicas));
     let status = state.storage.volumes.get(&id);
     let has = status.map_or(0, |status| status.replicas.len());
+
     // Leave out a lost volume, because it has no replica to copy from.
     match has != wanted && !status.is_some_and(VolumeStatus::is_lost) {
         true => state.derived.volumes_to_adjust.insert(id),
@@ -335,6 +354,7 @@ fn seat_beside(state: &mut State, unit: Unit, node: NodeId) {
     if let Some(member) = group_of(state, unit, node, GroupPolicy::Affinity) {
         state.derived.affinity_groups.insert(member);
     }
+
     for image in images_of(state, unit) {
         let users = state.derived.image_users_on.entry((image, node)).or_default();
         *users += 1;
@@ -352,12 +372,14 @@ pub(crate) fn unseat(state: &mut State, unit: Unit, node: NodeId) {
             rest => state.derived.overhead_mib.insert(node, rest),
         };
     }
+
     if let Some(member) = group_of(state, unit, node, GroupPolicy::AntiAffinity) {
         state.derived.groups.remove(&member);
     }
     if let Some(member) = group_of(state, unit, node, GroupPolicy::Affinity) {
         state.derived.affinity_groups.remove(&member);
     }
+
     for image in images_of(state, unit) {
         stop_using_image(state, image, node);
     }
@@ -383,6 +405,7 @@ pub(crate) fn settle_copy(state: &mut State, image: ImageId, node: NodeId) {
         Some(ReplicaStatus::Assigned) => (false, false),
         Some(ReplicaStatus::Failed { .. }) | None => (used, false),
     };
+
     keep(&mut state.derived.copies_missing, (image, node), missing);
     keep(&mut state.derived.copies_idle, (image, node), idle);
 }

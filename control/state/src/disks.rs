@@ -43,6 +43,7 @@ impl Rooms {
             Some(left) => *free = left,
             None => return Err(self.added.iter().map(|(_, free)| *free).fold(self.system_mib, u64::max)),
         }
+
         Ok(())
     }
 }
@@ -100,6 +101,7 @@ impl State {
             |(id, disk): (DiskId, &Disk)| self.offered_on(disk).saturating_sub(self.promised_on(node.id, id));
         let offered = self.offered_by_system(node).disk_mib;
         let mut added: Vec<(DiskId, u64)> = added.map(|(id, disk)| (id, free((id, disk)))).collect();
+
         let mut reserve =
             if self.level >= Level::FOURTH { self.database_reserve(node.id).disk_mib } else { 0 };
         if reserve > 0 && offered.saturating_sub(on_system) < offered / 4 {
@@ -109,6 +111,7 @@ impl State {
                 (*mib, reserve, on_system) = (*mib - moved, reserve - moved, on_system.saturating_sub(moved));
             }
         }
+
         Some(Rooms { system_mib: offered.saturating_sub(on_system), added })
     }
 
@@ -141,9 +144,11 @@ impl State {
                 rooms.system_mib = 0;
             }
         }
+
         let taken = self.sans_beside(unit, node);
         let mut apart = rooms.clone();
         apart.added.retain(|(disk, _)| self.san_of(node, Some(*disk)).is_none_or(|san| !taken.contains(san)));
+
         let size = Resources { disk_mib: size_mib, ..Resources::default() };
         let on_system =
             if matches!(unit, Unit::Member(_)) { self.member_needs(size, Some(node)) } else { size };

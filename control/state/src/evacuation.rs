@@ -41,6 +41,7 @@ impl State {
     pub fn evacuation_hold(&self, node: &Node, now: Timestamp) -> Option<EvacuationHold> {
         let Liveness::Down { since, .. } = node.liveness else { return None };
         let delay_ms = u64::from(self.settings.evacuation_delay_s) * 1000;
+
         // A duration of 0 must not delay the evacuation, even if `start` is later than `now` because the state's time is ahead.
         let end = |start: Timestamp, ms: u64| (ms > 0).then(|| start.plus_ms(ms));
         let ends = [

@@ -118,6 +118,7 @@ pub fn obstacle_of_member(
         let Some(has) = state.engine_on(node.id, engine).map(|version| engine.major(version)) else {
             return Some(Obstacle::NoEngine { engine: engine.word().into() });
         };
+
         let needs = engine.major(state.engine_on(status.primary?, engine)?);
         let word = || engine.word().into();
         (has != needs).then(|| Obstacle::OtherVersion {
@@ -126,8 +127,10 @@ pub fn obstacle_of_member(
             needs: needs.into(),
         })
     };
+
     let needs = state.member_needs(database.resources, Some(node.id));
     let on_any_disk = (state.level >= Level::THIRD).then_some(database.resources.disk_mib);
+
     // Below format level 4, the space reserved for test restores must be on the system disk, wherever the member's data is.
     let reserve = needs.disk_mib - on_any_disk.unwrap_or(0);
     let on_system = if state.level >= Level::FOURTH { 0 } else { reserve };
@@ -165,6 +168,7 @@ pub fn obstacle_of_job(
     let is_home = local_share_of(template, job).is_some_and(|share| state.server_of(share) == Some(node.id));
     let refused = || refusal(node).filter(|obstacle| !(is_home && *obstacle == Obstacle::Cordoned));
     let needs = takes_of_instance(template, job);
+
     // Ignore existing allocations for the job that stages a release's files. Otherwise an application on a
     // full server could not be pushed.
     let room = if job == Job::Stage { Room { free: room.offered, ..room } } else { room };
@@ -184,6 +188,7 @@ fn lack(state: &State, program: &Program, needs: Resources, node: &Node, room: R
         _ if runtime == Runtime::Oci => return Some(Obstacle::NoEngine { engine: "runc".into() }),
         _ => return Some(Obstacle::NoEngine { engine: format!("{runtime} runtime") }),
     }
+
     shortage(needs.plus(state.sandbox_overhead()), room)
 }
 
@@ -232,6 +237,7 @@ pub fn refusal(node: &Node) -> Option<Obstacle> {
     if !node.schedulable {
         return Some(Obstacle::Cordoned);
     }
+
     let why_not = node.profile.compute.why_not();
     why_not.map(|reason| Obstacle::NoCompute { reason: reason.into() })
 }
@@ -258,6 +264,7 @@ fn separation(state: &State, vm: &Vm, node: &Node) -> Option<Obstacle> {
         let members = state.derived.affinity_groups.range(key(0, 0)..=key(u64::MAX, u128::MAX));
         members.filter(|(_, _, at, id)| *id != vm.id && state.nodes.get(at).is_some_and(stays))
     };
+
     let (.., mate) = mates().next().filter(|_| mates().all(|(_, _, at, _)| *at != node.id))?;
     Some(Obstacle::Affinity { group: group.clone(), vm: state.compute.vms.get(mate)?.spec.name.clone() })
 }
@@ -270,12 +277,14 @@ pub fn shortage(needs: Resources, Room { offered, free }: Room) -> Option<Obstac
     if needs.vcpus > free.vcpus {
         return Some(Obstacle::Vcpus { needs: needs.vcpus, free: free.vcpus, total: offered.vcpus });
     }
+
     if needs.memory_mib > free.memory_mib {
         let needs = needs.memory_mib;
         let free = free.memory_mib;
         let total = offered.memory_mib;
         return Some(Obstacle::Memory { needs, free, total });
     }
+
     let needs = needs.disk_mib;
     let free = free.disk_mib;
     let total = offered.disk_mib;

@@ -60,6 +60,7 @@ impl State {
             if feasibility::ban(self, Holding::Unit(unit), node).is_some() {
                 continue;
             }
+
             // A disk with a replica from an earlier restore attempt is a candidate even if it looks full,
             // because that replica's space is reused.
             let placed = self.disks_of(unit).into_iter().find(|it| it.0 == node.id).map(|it| it.1);
@@ -69,6 +70,7 @@ impl State {
                 most = most.max(Some(self.space_for_data(volume, node, disk).min(measured)));
             }
         }
+
         match most {
             None => Err(message::no_disk_for_size(name, size_mib).limit_reached()),
             Some(free) if free < data_mib => {
@@ -107,6 +109,7 @@ impl State {
             Some(id) => self.storage.disks.get(&(node.id, id)).map_or(0, |disk| disk.seen.size_mib),
             None => node.profile.capacity.minus(node.profile.reserved).disk_mib,
         };
+
         let others = self.units_on(node.id).filter_map(|unit| {
             let Unit::Replica(other) = unit else { return None };
             if other == volume {

@@ -25,6 +25,7 @@ impl State {
         let [own, image] = parts[..] else { return false };
         let is_free =
             image.class == Some(DataClass::Public) || !self.residency.projects.contains_key(&image.project);
+
         // The volume's data class must be at least as sensitive as the image's. A volume that declares none
         // qualifies, because it has its project's most sensitive class.
         let is_covered = own.class.is_none() || image.class.is_some_and(|class| Some(class) <= own.class);
@@ -36,6 +37,7 @@ impl State {
         let Some((volume, status)) = self.spec_of::<Volume>(id).zip(self.storage.volumes.get(&id)) else {
             return false;
         };
+
         volume.flattening == Flattening::InProgress
             && status.fill.is_none()
             && status.reverting.is_none()
@@ -66,6 +68,7 @@ impl State {
             let starts = is_private && self.may_flatten(project, id, asked);
             return Ok(if starts { Flattening::InProgress } else { Flattening::Off });
         }
+
         let is_allowed = match (before.map_or(Flattening::Off, |before| before.flattening), asked.flattening)
         {
             // Skip the flattening instead of refusing: the same request also encrypts the volume, which must
@@ -77,6 +80,7 @@ impl State {
             (Flattening::InProgress, Flattening::Done) => self.may_release_image(id),
             (before, asked) => before == asked,
         };
+
         let why = "cannot be taken back, and ends when all replicas have the image's data";
         let refused = || Rejection::Invalid { field: "flattening".into(), why: why.into() };
         is_allowed.then_some(asked.flattening).ok_or_else(refused)

@@ -42,6 +42,7 @@ impl State {
             });
             parts.extend(listed.filter_map(|(_, copy)| self.part_of_listed(copy)));
         }
+
         parts.retain(|part| {
             part.project != project
                 && part.class != Some(DataClass::Public)
@@ -86,6 +87,7 @@ impl State {
                 }
             }
         }
+
         own
     }
 
@@ -104,6 +106,7 @@ impl State {
         let CopyPlace::Project { id: holder, usage: ProjectUse::Copied, .. } = copy.place else {
             return None;
         };
+
         let owner = copy.project.as_ref().filter(|_| self.tenancy.projects.contains_key(&holder))?.0;
         let in_force = |id: ProjectId| self.residency.projects.get(&id).cloned().unwrap_or_default().rules;
         let escaped = |of_owner: &DataRules, of_holder: &DataRules| {
@@ -140,6 +143,7 @@ impl State {
             return;
         }
         let Some(project) = self.project_of(subject) else { return };
+
         let volume = match subject {
             Subject::Image(id) => self.compute.images.get(&id).and_then(|image| image.source),
             _ => None,
@@ -159,6 +163,7 @@ impl State {
             Subject::Resource(key) => self.resources.get(&key).map(|resource| &resource.spec),
             _ => None,
         };
+
         let source = match spec {
             Some(Spec::Volume(volume)) => {
                 let is_linked = volume.flattening == Flattening::Off;
@@ -178,7 +183,9 @@ impl State {
         if self.level < Level::FOURTH {
             return;
         }
+
         let mut objects: Vec<Subject> = events.iter().map(|event| event.subject).collect();
+
         // These events require a scan of all objects: an image that is in use may have stopped being public,
         // and a city that was just upgraded has recorded no such copies yet.
         let concerns_all = |event: &Event| {
@@ -187,10 +194,12 @@ impl State {
                 EventKind::ImageChanged | EventKind::DataClassSet { .. } | EventKind::LevelRaised { .. }
             )
         };
+
         if events.iter().any(concerns_all) {
             objects.extend(self.compute.vms.keys().copied().map(Subject::Vm));
             objects.extend(self.resources.keys().copied().map(Subject::Resource));
         }
+
         let mut found = BTreeSet::new();
         for object in objects {
             for (source, usage) in self.sources_of(object) {
@@ -199,6 +208,7 @@ impl State {
                 found.extend(foreign.map(|(_, holder)| (source, holder, usage)));
             }
         }
+
         for (source, holder, usage) in found {
             self.list_in_project(source, holder, usage);
         }

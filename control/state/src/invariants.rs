@@ -52,6 +52,7 @@ fn records_refer_soundly(state: &State) -> Verdict {
     state.check_directory()?;
     placements_are_sound(state)?;
     volumes_are_sound(state)?;
+
     disks_are_sound(state)?;
     databases_are_sound(state)?;
     apps_are_sound(state)?;
@@ -77,6 +78,7 @@ pub fn check_sampled(state: &State) -> Verdict {
         + state.tenancy.users.len()
         + state.tenancy.api_tokens.len()
         + state.tenancy.keypairs.len();
+
     let lists = state.compute.flavors.len() + state.tenancy.departments.len() + state.join_tokens.len();
     let records = machines + tenancy + lists;
     if records <= RARE_CHECK_RECORDS_MAX && state.index.is_multiple_of(RARE_CHECK_EVERY) {
@@ -85,12 +87,14 @@ pub fn check_sampled(state: &State) -> Verdict {
     if records <= FULL_CHECK_RECORDS_MAX {
         return tables_are_sound(state);
     }
+
     // Pick a pseudo-random node: hash the Raft index, and take the next node id from there. Node ids are
     // hashes, so they are evenly spread.
     let from = NodeId(state.index.wrapping_mul(0x9e37_79b9_7f4a_7c15));
     let node =
         state.nodes.range(from..).next().or_else(|| state.nodes.get_min().map(|(id, node)| (id, node)));
     let Some((node, _)) = node else { return Ok(()) };
+
     let placed = state.units_on(*node).map(|unit| match unit {
         Unit::Vm(vm) => state.compute.vms.get(&vm).map(|vm| state.takes(vm)).unwrap_or_default(),
         Unit::Replica(volume) => {
@@ -100,6 +104,7 @@ pub fn check_sampled(state: &State) -> Verdict {
         Unit::Member(database) => state.takes_of_member(database),
         Unit::Instance(key) => state.instance(key).map(|instance| instance.takes).unwrap_or_default(),
     });
+
     let sum = placed.chain(state.evictions_on(*node).map(|eviction| eviction.takes));
     let sum = sum.chain(state.arrivals_on(*node).map(|(_, migration)| migration.takes));
     let sum = sum.fold(Default::default(), scp_model::Resources::plus);
@@ -108,6 +113,7 @@ pub fn check_sampled(state: &State) -> Verdict {
         &state.derived.allocated.get(node).copied().unwrap_or_default(),
         &sum,
     )?;
+
     state.vms_on(*node).try_for_each(|vm| placement_is_sound(state, vm))
 }
 
@@ -141,20 +147,24 @@ fn references_lead_somewhere(state: &State) -> Verdict {
             || matches!(subject, Subject::Vm(id) if state.compute.vms.contains_key(id));
         ensure(known, || format!("{subject:?} has nested virtualisation and is not there"))?;
     }
+
     for project in state.tenancy.projects.values() {
         let known = state.tenancy.departments.contains_key(&project.department);
         ensure(known, || format!("project {} is of no department", project.id))?;
     }
+
     for user in state.tenancy.users.values() {
         let known = user.grants.keys().all(|project| state.tenancy.projects.contains_key(project));
         ensure(known, || format!("user {} has a role in a project that is not there", user.id))?;
     }
+
     for token in state.tenancy.api_tokens.values() {
         let is_there = |project| state.tenancy.projects.contains_key(&project);
         let known =
             state.tenancy.users.contains_key(&token.user) && token.limits.project.is_none_or(is_there);
         ensure(known, || format!("API token {} is of a user or project that is not there", token.id))?;
     }
+
     for image in state.compute.images.values() {
         let known = image.replicas.keys().all(|node| state.nodes.contains_key(node));
         ensure(known, || format!("image {} has a replica on a node that is not there", image.id))?;
@@ -164,6 +174,7 @@ fn references_lead_somewhere(state: &State) -> Verdict {
             format!("image {} is used without data", image.id)
         })?;
     }
+
     for resource in state.resources.values() {
         if let Some(project) =
             resource.project.filter(|project| !state.tenancy.projects.contains_key(project))
@@ -174,21 +185,26 @@ fn references_lead_somewhere(state: &State) -> Verdict {
         let missing = used.find(|used| !state.resources.contains_key(used));
         ensure(missing.is_none(), || format!("{} uses {missing:?}, which is not there", resource.key()))?;
     }
+
     let mut described = state.tenancy.labels.keys().chain(state.tenancy.annotations.keys());
     let stray = described.find(|subject| state.name_of(**subject).is_none());
     ensure(stray.is_none(), || format!("{stray:?} has labels or annotations and is not there"))?;
+
     for (vm, size) in &state.compute.sizes {
         let vm = state.compute.vms.get(vm).filter(|vm| vm.placement.is_some() && vm.spec.resources != *size);
         ensure(vm.is_some(), || "a VM has a size of its own that is not placed, or was not resized".into())?;
     }
+
     for vm in &state.compute.file_disks {
         let is_file = state.compute.vms.contains_key(vm) && state.root_of(*vm).is_none();
         ensure(is_file, || format!("the disk of vm {vm} is no file, or the vm is gone"))?;
     }
+
     for vm in state.compute.vms.values() {
         let has_images = vm.spec.images().all(|image| state.compute.images.contains_key(&image));
         ensure(has_images, || format!("vm {} has no image", vm.id))?;
     }
+
     Ok(())
 }
 
@@ -212,11 +228,13 @@ fn placements_are_sound(state: &State) -> Verdict {
             return Err(format!("vms {other} and {} of group {group} share node {}", vm.id, placement.node));
         }
     }
+
     for eviction in state.evictions.values().filter(|eviction| eviction.vm().is_some()) {
         // No two evictions share an epoch, whether of the same VM or of different VMs.
         let new = epochs.insert(eviction.epoch);
         ensure(new, || format!("{:?} of evicted {} was granted twice", eviction.epoch, eviction.unit))?;
     }
+
     Ok(())
 }
 
@@ -231,18 +249,23 @@ fn placement_is_sound(state: &State, vm: &Vm) -> Verdict {
         | VmPhase::Stopped
         | VmPhase::Crashed => true,
     };
+
     ensure(vm.placement.is_some() == has_place, || {
         format!("vm {} is {phase:?} with placement {:?}", vm.id, vm.placement)
     })?;
     ensure(vm.status.observed_generation <= vm.generation, || {
         format!("vm {}: a generation was observed that was never asked for", vm.id)
     })?;
+
     let is_at_source = vm.migration().is_none_or(|migration| vm.node() == Some(migration.from));
     ensure(is_at_source, || format!("vm {} is migrated from where it is not", vm.id))?;
+
     let waits = phase != VmPhase::Deleting || state.holdout(vm.id).is_some();
     ensure(waits, || format!("vm {} is being deleted and waits for no node", vm.id))?;
+
     let Some(placement) = vm.placement else { return Ok(()) };
     ensure(placement.epoch.0 <= state.index, || format!("vm {} has an epoch of the future", vm.id))?;
+
     state.evictions_of(vm.id).try_for_each(|eviction| {
         let is_earlier = eviction.epoch < placement.epoch || eviction.is_inert;
         ensure(is_earlier, || format!("vm {} has an eviction above its epoch", vm.id))?;
@@ -253,15 +276,18 @@ fn placement_is_sound(state: &State, vm: &Vm) -> Verdict {
 fn volumes_are_sound(state: &State) -> Verdict {
     let known = state.resources_and_trash_of(Kind::Volume).map(|volume| &volume.id);
     ensure(known.eq(state.storage.volumes.keys()), || "volumes and where they are do not match".into())?;
+
     for (id, status) in &state.storage.volumes {
         let VolumeStatus { replicas, head, epoch, revision, contents, .. } = status;
         let nodes = replicas.keys().chain(head.iter().map(|head| &head.node));
         ensure(nodes.into_iter().all(|node| state.nodes.contains_key(node)), || {
             format!("volume {id} is on a node that is not there")
         })?;
+
         let newest = replicas.values().map(|replica| replica.epoch.0).chain([epoch.0, *revision]).max();
         ensure(newest <= Some(state.index), || format!("volume {id} has an epoch of the future"))?;
         ensure(head.is_none_or(|head| head.epoch == *epoch), || format!("volume {id} has an old head"))?;
+
         let stale = replicas.values().filter(|replica| !replica.is_in_sync).count();
         let holds = match contents {
             Contents::Untouched => stale == 0 && head.is_none(),
@@ -271,10 +297,12 @@ fn volumes_are_sound(state: &State) -> Verdict {
         ensure(holds, || {
             format!("volume {id} is {contents:?}, with {stale} stale copies of {}", replicas.len())
         })?;
+
         let mut holders = status.snapshots.iter().flat_map(|snapshot| &snapshot.holders);
         ensure(holders.all(|holder| replicas.contains_key(holder)), || {
             format!("volume {id} has a stray snapshot")
         })?;
+
         if let Some(fill) = status.fill {
             let vm =
                 state.spec_of::<Volume>(*id).and_then(|volume| state.compute.vms.get(&volume.vm?)?.node());
@@ -285,16 +313,19 @@ fn volumes_are_sound(state: &State) -> Verdict {
                 format!("volume {id} is filled while in use, or by no operation")
             })?;
         }
+
         let stray = replicas.iter().find(|(node, replica)| {
             replica.disk.is_some_and(|disk| !state.storage.disks.contains_key(&(**node, disk)))
         });
         ensure(stray.is_none(), || format!("volume {id} is on a disk that is not there: {stray:?}"))?;
+
         for unit in [Unit::Replica(*id), Unit::Head(*id)] {
             let mut twice =
                 state.evictions_of(unit).filter(|eviction| state.grant(unit, eviction.node).is_some());
             ensure(twice.next().is_none(), || format!("{unit} is placed where it is evicted"))?;
         }
     }
+
     Ok(())
 }
 
@@ -309,14 +340,17 @@ fn disks_are_sound(state: &State) -> Verdict {
 fn databases_are_sound(state: &State) -> Verdict {
     let known = state.resources_and_trash_of(Kind::Database).map(|database| &database.id);
     ensure(known.eq(state.storage.databases.keys()), || "databases and where they are do not match".into())?;
+
     for (id, status) in &state.storage.databases {
         let nodes = status.members.keys().chain(&status.primary);
         ensure(nodes.into_iter().all(|node| state.nodes.contains_key(node)), || {
             format!("database {id} is on a node that is not there")
         })?;
+
         let newest =
             status.members.values().map(|member| member.epoch.0).chain([status.term.0, status.revision]);
         ensure(newest.max() <= Some(state.index), || format!("database {id} has an epoch of the future"))?;
+
         if let Some(primary) = status.primary {
             let member = status.members.get(&primary);
             ensure(member.is_some_and(|member| !member.is_confirmed), || {
@@ -324,11 +358,13 @@ fn databases_are_sound(state: &State) -> Verdict {
             })?;
             ensure(status.former.is_none(), || format!("database {id} has a primary and chooses one"))?;
         }
+
         let unit = Unit::Member(*id);
         let mut twice =
             state.evictions_of(unit).filter(|eviction| state.grant(unit, eviction.node).is_some());
         ensure(twice.next().is_none(), || format!("{unit} is placed where it is evicted"))?;
     }
+
     let engines = state.storage.engines.keys().all(|node| state.nodes.contains_key(node));
     ensure(engines, || "there are engines of a node that is not there".into())
 }
@@ -336,8 +372,10 @@ fn databases_are_sound(state: &State) -> Verdict {
 fn apps_are_sound(state: &State) -> Verdict {
     let known = state.resources_and_trash_of(Kind::App).map(|app| &app.id);
     ensure(known.eq(state.apps.statuses.keys()), || "applications and their statuses do not match".into())?;
+
     let missing = state.archives_in_use().into_iter().find(|id| !state.compute.images.contains_key(id));
     ensure(missing.is_none(), || format!("archive {missing:?} is in use and does not exist"))?;
+
     for (id, status) in &state.apps.statuses {
         let of_instances = status.instances.values().map(|instance| instance.release);
         let mut releases = status.live.into_iter().chain(status.next).chain(of_instances);
@@ -348,6 +386,7 @@ fn apps_are_sound(state: &State) -> Verdict {
         let has_ports = ports.all(|id| state.resources.contains_key(&ResourceKey { kind: Kind::Port, id }));
         ensure(has_ports, || format!("an instance of app {id} has lost its port"))?;
     }
+
     Ok(())
 }
 
@@ -362,10 +401,12 @@ fn trash_is_sound(state: &State) -> Verdict {
         let has_images = entry.images().all(|image| state.compute.images.contains_key(&image));
         ensure(has_images, || format!("{key} is in the trash without its image"))?;
     }
+
     for (id, _) in state.storage.databases.iter().filter(|(_, status)| status.is_dormant) {
         let is_trashed = state.is_trashed(Unit::Member(*id).subject());
         ensure(is_trashed, || format!("database {id} is dormant and not in the trash"))?;
     }
+
     let unused = state
         .compute
         .images
@@ -381,15 +422,19 @@ fn holdings_are_whole(state: &State) -> Verdict {
     ensure(state.residency.past_holdings.len() <= limits::PAST_HOLDINGS_MAX, || {
         "too many past holdings are kept".into()
     })?;
+
     if state.level < Level::RESOURCES {
         return ensure(state.residency.holdings.is_empty(), || {
             "holdings are listed below their level".into()
         });
     }
+
     let stray = state.residency.holdings.keys().find(|(node, _)| !state.nodes.contains_key(node));
     ensure(stray.is_none(), || format!("{stray:?} is on a node that is not there"))?;
+
     let seats = state.derived.seats.iter().copied().chain(state.evictions.keys().copied());
     let units = seats.map(|(node, unit)| (node, Holding::Unit(unit)));
+
     let images = state.compute.images.values().flat_map(|image| {
         let there = image.replicas.keys();
         there.map(|node| (*node, Holding::Image(image.id)))
@@ -414,10 +459,13 @@ fn city_can_be_run(state: &State) -> Verdict {
         let empty = state.nodes.is_empty() && state.tenancy.users.is_empty() && state.compute.vms.is_empty();
         return ensure(empty, || "there is something without a city".into());
     }
+
     ensure(!state.nodes.is_empty(), || "the city has no node".into())?;
     ensure(state.admins().next().is_some(), || "the city has no enabled admin".into())?;
+
     let contradiction = state.nodes.values().find(|node| node.draining && node.schedulable);
     ensure(contradiction.is_none(), || "a node is drained and schedulable at once".into())?;
+
     let behind = state.nodes_up().find(|node| !level::knows(node, state.level));
     ensure(behind.is_none(), || "a node that is up is below the level".into())
 }

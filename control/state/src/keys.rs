@@ -49,6 +49,7 @@ impl State {
             .flat_map(|kind| self.resources_and_trash_of(kind));
         let projects =
             stored.filter(|resource| is_encrypted(resource)).filter_map(|resource| resource.project);
+
         // An iSCSI export also needs its project's key, from which its password is derived.
         let projects =
             projects.chain(self.resources_of(Kind::IscsiExport).filter_map(|export| export.project));
@@ -84,6 +85,7 @@ impl State {
                 ids.extend(
                     resource.trashed.iter().flat_map(|trashed| &trashed.vm).map(|vm| ResourceId(vm.id.0)),
                 );
+
                 if let Spec::Database(database) = &resource.spec {
                     ids.extend(database.from.as_ref().map(|from| from.of));
                     ids.push(fetched_id(resource.id));

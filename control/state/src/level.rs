@@ -65,6 +65,7 @@ impl State {
             operation.is_published
                 || matches!(operation.phase, OperationPhase::Running | OperationPhase::Succeeded)
         });
+
         relevant.max_by_key(|operation| operation.epoch).is_some_and(|upgrade| {
             // A server that was down when the upgrade failed stays drained, and rolls its packages back when it returns.
             let absent = upgrade.drained.as_ref().and_then(|drained| self.nodes.get(&drained.node));
@@ -91,19 +92,23 @@ impl State {
         if self.level < Level::THIRD && level >= Level::THIRD {
             self.anchor_audit();
         }
+
         let has_full_audit_entries = self.level == Level::RESOURCES && level >= Level::THIRD;
         let starts_sharing_vcpus = self.level < Level::FOURTH && level >= Level::FOURTH;
         let starts_counting_files = self.level < Level::FIFTH && level >= Level::FIFTH;
         self.level = level;
+
         if has_full_audit_entries {
             for node in self.nodes.keys().copied().collect::<Vec<_>>() {
                 self.list_old_audit_files(node, self.index.saturating_sub(1));
             }
         }
+
         if !has_holdings && level >= Level::RESOURCES {
             self.begin_holdings();
             self.compute.file_disks = self.compute.vms.keys().copied().collect();
         }
+
         if starts_sharing_vcpus {
             crate::derived::rebuild(self).expect("the tables are consistent at any level");
         }

@@ -105,6 +105,7 @@ impl State {
             let Resources { memory_mib, .. } = self.free(node);
             (root.is_some_and(|status| status.is_current(node.id)), memory_mib)
         };
+
         let others = || self.nodes.values().filter(|node| vm.node() != Some(node.id));
         let best = others().filter(|node| self.migration_obstacle(vm, node).is_none()).max_by_key(rank);
         best.map(|node| node.id).ok_or_else(|| {

@@ -21,6 +21,7 @@ impl State {
             if found != name && found.as_str().eq_ignore_ascii_case(name.as_str()) {
                 return Some(found);
             }
+
             // To skip `name` itself, append a NUL. No name contains one, so the result sorts directly after `name`.
             let after = if found == name { format!("{found}\0") } else { found.to_string() };
             from = next_writing(name.as_str(), &after)?;
@@ -36,6 +37,7 @@ fn next_writing(name: &str, from: &str) -> Option<String> {
     for (at, wanted) in from.bytes().enumerate() {
         let Some(capital) = out.get(at).copied() else { return raised(out, last_capital) };
         let small = capital.to_ascii_lowercase();
+
         if wanted < capital {
             return text(out);
         }
@@ -46,11 +48,13 @@ fn next_writing(name: &str, from: &str) -> Option<String> {
         if wanted > small {
             return raised(out, last_capital);
         }
+
         out[at] = small;
         if wanted < small {
             return text(out);
         }
     }
+
     text(out)
 }
 

@@ -80,10 +80,12 @@ impl State {
         {
             return false;
         }
+
         let visibility = match work {
             Work::CopyImage(it) => it.visibility,
             Work::SnapshotVm(_) | Work::Workflow(_) => Visibility::Private,
         };
+
         let project = work.project().or_else(|| self.project_of(work.subject()));
         project.and_then(|project| feasibility::ban_of_new_image(self, project, visibility, node)).is_none()
             && work.source().is_none_or(|source| self.forbids_transit(source, node, self.time).is_none())

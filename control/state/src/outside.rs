@@ -43,6 +43,7 @@ impl State {
             CopyContent::Object(subject) => self.parts_of_copy(subject),
             CopyContent::AuditEntries { .. } => Vec::new(),
         };
+
         // Once the original is deleted, a copy in another project follows the class of the owner's project.
         let fallback = matches!(copy.place, CopyPlace::Project { .. }).then(|| rules.class());
         copy.class.max(parts.first().map(|own| own.class.unwrap_or(rules.class())).or(fallback))
@@ -82,6 +83,7 @@ impl State {
                 && copy.project.as_ref().is_some_and(|it| it.0 == project)
                 || matches!(copy.place, CopyPlace::Project { .. })
         });
+
         let broken = transfers.filter_map(|(number, copy)| {
             let forbidden = self.copy_breaks(copy, project, rules, self.time)?;
             let kind = copy.content.word();
@@ -97,8 +99,10 @@ impl State {
         if self.level < Level::THIRD {
             return;
         }
+
         let register = &mut self.residency.outside;
         let number = register.get_max().map_or(1, |(last, _)| last + 1);
+
         // Prune before inserting, so that the new entry, which has the highest number, is never the one
         // removed.
         if register.len() >= OUTSIDE_COPIES_MAX {
@@ -108,6 +112,7 @@ impl State {
                     register.iter().filter(|(_, copy)| matches!(copy.place, CopyPlace::Export { .. }));
                 exports.next().map(|(number, copy)| (*number, copy.since))
             };
+
             if let Some((oldest, at)) = ended.or_else(export) {
                 register.remove(&oldest);
                 self.residency.holdings_known_from = self.residency.holdings_known_from.max(at);
@@ -135,6 +140,7 @@ impl State {
             return;
         }
         let Some(name) = self.name_of(subject).cloned() else { return };
+
         let project = self.with_name(self.project_of(subject));
         let since = self.time;
         self.add_outside(OutsideCopy { content, name, project, class, place, country, since, end: None });
@@ -161,6 +167,7 @@ impl State {
         else {
             return;
         };
+
         let of_project = || held.project.map(|project| self.class_of_project(project));
         self.add_outside(OutsideCopy {
             content: CopyContent::Holding(holding),
@@ -194,10 +201,12 @@ impl State {
             CopyPlace::Server { node: at, name } if *at == node => Some((number, name.clone())),
             _ => None,
         });
+
         for (number, name) in awaited.collect::<Vec<_>>() {
             let copy = self.residency.outside.get_mut(&number).expect("the copy was listed above");
             copy.place = CopyPlace::FormerServer { node, name };
         }
+
         for holding in self.holdings_on(node).map(|(holding, _)| holding).collect::<Vec<_>>() {
             match holding {
                 // A head stores no data.

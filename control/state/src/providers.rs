@@ -98,6 +98,7 @@ impl State {
                 MappedRole::Project(..) => {}
             }
         }
+
         (city_roles, grants)
     }
 
@@ -122,6 +123,7 @@ impl State {
             ("console_url", provider.console_url.clone()),
             ("has_second_factor", provider.has_second_factor.to_string()),
         ];
+
         let roles = provider.roles.iter().map(|(group, role)| match *role {
             MappedRole::City(role) => format!("group:{group}={role:?}"),
             MappedRole::Project(id, role) => {
@@ -129,6 +131,7 @@ impl State {
                 format!("group:{group}={name}({id}):{role:?}")
             }
         });
+
         let given = settings.iter().filter(|(_, value)| !value.is_empty());
         given.map(|(key, value)| format!("{key}={value}")).chain(roles).collect()
     }

@@ -81,22 +81,26 @@ impl State {
                 Unit::Head(_) => {}
             }
         }
+
         if vms > 0 {
             return Some(Hold::Vms(vms));
         }
         if replicas > 0 {
             return Some(Hold::Replicas(replicas));
         }
+
         if members > 0 {
             return Some(Hold::Members(members));
         }
         if instances > 0 {
             return Some(Hold::Instances(instances));
         }
+
         let evicted = self.evictions_on(node).count() as u64;
         if evicted > 0 {
             return Some(Hold::Evictions(evicted));
         }
+
         let only_here = |image: &&Image| image.holders().eq([node]);
         self.compute.images.values().find(only_here).map(|image| Hold::OnlyCopy(image.id))
     }
@@ -108,6 +112,7 @@ impl State {
             let down = status.in_sync().filter(|node| self.nodes.get(node).is_some_and(|node| !node.is_up()));
             Some((volume, self.openable(status).chain(down).collect()))
         });
+
         let databases = self.resources_of(Kind::Database).filter_map(|database| {
             let status = self.storage.databases.get(&database.id)?;
             Some((database, status.confirmed().chain(status.primary.or(status.former)).collect()))
@@ -301,6 +306,7 @@ impl State {
             let Subject::Image(id) = self.named(NameScope::Images(project), name_or_id)? else { return None };
             self.compute.images.get(&id)
         };
+
         let public = || {
             // A shared image matches by name only once this project has accepted it. Otherwise another
             // project could get its image into this project's VMs by its name.

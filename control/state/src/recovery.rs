@@ -35,6 +35,7 @@ impl State {
     pub fn awaited_data(&self, release: &Release) -> Option<Message> {
         let template = &release.template;
         let shares = template.shares().filter(|id| self.volume_awaits_data(*id));
+
         let databases = template
             .databases
             .values()
@@ -46,6 +47,7 @@ impl State {
         if let Some(key) = keys.next() {
             return Some(message::app_awaits_data(key.kind.word(), self.name_of(Subject::Resource(key))?));
         }
+
         let archives = [release.code.unwrap_or(template.package)].into_iter().chain(release.root);
         let lost = archives.filter_map(|id| self.compute.images.get(&id)).find(|image| image.is_lost())?;
         Some(message::app_awaits_archive(&lost.name))

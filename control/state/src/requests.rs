@@ -101,8 +101,10 @@ mod tests {
             let answer = Answer { index: 3 * at as u64, result: Ok(()) };
             assert!(requests.remember(id(at), answer));
         }
+
         assert!(requests.is_whole());
         assert_eq!(requests.len(), REQUESTS_MAX);
+
         for at in (0..REQUESTS_MAX + more).step_by(7).chain([more - 1, more]) {
             let kept = requests.get(&id(at)).map(|answer| answer.index);
             assert_eq!(kept, (at >= more).then_some(3 * at as u64));

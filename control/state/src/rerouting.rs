@@ -28,13 +28,16 @@ impl State {
             Command::ChangeResource(it) => &it.spec,
             _ => return None,
         };
+
         let Spec::AppSettings(after) = after else { return None };
         let mut changes = self.reroutings(self.app_settings(), after);
         changes.truncate(CHANGES_MAX);
+
         for text in changes.iter_mut().flat_map(|change| change.parameters.values_mut()) {
             let end = (0..=MESSAGE_BYTES_MAX).rfind(|at| text.is_char_boundary(*at));
             text.truncate(end.unwrap_or(0));
         }
+
         (self.level >= Level::FOURTH && !changes.is_empty()).then_some(changes)
     }
 
@@ -52,10 +55,12 @@ impl State {
             let authority = after.mail.as_ref().and_then(|mail| mail.authority.as_deref());
             changes.extend(authority.map(digest_of).map(message::trust_mail_authority));
         }
+
         if before.outbound_proxy != after.outbound_proxy {
             let removed = || vec![message::remove_outbound_proxy()];
             changes.extend(after.outbound_proxy.as_ref().map_or_else(removed, describe_proxy));
         }
+
         let old = &before.registries;
         let new = &after.registries;
         let mirrors = [
@@ -64,12 +69,14 @@ impl State {
             ("composer", &old.composer, &new.composer),
             ("debian", &old.debian, &new.debian),
         ];
+
         for (manager, _, url) in mirrors.into_iter().filter(|(_, old, new)| old != new) {
             changes.push(match url {
                 Some(url) => message::set_mirror(manager, without_login(url)),
                 None => message::remove_mirror(manager),
             });
         }
+
         // Compare by digest, because each upload has another id and an approval must also cover the repeated
         // command.
         let content =
@@ -82,6 +89,7 @@ impl State {
                 (_, None) => changes.push(message::remove_runtime(name)),
             }
         }
+
         changes
     }
 }

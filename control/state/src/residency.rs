@@ -133,11 +133,13 @@ impl State {
         let key = ResourceKey { kind: Kind::App, id };
         let Some(app) = self.resources.get(&key) else { return Vec::new() };
         let own = app.project.map(|project| Part { project, class: self.class_of(Subject::Resource(key)) });
+
         let used = app.spec.uses().into_iter().flat_map(|used| match used.kind {
             Kind::Database => self.parts_of_database(used.id),
             Kind::Volume => self.parts_of_volume(used.id),
             _ => Vec::new(),
         });
+
         // The application's package declares no data class, so it has the project's most sensitive one.
         let package = app.project.map(|project| Part { project, class: None });
         own.into_iter().chain(package).chain(used).collect()
@@ -246,6 +248,7 @@ impl State {
         if self.residency.projects.is_empty() {
             return Vec::new();
         }
+
         let mut known: BTreeMap<Location, bool> = BTreeMap::new();
         let mut is_limited = |at: Location| {
             *known.entry(at).or_insert_with(|| {
@@ -253,6 +256,7 @@ impl State {
                 rules.any(|rules| self.breaks(rules, None, at, now).is_some())
             })
         };
+
         let nodes = self.nodes.values().map(|node| (node.id, self.location(node)));
         nodes.filter(|(_, at)| is_limited(*at)).collect()
     }
@@ -265,6 +269,7 @@ impl State {
             if parts.is_empty() {
                 parts.extend(held.project.map(|project| Part { project, class: None }));
             }
+
             let Some(at) = self.nodes.get(node).map(|node| self.location(node)) else { continue };
             let own = parts.into_iter().filter(|part| part.project == project);
             let forbidden = own.filter_map(|part| self.breaks(rules, part.class, at, self.time)).next();
@@ -290,6 +295,7 @@ impl State {
             LegalBasis::Adequacy { ends: Some(day) } => Some((at, day.begins())),
             LegalBasis::Eea | LegalBasis::Adequacy { ends: None } | LegalBasis::None => None,
         });
+
         let ending = ending.filter(|(_, ends)| *ends > now && ends.since_ms(now) <= WARNING_MS);
         let is_there = |at: Location, misplaced: &Misplaced| {
             self.nodes.get(&misplaced.node).is_some_and(|node| self.location(node) == at)
@@ -323,6 +329,7 @@ impl State {
         if self.level < Level::RESOURCES || self.residency.holdings.contains_key(&(node, holding)) {
             return;
         }
+
         let deleted = || match holding {
             // The VM was deleted before the city recorded holdings, and its node has yet to remove it.
             Holding::Unit(Unit::Vm(vm)) => Some((None, Name::new(vm.to_string()).ok()?)),
@@ -333,6 +340,7 @@ impl State {
             }
             _ => None,
         };
+
         let Some((project, name)) = self.owner_of(holding).or_else(deleted) else { return };
         self.residency.holdings.insert((node, holding), Held { since, project, name });
     }
@@ -353,6 +361,7 @@ impl State {
             let resource = self.resources.get(&ResourceKey { kind, id })?;
             Some((resource.project, resource.name.clone()))
         };
+
         match holding {
             Holding::Unit(Unit::Vm(vm)) => {
                 self.compute.vms.get(&vm).map(|vm| (Some(vm.spec.project), vm.spec.name.clone()))
@@ -387,6 +396,7 @@ impl State {
         let node_name = known.profile.name.clone();
         let location = self.location(known);
         let until = self.time;
+
         // Merge successive instances of an application into one entry, or a cron job would push all other
         // history out.
         if let Holding::Unit(unit @ Unit::Instance(_)) = holding {
@@ -398,10 +408,12 @@ impl State {
                     && (holding.node, &holding.location) == (node, &location)
                     && Held { since: held.since, ..holding.held.clone() } == held
             });
+
             if let Some(at) = back.map(|back| past.len() - 1 - back) {
                 held.since = held.since.min(past.remove(at).held.since);
             }
         }
+
         self.residency.past_holdings.push_back(PastHolding {
             holding,
             held,
@@ -410,6 +422,7 @@ impl State {
             location,
             until,
         });
+
         while self.residency.past_holdings.len() > PAST_HOLDINGS_MAX {
             let forgotten = self.residency.past_holdings.pop_front();
             self.residency.holdings_known_from = forgotten.map_or(self.time, |holding| holding.until);
@@ -426,6 +439,7 @@ impl State {
         holdings.into_iter().for_each(|holding| self.end_holding(holding, node));
         change(self);
         self.relocate_outside(node);
+
         let since = self.time;
         for (holding, held) in entries {
             self.residency.holdings.insert((node, holding), Held { since, ..held });
@@ -440,9 +454,11 @@ impl State {
             let placement = vm.placement?;
             Some((placement.node, Holding::Unit(Unit::Vm(vm.id)), placement.since))
         });
+
         let images = self.compute.images.values().flat_map(|image| {
             image.replicas.keys().map(|node| (*node, Holding::Image(image.id), image.created_at))
         });
+
         // VMs are the only units at the first format level, so only their evictions remain to be added.
         let leaving = self
             .evictions

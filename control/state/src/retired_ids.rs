@@ -36,12 +36,15 @@ impl State {
         if matches!(command, Command::Amend(it) if it.restores.is_some()) {
             return Ok(());
         }
+
         let fence = if let Command::Amend(it) = command { it.fence } else { None };
         let command = unamended(command);
+
         if self.level < Level::FOURTH {
             return Ok(());
         }
         let Some((_, project)) = created(command) else { return Ok(()) };
+
         let subject = subject_of(command);
         let retired = &self.tenancy.retired_ids;
         let is_retired = match subject {
@@ -57,6 +60,7 @@ impl State {
                 .any(|kind| retired.contains_key(&Subject::Resource(ResourceKey { kind: *kind, id }))),
             _ => retired.contains_key(&subject),
         };
+
         if is_retired
             && self.name_of(subject).is_none()
             && !fence.is_some_and(|fence| self.repeats_import(fence, subject))
@@ -77,6 +81,7 @@ impl State {
         else {
             return false;
         };
+
         self.operations.all().any(|operation| {
             operation.work.project() == own.work.project() && operation.undone.contains(&subject)
         }) && self.evictions.keys().all(|(_, unit)| unit.subject() != subject)
@@ -87,11 +92,13 @@ impl State {
         if self.level < Level::FOURTH {
             return;
         }
+
         for Event { subject, project, .. } in events {
             if is_retired_with(*subject, project.is_some()) && self.name_of(*subject).is_none() {
                 self.tenancy.retired_ids.insert(*subject, self.index);
             }
         }
+
         let retired = &mut self.tenancy.retired_ids;
         if retired.len() > RETIRED_IDS_MAX {
             let mut indices: Vec<u64> = retired.values().copied().collect();

@@ -106,10 +106,12 @@ impl State {
                 Some(RootUse { root: program.root_spec()?, program: Some(program), since: *created_at })
             }));
         }
+
         for resource in self.resources_and_trash_of(Kind::Database) {
             let Some(database) = Database::of(&resource.spec) else { continue };
             let upgrade =
                 self.storage.databases.get(&resource.id).and_then(|status| status.upgrade_in_progress());
+
             let is_retained = |until: Timestamp| self.time.since_ms(until) < BACKUP_RETENTION_MS;
             let periods =
                 database.periods().into_iter().filter(|(_, period)| period.until.is_none_or(is_retained));
@@ -139,6 +141,7 @@ impl State {
         if used.root.packages.is_empty() && self.app_settings().roots.contains_key(&used.root.name) {
             return false;
         }
+
         let lacks_it = |node: &Node| match used.program {
             Some(program) => !node.app_support.serves(program),
             None => self.storage.engines.contains_key(&node.id) && !self.node_has(node, recipe),
@@ -170,6 +173,7 @@ impl State {
             });
             (is_missing || is_old) && may_retry
         };
+
         let uses =
             self.root_uses().into_iter().filter(|usage| self.is_city_built(usage, now) && is_due(usage));
         let mut due: Vec<RootSpec> = uses.map(|usage| usage.root).collect();
@@ -183,6 +187,7 @@ impl State {
         let able = self.nodes_up().filter(|node| node.app_support.builds_roots);
         let (draining, staying): (Vec<&Node>, Vec<&Node>) = able.partition(|node| node.draining);
         let builders = if staying.is_empty() { draining } else { staying };
+
         let failures = self
             .apps
             .roots
@@ -198,6 +203,7 @@ impl State {
         if self.root_archive(root).is_some() {
             return None;
         }
+
         let failure = self.apps.roots.get(root).and_then(|root| root.failure.as_ref());
         match failure.filter(|failure| failure.at >= since) {
             Some(RootFailure { why, .. }) => Some(message::runtime_build_failed(root, why)),
@@ -214,6 +220,7 @@ impl State {
         let home = app.spec.template.local_share().and_then(|share| self.server_of(share));
         let mut nodes = self.nodes_up().filter(|node| home.is_none_or(|home| home == node.id));
         let serves = |node: &Node| node.app_support.serves(program);
+
         // If every server has the runtime installed, no root file system is built. The release is then only
         // waiting for a server that is down.
         let is_served =
@@ -227,6 +234,7 @@ impl State {
         else {
             return false;
         };
+
         let newest = self.archive_for(&live.template.program);
         let is_outdated = |(epoch, instance): (Epoch, &Instance)| match newest {
             Some(newest) => instance.root() != Some(newest),
@@ -259,16 +267,19 @@ impl State {
         if status.is_dormant {
             return None;
         }
+
         let newest = self.root_digest(&database.recipe().into())?;
         let members: Vec<&Member> = self.nodes_up().filter_map(|node| status.members.get(&node.id)).collect();
         if members.iter().any(|member| member.health.refused_root == Some(newest)) {
             return Some(UpdateObstacle::Refused);
         }
+
         let requested = self.settings.update_request(now)?;
         let is_recent = |member: &Member| now.since_ms(member.since.max(requested)) < RESTART_MS_MAX;
         if members.iter().any(|member| member.phase == MemberPhase::Failing && !is_recent(member)) {
             return Some(UpdateObstacle::Failing);
         }
+
         let is_down = |member: &Member| matches!(member.phase, MemberPhase::Starting | MemberPhase::Failing);
         members
             .iter()

@@ -72,8 +72,10 @@ impl State {
                 SavedSpec::Keypair(keypair.public_key.to_string()),
             ));
         }
+
         objects
             .extend(self.vms_of(project).filter(|vm| !vm.is_deleting()).filter_map(|vm| self.saved_vm(vm)));
+
         let mut archives = Vec::new();
         for kind in Kind::ALL.into_iter().filter(|kind| *kind != Kind::BackupSchedule) {
             for record in
@@ -85,6 +87,7 @@ impl State {
                 objects.push(record);
             }
         }
+
         let images =
             self.compute.images.values().filter(|image| image.project == project && image.pending.is_none());
         let images = images.filter(|image| !image.is_deleted || archives.contains(&image.id));
@@ -129,6 +132,7 @@ impl State {
                 .collect(),
             approvers: tenancy.approvers.get(&Some(id)).cloned(),
         };
+
         self.saved_record(Subject::Project(id), SavedSpec::Project(saved))
     }
 
@@ -158,6 +162,7 @@ impl State {
             has_nesting: self.compute.nesting.contains(&Subject::Vm(vm.id)),
             shutdown_timeout_s: vm.control.shutdown_timeout_s,
         };
+
         let spec = SavedSpec::Vm { spec: VmSpec { reboots: 0, ..VmSpec::clone(&vm.spec) }, control };
         Some(SavedRecord { is_protected: vm.is_protected, ..self.saved_record(Subject::Vm(vm.id), spec)? })
     }
@@ -184,6 +189,7 @@ impl State {
             }
             _ => {}
         }
+
         let record = self.saved_record(Subject::Resource(resource.key()), SavedSpec::Resource(spec))?;
         Some(SavedRecord { is_protected: resource.is_protected, made_for: resource.made_for, code, ..record })
     }

@@ -71,9 +71,11 @@ impl Iterator for Frames<'_> {
         if self.digest.is_some() {
             return None;
         }
+
         let mut frame = Vec::with_capacity(HEADER_BYTES + FRAME_BYTES + FRAME_BYTES / 8);
         frame.resize(HEADER_BYTES, 0);
         frame.append(&mut self.left_over);
+
         for row in self.rows.by_ref() {
             let before = frame.len();
             append_entry(&mut frame, &row);
@@ -83,6 +85,7 @@ impl Iterator for Frames<'_> {
                 break;
             }
         }
+
         if frame.len() == HEADER_BYTES {
             let digest = Digest(self.hash.finalize_reset().into());
             self.digest = Some(digest);
@@ -90,6 +93,7 @@ impl Iterator for Frames<'_> {
             close(self.version, &mut frame);
             return Some(frame);
         }
+
         close(self.version, &mut frame);
         self.hash.update(&frame[..HEADER_BYTES]);
         Some(frame)
@@ -130,15 +134,18 @@ impl Part {
                 CodecError::Version { found: version, expected: Level::KNOWN.snapshot_version() }.into()
             );
         }
+
         if !rest.is_empty() {
             return Err(CodecError::Trailing(rest.len()).into());
         }
+
         let mut rows = Vec::new();
         while !payload.is_empty() {
             let row;
             (row, payload) = split_entry(payload)?;
             rows.push(scp_codec::from_payload(row)?);
         }
+
         let header = *frame.first_chunk().expect("a frame that was read begins with its header");
         Ok(Self { level, header, rows })
     }
@@ -158,10 +165,12 @@ impl Restore {
     pub fn push(&mut self, part: Part) -> Result<(), SnapshotError> {
         let level = part.level;
         part.rows.into_iter().try_for_each(|row| self.take(row))?;
+
         // The level is in the first frame, with the header.
         if level != self.state.level {
             return Err(inconsistent(format!("a frame of {level} in a state of {}", self.state.level)));
         }
+
         self.hash.update(part.header);
         Ok(())
     }
@@ -182,6 +191,7 @@ impl Restore {
         if self.ended || first != matches!(row, Row::Head(_)) {
             return Err(inconsistent("its rows are out of order"));
         }
+
         if let Row::End { rows, digest } = row {
             let found = Digest(self.hash.finalize_reset().into());
             if rows != self.count || digest != found {
@@ -190,6 +200,7 @@ impl Restore {
             self.ended = true;
             return Ok(());
         }
+
         self.count += 1;
         let new = insert(&mut self.state, row)?;
         if new { Ok(()) } else { Err(inconsistent("a record is there twice")) }
@@ -361,9 +372,11 @@ mod tests {
             (_, rest) = split_entry(rest).expect("the golden file is whole");
             rows += 1;
         }
+
         let mut payload = payload.to_vec();
         let at = at % payload.len();
         payload[at] = byte;
+
         let framed = |payload: &[u8]| {
             scp_codec::frame(Level::FIRST.snapshot_version(), payload).expect("it is as small as before")
         };

@@ -34,6 +34,7 @@ impl State {
             return self.parts_of(holding);
         }
         let Subject::Resource(key) = subject else { return Vec::new() };
+
         match key.kind {
             Kind::App => self.parts_of_app(key.id),
             Kind::LoadBalancer => {
@@ -114,6 +115,7 @@ impl State {
             let why = format!("is {class} data, and the project has no such class");
             return Err(Rejection::Invalid { field: "from".into(), why });
         }
+
         let forbidden =
             self.forbids_parts(&[Part { project, class: Some(class) }], self.location(node), self.time);
         forbidden.map_or(Ok(()), |forbidden| {

@@ -128,6 +128,7 @@ impl State {
         self.units_on(node).filter_map(move |unit| {
             let Subject::Resource(key) = unit.subject() else { return None };
             let entry = self.resources.get(&key).filter(|resource| resource.is_trashed())?;
+
             let (disk, takes) = match unit {
                 Unit::Replica(id) => (
                     self.storage.volumes.get(&id)?.replicas.get(&node)?.disk,

@@ -127,6 +127,7 @@ pub fn offer(terms: TreatyTerms, controller: &str, signer: &dyn Signatory) -> St
         questions_a_minute: terms.questions_a_minute,
         until: Day::of(terms.until),
     };
+
     let mut document = Document { terms, offered: signer.party(controller), accepted: None };
     document.offered.signed = Some(signer.sign(&write(&document)));
     write(&document)
@@ -140,6 +141,7 @@ pub fn accept(
 ) -> Result<SignedTreaty, TreatyError> {
     let mut document = read(text)?;
     document.check(signer)?;
+
     let own = signer.party(controller.unwrap_or_default());
     let offered = &document.offered;
     let with = document.terms.with.clone();
@@ -162,12 +164,14 @@ pub fn accept(
             return Err(TreatyError::NotOurs(first, second, own.city.clone()));
         }
     };
+
     let question = |word: &String| {
         Question::from_word(word).ok_or_else(|| {
             TreatyError::Unreadable(format!("{word:?} is no question that this release knows"))
         })
     };
     let questions: Result<BTreeSet<Question>, _> = document.terms.questions.iter().map(question).collect();
+
     let treaty = Treaty {
         city: other.id,
         country: other.country,
@@ -183,6 +187,7 @@ pub fn accept(
         document: write(&document),
         has_new_authority: false,
     };
+
     Ok(SignedTreaty { name: other.city, treaty })
 }
 
@@ -194,6 +199,7 @@ pub fn offered_at(document: &str) -> Option<String> {
 
 fn read(given: &str) -> Result<Document, TreatyError> {
     let unreadable = |why: String| TreatyError::Unreadable(why);
+
     // Mail programs add spaces and empty lines at the end.
     let given: Vec<&str> = given.trim().lines().map(str::trim_end).collect();
     let document: Document =
@@ -214,6 +220,7 @@ fn write(document: &Document) -> String {
     let Document { terms, offered, accepted } = document;
     let list = |texts: Vec<String>| Value::from(texts).to_string();
     let mut text = PREAMBLE.to_owned();
+
     // A treaty without `apps` must keep exactly the text that release 0.2 signed.
     let mut questions =
         "status: how the cloud is. nodes: its servers. images: public disks, which may be copied. projects: what is in them."
@@ -221,12 +228,14 @@ fn write(document: &Document) -> String {
     if terms.questions.iter().any(|word| word == Question::Apps.word()) {
         questions.push_str("\n# apps: published applications, which may be installed.");
     }
+
     if terms.questions.iter().any(|word| word == Question::Backups.word()) {
         questions.push_str(
             "\n# backups: a city may store encrypted backups in the other, which keeps them until their retention ends, also\n\
              # after the treaty has ended.",
         );
     }
+
     let words = [
         ("Who is invited.", "with", Value::from(terms.with.as_str()).to_string()),
         (&questions, "questions", list(terms.questions.clone())),
@@ -238,14 +247,17 @@ fn write(document: &Document) -> String {
         ("Each server answers so many.", "questions_a_minute", terms.questions_a_minute.to_string()),
         ("The treaty ends when this day begins.", "until", Value::from(terms.until.to_string()).to_string()),
     ];
+
     text.push_str("\n[terms]\n");
     for (about, name, value) in words {
         write!(text, "# {about}\n{name} = {value}\n").expect("a text takes all that is written");
     }
     write_party(&mut text, "offered", offered);
+
     if let Some(accepted) = accepted {
         write_party(&mut text, "accepted", accepted);
     }
+
     text
 }
 
@@ -253,6 +265,7 @@ fn write_party(text: &mut String, role: &str, party: &Party) {
     let string = |text: &str| Value::from(text).to_string();
     let addresses: Vec<String> = party.addresses.iter().map(ToString::to_string).collect();
     let Party { city, country, id, key, .. } = party;
+
     let controller = string(&party.controller);
     let authority = party.authority.trim();
     write!(
@@ -264,6 +277,7 @@ fn write_party(text: &mut String, role: &str, party: &Party) {
         Value::from(addresses),
     )
     .expect("a text takes all that is written");
+
     if let Some(Signed { by, at, certificate, signature }) = &party.signed {
         write!(
             text,
@@ -286,9 +300,11 @@ impl Document {
                 .and_then(|signature| signer.verify(party, signature, text));
             verified.map_err(|why| TreatyError::Signature { city: party.city.clone(), why })
         };
+
         let mut unsigned = Self { accepted: None, ..self.clone() };
         let offered = unsigned.offered.signed.take();
         check(&self.offered, offered.as_ref(), &write(&unsigned))?;
+
         let Some(accepted) = &self.accepted else { return Ok(()) };
         if accepted.city != self.terms.with {
             return Err(TreatyError::Unreadable(format!(
@@ -296,6 +312,7 @@ impl Document {
                 self.terms.with, accepted.city
             )));
         }
+
         let mut unsigned = self.clone();
         let signed = unsigned.accepted.as_mut().and_then(|accepted| accepted.signed.take());
         check(accepted, signed.as_ref(), &write(&unsigned))

@@ -114,6 +114,7 @@ impl State {
         if scp_mutant::on("holdout-ignored") {
             return None;
         }
+
         let may_run =
             |eviction: &&Eviction| !eviction.is_inert || scp_mutant::on("arrival-holds-failover-up");
         let mut nodes =

@@ -67,18 +67,22 @@ impl State {
         let Some(vault) = self.residency.vaults.get(partner) else {
             return Some(format!("there is no vault in {partner}"));
         };
+
         let treaty = match self.vault_treaty(partner, now) {
             Ok((_, treaty)) => treaty,
             Err(why) => return Some(why),
         };
+
         if subject == Subject::City {
             return None;
         }
         let Some(project) = self.project_of(subject).filter(|project| !self.is_being_erased(*project)) else {
             return Some("it is deleted or being erased".into());
         };
+
         let mut parts = self.parts_of_subject(subject);
         parts.push(Part { project, class: None });
+
         let own = self.vault_class(project);
         let highest = self.class_of_parts(&parts).unwrap_or_default();
         if own.max(highest) > treaty.data {
@@ -87,6 +91,7 @@ impl State {
         if !vault.settings.classes.contains(&own) {
             return Some(format!("it has {own} data, which is not among the vault's classes"));
         }
+
         let forbidden = self.forbids_parts(&parts, self.law_in(treaty.country), now)?;
         Some(format!("it may not be in {}: {forbidden}", treaty.country))
     }

@@ -44,6 +44,7 @@ impl State {
             let holders = self.compute.images.get(&revert.id).into_iter().flat_map(|image| image.holders());
             return holders.filter(|node| self.nodes.get(node).is_some_and(|node| node.is_up())).collect();
         };
+
         let status = self.storage.volumes.get(&of);
         status
             .and_then(|status| Some(self.snapshot_sources(status, status.snapshot(revert.id)?)))
@@ -115,6 +116,7 @@ impl State {
         if !snapshot.is_leaving && image.visibility == Visibility::Private && !self.needs_file(image.id) {
             return None;
         }
+
         self.can_copy_snapshot(image).ok()?;
         self.snapshot_sources(status, snapshot).into_iter().find(|node| {
             self.nodes

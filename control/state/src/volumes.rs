@@ -51,6 +51,7 @@ impl State {
                 None => slots.push(id),
             }
         }
+
         slots
     }
 
@@ -113,6 +114,7 @@ impl State {
         {
             return None;
         }
+
         let describe = |node: NodeId| {
             let name = &self.nodes.get(&node)?.profile.name;
             Some(match status.replicas.get(&node)?.defect {

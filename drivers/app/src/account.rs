@@ -35,11 +35,13 @@ impl Account {
         let groups = rows(group, 4);
         let row = users.iter().find(|row| row[0] == name || row[2] == name);
         let id = |text: &str| text.parse().ok().map(sandbox_id);
+
         let unknown = |file: &str| {
             io::Error::other(format!(
                 "the image's USER {stated:?} is not in its /etc/{file}; correct the image"
             ))
         };
+
         let number = |name: &str| if name == "root" { Some(0) } else { id(name) };
         let uid = row.map_or(number(name), |row| id(row[2])).ok_or_else(|| unknown("passwd"))?;
         let user = if group_name.is_empty() {
@@ -55,6 +57,7 @@ impl Account {
                 .map_or(number(group_name), |group| id(group[2]));
             User { uid, gid: gid.ok_or_else(|| unknown("group"))?, groups: Vec::new() }
         };
+
         let variables = row.into_iter().flat_map(|row| [("USER", row[0].into()), ("HOME", row[5].into())]);
         Ok(Self { user, variables: variables.collect() })
     }
@@ -78,6 +81,7 @@ mod tests {
             let user = Account::parse(stated, passwd, group).ok()?.user;
             Some((user.uid, user.gid, user.groups))
         };
+
         let rows = [
             ("", Some((0, 0, vec![]))),
             ("root:root", Some((0, 0, vec![]))),
@@ -89,6 +93,7 @@ mod tests {
             ("short", None),
             ("clerk:absent", None),
         ];
+
         for (stated, expected) in rows {
             assert_eq!(found(stated), expected, "{stated}");
         }

@@ -80,16 +80,19 @@ pub(crate) fn hosts(order: &EnsureInstance) -> String {
     if !is_needed(order) {
         return lines;
     }
+
     for (host, (name, service)) in SERVICES.zip(&order.program.services) {
         let address = address(order, host);
         lines.extend([name].into_iter().chain(&service.aliases).map(|host| format!("{address} {host}\n")));
     }
+
     match relay_address(order) {
         Some(relay) => {
             lines.extend(order.program.database_hosts.iter().map(|host| format!("{relay} {host}\n")))
         }
         None => lines += &format!("{} {WEB}\n", address(order, GATEWAY)),
     }
+
     lines
 }
 
@@ -97,9 +100,11 @@ pub(crate) fn hosts(order: &EnsureInstance) -> String {
 pub(crate) async fn ensure(spec: &Spec) -> io::Result<()> {
     let order = &spec.order;
     let outer = spec.order.key.namespace();
+
     if !is_needed(order) {
         return Ok(());
     }
+
     set_rules(order).await?;
     ip(&format!("-n {outer} address replace {}/32 dev lo", address(order, RELAY))).await?;
     if order.work != Work::Web {
@@ -108,13 +113,16 @@ pub(crate) async fn ensure(spec: &Spec) -> io::Result<()> {
         }
         return join(spec).await;
     }
+
     if ip(&format!("-n {outer} link show {BRIDGE}")).await.is_err() {
         ip(&format!("-n {outer} link add name {BRIDGE} address {} up type bridge", mac(GATEWAY))).await?;
     }
+
     let gateway = address(order, GATEWAY);
     ip(&format!("-n {outer} address replace {gateway}/26 dev {BRIDGE}")).await?;
     Namespace::open(&outer)?.run(|| fs::write("/proc/sys/net/ipv4/ip_forward", "1"))??;
     remove(order.key).await?;
+
     for (host, service) in SERVICES.zip(order.program.services.keys()) {
         let inner = namespace(order.key, service);
         // Delete any leftover link: the kernel removes the links of a deleted namespace asynchronously.
@@ -126,6 +134,7 @@ pub(crate) async fn ensure(spec: &Spec) -> io::Result<()> {
         connect(spec, &outer, &inner, CARD, host).await?;
         ip(&format!("-n {inner} route add default via {gateway}")).await?;
     }
+
     Ok(())
 }
 
@@ -217,6 +226,7 @@ async fn join(spec: &Spec) -> io::Result<()> {
     let Some(outer) = running_instance(spec)?.map(InstanceKey::namespace) else { return Ok(()) };
     let inner = spec.order.key.namespace();
     let mut result = Ok(());
+
     // This link exists only if an earlier attempt left it.
     let _ = ip(&format!("-n {inner} link delete {TASK_CARD}")).await;
     for host in TASKS {

@@ -87,12 +87,15 @@ impl Instances {
         let key = order.key;
         let paths = self.config.instance(order.key);
         let _claim = self.claim(key).await;
+
         if let Some(run) = state(&paths)? {
             return Ok(InstanceFact { key, run });
         }
+
         self.release(&paths).await?;
         let spec = self.write_spec(order, inputs)?;
         network::ensure(&spec).await?;
+
         let mut command = Command::new(&self.config.program);
         command.arg(supervisor::COMMAND).arg(paths.spec());
         Supervised::at(paths.pid()).start(&command)?;
@@ -127,6 +130,7 @@ impl Instances {
     pub fn observe(&self) -> io::Result<Vec<InstanceFact>> {
         let keys = self.keys()?;
         self.kill_hung(&keys);
+
         let mut facts = Vec::new();
         for key in keys {
             let paths = self.config.instance(key);
@@ -143,6 +147,7 @@ impl Instances {
                     let _ = kill_process(first, Signal::KILL);
                 }
             }
+
             let supervisor = supervisor.or_else(|| process::find(&paths.pid()));
             facts.extend(state_with(&paths, supervisor)?.map(|run| InstanceFact { key, run }));
         }
@@ -164,6 +169,7 @@ impl Instances {
                 process::wait_for_end(&pid).await?;
             }
         }
+
         self.delete(key).await
     }
 
@@ -295,6 +301,7 @@ impl Instances {
                 Some(InstanceRun::Failed { why, .. }) => return Err(io::Error::other(why)),
                 _ => return Err(io::Error::other("the instance does not wait for a terminal")),
             }
+
             let dir = File::open(&paths.run)?;
             match UnixStream::connect(through(&dir).join(TERMINAL_SOCKET)).await {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => sleep(POLL_INTERVAL).await,
@@ -348,13 +355,16 @@ impl Instances {
         let paths = self.config.instance(order.key);
         self.make_dirs()?;
         make_private_dir(&paths.data)?;
+
         let first_id = self.first_id(order.key.app)?;
         ignore_missing(fs::remove_dir_all(&paths.run))?;
         fs::create_dir(&paths.run)?;
+
         // runc traverses this directory as the sandbox's root user. The node's other users must not read the
         // tenant's files.
         chown(&paths.run, None, Some(first_id))?;
         fs::set_permissions(&paths.run, fs::Permissions::from_mode(0o710))?;
+
         let named_service = order.service.clone();
         let mut spec = Spec {
             config,
@@ -364,6 +374,7 @@ impl Instances {
             named_service,
             is_encrypted: true,
         };
+
         if spec.runs_once() && order.service.is_none() {
             spec.order.service = order.program.default_service();
         }
@@ -378,8 +389,10 @@ impl Instances {
         if let Some(first) = read_json(&dir.join(app.to_string()))? {
             return Ok(first);
         }
+
         make_dir(&dir)?;
         sync_dir(&self.config.data)?;
+
         let read = |name: &String| read_json::<u32>(&dir.join(name)).ok().flatten();
         let taken: BTreeSet<u32> = names(&dir)?.iter().filter_map(read).collect();
         let free = IDS_OF_APPS.step_by(IDS as usize).find(|first| !taken.contains(first));
@@ -396,6 +409,7 @@ impl Instances {
         if !heartbeats.watchdog.start_round(PROBE_INTERVAL) {
             return;
         }
+
         let mut before = std::mem::take(&mut heartbeats.last);
         for &key in keys {
             let paths = self.config.instance(key);
@@ -406,6 +420,7 @@ impl Instances {
             }
             heartbeats.last.insert(key, now);
         }
+
         for key in before.into_keys() {
             heartbeats.watchdog.is_hung(&self.config.instance(key).pid(), true);
         }
@@ -434,10 +449,12 @@ impl Instances {
                 let changed = fs::metadata(file).and_then(|file| file.modified());
                 changed.is_ok_and(|at| at.elapsed().unwrap_or_default() < ABANDONED_AFTER)
             };
+
             let Some(_claim) = self.try_claim(key) else { continue };
             if state(&paths)?.is_some() || is_recent(paths.heartbeat()) || is_recent(paths.spec()) {
                 continue;
             }
+
             // Use a separate thread, because the calling thread may already belong to a Tokio runtime.
             let delete = || {
                 tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(self.delete(key))

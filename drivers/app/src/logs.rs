@@ -112,18 +112,21 @@ impl Log {
             rate.bytes = 0;
             self.encode_dropped(&mut rate, &mut batch);
         }
+
         for piece in output.split_inclusive(|byte| *byte == b'\n') {
             let free = self.kept_bytes().saturating_sub(line.len());
             line.extend_from_slice(&piece[..piece.len().min(free)]);
             if !piece.ends_with(b"\n") {
                 break;
             }
+
             match rate.bytes < BYTES_A_SECOND_MAX {
                 true => self.encode(&mut rate, self.bounded(line), &mut batch),
                 false => rate.dropped_lines += 1,
             }
             line.clear();
         }
+
         self.append(&batch);
     }
 
@@ -138,11 +141,13 @@ impl Log {
         if text.len() <= LINE_BYTES_MAX {
             return self.mask(text);
         }
+
         let mut end = (0..=LINE_BYTES_MAX).rfind(|at| text.is_char_boundary(*at)).unwrap_or_default();
         for secret in &self.secrets {
             let crossing = text.match_indices(secret).find(|(at, _)| *at < end && at + secret.len() > end);
             end = crossing.map_or(end, |(at, _)| at);
         }
+
         self.mask(&text[..end]) + " [truncated]"
     }
 
@@ -179,14 +184,17 @@ impl Log {
             DirBuilder::new().recursive(true).mode(0o700).create(self.file.parent().unwrap_or(&self.file))?;
             open()
         })?;
+
         let opened = file.metadata()?;
         if opened.len() < FILE_BYTES_MAX || flock(&file, FlockOperation::NonBlockingLockExclusive).is_err() {
             return Ok(file);
         }
+
         // Check the inode, because another instance may have rotated the file before the lock was taken.
         if fs::metadata(&self.file).is_ok_and(|named| named.ino() == opened.ino()) {
             fs::rename(&self.file, self.file.with_extension("log.1"))?;
         }
+
         open()
     }
 }
@@ -203,6 +211,7 @@ fn secrets(order: &EnsureInstance) -> Vec<String> {
         SECRET_NAMES.iter().any(|part| name.contains(part))
     };
     let named = order.env.iter().filter(|(name, _)| is_secret(name)).flat_map(|(_, value)| value.lines());
+
     let urls = order.env.values().filter(|value| value.contains("://"));
     let mut in_urls: Vec<&str> = urls.filter_map(|url| LoginUrl::read(url).password()).collect();
     if let Work::Build(registries) = &order.work {
@@ -213,6 +222,7 @@ fn secrets(order: &EnsureInstance) -> Vec<String> {
             logins.filter_map(|url| url.password().filter(|password| !password.is_empty()).or(url.user())),
         );
     }
+
     let guessed = named.chain(in_urls);
     let bound = order
         .databases
@@ -221,6 +231,7 @@ fn secrets(order: &EnsureInstance) -> Vec<String> {
         .filter(|password| !password.is_empty());
     let mut secrets: Vec<String> =
         guessed.filter(|line| line.len() >= SECRET_BYTES_MIN).chain(bound).map(str::to_owned).collect();
+
     // Add the JSON-escaped forms, as in `VCAP_SERVICES` and in the lines of programs that log JSON.
     let escape = |secret: &String| secret.replace('\\', "\\\\").replace('"', "\\\"");
     secrets.extend(secrets.iter().map(escape).collect::<Vec<_>>());
@@ -236,6 +247,7 @@ pub(crate) fn read(dir: &Path, since_us: u64, limit: usize) -> Vec<LogLine> {
     // Open each file before its rotated predecessor, so that a concurrent rotation shows a file twice instead
     // of hiding it.
     names.sort();
+
     let mut lines = Vec::new();
     let mut seen = Vec::new();
     for file in names.iter().filter_map(|name| File::open(dir.join(name)).ok()).collect::<Vec<_>>() {
@@ -245,6 +257,7 @@ pub(crate) fn read(dir: &Path, since_us: u64, limit: usize) -> Vec<LogLine> {
             lines.extend(read_end(&file, metadata.len(), since_us, limit).into_iter().rev());
         }
     }
+
     lines.sort_by_key(|line| line.time_us);
     lines.split_off(lines.len().saturating_sub(limit))
 }
@@ -259,12 +272,15 @@ fn read_end(file: &File, mut end: u64, mut since_us: u64, limit: usize) -> Vec<L
         if file.read_exact_at(&mut chunk, start).is_err() {
             break;
         }
+
         chunk.append(&mut rest);
         end = start;
+
         let mut pieces = chunk.split(|byte| *byte == b'\n');
         if start > 0 {
             rest = pieces.next().unwrap_or_default().to_vec();
         }
+
         for line in pieces.rev().filter_map(|piece| serde_json::from_slice::<LogLine>(piece).ok()) {
             if line.time_us.saturating_add(DISORDER_US) < since_us {
                 return lines;
@@ -277,5 +293,6 @@ fn read_end(file: &File, mut end: u64, mut since_us: u64, limit: usize) -> Vec<L
             }
         }
     }
+
     lines
 }

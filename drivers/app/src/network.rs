@@ -57,9 +57,11 @@ pub(crate) async fn ensure(spec: &Spec) -> io::Result<()> {
         remove(key).await?;
         ip(&format!("netns add {name}")).await?;
     }
+
     configure(&name).await?;
     bridge::ensure(spec).await?;
     block_original_databases(&name, spec).await?;
+
     match (&spec.order.card, &spec.inputs.link) {
         (None, _) => Ok(()),
         (Some(card), Some(link)) => add_card(&name, card, link, spec.inputs.mtu).await,
@@ -88,6 +90,7 @@ async fn block_original_databases(name: &str, spec: &Spec) -> io::Result<()> {
             }
         }
     }
+
     Ok(())
 }
 
@@ -96,6 +99,7 @@ async fn add_card(name: &str, card: &InstanceCard, link: &str, mtu: u32) -> io::
     ip(&format!("link add {link} mtu {mtu} type veth peer name {CARD} address {mac} mtu {mtu} netns {name}"))
         .await?;
     ip(&format!("-n {name} link set {CARD} up")).await?;
+
     for address in &card.addresses {
         let flags = if address.address.is_ipv6() { " nodad" } else { "" };
         ip(&format!(
@@ -106,6 +110,7 @@ async fn add_card(name: &str, card: &InstanceCard, link: &str, mtu: u32) -> io::
         .await?;
         ip(&format!("-n {name} route replace default via {} dev {CARD}", address.gateway)).await?;
     }
+
     Ok(())
 }
 
@@ -137,6 +142,7 @@ pub(crate) async fn wait_for_carrier(key: InstanceKey) -> io::Result<()> {
         }
         Ok(())
     };
+
     let late = |_| io::Error::other("the server did not connect the instance to its project's network");
     tokio::time::timeout(CARRIER_WITHIN, connected).await.map_err(late)?
 }

@@ -162,12 +162,14 @@ impl Spool {
             if MailReplica::parse(app, &name).is_some() {
                 continue;
             }
+
             let file = self.dir(app).join(name);
             let written = fs::metadata(&file).and_then(|metadata| metadata.modified());
             if written.is_ok_and(|at| at.elapsed().unwrap_or_default().as_secs() > ABANDONED_AFTER_S) {
                 ignore_missing(fs::remove_file(file))?;
             }
         }
+
         ids.sort();
         Ok(ids)
     }
@@ -181,13 +183,16 @@ impl Spool {
     pub(crate) fn add(&self, instance: InstanceKey, mail: &Mail) -> io::Result<()> {
         /// Gives the mails of one supervisor distinct names.
         static LAST_US: AtomicU64 = AtomicU64::new(0);
+
         let queued = self.list(instance.app)?;
         let bytes = queued.iter().map(|id| self.bytes(*id)).sum::<u64>() + mail.message.len() as u64;
         if queued.len() >= MAILS_MAX || bytes > BYTES_MAX {
             return Err(io::Error::other("the application's mail queue is full. See why: scpctl mail queue"));
         }
+
         self.check_free_space(Some(instance.app))?;
         LAST_US.fetch_max(now_us(), Ordering::Relaxed);
+
         let queued_at_us = LAST_US.fetch_add(1, Ordering::Relaxed);
         self.write(MailId { queued_at_us, app: instance.app, epoch: instance.epoch.0 }, mail)
     }
@@ -198,9 +203,11 @@ impl Spool {
             ignore_missing(fs::remove_file(self.file(id)))?;
             return sync_dir(&self.dir(id.app));
         }
+
         let mut plain = serde_json::to_vec(&mail.recipients)?;
         plain.push(b'\n');
         plain.extend_from_slice(&mail.message);
+
         let (keyring, name) = cipher(id.app, self.key(id.app)?);
         replace(&self.file(id), &keyring.wrap(name, &plain).map_err(io::Error::other)?.0)
     }
@@ -209,6 +216,7 @@ impl Spool {
     pub fn read(&self, id: MailId) -> io::Result<Mail> {
         let stored = Wrapped(self.read_encrypted(id)?);
         let damaged = || io::Error::new(io::ErrorKind::InvalidData, "the mail's file is damaged");
+
         // Also try the fixed key for unencrypted cities, because the city may have enabled encryption after the mail was queued.
         let ciphers = [self.key(id.app)?, Self::PUBLIC_KEY].map(|key| cipher(id.app, key));
         let plain = ciphers.iter().find_map(|(keyring, name)| keyring.open(*name, &stored).ok().flatten());
@@ -259,22 +267,26 @@ impl Spool {
     ) -> io::Result<()> {
         let dir = self.dir(replica.id.app);
         let path = self.replica_file(replica);
+
         if !dir.exists() {
             self.create(replica.id.app)?;
         }
         self.check_free_space(None)?;
+
         let temporary = path.with_extension(total.to_string());
         let mut file =
             fs::File::options().write(true).create(true).truncate(false).mode(0o600).open(&temporary)?;
         if file.metadata()?.len() < offset {
             return Err(io::Error::other("an earlier part of the mail is missing"));
         }
+
         file.seek(SeekFrom::Start(offset))?;
         file.write_all(part)?;
         file.sync_all()?;
         if offset + (part.len() as u64) < total {
             return Ok(());
         }
+
         fs::rename(temporary, path)?;
         sync_dir(&dir)
     }

@@ -131,6 +131,7 @@ impl Tree {
             }
             .context(walked.display())?;
         }
+
         Ok(dir)
     }
 
@@ -170,6 +171,7 @@ impl Tree {
         let (parent, entry) = self.entry(&path)?;
         let temporary = through(&parent).join(".scp-new");
         ignore_missing(fs::remove_file(&temporary))?;
+
         let mut file = File::create_new(&temporary)?;
         file.write_all(content.as_ref())?;
         file.set_permissions(fs::Permissions::from_mode(mode))?;

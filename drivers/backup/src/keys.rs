@@ -71,14 +71,17 @@ pub async fn hint(repository: &Path, password: &str) -> io::Result<Hint> {
     if keys.len() <= KEYS_WITHOUT_HINT_MAX {
         return Ok(Hint::Unnecessary);
     }
+
     for key in keys {
         let view = tempfile::tempdir()?;
         let name = key.file_name().unwrap_or_default();
         fs::create_dir(view.path().join("keys"))?;
         tokio::fs::copy(&key, view.path().join("keys").join(name)).await?;
         tokio::fs::copy(repository.join("config"), view.path().join("config")).await?;
+
         let mut command = restic::command(Priority::Background, &[], password);
         command.args(["--no-cache", "--no-lock", "cat", "config", "--repo"]).arg(view.path());
+
         let tried = program::wait(restic::spawn(command)?, Limit::PROGRESS).await?;
         if tried.status.success() {
             return Ok(Hint::Key(name.to_string_lossy().into_owned()));
@@ -87,6 +90,7 @@ pub async fn hint(repository: &Path, password: &str) -> io::Result<Hint> {
             return Ok(Hint::Unnecessary);
         }
     }
+
     Ok(Hint::WrongPassword)
 }
 
@@ -99,8 +103,10 @@ async fn likeliest_first(repository: &Path) -> io::Result<Vec<PathBuf>> {
         keys.push((entry.metadata().await?.modified()?, entry.path()));
     }
     keys.sort();
+
     if let Some(later) = keys.get_mut(1..) {
         later.reverse();
     }
+
     Ok(keys.into_iter().map(|(_, path)| path).collect())
 }

@@ -111,11 +111,14 @@ pub async fn open(folder: &str, passphrase: &str, key: &str) -> Result<Digest> {
     if people.hint == Hint::WrongPassword {
         return Err(failed(WRONG_PASSPHRASE));
     }
+
     let command: &[&str] = if found.is_none() { &["init"] } else { &["cat", "config", "--no-lock"] };
     people.run(command).await?;
+
     if found.is_none() || !Repository::new(folder, key).await.opens().await {
         people.add_key(key).await?;
     }
+
     let identity = look(folder).await.flatten();
     identity.ok_or_else(|| failed(format!("{folder} does not keep what is written to it")))
 }
@@ -151,6 +154,7 @@ impl Repository {
     pub async fn new(folder: &str, key: &str) -> Self {
         let place = place(folder);
         let progress = Progress::default();
+
         // Ignore errors: if the backup folder is unreadable, the first restic command reports that.
         let hint = progress.watch(None, keys::hint(&place, key)).await.ok().and_then(io::Result::ok);
         Self {
@@ -227,6 +231,7 @@ impl Repository {
         let tags = format!("schedule:{schedule},volume:{volume}");
         let begun = self.snapshots(Some(&format!("{tags},{UNFINISHED}"))).await?;
         self.forget_these(&begun).await?;
+
         if let Some(now) = gone {
             let kept_ms = u64::from(keep) * u64::from(every.minutes()) * 60_000;
             let (old, left): (Vec<_>, Vec<_>) = self
@@ -237,12 +242,14 @@ impl Repository {
             self.forget_these(&old).await?;
             return Ok(left.len());
         }
+
         let keep_text = keep.to_string();
         let (kept, recent) = match every {
             Every::Hour => ("--keep-hourly", "1h"),
             Every::Day => ("--keep-daily", "1d"),
             Every::Week => ("--keep-weekly", "7d"),
         };
+
         // Keep all recent backups, so that an unscheduled backup stays for a while beside the scheduled one
         // of the same day.
         let rule = [kept, &keep_text, "--keep-within", recent];
@@ -268,10 +275,12 @@ impl Repository {
     pub async fn erase(&self, project: ProjectId) -> Result<()> {
         // Maximum number of ids per restic call, because each id is a command-line argument.
         const IDS_MAX: usize = 1000;
+
         let tag = format!("project:{project}");
         for snapshots in self.snapshots(Some(&tag)).await?.chunks(IDS_MAX) {
             self.forget_these(snapshots).await?;
         }
+
         // Set `--max-unused`, because by default restic leaves some unused blocks in packs that are still
         // needed.
         self.run(&["prune", "--max-unused", "0"]).await?;
@@ -301,6 +310,7 @@ fn saved(snapshot: &Snapshot) -> Option<SavedVolume> {
     let tag = |word: &str| snapshot.tags.iter().find_map(|tag| tag.strip_prefix(word));
     let has = |word: &str| snapshot.tags.iter().any(|tag| tag == word);
     let name = tag("name:").or_else(|| snapshot.image_name())?;
+
     let set = || {
         let mut consistencies =
             [SnapshotConsistency::Crash, SnapshotConsistency::FileSystem, SnapshotConsistency::Stopped]
@@ -308,6 +318,7 @@ fn saved(snapshot: &Snapshot) -> Option<SavedVolume> {
         let consistency = consistencies.find(|consistency| has(consistency_tag(*consistency)))?;
         Some(BackupSet { vm: tag("vm:")?.parse().ok()?, consistency, disks: tag("disks:")?.parse().ok()? })
     };
+
     let saved = SavedVolume {
         id: snapshot.id.parse().ok()?,
         volume: tag("volume:")?.parse().ok()?,
@@ -320,6 +331,7 @@ fn saved(snapshot: &Snapshot) -> Option<SavedVolume> {
         last_app: tag(APP_TAG)
             .and_then(|text| serde_json::from_slice(&BASE64URL_NOPAD.decode(text.as_bytes()).ok()?).ok()),
     };
+
     (!has(UNFINISHED)).then_some(saved)
 }
 

@@ -45,6 +45,7 @@ impl MemberHome {
     /// on an added disk.
     pub(crate) fn require_disk(&self) -> io::Result<()> {
         let Some(disk) = self.disk else { return Ok(()) };
+
         // Do not create the parents: they exist when the disk is mounted.
         let created = match fs::DirBuilder::new().mode(0o700).create(self.data_dir()) {
             // Check the directory itself, because the kernel's cache still has its name after the file system
@@ -54,6 +55,7 @@ impl MemberHome {
             }
             created => created.and_then(|()| sync_dir(&self.copies_on(disk))),
         };
+
         created.map_err(|error| {
             io::Error::other(format!("its disk cannot be used ({error}): scpctl storage list"))
         })

@@ -62,6 +62,7 @@ impl Connection {
         if leased_until <= since_boot() {
             return Err(no_lease());
         }
+
         let lock = lock(running, FlockOperation::NonBlockingLockShared)?;
         Ok(Self {
             engine: connect.await?,

@@ -23,6 +23,7 @@ pub(crate) fn check_space(site: &Site) -> io::Result<()> {
     if free >= used / 2 {
         return Ok(());
     }
+
     Err(io::Error::other(format!(
         "a third of its disk must be free. Enlarge it: scpctl db resize {} --storage {}MiB --wait",
         site.database,
@@ -47,6 +48,7 @@ pub(crate) async fn convert(
     let checked = engine_of(kind, site.clone().with_default_settings()).check_convertible().await;
     sandboxes.remove(&sandbox.name).await?;
     checked?;
+
     if kind == database::Engine::Postgres {
         let root = combine(&target.root, &site.programs.root, &both)?;
         let created = sandboxes.ensure(&Sandbox { root, ..sandbox.clone() }).await;
@@ -57,6 +59,7 @@ pub(crate) async fn convert(
         vitals.while_working(WORKING_MAX, converted).await.unwrap_or_else(stalled)?;
         sandboxes.remove(&sandbox.name).await?;
     }
+
     sandboxes.ensure(&Sandbox { root: target.root.clone(), ..sandbox.clone() }).await?;
     vitals.while_working(WORKING_MAX, engine.complete_conversion()).await.unwrap_or_else(stalled)
 }

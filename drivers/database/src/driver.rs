@@ -135,6 +135,7 @@ impl Databases {
             }
             is_new
         });
+
         let run = &self.config.paths.run;
         let mut silence = self.proxy.lock().await;
         if silence.is_hung() {
@@ -142,6 +143,7 @@ impl Databases {
             self.proxy_process().kill().await?;
             *silence = ProxySilence::default();
         }
+
         self.ensure_proxy().await?;
         silence.await_answer(proxy::send_endpoints(run, endpoints)).await
     }
@@ -306,13 +308,17 @@ impl Databases {
             me: *me,
             gate_port: *gate_port,
         };
+
         let mut command = Command::new(program);
         command.arg(PROXY).arg(serde_json::to_string(&config)?);
+
         let daemon = self.proxy_process();
         let socket = paths.proxy_socket();
+
         if daemon.adopt_or_kill(&command).await? {
             return Ok(());
         }
+
         daemon.start(&command)?;
         let up = daemon.until_listening(LOOK_EVERY, &socket);
         timeout(UP_WITHIN, up).await.map_err(|_| io::Error::other("the proxy does not come up"))?
@@ -346,11 +352,13 @@ impl Databases {
         if let Some(newest) = epochs.into_iter().max().filter(|newest| *newest > order.epoch) {
             return Err(DriverError::Fenced { doing, got: order.epoch.0, granted: newest.0 });
         }
+
         if order.role != Role::Dormant {
             // If the keys are locked, fail here. A running engine keeps its last configuration.
             Secrets::of(&self.config.keys, order)
                 .map_err(|locked| DriverError::retryable(doing.clone(), locked))?;
         }
+
         let mut said = self.order(order, doing)?;
         let has_it =
             |fact: &MemberFact| (fact.revision, fact.generation) == (order.revision, order.generation);
@@ -373,9 +381,11 @@ impl Databases {
             running.orders.send_replace(Arc::new(order.clone()));
             return Ok(running.said.clone());
         }
+
         let (orders, to_do) = watch::channel(Arc::new(order.clone()));
         let (tells, said) = watch::channel(MemberFact { revision: 0, ..starting(order) });
         let probe = Probe::new(self.config.paths.run.clone(), order.database);
+
         let place = MemberHome {
             probe: probe.clone(),
             paths: self.config.paths.clone(),
@@ -387,6 +397,7 @@ impl Databases {
             keys: self.config.keys.clone(),
             disk: order.disk,
         };
+
         let (shows, engine) = watch::channel(None);
         let tells = Tells { facts: self.facts.clone(), said: tells, engine: shows };
         let task =
@@ -402,11 +413,13 @@ impl Databases {
         if let Some(newest) = epochs.iter().max().filter(|newest| **newest > up_to) {
             return Err(DriverError::Fenced { doing, got: up_to.0, granted: newest.0 });
         }
+
         let keys: Vec<_> = self.members().range((id, Epoch(0))..=(id, up_to)).map(|(key, _)| *key).collect();
         for key in keys {
             let Some(running) = self.members().remove(&key) else { continue };
             running.task.stop().await;
         }
+
         let removed = async {
             for epoch in &epochs {
                 self.sandboxes.remove(&format!("{id}-{}", epoch.0)).await?;
@@ -415,6 +428,7 @@ impl Databases {
             let paths = paths.clone();
             tokio::task::spawn_blocking(move || remove_files(&paths, id, &epochs, up_to)).await?
         };
+
         removed.await.map_err(|error| disk_error(&doing, &error))?;
         Ok(vec![Fact::UnitGone { unit: Unit::Member(id) }])
     }
@@ -478,6 +492,7 @@ impl Driver for Databases {
                 facts.push(Fact::Member(known.unwrap_or_else(|| without_order(database, epoch))));
             }
         }
+
         let engines = tokio::task::spawn_blocking(engines).await;
         let engines = engines.map_err(|error| DriverError::retryable("looking for databases", error))?;
         facts.extend(engines.into_iter().map(|(engine, version)| Fact::Engine { engine, version }));

@@ -153,9 +153,11 @@ impl Site {
                 return Ok(());
             }
         }
+
         if let Some(pid) = process::find(&self.pid) {
             let _ = timeout(ENDS_WITHIN, children::kill(pid)).await;
         }
+
         process::kill(&self.pid).await
     }
 
@@ -208,6 +210,7 @@ pub(crate) fn moment(text: &str) -> io::Result<Timestamp> {
         let digits = std::str::from_utf8(digits.get(at)?).ok()?;
         digits.parse::<u32>().ok()
     };
+
     let small = |at: usize| u8::try_from(number(at..at + 2)?).ok();
     let parsed = || {
         let month = time::Month::try_from(small(4)?).ok()?;

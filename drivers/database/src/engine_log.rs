@@ -53,14 +53,17 @@ impl Private<'_> {
         if self.log.is_symlink() && self.log.exists() {
             return Ok(());
         }
+
         let stored = || self.keys.open(self.key, &Wrapped(fs::read(self.stored()).ok()?)).ok()?;
         write_private(memory, read_end(&self.log, STORED_BYTES).ok().or_else(stored).unwrap_or_default())?;
+
         if !self.log.is_symlink() {
             let link = self.log.with_extension("link");
             let _ = (fs::remove_file(&link), fs::remove_file(self.log.with_extension("log.1")));
             symlink(memory, &link)?;
             fs::rename(link, &self.log)?;
         }
+
         Ok(())
     }
 
@@ -70,6 +73,7 @@ impl Private<'_> {
         if !self.log.is_symlink() || changed_at(&self.log) < changed_at(&self.stored()) {
             return Ok(());
         }
+
         let sealed =
             self.keys.wrap(self.key, &read_end(&self.log, STORED_BYTES)?).map_err(io::Error::other)?;
         let new = self.log.with_extension("log.new");
@@ -87,17 +91,20 @@ fn punch_start(log: &fs::File, length: u64) -> io::Result<()> {
 /// Rotates a large log to `NAME.log.1`, and preallocates disk space for the next lines.
 pub(crate) fn maintain(log: &Path) -> io::Result<()> {
     let Ok(seen) = fs::metadata(log) else { return Ok(()) };
+
     // Make the log private: error messages quote tenants' rows, and release 0.3 left it world-readable.
     if seen.mode() & 0o077 != 0 {
         let private = |path: &Path| fs::set_permissions(path, fs::Permissions::from_mode(0o600));
         let _ = private(&log.with_extension("log.1"));
         private(log)?;
     }
+
     let mut file = fs::File::options().read(true).write(true).open(log)?;
     if log.is_symlink() {
         let is_large = seen.blocks() * SECTOR_BYTES > 2 * IN_MEMORY_BYTES;
         return if is_large { punch_start(&file, seen.len()) } else { Ok(()) };
     }
+
     let start = after_hole(&file, 0);
     let bytes = seen.len().saturating_sub(start);
     if bytes > BYTES_MAX {
@@ -111,6 +118,7 @@ pub(crate) fn maintain(log: &Path) -> io::Result<()> {
         // Ignore errors: on a full disk, the space that is already reserved remains.
         let _ = fallocate(file, FallocateFlags::KEEP_SIZE, seen.len(), RESERVED_BYTES);
     }
+
     Ok(())
 }
 
@@ -135,6 +143,7 @@ pub(crate) mod tests {
         let dir = tempfile::tempdir().unwrap();
         let script = "mkdir root && mke2fs -q -t ext4 -m 0 -b 4096 image 64M && mount -o loop image root";
         assert!(Command::new("sh").args(["-c", script]).current_dir(&dir).status().unwrap().success());
+
         // The open directory keeps the lazily unmounted file system alive only until the test ends.
         let root = fs::File::open(dir.path().join("root")).unwrap();
         assert!(

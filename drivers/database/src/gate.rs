@@ -143,6 +143,7 @@ impl Gate {
             is_scanned: true,
             schemas: [].into(),
         };
+
         let policy = policy.or_else(|| binding.accepts_any_login.then(any_login))?;
         let journal = route.clients.journal();
         Some(Self { binding, policy, known: route.known.clone(), journal, installer: None })
@@ -280,6 +281,7 @@ impl Gate {
         if let Some(is_admitted) = self.decide(attempt) {
             return is_admitted;
         }
+
         self.wait_until(|gate| {
             let missing = gate.missing(attempt);
             missing.is_empty() || gate.is_refused(&missing)

@@ -88,12 +88,14 @@ impl Lease {
         if self.end() > asked_at + RENEW_BELOW {
             return Ok(());
         }
+
         if !witnesses.is_empty() {
             let request = format!("lease {} {}", self.database, way.me);
             let answers = witnesses.iter().map(|witness| Box::pin(way.ask(*witness, &request)));
             // A late response is safe, because the lease's duration counts from when the request was sent.
             tokio::time::timeout(LASTS, futures::future::select_ok(answers)).await??;
         }
+
         self.write(BY_WITNESS, asked_at)
     }
 
@@ -120,6 +122,7 @@ impl Lease {
         };
         check()?;
         self.write(GRANTED, since_boot())?;
+
         // Check again, because the member may have halted for a failover since the first check, without
         // seeing this grant.
         check()
@@ -145,6 +148,7 @@ mod tests {
         let lease = lease(&dir);
         lease.set_grantee(Some(NodeId(1))).unwrap();
         assert!(lease.grant(NodeId(2)).is_err() && !lease.is_granted());
+
         let asked_at = since_boot();
         lease.grant(NodeId(1)).unwrap();
         lease.set_grantee(None).unwrap();

@@ -173,12 +173,14 @@ impl MariaDb {
         self.binlogs.forget().await;
         *self.polled() = Polled::default();
         self.is_shutting_down.store(false, Ordering::Relaxed);
+
         // Pin malloc's mmap threshold, or each thread keeps the buffers of its largest row, up to 32 MiB each.
         let environment = ["env", "MALLOC_MMAP_THRESHOLD_=1048576"];
         // Enforce InnoDB, because tables of other storage engines are corrupt after a power cut. Dumps that
         // name another engine can still be loaded.
         let always = [PROGRAM, "--defaults-file=/data/conf/my.cnf", "--enforce-storage-engine=InnoDB"];
         let words = [&environment[..], &always, further].concat();
+
         let answered = async {
             let started_at = Instant::now();
             while self.here.one("SELECT 1").await.is_err() {
@@ -215,6 +217,7 @@ impl MariaDb {
         if self.applied().await?.1 == Position::default() {
             self.run(&["RESET MASTER", &format!("SET GLOBAL gtid_binlog_state = {}", quoted(at))]).await?;
         }
+
         self.binlogs.forget().await;
         self.expect_copied_indexes()?;
         fs::remove_file(info)
@@ -244,6 +247,7 @@ impl MariaDb {
                 let logged = self.here.one("SELECT @@gtid_binlog_state AS state").await?;
                 let next = Identity::after(latest_primary(column(&logged, "state"))).ok_or_else(too_many)?;
                 write_settings(kept, next.0.to_string())?;
+
                 let begin = [
                     format!("SET server_id = {}, enforce_storage_engine = NULL", next.0),
                     format!(
@@ -253,18 +257,22 @@ impl MariaDb {
                     ),
                     format!("CREATE TABLE IF NOT EXISTS {PULSE} (id INT PRIMARY KEY, at TIMESTAMP(3)) ENGINE = InnoDB"),
                 ];
+
                 // This write lets followers know that there is a new primary.
                 self.here.replicated().ask(&begin).await?;
                 self.is_timeline_ended.store(false, Ordering::Relaxed);
                 next
             }
         };
+
         self.binlogs.archived.store(0, Ordering::Relaxed);
         self.idle_until.store(0, Ordering::Relaxed);
+
         if may_have_clients {
             // Block all commits until it is known which replicas must acknowledge them.
             self.ask(&Asked::AnyOf(BTreeSet::new())).await?;
         }
+
         self.run(&[&format!("SET GLOBAL server_id = {}, GLOBAL read_only = 0", identity.0)]).await
     }
 }
@@ -279,6 +287,7 @@ impl Engine for MariaDb {
     async fn create(&self, _: Option<&str>) -> io::Result<()> {
         let _ = fs::remove_dir_all(self.data());
         config::write(&self.site)?;
+
         let first = self.site.data.join("first.sql");
         let password = quoted(&self.site.password());
         let statements = [
@@ -289,13 +298,16 @@ impl Engine for MariaDb {
             "USE mysql;\n".into(),
             events::create_table(),
         ];
+
         fs::write(&first, statements.concat())?;
         self.site.own(&first)?;
+
         let zones = r#"{
             mariadb-tzinfo-to-sql --skip-write-binlog /usr/share/zoneinfo &&
             sed -n "1s/^# version \([0-9a-z]*\).*/ALTER TABLE time_zone COMMENT '\1';/p" /usr/share/zoneinfo/tzdata.zi
         } >> /data/first.sql"#;
         self.site.shell(zones, Stdio::null(), Stdio::null()).await?;
+
         let words = [
             "mariadb-install-db",
             "--defaults-file=/data/conf/my.cnf",
@@ -303,6 +315,7 @@ impl Engine for MariaDb {
             "--skip-log-bin",
             "--extra-file=/data/first.sql",
         ];
+
         let made = self.site.sandboxes.run(&self.site.name, &words, &[]).await;
         fs::remove_file(&first)?;
         made.map(drop)
@@ -330,10 +343,12 @@ impl Engine for MariaDb {
         // committed. No client got an acknowledgement for them.
         self.launch(&["--init-rpl-role=SLAVE", "--rpl-semi-sync-slave-enabled=1"]).await?;
         self.leave().await?;
+
         let until = Instant::now() + JOINED_WITHIN;
         loop {
             self.follow(true).await?;
             sleep(LOOK_EVERY * 10).await;
+
             match self.replica().await? {
                 Some(Replica { receives: true, applies: true, .. }) => return Ok(()),
                 Some(Replica { error: Some(error), .. }) if error.contains("GTID") => {
@@ -354,9 +369,11 @@ impl Engine for MariaDb {
             self.binlogs.skip_numbers_if_due()?;
         }
         self.launch(&[]).await?;
+
         if let Err(error) = self.update_time_zones().await {
             tracing::warn!(database = %self.site.database, %error, "the time zone tables stay as they are");
         }
+
         Ok(())
     }
 
@@ -417,6 +434,7 @@ impl Engine for MariaDb {
             if is_stopped || replay::staging(&self.site).exists() {
                 self.leave().await?;
             }
+
             // If the primary does not respond, there is nothing to follow yet.
             return match self.inquire(None).await {
                 Ok(answer) if self.is_joining(&answer).await? => Ok(()),
@@ -427,12 +445,14 @@ impl Engine for MariaDb {
                 }
             };
         }
+
         if self.replica().await?.is_some_and(|replica| replica.receives) {
             // Wait until the upstream port is closed. Otherwise the stopping replica would try to notify its
             // primary, and block on a proxy that is itself waiting for a primary.
             self.site.is_closed(CLOSED_WITHIN).await;
             self.run(&["STOP SLAVE IO_THREAD"]).await?;
         }
+
         Ok(())
     }
 
@@ -465,9 +485,11 @@ impl Engine for MariaDb {
             }
         };
         write_settings(self.site.data.join("conf/asked"), text)?;
+
         let names: Vec<String> = nodes.into_iter().map(confirmer).collect();
         self.know_confirmers(&names).await?;
         self.dismiss(&names).await?;
+
         let is_on = u8::from(*asked != Asked::Nobody);
         self.run(&[&format!("SET GLOBAL rpl_semi_sync_master_enabled = {is_on}")]).await
     }

@@ -205,22 +205,28 @@ impl Member {
             (self.standby, self.is_outdated) = (None, false);
             self.has_unlogged_tables = false;
         }
+
         self.read_note(order)?;
         self.settle_version(order)?;
+
         if self.has_former_data(order) {
             self.stop_former_engine(order).await?;
         }
+
         if self.pace.begin_inspection() || !self.engine.as_ref().is_some_and(|engine| engine.is_running()) {
             match self.inspect(order).await {
                 Err(_) if self.is_root_expected() => return Ok(MemberRun::Starting),
                 inspected => inspected?,
             }
         }
+
         if self.convert_if_due(order).await? {
             return Ok(MemberRun::Starting);
         }
+
         let engine = self.shared_engine();
         self.update_verification(&*engine, order)?;
+
         let is_unverified = self.note().is_unverified;
         match &order.role {
             Role::Primary { .. } if is_unverified => self.halt(&*engine, order).await,
@@ -253,12 +259,14 @@ impl Member {
         let engine = self.prepare(order).await?;
         self.watch_for_hang(order);
         self.verify_data(&*engine, order).await?;
+
         let log = self.private_log(order);
         if let Err(error) = engine_log::maintain(&log.log).and_then(|()| log.store()) {
             tracing::debug!(database = %order.database, %error, "the engine's log was not rotated");
         }
         self.bring_aside(order);
         self.check_for_update(order).await;
+
         self.place.lease().set_grantee(match order.role {
             Role::Replica { of, is_needed } => is_needed.then_some(of),
             Role::Primary { .. } | Role::Halted | Role::Dormant => None,
@@ -331,6 +339,7 @@ impl Member {
         self.is_engine_settled = false;
         self.pace.disturb();
         self.sync_disk().await?;
+
         let is_recovering = |_| io::Error::other("its engine is still recovering");
         tokio::time::timeout(RECOVERY_AWAITED_FOR, engine.start(mode)).await.map_err(is_recovering)??;
         self.pace.disturb();
@@ -349,6 +358,7 @@ impl Member {
             self.note =
                 Some(Note::read(&dir).map_or_else(|| Note::create(&dir, &self.place.paths.data), Ok)?);
         }
+
         Ok(())
     }
 
@@ -357,11 +367,13 @@ impl Member {
         let data = self.place.paths.mounted(order.database);
         self.count_oom_kills()?;
         self.release_failed_disk().await?;
+
         if storage::is_lost(&self.place.image(), &data)? {
             self.place.require_disk()?;
             self.keep(|note| note.is_made = false)?;
             storage::keep_damaged(&self.place.image())?;
         }
+
         self.prepare_disk(order).await?;
         self.tuning
             .settings
@@ -389,15 +401,18 @@ impl Member {
             self.place.sandboxes.remove(&self.place.sandbox()).await?;
             self.is_making = false;
         }
+
         let is_stopped = process::find(&engine_pid).is_none();
         let programs = match is_stopped {
             true => self.find_programs(order, &order.version).await?,
             false => self.running_programs(order),
         };
         let sandbox = self.sandbox(order, programs.root.clone());
+
         if is_stopped && order.encryption.is_on() {
             self.private_log(order).move_to(&self.place.running().join("engine.out"))?;
         }
+
         let has_strays = std::mem::take(&mut self.may_have_strays) && is_stopped;
         let sandboxes = &self.place.sandboxes;
         let differs = || {
@@ -407,20 +422,25 @@ impl Member {
         if has_strays || is_stopped && differs() {
             sandboxes.remove(&sandbox.name).await?;
         }
+
         let is_there = self.place.sandboxes.find(&sandbox.name).is_some();
         self.place.sandboxes.ensure(&sandbox).await?;
+
         let period = Period { since: order.period_since, until: None };
         let is_current = |site: &Site| {
             !is_stopped
                 || (site.resources, &site.programs, site.period) == (order.resources, &programs, period)
         };
+
         if is_there && self.site.as_ref().is_some_and(is_current) {
             return Ok(());
         }
+
         let pid = self.place.sandboxes.run.join(&sandbox.name).join("pid");
         let door = format!("{} {}", order.engine.port(), pid.display());
         replace(&self.place.running().join("door"), door.as_bytes())?;
         crate::proxy::refresh(&self.place.paths.run).await;
+
         let site = Site {
             sandboxes: self.place.sandboxes.clone(),
             name: sandbox.name,
@@ -438,6 +458,7 @@ impl Member {
             programs,
             period,
         };
+
         // Drop the backup tasks and the watchdog, because they hold references to the former engine.
         self.site = Some(site.clone());
         self.keeper = None;
@@ -460,6 +481,7 @@ impl Member {
             self.sync_disk().await?;
             self.keep(|note| (note.is_made, note.was_primary) = (true, true))?;
         }
+
         self.require_data(order)?;
         if !engine.is_running() {
             self.place.admit("write", false)?;
@@ -468,6 +490,7 @@ impl Member {
             self.start(engine, order, mode).await?;
             self.followers(engine).begin_anew();
         }
+
         let polled_at = Instant::now();
         let mut seen = engine.look().await;
         if seen.as_ref().is_err_and(|error| replica::is_stuck_standby(engine, error)) {
@@ -476,12 +499,14 @@ impl Member {
             self.followers(engine).begin_anew();
             seen = engine.look().await;
         }
+
         if seen.is_err() && self.note().restarts < order.restarts {
             // Restart the engine here, because `scpctl db restart` must also work on an engine that accepts
             // connections but never answers.
             self.close_to_clients().await?;
             engine.stop().await?;
         }
+
         let seen = seen?;
         if seen.is_replica {
             // Persist `was_primary` before the promotion, because from then on the member may have data that no other member has.
@@ -489,8 +514,10 @@ impl Member {
             engine.promote().await?;
             self.followers(engine).begin_anew();
         }
+
         self.tune(engine, order).await;
         self.settle(engine, order).await;
+
         // Poll again if the last poll is outdated, because `Followers` assumes that the position is current.
         if seen.is_replica || polled_at.elapsed() > pace::HURRIED { engine.look().await } else { Ok(seen) }
     }
@@ -502,6 +529,7 @@ impl Member {
         if is_settled || self.settle_at > Instant::now() || !is_restarted {
             return;
         }
+
         // One part of the spec that cannot be applied is no reason to skip the rest.
         self.warning = engine.settle(order).await.err().map(|error| error.to_string());
         match self.warning {

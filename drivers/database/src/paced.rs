@@ -37,13 +37,16 @@ impl<R: AsyncRead + Unpin> AsyncRead for Paced<R> {
             ready!(payment.as_mut().poll(context));
             self.payment = None;
         }
+
         let start = to.filled().len();
         ready!(Pin::new(&mut self.reader).poll_read(context, to))?;
         self.unpaid_bytes += (to.filled().len() - start) as u64;
+
         if self.unpaid_bytes >= PIECE_BYTES {
             let bytes = std::mem::take(&mut self.unpaid_bytes);
             self.payment = Some(Box::pin(scp_host::background::spend(bytes)));
         }
+
         Poll::Ready(Ok(()))
     }
 }

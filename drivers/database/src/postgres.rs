@@ -152,6 +152,7 @@ impl Postgres {
             let client = client.as_ref().expect("it was connected above");
             client.simple_query(statement).await.map_err(|error| failed(&error))
         };
+
         let silent = || io::Error::other("PostgreSQL does not answer");
         let said = self.site.vitals().while_working(STATEMENT_TIMEOUT, asked).await.ok_or_else(silent)??;
         let rows = said.into_iter().filter_map(|message| match message {
@@ -168,6 +169,7 @@ impl Postgres {
             String::from_utf8_lossy(&crate::engine::read_end(&self.site.log, 1 << 20).unwrap_or_default())
                 .into_owned();
         let is_cause = |line: &&str| ["FATAL:", "PANIC:"].iter().any(|word| line.contains(word));
+
         // Skip the "the database system is …" lines: they are logged as fatal, but only report connection
         // attempts during startup or shutdown.
         let causes = log.lines().filter(|line| !line.contains("the database system is"));
@@ -187,6 +189,7 @@ impl Postgres {
         let _ = fs::remove_dir_all(self.site.data.join("new"));
         let password = self.site.data.join("password");
         fs::write(&password, self.site.password())?;
+
         let initdb = self.program("initdb");
         let icu = locale.map(|locale| format!("--icu-locale={locale}"));
         let mut words = vec![
@@ -204,6 +207,7 @@ impl Postgres {
             "--no-sync",
         ];
         words.extend(icu.iter().flat_map(|locale| ["--locale-provider=icu", locale]));
+
         let made = self.site.sandboxes.run(&self.site.name, &words, &[]).await;
         fs::remove_file(&password)?;
         made.map(drop)
@@ -217,6 +221,7 @@ impl Postgres {
             self.query(&format!("CREATE DATABASE {name} OWNER {OWNERS}")).await?;
             self.query(&format!("REVOKE ALL ON DATABASE {name} FROM PUBLIC")).await?;
         }
+
         Ok(())
     }
 
@@ -227,6 +232,7 @@ impl Postgres {
                 AND (NOT datallowconn OR datconnlimit = 0 OR NOT has_database_privilege('{OWNERS}', oid, 'CONNECT'))",
             escape_literal(schema.as_str())
         );
+
         if !self.query(&closed).await?.is_empty() {
             let name = escape_identifier(schema.as_str());
             self.query(&format!(
@@ -234,6 +240,7 @@ impl Postgres {
             ))
             .await?;
         }
+
         Ok(())
     }
 }
@@ -292,12 +299,14 @@ impl Engine for Postgres {
 
     async fn start(&self, mode: Mode) -> io::Result<()> {
         self.configure(mode)?;
+
         // Remove stale lock files. They would look valid, because they name process 1, which exists in every
         // sandbox.
         let _ = fs::remove_file(self.data().join("postmaster.pid"));
         let _ = fs::remove_file(self.site.data.join("run/.s.PGSQL.5432.lock"));
         let postgres = self.program("postgres");
         let words = [&postgres, "-c", "config_file=/data/conf/postgresql.conf"];
+
         let answered = async {
             let mut lacking = 0;
             let began = Instant::now();
@@ -344,11 +353,13 @@ impl Engine for Postgres {
                     ELSE (SELECT timeline_id FROM pg_control_checkpoint()) END,
                 coalesce((SELECT string_agg(application_name || ' ' || (flush_lsn - '0/0'::pg_lsn), ',')
                     FROM pg_stat_replication WHERE state = 'streaming' AND flush_lsn IS NOT NULL), '')";
+
         ack_guard::enable(&self.site)?;
         let rows = self.query(STATUS).await?;
         let unclear = || io::Error::other("PostgreSQL answers what nobody asked");
         let [is_replica, offset, is_following, timeline, followers] =
             <[String; 5]>::try_from(rows.into_iter().next().ok_or_else(unclear)?).map_err(|_| unclear())?;
+
         let follower = |text: &str| {
             let (node, flushed) = text.split_once(' ')?;
             Some((node.parse::<NodeId>().ok()?, flushed.parse::<u64>().ok()?))
@@ -477,6 +488,7 @@ impl Engine for Postgres {
             outcome = outcome.and(self.remove_user(&role).await);
         }
         outcome = outcome.and(self.drop_spare_databases().await);
+
         for schema in &asked.schemas {
             self.make_schema(schema).await?;
             if let Some(order) = asked.sort_orders.get(schema) {
@@ -486,6 +498,7 @@ impl Engine for Postgres {
             outcome = outcome.and(self.settle_routines(schema).await);
             outcome = outcome.and(self.settle_extensions(schema, asked).await);
         }
+
         outcome
     }
 }

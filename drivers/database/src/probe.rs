@@ -56,6 +56,7 @@ impl Probe {
                 sleep(REPLICA_POLL).await;
             }
         };
+
         tokio::select! {
             biased;
             () = replica_is_gone => Err(io::Error::other("commits wait, because no synchronous replica is connected")),
@@ -72,6 +73,7 @@ impl Probe {
             {
                 return outcome.clone();
             }
+
             let outcome = match timeout(TIMEOUT, self.write(&*engine)).await {
                 Ok(written) => written.map_err(|error| format!("a test write failed: {error}")),
                 Err(_) => Err(format!("a test write did not commit within {} s", TIMEOUT.as_secs())),
@@ -79,6 +81,7 @@ impl Probe {
             *last = Some((Instant::now(), outcome.clone()));
             outcome
         });
+
         shared.await?.map_err(io::Error::other)
     }
 
@@ -96,6 +99,7 @@ impl Probe {
             drop(client);
             std::future::pending().await
         };
+
         tokio::select! {
             written = engine.write_probe(&socket) => written,
             failed = relay => failed,

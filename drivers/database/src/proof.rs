@@ -50,6 +50,7 @@ impl Proof {
         if !scp_mutant::on("witnesses-ignored") {
             self.record(highest.unwrap_or_default());
         }
+
         let is_late = waited > ALL_ANSWER_WITHIN;
         let is_complete = answers.iter().all(|(node, number)| number.is_some() || !is_up(*node));
         if is_complete || is_late && highest.is_some() || scp_mutant::on("witnesses-not-awaited") {
@@ -58,6 +59,7 @@ impl Proof {
         if is_late {
             return Err(io::Error::other("it reaches no other member to verify that its data is current"));
         }
+
         Ok(false)
     }
 
@@ -70,6 +72,7 @@ impl Proof {
             // as stale after a restart, even if the members that know the number do not respond.
             self.reported.0 = self.durable;
         }
+
         is_stale
     }
 

@@ -92,10 +92,12 @@ pub async fn run(config: Config) -> io::Result<()> {
     let _ = fs::remove_file(&socket);
     let listener = UnixListener::bind(&socket)?;
     fs::set_permissions(&socket, fs::Permissions::from_mode(0o600))?;
+
     let way = Way { run, identity, me, gate_port };
     let proxy = Arc::new(Proxy { way, known: watch::Sender::default(), clients: Clients::default() });
     tokio::spawn(proxy.clone().keep_doors());
     tokio::spawn(proxy.clone().keep_leases());
+
     loop {
         let (stream, _) = listener.accept().await?;
         let proxy = proxy.clone();
@@ -113,6 +115,7 @@ impl Proxy {
         let mut stream = BufReader::new(stream);
         let mut line = String::new();
         stream.read_line(&mut line).await?;
+
         if let Some(orders) = line.strip_prefix("endpoints ") {
             self.clients.note_switchovers(&self.known.borrow());
             let mut endpoints: Endpoints = serde_json::from_str(orders)?;
@@ -121,6 +124,7 @@ impl Proxy {
             self.clients.journal().reconcile(&self.known.borrow());
             return stream.write_all(b"ok\n").await;
         }
+
         if let Some(binding) = line.strip_prefix("bound ") {
             // Discard the parser's error message, because it could quote the password.
             let binding: Binding =
@@ -129,6 +133,7 @@ impl Proxy {
             let route = Route { binding: Some(binding), ..route };
             return session::serve(&route, Box::new(stream)).await;
         }
+
         match line.trim_end().split(' ').collect::<Vec<_>>()[..] {
             ["open", id, wanted] if line.len() <= HELLO_BYTES_MAX => {
                 let id = id.parse().map_err(|_| io::Error::other("this is no database"))?;
@@ -181,6 +186,7 @@ impl Proxy {
             else {
                 return;
             };
+
             if let Err(error) = lease.renew_by_witnesses(&self.way, &endpoint.witnesses).await {
                 tracing::debug!(database = %id, %error, "no replica confirms the primary");
             }
@@ -203,6 +209,7 @@ impl Proxy {
                 }
                 stays
             });
+
             for door in wanted {
                 if !open.contains_key(&door)
                     && let Ok(listener) = listen(door)
@@ -210,6 +217,7 @@ impl Proxy {
                     open.insert(door, tokio::spawn(self.clone().accept(door, listener)));
                 }
             }
+
             let count =
                 |endpoint: &Endpoint| 2 * endpoint.doors.len() + usize::from(endpoint.follows.is_some());
             let is_complete = open.len() == endpoints.databases.values().map(count).sum::<usize>();
@@ -225,6 +233,7 @@ impl Proxy {
                 Door { side: Side::Router(*router), address, database, wanted }
             })
         });
+
         let of_replica = endpoint.follows.and_then(|_| {
             let door = fs::read_to_string(running(&self.way.run, database).join("door")).ok()?;
             let first = process::find(door.split_once(' ')?.1.as_ref())?;
@@ -243,6 +252,7 @@ impl Proxy {
                 sleep(LOOK_EVERY).await;
                 continue;
             };
+
             let proxy = self.clone();
             tokio::spawn(async move {
                 let _ = stream.set_nodelay(true);
@@ -253,6 +263,7 @@ impl Proxy {
                     let client = Socket::of(&stream)?.monitor(stream);
                     serve(&route, Box::new(client)).await
                 };
+
                 if let Err(error) = served.await {
                     tracing::debug!(database = %door.database, %error, "a client was not served");
                 }

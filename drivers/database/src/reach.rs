@@ -156,9 +156,11 @@ async fn engine(dir: &Path, wanted: ConnectionKind) -> io::Result<TcpStream> {
         ConnectionKind::Write | ConnectionKind::Restricted => dir.join("write").exists(),
         ConnectionKind::Follow | ConnectionKind::Copy => dir.join("follow").exists(),
     };
+
     if !is_ready {
         return Err(io::Error::other("the member here does not take writes yet"));
     }
+
     let door = fs::read_to_string(dir.join("door"))?;
     let (port, pid) = door.split_once(' ').ok_or_else(|| io::Error::other("the member has no door"))?;
     let port =
@@ -170,6 +172,7 @@ async fn engine(dir: &Path, wanted: ConnectionKind) -> io::Result<TcpStream> {
     {
         return Ok(reserved);
     }
+
     let source = (wanted == ConnectionKind::Restricted).then_some(RESTRICTED_SOURCE);
     connect_from(first, source, SocketAddr::from((Ipv4Addr::LOCALHOST, port))).await
 }

@@ -234,6 +234,7 @@ impl Route {
                 Leads::Upstream(_) => {}
             }
         };
+
         tokio::select! {
             done = work => done,
             () = end => Err(io::Error::other("its member has another role now")),
@@ -254,6 +255,7 @@ impl Route {
                 None => sleep(WAITS_FOR).await,
             }
         };
+
         tokio::select! {
             found = self.find(self.wanted) => Ok(found),
             () = patience => Err(io::Error::other("there is no primary")),
@@ -339,10 +341,12 @@ mod tests {
             let endpoint = Endpoint { handing_over, ..from_value(empty).unwrap() };
             Arc::new(Endpoints { databases: [(database, endpoint)].into(), ..Endpoints::default() })
         };
+
         let (sender, known) = watch::channel(endpoints(None));
         let way = Way { run: "/nonexistent".into(), identity: "/nonexistent".into(), me, gate_port: 0 };
         let (wanted, clients) = (ConnectionKind::Write, Clients::default());
         let route = Route { database, wanted, way, known, clients, binding: None, dialled: None };
+
         let primary = NodeAddress { node: me, address: [127, 0, 0, 1].into() };
         for (handing_over, expected) in [(None, WAITS_FOR), (Some(primary), SWITCHOVER_WAIT)] {
             let start = Instant::now();
@@ -352,6 +356,7 @@ mod tests {
             });
             assert_eq!((found.is_ok(), start.elapsed().as_secs()), (false, expected.as_secs()));
         }
+
         // The new primary is chosen, but accepts no clients yet.
         route.clients.note_switchovers(&sender.send_replace(endpoints(None)));
         for expected in [SWITCHOVER_WAIT, WAITS_FOR] {

@@ -55,6 +55,7 @@ impl Secrets {
             }
             Encryption::Off | Encryption::FromCreation | Encryption::Converted => secret,
         };
+
         let derived = |which| keys.database_secret(name, which, secret);
         let (password, current, other) = match encryption {
             // Also accept the derived key, because another member may already have converted the database to
@@ -67,6 +68,7 @@ impl Secrets {
                 (secret, derived(DatabaseSecret::Backups)?, Some(secret))
             }
         };
+
         let disk = encryption.is_on().then(|| keys.database_key(name)).transpose()?;
         Ok(Self { password, backups: BackupKeys { current, other }, disk })
     }

@@ -29,12 +29,14 @@ async fn stop_engine(dir: &Path) -> io::Result<()> {
     if fs::remove_file(dir.join("write")).is_ok() {
         clients::let_finish(dir).await;
     }
+
     let Some(pid) = process::find(&vitals.pid) else { return Ok(()) };
     let is_mariadb = fs::read_to_string(dir.join("door"))?.starts_with(&format!("{} ", mariadb::PORT));
     // With either signal, a session whose commit waits for a replica is closed without an acknowledgement.
     // PostgreSQL gets SIGINT, because after SIGTERM it would wait for its clients.
     let _ = kill_process(pid, if is_mariadb { Signal::TERM } else { Signal::INT });
     let mut ended = None;
+
     // Wait several times, because PostgreSQL looks stalled while it waits ten seconds for a replica whose
     // server is already off.
     for _ in 0..3 {

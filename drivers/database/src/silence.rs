@@ -26,9 +26,11 @@ impl ProxySilence {
                 return answer.inspect(|()| self.0 = 0);
             }
         }
+
         if scp_mutant::on("proxy-silence-forgotten") {
             self.0 = 0;
         }
+
         Err(io::Error::other("the proxy does not answer"))
     }
 }

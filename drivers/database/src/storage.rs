@@ -78,6 +78,7 @@ impl Superblock {
     fn read(image: &Path) -> io::Result<Option<Self>> {
         let mut start = [0; 2048];
         fs::File::open(image)?.read_exact_at(&mut start, 0)?;
+
         let digit = |number: u64, byte: &u8| number << 8 | u64::from(*byte);
         let xfs = |at: usize, bytes: usize| start[at..at + bytes].iter().fold(0, digit);
         let ext4 = |at: usize, bytes: usize| start[1024 + at..][..bytes].iter().rev().fold(0, digit);
@@ -103,6 +104,7 @@ pub(crate) fn is_lost(image: &Path, at: &Path) -> io::Result<bool> {
     if is_mounted(at) {
         return Ok(false);
     }
+
     match Superblock::read(image) {
         Ok(None) => Ok(true),
         Ok(Some(superblock)) => Ok(fs::metadata(image)?.len() < superblock.size_bytes),
@@ -132,6 +134,7 @@ pub(crate) async fn ensure(disk: &Disk<'_>) -> io::Result<Mounted> {
     if !is_mounted(at) {
         health::require_space(dir)?;
     }
+
     if !image.exists() {
         let half = image.with_extension("half");
         scp_host::file::create_private(&half)?.set_len(size)?;
@@ -142,23 +145,28 @@ pub(crate) async fn ensure(disk: &Disk<'_>) -> io::Result<Mounted> {
         fs::rename(&half, image)?;
         sync_dir(dir)?;
     }
+
     if fs::metadata(image)?.mode() & 0o077 != 0 {
         // Set the mode each time, to cover images that release 0.2 created.
         fs::set_permissions(image, fs::Permissions::from_mode(0o600))?;
     }
+
     if is_encrypted(image, at)? {
         return encrypted::ensure(disk).await;
     }
+
     if !is_mounted(at) {
         make_dir(at)?;
         tool("mount", &["-o", &format!("loop,{MOUNT_OPTIONS}"), text(image)?, text(at)?]).await?;
         chown(at, Some(owner), Some(owner))?;
         scp_host::file::make_private_dir(at)?;
     }
+
     if rustix::fs::statvfs(at)?.f_flag.bits() & ST_NOSYMFOLLOW == 0 {
         // Remount with `nosymfollow`, which a disk that release 0.2 mounted lacks.
         tool("mount", &["-o", &format!("remount,bind,{MOUNT_OPTIONS}"), text(at)?]).await?;
     }
+
     let growing = image.with_extension("growing");
     if growing.exists() || fs::metadata(image)?.len() < size {
         // Write a marker first, so that an interrupted resize is retried.
@@ -169,6 +177,7 @@ pub(crate) async fn ensure(disk: &Disk<'_>) -> io::Result<Mounted> {
         tool("xfs_growfs", &[text(at)?]).await?;
         fs::remove_file(growing)?;
     }
+
     Ok(Mounted::default())
 }
 

@@ -44,11 +44,13 @@ impl Certificate {
     /// Loads a certificate. It may be renewed, so the file is read for each client, and parsed if changed.
     pub(crate) fn load(run: &Path, id: ResourceId) -> Option<Self> {
         static PARSED: Mutex<BTreeMap<ResourceId, (Vec<u8>, Certificate)>> = Mutex::new(BTreeMap::new());
+
         let pem = fs::read(file(run, id)).ok()?;
         let mut parsed = lock(&PARSED);
         if let Some((_, certificate)) = parsed.get(&id).filter(|(known, _)| *known == pem) {
             return Some(certificate.clone());
         }
+
         let certificate = Self::parse(&pem)?;
         parsed.retain(|id, _| file(run, *id).exists());
         parsed.insert(id, (pem, certificate.clone()));

@@ -31,6 +31,7 @@ fn program(engine: Engine) -> Option<PathBuf> {
         Engine::Postgres => postgres::programs(recipe.version).join("postgres"),
         Engine::Mysql => mariadb::PROGRAM.into(),
     };
+
     let suite = scp_host::os::suite();
     let mut recipes: Vec<&Recipe> = Software::Engine(engine).recipes().collect();
     recipes.sort_by_key(|recipe| recipe.suite.codename() == suite);
@@ -74,6 +75,7 @@ impl Sources {
             recipe.suite.codename() == scp_host::os::suite()
                 && installed(engine).is_some_and(|version| recipe.has_version(&version))
         };
+
         Self {
             city: recipe.and_then(|recipe| Root::named(links, recipe.name().as_str())),
             refused: recipe

@@ -50,6 +50,7 @@ impl Witnesses {
             stream => stream?,
         };
         let stored = stream.read_u64().await?;
+
         // The gateway logs a warning for a connection that is not closed from both ends.
         stream.shutdown().await?;
         stream.read_to_end(&mut Vec::new()).await?;
@@ -67,6 +68,7 @@ pub(crate) async fn record(database: PathBuf, member: NodeId, number: u64) -> io
 /// write next, so that they do not queue behind a slow disk.
 fn store(database: &Path, member: NodeId, number: u64) -> io::Result<u64> {
     static WRITING: Mutex<BTreeMap<PathBuf, u64>> = Mutex::new(BTreeMap::new());
+
     let lock = || scp_host::lock(&WRITING);
     let file = database.join(format!("sequence-of-{member}"));
     let mut writing = lock();
@@ -74,6 +76,7 @@ fn store(database: &Path, member: NodeId, number: u64) -> io::Result<u64> {
         *next = number.max(*next);
         return Ok(*next);
     }
+
     let mut stored = fs::read_to_string(&file).ok().and_then(|text| text.parse().ok()).unwrap_or(0);
     let mut next = number.max(stored);
     while next > stored && database.exists() {
@@ -84,5 +87,6 @@ fn store(database: &Path, member: NodeId, number: u64) -> io::Result<u64> {
         (stored, next) = (next, writing.remove(&file).unwrap_or(next));
         written?;
     }
+
     Ok(next)
 }

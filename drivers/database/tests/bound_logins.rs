@@ -65,10 +65,12 @@ impl Rig {
     async fn new(engine: Engine, verifier: String, script: &str, ready: &str) -> Self {
         let dir = tempfile::tempdir().unwrap();
         fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o777)).unwrap();
+
         let paths = Paths { data: PathBuf::new(), run: dir.path().into() };
         let port = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap().local_addr().unwrap().port();
         let me = NodeId(1);
         let place = Some(NodeAddress { node: me, address: Ipv4Addr::LOCALHOST.into() });
+
         let endpoint = Endpoint {
             engine,
             term: Epoch(1),
@@ -81,21 +83,26 @@ impl Rig {
             doors: [].into(),
             tls_only: None,
         };
+
         let (running, pid) = (paths.running(database()), dir.path().join("engine.pid"));
         fs::create_dir(&running).unwrap();
+
         let door = format!("{port} {}", pid.display());
         for (name, text) in [("door", door.as_str()), ("write", ""), ("lease-by-city", "99999999999999")] {
             fs::write(running.join(name), text).unwrap();
         }
+
         tokio::spawn(proxy::run(proxy::Config {
             run: paths.run.clone(),
             identity: PathBuf::new(),
             me,
             gate_port: 0,
         }));
+
         let rig = Self { dir, paths, endpoint, policy: None, port };
         let log = pid.with_extension("log");
         process::start(&rig.command(script), &pid, &log).unwrap();
+
         while rig.run(ready).await.is_err() {
             assert!(process::find(&pid).is_some(), "{}", fs::read_to_string(&log).unwrap());
             sleep(Duration::from_millis(50)).await;
@@ -124,6 +131,7 @@ impl Rig {
             logins: [(database(), policies)].into(),
             ..Endpoints::default()
         };
+
         let mut stream = UnixStream::connect(self.paths.proxy_socket()).await.unwrap();
         stream
             .write_all(format!("endpoints {}\n", serde_json::to_string(&endpoints).unwrap()).as_bytes())
@@ -226,9 +234,11 @@ impl Rig {
             input.write_all(format!("{query};\n").as_bytes()).await.unwrap();
             lines.next_line().await.unwrap().unwrap()
         };
+
         let before = ask().await;
         self.endpoint.term.0 += 1;
         self.tell().await;
+
         let moved = async {
             loop {
                 sleep(Duration::from_millis(200)).await;

@@ -64,6 +64,7 @@ impl Budget {
         let Some(rate) = self.rate() else { return Duration::ZERO };
         let cost = Duration::from_secs_f64(bytes as f64 / rate as f64);
         let paid_at = Duration::from_micros(self.read(PAID_AT_OFFSET)).max(now) + cost;
+
         // If the write fails, these bytes are simply not charged.
         let _ = self.file.write_all_at(&(paid_at.as_micros() as u64).to_le_bytes(), PAID_AT_OFFSET);
         paid_at.saturating_sub(now + RESERVE)
@@ -147,8 +148,10 @@ mod tests {
         one.set_rate(100).unwrap();
         assert_eq!([pause(&one, 5), pause(&other, 5), pause(&one, 5)], [0, 1, 2]);
         assert_eq!([pause(&one, 900), pause(&other, 900)], [0, 1], "idle time is not saved up");
+
         one.set_rate(10).unwrap();
         assert_eq!(pause(&other, 900), 9);
+
         let slots = [one.try_slot(), other.try_slot(), one.try_slot()];
         assert_eq!(slots.each_ref().map(Option::is_some), [true, true, false]);
     }

@@ -129,6 +129,7 @@ pub fn replace_with(
         file.sync_all()?;
         fs::rename(&temporary, path)
     };
+
     wait_for_disk(|| replace().inspect_err(|_| drop(fs::remove_file(&temporary))))?;
     sync_dir(path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new(".")))
 }
@@ -142,6 +143,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("settings");
         replace(&path, b"old").unwrap();
+
         let failed = replace_with(&path, Readers::Owner, |file| {
             file.write_all(b"half")?;
             Err(io::ErrorKind::StorageFull.into())
@@ -170,6 +172,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let [path, other] = ["settings", "other"].map(|name| dir.path().join(name));
         fs::write(&other, b"untouched").unwrap();
+
         std::os::unix::fs::symlink(&other, path.with_extension("new")).unwrap();
         replace_public(&path, b"new").unwrap();
         assert_eq!(

@@ -117,6 +117,7 @@ fn format_and_mount(image: &Path, at: &Path, size_mib: u64) -> io::Result<()> {
     if free_bytes(image)? < METADATA_BYTES {
         return Err(Errno::NOSPC.into());
     }
+
     blocking::run(Command::new("mke2fs").args(MKFS_OPTIONS.split_whitespace()).arg(image))?;
     make_private_dir(at)?;
     blocking::run(Command::new("mount").args(["-t", "ext4", "-o", MOUNT_OPTIONS]).arg(image).arg(at))?;

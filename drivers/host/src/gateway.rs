@@ -62,6 +62,7 @@ struct Papers {
 /// after a second in any case.
 fn load_identity(path: &Path) -> io::Result<Arc<Papers>> {
     static LOADED: Mutex<Option<Loaded>> = Mutex::new(None);
+
     let directory = (path.to_owned(), path.metadata()?.modified()?);
     let mut loaded = lock(&LOADED);
     if let Some(known) =
@@ -69,6 +70,7 @@ fn load_identity(path: &Path) -> io::Result<Arc<Papers>> {
     {
         return Ok(known.papers.clone());
     }
+
     // Read the member list after the identity. They are written in the opposite order, so the list is never
     // too old for the identity.
     let read = IdentityDirectory::open(path)
@@ -90,10 +92,12 @@ pub async fn excluded(identity: &Path, node: NodeId) {
             continue;
         }
         let Ok(now) = load_identity(identity) else { continue };
+
         let lists = now.members.as_ref().zip(before.as_ref().and_then(|loaded| loaded.members.as_ref()));
         if lists.is_some_and(|(now, before)| now.excludes(node, before)) {
             return;
         }
+
         before = Some(now);
     }
 }
@@ -138,6 +142,7 @@ pub async fn read_request(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<S
         }
         Err(io::Error::other("the request is too long"))
     };
+
     timeout(STEP_TIMEOUT, read).await.map_err(|_| io::Error::other("the peer sent no request"))??;
     String::from_utf8(line).map_err(io::Error::other)
 }
@@ -159,6 +164,7 @@ pub async fn answer(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<()> {
     timeout(STEP_TIMEOUT, reader.read_line(&mut line))
         .await
         .map_err(|_| io::Error::other("the gate does not answer"))??;
+
     match line.trim_end().split_once(' ') {
         None if line == "ok\n" => Ok(()),
         Some(("no", why)) => Err(io::Error::new(io::ErrorKind::PermissionDenied, why.to_owned())),

@@ -60,6 +60,7 @@ impl Socket {
             let to = (&raw mut info).cast();
             (libc::getsockopt(socket, libc::IPPROTO_TCP, libc::TCP_INFO, to, &raw mut length), info)
         };
+
         // A peer that does not read still answers each window probe, so at most one is outstanding.
         let is_unanswered = info.tcpi_retransmits > 0 || info.tcpi_probes > 1;
         result == 0 && is_unanswered && info.tcpi_last_ack_recv > silence_ms

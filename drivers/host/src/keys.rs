@@ -240,6 +240,7 @@ impl Keyring {
         let mut nonce = [0; NONCE_LEN];
         let mut bytes = secret.to_vec();
         SystemRandom::new().fill(&mut nonce).expect("the kernel has randomness after it has booted");
+
         let tag =
             cipher.seal_in_place_separate_tag(Nonce::assume_unique_for_key(nonce), Aad::empty(), &mut bytes);
         let tag = tag.expect("a secret is within the cipher's limit");
@@ -254,6 +255,7 @@ impl Keyring {
             let mut bytes = Zeroizing::new(rest.to_vec());
             cipher.open_in_place(nonce, Aad::empty(), bytes.as_mut_slice()).ok().map(|secret| secret.to_vec())
         };
+
         let mut failure = Ok(None);
         for rotation in self.keys().all_rotations() {
             match self.wrapping_key(rotation, name).map(open) {
@@ -291,6 +293,7 @@ impl Keyring {
             let secret = contents.secrets.get(&rotation).ok_or(Locked)?;
             key = Zeroizing::new([&key[..], &secret[..]].concat());
         }
+
         Ok(prf(&key, &[label.as_bytes(), &[0], name.resource.0.as_bytes(), salt]))
     }
 }
@@ -315,6 +318,7 @@ mod tests {
         let keyring = Keyring::for_tests();
         let start = |bytes: &[u8]| u64::from_be_bytes(*bytes.first_chunk().unwrap());
         let secret = |which| start(&keyring.database_secret(NAME, which, Digest([3; 32])).unwrap().0);
+
         assert_eq!(start(keyring.volume_key(NAME).unwrap().bytes()), 0x6a70_a2c2_1cab_c34f);
         assert_eq!(start(&keyring.volume_key(NAME).unwrap().check()), 0xa6b4_0a25_56f3_6f43);
         assert_eq!(start(keyring.database_key(NAME).unwrap().bytes()), 0x8055_1bb6_d493_9d02);
@@ -337,6 +341,7 @@ mod tests {
             ]
             .concat(),
         );
+
         for wrapped in [stored, keyring.wrap(NAME, b"key").unwrap()] {
             assert_eq!(keyring.open(NAME, &wrapped), Ok(Some(b"key".to_vec())));
             let other = KeyName { resource: ResourceId::from_u128(3), ..NAME };

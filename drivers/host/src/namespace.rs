@@ -46,6 +46,7 @@ impl Namespace {
             move_into_link_name_space(self.0.as_fd(), Some(LinkNameSpaceType::Network))?;
             Ok(work())
         };
+
         std::thread::scope(|scope| match scope.spawn(inside).join() {
             Ok(done) => done,
             Err(panic) => std::panic::resume_unwind(panic),

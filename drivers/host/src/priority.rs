@@ -105,6 +105,7 @@ impl Class {
              exec nice -n {increment} ionice -t -c 2 -n {io_level} \"$@\"",
             enter.unwrap_or_default()
         );
+
         let mut command = Command::new("/bin/sh");
         command.args(["-c", &script, "sh"]).arg(program);
         command
@@ -175,6 +176,7 @@ impl ControlGroup {
                 let _ = fs::write(self.root.join("cgroup.subtree_control"), controller);
             }
         }
+
         group.set(&["cpu.weight"], weight);
         group.set(&["cpu.shares"], weight * 1024 / 100);
         group.set_io_weight(weight);

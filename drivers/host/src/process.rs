@@ -68,12 +68,15 @@ pub fn start_holding(command: &Command, file: &Path, log: &Path, held: Option<Ow
         Some(held) => (held, format!("{HELD_FD}>&1 1>&2")),
         None => (log.try_clone()?.into(), String::new()),
     };
+
     let mut shell = Command::new("sh");
     shell.args(["-c", &format!(r#"read -r noted && exec "$@" </dev/null {moved}"#), "sh"]);
     shell.arg(command.get_program()).args(command.get_args());
+
     let mut child = shell.stdin(Stdio::piped()).stdout(output).stderr(log).process_group(0).spawn()?;
     let mut input = child.stdin.take().expect("its input is a pipe");
     let noted = note(child.id(), file);
+
     // The process is our child while we live, so it has to be reaped.
     std::thread::spawn(move || drop(child.wait()));
     noted?;
@@ -142,12 +145,14 @@ pub fn find(file: &Path) -> Option<Pid> {
     let length = fs::File::open(file).ok()?.read(&mut text).ok()?;
     let (number, since) = str::from_utf8(&text[..length]).ok()?.trim().split_once(' ')?;
     let number: u32 = number.parse().ok()?;
+
     let since: u64 = since.parse().ok()?;
     let pid = Pid::from_raw(i32::try_from(number).ok()?)?;
     let found = || lock(&FOUND);
     if found().get(&(number, since)).is_some_and(is_running) {
         return Some(pid);
     }
+
     // Open the pidfd before checking the start time, so that it cannot belong to a later process with the
     // same pid.
     let handle = pidfd_open(pid, PidfdFlags::empty());
@@ -202,16 +207,19 @@ mod tests {
         let run = tempfile::tempdir().unwrap();
         let dir = run.path().join("volume");
         fs::create_dir_all(&dir).unwrap();
+
         let [file, log, old, go] = ["a.pid", "a.log", "a.log.1", "go"].map(|name| dir.join(name));
         let script =
             r#"head -c 3000000 /dev/zero; echo old; until [ -e "$0" ]; do sleep 0.01; done; echo new"#;
         start(Command::new("sh").args(["-c", script]).arg(&go), &file, &log).unwrap();
+
         while fs::metadata(&log).unwrap().len() < 3_000_004 {
             tokio::time::sleep(LOOK_EVERY).await;
         }
         bound_logs(run.path()).unwrap();
         fs::write(go, "").unwrap();
         wait_for_end(&file).await.unwrap();
+
         let old = fs::read(old).unwrap();
         assert!(old.len() as u64 == LOG_BYTES_MAX && old.ends_with(b"old\n"));
         assert_eq!(fs::read_to_string(log).unwrap(), "new\n");
@@ -226,11 +234,13 @@ mod tests {
         install();
         let mut command = Command::new(&program);
         start(command.arg("60"), &file, &log).unwrap();
+
         while !runs(&file, &command) {
             assert!(find(&file).is_some(), "it ended");
             tokio::time::sleep(LOOK_EVERY).await;
         }
         assert!(!runs(&file, Command::new(&program).arg("61")));
+
         install();
         assert!(!runs(&file, &command));
         kill(&file).await.unwrap();

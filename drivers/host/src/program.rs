@@ -109,6 +109,7 @@ async fn until_stalled<F: Future>(
         }
         idle = if has_worked() { Duration::ZERO } else { idle + interval };
     }
+
     None
 }
 
@@ -153,6 +154,7 @@ pub mod blocking {
         let earlier =
             Process::family(&Children::Except(Vec::new())).iter().map(|process| process.pid).collect();
         let mut watch = Watch::new(Children::Except(earlier), limit);
+
         std::thread::scope(|scope| {
             let (running, ended) = mpsc::channel::<()>();
             let watcher = scope.spawn(move || {
@@ -165,6 +167,7 @@ pub mod blocking {
                 }
                 killed
             });
+
             let result = work();
             drop(running);
             (result, watcher.join().expect("watching does not panic"))
@@ -179,6 +182,7 @@ fn text(command: &std::process::Command, result: io::Result<Output>) -> io::Resu
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
+
     let message = String::from_utf8_lossy(&output.stderr).split_whitespace().collect::<Vec<_>>().join(" ");
     Err(io::Error::other(format!("{program} failed ({}): {message}", output.status)))
 }
@@ -233,6 +237,7 @@ impl Process {
             family.extend(others.extract_if(.., |process| process.parent == parent));
             next += 1;
         }
+
         family
     }
 }
@@ -272,16 +277,19 @@ impl Watch {
         if family.is_empty() && matches!(self.children, Children::Except(_)) {
             return Ok(());
         }
+
         let limit = self.limit;
         let why = match limit {
             Limit::Stall(_) if self.is_working(&family) => return Ok(()),
             Limit::Stall(_) => "made no progress for",
             Limit::Deadline(_) => "did not end within",
         };
+
         for pid in family.iter().filter_map(|process| Pid::from_raw(process.pid.try_into().ok()?)) {
             // Ignore the error: the process may just have exited.
             let _ = kill_process(pid, Signal::KILL);
         }
+
         let name = family.first().map_or("it", |process| &process.name);
         let seconds = self.limit.period().as_secs();
         Err(io::Error::new(io::ErrorKind::TimedOut, format!("{name} {why} {seconds} s, and was killed")))

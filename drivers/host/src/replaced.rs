@@ -18,6 +18,7 @@ fn is_used_below(pid: Pid, dir: &str) -> bool {
     let is_replaced = |path: &str| path.starts_with(dir) && path.ends_with(" (deleted)");
     let maps = fs::read_to_string(format!("/proc/{}/maps", pid.as_raw_nonzero())).unwrap_or_default();
     let mut mapped = maps.lines().filter_map(|line| line.get(line.find('/')?..));
+
     // The JVM keeps JARs open without mapping them.
     let descriptors =
         fs::read_dir(format!("/proc/{}/fd", pid.as_raw_nonzero())).into_iter().flatten().flatten();
@@ -54,8 +55,10 @@ mod tests {
         let is_used = || is_used_below(rustix::process::getpid(), dir.to_str().unwrap());
         let jar = fs::File::create(dir.join("catalina.jar")).unwrap();
         assert!(!is_used());
+
         fs::remove_file(dir.join("catalina.jar")).unwrap();
         assert!(is_used());
+
         drop(jar);
         assert!(!is_used());
     }

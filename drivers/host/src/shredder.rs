@@ -60,11 +60,13 @@ impl Shredder {
             }
             fs::hard_link(path, self.0.join(file.ino().to_string()))
         };
+
         let mut linked = link();
         if linked.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::StorageFull) {
             let _ = self.sweep();
             linked = link();
         }
+
         match linked.as_ref().err().and_then(io::Error::raw_os_error) {
             Some(libc::EEXIST | libc::ENOENT | libc::ENOSPC | libc::EDQUOT | libc::EXDEV) => Ok(()),
             _ => linked,
@@ -108,17 +110,20 @@ impl Shredder {
         let Some(turn) = found(File::open(&self.0))? else { return Ok(()) };
         flock(&turn, FlockOperation::LockExclusive)?;
         entries(&self.0)?.iter().for_each(|path| drop(renumber(path)));
+
         let mut unused = entries(&self.0)?;
         unused.retain(|path| !matches!(open_unused(path), Ok(None)));
         if unused.is_empty() {
             return Ok(());
         }
+
         #[allow(clippy::disallowed_methods, reason = "the caller is not on a runtime thread")]
         std::thread::sleep(SETTLE);
         // Commit the file system's journal, by changing and syncing an inode. Otherwise a power cut could bring a
         // removed name back, with zeros as its content.
         turn.set_permissions(turn.metadata()?.permissions())?;
         turn.sync_all()?;
+
         let mut outcome = Ok(());
         for path in unused {
             let is_dir = path.symlink_metadata().is_ok_and(|metadata| metadata.is_dir());
@@ -146,6 +151,7 @@ fn renumber(path: &Path) -> io::Result<()> {
             fs::remove_file(path)?;
         }
     }
+
     Ok(())
 }
 
@@ -155,6 +161,7 @@ fn open_unused(path: &Path) -> io::Result<Option<File>> {
     if !seen.is_dir() && seen.nlink() > 1 {
         return Ok(None);
     }
+
     // Follow no symlink and do not block on a pipe, because a sandbox could have put either in its temporary directory.
     let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
     let file = File::options().read(true).write(!seen.is_dir()).custom_flags(flags).open(path)?;
@@ -162,6 +169,7 @@ fn open_unused(path: &Path) -> io::Result<Option<File>> {
         true => flock(&file, FlockOperation::NonBlockingLockExclusive).map_err(io::Error::from),
         false => try_lease(&file),
     };
+
     match exclusive {
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(None),
         Err(error) => {
@@ -201,6 +209,7 @@ fn shred_dir(dir: &Path) -> io::Result<()> {
             false => fs::remove_file(path),
         });
     }
+
     if entries(dir)?.is_empty() { outcome.and(fs::remove_dir(dir)) } else { outcome }
 }
 
@@ -224,6 +233,7 @@ fn overwrite(file: &File) -> io::Result<()> {
             start => start?,
         };
         end = seek(file, SeekFrom::Hole(start))?;
+
         for offset in (start..end).step_by(STEP_BYTES as usize) {
             let bytes = (end - offset).min(zeros.len() as u64);
             file.write_all_at(&zeros[..bytes as usize], offset)?;
@@ -257,15 +267,19 @@ mod tests {
         fs::write(&image, "secret").unwrap();
         File::options().write(true).open(&image).unwrap().write_all_at(b"secret", 2 * STEP_BYTES).unwrap();
         fs::hard_link(&image, &clone).unwrap();
+
         let (shredder, blocks) = (Shredder(own), pin(&image));
         shredder.remove(&image).unwrap();
+
         // Simulate a tracking link that is named after an old inode number, as after the directory was copied to another disk.
         fs::hard_link(&clone, shredder.0.join("0")).unwrap();
         shredder.sweep().unwrap();
+
         let reader = File::open(&clone).unwrap();
         fs::remove_file(&clone).unwrap();
         shredder.sweep().unwrap();
         assert!(has_data(&blocks));
+
         drop(reader);
         shredder.sweep().unwrap();
         assert!(!has_data(&blocks) && entries(&shredder.0).unwrap().is_empty());
@@ -278,9 +292,11 @@ mod tests {
         let shredder = Shredder(dir.path().join("shredder"));
         let path = shredder.0.join("reader");
         make_private_dir(&path).unwrap();
+
         let lock = File::open(&path).unwrap();
         flock(&lock, FlockOperation::LockExclusive).unwrap();
         fs::write(path.join("spool"), "secret").unwrap();
+
         let (blocks, live) = (pin(&path.join("spool")), dir.path().join("live"));
         fs::write(&live, "secret").unwrap();
         fs::create_dir_all(path.join("nested/deeper")).unwrap();
@@ -288,6 +304,7 @@ mod tests {
         std::os::unix::fs::symlink(&live, path.join("symlink")).unwrap();
         shredder.sweep().unwrap();
         assert!(has_data(&blocks));
+
         drop(lock);
         shredder.sweep().unwrap();
         assert!(!has_data(&blocks) && !path.exists() && has_data(&pin(&live)));

@@ -250,6 +250,7 @@ mod tests {
             let held = Held { files_bytes: files_gib * GIB, backups_and_mail_bytes: backups_gib * GIB };
             raised_reserve_bytes(160 * GIB, held, || promised_gib * GIB)
         };
+
         assert_eq!(reserve(5, 5, 70), None);
         assert_eq!(reserve(50, 1, 70), Some(16 * GIB));
         assert_eq!(reserve(0, 11, 0), Some(16 * GIB));

@@ -133,6 +133,7 @@ impl Supervised {
             Err(Errno::SRCH) => return Ok(()),
             handle => handle?,
         };
+
         let limit = Timespec::try_from(limit).expect("a limit of seconds fits");
         for signal in [Signal::TERM, Signal::KILL] {
             self.signal(signal);
@@ -140,6 +141,7 @@ impl Supervised {
                 return Ok(());
             }
         }
+
         Err(Errno::TIMEDOUT.into())
     }
 }
@@ -154,11 +156,13 @@ mod tests {
         let daemon = Supervised::at(dir.path().join("daemon.pid"));
         let [mut old, mut new] = ["sleep", "sh"].map(Command::new);
         daemon.start(old.arg("600")).unwrap();
+
         let runs = || async { process::runs(&daemon.pid_file, &old).then_some(()) };
         daemon.until_ready(interval, runs).await.unwrap();
         assert!(daemon.adopt_or_kill(&old).await.unwrap());
         assert!(!daemon.adopt_or_kill(new.args(["-c", "echo starting; echo no port"])).await.unwrap());
         assert_eq!(daemon.pid(), None);
+
         daemon.start(&new).unwrap();
         let error = daemon.until_listening(interval, &dir.path().join("socket")).await.unwrap_err();
         assert_eq!(error.to_string(), "no port");

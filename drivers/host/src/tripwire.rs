@@ -24,6 +24,7 @@ pub fn set(file: &Path) -> io::Result<OwnedFd> {
         // If this fails, `init` below fails once the limit is reached.
         let _ = fs::write(INSTANCES_LIMIT, INSTANCES_MIN.to_string());
     }
+
     let tripwire = inotify::init(CreateFlags::CLOEXEC)?;
     inotify::add_watch(&tripwire, file, WatchFlags::CLOSE_WRITE)?;
     Ok(tripwire)

@@ -105,6 +105,7 @@ fn activity(pid: Pid, is_overloaded: fn() -> bool) -> Activity {
         let times = fields.split(' ').skip(11).take(2).filter_map(|ticks| ticks.parse::<u64>().ok());
         activity.cpu_ticks += times.sum::<u64>();
     }
+
     activity.is_waiting |= !is_stopped && is_overloaded();
     activity
 }
@@ -122,10 +123,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let [file, log] = ["pid", "log"].map(|name| dir.path().join(name));
         process::start(Command::new("sleep").arg("60"), &file, &log).unwrap();
+
         let pid = process::find(&file).unwrap();
         while activity(pid, || false).is_waiting {
             tokio::task::yield_now().await;
         }
+
         let is_waiting = activity(pid, || true).is_waiting;
         process::kill(&file).await.unwrap();
         assert!(is_waiting);
@@ -136,10 +139,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let [file, log] = ["pid", "log"].map(|name| dir.path().join(name));
         process::start(Command::new("sha256sum").arg("/dev/zero"), &file, &log).unwrap();
+
         let pid = process::find(&file).unwrap();
         while activity(pid, || false).cpu_ticks < 2 {
             tokio::task::yield_now().await;
         }
+
         let mut watchdog = Watchdog::default();
         let mut probes_until_hung = || {
             assert!(!watchdog.is_hung(&file, true));
@@ -147,9 +152,11 @@ mod tests {
         };
         let busy = probes_until_hung();
         kill_process(pid, Signal::STOP).unwrap();
+
         while activity(pid, || true).is_waiting {
             tokio::task::yield_now().await;
         }
+
         let stopped = probes_until_hung();
         process::kill(&file).await.unwrap();
         assert_eq!((busy, stopped), (Some(BUSY_PROBES_MAX), Some(IDLE_PROBES_MAX)));

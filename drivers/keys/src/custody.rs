@@ -57,6 +57,7 @@ impl Secrets {
         if secret.check() != dealing.check {
             return Err(Error::Inconsistent);
         }
+
         let former = dealing.former.iter().map(|(generation, wrapped)| {
             Some((*generation, secret.open(&wrapped.0, &purpose_of_former(*generation))?))
         });
@@ -133,6 +134,7 @@ impl Custody {
             true => Ok(()),
             false => self.collect(city, dealing, &view.members).await.and_then(|it| self.adopt(dealing, it)),
         };
+
         // Fill the keyring even if unlocking failed, because the earlier secrets in memory still unwrap the
         // keys of all but the newest projects.
         self.fill_keyring(&view.keys);
@@ -162,6 +164,7 @@ impl Custody {
         let me = city.me();
         let mut shares: BTreeMap<NodeId, Secret> =
             self.share(me, dealing).map(|share| (me, share)).into_iter().collect();
+
         // Also query members without a share, because one may have been unlocked with the recovery code.
         let is_small = members.len() <= 2 * HOLDERS_MAX;
         let is_asked = |node: &NodeId| *node != me && (is_small || dealing.holders.contains_key(node));
@@ -170,6 +173,7 @@ impl Custody {
         for node in members.iter().copied().filter(is_asked) {
             answers.push(request(node));
         }
+
         while shares.len() < usize::from(dealing.threshold) {
             match answers.next().await {
                 None => return Err(Error::Locked { found: shares.len(), needed: dealing.threshold }),
@@ -184,6 +188,7 @@ impl Custody {
                 Some(_) => {}
             }
         }
+
         Ok(Secret::combine(&shares))
     }
 
@@ -194,10 +199,12 @@ impl Custody {
         {
             return;
         }
+
         let opened = keys.projects.iter().filter_map(|(project, key)| {
             let secret = secrets.by_generation.get(&key.generation)?;
             Some((*project, Zeroizing::new(secret.open(&key.wrapped.0, &purpose_of_project(*project))?.0)))
         });
+
         let rotations = keys.rotations.keys();
         let rotations = rotations
             .filter_map(|rotation| Some((*rotation, Zeroizing::new(secrets.by_generation.get(rotation)?.0))));
@@ -211,6 +218,7 @@ impl Custody {
             let wrapped = self.secrets().of(dealing)?.wrap(&Secret::generate(), &purpose_of_project(project));
             Some(ProjectKey { generation: dealing.generation, wrapped })
         });
+
         let Some(key) = key else { return Ok(()) };
         let add = AddProjectKey { node: city.me(), project, key };
         city.commit(Command::AddProjectKey(add)).await.map_err(Error::NotCommitted)
@@ -234,6 +242,7 @@ impl Attempt {
     fn new(plan: Plan, keys: &CityKeys, known: &Secrets) -> Result<Self, Error> {
         let secret = Secret::generate();
         let shares = secret.split(plan.threshold, plan.holders.iter().copied());
+
         // Always include the current secret, because a project may get a key wrapped with it before this
         // dealing commits.
         let current = keys.dealing.as_ref().map(|dealing| dealing.generation);
@@ -242,6 +251,7 @@ impl Attempt {
             let former = known.by_generation.get(&generation)?;
             Some((generation, secret.wrap(former, &purpose_of_former(generation))))
         });
+
         let dealing = Dealing {
             generation: plan.generation,
             check: secret.check(),
@@ -251,6 +261,7 @@ impl Attempt {
             sealed: secret.seal(plan.recovery_key).ok_or(Error::Inconsistent)?,
             former: former.collect::<Option<_>>().ok_or(Error::Inconsistent)?,
         };
+
         // The old shares are erased afterwards, so verify the new ones first.
         let enough = shares.iter().take(plan.threshold.into()).map(|(node, share)| (*node, share.clone()));
         Secrets::open(&dealing, Secret::combine(&enough.collect()))?;
@@ -269,8 +280,10 @@ impl Dealer {
         if let Some(dealing) = view.keys.dealing.as_ref().filter(|dealing| known.of(dealing).is_some()) {
             custody.shares.erase_before(dealing)?;
         }
+
         let generation = view.keys.dealing.as_ref().map_or(0, |dealing| dealing.generation);
         self.attempts.retain(|attempt| attempt.plan.generation > generation);
+
         let is_due = |plan: &Plan| match &view.keys.dealing {
             None => view.is_leader,
             Some(dealing) => {
@@ -279,6 +292,7 @@ impl Dealer {
                 (is_lost || is_outdated) && known.of(dealing).is_some()
             }
         };
+
         // If a server fails to store its share, retry without that server, but still return its error. The
         // retry uses a new secret, because the share may have been stored after all.
         let mut usable = view.clone();
@@ -289,6 +303,7 @@ impl Dealer {
             if index == self.attempts.len() {
                 self.attempts.push(Attempt::new(plan, &view.keys, &known)?);
             }
+
             let Attempt { dealing, shares, .. } = &self.attempts[index];
             let mut sending = Vec::new();
             for (node, value) in shares {
@@ -298,13 +313,16 @@ impl Dealer {
                 let sent = city.send_share(node, Share { generation, check, value: value.clone() });
                 sending.push(async move { sent.await.map_err(|why| (node, why)) });
             }
+
             let Some((node, why)) = join_all(sending).await.into_iter().find_map(Result::err) else {
                 let deal = Command::DealSecret(Box::new(DealSecret { dealer: me, dealing: dealing.clone() }));
                 return city.commit(deal).await.map_err(Error::NotCommitted).and(outcome);
             };
+
             usable.up.remove(&node);
             outcome = Err(Error::NotStored { node, why });
         }
+
         outcome
     }
 }

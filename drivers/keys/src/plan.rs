@@ -23,12 +23,15 @@ impl Plan {
     pub(crate) fn of(view: &View) -> Option<Self> {
         let recovery_key = view.keys.recovery_key?;
         let current = view.keys.dealing.as_ref();
+
         if view.up.len() < servers_to_deal(view.members.len()) {
             return None;
         }
+
         let holds = |node: &NodeId| current.is_some_and(|dealing| dealing.holders.contains_key(node));
         let mut candidates: Vec<NodeId> = view.up.iter().copied().collect();
         candidates.sort_by_key(|node| (!view.voters.contains(node), !holds(node)));
+
         Some(Self {
             generation: current.map_or(1, |dealing| dealing.generation + 1),
             threshold: threshold(view.members.len()),

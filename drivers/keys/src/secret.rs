@@ -187,17 +187,20 @@ mod tests {
             (NodeId(4), secret("efb9a28f806054a657e8d797720cbf6b41f75bee363c28d8de15b3a9bf671c02")),
             (NodeId(9), secret("2fad78dc7977dba7ad2eb72b07228736819809cb9fa8b0137e9908452d11890a")),
         ];
+
         assert_eq!(Secret::combine(&shares.into()), city);
         assert_eq!(
             city.check().to_string(),
             "601e26b6a61f04709c86ff049985d57d000f2b92cced38aa2f94180315b94384"
         );
+
         let wrapped = bytes(concat!(
             "000102030405060708090a0bcd42fb633cfa1b734f92b0e415f50c0f47f6",
             "477765d137ac7f1832c60eb7f7c13b2d8fb17d1d06ab57f688aa213e76e9"
         ));
         assert_eq!(city.open(&wrapped, "a purpose"), Some(Secret([5; 32])));
         assert_eq!(city.open(&wrapped, "another purpose"), None);
+
         let sealed = Wrapped(bytes(concat!(
             "fd1724385aa0c75b64fb78cd602fa1d991fdebf76b13c58ed702eac835e9f618000102030405060708090a0b7b47",
             "06473e9d9dff57f4513d9be44c1ebc8c8609d58d691c306352e68ac3f1a1f5f7f6120965c74909e936af5a07f1f8"

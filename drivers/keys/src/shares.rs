@@ -73,6 +73,7 @@ impl Shares {
                 fs::remove_file(path)?;
             }
         }
+
         Ok(())
     }
 }

@@ -103,6 +103,7 @@ impl Model {
                 if has_left || self.now.keys.obstacle_to(&deal.dealing).is_some() {
                     return Err("stale".into());
                 }
+
                 let count = deal.dealing.holders.len();
                 let keys = Arc::make_mut(&mut self.now.keys);
                 if keys.dealing.as_ref().is_some_and(|it| it.recovery_key != deal.dealing.recovery_key) {
@@ -110,6 +111,7 @@ impl Model {
                     keys.pinned = volumes.map(|it| (it, keys.rotation_of(it))).collect();
                     keys.rotations.insert(deal.dealing.generation, scp_model::Timestamp(0));
                 }
+
                 keys.dealing = Some(deal.dealing);
                 self.has_loss = self.holders().len() < count;
             }
@@ -204,6 +206,7 @@ impl Port<'_> {
                 std::future::pending::<()>().await;
             }
         }
+
         Err("no answer".into())
     }
 }
@@ -261,6 +264,7 @@ impl Simulation {
             written: BTreeMap::new(),
             crashes_while_dealing: 0,
         };
+
         model.join();
         model.replace_code();
         Self { model: Mutex::new(model), dealers: BTreeMap::new() }
@@ -274,17 +278,21 @@ impl Simulation {
     fn round(&mut self, me: NodeId) {
         let model = self.model();
         let Some(custody) = model.running.get(&me).cloned() else { return };
+
         if !model.has_faults || !model.applied.contains_key(&me) || model.rng.random_bool(0.7) {
             model.applied.insert(me, View { is_leader: true, ..model.now.clone() });
         }
+
         let project = ProjectId::from_u128(model.rng.random_range(0..40));
         let port = Port { model: &self.model, me, disks: None };
         drop(custody.unlock(&port).now_or_never());
+
         for project in port.view().keys.projects.keys() {
             if let Some(key) = key_of(&custody, *project) {
                 assert_eq!(*port.model().written.entry(*project).or_insert(key.clone()), key);
             }
         }
+
         drop(custody.add_project_key(&port, project).now_or_never());
         if self.dealers.entry(me).or_default().deal_if_due(&custody, &port).now_or_never().is_none() {
             self.dealers.remove(&me);
@@ -358,10 +366,12 @@ fn no_crash_or_change_of_servers_loses_a_key() {
             simulation.check_disks();
             thresholds.extend(simulation.model().dealing().map(|dealing| dealing.threshold));
         }
+
         simulation.heal();
         crashes += simulation.model().crashes_while_dealing;
         dealings += simulation.model().dealing().unwrap().generation;
     }
+
     println!("{dealings} dealings, {crashes} crashes of a dealer");
     assert!(crashes > 0 && thresholds == BTreeSet::from([1, 2, 3]));
 }
@@ -389,13 +399,16 @@ fn the_last_of_three_servers_continues_with_the_recovery_code() {
 fn a_server_knows_what_is_wrong_with_its_share() {
     let mut simulation = Simulation::new(0);
     simulation.heal();
+
     let (model, me) = (simulation.model(), NodeId(1));
     let fault =
         |node| model.running[&me].share_fault(node, model.dealing().unwrap()).map(|it| it.to_string());
     let file = fs::read_dir(model.disk(me)).unwrap().next().unwrap().unwrap().path();
     assert_eq!(fault(me), None);
+
     let mut bytes = fs::read(&file).unwrap();
     bytes[7] ^= 1;
+
     for damaged in [&bytes[..], &bytes[..31]] {
         fs::write(&file, damaged).unwrap();
         assert_eq!(fault(me).unwrap(), "damaged");
@@ -403,6 +416,7 @@ fn a_server_knows_what_is_wrong_with_its_share() {
     fs::remove_file(&file).unwrap();
     assert_eq!(fault(me).unwrap(), "missing");
     assert_eq!(fault(NodeId(2)), None, "it was given no share");
+
     fs::create_dir(&file).unwrap();
     assert!(fault(me).unwrap().starts_with("unreadable"));
 }
@@ -412,6 +426,7 @@ fn a_server_that_cannot_store_its_share_is_left_out_while_enough_others_can() {
     let mut simulation = Simulation::new(0);
     (0..3).for_each(|_| simulation.model().join());
     simulation.heal();
+
     let next = simulation.model().dealing().unwrap().generation + 1;
     for failing in [4, 3] {
         simulation.model().running.remove(&NodeId(failing));
@@ -421,5 +436,6 @@ fn a_server_that_cannot_store_its_share_is_left_out_while_enough_others_can() {
         assert_eq!((dealing.generation, dealing.holders.len()), (next, 3));
         simulation.check_disks();
     }
+
     simulation.heal();
 }

@@ -69,6 +69,7 @@ fn throughput() {
         ovs_city.start_ovs(node);
         ovs_city.select_ovs(node, Some(OvsOptions::default()));
     }
+
     let (of_kernel, of_ovs) = (guests(&lab), guests(&ovs_city));
     let turn = |_| {
         [
@@ -77,13 +78,16 @@ fn throughput() {
             send(&of_ovs["a1"], &of_ovs["a2"], "10.0.0.12"),
         ]
     };
+
     let turns: Vec<[Sent; 3]> = (0..TURNS).map(turn).collect();
     let middle = |of: fn(&[Sent; 3]) -> f64| median(turns.iter().map(of).collect());
     print("plain_vxlan", middle(|it| it[0].gbit_per_s), "Gbit/s");
     print("guest_to_guest", middle(|it| it[1].gbit_per_s), "Gbit/s");
     print("guest_beside_plain", middle(|it| it[1].gbit_per_s / it[0].gbit_per_s), "times plain VXLAN");
+
     let per_cpu = middle(|it| it[1].gbit_per_cpu_s / it[0].gbit_per_cpu_s);
     print("guest_per_cpu_second_beside_plain", per_cpu, "times plain VXLAN");
+
     let ovs = if lab::ovs::is_userspace() { "ovs_userspace" } else { "ovs" };
     print(&format!("{ovs}_guest_to_guest"), middle(|it| it[2].gbit_per_s), "Gbit/s");
     let beside = middle(|it| it[2].gbit_per_s / it[0].gbit_per_s);
@@ -115,12 +119,14 @@ fn send(from: &Guest, to: &Guest, address: &str) -> Sent {
             }
         }
     });
+
     let mut stream = from.inside(|| TcpStream::connect((address, port))).expect("the other one answers");
     let (buffer, begun, cpu_before_s) = (vec![0; 1 << 18], now(), thread_cpu_s());
     while begun.elapsed() < SENT_FOR {
         stream.write_all(&buffer).expect("the connection holds");
     }
     drop(stream);
+
     let (bytes, receiver_cpu_s) = receiver.join().expect("the receiver counts to the end");
     let (gbit, cpu_s) = (bytes as f64 * 8.0 / 1e9, thread_cpu_s() - cpu_before_s + receiver_cpu_s);
     Sent { gbit_per_s: gbit / begun.elapsed().as_secs_f64(), gbit_per_cpu_s: gbit / cpu_s }
@@ -135,8 +141,10 @@ fn rules() {
         (begun.elapsed().as_secs_f64(), repairs.len())
     };
     seconds(1);
+
     let changed = (0..TURNS).map(|turn| seconds(2 + turn as u16 % 2).0).collect();
     print("rules_of_10000_ports_changed", median(changed) * 1e3, "ms");
+
     let loaded = (0..TURNS).map(|_| {
         lab.in_router(0, 1, "nft flush ruleset");
         let (seconds, repairs) = seconds(1);
@@ -162,12 +170,14 @@ fn order(first: u16) -> NodeNetwork {
             filter: Default::default(),
         }
     };
+
     let gateway = IpAddr::V4(Ipv4Addr::new(10, 0, 255, 1));
     let segment = Segment {
         subnets: vec![Subnet::new(range("10.0.0.0/16"), gateway)],
         here: (1..=PORTS).map(port).collect(),
         ..Segment::default()
     };
+
     let router = Router {
         segments: [(NetNumber(101), segment)].into(),
         domain: "large.internal".into(),

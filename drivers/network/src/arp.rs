@@ -113,6 +113,7 @@ pub(crate) fn broadcast(socket: &OwnedFd, index: u32, ether_type: u16, packet: &
     let word = |number: i32| u16::try_from(number).expect("the constant fits its field");
     let mut mac = [0; 8];
     mac[..6].copy_from_slice(&BROADCAST);
+
     let to = libc::sockaddr_ll {
         sll_family: word(libc::AF_PACKET),
         sll_protocol: ether_type.to_be(),
@@ -122,6 +123,7 @@ pub(crate) fn broadcast(socket: &OwnedFd, index: u32, ether_type: u16, packet: &
         sll_halen: 6,
         sll_addr: mac,
     };
+
     let length = libc::socklen_t::try_from(size_of_val(&to)).expect("an address is short");
     // SAFETY: the call reads the packet and the address, both of the length given, and keeps neither.
     #[allow(unsafe_code, reason = "no safe wrapper has addresses of packet sockets")]
@@ -198,6 +200,7 @@ fn request(
             &packet(Operation::Request, speaker.mac, speaker.address, target, *address),
         )?;
     }
+
     let mut answered = BTreeMap::new();
     let until = Instant::now() + within;
     while answered.len() < addresses.len() {
@@ -206,16 +209,19 @@ fn request(
                 answered.insert(said.address, said.mac);
             }
         }
+
         let left = until.saturating_duration_since(Instant::now());
         if left.is_zero() || answered.len() == addresses.len() {
             break;
         }
+
         let left = Timespec::try_from(left).map_err(io::Error::other)?;
         match poll(&mut [PollFd::new(&socket, PollFlags::IN)], Some(&left)) {
             Ok(_) | Err(Errno::INTR) => {}
             Err(error) => return Err(error.into()),
         }
     }
+
     Ok(answered)
 }
 

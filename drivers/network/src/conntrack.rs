@@ -123,6 +123,7 @@ fn insertion(line: &str) -> Option<String> {
     let [to, reply_to] = values("dst=")?;
     let [from_port, reply_from_port] = values("sport=")?;
     let [to_port, reply_to_port] = values("dport=")?;
+
     let protocol = *words.first()?;
     let timeout = words.get(2)?;
     let state = match protocol {
@@ -130,6 +131,7 @@ fn insertion(line: &str) -> Option<String> {
         "udp" if !words.contains(&"[UNREPLIED]") => "",
         _ => return None,
     };
+
     let mut line = format!(
         "-A -p {protocol} -s {from} -d {to} --sport {from_port} --dport {to_port} -t {timeout} -u SEEN_REPLY,ASSURED{state}"
     );
@@ -139,6 +141,7 @@ fn insertion(line: &str) -> Option<String> {
     if (reply_from, reply_from_port) != (to, to_port) {
         line.push_str(&format!(" --dst-nat {reply_from}:{reply_from_port}"));
     }
+
     // Keep the conntrack mark, which identifies a connection that came through another node's floating IP.
     let mark = words.iter().find_map(|word| word.strip_prefix("mark=")).filter(|mark| *mark != "0");
     line.extend(mark.map(|mark| format!(" --mark {mark}")));

@@ -67,13 +67,16 @@ pub(crate) fn of_router(place: &DnsmasqContext<'_>, router: &Router) -> Files {
          dhcp-duid={DUID}\nenable-ra\ndhcp-option=option:mtu,{mtu}\ndhcp-option=option6:domain-search,{domain}\n\
          dhcp-hostsfile={dir}/leases\naddn-hosts={dir}/names\n"
     );
+
     if router.has_way_out || router.lan.is_some() {
         let resolver = names::transit_address(place.router, End::Node);
         writeln!(text, "server={resolver}#{RESOLVER_PORT}").expect(WRITES);
     }
+
     for number in router.segments.keys() {
         add_segment(&mut text, router, *number, mtu);
     }
+
     let leases = router
         .segments
         .values()
@@ -89,6 +92,7 @@ fn add_segment(text: &mut String, router: &Router, number: NetNumber, mtu: u32) 
     let is_no_router = of_ipv6.peek().is_some() && of_ipv6.all(|subnet| subnet.options.has_no_gateway);
     let announced = if is_no_router { ANNOUNCED_WITHOUT_ROUTE } else { ANNOUNCED };
     writeln!(text, "interface={bridge}\nra-param={bridge},mtu:{mtu},{announced}").expect(WRITES);
+
     for (place, subnet) in
         segment.subnets.iter().enumerate().filter(|(_, subnet)| !subnet.options.has_no_dhcp)
     {
@@ -100,10 +104,12 @@ fn add_segment(text: &mut String, router: &Router, number: NetNumber, mtu: u32) 
             false => format!("{first},static,{},{LEASE}", range.prefix()),
         };
         writeln!(text, "dhcp-range=set:{tag},{range}").expect(WRITES);
+
         if router.lan.is_some() {
             // Name the subnet explicitly, because the bridge has no address in it.
             writeln!(text, "shared-network={bridge},{}", subnet.gateway).expect(WRITES);
         }
+
         for option in dhcp_options(subnet, router) {
             writeln!(text, "dhcp-option=tag:{tag},{option}").expect(WRITES);
         }
@@ -119,22 +125,27 @@ fn dhcp_options(subnet: &Subnet, router: &Router) -> Vec<String> {
         lines.extend((!servers.is_empty()).then(|| format!("option6:dns-server{servers}")));
         return lines;
     }
+
     let is_bridged = router.lan.is_some();
     let own = (is_bridged && options.dns_servers.is_empty()).then_some(IpAddr::V4(names::METADATA));
     let servers: String = servers.chain(&own).map(|server| format!(",{server}")).collect();
     lines.extend((!servers.is_empty()).then(|| format!("option:dns-server{servers}")));
+
     // Without a gateway, give the router option no value, which makes dnsmasq omit it.
     lines.push(if options.has_no_gateway {
         "option:router".into()
     } else {
         format!("option:router,{gateway}")
     });
+
     if is_bridged || options.has_no_gateway || !options.routes.is_empty() {
         let mut routes: String =
             options.routes.iter().map(|route| format!(",{},{}", route.to, route.via)).collect();
+
         // An unspecified next hop means "on the link".
         let hop = if is_bridged { Ipv4Addr::UNSPECIFIED.into() } else { *gateway };
         write!(routes, ",{}/32,{hop}", names::METADATA).expect(WRITES);
+
         // Add the default route too, because a client that gets these routes ignores the router option (RFC
         // 3442).
         if !options.has_no_gateway && options.routes.iter().all(|route| route.to.prefix() > 0) {
@@ -142,6 +153,7 @@ fn dhcp_options(subnet: &Subnet, router: &Router) -> Vec<String> {
         }
         lines.push(format!("option:classless-static-route{routes}"));
     }
+
     lines
 }
 
@@ -159,6 +171,7 @@ fn lease(segment: &Segment, port: &LocalPort, domain: &str) -> String {
         true => format!("{mac},{address},{name}.{domain}\n"),
         false => format!("{mac},[{address}],{name}.{domain}\n"),
     };
+
     let has_dhcp = |at: IpAddr| {
         segment.subnets.iter().any(|subnet| subnet.range.contains(at) && !subnet.options.has_no_dhcp)
     };

@@ -104,6 +104,7 @@ impl Dnsmasq {
         let digest = names::digest(files.configuration.as_bytes());
         let configuration = self.dir.join(format!("conf-{digest:032x}"));
         let daemon = self.supervise()?;
+
         let process = self.process();
         let is_right = process.as_ref().is_some_and(|(_, path)| *path == configuration);
         let failure = match listener.filter(|_| is_right) {
@@ -111,23 +112,29 @@ impl Dnsmasq {
             // A process that was never started, or that we stopped, has not failed.
             None => (process.is_none() && self.told.is_some()).then_some(Failure::Ended),
         };
+
         let is_serving = is_right && failure.is_none();
         if is_serving && self.told.as_ref() == Some(files) {
             return Ok(None);
         }
+
         let offered = self.offered();
         let is_kept = is_serving && !has_moved(&offered, &files.leases);
         self.told = None;
+
         if !is_kept {
             self.stop()?;
         }
+
         let offered = if is_kept { offered.as_str() } else { "" };
         self.write(&configuration, files, offered).map_err(|error| NetworkError::file(&self.dir, &error))?;
+
         match is_kept {
             // Make dnsmasq reload its files. If it has just exited, the next call starts it.
             true => daemon.signal(Signal::HUP),
             false => self.start(&configuration)?,
         }
+
         self.told = Some(files.clone());
         Ok(failure)
     }
@@ -164,16 +171,19 @@ impl Dnsmasq {
                 fs::remove_file(entry.path())?;
             }
         }
+
         let files = [
             (configuration, files.configuration.as_str()),
             (&self.dir.join("offered"), offered),
             (&self.dir.join("leases"), files.leases.as_str()),
             (&self.dir.join("names"), files.names.as_str()),
         ];
+
         for (path, text) in files {
             // Replace the file atomically, because dnsmasq may read it at any moment.
             scp_host::file::replace_public(path, text.as_bytes())?;
         }
+
         Ok(())
     }
 
@@ -207,6 +217,7 @@ pub(crate) fn answers(from: IpAddr, listener: SocketAddr, limit: Duration) -> Re
     };
     let socket = UdpSocket::bind((from, 0)).map_err(failed)?;
     socket.set_read_timeout(Some(QUERY_EVERY)).map_err(failed)?;
+
     let deadline = Instant::now() + limit;
     while Instant::now() < deadline {
         socket.send_to(QUERY, listener).map_err(failed)?;
@@ -214,6 +225,7 @@ pub(crate) fn answers(from: IpAddr, listener: SocketAddr, limit: Duration) -> Re
             return Ok(true);
         }
     }
+
     Ok(false)
 }
 

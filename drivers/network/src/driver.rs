@@ -80,6 +80,7 @@ impl Shared {
                 Some((*known.taps.get(&name)?, Counters { received_bytes, sent_bytes }))
             }));
         }
+
         Ok(counters)
     }
 }
@@ -111,9 +112,11 @@ impl Driver {
             .map_err(|error| NetworkError::file(&config.dir, &error))?;
         scp_host::file::make_dir(&config.run_dir)
             .map_err(|error| NetworkError::file(&config.run_dir, &error))?;
+
         let home = Namespace::own().map_err(|error| NetworkError::namespace("of this process", &error))?;
         let transport = Transport::new(&config);
         let mut routers = BTreeMap::new();
+
         // The directory is missing if no namespace was ever created.
         for entry in std::fs::read_dir(NAMES).into_iter().flatten().flatten() {
             if let Some(number) = entry.file_name().to_str().and_then(names::router_of) {
@@ -121,6 +124,7 @@ impl Driver {
                 routers.insert(number, LiveRouter::open(number, files, transport.layer.clone())?);
             }
         }
+
         let node = NodeSide::open(config.clone(), shared.held.clone());
         let lans = Lans::new(&config);
         let ports = BTreeMap::new();
@@ -138,6 +142,7 @@ impl Driver {
             watch,
             settled: None,
         };
+
         driver.publish();
         Ok(driver)
     }
@@ -154,10 +159,12 @@ impl Driver {
             self.settled = Some((order, Instant::now()));
             return Ok(repairs);
         }
+
         let mut repairs = Vec::new();
         for (number, done) in self.apply_routers(&order, &BTreeSet::new()) {
             repairs.extend(done?.into_iter().map(|what| Repair { router: Some(number), what }));
         }
+
         self.lans.claim()?;
         self.routers.values_mut().try_for_each(LiveRouter::announce)?;
         repairs.extend(self.node.ensure_resolver()?.map(|what| Repair { router: None, what }));
@@ -179,6 +186,7 @@ impl Driver {
     pub(crate) fn apply(&mut self, order: &NodeNetwork) -> Result<Vec<Repair>, NetworkError> {
         self.ports = ports(order);
         self.settled = None;
+
         let has_routers = !(order.routers.is_empty() && self.routers.is_empty());
         let needs_rules = order.own.is_some()
             || uplinks::has_vlan_in_use(order)
@@ -190,10 +198,12 @@ impl Driver {
         if has_routers && !missing::has_bridge_filter() {
             return Err(NetworkError::Lacks(missing::bridge_filter()));
         }
+
         let (screened, mut failures) = lan::screen(order)?;
         let order = &*screened;
         // Load the node's firewall rules first. If that fails, return before any guest is connected.
         let protected = self.node.protect(order)?;
+
         let mut repairs = Vec::new();
         let mut take = |router, done: Result<Vec<String>, NetworkError>| match done {
             Ok(found) => repairs.extend(found.into_iter().map(|what| Repair { router, what })),
@@ -201,9 +211,11 @@ impl Driver {
         };
         take(None, Ok(protected));
         take(None, self.transport.encrypt(order));
+
         if has_routers {
             take(None, self.prepare_tunnels(order));
         }
+
         let mut refused = BTreeSet::new();
         for (number, router) in &order.routers {
             if let Err(why) = check(*number, router) {
@@ -211,6 +223,7 @@ impl Driver {
                 take(Some(*number), Err(NetworkError::Order { router: *number, why }));
             }
         }
+
         for number in order.routers.keys() {
             if !self.routers.contains_key(number) && !refused.contains(number) {
                 let files = files(&self.config, &number.0.to_string());
@@ -220,24 +233,29 @@ impl Driver {
                 }
             }
         }
+
         take(None, self.hand_over(order).map(|()| vec![]));
         for (number, done) in self.apply_routers(order, &refused) {
             take(Some(number), done);
         }
         self.publish();
+
         let routers: BTreeSet<_> = self.routers.keys().copied().collect();
         let served = self.served(order);
         take(None, self.node.connect(&served, &routers));
         take(None, self.lans.connect(order, self.config.own_address));
         take(None, self.lans.claim().map(|()| vec![]));
+
         for router in self.routers.values_mut() {
             take(Some(router.number), router.announce().map(|()| vec![]));
         }
+
         if routers.is_empty() {
             take(None, self.transport.release());
             let needs_rules = needs_rules || self.node.handover.kept_own().is_some();
             take(None, if needs_rules { self.node.stop_resolver() } else { self.node.leave() });
         }
+
         match failures.len() {
             0 => Ok(repairs),
             1 => Err(failures.remove(0)),
@@ -280,14 +298,17 @@ impl Driver {
             let links = segments.chain(ordered_taps(router));
             links.map(|link| (link, *number)).collect::<Vec<_>>()
         };
+
         let places: BTreeMap<String, NetNumber> = order.routers.iter().flat_map(of_router).collect();
         let mut came = Vec::new();
         for router in self.routers.values_mut() {
             came.extend(router.hand_over(&places)?);
         }
+
         for (tap, number) in came {
             self.routers.get_mut(&number).into_iter().for_each(|router| router.add_tap(&tap));
         }
+
         Ok(())
     }
 
@@ -313,11 +334,13 @@ impl Driver {
                         scope.spawn(move || (router.number, router.apply(order, node)))
                     })
                     .collect();
+
                 for thread in threads {
                     done.push(thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
                 }
             });
         }
+
         for (number, order) in &order.routers {
             let router = if refused.contains(number) { None } else { self.routers.get_mut(number) };
             // Start the listeners here, because the threads above are outside the Tokio runtime.
@@ -325,6 +348,7 @@ impl Driver {
                 done.push((*number, Err(error)));
             }
         }
+
         self.routers.retain(|number, router| {
             order.routers.contains_key(number)
                 || !router.remove().unwrap_or_else(|error| {
@@ -357,6 +381,7 @@ impl Driver {
         if self.is_equipped {
             return missing::find_again();
         }
+
         let mut missing = missing::find(&self.config);
         missing.extend(self.transport.layer.back_end().err());
         self.is_equipped = missing.is_empty();
@@ -399,6 +424,7 @@ fn check(number: NetNumber, router: &Router) -> Result<(), String> {
     if names::domain(&router.domain).is_none() {
         return Err(format!("{:?} is not a domain", router.domain));
     }
+
     let ports = router.segments.values().flat_map(|segment| &segment.here);
     match ports.into_iter().find(|port| port.policy >= router.policies.len()) {
         Some(port) => {

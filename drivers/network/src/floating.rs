@@ -197,15 +197,18 @@ impl Ways {
             used.insert(ordered.uplink);
             let table = table(ordered.uplink);
             ways.rules.insert(format!("pref {PRIORITY_BACK} from {address} lookup {table}"), String::new());
+
             let Some(Behind { router, .. }) = ordered.behind else {
                 ways.locals.insert(local_route(address), "dev lo scope host".into());
                 continue;
             };
+
             let way =
                 format!("via {} dev {}", names::transit_address(router, End::Router), names::transit(router));
             ways.routes.insert(format!("{address} table {TABLE}"), way);
             ways.proxies.insert(format!("proxy {address} dev {}", ordered.device), String::new());
         }
+
         if !used.is_empty() {
             ways.rules.insert(format!("pref {PRIORITY} lookup {TABLE}"), String::new());
             // Add a route to each local router, or replies to this node's guests would leave by the uplink's gateway.
@@ -215,21 +218,25 @@ impl Ways {
                 ways.routes.insert(format!("{address} table {TABLE}"), format!("dev {link} scope link"));
             }
         }
+
         for place in used {
             let (Some(uplink), Some(Some(device))) = (uplinks.get(place), devices.get(place)) else {
                 continue;
             };
             let table = table(place);
+
             // Strip `/32`, to match how `ip` prints a single address.
             let range = uplink.range.to_string();
             let range = range.trim_end_matches("/32");
             ways.routes.insert(format!("{range} table {table}"), format!("dev {device} scope link"));
+
             if let Some(gateway) = uplink.gateway {
                 // Use `onlink`, because the server may have no address in the gateway's network other than its own floating IP.
                 ways.routes
                     .insert(format!("default table {table}"), format!("via {gateway} dev {device} onlink"));
             }
         }
+
         ways
     }
 }
@@ -267,8 +274,10 @@ mod tests {
         let (mut claims, mut ordered) = (Claims::default(), to(5));
         claims.renew(&ordered, &[ADDRESS].into());
         assert_eq!(serde_json::from_str::<Claims>(stored).expect("is understood"), claims);
+
         ordered.insert([10, 77, 0, 210].into(), Ordered { uplink: 0, device: "eth0".into(), behind: None });
         claims.renew(&ordered, &BTreeSet::new());
+
         let stored = serde_json::to_string(&claims).expect("has a form in JSON");
         assert_eq!(serde_json::from_str::<Claims>(&stored).expect("is understood"), claims);
     }
@@ -296,9 +305,11 @@ mod tests {
         claims.lose(ADDRESS);
         assert!(!answers(&claims));
         assert_eq!(claims.doubtful(&to(5), &none, false), ours);
+
         claims.renew(&to(5), &ours);
         assert!(!answers(&claims), "the other machine still answers");
         assert_eq!(claims.doubtful(&to(6), &none, false), none, "it leads elsewhere: a new order");
+
         claims.renew(&to(5), &none);
         assert!(answers(&claims), "nobody answers any more");
     }
@@ -319,6 +330,7 @@ mod tests {
     fn answers_leave_by_the_uplinks_gateway_and_other_floating_addresses_are_found_before() {
         let mut claims = Claims::default();
         claims.renew(&to(5), &BTreeSet::new());
+
         let uplink = Uplink {
             range: "10.77.0.0/24".parse().expect("a range"),
             gateway: Some(Ipv4Addr::new(10, 77, 0, 1)),
@@ -326,6 +338,7 @@ mod tests {
             vlan: None,
             reaches_servers: false,
         };
+
         let ways = Ways::of(
             &claims,
             &BTreeMap::new(),
@@ -333,6 +346,7 @@ mod tests {
             &vec![Some("eth0".into())],
             &[NetNumber(1)].into(),
         );
+
         let lines =
             |entries: &Entries| entries.iter().map(|(key, rest)| format!("{key} {rest}")).collect::<Vec<_>>();
         assert_eq!(

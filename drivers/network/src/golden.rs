@@ -55,6 +55,7 @@ pub(crate) fn shop() -> Router {
         vec![format!("10.0.0.{last}").parse().expect("IPv4"), format!("fd53::{last}").parse().expect("IPv6")]
     };
     let group = ResourceId::from_u128(0xa);
+
     let anybody = Source::Range("0.0.0.0/0".parse().expect("all"));
     let office = Source::Range("192.168.1.0/24".parse().expect("a range"));
     let rules = [
@@ -62,6 +63,7 @@ pub(crate) fn shop() -> Router {
         Rule { protocol: Protocol::Udp { first: 500, last: 510 }, from: office },
         Rule { protocol: Protocol::Icmp, from: Source::Group(group) },
     ];
+
     let web = LocalPort {
         id: ResourceId::from_u128(1),
         vm: Some(VmId::from_u128(2)),
@@ -71,23 +73,27 @@ pub(crate) fn shop() -> Router {
         policy: 0,
         filter: Default::default(),
     };
+
     let database = RemotePort {
         mac: [2, 0, 0, 0, 0, 6],
         addresses: addresses(6),
         node: "10.77.0.12".parse().expect("an address"),
     };
+
     let segment = Segment {
         subnets: vec![subnet("10.0.0.0/24", "10.0.0.1"), subnet("fd53::/64", "fd53::1")],
         services: vec![service("10.0.0.9"), service("fd53::9")],
         here: vec![web],
         elsewhere: vec![database],
     };
+
     let forward = Forward {
         protocol: ForwardProtocol::Tcp,
         port: 8080,
         to: "10.0.0.5".parse().expect("an address"),
         to_port: 80,
     };
+
     let floating = |last: u8, leads_to| Floating { address: [192, 168, 1, last].into(), uplink: 0, leads_to };
     Router {
         segments: [(NetNumber(101), segment)].into(),
@@ -112,6 +118,7 @@ fn a_router_is_made_as_reviewed() {
     let number = NetNumber(17);
     let router = shop();
     let taps: BTreeSet<_> = [names::tap(ResourceId::from_u128(1))].into();
+
     let place = RouterContext {
         router: number,
         node: "10.77.0.11".parse().expect("an address"),
@@ -119,6 +126,7 @@ fn a_router_is_made_as_reviewed() {
         taps: &taps,
     };
     let steps = Links::of_router(&place, &router).steps_from(&Links::default());
+
     let at = dns::DnsmasqContext { router: number, mtu: 1450, dir: Path::new("/run/scp/network/dns/17") };
     let files = dns::of_router(&at, &router);
     let parts = [
@@ -131,6 +139,7 @@ fn a_router_is_made_as_reviewed() {
         ("dnsmasq's leases", files.leases),
         ("names", files.names),
     ];
+
     assert_eq!(steps.remove, Vec::<String>::new());
     let text: String = parts.iter().map(|(part, text)| format!("# {part}\n{}\n\n", text.trim())).collect();
     check("router.txt", &text);
@@ -144,6 +153,7 @@ fn the_forwarding_entry_of_an_arriving_guest_is_moved_and_not_deleted() {
     let segment = before.segments.get_mut(&NetNumber(101)).expect("the shop's segment");
     let LocalPort { id, mac, addresses, .. } = segment.here.remove(0);
     segment.elsewhere.push(RemotePort { mac, addresses, node: "10.77.0.13".parse().expect("an address") });
+
     let tap = names::tap(id);
     let taps = [names::tap(id)].into();
     let place = RouterContext { router: NetNumber(17), node, mtu: 1450, taps: &taps };
@@ -152,6 +162,7 @@ fn the_forwarding_entry_of_an_arriving_guest_is_moved_and_not_deleted() {
         steps.bridge.into_iter().filter(|line| line.starts_with("fdb")).collect::<Vec<_>>()
     };
     assert_eq!(entries(&here, &before), [format!("fdb replace 02:00:00:00:00:05 dev {tap} master static")]);
+
     let mut gone = before.clone();
     gone.segments.values_mut().for_each(|segment| drop(segment.elsewhere.pop()));
     let tunnel = names::tunnel(NetNumber(101));
@@ -168,12 +179,14 @@ fn answers_go_back_through_the_entrance_as_reviewed() {
     let elsewhere = Router { entrance: Some(Entrance { node, ports }), floating: vec![], ..router.clone() };
     let router = Router { floating: vec![], ..router };
     let taps = BTreeSet::new();
+
     let place = RouterContext {
         router: NetNumber(17),
         node: "10.77.0.11".parse().expect("an address"),
         mtu: 1450,
         taps: &taps,
     };
+
     let links = |router| Links::of_router(&place, router);
     let steps = links(&elsewhere).steps_from(&links(&router));
     let changes = rules::router::rules(&elsewhere, 1450).changes(&rules::router::rules(&router, 1450));
@@ -188,10 +201,12 @@ fn a_node_is_protected_as_reviewed() {
         subnet: IpRange::around(address(text), prefix).expect(text),
     };
     let interfaces = [interface("10.77.0.11", 24), interface("172.17.0.1", 16)].into();
+
     let ldap = Allowance {
         to: "10.77.0.99".parse().expect("a range"),
         protocol: Protocol::Tcp { first: 389, last: 389 },
     };
+
     let tenant = Tenant { routers: [NetNumber(17)].into(), allowed: [ldap].into(), connections_max: 16_384 };
     let own_address = address("10.77.0.11");
     let [closed, reached] = [false, true].map(|reaches_servers| {
@@ -203,6 +218,7 @@ fn a_node_is_protected_as_reviewed() {
             platform_ports: [7600, 8443].into(),
             ..NodeNetwork::default()
         };
+
         let around = Surroundings {
             own_address,
             encryption: network.encryption,
@@ -216,6 +232,7 @@ fn a_node_is_protected_as_reviewed() {
         };
         rules::node::rules(&around).whole()
     });
+
     check(
         "node.txt",
         &format!("# guests reach no server\n{closed}\n# guests reach the members' subnets\n{reached}"),

@@ -230,10 +230,12 @@ impl Handover {
             let Movable { address, listener, .. } = **movable;
             let table = listener.table(SUCCESSOR_TABLE, address);
             self.forwardings.remove(&address);
+
             let Some(&to) = holders.get(&address) else {
                 remove(&table);
                 continue;
             };
+
             let forwarding = Forwarding { listener, speaker, to, since: Instant::now(), checked: None };
             match clients(movable).and_then(|own| load(&table, &successor_rules(movable, &forwarding, &own)))
             {
@@ -294,6 +296,7 @@ fn former_rules(movable: &Movable, place: Place) -> String {
     let Movable { address, device, .. } = movable;
     let offer = format!("elements = {{ {address} timeout {}s }};", SKEW.as_secs());
     let offer = if place == Place::Moved { offer.as_str() } else { "" };
+
     // The probe has its own rule, because `nft` 1.0 merges two `!=` of adjacent fields into one comparison.
     let probe = names::mac(arp::PROBE_TARGET);
     format!(
@@ -316,6 +319,7 @@ fn successor_rules(movable: &Movable, forwarding: &Forwarding, clients: &[(Socke
     let from = names::mac(forwarding.speaker.mac);
     let to = names::mac(forwarding.to);
     let seconds = FORWARD_TIME.as_secs();
+
     let clients: Vec<String> = clients
         .iter()
         .map(|(client, port)| format!("{} . {} . {port}", client.ip(), client.port()))

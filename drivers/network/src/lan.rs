@@ -77,9 +77,11 @@ impl Lans {
         if !is_bridging(order) && !self.record.exists() {
             return Ok(vec![]);
         }
+
         let rows = seen::links()?;
         let found = Found::of(order, &rows, own);
         let row = |name: &str| rows.iter().find(|row| row.name() == name);
+
         let mut attachments = Vec::new();
         let mut missing = None;
         for (number, router) in &order.routers {
@@ -93,15 +95,18 @@ impl Lans {
                 (_, None) => missing = order.uplinks.get(lan.uplink),
             }
         }
+
         let mut repairs = Vec::new();
         if attachments.is_empty() {
             self.loaded = None;
             tools::run("nft", &["-f", "-"], REMOVE_RULES)?;
         }
         self.set_promiscuous(&attachments, &rows)?;
+
         if !attachments.is_empty() && self.load(rules(&attachments))? {
             repairs.push("rules of the bridged networks were changed".into());
         }
+
         for attachment in &attachments {
             let link = attachment.link;
             let uplink = attachment.uplink.index();
@@ -111,6 +116,7 @@ impl Lans {
                 repairs.push(format!("link {} was changed", link.name()));
             }
         }
+
         match missing {
             None => Ok(repairs),
             Some(uplink) => {
@@ -125,6 +131,7 @@ impl Lans {
         if self.claims.is_empty() {
             return Ok(());
         }
+
         let socket = arp::listen().map_err(|error| NetworkError::arp(&error))?;
         for (uplink, vm, epoch) in &self.claims {
             let claim = [&vm.0.as_bytes()[..], &epoch.0.to_be_bytes()[..]].concat();
@@ -133,6 +140,7 @@ impl Lans {
                 tracing::debug!(%vm, %error, "cannot claim a bridged VM");
             }
         }
+
         Ok(())
     }
 
@@ -144,6 +152,7 @@ impl Lans {
         let set = |row: &LinkRow, word: &str| format!("link set dev {} promisc {word}", row.name());
         let old = rows.iter().filter(|row| before.contains(row.name()) && !used.contains(row.name()));
         tools::batch("ip", &old.map(|row| set(row, "off")).collect::<Vec<_>>())?;
+
         let new: Vec<_> =
             rows.iter().filter(|row| used.contains(row.name()) && !row.has_flag("PROMISC")).collect();
         let ours: BTreeSet<&str> =
@@ -155,6 +164,7 @@ impl Lans {
             Some(text) => scp_host::file::write_private(&self.record, text),
             None => fs::remove_file(&self.record),
         };
+
         stored.map_err(|error| NetworkError::file(&self.record, &error))?;
         tools::batch("ip", &new.into_iter().map(|row| set(row, "on")).collect::<Vec<_>>())
     }
@@ -169,6 +179,7 @@ impl Lans {
             self.loaded = same;
             return Ok(false);
         }
+
         tools::run("nft", &["-f", "-"], &wanted)?;
         self.loaded = Some((wanted, list()));
         Ok(same.is_some())
@@ -187,11 +198,13 @@ impl Attachment<'_> {
             "protocol arp u32 match u8 1 1 at -14 action mirred ingress mirror".to_owned(),
             format!("protocol all u32 match ether dst {mac} action mirred ingress redirect"),
         ];
+
         let listed = tools::run("tc", &["filter", "show", "dev", link, "ingress"], "")?;
         let is_complete = listed.matches(&format!("to device {uplink})")).count() == filters.len();
         if is_complete && self.link.has_flag("UP") && self.link.mac() == self.uplink.mac() {
             return Ok(false);
         }
+
         tools::batch("ip", &[format!("link set dev {link} down addrgenmode none")])?;
         let mut lines =
             ["replace", "del", "add"].map(|verb| format!("qdisc {verb} dev {link} ingress")).to_vec();
@@ -199,6 +212,7 @@ impl Attachment<'_> {
             format!("filter add dev {link} ingress pref {priority} {filter} dev {uplink}")
         }));
         tools::batch("tc", &lines)?;
+
         // Give the link the uplink's MAC, so that the kernel treats guests' frames for the server as addressed to this host.
         tools::batch("ip", &[format!("link set dev {link} address {mac} up")])?;
         Ok(true)
@@ -247,6 +261,7 @@ fn rules(attachments: &[Attachment<'_>]) -> String {
     for attachment in attachments {
         by_uplink.entry((attachment.uplink.index(), attachment.uplink.name())).or_default().push(attachment);
     }
+
     let macs = |attachment: &Attachment<'_>| {
         enabled_ports(attachment.router).map(|port| names::mac(port.mac)).collect::<Vec<_>>()
     };
@@ -256,11 +271,13 @@ fn rules(attachments: &[Attachment<'_>]) -> String {
         // Handle only untagged IPv4 and ARP frames. Tagged frames belong to the uplink's VLANs.
         lines.push(format!("chain to_guests_{index} {{\nether type != {{ ip, arp }} accept"));
         lines.push("ether daddr @superseded accept".into());
+
         for attachment in &attachments {
             let to = format!("to \"{}\"", attachment.link.name());
             // Put the link's index in the text, so that the rules are reloaded when the link is recreated.
             // Loaded rules refer to a link by its index.
             lines.push(format!("# link {}", attachment.link.index()));
+
             let ends = enabled_ports(attachment.router)
                 .flat_map(|port| addresses(port).map(|at| format!("{} . {at}", names::mac(port.mac))));
             lines.extend(with_set(&format!("ether type ip ether daddr . ip daddr {{}} fwd {to}"), ends));
@@ -270,14 +287,17 @@ fn rules(attachments: &[Attachment<'_>]) -> String {
             ));
             lines.push(format!("{TO_ALL} dup {to}"));
         }
+
         let hook = |name: &str| {
             format!(
                 "}}\nchain {name}_{index} {{\ntype filter hook {name} device \"{uplink}\" priority 0; policy accept;"
             )
         };
+
         let jump = format!("jump to_guests_{index}");
         lines.extend([hook("egress"), jump.clone(), hook("ingress")]);
         lines.push(format!("ether type {CLAIM_TYPE:#x} jump claims_{index}"));
+
         // Skip frames from this node's guests, because the egress hook has already distributed them.
         lines.extend(with_set(
             "ether saddr {} accept",
@@ -289,6 +309,7 @@ fn rules(attachments: &[Attachment<'_>]) -> String {
             format!("chain from_{link} {{\n{hook}\nether saddr != @superseded fwd to \"{uplink}\"\n}}")
         }));
     }
+
     lines.join("\n") + "\n}\n"
 }
 
@@ -299,16 +320,20 @@ pub(crate) fn screen(order: &NodeNetwork) -> Result<(Cow<'_, NodeNetwork>, Vec<N
     if !is_bridging(order) {
         return Ok((Cow::Borrowed(order), vec![]));
     }
+
     let bridged = || order.routers.values().filter_map(|router| Some((router, router.lan.as_ref()?)));
     let subnets =
         bridged().flat_map(|(router, _)| router.segments.values()).flat_map(|segment| &segment.subnets);
     let gateways = subnets.filter(|subnet| !subnet.options.has_no_gateway).map(|subnet| subnet.gateway);
     let mut vital: BTreeSet<IpAddr> = bridged().flat_map(|(_, lan)| lan.servers.iter().copied()).collect();
     vital.extend(gateways.chain(order.uplinks.iter().filter_map(|uplink| uplink.gateway.map(IpAddr::V4))));
+
     let mut macs: BTreeSet<String> = seen::links()?.iter().filter_map(LinkRow::mac).map(names::mac).collect();
     macs.extend(seen::neighbour_macs(&vital)?);
+
     let mut order = order.clone();
     let mut errors = Vec::new();
+
     let segments = order
         .routers
         .values_mut()
@@ -321,6 +346,7 @@ pub(crate) fn screen(order: &NodeNetwork) -> Result<(Cow<'_, NodeNetwork>, Vec<N
             errors.push(NetworkError::Impostor { port: port.id, address });
         }
     }
+
     Ok((Cow::Owned(order), errors))
 }
 

@@ -125,16 +125,20 @@ impl Links {
         let mut wanted = Self::default();
         wanted.links.insert(names::OUTSIDE.into(), transit(place.router, End::Router));
         wanted.connect_transit(place.router, End::Router, names::OUTSIDE);
+
         let gateway = names::transit_address(place.router, End::Node);
         wanted.routes.insert("default".into(), format!("via {gateway} dev {}", names::OUTSIDE));
+
         for (number, segment) in &router.segments {
             for port in &segment.here {
                 wanted.add_port(*number, port, place.taps);
             }
+
             if router.lan.is_some() {
                 wanted.add_bridged(place.router, *number, segment);
                 continue;
             }
+
             wanted.add_segment(place, *number, segment);
             if router
                 .shared
@@ -143,6 +147,7 @@ impl Links {
             {
                 wanted.flood(*number, router);
             }
+
             // The kernel refuses an IPv6 next hop that is the router itself.
             for route in router
                 .routes
@@ -154,19 +159,23 @@ impl Links {
                     wanted.routes.insert(format!("{} metric {STATIC_METRIC}", route.to), way);
                 }
             }
+
             for port in &segment.elsewhere {
                 wanted.add_remote(*number, port);
             }
         }
+
         // The tunnel of any segment will do, because the other node has all of them.
         if let (Some(entrance), Some((number, _))) = (&router.entrance, router.segments.first_key_value()) {
             wanted.answer_through(entrance.node, &names::tunnel(*number));
         }
+
         for (name, link) in &mut wanted.links {
             // Give inner links the full Ethernet MTU, or a bridge would silently drop the larger frames of a
             // guest that ignores the announced MTU.
             link.mtu = Some(if name == names::OUTSIDE { place.mtu } else { ETHERNET_MTU });
         }
+
         wanted
     }
 
@@ -176,8 +185,10 @@ impl Links {
             End::Node => End::Router,
             End::Router => End::Node,
         };
+
         let address = names::transit_address(router, end);
         self.address(IpAddr::V4(address), names::TRANSIT_PREFIX_LENGTH, device);
+
         let address = names::transit_address(router, other);
         let mac = names::transit_mac(router, other);
         self.neighbour(IpAddr::V4(address), mac, device);
@@ -198,17 +209,21 @@ impl Links {
     fn add_segment(&mut self, place: &RouterContext<'_>, number: NetNumber, segment: &Segment) {
         let bridge = names::bridge(number);
         let tunnel = names::tunnel(number);
+
         for subnet in &segment.subnets {
             self.address(subnet.gateway, subnet.range.prefix(), &bridge);
         }
+
         for service in &segment.services {
             self.address(service.address, if service.address.is_ipv4() { 32 } else { 128 }, &bridge);
         }
         self.address(IpAddr::V4(names::METADATA), 32, &bridge);
         self.address(IpAddr::V6(GATEWAY_LINK_LOCAL), 64, &bridge);
+
         let kind = Kind::Tunnel(Tunnel { router: place.router, id: number.0, local: place.node });
         let behind = BridgePort { neigh_suppress: true, ..port_of(&bridge) };
         self.links.insert(tunnel, Link { kind, ..port(behind) });
+
         let bridge_link = Link { is_filtered: true, ..link(Kind::Bridge, Some(names::GATEWAY_MAC)) };
         self.links.insert(bridge, bridge_link);
     }
@@ -218,12 +233,14 @@ impl Links {
     fn add_bridged(&mut self, router: NetNumber, number: NetNumber, segment: &Segment) {
         let bridge = names::bridge(number);
         self.address(IpAddr::V4(names::METADATA), 32, &bridge);
+
         for subnet in &segment.subnets {
             self.routes.insert(
                 format!("{} metric {STATIC_METRIC}", subnet.range),
                 format!("dev {bridge} scope link"),
             );
         }
+
         let place = BridgePort { flood: true, ..port_of(&bridge) };
         self.links.insert(names::LAN.into(), Link { kind: Kind::Lan(router), ..port(place) });
         self.links.insert(bridge, Link { is_filtered: true, ..link(Kind::Bridge, Some(names::GATEWAY_MAC)) });
@@ -260,6 +277,7 @@ impl Links {
         for address in &remote.addresses {
             self.neighbour(*address, remote.mac, &bridge);
         }
+
         let mac = names::mac(remote.mac);
         self.forwarding.insert(format!("{mac} dev {tunnel} master"), "static".into());
         self.destinations.insert((Remote { link: tunnel, mac }, remote.node));
@@ -274,6 +292,7 @@ impl Links {
         self.destinations.insert((Remote { link: tunnel.into(), mac: names::mac(mac) }, node));
         self.routes
             .insert(format!("default table {ENTRANCE_TABLE}"), format!("via {router} dev {tunnel} onlink"));
+
         let rule = format!("pref {ENTRANCE_PRIORITY} fwmark {ENTRANCE_MARK} lookup {ENTRANCE_TABLE}");
         self.rules.insert(rule, String::new());
     }
@@ -284,12 +303,14 @@ impl Links {
         let is_wanted =
             |name: &String, kind: &Kind| self.links.get(name).is_some_and(|wanted| wanted.kind == *kind);
         let others = seen.links.iter().filter(|(name, link)| !is_wanted(name, &link.kind));
+
         let mut seen = Cow::Borrowed(seen);
         for (name, link) in others {
             if link.remove(name, seen.abandoned.contains(name), &mut steps) {
                 seen.to_mut().forget(name);
             }
         }
+
         // Create bridges before their ports.
         let in_order =
             |has_place: bool| self.links.iter().filter(move |(_, l)| l.place.is_some() == has_place);
@@ -298,20 +319,24 @@ impl Links {
             if there.is_none() {
                 link.make(name, &mut steps);
             }
+
             if there != Some(link) {
                 if matches!(link.kind, Kind::Transit { .. }) {
                     // Disable IPv6 address generation, because only IPv4 goes outside. This needs its own
                     // command: within one request the kernel applies `up` first, and can generate an address.
                     steps.ip.push(format!("link set dev {name} addrgenmode none"));
                 }
+
                 steps.ip.push(link.setting(name));
                 steps.bridge.extend(link.place.as_ref().map(|place| place.setting(name)));
+
                 if link.address.is_some() {
                     // Setting a hardware address deletes the link's neighbours, even if it is the same one.
                     seen.to_mut().neighbours.retain(|key, _| !key.ends_with(&format!(" dev {name}")));
                 }
             }
         }
+
         steps.ip.extend(changes(Verbs::ADDRESS, &self.addresses, &seen.addresses));
         steps.ip.extend(changes(Verbs::NEIGHBOUR, &self.neighbours, &seen.neighbours));
         steps.ip.extend(changes(Verbs::ROUTE, &self.routes, &seen.routes));
@@ -321,10 +346,12 @@ impl Links {
             &self.forwarding,
             &seen.forwarding_unless_moved(self),
         ));
+
         if self.destinations != seen.destinations {
             (steps.destinations, steps.old_destinations) =
                 (self.destinations.clone(), seen.destinations.clone());
         }
+
         steps
     }
 
@@ -389,6 +416,7 @@ impl Links {
         for tap in self.ports().difference(&seen.ports()) {
             self.forget(tap);
         }
+
         let mut found = Vec::new();
         // Do not compare a tap that is not in the desired state, because only its existence is known.
         let is_ours = |link: &Link| link.kind != Kind::Port || link.place.is_some();
@@ -399,6 +427,7 @@ impl Links {
                 Some(_) => {}
             }
         }
+
         found.extend(differences("address", &self.addresses, &seen.addresses));
         found.extend(differences("neighbour", &self.neighbours, &seen.neighbours));
         found.extend(differences("route", &self.routes, &seen.routes));
@@ -483,6 +512,7 @@ impl Link {
         if let Some(address) = self.address {
             words.push_str(&format!(" address {}", names::mac(address)));
         }
+
         if let Some(mtu) = self.mtu {
             words.push_str(&format!(" mtu {mtu}"));
         }
@@ -490,9 +520,11 @@ impl Link {
             words.push_str(&format!(" master {}", place.bridge));
         }
         words.push_str(if self.is_up { " up" } else { " down" });
+
         if self.is_filtered {
             words.push_str(" type bridge nf_call_iptables 1 nf_call_ip6tables 1");
         }
+
         words
     }
 }

@@ -77,6 +77,7 @@ async fn accept(listener: TcpListener, guests: Guests, visits: mpsc::Sender<Visi
         Ok(listener) => listener,
         Err(error) => return tracing::warn!(%error, "guests of a router get no metadata"),
     };
+
     loop {
         let (stream, from) = match listener.accept().await {
             Ok(visit) => visit,
@@ -87,6 +88,7 @@ async fn accept(listener: TcpListener, guests: Guests, visits: mpsc::Sender<Visi
                 continue;
             }
         };
+
         let guest = lock(&guests).get(&from.ip()).copied();
         if let Some((port, vm)) = guest
             && visits.send((stream, port, vm)).await.is_err()

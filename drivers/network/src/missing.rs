@@ -70,26 +70,31 @@ pub(crate) fn find(config: &Config) -> Vec<Missing> {
             missing.push(program(name, package));
         }
     }
+
     // Stop if a program is missing, because the remaining checks run these programs.
     if !missing.is_empty() {
         return missing;
     }
+
     for (part, words, input) in PARTS {
         if tools::run("unshare", &[&["--net"], words].concat(), input).is_err() {
             missing.push(module(part));
         }
     }
+
     if !has_bridge_filter() {
         missing.push(bridge_filter());
     }
     if !Path::new("/dev/net/tun").exists() {
         missing.push(module("tun"));
     }
+
     let users = fs::read_to_string("/etc/passwd").unwrap_or_default();
     if !users.lines().any(|line| line.split(':').next() == Some(dns::USER)) {
         let command = format!("useradd --system --no-create-home {}", dns::USER);
         missing.push(Missing { what: format!("user {}", dns::USER), command });
     }
+
     let is_closed = |dir: &&Path| fs::metadata(dir).is_ok_and(|meta| meta.permissions().mode() & 1 == 0);
     missing.extend(config.run_dir.ancestors().filter(is_closed).map(|dir| Missing {
         what: format!("way of dnsmasq's user into {}", dir.display()),

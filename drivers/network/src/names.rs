@@ -151,6 +151,7 @@ pub fn tap(port: ResourceId) -> String {
         'a', 'b', 'c', 'd', 'e', 'f', 'g', 'h', 'i', 'j', 'k', 'l', 'm', 'n', 'o', 'p', 'q', 'r', 's', 't',
         'u', 'v', 'w', 'x', 'y', 'z', '2', '3', '4', '5', '6', '7',
     ];
+
     let digest = digest(port.0.as_bytes());
     let character = |place: u32| ALPHABET[usize::from((digest >> (5 * place)) as u8 & 31)];
     // Names of interfaces have at most 15 characters.
@@ -249,10 +250,12 @@ mod tests {
         ] {
             assert_eq!(domain(text).as_deref(), Some(known));
         }
+
         for text in ["", "..", "a b", "a/b", "a\nserver=1", "10.0.0.1", "a,b", "#a", "ä", &"a".repeat(64)] {
             assert_eq!(domain(text), None, "{text:?}");
         }
         assert!(is_interface("eth0") && is_interface("enp1s0f0.100") && is_interface("br-lan"));
+
         for text in
             ["", "-batch", "eth0 up", "eth0\n", "../eth0", "a234567890123456", "\"eth0\"", "eth*", "."]
         {

@@ -49,6 +49,7 @@ impl Networks {
         let (sender, visits) = mpsc::channel(VISITS_MAX);
         let shared = Shared { held: Held::default(), known: Arc::default(), visits: sender };
         let probes = Arc::new(Mutex::new(Probes::new(config.own_address)));
+
         let (driver, arp) = blocking({
             let shared = shared.clone();
             move || {
@@ -57,8 +58,10 @@ impl Networks {
             }
         })
         .await?;
+
         let driver = Arc::new(Mutex::new(driver));
         let mut tasks = JoinSet::new();
+
         // Wrap the ARP socket as a UDP socket, because Tokio reads all datagram sockets the same way.
         let arp = UdpSocket::from_std(arp.into()).map_err(|error| NetworkError::arp(&error))?;
         tasks.spawn(give_way(arp, shared.held.clone(), Arc::downgrade(&driver)));
@@ -205,11 +208,13 @@ async fn give_way(arp: UdpSocket, held: Held, driver: Weak<Mutex<Driver>>) {
                 return;
             }
         };
+
         let Some(said) = said.filter(|said| said.is_announcement) else { continue };
         let own = lock(&held).get(&said.address).map(|held| held.1);
         if own.is_none_or(|own| own == said.mac || own == said.to) {
             continue;
         }
+
         let heard = Instant::now();
         let Some(driver) = driver.upgrade() else { return };
         let mut driver = driver.lock_owned().await;

@@ -74,6 +74,7 @@ impl NodeSide {
             }),
             Err(_) => Claims::default(),
         };
+
         Self {
             resolver: Dnsmasq::new(driver::files(&config, "node")),
             handover: Handover::open(config.run_dir.join("handover.json")),
@@ -115,15 +116,18 @@ impl NodeSide {
     pub(crate) fn protect(&mut self, order: &NodeNetwork) -> Result<Vec<String>, NetworkError> {
         let mark = self.resolver.dir();
         scp_host::file::make_dir(mark).map_err(|error| NetworkError::file(mark, &error))?;
+
         let rows = seen::links()?;
         let found = Found::of(order, &rows, self.config.own_address);
         // Withdraw the server's own floating IP before its firewall rules are removed, or all of the server's
         // ports would be reachable at it.
         self.withdraw(order, &found.devices)?;
+
         let opened = match order.routers.is_empty() {
             true => BTreeSet::new(),
             false => uplinks::open_up(&self.config, &rows, &found.devices)?,
         };
+
         let own = order.own.as_ref().or(self.handover.kept_own()).cloned();
         let around = Surroundings { opened, own, ..surroundings(&self.config, order, &rows) };
         let is_touched = self.rules.ensure(&rules::node::rules(&around), Since::Unknown)?;
@@ -143,12 +147,14 @@ impl NodeSide {
         if !routers.is_empty() || has_own || uplinks::has_vlan_in_use(order) {
             wanted.links = found.vlans.clone();
         }
+
         for router in routers {
             let name = names::transit(*router);
             let mtu = Some(order.encryption.guest_mtu(self.config.own_address));
             wanted.links.insert(name.clone(), Link { mtu, ..links::transit(*router, End::Node) });
             wanted.connect_transit(*router, End::Node, &name);
         }
+
         let seen = seen::ours(&rows, None, &Tunnels::new())?;
         let mut repairs = match self.links.take() {
             // Ignore the links of routers that have been removed, because those links were deleted with their routers.
@@ -156,15 +162,18 @@ impl NodeSide {
             None => vec![],
         };
         let steps = wanted.steps_from(&seen);
+
         // Remove the taps prepared for guests that were never started.
         let ordered: BTreeSet<_> = order.routers.values().flat_map(router::ordered_taps).collect();
         let is_stray = |row: &&LinkRow| names::is_tap(row.name()) && !ordered.contains(row.name());
         router::remove_taps(&rows.iter().filter(is_stray).map(|row| row.name().into()).collect())?;
+
         // A VLAN that the kernel refuses must not keep other uplinks from getting their floating IPs.
         let refused = match tools::batch("ip", &[steps.remove, steps.ip].concat()) {
             Ok(()) => None,
             Err(error) => Some(found.drop_absent_vlans(&mut wanted, &error)?.ok_or(error)?),
         };
+
         for router in routers {
             let link = names::transit(*router);
             settings::ensure(&format!("ipv4/conf/{link}/forwarding"), "1")?;
@@ -172,10 +181,13 @@ impl NodeSide {
             // through the node.
             settings::ensure(&format!("ipv4/conf/{link}/send_redirects"), "0")?;
         }
+
         self.links = Some(wanted);
         (self.uplinks, self.routers, self.found) = (order.uplinks.clone(), routers.clone(), found);
+
         let own_device = order.own.as_ref().and_then(|own| self.found.device(own.uplink)).map(String::from);
         own_device.as_deref().map_or(Ok(()), uplinks::settle_own)?;
+
         // Claim the floating IPs first, so that their takeover does not wait for the DNS resolver's health check.
         let claimed = self.claim(order);
         repairs.extend(self.ensure_resolver()?);
@@ -205,11 +217,13 @@ impl NodeSide {
         if ordered.is_empty() && known.is_empty() && self.ways == Some(Ways::default()) {
             return Ok(vec![]);
         }
+
         let ours: BTreeSet<_> =
             known.into_iter().chain(ordered.keys().copied()).chain(self.handover.kept()).collect();
         let seen = seen::ways(&ours)?;
         let held = addresses(&seen);
         let doubtful = self.claims.doubtful(&ordered, &held, self.ways.is_none());
+
         let mut lost = BTreeSet::new();
         for (speaker, addresses) in
             self.speakers(&doubtful, |address| Some(&ordered.get(&address)?.device))?
@@ -218,11 +232,13 @@ impl NodeSide {
                 arp::ask(speaker, &addresses).map_err(|error| NetworkError::arp(&error))?.into_keys(),
             );
         }
+
         let before = self.claims.clone();
         self.claims.renew(&ordered, &lost);
         if self.claims != before {
             self.remember()?;
         }
+
         self.answer(&seen)
     }
 
@@ -232,6 +248,7 @@ impl NodeSide {
         if since.is_none_or(|since| since > heard) {
             return Ok(());
         }
+
         tracing::warn!(%address, "another machine has this floating address; this node no longer answers for it");
         let seen = seen::ways(&self.claims.known().into_iter().chain(self.handover.kept()).collect())?;
         self.give_up(address, Place::Here);
@@ -245,6 +262,7 @@ impl NodeSide {
     fn answer(&mut self, seen: &Ways) -> Result<Vec<String>, NetworkError> {
         let before = self.answered_in(seen);
         self.take_over(&before)?;
+
         let wanted = Ways::of(&self.claims, &self.kept(), &self.uplinks, &self.found.devices, &self.routers);
         let mut repairs = Vec::new();
         if let Some(done) = self.ways.take() {
@@ -254,16 +272,20 @@ impl NodeSide {
                 &seen.routes,
             ));
             repairs.extend(differences("rule", &done.rules, &seen.rules));
+
             let proxies = expected(done.proxies, &wanted.proxies, &seen.proxies);
             repairs.extend(differences("neighbour", &proxies, &seen.proxies));
+
             let locals = expected(done.locals, &wanted.locals, &seen.locals);
             repairs.extend(differences("route", &locals, &seen.locals));
         }
+
         let proxies = changes(Verbs::NEIGHBOUR, &wanted.proxies, &seen.proxies);
         let (gone, new): (Vec<_>, Vec<_>) =
             proxies.into_iter().partition(|line| line.starts_with(Verbs::NEIGHBOUR.remove));
         let routes = changes(Verbs::ROUTE, &wanted.routes, &seen.routes);
         let rules = changes(Verbs::RULE, &wanted.rules, &seen.rules);
+
         if !new.is_empty() {
             self.found.devices.iter().flatten().try_for_each(|device| uplinks::settle(device))?;
         }
@@ -271,9 +293,11 @@ impl NodeSide {
             .into_iter()
             .partition(|line| line.starts_with(Verbs::ROUTE.remove));
         tools::batch("ip", &[gone, gone_locals, routes, rules, new, new_locals].concat())?;
+
         let now = self.answered_in(&wanted);
         let taken: BTreeSet<_> = now.difference(&before).copied().collect();
         self.hold(&now, &taken)?;
+
         // Delete the tracked connections, because packets that arrived before the route existed have left
         // entries that lead nowhere. Those to a service stay, so that a local client still hears from its former holder.
         let changed =
@@ -294,6 +318,7 @@ impl NodeSide {
         let devices: BTreeMap<_, _> =
             self.claims.answered().map(|(address, ordered)| (address, ordered.device.clone())).collect();
         let speakers = self.speakers(now, |address| devices.get(&address))?;
+
         let mut held = lock(&self.held);
         let before = std::mem::take(&mut *held);
         for (speaker, addresses) in &speakers {
@@ -303,11 +328,13 @@ impl NodeSide {
             };
             held.extend(addresses.iter().map(|address| (*address, (since(address), speaker.mac))));
         }
+
         drop(held);
         for (speaker, addresses) in speakers {
             let new = addresses.intersection(taken).copied().collect();
             arp::announce(speaker, &new).map_err(|error| NetworkError::arp(&error))?;
         }
+
         Ok(())
     }
 
@@ -323,9 +350,11 @@ impl NodeSide {
                 by_device.entry(device).or_default().insert(*address);
             }
         }
+
         if by_device.is_empty() {
             return Ok(vec![]);
         }
+
         let rows = seen::links()?;
         let speaker = |device| uplinks::speaker(device, &rows, self.config.own_address);
         Ok(by_device
@@ -371,6 +400,7 @@ fn surroundings(config: &Config, order: &NodeNetwork, rows: &[LinkRow]) -> Surro
         here.flat_map(|floating| floating.forwards().iter().map(|forward| (floating.address, forward)));
     let tcp = forwards.filter(|(_, forward)| forward.protocol == ForwardProtocol::Tcp);
     let mut tenants = order.tenants.clone();
+
     // `nf_conntrack_max` does not exist until the first firewall rules have loaded the conntrack module.
     if let Some(table_size) =
         settings::number("netfilter/nf_conntrack_max").filter(|size| *size >= TABLE_SHARES)
@@ -379,6 +409,7 @@ fn surroundings(config: &Config, order: &NodeNetwork, rows: &[LinkRow]) -> Surro
             tenant.connections_max = tenant.connections_max.min(table_size / TABLE_SHARES);
         }
     }
+
     Surroundings {
         own_address,
         encryption: order.encryption,

@@ -31,6 +31,7 @@ impl Presence {
     pub(crate) fn announce(&mut self, router: &Router, taps: &BTreeSet<String>) -> Result<(), NetworkError> {
         let hosts = lan::hosts(router, taps);
         self.announced.retain(|host, _| hosts.contains(host));
+
         for host in hosts {
             let count = self.announced.entry(host).or_default();
             if *count < ANNOUNCEMENTS {
@@ -39,6 +40,7 @@ impl Presence {
                 *count += 1;
             }
         }
+
         Ok(())
     }
 
@@ -54,12 +56,14 @@ impl Presence {
         let targets: BTreeSet<_> =
             router.floating.iter().filter_map(|floating| shared_target(router, floating)).collect();
         self.held.retain(|address| targets.contains(address));
+
         for (number, segment) in &router.segments {
             for subnet in &segment.subnets {
                 let asked: BTreeSet<_> =
                     targets.iter().copied().filter(|at| subnet.range.contains((*at).into())).collect();
                 let (IpAddr::V4(address), false) = (subnet.gateway, asked.is_empty()) else { continue };
                 let Some(index) = index_of(&names::bridge(*number))? else { continue };
+
                 let speaker = Speaker { index, mac: names::GATEWAY_MAC, address };
                 for (target, mac) in arp::ask(speaker, &asked).map_err(|error| NetworkError::arp(&error))? {
                     let mut pairs = segment.here.iter().flat_map(|port| &port.filter.pairs);
@@ -70,6 +74,7 @@ impl Presence {
                 }
             }
         }
+
         Ok(())
     }
 

@@ -76,15 +76,18 @@ impl LiveRouter {
                 }
                 tools::run("ip", &["netns", "add", &name], "")?;
                 let new = Namespace::open(&name).map_err(|error| NetworkError::namespace(&name, &error))?;
+
                 // Apply the sysctls before taps are moved into the namespace, or the taps would generate IPv6 addresses.
                 let set = |(name, value): &(&str, &str)| settings::ensure(name, value).map(drop);
                 inside(number, &new, || settings::ROUTER.iter().try_for_each(set))?;
                 new
             }
         };
+
         let watch = inside(number, &namespace, || {
             Watch::begin().map_err(|error| NetworkError::namespace(&name, &error))
         })?;
+
         Ok(Self {
             number,
             watch,
@@ -136,6 +139,7 @@ impl LiveRouter {
         let news = self.watch.news();
         let is_due = self.unread >= UNREAD_MAX;
         self.unread = if is_due { 0 } else { self.unread + 1 };
+
         let mut touched = self.inside(|| {
             let mut touched = Vec::new();
             for (name, value) in settings::ROUTER {
@@ -145,18 +149,22 @@ impl LiveRouter {
             }
             Ok(touched)
         })?;
+
         let since = match (news.rules, is_due) {
             (true, _) => Since::Touched,
             (false, true) => Since::Unknown,
             (false, false) => Since::Untouched,
         };
+
         // Load the rules before any link, so that no traffic passes unfiltered.
         if (!is_known || is_new || since != Since::Untouched) && self.filter(order, node, since)? {
             touched.push("rules were changed".into());
         }
+
         // While a tap remains that is not in the desired state, reread the links to find out whether its guest has closed it.
         let is_left = |known: &Links| !known.ports().is_subset(&ordered_taps(order));
         let is_read = news.links || is_due || self.known.as_ref().is_some_and(is_left);
+
         if !is_known || is_due {
             // dnsmasq's health check uses the loopback interface.
             self.inside(|| tools::batch("ip", &["link set dev lo up".into()]))?;
@@ -164,10 +172,12 @@ impl LiveRouter {
         if !is_known || is_new || is_read {
             touched.extend(self.connect(order, node, is_read)?);
         }
+
         // Discard the notifications of our own changes. If that hides another program's change, the periodic
         // reread finds it within a minute.
         self.watch.news();
         touched.extend(self.serve(order, node)?.map(|failure| format!("dnsmasq {failure}")));
+
         if !order.shared.is_empty() {
             let presence = &mut self.presence;
             inside(self.number, &self.namespace, || presence.locate(order))?;
@@ -179,6 +189,7 @@ impl LiveRouter {
     /// Applies the desired firewall rules, and returns whether another program had changed them.
     fn filter(&mut self, order: &Router, node: IpAddr, since: Since) -> Result<bool, NetworkError> {
         let wanted = rules::router::rules(order, self.mtu(order, node));
+
         // Check whether another node may have been forwarding this router's ports. Connections that came
         // through that node have conntrack entries here, which would conflict with new ones.
         let was_elsewhere = self.order.as_ref().is_none_or(|old| old.entrance.is_some());
@@ -205,15 +216,18 @@ impl LiveRouter {
                 (known.map(|known| known.differences(&seen)).unwrap_or_default(), seen)
             }
         };
+
         // Treat undesired taps that are down as abandoned: the tap of a guest that never arrived was never
         // up, so the kernel does not show that no process has it open.
         let ordered = ordered_taps(order);
         let unused = seen.ports().into_iter().filter(|tap| !seen.links[tap].is_up && !ordered.contains(tap));
         seen.abandoned.extend(unused.collect::<Vec<_>>());
+
         let taps = seen.ports();
         let mtu = self.encryption.guest_mtu(node);
         let wanted = Links::of_router(&RouterContext { router: self.number, node, mtu, taps: &taps }, order);
         let steps = wanted.steps_from(&seen);
+
         self.order = Some(order.clone());
         if let Err(error) = self.carry_out(&steps) {
             if self.inside(|| seen::vanished(&taps))?.is_empty() {
@@ -222,6 +236,7 @@ impl LiveRouter {
             // The steps failed because a veth vanished with its sandbox. Reread the links and try again.
             return self.connect(order, node, true).map(|_| repairs);
         }
+
         self.known = Some(wanted.beside_ports_of(&seen));
         Ok(repairs)
     }
@@ -231,6 +246,7 @@ impl LiveRouter {
         if order.segments.is_empty() {
             return self.dnsmasq.remove().map(|()| None);
         }
+
         let place =
             dns::DnsmasqContext { router: self.number, mtu: self.mtu(order, node), dir: self.dnsmasq.dir() };
         let files = dns::of_router(&place, order);
@@ -265,6 +281,7 @@ impl LiveRouter {
             self.metadata = None;
             return Ok(());
         }
+
         if self.metadata.is_none() {
             self.metadata = Some(Listener::start(self.inside(metadata::listen)?, visits.clone()));
         }
@@ -288,6 +305,7 @@ impl LiveRouter {
                 return tools::run("ip", &words, "").map(drop);
             }
         };
+
         self.forget(tap);
         self.inside(|| tools::batch("ip", &[step]))
     }
@@ -306,6 +324,7 @@ impl LiveRouter {
         if self.known.is_none() {
             self.known = Some(self.inside(|| seen::router(self.number, &*self.tunnels))?);
         }
+
         let known = self.known.as_ref().expect("it was read above");
         let elsewhere = |name: &String| places.get(name).copied().filter(|place| *place != self.number);
         let gone: Vec<_> =
@@ -315,6 +334,7 @@ impl LiveRouter {
             .iter()
             .map(|(name, to)| format!("link set dev {name} netns {}", names::namespace(*to)))
             .collect();
+
         let is_tunnel = |name: &String| matches!(known.links[name].kind, Kind::Tunnel(_));
         let (tunnels, bridges): (Vec<_>, Vec<_>) =
             others.iter().map(|(name, _)| name.clone()).partition(is_tunnel);
@@ -345,6 +365,7 @@ impl LiveRouter {
             clear_taps(&taps, &[format!("link set dev {tap} netns {}", names::namespace(self.number))])?;
             self.add_tap(tap);
         }
+
         let order = self.order.clone().ok_or(NetworkError::UnknownRouter { router: self.number })?;
         self.connect(&order, node, false)?;
         self.presence.forget(&order, tap);
@@ -360,6 +381,7 @@ impl LiveRouter {
         if steps.ip.is_empty() && steps.bridge.is_empty() && steps.destinations == steps.old_destinations {
             return Ok(());
         }
+
         self.inside(|| {
             tools::batch("ip", &steps.ip)?;
             self.tunnels
@@ -376,6 +398,7 @@ impl LiveRouter {
         if self.namespace.is_at(&path) {
             return Ok(vec![]);
         }
+
         let failed = |error: io::Error| NetworkError::namespace(&name, &error);
         fs::File::create(&path).map_err(failed)?;
         rustix::mount::mount_bind(self.namespace.path(), &path).map_err(|error| failed(error.into()))?;
@@ -389,6 +412,7 @@ impl LiveRouter {
         if !seen.ports().is_empty() {
             return Ok(false);
         }
+
         self.dnsmasq.remove()?;
         // Remove the links one by one: the kernel is slow to remove a namespace, and a tunnel's number would
         // not be free yet.

@@ -25,6 +25,7 @@ pub(crate) fn read<T: DeserializeOwned>(program: &str, args: &[&str]) -> Result<
     if text.trim().is_empty() {
         return Ok(Vec::new());
     }
+
     let failed = |error: serde_json::Error| NetworkError::Tool {
         program: program.into(),
         why: format!("`{program} -j {}` answers what is not understood: {error}", args.join(" ")),
@@ -186,6 +187,7 @@ fn only_address_in(rows: &[LinkRow]) -> Option<IpAddr> {
     let own = rows.iter().filter(|row| row.has_flag("UP") && !row.is_internal() && !is_for_guests(row));
     let up: Vec<&LinkRow> = own.filter(|row| row.master.is_none()).collect();
     let [link] = up[..] else { return None };
+
     let mut addresses = link
         .addr_info
         .iter()
@@ -198,6 +200,7 @@ fn only_address_in(rows: &[LinkRow]) -> Option<IpAddr> {
 pub(crate) fn devices() -> Result<BTreeMap<String, (u64, u64)>, NetworkError> {
     let path = Path::new("/proc/thread-self/net/dev");
     let text = std::fs::read_to_string(path).map_err(|error| NetworkError::file(path, &error))?;
+
     let device = |line: &str| {
         let (name, counters) = line.split_once(':')?;
         let mut counters = counters.split_whitespace().map(|counter| counter.parse().ok());
@@ -233,16 +236,20 @@ pub(crate) fn router(number: NetNumber, layer: &dyn TunnelLayer) -> Result<Links
         };
         seen.routes.insert(key, row.way());
     }
+
     for row in read::<RuleRow>("ip", &["-4", "rule", "show"])? {
         if row.priority == ENTRANCE_PRIORITY {
             seen.rules.insert(row.words(), String::new());
         }
     }
+
     seen.forwarding = forwarding(&read("bridge", &["fdb", "show"])?);
+
     // Forget the veths that have vanished with their sandboxes while the tables above were being read.
     for port in vanished(&seen.ports())? {
         seen.forget(&port);
     }
+
     Ok(seen)
 }
 
@@ -267,11 +274,13 @@ pub(crate) fn ours(
                 }));
             }
         }
+
         if link.kind == Kind::Port && row.is_abandoned() {
             seen.abandoned.insert(row.ifname.clone());
         }
         seen.links.insert(row.ifname.clone(), link);
     }
+
     for row in read::<NeighbourRow>("ip", &["neigh", "show", "nud", "permanent"])? {
         if !seen.links.contains_key(&row.dev) {
             continue;
@@ -318,6 +327,7 @@ impl LinkRow {
             flood: behind.flood,
             neigh_suppress: behind.neigh_suppress,
         });
+
         Link {
             address: if has_fixed_address { self.mac() } else { None },
             mtu: Some(self.mtu).filter(|_| !matches!(kind, Kind::Vlan { .. })),
@@ -392,6 +402,7 @@ pub(crate) fn ways(ours: &BTreeSet<Ipv4Addr>) -> Result<Ways, NetworkError> {
             ways.rules.insert(row.words(), String::new());
         }
     }
+
     for row in read::<RouteRow>("ip", &["-4", "route", "show", "table", "all"])? {
         let Some(table) = row.table.as_ref().filter(|table| table.parse().is_ok_and(floating::is_ours))
         else {
@@ -442,6 +453,7 @@ mod tests {
             serde_json::from_value(json!({ "ifname": name, "flags": [flag], "addr_info": addresses }))
                 .unwrap()
         };
+
         let beside = |other| only_address_in(&[link("eth0", "UP", &["10.1.0.2", "fe80::1"]), other]);
         assert_eq!(beside(link("virbr0", "UP", &["192.168.122.1"])), Some(IpAddr::from([10, 1, 0, 2])));
         assert!(beside(link("eth1", "BROADCAST", &[])).is_some());

@@ -27,6 +27,7 @@ pub(crate) fn run(program: &str, args: &[&str], input: &str) -> Result<String, N
             ErrorKind::NotFound => failed("is not installed".into()),
             _ => failed(error.to_string()),
         })?;
+
     let mut stdin = child.stdin.take().expect("stdin was asked to be a pipe");
     let done = std::thread::scope(|scope| {
         // Write the input on another thread, or a tool that complains about every line would deadlock with
@@ -34,10 +35,12 @@ pub(crate) fn run(program: &str, args: &[&str], input: &str) -> Result<String, N
         scope.spawn(move || stdin.write_all(input.as_bytes()));
         blocking::wait(child, Limit::PROGRESS)
     });
+
     let done = done.map_err(|error| failed(error.to_string()))?;
     if done.status.success() {
         return Ok(String::from_utf8_lossy(&done.stdout).into_owned());
     }
+
     let complaint = String::from_utf8_lossy(&done.stderr);
     let complaint = complaint.trim();
     let shown: String = complaint.chars().take(COMPLAINT_BYTES_MAX).collect();

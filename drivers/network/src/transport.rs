@@ -41,6 +41,7 @@ impl Transport {
             Some(options) => Arc::new(Ovs::new(config.own_address, options.clone())),
             None => Arc::new(Vxlan),
         };
+
         Self {
             layer,
             ovs: config.ovs.clone(),
@@ -103,6 +104,7 @@ impl Transport {
             }
             (Some(_), true) | (None, _) => {}
         }
+
         let done =
             self.layer.prepare(&Underlay { members: order.members.clone(), encryption: order.encryption });
         if done.is_err() && self.is_userspace() {

@@ -113,6 +113,7 @@ impl TunnelLayer for Vxlan {
             wanted.iter().map(|(remote, _)| remote).filter(|remote| remote.mac != FLOOD).collect();
         let old = seen.difference(wanted).filter(|(remote, _)| !replaced.contains(remote));
         let old = old.map(|(Remote { link, mac }, node)| format!("fdb del {mac} dev {link} self dst {node}"));
+
         let new = wanted.difference(seen).map(|(Remote { link, mac }, node)| {
             let verb = if mac == FLOOD { "append" } else { "replace" };
             format!("fdb {verb} {mac} dev {link} self dst {node} static")
@@ -130,6 +131,7 @@ impl TunnelLayer for Vxlan {
             let local = local.unwrap_or(Ipv4Addr::UNSPECIFIED.into());
             Some((row.name().to_owned(), Tunnel { router, id: vxlan.id.unwrap_or(0), local }))
         });
+
         let entries: Vec<ForwardingRow> = seen::read("bridge", &["fdb", "show"])?;
         let destinations = entries.into_iter().filter(ForwardingRow::is_static);
         let destinations =

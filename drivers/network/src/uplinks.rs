@@ -64,6 +64,7 @@ impl Found {
                 refused = Some(NetworkError::NoVlan { id, interface: on, why: error.to_string() });
             }
         }
+
         Ok(refused)
     }
 
@@ -86,6 +87,7 @@ fn device(uplink: &Uplink, rows: &[LinkRow], own: IpAddr) -> Option<(String, Opt
     };
     let base = rows.iter().find(is_base).filter(|row| names::is_interface(row.name()))?;
     let Some(id) = uplink.vlan else { return Some((base.name().into(), None)) };
+
     let is_it = |row: &&LinkRow| row.vlan() == Some((id, base.name()));
     let is_ours = |name: &str| name.starts_with(names::VLAN_PREFIX);
     match rows.iter().find(is_it) {
@@ -126,6 +128,7 @@ pub(crate) fn open_up(
         let has_address = row.addresses().any(|(address, _)| address.is_ipv4());
         !row.is_internal() && names::is_interface(row.name()) && (has_address || is_uplink(row))
     };
+
     let setting = |name: &str| format!("ipv4/conf/{name}/forwarding");
     let mut opened = BTreeSet::new();
     for row in rows.iter().filter(is_servers) {
@@ -133,6 +136,7 @@ pub(crate) fn open_up(
             opened.insert(row.name().to_string());
         }
     }
+
     // Record the change before making it, because afterwards nothing shows that we made it.
     if opened != before {
         let text: String = opened.iter().map(|name| format!("{name}\n")).collect();
@@ -212,6 +216,7 @@ mod tests {
         let found = Found::of(&order(&uplinks), &rows(), OWN);
         let devices = ["eth0", "eth1", "dmz", "scpv100.3"].map(|name| Some(name.to_string()));
         assert_eq!(found.devices, devices);
+
         let steps = Links { links: found.vlans, ..Links::default() }.steps_from(&Links::default());
         assert_eq!(
             steps.ip,
@@ -224,10 +229,12 @@ mod tests {
         let mut order = order(&[(Some("eth7"), None)]);
         let found = Found::of(&order, &rows(), OWN);
         assert_eq!(found.check(&order), Ok(()), "nobody uses it");
+
         let mut router = shop();
         let leads_to = LeadsTo::Port(Ipv4Addr::new(10, 0, 0, 5));
         router.floating = vec![Floating { address: Ipv4Addr::new(198, 51, 100, 50), uplink: 0, leads_to }];
         order.routers.insert(NetNumber(1), router);
+
         let told = found.check(&order).expect_err("there is no such interface").to_string();
         assert!(told.contains("198.51.100.50") && told.contains("eth7"), "{told}");
     }

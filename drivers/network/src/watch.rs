@@ -51,6 +51,7 @@ impl Watch {
             bind(&socket, &SocketAddrNetlink::new(0, groups))?;
             Ok::<_, io::Error>(socket)
         };
+
         // NETLINK_ROUTE is protocol 0, so it is requested as `None`.
         Ok(Self {
             links: socket(None, ROUTE_GROUPS)?,
@@ -83,12 +84,14 @@ fn matters(mut messages: &[u8]) -> bool {
         let word = |at: usize| u16::from_ne_bytes([messages[at], messages[at + 1]]);
         let length = u32::from_ne_bytes([messages[0], messages[1], messages[2], messages[3]]);
         let length = usize::try_from(length).unwrap_or(usize::MAX / 2);
+
         let is_passing = word(TYPE) == NEW_NEIGHBOUR
             && messages.len() > HEADER + STATE + 1
             && word(HEADER + STATE) & !PASSING == 0;
         if !is_passing {
             return true;
         }
+
         // Netlink messages are aligned to four bytes.
         messages = messages.get(length.next_multiple_of(4).max(HEADER)..).unwrap_or_default();
     }

@@ -91,9 +91,11 @@ impl WireGuard {
         {
             return Ok(key);
         }
+
         if let Some((_, missing)) = self.lacked.as_ref().filter(|(at, _)| at.elapsed() < PROBE_EVERY) {
             return Err(missing.clone());
         }
+
         let found = probe().and_then(|()| self.load_or_create_key());
         (self.key, self.lacked) =
             (found.clone().ok(), found.clone().err().map(|error| (Instant::now(), error)));
@@ -106,6 +108,7 @@ impl WireGuard {
             scp_host::file::replace(&self.key_file, private.as_bytes()).ok()?;
             public_key(&private)
         };
+
         let stored = fs::read_to_string(&self.key_file).ok().and_then(|private| public_key(&private));
         stored.or_else(create).ok_or_else(|| Missing {
             what: "a WireGuard key".into(),
@@ -136,6 +139,7 @@ impl WireGuard {
             };
             dump.lines().enumerate().map(fields).collect()
         });
+
         let parts = [
             peers,
             tools::run("ip", &["-4", "address", "show", "dev", WIREGUARD], ""),
@@ -154,6 +158,7 @@ impl WireGuard {
             Some((key, last, listed)) if !is_touched && key == own && last == *peers => listed,
             Some(_) | None => self.set_up(peers).map(|()| self.listing())?,
         };
+
         // Use loose reverse path filtering, because replies take another route than the strict filter expects.
         settings::ensure(&format!("ipv4/conf/{WIREGUARD}/rp_filter"), "2")?;
         self.applied = Some((own, peers.clone(), listed));
@@ -164,16 +169,19 @@ impl WireGuard {
         scp_host::file::write_private(&self.marker, "")
             .map_err(|error| NetworkError::file(&self.marker, &error))?;
         self.ip(&format!("route replace unreachable default metric 2000 table {TABLE}"))?;
+
         if !self.has_rule()? {
             self.ip(&format!("rule add {}", Self::rule()))?;
         }
         if !seen::devices()?.contains_key(WIREGUARD) {
             tools::batch("ip", &[format!("link add {WIREGUARD} type wireguard")])?;
         }
+
         let private =
             fs::read_to_string(&self.key_file).map_err(|error| NetworkError::file(&self.key_file, &error))?;
         // Use `syncconf`, because unlike `setconf` it keeps the sessions of unchanged peers.
         tools::run("wg", &["syncconf", WIREGUARD, "/dev/stdin"], &configuration(&private, peers))?;
+
         let mtu = TunnelEncryption::On.underlay_mtu(self.own_address);
         let link = [
             format!("address replace {ADDRESS} dev {WIREGUARD} scope host"),
@@ -189,12 +197,14 @@ impl WireGuard {
         if !self.marker.exists() {
             return Ok(());
         }
+
         if self.has_rule()? {
             self.ip(&format!("rule del {}", Self::rule()))?;
         }
         if seen::devices()?.contains_key(WIREGUARD) {
             tools::batch("ip", &[format!("link del dev {WIREGUARD}")])?;
         }
+
         // The flush fails if the table does not exist.
         let _ = self.ip(&format!("route flush table {TABLE}"));
         fs::remove_file(&self.marker).map_err(|error| NetworkError::file(&self.marker, &error))

@@ -33,9 +33,11 @@ fn town() -> (Lab, Tenants, Guest) {
     let world = lab.outsider("world", "10.77.0.1/24");
     world.ip(&format!("address add {OUTSIDE}/32 dev lo"));
     world.serve(80);
+
     for node in 0..3 {
         lab.ip(node, "route add default via 10.77.0.1");
     }
+
     let uplink = Uplink { gateway: Some(ipv4("10.77.0.1")), ..uplink("10.77.0.0/24") };
     let tenants = Tenants {
         uplinks: vec![uplink],
@@ -87,9 +89,11 @@ fn a_floating_address_leads_to_its_port_and_follows_it_to_another_node() {
 fn who_speaks_with_a_floating_address_goes_on_after_every_move() {
     let (lab, mut tenants, _world) = town();
     tenants.ports.push(Port::new("a3", 1, 101, 13));
+
     let office = lab.outsider("office", "10.77.0.99/24");
     tenants.floating = vec![to_port(&tenants, "a1")];
     lab.apply(&tenants);
+
     let guests = lab.guests(&tenants);
     let pings = Pings::begin(&office, ADDRESS);
     // Move the address to the other node, to another guest there, and back.
@@ -99,9 +103,11 @@ fn who_speaks_with_a_floating_address_goes_on_after_every_move() {
             lab.apply_to(node, &tenants);
         }
         assert_eq!(office.asks(ADDRESS, 80).as_deref(), Some(port));
+
         for guest in guests.values() {
             assert_eq!(guest.asks(ADDRESS, 80).as_deref(), Some(port), "{} asks", guest.name);
         }
+
         let before = pings.answers();
         until(&format!("{port} answers pings"), || pings.answers() > before + 1);
     }
@@ -113,6 +119,7 @@ fn forwards(tenants: &Tenants) -> Vec<Floating> {
         let [to, _] = tenants.addresses(name);
         Forward { protocol, port, to: ipv4(&to), to_port }
     };
+
     let (tcp, udp) = (ForwardProtocol::Tcp, ForwardProtocol::Udp);
     let forwards =
         vec![forward(8001, "a1", (tcp, 80)), forward(8002, "a2", (tcp, 80)), forward(53, "a2", (udp, 5300))];
@@ -125,11 +132,13 @@ fn forwarded_ports_lead_to_guests_of_all_nodes_who_see_their_clients() {
     let office = lab.outsider("office", "10.77.0.99/24");
     let of_office = Source::Range(range("10.77.0.99/32"));
     tenants.port_mut("a2").rules = vec![Rule { protocol: Protocol::Any, from: of_office }];
+
     // Use each node in turn as the entrance, which answers for the floating IP and forwards its ports. Node 2 has no guest.
     let mut guests = None;
     for entrance in [0, 1, 2, 0] {
         tenants.forwarded = Some((entrance, forwards(&tenants)));
         [entrance, 0, 1, 2].iter().for_each(|node| drop(lab.apply_to(*node, &tenants)));
+
         let guests = guests.get_or_insert_with(|| lab.guests(&tenants));
         for (port, name) in [(8001, "a1"), (8002, "a2")] {
             assert_eq!(office.asks(ADDRESS, port).as_deref(), Some(name), "by node {entrance}");
@@ -137,23 +146,28 @@ fn forwarded_ports_lead_to_guests_of_all_nodes_who_see_their_clients() {
         }
         assert_eq!(world.asks(ADDRESS, 8001).as_deref(), Some("a1"), "by node {entrance}");
         assert_eq!(world.asks(ADDRESS, 8002), None, "a2 lets in the office only");
+
         for port in [80, 8003] {
             assert_eq!(office.asks(ADDRESS, port), None, "{port} is not forwarded");
         }
+
         for guest in guests.values() {
             assert_eq!(guest.asks(ADDRESS, 8001).as_deref(), Some("a1"), "{} by {entrance}", guest.name);
             assert_eq!(guest.is_seen_as(OUTSIDE, 80), Some(lab.nodes[place(guest)].address.to_string()));
         }
+
         let (server, client) = (guests["a2"].datagrams(5300), office.datagrams(0));
         client.send_to(b"ask", (ADDRESS, 53)).expect("leaves the office");
         let (_, from) = server.recv_from(&mut [0; 8]).expect("arrives");
         server.send_to(b"answer", from).expect("leaves the guest");
+
         let (_, answered) = client.recv_from(&mut [0; 8]).expect("is answered");
         assert_eq!(
             (from.ip().to_string(), answered.to_string()),
             ("10.77.0.99".into(), format!("{ADDRESS}:53"))
         );
     }
+
     assert_eq!(lab.apply_to(1, &tenants), Vec::<String>::new(), "nothing is repaired that nobody changed");
 }
 
@@ -168,22 +182,27 @@ fn who_listens_at_a_forwarded_port_hears_on_whichever_node_forwards_it() {
     let office = lab.outsider("office", "10.77.0.99/24");
     tenants.forwarded = Some((2, forwards(&tenants)));
     lab.apply(&tenants);
+
     let guests: Vec<_> = ["a1", "a2"].map(|name| lab.guest(tenants.port(name))).into();
     for guest in &guests {
         guest.configure(&tenants);
         guest.stream(80);
     }
+
     let mut streams = [8001, 8002].map(|port| office.listen(ADDRESS, port));
     let mut before = 2;
     for entrance in [0, 1, 0, 2, 1, 2] {
         tenants.forwarded = Some((entrance, forwards(&tenants)));
+
         // The node that forwarded the ports before gets the new desired state last, like a partitioned server.
         let other = 3 - entrance - before;
         [entrance, other, before].iter().for_each(|node| drop(lab.apply_to(*node, &tenants)));
+
         for stream in &mut streams {
             // Read the data that was in flight, and then data that came through the new entrance.
             stream.read_exact(&mut [0; 100]).unwrap_or_else(|error| panic!("by node {entrance}: {error}"));
         }
+
         for (guest, port) in guests.iter().flat_map(|guest| [(guest, 8001), (guest, 8002)]) {
             let heard = guest.listen(ADDRESS, port).read_exact(&mut [0; 3]);
             assert!(heard.is_ok(), "{} listens at {port} by node {entrance}", guest.name);

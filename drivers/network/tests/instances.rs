@@ -78,6 +78,7 @@ fn a_link_waits_to_be_plugged_and_the_next_sandbox_of_its_port_replaces_it() {
     let start = |suffix: &str, tenants: &Tenants, is_repaired_between: bool| {
         let (port, sandbox) = (tenants.port("a"), lab.sandbox(tenants.port("a"), suffix));
         lab.wire(&sandbox, port);
+
         if is_repaired_between {
             lab.apply(tenants);
         }
@@ -85,6 +86,7 @@ fn a_link_waits_to_be_plugged_and_the_next_sandbox_of_its_port_replaces_it() {
         sandbox.configure(tenants);
         sandbox.serve(80);
         assert_eq!(b.asks("10.0.0.11", 80).as_deref(), Some("a"), "sandbox {suffix}");
+
         lab.apply(tenants);
         sandbox
     };
@@ -113,10 +115,12 @@ fn a_link_waits_to_be_plugged_and_the_next_sandbox_of_its_port_replaces_it() {
 #[test]
 fn links_that_vanish_during_an_order_are_no_failure_and_no_repair() {
     const NAMES: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
+
     let lab = Lab::new(1);
     let ports: Vec<_> = NAMES.into_iter().zip(11..).map(|(name, number)| instance(name, 0, number)).collect();
     let (all, one) = (Tenants::in_one_network(ports.clone()), Tenants::in_one_network(ports[..1].to_vec()));
     lab.apply(&all);
+
     let sandboxes: Vec<_> = ports.iter().map(|port| lab.guest(port)).collect();
     std::thread::scope(|scope| {
         let ending = scope.spawn(|| {
@@ -126,11 +130,13 @@ fn links_that_vanish_during_an_order_are_no_failure_and_no_repair() {
                 sandbox.ip("link del eth0");
             }
         });
+
         while !ending.is_finished() {
             lab.apply(&one);
             lab.apply(&all);
         }
     });
+
     lab.apply(&Tenants::default());
     assert!(!lab.on_server(0, "ip netns").contains("scp-router-1"));
 }

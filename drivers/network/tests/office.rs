@@ -182,9 +182,11 @@ fn a_bridged_port_with_the_mac_of_a_gateway_passes_nothing() {
     let tenants = office(vec![Port::new("files", 0, 101, 20)]);
     gateway.ip(&format!("link set eth0 address {}", tenants.port("files").mac_text()));
     assert!(lab.server(0).pings(GATEWAY));
+
     let order = tenants.order(0, &[lab.nodes[0].address]);
     let refused = lab.nodes[0].run(move |networks| async move { networks.apply(&order).await });
     assert!(refused.expect_err("it is refused").to_string().contains("belongs to a server or a gateway"));
+
     let (files, desk) = (moved_in(&lab, tenants.port("files"), ""), lab.outsider("desk", "10.77.0.99/24"));
     assert!(!files.is_heard_as("10.77.0.20", &desk, "10.77.0.99"));
     assert!(lab.server(0).pings(GATEWAY));
@@ -196,10 +198,12 @@ fn a_vlan_that_the_kernel_refuses_is_reported_and_other_floating_ips_work() {
     let mut tenants = office(vec![Port::new("shop", 0, 103, 5)]);
     tenants.floating.push(("shop", floating("10.77.0.200", "10.0.0.5")));
     tenants.uplinks.push(Uplink { interface: Some("lo".into()), vlan: Some(20), ..uplink("192.168.8.0/24") });
+
     let order = tenants.order(0, &[lab.nodes[0].address]);
     let refused = lab.nodes[0].run(move |networks| async move { networks.apply(&order).await });
     let refused = refused.expect_err("no kernel has VLANs on lo").to_string();
     assert!(refused.contains("VLAN 20, which cannot be created on lo"), "{refused}");
+
     let _guests = lab.guests(&tenants);
     is_served(&lab.outsider("desk", "10.77.0.99/24"), "10.77.0.200", "shop");
 }
@@ -247,13 +251,16 @@ fn the_lan_learns_where_a_bridged_guest_restarted_though_it_sends_nothing() {
     let desk = lab.outsider("desk", "10.77.0.99/24");
     let mut tenants = office(vec![Port::new("files", 0, 101, 20)]);
     lab.apply(&tenants);
+
     let old = moved_in(&lab, tenants.port("files"), "");
     is_served(&desk, "10.77.0.20", "files");
+
     // Add a static ARP entry, so that the client reaches the moved guest only if the switch has learned its new location.
     desk.ip(&format!("neigh replace 10.77.0.20 lladdr {} dev eth0", tenants.port("files").mac_text()));
     old.ip("link set eth0 down");
     tenants.port_mut("files").node = 1;
     lab.apply_to(1, &tenants);
+
     let _new = moved_in(&lab, tenants.port("files"), "2");
     is_served(&desk, "10.77.0.20", "files");
 }
@@ -265,15 +272,19 @@ fn only_the_old_copy_of_a_restarted_guest_loses_the_lan() {
     let ports = vec![Port::new("files", 0, 101, 20), Port::new("mail", 0, 101, 21)];
     let stale = Tenants { epoch: 255, ..office(ports) };
     lab.apply(&stale);
+
     let [old, mail] = ["files", "mail"].map(|name| moved_in(&lab, stale.port(name), ""));
     until("the only copy is connected", || old.pings("10.77.0.99"));
+
     let mut current = Tenants { epoch: 256, ..stale.clone() };
     current.port_mut("files").node = 1;
     lab.apply_to(1, &current);
     until("the old copy is disconnected", || !old.pings("10.77.0.99"));
+
     let new = moved_in(&lab, current.port("files"), "2");
     assert_eq!(lab.apply_to(0, &stale), Vec::<String>::new());
     assert!(!old.pings("10.77.0.99"));
+
     // The new VM must still be reachable. Any frame from its old copy would have made the switch send its
     // traffic to the old node.
     is_served(&desk, "10.77.0.20", "files");
@@ -287,6 +298,7 @@ fn pair(network: u32, address: &str) -> [Port; 2] {
         Rule { protocol: Protocol::Tcp { first: 80, last: 80 }, from: Source::Range(range("0.0.0.0/0")) },
         Rule { protocol: Protocol::Tcp { first: 80, last: 80 }, from: Source::Range(range("::/0")) },
     ];
+
     [Port::new("one", 0, network, 21), Port::new("two", 1, network, 22)].map(|mut port| {
         port.filter.pairs = [(range(address), port.mac())].into();
         Port { groups: vec![1], rules: rules.clone(), ..port }
@@ -299,6 +311,7 @@ fn fail_over(one: &Guest, two: &Guest, address: &str, check: impl Fn(&str)) {
     let _backup = Daemon::keepalived(two, address, 100);
     until("the only one holds the address", || holds(two));
     check("two");
+
     let master = Daemon::keepalived(one, address, 200);
     until("the backup hears the master", || holds(one) && !holds(two));
     check("one");
@@ -313,6 +326,7 @@ fn keepalived_moves_an_address_and_its_floating_ip_between_servers() {
     let lab = Lab::new(3);
     let mut ports = Vec::from(pair(101, "10.0.0.50"));
     ports.extend([Port::new("near", 2, 101, 23), Port::new("far", 2, 102, 24)]);
+
     let tenants = Tenants {
         networks: vec![
             Network::new(1, 101, "10.0.0.0/24", "fd53:1::/64"),
@@ -325,9 +339,11 @@ fn keepalived_moves_an_address_and_its_floating_ip_between_servers() {
         ..Tenants::default()
     };
     lab.apply(&tenants);
+
     let (guests, desk) = (lab.guests(&tenants), lab.outsider("desk", "10.77.0.99/24"));
     is_served(&guests["near"], "fd53:1::15", "one");
     assert!(guests["near"].dhcp().contains(&"ip=10.0.0.23".into()));
+
     fail_over(&guests["one"], &guests["two"], "10.0.0.50", |holder| {
         // The time limit detects a lost gratuitous ARP, because stale ARP entries stay valid for 15 s or more.
         let mac = tenants.port(holder).mac_text();
@@ -336,6 +352,7 @@ fn keepalived_moves_an_address_and_its_floating_ip_between_servers() {
         is_served(&guests["far"], "10.0.0.50", holder);
         assert!(since.elapsed() < SOON / 3, "{:?}", since.elapsed());
         assert!(lab.in_router(2, 1, "ip neigh show 10.0.0.50").contains(&mac));
+
         until("the floating IP follows", || {
             lab.apply(&tenants);
             desk.asks("10.77.0.200", 80).as_deref() == Some(holder)
@@ -372,6 +389,7 @@ fn guests_that_ignore_the_mtu_and_icmp_transfer_large_files() {
     for guest in guests.values().chain([&desk]) {
         // Disable segmentation offload, which a NIC without a paravirtual driver may lack.
         guest.ip("link set eth0 mtu 1500 gso_max_segs 1");
+
         let rules = "add table inet t ; add chain inet t c { type filter hook input priority 0 ; } ; \
                      add rule inet t c icmp type destination-unreachable drop ; \
                      add rule inet t c icmpv6 type packet-too-big drop";

@@ -96,20 +96,24 @@ fn a_pair_never_includes_the_gateway_or_the_outside() {
     let lab = Lab::new(1);
     let mut wide = Port::new("wide", 0, 101, 12);
     wide.filter.pairs = ["10.0.0.0/24", "fd53:1::/64"].map(|text| (range(text), wide.mac())).into();
+
     let tenants = Tenants {
         networks: networks(),
         ports: vec![Port::new("app", 0, 101, 11), wide],
         ..Tenants::default()
     };
     lab.apply(&tenants);
+
     let guests = lab.guests(&tenants);
     let (app, wide) = (&guests["app"], &guests["wide"]);
     wide.ip("address add fd53:1::60/128 dev eth0 nodad");
+
     // Retry, because the kernel takes a moment to start answering for a new IPv6 address.
     until("the pair answers", || app.asks("fd53:1::60", 80).as_deref() == Some("wide"));
     // Add a static ARP entry, so that the test packets are sent even if the guest's ARP request would be
     // dropped for its source address.
     wide.ip(&format!("neigh replace 10.0.0.11 lladdr {} dev eth0", tenants.port("app").mac_text()));
+
     for (address, is_heard) in [("10.0.0.60", true), ("10.0.0.1", false), ("198.51.100.7", false)] {
         wide.ip(&format!("address add {address}/32 dev eth0"));
         assert_eq!(wide.is_heard_as(address, app, "10.0.0.11"), is_heard, "{address}");

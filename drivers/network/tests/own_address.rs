@@ -23,10 +23,12 @@ const SSH: u16 = 22;
 fn town(servers: usize) -> (Lab, Tenants, Guest) {
     let lab = Lab::new(servers);
     let office = lab.outsider("office", &format!("{OFFICE}/24"));
+
     for node in 0..servers {
         let server = Guest { name: format!("n{node}"), ..lab.server(node) };
         [443, SSH].into_iter().chain(PLATFORM_PORTS).for_each(|port| server.serve(port));
     }
+
     let uplink = Uplink { gateway: Some(ipv4(OFFICE)), ..uplink("10.77.0.0/24") };
     (lab, Tenants { uplinks: vec![uplink], ..Tenants::default() }, office)
 }
@@ -159,31 +161,37 @@ fn guests_of_every_node_reach_its_ports_and_nothing_else() {
     let (lab, mut tenants, office) = town(2);
     tenants.networks = vec![Network::new(1, 101, "10.0.0.0/24", "fd53:1::/64")];
     tenants.ports = vec![Port::new("a", 0, 101, 11), Port::new("b", 1, 101, 12), Port::new("c", 0, 101, 13)];
+
     let to_c =
         |address| Floating { address: ipv4(address), uplink: 0, leads_to: LeadsTo::Port(ipv4("10.0.0.13")) };
     tenants.floating = vec![("c", to_c("10.77.0.200"))];
     // The address's rules must hold even on an uplink that lets guests reach the servers themselves.
     tenants.uplinks[0].reaches_servers = true;
     lab.apply(&tenants);
+
     let guests = lab.guests(&tenants);
     for (holder, other) in [(0, 1), (1, 0)] {
         for node in [holder, other] {
             assert!(lab.apply_to(node, &held_by(holder, &tenants)).is_empty());
         }
+
         // The former holder, n0 in the second iteration, still serves its own guests.
         for (guest, node) in [(&guests["a"], 0), (&guests["b"], holder), (&lab.server(1), holder)] {
             assert_eq!(guest.asks(ADDRESS, 443), Some(format!("n{node}")), "{} asks", guest.name);
             assert!(guest.pings(ADDRESS));
         }
         assert_eq!(guests["c"].is_seen_as(ADDRESS, 443).as_deref(), Some("10.77.0.200"));
+
         for guest in ["a", "b"] {
             assert_eq!(guests[guest].asks(ADDRESS, SSH), None, "{guest} asks");
         }
     }
+
     // The address goes to a tenant and back.
     lab.apply(&held_by(0, &tenants));
     lab.apply(&Tenants { floating: vec![("c", to_c(ADDRESS))], ..tenants.clone() });
     assert_eq!(office.asks(ADDRESS, 80).as_deref(), Some("c"));
+
     lab.apply(&held_by(0, &tenants));
     assert_eq!(office.asks(ADDRESS, 443).as_deref(), Some("n0"));
 }
@@ -223,6 +231,7 @@ fn another_node_takes_it_over_at_once_and_the_old_holder_does_not_take_it_back()
 fn a_holder_that_was_cut_off_does_not_draw_clients_back_by_its_arp_requests() {
     let (lab, tenants, office) = town(2);
     lab.apply(&held_by(0, &tenants));
+
     // Partition the server without a loss of carrier, as when a more distant switch fails.
     let network = format!("scp-{}-net", lab.servers.run.id);
     let switch = Guest { name: "switch".into(), namespace: network };
@@ -231,8 +240,10 @@ fn a_holder_that_was_cut_off_does_not_draw_clients_back_by_its_arp_requests() {
     lab.apply_to(1, &held_by(1, &tenants));
     cable("master br0");
     assert!(holds(&lab, 0), "it missed the announcement");
+
     let mac = lab.ip(1, "-br link show eth0").split_whitespace().nth(2).expect("has one").to_owned();
     office.ip(&format!("neigh replace {ADDRESS} dev eth0 lladdr {mac} nud stale"));
+
     // The former holder sends from the address, as it would in a retransmission to a client.
     let (client, old) = (office.datagrams(5000), lab.server(0));
     let socket = old.inside(|| std::net::UdpSocket::bind((ADDRESS, 0))).expect("it has the address");

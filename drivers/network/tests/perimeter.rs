@@ -39,6 +39,7 @@ fn reached(lab: &Lab, tenants: &Tenants, guest: &Guest) -> Vec<String> {
     let perimeter = Perimeter::new(&tenants.order(0, &servers), servers[0], &interfaces);
     let router = tenants.network(tenants.port(&guest.name)).router;
     let allowed = tenants.allowed.get(&router).cloned().unwrap_or_default();
+
     let addresses = ["10.77.0.11", "10.77.0.12", "10.77.0.99", "100.64.0.9"];
     let targets = addresses.into_iter().flat_map(|peer| PORTS.map(|port| (peer, port)));
     std::thread::scope(|scope| {
@@ -56,6 +57,7 @@ fn reached(lab: &Lab, tenants: &Tenants, guest: &Guest) -> Vec<String> {
             );
             reached.extend(is_reached.then(|| format!("{}:{port}", &peer[8..])));
         }
+
         reached
     })
 }
@@ -92,6 +94,7 @@ fn revoking_an_allowance_cuts_its_connections() {
     let listener = office.inside(|| TcpListener::bind("10.77.0.99:389")).expect("the port is free");
     tenants.allowed.insert(1, [Allowance { to: range("10.77.0.99"), protocol: LDAP }].into());
     lab.apply(&tenants);
+
     let guests = lab.guests(&tenants);
     let mut client = guests["a"].listen("10.77.0.99", 389);
     let (mut server, _) = listener.accept().expect("the guest connected");
@@ -100,6 +103,7 @@ fn revoking_an_allowance_cuts_its_connections() {
         client.write_all(b".").and_then(|()| server.read_exact(&mut [0])).is_ok()
     };
     assert!(arrives_within(SOON));
+
     tenants.allowed.clear();
     lab.apply(&tenants);
     assert!(!arrives_within(Duration::from_millis(500)));
@@ -110,6 +114,7 @@ fn tunnels_are_accepted_at_the_mesh_address_only_and_are_not_tracked() {
     let (lab, tenants) = (Lab::new(2), two_projects());
     lab.ip(0, "address add 10.77.0.111/24 dev eth0");
     lab.apply(&tenants);
+
     let (guests, mac) = (lab.guests(&tenants), tenants.port("a").mac_text());
     let member = lab.server(1);
     for (remote, is_heard) in [("10.77.0.111", false), ("10.77.0.11", true)] {
@@ -120,6 +125,7 @@ fn tunnels_are_accepted_at_the_mesh_address_only_and_are_not_tracked() {
         assert_eq!(member.is_heard_as("10.0.0.66", &guests["a"], "10.0.0.11"), is_heard, "at {remote}");
         member.ip("link del tunnel");
     }
+
     let tracked = lab.server(0).says("conntrack -L -p udp --dport 4789");
     assert!(tracked.contains(" 0 flow entries"), "{tracked}");
 }

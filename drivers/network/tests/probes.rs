@@ -22,6 +22,7 @@ fn probe(lab: &Lab, tenants: &Tenants, rounds: usize) -> Probed {
         let round = ProbeRound { peers: order.members.clone(), order, is_current: true };
         last = lab.nodes[node].run(|it| async move { it.probe(round).await }).expect("the probes run");
     }
+
     last
 }
 
@@ -33,6 +34,7 @@ fn two_guests() -> (Lab, Tenants) {
         floating: vec![("a", floating)],
         ..Tenants::in_one_network(vec![Port::new("a", 0, 101, 11), Port::new("b", 1, 101, 12)])
     };
+
     let lab = Lab::new(2);
     lab.apply(&tenants);
     (lab, tenants)
@@ -106,6 +108,7 @@ fn an_idle_round_reads_the_server_only_after_the_kernel_has_reported_a_change() 
         let order = order.clone();
         lab.nodes[0].run(|networks| async move { networks.maintain(&order).await })
     };
+
     let settle = || {
         until("a round succeeds without nft", || {
             maintain().and_then(|_| maintain()).expect("the tools work");
@@ -115,6 +118,7 @@ fn an_idle_round_reads_the_server_only_after_the_kernel_has_reported_a_change() 
             outcome.is_ok()
         });
     };
+
     for damage in ["nft flush ruleset", "ip rule del pref 530"] {
         settle();
         lab.on_server(0, damage);

@@ -23,18 +23,22 @@ fn what_somebody_else_changed_is_repaired_and_told() {
     let (lab, tenants) = (Lab::new(2), tenants());
     let office = lab.outsider("office", "10.77.0.99/24");
     lab.apply(&tenants);
+
     let guests = lab.guests(&tenants);
     let works = || {
         guests["b"].asks("10.0.0.11", 80).is_some()
             && guests["a"].asks("10.77.0.11", 443).is_none()
             && office.asks("10.77.0.200", 80).is_some()
     };
+
     lab.server(0).serve(443);
     assert!(works());
+
     let pid = |of: &str| {
         let path = lab.servers.servers[0].path(&format!("/run/scp/network/dns/{of}/pid")).expect("is on");
         std::fs::read_to_string(path).expect("dnsmasq runs").trim().to_string()
     };
+
     let kill = |of| format!("kill -9 {}", pid(of));
     let broken = [
         ("nft flush ruleset", "rules were changed"),
@@ -51,6 +55,7 @@ fn what_somebody_else_changed_is_repaired_and_told() {
         (&kill("1"), "dnsmasq had ended"),
         (&kill("node"), "the resolver had ended"),
     ];
+
     for (command, told) in broken {
         lab.in_router(0, 1, command);
         if let Some(pid) = command.strip_prefix("kill -9 ") {
@@ -58,11 +63,14 @@ fn what_somebody_else_changed_is_repaired_and_told() {
             let stat = || std::fs::read_to_string(format!("/proc/{pid}/stat")).ok();
             until("dnsmasq has ended", || stat().is_none_or(|stat| stat.contains(") Z ")));
         }
+
         let repairs = lab.apply_to(0, &tenants);
         assert!(repairs.iter().any(|repair| repair == told), "{command}: {repairs:?}");
+
         until(&format!("all works after `{command}`"), works);
         assert_eq!(lab.apply_to(0, &tenants), Vec::<String>::new(), "{command}: once is enough");
     }
+
     let broken = [
         ("nft flush ruleset", "rules of the node were changed"),
         ("ip neigh del proxy 10.77.0.200 dev eth0", "neighbour proxy 10.77.0.200 dev eth0 was gone"),
@@ -70,6 +78,7 @@ fn what_somebody_else_changed_is_repaired_and_told() {
         ("ip rule del pref 530", "rule pref 530 lookup 53000 was gone"),
         ("ip link set scpr1 down", "link scpr1 was changed"),
     ];
+
     for (command, told) in broken {
         lab.on_server(0, command);
         let repairs = lab.apply_to(0, &tenants);
@@ -85,6 +94,7 @@ fn a_new_process_takes_over_and_no_packet_is_lost() {
     lab.apply(&tenants);
     let guests = lab.guests(&tenants);
     let pings = [Pings::begin(&guests["a"], "10.0.0.12"), Pings::begin(&office, "10.77.0.200")];
+
     for _ in 0..5 {
         lab.nodes[0].restart();
         lab.apply(&tenants);
@@ -93,6 +103,7 @@ fn a_new_process_takes_over_and_no_packet_is_lost() {
         tenants.port_mut("a").groups.push(1);
         lab.apply(&tenants);
     }
+
     for pings in pings {
         let before = pings.answers();
         until("pings are answered", || pings.answers() > before);
@@ -104,11 +115,13 @@ fn a_new_process_takes_over_and_no_packet_is_lost() {
 fn a_dnsmasq_that_hangs_is_replaced() {
     let (lab, tenants) = (Lab::new(2), tenants());
     lab.apply(&tenants);
+
     let guests = lab.guests(&tenants);
     let pid = |of: &str| {
         let path = lab.servers.servers[0].path(&format!("/run/scp/network/dns/{of}/pid")).expect("is on");
         std::fs::read_to_string(path).expect("dnsmasq runs").trim().to_string()
     };
+
     // Release 0.3 does not write the supervisor's pid file, and leaves a stale one if it restarts dnsmasq after a rollback.
     let before = ["1", "node"].map(pid);
     let dir = lab.servers.servers[0].path("/run/scp/network/dns").expect("is on");
@@ -116,6 +129,7 @@ fn a_dnsmasq_that_hangs_is_replaced() {
     std::fs::write(dir.join("node/dnsmasq.pid"), format!("{} 1", before[1])).expect("is writable");
     lab.apply(&tenants);
     assert_eq!(["1", "node"].map(pid), before, "both are adopted");
+
     for (of, reported) in [("1", "dnsmasq did not answer"), ("node", "the resolver did not answer")] {
         let hung = pid(of);
         lab.on_server(0, &format!("kill -STOP {hung}"));
@@ -126,6 +140,7 @@ fn a_dnsmasq_that_hangs_is_replaced() {
         assert_ne!(pid(of), hung);
         lab.apply(&tenants);
     }
+
     assert!(guests["a"].dhcp().contains(&"ip=10.0.0.11".into()));
 }
 
@@ -135,11 +150,13 @@ fn ordinary_creates_and_deletes_are_not_reported_as_repairs() {
     let private = Tenants { floating: vec![], ..full.clone() };
     let mut elsewhere = full.clone();
     elsewhere.networks[0].router = 2;
+
     let none = Tenants::default();
     // Each call asserts that nothing was repaired.
     for tenants in [&full, &private, &full, &none, &full, &elsewhere, &none, &private] {
         lab.apply(tenants);
     }
+
     // A router outlives its last port while the guest still has its tap.
     let _guests = lab.guests(&private);
     for tenants in [&full, &none, &full] {

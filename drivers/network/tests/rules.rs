@@ -73,6 +73,7 @@ fn a_rule_that_goes_cuts_what_it_allowed_and_no_other_connection() {
     let ports = vec![port("a", 0, 11), Port { rules: both, ..port("b", 0, 12) }];
     let mut tenants = Tenants { networks: network(), ports, ..Tenants::default() };
     lab.apply(&tenants);
+
     let guests = lab.guests(&tenants);
     let mut talks = [5000, 5001].map(|port| {
         let address = SocketAddr::from(([10, 0, 0, 12], port));
@@ -81,6 +82,7 @@ fn a_rule_that_goes_cuts_what_it_allowed_and_no_other_connection() {
         Talk(stream.expect("is allowed"), listener.accept().expect("it is there").0)
     });
     assert!(talks[0].arrives() && talks[1].arrives());
+
     tenants.port_mut("b").rules.remove(0);
     lab.apply(&tenants);
     assert!(!talks[0].arrives(), "its rule is gone");
@@ -147,21 +149,27 @@ fn answers_of_guests_that_play_the_router_are_not_heard() {
     let ports = vec![Port::new("rogue", 0, 101, 11), Port::new("victim", 0, 101, 12)];
     let tenants = Tenants { networks: network(), ports, ..Tenants::default() };
     lab.apply(&tenants);
+
     let guests = lab.guests(&tenants);
     guests["rogue"].ip("address add fd66::1/64 dev eth0 nodad");
+
     let words = "dnsmasq --keep-in-foreground --port=0 --no-ping --leasefile-ro --conf-file=/dev/null --pid-file= \
                  --dhcp-range=10.0.0.50,10.0.0.60 --enable-ra --dhcp-range=fd66::,ra-only --ra-param=eth0,4,1800";
     let mut rogue = guests["rogue"].command(&words.split_whitespace().collect::<Vec<_>>().join(" "));
     let mut rogue = rogue.spawn().expect("dnsmasq is installed");
+
     // Kill the router's DHCP server, so that only the rogue one can answer.
     lab.in_router(0, 1, "pkill -9 -F /run/scp/network/dns/1/pid");
+
     let address =
         || guests["victim"].dhcp().iter().find_map(|told| Some(told.strip_prefix("ip=")?.to_string()));
     let has_rogue_route = || guests["victim"].says("ip -6 address show dev eth0").contains("fd66:");
     assert_eq!((address(), has_rogue_route()), (None, false));
+
     // Control case: without the rules, the rogue server's replies arrive.
     lab.in_router(0, 1, "nft flush ruleset");
     assert!(address().is_some_and(|address| address.starts_with("10.0.0.5")));
+
     until("the rogue announces itself", has_rogue_route);
     rogue.kill().and_then(|()| rogue.wait()).expect("ends");
 }
@@ -173,6 +181,7 @@ fn tunnels_are_taken_from_members_only() {
     let tenants =
         Tenants { networks: network(), ports: vec![Port::new("a", 0, 101, 11)], ..Tenants::default() };
     lab.apply(&tenants);
+
     let (guests, mac) = (lab.guests(&tenants), tenants.port("a").mac_text());
     let member = lab.server(1);
     for (sender, is_heard) in [(&office, false), (&member, true)] {

@@ -45,6 +45,7 @@ fn rule() -> impl Strategy<Value = Rule> {
         4 => ports.prop_map(|(first, last)| Protocol::Udp { first, last }),
         1 => Just(Protocol::Tcp { first: 12, last: 10 }),
     ];
+
     let ranges =
         ["0.0.0.0/0", "::/0", "10.0.0.0/24", "10.0.0.8/29", "10.0.1.0/24", "fd53:2::/64", "fd53:1::c/128"];
     let source = prop_oneof![
@@ -67,20 +68,24 @@ type Sockets = BTreeMap<u16, UdpSocket>;
 /// Sends TCP and UDP probes to the guest that owns `sockets`, and returns which arrive.
 fn arrivals(from: &Guest, to: IpAddr, sockets: &Sockets) -> Vec<(Payload, bool)> {
     let own = if to.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
+
     // The TCP ports are closed, so a refusal shows that the packet arrived.
     let is_refused = |port: u16| {
         let found = TcpStream::connect_timeout(&SocketAddr::new(to, port), REFUSED_WITHIN);
         found.expect_err("nobody listens").kind() == ErrorKind::ConnectionRefused
     };
+
     let sender = from.inside(|| UdpSocket::bind(own).expect("ports are free"));
     for port in PORTS.into_iter().chain([LAST]) {
         sender.send_to(b"a", SocketAddr::new(to, port)).expect("leaves the guest");
     }
+
     let tcp = std::thread::scope(|scope| {
         let tries = PORTS.map(|port| scope.spawn(move || from.inside(|| is_refused(port))));
         tries.map(|found| found.join().expect("is tried"))
     });
     sockets[&LAST].recv(&mut [0]).expect("the last packet arrives");
+
     let tcp = PORTS.into_iter().map(Payload::Tcp).zip(tcp);
     let udp = PORTS.into_iter().map(|port| (Payload::Udp(port), sockets[&port].recv(&mut [0]).is_ok()));
     tcp.chain(udp).collect()
@@ -127,15 +132,18 @@ fn random_rules_let_through_exactly_what_the_model_allows() {
         ports: ports.map(|(name, node, network, number)| Port::new(name, node, network, number)).into(),
         ..Tenants::default()
     };
+
     lab.apply(&tenants);
     let guests = lab.guests(&tenants);
     let sockets: BTreeMap<_, _> = guests.iter().map(|(name, guest)| (*name, sockets(guest))).collect();
+
     let mut runner = TestRunner::new(Config {
         cases: CASES,
         max_shrink_iters: 20,
         failure_persistence: None,
         ..Config::default()
     });
+
     let seen = Cell::new((0, 0));
     let tested = runner.run(&wishes(), |wishes| {
         let mut tenants = tenants.clone();
@@ -144,6 +152,7 @@ fn random_rules_let_through_exactly_what_the_model_allows() {
             port.groups = groups;
         }
         lab.apply(&tenants);
+
         for family in [0, 1] {
             let found = std::thread::scope(|scope| {
                 let tries = PAIRS.map(|(from, to)| {
@@ -153,14 +162,17 @@ fn random_rules_let_through_exactly_what_the_model_allows() {
                 });
                 tries.map(|found| found.join().expect("is tried"))
             });
+
             for ((from, to), found) in PAIRS.into_iter().zip(found) {
                 let let_in = found.iter().filter(|(_, is_in)| *is_in).count();
                 seen.set((seen.get().0 + let_in, seen.get().1 + found.len() - let_in));
                 prop_assert_eq!(found, verdicts(&tenants, from, to, family), "{} to {}", from, to);
             }
         }
+
         Ok(())
     });
+
     tested.unwrap_or_else(|error| panic!("{error}"));
     assert!(seen.get().0 > 0 && seen.get().1 > 0, "let in and dropped: {seen:?}");
 }

@@ -58,6 +58,7 @@ fn main() -> Result<()> {
     for name in ["router.pid", "haproxy.pid", "upstream.pid"] {
         runtime.block_on(process::kill(&dir.path().join(name)))?;
     }
+
     result
 }
 
@@ -67,8 +68,10 @@ fn isolate() -> Result<()> {
     // SAFETY: only unsharing the table of file descriptors is unsafe.
     unsafe { rustix::thread::unshare_unsafe(UnshareFlags::NEWNS | UnshareFlags::NEWNET) }
         .context("the benchmark must run as root")?;
+
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
+
     let script = format!(
         "mount --make-rprivate /; mkdir -p {NAMES}; mount -t tmpfs none {NAMES}; ip link set lo up; ip netns attach bench $$"
     );
@@ -79,9 +82,11 @@ async fn measure(dir: &Path) -> Result<()> {
     let routing = routing()?;
     let HostCertificate { chain, key, .. } = &routing.certificates[0];
     fs::write(dir.join("site.pem"), format!("{chain}{key}"))?;
+
     let answer =
         format!("http-request return status 200 content-type text/plain string {}", "x".repeat(1024));
     start_haproxy(dir, "upstream", UPSTREAM, &format!("\n{answer}")).await?;
+
     let haproxy = start_haproxy(dir, "haproxy", HAPROXY, &proxy_section(dir)).await?;
     let scpd = std::env::var_os("SCP_BENCH_SCPD").context("run it with: cargo xtask bench router")?;
     let (program, run, logs) = (scpd.into(), dir.to_owned(), dir.join("logs"));
@@ -93,6 +98,7 @@ async fn measure(dir: &Path) -> Result<()> {
         process::find(&dir.join("router.pid")).context("the router has ended")
     };
     compare(restart().await?, haproxy)?;
+
     // The router keeps fewer idle HTTP/2 connections than the clients open.
     let kept_http2 = Limits::default().idle_http2_connections.min(IDLE_CONNECTIONS);
     for (name, alpn, kept) in
@@ -103,8 +109,10 @@ async fn measure(dir: &Path) -> Result<()> {
             stream::iter(0..IDLE_CONNECTIONS).map(|_| idle_connection(&connector)).buffer_unordered(16);
         let _connections: Vec<_> = opened.try_collect().await?;
         sleep(Duration::from_secs(2)).await;
+
         let open = router.stats().await?.connections;
         ensure!(open == kept, "{open} idle connections are open instead of {kept}");
+
         // Measure anonymous memory. The rest of the resident set is the code of `scpd`, which all processes of a node share.
         let (value, resident) = (memory_mib(pid, "RssAnon:")?, memory_mib(pid, "VmRSS:")?);
         let met = value <= MEMORY_GOAL_MIB;
@@ -114,6 +122,7 @@ async fn measure(dir: &Path) -> Result<()> {
         );
         println!("{}", json!({ "name": format!("{name}_rss"), "value": resident, "unit": "MiB" }));
     }
+
     Ok(())
 }
 
@@ -125,11 +134,13 @@ fn routing() -> Result<Routing> {
         let made = rcgen::generate_simple_self_signed([host.clone()])?;
         let (chain, key) = (made.cert.pem(), made.signing_key.serialize_pem());
         routing.certificates.push(HostCertificate { hosts: vec![host.clone()], chain, key });
+
         let (place, address) =
             (NodeAddress { node: NodeId(1), address: [127, 0, 0, 1].into() }, UPSTREAM.parse()?);
         let backend =
             Backend { id: name.clone(), place, namespace: "bench".into(), address, is_draining: false };
         routing.pools.insert(name.clone(), Pool { backends: vec![backend], ..Pool::default() });
+
         let owner = ResourceId::from_u128(number.into());
         routing.routes.push(HttpRoute { host, path: String::new(), pool: name, allows_http: false, owner });
     }
@@ -157,6 +168,7 @@ async fn start_haproxy(dir: &Path, name: &str, address: &str, section: &str) -> 
         "maxconn 1000\ndefaults\nmode http\ntimeout connect 1s\ntimeout client 75s\ntimeout server 75s";
     fs::write(&config, format!("global\n{threads}{common}\nlisten site\nbind {address}{section}\n"))?;
     process::start(Command::new("haproxy").arg("-f").arg(&config), &pid, &log)?;
+
     loop {
         let pid = process::find(&pid).with_context(|| {
             format!("HAProxy has ended: {}", fs::read_to_string(&log).unwrap_or_default())
@@ -181,6 +193,7 @@ fn compare(router: Pid, haproxy: Pid) -> Result<()> {
         values.sort_by(f64::total_cmp);
         values[TURNS / 2]
     };
+
     for (name, value, unit) in [
         ("router_requests", median(|it| it.0.rate), "1/s"),
         ("router_requests_haproxy", median(|it| it.1.rate), "1/s"),
@@ -190,6 +203,7 @@ fn compare(router: Pid, haproxy: Pid) -> Result<()> {
     ] {
         println!("{}", json!({ "name": name, "value": value, "unit": unit }));
     }
+
     let value = median(|it| it.0.rate / it.1.rate);
     let (unit, met) = ("times haproxy", value >= RATE_GOAL);
     println!(
@@ -205,6 +219,7 @@ fn load(proxy: Pid, address: &str) -> Result<Turn> {
     let report =
         output(Command::new("wrk").args(["-t1", "-c64", "-d3s", "--timeout", "10s", "-H", &host, &url]))?;
     ensure!(!report.contains("Non-2xx") && !report.contains("Socket errors"), "requests failed: {report}");
+
     let numbers = || -> Option<(f64, f64)> {
         let requests = report.split_once(" requests in")?.0.split_whitespace().next_back()?;
         let rate = report.split_once("Requests/sec:")?.1.split_whitespace().next()?;
@@ -226,6 +241,7 @@ fn connector(root: &str, alpn: &str) -> Result<TlsConnector> {
 async fn idle_connection(connector: &TlsConnector) -> Result<Box<dyn Send>> {
     let stream = TcpStream::connect(ROUTER).await?;
     stream.set_nodelay(true)?;
+
     let stream = connector.connect(HOST.try_into()?, stream).await?;
     let request = Request::get(format!("https://{HOST}/")).body(Empty::<Bytes>::new())?;
     let (response, sender): (_, Box<dyn Send>) = if stream.get_ref().1.alpn_protocol() == Some(b"h2") {
@@ -237,6 +253,7 @@ async fn idle_connection(connector: &TlsConnector) -> Result<Box<dyn Send>> {
         tokio::spawn(connection);
         (sender.send_request(request).await?, Box::new(sender))
     };
+
     ensure!(response.status().is_success(), "a request failed with {}", response.status());
     response.collect().await?;
     Ok(sender)

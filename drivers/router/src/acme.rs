@@ -93,6 +93,7 @@ impl Account {
             }
             None => None,
         };
+
         let client = Outbound::to(directory)?;
         let created =
             async { send!(client.builder().create(&new, directory.url.clone(), external.as_ref())) };
@@ -130,9 +131,11 @@ impl Account {
             Ok(()) => order.finish().await,
             Err(error) => Err(error),
         };
+
         if let Err(error) = record.remove(&value).await {
             tracing::warn!(host, %error, "cannot remove the DNS record of an ACME challenge");
         }
+
         issued
     }
 
@@ -141,6 +144,7 @@ impl Account {
             let mut inner = send!(self.inner.new_order(&NewOrder::new(&[Identifier::Dns(host.to_owned())])))?;
             // The order caches its authorization, so only this first access sends a request.
             send!(async { inner.authorizations().next().await.transpose().map(|_| ()) })?;
+
             let mut challenge = None;
             let mut dns_value = None;
             let mut is_preauthorized = true;
@@ -157,6 +161,7 @@ impl Account {
                     is_preauthorized = false;
                 }
             }
+
             Ok(Order { inner, host: host.to_owned(), kind, challenge, dns_value, is_preauthorized })
         };
         step(&format!("order a certificate for {host}"), STEP_TIMEOUT, start).await
@@ -188,6 +193,7 @@ impl Order {
                 let mut challenge = authorization.challenge(kind).ok_or(NO_CHALLENGE)?;
                 send!(challenge.set_ready())?;
             }
+
             match send!(inner.poll_ready(&POLLING)) {
                 Ok(OrderStatus::Ready) => {}
                 other => {
@@ -195,6 +201,7 @@ impl Order {
                     return Err(cause.unwrap_or(Error::Other("the CA rejected the order".into())));
                 }
             }
+
             let key = send!(inner.finalize())?;
             Ok(Issued { chain: send!(inner.poll_certificate(&POLLING))?, key })
         };
@@ -220,6 +227,7 @@ impl Outbound {
                 directory.url
             )));
         }
+
         let roots = directory.root.as_deref().map(read_certificates).transpose().map_err(|error| {
             io::Error::other(format!("cannot use the root certificate of the ACME server: {error}"))
         })?;

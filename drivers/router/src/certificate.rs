@@ -42,6 +42,7 @@ pub(crate) fn describe(chain: &[CertificateDer<'static>]) -> io::Result<Certific
             "the certificate names no host: browsers require a subject alternative name (SAN), so request one that has it",
         ));
     }
+
     let timestamp = |time: ASN1Time| Timestamp(u64::try_from(time.timestamp()).unwrap_or(0) * 1000);
     Ok(CertificateInfo {
         hosts,
@@ -59,18 +60,21 @@ pub fn load(chain: &str, key: &str) -> io::Result<CertifiedKey> {
         invalid("the private key is damaged or of an unsupported type: use RSA with 2048 to 4096 bits, ECDSA P-256 or P-384, or Ed25519")
     })?;
     let parsed = certificates.iter().map(parse).collect::<io::Result<Vec<_>>>()?;
+
     let public = key.public_key();
     let leaf = parsed.iter().position(|certificate| public.as_deref() == Some(certificate.public_key().raw)).ok_or_else(|| {
         invalid("the private key does not belong to the certificate: use the key with which the certificate was requested")
     })?;
     let mut rest: Vec<usize> =
         (0..parsed.len()).filter(|index| certificates[*index] != certificates[leaf]).collect();
+
     let mut order = vec![leaf];
     let mut last = leaf;
     while let Some(at) = rest.iter().position(|index| parsed[*index].subject() == parsed[last].issuer()) {
         last = rest.remove(at);
         order.push(last);
     }
+
     Ok(CertifiedKey::new(
         order.into_iter().chain(rest).map(|index| certificates[index].clone()).collect(),
         key,
@@ -87,6 +91,7 @@ pub(crate) fn read_certificates(pem: &str) -> io::Result<Vec<CertificateDer<'sta
             "the certificate file has no \"BEGIN CERTIFICATE\" block: convert it to PEM, with `openssl x509 -inform der`, `openssl pkcs7 -print_certs` or `openssl pkcs12 -nodes`",
         ));
     }
+
     Ok(certificates)
 }
 

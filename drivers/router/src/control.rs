@@ -79,6 +79,7 @@ pub(crate) async fn request(run: &Path, line: &str) -> io::Result<UnixStream> {
     if line.contains('\n') {
         return Err(io::Error::other(format!("the request {line:?} is more than one line")));
     }
+
     let mut stream = UnixStream::connect(socket(run)).await.map_err(|error| {
         io::Error::new(error.kind(), format!("the router of this server is not running: {error}"))
     })?;

@@ -91,10 +91,12 @@ impl Router {
         if is_empty {
             return self.stop().await;
         }
+
         if state.routing != *routing {
             state.digest = digest(&serde_json::to_vec(routing)?);
             state.routing = routing.clone();
         }
+
         let mut status = self.ensure_process(&mut state).await?;
         if status.digest != state.digest {
             status = self.configure(routing).await?;
@@ -163,6 +165,7 @@ impl Router {
                 return Err(self.silent());
             }
         }
+
         state.failed_upgrade = None;
         self.start().await
     }
@@ -177,10 +180,12 @@ impl Router {
         if state.failed_upgrade.as_ref().is_some_and(|failed| failed.at.elapsed() < UPGRADE_RETRY_DELAY) {
             return Ok(None);
         }
+
         let retired = self.config.run.join(format!("{RETIRED}{}.pid", old.as_raw_nonzero()));
         // Touch the file, because its age measures how long the process has been draining.
         fs::File::open(&file)?.set_modified(std::time::SystemTime::now())?;
         fs::rename(&file, &retired)?;
+
         match self.start().await {
             Ok(status) => {
                 state.failed_upgrade = None;
@@ -202,6 +207,7 @@ impl Router {
         if let Some(status) = self.probe(START_TIMEOUT).await {
             return Ok(status);
         }
+
         router.kill().await?;
         let log = router.log();
         Err(io::Error::other(format!("the router's process did not start; its log is {}", log.display())))

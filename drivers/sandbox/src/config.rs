@@ -83,6 +83,7 @@ fn bind(from: &Path, to: &str) -> Vec<Value> {
 
 fn mounts(sandbox: &Sandbox) -> Vec<Value> {
     let tree = &sandbox.root.tree;
+
     // Keep `noexec` if it is set, because Debian mounts /run with it and a user namespace cannot drop it.
     let is_noexec =
         statvfs(&sandbox.data).is_ok_and(|stats| stats.f_flag.contains(StatVfsMountFlags::NOEXEC));
@@ -99,12 +100,14 @@ fn mounts(sandbox: &Sandbox) -> Vec<Value> {
         ),
     ]);
     mounts.extend(bind(&tree.join("usr"), "/usr"));
+
     for piece in PIECES {
         let from = tree.join("etc").join(piece);
         if from.exists() {
             mounts.extend(bind(&from, &format!("/etc/{piece}")));
         }
     }
+
     mounts
 }
 
@@ -141,6 +144,7 @@ pub(crate) fn limit_swap_and_io(first: Pid, resources: &Value) {
         // cgroup v1 limits the sum of memory and swap.
         group.set(&["memory.memsw.limit_in_bytes"], bytes);
     }
+
     if let Some((group, quota)) = ControlGroup::of(first, "blkio").zip(resources["cpu"]["quota"].as_u64()) {
         group.set_io_weight(100 * quota / PERIOD);
     }
@@ -164,10 +168,12 @@ pub(crate) fn custom(sandbox: &Custom) -> io::Result<Value> {
     config["root"]["readonly"] = false.into();
     config["hostname"] = json!(sandbox.hostname);
     config["process"]["args"] = json!(sandbox.first_process);
+
     // Omit the network namespace, because runc itself is started in it: see `Sandboxes::runc_in`.
     if let Some(namespaces) = config["linux"]["namespaces"].as_array_mut() {
         namespaces.retain(|namespace| namespace["type"] != "network");
     }
+
     Ok(config)
 }
 

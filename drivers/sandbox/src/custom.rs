@@ -118,27 +118,33 @@ impl Sandboxes {
         let mut described = config["process"].take();
         process.describe(&mut described);
         described["terminal"] = matches!(output, Output::Terminal(_)).into();
+
         // Only root can read this file, because the environment contains passwords.
         let mut file = tempfile::NamedTempFile::new_in(&dir)?;
         serde_json::to_writer(&mut file, &described)?;
+
         // Use a separate directory for each call, because a terminal and a health check can start at the same
         // time.
         let own = tempfile::tempdir_in(&dir)?;
         let pid = own.path().join("exec.pid");
         let log = own.path().join("exec.log");
         scp_host::file::write_private(&log, "")?;
+
         let mut command = self.runc_in(name)?;
         command.arg("--log").arg(&log).args(["exec", "--detach", "--pid-file"]).arg(&pid);
         command.arg("--process").arg(file.path()).kill_on_drop(true);
+
         match output {
             Output::Pipe(pipe) => command.stdout(pipe.try_clone()?).stderr(pipe),
             Output::Terminal(socket) => {
                 command.arg("--console-socket").arg(socket).stdout(Stdio::null()).stderr(Stdio::null())
             }
         };
+
         if !crate::status(command.arg(name)).await?.success() {
             return Err(said(&log, "runc exec failed"));
         }
+
         let pid = i32::try_from(crate::read_pid(&pid)?).ok().and_then(Pid::from_raw);
         pid.ok_or_else(|| io::Error::other("runc exec reported no process"))
     }

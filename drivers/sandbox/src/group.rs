@@ -46,6 +46,7 @@ impl Group {
         if let Some(nanoseconds) = self.read("cpuacct.usage") {
             return nanoseconds.trim().parse().ok().map(Duration::from_nanos);
         }
+
         let counters = self.read("cpu.stat")?;
         counters
             .lines()

@@ -163,6 +163,7 @@ impl Sandboxes {
         {
             return Ok(pid);
         }
+
         make_dir(&self.run)?;
         let root = root::ensure(&self.run)?;
         self.replace(&sandbox.name, &config::config(sandbox, &root, binds, writable)?, None).await
@@ -200,12 +201,15 @@ impl Sandboxes {
         let dir = self.dir(name);
         make_dir(&self.run)?;
         make_dir(&dir)?;
+
         if let Some(network) = network {
             std::os::unix::fs::symlink(network, dir.join(NETWORK_LINK))?;
         }
+
         // Only root can read this file, because the environment of the first process may contain passwords.
         let file = fs::File::options().write(true).create_new(true).mode(0o600).open(dir.join("config.json"));
         file?.write_all(&serde_json::to_vec_pretty(config)?)?;
+
         let mut log = OwnedFd::from(scp_host::file::create_private(&dir.join("log"))?);
         let raw = dir.join("runc.pid");
         let mut create = self.runc_in(name)?;
@@ -217,10 +221,12 @@ impl Sandboxes {
         // Send the output to the log, not to pipes, because the sandbox's first process would keep our pipes
         // open.
         create.stdout(log.try_clone()?).stderr(log);
+
         let done = pending::complete(&dir, async move { status(&mut create).await }).await?;
         if !done.success() {
             return Err(said(&dir.join("log"), "runc create"));
         }
+
         Ok(())
     }
 
@@ -251,11 +257,14 @@ impl Sandboxes {
         let mut config: serde_json::Value = serde_json::from_slice(&config)?;
         let mut process = config["process"].take();
         (process["args"], process["cwd"]) = (program.into(), "/data".into());
+
         if let Some(known) = process["env"].as_array_mut() {
             known.extend(environment.iter().map(|(key, value)| format!("{key}={value}").into()));
         }
+
         let mut file = tempfile::NamedTempFile::new_in(self.dir(name))?;
         serde_json::to_writer(&mut file, &process)?;
+
         let file = file.into_temp_path();
         let mut command = self.runc_in(name)?;
         command.arg("exec").arg("--process").arg(&file).arg(name);
@@ -308,6 +317,7 @@ impl Sandboxes {
         command.arg("exec").arg("--detach").arg("--pid-file").arg(&raw);
         command.arg("--user").arg(format!("{USER}:{USER}")).args(["--cwd", "/data", "--no-new-privs", name]);
         command.args(program).stdout(log.try_clone()?).stderr(log);
+
         let failure = format!("{} does not start", program.first().unwrap_or(&"nothing"));
         let pid = pid.to_owned();
         let start = async move {
@@ -334,9 +344,11 @@ impl Sandboxes {
             let late = |_| io::Error::other(format!("sandbox {name} does not end"));
             tokio::time::timeout(GONE_WITHIN, gone).await.map_err(late)?;
         }
+
         if self.run.join("runc").join(name).exists() {
             checked(self.runc().args(["delete", "--force", name])).await?;
         }
+
         ignore_missing(fs::remove_dir_all(self.dir(name)))
     }
 }

@@ -26,6 +26,7 @@ async fn lock(dir: &Path) -> io::Result<OwnedMutexGuard<()>> {
         locks.insert(dir.into(), Arc::downgrade(&lock));
         lock
     };
+
     let late = |_| io::Error::other(format!("an earlier call of runc for {} has not ended", dir.display()));
     tokio::time::timeout(FINISHED_WITHIN, lock.lock_owned()).await.map_err(late)
 }

@@ -75,17 +75,21 @@ const DIRECTORY_PIECES: [&str; 3] = ["alternatives", "ssl/certs", "ld.so.conf.d"
 pub(crate) fn ensure(run: &Path) -> io::Result<PathBuf> {
     // Take a lock, because sandboxes start on several threads concurrently.
     static TURN: std::sync::Mutex<()> = std::sync::Mutex::new(());
+
     let _turn = lock(&TURN);
     let root = run.join("root");
     ensure_directory(&root, 0o755)?;
+
     for (directory, mode) in DIRECTORIES {
         ensure_directory(&root.join(directory), mode)?;
     }
+
     for link in LINKS {
         if fs::symlink_metadata(root.join(link)).is_err() {
             symlink(Path::new("usr").join(link), root.join(link))?;
         }
     }
+
     for piece in PIECES {
         let to = root.join("etc").join(piece);
         match DIRECTORY_PIECES.contains(&piece) {
@@ -93,6 +97,7 @@ pub(crate) fn ensure(run: &Path) -> io::Result<PathBuf> {
             false => ensure_file(&to, "")?,
         }
     }
+
     let files = [
         ("group", format!("root:x:0:\nuser:x:{USER}:\nnogroup:x:65534:\n")),
         ("hosts", "127.0.0.1 localhost\n::1 localhost\n".into()),
@@ -107,9 +112,11 @@ pub(crate) fn ensure(run: &Path) -> io::Result<PathBuf> {
             ),
         ),
     ];
+
     for (name, text) in files {
         ensure_file(&root.join("etc").join(name), &text)?;
     }
+
     Ok(root)
 }
 

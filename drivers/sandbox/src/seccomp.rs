@@ -64,12 +64,14 @@ pub(crate) fn filter() -> io::Result<Value> {
         let install = "as root: apt install golang-github-containers-common";
         io::Error::new(error.kind(), format!("{LIST} cannot be read ({error}); {install}"))
     })?;
+
     let List { syscalls } = serde_json::from_slice(&text)?;
     let (name, architectures) = architecture();
     let applies = |rule: &Rule| {
         let here = rule.includes.arches.is_empty() || rule.includes.arches.iter().any(|arch| arch == name);
         rule.includes.caps.is_empty() && here
     };
+
     let is_listed = |name: &String| !NOT_KNOWN.contains(&name.as_str()) && !REFUSED.contains(&name.as_str());
     let kept = syscalls.into_iter().filter(applies).filter_map(|rule| {
         let names: Vec<String> = rule.names.into_iter().filter(is_listed).collect();
@@ -77,6 +79,7 @@ pub(crate) fn filter() -> io::Result<Value> {
         let kept = json!({ "names": names, "action": rule.action, "errnoRet": rule.errno_ret, "args": args });
         (!names.is_empty()).then_some(kept)
     });
+
     let processes =
         json!([{ "index": 0, "value": NEW_NAMESPACES, "valueTwo": 0, "op": "SCMP_CMP_MASKED_EQ" }]);
     let own = [
@@ -84,6 +87,7 @@ pub(crate) fn filter() -> io::Result<Value> {
         json!({ "names": REFUSED, "action": "SCMP_ACT_ERRNO", "errnoRet": EPERM }),
     ];
     let syscalls: Vec<Value> = kept.map(without_nulls).chain(own).collect();
+
     Ok(json!({
         "defaultAction": "SCMP_ACT_ERRNO", "defaultErrnoRet": ENOSYS,
         "architectures": architectures, "syscalls": syscalls,

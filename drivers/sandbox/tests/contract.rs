@@ -23,9 +23,11 @@ impl Case {
     async fn start(name: &str, root: impl FnOnce(&Path) -> Root) -> Self {
         let dir = tempfile::tempdir().expect("a directory");
         fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755)).expect("its user may pass");
+
         let data = dir.path().join("data");
         fs::create_dir(&data).expect("a directory");
         chown(&data, Some(FIRST_ID + USER), Some(FIRST_ID + USER)).expect("tests run as root");
+
         let (name, root) = (format!("{name}-{}", std::process::id()), root(dir.path()));
         let sandbox = Sandbox { name, first_id: FIRST_ID, memory_mib: 64, vcpus: 1, root, data };
         let case = Self { driver: Sandboxes { run: dir.path().join("run") }, dir, sandbox };
@@ -64,6 +66,7 @@ async fn a_program_in_a_sandbox_has_no_privileges_and_sees_nothing_of_its_node()
         ("ls -d /etc/shadow /root /home /var/lib /usr/local/* 2>/dev/null | wc -l", "0"),
         ("findmnt -no OPTIONS /usr | cut -d, -f1", "ro"),
     ];
+
     for (line, expected) in seen {
         assert_eq!(case.shell(line).await.as_deref(), Ok(expected), "{line}");
     }
@@ -74,6 +77,7 @@ async fn a_program_in_a_sandbox_has_no_privileges_and_sees_nothing_of_its_node()
 #[tokio::test]
 async fn memory_processor_and_processes_of_a_sandbox_are_limited() {
     let case = Case::start("limits", |_| Root::of_node()).await;
+
     // The limits, under their names in both cgroup versions.
     let limits = [
         ("memory.max memory/memory.limit_in_bytes", "67108864"),
@@ -134,6 +138,7 @@ async fn a_sandbox_has_the_programs_of_the_root_that_it_is_given() {
         symlink("sh", bin.join("sleep")).unwrap();
         Root { tree }
     };
+
     let case = Case::start("root", busybox).await;
     assert_eq!(case.shell("echo /usr/bin/*").await.as_deref(), Ok("/usr/bin/sh /usr/bin/sleep"));
 }

@@ -22,14 +22,18 @@ fn cpu_percent_beside_tenants() -> u64 {
         let spin = ["-c", &cpu, "sh", "-c", "while kill -0 $PPID; do :; done"];
         priority::tenant("taskset").args(spin).spawn().expect("sh runs")
     };
+
     let busy: Vec<Child> = (0..40).map(start).collect();
     let mut worker = Command::new("taskset");
     worker.args(["-c", &cpu, "sh"]);
+
     let work = "sleep 0.5; i=0; while [ $i -lt 100000 ]; do i=$((i+1)); done; cat /proc/$$/schedstat; true";
     let times: Vec<u64> = shell(worker, work).split(' ').flat_map(str::parse).collect();
+
     for mut child in busy {
         child.kill().and_then(|()| child.wait()).expect("the process is our child");
     }
+
     100 * times[0] / (times[0] + times[1])
 }
 

@@ -67,12 +67,14 @@ impl Daemon {
         let flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOATIME;
         rustix::mount::mount("scp-share", &self.mount_point, "fuse.scp-share", flags, options.as_c_str())?;
         ignore_missing(fs::remove_file(self.socket()))?;
+
         let probes = UnixListener::bind(self.socket())?;
         // Answer probes on a socket. A probe through the mount could not be cancelled, and would also wait
         // for the share's server.
         std::thread::spawn(move || {
             probes.incoming().flatten().for_each(|mut probe| drop(probe.write(b"\n")))
         });
+
         let mut session = Session::from_fd(filesystem, device, SessionACL::All);
         kernel.get_or_init(|| session.notifier());
         session.run()
@@ -93,6 +95,7 @@ impl Daemon {
         if matches!(scp_host::patience::timeout(START_TIMEOUT, mounted).await, Ok(Ok(()))) {
             return Ok(());
         }
+
         let path = self.mount_point.display();
         let cause = daemon.last_log_line();
         Err(io::Error::other(format!("cannot mount {path}: {cause}")))

@@ -28,11 +28,13 @@ pub async fn iscsi(bytes: &[u8]) -> bool {
     let mut passed = Vec::new();
     drop(portal::pass_requests(bytes, &mut passed).await);
     assert!(passed.len() <= bytes.len());
+
     let mut rest = &passed[..];
     while let Some((header, after)) = rest.split_first_chunk::<{ portal::HEADER_BYTES }>() {
         assert!(header[0] & 0x3f != 1 || ![0x41, 0x93].contains(&header[32]));
         let data = u32::from_be_bytes([0, header[5], header[6], header[7]]) as usize;
         rest = after.get(usize::from(header[4]) * 4 + data.next_multiple_of(4)..).unwrap_or_default();
     }
+
     !passed.is_empty()
 }

@@ -66,6 +66,7 @@ impl Connection {
         let (requests, mut queue) = mpsc::unbounded_channel::<Vec<u8>>();
         let waiting = Arc::new(Mutex::new(Some(HashMap::new())));
         let changes = watch::Sender::new(HashSet::new());
+
         let shared = waiting.clone();
         let unanswered = changes.clone();
         let task = tokio::spawn(async move {
@@ -76,6 +77,7 @@ impl Connection {
                 }
                 io::Result::Ok(())
             };
+
             tokio::select! {
                 _ = send => {}
                 _ = receive(BufReader::new(from), &shared, &unanswered) => {}
@@ -83,6 +85,7 @@ impl Connection {
             lock(&shared).take();
             unanswered.send_modify(HashSet::clear);
         });
+
         Self { requests, waiting, changes, task: task.abort_handle() }
     }
 
@@ -212,8 +215,10 @@ pub(crate) async fn receive(
         if end > REPLY_BYTES_MAX {
             return Err(io::Error::other("a reply is too long"));
         }
+
         reply.resize(end, 0);
         from.read_exact(&mut reply[start..]).await?;
+
         if fragment.eof() {
             let reply = std::mem::take(&mut reply);
             let xid = reply.first_chunk().map(|xid| u32::from_be_bytes(*xid));

@@ -41,6 +41,7 @@ impl Buffer {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
         }
+
         Ok(buffer)
     }
 }

@@ -60,6 +60,7 @@ impl Cipher {
         let number = |at: usize| Block::from(u128::from(first.wrapping_add(at as u64)).to_le_bytes());
         let mut tweaks: [Block; SECTORS] = std::array::from_fn(number);
         self.tweak.encrypt_blocks(&mut tweaks);
+
         let mut masks = [[0; WORD]; BLOCK / WORD];
         for (sector, masks) in masks.as_chunks_mut::<WORDS>().0.iter_mut().enumerate() {
             let mut tweak = u128::from_le_bytes(tweaks[sector].into());
@@ -69,6 +70,7 @@ impl Cipher {
                 tweak = (tweak << 1) ^ ((tweak >> 127) * 0x87);
             }
         }
+
         xor(bytes, masks.as_flattened());
         cipher(InOutBuf::from(&mut *bytes).into_chunks().0);
         xor(bytes, masks.as_flattened());
@@ -93,10 +95,12 @@ mod tests {
         let plain: Vec<u8> = (0..BLOCK).map(|at| (at * 7 + 1) as u8).collect();
         let mut bytes = plain.clone();
         cipher.encrypt(0x123_4567, &mut bytes);
+
         let word = |at: usize| format!("{:032x}", u128::from_be_bytes(*bytes[at..].first_chunk().unwrap()));
         assert_eq!(word(0), "78de6b390f2061ba86ffbd01951abb5e");
         assert_eq!(word(SECTOR - WORD), "0ae814c078e1a619f5a5d2e5be5ab078");
         assert_eq!(word(BLOCK - WORD), "f50fcfb63df4a0847a5bbf214725d3ae");
+
         cipher.decrypt(0x123_4567, &mut bytes);
         assert_eq!(bytes, plain);
     }

@@ -77,6 +77,7 @@ impl VerifiedImage {
             }
             position += BLOCK_BYTES;
         }
+
         checksums.set_len(position)
     }
 
@@ -103,9 +104,11 @@ impl VerifiedImage {
         if let Some(page) = cached {
             return Ok(page);
         }
+
         let file = self.checksums.borrow().clone().ok_or(io::ErrorKind::NotFound)?;
         let bytes = read(&*file, index * BLOCK_BYTES, BLOCK).await?;
         let page: Rc<[Entry]> = Entry::decode(&bytes, PAGE_ENTRIES).into();
+
         let mut pages = self.pages.borrow_mut();
         if pages.len() >= CACHED_MAX {
             pages.clear();
@@ -141,11 +144,14 @@ impl VerifiedImage {
             Err(error) if is_unreadable(error) => blocks.collect(),
             Err(_) => Vec::new(),
         };
+
         if bad.is_empty() {
             return data;
         }
+
         // Drop the cached checksums, because the mismatch may be caused by one of them and not by the data.
         self.pages.borrow_mut().clear();
+
         let room = LISTED_MAX - self.damaged.borrow().len();
         self.damaged.borrow_mut().extend(bad.into_iter().take(room));
         Err(io::Error::new(io::ErrorKind::InvalidData, ImageDamage))

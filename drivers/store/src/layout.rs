@@ -129,6 +129,7 @@ impl Header {
         if numbers[1] != VERSION {
             return Err(io::Error::other(format!("the file has format {}, of a later release", numbers[1])));
         }
+
         Ok(Self {
             size_bytes: numbers[2],
             image_bytes: numbers[3],

@@ -38,6 +38,7 @@ impl Locks {
         self.last.set(id);
         self.queue.borrow_mut().push(Request { id, range: range.clone(), mode });
         let guard = Guard { locks: self, id };
+
         let conflicts = |other: &Request| {
             let overlaps = other.range.start < range.end && range.start < other.range.end;
             other.id < id && overlaps && (mode == Mode::Exclusive || other.mode == Mode::Exclusive)
@@ -45,6 +46,7 @@ impl Locks {
         while self.queue.borrow().iter().any(conflicts) {
             self.released.notified().await;
         }
+
         guard
     }
 }

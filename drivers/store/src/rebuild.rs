@@ -51,6 +51,7 @@ impl<'a> Remains<'a> {
         {
             return Some(true);
         }
+
         let pages: io::Result<Vec<_>> =
             (0..self.shape.table_pages()).map(|page| table_page(self.file, page)).collect();
         let regions = (0..self.shape.regions()).zip(pages.ok()?.concat());
@@ -63,17 +64,21 @@ impl<'a> Remains<'a> {
                 if read.is_err() || is_zero(&block) {
                     continue;
                 }
+
                 has_data = true;
+
                 // Require a matching checksum, because torn or damaged ciphertext can look like plain text too.
                 if Entry::of(&block) == entry && has_structure(&block) {
                     return Some(false);
                 }
+
                 cipher.decrypt(number, &mut block);
                 if has_structure(&block) {
                     return Some(true);
                 }
             }
         }
+
         (!has_data).then_some(true)
     }
 

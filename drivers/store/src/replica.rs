@@ -82,6 +82,7 @@ impl Snapshot {
                 self.digests.borrow_mut().entry(index).or_insert(Digests { region, segments });
             }
         }
+
         Ok(())
     }
 
@@ -90,15 +91,18 @@ impl Snapshot {
         for chunk in chunks(&(bytes.start..bytes.end.min(self.size_bytes()))) {
             let offset = chunk * CHUNK_BYTES;
             let _lock = self.locks.lock(chunk..chunk + 1, Mode::Exclusive).await;
+
             if !self.is_valid.get() || offset >= self.size_bytes() || self.chunks.borrow().contains(chunk) {
                 continue;
             }
+
             let old = store.read(offset, CHUNK_BYTES.min(self.size_bytes() - offset) as usize).await?;
             if !is_zero(&old) {
                 self.saved.write(offset, old).await?;
             }
             self.chunks.borrow_mut().insert(chunk);
         }
+
         Ok(())
     }
 
@@ -108,6 +112,7 @@ impl Snapshot {
         if range.end > self.size_bytes() {
             return Err(io::ErrorKind::InvalidInput.into());
         }
+
         let _lock = self.locks.lock(chunks(&range), Mode::Shared).await;
         let mut buffer = store.read(offset, bytes).await?;
         for part in split(range, CHUNK_BYTES) {
@@ -116,6 +121,7 @@ impl Snapshot {
                 buffer[(part.start - offset) as usize..][..old.len()].copy_from_slice(&old);
             }
         }
+
         self.if_valid(buffer)
     }
 
@@ -181,11 +187,13 @@ impl Replica {
         {
             return self.store.write(offset, data).await;
         }
+
         let bytes = offset..offset.saturating_add(data.len() as u64);
         if self.has_snapshot_file() {
             // Box this future, so that the future of every other write stays small.
             return Box::pin(self.change(bytes, Change::Write, self.write_or_free_space(offset, data))).await;
         }
+
         self.change(bytes, Change::Write, self.store.write(offset, data)).await
     }
 
@@ -228,10 +236,12 @@ impl Replica {
         {
             snapshot.is_valid.set(false);
         }
+
         if self.has_snapshot_file() {
             Box::pin(self.save_for_snapshots(&bytes, kind)).await?;
         }
         let result = change.await;
+
         // Record the change only after the write, so that whoever sees the chunk as changed also reads the new data.
         if let Some(changing) = self.changing.borrow_mut().as_mut() {
             let within = bytes.start..bytes.end.min(self.store.header().size_bytes);
@@ -249,9 +259,11 @@ impl Replica {
         let cipher = self.store.cipher();
         let header = Header::new(self.store.header().size_bytes, 0, cipher.as_deref());
         Store::create(&*scratch, header).await?;
+
         let saved = Store::open(scratch, None, cipher).await?;
         let _no_writes = self.writes.write().await;
         self.thaw();
+
         let (chunks, digests, locks) = Default::default();
         self.snapshot.replace(Some(Rc::new(Snapshot {
             saved,

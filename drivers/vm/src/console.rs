@@ -84,6 +84,7 @@ impl Consoles {
     pub async fn attach(&self, vm: VmId, socket: &Path) -> Result<ConsoleStream, ConsoleError> {
         let mut hubs = self.hubs.lock().await;
         hubs.retain(|_, hub| hub.input.strong_count() > 0);
+
         let seat = match hubs.get(&vm).and_then(Hub::seat) {
             Some(seat) if seat.output.receiver_count() >= VIEWERS_MAX => {
                 return Err(ConsoleError::TooManyViewers { vm, viewers: VIEWERS_MAX });
@@ -97,6 +98,7 @@ impl Consoles {
                 seat
             }
         };
+
         let (ours, theirs) = tokio::io::duplex(BLOCK_BYTES);
         let output = seat.output.subscribe();
         tokio::spawn(view(ours, seat.input, output));
@@ -118,6 +120,7 @@ fn open_hub(guest: UnixStream) -> Seat {
                 let _ = said.send(Bytes::copy_from_slice(&block[..count]));
             }
         };
+
         let talk = async move {
             while let Some(bytes) = typed.recv().await {
                 if to_guest.write_all(&bytes).await.is_err() {
@@ -143,11 +146,13 @@ async fn view(viewer: ConsoleStream, input: mpsc::Sender<Bytes>, mut output: bro
                 }
                 Err(broadcast::error::RecvError::Closed) => return,
             };
+
             if written.is_err() {
                 return;
             }
         }
     };
+
     let hear = async move {
         let mut block = vec![0u8; BLOCK_BYTES];
         while let Ok(count @ 1..) = from_viewer.read(&mut block).await {
@@ -166,6 +171,7 @@ pub fn log_tail(log: &Path, bytes_max: u64) -> io::Result<Bytes> {
         name.push(format!(".{number}"));
         PathBuf::from(name)
     });
+
     let mut parts = Vec::new();
     let mut left = bytes_max;
     for path in std::iter::once(log.to_owned()).chain(backups) {
@@ -175,11 +181,13 @@ pub fn log_tail(log: &Path, bytes_max: u64) -> io::Result<Bytes> {
         let Some(mut file) = found(File::open(&path))? else { break };
         let length = file.metadata()?.len();
         file.seek(SeekFrom::Start(length.saturating_sub(left)))?;
+
         let mut part = Vec::new();
         file.take(left).read_to_end(&mut part)?;
         left -= part.len() as u64;
         parts.push(part);
     }
+
     parts.reverse();
     Ok(parts.concat().into())
 }
@@ -199,9 +207,11 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let log = dir.path().join("console.log");
         assert_eq!(&log_tail(&log, 10).expect("nothing was said yet")[..], b"");
+
         for (name, said) in [("console.log.1", "abc"), ("console.log.0", "def"), ("console.log", "gh")] {
             fs::write(dir.path().join(name), said).expect("writes");
         }
+
         for (asked, told) in [(0, ""), (1, "h"), (2, "gh"), (4, "efgh"), (8, "abcdefgh"), (99, "abcdefgh")] {
             assert_eq!(&log_tail(&log, asked).expect("reads")[..], told.as_bytes());
         }
@@ -235,6 +245,7 @@ mod tests {
         let mut sleeper = consoles.attach(VM, &guest.socket()).await.expect("has room");
         let mut awake = consoles.attach(VM, &guest.socket()).await.expect("has room");
         let (_from, mut to) = guest.accept().await;
+
         let block = Arc::new(vec![b'x'; BLOCK_BYTES]);
         let mut seen = vec![0; BLOCK_BYTES];
         for _ in 0..4 * BLOCKS_BEHIND_MAX {
@@ -242,6 +253,7 @@ mod tests {
             awake.read_exact(&mut seen).await.expect("one that reads misses nothing");
             assert_eq!(seen, *block);
         }
+
         drop(to);
         let mut late = String::new();
         sleeper.read_to_string(&mut late).await.expect("it ends with the guest");
@@ -256,9 +268,11 @@ mod tests {
         for _ in 0..VIEWERS_MAX {
             viewers.push(consoles.attach(VM, &guest.socket()).await.expect("has room"));
         }
+
         let (mut from, _to) = guest.accept().await;
         let full = Err(ConsoleError::TooManyViewers { vm: VM, viewers: VIEWERS_MAX });
         assert_eq!(consoles.attach(VM, &guest.socket()).await.map(drop), full);
+
         viewers.pop();
         let mut again = loop {
             match consoles.attach(VM, &guest.socket()).await {
@@ -267,12 +281,15 @@ mod tests {
             }
         };
         again.write_all(b"hello").await.expect("the guest reads");
+
         let mut heard = [0; 5];
         from.read_exact(&mut heard).await.expect("what is typed arrives");
         assert_eq!(&heard, b"hello");
+
         // The connection closes when the last viewer leaves.
         drop((viewers, again));
         assert_eq!(from.read(&mut heard).await.expect("the connection ends in order"), 0);
+
         let mut next = consoles.attach(VM, &guest.socket()).await.expect("has room");
         let (_, mut to) = guest.accept().await;
         to.write_all(b"hi").await.expect("the hub reads");

@@ -68,12 +68,14 @@ pub fn link_base(base: &Path, link: &Path) -> io::Result<()> {
         (Err(error), _) => return Err(error),
         (Ok(_), Err(_)) => false,
     };
+
     if present {
         return Ok(());
     }
     if let Some(encrypted) = EncryptedFile::at(base) {
         return encrypted.link(link);
     }
+
     let half = link.with_extension("new");
     ignore_missing(fs::remove_file(&half))?;
     fs::hard_link(base, &half)?;
@@ -85,6 +87,7 @@ pub fn link_base(base: &Path, link: &Path) -> io::Result<()> {
 pub fn cache_of(dir: &Path) -> io::Result<DiskCache> {
     let path = dir.join(".direct");
     fs::write(&path, b"")?;
+
     let opened = rustix::fs::open(
         &path,
         rustix::fs::OFlags::RDONLY | rustix::fs::OFlags::DIRECT | rustix::fs::OFlags::CLOEXEC,

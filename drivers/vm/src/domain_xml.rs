@@ -98,6 +98,7 @@ pub fn definition_digest(order: &EnsureVm) -> Digest {
     order.is_paused = false;
     order.devices.stores = Default::default();
     order.devices.cpu = None;
+
     let payload = scp_codec::to_payload(&order).expect("an order is plain data and always encodes");
     Digest(Sha256::digest(payload).into())
 }
@@ -111,6 +112,7 @@ pub fn build(order: &EnsureVm, record: &Record, paths: Paths<'_>, server: Server
         Accelerator::Kvm => "kvm",
         Accelerator::Tcg => "qemu",
     };
+
     let is_emulated = server.accelerator == Accelerator::Tcg;
     let extension = is_emulated.then_some(("xmlns:qemu", "http://libvirt.org/schemas/domain/qemu/1.0"));
     let domain = xml.create_element("domain").with_attribute(("type", kind)).with_attributes(extension);
@@ -121,6 +123,7 @@ pub fn build(order: &EnsureVm, record: &Record, paths: Paths<'_>, server: Server
         if is_emulated { cpu::odd_memory(xml, order) } else { Ok(()) }
     });
     written.expect("writing to memory does not fail");
+
     let mut text = String::from_utf8(xml.into_inner()).expect("the writer was given text only");
     text.push('\n');
     text
@@ -130,6 +133,7 @@ fn identity(xml: &mut Xml, order: &EnsureVm, record: &Record) -> io::Result<()> 
     text(xml, "name", &[], &domain_name(order.vm))?;
     text(xml, "uuid", &[], &order.vm.to_string())?;
     text(xml, "title", &[], order.name.as_str())?;
+
     node(xml, "metadata", &[], |xml| {
         let attributes = record.attributes();
         let namespace = format!("xmlns:{PREFIX}");
@@ -145,10 +149,12 @@ fn machine(xml: &mut Xml, order: &EnsureVm, paths: Paths<'_>, server: Server) ->
     text(xml, "vcpu", &[("placement", "static")], &vcpus)?;
     hardware::os(xml, order, &paths.console_socket.with_extension(crate::firmware::IN_MEMORY))?;
     cpu::model(xml, order, server.accelerator)?;
+
     let offset = match order.devices.hardware.clock {
         Clock::Utc => "utc",
         Clock::Local => "localtime",
     };
+
     node(xml, "clock", &[("offset", offset)], |xml| {
         leaf(xml, "timer", &[("name", "rtc"), ("tickpolicy", "catchup")])?;
         leaf(xml, "timer", &[("name", "pit"), ("tickpolicy", "delay")])?;
@@ -157,9 +163,11 @@ fn machine(xml: &mut Xml, order: &EnsureVm, paths: Paths<'_>, server: Server) ->
         }
         leaf(xml, "timer", &[("name", "hpet"), ("present", "no")])
     })?;
+
     text(xml, "on_poweroff", &[], "destroy")?;
     text(xml, "on_reboot", &[], "restart")?;
     text(xml, "on_crash", &[], "destroy")?;
+
     // Disable suspend, because a sleeping guest would be neither running nor stopped.
     node(xml, "pm", &[], |xml| {
         leaf(xml, "suspend-to-mem", &[("enabled", "no")])?;
@@ -174,6 +182,7 @@ fn devices(xml: &mut Xml, order: &EnsureVm, paths: Paths<'_>, server: Server) ->
         DiskCache::Writeback => [("cache", "writeback"), ("io", "threads")],
     });
     overlay.extend([("error_policy", "stop"), ("discard", "unmap")]);
+
     let bus = order.devices.hardware.disk_bus;
     let root = hardware::target(bus, 'a');
     match &order.root {
@@ -182,16 +191,20 @@ fn devices(xml: &mut Xml, order: &EnsureVm, paths: Paths<'_>, server: Server) ->
         }
         Root::Volume(disk) => volume(xml, paths.volumes, disk.volume, &root)?,
     }
+
     let seed = [("name", "qemu"), ("type", "raw")];
     disk(xml, paths.seed, &seed, "vdb", |xml: &mut Xml| leaf(xml, "readonly", &[]))?;
+
     for (disk, target) in order.volumes.iter().zip(further_targets(bus)) {
         volume(xml, paths.volumes, disk.volume, &target)?;
     }
     hardware::devices(xml, order, paths.cd)?;
     leaf(xml, "controller", &[("type", "pci"), ("index", "0"), ("model", "pcie-root")])?;
+
     for _ in 0..OTHER_DEVICES + order.volumes.len() + order.cards.len().max(1) + SPARE_PORTS {
         leaf(xml, "controller", &[("type", "pci"), ("model", "pcie-root-port")])?;
     }
+
     screen::devices(xml)?;
     agent_channel(xml)?;
     network_cards(xml, order, paths.taps)?;
@@ -202,6 +215,7 @@ fn devices(xml: &mut Xml, order: &EnsureVm, paths: Paths<'_>, server: Server) ->
             leaf(xml, "model", &[("name", "isa-serial")])
         })
     })?;
+
     node(xml, "memballoon", &[("model", "virtio"), ("freePageReporting", "on")], |xml| {
         leaf(xml, "stats", &[("period", "10")])
     })?;
@@ -228,6 +242,7 @@ fn network_cards(xml: &mut Xml, order: &EnsureVm, taps: &[Tap]) -> io::Result<()
             hardware::nic(xml, model, None)
         });
     }
+
     let tap_of = |card: &Card| taps.iter().find(|tap| tap.port == card.port);
     order
         .cards
@@ -294,6 +309,7 @@ fn volume(xml: &mut Xml, sockets: &Path, id: ResourceId, target: &str) -> io::Re
         ("error_policy", "stop"),
         ("discard", "unmap"),
     ];
+
     node(xml, "disk", &[("type", "network"), ("device", "disk")], |xml| {
         leaf(xml, "driver", &driver)?;
         node(xml, "source", &[("protocol", "nbd"), ("name", EXPORT)], |xml| {
@@ -318,6 +334,7 @@ fn backing(xml: &mut Xml, disk: &RootDisk, base: &Path) -> io::Result<()> {
         ImageFormat::Raw | ImageFormat::Iso => "raw",
         ImageFormat::Qcow2 => "qcow2",
     };
+
     node(xml, "backingStore", &[("type", "file")], |xml| {
         leaf(xml, "format", &[("type", format)])?;
         node(xml, "source", &[("file", &path_text(base))], |xml| {
@@ -423,6 +440,7 @@ pub(crate) mod tests {
             console_log: Path::new("/var/lib/scp/vms/x/console & <log>"),
             taps: &taps,
         };
+
         let mut order = EnsureVm { cards: cards.to_vec(), ..order() };
         if !cards.is_empty() {
             let disk = |id: u128| VolumeDisk { volume: ResourceId::from_u128(id << 96), size_mib: 2048 };
@@ -430,6 +448,7 @@ pub(crate) mod tests {
             order.volumes = vec![disk(0xda7a)];
             order.firmware = Firmware::Uefi;
         }
+
         build(&order, &record(), paths, server)
     }
 

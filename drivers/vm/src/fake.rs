@@ -149,6 +149,7 @@ impl Server {
         let Some(instance) = self.instances.get_mut(&vm).filter(|instance| instance.off.is_none()) else {
             return;
         };
+
         match key {
             b'q' => self.end(vm, Off::InOrder),
             b'p' => {
@@ -255,16 +256,19 @@ impl Fake {
         if op_ms > 0 {
             tokio::time::sleep(Duration::from_millis(op_ms)).await;
         }
+
         let mut server = self.engine.lock();
         if server.faults.engine_down {
             return Err(DriverError::retryable(doing, "the engine is down"));
         }
+
         server.faults.fail_next.pop_front().map_or(Ok(()), Err)
     }
 
     fn ensure(&self, order: &EnsureVm) -> Result<Vec<Fact>, DriverError> {
         let vm = order.vm;
         let now = (self.clock)();
+
         let mut server = self.engine.lock();
         let present = server.instances.get(&vm).map(|instance| instance.record.epoch);
         match present {
@@ -272,6 +276,7 @@ impl Fake {
             Some(epoch) if epoch < order.epoch => server.forget(vm),
             Some(_) | None => {}
         }
+
         let record = Record {
             vm,
             epoch: order.epoch,
@@ -283,19 +288,23 @@ impl Fake {
             cpu: None,
             is_migrated: false,
         };
+
         let is_stubborn = matches!(&order.root, Root::Local(disk) if disk.image == STUBBORN);
         let fresh = || Instance::new(record, is_stubborn);
         let instance = server.instances.entry(vm).or_insert_with(fresh);
         instance.record.generation = instance.record.generation.max(order.generation);
+
         if instance.off.is_some() {
             instance.record.reboots = instance.record.reboots.max(order.reboots);
             begin(&mut server, vm, now);
         } else {
             instance.record.power = Power::Running;
         }
+
         if let Some(instance) = server.instances.get_mut(&vm).filter(|instance| instance.off.is_none()) {
             instance.is_paused = order.is_paused;
         }
+
         Ok(told(&server, vm))
     }
 
@@ -320,6 +329,7 @@ impl Fake {
             if due {
                 instance.record.reboots = reboots;
             }
+
             if due && running {
                 instance.record.power = Power::Rebooting;
                 press(&mut server, vm);
@@ -328,6 +338,7 @@ impl Fake {
                 return Ok(crate::record::rebooted(&off, told(&server, vm)));
             }
         }
+
         Ok(told(&server, vm))
     }
 
@@ -359,14 +370,17 @@ fn own<'a>(
 fn begin(server: &mut Server, vm: VmId, now: Timestamp) {
     *server.starts.entry(vm).or_default() += 1;
     server.changes += 1;
+
     let crashes = server.faults.crash_at_start.contains(&vm);
     let instance = server.instances.get_mut(&vm).expect("the caller has just looked at it");
     instance.off = None;
     instance.record.power = Power::Running;
+
     // Make the start time strictly later than the previous one, even if the clock has not advanced.
     let before = instance.record.started_at.map_or(0, |at| at.0 + 1);
     instance.record.started_at = Some(Timestamp(now.0.max(before)));
     instance.say(b"up\r\n");
+
     if crashes {
         server.end(vm, Off::Otherwise);
     }
@@ -394,6 +408,7 @@ impl Driver for Fake {
             true => Err(DriverError::terminal("carrying out an op", "an orphan has this VM's name")),
             false => Ok(()),
         };
+
         match op {
             Op::EnsureVm(order) => foreign(order.vm).and_then(|()| self.ensure(order)),
             Op::StopVm { vm, epoch, generation, .. } => {
@@ -442,6 +457,7 @@ impl Hypervisor for Fake {
         if instance.output.receiver_count() >= VIEWERS_MAX {
             return Err(ConsoleError::TooManyViewers { vm, viewers: VIEWERS_MAX });
         }
+
         let (ours, theirs) = tokio::io::duplex(4 << 10);
         tokio::spawn(view(self.engine.clone(), vm, ours, instance.output.subscribe()));
         Ok(theirs)
@@ -475,6 +491,7 @@ async fn view(engine: Engine, vm: VmId, viewer: ConsoleStream, mut output: broad
             }
         }
     };
+
     let hear = async move {
         let mut key = [0; 1];
         while let Ok(1) = from_viewer.read(&mut key).await {

@@ -125,22 +125,26 @@ impl StoreFiles {
         if self.is_current(kind, store) && (is_empty || file.exists()) {
             return Ok(());
         }
+
         let dir = file.parent().expect("a store is in a directory");
         // libvirt creates a TPM only in an empty directory.
         let removed = match kind {
             StoreKind::Variables => fs::remove_file(file),
             StoreKind::Tpm => fs::remove_dir_all(dir),
         };
+
         match removed {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             Ok(()) => sync_dir(if kind == StoreKind::Tpm { dir.parent().unwrap_or(dir) } else { dir })?,
             Err(_) => {}
         }
+
         if !is_empty {
             let missing: Vec<&Path> = dir.ancestors().take_while(|above| !above.exists()).collect();
             missing.into_iter().rev().try_for_each(make_dir)?;
             replace(file, &zstd::bulk::decompress(&store.contents.0, FILE_BYTES_MAX)?)?;
         }
+
         replace(&self.marker(kind, store), &[])
     }
 
@@ -158,11 +162,13 @@ impl StoreFiles {
         if bytes.is_empty() || bytes != read_durably(&path)? {
             return Ok(None);
         }
+
         sync_dir(path.parent().expect("a store is in a directory"))?;
         let contents = zstd::bulk::compress(&bytes, zstd::DEFAULT_COMPRESSION_LEVEL)?;
         if bytes.len() > FILE_BYTES_MAX || contents.len() > STORE_BYTES_MAX {
             return Err(io::Error::other(format!("{} is too large to be stored", path.display())));
         }
+
         Ok(Some(StoreContents(Arc::new(contents))))
     }
 }

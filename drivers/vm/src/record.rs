@@ -58,6 +58,7 @@ impl Record {
             Power::Stopped => "stopped",
             Power::Rebooting => "rebooting",
         };
+
         let mut attributes = vec![
             ("id", self.vm.to_string()),
             ("epoch", self.epoch.0.to_string()),
@@ -66,6 +67,7 @@ impl Record {
             ("power", power.into()),
             ("definition", self.definition.to_string()),
         ];
+
         attributes.extend(self.started_at.map(|at| ("started_at", at.0.to_string())));
         attributes.extend(self.cpu.map(|cpu| ("cpu", cpu.to_string())));
         attributes.extend(self.is_migrated.then(|| (MIGRATED, "yes".into())));
@@ -85,6 +87,7 @@ impl Record {
         if xml.len() > RECORD_BYTES_MAX {
             return Err(error("it is too long"));
         }
+
         let mut reader = Reader::from_str(xml);
         loop {
             let event = reader.read_event().map_err(|cause| RecordError(cause.to_string()))?;
@@ -116,6 +119,7 @@ impl Record {
             Some(at) => Some(Timestamp(at.parse().map_err(|_| malformed("started_at"))?)),
             None => None,
         };
+
         Ok(Self {
             vm: text("id")?.parse().map_err(|_| malformed("id"))?,
             epoch: Epoch(number("epoch")?),

@@ -132,11 +132,13 @@ async fn serve_from(dir: &Directory, node: NodeId, channel: &str, mut stream: im
         };
         Ok((offer, socket))
     };
+
     let (offer, socket) = match opened.await {
         Ok(opened) => opened,
         Err(error) => return gateway::reply(&mut stream, &Err(error)).await,
     };
     gateway::reply(&mut stream, &Ok(())).await?;
+
     let served = async {
         match socket {
             Some(socket) => return gateway::pass(stream, socket).await,
@@ -145,6 +147,7 @@ async fn serve_from(dir: &Directory, node: NodeId, channel: &str, mut stream: im
         }
         stream.shutdown().await
     };
+
     let withdrawn = async {
         while dir.is_published() {
             tokio::time::sleep(WITHDRAWAL_POLL).await;
@@ -215,6 +218,7 @@ impl Peer {
                 sent.fetch_add(count as u64, Ordering::Relaxed);
             }
         };
+
         // QEMU's return path ends when the destination has loaded the guest, or has given up.
         let back = async { tokio::io::copy(&mut from_peer, &mut to_qemu).await.map(drop) };
         let ended = tokio::select! { ended = forward => ended, ended = back => ended };

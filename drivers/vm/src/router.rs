@@ -53,6 +53,7 @@ impl Drivers {
         if let Root::Local(disk) = &order.root {
             digests.push(disk.digest);
         }
+
         let is_started = |fact: &Fact| {
             let Fact::Vm(it) = fact else { return false };
             it.vm == order.vm && matches!(it.run, RunState::Running | RunState::Paused)
@@ -60,6 +61,7 @@ impl Drivers {
         if digests.is_empty() || self.hypervisor.observe().await?.iter().any(is_started) {
             return Ok(());
         }
+
         for digest in digests {
             self.images.until_readable(digest).await?;
             // A missing base file may have been removed as irreparable. Do not start the VM, whose own hard
@@ -69,6 +71,7 @@ impl Drivers {
             }
             self.images.verify_before_use(digest).await?;
         }
+
         Ok(())
     }
 }
@@ -79,6 +82,7 @@ impl Driver for Drivers {
         if let Op::EnsureVm(order) = op {
             self.verify_images(order).await?;
         }
+
         match op.subject() {
             OpSubject::Image(_) => self.images.carry_out(op).await,
             OpSubject::Unit(Unit::Vm(_)) => self.hypervisor.carry_out(op).await,
@@ -113,10 +117,12 @@ impl Driver for Drivers {
             self.databases.events(),
             self.instances.events(),
         ];
+
         let sources: Vec<_> = sources.into_iter().flatten().collect();
         if sources.is_empty() {
             return None;
         }
+
         let (facts, events) = mpsc::channel(EVENTS_MAX);
         for mut source in sources {
             let facts = facts.clone();

@@ -46,6 +46,7 @@ pub fn build(order: &EnsureVm) -> Result<Vec<u8>, SeedError> {
             if order.seed.user_data.is_empty() { b"#cloud-config\n{}\n" } else { &order.seed.user_data },
         ),
     ];
+
     files.extend(vendor_data.as_ref().map(|text| ("vendor-data", text.as_bytes())));
     volume(&files, volume_id(order)).map_err(|error| SeedError::TooLarge(error.to_string()))
 }
@@ -59,12 +60,14 @@ fn vendor_data(setup: &GuestSetup) -> Option<String> {
     if setup.keeps_partitions {
         text += "growpart:\n  mode: \"off\"\nresize_rootfs: false\n";
     }
+
     (!text.is_empty()).then(|| format!("#cloud-config\n{text}"))
 }
 
 fn meta_data(order: &EnsureVm) -> Result<String, SeedError> {
     let seed = &order.seed;
     no_control("the instance id", &seed.instance_id)?;
+
     let mut text = format!(
         "instance-id: {}\nlocal-hostname: {}\n",
         quoted(&seed.instance_id),
@@ -73,10 +76,12 @@ fn meta_data(order: &EnsureVm) -> Result<String, SeedError> {
     if !seed.ssh_keys.is_empty() {
         text.push_str("public-keys:\n");
     }
+
     for key in &seed.ssh_keys {
         no_control("an SSH key", key)?;
         text.push_str(&format!("  - {}\n", quoted(key)));
     }
+
     Ok(text)
 }
 
@@ -92,6 +97,7 @@ fn network_config(order: &EnsureVm) -> String {
             "  nic{at}:\n    match:\n      macaddress: {}\n    dhcp4: true\n",
             quoted(&mac_text(mac))
         );
+
         if has_ipv6 {
             text += "    dhcp6: true\n";
         }
@@ -99,6 +105,7 @@ fn network_config(order: &EnsureVm) -> String {
             text += &format!("    dhcp4-overrides:\n      route-metric: {}\n", 1000 + at);
         }
     }
+
     text
 }
 
@@ -116,6 +123,7 @@ fn no_control(what: &'static str, text: &str) -> Result<(), SeedError> {
 fn quoted(text: &str) -> String {
     let mut out = String::with_capacity(text.len() + 2);
     out.push('"');
+
     for c in text.chars() {
         match c {
             '"' | '\\' => out.extend(['\\', c]),
@@ -125,6 +133,7 @@ fn quoted(text: &str) -> String {
             _ => out.push_str(&format!("\\U{:08x}", u32::from(c))),
         }
     }
+
     out.push('"');
     out
 }
@@ -154,6 +163,7 @@ fn volume(files: &[(&str, &[u8])], id: u32) -> io::Result<Vec<u8>> {
     let mut bytes = vec![0u8; VOLUME_BYTES];
     let format = FormatVolumeOptions::new().volume_label(LABEL).volume_id(id);
     fatfs::format_volume(Cursor::new(bytes.as_mut_slice()), format)?;
+
     let options = FsOptions::new().time_provider(&FixedTime);
     let volume = FileSystem::new(Cursor::new(bytes.as_mut_slice()), options)?;
     for (name, content) in files {
@@ -199,13 +209,16 @@ mod tests {
     fn mtools_reads_what_was_written() {
         let mut order = order();
         order.seed.user_data = (0..scp_model::vm::USER_DATA_BYTES_MAX).map(|at| at as u8).collect();
+
         let volume = build(&order).expect("fits");
         assert_eq!(read_back(&volume, "user-data"), order.seed.user_data);
         assert_eq!(read_back(&volume, "meta-data"), meta_data(&order).expect("plain").into_bytes());
         assert_eq!(read_back(&volume, "network-config"), network_config(&order).into_bytes());
+
         let dir = tempfile::tempdir().expect("a temporary directory");
         let path = dir.path().join("seed.img");
         std::fs::write(&path, &volume).expect("writes");
+
         let out = Command::new("blkid").args(["-p", "-o", "export"]).arg(&path).output().expect("blkid");
         let told = String::from_utf8_lossy(&out.stdout).into_owned();
         assert!(told.lines().any(|line| line == "LABEL=cidata"), "{told}");

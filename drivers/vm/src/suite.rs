@@ -88,6 +88,7 @@ pub async fn all(world: &mut dyn World) {
     let driver = world.open().await;
     let mut events = driver.events().expect("a new driver has its events to give");
     assert!(driver.events().is_none(), "events are taken once");
+
     starting_twice_is_starting_once(world, &*driver).await;
     a_lower_epoch_is_refused_and_changes_nothing(world, &*driver).await;
     a_higher_epoch_replaces_what_is_there(world, &*driver).await;
@@ -95,6 +96,7 @@ pub async fn all(world: &mut dyn World) {
     a_stubborn_guest_is_forced_when_the_grace_is_over(world, &*driver).await;
     a_reboot_is_made_once(world, &*driver).await;
     a_paused_guest_stays_paused_until_it_is_resumed(world, &*driver).await;
+
     a_panic_is_a_crash_and_its_last_words_remain(world, &*driver, &mut events).await;
     a_killed_process_is_a_crash(world, &*driver).await;
     a_guest_that_powers_itself_off_has_shut_down(world, &*driver).await;
@@ -111,6 +113,7 @@ async fn observed(driver: &dyn Hypervisor, vm: VmId) -> Option<VmFact> {
         Fact::Vm(fact) if fact.vm == vm => Some(fact),
         _ => None,
     });
+
     let first = of_vm.next();
     assert!(of_vm.next().is_none(), "a VM is here once or not at all");
     first
@@ -140,8 +143,10 @@ async fn until_said(driver: &dyn Hypervisor, vm: VmId, words: &str) -> String {
             sleep(POLL).await;
         }
     };
+
     let heard = timeout(PATIENCE, heard).await;
     assert!(heard.is_ok(), "the guest never said {words:?}, but {said:?}");
+
     said
 }
 
@@ -187,8 +192,10 @@ async fn starting_twice_is_starting_once(world: &mut dyn World, driver: &dyn Hyp
     let first = start(driver, &order).await;
     assert_eq!((first.epoch, first.generation, first.reboots), (EPOCH, order.generation, order.reboots));
     assert!(first.started_at.is_some());
+
     let again = done(driver, &Op::EnsureVm(Box::new(order.clone()))).await;
     assert_eq!(again, first);
+
     let newer = EnsureVm { generation: order.generation + 1, ..order };
     let noted = done(driver, &Op::EnsureVm(Box::new(newer.clone()))).await;
     assert_eq!(
@@ -196,8 +203,10 @@ async fn starting_twice_is_starting_once(world: &mut dyn World, driver: &dyn Hyp
         VmFact { generation: newer.generation, ..first },
         "a newer generation touches nothing else"
     );
+
     let used = driver.stats(vm).await.expect("a running VM is counted");
     assert!(used.memory_rss_kib > 0 && used.disk_read_bytes > 0, "{used:?}");
+
     remove(world, driver, vm).await;
     assert!(driver.stats(vm).await.is_err());
 }
@@ -210,6 +219,7 @@ async fn a_paused_guest_stays_paused_until_it_is_resumed(world: &mut dyn World, 
     let paused = VmFact { generation: 2, run: RunState::Paused, is_held: true, ..first };
     assert_eq!(done(driver, &pause).await, paused);
     assert_eq!(done(driver, &pause).await, paused, "pausing twice is pausing once");
+
     let resumed = done(driver, &Op::EnsureVm(Box::new(EnsureVm { generation: 3, ..order }))).await;
     assert_eq!(resumed, VmFact { generation: 3, ..first }, "it is the same start of the guest");
     remove(world, driver, vm).await;
@@ -218,6 +228,7 @@ async fn a_paused_guest_stays_paused_until_it_is_resumed(world: &mut dyn World, 
 async fn a_lower_epoch_is_refused_and_changes_nothing(world: &mut dyn World, driver: &dyn Hypervisor) {
     let vm = VmId::from_u128(0x102);
     let first = start(driver, &world.order(vm, EPOCH, Guest::Obedient)).await;
+
     let epoch = Epoch(EPOCH.0 - 1);
     for op in [
         Op::EnsureVm(Box::new(world.order(vm, epoch, Guest::Obedient))),
@@ -231,6 +242,7 @@ async fn a_lower_epoch_is_refused_and_changes_nothing(world: &mut dyn World, dri
             "{op:?} answered {refused:?}"
         );
     }
+
     assert_eq!(observed(driver, vm).await, Some(first));
     remove(world, driver, vm).await;
 }
@@ -249,12 +261,15 @@ async fn an_obedient_guest_stops_in_order_and_starts_again(world: &mut dyn World
     let vm = VmId::from_u128(0x104);
     let order = world.order(vm, EPOCH, Guest::Obedient);
     start(driver, &order).await;
+
     let stopped = done(driver, &stop(vm, PATIENCE)).await;
     assert_eq!((stopped.run, stopped.generation, stopped.started_at), (RunState::Stopped, 2, None));
     assert!(!stopped.was_forced);
+
     until_said(driver, vm, "bye").await;
     assert_eq!(done(driver, &stop(vm, PATIENCE)).await, stopped, "stopping twice is stopping once");
     assert_eq!(driver.console(vm).await.err(), Some(ConsoleError::NotRunning { vm }));
+
     let fact = done(driver, &Op::EnsureVm(Box::new(order))).await;
     assert_eq!(fact.run, RunState::Running);
     remove(world, driver, vm).await;
@@ -278,8 +293,10 @@ async fn a_reboot_is_made_once(world: &mut dyn World, driver: &dyn Hypervisor) {
     let again = done(driver, &op).await;
     assert_eq!((again.run, again.generation, again.reboots), (RunState::Running, 5, 1));
     assert!(again.started_at > first.started_at, "it was started again");
+
     until_said(driver, vm, "bye").await;
     assert_eq!(done(driver, &op).await, again, "rebooting twice is rebooting once");
+
     let adopted = EnsureVm { reboots: 2, generation: 6, ..order };
     let noted = done(driver, &Op::EnsureVm(Box::new(adopted))).await;
     assert_eq!(noted.reboots, 1, "a reboot that was not made is not reported");
@@ -297,6 +314,7 @@ async fn a_panic_is_a_crash_and_its_last_words_remain(
     type_in(driver, vm, b"z").await;
     while events.try_recv().is_ok() {}
     type_in(driver, vm, b"p").await;
+
     let told = async {
         loop {
             match events.recv().await.expect("the driver lives") {
@@ -305,12 +323,15 @@ async fn a_panic_is_a_crash_and_its_last_words_remain(
             }
         }
     };
+
     timeout(PATIENCE, told).await.expect("the engine tells of the crash by itself");
     let crashed = until_run(driver, vm, RunState::Crashed).await;
     assert_eq!((crashed.epoch, crashed.started_at), (EPOCH, None));
+
     until_said(driver, vm, "panic").await;
     // The restart policy restarts the guest; its earlier output is still there.
     assert_eq!(done(driver, &Op::EnsureVm(Box::new(order))).await.run, RunState::Running);
+
     until_said(driver, vm, "panic").await;
     remove(world, driver, vm).await;
 }
@@ -337,22 +358,28 @@ async fn viewers_share_a_console(world: &mut dyn World, driver: &dyn Hypervisor)
     let vm = VmId::from_u128(0x10a);
     assert_eq!(driver.console(vm).await.err(), Some(ConsoleError::NotHere { vm }));
     assert_eq!(driver.console_log(vm, 1).await.err(), Some(ConsoleError::NotHere { vm }));
+
     start(driver, &world.order(vm, EPOCH, Guest::Obedient)).await;
     let mut first = driver.console(vm).await.expect("a running VM has a console");
     let mut second = driver.console(vm).await.expect("it has room for two");
     first.write_all(b"abc").await.expect("the guest reads");
+
     let mut seen = [[0; 3]; 2];
     timeout(PATIENCE, first.read_exact(&mut seen[0])).await.expect("in time").expect("the guest echoes");
     timeout(PATIENCE, second.read_exact(&mut seen[1])).await.expect("in time").expect("both see it");
     assert_eq!(seen, [*b"abc", *b"abc"]);
+
     drop(first);
     second.write_all(b"d").await.expect("the guest reads");
+
     let mut last = [0; 1];
     timeout(PATIENCE, second.read_exact(&mut last)).await.expect("in time").expect("one may leave");
     assert_eq!(&last, b"d");
+
     until_said(driver, vm, "abcd").await;
     let tail = driver.console_log(vm, 2).await.expect("the log is there");
     assert_eq!(&tail[..], b"cd", "the log's end is asked for");
+
     remove(world, driver, vm).await;
     let rest = timeout(PATIENCE, second.read_to_end(&mut Vec::new())).await;
     assert!(rest.is_ok(), "the console ends with its guest");
@@ -365,6 +392,7 @@ async fn what_runs_is_adopted_by_the_next_driver(world: &mut dyn World, driver: 
     let next = world.open().await;
     assert_eq!(observed(&*next, vm).await, Some(first.clone()));
     assert_eq!(done(&*next, &Op::EnsureVm(Box::new(order))).await, first);
+
     type_in(&*next, vm, b"p").await;
     until_run(&*next, vm, RunState::Crashed).await;
     remove(world, &*next, vm).await;
@@ -375,6 +403,7 @@ async fn removing_leaves_nothing_and_may_be_repeated(world: &mut dyn World, driv
     let vm = VmId::from_u128(0x10c);
     let gone = Ok(vec![Fact::VmGone { vm }]);
     assert_eq!(driver.carry_out(&Op::RemoveVm { vm, epoch: EPOCH }).await, gone);
+
     start(driver, &world.order(vm, EPOCH, Guest::Stubborn)).await;
     assert!(world.has_files(vm));
     assert_eq!(driver.carry_out(&Op::RemoveVm { vm, epoch: EPOCH }).await, gone);
@@ -388,6 +417,7 @@ async fn what_is_not_ours_is_an_orphan_and_stays(world: &mut dyn World, driver: 
     let planted = |facts: &[Fact], name: &str| {
         facts.iter().filter(|fact| matches!(fact, Fact::Orphan(orphan) if orphan.name == name)).count()
     };
+
     let vm = VmId::from_u128(0x10d);
     let ours = crate::domain_xml::domain_name(vm);
     for name in ["someone-elses", ours.as_str()] {
@@ -395,8 +425,10 @@ async fn what_is_not_ours_is_an_orphan_and_stays(world: &mut dyn World, driver: 
         let facts = driver.observe().await.expect("the engine is there");
         assert_eq!(planted(&facts, name), 1, "{facts:?}");
     }
+
     let refused = driver.carry_out(&Op::RemoveVm { vm, epoch: EPOCH }).await;
     assert!(matches!(refused, Err(DriverError::Terminal { .. })), "{refused:?}");
+
     let refused = driver.carry_out(&Op::EnsureVm(Box::new(world.order(vm, EPOCH, Guest::Obedient)))).await;
     assert!(matches!(refused, Err(DriverError::Terminal { .. })), "{refused:?}");
     assert!(world.is_planted("someone-elses").await && world.is_planted(&ours).await);

@@ -69,11 +69,14 @@ async fn faults_are_met_in_order_and_guests_run_on() {
     engine.faults(|faults| faults.fail_next.push_back(fault.clone()));
     assert_eq!(driver.carry_out(&op).await, Err(fault));
     assert!(driver.carry_out(&op).await.is_ok());
+
     engine.faults(|faults| faults.engine_down = true);
     assert!(driver.observe().await.is_err());
     assert_eq!(engine.running().get(&vm), Some(&Epoch(1)));
+
     engine.faults(|faults| *faults = Default::default());
     engine.lose_power();
+
     let facts = driver.observe().await.expect("the engine is back");
     assert!(matches!(facts.as_slice(), [Fact::Vm(fact)] if fact.run == RunState::Crashed), "{facts:?}");
     assert_eq!(engine.starts(vm), 1);

@@ -87,9 +87,11 @@ impl ChunkSource for Peers {
     async fn fetch(&self, from: NodeId, digest: Digest, bytes_max: u64) -> Result<Bytes, DriverError> {
         let now = self.at_once.fetch_add(1, Ordering::SeqCst) + 1;
         self.at_once_max.fetch_max(now, Ordering::SeqCst);
+
         // Delay the response, so that concurrent fetches really overlap.
         tokio::time::sleep(Duration::from_millis(20)).await;
         self.at_once.fetch_sub(1, Ordering::SeqCst);
+
         let away = || Err(DriverError::retryable("fetching", "the node is away"));
         let peer = {
             let mut behave = self.behave.lock().expect("no one panics");
@@ -99,6 +101,7 @@ impl ChunkSource for Peers {
             }
             peer
         };
+
         let bytes = self.store.read_chunk(digest, bytes_max).await?.expect("the store is whole");
         let answer = match peer {
             None | Some(Peer::Silent | Peer::DiesAfter(0)) => return away(),
@@ -106,6 +109,7 @@ impl ChunkSource for Peers {
             Some(Peer::Lying) => Bytes::from(vec![0xee; bytes.len()]),
             Some(Peer::Short) => bytes.slice(..bytes.len() / 2),
         };
+
         self.served.lock().expect("no one panics").push((from, digest));
         Ok(answer)
     }
@@ -165,10 +169,12 @@ async fn a_raw_disk_is_taken_in_whole() {
     assert_eq!((content.format, content.size_bytes), (ImageFormat::Raw, bytes.len() as u64));
     assert_eq!(content.virtual_size_bytes, content.size_bytes);
     assert_eq!(fs::read(base(&images, &content)).expect("is there"), bytes);
+
     let manifest = images.read_chunk(content.manifest, 1 << 20).await.expect("reads").expect("is there");
     assert_eq!(manifest.len() as u64, content.chunk_count() * 32);
     assert_eq!(images.observe().await, Ok(observed(IMAGE, &content)));
     assert_eq!(take(&images, &bytes).await.expect("again"), content, "a retry is the same image");
+
     let other = take(&images, &disk(1)).await;
     assert!(matches!(other, Err(TakeError::BadContent { code: "image_id_taken", .. })), "{other:?}");
     assert!(images.read_chunk(content.manifest, 3).await.is_err(), "no more than was asked for is read");
@@ -191,6 +197,7 @@ async fn nothing_of_a_broken_upload_is_left() {
     let broken = [Ok(Bytes::from(disk(2))), Err(std::io::Error::other("the user went away"))];
     let taken = images.take(IMAGE, futures::stream::iter(broken)).await;
     assert!(matches!(taken, Err(TakeError::Broken(_))), "{taken:?}");
+
     // Garbage collection runs on a blocking thread, so it may not have finished yet.
     let gone = || files_under(&dir.path().join("chunks")).is_empty();
     support::until("the chunks are collected", gone);
@@ -205,10 +212,12 @@ async fn an_image_is_fetched_from_several_nodes_at_once() {
     let images = Images::open(dir.path().join("own"), peers.clone()).await.expect("opens");
     assert_eq!(images.carry_out(&ensure(&content, &[1, 2])).await, Ok(vec![HELD]));
     assert_eq!(fs::read(base(&images, &content)).expect("is there"), disk(5));
+
     let served = peers.served();
     let from: BTreeSet<_> = served.iter().map(|(node, _)| *node).collect();
     assert_eq!(from.len(), 2, "both were asked");
     assert_eq!(served.len() as u64, content.chunk_count() + 1, "nothing was fetched twice");
+
     let at_once = peers.at_once_max.load(Ordering::SeqCst);
     assert_eq!(at_once, 2, "more chunks would fill the connection that Raft uses");
     assert_eq!(
@@ -225,6 +234,7 @@ async fn what_does_not_match_its_digest_is_not_kept_whoever_sends_it() {
     let bad = [(1, Peer::Lying), (2, Peer::Short), (3, Peer::Silent)];
     let peers = Peers::new(&dir.path().join("peers"), &bad).await;
     let content = take(&peers.store, &disk(3)).await.expect("a disk");
+
     let images = Images::open(dir.path().join("own"), peers.clone()).await.expect("opens");
     let failed = images.carry_out(&ensure(&content, &[1, 2, 3])).await;
     assert!(
@@ -233,6 +243,7 @@ async fn what_does_not_match_its_digest_is_not_kept_whoever_sends_it() {
     );
     assert_eq!(files_under(&images.dir().join("chunks")), Vec::<PathBuf>::new());
     assert_eq!(images.observe().await, Ok(vec![]));
+
     peers.behave(4, Peer::Honest);
     assert_eq!(images.carry_out(&ensure(&content, &[1, 2, 3, 4])).await, Ok(vec![HELD]));
     assert_eq!(fs::read(base(&images, &content)).expect("is there"), disk(3));
@@ -245,6 +256,7 @@ async fn a_fetch_goes_on_where_it_stopped_also_after_a_restart() {
     let content = take(&peers.store, &disk(5)).await.expect("a disk");
     let images = Images::open(dir.path().join("own"), peers.clone()).await.expect("opens");
     assert!(images.carry_out(&ensure(&content, &[1])).await.is_err());
+
     let progress = images.progress(IMAGE).expect("it was begun");
     assert_eq!(
         (progress.chunks_held, progress.chunks),
@@ -254,10 +266,13 @@ async fn a_fetch_goes_on_where_it_stopped_also_after_a_restart() {
     assert_eq!(progress.bytes, content.size_bytes);
     // The fetched chunks may include the last one, which is shorter.
     assert!((2 * CHUNK_BYTES + 1..=3 * CHUNK_BYTES).contains(&progress.bytes_held), "{progress:?}");
+
     drop(images);
     fs::write(dir.path().join("own/tmp/7"), b"half-written").expect("writes");
+
     let images = Images::open(dir.path().join("own"), peers.clone()).await.expect("opens again");
     assert_eq!(files_under(&dir.path().join("own/tmp")), Vec::<PathBuf>::new());
+
     peers.behave(1, Peer::Honest);
     assert_eq!(images.carry_out(&ensure(&content, &[1])).await, Ok(vec![HELD]));
     assert_eq!(peers.served().len() as u64, content.chunk_count() + 1, "nothing was fetched twice");
@@ -271,10 +286,12 @@ async fn a_chunk_that_rots_during_a_fetch_is_found_and_fetched_again() {
     let content = take(&peers.store, &disk(3)).await.expect("a disk");
     let images = Images::open(dir.path().join("own"), peers.clone()).await.expect("opens");
     assert!(images.carry_out(&ensure(&content, &[1])).await.is_err());
+
     let whole = |path: &PathBuf| fs::metadata(path).expect("is there").len() == CHUNK_BYTES;
     let victim = files_under(&images.dir().join("chunks")).into_iter().find(whole).expect("one was kept");
     fs::write(&victim, vec![0xee; CHUNK_BYTES as usize]).expect("writes");
     peers.behave(1, Peer::Honest);
+
     let failed = images.carry_out(&ensure(&content, &[1])).await;
     assert!(
         matches!(&failed, Err(DriverError::Retryable { why, .. }) if why.contains("damaged")),
@@ -291,15 +308,18 @@ async fn a_node_whose_index_is_deleted_comes_back_whole() {
     let content = take(&images, &disk(2)).await.expect("a disk");
     drop(images);
     fs::remove_dir_all(dir.path().join("index")).expect("it was there");
+
     let images = Images::open(dir.path(), Arc::new(Nobody)).await.expect("opens");
     assert_eq!(images.observe().await, Ok(observed(IMAGE, &content)));
     assert_eq!(images.carry_out(&ensure(&content, &[])).await, Ok(vec![HELD]));
     assert_eq!(images.scrub().await.expect("reads").images_damaged, []);
     drop(images);
+
     // A damaged index is treated like a missing one.
     for file in files_under(&dir.path().join("index")) {
         fs::write(file, b"nonsense").expect("writes");
     }
+
     let images = Images::open(dir.path(), Arc::new(Nobody)).await.expect("opens");
     assert_eq!(images.observe().await, Ok(observed(IMAGE, &content)));
 }
@@ -311,8 +331,10 @@ async fn the_scrub_removes_what_rotted_and_the_next_order_mends_it() {
     let content = take(&peers.store, &disk(4)).await.expect("a disk");
     let images = Images::open(dir.path().join("own"), peers.clone()).await.expect("opens");
     assert_eq!(images.carry_out(&ensure(&content, &[1])).await, Ok(vec![HELD]));
+
     let sound = images.scrub().await.expect("reads");
     assert_eq!((sound.chunks_checked, sound.chunks_damaged.len()), (content.chunk_count() + 1, 0));
+
     let victim = files_under(&images.dir().join("chunks"))
         .into_iter()
         .find(|path| fs::metadata(path).expect("is there").len() == CHUNK_BYTES);
@@ -320,12 +342,14 @@ async fn the_scrub_removes_what_rotted_and_the_next_order_mends_it() {
     let mut bytes = fs::read(&victim).expect("reads");
     bytes[17] ^= 1;
     fs::write(&victim, bytes).expect("writes");
+
     let before = peers.served().len();
     let report = images.scrub().await.expect("reads");
     assert_eq!((report.chunks_damaged.len(), report.images_damaged), (1, vec![IMAGE]));
     assert_eq!(images.observe().await, Ok(vec![]), "a damaged image is not reported as held");
     assert_eq!(images.carry_out(&ensure(&content, &[1])).await, Ok(vec![HELD]));
     assert_eq!(peers.served().len(), before + 1, "only what was missing was fetched");
+
     // A corrupted base file is rebuilt from its chunks.
     let path = base(&images, &content);
     let mut bytes = fs::read(&path).expect("reads");
@@ -343,25 +367,30 @@ async fn the_repair_of_a_base_file_reaches_the_volumes_that_link_it() {
     let content = take(&images, &disk(1)).await.expect("a disk");
     let link = dir.path().join("link");
     fs::hard_link(base(&images, &content), &link).expect("links");
+
     let damage = || {
         let mut bytes = disk(1);
         *bytes.last_mut().expect("is not empty") ^= 1;
         fs::write(&link, bytes).expect("writes");
     };
+
     damage();
     assert_eq!(images.verify_before_use(content.digest).await, Ok(()));
     assert!(fs::read(&link).expect("is there") == disk(1));
+
     damage();
     assert_eq!(images.time_since_scrub(), None);
     assert_eq!(images.scrub().await.expect("reads").images_damaged, [IMAGE]);
     assert!(fs::read(&link).expect("is there") == disk(1));
     assert!(images.time_since_scrub().is_some());
+
     let hypervisor = Fake::new(&Engine::default(), Arc::new(|| Timestamp(0)));
     let drivers = Drivers::new(Arc::new(images), Arc::new(hypervisor));
     let mut order = minimal_vm(VmId::from_u128(1), Epoch(1), IMAGE);
     drivers.carry_out(&Op::EnsureVm(Box::new(order.clone()))).await.expect_err("its disk's image is missing");
     order.root = Root::Volume(VolumeDisk { volume: scp_model::ResourceId::from_u128(1), size_mib: 1 });
     order.devices.cd = Some(content.digest);
+
     for is_start in [true, false] {
         damage();
         drivers.carry_out(&Op::EnsureVm(Box::new(order.clone()))).await.expect("the VM runs");
@@ -380,9 +409,11 @@ async fn a_damaged_base_file_is_rebuilt_before_its_use_or_else_is_no_longer_held
         bytes[17] ^= 1;
         fs::remove_file(path).and_then(|()| fs::write(path, bytes)).expect("writes");
     };
+
     damage(&path);
     assert_eq!(images.verify_base(content.digest).await, Ok(()));
     assert!(fs::read(&path).expect("is there") == disk(1));
+
     damage(&path);
     let is_whole = |path: &PathBuf| fs::metadata(path).expect("is there").len() == CHUNK_BYTES;
     damage(&files_under(&images.dir().join("chunks")).into_iter().find(is_whole).expect("a whole chunk"));
@@ -400,6 +431,7 @@ async fn removing_an_image_keeps_what_others_share() {
     let first_chunk = &longer[..CHUNK_BYTES as usize];
     let shared = images.take(other, futures::stream::iter([Ok(Bytes::copy_from_slice(&longer))]));
     let shared = shared.await.expect("a disk");
+
     let gone = images.carry_out(&Op::RemoveImage { image: IMAGE }).await;
     assert_eq!(gone, Ok(vec![Fact::ImageGone { image: IMAGE }]));
     assert!(!base(&images, &content).exists());
@@ -407,6 +439,7 @@ async fn removing_an_image_keeps_what_others_share() {
     assert_eq!(images.observe().await, Ok(observed(other, &shared)));
     assert_eq!(&fs::read(base(&images, &shared)).expect("is there")[..first_chunk.len()], first_chunk);
     assert_eq!(images.scrub().await.expect("reads").images_damaged, []);
+
     images.carry_out(&Op::RemoveImage { image: other }).await.expect("is removed");
     assert_eq!(files_under(&images.dir().join("chunks")), Vec::<PathBuf>::new());
     images.carry_out(&Op::RemoveImage { image: other }).await.expect("twice is once");
@@ -444,6 +477,7 @@ fn a_full_disk_is_a_clear_error_and_leaves_nothing_half_written() {
         let mount =
             Command::new("mount").args(["-t", "tmpfs", "-o", "size=20m", "tmpfs"]).arg(dir.path()).status();
         assert!(mount.expect("mount runs").success());
+
         let runtime = tokio::runtime::Runtime::new().expect("a runtime starts");
         runtime.block_on(async {
             let images = Images::open(dir.path(), Arc::new(Nobody)).await.expect("opens");
@@ -452,6 +486,7 @@ fn a_full_disk_is_a_clear_error_and_leaves_nothing_half_written() {
                 panic!("it was to fail for space, and became {taken:?}");
             };
             assert!(why.contains("is full"), "{why}");
+
             let gone = || files_under(&dir.path().join("chunks")).is_empty();
             support::until("the chunks are collected", gone);
             assert_eq!(files_under(&dir.path().join("tmp")), Vec::<PathBuf>::new());

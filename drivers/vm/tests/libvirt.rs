@@ -69,6 +69,7 @@ impl RealWorld {
         let dir = tempfile::Builder::new().prefix("scp-libvirt-").tempdir().expect("a directory");
         let mode = std::os::unix::fs::PermissionsExt::from_mode(0o711);
         fs::set_permissions(dir.path(), mode).expect("it is ours");
+
         let daemons = Daemons::start(&dir.path().join("server"));
         let images = Images::open(dir.path().join("images"), Arc::new(NoPeers)).await.expect("opens");
         let obedient = take(&images, 1, &guest_disk(dir.path(), true)).await;
@@ -112,6 +113,7 @@ impl World for RealWorld {
             Guest::Obedient => (1, &self.obedient),
             Guest::Stubborn => (2, &self.stubborn),
         };
+
         let image = ImageId::from_u128(image);
         let root = RootDisk { image, format: content.format, digest: content.digest, size_bytes: 2 << 20 };
         EnsureVm {
@@ -132,6 +134,7 @@ impl World for RealWorld {
             "<domain type='qemu'><name>{name}</name><uuid>{uuid}</uuid><memory unit='MiB'>32</memory>\
              <os><type arch='x86_64' machine='q35'>hvm</type></os></domain>"
         );
+
         let path = self.dir.path().join("planted.xml");
         fs::write(&path, xml).expect("writes");
         run("virsh", &["define", path.to_str().expect("UTF-8")]);
@@ -176,9 +179,11 @@ fn guests_run_on_while_libvirtd_restarts_and_are_found_again() {
         let vm = VmId::from_u128(0x201);
         let order = world.order(vm, Epoch(1), Guest::Obedient);
         driver.carry_out(&Op::EnsureVm(Box::new(order))).await.expect("starts");
+
         let (before, pid) = (fact(&driver, vm).await, RealWorld::pid(vm));
         while events.try_recv().is_ok() {}
         world.daemons.restart_libvirtd();
+
         // The driver reconnects by itself and reports the domains that it finds.
         loop {
             match events.recv().await.expect("the driver lives") {
@@ -186,6 +191,7 @@ fn guests_run_on_while_libvirtd_restarts_and_are_found_again() {
                 _ => {}
             }
         }
+
         assert_eq!(fact(&driver, vm).await, before);
         assert_eq!(RealWorld::pid(vm), pid);
         driver.carry_out(&Op::RemoveVm { vm, epoch: Epoch(1) }).await.expect("is removed");
@@ -199,6 +205,7 @@ fn concurrent_calls_outlast_a_libvirtd_that_hangs() {
         let driver = Arc::new(world.connect().await);
         driver.observe().await.expect("libvirtd runs");
         world.daemons.signal_libvirtd("-STOP");
+
         let mut calls = tokio::task::JoinSet::new();
         // Continue until the keepalive has failed the first call.
         for _ in 0..12 {
@@ -206,6 +213,7 @@ fn concurrent_calls_outlast_a_libvirtd_that_hangs() {
             calls.spawn(async move { driver.observe().await.is_ok() });
             tokio::time::sleep(std::time::Duration::from_secs(2)).await;
         }
+
         world.daemons.signal_libvirtd("-CONT");
         assert!(calls.join_all().await.contains(&false));
         driver.observe().await.expect("libvirtd answers again");
@@ -219,12 +227,15 @@ fn files_that_libvirt_does_not_know_fence_and_are_listed_until_removed() {
         let driver = world.connect().await;
         let vm = VmId::from_u128(0x202);
         fs::create_dir_all(world.vms().join(vm.to_string()).join("7")).expect("makes a directory");
+
         let facts = driver.observe().await.expect("libvirtd runs");
         let [Fact::Orphan(orphan), Fact::Processor(_)] = facts.as_slice() else { panic!("{facts:?}") };
         assert!(orphan.name.contains(&vm.to_string()));
+
         let order = world.order(vm, Epoch(6), Guest::Obedient);
         let refused = driver.carry_out(&Op::EnsureVm(Box::new(order))).await;
         assert!(matches!(refused, Err(DriverError::Fenced { got: 6, granted: 7, .. })), "{refused:?}");
+
         driver.carry_out(&Op::RemoveVm { vm, epoch: Epoch(7) }).await.expect("is removed");
         assert!(matches!(driver.observe().await.as_deref(), Ok([Fact::Processor(_)])));
     });
@@ -238,14 +249,17 @@ fn a_vm_survives_the_removal_of_its_image_and_waits_for_one_that_is_missing() {
         let vm = VmId::from_u128(0x203);
         let order = world.order(vm, Epoch(1), Guest::Stubborn);
         driver.carry_out(&Op::EnsureVm(Box::new(order.clone()))).await.expect("starts");
+
         let Root::Local(disk) = &order.root else { panic!("its disk is a file") };
         let base = world.bases.join(format!("{}.img", disk.digest));
         let owner = std::os::unix::fs::MetadataExt::uid(&fs::metadata(&base).expect("it is there"));
         assert_eq!(owner, 0, "what many VMs stand on is not given to QEMU's user");
         fs::remove_file(base).expect("it is there");
+
         let stop = Op::StopVm { vm, epoch: Epoch(1), generation: 1, grace_ms: 0, reaction_ms: None };
         driver.carry_out(&stop).await.expect("stops");
         driver.carry_out(&Op::EnsureVm(Box::new(order.clone()))).await.expect("starts from its own link");
+
         let missing = EnsureVm { vm: VmId::from_u128(0x204), ..order };
         let refused = driver.carry_out(&Op::EnsureVm(Box::new(missing))).await;
         assert!(
@@ -263,11 +277,13 @@ fn an_interrupted_reboot_is_repeated() {
         let (vm, epoch) = (VmId::from_u128(0x20f), Epoch(1));
         let order = world.order(vm, epoch, Guest::Stubborn);
         driver.carry_out(&Op::EnsureVm(Box::new(order))).await.expect("starts");
+
         let pid = RealWorld::pid(vm);
         let reboot = |grace_ms| Op::RebootVm { vm, epoch, generation: 2, reboots: 1, grace_ms };
         let (slow, limit) = (reboot(60_000), std::time::Duration::from_secs(2));
         assert!(tokio::time::timeout(limit, driver.carry_out(&slow)).await.is_err());
         assert_eq!(fact(&driver, vm).await.map(|it| it.reboots), Some(0));
+
         driver.carry_out(&reboot(0)).await.expect("reboots");
         assert_eq!(fact(&driver, vm).await.map(|it| (it.reboots, it.run)), Some((1, RunState::Running)));
         assert_ne!(RealWorld::pid(vm), pid);
@@ -300,21 +316,26 @@ fn a_paused_guest_goes_on_and_a_power_cut_starts_nothing_by_itself() {
         let vm = VmId::from_u128(0x205);
         let ensure = Op::EnsureVm(Box::new(world.order(vm, Epoch(1), Guest::Obedient)));
         driver.carry_out(&ensure).await.expect("starts");
+
         let (started, pid) = (fact(&driver, vm).await.expect("runs"), RealWorld::pid(vm));
         run("virsh", &["suspend", &vm.to_string()]);
         assert_eq!(fact(&driver, vm).await.map(|fact| fact.run), Some(RunState::Paused));
         assert_eq!(driver.carry_out(&ensure).await, Ok(vec![Fact::Vm(started)]), "it goes on where it was");
         assert_eq!(RealWorld::pid(vm), pid);
+
         // A paused guest cannot shut down, so the driver does not wait for it.
         run("virsh", &["suspend", &vm.to_string()]);
+
         let stop = Op::StopVm { vm, epoch: Epoch(1), generation: 1, grace_ms: u64::MAX, reaction_ms: None };
         driver.carry_out(&stop).await.expect("stops at once");
         driver.carry_out(&ensure).await.expect("starts");
         drop(driver);
         world.daemons.cut_power(RealWorld::pid(vm));
+
         let driver = world.connect().await;
         let found = fact(&driver, vm).await.expect("its definition is there");
         assert_eq!((found.run, found.epoch, found.started_at), (RunState::Crashed, Epoch(1), None));
+
         let facts = driver.carry_out(&ensure).await.expect("starts when it is ordered");
         assert!(matches!(facts.as_slice(), [Fact::Vm(fact)] if fact.run == RunState::Running), "{facts:?}");
         driver.carry_out(&Op::RemoveVm { vm, epoch: Epoch(1) }).await.expect("is removed");
@@ -352,6 +373,7 @@ fn a_guest_starts_by_uefi_from_a_disk_that_a_bios_does_not_start() {
         let images = Images::open(world.dir.path().join("images"), Arc::new(NoPeers)).await.expect("opens");
         let content = take(&images, 3, &uefi_disk(world.dir.path())).await;
         assert_eq!(images.firmware(ImageId::from_u128(3)).await, Some(Ok(Firmware::Uefi)));
+
         let (driver, vm) = (world.connect().await, VmId::from_u128(0x207));
         let mut order = world.order(vm, Epoch(1), Guest::Obedient);
         order.root = Root::Local(RootDisk {
@@ -362,6 +384,7 @@ fn a_guest_starts_by_uefi_from_a_disk_that_a_bios_does_not_start() {
         });
         (order.firmware, order.resources.memory_mib) = (Firmware::Uefi, 128);
         driver.carry_out(&Op::EnsureVm(Box::new(order))).await.expect("starts");
+
         let log = world.vms().join(vm.to_string()).join("1/console.log");
         until("the guest says that it is up", || {
             String::from_utf8_lossy(&fs::read(&log).unwrap_or_default()).contains("\r\nup\r\n")

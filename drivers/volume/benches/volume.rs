@@ -123,6 +123,7 @@ fn main() -> Result<()> {
     if env::var_os(INSIDE).is_none() {
         return enter();
     }
+
     let (home, runtime) = (Home(tempfile::tempdir_in("/var/tmp")?), Runtime::new()?);
     let dir = home.0.path();
     let program = env::var_os("SCP_BENCH_SCPD").map_or_else(env::current_exe, |scpd| Ok(scpd.into()))?;
@@ -133,6 +134,7 @@ fn main() -> Result<()> {
         start_ceph(dir)?,
         Side { options: "--ioengine=libaio --direct=1 --filename=plain".into(), pid_files: Vec::new() },
     ];
+
     measure(&sides, dir)?;
     runtime.block_on(async { tokio::time::sleep(IDLE_AFTER).await });
     measure_memory(&nodes)?;
@@ -144,6 +146,7 @@ fn enter() -> Result<()> {
     let mut unshare = Command::new("unshare");
     unshare.args(["--net", "--pid", "--fork", "--kill-child", "--mount-proc"]);
     unshare.args(["sh", "-ec", r#"ip link set lo up; "$0""#]).arg(env::current_exe()?);
+
     // Use the same allocator setting as `scpd`.
     let status = unshare.env(INSIDE, "1").env("MIMALLOC_PURGE_DELAY", "10000").status()?;
     if status.success() {
@@ -202,9 +205,11 @@ async fn start_volume(nodes: &[Node; 2], volume: ResourceId, format: ReplicaForm
         };
         node.driver.carry_out(&Op::EnsureReplica(Box::new(order))).await?;
     }
+
     let replicas = nodes.iter().map(|Node { config, .. }| {
         (config.me, HeadReplica { epoch: EPOCH, address: config.gate.ip(), is_in_sync: true, is_away: false })
     });
+
     let head = EnsureHead {
         volume,
         epoch: EPOCH,
@@ -217,6 +222,7 @@ async fn start_volume(nodes: &[Node; 2], volume: ResourceId, format: ReplicaForm
         limits: Default::default(),
     };
     home.driver.carry_out(&Op::EnsureHead(Box::new(head))).await?;
+
     let socket = home.config.paths.guest_socket(volume);
     let listens = async {
         while !socket.exists() {
@@ -224,6 +230,7 @@ async fn start_volume(nodes: &[Node; 2], volume: ResourceId, format: ReplicaForm
         }
     };
     tokio::time::timeout(Duration::from_secs(20), listens).await.map_err(|_| "a head does not come up")?;
+
     let options = format!("--ioengine=nbd --uri=nbd+unix:///{EXPORT}?socket={}", socket.display());
     let gates = nodes.iter().map(|node| node.config.paths.run.join("gate.pid"));
     Ok(Side { options, pid_files: own_pid_files(nodes, volume).into_iter().chain(gates).collect() })
@@ -263,6 +270,7 @@ fn run_fio(side: &Side, load: &str, dir: &Path) -> Result<(f64, f64)> {
     if !done.status.success() {
         return Err(format!("fio {options}: {}", String::from_utf8_lossy(&done.stderr)).into());
     }
+
     // Skip the message that `fio`'s NBD engine prints before the JSON.
     let begins = done.stdout.iter().position(|byte| *byte == b'{').unwrap_or_default();
     let report: Value = serde_json::from_slice(&done.stdout[begins..])?;
@@ -274,6 +282,7 @@ fn measure(sides: &[Side; 4], dir: &Path) -> Result<()> {
     for side in sides {
         run_fio(side, "--rw=write --bs=1m --end_fsync=1", dir)?;
     }
+
     let wanted = env::var("SCP_BENCH_LOADS").unwrap_or_default();
     for (name, load, peer, goal) in LOADS.into_iter().filter(|load| load.0.contains(&wanted)) {
         let mut results: [Vec<[f64; 3]>; 4] = Default::default();
@@ -282,6 +291,7 @@ fn measure(sides: &[Side; 4], dir: &Path) -> Result<()> {
                 results.push(fio(side, &format!("{load} --time_based --runtime={RUN_S}"), dir)?);
             }
         }
+
         let [rates, cpu, fio_cpu] = [0, 1, 2].map(|column| {
             let median = |results: &Vec<[f64; 3]>| {
                 let mut values: Vec<f64> = results.iter().map(|result| result[column]).collect();
@@ -290,6 +300,7 @@ fn measure(sides: &[Side; 4], dir: &Path) -> Result<()> {
             };
             SIDES.into_iter().zip(results.iter().map(median)).collect::<BTreeMap<_, _>>()
         });
+
         let value = rates["ours"] / rates[peer];
         let measure = json!({
             "name": name, "value": value, "unit": format!("times {peer}"), "goal": goal, "met": goal.map(|goal| value >= goal),
@@ -297,6 +308,7 @@ fn measure(sides: &[Side; 4], dir: &Path) -> Result<()> {
         });
         println!("{measure}");
     }
+
     Ok(())
 }
 
@@ -311,6 +323,7 @@ fn measure_snapshots(runtime: &Runtime, nodes: &[Node; 2], ours: &Side, dir: &Pa
         runtime.block_on(
             nodes[0].driver.take_snapshot(SnapshotTag { id, index: 0 }, &[(OURS, peers.clone())]),
         )?;
+
         let (take_s, first) = (started.elapsed().as_secs_f64(), rate()?);
         run_fio(ours, "--rw=write --bs=1m --iodepth=4 --end_fsync=1", dir)?;
         let saved = rate()?;
@@ -318,9 +331,11 @@ fn measure_snapshots(runtime: &Runtime, nodes: &[Node; 2], ours: &Side, dir: &Pa
             "name": format!("{name}_under_snapshot"), "value": first / without, "unit": "times without", "goal": null, "met": null,
             "writes_per_s": { "without": without, "new_snapshot": first, "all_saved": saved }, "take_s": take_s,
         });
+
         println!("{measure}");
         nodes.iter().try_for_each(|node| runtime.block_on(remove_snapshot(node)))?;
     }
+
     Ok(())
 }
 
@@ -329,6 +344,7 @@ async fn remove_snapshot(node: &Node) -> Result<()> {
     if count() != Some(1) {
         return Err("a replica has lost its snapshot".into());
     }
+
     node.driver.keep_snapshots(OURS, 0, &[]).await?;
     let removed = async {
         while count() != Some(0) {
@@ -347,6 +363,7 @@ fn measure_memory(nodes: &[Node; 2]) -> Result<()> {
             memory.split_whitespace().skip_while(|word| *word != "Pss:").nth(1).ok_or("there is no Pss")?;
         mib += kib.parse::<f64>()? / 1024.0;
     }
+
     let (name, met) = ("idle_volume_memory", mib <= IDLE_MIB_MAX);
     println!("{}", json!({ "name": name, "value": mib, "unit": "MiB", "goal": IDLE_MIB_MAX, "met": met }));
     Ok(())

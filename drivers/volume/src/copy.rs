@@ -102,6 +102,7 @@ pub async fn serve(paths: &Paths, volume: ResourceId, head: Option<Serves>) -> i
             format!("{} {}", head.epoch.0, head.node),
         )
     };
+
     if native::is_serving(paths, volume) {
         // Empty the file instead of removing it, because the driver reports an exited process only while this
         // file exists.
@@ -109,8 +110,10 @@ pub async fn serve(paths: &Paths, volume: ResourceId, head: Option<Serves>) -> i
         native::request(paths, volume, Request::Serve(head.map(|head| head.epoch))).await?;
         return head.map_or(Ok(()), note);
     }
+
     let mut monitor = Monitor::open(&paths.copy_monitor(volume)).await?;
     cut_off(paths, volume, &mut monitor).await?;
+
     let Some(head @ Serves { epoch, .. }) = head else { return Ok(()) };
     let export = json!({
         "type": "nbd", "id": format!("{HEAD}{}", epoch.0), "node-name": frozen::top(&mut monitor).await?,
@@ -139,6 +142,7 @@ pub(crate) async fn end_exports(monitor: &mut Monitor, prefix: &str) -> io::Resu
         if exports.is_empty() {
             return Ok(());
         }
+
         for export in exports.into_iter().filter(|export| export["shutting-down"] != true) {
             // The export may already be shutting down.
             let _ = monitor.order("block-export-del", json!({ "id": export["id"], "mode": "hard" })).await;
@@ -164,15 +168,18 @@ impl Copies {
             if place::disk_of(&self.paths, &dir).is_some_and(|disk| away.contains(&disk)) {
                 return None;
             }
+
             let files = ReplicaFiles::new(&self.paths, volume, epoch);
             let defect = files.defect();
             let size = size_of(&dir).ok().or(defect.map(|_| 0))?;
+
             // Report a daemon as not running if its file has been replaced, so that the next op restarts it.
             let is_running = is_running && !matches!(files.verify(), Ok(None));
             let file = if is_running && Some(epoch) == newest { self.file_fact(volume) } else { None };
             let head = if is_running && Some(epoch) == newest { served(&self.paths, volume) } else { None };
             let serves = head.map(|head| head.epoch);
             let size_mib = size >> 20;
+
             Some(ReplicaFact {
                 volume,
                 epoch,
@@ -184,6 +191,7 @@ impl Copies {
                 file: file.unwrap_or_default(),
             })
         };
+
         Ok(epochs.into_iter().filter_map(fact).collect())
     }
 
@@ -191,9 +199,11 @@ impl Copies {
     fn file_fact(&self, volume: ResourceId) -> Option<ReplicaFile> {
         let mut file = ReplicaFile::default();
         file.storage.format = Some(ReplicaFormat::Qcow2);
+
         if !self.paths.copy_monitor(volume).exists() {
             file = native::status(&self.paths, volume)?;
         }
+
         let percent = self.native.conversions.percent(volume);
         file.storage.converted_percent = percent.unwrap_or(0);
         Some(ReplicaFile { is_converting: percent.is_some(), ..file })
@@ -205,32 +215,39 @@ impl Copies {
         let doing = format!("keeping a copy of volume {}", order.volume);
         let failed = |error: io::Error| disk_error(&doing, &error);
         let _turn = Turn::take(&self.paths, order.volume).await.map_err(failed)?;
+
         let fenced = |granted: Epoch, got: Epoch| DriverError::Fenced {
             doing: doing.clone(),
             got: got.0,
             granted: granted.0,
         };
+
         let newest = self.epochs(order.volume).map_err(failed)?.into_iter().max();
         if let Some(newest) = newest.filter(|newest| *newest > order.epoch) {
             return Err(fenced(newest, order.epoch));
         }
+
         if newest.is_some_and(|newest| newest < order.epoch) {
             self.take_away(order.volume, Epoch(order.epoch.0 - 1)).await.map_err(failed)?;
         }
+
         let dir = self.paths.copy(order.volume, order.epoch);
         if !self.may_serve(order).await.map_err(failed)? {
             return Ok(());
         }
+
         self.make(order, &dir).await.map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => DriverError::retryable(&doing, "its image is not on this node yet"),
             _ => disk_error(&doing, &error),
         })?;
+
         if order.is_dormant {
             // A dormant replica can be stopped safely: no head writes to it, and the last head's acknowledged
             // writes were flushed.
             let _ = native::request(&self.paths, order.volume, Request::Clean).await;
             return self.stop(order.volume).await.map_err(failed);
         }
+
         // Record the head before serving it, so that a head that was served once is never followed by an
         // older one.
         let note = self.paths.volume(order.volume).join("served");
@@ -241,6 +258,7 @@ impl Copies {
             if head.epoch < before {
                 return Err(fenced(before, head.epoch));
             }
+
             let record = || sealed::replace(&note, &head.epoch.0.to_string());
             if head.epoch > before {
                 record().map_err(failed)?;
@@ -250,8 +268,10 @@ impl Copies {
                 let _ = record();
             }
         }
+
         self.start(order, &dir).await.map_err(failed)?;
         let is_served = served(&self.paths, order.volume) == order.serves;
+
         let has_size = size_of(&dir).map_err(failed)? == order.size_mib << 20;
         if !has_size {
             self.resize(order).await.map_err(failed)?;
@@ -259,6 +279,7 @@ impl Copies {
         if !(is_served && has_size && order.serves.is_some()) {
             serve(&self.paths, order.volume, order.serves).await.map_err(failed)?;
         }
+
         let _ = ReplicaFiles::new(&self.paths, order.volume, order.epoch).seal_files();
         self.follow_storage_order(order).await.map_err(failed)
     }
@@ -269,9 +290,11 @@ impl Copies {
         let running = self.paths.running(order.volume);
         let files = ReplicaFiles::new(&self.paths, volume, order.epoch);
         files.set_acceptance(order.accepted)?;
+
         if native::status(&self.paths, volume).is_some_and(|status| status.check < order.storage.check) {
             stamp::drop_cached(&self.paths.copy(volume, order.epoch));
         }
+
         // Have a running daemon rewrite the damaged header from memory. A daemon of release 0.3 fails
         // instead.
         if files.has_damaged_header()
@@ -279,24 +302,29 @@ impl Copies {
         {
             native::end_daemon(&self.paths, volume).await?;
         }
+
         files.repair_stamp(order.required)?;
+
         // A running daemon may not have opened its file, if an earlier `scpd` exited before sending it the encryption key.
         let is_open =
             !native::is_serving(&self.paths, volume) || native::status(&self.paths, volume).is_some();
         if process::find(&running.join("copy.pid")).is_some() && is_open && files.verify()?.is_some() {
             return Ok(true);
         }
+
         native::end_daemon(&self.paths, volume).await?;
         let _ = fs::remove_file(running.join("serves"));
         place::locate(&self.paths, volume, order.epoch, order.disk)?;
         frozen::remove_saved(&self.paths, volume)?;
         self.native.conversions.cancel(volume);
         files.finish_switch()?;
+
         if let Some((_, digest)) = &order.base {
             files.repair_base(&self.bases.join(format!("{digest}.img")))?;
             files.repair_base_length(order)?;
         }
         files.repair_file(|| self.native.cipher(order))?;
+
         let required = order.required.unwrap_or(Mark::EMPTY);
         let defect = files.check(required);
         let lacks_image = native::flatten::lacks_image(&self.paths.copy(volume, order.epoch), order);
@@ -304,9 +332,11 @@ impl Copies {
         if let Some(defect) = defect.filter(|_| defect != files.defect()) {
             tracing::warn!(%volume, "the replica's file {defect}; it is not used until it has been resynced");
         }
+
         if defect.is_some() && order.required.is_none() {
             files.discard()?;
         }
+
         let defect = if order.required.is_some() { defect } else { None };
         files.set_defect(defect)?;
         Ok(defect.is_none())
@@ -321,11 +351,13 @@ impl Copies {
             let is_open = fs::metadata(&file)?.permissions().mode() & 0o077 != 0;
             return if is_open { close_to_others(&file) } else { Ok(()) };
         }
+
         let place = place::prepare(&self.paths, order.volume, order.epoch, order.disk)?;
         if let Some((_, digest)) = &order.base {
             link_base(&self.bases.join(format!("{digest}.img")), &dir.join(BASE))?;
             ReplicaFiles::new(&self.paths, order.volume, order.epoch).confirm_base()?;
         }
+
         let (half, name) =
             if order.storage.format == ReplicaFormat::Qcow2 || self.adopts_file(order, &place)? {
                 let half = self.half(order, dir, &place)?;
@@ -342,9 +374,11 @@ impl Copies {
                         copies.create_store(&order, &within, order.size_mib << 20).await.map(drop)
                     })
                 };
+
                 tokio::task::spawn_blocking(create).await.map_err(io::Error::other)??;
                 (place.join(native::UNFINISHED), native::FILE)
             };
+
         close_to_others(&half)?;
         fs::File::open(&half)?.sync_all()?;
         stamp::stamp_new(&place, &half)?;
@@ -361,6 +395,7 @@ impl Copies {
         if process::find(&pid).is_some() {
             return Ok(());
         }
+
         let monitor = self.paths.copy_monitor(order.volume);
         let socket = self.paths.copy_socket(order.volume);
         let control = self.paths.copy_control(order.volume);
@@ -368,11 +403,13 @@ impl Copies {
         for left in [monitor, socket, control, status, running.join("serves")] {
             ignore_missing(fs::remove_file(left))?;
         }
+
         let files = ReplicaFiles::new(&self.paths, order.volume, order.epoch);
         if !native::flatten::unlink_unused_image(&self.paths, dir)? && order.base.is_some() {
             files.confirm_base()?;
         }
         files.open()?;
+
         if native::is_native(&native::file_in(dir)) {
             self.start_native(order, &files).await
         } else {
@@ -385,6 +422,7 @@ impl Copies {
         serve(&self.paths, order.volume, None).await?;
         // The replica cannot be resized while a snapshot is being read, so end the snapshot. Its reader has to start over.
         frozen::thaw(&self.paths, order.volume).await?;
+
         let size_bytes = order.size_mib << 20;
         if native::is_serving(&self.paths, order.volume) {
             native::request(&self.paths, order.volume, Request::Grow { size_bytes }).await?;
@@ -394,6 +432,7 @@ impl Copies {
             end_exports(&mut monitor, native::convert::EXPORT).await?;
             monitor.order("block_resize", json!({ "node-name": NODE, "size": size_bytes })).await?;
         }
+
         ReplicaFiles::new(&self.paths, order.volume, order.epoch).renew()
     }
 
@@ -405,6 +444,7 @@ impl Copies {
         let newest = self.epochs(volume).map_err(failed)?.into_iter().max();
         self.take_away(volume, epoch).await.map_err(failed)?;
         drop(turn);
+
         match newest.filter(|newest| *newest > epoch) {
             Some(newest) => Err(DriverError::Fenced { doing, got: epoch.0, granted: newest.0 }),
             None => Ok(()),
@@ -424,9 +464,11 @@ impl Copies {
         if epochs.iter().all(|epoch| *epoch <= up_to) {
             self.stop(volume).await?;
         }
+
         for epoch in epochs.iter().filter(|epoch| **epoch <= up_to) {
             place::remove(&self.paths, volume, *epoch)?;
         }
+
         native::remove_unused(&self.paths)
     }
 }

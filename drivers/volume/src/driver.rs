@@ -104,12 +104,14 @@ impl Volumes {
             facts,
             events: Mutex::new(Some(events)),
         });
+
         // Adopt the heads that kept running while `scpd` was away.
         for volume in volumes_in(&driver.config.paths.data).unwrap_or_default() {
             if let Some(LastHead { epoch, ended: None }) = driver.last_head(volume) {
                 driver.follow(volume, epoch);
             }
         }
+
         driver
     }
 
@@ -208,6 +210,7 @@ impl Volumes {
             true => orders::ask(&self.paths().head_socket(volume)).await.ok(),
             false => None,
         };
+
         let run = match (ended, is_alive, said) {
             (Some(Ended::InOrder), ..) => HeadRun::Closed,
             (None, true, Some(said)) => HeadRun::Running(said.sync),
@@ -224,11 +227,13 @@ impl Volumes {
         let facts = self.facts.clone();
         let socket = self.paths().head_socket(volume);
         let fact = move |run| Fact::Head(HeadFact { volume, epoch, run });
+
         let pid = self.head_pid(volume);
         let paths = self.paths().clone();
         tokio::spawn(async move {
             let hear = |said: orders::Said| drop(facts.try_send(fact(HeadRun::Running(said.sync))));
             let _ = orders::follow(&socket, hear).await;
+
             // The head's sockets close a moment before it exits.
             if process::wait_for_end(&pid).await.is_ok() {
                 let closed = LastHead { epoch, ended: Some(Ended::InOrder) };
@@ -248,6 +253,7 @@ impl Volumes {
         let socket = self.paths().gate_socket();
         let _turn = self.gate.lock().await;
         make_dir(run)?;
+
         let gate = Supervised::at(run.join("gate.pid"));
         let mut command = Command::new(&self.config.program);
         command
@@ -256,9 +262,11 @@ impl Volumes {
             .arg(&self.paths().data)
             .arg(&self.config.identity)
             .arg(self.config.gate.to_string());
+
         if gate.adopt_or_kill(&command).await? {
             return Ok(());
         }
+
         let _ = fs::remove_file(&socket);
         start_listener(&gate, &command, &socket).await
     }
@@ -269,16 +277,19 @@ impl Volumes {
         let volumes = volumes_in(&self.paths().run)?;
         let published =
             volumes.iter().filter_map(|volume| Some((*volume, Status::read(self.paths(), *volume)?)));
+
         // Ignore snapshots in the comparison: no fact describes them, and their sizes change with the guest's
         // writes.
         let published: BTreeMap<_, _> =
             published.map(|(volume, status)| (volume, Status { snapshots: None, ..status })).collect();
         let before = std::mem::replace(&mut *lock(&self.published), published.clone());
         published.iter().for_each(|(volume, status)| status.log_changes(*volume, before.get(volume)));
+
         for volume in &volumes {
             let running = self.paths().running(*volume);
             let pid = running.join("copy.pid");
             let is_serving = running.join("serves").exists();
+
             // Only a qcow2 daemon has a tripwire (a watch for foreign changes to its file), and it publishes
             // no status.
             let is_changed = || !published.contains_key(volume) && tripwire::is_triggered(&pid);
@@ -291,6 +302,7 @@ impl Volumes {
                     .for_each(|fact| drop(self.facts.try_send(fact)));
             }
         }
+
         if volumes.is_empty() { Ok(()) } else { self.ensure_gate().await }
     }
 
@@ -317,6 +329,7 @@ impl Volumes {
         let failed = |error: io::Error| disk_error(&doing, &error);
         let _turn = self.heads.read().await;
         self.repair_last_head(order).await.map_err(failed)?;
+
         match self.last_head(volume) {
             Some(newest) if newest.epoch > epoch => {
                 return Err(DriverError::Fenced { doing, got: epoch.0, granted: newest.epoch.0 });
@@ -333,17 +346,21 @@ impl Volumes {
                     process::kill(&self.head_pid(volume)).await.map_err(failed)?;
                     self.ensure_gate().await.map_err(failed)?;
                 }
+
                 let _starting = self.begin_start(volume);
                 self.note_head(volume, LastHead { epoch, ended: None }).await.map_err(failed)?;
+
                 if !is_started {
                     self.start_head(order).await.map_err(failed)?;
                 }
                 self.follow(volume, epoch);
             }
         }
+
         if process::find(&self.head_pid(volume)).is_some() {
             orders::order(&self.paths().head_socket(volume), order).await.map_err(failed)?;
         }
+
         Ok(self.head_fact(volume).await.map(Fact::Head).into_iter().collect())
     }
 
@@ -351,11 +368,14 @@ impl Volumes {
         let volume = order.volume;
         let running = self.paths().running(order.volume);
         make_dir(&running)?;
+
         let socket = self.paths().head_socket(volume);
         let is_successor = socket.exists() || order.is_waiting();
+
         for left in [&socket, &self.paths().guest_socket(volume)] {
             let _ = fs::remove_file(left);
         }
+
         let config = head::Config {
             volume,
             epoch: order.epoch,
@@ -368,6 +388,7 @@ impl Volumes {
             is_successor,
             is_waiting: order.is_waiting(),
         };
+
         let mut command = Command::new(&self.config.program);
         command.arg(HEAD).arg(serde_json::to_string(&config)?);
         start_listener(&Supervised::at(self.head_pid(volume)), &command, &socket).await
@@ -378,15 +399,18 @@ impl Volumes {
         let gone = vec![Fact::UnitGone { unit: Unit::Head(volume) }];
         let _turn = self.heads.read().await;
         self.remove_waiting(volume, epoch).await.map_err(|error| disk_error(&doing, &error))?;
+
         let Some(LastHead { epoch: newest, ended }) = self.last_head(volume) else { return Ok(gone) };
         if newest > epoch {
             return Err(DriverError::Fenced { doing, got: epoch.0, granted: newest.0 });
         }
+
         let failed = |error: io::Error| disk_error(&doing, &error);
         let ended = match ended {
             Some(ended) => ended,
             None => self.end_head(volume, newest).await.map_err(failed)?,
         };
+
         Ok(match ended {
             Ended::InOrder => vec![Fact::Head(HeadFact { volume, epoch: newest, run: HeadRun::Closed })],
             Ended::ByForce => gone,
@@ -399,6 +423,7 @@ impl Volumes {
             Some(_) => orders::close(&self.paths().head_socket(volume)).await,
             None => Err(io::Error::other("it ended before")),
         };
+
         // Record that the head was stopped before its process exits, or the exit would be mistaken for a crash.
         let note = |ended| self.note_head(volume, LastHead { epoch, ended: Some(ended) });
         let closed = if closed.is_ok() { note(Ended::InOrder).await } else { closed };
@@ -410,6 +435,7 @@ impl Volumes {
         } else {
             process::kill(&pid).await?;
         }
+
         let _ = fs::remove_file(self.paths().guest_socket(volume));
         let Err(error) = closed else { return Ok(Ended::InOrder) };
         tracing::warn!(%volume, %error, "a volume is not closed in order");
@@ -458,17 +484,20 @@ impl Driver for Volumes {
 
     async fn observe(&self) -> Result<Vec<Fact>, DriverError> {
         let failed = |error: io::Error| disk_error("looking at the volumes", &error);
+
         // Check the disks first, because the replicas on them are visible only once they are mounted.
         let disks = self.disks.look().await;
         let mut facts: Vec<Fact> = disks.into_iter().map(|(disk, seen)| Fact::Disk { disk, seen }).collect();
         let volumes = volumes_in(&self.paths().data).map_err(failed)?;
         facts.extend(self.replica_facts(volumes.clone()).await.map_err(failed)?);
+
         for volume in volumes {
             // Do not report a head that we stopped: only the record of its epoch remains.
             if self.last_head(volume).is_some_and(|head| head.ended.is_none()) {
                 facts.extend(self.head_fact(volume).await.map(Fact::Head));
             }
         }
+
         let running = volumes_in(&self.paths().run).map_err(failed)?;
         facts.extend(running.into_iter().filter_map(|volume| self.waiting_head(volume)).map(Fact::Head));
         Ok(facts)

@@ -62,14 +62,17 @@ pub async fn freeze(paths: &Paths, volume: ResourceId) -> io::Result<()> {
     // request, and the freeze checks the condition again.
     let _ = native::request(paths, volume, Request::AwaitSettled(SETTLED_WITHIN)).await;
     let _turn = Turn::take(paths, volume).await?;
+
     if native::is_serving(paths, volume) {
         thaw(paths, volume).await?;
         return native::request(paths, volume, Request::Freeze { scratch: saved_file(paths, volume)? }).await;
     }
+
     let mut monitor = Monitor::open(&paths.copy_monitor(volume)).await?;
     // Clean up what a killed process left behind.
     let before = served(paths, volume);
     take_away(paths, volume, &mut monitor).await?;
+
     let begun = begin(paths, volume, &mut monitor).await;
     if begun.is_err() {
         take_away(paths, volume, &mut monitor).await?;
@@ -89,6 +92,7 @@ async fn begin(paths: &Paths, volume: ResourceId, monitor: &mut Monitor) -> io::
         Command::new("qemu-img").args(["create", "-q", "-f", "qcow2"]).arg(&file).arg(size.to_string()),
     )?;
     cut_off(paths, volume, monitor).await?;
+
     let nodes: [Value; 3] = [
         json!({ "driver": "qcow2", "node-name": SAVED, "file": { "driver": "file", "filename": file } }),
         json!({
@@ -97,9 +101,11 @@ async fn begin(paths: &Paths, volume: ResourceId, monitor: &mut Monitor) -> io::
         }),
         json!({ "driver": "snapshot-access", "node-name": EXPORT, "file": FILTER }),
     ];
+
     for node in nodes {
         monitor.order("blockdev-add", node).await?;
     }
+
     let export =
         json!({ "type": "nbd", "id": EXPORT, "node-name": EXPORT, "name": EXPORT, "writable": false });
     monitor.order("block-export-add", export).await.map(drop)
@@ -128,13 +134,16 @@ async fn take_away(paths: &Paths, volume: ResourceId, monitor: &mut Monitor) -> 
     if !has(monitor, SAVED).await? {
         return remove_saved(paths, volume);
     }
+
     end_exports(monitor, EXPORT).await?;
     cut_off(paths, volume, monitor).await?;
+
     for node in [EXPORT, FILTER, SAVED] {
         if has(monitor, node).await? {
             monitor.order("blockdev-del", json!({ "node-name": node })).await?;
         }
     }
+
     remove_saved(paths, volume)
 }
 
@@ -165,6 +174,7 @@ mod tests {
         let mut qemu_io = Command::new("qemu-io");
         let uri = format!("nbd+unix:///{export}?socket={}", socket.display());
         qemu_io.args(is_reader.then_some("-r")).args(["-f", "raw", "-c", command, &uri]);
+
         let done = qemu_io.output().expect("qemu-io is installed with QEMU");
         let said = [done.stdout, done.stderr].concat();
         let said = String::from_utf8_lossy(&said).into_owned();
@@ -177,10 +187,12 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let paths = Paths { data: dir.path().join("data"), run: dir.path().join("run") };
         fs::create_dir_all(&paths.run).expect("a directory");
+
         let copies =
             Copies { paths: paths.clone(), bases: dir.path().join("bases"), native: Default::default() };
         let volume = ResourceId::from_u128(7);
         let head = Serves { epoch: Epoch(5), node: NodeId(1) };
+
         let order = EnsureReplica {
             accepted: None,
             volume,
@@ -196,31 +208,39 @@ mod tests {
             storage: Default::default(),
         };
         copies.ensure(&order).await.expect("a copy");
+
         let socket = paths.copy_socket(volume);
         io(&socket, "5", false, "write -P 1 0 8M");
         freeze(&paths, volume).await.expect("a snapshot");
         io(&socket, "5", false, "write -P 2 1M 2M");
         io(&socket, EXPORT, true, "read -P 1 0 8M");
+
         let stream = tokio::net::UnixStream::connect(&socket).await.expect("a copy");
         let frozen = crate::FrozenVolume::open(stream, Default::default()).await.expect("the snapshot");
         let map = frozen.segments(&Default::default()).await.expect("its segments");
         let again = frozen.segments(&map).await.expect("its segments");
         assert_eq!(map.iter().zip(again.iter()).filter(|(old, new)| old.digest != new.digest).count(), 2);
+
         let (size, read) = frozen.into_contents();
         let read: Vec<bytes::Bytes> = futures::TryStreamExt::try_collect(read).await.expect("all of it");
         assert!(read.concat().iter().all(|byte| *byte == 1) && read.concat().len() as u64 == size);
+
         end(&paths, volume).await.expect("its end");
         assert_eq!(served(&paths, volume), Some(head));
         io(&socket, "5", true, "read -P 2 1M 2M");
+
         // The replica can still grow afterwards.
         copies.ensure(&EnsureReplica { size_mib: 16, ..order }).await.expect("a larger copy");
         io(&socket, "5", false, "write -P 3 8M 8M");
+
         // A daemon that dies during a snapshot leaves no saved blocks behind.
         freeze(&paths, volume).await.expect("a snapshot");
+
         let (pid, saved) =
             (paths.running(volume).join("copy.pid"), saved_file(&paths, volume).expect("a path"));
         process::kill(&pid).await.expect("its end");
         assert!(saved.exists());
+
         copies.ensure(&EnsureReplica { size_mib: 16, ..order }).await.expect("a new daemon");
         assert!(!saved.exists());
         process::kill(&pid).await.expect("its end");

@@ -72,23 +72,28 @@ struct Gate {
 pub async fn run(config: Config, others: Box<dyn Others>) -> io::Result<()> {
     let directory = IdentityDirectory::open(&config.identity).map_err(io::Error::other)?;
     let me = directory.load_or_create_key().map_err(io::Error::other)?.id();
+
     // Bind first, which reveals whether another gateway is running.
     let remote = TcpListener::bind(config.address).await?;
     scp_host::background::join(&config.paths.run)?;
+
     let socket = config.paths.gate_socket();
     let _ = fs::remove_file(&socket);
     let local = UnixListener::bind(&socket)?;
     fs::set_permissions(&socket, fs::Permissions::from_mode(0o600))?;
+
     // The gateway creates no replica, so it needs no images.
     let store = store::open(config.paths.clone(), PathBuf::new());
     let gate =
         Arc::new(Gate { config, store, others, me, passing: Mutex::default(), frozen: Mutex::default() });
+
     // Thaw any replicas that are still frozen: their readers were disconnected when the previous gateway exited.
     for volume in volumes_in(&gate.config.paths.run)? {
         if let Err(error) = gate.store.thaw(volume).await {
             tracing::debug!(%volume, %error, "its copy does not run");
         }
     }
+
     loop {
         let gate = gate.clone();
         tokio::select! {
@@ -205,6 +210,7 @@ impl Gate {
                     Err(error) => (None, Err(error)),
                 };
                 reply(&mut stream, &answer).await?;
+
                 match other {
                     Some(other) => gateway::pass_to_other(stream, other).await,
                     // There is nothing to relay. The requester has the reason in the reply above, and will reconnect.
@@ -221,10 +227,12 @@ impl Gate {
                 let admitted = self.admit(volume, (node, epoch)).await;
                 reply(&mut stream, &admitted).await?;
                 admitted?;
+
                 let copy = UnixStream::connect(self.config.paths.copy_socket(volume)).await?;
                 crate::nbd::enlarge_buffer(&copy);
                 let passing = tokio::spawn(pass(stream, copy));
                 lock(&self.passing).insert(volume, passing.abort_handle());
+
                 match passing.await {
                     Ok(passed) => passed,
                     // The connection was cut in favour of a newer one.
@@ -247,16 +255,19 @@ impl Gate {
         while !paths.copy_socket(volume).exists() && tokio::time::Instant::now() < deadline {
             tokio::time::sleep(REPLICA_START_POLL).await;
         }
+
         let is_first = lock(&self.frozen).insert(volume);
         if !is_first {
             return reply(&mut stream, &Err(io::Error::other(BUSY))).await;
         }
+
         let frozen = self.store.freeze(volume).await;
         let shown = async {
             reply(&mut stream, &frozen).await?;
             frozen?;
             pass(stream, UnixStream::connect(paths.copy_socket(volume)).await?).await
         };
+
         let shown = shown.await;
         let ended = self.store.thaw(volume).await;
         lock(&self.frozen).remove(&volume);
@@ -278,10 +289,12 @@ impl Gate {
         if scp_mutant::on("old-head-served") {
             return Ok(());
         }
+
         self.check(volume, head)?;
         if let Some(before) = lock(&self.passing).remove(&volume) {
             before.abort();
         }
+
         self.store.reset(volume, Serves { node: head.0, epoch: head.1 }).await
     }
 }

@@ -84,6 +84,7 @@ pub fn run(
         let built = tokio::runtime::Builder::new_current_thread().enable_all().build();
         built.inspect(|runtime| drop(runtime.spawn(return_memory())))
     };
+
     match arguments {
         [word, config] if word == driver::HEAD => {
             let run = || runtime()?.block_on(head::run(serde_json::from_str(config)?));

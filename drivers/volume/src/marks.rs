@@ -42,15 +42,18 @@ pub(crate) async fn request_proof(
 ) -> io::Result<Option<Greeting>> {
     stream.write_all(format!("marks {volume} {}\n", epoch.0).as_bytes()).await?;
     stream.flush().await?;
+
     let mut line = String::new();
     // Buffering loses no data, because the gateway sends nothing more until it gets a flush number.
     BufReader::new(stream.take(LINE_BYTES_MAX)).read_line(&mut line).await?;
+
     if line.is_empty() {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
     if line == "ok\n" || line.starts_with("no ") {
         return Ok(None);
     }
+
     Ok(Some(serde_json::from_str(&line)?))
 }
 
@@ -73,6 +76,7 @@ pub(crate) async fn serve(
     let greeting =
         session.run(|files| Ok(Greeting { proof: files.proof()?, witnesses: files.witnesses()? })).await?;
     stream.write_all(format!("{}\n", serde_json::to_string(&greeting)?).as_bytes()).await?;
+
     loop {
         stream.flush().await?;
         let mark = Mark { epoch: head.1, flush: stream.read_u64().await? };
@@ -103,6 +107,7 @@ impl Session<'_> {
         if daemon != self.daemon || !copy::admits(self.paths, self.volume, self.head) {
             return Err(io::Error::other("the replica is no longer served to this head"));
         }
+
         let paths = self.paths.clone();
         let volume = self.volume;
         let worked = tokio::task::spawn_blocking(move || {

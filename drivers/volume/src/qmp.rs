@@ -30,12 +30,14 @@ impl Monitor {
     pub async fn order(&mut self, what: &str, arguments: Value) -> io::Result<Value> {
         let order = json!({ "execute": what, "arguments": arguments });
         self.to.write_all(format!("{order}\n").as_bytes()).await?;
+
         let answer = async {
             while let Some(line) = self.lines.next_line().await? {
                 let said: Value = serde_json::from_str(&line)?;
                 if let Some(answer) = said.get("return") {
                     return Ok(answer.clone());
                 }
+
                 if let Some(error) = said.get("error") {
                     return Err(io::Error::other(format!(
                         "{what}: {}",
@@ -45,6 +47,7 @@ impl Monitor {
             }
             Err(io::Error::from(io::ErrorKind::UnexpectedEof))
         };
+
         let answered = timeout(ANSWERED_WITHIN, answer).await;
         answered.unwrap_or_else(|_| Err(io::Error::other(format!("{what}: no answer"))))
     }

@@ -108,6 +108,7 @@ impl FrozenVolume {
                 opened => opened.map(|size| (size, true)),
             }
         };
+
         let (size_bytes, has_digests) = patience::timeout(REPLY_TIMEOUT, handshake).await??;
         Ok(Self { pipeline: Pipeline::start(stream, IN_FLIGHT_MAX), size_bytes, lineage, has_digests })
     }
@@ -149,6 +150,7 @@ impl FrozenVolume {
             }
             regions.extend(try_join_all(batch).await?);
         }
+
         Ok(SegmentMap { size_bytes: self.size_bytes, regions })
     }
 
@@ -157,6 +159,7 @@ impl FrozenVolume {
         if let Some(region) = previous.filter(|region| region.digest == digest) {
             return Ok(region);
         }
+
         let digests = self.digests(Kind::SegmentDigests, index, REGION_SEGMENTS).await?;
         let lengths = offsets(index).map(|offset| self.clip(offset, SEGMENT_BYTES));
         Ok(Region {
@@ -185,11 +188,13 @@ impl FrozenVolume {
         if self.clip(offset, length) < length {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "the range is not within the volume"));
         }
+
         let end = offset + length;
         let mut pieces = Vec::new();
         for from in (offset..end).step_by(PIECE_BYTES as usize) {
             pieces.push(self.read_piece(from, PIECE_BYTES.min(end - from)));
         }
+
         let mut pieces = try_join_all(pieces).await?;
         Ok(if pieces.len() == 1 { pieces.remove(0) } else { Bytes::from(pieces.concat()) })
     }
@@ -233,14 +238,17 @@ impl Scan {
         if length <= skipped {
             return Ok(None);
         }
+
         if self.digests.is_empty() || offset.is_multiple_of(REGION_BYTES) {
             self.digests =
                 self.frozen.digests(Kind::SegmentDigests, offset / REGION_BYTES, REGION_SEGMENTS).await?;
         }
+
         let piece = match self.digests[(offset % REGION_BYTES / SEGMENT_BYTES) as usize] {
             0 => self.zeros.slice(..length as usize),
             _ => self.frozen.read_piece(offset, length).await?,
         };
+
         self.offset = offset + length;
         Ok(Some((piece.slice(skipped as usize..), self)))
     }

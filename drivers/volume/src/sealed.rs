@@ -42,6 +42,7 @@ pub(crate) fn read<T>(path: &Path, parse: impl Fn(&str) -> Option<T>) -> io::Res
         Ok(bytes) if bytes.is_empty() => return Ok(Found::Missing),
         bytes => bytes?,
     };
+
     let found = if bytes.contains(&b'\t') {
         let text = str::from_utf8(&bytes[..bytes.len().saturating_sub(SEAL_BYTES)]).ok();
         text.filter(|text| seal(text) == bytes).and_then(parse).map(Found::Sealed)

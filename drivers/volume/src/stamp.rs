@@ -90,6 +90,7 @@ impl Stamp {
         let header = native::is_native(disk).then(|| native::header_of(disk)).transpose()?;
         let disk = fs::File::open(disk)?;
         let file = disk.metadata()?;
+
         // Sync, because the file may have grown since its flush, and a length that is not durable would look
         // like a truncation after a power cut.
         disk.sync_data()?;
@@ -167,12 +168,14 @@ impl ReplicaFiles {
             let was_marked = stamp.is_some_and(|stamp| stamp.mark > Mark::EMPTY);
             return Ok((required > Mark::EMPTY || was_marked || disk.is_symlink()).then_some(Defect::Missing));
         };
+
         let header = native::is_native(&disk).then(|| scp_store::Header::verify(&fs::File::open(&disk)?));
         let header = match header.transpose() {
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(Some(Defect::Truncated)),
             Err(error) if scp_store::is_damage(&error) => return Ok(Some(Defect::Corrupt)),
             header => header?,
         };
+
         let is_truncated = match (&stamp, header) {
             _ if !self.has_intact_base()? => true,
             _ if self.is_accepted() => return Ok(None),
@@ -180,9 +183,11 @@ impl ReplicaFiles {
             (Some(stamp), _) => file.len() < stamp.length,
             (None, header) => header.is_none() && ends_early(&disk)?,
         };
+
         if is_truncated {
             return Ok(Some(Defect::Truncated));
         }
+
         if let Some(stamp) = stamp {
             let is_stamped = |generation: u64| {
                 header.is_some_and(|header| header.generation.wrapping_sub(generation) < GENERATION_LEAD_MAX)
@@ -190,6 +195,7 @@ impl ReplicaFiles {
             if stamp.generation.is_some_and(|generation| !is_stamped(generation)) {
                 return Ok(Some(Defect::Overwritten));
             }
+
             // Compare the file's times with the stamp only if every head stores marks (numbered flushes), which update the stamp.
             // Heads of release 0.2 do not, and the replicated state requires a mark only once none of them is left.
             let is_marked = required > Mark::UNMARKED && stamp.mark > Mark::UNMARKED;
@@ -197,6 +203,7 @@ impl ReplicaFiles {
                 return Ok(Some(Defect::Overwritten));
             }
         }
+
         Ok((!self.mark()?.covers(required)).then_some(Defect::Outdated))
     }
 
@@ -209,6 +216,7 @@ impl ReplicaFiles {
             own.modified()? == changed_at(&own) && changed_at(&own) <= stamp.written_at + STAMP_LAG;
         let is_set_back =
             stamp.modified_at.is_some_and(|at| file.modified().is_ok_and(|now| now + FILE_LAG < at));
+
         // Skip the time check for the platform's format, whose daemon also writes to the file without a head,
         // and so without updating the stamp. The generation in its header is better evidence.
         let is_late = stamp.generation.is_none() && changed_at(file) > stamp.written_at + FILE_LAG_MAX;
@@ -261,6 +269,7 @@ impl ReplicaFiles {
         {
             overwrite(&self.stamp_path(), &Stamp { is_overwritten, ..stamp })?;
         }
+
         Ok(is_overwritten)
     }
 
@@ -305,6 +314,7 @@ impl ReplicaFiles {
                     || changed_at(&fs::metadata(self.stamp_path())?) > stamp.written_at + STAMP_LAG
             }
         };
+
         let trust = if is_modified { Trust::Modified } else { Trust::Restarted };
         self.set_opened(Proof { mark: self.mark()?, trust })
     }
@@ -316,6 +326,7 @@ impl ReplicaFiles {
         if !matches!(trust, Trust::Modified) {
             return Ok(!matches!(trust, Trust::Accepted));
         }
+
         // The stamp may only look modified: a power cut can leave its new change time with its old contents.
         // A real restore would also have changed the snapshot file.
         let inode = fs::metadata(file_in(&self.dir))?.ino();
@@ -336,17 +347,20 @@ impl ReplicaFiles {
         if self.is_overwritten()? {
             return Ok(None);
         }
+
         let opened = read::<Opened>(&self.running.join("opened"))?;
         let stamp = match find_stamp(&self.stamp_path())? {
             Found::Damaged => return Ok(None),
             stamp => stamp.value(),
         };
+
         let Some(file) = found(fs::metadata(file_in(&self.dir)))? else { return Ok(None) };
         let mark = stamp.as_ref().map_or(Mark::UNMARKED, |stamp| stamp.mark);
         let is_accepted = self.is_accepted();
         if stamp.is_some_and(|stamp| file.len() < stamp.length) && !is_accepted {
             return Ok(None);
         }
+
         let trust = match opened {
             Some(opened) if opened.inode != file.ino() || mark < opened.proof.mark => return Ok(None),
             _ if is_accepted => Trust::Accepted,
@@ -372,9 +386,11 @@ impl ReplicaFiles {
         // Never lower the stored flush number: a flush that is resent after a reconnection may arrive after a later one.
         let mark = if before.epoch == mark.epoch { before.max(mark) } else { mark };
         write_stamp(&self.stamp_path(), &file_in(&self.dir), mark)?;
+
         if let Some(index) = self.acceptance() {
             write_volatile(&self.running.join(ACCEPTANCE), &Acceptance { index, is_used: true })?;
         }
+
         self.set_opened(Proof { mark, trust: Trust::Running })
     }
 
@@ -407,11 +423,13 @@ pub(crate) fn stamp_new(place: &Path, file: &Path) -> io::Result<()> {
 fn write_stamp(path: &Path, disk: &Path, mark: Mark) -> io::Result<()> {
     let stamp = Stamp::of(disk, mark)?;
     overwrite(path, &stamp)?;
+
     // If the write was slow, the stamp's ctime is well after the time stored in it. Write it again, or it
     // would look restored at the next start.
     if changed_at(&fs::metadata(path)?) > stamp.written_at + STAMP_LAG {
         overwrite(path, &Stamp { written_at: SystemTime::now(), ..stamp })?;
     }
+
     Ok(())
 }
 
@@ -420,6 +438,7 @@ fn overwrite(path: &Path, stamp: &Stamp) -> io::Result<()> {
     let target = fs::File::options().write(true).create(true).truncate(false).mode(0o600).open(path)?;
     target.write_all_at(&stamp.encode()?, 0)?;
     target.sync_data()?;
+
     match path.parent().filter(|_| is_new) {
         Some(dir) => sync_dir(dir),
         None => Ok(()),
@@ -430,9 +449,11 @@ fn overwrite(path: &Path, stamp: &Stamp) -> io::Result<()> {
 fn ends_early(disk: &Path) -> io::Result<bool> {
     /// Smallest size of a qcow2 file: the header, the refcount table and one refcount block.
     const SMALLEST_BYTES: u64 = 3 * (64 << 10);
+
     if fs::metadata(disk)?.len() < SMALLEST_BYTES {
         return Ok(true);
     }
+
     let image = json!({ "driver": "qcow2", "backing": null, "file": { "driver": "file", "filename": disk } });
     let checked = blocking::output(
         Command::new("qemu-img").arg("check").arg(format!("json:{image}")),

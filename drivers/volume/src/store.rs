@@ -63,6 +63,7 @@ async fn off_runtime<T: Send + 'static>(work: impl Future<Output = T> + Send + '
             result = work => Some(result),
         }
     });
+
     match tokio::task::spawn_blocking(move || runtime.block_on(until_cancelled)).await {
         Ok(Some(result)) => result,
         Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
@@ -90,6 +91,7 @@ impl ReplicaStore for Copies {
 
     async fn reset(&self, volume: ResourceId, head: Serves) -> io::Result<()> {
         let _turn = Turn::take(&self.paths, volume).await?;
+
         // Check under the lock, because the city may have granted another head while this one waited.
         if copy::served(&self.paths, volume) != Some(head) {
             return Err(io::Error::new(
@@ -97,6 +99,7 @@ impl ReplicaStore for Copies {
                 "the copy is not served to this head",
             ));
         }
+
         copy::serve(&self.paths, volume, Some(head)).await?;
         ignore_missing(std::fs::remove_file(self.paths.switching(volume)))
     }

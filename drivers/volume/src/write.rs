@@ -47,6 +47,7 @@ impl VolumeWriter {
             );
             return Err(io::Error::new(io::ErrorKind::TimedOut, why));
         };
+
         let (stream, size_bytes) = connected?;
         nbd::enlarge_buffer(&stream);
         let pipeline = Arc::new(Pipeline::start(stream, IN_FLIGHT_MAX));
@@ -65,6 +66,7 @@ impl VolumeWriter {
             let why = format!("the data does not fit into the volume's {} bytes", self.size_bytes);
             return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
         }
+
         let mut rest = data;
         while !rest.is_empty() {
             let length = data_length(&rest[..rest.len().min(PIECE_BYTES)]);
@@ -75,6 +77,7 @@ impl VolumeWriter {
             let done = length.max(SKIP_BYTES).min(rest.len());
             (offset, rest) = (offset + done as u64, &rest[done..]);
         }
+
         Ok(())
     }
 
@@ -124,11 +127,13 @@ impl VolumeWriter {
     async fn wait_until(&mut self, in_flight: usize) -> io::Result<()> {
         while self.requests.len() > in_flight {
             let Some(Err(mut error)) = self.requests.join_next().await.transpose()? else { continue };
+
             // Probe for the cause, because a head keeps retrying a write to a full disk without answering it.
             if error.kind() == io::ErrorKind::TimedOut {
                 let fault = orders::probe(&self.head_socket).await.err();
                 error = fault.filter(|error| error.kind() == io::ErrorKind::StorageFull).unwrap_or(error);
             }
+
             let why = match error.kind() {
                 io::ErrorKind::StorageFull => {
                     "the disks of its replicas are full; see: scpctl storage list".to_owned()
@@ -159,12 +164,14 @@ async fn connect(paths: &Paths, volume: ResourceId, head: Epoch) -> io::Result<(
         if epoch > Some(head) {
             return Err(io::Error::new(io::ErrorKind::ConnectionAborted, "the volume's head was replaced"));
         }
+
         if let Ok(mut stream) = stream
             && epoch == Some(head)
             && let Ok(size_bytes) = client::open(&mut stream, EXPORT).await
         {
             return Ok((stream, size_bytes));
         }
+
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -109,10 +109,12 @@ async fn convert(copies: &Copies, order: EnsureReplica) -> EnsureReplica {
     let storage = StorageOrder { format: ReplicaFormat::Plain, converts: true, ..StorageOrder::default() };
     let order = EnsureReplica { storage, ..order };
     copies.ensure(&order).await.expect("the conversion starts");
+
     let is_done = || {
         let facts = copies.facts(VOLUME, &BTreeSet::new()).expect("facts");
         facts.iter().any(|it| it.file.storage.format == Some(storage.format) && it.serves.is_some())
     };
+
     let done = async {
         while !is_done() {
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -205,21 +207,27 @@ fn a_disk_with_anything_on_it_is_refused_with_what_empties_it() {
             assert!(disks.look().await.is_empty(), "nothing of it is left");
             why
         };
+
         let small = Plugged::new(&file(dir, "small", 1));
         assert!(refused(&small).await.contains("is too small"));
+
         let used = Plugged::new(&file(dir, "used", 12));
         run("mkfs.ext4", &["-q", "-L", "archive", &used.device]);
+
         let why = refused(&used).await;
         assert!(why.contains("has something on it: ext4 named archive"), "{why}");
+
         let at = dir.join("at");
         fs::create_dir_all(&at).expect("a directory");
         run("mount", &[&used.device, at.to_str().expect("UTF-8")]);
         assert!(refused(&used).await.contains(&format!("is mounted at {}", at.display())));
+
         // The command that the error suggests must work.
         let why = refused(&used).await;
         let (_, command) = why.split_once("type on its server: ").expect("there is a command");
         run("sh", &["-c", command]);
         disks.add(&used.device, id, &BTreeSet::new()).await.expect("it is unused");
+
         let device = disks.devices().await.expect("the disks").into_iter().find(|it| it.path == used.device);
         assert_eq!(device.expect("it is there").in_use, Some(DeviceUse::Volumes(id)));
         run("umount", &[mountpoint(&paths, id).to_str().expect("UTF-8")]);

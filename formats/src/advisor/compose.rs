@@ -11,6 +11,7 @@ pub(super) fn analyse(prepared: &Prepared, composition: &Composition, input: &In
     let mut findings = Findings::default();
     let mut sizes = Settings::default();
     findings.all.extend(composition.findings.iter().cloned());
+
     // Plan without the findings, so that the size is known even if the Compose file would be refused.
     match Plan::composed(prepared, &Composition { findings: Vec::new(), ..composition.clone() }, None) {
         Ok(plan) => {
@@ -23,16 +24,19 @@ pub(super) fn analyse(prepared: &Prepared, composition: &Composition, input: &In
             });
         }
     }
+
     let is_refused = findings.all.iter().any(|finding| finding.severity == Severity::Blocker);
     let database = composition.databases.managed.iter().find_map(|database| {
         let extensions = BTreeSet::from_iter(database.stock.extension.clone());
         Some(DatabaseNeed { engine: database.engine, product: database.engine?.product(), extensions })
     });
+
     let reason = if is_refused {
         "A push refuses this Compose file as it is."
     } else {
         "A push accepts this Compose file."
     };
+
     Analysis {
         reasons: vec![reason.to_owned()],
         effort: if is_refused { Level::Medium } else { Level::Low },

@@ -116,9 +116,11 @@ impl Engines {
             has_mapper: scope.index.has("manage.py"),
             ..Self::default()
         };
+
         for (name, place) in dependencies(scope) {
             let is_in = |list: &str| list.split_whitespace().any(|item| item == name);
             engines.has_mapper |= is_in(MAPPERS);
+
             if let Some(product) = PRODUCTS.iter().position(|product| is_in(product.drivers)) {
                 engines.count(product, DRIVER_WEIGHT, || place);
             } else if let Some((service, _)) = SERVICES.iter().find(|(_, clients)| is_in(clients)) {
@@ -130,6 +132,7 @@ impl Engines {
                     .push(Observation::warning(Subject::Database, message, advice).suspected().at(place));
             }
         }
+
         engines
     }
 
@@ -142,19 +145,23 @@ impl Engines {
         if scope.is_aside(source.file) {
             return;
         }
+
         if let Some(read) = VARIABLE.captures(&source.text) {
             self.variable.get_or_insert_with(|| {
                 (read[1].to_owned(), SourceLine::of(source, read.get_match().start()))
             });
         }
+
         // PDO selects its driver by name.
         if let Some(pdo) = PDO.find(&source.code) {
             self.pdo.get_or_insert_with(|| SourceLine::of(source, pdo.start()));
         }
+
         for usage in USAGE.captures_iter(&source.text) {
             let Some(product) = (0..PRODUCTS.len()).find(|product| usage.get(product + 1).is_some()) else {
                 continue;
             };
+
             // Ignore an unsupported database in code that may never run. Large applications ship optional
             // backends, which must not lead to recommending a VM.
             let is_doubtful =
@@ -177,6 +184,7 @@ impl Engines {
     ) -> Option<DatabaseNeed> {
         let dump = input.dump;
         std::mem::take(&mut self.services).into_iter().for_each(|finding| findings.add(finding));
+
         if let Some(dump) = dump {
             merge(dump.findings.clone(), findings);
             if dump.tables == 0 {
@@ -186,9 +194,11 @@ impl Engines {
                 ));
             }
         }
+
         // Read the SQL files after the dump, so that a table found in both is reported in the dump, which has
         // its rows.
         self.read_sql_files(scope, dump, findings);
+
         let all_stated = || settings.databases.iter().flatten();
         for name in
             all_stated().filter(|stated| stated.engine.is_none()).filter_map(|stated| stated.name.as_ref())
@@ -199,8 +209,10 @@ impl Engines {
             let advice = format!("Create it before the push: scpctl db create {name} --engine {engine}");
             findings.add(Observation::warning(Subject::Database, message, advice));
         }
+
         let stated = all_stated()
             .find_map(|stated| stated.engine.or_else(|| engine_in_name(stated.name.as_ref()?.as_str())));
+
         // If a variable holds the database URL, SQLite is only the fallback for when it is unset.
         let has_url = self.variable.as_ref().is_some_and(|(name, _)| name.contains("_UR"));
         let chosen = self.choose(dump, stated, findings);
@@ -208,6 +220,7 @@ impl Engines {
         else {
             return self.unknown_engine(settings, findings);
         };
+
         let has_one_instance = input.stated.instances.is_none_or(|instances| instances.max == 1);
         let stays =
             product.name == SQLITE && has_one_instance && verdict::is_persistent(input, settings, findings);
@@ -218,12 +231,14 @@ impl Engines {
             ),
             false => self.describe(product),
         };
+
         findings.add(place.map_or(observation.clone(), |place| observation.at(place)));
         let moves = product.name == SQLITE && self.has_mapper && !stays;
         let engine = product.engine.or(moves.then_some(Engine::Postgres));
         if let (Some(engine), None) = (engine, &settings.databases) {
             settings.databases = Some(vec![Database { engine: Some(engine), ..Database::default() }]);
         }
+
         let is_postgres = engine == Some(Engine::Postgres);
         let extensions = findings.extensions.iter().filter(|_| is_postgres).cloned().collect();
         Some(DatabaseNeed {
@@ -245,6 +260,7 @@ impl Engines {
             None if settings.databases.as_ref().is_some_and(|all| !all.is_empty()) => None,
             None => return None,
         };
+
         warning.into_iter().for_each(|finding| findings.add(finding));
         findings.note_unknown("Which engine the database has. A dump settles that.");
         Some(DatabaseNeed { engine: None, product: DatabaseNeed::UNKNOWN, extensions: Default::default() })
@@ -254,18 +270,21 @@ impl Engines {
         for file in scope.index.own_with_extension(&["sql"]) {
             let is_cut = scope.index.bytes(file).len() >= READ_BYTES_MAX;
             let Ok(mut found) = Dump::scan(file, &mut scope.index.text(file).as_bytes()) else { continue };
+
             // Skip the dump itself, which is often also a file of the package.
             if dump.is_some_and(|dump| {
                 dump.name.ends_with(crate::path::file_name(file)) && (is_cut || dump.bytes == found.bytes)
             }) {
                 continue;
             }
+
             found.findings.unknown.retain(|unknown| !unknown.starts_with("The rest of"));
             if is_cut {
                 findings.note_unknown(format!(
                     "What follows the first MiB of {file}. Name the file as the dump."
                 ));
             }
+
             if let Some((engine, line)) = found.engine {
                 self.count(position(engine), 1, || SourceLine { file: file.to_owned(), line: Some(line) });
             }
@@ -293,12 +312,14 @@ impl Engines {
             }
             return Some((product, Some(place)));
         }
+
         if let Some(engine) = stated {
             return Some((
                 &PRODUCTS[position(engine)],
                 self.evidence.get(&position(engine)).map(|it| it.1.clone()),
             ));
         }
+
         let weights = Engine::ALL.map(|engine| self.evidence.get(&position(engine)).map_or(0, |it| it.0));
         let least = weights[0].min(weights[1]);
         let most = weights[0].max(weights[1]);
@@ -309,12 +330,14 @@ impl Engines {
             let usual = position(if self.is_php { Engine::Mysql } else { Engine::Postgres });
             return Some((&PRODUCTS[usual], self.evidence.get(&usual).map(|it| it.1.clone())));
         }
+
         if self.evidence.is_empty()
             && let Some(place) = self.pdo.as_ref()
         {
             findings.note_unknown("Which engine PDO connects to: MySQL is assumed. A dump settles that.");
             return Some((&PRODUCTS[position(Engine::Mysql)], Some(place.clone())));
         }
+
         let rank = |product: usize, weight: usize| {
             (PRODUCTS[product].engine.is_some(), weight, std::cmp::Reverse(product))
         };

@@ -35,6 +35,7 @@ pub(super) fn dependencies(scope: &Scope<'_>) -> Vec<(String, SourceLine)> {
                     name.split('-').take_while(|word| !word.starts_with(|c: char| c.is_ascii_digit()));
                 found.push((words.collect::<Vec<_>>().join("-"), SourceLine::file(file)));
             }
+
             for (line, text) in (1..).zip(scope.index.text("pom.xml").lines()) {
                 let name = text.split_once("<artifactId>").and_then(|(_, rest)| rest.split('<').next());
                 found.extend(name.map(|name| {
@@ -52,6 +53,7 @@ pub(super) fn dependencies(scope: &Scope<'_>) -> Vec<(String, SourceLine)> {
         }
         Some(Runtime::Static | Runtime::Oci) => {}
     }
+
     found
 }
 
@@ -63,6 +65,7 @@ fn python_dependencies(scope: &Scope<'_>) -> Vec<(String, SourceLine)> {
         let place = |line| SourceLine { file: file.to_owned(), line: Some(line) };
         found.extend((1..).zip(text.lines()).filter_map(|(line, text)| Some((name(text)?, place(line)))));
     }
+
     let setup = scope.index.text("setup.py");
     let listed = setup
         .split_once("install_requires")
@@ -70,16 +73,19 @@ fn python_dependencies(scope: &Scope<'_>) -> Vec<(String, SourceLine)> {
     for item in listed.into_iter().flat_map(|(list, _)| list.split(['"', '\'']).skip(1).step_by(2)) {
         found.extend(name(item).map(|name| (name, scope.place_of("setup.py", item))));
     }
+
     let project: Option<toml::Table> = scope.index.text("pyproject.toml").parse().ok();
     let listed = project.as_ref().and_then(|project| project.get("project")?.get("dependencies")?.as_array());
     for item in listed.into_iter().flatten().filter_map(toml::Value::as_str) {
         found.extend(name(item).map(|name| (name, scope.place_of("pyproject.toml", item))));
     }
+
     let poetry = project
         .as_ref()
         .and_then(|project| project.get("tool")?.get("poetry")?.get("dependencies")?.as_table());
     for (item, _) in poetry.into_iter().flatten().filter(|(_, version)| version.get("optional").is_none()) {
         found.extend(name(item).map(|name| (name, scope.place_of("pyproject.toml", item))));
     }
+
     found
 }

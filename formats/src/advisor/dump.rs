@@ -108,6 +108,7 @@ impl Dump {
             accounts: BTreeMap::new(),
         };
         scanner.script.syntax = syntax;
+
         if let Err(error) = scanner.scan() {
             let why = match error {
                 DumpError::Read(error) => return Err(error),
@@ -118,6 +119,7 @@ impl Dump {
             let rest = Excerpt::of(scanner.script.rest(), scanner.script.syntax);
             scanner.examine(&rest, scanner.line());
         }
+
         let dump = scanner.dump;
         // Read to the end, because only then does a decompressor report damage.
         io::copy(&mut lines, &mut io::sink())?;
@@ -160,6 +162,7 @@ impl Excerpt {
                 _ => excerpt.push(kind, token),
             }
         }
+
         excerpt
     }
 
@@ -170,6 +173,7 @@ impl Excerpt {
             Kind::Comment => self.statement.extend(blanked(b"\n")),
             _ => self.statement.extend_from_slice(token),
         }
+
         match kind {
             Kind::Comment => self.code.extend(blanked(b"\n")),
             // In MariaDB's syntax a name in double quotes is lexed as a string, so do not blank such strings.
@@ -216,9 +220,11 @@ impl Scanner<'_> {
     fn recognise(&mut self, text: &str, first_line: usize) {
         let found =
             |engine, sign: &Regex| Some((engine, first_line + line_at(text, sign.find(text)?.start())));
+
         if self.dump.engine.is_some() {
             return;
         }
+
         self.dump.engine = found(Engine::Mysql, &MYSQL).or_else(|| found(Engine::Postgres, &POSTGRES));
         match self.dump.engine {
             Some((Engine::Mysql, _)) => self.script.syntax = Syntax::of(dump::Engine::MariaDb),
@@ -234,21 +240,25 @@ impl Scanner<'_> {
         let statement = String::from_utf8_lossy(&excerpt.statement).into_owned();
         let code = String::from_utf8_lossy(&excerpt.code).into_owned();
         self.recognise(&code, first_line);
+
         let name = self.dump.name.clone();
         let place_in = |text: &str, offset| SourceLine {
             file: name.clone(),
             line: Some(first_line + line_at(text, offset)),
         };
         let place = |offset| place_in(&code, offset);
+
         if let Some(rows) = ROWS.captures(&statement) {
             let copied = self.start_rows(&rows, &statement, |offset| place_in(&statement, offset));
             if copied.is_some() || !code.contains("LOAD_FILE('") {
                 return copied;
             }
         }
+
         for (offset, observation) in rights::in_sql(&code, |_| true, &mut self.dump.findings) {
             self.dump.findings.add(observation.at(place(offset)));
         }
+
         for table in tables::definitions(&code) {
             self.dump.tables += 1;
             if let Some((offset, observation)) = table.personal_data() {
@@ -260,6 +270,7 @@ impl Scanner<'_> {
                 self.accounts.insert(table.name, (position, 0));
             }
         }
+
         None
     }
 
@@ -276,6 +287,7 @@ impl Scanner<'_> {
             Some(columns) => tables::password_position(columns.as_str().split(',')),
             None => defined,
         };
+
         if rows.get(1).is_some() {
             return Some(CopiedRows { table, password_position: position });
         }
@@ -283,6 +295,7 @@ impl Scanner<'_> {
             self.count_rows(&table, ROWS_MAX * usize::from(defined.is_none()));
             return None;
         };
+
         let mut offset = rows.get_match().end();
         while let Some(start) = statement[offset..].find('(').map(|at| offset + at + 1) {
             let (values, length) = tables::items(&statement[start..]);
@@ -291,6 +304,7 @@ impl Scanner<'_> {
             self.check_password(&table, value.unwrap_or_default(), || place(start));
             offset = start + length;
         }
+
         None
     }
 
@@ -304,6 +318,7 @@ impl Scanner<'_> {
     fn read_rows(&mut self, rows: &CopiedRows) -> Result<(), DumpError> {
         let truncated = DumpError::Truncated { line: self.script.line, inside: "rows of a table" };
         let mut position = rows.password_position;
+
         // Skip the rest of the line on which the statement ends.
         self.script.next_line()?;
         loop {
@@ -313,6 +328,7 @@ impl Scanner<'_> {
                 return Ok(());
             }
             let Some(at) = position else { continue };
+
             let value = row.trim_ascii_end().split(|byte| *byte == b'\t').nth(at).unwrap_or_default();
             let place = SourceLine { file: self.dump.name.clone(), line };
             self.check_password(&rows.table, &String::from_utf8_lossy(value), || place);

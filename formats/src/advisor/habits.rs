@@ -62,11 +62,13 @@ pub(super) fn visit(scope: &Scope<'_>, source: &Source<'_>, findings: &mut Findi
     let mut add = |offset: usize, observation: Observation| {
         findings.add(observation.at(SourceLine::of(source, offset)))
     };
+
     let mail = match source.syntax {
         Syntax::Php => PHP_MAIL.find_iter(&source.code).find(|call| source.is_global_call(call.start())),
         Syntax::Plain | Syntax::Xml => None,
         _ => OTHER_MAIL.find(&source.text),
     };
+
     if let Some(mail) = mail {
         let advice = "On PaaS it goes to the city's relay, which an administrator sets".to_owned();
         add(
@@ -74,9 +76,11 @@ pub(super) fn visit(scope: &Scope<'_>, source: &Source<'_>, findings: &mut Findi
             Observation { advice, ..Observation::note(Subject::Mail, "the application sends mail") },
         );
     }
+
     if scope.is_optional(source.file) {
         return;
     }
+
     if let Some(scheduler) = SCHEDULER.find(&source.text) {
         let message = "the application schedules jobs itself, so each instance would run them";
         add(
@@ -84,12 +88,14 @@ pub(super) fn visit(scope: &Scope<'_>, source: &Source<'_>, findings: &mut Findi
             Observation::warning(Subject::Cron, message, "Make them cron jobs, or run one instance"),
         );
     }
+
     for write in ABSOLUTE_WRITE.captures_iter(&source.text).filter(|write| !write[1].starts_with("/var/tmp"))
     {
         let message = format!("the code writes to {}, outside the package", &write[1]);
         let advice = "List the directory under writable in scp.toml, or under shared for several instances";
         add(write.get_match().start(), Observation::warning(Subject::Files, message, advice));
     }
+
     if source.syntax == Syntax::JavaScript
         && let Some(test) = OWN_TLS_TEST.find(&source.code)
         && !PROXY_AWARE.is_match(&source.text)
@@ -104,6 +110,7 @@ pub(super) fn visit(scope: &Scope<'_>, source: &Source<'_>, findings: &mut Findi
             ),
         );
     }
+
     if (source.file.contains("conf") || source.file.contains("sett") || source.file.contains("application."))
         && let Some(base) = BASE_PATH.captures(&source.text)
     {
@@ -123,10 +130,12 @@ pub(super) fn windows(scope: &Scope<'_>, source: &Source<'_>, findings: &mut Fin
     if scope.is_product {
         return;
     }
+
     let mut warn = |offset: usize, message: String, advice: &str| {
         findings
             .add(Observation::warning(Subject::Settings, message, advice).at(SourceLine::of(source, offset)));
     };
+
     for (offset, _) in source.strings_from(0).filter(|(_, string)| DRIVE.is_match(string)) {
         warn(
             offset,
@@ -134,6 +143,7 @@ pub(super) fn windows(scope: &Scope<'_>, source: &Source<'_>, findings: &mut Fin
             "Replace it with a path in the package",
         );
     }
+
     if source.syntax == Syntax::Php {
         for include in INCLUDE.captures_iter(&source.text) {
             let written = include[1].replace('\\', "/");
@@ -143,6 +153,7 @@ pub(super) fn windows(scope: &Scope<'_>, source: &Source<'_>, findings: &mut Fin
             if written == include[1] && places.iter().any(|place| scope.index.has(place)) {
                 continue;
             }
+
             if let Some(file) = scope
                 .index
                 .files
@@ -181,6 +192,7 @@ pub(super) fn scheduled_jobs(scope: &Scope<'_>, settings: &mut Settings, finding
     let is_manual = |file: &str| {
         depth(file) == 0 && ["readme", "install"].iter().any(|prefix| file.to_lowercase().starts_with(prefix))
     };
+
     let mut jobs: Vec<CronJob> = Vec::new();
     for file in scope.index.own(|file| is_crontab(file) || is_manual(file)) {
         for (line, text) in (1..).zip(scope.index.text(file).lines()) {
@@ -188,6 +200,7 @@ pub(super) fn scheduled_jobs(scope: &Scope<'_>, settings: &mut Settings, finding
             else {
                 continue;
             };
+
             let schedule = entry[1].split_whitespace().collect::<Vec<_>>().join(" ");
             let job = job(scope, &schedule, &entry[2], jobs.len()).filter(|_| is_crontab(file));
             let observation = match (&job, &settings.cron) {
@@ -205,10 +218,12 @@ pub(super) fn scheduled_jobs(scope: &Scope<'_>, settings: &mut Settings, finding
                     "Add it yourself: under [[cron]] in scp.toml, or to the VM's crontab",
                 ),
             };
+
             findings.add(observation.at(SourceLine { file: file.to_owned(), line: Some(line) }));
             jobs.extend(job);
         }
     }
+
     let is_script =
         |file: &str| ["cron.php", "cron.py", "cron.js", "wp-cron.php"].contains(&path::file_name(file));
     if let Some(file) = scope.index.own(|file| is_script(file) && depth(file) <= 1).first()
@@ -219,6 +234,7 @@ pub(super) fn scheduled_jobs(scope: &Scope<'_>, settings: &mut Settings, finding
             Observation::note(Subject::Cron, "its name suggests that cron runs this script").suspected();
         findings.add(Observation { advice, ..note.at(SourceLine::file(file)) });
     }
+
     if !jobs.is_empty() {
         settings.cron.get_or_insert(jobs);
     }
@@ -230,6 +246,7 @@ fn job(scope: &Scope<'_>, schedule: &str, command: &str, position: usize) -> Opt
     let mut ends = std::iter::successors(Some(&script[2]), |path| Some(path.split_once('/')?.1));
     let file = ends.find(|end| scope.index.has(end))?;
     let stem = path::file_name(file).split('.').next()?.to_lowercase().replace('_', "-");
+
     Some(CronJob {
         name: Name::new(format!("{stem}-{}", position + 1)).ok()?,
         schedule: schedule.to_owned(),

@@ -126,6 +126,7 @@ pub(super) fn visit(scope: &Scope<'_>, source: &Source<'_>, findings: &mut Findi
     if !is_read(scope, source.file) {
         return;
     }
+
     let mut report = Report::of(source, findings);
     let is_unsafe_key = |(_, string): &(usize, &str)| {
         string.starts_with("django-insecure-") || *string == "put your unique phrase here"
@@ -170,6 +171,7 @@ impl<'a> Report<'a> {
             url.get(1).inspect(|user| self.user(offset, user.as_str()));
             url.get(2).inspect(|password| self.password(offset, password.as_str()));
         }
+
         for call in CONNECT.captures_iter(&source.text).filter(|call| !call[2].starts_with("sqlite")) {
             let offset = call.get_match().start();
             if call.get(1).is_none() {
@@ -178,6 +180,7 @@ impl<'a> Report<'a> {
             call.get(3).inspect(|user| self.user(offset, user.as_str()));
             call.get(4).inspect(|password| self.password(offset, password.as_str()));
         }
+
         for (offset, string) in
             source.strings_from(0).filter(|it| it.1.contains("dbname=") && !it.1.contains(':'))
         {
@@ -199,6 +202,7 @@ impl<'a> Report<'a> {
             let value = setting.get(3).or(setting.get(4)).map_or("", |value| value.as_str());
             let lead = before(&source.text, offset, 16).trim_end_matches(['\'', '"', ' ', '(']);
             let is_pair = ["define", "env", "get", "Property", "put"].iter().any(|call| lead.ends_with(call));
+
             // `'password' => 'Password'` is a form field's label, not a password.
             let is_label =
                 is_password_name(key) && value.starts_with(char::is_uppercase) && is_password_name(value);
@@ -206,6 +210,7 @@ impl<'a> Report<'a> {
             if (&setting[2] == "," && !is_pair) || is_label || is_constant {
                 continue;
             }
+
             let name = personal::words(key).concat();
             let ends_with = |ends: &[&str]| ends.iter().any(|end| name.ends_with(end));
             if is_password_name(key) {
@@ -238,6 +243,7 @@ impl<'a> Report<'a> {
     fn host(&mut self, offset: usize, address: &str) {
         let Some(host) = host_name(address) else { return };
         self.hosts.push(host.to_ascii_lowercase());
+
         let observation = match is_local(host) {
             true => {
                 Observation::note(Subject::Login, format!("the database's address is hard-coded as {host}"))
@@ -269,6 +275,7 @@ impl<'a> Report<'a> {
             } else {
                 "a user"
             };
+
             self.add(
                 offset,
                 Observation::note(Subject::Login, format!("the database login of {whose} is hard-coded")),
@@ -310,6 +317,7 @@ pub(crate) fn service(source: &Source<'_>, offset: usize, key: &str) -> Service 
     } else if words.len() > 1 && !words.concat().ends_with("name") {
         return Service::Other;
     }
+
     match CONTEXT.captures_iter(before(&source.text, offset, CONTEXT_BYTES)).last() {
         Some(context) if context.get(1).is_some() => Service::Mail,
         Some(context) if context.get(2).is_some() => Service::Other,

@@ -208,6 +208,7 @@ fn detect_or_guess(input: &Input<'_>, index: &Index<'_>, findings: &mut Findings
             "What the code needs, and the risks in it: Ruby is not read, except for its Gemfile.".to_owned(),
         );
     }
+
     let refusal = match detect(input.files, input.stated) {
         Ok(found) if found.settings.runtime != Some(Runtime::Static.into()) => return Ok(found),
         // Accept the detection as a static site, unless the HTML pages merely accompany code in a language that has no runtime.
@@ -215,6 +216,7 @@ fn detect_or_guess(input: &Input<'_>, index: &Index<'_>, findings: &mut Findings
         Ok(_) => None,
         Err(error) => Some(error),
     };
+
     let runtime = match main {
         Some((extension, language, None)) => {
             let place = SourceLine::file(index.own_with_extension(&[extension])[0]);
@@ -230,8 +232,10 @@ fn detect_or_guess(input: &Input<'_>, index: &Index<'_>, findings: &mut Findings
         None if index.has("Dockerfile") => Runtime::Oci,
         None => return refusal.map_or_else(|| Ok(Detection::default()), Err),
     };
+
     let message = refusal.map(|error| error.message).unwrap_or_default();
     findings.add(Observation::warning(Subject::Runtime, REFUSED, message));
+
     let stated = Settings { runtime: Some(runtime.into()), ..input.stated.clone() };
     let mut detection = detect(input.files, &stated).unwrap_or_default();
     detection.settings.runtime = stated.runtime;
@@ -274,6 +278,7 @@ fn adopt(detection: &Detection, stated: &Settings, findings: &mut Findings) {
             | Topic::Release
             | Topic::Static => Observation::note(Subject::Settings, reason),
         };
+
         let observation = observation.at(SourceLine { file: finding.file.clone(), line: finding.line });
         match finding.topic {
             Topic::Shared | Topic::DisposableWarning => findings.unless_persistent.push(observation),
@@ -295,6 +300,7 @@ impl crate::Prepared {
             dump,
             omitted_links: self.package.omitted_links(),
         };
+
         match &self.composition {
             Some(composition) => Ok(compose::analyse(self, composition, &input)),
             None => analyse(&input),

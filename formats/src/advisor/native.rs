@@ -72,6 +72,7 @@ impl Native {
         for (name, place) in dependencies(scope) {
             native.add_dependency(scope, &name, place);
         }
+
         for file in scope.index.own_with_extension(&["map"]) {
             if !file.ends_with(".js.map")
                 && !file.ends_with(".css.map")
@@ -81,6 +82,7 @@ impl Native {
                 native.need(scope, message, "cgi-mapserver", SourceLine::file(file));
             }
         }
+
         let is_binary =
             |file: &str| ["", "so", "cgi", "fcgi", "exe", "dll"].contains(&&*path::extension(file));
         if scope.runtime != Some(Runtime::Oci) {
@@ -96,12 +98,14 @@ impl Native {
                     ),
                     _ => continue,
                 };
+
                 native.needs.push((
                     Observation::warning(Subject::Native, message, advice).at(SourceLine::file(file)),
                     String::new(),
                 ));
             }
         }
+
         native
     }
 
@@ -150,6 +154,7 @@ impl Native {
                     name.starts_with(|c: char| c.is_ascii_alphanumeric())
                         && name.chars().all(|c| c.is_ascii_alphanumeric() || "+-.".contains(c))
                 };
+
                 let words = source
                     .text
                     .lines()
@@ -175,6 +180,7 @@ impl Native {
             }
             _ => {}
         }
+
         let is_settings = source.syntax == Syntax::Python && source.file.contains("settings");
         if is_settings && let Some(offset) = source.text.find("django.contrib.gis") {
             let message = "GeoDjango needs the native libraries GDAL and GEOS, which no runtime has";
@@ -194,14 +200,17 @@ impl Native {
             else {
                 continue;
             };
+
             if source.is_global_call(offset) {
                 let blocker = lacks_extension(name).at(SourceLine::of(source, offset));
+
                 // In a large application, a file named after the extension is probably one of several
                 // optional backends, so do not count it as a use.
                 let is_backend = scope.is_product && source.file.to_lowercase().contains(stem(name));
                 if !is_backend && !scope.is_optional(source.file) && !source.is_fallback(offset) {
                     self.count_use(name, SourceLine::of(source, offset));
                 }
+
                 let usage = match (is_backend, scope.is_optional(source.file)) {
                     _ if source.is_fallback(offset) => blocker.fallback(),
                     (true, _) => blocker.unlikely(),
@@ -227,6 +236,7 @@ impl Native {
                     source.code[call.end()..*start].replace("sprintf", "").replace("escapeshellcmd", "");
                 between.trim_start_matches(['f', ' ', '\t', '\r', '\n', '(', '[']).len() <= 1
             };
+
             let command = source.strings_from(call.end()).next().filter(|(start, _)| is_direct(start));
             match command.and_then(|(_, command)| program(command)) {
                 Some(name) if HARMLESS_PROGRAMS.split_whitespace().any(|harmless| harmless == name) => {}
@@ -243,9 +253,11 @@ impl Native {
                 }
             }
         }
+
         if is_computed {
             self.visit_names(scope, source);
         }
+
         // If commands are built at run time, count any mention of a known program as a use, because its path
         // often comes from a setting named after it.
         if is_computed && !scope.is_optional(source.file) {
@@ -275,6 +287,7 @@ impl Native {
                 true => !HARMLESS_PROGRAMS.split_whitespace().any(|harmless| harmless == *name),
                 false => PROGRAMS.iter().any(|(known, _)| known == name) || string.starts_with("convert -"),
             };
+
             if let Some(name) = program(string).filter(is_needed) {
                 self.add_program(scope, source, offset, name);
             }
@@ -294,9 +307,11 @@ impl Native {
             "java" if scope.runtime == Some(Runtime::Java) => return,
             _ => PROGRAMS.iter().find(|(known, _)| *known == name).map_or("", |(_, package)| package),
         };
+
         let blocker = lacks_program(name).at(SourceLine::of(source, offset));
         let is_optional =
             scope.is_optional(source.file) || RUN_GUARD.is_match(before(&source.code, offset, GUARD_BYTES));
+
         // Treat these programs as minor in a large application, which runs many small tools only for diagnosis or as a fallback.
         let is_minor = scope.is_product && (package.is_empty() || name == "gs");
         let need = match (is_minor, is_optional) {
@@ -317,6 +332,7 @@ impl Native {
             let place = self.commands.remove(name).unwrap_or_else(|| places.swap_remove(0));
             self.needs.push((need.at(place), package));
         }
+
         for (name, usage) in self.extension_uses {
             let advice = "The code tests for it first. Check whether it works without it".to_owned();
             let is_tested = self.tested.iter().any(|tested| tested.starts_with(stem(name)));
@@ -324,12 +340,14 @@ impl Native {
             self.needs
                 .push((if is_tested { Observation { advice, ..usage.unlikely() } } else { usage }, package));
         }
+
         for (observation, package) in self.needs {
             if observation.severity == super::Severity::Blocker && !package.is_empty() {
                 findings.packages.insert(package);
             }
             findings.add(observation);
         }
+
         if let Some(SourceLine { file, line }) = self.computed_command {
             let line = line.map(|line| format!(":{line}")).unwrap_or_default();
             findings.note_unknown(format!(
@@ -364,6 +382,7 @@ fn program(command: &str) -> Option<&str> {
         ["env", "exec", "nice", "nohup", "sudo", "timeout"].contains(&path::file_name(word))
             || word.parse::<u32>().is_ok()
     };
+
     let first = command
         .split_whitespace()
         .find(|word| !is_wrapper(word))

@@ -43,6 +43,7 @@ pub fn page(survey: &Survey) -> String {
             } }
         }
     };
+
     page.into_string()
 }
 
@@ -85,6 +86,7 @@ fn application(analysis: &Analysis) -> Markup {
     let warnings = analysis.with_severity(Severity::Warning);
     let mut subjects: Vec<&str> = warnings.iter().map(|warning| warning.subject.title()).collect();
     subjects.dedup();
+
     html! {
         section id=(analysis.name) {
             h2 { (analysis.name) }

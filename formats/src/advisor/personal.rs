@@ -50,6 +50,7 @@ const OTHERS: &str = "is has use show hide send allow enable enabled notify sent
 pub(super) fn words(name: &str) -> Vec<String> {
     const ACCENTED: &str = "áàâãäéèêíìóòôõúùüçñάέήίϊΐόύϋώς";
     const PLAIN: &str = "aaaaaeeeiioooouuucnαεηιιιουυωσ";
+
     let mut spaced = String::new();
     let mut was_lower = false;
     for letter in name.chars().filter(|c| !('\u{300}'..='\u{36f}').contains(c)) {
@@ -61,6 +62,7 @@ pub(super) fn words(name: &str) -> Vec<String> {
             |c: char| ACCENTED.chars().zip(PLAIN.chars()).find(|pair| pair.0 == c).map_or(c, |pair| pair.1);
         spaced.extend(letter.to_lowercase().map(plain));
     }
+
     let words = spaced.split(|c: char| !c.is_alphabetic());
     words.filter(|word| !["", "de", "do", "da", "of"].contains(word)).map(str::to_owned).collect()
 }
@@ -72,6 +74,7 @@ pub(super) fn is_name(column: &str) -> bool {
 pub(super) fn category(column: &str) -> Option<&'static str> {
     static TERMS: std::sync::LazyLock<Vec<Vec<String>>> =
         std::sync::LazyLock::new(|| CATEGORIES.iter().map(|(_, terms)| words(terms)).collect());
+
     let words = words(column);
     let runs: Vec<String> =
         (1..=3).flat_map(|length| words.windows(length).map(<[String]>::concat)).collect();

@@ -37,6 +37,7 @@ impl Plan {
         if analysis.path == MigrationPath::Paas {
             return paas(analysis, &word(package), dump.as_deref());
         }
+
         let files = vec![
             PlanFile { name: "cloud-init.yaml", text: guest::cloud_init(analysis) },
             PlanFile { name: "deploy.sh", text: vm_script(analysis, dump.as_deref()) },
@@ -54,6 +55,7 @@ fn paas(analysis: &Analysis, package: &str, dump: Option<&str>) -> Plan {
         let name = format!("overlay-{number}");
         copies.push((name.clone(), std::mem::replace(source, name.into())));
     }
+
     let mut script = format!("{HEAD}{PRELUDE}\n");
     if let Some(root) = settings
         .runtime
@@ -64,6 +66,7 @@ fn paas(analysis: &Analysis, package: &str, dump: Option<&str>) -> Plan {
         script +=
             &format!("# First an administrator adds the runtime, once: scpctl app runtime add {root}\n");
     }
+
     let stated = settings.databases.iter().flatten().next();
     if stated.is_none() && has_unknown_engine(analysis) {
         script += "# The application needs a database: add --db postgres or --db mysql.\n";
@@ -72,10 +75,12 @@ fn paas(analysis: &Analysis, package: &str, dump: Option<&str>) -> Plan {
         script +=
             &managed_database(analysis, database.name.as_ref().map_or(&analysis.name, |name| name.as_str()));
     }
+
     let import =
         dump.filter(|_| stated.is_some()).map(|dump| format!(" --import {dump}")).unwrap_or_default();
     script += &format!("scpctl app push {package} --config scp.toml");
     script += &format!("{import}\n");
+
     let files = vec![
         PlanFile { name: "scp.toml", text: settings.to_toml() },
         PlanFile { name: "deploy.sh", text: script },
@@ -93,15 +98,18 @@ fn managed_database(analysis: &Analysis, name: &str) -> String {
     else {
         return String::new();
     };
+
     let storage = analysis.database_storage_mib >> 10;
     let mut script = format!(
         "if ! scpctl db show {name} &>/dev/null; then\n    \
          scpctl db create {name} --engine {engine} --memory {DATABASE_MEMORY_MIB}MiB --storage {storage}GiB --wait >/dev/null\n\
          fi\n"
     );
+
     for extension in &database.extensions {
         script += &format!("scpctl db extension {name} {extension} --wait\n");
     }
+
     script
 }
 
@@ -133,9 +141,11 @@ fn vm_script(analysis: &Analysis, dump: Option<&str>) -> String {
 
 "#
     );
+
     if has_unknown_engine(analysis) {
         script += "echo 'No database is created, because its engine is unknown. Analyse the package with a dump.' >&2\n";
     }
+
     let mut files = "package.tar.zst";
     if let (MigrationPath::IaasDbaas, Some(engine)) =
         (analysis.path, analysis.database.as_ref().and_then(|database| database.engine))
@@ -143,6 +153,7 @@ fn vm_script(analysis: &Analysis, dump: Option<&str>) -> String {
         script += &(managed_database(analysis, name) + &database_login(name, engine, dump) + "\n");
         files = "package.tar.zst database.env";
     }
+
     let vms: Vec<String> = (1..=analysis.vm_count()).map(|number| format!("{name}-{number}")).collect();
     let vms = vms.join(" ");
     let (copy_dump, dump_argument) = match dump.filter(|_| guest::local_engine(analysis).is_some()) {
@@ -152,6 +163,7 @@ fn vm_script(analysis: &Analysis, dump: Option<&str>) -> String {
         ),
         None => (String::new(), ""),
     };
+
     script += &format!(
         r#"in_vm() {{
     scpctl vm ssh "$SSH_USER@$vm" -- "$@"
@@ -177,11 +189,13 @@ for vm in {vms}; do
 done
 "#
     );
+
     if let (MigrationPath::Iaas, None, Some(dump)) = (analysis.path, guest::local_engine(analysis), dump) {
         script += &format!(
             "in_vm 'umask 077; cat >dump' <{dump}\necho \"The dump is the file dump in $vm: load it into the database there.\"\n"
         );
     }
+
     script + &load_balancer(name, guest::port(analysis))
 }
 

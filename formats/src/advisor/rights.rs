@@ -81,17 +81,20 @@ pub(super) fn in_sql(
     if !SUSPECT.is_match(sql) {
         return found;
     }
+
     for (statement, (_, effect)) in STATEMENTS.iter().zip(WITHHELD) {
         // Skip psql's `\copy`, which uses the client's files, not the server's.
         let offsets =
             statement.find_iter(sql).map(|found| found.start()).filter(|at| !sql[..*at].ends_with('\\'));
         found.extend(offsets.filter(|at| is_statement(*at)).map(|at| (at, withheld(effect))));
     }
+
     let start = |captures: &Captures<'_>| captures.get_match().start();
     for setting in SETTING.captures_iter(sql).filter(|captures| is_statement(start(captures))) {
         let engine = if setting.get(1).is_some() { Engine::Postgres } else { Engine::Mysql };
         found.extend(server_setting(engine, &setting[2].to_lowercase()).map(|it| (start(&setting), it)));
     }
+
     for extension in EXTENSION.captures_iter(sql).filter(|captures| is_statement(start(captures))) {
         let name = extension[1].to_lowercase();
         if extensions::built_in().any(|allowed| allowed == name) && name != "plpgsql" {
@@ -110,6 +113,7 @@ pub(super) fn in_sql(
             ));
         }
     }
+
     found
 }
 
@@ -122,6 +126,7 @@ fn server_setting(engine: Engine, name: &str) -> Option<Observation> {
     if REPLACED_SETTINGS.contains(&name) || name == "shared_preload_libraries" {
         return None;
     }
+
     let statement = if engine == Engine::Mysql { "SET GLOBAL" } else { "ALTER SYSTEM SET" };
     Some(match settings::find(engine, name) {
         Some(_) => Observation::warning(
@@ -140,6 +145,7 @@ pub(super) fn visit(scope: &Scope<'_>, source: &Source<'_>, findings: &mut Findi
         // follows other SQL.
         _ => source.is_in_string(offset) && !is_prose(source, offset),
     };
+
     let mut found = in_sql(&source.text, is_statement, findings);
     if source.syntax == Syntax::Plain {
         let options =
@@ -151,6 +157,7 @@ pub(super) fn visit(scope: &Scope<'_>, source: &Source<'_>, findings: &mut Findi
             )
         }));
     }
+
     for (offset, observation) in found {
         let observation = observation.at(SourceLine::of(source, offset));
         findings.add(if scope.is_optional(source.file) { observation.optional() } else { observation });

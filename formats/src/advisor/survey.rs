@@ -80,9 +80,11 @@ pub fn list_folder(folder: &Path) -> Result<Folder> {
         !name.starts_with('.') && !["__MACOSX", "Thumbs.db", "desktop.ini"].contains(&&**name)
     });
     names.sort();
+
     let stem = |name: &str, ends: &[&str]| {
         ends.iter().find_map(|end| Some(name.to_lowercase().strip_suffix(end)?.to_owned()))
     };
+
     let mut members = Vec::new();
     let mut is_application = false;
     for name in names.iter().filter(|name| stem(name, &DUMPS).is_none()) {
@@ -93,11 +95,13 @@ pub fn list_folder(folder: &Path) -> Result<Folder> {
             || ((name.ends_with(".html") || name.ends_with(".json"))
                 && !["index.html", "package.json", "composer.json", "index.json"].contains(&&**name));
         is_application |= PARTS.contains(&&**name) || (own.is_none() && !is_document);
+
         if own.is_some() {
             let dump = names.iter().find(|other| stem(other, &DUMPS) == own).map(|dump| folder.join(dump));
             members.push(Member { package, dump });
         }
     }
+
     Ok(Folder { is_collection: !is_application && members.len() > 1, members })
 }
 
@@ -126,9 +130,11 @@ impl Survey {
                 application.findings.iter().filter(|finding| finding.severity != Severity::Note).count(),
             )
         });
+
         let sum = |part: fn(&Capacity) -> u64| {
             applications.iter().map(|application| part(&application.capacity)).fold(0, u64::saturating_add)
         };
+
         let capacity = Capacity {
             vcpus: sum(|capacity| capacity.vcpus),
             memory_mib: sum(|capacity| capacity.memory_mib),

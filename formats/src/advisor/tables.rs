@@ -47,6 +47,7 @@ pub(super) fn items(list: &str) -> (Vec<(usize, &str)>, usize) {
     let mut items = Vec::new();
     let mut start = 0;
     let mut depth = 0;
+
     let mut quote = None;
     let mut is_escaped = false;
     for (offset, byte) in list.bytes().enumerate() {
@@ -68,6 +69,7 @@ pub(super) fn items(list: &str) -> (Vec<(usize, &str)>, usize) {
             (None, _) => {}
         }
     }
+
     (items, list.len())
 }
 
@@ -90,12 +92,14 @@ pub(super) fn definitions(sql: &str) -> Vec<Table> {
             };
             let rest = rest.trim_start().to_lowercase();
             let is_flag = ["bool", "tinyint", "smallint", "bit"].iter().any(|flag| rest.starts_with(flag));
+
             Some(Column {
                 name: name.chars().take(NAME_CHARS_MAX).collect(),
                 offset: head.end() + offset,
                 is_flag,
             })
         };
+
         let columns = items(&sql[head.end()..]).0.into_iter().filter_map(column).collect();
         Table { name: plain_name(&create[1]), offset: head.start(), columns }
     };
@@ -113,11 +117,13 @@ impl Table {
         // A postal address alone does not count as personal data, because it is just as often that of a
         // building.
         all().find(|(_, category)| category.is_some_and(|category| category != "postal address"))?;
+
         let found: Vec<(&Column, &str)> = all()
             .filter_map(|(column, category)| {
                 Some((column, category.or(personal::is_name(&column.name).then_some("name"))?))
             })
             .collect();
+
         let list: Vec<String> =
             found.iter().map(|(column, category)| format!("{} ({category})", column.name)).collect();
         let message = format!("the table {} may hold personal data: {}", self.name, list.join(", "));
@@ -155,10 +161,12 @@ pub(super) fn visit(source: &Source<'_>, findings: &mut Findings) {
             }
         }
     }
+
     if source.text.contains("TABLE") || source.text.contains("create table") {
         tables
             .extend(definitions(&source.text).into_iter().filter(|table| source.is_in_string(table.offset)));
     }
+
     for (offset, observation) in tables.iter().filter_map(Table::personal_data) {
         findings.add(observation.at(SourceLine::of(source, offset)));
     }

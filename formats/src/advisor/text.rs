@@ -35,6 +35,7 @@ impl Analysis {
         let mut suspected: Vec<&Observation> =
             self.findings.iter().filter(|finding| finding.is_suspected).collect();
         suspected.sort_by_key(|finding| finding.subject);
+
         [
             ("What decides the path", self.with_severity(Severity::Blocker)),
             ("What to do or check", self.with_severity(Severity::Warning)),
@@ -46,6 +47,7 @@ impl Analysis {
     pub fn to_text(&self) -> String {
         let mut lines = vec![format!("{}: {}", self.name, self.title()), self.path.meaning().to_owned()];
         lines.extend(self.reasons.iter().map(|reason| format!("  - {reason}")));
+
         let risks = Some(self.risks().join(", ")).filter(|risks| !risks.is_empty());
         lines.extend([
             String::new(),
@@ -58,6 +60,7 @@ impl Analysis {
             format!("Capacity: {}", self.capacity.summary()),
             format!("          {}", self.capacity.basis),
         ]);
+
         // Show all findings for a Compose file, so that the report covers each of its keys.
         let shown_max = if self.settings.compose.file.is_some() { usize::MAX } else { SHOWN_MAX };
         for (heading, findings) in self.sections() {
@@ -68,6 +71,7 @@ impl Analysis {
                 add_group(group[0].subject, group, shown_max, &mut lines);
             }
         }
+
         lines.extend([String::new(), "What this analysis cannot tell:".to_owned()]);
         lines.extend(self.unknown.iter().map(|unknown| format!("  - {unknown}")));
         joined(&lines)
@@ -87,6 +91,7 @@ fn add_group(subject: Subject, findings: &[&Observation], shown_max: usize, line
             lines.push(format!("      {}", sentence(&finding.advice)));
         }
     }
+
     if findings.len() > shown_max {
         lines.push(format!("    and {} more; --output json lists all", findings.len() - shown_max));
     }
@@ -98,6 +103,7 @@ impl Survey {
             ["NAME", "PATH", "RUNTIME", "DATABASE", "EFFORT", "RISK", "VCPUS", "MEMORY", "STORAGE"]
                 .map(String::from),
         ];
+
         rows.extend(self.applications.iter().map(|application| {
             [
                 application.name.clone(),
@@ -111,6 +117,7 @@ impl Survey {
                 size(application.capacity.storage_mib),
             ]
         }));
+
         let width = |column: usize| rows.iter().map(|row| row[column].len()).max().unwrap_or_default() + 2;
         let line = |row: &[String; 9]| {
             (0..).zip(row).map(|(column, cell)| format!("{cell:0$}", width(column))).collect()
@@ -121,6 +128,7 @@ impl Survey {
             format!("Together: {}.", self.capacity.summary()),
             self.capacity.basis.clone(),
         ]);
+
         lines.extend(
             self.skipped
                 .iter()

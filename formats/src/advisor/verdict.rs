@@ -50,10 +50,12 @@ pub(super) fn conclude(
     add_unknowns(input, database.as_ref(), &settings, &mut findings);
     let mut all = findings.all;
     all.sort_by_key(|finding| (finding.severity, std::cmp::Reverse(finding.requires), finding.subject));
+
     let path = match all.iter().map(|finding| finding.requires).max().unwrap_or(MigrationPath::Paas) {
         MigrationPath::IaasDbaas if database.is_none() => MigrationPath::Iaas,
         path => path,
     };
+
     let mut analysis = Analysis {
         name: input.name.to_string(),
         path,
@@ -69,6 +71,7 @@ pub(super) fn conclude(
         packages: findings.packages,
         database_storage_mib: database_storage_mib(input),
     };
+
     analysis.reasons = reasons(&analysis);
     analysis.risk = risk(&analysis);
     analysis.capacity = capacity(&analysis, input);
@@ -87,22 +90,27 @@ fn add_unknowns(
     if settings.runtime == Some(Runtime::Static.into()) {
         return;
     }
+
     findings.note_unknown(
         "What exists only on the present server: its crontab, its settings and uploaded files.",
     );
+
     if !pushes_persistent(input, settings) {
         findings.note_unknown(
             "Directories whose names the code computes. On PaaS, files outside shared directories are lost.",
         );
     }
+
     findings.note_unknown(
         "What third-party code needs beyond what the package declares: vendor/ and the like are not read.",
     );
+
     if database.is_some_and(|database| database.engine == Some(Engine::Mysql)) {
         findings.note_unknown(
             "Whether it relies on MySQL's lenient mode. If rows are refused in the trial, empty sql_mode.",
         );
     }
+
     match (database, input.dump) {
         (Some(_), None) => {
             findings.note_unknown("The size of the database, and its present tables: no dump was given.")
@@ -123,6 +131,7 @@ fn reasons(analysis: &Analysis) -> Vec<String> {
             "The runtime {runtime} fits, and nothing was found that needs a server of its own."
         ));
     }
+
     if analysis
         .findings
         .iter()
@@ -133,6 +142,7 @@ fn reasons(analysis: &Analysis) -> Vec<String> {
                 .to_owned(),
         );
     }
+
     match (&analysis.database, analysis.path) {
         (Some(database), _) if database.product == DatabaseNeed::UNKNOWN => reasons.push(
             "It needs a database, whose engine the package does not show. PostgreSQL and MySQL can be managed.".to_owned(),
@@ -149,6 +159,7 @@ fn reasons(analysis: &Analysis) -> Vec<String> {
         (None, _) => reasons.push("No database was found in the package's own code and settings.".to_owned()),
         (Some(_), MigrationPath::Iaas) => {}
     }
+
     reasons
 }
 
@@ -176,6 +187,7 @@ impl Analysis {
             observation.severity == Severity::Blocker
                 && (observation.message.contains("in PHP 7.4") || observation.message.contains("Python 2"))
         };
+
         let is_outdated = self.runtime.as_deref() == Some("php7.4") || self.findings.iter().any(is_old);
         let risks = [
             (is_outdated, "a language version without security updates"),
@@ -224,6 +236,7 @@ fn capacity(analysis: &Analysis, input: &Input<'_>) -> Capacity {
         total.memory_mib += count.saturating_mul(memory_mib);
         total.storage_mib += count.saturating_mul(storage_mib);
     };
+
     if analysis.path == MigrationPath::Paas {
         let is_persistent = pushes_persistent(input, settings);
         let default = if is_persistent { 1 } else { INSTANCES };
@@ -231,6 +244,7 @@ fn capacity(analysis: &Analysis, input: &Input<'_>) -> Capacity {
         let memory = settings.memory_mib.unwrap_or(INSTANCE_MEMORY_MIB);
         add(count, settings.vcpus.unwrap_or(1), memory, input.size_bytes.div_ceil(1 << 20));
         parts.push(format!("instances: {count} × {}, each with the package", size(memory)));
+
         if is_persistent || settings.shared.as_ref().is_some_and(|shared| !shared.is_empty()) {
             let share = settings.share_size_mib.unwrap_or(SHARE_MIB);
             add(VOLUME_REPLICAS, 0, 0, share);
@@ -246,6 +260,7 @@ fn capacity(analysis: &Analysis, input: &Input<'_>) -> Capacity {
             size(disk)
         ));
     }
+
     let is_managed = |need: &DatabaseNeed| need.engine.is_some() || need.product == DatabaseNeed::UNKNOWN;
     if analysis.database.as_ref().is_some_and(is_managed) && analysis.path != MigrationPath::Iaas {
         let storage = analysis.database_storage_mib;
@@ -257,6 +272,7 @@ fn capacity(analysis: &Analysis, input: &Input<'_>) -> Capacity {
             size(storage)
         ));
     }
+
     total.basis =
         format!("An estimate from default and stated sizes, not from measured load ({}).", parts.join("; "));
     total

@@ -50,6 +50,7 @@ pub(super) fn inspect(
     if let Some(required) = &detection.requirement {
         select_version(scope, runtime, required, settings, findings);
     }
+
     match runtime {
         Runtime::Php => php(scope, &detection.php, settings, findings),
         Runtime::Python => python(scope, findings),
@@ -57,9 +58,11 @@ pub(super) fn inspect(
         Runtime::Oci => findings.note_unknown("What is inside the image: its layers are not read."),
         Runtime::Static | Runtime::Node | Runtime::Ruby => {}
     }
+
     if findings.all.iter().any(|finding| finding.severity == super::Severity::Blocker) {
         return None;
     }
+
     let choice = settings.runtime.as_ref()?;
     let version = choice
         .root
@@ -75,6 +78,7 @@ pub(super) fn inspect(
         Runtime::Static => "Apache".into(),
         Runtime::Oci => "the image's own software".into(),
     };
+
     let provided = provided.split_whitespace().collect::<Vec<_>>().join(" ");
     let note = Observation::note(Subject::Runtime, format!("the runtime {choice} fits: {provided}"));
     let evidence = detection.findings.iter().find(|finding| finding.topic == Topic::Runtime);
@@ -96,6 +100,7 @@ fn select_version(
     if is_stated || recipes().rev().take(2).all(|recipe| required.admits(recipe.version)) {
         return;
     }
+
     let message = format!("the package requires {runtime} {}", required.constraint);
     let observation = match recipes().rfind(|recipe| required.admits(recipe.version)) {
         Some(recipe) => {
@@ -114,6 +119,7 @@ fn select_version(
 fn php(scope: &Scope<'_>, found: &Versions, settings: &mut Settings, findings: &mut Findings) {
     const REPLACE: &str = "Replace it, and analyse the package again: PaaS may then fit";
     const UNUSED: &str = "The rest of the code suggests that this is unused. Check that in the trial";
+
     if scope.index.has("composer.json")
         && serde_json::from_str::<Value>(&scope.index.text("composer.json")).is_err()
     {
@@ -124,13 +130,16 @@ fn php(scope: &Scope<'_>, found: &Versions, settings: &mut Settings, findings: &
         );
         findings.add(warning.at(SourceLine::file("composer.json")));
     }
+
     if found.need == Need::Php74 {
         settings.runtime = "php7.4".parse().ok();
     }
+
     let is_old = settings.runtime.as_ref().is_some_and(|choice| choice.to_string() == "php7.4");
     if found.need == Need::Older {
         findings.note_unknown("Where to get a PHP that is old enough: the oldest runtime is 7.4.");
     }
+
     for construct in &found.constructs {
         // Omit the class's name, so that all old-style constructors merge into one finding.
         let is_constructor = construct.description.contains("constructor of");
@@ -139,6 +148,7 @@ fn php(scope: &Scope<'_>, found: &Versions, settings: &mut Settings, findings: &
         } else {
             &construct.description
         };
+
         let observation = match (construct.removed_in, found.need) {
             (7, Need::Older) => Observation::needs_vm(Subject::Runtime, message, REPLACE),
             (8, _) if is_old || found.need == Need::Older => Observation::note(Subject::Runtime, message),
@@ -146,6 +156,7 @@ fn php(scope: &Scope<'_>, found: &Versions, settings: &mut Settings, findings: &
         };
         findings.add(observation.at(SourceLine { file: construct.file.clone(), line: construct.line }));
     }
+
     if is_old {
         let first = found.constructs.iter().find(|construct| construct.removed_in == 8);
         let warning = Observation::warning(
@@ -153,6 +164,7 @@ fn php(scope: &Scope<'_>, found: &Versions, settings: &mut Settings, findings: &
             "the application needs PHP 7.4, which gets no security updates",
             "Plan an upgrade to PHP 8",
         );
+
         findings.add(Observation {
             file: first.map(|construct| construct.file.clone()),
             line: first.and_then(|construct| construct.line),
@@ -172,6 +184,7 @@ fn python(scope: &Scope<'_>, findings: &mut Findings) {
         };
         PYTHON_2.find_iter(&source.code).find(is_certain).map(|found| SourceLine::of(&source, found.start()))
     };
+
     for place in files.iter().filter_map(old_syntax) {
         let is_optional = scope.is_optional(&place.file);
         let advice = "Port it to Python 3, and analyse the package again";
@@ -189,6 +202,7 @@ fn java(scope: &Scope<'_>, findings: &mut Findings) {
             findings.add(Observation::needs_vm(Subject::Runtime, message, advice).at(SourceLine::file(file)));
         }
     }
+
     if scope.index.files.iter().any(|file| file.ends_with(".jar") || file.ends_with(".war")) {
         findings
             .note_unknown("What the JAR and WAR files inside the package need: only their names are read.");

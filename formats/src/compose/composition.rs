@@ -107,13 +107,16 @@ impl Prepared {
         let web = options.web.as_ref().or_else(|| before.filter(|_| !options.reset)?.stated.get(WEB_KEY));
         project.is_staff_only = self.is_staff_only(before);
         project.route(web.map(String::as_str), before);
+
         let closed_paths = project.closed_paths();
         let mut record = databases.record.clone();
         record.extend(web.map(|web| (WEB_KEY.to_owned(), web.clone())));
+
         if project.services.is_empty() {
             let remedy = "List the application's containers under the key services, or add their --profile";
             project.report.refuse(&project.place, "the file has no service to run", remedy);
         }
+
         let mounts = project.services.values().flat_map(|service| service.spec.mounts.values());
         let mounted: BTreeSet<&str> =
             mounts.filter(|mount| mount.kind == PACKAGE).map(|mount| mount.source.as_str()).collect();
@@ -121,6 +124,7 @@ impl Prepared {
             mounted.iter().any(|source| path::is_within(name, source) || path::is_within(source, name))
         };
         self.warnings.extend(self.package.select(self.folder.as_deref(), &is_needed)?);
+
         self.local_files.iter().for_each(|file| self.package.omit_local(file));
         project.check_mounted(&self.package);
         self.sources.append(&mut project.sources);
@@ -145,6 +149,7 @@ impl Prepared {
                 Some(read::local_file(&real, &real.metadata().map_err(unreadable)?))
             }
         };
+
         file.map(|file| file.content.head(FILE_BYTES_MAX + 1).map_err(unreadable)).transpose()
     }
 
@@ -156,6 +161,7 @@ impl Prepared {
             return names
                 .any(|name| path::is_within(name, directory) && !path::file_name(name).starts_with('.'));
         };
+
         match folder.join(directory).read_dir() {
             Ok(entries) => {
                 entries.flatten().any(|entry| !entry.file_name().to_string_lossy().starts_with('.'))
@@ -194,6 +200,7 @@ impl Project {
                 }
             }
         }
+
         for file in self.sources.iter().filter(|source| tree.file(source).is_some()) {
             let message = format!("{file} is mounted, so it is stored in the package, which is not sealed");
             self.report.warn(
@@ -216,10 +223,12 @@ impl Project {
                 let route = spec.http_port.map(|port| format!(", and its port {port} gets the route"));
                 self.report.note(&service.place, format!("it runs {image}{}", route.unwrap_or_default()));
             }
+
             all.env.extend(service.env.into_iter().map(|(key, value)| (format!("{name}/{key}"), value)));
             all.env.extend(spec.conceal_arguments(&name));
             all.services.insert(name, spec);
         }
+
         all.findings = self.report.findings;
         all.findings.sort_by_key(|finding| (finding.file.clone(), finding.line));
         all

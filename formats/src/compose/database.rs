@@ -147,6 +147,7 @@ impl Service {
         let (length, oldest) = if engine == Engine::Postgres { (1, 12) } else { (2, 10) };
         wanted.truncate(length);
         wanted.first().filter(|major| **major >= oldest)?;
+
         Software::Engine(engine)
             .recipes()
             .map(|recipe| recipe.version)
@@ -216,10 +217,12 @@ impl Project {
         for name in &names {
             let Some((form, engine)) = self.decide(name, options, before, has_files) else { continue };
             all.record.insert(format!("database.{name}"), form.recorded(engine));
+
             let service = &self.services[name];
             if form == Form::Container {
                 continue;
             }
+
             if all.managed.iter().any(|database| database.engine == Some(engine)) {
                 let message = format!("an application has only one managed {}", engine.product());
                 self.report.refuse(&service.place, message, "Name the other service with --container-db");
@@ -254,6 +257,7 @@ impl Project {
         let obstacle = self.obstacle(name, engine, has_files);
         let detected = if obstacle.is_some() { Form::Container } else { Form::Managed };
         let form = earlier.map(|it| it.0).or(stated).unwrap_or(detected);
+
         let place = &service.place;
         let report = &mut self.report;
         if stated.is_some_and(|stated| stated != form)
@@ -268,6 +272,7 @@ impl Project {
                  limits and health check are ignored"
             );
             report.note(place, message);
+
             if let Some(obstacle) = obstacle {
                 report.warn(
                     place,
@@ -283,12 +288,14 @@ impl Project {
                 (None, ..) => ("--container-db names it".to_owned(), String::new()),
                 (Some(_), ..) => ("its data is there".to_owned(), String::new()),
             };
+
             report.warn(
                 place,
                 format!("it stays a container, without PITR or a standby, because {why}"),
                 &remedy,
             );
         }
+
         Some((form, engine))
     }
 
@@ -297,6 +304,7 @@ impl Project {
         if let Some(recorded) = before.stated.get(&format!("database.{name}")) {
             return Form::parse(recorded);
         }
+
         let service = &self.services[name];
         let program = &before.program;
         // Other API clients do not record the choice between container and managed database, so infer it from
@@ -307,6 +315,7 @@ impl Project {
                 bound().find(|engine| Some(*engine) == service.engine()).or_else(|| bound().next())?;
             return Some((Form::Managed, engine));
         }
+
         let engine = service.engine()?;
         if program
             .services
@@ -315,6 +324,7 @@ impl Project {
         {
             return Some((Form::Container, engine));
         }
+
         // A database service that is no longer in the file is assumed to be renamed to this one, unless
         // another service has already taken it over.
         let records = before
@@ -336,13 +346,16 @@ impl Project {
         {
             return Some("its image is not the stock PostgreSQL, PostGIS or MariaDB".to_owned());
         }
+
         if service.version(engine).is_none() {
             return Some(format!("no managed version matches the tag {tag:?}"));
         }
+
         for (variable, value) in &service.env {
             let rest = ["POSTGRES_", "MARIADB_", "MYSQL_", "PG"]
                 .iter()
                 .find_map(|prefix| variable.strip_prefix(prefix));
+
             // Skip names that start with `PG_`. PostgreSQL reads variables such as `PGOPTIONS`, but not an
             // application's own `PG_PASS`.
             let rest = rest.filter(|rest| !rest.starts_with('_'));
@@ -352,6 +365,7 @@ impl Project {
                 return Some(format!("it sets {variable}"));
             }
         }
+
         for (target, mount) in service.spec.mounts.iter().filter(|it| it.1.kind != TMPFS) {
             if !DATA_DIRECTORIES.iter().any(|directory| path::is_within(target, directory)) {
                 return Some(format!("it mounts {target}"));
@@ -360,6 +374,7 @@ impl Project {
                 return Some(format!("./{} has data already", mount.source));
             }
         }
+
         let others = || self.services.iter().filter(|it| it.0 != name).map(|it| it.1);
         let values = || others().flat_map(|other| other.env.values());
         let hosts = || service.spec.aliases.iter().map(String::as_str).chain([name]);
@@ -368,6 +383,7 @@ impl Project {
                 .filter_map(|host| database_in(url, host))
                 .any(|named| schema.is_none_or(|own| own != named))
         };
+
         let has_user = service
             .variable(&["MARIADB_USER", "MYSQL_USER", "MARIADB_USER_FILE", "MYSQL_USER_FILE"])
             .is_some();
@@ -388,6 +404,7 @@ impl Project {
                 "the file has several databases of this engine",
             ),
         ];
+
         obstacles.iter().find(|it| it.0).map(|it| it.1.to_owned())
     }
 }
@@ -396,6 +413,7 @@ fn managed(service: &Service, engine: Engine, before: Option<&v1::App>, read_fil
     let is_bound =
         before.is_some_and(|before| before.databases.iter().any(|database| database.engine == engine.word()));
     let settings = service.time_zone(engine).into_iter().chain(service.settings(engine).unwrap_or_default());
+
     let stock = StockDatabase {
         // Set the schema's name only if the database does not exist yet, as the official container image does.
         schema: service.schema(engine).filter(|_| !is_bound).cloned(),

@@ -97,6 +97,7 @@ impl Project {
                 }
             }
         }
+
         paths
     }
 }
@@ -132,11 +133,13 @@ fn restricts(list: &str, all: &Labels) -> bool {
                 }
                 is_known = true;
             }
+
             if !is_known && (!OPEN_NAME.is_match(middleware) || middleware.contains("auth")) {
                 return true;
             }
         }
     }
+
     true
 }
 

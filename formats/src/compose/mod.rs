@@ -104,10 +104,12 @@ pub fn read(read_file: ReadFile<'_>, name: &str, options: &ComposeOptions) -> Re
         internal_networks: BTreeSet::new(),
         files: BTreeMap::new(),
     };
+
     let root = reader.load(name, options)?;
     let place = root.place.clone();
     let mut top = reader.report.map(Some(root));
     reader.declarations(&mut top);
+
     let mut services = BTreeMap::new();
     for (name, place, keys) in reader.active(top.remove("services"), options) {
         if services.len() == SERVICES_MAX {
@@ -118,9 +120,11 @@ pub fn read(read_file: ReadFile<'_>, name: &str, options: &ComposeOptions) -> Re
             );
             break;
         }
+
         let service = reader.service(&name, place, keys);
         services.insert(name, service);
     }
+
     reader.report.remaining(top, keys::TOP);
     service::connect(&mut services, &mut reader.report);
     Ok(Project { services, sources: reader.sources, place, report: reader.report, is_staff_only: false })
@@ -141,6 +145,7 @@ impl Reader<'_> {
         }
         let Some(bytes) = (self.read_file)(&name)? else { return Ok(None) };
         self.bytes_left = self.bytes_left.saturating_sub(bytes.len());
+
         let text = config::decode(&name, &bytes)?;
         if !self.sources.contains(&name) {
             self.sources.push(name);
@@ -161,27 +166,33 @@ impl Reader<'_> {
                 "the Compose file must be at the top of its package, with at most {OVERRIDES_MAX} override files"
             )));
         }
+
         let mut root = yaml::parse(main, &self.file(main)?)?;
         self.load_variables(options)?;
+
         let name = root.text_of("name").filter(|text| !text.contains('$')).unwrap_or(name);
         self.variables.entry("COMPOSE_PROJECT_NAME".into()).or_insert_with(|| name.to_owned());
         // Compose files often write `${PWD}/data` for `./data`, so define `PWD` as the project's folder.
         self.variables.entry("PWD".into()).or_insert_with(|| ".".into());
+
         let mut overrides = options.overrides.clone();
         let listed = if overrides.is_empty() { self.variables.get("COMPOSE_FILE") } else { None };
         if listed.is_some_and(|variable| variable != main) {
             let remedy = "Push the first of its files, and name the others with --compose-file";
             self.report.refuse(&root.place, "the variable COMPOSE_FILE names other files", remedy);
         }
+
         let has_default = listed.is_none() && FILES.contains(&main);
         for file in OVERRIDES {
             if has_default && overrides.is_empty() && (self.read_file)(file)?.is_some() {
                 overrides.push(file.to_owned());
             }
         }
+
         self.interpolate(&mut root);
         root.expand_short_forms();
         root.remove_resets();
+
         for file in &overrides {
             let mut upper = yaml::parse(file, &self.file(file)?)?;
             self.interpolate(&mut upper);
@@ -189,6 +200,7 @@ impl Reader<'_> {
             root.merge(upper);
             root.remove_resets();
         }
+
         Ok(root)
     }
 
@@ -199,6 +211,7 @@ impl Reader<'_> {
         {
             wanted.extend(listed.split(',').map(str::trim));
         }
+
         let mut active = Vec::new();
         for (name, node) in self.report.map(services) {
             let place = node.place.clone();

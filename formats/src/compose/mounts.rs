@@ -30,6 +30,7 @@ impl Reader<'_> {
             {
                 report.expected(&node.place, "a volume's name with letters, digits, - and _");
             }
+
             if let Some(other) =
                 node.text_of("name").and_then(|text| names.insert(text.to_owned(), name.clone()))
             {
@@ -39,11 +40,13 @@ impl Reader<'_> {
                     "Use only one of the two",
                 );
             }
+
             let mut keys = report.map(Some(node));
             keys.retain(|key, node| key != "driver" || node.text() != Some("local"));
             report.remaining(keys, keys::VOLUME);
             self.volumes.insert(name);
         }
+
         for (key, node) in report.map(top.remove("networks")) {
             let mut keys = report.map(Some(node));
             if report.flag(keys.remove("internal")) == Some(true) {
@@ -52,10 +55,12 @@ impl Reader<'_> {
             self.networks.extend(report.text(keys.remove("name")).map(|name| (key, name)));
             report.remaining(keys, keys::NETWORK);
         }
+
         if let Some(node) = top.get("secrets") {
             let message = "their files are stored in the package, which is not sealed as variables are";
             report.warn(&node.place, message, "Prefer variables if the images take them");
         }
+
         for (kind, _) in FILE_KINDS {
             for (name, node) in report.map(top.remove(kind)) {
                 let mut keys = report.map(Some(node));
@@ -77,6 +82,7 @@ impl Reader<'_> {
             };
             stated.push((place, read));
         }
+
         for item in items(keys.remove(TMPFS)) {
             let text = item.text().unwrap_or_default();
             let (target, options) = text.split_once(':').unwrap_or((text, ""));
@@ -85,11 +91,13 @@ impl Reader<'_> {
             }
             stated.push((item.place.clone(), Some((target.to_owned(), mount(TMPFS, "")))));
         }
+
         for (kind, directory) in FILE_KINDS {
             for item in items(keys.remove(kind)) {
                 stated.push((item.place.clone(), self.file_mount(item, kind, directory)));
             }
         }
+
         // Only the last mount of a target is checked, so an override file can replace a refused one.
         let mut last = BTreeMap::new();
         for (place, read) in stated {
@@ -103,6 +111,7 @@ impl Reader<'_> {
                 }
             }
         }
+
         let mut mounts = BTreeMap::new();
         for (target, (place, mount)) in last {
             mounts.extend(self.checked(&target, mount, &place).map(|mount| (target, mount)));
@@ -121,6 +130,7 @@ impl Reader<'_> {
                 return None;
             }
         };
+
         let mut mount = mount(if source.starts_with(['.', '/', '~']) { BIND } else { VOLUME }, source);
         for option in options.split(',') {
             match option {
@@ -129,6 +139,7 @@ impl Reader<'_> {
                 _ => self.report.note(place, format!("the option {option} is ignored")),
             }
         }
+
         Some((target.to_owned(), mount))
     }
 
@@ -137,6 +148,7 @@ impl Reader<'_> {
         let mut keys = report.map(Some(item));
         let [kind, source, target] =
             ["type", "source", "target"].map(|key| report.text(keys.remove(key)).unwrap_or_default());
+
         let mut options = report.map(keys.remove(VOLUME));
         let subpath = report
             .parsed(options.remove("subpath"), "a path within the volume", |text| path::normalise(text).ok());
@@ -146,6 +158,7 @@ impl Reader<'_> {
             read_only: report.flag(keys.remove("read_only")).unwrap_or_default(),
             no_copy: report.flag(options.remove("nocopy")).unwrap_or_default(),
         };
+
         report.remaining(keys, keys::MOUNT);
         report.remaining(options, keys::MOUNT);
         (target, mount)
@@ -157,12 +170,14 @@ impl Reader<'_> {
         let name = self.report.text(keys.remove("source")).unwrap_or_default();
         let target = self.report.text(keys.remove("target")).unwrap_or_else(|| name.clone());
         self.report.remaining(keys, keys::MOUNT);
+
         let Some(file) = self.files.get(&format!("{kind}/{name}")) else {
             let remedy =
                 format!("Create the file, and declare it under the top-level key {kind} with `file: ./NAME`");
             self.report.refuse(&place, format!("{name} has no file in the Compose file's folder"), &remedy);
             return None;
         };
+
         let target = if target.starts_with('/') { target } else { format!("{directory}/{target}") };
         Some((target, AppServiceMount { read_only: true, ..mount(BIND, file) }))
     }
@@ -172,6 +187,7 @@ impl Reader<'_> {
         let source = mount.source.as_str();
         let is_system = ["/proc", "/sys", "/dev"].iter().any(|reserved| path::is_within(target, reserved));
         let is_run = matches!(target, "/run" | "/var/run");
+
         let inside =
             if !source.is_empty() && !source.starts_with('~') { path::normalise(source).ok() } else { None };
         let volume = source.split('/').next().unwrap_or_default();
@@ -208,6 +224,7 @@ impl Reader<'_> {
             ),
             _ => report.expected(place, "volume, bind or tmpfs as its type"),
         }
+
         None
     }
 }

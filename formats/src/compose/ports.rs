@@ -51,6 +51,7 @@ pub(super) fn read(node: Option<Node>, report: &mut Report) -> Vec<Port> {
             report.remaining(keys, keys::PORT);
             parts
         };
+
         let protocol = if protocol.is_empty() { "tcp".to_owned() } else { protocol.to_lowercase() };
         let is_valid = matches!(protocol.as_str(), "tcp" | "udp" | "sctp")
             && (published.is_empty() || range(&published).is_some());
@@ -77,6 +78,7 @@ impl Project {
             Some(stated) => self.stated_port(stated),
             None => self.detected_port(before),
         };
+
         for (name, service) in &mut self.services {
             service.spec.http_port = chosen.as_ref().filter(|it| it.0 == *name).map(|it| it.1);
             for Port { first, last, protocol, place, .. } in &service.ports {
@@ -142,6 +144,7 @@ impl Project {
                 format!("this port is bound to {address}, and gets no route"),
                 &remedy,
             );
+
             return None;
         } else if !self.is_staff_only {
             candidates.clear();

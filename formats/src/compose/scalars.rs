@@ -10,10 +10,12 @@ pub(super) fn image(text: &str) -> Option<String> {
         _ => (String::new(), text),
     };
     let repository = rest.split([':', '@']).next()?;
+
     let is_part = |part: &str| {
         part.starts_with(|c: char| c.is_ascii_alphanumeric())
             && part.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))
     };
+
     let is_valid = text.split(['/', ':', '@']).all(is_part)
         && !registry.contains('@')
         && !repository.contains(|c: char| c.is_ascii_uppercase());
@@ -48,6 +50,7 @@ pub(super) fn arguments(text: &str) -> Option<(Vec<String>, Option<char>)> {
     let mut all = Vec::new();
     let mut word = None::<String>;
     let mut quote = None::<char>;
+
     let mut characters = text.chars();
     let mut operator = None;
     while let Some(c) = characters.next() {
@@ -73,6 +76,7 @@ pub(super) fn arguments(text: &str) -> Option<(Vec<String>, Option<char>)> {
             _ => word.get_or_insert_default().push(c),
         }
     }
+
     all.extend(word);
     quote.is_none().then_some((all, operator))
 }

@@ -29,21 +29,26 @@ impl Reader<'_> {
         if let Err(error) = Name::new(name) {
             self.report.refuse(&place, error.to_string(), "Rename the service");
         }
+
         let mut env = self.environment(&mut keys);
         env.extend(extra_hosts(keys.remove("extra_hosts"), &mut self.report));
+
         if let Some(hostname) = keys.get("hostname").and_then(Node::text).filter(|text| !text.is_empty()) {
             env.entry("HOSTNAME".into()).or_insert_with(|| hostname.to_owned());
         }
+
         let mounts = self.mounts(&mut keys);
         let networks = self.report.map(keys.remove("networks"));
         if joined(&networks).all(|network| self.internal_networks.contains(network)) {
             env.insert(INTERNAL_VARIABLE.to_owned(), "true".to_owned());
         }
+
         let network_name = |key: &str| self.networks.get(key).cloned().unwrap_or_else(|| key.to_owned());
         let network_names = joined(&networks).map(network_name).collect();
         let aliases = self.aliases(name, &mut keys, networks);
         let labels = self.labels(&mut keys);
         let report = &mut self.report;
+
         let spec = AppService {
             image: image(&place, &mut keys, report),
             entrypoint: command(keys.remove("entrypoint"), report),
@@ -61,16 +66,19 @@ impl Reader<'_> {
             memory_mib: resources(&mut keys, report),
             ..AppService::default()
         };
+
         let ports = super::ports::read(keys.remove("ports"), report);
         let mut service =
             Service { spec, env, ports, labels, networks: network_names, place, ..Service::default() };
         dependencies(&mut keys, &mut service, report);
+
         for item in items(keys.remove("cap_add")) {
             let name = item.text().unwrap_or_default().to_uppercase();
             if !CAPABILITIES.contains(&name.trim_start_matches("CAP_")) {
                 report.refuse(&item.place, format!("no sandbox has the capability {name}"), keys::NEEDS_VM);
             }
         }
+
         report.remaining(keys, keys::SERVICE);
         service
     }
@@ -79,19 +87,23 @@ impl Reader<'_> {
         let mut stated = Variables::new();
         let mut unset = BTreeSet::new();
         let mut all = Variables::new();
+
         for (name, node) in self.report.map(keys.remove("environment")) {
             if !is_variable(&name) {
                 self.report.expected(&node.place, "a variable's name with letters, digits and underscores");
             }
+
             let value = match node.value {
                 Value::Null => self.inherited(&name, &node.place),
                 _ => Some(self.report.text(Some(node)).unwrap_or_default()),
             };
+
             match value {
                 Some(value) => _ = stated.insert(name, value),
                 None => _ = unset.insert(name),
             }
         }
+
         let mut files = BTreeSet::new();
         for item in items(keys.remove("env_file")) {
             let place = item.place.clone();
@@ -101,6 +113,7 @@ impl Reader<'_> {
                 Some(false) => self.optional_file(&file).map(Option::unwrap_or_default),
                 Some(true) | None => self.file(&file),
             };
+
             match text {
                 // As in Compose, a file that is listed again is not read again.
                 Ok(_) if !files.insert(file.clone()) => {}
@@ -109,8 +122,10 @@ impl Reader<'_> {
                     self.report.refuse(&place, error.message, "Put the file beside the Compose file")
                 }
             }
+
             self.report.remaining(keys, keys::ENV_FILE);
         }
+
         all.retain(|name, _| !unset.contains(name));
         all.extend(stated);
         all
@@ -121,16 +136,19 @@ impl Reader<'_> {
         for key in ["container_name", "hostname"] {
             aliases.extend(self.report.text(keys.remove(key)));
         }
+
         aliases.extend(
             joined(&networks)
                 .filter_map(|network| self.networks.get(network))
                 .map(|network| format!("{name}.{network}")),
         );
+
         for node in networks.into_values() {
             let mut keys = self.report.map(Some(node));
             aliases.extend(self.report.texts(keys.remove("aliases")));
             self.report.remaining(keys, keys::NETWORK);
         }
+
         aliases
     }
 }
@@ -170,6 +188,7 @@ fn image(place: &Place, keys: &mut Map, report: &mut Report) -> Option<String> {
         }
         (None, _) => {}
     }
+
     report.parsed(image, "NAME:TAG or REGISTRY/NAME:TAG, and set the variables in it", scalars::image)
 }
 
@@ -178,12 +197,14 @@ fn image(place: &Place, keys: &mut Map, report: &mut Report) -> Option<String> {
 fn extra_hosts(node: Option<Node>, report: &mut Report) -> Option<(String, String)> {
     const FORM: &str =
         "NAME=ADDRESS with a fixed IP address; no service reaches its server, as host-gateway asks";
+
     fn parse(text: &str) -> Option<String> {
         let (name, address) = text.split_once(['=', ':'])?;
         let address: IpAddr = address.trim_matches(['[', ']']).parse().ok()?;
         let is_name = name.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c));
         (is_name && !name.is_empty()).then(|| format!("{name}={address}"))
     }
+
     let hosts: Vec<String> =
         items(node).into_iter().filter_map(|item| report.parsed(Some(item), FORM, parse)).collect();
     (!hosts.is_empty()).then(|| ("SCP_EXTRA_HOSTS".to_owned(), hosts.join(" ")))
@@ -196,10 +217,12 @@ fn command(node: Option<Node>, report: &mut Report) -> Option<Vec<String>> {
         report.expected(&node.place, "a closing quotation mark");
         return None;
     };
+
     if let Some(operator) = operator {
         let message = format!("no shell runs it, so it ends before the {operator}, as in Docker");
         report.warn(&node.place, message, "To run all of it, write `sh -c '…'`");
     }
+
     Some(arguments)
 }
 
@@ -217,9 +240,11 @@ fn healthcheck(node: Option<Node>, report: &mut Report) -> AppServiceCheck {
             _ => report.expected(&place, "a command, or a list that starts with CMD or CMD-SHELL"),
         }
     }
+
     if report.flag(keys.remove("disable")) == Some(true) {
         test = vec!["NONE".to_owned()];
     }
+
     let [interval_ms, timeout_ms, start_period_ms] = ["interval", "timeout", "start_period"]
         .map(|key| report.parsed(keys.remove(key), DURATION, scalars::duration_ms).unwrap_or_default());
     let retries = report
@@ -235,6 +260,7 @@ fn restart(node: Option<Node>, report: &mut Report) -> Option<String> {
         report.note(&node.place, "the number of attempts is ignored");
         return Some("on-failure".to_owned());
     }
+
     report.parsed(Some(node), "always, unless-stopped, on-failure or no", |text| match text {
         "unless-stopped" => Some("always".to_owned()),
         "always" | "on-failure" | "no" => Some(text.to_owned()),
@@ -260,14 +286,17 @@ fn resources(keys: &mut Map, report: &mut Report) -> Option<u64> {
             report.refuse(&count.place, "each service runs exactly once", remedy);
         }
     }
+
     let mut resources = report.map(deploy.remove("resources"));
     let mut limits = report.map(resources.remove("limits"));
     let reservations = report.map(resources.remove("reservations"));
     let memory = limits.remove("memory").or(keys.remove("mem_limit"));
     report.remaining(deploy, keys::DEPLOY);
+
     for rest in [resources, limits, reservations] {
         report.remaining(rest, keys::RESOURCES);
     }
+
     let parse = |text: &str| scalars::size_mib(text).filter(|mib| matches!(mib, 0 | 32..=65_536));
     report.parsed(memory, "a size from 32m to 64g", parse).filter(|mib| *mib > 0)
 }
@@ -278,6 +307,7 @@ fn dependencies(keys: &mut Map, service: &mut Service, report: &mut Report) {
         service.spec.depends_on.insert(other.to_owned(), CONDITIONS[0].to_owned());
         service.links.push((other.to_owned(), alias.to_owned()));
     }
+
     for (other, node) in report.map(keys.remove("depends_on")) {
         let mut keys = report.map(Some(node));
         let parse = |text: &str| CONDITIONS.iter().position(|condition| *condition == text);
@@ -311,6 +341,7 @@ pub(super) fn connect(services: &mut BTreeMap<String, Service>, report: &mut Rep
                 }
             }
         }
+
         for other in spec
             .depends_on
             .keys()
@@ -319,8 +350,10 @@ pub(super) fn connect(services: &mut BTreeMap<String, Service>, report: &mut Rep
             let message = format!("it depends on {other}, which is not an active service");
             report.refuse(place, message, "Correct the name, or add that service's --profile");
         }
+
         spec.depends_on.retain(|other, _| names.contains(other));
     }
+
     let mut waiting = names;
     for _ in 0..services.len() {
         for (name, service) in services.iter() {
@@ -329,6 +362,7 @@ pub(super) fn connect(services: &mut BTreeMap<String, Service>, report: &mut Rep
             }
         }
     }
+
     for name in &waiting {
         report.refuse(
             &services[name].place,

@@ -32,6 +32,7 @@ impl Reader<'_> {
         {
             self.dotenv(".env", &text, &none, &mut all);
         }
+
         for file in &options.env_files {
             let text = self.file(file)?;
             self.dotenv(file, &text, &none, &mut all);
@@ -101,6 +102,7 @@ impl Reader<'_> {
             }
             return Some(value.unwrap_or_default());
         }
+
         let (operator, argument) = rest.strip_prefix(':').unwrap_or(rest).split_at_checked(1)?;
         match (operator, value) {
             ("-" | "?", Some(value)) => Some(value),
@@ -121,6 +123,7 @@ impl Reader<'_> {
             .get(name)
             .or_else(|| scope.lower.iter().find_map(|variables| variables.get(name)))?;
         self.bytes_left = self.bytes_left.saturating_sub(value.len());
+
         if self.bytes_left == 0 {
             self.report.refuse(
                 scope.place,
@@ -129,6 +132,7 @@ impl Reader<'_> {
             );
             return Some(String::new());
         }
+
         Some(value.clone())
     }
 
@@ -148,6 +152,7 @@ impl Reader<'_> {
             if rest.len() <= later_lines.len() {
                 later_lines = rest.split_once('\n').map_or("", |(_, later)| later);
             }
+
             let line = &rest[..rest.len() - later_lines.len()];
             let mut next = later_lines;
             if !line.trim_start().is_empty() && !line.trim_start().starts_with('#') {
@@ -158,6 +163,7 @@ impl Reader<'_> {
                     self.report.expected(&place, "NAME=VALUE");
                     return;
                 }
+
                 let scope = Scope { place: &place, lower: &[stated, &*all] };
                 let value = match end.map(|end| template(&rest[end + 1..])) {
                     None => self.lookup(name, &scope),
@@ -172,6 +178,7 @@ impl Reader<'_> {
                 };
                 all.extend(value.map(|value| (name.to_owned(), value)));
             }
+
             place.line += line_at(rest, rest.len() - next.len()) - 1;
             rest = next;
         }
@@ -208,6 +215,7 @@ fn template(text: &str) -> Option<(String, &str)> {
         let (line, rest) = text.split_once('\n').unwrap_or((text, ""));
         return Some((line.split_once(" #").map_or(line, |it| it.0).trim_end().to_owned(), rest));
     };
+
     let mut value = String::new();
     loop {
         match characters.next()? {
@@ -223,5 +231,6 @@ fn template(text: &str) -> Option<(String, &str)> {
             c => value.push(c),
         }
     }
+
     Some((if quote == '"' { value } else { value.replace('$', "$$") }, characters.as_str()))
 }

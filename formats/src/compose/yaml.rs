@@ -37,6 +37,7 @@ enum Tag {
 pub(super) fn parse(file: &str, text: &str) -> Result<Node> {
     config::yaml_limits::check(text).map_err(|why| Error::settings(format!("{file} {why}")))?;
     check_anchors(file, text)?;
+
     let breaks: Vec<usize> = text.match_indices('\n').map(|it| it.0).collect();
     let seed = Seed { text, breaks: &breaks, place: Place { file: file.into(), line: 1, key: "".into() } };
     seed.deserialize(serde_yaml_ng::Deserializer::from_str(text)).map_err(|error| {
@@ -61,6 +62,7 @@ fn check_anchors(file: &str, text: &str) -> Result<()> {
             }
         }
     }
+
     Ok(())
 }
 
@@ -124,6 +126,7 @@ impl<'de> Visitor<'de> for Seed<'_> {
             }
             list.push(item);
         }
+
         Ok(Node::new(self.place, Value::List(list)))
     }
 
@@ -138,12 +141,14 @@ impl<'de> Visitor<'de> for Seed<'_> {
             let node = entries.next_value_seed(Seed { place: place.clone(), ..self.clone() })?;
             map.insert(key, Node { place, ..node });
         }
+
         for base in map.remove("<<").map(Node::into_items).unwrap_or_default() {
             let Value::Map(base) = base.value else { return Err(de::Error::custom("<< takes mappings")) };
             for (key, node) in base {
                 map.entry(key).or_insert(node);
             }
         }
+
         Ok(Node::new(self.place, Value::Map(map)))
     }
 
@@ -230,6 +235,7 @@ impl Node {
         if &*self.place.key == "depends_on" {
             return (text.to_owned(), Self { tag: Some(Tag::Override), ..node(Value::Null) });
         }
+
         match text.split_once('=') {
             Some((name, value)) => (name.to_owned(), node(Value::Text(value.to_owned()))),
             None => (text.to_owned(), node(Value::Null)),
@@ -249,6 +255,7 @@ impl Node {
             *self = upper;
             return;
         }
+
         match (&mut self.value, upper.value) {
             (_, Value::Null) => {}
             (Value::List(lower), Value::List(items)) => lower.extend(items),
@@ -269,6 +276,7 @@ impl Node {
             node.remove_resets();
             node.tag != Some(Tag::Reset)
         };
+
         match &mut self.value {
             Value::Map(map) => map.retain(|_, node| stays(node)),
             Value::List(items) => items.retain_mut(stays),

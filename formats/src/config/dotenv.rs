@@ -13,6 +13,7 @@ pub fn parse_dotenv(file: &str, text: &str) -> Result<Parsed> {
     let text = plain_lines(text);
     let mut parsed = Parsed::default();
     let mut rest = text.as_str();
+
     let mut line = 1;
     let mut bytes = 0;
     while !rest.is_empty() {
@@ -23,18 +24,22 @@ pub fn parse_dotenv(file: &str, text: &str) -> Result<Parsed> {
             let (key, _) = first.split_once('=').ok_or_else(|| invalid("it is not KEY=VALUE"))?;
             let (value, quote);
             (value, quote, next) = split_value(&rest[key.len() + 1..]).map_err(invalid)?;
+
             let key = key.trim().strip_prefix("export ").unwrap_or(key).trim();
             let (value, doubt) = expand(value, quote, &parsed.settings.env);
             bytes += value.len() as u64;
             if bytes > FILE_BYTES_MAX {
                 return Err(invalid("the values exceed 1 MiB together"));
             }
+
             parsed.warnings.extend(doubt.map(|doubt| invalid(&format!("{key}: {doubt}")).message));
             parsed.settings.env.insert(key.to_owned(), value);
         }
+
         line += line_at(rest, rest.len() - next.len()) - 1;
         rest = next;
     }
+
     Ok(parsed)
 }
 
@@ -47,6 +52,7 @@ fn split_value(text: &str) -> std::result::Result<(&str, Option<char>, &str), &'
         let end = [" #", "\t#"].iter().filter_map(|marker| line.find(marker)).min();
         return Ok((line[..end.unwrap_or(line.len())].trim(), None, rest));
     };
+
     let inside = &start[1..];
     let mut is_escaped = false;
     let is_end = |c: char| {
@@ -54,6 +60,7 @@ fn split_value(text: &str) -> std::result::Result<(&str, Option<char>, &str), &'
         is_escaped = quote == '"' && c == '\\' && !is_escaped;
         is_end
     };
+
     let end = inside.find(is_end).ok_or("its quotation mark is never closed")?;
     let (tail, rest) = inside[end + 1..].split_once('\n').unwrap_or((&inside[end + 1..], ""));
     match tail.trim().chars().next() {
@@ -77,6 +84,7 @@ fn expand(
     {
         value += &rest[..at];
         rest = &rest[at..];
+
         let (text, length) = match rest.as_bytes() {
             [b'\\', b'n', ..] if quote.is_some() => ("\n", 2),
             [b'\\', b'r', ..] if quote.is_some() => ("\r", 2),
@@ -96,6 +104,7 @@ fn expand(
             }
             _ => ("\\", 1),
         };
+
         value += text;
         rest = &rest[length..];
     }

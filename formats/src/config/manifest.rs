@@ -82,6 +82,7 @@ pub fn parse_manifest(file: &str, text: &str, query: &ManifestQuery) -> Result<M
         }
         None => Mapping::new(),
     };
+
     // Treat top-level keys as defaults for the application, as old manifests expect. Skip unknown keys that
     // only define a YAML anchor.
     for (key, value) in top {
@@ -97,6 +98,7 @@ pub fn parse_manifest(file: &str, text: &str, query: &ManifestQuery) -> Result<M
             (None, value) => _ = application.insert(key, value),
         }
     }
+
     reader.application(application)?;
     Ok(reader.manifest)
 }
@@ -117,6 +119,7 @@ fn document(text: &str) -> Checked<Mapping> {
         format!("invalid YAML: {error}{hint}")
     })?;
     merge(&mut value)?;
+
     match value {
         Value::Mapping(mapping) => Ok(mapping),
         Value::Null => Ok(Mapping::new()),
@@ -196,6 +199,7 @@ impl Reader<'_> {
                 );
             }
         };
+
         let mut missing = None;
         let replaced = VARIABLE.replace_all(text, |found: &Captures<'_>| {
             let dollar = if found[0].starts_with('$') { "$" } else { "" };
@@ -208,6 +212,7 @@ impl Reader<'_> {
                 }
             }
         });
+
         match missing {
             Some(name) => Err(format!("the variable (({name})) has no value. Add --var {name}=VALUE")),
             None => values::free_text(&replaced),
@@ -246,6 +251,7 @@ impl Reader<'_> {
                 })?
             }
         };
+
         match applications.swap_remove(index) {
             Value::Mapping(application) => Ok(application),
             _ => Err("an application must have keys and values, starting with `- name:`".to_owned()),
@@ -269,6 +275,7 @@ impl Reader<'_> {
                 }
             }
         }
+
         for (key, value) in &application {
             let key = self.scalar(key).unwrap_or_default();
             // `null` requests the default.
@@ -276,18 +283,21 @@ impl Reader<'_> {
                 self.key(&key, value).map_err(|fault| Error::settings(self.message(&key, &fault)))?;
             }
         }
+
         for family in ["health-check", "readiness-health-check"] {
             let health = self.health(&application, family);
             let health =
                 health.map_err(|fault| Error::settings(self.message(&format!("{family}-type"), &fault)))?;
             self.manifest.settings.health = health.or(self.manifest.settings.health.take());
         }
+
         if let Some(value) = application.get("no-route").filter(|value| !value.is_null()) {
             let flag = self.scalar(value).and_then(|text| values::boolean(&text));
             if flag.map_err(|fault| Error::settings(self.message("no-route", &fault)))? {
                 self.manifest.settings.routes = Some(Vec::new());
             }
         }
+
         Ok(())
     }
 
@@ -337,6 +347,7 @@ impl Reader<'_> {
                 self.warn(key, &format!("not supported, and ignored{advice}"));
             }
         }
+
         Ok(())
     }
 
@@ -372,6 +383,7 @@ impl Reader<'_> {
                 None => self.warn(key, &format!("{name} has no runtime here, so the runtime is detected")),
             }
         }
+
         Ok(())
     }
 
@@ -380,6 +392,7 @@ impl Reader<'_> {
             let value = application.get(format!("{family}-{key}")).filter(|value| !value.is_null());
             value.map(|value| self.scalar(value)).transpose()
         };
+
         let kind = text("type")?.map(|kind| kind.trim().to_lowercase());
         let endpoint = text("http-endpoint")?;
         match (kind.as_deref(), endpoint) {

@@ -20,6 +20,7 @@ pub fn parse_procfile(text: &str) -> Result<Parsed> {
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
+
         let invalid = |fault: String| at_line(FILE, number, &fault);
         let is_type =
             |kind: &str| !kind.is_empty() && kind.chars().all(|c| c.is_alphanumeric() || "_-".contains(c));
@@ -31,6 +32,7 @@ pub fn parse_procfile(text: &str) -> Result<Parsed> {
         if !seen.insert(kind.clone()) {
             return Err(invalid(format!("the type {kind} appears twice. Remove one of the lines")));
         }
+
         match &*kind {
             "web" => web(command, &mut parsed.settings).map_err(invalid)?,
             "release" => parsed.settings.release = Some(values::free_text(command).map_err(invalid)?),
@@ -43,6 +45,7 @@ pub fn parse_procfile(text: &str) -> Result<Parsed> {
             )),
         }
     }
+
     Ok(parsed)
 }
 
@@ -54,6 +57,7 @@ fn web(command: &str, settings: &mut Settings) -> values::Checked<()> {
         settings.command = Some(values::free_text(command)?);
         return Ok(());
     }
+
     settings.runtime = Some(Runtime::Php.into());
     while let Some(word) = words.next() {
         match word {
@@ -62,5 +66,6 @@ fn web(command: &str, settings: &mut Settings) -> values::Checked<()> {
             root => settings.document_root = Some(values::relative(root.trim_matches(['"', '\'']))?),
         }
     }
+
     Ok(())
 }

@@ -68,6 +68,7 @@ pub fn parse_toml(file: &str, text: &str) -> Result<Parsed> {
             &format!("invalid TOML: {}{}", error.message().trim_end(), super::paste_hint(&text)),
         )
     })?;
+
     let root = Spanned::new(0..0, DeValue::Table(table.into_inner()));
     let root = Node { file, text: &text, key: "", label: String::new(), start: 0, value: &root };
     let mut parsed = Parsed::default();
@@ -82,6 +83,7 @@ pub fn parse_toml(file: &str, text: &str) -> Result<Parsed> {
             parsed.warnings.extend(misplaced.map(|inner| inner.error(&advice).message));
         }
     }
+
     Ok(parsed)
 }
 
@@ -140,10 +142,12 @@ fn database(node: &Node<'_>) -> Result<Database> {
     if !node.is_table() {
         return node.parse(str::parse);
     }
+
     let engine = |text: &str| {
         Engine::from_word(&text.trim().to_lowercase())
             .ok_or_else(|| format!("{text:?} is not an engine: use postgres or mysql"))
     };
+
     let mut database = Database::default();
     for field in node.fields(&["name", "engine", "scheme", "any_login"])? {
         match field.key {
@@ -153,6 +157,7 @@ fn database(node: &Node<'_>) -> Result<Database> {
             _ => database.any_login = Some(field.parse(values::boolean)?),
         }
     }
+
     if database.name.is_none() && database.engine.is_none() {
         return Err(node.error("state the name of an existing database, or the engine of a new one"));
     }
@@ -163,6 +168,7 @@ fn shared(node: &Node<'_>) -> Result<SharedDirectory> {
     if !node.is_table() {
         return Ok(SharedDirectory { path: node.parse(values::directory)?, share: None });
     }
+
     let fields = node.fields(&["path", "share"])?;
     let share = fields.iter().find(|field| field.key == "share").map(|field| field.parse(values::name));
     Ok(SharedDirectory {
@@ -242,6 +248,7 @@ impl<'a> Node<'a> {
         let DeValue::Table(table) = self.value.get_ref() else {
             return Err(self.error("expected a table of keys and values"));
         };
+
         let mut entries = Vec::new();
         for (key, value) in table {
             let start = key.span().start;
@@ -249,6 +256,7 @@ impl<'a> Node<'a> {
             let label = if self.label.is_empty() { key.to_owned() } else { format!("{}.{key}", self.label) };
             entries.push(Self { key, label, start, value, ..*self });
         }
+
         entries.sort_by_key(|entry| entry.start);
         Ok(entries)
     }
@@ -258,6 +266,7 @@ impl<'a> Node<'a> {
         let Some(unknown) = entries.iter().find(|entry| !known.contains(&entry.key)) else {
             return Ok(entries);
         };
+
         let synonym = SYNONYMS.iter().find(|(word, key)| *word == unknown.key && known.contains(key));
         let advice = match synonym.map(|(_, key)| *key).or_else(|| nearest(unknown.key, known)) {
             _ if KEYS.contains(&unknown.key) => "Move it above all tables".to_owned(),
@@ -292,6 +301,7 @@ impl<'a> Node<'a> {
                 return Err(entry.error("it is stated twice"));
             }
         }
+
         Ok(map)
     }
 }
@@ -302,18 +312,22 @@ impl Settings {
         fn table<const N: usize>(fields: [(&str, Option<Value>); N]) -> Table {
             fields.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?))).collect()
         }
+
         fn text(value: Option<impl ToString>) -> Option<Value> {
             value.map(|value| value.to_string().into())
         }
+
         fn list<T>(items: &Option<Vec<T>>, item: impl Fn(&T) -> Value) -> Option<Value> {
             items.as_ref().map(|items| Value::Array(items.iter().map(item).collect()))
         }
+
         let map = |map: &BTreeMap<String, String>| (!map.is_empty()).then(|| map.clone().into());
         let size = |mib: Option<u64>| text(mib.map(|mib| format!("{mib}MiB")));
         let instances = |Instances { min, max }| match min == max {
             true => min.into(),
             false => table([("min", Some(min.into())), ("max", Some(max.into()))]).into(),
         };
+
         let database = |database: &Database| {
             let name = text(database.name.as_ref());
             let engine = text(database.engine.map(Engine::word));
@@ -321,23 +335,27 @@ impl Settings {
             let any_login = database.any_login.map(Value::from);
             table([("name", name), ("engine", engine), ("scheme", scheme), ("any_login", any_login)]).into()
         };
+
         let shared = |directory: &SharedDirectory| match &directory.share {
             Some(share) => {
                 table([("path", text(Some(&directory.path))), ("share", text(Some(share)))]).into()
             }
             None => directory.path.as_str().into(),
         };
+
         let job = |job: &CronJob| {
             let fields =
                 [("name", job.name.as_str()), ("schedule", &job.schedule), ("command", &job.command)];
             table(fields.map(|(key, value)| (key, Some(value.into())))).into()
         };
+
         let health = self.health.as_ref().map(|health| match health {
             HealthKind::Automatic => "automatic",
             HealthKind::Http { path } => path,
             HealthKind::Port => "port",
             HealthKind::Process => "process",
         });
+
         let overlays =
             self.overlays.iter().map(|(path, source)| (path.clone(), source.display().to_string()));
         table([

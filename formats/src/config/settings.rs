@@ -108,6 +108,7 @@ impl Settings {
         fn merged<V>(upper: BTreeMap<String, V>, lower: BTreeMap<String, V>) -> BTreeMap<String, V> {
             lower.into_iter().chain(upper).collect()
         }
+
         Self {
             name: self.name.or(lower.name),
             runtime: self.runtime.or(lower.runtime),
@@ -156,6 +157,7 @@ impl Settings {
                 *field = stated;
             }
         }
+
         let command = |stated: &Option<String>| {
             stated.clone().map(|command| Some(command).filter(|command| !command.trim().is_empty()))
         };
@@ -163,6 +165,7 @@ impl Settings {
         set(&mut program.root, self.runtime.as_ref().map(|choice| choice.root.clone()));
         set(&mut program.command, command(&self.command));
         set(&mut program.build_command, command(&self.build));
+
         set(&mut program.release_command, command(&self.release));
         set(&mut program.document_root, self.document_root.clone());
         set(&mut program.prefix, self.prefix.clone());
@@ -170,6 +173,7 @@ impl Settings {
         set(&mut program.has_inner_tls, self.inner_tls);
         set(&mut program.health.kind, self.health.clone());
         set(&mut program.health.timeout_s, self.health_timeout_s);
+
         if let Some(allowed) = &self.allow_private {
             program.serving.get_or_insert_default().allowed = allowed.iter().cloned().collect();
         }
@@ -185,6 +189,7 @@ impl Settings {
         fn one<T>(key: &str, value: &mut Option<T>, keep: &mut impl FnMut(&str) -> bool) {
             value.take_if(|_| !keep(key));
         }
+
         one("runtime", &mut self.runtime, &mut keep);
         one("packages", &mut self.packages, &mut keep);
         one("command", &mut self.command, &mut keep);
@@ -192,6 +197,7 @@ impl Settings {
         one("release", &mut self.release, &mut keep);
         one("document_root", &mut self.document_root, &mut keep);
         one("prefix", &mut self.prefix, &mut keep);
+
         one("health", &mut self.health, &mut keep);
         one("health_timeout", &mut self.health_timeout_s, &mut keep);
         one("inner_tls", &mut self.inner_tls, &mut keep);
@@ -235,11 +241,13 @@ impl FromStr for RuntimeChoice {
             "tomcat" if version.is_empty() => Some(Runtime::Java),
             _ => Runtime::from_word(language),
         };
+
         let unknown = || {
             format!(
                 "{text:?} is not a runtime: use php, python, node, java, ruby, static or oci, or a version such as php8.4"
             )
         };
+
         match (runtime.ok_or_else(unknown)?, version) {
             // Names such as `php` and `php8` do not select a specific version.
             (runtime, "")

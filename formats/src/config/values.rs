@@ -147,6 +147,7 @@ pub(super) fn route(text: &str) -> Checked<String> {
     let bare = typed.strip_prefix("https://").or(typed.strip_prefix("http://")).unwrap_or(typed);
     let (host, path) = bare.split_once('/').unwrap_or((bare, ""));
     let host = host.trim_end_matches('.').to_ascii_lowercase();
+
     let is_label = |label: &str| {
         (1..=63).contains(&label.len())
             && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
@@ -156,6 +157,7 @@ pub(super) fn route(text: &str) -> Checked<String> {
             "{text:?} is not a route: write a host name in ASCII without a port, such as \"market.example.org\""
         ));
     }
+
     Ok(host + &prefix(path)?)
 }
 
@@ -263,26 +265,32 @@ pub(super) fn cron(mut jobs: Vec<CronJob>) -> Checked<Vec<CronJob>> {
             return Err(format!("two jobs are named {}", job.name));
         }
     }
+
     Ok(jobs)
 }
 
 pub(super) fn validate(mut settings: Settings) -> Checked<Settings> {
     type Check = fn(&str) -> Checked<String>;
+
     fn each<'a>(key: &str, texts: impl IntoIterator<Item = &'a mut String>, check: Check) -> Checked<()> {
         texts.into_iter().try_for_each(|text| check(text).map(|checked| *text = checked)).map_err(named(key))
     }
+
     fn keys<V>(key: &str, map: &mut BTreeMap<String, V>, check: Check) -> Checked<()> {
         let checked = std::mem::take(map).into_iter().map(|(name, value)| Ok((check(&name)?, value)));
         checked.collect::<Checked<_>>().map(|checked| *map = checked).map_err(named(key))
     }
+
     fn named(key: &str) -> impl Fn(String) -> String {
         move |fault| format!("{key}: {fault}")
     }
+
     each(
         "command",
         [&mut settings.command, &mut settings.build, &mut settings.release].into_iter().flatten(),
         free_text,
     )?;
+
     each("document root", &mut settings.document_root, relative)?;
     each("prefix", &mut settings.prefix, prefix)?;
     each("package", settings.packages.iter_mut().flatten(), package)?;
@@ -294,6 +302,7 @@ pub(super) fn validate(mut settings: Settings) -> Checked<Settings> {
         settings.databases.iter_mut().flatten().flat_map(|database| &mut database.scheme),
         scheme,
     )?;
+
     keys("env", &mut settings.env, env_name)?;
     each("env", settings.env.values_mut(), free_text)?;
     keys("php", &mut settings.php, php_name)?;
@@ -301,6 +310,7 @@ pub(super) fn validate(mut settings: Settings) -> Checked<Settings> {
     keys("static", &mut settings.static_dirs, url_path)?;
     each("static", settings.static_dirs.values_mut(), static_directory)?;
     keys("overlay", &mut settings.overlays, entry_path)?;
+
     if let Some(HealthKind::Http { path }) = &settings.health {
         settings.health = Some(parse_health(path)?);
     }

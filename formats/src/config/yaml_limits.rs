@@ -17,6 +17,7 @@ pub(crate) fn check(text: &str) -> Result<(), String> {
     if text.bytes().filter(|byte| matches!(byte, b'[' | b'{')).count() > BRACKETS_MAX {
         return Err(format!("has more than {BRACKETS_MAX} opening brackets"));
     }
+
     let bytes = Cell::new(0);
     // Ignore syntax errors here: the caller's own parse reports them.
     let _ = Counter(&bytes).deserialize(serde_yaml_ng::Deserializer::from_str(text));

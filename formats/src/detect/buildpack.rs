@@ -51,6 +51,7 @@ pub(super) fn inspect(
     if runtime == Runtime::Php && index.has(PHP_OPTIONS) {
         php_options(index, stated, found);
     }
+
     let has_apache =
         matches!(runtime, Runtime::Php | Runtime::Static) && !has_command(&found.settings_under(stated));
     if index.has(LOGIN_FILE) {
@@ -63,6 +64,7 @@ pub(super) fn inspect(
         found.serving.login_file = Some(LOGIN_FILE.to_owned());
         found.note(Topic::Static, LOGIN_FILE, "every request needs one of its logins");
     }
+
     staticfile(index, has_apache.then_some(runtime), found);
     let find = |name| index.first_of(&[name]).or_else(|| index.below(name).next());
     for name in SERVER_FILES {
@@ -72,11 +74,13 @@ pub(super) fn inspect(
             found.note(Topic::Warning, file, reason);
         }
     }
+
     for (name, remedy) in IGNORED {
         if let Some(file) = find(name) {
             found.note(Topic::Warning, file, format!("{name} has no effect here. {remedy}"));
         }
     }
+
     Ok(())
 }
 
@@ -94,6 +98,7 @@ fn staticfile(index: &Index<'_>, server: Option<Runtime>, found: &mut Detection)
             continue;
         }
         let Some((key, value)) = text.split_once(':') else { continue };
+
         let value = value.split('#').next().unwrap_or_default().trim().trim_matches(['"', '\'']);
         let is_root = || path::normalise(value).ok() == found.settings.document_root;
         let remedy = match key.trim() {
@@ -128,6 +133,7 @@ fn php_options(index: &Index<'_>, stated: &Settings, found: &mut Detection) {
             "it is not a JSON object, and is ignored. Correct it",
         );
     };
+
     for (key, value) in &options {
         let warning = match (key.as_str(), value.as_str()) {
             ("WEB_SERVER", Some("none")) => {
@@ -160,6 +166,7 @@ fn php_options(index: &Index<'_>, stated: &Settings, found: &mut Detection) {
                 if missing.is_empty() {
                     continue;
                 }
+
                 format!(
                     "{key} lists {}, which the runtime lacks. If the code needs that, name its Debian package with --package",
                     missing.join(", ")

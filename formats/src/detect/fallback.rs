@@ -40,6 +40,7 @@ fn php(source: &Source<'_>) -> Vec<Range<usize>> {
     let tests = PHP_TEST
         .captures_iter(&source.text)
         .filter(|captures| !source.is_in_string(captures.get_match().start()));
+
     let guarded = |test: regex::Captures<'_>| {
         let range = guarded_by(source, test.get_match().start())?;
         // `if (!function_exists('own')) { function own() … }` is not fallback code if `own` is the
@@ -47,6 +48,7 @@ fn php(source: &Source<'_>) -> Vec<Range<usize>> {
         let own = test.get(1).map(|name| name.as_str()).filter(|name| {
             !name.is_empty() && !BUILT_IN.split_whitespace().any(|start| name.starts_with(start))
         });
+
         let defines = |name| {
             ["function", "class"]
                 .iter()
@@ -55,6 +57,7 @@ fn php(source: &Source<'_>) -> Vec<Range<usize>> {
         (!own.is_some_and(defines)).then_some(range)
     };
     let mut ranges: Vec<Range<usize>> = tests.take(TESTS_MAX).filter_map(guarded).collect();
+
     // Also treat a function as fallback code if only fallback code refers to it.
     for function in
         FUNCTION.captures_iter(&source.code).take(if ranges.is_empty() { 0 } else { FUNCTIONS_MAX })
@@ -82,11 +85,14 @@ fn guarded_by(source: &Source<'_>, test: usize) -> Option<Range<usize>> {
             .any(|operator| code[test..end].contains(operator))
             .then_some(test..end);
     };
+
     let after_condition = |opened: usize| (source.rest_of_block(opened).end + 1).min(code.len());
     let mut end = end_of_statement(source, after_condition(start + head.end()));
+
     // If the branch that uses the feature returns, the rest of the function is its fallback.
     let is_positive = !before(code, test, 4).contains('!');
     let returns = is_positive && code.get(test..end)?.contains("return");
+
     loop {
         end = match (IF.find(&code[end..]), ELSE.find(&code[end..])) {
             (Some(next), _) if next.as_str().contains("else") => {
@@ -96,6 +102,7 @@ fn guarded_by(source: &Source<'_>, test: usize) -> Option<Range<usize>> {
             _ => break,
         };
     }
+
     let enclosing = source.rest_of_block(end).end;
     Some(test..if returns && enclosing < code.len() { enclosing } else { end })
 }

@@ -33,6 +33,7 @@ pub(super) fn inspect(index: &Index<'_>, root: &str, found: &mut Detection) {
                 "this rule tests for HTTPS without X-Forwarded-Proto, so the instance uses TLS itself";
             found.note_at(Topic::InnerTls, file, *number, reason);
         }
+
         // Apache uses the last `RewriteBase`.
         let base =
             lines.iter().rev().find_map(|(number, line)| Some((*number, BASE.captures(line)?.get(1)?)));

@@ -25,6 +25,7 @@ pub(super) fn inspect(index: &Index<'_>, found: &mut Detection) {
     let declared = config["config"]["Volumes"].as_object().into_iter().flat_map(|all| all.keys());
     let volumes: BTreeSet<String> =
         declared.filter_map(|volume| path::normalise(volume.trim_start_matches('/')).ok()).collect();
+
     let mut shared = Vec::new();
     for volume in volumes.iter().filter(|volume| !volume.is_empty()) {
         let others = volumes.iter().map(String::as_str).filter(|other| other != volume && !other.is_empty());
@@ -49,6 +50,7 @@ fn config_file(index: &Index<'_>) -> Option<String> {
     if !index.has("index.json") {
         return Some(json(index, "manifest.json")[0]["Config"].as_str()?.to_owned());
     }
+
     let blob =
         |descriptor: &Value| Some(format!("blobs/{}", descriptor["digest"].as_str()?.replace(':', "/")));
     let mut document = json(index, "index.json");
@@ -59,5 +61,6 @@ fn config_file(index: &Index<'_>) -> Option<String> {
         let next = document["manifests"].as_array()?.iter().filter_map(blob).find(|file| index.has(file))?;
         document = json(index, &next);
     }
+
     None
 }

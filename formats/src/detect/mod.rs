@@ -106,6 +106,7 @@ impl Detection {
                 program.closed_paths.push(closed.clone());
             }
         }
+
         self.settings_under(stated).apply(&mut program);
         program
     }
@@ -140,6 +141,7 @@ pub fn detect(files: &dyn Files, stated: &Settings) -> Result<Detection> {
     let mut found = Detection::default();
     let runtime = runtime::choose(&index, stated, &mut found)?;
     found.settings.runtime = Some(runtime.into());
+
     match runtime {
         Runtime::Php | Runtime::Static => {
             let detected = runtime::document_root(&index, runtime, &mut found);
@@ -163,8 +165,10 @@ pub fn detect(files: &dyn Files, stated: &Settings) -> Result<Detection> {
         Runtime::Java => check_java(&index, stated)?,
         Runtime::Oci => image::inspect(&index, &mut found),
     }
+
     found.requirement = requirement::find(&index, runtime);
     buildpack::inspect(&index, runtime, stated, &mut found)?;
+
     let program = found.program(stated);
     private::inspect(&index, &program, &mut found)?;
     private::read_restrictions(&index, &program, &mut found);

@@ -72,6 +72,7 @@ pub(super) fn candidate(index: &Index<'_>) -> Option<Candidate> {
         None if index.has(FILE) => Strength::Hint,
         None => return None,
     };
+
     let file = if index.has(FILE) { FILE.to_owned() } else { server? };
     Some(Candidate { runtime: Runtime::Node, strength, file })
 }
@@ -101,6 +102,7 @@ pub(super) fn inspect(index: &Index<'_>, stated: &Settings, found: &mut Detectio
     {
         return Err(Error::detection(format!("{FILE} is not valid JSON: {error}")));
     }
+
     let manifest = manifest(index);
     let has_dependencies = manifest["dependencies"].as_object().is_some_and(|list| !list.is_empty());
     let is_installed = index.below("node_modules").next().is_some();
@@ -108,6 +110,7 @@ pub(super) fn inspect(index: &Index<'_>, stated: &Settings, found: &mut Detectio
         found.needs_build = true;
         found.note(Topic::Dependencies, FILE, "the package has no node_modules/, so it is built with npm");
     }
+
     let main = main_file(index, &manifest);
     let (command, file) = match (manifest["scripts"]["start"].is_string(), &main) {
         (true, Some(main)) if start_script(&manifest).is_none() && listens(index, main) => {
@@ -123,9 +126,11 @@ pub(super) fn inspect(index: &Index<'_>, stated: &Settings, found: &mut Detectio
             )));
         }
     };
+
     if !command.is_empty() {
         found.note(Topic::Command, file, format!("the command is `{command}`"));
         found.settings.command = Some(command);
     }
+
     Ok(shared::upload_settings(index, &["js", "mjs", "cjs", "ts"]))
 }

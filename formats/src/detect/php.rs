@@ -50,10 +50,12 @@ pub(super) fn inspect(
 ) -> Vec<Written> {
     let manifest: Value = serde_json::from_str(&index.text("composer.json")).unwrap_or_default();
     composer(index, &manifest, found);
+
     let mut written = product_directories(index, root);
     let is_known_product = !written.is_empty();
     let is_default_php = stated.runtime.as_ref().is_none_or(|choice| choice.root.is_none());
     let mut evidence = Evidence::default();
+
     let mut mentioned = Vec::new();
     let mut has_write_call = false;
     for file in index.own_with_extension(&["php", "inc", "phtml"]) {
@@ -64,6 +66,7 @@ pub(super) fn inspect(
             mentioned.extend(directories_in(index, root, file, &text));
         }
     }
+
     found.php = evidence.conclude(index, manifest["require"]["php"].as_str());
     if is_default_php {
         warn_of_version(found);
@@ -80,6 +83,7 @@ fn warn_of_version(found: &mut Detection) {
         Need::Older => (7, "No runtime has its version of PHP; `scpctl app analyse` shows the options"),
         Need::Current | Need::Later => return,
     };
+
     if found
         .php
         .constraint
@@ -88,6 +92,7 @@ fn warn_of_version(found: &mut Detection) {
     {
         return;
     }
+
     let constructs = found.php.constructs.iter().filter(|construct| construct.removed_in == removed_in);
     found.findings.extend(constructs.take(LEGACY_FINDINGS_MAX).map(|construct| Finding {
         line: construct.line,
@@ -112,6 +117,7 @@ fn product_directories(index: &Index<'_>, root: &str) -> Vec<Written> {
     let in_root =
         PRODUCTS.map(|(file, product, uploads)| (path::join(root, file), product, path::join(root, uploads)));
     let products = in_root.into_iter().chain([("artisan".to_owned(), "Laravel", "storage/app".to_owned())]);
+
     let written = |(file, product, directory): (String, &str, String)| {
         let evidence = format!("{product} stores uploads there");
         index.has(&file).then_some(Written { directory, file, line: None, evidence, is_certain: true })
@@ -126,12 +132,14 @@ fn directories_in(index: &Index<'_>, root: &str, file: &str, text: &str) -> Vec<
     if !WRITE_CALL.is_match(text) && !USUAL_DIRECTORY.is_match(text) {
         return written;
     }
+
     for (number, line) in (1..).zip(text.lines()) {
         let call = WRITE_CALL.find(line);
         let is_comment = line.trim_start().starts_with(['*', '#', '/']);
         if is_comment || (call.is_none() && !USUAL_DIRECTORY.is_match(line)) {
             continue;
         }
+
         let arguments = &line[call.map_or(0, |call| call.start())..];
         let is_directory = |literal: &regex::Captures<'_>| match call {
             Some(call) => {
@@ -141,18 +149,22 @@ fn directories_in(index: &Index<'_>, root: &str, file: &str, text: &str) -> Vec<
                 &literal[3] == "/" && USUAL_DIRECTORY.is_match(&format!("/{}/", path::file_name(&literal[2])))
             }
         };
+
         let Some(literal) = DIRECTORY.captures_iter(arguments).find(is_directory) else { continue };
         let before = literal.get(1).map_or("", |before| before.as_str());
         let is_absolute = before.is_empty() && literal[2].starts_with('/');
+
         let bases = if before.starts_with("__") {
             vec![path::parent(file)]
         } else {
             vec![root, path::parent(file), ""]
         };
+
         let places =
             bases.into_iter().filter_map(|base| path::normalise(&format!("./{base}/{}", &literal[2])).ok());
         let places: Vec<String> = places.collect();
         let existing = places.iter().find(|place| index.directories.contains(*place));
+
         // Accept a directory that the package lacks only if its parent exists.
         let has_parent =
             |place: &&String| !place.contains('/') || index.directories.contains(path::parent(place));

@@ -26,18 +26,22 @@ pub(super) fn inspect(index: &Index<'_>, program: &Program, found: &mut Detectio
     let mut directories = served_directories(program);
     let is_war = program.runtime == Runtime::Java && super::runtime::kind(index).0 == crate::Kind::War;
     directories.extend(is_war.then_some(""));
+
     let mut by_kind: BTreeMap<Private, Vec<&str>> = BTreeMap::new();
     for file in index.files.iter().filter(|file| !serving.allows(file)) {
         let is_internal = is_war && ["WEB-INF", "META-INF"].iter().any(|dir| path::is_within(file, dir));
         if is_internal {
             continue;
         }
+
         let around = directories.iter().filter(|directory| path::is_within(file, directory));
         let Some(directory) = around.max_by_key(|directory| directory.len()) else {
             continue;
         };
+
         let by_name = Private::by_name(file[directory.len()..].trim_start_matches('/'));
         let Some(kind) = by_name.or_else(|| by_content(index, program, file)) else { continue };
+
         // An `.htaccess` may have a script run, so only the server can decide about that.
         if by_name.is_none() && (kind != Private::Script || is_war) {
             found.serving.denied.insert(file.clone());
@@ -46,6 +50,7 @@ pub(super) fn inspect(index: &Index<'_>, program: &Program, found: &mut Detectio
             by_kind.entry(kind).or_default().push(file);
         }
     }
+
     if found.serving.denied.len() > DENIED_MAX
         && let Some(last) = found.serving.denied.last()
     {
@@ -54,6 +59,7 @@ pub(super) fn inspect(index: &Index<'_>, program: &Program, found: &mut Detectio
              Remove them from the package, or allow their directory with --allow-private"
         )));
     }
+
     for (kind, files) in by_kind {
         let shown = &files[1..files.len().min(NAMES_MAX)];
         let mut others =
@@ -61,12 +67,14 @@ pub(super) fn inspect(index: &Index<'_>, program: &Program, found: &mut Detectio
         if files.len() > NAMES_MAX {
             others += &format!(", and {} more", files.len() - NAMES_MAX);
         }
+
         let reason = format!(
             "it looks like {}, and is not served{others}. To serve such a file, push with --allow-private PATH",
             kind.description()
         );
         found.note(Topic::Private, files[0], reason);
     }
+
     Ok(())
 }
 
@@ -76,6 +84,7 @@ fn by_content(index: &Index<'_>, program: &Program, file: &str) -> Option<Privat
         Runtime::Java => ["jsp", "jspx"].contains(&&*path::extension(file)),
         Runtime::Static | Runtime::Python | Runtime::Node | Runtime::Ruby | Runtime::Oci => false,
     };
+
     match () {
         () if is_run || is_in_library(file) || is_public_format(file) => None,
         () if is_script(file) => Some(Private::Script),

@@ -52,11 +52,13 @@ fn application(index: &Index<'_>) -> Option<Application> {
         USUAL_MODULES.iter().position(|name| *name == path::file_name(file)).unwrap_or(usize::MAX)
     };
     files.sort_by_key(|file| (depth(file), rank(file)));
+
     files.into_iter().find_map(|file| {
         let text = index.text(file);
         let found = OBJECT.captures(&text).or_else(|| FUNCTION.captures(&text))?;
         let is_function = found[0].starts_with("def ");
         let is_factory = is_function && found.get(1).is_some();
+
         let is_asgi = match found.get(2).map_or("create_app", |callee| callee.as_str()) {
             "create_app" => {
                 let evidence = text.to_lowercase() + &dependencies(index);
@@ -65,6 +67,7 @@ fn application(index: &Index<'_>) -> Option<Application> {
             }
             callee => ASGI_FRAMEWORKS.contains(&callee),
         };
+
         let object = found.get(1).or(found.get(2))?;
         let line = line_at(&text, object.start());
         Some(Application {
@@ -112,6 +115,7 @@ pub(super) fn inspect(index: &Index<'_>, stated: &Settings, found: &mut Detectio
             "it is missing, so the application's dependencies are not installed",
         ),
     }
+
     let mut written = shared::upload_settings(index, &["py"]);
     if let Some(manage) = django::manage_py(index) {
         written.extend(django::inspect(index, manage, stated, found));
@@ -132,6 +136,7 @@ pub(super) fn inspect(index: &Index<'_>, stated: &Settings, found: &mut Detectio
         );
         found.settings.command = Some(format!("python {file}"));
     }
+
     if found.settings.command.is_none() && !has_command(stated) {
         return Err(Error::detection(
             "no command was detected: no Django, Flask or FastAPI application was found. State it, for example with \

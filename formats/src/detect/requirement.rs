@@ -67,11 +67,13 @@ pub(super) fn find(index: &Index<'_>, runtime: Runtime) -> Option<Requirement> {
         let constraint: String = constraint.trim().chars().filter(|c| !c.is_control()).take(100).collect();
         NUMBER.is_match(&constraint).then(|| Requirement { file: file.into(), constraint })
     };
+
     let pinned = |file: &str| {
         let text = index.text(file);
         let line = text.lines().map(str::trim).find(|line| !line.is_empty() && !line.starts_with('#'))?;
         stated(file, NUMBER.find(line)?.as_str())
     };
+
     let json = |file: &str, table: &str, key: &str| {
         stated(file, serde_json::from_str::<Value>(&index.text(file)).ok()?[table][key].as_str()?)
     };
@@ -111,6 +113,7 @@ fn java(index: &Index<'_>) -> Option<(u32, String)> {
         }
         _ => None,
     });
+
     let properties = index.text("system.properties");
     let line = properties.lines().find(|line| line.trim_start().starts_with("java.runtime.version"));
     let named = line
@@ -136,6 +139,7 @@ mod tests {
             ("18.x || 22.x", "18", "20"),
             (">=21", "21", "17"),
         ];
+
         for (constraint, admitted, refused) in cases {
             let it = Requirement { file: String::new(), constraint: constraint.into() };
             assert!(it.admits(admitted) && !it.admits(refused), "{constraint}");

@@ -77,11 +77,13 @@ pub(super) fn choose(index: &Index<'_>, stated: &Settings, found: &mut Detection
         (Kind::Jar, file) => (Runtime::Java, "a Java archive (JAR)", file),
         (Kind::Oci, file) => (Runtime::Oci, "an OCI image", file),
     };
+
     if let Some(wanted) = wanted.filter(|wanted| *wanted != runtime) {
         return Err(Error::detection(format!(
             "the package is {nature}, as {file} shows, and cannot run on the runtime {wanted}. Use --runtime {runtime}"
         )));
     }
+
     found.note(Topic::Runtime, file, format!("the package is {nature}"));
     Ok(runtime)
 }
@@ -92,6 +94,7 @@ fn from_files(index: &Index<'_>, stated: &Settings, found: &mut Detection) -> Re
             .into_iter()
             .flatten()
             .collect();
+
     let by_command = stated.command.as_deref().and_then(runtime_of_command);
     if candidates.iter().any(|candidate| Some(candidate.runtime) == by_command) {
         candidates.retain(|candidate| Some(candidate.runtime) == by_command);
@@ -106,8 +109,10 @@ fn from_files(index: &Index<'_>, stated: &Settings, found: &mut Detection) -> Re
         }
         candidates.extend(static_candidate(index));
     }
+
     let strongest = candidates.iter().map(|candidate| candidate.strength).max();
     candidates.retain(|candidate| Some(candidate.strength) == strongest);
+
     match &candidates[..] {
         [] => Err(unrecognised(index)),
         [Candidate { runtime, file, .. }] => {
@@ -159,6 +164,7 @@ fn static_candidate(index: &Index<'_>) -> Option<Candidate> {
             page.or(index.first_of(&["Staticfile"]))?.to_owned()
         }
     };
+
     let is_other_code = index.first_of(&OTHER_LANGUAGES.map(|(file, _)| file)[..2]).is_some();
     (!is_other_code).then_some(Candidate { runtime: Runtime::Static, strength: Strength::Page, file: page })
 }
@@ -168,6 +174,7 @@ fn php_root(index: &Index<'_>) -> Option<String> {
     // In a framework, the root's `index.php` is only a stub for hosts that cannot change the document root.
     // In other applications it is the entry point, and `public/` is an ordinary folder.
     let is_framework = index.first_of(&["artisan", "spark", "bin/cake", "bin/console"]).is_some();
+
     // Recognise an `index.php` that only tells the administrator to change the document root.
     let page = index.text("index.php").to_lowercase().replace(' ', "");
     let is_notice = |root: &str| page.contains("documentroot") && page.contains(root) && !page.contains('$');
@@ -196,10 +203,12 @@ fn static_root(index: &Index<'_>) -> Option<(String, String)> {
         let page = INDEX_PAGES.into_iter().map(|page| path::join(root, page)).find(|page| index.has(page))?;
         Some((root.to_owned(), page))
     };
+
     let staticfile = index.text("Staticfile");
     let named = staticfile
         .lines()
         .find_map(|line| path::normalise(line.strip_prefix("root:")?.trim().trim_matches(['"', '\''])).ok());
+
     // Next to a `package.json`, the root's `index.html` is a bundler's input, so prefer the built output.
     let built = || index.has("package.json").then(|| built_root(index)).flatten();
     let named = named.or_else(built).and_then(|root| with_page(&root));
@@ -231,6 +240,7 @@ pub(super) fn document_root(index: &Index<'_>, runtime: Runtime, found: &mut Det
     } else {
         static_root(index).map(|(root, _)| root)
     };
+
     match &root {
         Some(root) if root.is_empty() => {}
         Some(root) => found.note(
@@ -242,6 +252,7 @@ pub(super) fn document_root(index: &Index<'_>, runtime: Runtime, found: &mut Det
             found.note(Topic::DocumentRoot, "./", "no index page was found, so the whole package is served")
         }
     }
+
     let root = root.unwrap_or_default();
     found.settings.document_root = Some(root.clone());
     root
@@ -252,6 +263,7 @@ pub(super) fn java_advice(index: &Index<'_>) -> Error {
     let mut archives: Vec<_> = archives.into_iter().filter(|file| !file.contains("wrapper")).collect();
     archives.sort_by_key(|file| !file.ends_with(".war"));
     archives.truncate(5);
+
     Error::detection(match archives[..] {
         [] => "the package has no WAR or JAR, and Java sources are not compiled here. Build the project, for example \
                with `mvn package`, and push the WAR or JAR"
@@ -264,16 +276,19 @@ fn unrecognised(index: &Index<'_>) -> Error {
     if !index.own_with_extension(&["war", "jar", "java"]).is_empty() {
         return java_advice(index);
     }
+
     if let Some((file, language)) = OTHER_LANGUAGES.into_iter().find(|(file, _)| index.has(file)) {
         return Error::detection(format!(
             "no runtime fits the package: {file} shows that it is the source of {language}. Build an image, save it \
              with `docker save -o image.tar IMAGE`, and push that file"
         ));
     }
+
     let markers = ["package.json", "requirements.txt", "web.xml", "oci-layout"];
     let nested = index.own(|file| markers.contains(&path::file_name(file)));
     let hint =
         nested.first().map(|file| format!(" There is {file:?}: push the application's own directory."));
+
     Error::detection(format!(
         "no runtime was detected: the package's root has no index.php, requirements.txt, package.json, WEB-INF or \
          index.html.{} To choose one, use --runtime with php, python, node, java, ruby or static",

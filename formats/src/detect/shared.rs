@@ -84,6 +84,7 @@ pub(super) fn inspect(index: &Index<'_>, mut written: Vec<Written>, found: &mut 
     // Sort outer directories first. Among duplicates, the first one's evidence is kept.
     written.sort_by(|a, b| a.directory.cmp(&b.directory));
     written.dedup_by(|later, earlier| later.directory == earlier.directory);
+
     let mut shared: Vec<SharedDirectory> = Vec::new();
     for Written { directory, file, line, evidence, is_certain } in written {
         let is_compiled = COMPILED.iter().any(|compiled| path::is_within(&directory, compiled));
@@ -91,6 +92,7 @@ pub(super) fn inspect(index: &Index<'_>, mut written: Vec<Written>, found: &mut 
         if is_compiled || is_covered || index.has(&directory) {
             continue;
         }
+
         if !is_certain && let Some(code) = code_in(index, &directory) {
             if holds_uploads(index, &directory) {
                 let reason = format!(
@@ -101,8 +103,10 @@ pub(super) fn inspect(index: &Index<'_>, mut written: Vec<Written>, found: &mut 
             }
             continue;
         }
+
         let reason = format!("{directory}/ is shared between instances: {evidence}");
         found.findings.push(Finding { topic: Topic::Shared, file, line, reason });
+
         let is_sqlite = |file: &&str| ["sqlite", "sqlite3", "db"].contains(&&*path::extension(file));
         if let Some(database) = index.below(&directory).find(is_sqlite) {
             let reason = "SQLite is slow on a share, and in WAL mode serves one server at a time. Use --instances 1, or a managed database";
@@ -126,6 +130,7 @@ fn by_name(index: &Index<'_>, directory: &str) -> Option<Written> {
     let is_usual =
         USUAL.contains(&&*name) || (USUAL_IF_EMPTY.contains(&&*name) && is_empty() && !holds_compiled());
     let is_in_code = path::parent(directory).split('/').any(|part| CODE_DIRECTORIES.contains(&part));
+
     // Accept a deeply nested directory only if it is empty or has "upload" in its name, because a nested
     // "media" or "files" is usually part of a module.
     let is_near = depth(directory) <= 1 || name.contains("upload") || is_empty();
@@ -175,6 +180,7 @@ pub(super) fn upload_settings(index: &Index<'_>, extensions: &[&str]) -> Vec<Wri
             true => path::normalise(&format!("./{}/{}", path::parent(file), &setting[2])).ok()?,
             false => config::shared_directory(&setting[2]).ok()?,
         };
+
         let line = Some(config::line_at(&text, setting.get(0)?.start()));
         let evidence = "this line sets it as the directory for uploads".to_owned();
         let is_temporary = directory == "/tmp";

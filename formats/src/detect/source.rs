@@ -96,6 +96,7 @@ impl<'a> Source<'a> {
                 }
             }
         }
+
         Self { file, syntax, raw, text, code, strings, fallbacks: OnceCell::new() }
     }
 
@@ -142,6 +143,7 @@ impl<'a> Source<'a> {
             }
             end += 1;
         }
+
         offset..end
     }
 }
@@ -158,6 +160,7 @@ fn after(text: &str, end: &str) -> usize {
 
 fn token(rest: &str, syntax: Syntax) -> Token {
     use Syntax::{Class, Java, JavaScript, Php, Plain, Python, Xml};
+
     let line = || rest.find('\n').unwrap_or(rest.len());
     match (syntax, rest.as_bytes()) {
         (Plain, _) if rest[..line()].trim_start().starts_with(['#', ';']) => Token::Comment(line()),
@@ -196,6 +199,7 @@ fn string(rest: &str, opening: usize) -> Token {
         }
         end += if bytes[end] == b'\\' { 2 } else { 1 };
     }
+
     Token::Text { opening, content: bytes.len() - opening, closing: 0 }
 }
 
@@ -251,8 +255,10 @@ fn constants(class: &[u8]) -> String {
             }
             _ => break,
         };
+
         at += 1 + length;
         entry += 1;
     }
+
     text
 }

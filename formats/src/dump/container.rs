@@ -40,6 +40,7 @@ pub fn read_from<T>(
     if !is_zip {
         return unpack(Box::new(file), engine, consume);
     }
+
     let damaged = |error: zip::result::ZipError| DumpError::Read(error.into());
     let mut zip = zip::ZipArchive::new(file).map_err(damaged)?;
     let name = only_dump(zip.file_names())?;
@@ -101,14 +102,17 @@ fn from_archive<T>(archive: Archive<'_>, engine: Engine, consume: Consumer<'_, T
     if engine != Engine::Postgres {
         return Err(DumpError::OtherEngine(Engine::Postgres));
     }
+
     let mut errors = tempfile::tempfile().map_err(DumpError::Read)?;
     let mut command = super::postgres_program("pg_restore", None);
     // With `--create`, the SQL states the database's locale and time zone.
     command.args(["--create", "--file=-"]).stdin(Stdio::piped()).stdout(Stdio::piped());
     command.stderr(errors.try_clone().map_err(DumpError::Read)?);
+
     if let Archive::Directory(path) = archive {
         command.arg("--").arg(path);
     }
+
     let mut child = command.spawn().map_err(DumpError::NoPgRestore)?;
     let (mut stdin, mut stdout) = child.stdin.take().zip(child.stdout.take()).expect("both are pipes");
     let (consumed, copied) = std::thread::scope(|scope| {
@@ -120,6 +124,7 @@ fn from_archive<T>(archive: Archive<'_>, engine: Engine, consume: Consumer<'_, T
         drop(stdout);
         (consumed, copying.join().expect("copying does not panic"))
     });
+
     let status = child.wait().map_err(DumpError::Read)?;
     let mut message = String::new();
     errors.rewind().and_then(|()| errors.read_to_string(&mut message)).map_err(DumpError::Read)?;

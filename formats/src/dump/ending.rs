@@ -62,9 +62,11 @@ impl Endings {
                     }
                     _ => {}
                 }
+
                 return None;
             }
         };
+
         self.expected.push((ending, line));
         Some(engine)
     }

@@ -29,6 +29,7 @@ pub fn split(insert: Vec<u8>, syntax: Syntax, delimiter: &[u8]) -> Vec<u8> {
     if insert.len() < STATEMENT_BYTES_MIN || !syntax.backslash_escapes {
         return insert;
     }
+
     let mut before = Vec::new();
     let mut statement = Vec::new();
     let mut after = Vec::new();
@@ -41,12 +42,14 @@ pub fn split(insert: Vec<u8>, syntax: Syntax, delimiter: &[u8]) -> Vec<u8> {
             let start = format!("SET {variable} = CONCAT({earlier}{prefix}'");
             before.extend([start.as_bytes(), chunk, b"')", delimiter].concat());
         }
+
         let check = format!("EXECUTE IMMEDIATE IF({variable} IS NULL, {TOO_LARGE}, 'DO 0')");
         before.extend([check.as_bytes(), delimiter].concat());
         statement.extend([&insert[copied..literal.range.start], variable.as_bytes()].concat());
         after.extend([delimiter, format!("SET {variable} = NULL").as_bytes()].concat());
         copied = literal.range.end;
     }
+
     before.extend([&statement, &insert[copied..], &after].concat());
     before
 }
@@ -61,6 +64,7 @@ fn large_literals(insert: &[u8], syntax: Syntax) -> Vec<Literal<'_>> {
             value.push(token);
             continue;
         }
+
         if let [.., last] = &value[..]
             && last.range.len() >= LITERAL_BYTES_MIN
         {
@@ -74,11 +78,14 @@ fn large_literals(insert: &[u8], syntax: Syntax) -> Vec<Literal<'_>> {
                 }
                 _ => None,
             };
+
             let range = value[0].range.start..last.range.end;
             found.extend(parts.map(|(prefix, contents)| Literal { range, prefix, contents }));
         }
+
         value.clear();
     }
+
     found
 }
 
@@ -93,6 +100,7 @@ fn chunks(mut rest: &[u8]) -> impl Iterator<Item = &[u8]> {
             }
             end += if matches!(byte, b'\\' | b'\'') { 2 } else { 1 };
         }
+
         let chunk;
         (chunk, rest) = rest.split_at(end.min(rest.len()));
         (!chunk.is_empty()).then_some(chunk)

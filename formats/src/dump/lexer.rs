@@ -43,9 +43,11 @@ pub struct Token {
 /// The kind and length of the token at the start of `text`; `None` if the text is empty or ends inside the token.
 pub fn first(text: &[u8], syntax: Syntax) -> Option<(Kind, usize)> {
     use Engine::{MariaDb, Postgres};
+
     let run = |from: usize, belongs: fn(&u8) -> bool| {
         from + text[from..].iter().position(|byte| !belongs(byte)).unwrap_or(text.len() - from)
     };
+
     Some(match (syntax.engine, text) {
         (_, []) => return None,
         (_, [byte, ..]) if byte.is_ascii_whitespace() => (Kind::Blank, run(0, u8::is_ascii_whitespace)),
@@ -132,5 +134,6 @@ fn nested_comment(text: &[u8]) -> Option<usize> {
             _ => (depth, at + 1),
         };
     }
+
     Some(at)
 }

@@ -76,6 +76,7 @@ pub fn adapt(statement: &mut Statement, database: Option<&str>, report: &mut Rep
     if statement.starts("SELECT COALESCE ( CURRENT_ROLE ( ) , ? ) INTO @ current_role") {
         return Action::Replace("");
     }
+
     if let Some(database) = database {
         remove_qualifiers(statement, database, report);
     }
@@ -83,6 +84,7 @@ pub fn adapt(statement: &mut Statement, database: Option<&str>, report: &mut Rep
         remove_definer(statement, report);
         replace_collations(statement, report);
     }
+
     if statement.starts_any(&[
         "CREATE|ALTER TABLE",
         "CREATE OR REPLACE TABLE",
@@ -91,15 +93,18 @@ pub fn adapt(statement: &mut Statement, database: Option<&str>, report: &mut Rep
     ]) {
         convert_storage(statement, report);
     }
+
     if statement.equals("SET sql_mode = ?") {
         allow_engine_substitution(statement, report);
     }
+
     // Extend mysqldump's header to turn off further checks, so that rows which the old server held are
     // accepted as they are.
     if statement.equals("SET @ OLD_SQL_MODE = @ @ SQL_MODE , SQL_MODE = 'NO_AUTO_VALUE_ON_ZERO'") {
         let mode = "'NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES', check_constraint_checks = 0";
         statement.replace(statement.token_count() - 1, mode);
     }
+
     Action::Keep
 }
 
@@ -124,6 +129,7 @@ impl Sequences {
         if self.exist && statement.starts("LOCK TABLES") {
             return Action::Omit("left out table locks, which do not cover sequences");
         }
+
         if self.exist && statement.starts("CREATE") {
             for at in statement.find_all("NEXTVAL|LASTVAL|SETVAL ( ? . ?") {
                 if self.source == Some(statement.name(at + 2)) {
@@ -131,6 +137,7 @@ impl Sequences {
                 }
             }
         }
+
         Action::Keep
     }
 }
@@ -197,6 +204,7 @@ fn convert_storage(statement: &mut Statement, report: &mut Report) {
         statement.replace(at, "ENGINE");
         statement.replace(at + 2, "InnoDB");
     }
+
     for pattern in STORAGE_OPTIONS {
         for at in find(statement, pattern) {
             statement.remove(at..at + pattern.split(' ').count());
@@ -210,6 +218,7 @@ fn remove_qualifiers(statement: &mut Statement, database: &str, report: &mut Rep
     let is_name = |at: &usize| matches!(statement.kind(*at), Some(Kind::Word | Kind::QuotedName));
     let uses = (1..statement.token_count()).filter(is_name).filter(|at| statement.name(*at) == database);
     let (mut qualifiers, bare): (Vec<usize>, Vec<usize>) = uses.partition(|at| statement.is(at + 1, "."));
+
     // If a table or an alias has the same name as the database, `old.id` can refer to a column. In that case,
     // remove the qualifier only where it certainly names the database.
     qualifiers.retain(|at| {
@@ -218,9 +227,11 @@ fn remove_qualifiers(statement: &mut Statement, database: &str, report: &mut Rep
         let is_trigger_row = ["old", "new"].contains(&database.to_ascii_lowercase().as_str());
         !statement.is(at - 1, ".|@") && (is_certain || bare.is_empty() && !is_trigger_row)
     });
+
     if !qualifiers.is_empty() {
         report.note(OLD_DATABASE);
     }
+
     for at in qualifiers {
         statement.remove(at..at + 2);
     }

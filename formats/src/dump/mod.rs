@@ -200,6 +200,7 @@ pub fn translate_sql(
         settings: settings::SessionSettings::default(),
         grants: grants::Grants::default(),
     };
+
     while translation.step()? {}
     translation.finish()
 }
@@ -282,6 +283,7 @@ impl Translation<'_> {
                 });
             }
         }
+
         Ok(true)
     }
 
@@ -319,6 +321,7 @@ impl Translation<'_> {
         let mut discarded = Report::default();
         let report = if is_wanted { &mut self.report } else { &mut discarded };
         report.creates_tables |= statement.starts_any(&["CREATE TABLE", "CREATE UNLOGGED TABLE"]);
+
         let action = match self.options.engine {
             Engine::Postgres => self.postgres.adapt(statement, self.options.owner.as_deref(), report),
             Engine::MariaDb => match self.sequences.adapt(statement) {
@@ -326,15 +329,18 @@ impl Translation<'_> {
                 other => other,
             },
         };
+
         let is_session_state = statement.token_count() == 0
             || statement.starts_any(&[
                 "SET|RESET|COMMIT",
                 "START TRANSACTION",
                 "SELECT pg_catalog . set_config",
             ]);
+
         if is_session_state || !matches!(action, Action::Keep | Action::Try(_)) {
             return action;
         }
+
         if matches!(action, Action::Keep) && !self.is_in_system_database() {
             self.databases.extend(self.database.clone());
         }
@@ -346,29 +352,35 @@ impl Translation<'_> {
         let syntax = self.script.syntax;
         let delimiter = self.script.delimiter.clone();
         self.hash(&text);
+
         if self.is_in_system_database() {
             self.grants.see_system_table(&text, syntax);
         }
+
         let mut statement = Statement::new(text, syntax);
         if syntax.engine == Engine::MariaDb {
             self.grants.see_statement(&statement, self.database.as_deref());
         }
         self.endings.see_statement(&statement, line);
         self.regions.see_database(&statement);
+
         if syntax.engine == Engine::Postgres {
             self.settings.see(&statement);
         }
         if syntax.engine == Engine::MariaDb && self.is_in_wanted_database() {
             self.regions.see_table(&statement);
         }
+
         let action = self.action(&mut statement);
         if statement.starts("COPY") && statement.find("FROM stdin").is_some() {
             let command = matches!(action, Action::Keep).then(|| statement.into_text());
             return self.copy(command, line);
         }
+
         if let Some(escapes) = backslash_escapes(&statement) {
             self.script.syntax.backslash_escapes = escapes;
         }
+
         let text = match action {
             Action::Keep if statement.is_insert() && syntax.engine == Engine::MariaDb => {
                 large::split(statement.into_text(), syntax, &delimiter)
@@ -385,6 +397,7 @@ impl Translation<'_> {
                 return self.skip_from(line);
             }
         };
+
         self.write(&text)?;
         if text.trim_ascii().is_empty() { Ok(()) } else { self.write(&delimiter) }
     }
@@ -398,6 +411,7 @@ impl Translation<'_> {
         loop {
             let row = self.script.next_line()?.ok_or_else(truncated)?;
             self.hash(&row);
+
             let is_end = matches!(&row[..], b"\\.\n" | b"\\.\r\n" | b"\\.");
             if let Some(command) = command.take().filter(|_| !is_end) {
                 self.write(&[&command[..], b";\n"].concat())?;
@@ -406,10 +420,12 @@ impl Translation<'_> {
             if is_sent {
                 self.write(&row)?;
             }
+
             if is_end {
                 break;
             }
         }
+
         match rest_of_line.trim_ascii() {
             [] | [b'-', b'-', ..] if is_sent => Ok(()),
             [] | [b'-', b'-', ..] => self.skip_from(line),

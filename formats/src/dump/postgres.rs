@@ -77,6 +77,7 @@ impl Rules {
         if let Some(note) = omission(statement) {
             return Action::Omit(note);
         }
+
         if let Some(replacement) = self.transaction(statement) {
             report.note("merged the dump's transactions into one");
             return Action::Replace(replacement);
@@ -84,6 +85,7 @@ impl Rules {
         if statement.starts("CREATE EXTENSION") {
             return extension(statement, report);
         }
+
         if statement.starts("CREATE") {
             self.has_created = true;
             adapt_definition(statement, report);
@@ -91,6 +93,7 @@ impl Rules {
         if statement.starts_any(&["CREATE|ALTER TABLE", "CREATE UNLOGGED TABLE"]) {
             replace_not_null_constraints(statement, report);
         }
+
         self.tolerated_errors(statement).map_or(Action::Keep, Action::Try)
     }
 
@@ -101,6 +104,7 @@ impl Rules {
             let is_nested = std::mem::replace(&mut self.is_in_transaction, true);
             return Some(if is_nested { "" } else { "SAVEPOINT scp_import" });
         }
+
         let end = if statement.starts_any(&["COMMIT|END", "PREPARE TRANSACTION"]) {
             "RELEASE scp_import"
         } else if statement.starts("ROLLBACK|ABORT") && statement.find("TO").is_none() {
@@ -177,6 +181,7 @@ fn extension(statement: &mut Statement, report: &mut Report) -> Action {
     if SERVER_EXTENSIONS.contains(&name.as_str()) {
         return Action::Omit("left out extensions that administer the old server");
     }
+
     if !is_conditional {
         statement.append(1, "IF NOT EXISTS");
     }
@@ -188,10 +193,12 @@ fn adapt_definition(statement: &mut Statement, report: &mut Report) {
     if statement.equals("CREATE SCHEMA ? AUTHORIZATION ?") {
         statement.remove(3..5);
     }
+
     // `public` exists already, and so do the schemas of installed extensions.
     if statement.equals("CREATE SCHEMA ?") || statement.equals("CREATE SCHEMA ? AUTHORIZATION ?") {
         statement.append(1, "IF NOT EXISTS");
     }
+
     if statement.starts("CREATE UNLOGGED") {
         statement.remove(1..2);
         report.note("changed unlogged tables and sequences to logged ones");
@@ -199,6 +206,7 @@ fn adapt_definition(statement: &mut Statement, report: &mut Report) {
     if let Some(at) = statement.find("INDEX CONCURRENTLY") {
         statement.remove(at + 1..at + 2);
     }
+
     // PostgreSQL 18 makes generated columns virtual by default; 15 can only store them.
     for at in statement.find_all("GENERATED ALWAYS AS (") {
         let Some(end) = statement.closing(at + 3).filter(|end| !statement.is(end + 1, "STORED")) else {

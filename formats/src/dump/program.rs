@@ -18,6 +18,7 @@ pub fn postgres_program(program: &str, version: Option<&str>) -> Command {
         if is_installed(recipe.version) {
             break;
         }
+
         let root =
             fs::canonicalize(Path::new(ROOTS).join(recipe.name().as_str())).ok().filter(|root| root.is_dir());
         if let Some(root) = root
@@ -30,6 +31,7 @@ pub fn postgres_program(program: &str, version: Option<&str>) -> Command {
             return command;
         }
     }
+
     Command::new(program)
 }
 

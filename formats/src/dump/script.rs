@@ -62,6 +62,7 @@ impl<'a> Script<'a> {
     fn read_more(&mut self) -> Result<bool, DumpError> {
         self.buffer.drain(..self.start);
         self.start = 0;
+
         let before = self.buffer.len();
         let mut input = self.input.by_ref().take((BUFFER_BYTES_MAX - before) as u64);
         let read = input.by_ref().take(before.max(READ_BYTES) as u64).read_to_end(&mut self.buffer);
@@ -69,6 +70,7 @@ impl<'a> Script<'a> {
         if self.buffer.len() == BUFFER_BYTES_MAX {
             return Err(DumpError::TooLong { line: self.line });
         }
+
         Ok(self.buffer.len() > before)
     }
 
@@ -97,6 +99,7 @@ impl<'a> Script<'a> {
             if let Some(token) = lexer::first(&self.rest()[at..], self.syntax) {
                 return Ok(Some(token));
             }
+
             if !self.read_more()? {
                 return match at == self.rest().len() {
                     true => Ok(None),
@@ -130,6 +133,7 @@ impl<'a> Script<'a> {
                 let argument = line[length..].split(u8::is_ascii_whitespace).find(|word| !word.is_empty());
                 let argument = argument.map(<[u8]>::to_vec);
                 let length = line.len();
+
                 // Change the delimiter only for MariaDB. Adminer also writes `DELIMITER` lines into
                 // PostgreSQL dumps, where they have no effect.
                 if let (Some(argument), Engine::MariaDb) = (argument, self.syntax.engine) {
@@ -139,6 +143,7 @@ impl<'a> Script<'a> {
             }
             _ => return self.statement().map(Some),
         };
+
         Ok(Some((piece, self.take(length))))
     }
 
@@ -152,13 +157,16 @@ impl<'a> Script<'a> {
                 self.take(self.delimiter.len());
                 return Ok((Piece::Statement, text));
             }
+
             match self.syntax.engine {
                 Engine::Postgres if rest[0] == b'\\' => return Ok((Piece::Interrupted, self.take(at))),
                 Engine::Postgres => nesting.count(kind, &rest[..length]),
                 Engine::MariaDb => {}
             }
+
             at += length;
         }
+
         Ok((Piece::Unterminated, self.take(at)))
     }
 }

@@ -122,6 +122,7 @@ impl Statement {
         if self.edits.is_empty() {
             return self.text;
         }
+
         let mut edited = Vec::with_capacity(self.text.len());
         let mut copied = 0;
         for (at, replacement) in &self.edits {
@@ -130,6 +131,7 @@ impl Statement {
             edited.extend_from_slice(replacement.as_bytes());
             copied = range.end;
         }
+
         edited.extend_from_slice(&self.text[copied..]);
         edited
     }

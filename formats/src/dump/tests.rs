@@ -96,11 +96,13 @@ fn each_container_gives_the_same_sql_and_is_refused_if_cut_anywhere() {
         assert!(output.status.success(), "{program}");
         output.stdout
     };
+
     let mut zip = zip::ZipWriter::new(io::Cursor::new(Vec::new()));
     for name in ["README", "__MACOSX/._town.sql", "town.sql"] {
         zip.start_file(name, zip::write::SimpleFileOptions::default()).unwrap();
         zip.write_all(if name == "town.sql" { sql.as_bytes() } else { b"other" }).unwrap();
     }
+
     let (zip, zstd) = (zip.finish().unwrap().into_inner(), zstd::encode_all(sql.as_bytes(), 0).unwrap());
     for packed in [through("gzip"), through("xz"), through("gzip | gzip"), zstd, zip] {
         assert_eq!(from_file(&packed).unwrap(), sql.as_bytes());
@@ -108,7 +110,9 @@ fn each_container_gives_the_same_sql_and_is_refused_if_cut_anywhere() {
             assert!(from_file(&packed[..cut]).is_err(), "{cut} bytes of {packed:x?}");
         }
     }
+
     assert_eq!(from_file(&through("gzip").repeat(2)).unwrap(), sql.repeat(2).as_bytes());
+
     // The text is long enough that a surrogate pair spans two blocks.
     let long = format!("\u{feff}DO '{}';", "🌳".repeat(40_000));
     let utf16: Vec<u8> = long.encode_utf16().flat_map(u16::to_le_bytes).collect();
@@ -145,6 +149,7 @@ fn postgres_statements_that_need_the_old_server_are_adapted() {
             ("\\set ON_ERROR_STOP off", ""),
         ],
     );
+
     for command in
         ["\\! date", "\\i other.sql", "SELECT 1 \\gexec", "\\set a `date`", "\\restrict A\n\\set a 1"]
     {
@@ -364,6 +369,7 @@ fn mariadb_users_are_found_in_the_tables_of_a_whole_server() {
         INSERT INTO `tables_priv` (`Db`, `User`, `Table_name`, `Table_priv`) VALUES ('town_hall','desk','t','Insert,Grant');
         INSERT INTO `roles_mapping` (`User`, `Role`) VALUES ('ana','desk');
         USE `town_hall`; CREATE TABLE t (a int);"#;
+
     assert_eq!(
         restricted_accounts(dump),
         [

@@ -122,6 +122,7 @@ pub(super) fn read_commands(scope: &Scope<'_>, document: &Document<'_>, statemen
                 [b'-', ..] => word.split_at_checked(2).unwrap_or(("", &word)),
                 _ => ("", word.as_str()),
             };
+
             let mut value = || if attached.is_empty() { words.next() } else { Some(attached.to_owned()) };
             match option {
                 "-u" | "-U" | "--user" | "--username" => user = value(),

@@ -58,6 +58,7 @@ pub(super) fn read(scope: &Scope<'_>, document: &Document<'_>, statements: &mut 
             Expression::Literal(text) | Expression::Template(text) => text.as_str(),
             Expression::Code(range) => document.source.text.get(range.clone()).unwrap_or_default(),
         };
+
         if text.contains("://") || text.contains("dbname=") {
             let value = scope.evaluate(document, &setting.expression);
             has_url |= connections::read_string(&value, statements);
@@ -77,6 +78,7 @@ pub(super) fn read(scope: &Scope<'_>, document: &Document<'_>, statements: &mut 
         let Some((.., password)) = of_role(Role::Password).min_by_key(|(_, other, _)| distance(other)) else {
             continue;
         };
+
         let is_label = password.0.starts_with(char::is_uppercase)
             && password.0.eq_ignore_ascii_case("password")
             && user.0.starts_with(char::is_uppercase);

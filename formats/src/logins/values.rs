@@ -136,6 +136,7 @@ impl<'a> Document<'a> {
                 start = at + operator.len();
             }
         }
+
         parts.push(start..range.end);
         parts
     }
@@ -171,6 +172,7 @@ fn assignment(source: &Source<'_>, found: &Captures<'_>) -> Option<Setting> {
         }
         _ => true,
     };
+
     (is_assignment && !source.is_in_string(start - 1)).then(|| {
         let ends: &[u8] = if source.syntax == Syntax::Php { b",;" } else { b",;\n" };
         Setting {
@@ -193,6 +195,7 @@ fn expression_end(source: &Source<'_>, start: usize, ends: &[u8]) -> usize {
             _ => {}
         }
     }
+
     // The last statement of a file needs no end. A longer expression is no login.
     if source.code.len() <= start + EXPRESSION_BYTES_MAX { source.code.len() } else { start }
 }
@@ -293,6 +296,7 @@ impl Evaluation<'_> {
         if let Some(value) = scope.env.get(name) {
             return Some(Value(value.clone()));
         }
+
         scope.documents.iter().filter(|document| document.source.file.contains(".env")).find_map(|document| {
             let setting = document.settings.iter().find(|setting| setting.key == name)?;
             Some(self.expression(document, &setting.expression))

@@ -80,12 +80,14 @@ pub fn read(text: &str, configuration: Option<&str>) -> Result<ExportedVm, Strin
     if items.len().max(envelope.within("DiskSection", "Disk").count()) > DEVICES_MAX {
         return Err(format!("it has more than {DEVICES_MAX} devices"));
     }
+
     let devices = devices(items);
     let of = |kinds: &[&str]| {
         let is_wanted =
             |item: &&Device<'_>| item.field("ResourceType").is_some_and(|kind| kinds.contains(&kind));
         devices.iter().filter(is_wanted).collect::<Vec<_>>()
     };
+
     let vbox = system.child("Machine").and_then(|machine| machine.child("Hardware"));
     let drives = of(&[CD, DVD]);
     let cd = drives.iter().find_map(|drive| medium(&envelope, drive));
@@ -93,8 +95,10 @@ pub fn read(text: &str, configuration: Option<&str>) -> Result<ExportedVm, Strin
     let vbox_type = |name| vbox?.child(name)?.attribute("type");
     let firmware = setting(section, "firmware").or(vbox_type("Firmware")).map(firmware);
     let hard_drives = of(&[DISK, LOGICAL_DISK]);
+
     let mut properties = Properties::new();
     add_properties(&envelope, configuration, &mut properties);
+
     let mut disks = disks(&envelope, system, &hard_drives, &properties)?;
     // Without a CD to install from, a blank disk cannot boot, so move the first disk with data to the front.
     if cd.is_none()
@@ -102,6 +106,7 @@ pub fn read(text: &str, configuration: Option<&str>) -> Result<ExportedVm, Strin
     {
         disks[..=first].rotate_right(1);
     }
+
     Ok(ExportedVm {
         name: usable_name(system.field("Name").or(system.attribute("id")).unwrap_or_default()),
         vcpus: of(&[PROCESSOR]).last().map_or(Ok(1), |item| quantity(item))?,
@@ -211,6 +216,7 @@ fn add_properties(parent: &Element, configuration: Option<&str>, properties: &mu
             }
         }
     }
+
     for child in parent.all("VirtualSystemCollection").chain(parent.all("VirtualSystem")) {
         add_properties(child, configuration, properties);
     }
@@ -243,6 +249,7 @@ fn guest(system: &Element) -> Guest {
             return if is_old { Guest::WindowsBeforeVista } else { Guest::Windows };
         }
     }
+
     // Use the numeric OS id (`CIM_OperatingSystem.OSType`) only if there is no OS name, which is more reliable.
     let id = os.attribute("id").filter(|_| names.iter().all(Option::is_none));
     match id.and_then(|id| id.parse::<u16>().ok()) {
@@ -277,6 +284,7 @@ fn mib(amount: u64, unit: &str) -> Result<u64, String> {
         let (base, exponent) = text.split_once('^').unwrap_or((text, "1"));
         base.parse::<u64>().ok()?.checked_pow(exponent.parse().ok()?)
     };
+
     let factor = match plain.as_str() {
         "byte" | "bytes" => Some(1),
         "kilobytes" | "kb" => Some(1 << 10),
@@ -284,6 +292,7 @@ fn mib(amount: u64, unit: &str) -> Result<u64, String> {
         "gigabytes" | "gb" => Some(1 << 30),
         other => other.strip_prefix("byte*").and_then(power),
     };
+
     let bytes = factor.and_then(|factor| amount.checked_mul(factor));
     bytes.map(|bytes| bytes.div_ceil(1 << 20)).ok_or_else(|| format!("{amount} of {unit:?} is not a size"))
 }
@@ -297,6 +306,7 @@ fn file(envelope: &Element, id: &str) -> Result<File, String> {
         Some("gzip") => true,
         Some(other) => return Err(format!("{name} is compressed with {other}, and OVF allows only gzip")),
     };
+
     let size_bytes = found.attribute("size").and_then(|size| size.parse().ok());
     Ok(File { name, size_bytes, is_gzip, is_chunked: found.attribute("chunkSize").is_some() })
 }
@@ -322,13 +332,16 @@ fn disks(
             Some(position) => disk(envelope, listed[position], id, properties)?,
             None => return Err(format!("it uses the disk {id}, which is not in its DiskSection")),
         };
+
         let is_boot = boot.is_some() && item.field("InstanceID") == boot;
         disks.push(((!is_boot, position.unwrap_or(usize::MAX)), disk));
     }
+
     disks.sort_by_key(|disk| disk.0);
     if disks.is_empty() {
         return Err("its VM has no disk".into());
     }
+
     Ok(disks.into_iter().map(|disk| disk.1).collect())
 }
 
@@ -367,6 +380,7 @@ fn disk(envelope: &Element, disk: &Element, id: &str, properties: &Properties) -
             "disk {id} holds only the changes to a parent disk; export the VM without snapshots"
         ));
     }
+
     let file =
         disk.attribute("fileRef").filter(|id| !id.is_empty()).map(|id| file(envelope, id)).transpose()?;
     let capacity = disk.attribute("capacity").unwrap_or_default();
@@ -386,6 +400,7 @@ fn cards(items: &[&Device<'_>], vbox: Option<&Element>) -> Result<Vec<Card>, Str
     let mut adapters = adapters.filter(|adapter| adapter.attribute("enabled") == Some("true"));
     let mut items = items.to_vec();
     items.sort_by_key(|item| item.field("AddressOnParent").and_then(|slot| slot.parse::<u64>().ok()));
+
     let card = |item: &Device<'_>| {
         let adapter = adapters.next();
         let is_unplugged = matches!(item.field("AutomaticAllocation"), Some("false" | "0"))

@@ -40,6 +40,7 @@ pub fn read(text: &str) -> Result<BTreeMap<String, Digest>, String> {
         let name = rest.trim_end().strip_suffix(')')?.trim_start_matches("./");
         Some((super::composed(name), Digest { algorithm, hex: hex.trim().to_ascii_lowercase() }))
     };
+
     let lines = text.trim_start_matches('\u{feff}').trim_end_matches('\0').lines().zip(1..);
     let wrong = |number| format!("line {number} is not SHA1, SHA256 or SHA512, a file name and a digest");
     lines

@@ -100,13 +100,16 @@ impl Folder {
             Error::invalid(format!("the descriptor points to {name:?}, which {why}"))
                 .because("only regular files directly beside a descriptor are read")
         };
+
         if name.contains(['/', '\\']) {
             return Err(elsewhere("is in another place"));
         }
+
         let dir = match self {
             Self::Archive(members) => return Ok(members.get(&composed(name)).cloned()),
             Self::Directory(dir) => dir,
         };
+
         for path in [name.to_owned(), composed(name), decomposed(name)].map(|name| dir.join(name)) {
             match fs::symlink_metadata(&path) {
                 Ok(meta) if meta.is_file() => return Member::whole(&path).map(Some),
@@ -115,6 +118,7 @@ impl Folder {
                 Err(error) => return Err(Error::file(&path, &error)),
             }
         }
+
         Ok(None)
     }
 
@@ -124,6 +128,7 @@ impl Folder {
             None => self.find(&percent_decoded(name))?,
             found => found,
         };
+
         found.ok_or_else(|| {
             Error::invalid(format!("{name} is missing: the descriptor names it, and it is not beside it"))
                 .remedy("copy all files of the VM, or export it again")
@@ -158,6 +163,7 @@ impl Medium {
             return Ok((self.data.iter().map(Member::part).collect(), None));
         };
         observer.say(format!("Decompressing {}.", first.name));
+
         let unpack = || -> io::Result<NamedTempFile> {
             let mut all: Box<dyn Read> = Box::new(io::empty());
             for member in &self.data {
@@ -167,6 +173,7 @@ impl Medium {
             io::copy(&mut flate2::read::MultiGzDecoder::new(all).take(IMAGE_BYTES_MAX + 1), &mut file)?;
             Ok(file)
         };
+
         let file = unpack().map_err(|error| {
             let failed =
                 Error::new(ErrorKind::Unpacking, format!("{} cannot be decompressed: {error}", first.name));
@@ -193,6 +200,7 @@ impl Package {
         if descriptor::text(&head).trim_start().starts_with('<') {
             return Ok(Self { descriptor: file, folder: Folder::beside(path) });
         }
+
         let shown = quoted(&path.to_string_lossy());
         let remedy = match head.starts_with(b"\x1f\x8b") {
             true => format!("it is compressed: gunzip < {shown} > plain.ova"),
@@ -214,17 +222,20 @@ impl Package {
                 )),
             _ => damaged(error.to_string()),
         })?;
+
         // Skip the `._NAME` files in which macOS stores each file's attributes.
         let is_descriptor =
             |member: &&Member| member.name.to_lowercase().ends_with(".ovf") && !member.name.starts_with("._");
         let descriptor = members.iter().find(is_descriptor).cloned();
         let descriptor = descriptor.ok_or_else(|| damaged("it contains no .ovf file".into()))?;
+
         let mut by_name = BTreeMap::new();
         for member in members {
             if let Some(twice) = by_name.insert(member.name.clone(), member) {
                 return Err(damaged(format!("it contains {} twice", twice.name)));
             }
         }
+
         Ok(Self { descriptor, folder: Folder::Archive(by_name) })
     }
 
@@ -236,6 +247,7 @@ impl Package {
         {
             files.push(next);
         }
+
         let extents = if file.is_gzip { None } else { vmdk::extents(&files[0], &self.folder)? };
         let has = files.iter().map(Member::size_bytes).sum::<u64>();
         let needs = file.size_bytes.unwrap_or(0);
@@ -243,10 +255,12 @@ impl Package {
             let what = format!("{} is truncated: it has {has} of {needs} bytes", file.name);
             return Err(Error::invalid(what).remedy(COPY_AGAIN));
         }
+
         let data = extents.clone().unwrap_or_else(|| files.clone());
         for extent in extents.unwrap_or_default() {
             files.push(self.folder.get(&extent.name)?);
         }
+
         Ok(Medium { files, data, is_gzip: file.is_gzip })
     }
 
@@ -263,12 +277,14 @@ impl Package {
             }
             Folder::Directory(_) => None,
         };
+
         let Some(listing) = self.folder.find(&own.to_string_lossy())?.or(other.cloned()) else {
             observer.say(
                 "warning: there is no manifest (.mf), so the files are not checked against digests".into(),
             );
             return Ok(Digests::new());
         };
+
         let digests = manifest::read(&listing.text()?)
             .map_err(|why| Error::invalid(format!("the manifest {} cannot be read: {why}", listing.name)))?;
         for member in [&self.descriptor].into_iter().chain(media.flat_map(|medium| &medium.files)) {
@@ -276,6 +292,7 @@ impl Package {
                 observer.say(format!("warning: the manifest has no digest of {}", member.name));
                 continue;
             };
+
             let matches = member.open().and_then(|file| digest.matches(observer.checking(file)));
             if !matches.map_err(|error| Error::file(&member.file, &error))? {
                 return Err(Error::invalid(format!(
@@ -284,8 +301,10 @@ impl Package {
                 ))
                 .remedy(format!("{COPY_AGAIN}; if you edited it, remove its line from {}", listing.name)));
             }
+
             observer.say(format!("{} matches the manifest.", member.name));
         }
+
         Ok(digests)
     }
 }
@@ -309,22 +328,27 @@ fn members(archive: &Member) -> io::Result<Vec<Member>> {
         let mut entry = entry?;
         let name = composed(&entry.path()?.file_name().unwrap_or_default().to_string_lossy());
         let range = entry.raw_file_position()..entry.raw_file_position().saturating_add(entry.size());
+
         if count == MEMBERS_MAX {
             return Err(io::Error::other(format!("it has more than {MEMBERS_MAX} members")));
         }
+
         if is_sparse(&mut entry)? {
             return Err(io::Error::new(
                 io::ErrorKind::Unsupported,
                 format!("it stores {name} as a sparse file"),
             ));
         }
+
         if !entry.header().entry_type().is_file() {
             continue;
         }
         if range.end > archive.range.end {
             return Err(io::Error::other(format!("it ends within {name}")));
         }
+
         members.push(Member { name, file: archive.file.clone(), range });
     }
+
     Ok(members)
 }

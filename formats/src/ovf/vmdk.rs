@@ -18,6 +18,7 @@ pub fn extents(file: &Member, folder: &Folder) -> Result<Option<Vec<Member>>> {
     if file.bytes(0, MARK.len() as u64)? != MARK {
         return Ok(None);
     }
+
     let text = file.text()?;
     if text.lines().any(|line| line.trim_start().starts_with("parentFileNameHint")) {
         let what = format!("{} holds only the changes to a parent disk in another file", file.name);
@@ -25,6 +26,7 @@ pub fn extents(file: &Member, folder: &Folder) -> Result<Option<Vec<Member>>> {
             Error::invalid(what).remedy("delete the VM's snapshots in VMware, or export the VM as an OVA")
         );
     }
+
     let is_extent =
         |line: &&str| matches!(line.split_whitespace().next(), Some("RW" | "RDONLY" | "NOACCESS"));
     let extents: Vec<Member> =
@@ -32,6 +34,7 @@ pub fn extents(file: &Member, folder: &Folder) -> Result<Option<Vec<Member>>> {
     if extents.is_empty() {
         return Err(Error::invalid(format!("{} is a VMDK descriptor without extents", file.name)));
     }
+
     Ok(Some(extents))
 }
 
@@ -43,6 +46,7 @@ fn extent(descriptor: &Member, line: &str, folder: &Folder) -> Result<Member> {
             Error::invalid(what).remedy(format!("export the VM as an OVA, or join the parts: {convert}"))
         );
     };
+
     let file = folder.get(name)?;
     let has = file.size_bytes();
     let needs = start.saturating_add(bytes);
@@ -50,6 +54,7 @@ fn extent(descriptor: &Member, line: &str, folder: &Folder) -> Result<Member> {
         let what = format!("{name} is truncated: it has {has} of {needs} bytes");
         return Err(Error::invalid(what).remedy("copy or export it again"));
     }
+
     Ok(Member { range: file.range.start + start..file.range.start + needs, ..file })
 }
 

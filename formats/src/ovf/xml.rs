@@ -24,6 +24,7 @@ impl Element {
     pub fn parse(text: &str) -> Result<Self, String> {
         let mut reader = Reader::from_str(text);
         reader.config_mut().expand_empty_elements = true;
+
         let mut open: Vec<Self> = Vec::new();
         loop {
             let more = match reader.read_event().map_err(|error| error.to_string())? {
@@ -46,6 +47,7 @@ impl Element {
                 Event::GeneralRef(name) => unescaped(&format!("&{};", name.into_inner())),
                 _ => continue,
             };
+
             if let Some(element) = open.last_mut() {
                 element.text.push_str(&more);
             }

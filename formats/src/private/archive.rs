@@ -129,6 +129,7 @@ impl Search {
             }
             self.spend(member.size())?;
         }
+
         match tar.into_inner().limit() {
             0 => Err(io::ErrorKind::FileTooLarge.into()),
             _ => Ok(false),

@@ -286,6 +286,7 @@ mod tests {
             fs::create_dir_all(file.parent().unwrap()).unwrap();
             fs::write(file, text).unwrap();
         }
+
         let privacy = Privacy {
             program: Program { overlays: ["config/db.php".to_owned()].into(), ..Program::default() },
             written: Vec::new(),
@@ -293,14 +294,17 @@ mod tests {
             omit: vec!["notes/".into()],
             keep: vec!["./seed.sql".into()],
         };
+
         let mut package = Package::open(dir.path().join("shop")).unwrap();
         let misspelt = Privacy { omit: vec!["note".into()], ..privacy.clone() };
         assert!(package.remove_private(&misspelt).unwrap_err().message.contains("has no \"note\""));
         assert_eq!(package.remove_private(&privacy).unwrap().len(), 6);
+
         let archive = dir.path().join("published.tar.zst");
         package.write(&[], fs::File::create(&archive).unwrap()).unwrap();
         let published = Package::open(archive).unwrap();
         let names: Vec<&str> = published.tree().files().map(|(name, _)| name).collect();
+
         let expected = [
             ".env.example",
             "index.php",

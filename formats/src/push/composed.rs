@@ -31,12 +31,15 @@ impl Plan {
                 refusals.join("\n  ")
             )));
         }
+
         check_settings(&prepared.stated)?;
         let mut recorded = repeated_options(&prepared.stated.compose, before)?;
         recorded.extend(all.record.clone());
+
         for (service, name) in all.env.keys().filter_map(|key| key.split_once('/')) {
             recorded.entry(format!("variables.{service}")).or_default().extend([name, " "]);
         }
+
         let earlier =
             before.and_then(|before| Program::try_from(&before.program).ok()).map(|program| program.health);
         let is_kept = |key: &str| !prepared.reset.iter().any(|reset| reset == key);
@@ -51,16 +54,20 @@ impl Plan {
             health_timeout_s: timeout_s.or(Some(HEALTH_TIMEOUT_S)),
             ..Settings::default()
         });
+
         if all.services.values().all(|service| service.http_port.is_none()) {
             settings.health = Some(HealthKind::Process);
         }
+
         let mut program =
             Program { needs_build: true, closed_paths: all.closed_paths.clone(), ..Program::default() };
         settings.apply(&mut program);
+
         let services = all.services.clone();
         let database_hosts = all.databases.hosts.clone();
         let program = v1::AppProgram { services, database_hosts, ..v1::AppProgram::from(&program) };
         let new = Mode::NewPersistent { share_mib: composed_share_mib(&prepared.package) };
+
         Ok(Self {
             settings,
             changes: before.map(|before| changes(&before.program, &program)).unwrap_or_default(),
@@ -90,6 +97,7 @@ impl Plan {
             && instances.is_none_or(|count| count == 1)
             && self.program.runtime != Runtime::Oci.word()
             && self.settings.health != Some(HealthKind::Process);
+
         for (name, line) in &self.settings.workers {
             if is_possible {
                 let command = Some(vec!["/bin/sh".to_owned(), "-c".to_owned(), line.clone()]);
@@ -108,6 +116,7 @@ impl Plan {
                 self.findings.push(Finding::new(Topic::Warning, "Procfile", reason));
             }
         }
+
         self.changes.extend(before.into_iter().flat_map(|before| changes(&before.program, &self.program)));
         self
     }
@@ -136,6 +145,7 @@ impl Plan {
             let (Some(engine), Some(oldest)) = (database.engine, database.stock.version.clone()) else {
                 continue;
             };
+
             let mut suitable =
                 Software::Engine(engine).recipes().skip_while(|recipe| recipe.version != oldest);
             if suitable.any(|recipe| {
@@ -189,6 +199,7 @@ fn check_settings(stated: &Settings) -> Result<()> {
         ("overlay", !stated.overlays.is_empty()),
     ];
     let mut keys: Vec<String> = others.iter().filter(|it| it.1).map(|it| it.0.to_owned()).collect();
+
     let mut rest = stated.clone();
     rest.runtime.take_if(|runtime| runtime.runtime == Runtime::Oci);
     rest.shared.take_if(|shared| shared.is_empty());
@@ -196,9 +207,11 @@ fn check_settings(stated: &Settings) -> Result<()> {
         keys.extend((!key.starts_with("health")).then(|| key.to_owned()));
         true
     });
+
     if keys.is_empty() {
         return Ok(());
     }
+
     Err(Error::settings(format!(
         "these settings do not apply to a Compose file: {}. Remove them from the options, scp.toml or manifest.yml",
         keys.join(", ")
@@ -218,16 +231,19 @@ fn repeated_options(
         ("profile", &options.profiles),
         ("var", &variables),
     ];
+
     let mut record = BTreeMap::new();
     for (flag, values) in lists {
         record.extend(values.iter().map(|value| (format!("--{flag} {value}"), String::new())));
     }
+
     let earlier = before.into_iter().flat_map(|before| before.stated.keys()).map(String::as_str);
     let missing: Vec<&str> =
         earlier.filter(|key| key.starts_with("--") && !record.contains_key(*key)).collect();
     if missing.is_empty() || options.reset {
         return Ok(record);
     }
+
     Err(Error::settings(format!(
         "the last push had {}. Repeat that, or add --reset compose",
         missing.join(" ")
@@ -241,9 +257,11 @@ fn changes(before: &v1::AppProgram, now: &v1::AppProgram) -> Vec<String> {
             lines.push(format!("the service {name} is removed"));
             continue;
         };
+
         if let Some((from, to)) = old.image.as_ref().zip(new.image.as_ref()).filter(|it| it.0 != it.1) {
             lines.push(format!("the image of {name} changes from {from} to {to}"));
         }
+
         for (target, mount) in old.mounts.iter().filter(|it| !it.1.read_only && it.1.kind != "tmpfs") {
             if new
                 .mounts

@@ -18,6 +18,7 @@ pub fn settings(before: &v1::App, prepared: &Prepared) -> Settings {
     let Ok(program) = Program::try_from(&before.program) else {
         return Settings { shared, ..Settings::default() };
     };
+
     let detected = prepared.detect(&Settings::default()).ok();
     let detected = detected.map(|found| found.settings_under(&prepared.stated));
     let allow_private = before.serving.as_ref().map(|serving| serving.allowed.clone());
@@ -40,19 +41,23 @@ fn kept(before: Program, found: Option<Settings>, stated: &Settings, has_no_file
         runtime.runtime == before.runtime
             || runtime.runtime == Runtime::Static && stated.runtime.is_none() && before.command.is_some()
     });
+
     let mut kept = Settings {
         prefix: Some(before.prefix).filter(|prefix| !prefix.is_empty() && found.prefix.is_none()),
         health: Some(before.health.kind).filter(|kind| *kind != HealthKind::Automatic),
         health_timeout_s: has_no_files.then_some(before.health.timeout_s),
         ..Settings::default()
     };
+
     if !is_same_runtime {
         return kept;
     }
+
     kept.runtime = Some(RuntimeChoice { runtime: before.runtime, root: before.root });
     kept.command =
         before.command.filter(|command| found.command.as_ref().is_none_or(|found| !is_like(command, found)));
     kept.document_root = Some(before.document_root).filter(|root| is_undecided && !root.is_empty());
+
     if has_no_files {
         kept.build = if found.build.is_none() { before.build_command } else { None };
         kept.release = if found.release.is_none() { before.release_command } else { None };
@@ -62,6 +67,7 @@ fn kept(before: Program, found: Option<Settings>, stated: &Settings, has_no_file
         kept.php = before.php_settings;
         kept.php.retain(|name, _| name != WEB_PREPEND && !found.php.contains_key(name));
     }
+
     kept
 }
 
@@ -80,6 +86,7 @@ pub fn publishes_written_files(before: &v1::AppProgram, now: &v1::AppProgram) ->
         program.command.is_none()
             && [Runtime::Php, Runtime::Static].iter().any(|runtime| runtime.word() == program.runtime)
     };
+
     let serves_the_same = serves_files(before)
         && before.document_root == now.document_root
         && (before.runtime == now.runtime || !can_write(before));
@@ -99,6 +106,7 @@ pub fn changes(before: &v1::AppProgram, now: &v1::AppProgram) -> Vec<String> {
             ("list of overlays", program.overlays.join(", ")),
         ]
     };
+
     let pairs = values(before).into_iter().zip(values(now)).filter(|(before, now)| before != now);
     pairs.map(|((word, before), (_, now))| format!("the {word} changes from {before:?} to {now:?}")).collect()
 }
@@ -113,6 +121,7 @@ mod tests {
             command: command.map(Into::into),
             ..Settings::default()
         };
+
         let mut program = Program::default();
         kept(before.clone(), Some(found.clone()), &Settings::default(), true).over(found).apply(&mut program);
         program
@@ -135,6 +144,7 @@ mod tests {
         assert_eq!(after(&stated, Runtime::Node, Some("node b.js")), stated);
         assert_eq!(after(&stated, Runtime::Static, None), stated);
         assert_eq!(after(&with("node a.js"), Runtime::Node, Some("node b.js")), with("node b.js"));
+
         let threaded = format!("gunicorn{GUNICORN_THREADS} a:app");
         assert_eq!(after(&with("gunicorn a:app"), Runtime::Node, Some(&threaded)), with(&threaded));
     }

@@ -77,17 +77,21 @@ impl Plan {
                  stay behind. Push under another --name",
             ));
         }
+
         if let Some(composition) = &prepared.composition {
             return Self::composed(prepared, composition, before);
         }
+
         let record = before.map(|before| Record::new(before, prepared)).transpose()?.unwrap_or_default();
         let prepared =
             &Prepared { stated: record.settings.clone().over(prepared.stated.clone()), ..prepared.clone() };
         let mut earlier = before.map(|before| earlier::settings(before, prepared)).unwrap_or_default();
         earlier.retain_recorded(|key| !record.is_dropped(key));
+
         let found = prepared.detect(&earlier)?;
         let stated = prepared.stated.clone().over(earlier);
         check_restrictions(&found.restrictions, prepared, before)?;
+
         let overlays = stated.overlays.keys().cloned().collect();
         let program = found.program(&stated);
         let serving = program.serving.clone().unwrap_or_default().into();
@@ -95,6 +99,7 @@ impl Plan {
         let mut changes =
             before.map(|before| earlier::changes(&before.program, &program)).unwrap_or_default();
         changes.extend(record.summary());
+
         let recorded = record.kept.into_iter().chain(prepared.origins.clone()).collect();
         let mut settings = found.settings_under(&stated);
         let mode = Mode::of(prepared, &program, before);
@@ -110,15 +115,18 @@ impl Plan {
                      scp.toml. List them first: scpctl app diff NAME",
                 ));
             }
+
             settings.shared = stated.shared;
             if prepared.stated.disposable == Some(true) {
                 changes.push("it stays persistent. To change that: scpctl app mode NAME disposable".into());
             }
         }
+
         let is_version_stated =
             prepared.stated.runtime.as_ref().is_some_and(|runtime| runtime.root.is_some());
         let findings = found.findings;
         let requirement = found.requirement;
+
         let may_have_postgres = match &settings.databases {
             Some(databases) => databases.iter().any(|database| database.engine != Some(Engine::Mysql)),
             None => before
@@ -129,6 +137,7 @@ impl Plan {
         } else {
             BTreeSet::new()
         };
+
         let mut plan = Self {
             settings,
             program,
@@ -141,6 +150,7 @@ impl Plan {
             requirement,
             is_version_stated,
         };
+
         plan.replace_former_server(prepared, before)?;
         Ok(plan.with_workers(before))
     }
@@ -195,12 +205,14 @@ impl Plan {
             let resized_app = larger.map(|_| name.to_owned());
             return v1::CapacityQuery { instance_memory_mib, resized_app, ..v1::CapacityQuery::default() };
         }
+
         let settings = &self.settings;
         let is_persistent = self.is_newly_persistent();
         let has_share =
             is_persistent || settings.shared.iter().flatten().any(|directory| directory.share.is_none());
         let default_instances = if is_persistent { 1 } else { Scale::default().max };
         let instances = bounds(settings.instances).1.unwrap_or(default_instances);
+
         v1::CapacityQuery {
             share_mib: if has_share { self.share_size_mib().unwrap_or(SHARE_SIZE_MIB) } else { 0 },
             instances: instances.into(),
@@ -221,6 +233,7 @@ impl Plan {
         let inherited_directories = guessed.map(|directory| directory.path.clone()).collect();
         let Self { settings, program, serving, recorded, .. } = self;
         let (min_instances, max_instances) = bounds(settings.instances);
+
         let is_dropped = |name: &&String| {
             settings.cron.as_ref().is_some_and(|jobs| !jobs.iter().any(|job| job.name.as_str() == *name))
         };
@@ -228,11 +241,13 @@ impl Plan {
             before.iter().flat_map(|before| before.cron.keys()).filter(is_dropped).cloned().collect();
         let jobs = settings.cron.into_iter().flatten();
         let has_no_route = settings.routes.as_ref().is_some_and(Vec::is_empty);
+
         let own_routes = |app: &v1::App| {
             // Leave out the default route, which is the last in the list.
             app.routes[..app.routes.len().saturating_sub(app.default_route.into())].to_vec()
         };
         let dropped = before.into_iter().flat_map(composed::variables_of_file).map(|name| (name, None));
+
         AppChange {
             program: Some(program),
             packages: Some(settings.packages.unwrap_or_default()).filter(|packages| {

@@ -56,6 +56,7 @@ impl Record {
             if prepared.origins.contains_key("runtime") { prepared.stated.runtime.as_ref() } else { None };
         let is_other_runtime =
             stated_runtime.is_some_and(|runtime| runtime.runtime.word() != before.program.runtime);
+
         let mut record = Self { dropped: prepared.reset.clone(), ..Self::default() };
         for (key, source) in before.stated.iter().filter(|(key, _)| !prepared.origins.contains_key(*key)) {
             if prepared.origin_files.contains(source) || is_other_runtime && OF_THE_RUNTIME.contains(&&**key)
@@ -67,6 +68,7 @@ impl Record {
                 record.kept.insert(key.clone(), source.clone());
             }
         }
+
         record.settings = values(before);
         record.settings.retain_recorded(|key| record.kept.contains_key(key));
         Ok(record)
@@ -85,6 +87,7 @@ impl Record {
             .filter(|key| !["shared", RECORD_KEY].contains(key))
             .collect();
         keys.dedup();
+
         let first = keys.first()?;
         Some(format!(
             "kept from an earlier push: {}. To drop one, add for example --reset {first}",
@@ -99,6 +102,7 @@ fn check_overlays(before: &v1::App, prepared: &Prepared) -> Result<()> {
     if missing.is_empty() || prepared.reset.iter().any(|reset| reset == "overlay") {
         return Ok(());
     }
+
     let flags: Vec<String> = missing.iter().map(|path| format!("--overlay FILE:{}", quoted(path))).collect();
     Err(Error::settings(format!(
         "an earlier push laid a local file over {}, and this push would drop it. Give `scpctl app push` the file again with \
@@ -112,6 +116,7 @@ fn check_overlays(before: &v1::App, prepared: &Prepared) -> Result<()> {
 fn values(before: &v1::App) -> Settings {
     let Ok(program) = Program::try_from(&before.program) else { return Settings::default() };
     let shared = before.mounts.iter().map(|mount| SharedDirectory { path: mount.path.clone(), share: None });
+
     // A detected static directory that the user turned off is absent from the program, so recover it from the
     // keys in `before.stated`.
     let turned_off =

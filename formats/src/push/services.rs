@@ -205,6 +205,7 @@ impl<'a> Owner<'a> {
             query.database_memory_mib = query.database_memory_mib.saturating_add(memory_mib);
             query.database_storage_mib = query.database_storage_mib.saturating_add(storage_mib);
         }
+
         (query.database_memory_mib > 0 || query.instances > 0 || query.resized_app.is_some()).then_some(query)
     }
 
@@ -258,12 +259,14 @@ impl<'a> Owner<'a> {
         let schema = schema.unwrap_or_else(|| spec.main(&database.name, &spec.databases).to_owned());
         let bound = bound.filter(|bound| wanted.user.as_ref().is_none_or(|user| *user == bound.user));
         let name = wanted.user.clone().unwrap_or_else(|| self.user_name(spec));
+
         // The password of an existing binding cannot be read, so an import needs a temporary user.
         let user = if bound.is_none() {
             Some(DatabaseUser { name, password: new_password() })
         } else {
             wanted.has_dump.then(|| self.import_user())
         };
+
         let change = DatabaseChange {
             user: user.clone(),
             extension: wanted.extension.clone().filter(|extension| !spec.extensions.contains(extension)),
@@ -271,6 +274,7 @@ impl<'a> Owner<'a> {
             settings: wanted.settings.iter().map(|(key, value)| (key.clone(), Some(value.clone()))).collect(),
             ..DatabaseChange::default()
         };
+
         let (own, password) =
             user.clone().filter(|_| bound.is_none()).map(|user| (user.name, user.password)).unzip();
         let bind = AppBind {
@@ -283,6 +287,7 @@ impl<'a> Owner<'a> {
             logins: wanted.logins.clone(),
             scheme: wanted.scheme.clone(),
         };
+
         Binding {
             change: Some(change).filter(|change| *change != DatabaseChange::default()),
             user,
@@ -317,6 +322,7 @@ impl<'a> Owner<'a> {
             let is_alone =
                 named.is_some() && shared.iter().filter(|other| other.share == directory.share).count() == 1;
             let kept = before.iter().find(is_same).cloned();
+
             kept.or_else(|| self.mount_in_place(&directory.path).filter(|_| named.is_none())).unwrap_or_else(
                 || AppMount {
                     path: directory.path.clone(),

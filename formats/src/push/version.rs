@@ -26,6 +26,7 @@ impl Plan {
         if before.is_none() {
             self.select_database_versions(city);
         }
+
         let language = self.program.runtime.clone();
         let Some(default) = city
             .runtimes
@@ -42,8 +43,10 @@ impl Plan {
             });
             return check_runtime(&self.program, city);
         };
+
         check_runtime(&self.program, city)?;
         let Some(required) = self.requirement.clone() else { return Ok(()) };
+
         let current = before
             .filter(|before| before.program.runtime == language)
             .and_then(|before| before.runtime_version.as_deref());
@@ -73,6 +76,7 @@ impl Plan {
                 }
             }
         }
+
         Ok(())
     }
 }
@@ -84,9 +88,11 @@ fn select<'a>(language: &str, required: &Requirement, city: &'a v1::AppSettings)
     let numbers =
         |series: &str| series.split('.').map(|part| part.parse().unwrap_or(0)).collect::<Vec<u32>>();
     offered.sort_by_key(|(runtime, series)| std::cmp::Reverse((runtime.default, numbers(series))));
+
     if let Some((found, _)) = offered.iter().find(|(_, series)| required.admits(series)) {
         return Ok(&found.name);
     }
+
     let names: Vec<&str> = offered.iter().map(|(runtime, _)| runtime.name.as_str()).collect();
     let newest = offered
         .iter()

@@ -27,6 +27,7 @@ pub(super) fn read(root: &Path, is_needed: &dyn Fn(&str) -> bool, builder: &mut 
             if !is_needed(&raw) {
                 continue;
             }
+
             let metadata = local.symlink_metadata().map_err(unreadable)?;
             // Configuration files are read even if an ignore pattern matches them. They are never included in
             // the written package.
@@ -36,6 +37,7 @@ pub(super) fn read(root: &Path, is_needed: &dyn Fn(&str) -> bool, builder: &mut 
                 continue;
             }
             let Some(name) = builder.admit(&raw)? else { continue };
+
             let entry = if metadata.is_dir() {
                 // For a virtual environment, list only its marker file, by which the package later recognises
                 // and drops it.
@@ -57,6 +59,7 @@ pub(super) fn read(root: &Path, is_needed: &dyn Fn(&str) -> bool, builder: &mut 
             builder.insert(name, entry)?;
         }
     }
+
     Ok(())
 }
 

@@ -78,6 +78,7 @@ pub(crate) fn archive(file: &FileEntry, workspace: &Workspace) -> Result<Unpacke
     let unreadable = |error: io::Error| Error::io(format!("cannot read the file: {error}"));
     let head = file.content.head(tar::BLOCK_BYTES).map_err(unreadable)?;
     let mut reader = BufReader::with_capacity(BUFFER_BYTES, file.content.open().map_err(unreadable)?);
+
     let mut builder = Builder::new(workspace);
     let mut original = None;
     if head.is_empty() {
@@ -106,6 +107,7 @@ pub(crate) fn archive(file: &FileEntry, workspace: &Workspace) -> Result<Unpacke
             "the file is {nature}. {FORMATS}; to push a single file, push its directory"
         )));
     }
+
     Ok(Unpacked { tree: builder.tree, original, warnings: builder.warnings })
 }
 
@@ -158,12 +160,14 @@ impl Builder {
         self.workspace.check_running()?;
         self.entries += 1;
         self.limits.check_entries(self.entries.max(self.tree.entries.len()), raw)?;
+
         let name = path::normalise(raw).map_err(|fault| {
             let shown: String = raw.chars().take(200).collect();
             Error::package(format!(
                 "the entry {shown:?} {fault}. Create the archive from inside the application's directory"
             ))
         })?;
+
         let is_kept = !name.is_empty() && !is_junk(&name);
         self.is_verbatim &= is_kept && name == raw.trim_end_matches('/');
         Ok(is_kept.then_some(name))
@@ -175,16 +179,19 @@ impl Builder {
         {
             return Err(Error::package(format!("the symbolic link {name:?} has no valid target. Remove it")));
         }
+
         let before = self.tree.entries.len();
         let target_bytes = if let Entry::Link(target) = &entry { target.len() } else { 0 };
         self.tree.insert(name.clone(), entry)?;
         self.name_bytes += self.tree.entries.len().saturating_sub(before) * name.len() + target_bytes;
+
         if self.name_bytes > NAME_BYTES_MAX {
             let limit = NAME_BYTES_MAX >> 20;
             return Err(Error::package(format!(
                 "the paths of the package exceed {limit} MiB together. Leave out generated files"
             )));
         }
+
         self.limits.check_entries(self.tree.entries.len(), &name)
     }
 
@@ -200,6 +207,7 @@ impl Builder {
             Some(file) => file.clone(),
             None => self.spool.insert(Arc::new(self.workspace.temporary_file()?)).clone(),
         };
+
         let damaged = |cause: &dyn Display| Error::damaged(format_args!("in {name:?}"), cause);
         let offset = self.spool_bytes;
         let mut copied = 0;
@@ -213,6 +221,7 @@ impl Builder {
             if count == 0 || copied + count as u64 > size {
                 return Err(damaged(&format_args!("it does not have the declared size of {size} bytes")));
             }
+
             file.write_all_at(&self.buffer[..count], offset + copied).map_err(Error::temporary)?;
             copied += count as u64;
         }

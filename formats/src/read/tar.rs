@@ -40,11 +40,13 @@ pub(super) fn read(mut reader: impl Read, builder: &mut Builder) -> Result<()> {
         .take(BLOCK_BYTES)
         .read_to_end(&mut head)
         .map_err(|error| Error::damaged(&place, error))?;
+
     if !is_tar(&head) {
         return Err(Error::package(
             "the file is compressed, but holds no tar archive. Decompress it, and push the result",
         ));
     }
+
     let allowance = Rc::new(Cell::new(HEADER_BYTES_MAX));
     let mut archive = tar::Archive::new(Metered { inner: head.chain(reader), allowance: allowance.clone() });
     for entry in archive.entries().map_err(|error| Error::damaged(&place, error))? {
@@ -57,6 +59,7 @@ pub(super) fn read(mut reader: impl Read, builder: &mut Builder) -> Result<()> {
         allowance.set(HEADER_BYTES_MAX);
         place = format!("after {raw:?}");
     }
+
     // Read the trailer ourselves: the library stops at the first of the two zero blocks, or silently at the
     // end of the input. Reading to the end also verifies the compression's checksum.
     allowance.set(TRAILER_BYTES_MAX);
@@ -65,6 +68,7 @@ pub(super) fn read(mut reader: impl Read, builder: &mut Builder) -> Result<()> {
     if trailer.read_exact(&mut block).is_err() || block.iter().any(|byte| *byte != 0) {
         return Err(Error::damaged(&place, "the end marker is missing"));
     }
+
     match io::copy(&mut trailer, &mut io::sink()) {
         // Tolerate the zeros with which macOS's tar pads its output after the gzip stream. The checksum has
         // been verified by then.
@@ -79,6 +83,7 @@ fn add(raw: &str, entry: &mut tar::Entry<'_, impl Read>, builder: &mut Builder) 
     let name = builder.admit(if is_metadata { "" } else { raw })?;
     let content = builder.spool(raw, entry.size(), entry)?;
     let Some(name) = name else { return Ok(()) };
+
     let target = entry.link_name_bytes().map(|target| path::from_bytes(&target)).unwrap_or_default();
     let new = match kind {
         EntryType::Directory => Entry::Directory,
@@ -100,6 +105,7 @@ fn add(raw: &str, entry: &mut tar::Entry<'_, impl Read>, builder: &mut Builder) 
             )));
         }
     };
+
     builder.insert(name, new)
 }
 

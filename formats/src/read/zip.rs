@@ -50,17 +50,20 @@ pub(super) fn read(mut reader: impl Read + Seek, builder: &mut Builder) -> Resul
     let damaged = |error: &dyn std::fmt::Display| Error::damaged("in its ZIP directory", error);
     let mut magic = [0; 4];
     reader.rewind().and_then(|()| reader.read_exact(&mut magic)).map_err(|error| damaged(&error))?;
+
     let allowance = Rc::new(Cell::new(DIRECTORY_BYTES_MAX));
     let archive = ZipArchive::new(Metered { inner: reader, allowance: allowance.clone() });
     if allowance.replace(u64::MAX) == 0 {
         return Err(damaged(&"it is unreadable, or exceeds the limit of 64 MiB"));
     }
+
     let mut archive = archive.map_err(|error| damaged(&error))?;
     // Detect a truncated archive that ends with an uncompressed JAR, whose central directory the library
     // would use instead.
     if magic == *b"PK\x03\x04" && archive.offset() != 0 {
         return Err(damaged(&"it does not describe the start of the file"));
     }
+
     check_directory(&mut archive, builder)?;
     let page = choose_code_page(&mut archive, builder);
     for index in 0..archive.len() {
@@ -68,6 +71,7 @@ pub(super) fn read(mut reader: impl Read + Seek, builder: &mut Builder) -> Resul
         add(&mut archive.by_index(index).map_err(|error| Error::damaged(place, error))?, page, builder)?;
     }
     mark_scripts(builder)?;
+
     let start = archive.central_directory_start();
     match conflicting_duplicate(archive.into_inner(), start).map_err(|error| damaged(&error))? {
         Some(name) => Err(tree::duplicate(&name)),
@@ -80,6 +84,7 @@ fn check_directory(archive: &mut ZipArchive<impl Read + Seek>, builder: &Builder
     if let Some(name) = archive.name_for_index(builder.limits.entries) {
         builder.limits.check_entries(archive.len(), name)?;
     }
+
     let mut bytes = 0_u64;
     let mut unclaimed = archive.central_directory_start();
     for index in 0..archive.len() {
@@ -91,12 +96,14 @@ fn check_directory(archive: &mut ZipArchive<impl Read + Seek>, builder: &Builder
                 "{name:?} is encrypted. Unpack the archive with its password, and push the directory"
             )));
         }
+
         if !matches!(file.compression(), CompressionMethod::Stored | CompressionMethod::Deflated) {
             return Err(Error::package(format!(
                 "{name:?} is compressed with a method other than Deflate, which is not supported. Unpack the \
                  archive, and push the directory"
             )));
         }
+
         // Refuse overlapping entries, whose shared data would be decompressed over and over (a ZIP bomb).
         unclaimed = unclaimed
             .checked_sub(file.compressed_size())
@@ -104,6 +111,7 @@ fn check_directory(archive: &mut ZipArchive<impl Read + Seek>, builder: &Builder
         bytes = bytes.saturating_add(file.size());
         builder.limits.check_bytes(bytes, &name)?;
     }
+
     Ok(())
 }
 
@@ -113,6 +121,7 @@ fn choose_code_page(archive: &mut ZipArchive<impl Read + Seek>, builder: &mut Bu
         (0..archive.len()).filter_map(|at| Some(archive.by_index_raw(at).ok()?.name_raw().to_vec()));
     let names: Vec<Vec<u8>> = raw_names.filter(|name| str::from_utf8(name).is_err()).collect();
     let Some(example) = names.first() else { return CodePage::default() };
+
     let mut text = String::new();
     let mut searched = 0;
     for index in 0..archive.len() {
@@ -129,6 +138,7 @@ fn choose_code_page(archive: &mut ZipArchive<impl Read + Seek>, builder: &mut Bu
             text += &code_page::mentions(&bytes);
         }
     }
+
     let (page, is_certain) = CodePage::guess(&names, &text);
     if !is_certain {
         builder.warnings.push(format!(
@@ -148,6 +158,7 @@ fn entry_name(file: &ZipFile<'_, impl Read>, page: CodePage) -> String {
 fn add(file: &mut ZipFile<'_, impl Read>, page: CodePage, builder: &mut Builder) -> Result<()> {
     let raw = entry_name(file, page);
     let Some(name) = builder.admit(&raw)? else { return Ok(()) };
+
     let mode = file.unix_mode().unwrap_or_default();
     let content = builder.spool(&name, file.size(), file)?;
     let entry = match mode & TYPE_MASK {
@@ -167,6 +178,7 @@ fn add(file: &mut ZipFile<'_, impl Read>, page: CodePage, builder: &mut Builder)
             Entry::File(FileEntry { content, mtime_s: mtime_s(file).unwrap_or_default(), is_executable })
         }
     };
+
     builder.insert(name, entry)
 }
 
@@ -180,6 +192,7 @@ fn mtime_s(file: &ZipFile<'_, impl Read>) -> Option<u64> {
     if let Some(seconds) = exact {
         return Some(seconds.into());
     }
+
     let dos = file.last_modified()?;
     let date =
         time::Date::from_calendar_date(dos.year().into(), dos.month().try_into().ok()?, dos.day()).ok()?;
@@ -191,11 +204,13 @@ fn mark_scripts(builder: &mut Builder) -> Result<()> {
     if builder.tree.files().any(|(_, file)| file.is_executable) {
         return Ok(());
     }
+
     for entry in builder.tree.entries.values_mut() {
         if let Entry::File(file) = entry {
             file.is_executable = file.content.head(2).map_err(Error::temporary)? == b"#!";
         }
     }
+
     Ok(())
 }
 
@@ -217,5 +232,6 @@ fn conflicting_duplicate(mut reader: impl Read + Seek, start: u64) -> io::Result
             return Ok(Some(String::from_utf8_lossy(name).into_owned()));
         }
     }
+
     Ok(None)
 }

@@ -31,6 +31,7 @@ pub(super) fn read(text: &str) -> Vec<(Option<usize>, Scope)> {
         } else if restricts(line) {
             found.extend(scope(&open).map(|scope| (Some(number), scope)));
         }
+
         if open.len() > DEPTH_MAX {
             return vec![(Some(number), Scope::Unknown)];
         }
@@ -89,6 +90,7 @@ fn scope(open: &[Section]) -> Option<Scope> {
             }
         }
     }
+
     // A later section may admit some clients again.
     Some(Scope::of(shown, closed, Admits::Some))
 }

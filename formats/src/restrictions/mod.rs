@@ -130,6 +130,7 @@ pub fn check(paths: &[ClosedPath]) -> Result<(), String> {
             "at most {CLOSED_PATHS_MAX} paths can be closed. Combine the rules that restrict them"
         ));
     }
+
     match patterns().find(|pattern| compile(pattern).is_err()) {
         Some(pattern) => Err(format!("{pattern:?} is not a regular expression")),
         None => Ok(()),
@@ -196,6 +197,7 @@ pub(crate) fn find(
         };
         found.extend(rules.into_iter().map(|(line, scope)| Restriction { file: file.clone(), line, scope }));
     }
+
     found.extend(nginx::read(&of_nginx, files, read));
     found
 }

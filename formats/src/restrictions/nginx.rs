@@ -50,12 +50,14 @@ struct Directive {
 fn parse(text: &str, source: usize) -> Option<Vec<Directive>> {
     let text = ERB_CODE.replace_all(text, "");
     let breaks: Vec<usize> = text.match_indices('\n').map(|(offset, _)| offset).collect();
+
     let new = |name: &str, line| Directive {
         name: name.to_owned(),
         arguments: Vec::new(),
         place: Place { source, line },
         block: Vec::new(),
     };
+
     let mut open = vec![new("", 0)];
     let mut current: Option<Directive> = None;
     for token in TOKEN.find_iter(&text).filter(|token| !token.as_str().starts_with('#')) {
@@ -74,6 +76,7 @@ fn parse(text: &str, source: usize) -> Option<Vec<Directive>> {
             (word, None) => current = Some(new(word, breaks.partition_point(|at| *at < token.start()) + 1)),
         }
     }
+
     open.pop().filter(|_| open.is_empty()).map(|top| top.block)
 }
 

@@ -37,8 +37,10 @@ fn of_dump(sql: &str) -> String {
 #[test]
 fn the_examples_get_the_path_that_they_were_written_for() {
     use MigrationPath::{Iaas, IaasDbaas, Paas};
+
     let examples = Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples");
     assert!(list_folder(&examples).expect("it is there").is_collection);
+
     for (name, path, product, reason) in [
         ("market", Paas, "MySQL", "runtime php"),
         ("participate", Paas, "PostgreSQL", "runtime python"),
@@ -80,6 +82,7 @@ fn the_version_follows_the_code_and_what_the_package_states() {
         (r#" | composer.json={"require":{"php":">=8.5"}}"#, "path=iaas & >=8.5"),
     ];
     check(&rows, of_php);
+
     let node =
         |range: &str| outcome(&format!(r#"index.js | package.json={{"engines":{{"node":"{range}"}}}}"#));
     let rows = [
@@ -90,6 +93,7 @@ fn the_version_follows_the_code_and_what_the_package_states() {
         ("*", "!requires"),
     ];
     check(&rows, node);
+
     let rows = [
         ("pyproject.toml=[project]\nrequires-python = '>=3.12'", "path=paas runtime=python3.13"),
         ("pyproject.toml=[project]\nrequires-python = '>=3.14'", "path=iaas & pyproject.toml:2"),
@@ -97,6 +101,7 @@ fn the_version_follows_the_code_and_what_the_package_states() {
         ("old.py=\nprint 'a'", "path=iaas & old.py:2 & Python 2"),
         ("new.py='''\nprint 'a'\n'''", "path=paas"),
     ];
+
     check(&rows, |files| outcome(&format!("requirements.txt | app.py=app = Flask() | {files}")));
     check(
         &[
@@ -116,6 +121,7 @@ fn the_version_follows_the_code_and_what_the_package_states() {
 #[test]
 fn class_files_show_their_version_and_the_programs_that_they_run() {
     struct War(Vec<u8>);
+
     impl Files for War {
         fn list(&self) -> Vec<String> {
             vec!["WEB-INF/classes/A.class".into(), "WEB-INF/lib/postgresql-42.5.jar".into()]
@@ -124,6 +130,7 @@ fn class_files_show_their_version_and_the_programs_that_they_run() {
             Some(self.0.clone())
         }
     }
+
     let class = |text: &str| {
         let mut words = text.split(' ');
         let major = words.next().and_then(|major| major.parse().ok()).expect("it is a number");
@@ -131,6 +138,7 @@ fn class_files_show_their_version_and_the_programs_that_they_run() {
         words.for_each(|word| bytes.extend([1, 0, word.len() as u8].into_iter().chain(word.bytes())));
         shown(&analysis(&War(bytes), None))
     };
+
     let rows = [
         ("61 ogr2ogr", "path=paas runtime=java\n & PostgreSQL"),
         ("65", "path=paas runtime=java21"),
@@ -160,6 +168,7 @@ fn native_software_needs_a_vm_unless_it_is_optional() {
         (r#" | composer.json={"require":{"ext-soap":"*","ext-gd":"*"}}"#, "path=iaas & soap & !extension gd"),
     ];
     check(&rows, of_php);
+
     let rows = [
         ("app.py=app = Flask() | requirements.txt=flask\nGDAL==3.6", "path=iaas & requirements.txt:2"),
         ("app.py=app = Flask() | setup.py=setup(install_requires=['mapnik>=3'])", "path=iaas & mapnik"),
@@ -170,15 +179,18 @@ fn native_software_needs_a_vm_unless_it_is_optional() {
             "path=iaas & tippecanoe",
         ),
     ];
+
     check(&rows, outcome);
     let product: String = (0..200).map(|number| format!(" | lib/{number}.php")).collect();
     let rows = [("plugins/a.php", "path=paas & optional"), ("lib/a.php", "path=iaas")];
+
     let uses = |files: &str| {
         let files: String =
             files.split(' ').map(|file| format!(" | {file}.php=<?php exec($path_rrdtool);")).collect();
         outcome(&format!("index.php{files}{product}"))
     };
     check(&[("a b c d", "path=iaas & rrdtool"), ("a tools/b tools/c tools/d", "path=paas")], uses);
+
     let callers: String =
         (0..3).map(|number| format!(" | {number}.php=<?php rrdtool_graph(); exec($a);")).collect();
     let found = outcome(&format!("index.php{callers} | run.php=<?php\nexec($path_rrdtool);{product}"));
@@ -207,6 +219,7 @@ fn a_guarded_fallback_never_changes_the_verdict() {
         ("function t() { if (!function_exists('a')) return; exec('mimetype a'); }", "path=iaas"),
     ];
     check(&rows, of_php);
+
     let rows = [
         (
             "try:\n  import a\nexcept ImportError:\n  subprocess.run(['pandoc'])\n",
@@ -244,6 +257,7 @@ fn the_services_and_buildpack_files_of_a_manifest_are_named() {
             ".bp-config/options.json: the key PHP_VERSION is ignored",
         ),
     ];
+
     check(&rows, |script| {
         let scratch = Scratch::new(&format!("site p; {script}"));
         let prepared = prepare(&Request { path: Some(scratch.path("p")), ..Request::default() });
@@ -265,10 +279,12 @@ fn logins_are_reported_without_their_passwords() {
         "app.py=app = Flask()\nDATABASES = {'HOST': 'db.town.example', 'PASSWORD': 'Zx9secret'}",
         r#"WEB-INF/context.xml=<Resource url="jdbc:mysql://db.town.example/a" password="Zx9secret" />"#,
     ];
+
     check(
         &rows.map(|row| (row, "hard-coded as db.town.example & password is written & !Zx9secret")),
         outcome,
     );
+
     let rows = [
         ("$admin_password = 'changeme';", "admin_password has a well-known default & !changeme"),
         (
@@ -298,8 +314,10 @@ fn rights_that_a_managed_database_withholds_need_full_iaas() {
         "CREATE EXTENSION IF NOT EXISTS pg_cron",
         "CREATE FUNCTION f() RETURNS int AS 'a' LANGUAGE plpython3u",
     ];
+
     check(&withheld.map(|sql| (sql, "path=iaas\x20 & d.sql:3")), |sql| of_dump(&format!("-- a\n\n{sql};")));
     check(&withheld.map(|sql| (sql, "path=iaas\x20 & index.php:1")), |sql| of_php(&format!("q(\"{sql}\");")));
+
     let rows = [
         (
             "SET @@GLOBAL.GTID_PURGED='a'; LOAD DATA LOCAL INFILE 'a' INTO TABLE b;",
@@ -323,6 +341,7 @@ fn rights_that_a_managed_database_withholds_need_full_iaas() {
         ("/*!50003 SET GLOBAL a = 1 */;", "path=iaas\x20"),
         ("INSERT INTO a VALUES ('cut", "may be truncated & creates none"),
     ];
+
     check(&rows, of_dump);
     check(&[("echo 'Ask somebody to run SET GLOBAL a = 1'; // SET GLOBAL b = 1", "path=paas")], of_php);
 }
@@ -346,6 +365,7 @@ fn columns_and_default_accounts_are_found_in_dumps() {
         ("name text, address text, hotel text, description text, price decimal(5,2)", "!Personal data\n"),
     ];
     check(&rows, |columns| of_dump(&format!("CREATE TABLE t ({columns});")));
+
     let rows = [
         (
             "INSERT INTO u VALUES (1,'a,b','x'),\n(2,'b','21232f297a57a5a743894a0e4a801fc3');",
@@ -420,6 +440,7 @@ fn links_that_a_push_refuses_are_reported() {
     );
     let request = Request { path: Some(scratch.path("p")), ..Request::default() };
     assert!(prepare(&request).is_err());
+
     let prepared = prepare(&Request { bad_links: BadLinks::Omit, ..request });
     let text = prepared.and_then(|it| it.analyse(None)).expect("it is analysed").to_text();
     assert!(
@@ -450,12 +471,14 @@ fn a_table_is_reported_in_the_dump_before_the_package() {
 fn the_page_ranks_applications_and_shows_their_text_as_text() {
     let hard = analysis(&Memory::new("index.php | <script>a\x1b.php=<?php oci_connect($a);"), None);
     assert!(hard.to_text().contains("<script>a?.php"));
+
     let survey = Survey::new(vec![hard, analysis(&Memory::new("index.html"), None)], Vec::new());
     assert_eq!(
         survey.applications.iter().map(|it| it.path).collect::<Vec<_>>(),
         [MigrationPath::Paas, MigrationPath::Iaas]
     );
     assert_eq!(survey.capacity.memory_mib, 2 * 512 + 2048);
+
     let page = page(&survey);
     assert!(page.contains("&lt;script&gt;a") && !page.contains("<script"), "{page}");
 }

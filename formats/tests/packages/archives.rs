@@ -144,6 +144,7 @@ fn limits_hold_for_the_bytes_that_are_read() {
         (r#"pytar 'add("d/" * 11 + "a")'"#, "limit of 10 entries"),
         ("mkdir p; cd p; touch $(seq 9); truncate -s 1M full", "=accepted"),
     ];
+
     check(&rows, |script| {
         let opened =
             Package::open_with(&Scratch::new(script).path("p"), Limits { bytes: 1 << 20, entries: 10 });
@@ -159,9 +160,11 @@ fn output_is_deterministic_and_keeps_times_and_name_bytes() {
     );
     let bytes = written(&scratch.open().unwrap());
     std::fs::write(scratch.path("out.tar.zst"), &bytes).unwrap();
+
     for other in ["p.tgz", "p.tar", "out.tar.zst"] {
         assert!(written(&Package::open(scratch.path(other)).unwrap()) == bytes, "{other}");
     }
+
     std::fs::write(scratch.path("out.tar"), zstd::decode_all(&bytes[..]).unwrap()).unwrap();
     assert_eq!(
         scratch.run("mkdir o; tar -C o -xf out.tar; diff -r o p; stat -c %Y o/index.php"),
@@ -208,6 +211,7 @@ fn wars_and_jars_become_one_file() {
         ("cp shop.jar p", "unchanged app.jar"),
         ("(echo '#!/bin/sh'; cat shop.jar) > p", "app.jar A.class"),
     ];
+
     check(&rows, |script| {
         let scratch = Scratch::new(&format!("{JAVA}{script}"));
         unpack(&scratch, &[]);
@@ -239,6 +243,7 @@ fn overlays_stay_inside_the_package() {
         ("b/c", "which is a file"),
         ("scp.toml", "never deployed"),
     ];
+
     check(&rows, |path| {
         let mut bytes = Vec::new();
         let overlay = Overlay { path: path.into(), source: scratch.path("local") };
@@ -253,6 +258,7 @@ fn docker_save_is_an_image_with_its_links() {
         r#"put s/manifest.json '[{"Layers":[]}]'; put s/1/layer.tar x; mkdir s/2; ln -s ../1/layer.tar s/2
         tar -C s -cf p ."#,
     );
+
     let package = scratch.open().unwrap();
     assert_eq!(package.kind(), Kind::Oci);
     assert!(
@@ -277,6 +283,7 @@ fn names_from_windows_are_read_in_the_code_page_that_the_links_show() {
         ("cp737 δήμος.txt δήμος.txt", "δήμος.txt & !warning"),
         ("cp737 δήμος.txt other.txt", "warning & unknown code page & push the directory"),
     ];
+
     check(&rows, |row| {
         let [page, name, link] = row.split(' ').collect::<Vec<_>>()[..] else { panic!("{row}") };
         let stand_in = "X".repeat(name.chars().count());

@@ -31,6 +31,7 @@ fn last_push(scripts: &str) -> String {
     for script in scripts.split(" => ") {
         scratch.run(&format!("{FUNCTIONS}{script}"));
         let options = fs::read_to_string(scratch.path("options")).unwrap_or_else(|_| "{}".into());
+
         let staff = v1::StaffOnly { groups: Some(vec!["clerks".into()]), networks: None };
         let staff_only = scratch.path("staff").exists().then_some(staff);
         let flags = Settings {
@@ -38,6 +39,7 @@ fn last_push(scripts: &str) -> String {
             staff_only,
             ..Settings::default()
         };
+
         let path = ["p/compose.yaml", "p"].map(|it| scratch.path(it)).into_iter().find(|it| it.exists());
         let prepared = prepare(&Request { path, flags, ..Request::default() })
             .and_then(|it| it.with_compose(app.as_ref()));
@@ -45,10 +47,12 @@ fn last_push(scripts: &str) -> String {
             Ok(both) => both,
             Err(error) => return format!("error: {error}"),
         };
+
         let findings: Vec<String> = plan.findings.iter().map(ToString::to_string).collect();
         let change = plan.clone().into_change(&Owner::new("p", None, None, &plan.program), app.as_ref());
         let all = json!([plan.program, change.env, plan.settings.databases, findings, prepared.warnings]);
         shown = format!("{all} files: {};", listing(&written(&prepared.package))).replace('"', "");
+
         let env = change.env.into_keys().chain(["web/OWN".to_owned()]).collect();
         app = Some(v1::App { env, ..pushed(plan, app.as_ref()) });
     }
@@ -109,6 +113,7 @@ fn every_key_is_obeyed_or_reported_with_its_line() {
 fn what_a_host_address_or_a_proxy_restricted_stays_restricted() {
     const BOUND: &str = "put p/compose.yaml 'services: {web: {image: w, ports: [\"127.0.0.1:8080:80\"]}}'";
     const ROUTER: &str = "traefik.http.routers.a";
+
     let rows = [
         (BOUND.to_owned(), "!http_port:80 & bound to 127.0.0.1 & --web web:80"),
         (format!("{BOUND}; put options '{{\"web\": \"web:80\"}}'"), "http_port:80"),
@@ -163,6 +168,7 @@ fn only_mounted_files_of_the_folder_are_read_and_expansion_is_bounded() {
 fn a_database_is_managed_where_that_is_safe_and_never_changes_its_form() {
     const MANAGED: &str = "database_hosts:[db] & any_login:null";
     const CONTAINER: &str = "stays a container & !database_hosts & !error";
+
     let rows = [
         ("web 'depends_on: [db]'; db db postgres:16.2-alpine", "version:17 & schema:desk & depends_on:{}"),
         ("web; db db postgis/postgis:15-3.4", "version:15 & extension:postgis"),
@@ -221,6 +227,7 @@ fn an_upload_is_a_compose_file_or_an_archive_with_one() {
                 .unwrap()
                 .with_compose(None)
                 .unwrap();
+
             format!(
                 "{} files: {};",
                 prepared.analyse(None).unwrap().to_text(),
@@ -240,6 +247,7 @@ fn summary(service: &compose::Service) -> Value {
             ports.insert(format!("{} {published} {target} {}", port.address, port.protocol));
         }
     }
+
     let it = &service.spec;
     json!({
         "environment": service.env, "command": it.command, "entrypoint": it.entrypoint, "user": it.user, "ports": ports,
@@ -256,6 +264,7 @@ fn random_projects_are_read_as_docker_compose_reads_them() {
         None => include_str!("compose_cases.jsonl").to_owned(),
     };
     assert!(!cases.is_empty());
+
     for (seed, line) in cases.lines().enumerate() {
         let case: Value = serde_json::from_str(line).unwrap();
         let file = |name: &str| Ok(case["files"][name].as_str().map(|it| it.as_bytes().to_vec()));

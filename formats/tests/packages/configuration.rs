@@ -24,6 +24,7 @@ fn manual_example_survives_serialisation() {
     let settings = manual_example();
     assert_eq!(parse_toml("scp.toml", &settings.to_toml()).unwrap().settings, settings);
     assert_eq!(settings.clone().validated().unwrap(), settings);
+
     let mut program = Program::default();
     settings.apply(&mut program);
     assert_eq!((program.runtime, program.root.unwrap().as_str()), (Runtime::Php, "php7.4"));
@@ -124,6 +125,7 @@ fn manifest_keys_are_translated_or_reported() {
         ("name:\u{a0}a\nmemory: 1G", "Line 1 has a non-breaking"),
         ("applications:\n  name: a", "must be a list"),
     ];
+
     let query = ManifestQuery { name: Some("b".into()), vars: [("n".into(), "4".into())].into() };
     check(&rows, |text| {
         let manifest = parse_manifest("manifest.yml", text, &query);
@@ -165,6 +167,7 @@ fn a_file_of_variables_is_read_as_people_write_it() {
         ("A=\"a\"b\"", "error & text follows"),
         (&format!("A=xx\n{}", "A=${A}${A}\n".repeat(40)), "error & exceed 1 MiB"),
     ];
+
     check(&rows, |text| match scp_package::parse_dotenv(".env", text) {
         Ok(it) => {
             it.settings.env.iter().map(|(key, value)| format!("{key}={value}|")).chain(it.warnings).collect()

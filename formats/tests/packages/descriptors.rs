@@ -14,6 +14,7 @@ fn outcome(row: &str) -> String {
         assert!(text.contains(old), "{old}");
         text = text.replace(old, new);
     }
+
     match descriptor::read(&text, None) {
         Ok(vm) => {
             let sizes: Vec<u64> = vm.disks.iter().map(|disk| disk.size_mib).collect();
@@ -45,6 +46,7 @@ fn each_drive_gets_its_medium_or_is_named() {
 #[test]
 fn sizes_follow_properties_and_the_configuration() {
     const SIZES: &str = r#"<References> -> <DeploymentOptionSection><Configuration id="big"/></DeploymentOptionSection><References>"#;
+
     let value = format!(
         r#"size-from-property | {SIZES} | "2"/> -> "2"><Value configuration="big" value="3"/></Property>"#
     );
@@ -52,6 +54,7 @@ fn sizes_follow_properties_and_the_configuration() {
         "windows-xp | {SIZES} | 2^20 -> 2^30 | <VirtualHardwareSection> -> <VirtualHardwareSection><Item configuration='big'>\
          <InstanceID>2</InstanceID><ResourceType>4</ResourceType><VirtualQuantity>2</VirtualQuantity></Item>"
     );
+
     let rows = [
         ("size-from-property", "[8, 2048]"),
         (

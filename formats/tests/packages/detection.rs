@@ -14,6 +14,7 @@ fn outcome(files: &str) -> String {
             let findings: Vec<String> =
                 found.findings.iter().map(|one| format!("{:?} {one}", one.topic)).collect();
             let needs_build = found.program(&stated).needs_build;
+
             let login = found.serving.login_file.map(|it| format!(" login={it}")).unwrap_or_default();
             let fallback =
                 found.serving.fallback_page.map(|it| format!(" fallback={it}")).unwrap_or_default();
@@ -148,6 +149,7 @@ fn django_settings_give_static_and_media_directories() {
         ("MEDIA_ROOT = Path(__file__).parent", "!shared"),
         ("ALLOWED_HOSTS = []\nDATABASES = {'ENGINE': 'django.db.backends.sqlite3'}", "400 & SQLite"),
     ];
+
     let project =
         "requirements.txt | src/town/wsgi.py | src/manage.py=('DJANGO_SETTINGS_MODULE', 'town.settings')";
     check(&rows, |settings| outcome(&format!("{project} | src/town/settings.py={settings}")));
@@ -229,6 +231,7 @@ fn only_code_that_php_8_rejects_gives_the_warning() {
 fn volumes_of_an_image_are_shared() {
     let saved = r#"manifest.json=[{"Config":"c.json","Layers":[]}] | c.json"#;
     let layout = r#"oci-layout | index.json={"manifests":[{"digest":"s:absent"},{"digest":"s:m"}]} | blobs/s/m={"config":{"digest":"s:c"}} | blobs/s/c"#;
+
     let rows = [
         (
             r#"{"/var/lib/register/":{}}"#,
@@ -241,6 +244,7 @@ fn volumes_of_an_image_are_shared() {
         ("null", "runtime = oci & !shared"),
     ];
     assert!(outcome("image-reference=images.example/register:1").contains("needs_build=true"));
+
     for files in [saved, layout] {
         check(&rows, |volumes| outcome(&format!(r#"{files}={{"config":{{"Volumes":{volumes}}}}}"#)));
     }
@@ -287,6 +291,7 @@ fn files_of_buildpacks_are_obeyed_or_named() {
 fn media_that_a_view_guards_is_not_served() {
     const SERVED: &str = "/media = /srv/up";
     const GUARDED: &str = "!/media = & its own view & shared = [/srv/up]";
+
     let rows = [
         ("path('media/<path:name>', views.protected)", GUARDED),
         ("re_path(r'^media/(?P<path>.*)$', login_required(serve), {})", GUARDED),
@@ -297,6 +302,7 @@ fn media_that_a_view_guards_is_not_served() {
         ("path('media/upload/', views.upload), path('news/<int:id>', views.news)", SERVED),
         ("# path('media/<path:name>', views.protected)", SERVED),
     ];
+
     let project =
         "manage.py=django | a/wsgi.py | a/settings.py=MEDIA_URL = '/media/'\nMEDIA_ROOT = '/srv/up'";
     check(&rows, |urls| outcome(&format!("{project} | a/urls.py={urls}")));

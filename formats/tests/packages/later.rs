@@ -14,6 +14,7 @@ pub fn pushed(plan: Plan, before: Option<&v1::App>) -> v1::App {
     let shared = plan.settings.shared.iter().flatten();
     let mounts: Vec<_> =
         shared.map(|it| json!({ "path": it.path, "share": "files", "directory": "" })).collect();
+
     let owner = Owner::new("p", None, None, &plan.program);
     let change = plan.into_change(&owner, before);
     let app = json!({
@@ -34,6 +35,7 @@ fn last_push(scripts: &str) -> String {
         let text = |name| std::fs::read_to_string(scratch.path(name)).unwrap_or_default();
         let mut flags: Settings = parse_toml("flags", &text("flags")).expect("they are valid").settings;
         flags.overlays.values_mut().for_each(|file| *file = scratch.path("").join(&file));
+
         let request = Request {
             path: Some(scratch.path("p")),
             config: Some(scratch.path("named.toml")).filter(|file| file.exists()),
@@ -41,6 +43,7 @@ fn last_push(scripts: &str) -> String {
             flags,
             ..Request::default()
         };
+
         match prepare(&request).and_then(|prepared| Plan::new(&prepared, app.as_ref())) {
             Ok(plan) => {
                 shown = format!("{}{:?} mode {:?}", plan.settings.to_toml(), plan.changes, plan.mode)
@@ -150,6 +153,7 @@ fn a_later_push_does_not_publish_written_files() {
 fn a_moved_application_does_not_use_its_former_database_server() {
     const FUNCTIONS: &str = r#"connect() { put "p/${2:-index}.php" "<?php new mysqli('$1', 'town', 'tulip');"; }
         put flags 'databases = [{ engine = "mysql" }]'"#;
+
     let rows = [
         ("connect DB.town.example", "db.town.example leads to the bound database"),
         ("connect 192.0.2.7", "error & index.php & 192.0.2.7 & localhost"),
@@ -193,6 +197,7 @@ fn last_archive(scripts: &str) -> String {
         files = scp_package::Files::list(&prepared.package);
         app = Some(pushed(Plan::new(&prepared, app.as_ref()).expect("it can be pushed"), app.as_ref()));
     }
+
     files.join(" ")
 }
 

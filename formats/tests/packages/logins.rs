@@ -11,6 +11,7 @@ fn search(files: &[(&str, &str)]) -> LoginScan {
     for (name, value) in [("DB_USER", "site-app"), ("DB_PASSWORD", "own"), ("DB_NAME", "site")] {
         input.env.insert(name.into(), value.into());
     }
+
     for (file, text) in files {
         if let Some(variable) = file.strip_prefix('$') {
             input.env.insert(variable.into(), (*text).into());
@@ -111,6 +112,7 @@ fn logins_are_found_in_code_settings_variables_and_commands() {
         ("@nightly", "PGPASSWORD=x psql -U ana -c 'VACUUM' town", "ana:x town"),
         ("@nightly", "php -r 'new mysqli(\"localhost\", \"ana\", \"x\", \"town\");'", "ana:x town"),
     ];
+
     for (file, text, expected) in rows {
         check(&[(file, text)], expected);
     }
@@ -125,6 +127,7 @@ fn variables_and_constants_are_followed_into_other_files() {
 #[test]
 fn comments_samples_uploads_and_forms_state_no_login() {
     const CALL: &str = "<?php new mysqli('localhost', 'root', '');";
+
     let rows = [
         ("index.php", "<?php // new mysqli('localhost', 'root', '');"),
         ("config.sample.php", CALL),
@@ -139,6 +142,7 @@ fn comments_samples_uploads_and_forms_state_no_login() {
         ),
         ("config.yml", "db_user: root\ndb_password: ${UNSET}\n"),
     ];
+
     for row in rows {
         check(&[row], "");
     }
@@ -152,6 +156,7 @@ fn only_one_name_leads_to_the_live_data() {
     check(&[("reset.php", &uses("town_test"))], "ana:x");
     check(&[("index.php", &uses("mysql")), ("z.php", &uses("town"))], "ana:x town");
     check(&[("config.php", &uses("town_test"))], "ana:x town_test");
+
     let own = "<?php new mysqli('localhost', 'ana', 'x', getenv('DB_NAME'));";
     check(&[("a.php", &uses("archive")), ("b.php", own)], "ana:x");
 }

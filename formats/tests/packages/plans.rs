@@ -25,8 +25,10 @@ fn the_plan_states_what_was_found() {
                 _ => _ = Scratch::new(&format!("bash -n <<'END'\n{}END", file.text)),
             }
         }
+
         plan.files.into_iter().map(|file| file.text).collect::<String>().replace('"', "")
     };
+
     let rows = [
         (
             "index.php=<?php each($a); new mysqli($h); | job.php | crontab=5 * * * * www /usr/bin/php /var/www/job.php >/dev/null",
@@ -56,15 +58,18 @@ fn a_push_takes_the_written_settings_with_their_overlays() {
         r#"site p; mkdir p/uploads plan; put p/old.php '<?php each($a);'; put p/live.php live
 put p/.htaccess 'RewriteCond %{HTTPS} off'; put p/scp.toml '[overlay]\n"css/a.php" = "live.php"'"#,
     );
+
     let request = Request { path: Some(scratch.path("p")), ..Request::default() };
     let found = prepare(&request).and_then(|it| it.analyse(None)).expect("it is analysed");
     let plan = Plan::new(&found, &scratch.path("p"), None);
     for file in plan.files {
         std::fs::write(scratch.path("plan").join(file.name), file.text).expect("it is written");
     }
+
     for (name, source) in plan.copies {
         std::fs::copy(source, scratch.path("plan").join(name)).expect("it is copied");
     }
+
     let pushed =
         prepare(&Request { config: Some(scratch.path("plan/scp.toml")), ..request }).expect("it is accepted");
     let detection = pushed.detect(&Settings::default()).expect("it is detected");

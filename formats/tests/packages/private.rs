@@ -116,9 +116,11 @@ fn archives_scripts_and_settings_are_private_by_their_content() {
 fn closed(script: &str) -> String {
     const PATHS: &str = "/index.php /private/a.csv /private/a.php /private/a.css /PRIVATE/a.csv /admin /admin/a \
         /.git/HEAD /.well-known/a /up/a.php /up/a.png";
+
     let scratch = Scratch::new(&format!("site p; {script}"));
     let plan = prepare(&Request { path: Some(scratch.path("p")), ..Request::default() })
         .and_then(|it| Plan::new(&it, None));
+
     let list = |paths: &[_]| {
         let paths = ClosedPaths::new(paths).expect("valid patterns");
         PATHS.split_whitespace().filter(|path| paths.contains(path)).collect::<Vec<_>>().join(" ")
@@ -200,6 +202,7 @@ fn what_the_former_server_restricted_is_closed_or_refused() {
 #[test]
 fn rules_that_apache_would_not_read_are_closed_or_refused() {
     const OWN_SERVER: &str = r#"put p/scp.toml 'command = "php -S 0:80"\nstatic."/private" = "files"'"#;
+
     let rows = [
         (r"put p/.htaccess 'AuthType Basic\nRequire valid-user'", "error: .htaccess:2: & --staff-group"),
         (
@@ -237,6 +240,7 @@ fn a_published_package_has_no_upload_and_no_password() {
         let omitted = package.remove_private(&privacy);
         omitted.map_or_else(|error| format!("error: {error}"), |_| listing(&written(&package)))
     };
+
     let rows = [
         (
             "put p/uploads/passport.pdf x; put p/uploads/.htaccess x; put p/help/a.pdf x",

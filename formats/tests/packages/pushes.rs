@@ -23,6 +23,7 @@ fn flags_win_over_toml_over_manifest_over_procfile() {
         put p/manifest.yml 'command: node manifest\nmemory: 1G\ninstances: 1\nenv: {A: m, B: m}'
         put p/scp.toml 'memory = 2\ninstances = 2\nenv.A = 1'; put p/.cfignore manifest.yml",
     );
+
     let flags = Settings { memory_mib: Some(3), ..Settings::default() };
     let actual = outcome(&Request { path: Some(scratch.path("p")), flags, ..Request::default() });
     let expected = "command = node manifest\ninstances = 2\nmemory = 3MiB\nrelease = procfile\n\n[env]\nA = 1\nB = m\n\
@@ -68,6 +69,7 @@ fn configuration_is_found_in_and_beside_the_package() {
             "uploads/: it is probably written to & !is shared",
         ),
     ];
+
     check(&rows, |script| {
         let scratch = Scratch::new(script);
         outcome(&Request { path: Some(scratch.path("p")), ..Request::default() })
@@ -80,6 +82,7 @@ fn named_configuration_files_are_not_deployed() {
         r"put p/index.html x; put p/prod.toml 'vcpus = 2'; put p/deploy/cf.yml 'path: ..\nenv: {A: ((a)), B: ((b))}'
         put p/vars.yml 'a: file\nb: file'",
     );
+
     let actual = outcome(&Request {
         config: Some(scratch.path("p/prod.toml")),
         manifest: Some(scratch.path("p/deploy/cf.yml")),
@@ -87,6 +90,7 @@ fn named_configuration_files_are_not_deployed() {
         vars_files: vec![scratch.path("p/vars.yml")],
         ..Request::default()
     });
+
     assert!(
         actual.starts_with("vcpus = 2\n\n[env]\nA = file\nB = flag\nfiles: deploy/ index.html=x;"),
         "{actual}"
@@ -106,6 +110,7 @@ fn default_name_has_no_version() {
     let scratch = Scratch::new(
         "site City_Hall; for n in market-2.zip My.tar.gz city-shop_v1.2.war; do tar -cf $n City_Hall; done",
     );
+
     let rows = [
         ("City_Hall", "=city-hall"),
         ("market-2.zip", "=market"),

@@ -44,6 +44,7 @@ impl Scratch {
             .arg(format!("{PRELUDE}{script}"))
             .current_dir(self.0.path())
             .env("LC_ALL", "C.UTF-8");
+
         let output = command.output().expect("sh starts");
         assert!(output.status.success(), "{script}: {}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8_lossy(&output.stdout).into_owned()
@@ -72,6 +73,7 @@ pub fn listing(archive: &[u8]) -> String {
         let name = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
         let mut content = Vec::new();
         entry.read_to_end(&mut content).expect("the content is intact");
+
         let mark = if entry.header().mode().expect("it has a mode") == 0o755 { "*" } else { "" };
         match entry.link_name_bytes() {
             Some(target) => format!("{name}->{}", String::from_utf8_lossy(&target)),
@@ -118,6 +120,7 @@ pub fn check(rows: &[(&str, &str)], outcome: impl Fn(&str) -> String) {
         (!row.1.split(" & ").all(holds))
             .then(|| format!("input: {}\nexpected: {}\nactual: {actual}\n", row.0, row.1))
     };
+
     let failures: Vec<String> = rows.iter().filter_map(failure).collect();
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }

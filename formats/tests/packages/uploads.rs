@@ -13,6 +13,7 @@ fn upload(names: impl IntoIterator<Item = String>) -> Upload {
         header.set_mtime(0);
         archive.append_data(&mut header, name, &b"hi"[..]).expect("it is written");
     }
+
     Upload { file: Arc::new(archive.into_inner().expect("it is written")), name: "Site_2.tar".into() }
 }
 

@@ -193,8 +193,10 @@ mod tests {
         let cell = roster.cells()[0];
         let [first, second] = roster.ambassadors(cell)[..] else { panic!("two speak for a cell") };
         roster.members.insert(first, false);
+
         let now = roster.ambassadors(cell);
         assert!(now[0] == second && now.len() == 2 && now[1] != first);
+
         roster.voters.insert(first);
         assert!(roster.correspondents().contains(&first), "a voter takes part in any case");
     }

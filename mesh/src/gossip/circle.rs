@@ -79,6 +79,7 @@ impl Membership {
             catchup_callback: None,
             extra_liveness_predicate: None,
         };
+
         let transport = CircleTransport { router: task.router.clone(), circle };
         match spawn_chitchat(config, vec![], &transport).await {
             Ok(handle) => Some(Self { handle }),
@@ -130,6 +131,7 @@ impl Membership {
                 .map(|(key, _)| key.to_owned())
                 .collect();
             gone.iter().for_each(|key| ours.delete(key));
+
             for (key, value) in &words {
                 if ours.get(key) != Some(value) {
                     ours.set(key, value);
@@ -156,6 +158,7 @@ impl Membership {
                     }
                 }
             }
+
             members
         };
         self.handle.with_chitchat(told).await
@@ -175,6 +178,7 @@ fn first_hand(chitchat: &Chitchat, known: &BTreeMap<NodeId, Seen>) -> BTreeMap<N
             *known = (id, state);
         }
     }
+
     let live: BTreeSet<_> = chitchat.live_nodes().collect();
     let ours = chitchat.self_chitchat_id();
     let seen = |node: NodeId, id: &ChitchatId, state: &NodeState| {

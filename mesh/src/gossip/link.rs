@@ -221,6 +221,7 @@ pub(super) fn decode(bytes: &[u8], unpacker: &mut Decompressor) -> Option<Arrive
     if circle == NEWS {
         return News::decode(rest).map(Arrived::News);
     }
+
     let (form, content) = rest.split_first()?;
     let unpacked;
     let mut rest = match *form {
@@ -231,6 +232,7 @@ pub(super) fn decode(bytes: &[u8], unpacker: &mut Decompressor) -> Option<Arrive
         }
         _ => return None,
     };
+
     let message = ChitchatMessage::deserialize(&mut rest).ok()?;
     rest.is_empty().then_some(Arrived::Exchange(circle, message))
 }
@@ -257,12 +259,14 @@ impl Budget {
         let ms = u64::try_from((now - self.counted).as_millis()).unwrap_or(u64::MAX);
         self.counted += Duration::from_millis(ms);
         let earned = i64::try_from(ms.saturating_mul(self.bytes_per_s)).unwrap_or(i64::MAX);
+
         if now >= self.credit_ends {
             self.balance = self.balance.min(0);
         }
         if self.balance < 0 {
             self.balance = self.balance.saturating_add(earned).min(0);
         }
+
         self.balance >= 0
     }
 
@@ -292,6 +296,7 @@ impl Partners {
         let mut up = ring::neighbours(us, ring);
         let mut down = up.extract_if(.., |node| !is_up(node)).collect::<Vec<_>>();
         down.sort_unstable();
+
         if !down.is_empty() {
             let living: Vec<_> = ring.iter().copied().filter(|node| *node == us || is_up(node)).collect();
             let ours = living.iter().position(|node| *node == us).unwrap_or(0);
@@ -302,6 +307,7 @@ impl Partners {
                 }
             }
         }
+
         Self { up, down, turn: 0 }
     }
 
@@ -327,10 +333,12 @@ impl ChitchatTransport for CircleTransport {
     async fn open(&self, _listen: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
         let (sender, queue) = mpsc::channel(QUEUE_MAX);
         self.router.queues().insert(self.circle.to_bytes(), sender);
+
         let budget = Budget::new(match self.circle {
             Circle::Cell(_) => CELL_BUDGET,
             Circle::CityWide => CITY_WIDE_BUDGET,
         });
+
         let router = self.router.clone();
         let circle = self.circle;
         Ok(Box::new(CircleSocket { router, circle, queue, budget, next: Instant::now(), packer: packer() }))
@@ -362,9 +370,11 @@ impl Socket for CircleSocket {
                 node_at(to)
             }
         };
+
         let Some(node) = node else { return Ok(()) };
         let bytes = encode(self.circle, &message, &mut self.packer);
         self.budget.spend(bytes.len());
+
         // Ignore an unreachable node: gossip is designed to tolerate that.
         let _ = self.router.transport.send(node, Lane::Gossip, bytes);
         Ok(())
@@ -462,6 +472,7 @@ mod tests {
         while budget.is_balanced() {
             budget.spend(3_000);
         }
+
         let mut sent = 0;
         for _ in 0..600 {
             tokio::time::advance(Duration::from_millis(100)).await;

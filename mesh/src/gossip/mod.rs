@@ -135,6 +135,7 @@ impl Gossip {
             view: watch::Sender::new(Arc::default()),
             cancel: CancellationToken::new(),
         });
+
         let us = transport.node();
         let (router, arriving) = Router::new(transport);
         let task = Task {
@@ -152,6 +153,7 @@ impl Gossip {
             allowance: Allowance::new(),
             is_news: false,
         };
+
         tokio::spawn(task.run());
         Self { shared }
     }
@@ -205,6 +207,7 @@ fn check_fact(key: &str, value: &str) -> Result<(), FactError> {
     if value.len() > FACT_VALUE_BYTES_MAX {
         return Err(FactError::Value { key: key.to_owned(), length: value.len() });
     }
+
     Ok(())
 }
 
@@ -231,6 +234,7 @@ impl RosterPosition {
             correspondents = roster.correspondents().into_iter().collect();
             ambassadors = roster.cells().into_iter().flat_map(|cell| roster.ambassadors(cell)).collect();
         }
+
         Self { roster, cell, speaks, corresponds, correspondents, ambassadors }
     }
 
@@ -286,11 +290,13 @@ impl Task {
                 self.meet();
                 self.has_changed = true;
             }
+
             let sooner = if self.has_changed || self.is_news {
                 VIEW_INTERVAL_MAX - VIEW_INTERVAL_MIN
             } else {
                 Duration::ZERO
             };
+
             tokio::select! {
                 () = tokio::time::sleep_until(due - sooner) => {
                     due = Instant::now() + VIEW_INTERVAL_MAX;
@@ -344,6 +350,7 @@ impl Task {
         let mut wanted = BTreeSet::from([Circle::Cell(self.place.cell)]);
         wanted.extend(self.place.corresponds.then_some(Circle::CityWide));
         self.circles.retain(|circle, membership| wanted.contains(circle) && membership.is_running());
+
         for circle in wanted {
             if self.circles.contains_key(&circle) {
                 continue;
@@ -359,6 +366,7 @@ impl Task {
     async fn tell_facts(&mut self) {
         let cell = self.place.cell;
         let Some(membership) = self.circles.get(&Circle::Cell(cell)) else { return };
+
         let facts = self.shared.facts().clone();
         let version = membership.tell(facts.iter().map(|(key, value)| (key.as_str(), value.as_str()))).await;
         if self.is_news && self.allowance.take(self.place.roster.members_of(cell).count()) {
@@ -379,6 +387,7 @@ impl Task {
         {
             members = city_wide.told(&self.place.ambassadors).await;
         }
+
         if let Some(cell) = self.circles.get(&Circle::Cell(own_cell)) {
             members.retain(|node, _| !own_cell.contains(*node));
             self.cell = cell.members(&self.cell).await;
@@ -389,16 +398,19 @@ impl Task {
             }
             members.extend(self.cell.clone());
         }
+
         self.latest.keep(roster);
         let newest = |(node, seen): (NodeId, Seen)| {
             let facts = self.latest.newer(node, seen.version).unwrap_or(&seen.facts).clone();
             (node, MemberView { alive: seen.alive, facts })
         };
+
         let mut view: View = members.into_iter().map(newest).collect();
         for (node, facts) in self.latest.all() {
             // chitchat does not know this node yet, but it has just pushed an update, so count it as alive.
             view.entry(node).or_insert_with(|| MemberView { alive: true, facts: facts.clone() });
         }
+
         view.retain(|node, _| *node == self.us || roster.members.contains_key(node));
         self.shared.view.send_if_modified(|old| {
             let changed = **old != view;
@@ -426,6 +438,7 @@ mod tests {
             let members = (0..members).map(|id| (NodeId(cell::mix(id + 1)), id % 5 > 0)).collect();
             let mut roster = Roster { members, ..Roster::default() };
             roster.voters = roster.members.keys().step_by(100).copied().collect();
+
             let (roster, correspondents) = (Arc::new(roster.clone()), roster.correspondents());
             for node in roster.members.keys() {
                 let place = RosterPosition::new(*node, roster.clone());

@@ -70,6 +70,7 @@ impl News {
             Way::Down => order.reverse(),
             Way::Abroad => return Vec::new(),
         }
+
         let position = |node: NodeId| order.iter().position(|other| *other == node);
         let (Some(origin), Some(ours)) = (position(self.node), position(us)) else { return Vec::new() };
         let mut ranks = ring::children((ours + order.len() - origin) % order.len(), order.len());
@@ -83,6 +84,7 @@ impl News {
                 ranks.extend(ring::children(rank, order.len()));
             }
         }
+
         next
     }
 
@@ -112,11 +114,13 @@ impl Latest {
         if *passed >= news.version {
             return false;
         }
+
         *passed = news.version;
         if self.news.get(&news.node).is_none_or(|(version, _)| *version < news.version) {
             let facts = super::circle::bounded(news.facts.iter().map(|(key, value)| (&**key, &**value)));
             self.news.insert(news.node, (news.version, Arc::new(facts)));
         }
+
         true
     }
 
@@ -155,9 +159,11 @@ impl Allowance {
             self.left += 1;
             self.counted += interval;
         }
+
         if self.left == BURST {
             self.counted = Instant::now();
         }
+
         match self.left.checked_sub(1) {
             Some(left) => {
                 self.left = left;

@@ -19,6 +19,7 @@ pub(super) fn neighbours(us: NodeId, ring: &[NodeId]) -> Vec<NodeId> {
             }
         }
     }
+
     neighbours
 }
 

@@ -64,6 +64,7 @@ pub async fn join(config: JoinConfig) -> Result<Joined, JoinError> {
         Err(error) => Err(error),
     };
     endpoint.close(CloseCode::Goodbye.number().into(), b"the join is over");
+
     // Wait only briefly for the close to arrive: the city ends the session by itself anyway.
     let _ = timeout(Duration::from_millis(200), endpoint.wait_idle()).await;
     joined
@@ -88,13 +89,16 @@ pub(super) fn stranger_config(
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     params.serial_number = Some(rcgen::SerialNumber::from(vec![1]));
+
     let at = |ms: u64| time::OffsetDateTime::from_unix_timestamp(i64::try_from(ms / 1000).unwrap_or(0));
     params.not_before = at(now.0).map_err(|error| error.to_string())?;
     params.not_after = at(now.plus_ms(3_600_000).0).map_err(|error| error.to_string())?;
+
     let certificate = params.self_signed(&pair).map_err(|error| error.to_string())?;
     let chain = vec![certificate.der().clone()];
     let tls = tls::client(chain, key.to_tls(), alpn).map_err(|error| error.to_string())?;
     let mut client = quinn::ClientConfig::new(Arc::new(tls));
+
     // When joining, limit path MTU discovery to Ethernet's usual packet size, so that the network check need
     // not wait for larger probes.
     let datagram_bytes_max = if alpn == tls::ALPN_JOIN { ETHERNET_BYTES } else { DATAGRAM_BYTES_MAX };
@@ -112,6 +116,7 @@ impl<'a> Session<'a> {
     async fn connect(endpoint: &quinn::Endpoint, config: &'a JoinConfig) -> Result<Self, JoinError> {
         let address = config.address;
         let unreachable = |why: String| JoinError::Unreachable { address, why };
+
         let client = stranger_config(&config.key, config.clock.now(), tls::ALPN_JOIN);
         let client = client.map_err(|why| JoinError::Socket { why })?;
         let connecting = endpoint.connect_with(client, address, tls::ANY_NODE);
@@ -120,6 +125,7 @@ impl<'a> Session<'a> {
             Ok(connected) => connected.map_err(|error| unreachable(error.to_string()))?,
             Err(_) => return Err(unreachable("no answer".into())),
         };
+
         let chain = peer_chain(&connection).unwrap_or_default();
         check_city(&chain, config)?;
         Ok(Self { config, connection })
@@ -137,13 +143,16 @@ impl<'a> Session<'a> {
                  can reach {advertised}"
             ));
         }
+
         reach::check(config.address, config.profile.mesh_address, seen_at).await?;
+
         let request = JoinRequest {
             token: config.token.id,
             secret: config.token.secret.0,
             profile: config.profile.clone(),
             clock: config.clock.now(),
         };
+
         let said = self.ask(&Ask::Join(Box::new(request)), JOIN_TIMEOUT).await;
         let reply = match said.map_err(|why| JoinError::NoAnswer { address: config.address, why })?? {
             Say::Joined(reply) => *reply,
@@ -159,6 +168,7 @@ impl<'a> Session<'a> {
             protocol: self.config.profile.protocol,
             mesh_address: self.config.profile.mesh_address,
         };
+
         let began = self.config.clock.now();
         let began_at = Instant::now();
         let said = self.ask(&ask, EXAMINE_TIMEOUT).await;
@@ -186,6 +196,7 @@ impl<'a> Session<'a> {
             let payload = payload.map_err(|error| error.to_string())?;
             scp_codec::from_payload(&payload).map_err(|error| error.to_string())
         };
+
         match timeout(within, asking).await {
             Ok(Err(why)) => match self.connection.close_reason() {
                 Some(reason) => Err(reason.to_string()),

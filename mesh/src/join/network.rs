@@ -32,15 +32,18 @@ pub(super) async fn check(
     let Some(size) = connection.max_datagram_size() else {
         return Ok(vec!["the city does not take part in the network check".into()]);
     };
+
     let mut lost = lost_in_a_round(connection, size).await;
     if lost > LOST_MAX {
         // Try once more. A NIC without segmentation offload drops the first batch of packets, and only then
         // does QUIC stop using the offload.
         lost = lost_in_a_round(connection, size).await;
     }
+
     if lost > LOST_MAX {
         return Err(JoinError::Lossy { address, lost, sent: PACKETS });
     }
+
     let mut warnings = vec![];
     if lost > 0 {
         warnings.push(format!("{lost} of {PACKETS} packets to {address} were lost"));
@@ -48,6 +51,7 @@ pub(super) async fn check(
     if let Some(warning) = mtu_warning(connection, address).await {
         warnings.push(warning);
     }
+
     Ok(warnings)
 }
 
@@ -71,6 +75,7 @@ async fn lost_in_a_round(connection: &quinn::Connection, size: usize) -> u32 {
 async fn echoes(connection: &quinn::Connection, sending: impl Future<Output = Instant>) -> u32 {
     let mut seen = std::collections::BTreeSet::new();
     tokio::pin!(sending);
+
     let mut deadline = None;
     while seen.len() < PACKETS as usize {
         let until = deadline.map(|last: Instant| last + LAST_ECHO);
@@ -80,6 +85,7 @@ async fn echoes(connection: &quinn::Connection, sending: impl Future<Output = In
                 None => Some(connection.read_datagram().await),
             }
         };
+
         tokio::select! {
             last = &mut sending, if deadline.is_none() => deadline = Some(last),
             echo = echo => match echo {
@@ -88,6 +94,7 @@ async fn echoes(connection: &quinn::Connection, sending: impl Future<Output = In
             },
         }
     }
+
     u32::try_from(seen.len()).expect("as many as were sent at most")
 }
 
@@ -98,6 +105,7 @@ async fn mtu_warning(connection: &quinn::Connection, address: SocketAddr) -> Opt
         if size >= DATAGRAM_BYTES_EXPECTED {
             return None;
         }
+
         if Instant::now() >= until {
             let mtu = connection.stats().path.current_mtu;
             return Some(format!(
@@ -105,6 +113,7 @@ async fn mtu_warning(connection: &quinn::Connection, address: SocketAddr) -> Opt
                  every interface between the servers"
             ));
         }
+
         sleep(Duration::from_millis(20)).await;
     }
 }

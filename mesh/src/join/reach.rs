@@ -49,6 +49,7 @@ async fn is_answered(from: SocketAddr, city: SocketAddr) -> io::Result<bool> {
             return Ok(true);
         }
     }
+
     Ok(false)
 }
 

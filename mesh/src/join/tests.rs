@@ -24,6 +24,7 @@ async fn a_stranger_reaches_the_join_lane_and_nothing_else() {
     let connection = scene.connect(stranger()).await;
     let mut gossip = scene.mesh.inbox(Lane::Gossip);
     let mut probes = scene.mesh.inbox(Lane::Probe);
+
     let frame = scp_codec::frame(wire::VERSION, b"hello").expect("small");
     for lane in Lane::ALL {
         for kind in [Kind::Request, Kind::Stream] {
@@ -33,10 +34,12 @@ async fn a_stranger_reaches_the_join_lane_and_nothing_else() {
             assert!(matches!(said, Err(JoinRefusal::Invalid { .. })), "{lane:?} {kind:?}: {said:?}");
         }
     }
+
     let mut message = connection.open_uni().await.expect("a stream");
     message.write_all(&[&[Lane::Gossip.code()][..], &frame].concat()).await.expect("it is sent");
     message.finish().expect("it is sent");
     connection.send_datagram([&[Lane::Probe.code()][..], &[1]].concat().into()).expect("it is sent");
+
     // Wait for a round trip. If the gossip message or the probe had been accepted, it would have been delivered by then.
     scene.exchange(&connection, &frame).await;
     assert!(gossip.try_recv().is_err() && probes.try_recv().is_err());
@@ -91,6 +94,7 @@ async fn connected_over(path: Path) -> (quinn::Endpoint, quinn::Connection) {
     let socket = std::net::UdpSocket::bind("127.0.0.1:0").expect("a socket");
     let mut limits = quinn::EndpointConfig::default();
     limits.max_udp_payload_size(path.packet_bytes_max).expect("QUIC allows it");
+
     let runtime = Arc::new(quinn::TokioRuntime);
     let server = quinn::Endpoint::new(limits, Some(server), socket, runtime).expect("an endpoint");
     let address = server.local_addr().expect("an address");
@@ -104,6 +108,7 @@ async fn connected_over(path: Path) -> (quinn::Endpoint, quinn::Connection) {
             }
         }
     });
+
     let connecting = scene.client.connect_with(stranger(), address, tls::ANY_NODE).expect("a good name");
     (scene.client.clone(), connecting.await.expect("TLS proves a key, and nothing more"))
 }
@@ -113,9 +118,11 @@ async fn a_path_that_loses_packets_warns_and_one_that_loses_too_many_is_refused(
     let address = ([127, 0, 0, 1], 1).into();
     let (_endpoint, sound) = connected_over(SOUND).await;
     assert_eq!(network::check(&sound, address).await.expect("nothing is lost"), Vec::<String>::new());
+
     let (_endpoint, weak) = connected_over(Path { lost: Some(10), ..SOUND }).await;
     let warnings = network::check(&weak, address).await.expect("a few may be lost");
     assert!(warnings.iter().any(|warning| warning.contains("2 of 20")), "{warnings:?}");
+
     let (_endpoint, broken) = connected_over(Path { lost: Some(2), ..SOUND }).await;
     match network::check(&broken, address).await {
         Err(error @ JoinError::Lossy { lost: 10, sent: 20, .. }) => assert_eq!(error.code(), "network_lossy"),

@@ -47,6 +47,7 @@ impl Observer {
         if ask.subjects.len() > SUBJECTS_MAX {
             return Err(invalid(format!("at most {SUBJECTS_MAX} nodes in one question")));
         }
+
         let senses = self.shared.senses();
         let now = self.shared.now();
         let silences_ms = ask.subjects.iter().map(|subject| senses.judge(*subject, now)).collect();
@@ -61,6 +62,7 @@ impl Observer {
         let us = self.shared.transport.node();
         let observers = observers_of(subject, &watchlist.seats).into_iter().filter(|node| *node != us);
         let mut evidence: Vec<_> = observers.map(|observer| (observer, None)).collect();
+
         // Skip observers that have been silent for longer than the timeout, because they would not respond
         // now either.
         let is_there =
@@ -69,6 +71,7 @@ impl Observer {
         let mut answers: FuturesUnordered<_> =
             there.map(|(at, (observer, _))| self.ask_one(at, *observer, subject, timeout)).collect();
         let asked = answers.len();
+
         let mut until = Instant::now() + timeout;
         while let Ok(Some((at, silence))) = timeout_at(until, answers.next()).await {
             evidence[at].1 = silence;
@@ -76,6 +79,7 @@ impl Observer {
                 until = until.min(Instant::now() + LAST_CALL);
             }
         }
+
         evidence
     }
 

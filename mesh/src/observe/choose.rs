@@ -53,6 +53,7 @@ pub fn observers_of(subject: NodeId, seats: &[Seat]) -> Vec<NodeId> {
 pub(super) fn observers_among(subject: NodeId, seats: &[&Seat]) -> Vec<NodeId> {
     let count = if seats.len() >= LARGE_CITY { OBSERVERS_LARGE } else { OBSERVERS_SMALL };
     let own_zone = seats.iter().find(|seat| seat.node == subject).map(|seat| &seat.zone);
+
     // Only the first `count` nodes of a zone can be chosen, so keep no more. This takes one pass over the
     // city instead of a sort.
     let mut zones: BTreeMap<&Name, Vec<(u64, NodeId)>> = BTreeMap::new();
@@ -65,6 +66,7 @@ pub(super) fn observers_among(subject: NodeId, seats: &[&Seat]) -> Vec<NodeId> {
             first.truncate(count);
         }
     }
+
     let ranked = zones.into_iter().flat_map(|(zone, first)| {
         let is_own = own_zone == Some(zone);
         first.into_iter().enumerate().map(move |(rank, candidate)| (rank, is_own, candidate))
@@ -180,6 +182,7 @@ mod tests {
                 *load.entry(observer).or_default() += 1;
             }
         }
+
         // A node observes 5 others on average; more than 16 has a chance of one in 100,000 per node.
         assert!(load.values().all(|watched| *watched <= 16), "{load:?}");
     }

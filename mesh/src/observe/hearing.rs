@@ -110,6 +110,7 @@ impl Hearing {
         for (node, heard) in &mut self.watched {
             heard.since = (heard.since + lost).min(now);
             heard.asked = heard.asked.map(|asked| (asked + lost).min(now));
+
             let silence = now.saturating_sub(heard.since);
             let Some(late_ms) = silence.checked_sub(heard.interval + GRACE_MS) else { continue };
             if own.is_turn(late_ms) {
@@ -187,6 +188,7 @@ mod tests {
         assert_eq!(turns.tick(due), Late { ask: vec![A], alarm: vec![] });
         assert_eq!(turns.tick(due + TICK_MS), Late { ask: vec![A], alarm: vec![A] });
         assert_eq!(turns.hearing.asked(A), Some(due));
+
         turns.hearing.heard(A, due + TICK_MS + 1);
         assert_eq!(turns.tick(due + 2 * TICK_MS), Late::default(), "it answered");
     }

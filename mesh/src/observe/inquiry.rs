@@ -70,12 +70,14 @@ impl Inquiry {
         for question in self.questions.values_mut() {
             question.since = (question.since + lost).min(now);
         }
+
         if self.is_roll_due(now) {
             self.rolled = Some(now);
             for node in &self.members {
                 self.questions.entry(*node).or_insert(Question { since: now, is_roll: true });
             }
         }
+
         let due =
             self.questions.iter().filter(|(_, question)| own.is_turn(now.saturating_sub(question.since)));
         due.map(|(node, _)| *node).collect()
@@ -152,8 +154,10 @@ mod tests {
         let mut turns = Loop::new(5);
         turns.inquiry.open(NodeId(1), 0);
         assert_eq!(turns.tick_until(TICK_MS, SERIOUS_MS - TICK_MS), [NodeId(1)]);
+
         let all: Vec<_> = (1..=5).map(NodeId).collect();
         assert_eq!(turns.tick_until(SERIOUS_MS, SERIOUS_MS), all);
+
         (3..=5).map(NodeId).for_each(|node| turns.inquiry.heard(node));
         assert_eq!(turns.tick_until(SERIOUS_MS + TICK_MS, 2_000), [NodeId(1), NodeId(2)]);
         assert_eq!(turns.inquiry.silences(2_000), [(NodeId(1), 2_000), (NodeId(2), 2_000 - SERIOUS_MS)]);

@@ -187,6 +187,7 @@ impl Senses {
                 self.question(node, now);
             }
         }
+
         let asked: BTreeSet<_> = late.ask.iter().copied().collect();
         let questions = self.inquiry.tick(&self.own, now, lost);
         late.ask.extend(questions.into_iter().filter(|node| !asked.contains(node)));
@@ -204,6 +205,7 @@ impl Observer {
             began: Instant::now(),
             cancel: CancellationToken::new(),
         });
+
         let task = shared.clone();
         tokio::spawn(async move {
             tokio::select! {
@@ -293,6 +295,7 @@ fn duties_of(us: NodeId, watchlist: &Watchlist, before: Duties) -> Duties {
             (watches_of(us, &cell), tells, cell.into_iter().cloned().collect())
         }
     };
+
     let is_down = cell.iter().any(|seat| seat.node == us && !seat.is_up);
     let reports_to = leader.filter(|leader| is_down && *leader != us);
     let others_up = seats.iter().filter(|seat| seat.is_up && seat.node != us).map(|seat| seat.node);
@@ -316,6 +319,7 @@ async fn listen(shared: &Shared) {
     while let Some((from, message)) = inbox.recv().await {
         let Some(word) = Word::decode(&message) else { continue };
         shared.senses().heard(from, shared.now());
+
         match word {
             Word::Heartbeat => {}
             Word::Question => shared.say(from, &Word::Heartbeat),
@@ -327,6 +331,7 @@ async fn listen(shared: &Shared) {
             }
         }
     }
+
     // The mesh has stopped. Until the node stops too, it receives nothing and suspects no node.
     std::future::pending().await
 }
@@ -335,6 +340,7 @@ async fn beat(shared: &Shared) {
     let mut watchlist = shared.watchlist.clone();
     let mut ticks = tokio::time::interval(Duration::from_millis(TICK_MS));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
     let us = shared.transport.node();
     let mut duties = Duties::default();
     watchlist.mark_changed();
@@ -345,11 +351,14 @@ async fn beat(shared: &Shared) {
             duties = duties_of(us, &now, duties);
             shared.senses().take(&duties, &now.seats, shared.now());
         }
+
         if tick == 0 {
             tell(shared, &mut duties);
         }
+
         let late = shared.senses().tick(shared.now(), duties.leader == Some(us));
         late.ask.iter().for_each(|node| shared.say(*node, &Word::Question));
+
         if let (Some(leader), [_, ..]) = (duties.leader, &late.alarm[..]) {
             shared.say(leader, &Word::Alarm(late.alarm));
         }
@@ -437,6 +446,7 @@ mod tests {
         let watches = BTreeMap::from([(subject, 1_000)]);
         senses.take(&Duties { watches, ..Duties::default() }, &[], 0);
         senses.heard(subject, 0);
+
         for now in (TICK_MS..=600).step_by(TICK_MS as usize) {
             senses.tick(now, false);
         }

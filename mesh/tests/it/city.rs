@@ -219,19 +219,23 @@ impl Registrar {
         if record.token.secret.0 != request.secret {
             return Err(Rejection::TokenUnknown);
         }
+
         match record.used_by {
             Some(node) if node == from.node() => return Ok(()),
             Some(_) => return Err(Rejection::TokenUsed),
             None => {}
         }
+
         if self.city.clock.now() >= record.expires_at {
             return Err(Rejection::TokenExpired);
         }
+
         let mut admitted = self.admitted.lock().unwrap();
         if admitted.values().any(|profile| profile.name == request.profile.name) {
             let name = request.profile.name.to_string();
             return Err(Rejection::NameTaken { kind: "node".into(), name });
         }
+
         record.used_by = Some(from.node());
         admitted.insert(from.node(), request.profile.clone());
         Ok(())
@@ -244,6 +248,7 @@ impl Service for Registrar {
         if lane != Lane::Renew {
             return Ok(request);
         }
+
         let members = self.city.members.borrow().clone().unwrap_or_default();
         let public_key = *members.get(&from).expect("only members get here");
         let subject = Subject { public_key, name: name("n"), addresses: vec![] };
@@ -260,6 +265,7 @@ impl Service for Registrar {
         let subject = Subject::of(from.public_key, &request.profile);
         let certificate = self.city.authority.issue(&subject, self.city.clock.now()).expect("a certificate");
         self.city.change_members(|members| members.insert(from.node(), from.public_key));
+
         let peers =
             vec![Peer { node: NodeId(1), address: loopback(), public_key: from.public_key, is_voter: true }];
         Ok(JoinReply {

@@ -43,6 +43,7 @@ async fn five_nodes_know_each_others_facts_and_notice_who_stops() {
         gossip.set_fact("software", "0.1.0").expect("a good fact");
         gossip.set_fact("load", node.node().to_string()).expect("a good fact");
     }
+
     for gossip in &gossips {
         seen(gossip, "all know all", |view| {
             nodes.iter().all(|node| {
@@ -52,13 +53,16 @@ async fn five_nodes_know_each_others_facts_and_notice_who_stops() {
         })
         .await;
     }
+
     let first = nodes[0].node();
     gossips[0].set_fact("load", "7.5").expect("a good fact");
+
     for gossip in &gossips {
         seen(gossip, "a change reaches all", |view| fact(view, first, "load") == Some("7.5")).await;
     }
     gossips[0].shutdown().await;
     nodes[0].shutdown().await;
+
     for gossip in &gossips[1..] {
         seen(gossip, "who stops is noticed", |view| !view[&first].alive).await;
     }
@@ -74,6 +78,7 @@ async fn a_restarted_node_is_seen_with_its_new_facts() {
     second.set_fact("load", "old").expect("a good fact");
     seen(&first, "the first life", |view| fact(view, ids[1], "load") == Some("old")).await;
     second.shutdown().await;
+
     let third = Gossip::start(config(2), network.join(ids[1], Echo::new()), members);
     third.set_fact("load", "new").expect("a good fact");
     seen(&first, "the second life", |view| fact(view, ids[1], "load") == Some("new")).await;
@@ -91,6 +96,7 @@ async fn two_that_each_began_alone_hear_each_other() {
     let (first, second) = (start(0), start(1));
     second.set_gauge("load", "1").expect("a good fact");
     tokio::time::sleep(PATIENCE).await;
+
     for members in &rosters {
         members.send_replace(roster(ids));
     }
@@ -107,15 +113,18 @@ async fn a_city_of_several_cells_is_seen_whole_by_its_voters() {
     let running = [low[0], low[1], low[2], high[7]];
     city.members.extend(running.map(|id| (id, true)));
     assert_eq!(city.cells().len(), 2);
+
     let ambassadors = city.ambassadors(city.cell_of(low[0]));
     let voter = low.into_iter().find(|id| !ambassadors.contains(id)).expect("two of three speak");
     city.voters.insert(voter);
+
     let (_keep, members) = watch::channel(Arc::new(city));
     let start = |id: NodeId| Gossip::start(config(1), network.join(id, Echo::new()), members.clone());
     let gossips = running.map(start);
     for (gossip, id) in gossips.iter().zip(running) {
         gossip.set_fact("load", id.to_string()).expect("a good fact");
     }
+
     let watching = &gossips[running.iter().position(|id| *id == voter).expect("it runs")];
     seen(watching, "a voter sees both cells", |view| {
         running.iter().all(|id| fact(view, *id, "load") == Some(&id.to_string()) && view[id].alive)
@@ -132,16 +141,19 @@ async fn halves_that_did_not_know_of_each_other_become_one() {
     let between: Vec<_> =
         nodes[..6].iter().flat_map(|a| nodes[6..].iter().flat_map(move |b| across((a, b)))).collect();
     between.iter().for_each(|(from, to)| network.cut(*from, *to));
+
     let (_keep, members) = watch::channel(roster(nodes.iter().copied()));
     let start = |id: &NodeId| Gossip::start(config(1), network.join(*id, Echo::new()), members.clone());
     let gossips: Vec<_> = nodes.iter().map(start).collect();
     gossips.iter().for_each(|gossip| gossip.set_fact("load", "1").expect("a good fact"));
+
     for (gossip, half) in gossips.iter().zip(std::iter::repeat_n(&nodes[..6], 6)) {
         seen(gossip, "a half knows itself", |view| {
             half.iter().all(|id| fact(view, *id, "load").is_some() && view[id].alive)
         })
         .await;
     }
+
     between.iter().for_each(|(from, to)| network.heal(*from, *to));
     for gossip in &gossips {
         seen(gossip, "all know all", |view| nodes.iter().all(|id| fact(view, *id, "load").is_some())).await;
@@ -168,6 +180,7 @@ async fn a_node_tells_a_bounded_number_of_facts() {
     for number in 0..FACTS_MAX {
         gossip.set_fact(&format!("k{number}"), "v").expect("within the bound");
     }
+
     assert_eq!(gossip.set_fact("one_more", "v"), Err(FactError::TooMany));
     assert_eq!(gossip.set_fact("k0", "w"), Ok(()), "a known one may change");
     seen(&gossip, "own facts are in the view", |view| fact(view, NodeId(1), "k0") == Some("w")).await;

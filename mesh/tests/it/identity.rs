@@ -44,17 +44,21 @@ fn an_identity_is_stored_replaced_and_forgotten() {
     let identity = city.issue(&key, BEGINNING);
     directory.store(&identity).expect("it is kept");
     let renewed = city.issue(&key, BEGINNING + DAY_MS);
+
     // A crash left a temporary file behind, readable by all.
     std::fs::write(root.path().join("node.pem.new"), "half a certif").expect("written");
     directory.store(&renewed).expect("it is replaced");
     directory.store_city_key(&city.city_key).expect("it is kept");
+
     let loaded = directory.load().expect("readable").expect("it is of a city");
     assert_eq!(loaded.certificate(), renewed.certificate());
     assert_eq!(directory.load_city_key().expect("readable"), Some(city.city_key));
+
     for entry in std::fs::read_dir(root.path()).expect("a directory") {
         let entry = entry.expect("readable");
         assert_eq!(entry.metadata().expect("readable").permissions().mode() & 0o777, 0o600, "{entry:?}");
     }
+
     directory.forget_city().expect("it is forgotten");
     directory.forget_city().expect("twice does no harm");
     assert!(directory.load().expect("readable").is_none());
@@ -81,6 +85,7 @@ fn a_certificate_of_another_key_or_city_is_no_identity() {
     let ours = city.authority.certificate_pem();
     let with = |key: NodeKey, authority: &str| Identity::new(key, identity.certificate_pem(), authority);
     assert!(matches!(with(another, ours), Err(IdentityError::WrongKey)));
+
     let foreign = with(key.clone(), other.authority.certificate_pem());
     assert!(matches!(foreign, Err(IdentityError::Certificate(certificate::CertificateError::Foreign))));
     assert!(Identity::new(key, ours, ours).is_err(), "the authority is no node");

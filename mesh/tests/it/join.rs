@@ -90,6 +90,7 @@ async fn servers_join_in_parallel() {
         let token = scene.registrar.add_token(id, DAY_MS);
         join(scene.config(token, server(&format!("n{id}"))))
     });
+
     let joined = futures::future::join_all(joins).await;
     let nodes: std::collections::BTreeSet<NodeId> =
         joined.into_iter().map(|joined| joined.expect("each joins").identity.id()).collect();
@@ -129,6 +130,7 @@ async fn a_token_of_another_city_keeps_its_secret() {
     let foreign = TestPki::new().token(1);
     let config = scene.config(foreign.clone(), server("n2"));
     let before = scene.registrar.snapshot();
+
     match join(config).await {
         Err(JoinError::ForeignCity { expected, found, .. }) => {
             assert_eq!(expected, foreign.authority);
@@ -146,6 +148,7 @@ async fn a_clock_that_is_off_is_found_before_the_token_is_used() {
     for (clock, ahead) in [(BEGINNING - 60_000, false), (BEGINNING + 60_000, true)] {
         let mut config = scene.config(token.clone(), server("n2"));
         config.clock = HandClock::at(clock);
+
         let before = scene.registrar.snapshot();
         match join(config).await {
             Err(JoinError::Refused(JoinRefusal::ClockOff { skew_ms, ahead: found })) => {
@@ -155,10 +158,12 @@ async fn a_clock_that_is_off_is_found_before_the_token_is_used() {
         }
         assert_eq!(scene.registrar.snapshot(), before);
     }
+
     // With a clock that is years off, certificates look invalid, but the error must still name the clock.
     let mut config = scene.config(token.clone(), server("n2"));
     config.clock = HandClock::at(1_000);
     assert_eq!(scene.refused(config).await, "clock_off");
+
     let mut config = scene.config(token, server("n2"));
     config.clock = HandClock::at(BEGINNING + 4_000);
     assert!(join(config).await.is_ok(), "four seconds are allowed");
@@ -184,6 +189,7 @@ async fn a_protocol_too_far_apart_is_refused() {
     let mut far = server("n2");
     far.protocol = PROTOCOL + PROTOCOL_DISTANCE_MAX + 1;
     assert_eq!(scene.refused(scene.config(token.clone(), far)).await, "protocol_too_far");
+
     let mut near = server("n2");
     near.protocol = PROTOCOL + PROTOCOL_DISTANCE_MAX;
     assert!(join(scene.config(token, near)).await.is_ok());
@@ -228,6 +234,7 @@ async fn a_city_that_dies_during_the_join_leaves_the_server_unjoined() {
         profile: server("n2"),
         clock: city.clock.clone(),
     };
+
     let dies = async {
         tokio::time::sleep(Duration::from_millis(500)).await;
         mesh.shutdown().await;
@@ -250,6 +257,7 @@ fn every_error_teaches_what_to_do_next() {
         JoinRefusal::ProtocolTooFar { node: 1, city: 5 },
         JoinRefusal::Unavailable { why: "no leader".into() },
     ];
+
     let texts: std::collections::BTreeSet<_> =
         refusals.iter().map(|refusal| (refusal.to_string(), refusal.remedy())).collect();
     assert_eq!(texts.len(), refusals.len(), "no two are told alike");

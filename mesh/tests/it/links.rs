@@ -82,6 +82,7 @@ async fn a_peer_that_restarts_at_the_same_address_is_found_again() {
     let (here, first, b) = connected(&city).await;
     let listen = first.local_address();
     first.shutdown().await;
+
     let second = Mesh::start(MeshConfig { listen }, b.clone(), city.ports(Echo::new())).await;
     let second = second.expect("the address is free again");
     assert_eq!(ask(&here, b.id(), Lane::Forward).await, Ok("hello".into()));
@@ -96,6 +97,7 @@ async fn the_first_gossip_message_goes_out_with_the_connection_that_it_begins() 
     let mut inbox = there.inbox(Lane::Gossip);
     here.set_address(b.id(), Some(there.local_address()));
     here.send(b.id(), Lane::Gossip, Bytes::from_static(b"news")).expect("it waits for the connection");
+
     let heard = tokio::time::timeout(crate::city::PATIENCE, inbox.recv()).await.expect("in time");
     assert_eq!(heard, Some((a.id(), Bytes::from_static(b"news"))));
 }
@@ -105,9 +107,11 @@ async fn an_address_with_nobody_there_is_unreachable_and_says_so() {
     let city = TestPki::new();
     let here = city.start(&city.member(), Echo::new()).await;
     let gone = city.member();
+
     // A bound socket that never answers: a host that is down behind a firewall.
     let deaf = std::net::UdpSocket::bind("127.0.0.1:0").expect("a socket");
     here.set_address(gone.id(), Some(deaf.local_addr().expect("an address")));
+
     match here.request(gone.id(), Lane::Raft, Bytes::new(), Duration::from_millis(300)).await {
         Err(MeshError::Unreachable { peer, .. }) => assert_eq!(peer, gone.id()),
         other => panic!("a deaf address gave {other:?}"),
@@ -120,6 +124,7 @@ async fn another_node_at_the_address_is_not_mistaken_for_the_peer() {
     let nodes = city.echoes(2).await;
     let absent = city.member();
     nodes[0].set_address(absent.id(), Some(nodes[1].local_address()));
+
     match ask(&nodes[0], absent.id(), Lane::Forward).await {
         Err(MeshError::Unreachable { why, .. }) => assert!(why.contains("another node"), "{why}"),
         other => panic!("the wrong node gave {other:?}"),

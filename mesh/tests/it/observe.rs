@@ -118,12 +118,15 @@ async fn a_killed_node_is_silent_at_its_observers_and_soon_at_the_leader() {
     for count in [2, 3, 5, 9, 20] {
         let mut scene = Scene::new(count);
         settled(&scene).await;
+
         let victim = NodeId(count);
         scene.kill(victim);
         sleep(Duration::from_millis(2_600)).await;
+
         let is_death = |ms: u64| (2_600 - NOTICED_MS..=2_600).contains(&ms);
         let silence = scene.leader().silence(victim);
         assert!(silence.is_some_and(is_death), "{count} nodes: {silence:?}");
+
         let told = scene.told(victim).await;
         assert_eq!(told.is_empty(), count == 2, "only in a city of two nobody else watches");
         let is_silence = |ms: u64| (2_600..=2_600 + TURN_MS).contains(&ms);
@@ -136,6 +139,7 @@ async fn a_death_is_noticed_as_soon_in_a_city_that_changes_all_the_time() {
     for phase_ms in (0..1_000).step_by(90) {
         let mut scene = Scene::new(20);
         settled(&scene).await;
+
         let subject = NodeId(20);
         let observers = observers_of(subject, &scene.list.borrow().seats);
         let other = (2..20).map(NodeId).find(|node| !observers.contains(node)).expect("few observe it");
@@ -146,9 +150,11 @@ async fn a_death_is_noticed_as_soon_in_a_city_that_changes_all_the_time() {
                 sleep(Duration::from_millis(370)).await;
             }
         });
+
         sleep(Duration::from_millis(5_000 + phase_ms)).await;
         scene.kill(subject);
         sleep(Duration::from_millis(2_600)).await;
+
         let silence = scene.leader().silence(subject);
         assert!(silence.is_some_and(|ms| ms >= 2_600 - NOTICED_MS), "phase {phase_ms}: {silence:?}");
         changes.abort();
@@ -161,9 +167,11 @@ async fn a_node_that_stalls_for_two_seconds_is_never_silent_for_so_long_at_the_l
         let scene = Scene::new(5);
         settled(&scene).await;
         sleep(Duration::from_millis(phase_ms)).await;
+
         let stalled = NodeId(5);
         let others = (1..5).map(NodeId);
         others.clone().for_each(|other| scene.network.cut(stalled, other));
+
         let resume = async {
             sleep(Duration::from_secs(2)).await;
             others.for_each(|other| scene.network.heal(stalled, other));
@@ -182,6 +190,7 @@ async fn a_node_that_only_the_leader_cannot_hear_is_heard_by_its_observers() {
     scene.network.cut(NodeId(5), NodeId(4));
     sleep(Duration::from_secs(20)).await;
     assert!(scene.leader().silence(NodeId(5)).is_some_and(|ms| ms > 15_000));
+
     let told = scene.told(NodeId(5)).await;
     let hear = told.iter().filter(|told| told.is_some_and(|ms| ms <= TURN_MS)).count();
     assert!(hear > 0 && hear * 2 >= told.len(), "{told:?}");
@@ -191,9 +200,11 @@ async fn a_node_that_only_the_leader_cannot_hear_is_heard_by_its_observers() {
 async fn those_whose_observers_vanish_with_them_are_found_by_the_roll_call() {
     let mut scene = Scene::new(12);
     settled(&scene).await;
+
     let gone = (5..=12).map(NodeId);
     gone.clone().for_each(|node| scene.kill(node));
     sleep(Duration::from_millis(2_500)).await;
+
     let silences: BTreeMap<_, _> = scene.leader().silences().into_iter().collect();
     assert!(gone.clone().eq(silences.keys().copied()), "{silences:?}");
     assert!(silences.values().all(|ms| *ms >= 1_000), "{silences:?}");
@@ -203,6 +214,7 @@ async fn those_whose_observers_vanish_with_them_are_found_by_the_roll_call() {
 async fn a_node_without_observers_that_live_is_watched_by_others_once_they_count_as_down() {
     let mut scene = Scene::new(12);
     settled(&scene).await;
+
     let (subject, seats) = (NodeId(12), scene.list.borrow().seats.clone());
     let observers: Vec<_> =
         observers_of(subject, &seats).into_iter().filter(|node| *node != LEADER).collect();
@@ -212,6 +224,7 @@ async fn a_node_without_observers_that_live_is_watched_by_others_once_they_count
     scene.kill(subject);
     sleep(Duration::from_millis(2_600)).await;
     assert!(scene.leader().silence(subject).is_some_and(|ms| ms >= 2_100));
+
     let told = scene.told(subject).await;
     assert!(told.iter().flatten().count() > 2 && told.iter().flatten().all(|ms| *ms >= 2_000), "{told:?}");
 }
@@ -220,11 +233,13 @@ async fn a_node_without_observers_that_live_is_watched_by_others_once_they_count
 async fn a_leader_that_is_cut_off_gets_no_word_from_any_observer() {
     let scene = Scene::new(5);
     settled(&scene).await;
+
     for other in (2..=5).map(NodeId) {
         scene.network.cut(other, LEADER);
         scene.network.cut(LEADER, other);
     }
     sleep(Duration::from_secs(5)).await;
+
     let told = scene.told(NodeId(5)).await;
     assert!(!told.is_empty() && told.iter().all(Option::is_none), "{told:?}");
 }
@@ -233,6 +248,7 @@ async fn a_leader_that_is_cut_off_gets_no_word_from_any_observer() {
 async fn a_node_that_counts_as_down_is_heard_when_it_comes_back() {
     let mut scene = Scene::new(12);
     settled(&scene).await;
+
     let node = NodeId(3);
     scene.kill(node);
     sleep(Duration::from_secs(3)).await;
@@ -240,6 +256,7 @@ async fn a_node_that_counts_as_down_is_heard_when_it_comes_back() {
     sleep(Duration::from_secs(1)).await;
     assert_eq!(scene.leader().silence(node), None, "it is not asked any more");
     assert!(scene.leader().last_heard(node).is_none_or(|ms| ms > 2_000));
+
     scene.start(node);
     sleep(Duration::from_millis(2 * HEARTBEAT_MS)).await;
     assert!(scene.leader().last_heard(node).is_some_and(|ms| ms <= HEARTBEAT_MS));
@@ -253,6 +270,7 @@ async fn a_new_leader_learns_who_is_silent() {
     sleep(Duration::from_secs(1)).await;
     scene.list.send_modify(|list| Arc::make_mut(list).leader = Some(NodeId(2)));
     sleep(Duration::from_secs(1)).await;
+
     let silence = scene.observers[&NodeId(2)].silence(LEADER);
     assert!(silence.is_some_and(|ms| ms >= 2_000 - NOTICED_MS), "what it asked before counts: {silence:?}");
 }
@@ -266,6 +284,7 @@ async fn heartbeats_travel_as_datagrams_of_the_mesh() {
         nodes.push(city.start(&city.member(), service.clone()).await);
     }
     introduce(&nodes);
+
     let seats = nodes.iter().map(|node| Seat { node: node.node(), zone: name("z"), is_up: true }).collect();
     let list = Arc::new(Watchlist { seats, leader: Some(nodes[0].node()) });
     let (_keep, list) = watch::channel(list);
@@ -274,16 +293,19 @@ async fn heartbeats_travel_as_datagrams_of_the_mesh() {
     for (service, observer) in services.iter().zip(&observers) {
         *service.observer.lock().unwrap() = Some(observer.clone());
     }
+
     let (leader, subject) = (&observers[0], nodes[2].node());
     until("the leader hears the others", || {
         nodes[1..].iter().all(|node| leader.last_heard(node.node()).is_some())
     })
     .await;
+
     let mut reports = leader.ask(subject, Duration::from_secs(10)).await;
     while reports.iter().any(|(_, silence)| silence.is_none()) {
         reports = leader.ask(subject, Duration::from_secs(10)).await;
     }
     assert!(matches!(reports[..], [(observer, Some(_))] if observer == nodes[1].node()), "{reports:?}");
+
     observers[2].shutdown();
     nodes[2].shutdown().await;
     until("the silence is noticed", || leader.silence(subject).is_some_and(|ms| ms >= 1_000)).await;

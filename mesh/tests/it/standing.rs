@@ -14,6 +14,7 @@ async fn a_node_of_another_city_is_refused() {
     let here = ours.start(&ours.member(), Echo::new()).await;
     let there = theirs.start(&theirs.member(), Echo::new()).await;
     introduce(&[here.clone(), there.clone()]);
+
     for (from, to) in [(&here, &there), (&there, &here)] {
         match ask(from, to.node(), Lane::Forward).await {
             Err(MeshError::NotAMember { why, .. }) => assert!(why.contains("authority"), "{why}"),
@@ -29,6 +30,7 @@ async fn a_certificate_without_membership_opens_nothing() {
     let outsider = city.issue(&NodeKey::generate().expect("a key"), city.clock.now_ms());
     let there = city.start(&outsider, Echo::new()).await;
     there.set_address(here.node(), Some(here.local_address()));
+
     match ask(&there, here.node(), Lane::Renew).await {
         Err(MeshError::NotAMember { why, .. }) => assert!(why.contains("not a member"), "{why}"),
         other => panic!("an outsider gave {other:?}"),
@@ -42,11 +44,13 @@ async fn a_removed_node_is_cut_off_and_stays_out() {
     let nodes = city.echoes(2).await;
     let (a, b) = (&nodes[0], &nodes[1]);
     ask(a, b.node(), Lane::Forward).await.expect("they are connected");
+
     // Remove `b`, and check the disconnection on `a`. Both share one member list here, but a removed node may
     // learn of its removal late.
     city.remove(b.node());
     until("the removed node is cut off", || a.connected().is_empty()).await;
     b.set_address(a.node(), Some(a.local_address()));
+
     match ask(b, a.node(), Lane::Forward).await {
         Err(MeshError::NotAMember { .. }) => {}
         other => panic!("a removed node gave {other:?}"),
@@ -58,6 +62,7 @@ async fn a_node_that_is_removed_right_after_it_joined_is_cut_off_too() {
     let city = TestPki::new();
     // Make the member list older than all certificates, so that an unlisted node looks newly joined rather than removed.
     city.members.send_replace(Some(Arc::new(Members::default().known_until(Timestamp(BEGINNING)))));
+
     let nodes = city.echoes(2).await;
     let (a, b) = (&nodes[0], &nodes[1]);
     ask(a, b.node(), Lane::Forward).await.expect("they are connected");
@@ -71,12 +76,14 @@ async fn a_node_that_was_away_lets_in_who_joined_meanwhile_and_no_one_who_was_re
     let city = TestPki::new();
     let (away, removed) = (city.member(), city.issue(&NodeKey::generate().expect("a key"), BEGINNING));
     city.clock.advance(DAY_MS);
+
     // The state of the node that was away ends half a day ago.
     let known_until = Timestamp(BEGINNING + DAY_MS / 2);
     city.members.send_modify(|members| {
         let members = members.as_mut().expect("they are known");
         *members = Arc::new(members.as_ref().clone().known_until(known_until));
     });
+
     let joined = city.issue(&NodeKey::generate().expect("a key"), city.clock.now_ms());
     let here = city.start(&away, Echo::new()).await;
     for (other, is_let_in) in [(joined, true), (removed, false)] {
@@ -97,9 +104,11 @@ async fn before_the_members_are_known_the_authority_vouches() {
     let city = TestPki::new();
     let (a, b) = (city.member(), city.member());
     city.members.send_replace(None);
+
     let nodes = [city.start(&a, Echo::new()).await, city.start(&b, Echo::new()).await];
     introduce(&nodes);
     assert_eq!(ask(&nodes[0], b.id(), Lane::Forward).await, Ok("hello".into()));
+
     city.clock.advance(8 * DAY_MS);
     let late = city.start(&a, Echo::new()).await;
     late.set_address(b.id(), Some(nodes[1].local_address()));
@@ -146,6 +155,7 @@ async fn who_counted_as_expired_for_a_while_is_let_in_again_without_a_renewal() 
     city.clock.advance(8 * DAY_MS);
     assert_eq!(ask(here, peer, Lane::Forward).await, Err(MeshError::CertificateExpired { peer }));
     city.clock.set_back(8 * DAY_MS);
+
     // The connection was opened while the certificate looked expired, so it allows only renewal. No renewal
     // will trigger a reconnect, so the connection must be replaced by itself.
     let let_in = async {
@@ -177,6 +187,7 @@ async fn an_expired_member_that_nobody_pinned_is_not_renewed() {
     let former = city.member();
     city.remove(former.id());
     city.clock.advance(8 * DAY_MS);
+
     let there = city.start(&former, Echo::new()).await;
     there.set_address(here.node(), Some(here.local_address()));
     assert!(matches!(ask(&there, here.node(), Lane::Renew).await, Err(MeshError::NotAMember { .. })));

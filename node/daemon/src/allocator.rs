@@ -43,6 +43,7 @@ pub fn configure() {
     const M_TRIM_THRESHOLD: c_int = -1;
     const M_MMAP_THRESHOLD: c_int = -3;
     const M_ARENA_MAX: c_int = -8;
+
     // SAFETY: each call sets a number; they are not thread-safe, and there is no other thread yet.
     unsafe {
         libmimalloc_sys::mi_option_set(PURGE_DELAY, PURGE_DELAY_MS);
@@ -96,6 +97,7 @@ unsafe impl GlobalAlloc for Allocator {
         if layout.size() <= LAZY_ZERO_BYTES {
             return unsafe { System.alloc_zeroed(layout) };
         }
+
         let block = unsafe { System.alloc(layout) };
         if !block.is_null() {
             unsafe { zero_lazily(block, layout.size()) };
@@ -108,6 +110,7 @@ unsafe impl GlobalAlloc for Allocator {
         if layout.size().max(bytes) < LARGE_BYTES {
             return unsafe { MiMalloc.realloc(block, layout, bytes) };
         }
+
         // Allocate and copy here instead of calling the C library's `realloc`. That copies while it holds the
         // heap's lock, so a thread of low priority would delay all other threads.
         unsafe {

@@ -37,6 +37,7 @@ fn main() -> Result<ExitCode> {
     if let Ok(name) = std::env::var("SCPD_SEEDED_BUG") {
         assert!(scp_mutant::select(&name), "there is no seeded bug {name}");
     }
+
     // Data path processes run this same executable. Each driver's subcommands have their own prefix.
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let prefixes = ["volume-", "database-", "router-", "share-", "app-"];
@@ -49,6 +50,7 @@ fn main() -> Result<ExitCode> {
             priority::lower();
         }
         tracing_subscriber::fmt().with_writer(std::io::stderr).with_ansi(false).init();
+
         let ended = scp_volume::run(&arguments, scp_node::workloads::apps::behind_gate)
             .or_else(|| scp_database::run(&arguments))
             .or_else(|| scp_router::run(&arguments))
@@ -57,35 +59,42 @@ fn main() -> Result<ExitCode> {
         let ended = ended.with_context(|| format!("{word} is not started with these arguments"))?;
         return ended.map(|()| ExitCode::SUCCESS).with_context(|| format!("{word} failed"));
     }
+
     if arguments == [reader::COMMAND] {
         return Ok(reader::main().map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS));
     }
     if arguments == [sandboxed::COMMAND] {
         return sandboxed::main().map(|()| ExitCode::SUCCESS).context("the job of an operation failed");
     }
+
     if arguments == [backup_files::job::COMMAND] {
         return Ok(backup_files::job::main().map(|()| ExitCode::SUCCESS)?);
     }
     if let Some(ended) = scp_drivers::freeze::run(&arguments) {
         return ended.map(|()| ExitCode::SUCCESS).context("cannot freeze or thaw a guest");
     }
+
     // Prints the manual page, for packaging.
     if arguments == ["manual"] {
         clap_mangen::Man::new(Flags::command()).section("8").render(&mut std::io::stdout())?;
         return Ok(ExitCode::SUCCESS);
     }
+
     // Prints the license notices of the console's third-party code, for packaging.
     if arguments == ["licenses"] {
         print!("{}", CONSOLE.licenses);
         return Ok(ExitCode::SUCCESS);
     }
+
     let config =
         Config { reader: Some(reader_program), console: Some(CONSOLE), ..Config::load(Flags::parse())? };
     log(&config);
+
     let refused = priority::raise();
     if !refused.is_empty() {
         tracing::info!(?refused, "the system refused some settings that give scpd priority over tenants");
     }
+
     std::fs::create_dir_all(&config.data_dir)
         .with_context(|| format!("cannot create {}", config.data_dir.display()))?;
     config
@@ -93,19 +102,23 @@ fn main() -> Result<ExitCode> {
         .parent()
         .map_or(Ok(()), std::fs::create_dir_all)
         .context("cannot create the socket's directory")?;
+
     let _lock = lock(&config.data_dir)?;
     scp_node::startup::private_files::close(&config);
+
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .thread_stack_size(STACK_BYTES)
         .enable_all()
         .build()
         .context("cannot start the async runtime")?;
     runtime.spawn(allocator::return_large_blocks());
+
     let Err(error) = runtime.block_on(run(config)) else { return Ok(ExitCode::SUCCESS) };
     if error.is::<TooNew>() || error.is::<SecondServer>() {
         tracing::error!("{error}");
         return Ok(ExitCode::from(EXIT_NO_RESTART));
     }
+
     Err(error)
 }
 
@@ -126,15 +139,18 @@ async fn run(config: Config) -> Result<()> {
         async move { serve::local(&socket, router, stop).await }
     });
     tracing::info!("scpd is up");
+
     let mut terminated = signal(SignalKind::terminate()).context("cannot listen for SIGTERM")?;
     let ended = tokio::select! {
         _ = terminated.recv() => Ok(()),
         result = tokio::signal::ctrl_c() => result.context("cannot listen for SIGINT"),
         too_new = daemon.outdated() => Err(too_new.into()),
     };
+
     if let Some(member) = daemon.member() {
         member.before_exit().await;
     }
+
     exit_after(EXIT_WITHIN);
     tracing::info!("scpd is going down; VMs keep running");
     stop.cancel();

@@ -78,6 +78,7 @@ mod tests {
             project: project.map(|number| ProjectId::from_u128(number).to_string()),
             ..v1::Warning::default()
         };
+
         let none = json!({ "vcpus": 0, "memory_mib": 0, "disk_mib": 0 });
         let node = |id: &str, answers| {
             json!({
@@ -85,6 +86,7 @@ mod tests {
                 "offered": none, "allocated": none, "api_address": "", "answers": answers,
             })
         };
+
         let vms = serde_json::to_value(v1::VmCounts::default()).expect("JSON");
         let status = json!({
             "sentence": "", "health": health, "city": "agueda", "country": "PT", "answered_by": "b", "software": "",

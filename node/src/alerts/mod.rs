@@ -183,6 +183,7 @@ impl Alerts {
             if batches.is_empty() {
                 continue;
             }
+
             let link = match &console {
                 Some(link) => String::clone(link),
                 None => console.insert(self.link(&state, &status).await).clone(),
@@ -250,12 +251,14 @@ impl Alerts {
                 memory.sent.remove(&known.id);
                 continue;
             }
+
             let spec = Spec::Alert(Alert { told, ..alert.clone() });
             let change = ChangeResource { id: known.id, basis: known.generation, spec };
             let command = Command::ChangeResource(Box::new(change));
             let answer = self.proposer.command(Actor::Leader(self.proposer.me()), command).await;
             tracing::debug!(?answer, "noted what was told to {}", known.name);
         }
+
         if memory.sent.len() != before {
             self.note_here(&memory.sent);
         }
@@ -274,6 +277,7 @@ impl Alerts {
                 .map_err(anyhow::Error::from)
                 .and_then(|bytes| write_file(&path, &bytes)),
         };
+
         if let Err(error) = noted {
             tracing::warn!(%error, "what was told may be told again after a restart");
         }
@@ -323,12 +327,14 @@ impl Memory {
     fn take_in(&mut self, tried: Tried) {
         let Tried { alert, sent, failure } = tried;
         self.busy.remove(&alert);
+
         if let Some(queue) = self.queues.get_mut(&alert) {
             queue.note_sent(&sent);
         }
         if !sent.is_empty() {
             self.sent.entry(alert).or_default().extend(sent);
         }
+
         let before = self.refuses.remove(&alert);
         if let Some(why) = failure {
             let pause = RETRY.after(before.map(|before| before.pause));

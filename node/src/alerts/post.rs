@@ -91,22 +91,26 @@ impl Post {
         // With `-i`, a line with a single dot does not end the message.
         command.args(["-i", "--", to]).env_clear().env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin");
         command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true);
+
         let mut child = command.spawn().map_err(|error| {
             format!(
                 "this server has no program that sends mail ({program}: {error}); install one, for example \
                  msmtp-mta, or name a mail server: scpctl alert add --help"
             )
         })?;
+
         let mut input = child.stdin.take().expect("it is piped");
         let text = message.formatted();
         // Ignore a write error. If sendmail has exited without reading, its error output says more than the broken pipe.
         tokio::spawn(async move { input.write_all(&text).await });
+
         let (status, mut why) = match wait(child, Limit::Deadline(SEND_TIMEOUT)).await {
             Ok(output) => (output.status, output.stderr),
             Err(error) if error.kind() == io::ErrorKind::TimedOut => return Err(timed_out()),
             Err(error) => return Err(format!("{program} got lost: {error}")),
         };
         why.truncate(COMPLAINT_BYTES_MAX);
+
         match status.success() {
             true => Ok(()),
             false => Err(format!("{program} failed ({status}): {}", String::from_utf8_lossy(&why).trim())),
@@ -143,6 +147,7 @@ async fn by_relay(relay: MailRelay, to: &str, message: Message) -> Result<(), St
     let mut session = Session::open(&relay).await.map_err(|error| format!("{error:#}"))?;
     let refused = session.send(&[to.to_owned()], &message.formatted()).await;
     session.close().await;
+
     match refused.map_err(|error| format!("{error:#}"))?.pop() {
         Some((_, refusal)) => Err(format!("the relay refuses it: {} {}", refusal.code, refusal.text)),
         None => Ok(()),
@@ -154,6 +159,7 @@ fn mail(from: Option<&str>, to: &str, notice: &Notice) -> Result<Message, String
     let address = |text: String| text.parse().map_err(|error| format!("{text}: {error}"));
     let identity =
         format!("{} {:?} {:?} {} {}", notice.city, notice.event, notice.severity, notice.since, notice.text);
+
     // The ID is the same on every server, so a mail client shows a warning once even if two servers sent it.
     let identity = data_encoding::HEXLOWER.encode(&Sha256::digest(identity)[..16]);
     let message = Message::builder()
@@ -164,6 +170,7 @@ fn mail(from: Option<&str>, to: &str, notice: &Notice) -> Result<Message, String
         .header(ContentType::TEXT_PLAIN)
         .body(body(notice));
     let mut message = message.map_err(|error| with_causes(&error))?;
+
     // This header suppresses out-of-office replies.
     let name = HeaderName::new_from_ascii_str("Auto-Submitted");
     message.headers_mut().insert_raw(HeaderValue::new(name, "auto-generated".into()));
@@ -173,12 +180,14 @@ fn mail(from: Option<&str>, to: &str, notice: &Notice) -> Result<Message, String
 /// Builds the mail's subject: one line, short enough for a mail client's message list.
 fn subject(notice: &Notice) -> String {
     const CHARACTERS_MAX: usize = 120;
+
     let beginning = match (notice.event, notice.severity) {
         (NoticeEvent::Begun, Severity::Critical) => "CRITICAL: ",
         (NoticeEvent::Begun, Severity::Warning) => "Warning: ",
         (NoticeEvent::Ended, _) => "Over: ",
         (NoticeEvent::Test, _) => "Test: ",
     };
+
     let first = notice.warnings.first().map_or("", |warning| warning.text.as_str());
     let text = format!("[{}] {beginning}{first}", notice.city);
     let line: String =
@@ -195,12 +204,14 @@ fn body(notice: &Notice) -> String {
         Some(remedy) => format!("{}\nWhat to do: {remedy}", warning.text),
         None => warning.text.clone(),
     });
+
     let text = paragraphs.collect::<Vec<_>>().join("\n\n");
     let what = match notice.event {
         NoticeEvent::Begun => format!("{text}\n\nSince: {since}"),
         NoticeEvent::Ended => format!("Resolved:\n\n{text}\n\nIt began: {since}"),
         NoticeEvent::Test => text,
     };
+
     format!(
         "{what}\n\nThe present state: {link}\nOr run: scpctl status\n\nSent by {sent_by} for the city {city}.\n"
     )
@@ -217,6 +228,7 @@ mod tests {
         std::fs::write(&post.sendmail, "#!/bin/sh\nexec sleep 600\n").unwrap();
         std::fs::set_permissions(&post.sendmail, std::os::unix::fs::PermissionsExt::from_mode(0o755))
             .unwrap();
+
         let notice = on_trial("agueda".into(), "n1".into(), String::new(), Timestamp(0));
         let message = mail(None, "ops@town.example", &notice).unwrap();
         assert_eq!(post.by_sendmail("ops@town.example", message).await, Err(timed_out()));
@@ -238,6 +250,7 @@ mod tests {
             command: None,
             sent_by: "n1".into(),
         };
+
         let message = mail(None, "ops@town.example", &notice).expect("a mail");
         let text = String::from_utf8(message.formatted()).expect("ASCII");
         let (headers, _) = text.split_once("\r\n\r\n").expect("headers and a body");
@@ -248,6 +261,7 @@ mod tests {
         assert!(!headers.lines().any(|line| line.starts_with("Bcc")), "{headers}");
         assert!(subject(&notice).ends_with("(and 1 more)"));
         assert!(["VM mail failed", notice.link.as_str()].iter().all(|part| body(&notice).contains(part)));
+
         let again = mail(None, "ops@town.example", &notice).expect("a mail");
         let id = |message: &Message| message.headers().get_raw("Message-ID").map(str::to_owned);
         assert!(id(&message).is_some() && id(&message) == id(&again));

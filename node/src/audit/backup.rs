@@ -49,10 +49,12 @@ impl Archive {
     ) -> io::Result<Vec<AuditFile>> {
         let _files = self.expiry.read().unwrap_or_else(PoisonError::into_inner);
         self.synced();
+
         let mut paths = file::all(&self.dir)?;
         paths.retain(|path| {
             file::first_index(path).is_some_and(|first| withheld_through < first && first <= state.index)
         });
+
         let describe = |path: &PathBuf| {
             let size_bytes = match paths.last() == Some(path) {
                 true => file::length_through(path, state.index)?,
@@ -76,11 +78,13 @@ impl Archive {
         if state.audit.complete_after.is_none_or(|rebuilt_at| first > rebuilt_at) {
             return Err(refused("is not from before this city was rebuilt"));
         }
+
         let _files = self.expiry.write().unwrap_or_else(PoisonError::into_inner);
         let path = self.dir.join(own_name);
         if path.exists() {
             return Ok(());
         }
+
         // The backup may have withheld earlier entries. Mark them as missed, so that verification does not
         // report them as removed.
         if file::all(&self.dir)?.first().is_none_or(|oldest| path < *oldest) {

@@ -69,18 +69,21 @@ pub fn check(
         bytes: 0,
         covers_notes: false,
     };
+
     for path in file::all(dir)? {
         let contents = match file::read(&path) {
             // The file expired while the others were read.
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             contents => contents?,
         };
+
         walk.file = path.display().to_string();
         walk.check.files += 1;
         walk.begin(contents.beginning, file::first_index(&path).unwrap_or_default());
         walk.bytes += contents.torn_at.unwrap_or(contents.bytes);
         walk.follow(contents, visit);
     }
+
     walk.judge_cut(now);
     Ok(walk.finish())
 }
@@ -92,6 +95,7 @@ impl Walk<'_> {
             self.head = None;
             return;
         };
+
         let is_oldest = self.check.files == 1;
         match self.head {
             Some(head) if head != beginning.head && is_oldest => {
@@ -106,6 +110,7 @@ impl Walk<'_> {
             }
             Some(_) | None => {}
         }
+
         self.head = Some(beginning.head);
         if first <= self.state.index.saturating_add(1) {
             self.reached = (first.saturating_sub(1), self.head);
@@ -120,6 +125,7 @@ impl Walk<'_> {
         else {
             return;
         };
+
         if follows {
             let why = format!("the entries before {first} were removed before they expired");
             self.check.changed.insert(0, AuditFault { file: Some(file), entry: None, after: 0, why });
@@ -169,6 +175,7 @@ impl Walk<'_> {
         (self.last, self.head) = (*index, Some(*head));
         self.covers_notes |= covers_notes;
         self.check.entries += 1;
+
         if self.check.from == 0 {
             (self.check.from, self.oldest) = (*index, record.time());
         }
@@ -187,6 +194,7 @@ impl Walk<'_> {
                 self.fault(None, "the city has applied other or further entries than are here");
             }
         }
+
         self.check
     }
 

@@ -77,6 +77,7 @@ pub fn all(dir: &Path) -> io::Result<Vec<PathBuf>> {
             files.push(path);
         }
     }
+
     files.sort();
     Ok(files)
 }
@@ -158,6 +159,7 @@ pub fn read(path: &Path) -> io::Result<Contents> {
         torn_at: bytes.is_empty().then_some(0),
         bytes: bytes.len() as u64,
     };
+
     let mut rest = &bytes[..];
     let mut is_first = true;
     while !rest.is_empty() {
@@ -173,6 +175,7 @@ pub fn read(path: &Path) -> io::Result<Contents> {
                 (Err(error.to_string()), after)
             }
         };
+
         if is_first {
             contents.beginning = piece.ok().and_then(|payload| codec::from_payload(payload).ok());
         } else {
@@ -182,9 +185,11 @@ pub fn read(path: &Path) -> io::Result<Contents> {
                 Err(why) => Piece::Damaged { index: index_of(rest), why },
             });
         }
+
         is_first = false;
         rest = after.unwrap_or_default();
     }
+
     Ok(contents)
 }
 

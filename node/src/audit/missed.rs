@@ -65,6 +65,7 @@ impl Page {
             }
             (last, head) = (*index, *after);
         }
+
         !self.records.is_empty() && last < gap.before && head == gap.head
     }
 }
@@ -76,6 +77,7 @@ pub fn newest_gap(dir: &Path, joined: &mut BTreeSet<PathBuf>) -> io::Result<Opti
         if joined.contains(path) {
             continue;
         }
+
         if let Some(beginning) = file::beginning(path)?.filter(|beginning| !beginning.follows) {
             let (after, head) = match at.checked_sub(1) {
                 Some(before) => end(&files[before])?,
@@ -86,8 +88,10 @@ pub fn newest_gap(dir: &Path, joined: &mut BTreeSet<PathBuf>) -> io::Result<Opti
                 return Ok(Some(Gap { after, before, head: beginning.head }));
             }
         }
+
         joined.insert(path.clone());
     }
+
     Ok(None)
 }
 
@@ -97,6 +101,7 @@ fn end(path: &Path) -> io::Result<(u64, Digest)> {
         Piece::Record(record) => Some((record.index, record.head)),
         Piece::Damaged { .. } => None,
     });
+
     let first = file::first_index(path).unwrap_or_default();
     let begins = contents.beginning.map_or_else(Digest::default, |beginning| beginning.head);
     Ok(last.unwrap_or((first.saturating_sub(1), begins)))
@@ -114,6 +119,7 @@ pub fn page(dir: &Path, gap: &Gap) -> io::Result<Option<Page>> {
             return Ok(page_of(path, gap)?.filter(ends_gap));
         }
     }
+
     Ok(None)
 }
 
@@ -134,6 +140,7 @@ fn page_of(path: &Path, gap: &Gap) -> io::Result<Option<Page>> {
             }
         }
     }
+
     let mut bytes = 0;
     let mut page: Option<Page> = None;
     for (before, record) in records.into_iter().rev() {
@@ -143,6 +150,7 @@ fn page_of(path: &Path, gap: &Gap) -> io::Result<Option<Page>> {
         page.head = head;
         page.records.push(record);
     }
+
     Ok(page.map(|page| Page { records: page.records.into_iter().rev().collect(), ..page }))
 }
 
@@ -150,6 +158,7 @@ fn page_of(path: &Path, gap: &Gap) -> io::Result<Option<Page>> {
 pub fn keep_page(dir: &Path, page: &Page) -> io::Result<()> {
     let Some(first) = page.records.first() else { return Ok(()) };
     writer::has_room(dir)?;
+
     let begins = file::encode(&Beginning { head: page.head, follows: false });
     let bytes = page.records.iter().fold(begins, |mut bytes, record| {
         bytes.extend(file::encode(record));
@@ -204,13 +213,16 @@ async fn fetch_all(
         let looked = tokio::task::spawn_blocking(move || (newest_gap(&dir, &mut known), known)).await;
         let gap;
         (gap, *joined) = looked.map_err(io::Error::other)?;
+
         let Some(gap) = gap? else { return Ok(true) };
         let Some(page) = ask_others(proposer, &gap).await else { return Ok(false) };
+
         let dir = archive.dir.clone();
         let has_place = tokio::task::spawn_blocking(move || {
             let has_place = writer::has_place(&dir)?;
             if has_place { keep_page(&dir, &page).map(|()| true) } else { Ok(false) }
         });
+
         if !has_place.await.map_err(io::Error::other)?? {
             return Ok(false);
         }
@@ -229,5 +241,6 @@ async fn ask_others(proposer: &Proposer, gap: &Gap) -> Option<Page> {
             Ok(None) | Err(_) => {}
         }
     }
+
     None
 }

@@ -117,6 +117,7 @@ impl Archive {
         if index <= self.last {
             return;
         }
+
         let Audited { note, redacted, starts_file, before, head } = audited;
         let proposal = redacted.map_or_else(|| Bytes::copy_from_slice(proposal), Bytes::from);
         let note = note.into();
@@ -182,6 +183,7 @@ impl Archive {
             let check = self.walk(state, now, &mut |record| newest.consider(record))?;
             return Ok(newest.found(check));
         }
+
         self.written();
         let mut found = search::search(&self.dir, search)?;
         found.is_incomplete |= self.is_changed.load(Ordering::Relaxed);

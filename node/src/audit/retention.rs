@@ -29,6 +29,7 @@ impl Archive {
             return Ok(None);
         }
         let Some(oldest) = self.oldest() else { return Ok(None) };
+
         let days = now.since_ms(oldest) * 100 / percent / DAY_MS;
         let promised = RETENTION_MS / DAY_MS;
         Ok((days < promised)

@@ -16,6 +16,7 @@ pub fn search(dir: &Path, search: &AuditSearch) -> io::Result<AuditFound> {
     let mut found = AuditFound::default();
     let before = search.before.unwrap_or(u64::MAX);
     let files = file::all(dir)?;
+
     // The chain hash with which the next older file must end.
     let mut needed = None;
     for path in files.iter().rev().filter(|path| file::first_index(path).is_some_and(|first| first < before))
@@ -25,6 +26,7 @@ pub fn search(dir: &Path, search: &AuditSearch) -> io::Result<AuditFound> {
             Err(error) if error.kind() == io::ErrorKind::NotFound => break,
             contents => contents?,
         };
+
         let last = contents.pieces.last().and_then(|piece| match piece {
             Piece::Record(record) => Some(record.head),
             Piece::Damaged { .. } => None,
@@ -32,6 +34,7 @@ pub fn search(dir: &Path, search: &AuditSearch) -> io::Result<AuditFound> {
         let last = last.or(contents.beginning.map(|beginning| beginning.head));
         found.is_incomplete |= contents.beginning.is_none() || (needed.is_some() && needed != last);
         needed = contents.beginning.filter(|beginning| !beginning.follows).map(|beginning| beginning.head);
+
         for piece in contents.pieces.into_iter().rev() {
             let entry = if let Piece::Record(record) = &piece { entry(record) } else { None };
             let Some(entry) = entry else {
@@ -41,12 +44,14 @@ pub fn search(dir: &Path, search: &AuditSearch) -> io::Result<AuditFound> {
             if entry.index >= before {
                 continue;
             }
+
             if entry.proposal.time < search.since {
                 if entry.proposal.time.0.saturating_add(CLOCKS_MS) < search.since.0 {
                     return Ok(found);
                 }
                 continue;
             }
+
             if (search.is_wanted)(&entry) {
                 if found.entries.len() == search.most {
                     found.more = true;
@@ -56,6 +61,7 @@ pub fn search(dir: &Path, search: &AuditSearch) -> io::Result<AuditFound> {
             }
         }
     }
+
     found.is_incomplete |= needed.is_some_and(|head| head != Digest::default());
     Ok(found)
 }
@@ -86,6 +92,7 @@ impl<'a> Newest<'a> {
         if self.search.before.is_some_and(|before| record.index >= before) {
             return;
         }
+
         match entry(record) {
             None => self.unreadable = record.index,
             Some(entry) if entry.proposal.time.plus_ms(CLOCKS_MS) < self.search.since => {

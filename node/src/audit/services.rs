@@ -100,15 +100,18 @@ impl Service for AuditVerifier {
             let archive = self.archive.clone();
             let now = self.proposer.clock.now();
             tokio::task::spawn_blocking(move || archive.expire(now)).await??;
+
             let started = Instant::now();
             self.fault = self.first_fault().await?;
             let pause = (started.elapsed() * CHECK_PAUSE_FACTOR).min(CHECK_PAUSE_MAX);
+
             if self.fault.is_some() {
                 sleep(CONFIRM_AFTER).await;
                 self.fault = self.first_fault().await?;
             }
             self.due = Instant::now() + pause;
         }
+
         let gap = if self.has_gap { self.archive.gaps().fault() } else { None };
         self.fault.clone().or(gap).map_or(Ok(()), |fault| Err(anyhow!("{fault}")))
     }
@@ -170,6 +173,7 @@ impl Service for Countersigner {
             .map(|(resource, _)| resource.id)
             .collect();
         self.due.retain(|treaty, _| treaties.contains(treaty));
+
         let is_due = |treaty: &ResourceId| self.due.get(treaty).is_none_or(|(at, _)| *at <= Instant::now());
         let due: Vec<ResourceId> = treaties.into_iter().filter(is_due).collect();
         let exchanges: Vec<_> = due.iter().map(|treaty| self.exchange(*treaty)).collect();
@@ -177,6 +181,7 @@ impl Service for Countersigner {
         for (treaty, pause) in due.into_iter().zip(pauses) {
             self.due.insert(treaty, (Instant::now() + pause, pause));
         }
+
         Ok(())
     }
 

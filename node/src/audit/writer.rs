@@ -72,6 +72,7 @@ impl Writer {
                 tracing::info!(file = %path.display(), "the end of the audit log was cut off; it is written again");
                 fs::OpenOptions::new().write(true).open(&path)?.set_len(torn_at)?;
             }
+
             let is_good = |piece: &Piece| matches!(piece, Piece::Record(_));
             let is_whole = contents.beginning.is_some() && contents.pieces.iter().all(is_good);
             match (contents.pieces.iter().rev().find(|piece| is_good(piece)), contents.beginning) {
@@ -86,6 +87,7 @@ impl Writer {
                 }
                 _ => continue,
             }
+
             let bytes = contents.torn_at.unwrap_or(contents.bytes);
             if is_whole {
                 let about = fs::metadata(&path)?;
@@ -93,8 +95,10 @@ impl Writer {
                 let file = fs::OpenOptions::new().append(true).open(&path)?;
                 open = Some(Open { file, path, bytes, since });
             }
+
             break;
         }
+
         Ok(Self { dir, trouble, file: open, written: end, end, waiting: Vec::new() })
     }
 
@@ -140,6 +144,7 @@ impl Writer {
             let is_old = open.since.elapsed().is_ok_and(|age| age > FILE_AGE_MAX);
             open.bytes + self.waiting.len() as u64 >= FILE_BYTES || is_old
         };
+
         if !follows || starts_file || self.file.as_ref().is_none_or(is_full) {
             self.write();
             // Check for a gap again: if the write above failed, it dropped the pending entries.
@@ -149,8 +154,10 @@ impl Writer {
                 return;
             }
         }
+
         self.waiting.extend(frame);
         self.end = End { index, head: Some(head) };
+
         if self.waiting.len() >= BATCH_BYTES {
             self.write();
         }
@@ -161,6 +168,7 @@ impl Writer {
         if index <= self.end.index || self.end.head == Some(head) {
             return;
         }
+
         self.write();
         match self.begin(index + 1, Beginning { head, follows: false }) {
             Ok(()) => self.end = End { index, head: Some(head) },
@@ -174,6 +182,7 @@ impl Writer {
         }
         make_room(&self.dir)?;
         has_room(&self.dir)?;
+
         let path = file::free_name(&self.dir, index);
         let file = file::create(&path)?;
         self.file = Some(Open { file, path, bytes: 0, since: SystemTime::now() });
@@ -187,6 +196,7 @@ impl Writer {
             return;
         }
         let Some(open) = &mut self.file else { return };
+
         match has_room(&self.dir).and_then(|()| open.file.write_all(&self.waiting)) {
             Ok(()) => {
                 open.bytes += self.waiting.len() as u64;
@@ -205,6 +215,7 @@ impl Writer {
                 self.tell(Some(error.to_string()));
             }
         }
+
         self.waiting.clear();
     }
 
@@ -240,6 +251,7 @@ fn make_room(dir: &Path) -> io::Result<()> {
         // The file may just have expired.
         files.extend(fs::metadata(&path).ok().map(|found| (path, found.len())));
     }
+
     let mut all: u64 = files.iter().map(|(_, bytes)| bytes).sum();
     for (path, bytes) in files {
         if all + FILE_BYTES <= ALL_BYTES_MAX {
@@ -248,6 +260,7 @@ fn make_room(dir: &Path) -> io::Result<()> {
         fs::remove_file(path)?;
         all -= bytes;
     }
+
     Ok(())
 }
 
@@ -266,5 +279,6 @@ pub fn remove_expired(dir: &Path, now: Timestamp) -> io::Result<()> {
             Some(_) => break,
         }
     }
+
     files[..expired].iter().try_for_each(fs::remove_file)
 }

@@ -74,10 +74,12 @@ impl Saver<'_> {
         let backups = &self.job.backups;
         let mut about = self.about(state, backups.now())?;
         about.audit = contents.audit.iter().map(|file| file.name.clone()).collect();
+
         let mut images = BTreeMap::new();
         for image in state.images_for_target(&self.job.key, backups.now()) {
             images.insert(image_path(image.content.digest), Arc::new(image.clone()));
         }
+
         let fewest = images.len().saturating_sub(OMITTED_IMAGES_MAX);
         loop {
             let bytes = images.values().map(|image| image.content.size_bytes).sum::<u64>()
@@ -86,21 +88,25 @@ impl Saver<'_> {
             about.backup.size_bytes = bytes;
             about.backup.data_bytes = bytes;
             about.backup.images = images.values().map(|image| image.content.digest).collect();
+
             let mut tree = self.tree(state, &about).await?;
             for (path, bytes) in &contents.files {
                 tree.add_bytes(path, bytes.clone())?;
             }
+
             for file in contents.audit.clone() {
                 tree.add_stream(&format!("{AUDIT}/{}", file.name), file.size_bytes, move || {
                     open_audit(file.clone())
                 })?;
             }
+
             for (path, image) in images.clone() {
                 let backups = backups.clone();
                 tree.add_stream(&path, image.content.size_bytes, move || {
                     open_image(backups.clone(), image.clone())
                 })?;
             }
+
             match self.store(open, &about, tree).await {
                 Err(Error::Source { path, why }) if images.contains_key(&path) && images.len() > fewest => {
                     let omitted = images.remove(&path);
@@ -138,10 +144,12 @@ fn city_contents(backups: &Backups, state: &State, key: &RepositoryKey) -> Resul
     let saved = if left_out.is_empty() { state.clone() } else { state.without_projects(&left_out, me)? };
     let mut file = Vec::new();
     crate::consensus::backup::write(&saved, &mut file)?;
+
     let files = vec![(STATE, Bytes::from(file)), (PASSWORDS, Bytes::from(passwords(backups, &saved, key)?))];
     let withheld_through = state.audit_withheld_through(&key.target, now);
     let archive = backups.audit.as_ref().context("this server could not open it");
     let audit = archive.and_then(|archive| Ok(archive.files_to_back_up(me, state, withheld_through)?));
+
     Ok(match audit.context("it was saved without the audit log") {
         Ok(audit) => Contents { files, audit, omission: None },
         Err(error) => Contents { files, audit: Vec::new(), omission: Some(error) },

@@ -159,6 +159,7 @@ impl Backups {
         let identity =
             self.state().backups.targets.get(&key.target).map(|target| target.access.identity.clone());
         let Some(identity) = identity else { return Ok(()) };
+
         let node = self.proposer.me();
         let target = key.target.clone();
         let report = TargetReport::Repository(key.project, RepositoryReport::Damage(Some(why)));
@@ -259,6 +260,7 @@ impl Backups {
     ) -> Result<Connection> {
         self.await_key(None).await?;
         let workspace = self.workspace().await.context("the server cannot create its backup cache")?;
+
         // A recovery rehearsal must not undelete files, so it reads the bucket's version history, which
         // includes deleted files.
         let is_rehearsal = self.state().backups.lineage.is_rehearsal;
@@ -270,11 +272,13 @@ impl Backups {
             let connection = Connection::relayed(Arc::new(storage.clone()), workspace).await?;
             return Ok(Connection { remote: Remote::Partner(storage), ..connection });
         }
+
         let credentials = self.credentials(sealed)?;
         if is_rehearsal && matches!(location, TargetLocation::S3 { .. }) {
             let history = Bucket::new(location, &credentials)?.history(None);
             return Connection::relayed(history, workspace).await;
         }
+
         Connection::direct(location, &credentials, workspace)
     }
 

@@ -40,6 +40,7 @@ impl Saver<'_> {
         let driver =
             backups.engines.databases.as_ref().context("this server has no support for databases")?;
         let name = KeyName { project: self.job.key.project.unwrap_or_default(), resource: id };
+
         let known = spec(&before, id)?;
         let mut listing = driver.list_archive(name, known).await?;
         let completeness = match self.ticket {
@@ -49,10 +50,12 @@ impl Saver<'_> {
             }
             None => Err(anyhow!("its log is not being archived. See why: scpctl db show {id}")),
         };
+
         backups.proposer.raft.linearizable().await?;
         let archive = Archive { id, listing: Arc::new(listing), state: backups.state() };
         let known = spec(&archive.state, id)?;
         let sent = self.sent(&archive.state);
+
         // A due backup (one with a ticket) needs its own restic snapshot, even if log shipping has just sent
         // everything. Force one by treating the last millisecond as unsent.
         let overlap_ms = u64::from(self.ticket.is_some());
@@ -63,6 +66,7 @@ impl Saver<'_> {
         if !has_new_log && (self.ticket.is_none() || completeness.is_err()) {
             return completeness;
         }
+
         let oldest = chains.first().map(|chain| chain.range.started_at);
         let entry = match self.send(&archive, chains).await {
             // A source file is unreadable. Retry from a later full backup, which does not depend on the older files.
@@ -77,6 +81,7 @@ impl Saver<'_> {
             }
             entry => entry?,
         };
+
         self.finish(entry, completeness).await
     }
 
@@ -109,6 +114,7 @@ impl Saver<'_> {
             if let Some(entry) = last.take() {
                 self.job.report(RepositoryReport::Saved { ticket: None, entry }).await?;
             }
+
             let ChainRange { started_at, from, until, position } = chain.range;
             let bytes: u64 = chain.files.iter().map(|file| file.bytes).sum();
             let description = listing.describe(spec(state, *id)?, state.main_schema(*id).cloned(), &chain);
@@ -117,6 +123,7 @@ impl Saver<'_> {
             about.backup.size_bytes = bytes;
             about.backup.data_bytes = bytes;
             about.database = Some(SavedDatabase { chain: chain.clone(), description });
+
             let mut tree = self.tree(state, &about).await?;
             for file in chain.files {
                 let listing = listing.clone();
@@ -130,6 +137,7 @@ impl Saver<'_> {
             }
             last = Some(self.store(&open, &about, tree).await?);
         }
+
         last.context("its archive has no chain to send")
     }
 }

@@ -142,9 +142,11 @@ impl Job {
                     Err(error) => return Err(error.into()),
                 }
             };
+
             if snapshot.tag("chain").is_some() {
                 chains.entry(snapshot.tags).or_insert_with(|| backup.clone());
             }
+
             entries.push(CatalogEntry {
                 snapshot: snapshot.id,
                 backup,

@@ -58,10 +58,12 @@ impl Work {
     /// [interval](Self::interval) limits how often it runs.
     pub(super) fn due(state: &State, key: &RepositoryKey, now: Timestamp) -> Vec<Self> {
         let repository = state.backups.repositories.get(key);
+
         // While an undelete is pending, run nothing else: other work would fail on the deleted files.
         if state.awaits_revival(key) && state.backup_tasks_due(key, now).contains(&RepositoryTask::Index) {
             return vec![Self::Index];
         }
+
         let tasks = state.backup_tasks_due(key, now).into_iter().map(|task| match task {
             RepositoryTask::Index => Self::Index,
             RepositoryTask::ExtendLocks => Self::ExtendLocks,
@@ -74,6 +76,7 @@ impl Work {
             RepositoryTask::Prune => Self::Prune,
             RepositoryTask::Remove => Self::Remove,
         });
+
         let others = [
             (Self::Expire, repository.is_some_and(|repository| !repository.catalog.is_empty())),
             (Self::Forget, repository.is_some_and(|repository| !repository.expired.is_empty())),
@@ -98,6 +101,7 @@ impl Work {
             }
             Self::Backups | Self::Logs => state.sending_hold(key, now).is_none(),
         };
+
         is_open && state.backup_worker(key, now) == Some(me)
     }
 
@@ -201,6 +205,7 @@ impl Job {
             Work::Lock => self.lock_objects().boxed(),
             Work::ExtendLocks => self.task(RepositoryTask::ExtendLocks, self.extend_locks().boxed()).boxed(),
         };
+
         work.await
     }
 
@@ -251,11 +256,13 @@ impl Job {
             true => self.backups.open_to_send(&self.key, directory).boxed().await?,
             false => self.backups.open(&self.key, directory).boxed().await?,
         };
+
         if let Remote::Bucket(bucket) = &open.connection.remote
             && bucket.needs_revival(open.repository.name()).boxed().await?
         {
             bail!(Error::Hidden);
         }
+
         Ok(open)
     }
 

@@ -82,6 +82,7 @@ impl Job {
             }
             self.report(RepositoryReport::Gone(batch.to_vec())).await?;
         }
+
         Ok(())
     }
 
@@ -124,6 +125,7 @@ impl Job {
             } else {
                 open.connection.run(open.repository.check(day)).await?
             };
+
             if let Some(damage) = damage {
                 damaged.push((open, damage));
             } else {
@@ -175,10 +177,12 @@ impl Job {
         let target = self.target.record()?;
         let (connection, _) = self.backups.connect(&self.key.target).await?;
         let Remote::Bucket(bucket) = &connection.remote else { return Ok(()) };
+
         let previous = Protection { listed_at: target.locks.listed_at, until: target.locks.until };
         self.target.has_new_files.store(false, Ordering::Relaxed);
         let locked = bucket.protect(lock_period_s(target.settings.retention), previous).boxed().await;
         self.target.has_new_files.fetch_or(locked.is_err(), Ordering::Relaxed);
+
         let Protection { listed_at, until } = locked.context("the backups are saved, but not locked")?;
         self.target.report(TargetReport::Locks(TargetLocks { listed_at, until })).await
     }

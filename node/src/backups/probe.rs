@@ -132,6 +132,7 @@ impl TargetHandle {
             last.trigger == trigger(&target) && last.at.elapsed() < last.valid_for.min(age_max)
         });
         let is_new = cached.is_none();
+
         let probed = match cached {
             Some(probed) => probed,
             None => {
@@ -139,9 +140,11 @@ impl TargetHandle {
                 self.measure(&target, pause).boxed().await
             }
         };
+
         *last = Some(probed.clone());
         let target = self.record()?;
         let stored = target.reach.get(&me).map(|reach| reach.fault.as_ref());
+
         // Report the fault if its kind has changed. Compare its text only for a new probe result: the state
         // truncates long texts, so they would differ, and be reported, at every call.
         let has_kind =
@@ -149,6 +152,7 @@ impl TargetHandle {
         if !has_kind || (is_new && stored != Some(probed.fault.as_ref())) {
             self.report(TargetReport::Reach(probed.fault.clone())).await?;
         }
+
         // Only one node reports how well the target protects backups against loss, because nodes could
         // disagree: a folder can be a local disk on one server and a network mount on another.
         let city = RepositoryKey { target: self.name.clone(), project: None };
@@ -160,6 +164,7 @@ impl TargetHandle {
         {
             self.report(TargetReport::Protection(protection)).await?;
         }
+
         Ok(probed.fault)
     }
 
@@ -174,6 +179,7 @@ impl TargetHandle {
             started = Instant::now();
             found = self.attempt(&target.settings).await;
         }
+
         let (fault, valid_for) = match &found {
             Ok(_) => (None, INTERVAL),
             Err(error) => {
@@ -182,6 +188,7 @@ impl TargetHandle {
                 (Some(TargetFault { kind, why: format!("{error:#}") }), valid_for)
             }
         };
+
         Probed {
             trigger: trigger(target),
             at: Instant::now(),
@@ -206,10 +213,12 @@ impl TargetHandle {
             ensure!(found.id() == target.id(), Error::Replaced);
             return Ok(None);
         }
+
         let lock_s = self.backups.lock_s(&self.record()?.access.location, settings.retention);
         if let Remote::Partner(storage) = &connection.remote {
             storage.set_lock_period(lock_s).await?;
         }
+
         let probe = match connection.run(target.probe()).await {
             Err(Error::Missing) if matches!(connection.remote, Remote::Partner(_)) => bail!(
                 "the backups were deleted at the partner. Recover them within the lock period: scpctl backup target run NAME --undelete"
@@ -225,6 +234,7 @@ fn classify(error: &anyhow::Error, duration: Duration, pause: Duration) -> (Targ
     if error.downcast_ref::<Unreadable>() == Some(&Unreadable::Locked) {
         return (TargetFaultKind::NodeLocked, RETRY.first);
     }
+
     match error.downcast_ref::<Error>() {
         Some(Error::Full(_)) => (TargetFaultKind::Full, pause),
         Some(Error::Unreachable(_)) if duration >= HUNG_AFTER => (TargetFaultKind::Hung, pause),

@@ -206,6 +206,7 @@ impl OpenBackup for Snapshot {
         let (id, saved) = self.saved_database()?;
         let needed = Chain::select(&saved.chain.files, to).map_err(io::Error::other)?;
         self.await_key(files).await?;
+
         let databases = self.repository.backups.engines.databases.as_ref();
         let databases = databases.ok_or_else(|| io::Error::other("this server has no databases"))?;
         let fetched = databases.fetch_chain(files, &saved.description)?;
@@ -217,6 +218,7 @@ impl OpenBackup for Snapshot {
             let stored: BoxFuture<'_, _> = Box::pin(fetched.store_exact(&file, StreamReader::new(bytes)));
             stored.await?;
         }
+
         Ok(fetched.files(to))
     }
 }

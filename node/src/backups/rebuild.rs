@@ -79,6 +79,7 @@ fn oldest_state(state: &State, target: &Target) -> Option<Timestamp> {
     if !state.may_expire(&key) {
         return None;
     }
+
     repository.catalog.values().map(|entry| entry.backup.at).min()
 }
 
@@ -216,6 +217,7 @@ impl Job {
         if !self.backups.state().awaits_revival(&self.key) {
             return Ok(());
         }
+
         if self.has_key() {
             self.confirm_target(PROBE_AGE_MAX).await?;
             for directory in self.directories()? {
@@ -229,6 +231,7 @@ impl Job {
                 }
             }
         }
+
         self.report(RepositoryReport::Revived).await
     }
 
@@ -256,6 +259,7 @@ impl Job {
         if snapshots.iter().all(|snapshot| limit(snapshot).is_none()) {
             return Ok(snapshots);
         }
+
         let history = self.backups.history(&self.target.record()?.access)?;
         let Some(history) = history else { return Ok(snapshots) };
         let files = history.list(open.repository.name(), FileKind::Snapshot);
@@ -283,6 +287,7 @@ impl Job {
                 self.report(RepositoryReport::Skipped { item: service.subject, at }).await?;
             }
         }
+
         Ok(())
     }
 }
@@ -350,6 +355,7 @@ mod tests {
             time: Timestamp(at),
             tags: vec![format!("label:{label}")],
         });
+
         let unused = |count: usize, oldest: u64| unused_label(&entries[..count], Timestamp(oldest));
         assert_eq!(
             [unused(1, 99), unused(2, 5), unused(2, 19), unused(2, 20)],

@@ -79,6 +79,7 @@ pub async fn read(
     let scratch = daemon.config.data_dir.join(SCRATCH);
     let temporary = scratch::reset(&scratch).await?;
     let workspace = Workspace::open(temporary.path(), temporary.path())?;
+
     let mut as_of = request.as_of.map(|time| time.0);
     let (location, credentials) = match &request.address {
         Some(address) => locate(address).await?,
@@ -89,6 +90,7 @@ pub async fn read(
             (folder, TargetCredentials::None)
         }
     };
+
     let connection = if matches!(location, TargetLocation::S3 { .. }) {
         let history = Bucket::new(&location, &credentials)?.history(as_of);
         Connection::relayed(history, &workspace).await?
@@ -100,15 +102,18 @@ pub async fn read(
         );
         Connection::direct(&location, &credentials, &workspace)?
     };
+
     // An export is a temporary copy. A bucket's history is read-only, and a rehearsal must not touch the living city's target.
     let may_repair =
         request.address.is_none() || !request.is_rehearsal && !matches!(location, TargetLocation::S3 { .. });
     let mut search = Search { daemon, connection, code, to: request.to, may_repair, warnings: Vec::new() };
     search.step("Opening the backups".into());
+
     let dated = |error: anyhow::Error| match request.as_of {
         Some(at) => error.context(format!("as of {at}")),
         None => error,
     };
+
     let target = search.connection.run(Target::discover(search.connection.access.clone())).await;
     let target = target.map_err(|error| dated(error.into()))?;
     let (repository, listing) = search.open_city(&target).await.map_err(dated)?;
@@ -119,6 +124,7 @@ pub async fn read(
         .map(|(name, target)| (name.clone(), target.access.clone()))
         .context("the repositories `city` and `recovery` belong to different targets")?;
     search.warnings.extend(state.old_key_hold(&name).map(|_| STOPPED.to_owned()));
+
     if request.address.is_some() {
         let custody = Custody::new(temporary.path().to_owned());
         custody.unlock_with_code(&state.keys, &search.code.seed())?;
@@ -126,6 +132,7 @@ pub async fn read(
             secrets::seal(&custody.keyring(), key_of(None), &serde_json::to_vec(&credentials)?)?;
         search.relocate(&mut access, location);
     }
+
     state.expect_recovery(&name, access, request.to.map(|time| time.0).into_iter().chain(as_of).min())?;
     if let Some(until) = as_of {
         state.distrust_backups_after(until);
@@ -133,6 +140,7 @@ pub async fn read(
     if request.is_rehearsal {
         state.expect_rehearsal();
     }
+
     let audit = search.fetch_audit(&backup, &scratch).await?;
     Ok(FoundState { state, target: name, snapshot, audit, warnings: search.warnings })
 }
@@ -145,6 +153,7 @@ async fn locate(address: &BackupTargetAddress) -> Result<(TargetLocation, Target
     {
         *host_keys = engine::fetch_host_keys(host, *port).await?;
     }
+
     Ok((location, credentials))
 }
 
@@ -163,6 +172,7 @@ async fn unpack(
         let drained = std::io::copy(&mut export, &mut std::io::sink());
         unpacked.and_then(|limit| drained.map(|_| limit))
     };
+
     let limit =
         spawn_blocking(unpack).await?.with_context(|| format!("the export cannot be unpacked in {path}"))?;
     Ok((TargetLocation::Folder { path }, limit))
@@ -254,6 +264,7 @@ impl Search<'_> {
             unreadable.map(|why| format!("a backup of the state, perhaps the newest, is damaged: {why}")),
         );
         snapshots.retain(|snapshot| city_of(snapshot).is_some());
+
         let oldest = snapshots.first().context("the target has no readable backup of the city's state")?.time;
         snapshots.retain(|snapshot| self.to.is_none_or(|to| snapshot.time <= to.0));
         if snapshots.is_empty() {
@@ -265,11 +276,13 @@ impl Search<'_> {
             };
             bail!("the oldest backup of the city's state is of {}, after --to{remedy}", Time(oldest));
         }
+
         let reader = self.reader(repository).await?;
         let mut other_code: Option<String> = None;
         while let Some(snapshot) = snapshots.pop() {
             let at = Time(snapshot.time);
             self.step(format!("Reading the state of {at}"));
+
             let (state, backup) = match self.connection.run(read_state(&reader, snapshot.id)).await {
                 Err(error) if is_damage(&error) => {
                     self.warnings.push(format!("the newer state of {at} was skipped: {error}"));
@@ -277,11 +290,13 @@ impl Search<'_> {
                 }
                 read => read?,
             };
+
             // Use the time from the manifest, because restic's time has only whole seconds.
             let at = Time(About::of(backup.manifest())?.backup.at);
             if self.to.is_some_and(|to| at.0 > to.0) {
                 continue;
             }
+
             let key = state.keys.dealing.as_ref().context("the backup has no encryption keys")?.recovery_key;
             if key != self.code.public_key() {
                 let id = &key_text(key)[..8];
@@ -293,6 +308,7 @@ impl Search<'_> {
                 return Ok((state, backup, snapshot.id));
             }
         }
+
         let damage = self.warnings.first().map(|warning| format!("; {warning}")).unwrap_or_default();
         bail!(other_code.unwrap_or(format!("the target has no intact backup of the city's state{damage}")))
     }
@@ -333,6 +349,7 @@ impl Search<'_> {
             self.warnings
                 .push("the backup has no audit log; a target that leaves a project out gets none".into());
         }
+
         for name in listed {
             let path = format!("{AUDIT}/{name}");
             let read = self.connection.run(backup.read_file(&path)).await;
@@ -346,6 +363,7 @@ impl Search<'_> {
                 }
             }
         }
+
         Ok(FetchedAudit(files))
     }
 }
@@ -355,6 +373,7 @@ async fn read_state(reader: &Reader, snapshot: Digest) -> engine::Result<(State,
     if !reader.is_complete(snapshot).await? {
         return Err(damaged("the backup is incomplete".into()));
     }
+
     let opened = reader.open(snapshot).await?;
     let bytes = opened.read_file(STATE).await?;
     match backup::read(bytes, None).await {

@@ -46,6 +46,7 @@ impl Job {
         let state = self.backups.state();
         let now = self.backups.now();
         let run = self.activity_of(Work::Backups);
+
         let mut items = Vec::new();
         let mut shipped = Vec::new();
         for (id, until) in state.log_shipments(&self.key, now) {
@@ -55,11 +56,13 @@ impl Job {
                 items.push((item, None));
             }
         }
+
         if run.as_ref().is_some_and(|run| run.started.elapsed() >= SHIPMENT_INTERVAL) {
             let due = state.backups_due_in(&self.key, now).into_iter();
             let stopped = due.filter(|due| is_database(due.item) && !shipped.contains(&due.item));
             items.extend(stopped.map(|due| (due.item, Some(due.ticket))));
         }
+
         items.retain(|it| run.as_ref().is_none_or(|run| run.item != it.0));
         items
     }
@@ -70,6 +73,7 @@ impl Job {
         if state.may_send_backups(&self.key, me, self.backups.now()) {
             return Ok(());
         }
+
         // Wait until the lease of the node that last worked on this repository has expired: that node may be cut off
         // but still initializing it. The city's first repository is exempt, because it is initialized with the target.
         let directory = self.target.directory;
@@ -82,6 +86,7 @@ impl Job {
         {
             sleep(LEASE + LEASE_MARGIN).await;
         }
+
         self.report(RepositoryReport::Claim).await
     }
 
@@ -94,22 +99,26 @@ impl Job {
                 Some(error) => Err(anyhow!(error)),
                 None => Saver { job: self, item, ticket }.execute().await,
             };
+
             let Err(error) = saved else { continue };
             let cause = error.downcast_ref::<Error>().cloned();
             if stalled.is_none() && !matches!(cause, None | Some(Error::Source { .. } | Error::Busy(_))) {
                 self.target.probe(Duration::ZERO).await?;
             }
             stalled = cause.filter(|cause| matches!(cause, Error::Unreachable(_)));
+
             // If this node has lost its permission to run the job, record no failure, so that the items stay
             // due for a node that can reach the target.
             if !self.is_permitted() {
                 return Err(error);
             }
+
             if self.backups.state().saved_object(item).is_some() {
                 self.report(RepositoryReport::Failed { ticket, item, why: self.explain(item, &error) })
                     .await?;
             }
         }
+
         Ok(())
     }
 }

@@ -105,6 +105,7 @@ impl BackupService {
     fn supervise(&mut self, state: &State) -> Result<()> {
         let targets = &state.backups.targets;
         let now = self.backups.now();
+
         let has_lease = self.fresh.borrow().is_some_and(|at| at.elapsed() < LEASE);
         self.workers.retain(|name, worker| {
             has_lease
@@ -113,18 +114,21 @@ impl BackupService {
                 && targets.get(name).is_some_and(|target| worker.target.is_for(target))
         });
         self.workers.values_mut().for_each(|worker| worker.reap(state, now));
+
         if is_caught_up(&self.fresh) {
             for (name, target) in targets {
                 let new = || Worker::new(&self.backups, state, name, target);
                 self.workers.entry(name.clone()).or_insert_with(new).plan(state, target, now);
             }
         }
+
         for (name, worker) in &self.workers {
             let mut failures = worker.records.values().filter_map(|record| record.failure.as_ref());
             if let Some(failure) = failures.find(|failure| failure.since.elapsed() >= FAILURE_SHOWN_AFTER) {
                 bail!("target {name}: {}", failure.why);
             }
         }
+
         Ok(())
     }
 }
@@ -140,6 +144,7 @@ impl Service for BackupService {
             self.tables = state.backups.clone();
             self.workers.values_mut().for_each(|worker| worker.planned = None);
         }
+
         self.supervise(&state)
     }
 
@@ -163,6 +168,7 @@ impl Worker {
         let directory = state.sending_directory(name);
         let handle =
             Arc::new(TargetHandle::new(backups.clone(), name.clone(), target.access.clone(), directory));
+
         Self {
             monitor: AbortOnDropHandle::new(tokio::spawn(handle.clone().monitor())),
             target: handle,
@@ -192,6 +198,7 @@ impl Worker {
                 self.running.insert(id, task);
                 continue;
             };
+
             self.planned = None;
             match joined {
                 Ok(outcome) => self.record(id, outcome),
@@ -225,17 +232,20 @@ impl Worker {
         if self.planned.is_some_and(|at| at.elapsed() < PLAN_INTERVAL) {
             return;
         }
+
         self.planned = Some(Instant::now());
         if self.trigger != trigger(target) {
             self.trigger = trigger(target);
             self.records.values_mut().for_each(|record| record.started = None);
         }
+
         let mut due = self.due(state, now);
         for (id, record) in &mut self.records {
             record.failure.take_if(|_| !due.contains(id) && !self.running.contains_key(id));
         }
         due.retain(|id| !self.is_paused(*id, state));
         due.sort_by_key(|id| (id.1, self.records.get(id).and_then(|record| record.started)));
+
         for id in admit(self.running.keys().copied().collect(), &due) {
             let backups = self.target.backups.clone();
             let started = Instant::now();
@@ -252,6 +262,7 @@ impl Worker {
                 due.extend(Work::due(state, &key, now).into_iter().map(|work| (key.project, work)));
             }
         }
+
         due.extend(self.target.has_new_files.load(Ordering::Relaxed).then_some((None, Work::Lock)));
         due.retain(|id| self.permits(*id, state, now));
         due
@@ -259,6 +270,7 @@ impl Worker {
 
     fn is_paused(&self, id: JobId, state: &State) -> bool {
         let Some(Record { started: Some(started), failure }) = self.records.get(&id) else { return false };
+
         let repository = state.backups.repositories.get(&self.key(id));
         let awaits_prune = repository
             .is_some_and(|repository| !repository.status.done_at.contains_key(&RepositoryTask::Prune));
@@ -281,6 +293,7 @@ fn admit(mut running: Vec<JobId>, due: &[JobId]) -> Vec<JobId> {
         if is_blocked || (work == Work::Backups && unlisted.contains(&project)) {
             continue;
         }
+
         let others = running.iter().filter(|it| it.0.is_some() && it.1 == work).count();
         if project.is_none() || others < work.jobs_max() {
             running.push((project, work));
@@ -288,6 +301,7 @@ fn admit(mut running: Vec<JobId>, due: &[JobId]) -> Vec<JobId> {
             unlisted.push(project);
         }
     }
+
     running.split_off(earlier)
 }
 

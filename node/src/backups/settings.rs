@@ -20,5 +20,6 @@ pub async fn of(backups: &Backups, state: &State, item: Subject) -> Result<Vec<u
             record.spec = opened?;
         }
     }
+
     Ok(serde_json::to_vec(&settings)?)
 }

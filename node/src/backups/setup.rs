@@ -67,18 +67,21 @@ impl Backups {
     fn outcome_of(&self, test: &TargetTest) -> Shared<BoxFuture<'static, Outcome>> {
         let mut tests = lock(&self.tests.0);
         tests.retain(|test| test.at.elapsed() < RESULT_RETAINED);
+
         let key = (test.id, test.step, &test.location);
         if let Some(known) =
             tests.iter().find(|test| (test.test.id, test.test.step, &test.test.location) == key)
         {
             return known.outcome.clone();
         }
+
         let work = execute(self.clone(), test.clone()).boxed();
         let task = tokio::spawn(async move {
             let ended = patience::timeout(TEST_TIMEOUT, work).await.ok();
             let found = ended.context("the location does not answer. Check that the server can reach it");
             found.and_then(|it| it).map_err(|error| format!("{error:#}"))
         });
+
         let outcome =
             task.map(|joined| joined.unwrap_or_else(|error| Err(error.to_string()))).boxed().shared();
         tests.push(StartedTest { test: test.clone(), at: Instant::now(), outcome: outcome.clone() });
@@ -97,6 +100,7 @@ async fn execute(backups: Backups, test: TargetTest) -> Result<TargetFindings> {
         TargetLocation::Sftp { .. } | TargetLocation::S3 { .. } | TargetLocation::Partner { .. } => {}
     }
     let connection = backups.connect_location(&location, &credentials, None).await?;
+
     // If the location is a known target, perform any pending undelete before the test. The undelete may have
     // been waiting for these new credentials.
     let known = backups.state().backups.targets.clone();
@@ -104,6 +108,7 @@ async fn execute(backups: Backups, test: TargetTest) -> Result<TargetFindings> {
     if let Some(name) = name {
         revive_identity(&backups, &name, &connection).await?;
     }
+
     let lock_s = backups.lock_s(&location, retention);
     let (target, rotation) = match step {
         TargetTestStep::Inspect => (discover(&connection).await?, rotation_at(&backups, &connection).await?),
@@ -112,6 +117,7 @@ async fn execute(backups: Backups, test: TargetTest) -> Result<TargetFindings> {
             (Some(target), rotation)
         }
     };
+
     let protection = protection(&connection.remote, folder, lock_s);
     Ok(TargetFindings {
         location,
@@ -131,6 +137,7 @@ async fn rotation_at(backups: &Backups, connection: &Connection) -> Result<u64> 
     if let Some(rotation) = known_rotation(backups, &target) {
         return Ok(rotation);
     }
+
     for rotation in state.keys.all_rotations() {
         let city = target.city(&backups.password_in(rotation, None).await?);
         match connection.run(city.snapshots()).await {
@@ -139,6 +146,7 @@ async fn rotation_at(backups: &Backups, connection: &Connection) -> Result<u64> 
             Err(error) => return Err(error.into()),
         }
     }
+
     Ok(newest)
 }
 
@@ -160,6 +168,7 @@ async fn discover(connection: &Connection) -> Result<Option<Target>> {
         let Some(status) = bucket.inspect().await? else { return Ok(None) };
         status.require_lock()?;
     }
+
     match connection.run(Target::discover(connection.access.clone())).await {
         Err(Error::Missing) => Ok(None),
         found => Ok(Some(found?)),
@@ -173,6 +182,7 @@ async fn prepare(backups: &Backups, connection: &Connection, lock_s: u64) -> Res
         Remote::Partner(storage) => storage.set_lock_period(lock_s).await?,
         Remote::None => {}
     }
+
     if !backups.state().backups.targets.is_empty()
         && let Some(target) = discover(connection).await?
         && let Some(rotation) = known_rotation(backups, &target)
@@ -185,6 +195,7 @@ async fn prepare(backups: &Backups, connection: &Connection, lock_s: u64) -> Res
             Err(error) => Err(error.into()),
         };
     }
+
     let rotation = rotation_at(backups, connection).await?;
     let password = backups.password_in(rotation, None).await?;
     let target = connection.run(Target::prepare(connection.access.clone(), &password)).await?;

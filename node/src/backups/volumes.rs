@@ -61,12 +61,14 @@ impl Saver<'_> {
         let open = self.job.open().await?;
         let backups = &self.job.backups;
         let Capture { state, at, consistency, volumes } = capture_with_retries(backups, self.item).await?;
+
         let firmware = match self.item {
             Subject::Vm(vm) => firmware(backups, vm).await?,
             _ => FirmwareFiles::new(),
         };
         let mut about = self.about(&state, at)?;
         about.backup.consistency = consistency;
+
         let parent = self.parent(&about);
         let mut mapped = Vec::new();
         for (id, frozen) in volumes {
@@ -75,13 +77,16 @@ impl Saver<'_> {
             about.backup.data_bytes += map.data_bytes();
             mapped.push((id, map, frozen));
         }
+
         let mut tree = self.tree(&state, &about).await?;
         for (id, map, frozen) in mapped {
             tree.add_volume(id, map, Arc::new(Source(frozen)))?;
         }
+
         for (name, contents) in firmware {
             tree.add_bytes(&format!("{FIRMWARE}/{name}"), contents)?;
         }
+
         let entry = self.store(&open, &about, tree).await?;
         self.finish(entry, Ok(())).await
     }
@@ -122,12 +127,14 @@ async fn capture_with_retries(backups: &Backups, item: Subject) -> Result<Captur
             Ok(capture) => return Ok(capture),
             Err(error) => error,
         };
+
         let is_busy = matches!(error.downcast_ref::<ClusterError>(), Some(ClusterError::VolumeBusy))
             || error.to_string().contains(gate::BUSY);
         let limit = if is_busy { BUSY_WAIT_MAX } else { REFUSED_WAIT_MAX };
         if started.elapsed() >= limit {
             return Err(error);
         }
+
         sleep(RETRY.pause(failures)).await;
         failures += 1;
     }
@@ -142,6 +149,7 @@ fn written_volumes(state: &State, item: Subject) -> Result<Vec<ResourceId>> {
         Subject::Resource(key) => vec![key.id],
         _ => Vec::new(),
     };
+
     for id in &ids {
         if state
             .storage
@@ -152,6 +160,7 @@ fn written_volumes(state: &State, item: Subject) -> Result<Vec<ResourceId>> {
             bail!("a volume is lost or is being restored. See it: scpctl volume show {id}");
         }
     }
+
     ids.retain(|id| state.is_written(*id));
     Ok(ids)
 }
@@ -174,11 +183,13 @@ async fn capture(backups: &Backups, item: Subject, ids: Vec<ResourceId>) -> Resu
                 first = first.or(Some((captured.at, captured.consistency)));
                 frozen.push(captured.frozen);
             }
+
             let (at, consistency) = first.context("nothing was ever written to it")?;
             let is_one_instant = ids.len() == 1 || had_no_head(&before, &backups.state(), &ids);
             (at, is_one_instant.then_some(consistency), frozen)
         }
     };
+
     let state = backups.state();
     ensure!(written_volumes(&state, item)? == ids, "a disk was attached or detached during the capture");
     Ok(Capture { state, at, consistency, volumes: ids.into_iter().zip(frozen).collect() })
@@ -238,6 +249,7 @@ mod tests {
             Region { index: 0, digest: 7, segments: [0, 1, 0, 2] },
             Region { index: 5, digest: 8, segments: [3, 4, 0, 0] },
         ];
+
         let map = SegmentMap { size_bytes: 21 * SEGMENT_BYTES + 512, regions };
         let stored = volume_map(&map);
         assert_eq!(stored.segments.iter().map(|it| it.index).collect::<Vec<_>>(), [1, 3, 20, 21]);

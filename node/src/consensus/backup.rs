@@ -100,6 +100,7 @@ pub async fn encrypted(state: &Arc<State>, passphrase: String) -> Result<Vec<u8>
         write(&state, &mut plain)?;
         anyhow::Ok((key(&passphrase, &salt).map_err(anyhow::Error::msg)?, plain))
     });
+
     let (key, plain) = made.await??;
     let mut out = [ENCRYPTED_BACKUP.as_bytes(), &salt].concat();
     sealed::seal(&key, SEALED_AS, &mut &*plain, &mut out, async { Ok(()) }).await?;
@@ -130,6 +131,7 @@ async fn opened(sealed: &[u8], passphrase: String) -> Result<Vec<u8>, BadBackup>
         .ok_or_else(|| damaged(&"it has no contents"))?;
     let key = tokio::task::spawn_blocking(move || key(&passphrase, &salt)).await;
     let key = key.map_err(|error| damaged(&error))?.map_err(|error| damaged(&error))?;
+
     let mut plain = Vec::with_capacity(sealed.len());
     match sealed::open(&key, SEALED_AS, &mut sealed, &mut plain).await {
         Ok(()) => Ok(plain),
@@ -148,6 +150,7 @@ fn read_plain(from: &mut dyn Read) -> Result<(About, State), BadBackup> {
     if version.is_ok_and(|version| Level::of_snapshot(version) > Level::KNOWN) {
         return Err(BadBackup::TooNew(about.software));
     }
+
     let state = restored(&mut first.chain(from), &Executor::Thread).map_err(damaged)?;
     Ok((about, state))
 }
@@ -208,14 +211,17 @@ pub fn keep_todays(dir: &Path, state: &State, free: u64) -> Result<()> {
     let mut kept = kept(dir)?;
     // Treat backups with a future date as the oldest: they were written earlier, when the clock was ahead.
     kept.sort_by_key(|other| *other <= path);
+
     let newest = kept.last().and_then(|newest| read_about(&mut fs::File::open(newest).ok()?).ok());
     if path.exists() || newest.is_some_and(|newest| newest.index == state.index) {
         return Ok(());
     }
+
     let size = || state.frames().map(|frame| frame.len() as u64).sum::<u64>();
     if free < FREE_BYTES_MIN || free < FREE_BYTES_MIN + size() {
         bail!("the disk is full: {} MiB are free, and {} MiB stay free", free >> 20, FREE_BYTES_MIN >> 20);
     }
+
     write_file(&path, state)?;
     let too_many = (kept.len() + 1).saturating_sub(KEPT);
     kept.iter().take(too_many).try_for_each(fs::remove_file)?;

@@ -145,6 +145,7 @@ impl CityClock {
         let mut known = self.known();
         known.confirmed = Some((time, Instant::now()));
         known.by_most = by_most;
+
         let ahead_before_ms = std::mem::replace(&mut known.ahead_ms, -off_ms);
         drop(known);
         if off_ms != 0 && ahead_before_ms == 0 {
@@ -153,6 +154,7 @@ impl CityClock {
                 "this server's clock is wrong; the city's time is taken"
             );
         }
+
         self.is_confirmed.send_if_modified(|is_confirmed| !std::mem::replace(is_confirmed, true));
     }
 
@@ -173,6 +175,7 @@ fn millis(time: Duration) -> u64 {
 pub async fn keep(proposer: Proposer, stop: CancellationToken) {
     let mut ticks = tokio::time::interval(LOOK_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+
     let begun = Instant::now();
     let mut asked_at = None::<Instant>;
     loop {
@@ -210,15 +213,18 @@ async fn compare(proposer: &Proposer, may_be_alone: bool) {
     let others = state.nodes_up().map(|node| node.id).filter(|node| !voters.contains(node));
     let asked = voters.iter().copied().chain(others).filter(|node| *node != me).take(ASKED_MAX);
     let asked: Vec<NodeId> = asked.collect();
+
     let has_quorum = |answers: &[(NodeId, i64)]| {
         let heard = answers.iter().filter(|(node, _)| voters.contains(node)).count();
         heard + usize::from(voters.contains(&me)) > voters.len() / 2
     };
+
     let is_up = |node: NodeId| state.nodes.get(&node).is_none_or(|node| node.is_up());
     let mut awaited = asked.iter().filter(|node| is_up(**node)).count();
     let mut pending: FuturesUnordered<_> =
         asked.into_iter().map(async |node| (node, off_ms(proposer, node, own).await)).collect();
     let mut answers = Vec::new();
+
     // Wait for a node that is known to be down only if a quorum needs it, because its timeouts would delay
     // the confirmation.
     while awaited > 0 || !has_quorum(&answers) {
@@ -226,12 +232,14 @@ async fn compare(proposer: &Proposer, may_be_alone: bool) {
         awaited -= usize::from(is_up(node));
         answers.extend(off.map(|off| (node, off)));
     }
+
     // Require answers from a majority of the nodes that could be queried, counting this node. An isolated
     // node has nothing to check its clock against.
     let by_most = answers.len() + 1 > state.nodes_up().count().min(ASKED_MAX + 1) / 2;
     if !by_most && (proposer.clock.is_confirmed() || !may_be_alone) {
         return;
     }
+
     let offs = answers.into_iter().map(|(_, off)| off).chain([0]).collect();
     let signed = |time: Timestamp| i64::try_from(time.0).unwrap_or(i64::MAX);
     let passed = signed(state.time).saturating_sub(signed(own.now()));
@@ -324,11 +332,13 @@ mod tests {
         let own = Arc::new(Settable(AtomicU64::new(1_000_000)));
         let clock = CityClock::new(own.clone());
         assert!(clock.has_jumped(), "it was never compared");
+
         clock.confirm(clock.own(), 0, true);
         own.0.store(1_000_000 + DAY.unsigned_abs(), Ordering::Relaxed);
         tokio::time::advance(Duration::from_secs(3)).await;
         assert_eq!(clock.now(), Timestamp(1_003_000));
         assert!(clock.has_jumped());
+
         clock.confirm(clock.own(), -DAY, true);
         assert_eq!((clock.now(), clock.ahead_ms()), (Timestamp(1_000_000), DAY));
         assert!(!clock.has_jumped());

@@ -24,11 +24,13 @@ pub fn is_caught_up(fresh: &watch::Receiver<Option<Instant>>) -> bool {
 pub async fn keep(raft: Raft, fresh: watch::Sender<Option<Instant>>, stop: CancellationToken) {
     let mut ticks = tokio::time::interval(INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+
     loop {
         tokio::select! {
             () = stop.cancelled() => return,
             _ = ticks.tick() => {}
         }
+
         match raft.caught_up().await {
             Ok(at) => {
                 fresh.send_replace(Some(at));

@@ -30,6 +30,7 @@ impl Service for TrashRelief {
                 propose(&self.proposer, command).await;
             }
         }
+
         Ok(())
     }
 

@@ -70,6 +70,7 @@ impl Leader {
                 let status = status.borrow_and_update();
                 (status.role, status.term)
             };
+
             if role != Role::Leader {
                 since = None;
                 tokio::select! {
@@ -77,6 +78,7 @@ impl Leader {
                     _ = status.changed() => continue,
                 }
             }
+
             let leader_since = match since {
                 // Cap the stored time at now: it may come from a clock that was ahead, and has been corrected
                 // since.
@@ -94,9 +96,11 @@ impl Leader {
                     },
                 },
             };
+
             since = Some((term, leader_since));
             let next = Instant::now() + PACE;
             applied.mark_unchanged();
+
             let before = self.proposer.published.state();
             let proposed = self.round(leader_since).await;
             let wait = async {
@@ -106,6 +110,7 @@ impl Leader {
                 }
                 tokio::time::sleep_until(next).await;
             };
+
             tokio::select! {
                 () = stop.cancelled() => return,
                 () = wait => {}
@@ -133,6 +138,7 @@ impl Leader {
                 Some((node.id, contact.missing_hold(node, self.observer.last_heard(node.id), now)?))
             })
             .collect();
+
         let mut commands = Vec::new();
         for (node, hold) in holds {
             state.nodes.get_mut(&node).expect("the node was just listed").outage_hold = Some(hold);
@@ -150,11 +156,13 @@ impl Leader {
         if self.power.is_of_city() {
             return 0;
         }
+
         // Do not plan with an unconfirmed clock: a wrong one would take VMs away from a node that was only
         // restarted.
         if state.city.is_none() || !self.proposer.clock.is_confirmed() {
             return 0;
         }
+
         let silences = self.observer.silences();
         let servers_there = self.server_checks.servers_there(&state, &silences, self.now());
         let view = View {
@@ -166,9 +174,11 @@ impl Leader {
             heard: heard(&self.observer, &state),
             time_zones: time_zone::of_jobs(state.apps().flat_map(|app| app.spec.cron.values()), self.now()),
         };
+
         let mut state = State::clone(&state);
         let mut commands = self.hold_evacuations(&mut state, view.now);
         commands.extend(scp_scheduler::plan(&state, &view));
+
         let answers = join_all(commands.into_iter().map(|command| propose(&self.proposer, command))).await;
         answers.into_iter().filter(|effective| *effective).count()
     }
@@ -183,6 +193,7 @@ pub(super) async fn propose(proposer: &Proposer, command: Command) -> bool {
         time: proposer.clock.now(),
         command,
     };
+
     let entry = match proposer.entry(&proposal).await {
         Ok(entry) => entry,
         Err(error) => {
@@ -190,6 +201,7 @@ pub(super) async fn propose(proposer: &Proposer, command: Command) -> bool {
             return false;
         }
     };
+
     match propose_here(&proposer.raft, entry).await {
         Proposed::Applied(answer) => effective(&proposal.command, machine::from_answer(&answer)),
         other => {
@@ -211,6 +223,7 @@ pub async fn suspicions(observer: &Observer, state: &State, silences: &[(NodeId,
         let is_excused = *silence < observer.allowance_ms(*node);
         let is_due = *silence >= SILENCE_LEADER_MS && !is_excused;
         let observers = if is_due { observer.ask(*node, ASK_TIMEOUT).await } else { vec![] };
+
         // Read the silence again: the node may have responded while the others were queried.
         let silence = observer.silence(*node)?;
         // If recent stalls under load explain the silence (`is_excused`), cap it so that the node is not
@@ -218,6 +231,7 @@ pub async fn suspicions(observer: &Observer, state: &State, silences: &[(NodeId,
         let leader_silence_ms = if is_excused { silence.min(SILENCE_LEADER_MS - 1) } else { silence };
         Some(Suspicion { node: *node, evidence: Evidence { leader_silence_ms, observers } })
     }));
+
     suspicions.await.into_iter().flatten().collect()
 }
 

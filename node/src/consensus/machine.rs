@@ -128,8 +128,10 @@ impl scp_raft::Machine for Machine {
         if level > self.release.known {
             return Err(self.too_old(level));
         }
+
         let proposal: Proposal =
             codec::from_payload(payload).expect("a committed entry of a known version is a proposal");
+
         // A simulation may be acting as an older release, which must reject newer commands. A real build
         // needs no such check, because it supports every command that it can decode.
         if self.release.known < Level::KNOWN {
@@ -138,6 +140,7 @@ impl scp_raft::Machine for Machine {
                 return Err(self.too_old(needed));
             }
         }
+
         // Only `UpdateNode` can raise the city's format level, possibly above what this build supports, so
         // keep the state from before it.
         let before = matches!(proposal.command, Command::UpdateNode(_)).then(|| self.state.clone());
@@ -148,9 +151,11 @@ impl scp_raft::Machine for Machine {
             let raised = std::mem::replace(&mut self.state, before);
             return Err(self.too_old(raised.level));
         }
+
         if let (Some(archive), Some(audited)) = (&self.audit, applied.audit) {
             archive.keep(index, payload, *audited);
         }
+
         Ok(codec::to_versioned(ANSWER_VERSION, &applied.answer, ANSWER_ROOM_BYTES)
             .expect("an answer is small and encodes"))
     }
@@ -181,12 +186,14 @@ impl scp_raft::Machine for Machine {
         if scp_mutant::on("snapshot-without-retry-table") {
             self.state.requests = Default::default();
         }
+
         if scp_mutant::on("snapshot-without-evictions") {
             self.state.evictions = Default::default();
         }
         if let Some(archive) = &self.audit {
             archive.restored(&self.state);
         }
+
         Ok(())
     }
 }
@@ -204,10 +211,12 @@ pub(crate) fn restored(snapshot: &mut dyn io::Read, place: &Executor) -> io::Res
         let Some(frame) = read_frame(snapshot)? else { return restore.finish().map_err(invalid) };
         restore.push(Part::read(frame).map_err(invalid)?).map_err(invalid)?;
     }
+
     thread::scope(|scope| {
         let (frames, to_read) = mpsc::sync_channel::<Vec<u8>>(FRAMES_AHEAD);
         let (read, parts) = mpsc::sync_channel(FRAMES_AHEAD);
         scope.spawn(move || to_read.into_iter().map(Part::read).try_for_each(|part| read.send(part)));
+
         let gone = |_| io::Error::other("the thread that reads the snapshot ended");
         let mut ahead = 0;
         let mut ended = false;
@@ -219,9 +228,11 @@ pub(crate) fn restored(snapshot: &mut dyn io::Read, place: &Executor) -> io::Res
                 }
                 ahead += usize::from(!ended);
             }
+
             if ahead == 0 {
                 return restore.finish().map_err(invalid);
             }
+
             let part = parts.recv().map_err(gone)?;
             ahead -= 1;
             restore.push(part.map_err(invalid)?).map_err(invalid)?;
@@ -235,6 +246,7 @@ pub(crate) fn read_frame(from: &mut dyn io::Read) -> io::Result<Option<Vec<u8>>>
     if from.read(&mut frame[..1])? == 0 {
         return Ok(None);
     }
+
     from.read_exact(&mut frame[1..])?;
     let header = codec::Header::parse(&frame, codec::PAYLOAD_BYTES_MAX).map_err(invalid)?;
     frame.resize(codec::HEADER_BYTES + header.length, 0);
@@ -276,6 +288,7 @@ mod tests {
         let mut state = State { index: 7, ..State::default() };
         let of_all = Department { id: department, name: name("all".into()), created_at: at };
         state.tenancy.departments.insert(department, of_all);
+
         let main = Project {
             id: project,
             department,
@@ -285,6 +298,7 @@ mod tests {
             egress: Default::default(),
             trash_retention_s: None,
         };
+
         state.tenancy.projects.insert(project, main);
         for number in 0..frames * 16 {
             let id = KeypairId::from_u128(number as u128);
@@ -292,6 +306,7 @@ mod tests {
             let name = name(format!("key-{}", number * 7919 % 10_007));
             state.tenancy.keypairs.insert(id, Keypair { id, project, name, public_key, created_at: at });
         }
+
         State::from_bytes(&state.to_bytes()).expect("what was written is read, and counted")
     }
 

@@ -23,16 +23,19 @@ const CAUGHT_UP_ENTRIES: u64 = 200;
 pub async fn keep(proposer: Proposer, stop: CancellationToken) {
     let mut ticks = tokio::time::interval(INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+
     loop {
         tokio::select! {
             () = stop.cancelled() => return,
             _ = ticks.tick() => {}
         }
+
         let status = proposer.raft.status().borrow().clone();
         let is_ready = proposer.published.state().city.is_some() && proposer.clock.is_confirmed();
         if status.role != Role::Leader || !is_ready {
             continue;
         }
+
         if let Err(error) = step(&proposer, &status).await {
             tracing::debug!(%error, "a change of membership has to wait");
         }
@@ -53,12 +56,14 @@ async fn step(proposer: &Proposer, status: &Status) -> Result<(), ChangeError> {
         tracing::info!(%node, "leaves the group");
         return proposer.raft.remove(*node).await.map(drop);
     }
+
     let view = VoterView {
         now: proposer.clock.now(),
         me: proposer.me(),
         voters: status.voters.clone(),
         caught_up: caught_up(status),
     };
+
     match scp_scheduler::choose_voters(&state, &view) {
         Some(voters) if voters != status.voters => {
             tracing::info!(?voters, "voters change");
@@ -78,6 +83,7 @@ async fn raise_level(proposer: &Proposer, status: &Status) {
     if !group.all(|node| state.nodes.contains_key(node)) {
         return;
     }
+
     let proposed = proposer.command(Actor::Leader(me), raise).await;
     tracing::debug!(?proposed, "the city's level is to rise");
 }

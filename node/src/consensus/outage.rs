@@ -63,12 +63,14 @@ impl QuorumContact {
         if self.is_lost() {
             return Some(OutageHold { since: now, duration_ms: OUTAGE_HOLD_MS });
         }
+
         let age_ms = u64::try_from(self.outage_ended_at?.elapsed().as_millis()).ok()?;
         let ended_at = Timestamp(now.0.saturating_sub(age_ms));
         let was_seen = last_heard_ms.is_some_and(|ms| ms < age_ms)
             || self.leaders.contains(&node.id)
             || node.joined_at > ended_at
             || Duration::from_millis(since.since_ms(ended_at)) > DETECTION;
+
         let is_recorded = node.outage_hold.is_some_and(|hold| hold.since >= ended_at);
         let duration_ms = OUTAGE_HOLD_MS.checked_sub(age_ms)?;
         (!was_seen && !is_recorded).then_some(OutageHold { since: now, duration_ms })
@@ -86,6 +88,7 @@ pub async fn track(
         // A new node has an empty log. Do not count its first start as the end of an outage.
         contact.send_modify(|contact| contact.confirmed_at = Some(Instant::now()));
     }
+
     let mut previous = None;
     while let Some(Ok(())) = stop.run_until_cancelled(fresh.changed()).await {
         let confirmed = *fresh.borrow_and_update();

@@ -56,9 +56,11 @@ async fn gather(raft: Raft, transport: Arc<dyn Transport>, mut waiting: mpsc::Re
     loop {
         let place = places.clone().acquire_owned().await.expect("this semaphore is never closed");
         let Some(first) = waiting.recv().await else { return };
+
         // Yield, so that the other requests that arrived together can add their proposals before the batch is
         // sent.
         tokio::task::yield_now().await;
+
         let mut bytes = first.entry.len();
         let mut entries = vec![first.entry];
         let mut callers = vec![first.answer];
@@ -70,6 +72,7 @@ async fn gather(raft: Raft, transport: Arc<dyn Transport>, mut waiting: mpsc::Re
             entries.push(entry);
             callers.push(answer);
         }
+
         let raft = raft.clone();
         let transport = transport.clone();
         tokio::spawn(async move {

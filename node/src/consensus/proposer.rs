@@ -92,6 +92,7 @@ impl Proposer {
                 proposal.request = RequestId(Uuid::new_v4());
                 entry = self.entry(&proposal).await?;
             }
+
             let why = match self.batcher.attempt(entry.clone()).await {
                 Ok(answer) => {
                     // Wait until the entry is applied here, so that the caller can read its own write from
@@ -102,9 +103,11 @@ impl Proposer {
                 Err(Try::Never(error)) => return Err(error),
                 Err(Try::Again(why) | Try::NotAMember(why)) => why,
             };
+
             if Instant::now() + PAUSE >= deadline {
                 return Err(ClusterError::NoQuorum { why });
             }
+
             self.pause().await;
         }
     }
@@ -121,8 +124,10 @@ impl Proposer {
             state = self.published.state();
             admitted(&state)?;
         }
+
         let sealed = crate::identity::secrets::sealed(self, &proposal.command).await?;
         self.clock.ready_to_propose(&state).await;
+
         let time = self.clock.bounded(proposal.time, &state);
         let command = sealed.or_else(|| (time != proposal.time).then(|| proposal.command.clone()));
         let bounded = command.map(|command| Proposal { time, command, ..*proposal });
@@ -159,6 +164,7 @@ impl Proposer {
                 Err(error) => answers.push(Some(Err(error))),
             }
         }
+
         let deadline = Instant::now() + PROPOSE_TIMEOUT;
         while !open.is_empty() {
             let entries = open.iter().map(|(_, entry)| entry.clone()).collect();
@@ -178,17 +184,20 @@ impl Proposer {
                     }
                 };
             }
+
             open = again;
             if !open.is_empty() {
                 self.pause().await;
             }
         }
+
         let written = answers.iter().filter_map(|answer| Some(answer.as_ref()?.as_ref().ok()?.index));
         if let Some(index) = written.max() {
             // Wait until the entries are applied here, so that the caller can read its own writes from this
             // node.
             let _ = tokio::time::timeout_at(deadline, self.raft.wait_applied(index)).await;
         }
+
         answers.into_iter().map(|answer| answer.expect("the loop ends when every place has one")).collect()
     }
 
@@ -215,6 +224,7 @@ pub(crate) async fn attempt_many(
         Some(leader) if leader == transport.node() => Ok(propose_many_here(raft, entries).await),
         Some(leader) => ask_leader(raft, transport, leader, ProposeMany { entries }).await,
     };
+
     let proposed: Vec<Proposed> = match proposed {
         Ok(proposed) => proposed,
         Err(Try::Never(error)) if count == 1 => return vec![Err(Try::Never(error))],
@@ -228,10 +238,12 @@ pub(crate) async fn attempt_many(
             return (0..count).map(same).collect();
         }
     };
+
     if proposed.len() != count {
         let why = "the leader answered another number of proposals";
         return (0..count).map(|_| Err(Try::Again(why.into()))).collect();
     }
+
     let is_hidden = scp_mutant::on("rejection-hidden") && leader != Some(transport.node());
     let hide = |answer: Answer| if is_hidden { Answer { result: Ok(()), ..answer } } else { answer };
     proposed.into_iter().map(|proposed| judge(proposed).map(hide)).collect()
@@ -249,6 +261,7 @@ async fn ask_leader<R: Request>(
         reply = wire::call(transport, leader, request, TRY_TIMEOUT) => reply,
         () = replaced(raft, leader) => return Err(Try::Again(format!("{leader} leads no more"))),
     };
+
     reply.map_err(|error| match error {
         CallError::Format(_) | CallError::Mesh(MeshError::TooLarge { .. }) => Try::Never(internal(&error)),
         CallError::Mesh(MeshError::Busy { .. }) => Try::Never(ClusterError::Overloaded),

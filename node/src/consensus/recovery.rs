@@ -48,9 +48,11 @@ pub async fn look(member: &Member) -> LocalRecovery {
         is_here: *id == me,
         last_entry: if *id == me { raft.last_entry() } else { last_entry(member, *id).await },
     });
+
     let (nodes, agreed) = tokio::join!(join_all(nodes), raft.linearizable());
     let city = state.city.as_ref().map(|city| city.name.to_string()).unwrap_or_default();
     let has_answered = |node: &&LocalRemaining| node.is_voter && node.last_entry.is_some();
+
     // If most voters respond, no forced recovery is needed: they will regain a quorum by themselves, whatever
     // prevents it now.
     let can_agree = agreed.is_ok() || nodes.iter().filter(has_answered).count() * 2 > voters.len();
@@ -77,6 +79,7 @@ pub async fn check(member: &Member) -> Result<Vec<NodeId>, LifeError> {
             "Remove a server that is lost for good: scpctl node remove NODE --force".into(),
         );
     }
+
     let here = left.nodes.iter().find(|node| node.is_here).and_then(|node| node.last_entry);
     let most = left.nodes.iter().max_by_key(|node| node.last_entry);
     if let Some(most) = most.filter(|most| most.last_entry > here) {
@@ -85,12 +88,14 @@ pub async fn check(member: &Member) -> Result<Vec<NodeId>, LifeError> {
             format!("Repeat it on {}, as root: scpctl recover", most.node_name),
         );
     }
+
     if !member.issuer.has_key() {
         return refused(
             "this server does not hold the city key: it could admit no server, and its own certificate would expire".into(),
             "Repeat it on another server that is left, one that votes, as root: scpctl recover".into(),
         );
     }
+
     let lost = left.nodes.iter().filter(|node| node.last_entry.is_none());
     Ok(lost.filter_map(|node| node.node.parse().ok()).collect())
 }
@@ -114,6 +119,7 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
             fs::copy(entry.path(), to)?;
         }
     }
+
     Ok(())
 }
 
@@ -135,18 +141,22 @@ pub async fn give_up(member: &Member, lost: Vec<NodeId>, since: Instant) -> Resu
         if last_entry(member, node).await.is_some() {
             continue;
         }
+
         // The administrator has declared the server lost, so its VMs do not wait for it.
         let release = Command::HoldEvacuation(HoldEvacuation { node, duration_ms: 0 });
         if release.level() <= proposer.published.state().level {
             proposer.command(Actor::Local(me), release).await?;
         }
+
         let silence = u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX);
         let evidence = Evidence { leader_silence_ms: silence, observers: vec![(me, Some(silence))] };
         let command = Command::MarkNodeDown(MarkNodeDown { node, evidence });
+
         // A rejection means that the node is already marked down.
         if let Err(refused) = proposer.command(Actor::Local(me), command).await?.result {
             tracing::debug!(%node, %refused, "a lost server is not declared dead");
         }
     }
+
     Ok(())
 }

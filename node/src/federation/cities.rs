@@ -132,9 +132,11 @@ impl Service for TreatyLinks {
         for link in self.cities.links_but(&in_force) {
             link.close("the treaty was suspended or has ended");
         }
+
         for (treaty, links) in lock(&self.cities.links).iter() {
             links.iter().for_each(|link| _ = self.cities.close_if_outdated(*treaty, link));
         }
+
         let leads = proposer.raft.status().borrow().leader == Some(proposer.me());
         let mut cut = {
             let mut cut = lock(&self.cities.cut);
@@ -142,16 +144,19 @@ impl Service for TreatyLinks {
             cut.clone()
         };
         cut.retain(|_, link| now.since_ms(link.since) >= CUT_AFTER_MS);
+
         if let Some(contacts) = &self.contacts {
             contacts.cut_links.send_replace(cut);
         }
         self.tended.retain(|_, task| !task.is_finished() || scp_mutant::on("link-never-renewed"));
+
         if leads {
             for treaty in in_force {
                 let tend = || AbortOnDropHandle::new(tokio::spawn(self.cities.clone().tend(treaty)));
                 self.tended.entry(treaty).or_insert_with(tend);
             }
         }
+
         Ok(())
     }
 
@@ -187,6 +192,7 @@ impl Cities {
         let Some((state, proposer)) = self.state().zip(self.proposer.get()) else {
             return link.close("this node is starting");
         };
+
         let now = proposer.clock.now();
         let mut treaties = state.each::<Treaty>();
         let known = treaties.find(|(_, treaty)| link.is_of(&treaty.authority, now).is_ok());
@@ -210,6 +216,7 @@ impl Cities {
             }
             tokio::spawn(answer(stream, Router::clone(&router), treaty, link.remote_address()));
         }
+
         self.forget_closed();
     }
 
@@ -233,6 +240,7 @@ impl Cities {
             sleep(HEAD_START * turn).await;
             mesh.connect_to_city(address, &spec.authority).await
         });
+
         let mut dials: FuturesUnordered<_> = dials.collect();
         let mut refusals = Vec::new();
         while let Some(dialed) = dials.next().await {
@@ -244,6 +252,7 @@ impl Cities {
                 Err(error) => refusals.push(error.to_string()),
             }
         }
+
         refusals.sort();
         Err(if refusals.is_empty() { "no address is known".into() } else { refusals.join("; ") })
     }
@@ -268,6 +277,7 @@ impl Cities {
         let state = self.state().ok_or_else(|| internal("this node is starting"))?;
         let key = ResourceKey { kind: Kind::Treaty, id: question.treaty };
         let known = state.resources.get(&key).zip(state.spec_of::<Treaty>(question.treaty));
+
         let deleted = || ClusterError::NotFound { why: "the treaty was deleted during this request".into() };
         let (resource, treaty) = known.ok_or_else(deleted)?;
         let unreachable = |why| ClusterError::CityUnreachable { city: resource.name.clone(), why };
@@ -294,6 +304,7 @@ impl Cities {
                 return answer;
             }
         }
+
         // For requests with a body, try another node's link before dialling. A backup makes thousands of
         // them, and each would wait for a dial to a city that accepts no connections.
         if outgoing.body.is_some()
@@ -302,6 +313,7 @@ impl Cities {
         {
             return Ok(answer);
         }
+
         match self.dial(question.treaty, treaty).await {
             Ok(link) => send_over(&link, outgoing).await,
             Err(why) => send(self.through_others(state, question.treaty).await.ok_or(why)?, outgoing).await,
@@ -323,11 +335,13 @@ impl Cities {
             state.nodes.values().filter(|node| node.is_up()).map(|node| node.id).collect();
         nodes.retain(|node| *node != proposer.me());
         nodes.sort_by_key(|node| Some(*node) != leader);
+
         for node in nodes {
             if let Ok(stream) = proposer.transport.open(node, opening.clone(), OPEN_TIMEOUT).await {
                 return Some(stream);
             }
         }
+
         None
     }
 
@@ -371,11 +385,13 @@ impl Cities {
                 return sleep(RETRIED_EVERY).await;
             }
         };
+
         lock(&self.cut).remove(&treaty);
         let said =
             answer.headers().get(v1::ADDRESSES).and_then(|said| said.to_str().ok()).unwrap_or_default();
         let addresses: Vec<SocketAddr> = said.split(',').filter_map(|text| text.parse().ok()).collect();
         self.note(treaty, addresses).await;
+
         match self.open_link(treaty) {
             Some(link) => drop(timeout(TENDED_EVERY, link.closed()).await),
             None => sleep(TENDED_EVERY).await,
@@ -388,6 +404,7 @@ impl Cities {
         let known = state.resources.get(&key).zip(state.spec_of::<Treaty>(id));
         let Some((resource, treaty)) = known else { return };
         let addresses = if addresses.is_empty() { treaty.addresses.clone() } else { addresses };
+
         let is_of_successor =
             |link: &CityLink| link.relation_to(&treaty.authority) == Some(Vouching::ThroughSuccessor);
         let has_successor = lock(&self.links).get(&id).is_some_and(|links| links.iter().any(is_of_successor));
@@ -396,9 +413,11 @@ impl Cities {
         if noted == *treaty {
             return;
         }
+
         let spec = Spec::Treaty(noted);
         let change =
             Command::ChangeResource(Box::new(ChangeResource { id, basis: resource.generation, spec }));
+
         // The change is rejected if an administrator changed the treaty meanwhile. The next attempt uses the new version.
         if let Err(error) = proposer.command(Actor::Leader(proposer.me()), change).await {
             tracing::debug!(%error, city = %resource.name, "the new addresses of a city were not noted");
@@ -429,12 +448,14 @@ async fn send(stream: Duplex, outgoing: &Outgoing) -> Result<http::Response<Body
             tracing::debug!(%error, "an answer of another city broke off");
         }
     });
+
     let method = if body.is_some() { http::Method::POST } else { http::Method::GET };
     let mut request =
         http::Request::builder().method(method).uri(&question.path).header(http::header::HOST, "city");
     if let Some(headers) = request.headers_mut() {
         headers.extend(question.headers.clone());
     }
+
     let request =
         request.body(body.clone().map_or_else(Body::empty, Body::from)).map_err(|error| error.to_string())?;
     let answer = sender.send_request(request).await.map_err(|error| error.to_string())?;
@@ -449,8 +470,10 @@ async fn answer(stream: Duplex, router: Router, treaty: ResourceId, address: Soc
         let router = router.clone();
         async move { Ok::<_, Infallible>(answered(router, request).await) }
     });
+
     let mut server = hyper::server::conn::http1::Builder::new();
     server.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).keep_alive(false);
+
     if let Err(error) = server.serve_connection(TokioIo::new(stream), service).await {
         tracing::debug!(%error, %address, "a question of another city broke off");
     }

@@ -55,6 +55,7 @@ impl Signatory for Signer<'_> {
         if certificate::fingerprint(&authority) != party.key {
             return Err("the key that is named is not that of the authority".into());
         }
+
         let bytes = |text: &str| BASE64.decode(text.as_bytes()).map_err(|error| error.to_string());
         let leaf = certificate::issued_by(&bytes(&signed.certificate)?, &authority);
         let leaf = leaf.map_err(|error| error.to_string())?;
@@ -62,6 +63,7 @@ impl Signatory for Signer<'_> {
         if !leaf.is_valid_at(at.0) {
             return Err("its certificate was not valid on that day".into());
         }
+
         let signature =
             Signature::from_slice(&bytes(&signed.signature)?).map_err(|error| error.to_string())?;
         let key = VerifyingKey::from_bytes(&leaf.public_key.0).map_err(|error| error.to_string())?;
@@ -141,9 +143,11 @@ mod tests {
         let there = accept(&offer, Some("Ayuntamiento"), &valladolid.signer()).expect("it is good");
         assert_eq!((there.name.as_str(), there.treaty.city), ("agueda", agueda.id));
         assert_eq!(there.treaty.controller, "Câmara \"Municipal\"");
+
         let here = accept(&there.treaty.document, None, &agueda.signer()).expect("it is good");
         assert_eq!((here.name.as_str(), here.treaty.city), ("valladolid", valladolid.id));
         assert_eq!(here.treaty.document, there.treaty.document);
+
         // Add a BOM, trailing spaces and CRLF, as mail clients and Windows editors do.
         let mailed = format!("\u{feff}{}\r\n\r\n", there.treaty.document.replace('\n', " \r\n"));
         assert_eq!(accept(&mailed, None, &agueda.signer()), Ok(here));
@@ -162,15 +166,18 @@ mod tests {
             let changed = signed.replacen(from, to, 1);
             assert!(matches!(refused(&changed), TreatyError::Signature { .. }), "{to}");
         }
+
         // People read the treaty's comments too, so the signature must cover them.
         let comment = signed.replacen("Nobody\n# changes anything", "Everybody\n# changes anything", 1);
         assert!(comment != signed, "the sentence is there");
         assert!(matches!(refused(&comment), TreatyError::Changed { line: 3, .. }));
         assert!(matches!(refused(&offer), TreatyError::OwnOffer(_)));
         assert!(matches!(refused("Dear colleague"), TreatyError::Unreadable(_)));
+
         let stranger = Signatory::new("manchester");
         let refused = accept(&signed, Some("x"), &stranger.signer()).expect_err("it is between others");
         assert!(matches!(refused, TreatyError::NotOurs(..)), "{refused}");
+
         // A city with the same name but another CA is a different city.
         let other = Signatory::new("valladolid");
         let refused = accept(&signed, Some("x"), &other.signer()).expect_err("it is between others");

@@ -157,6 +157,7 @@ fn row(object: Object, before: Option<&(Instant, Reading)>, now: &(Instant, Read
             }
         }
     };
+
     let measures = measures(object.kind()).iter().enumerate();
     measures.map(|(column, measure)| value(column, measure.nature).map(|value| value as f32)).collect()
 }

@@ -17,6 +17,7 @@ pub(super) fn read(data_dir: &Path) -> Reading {
         let bytes = |blocks: u64| blocks as f64 * stats.f_frsize as f64;
         (bytes(stats.f_blocks.saturating_sub(stats.f_bavail)), bytes(stats.f_blocks))
     });
+
     let interfaces = text("net/dev");
     let pairs = [
         processors(&text("stat")),
@@ -86,9 +87,11 @@ mod tests {
         let stat = "cpu  100 20 30 9000 500 4 46 7 60 0\ncpu0 1 1\ncpu1 1 1\nintr 5\n";
         assert_eq!(processors(stat), Some((2.0, 2.0)));
         assert_eq!(memory("MemTotal:  8 kB\nMemFree: 1 kB\nMemAvailable:  6 kB\n"), Some((2048.0, 8192.0)));
+
         let diskstats =
             " 8 0 sda 9 9 2 9 9 9 4 9 0\n 8 1 sda1 9 9 2 9 9 9 4 9 0\n 8 16 sdb 9 9 1 9 9 9 1 9 0\n";
         assert_eq!(disks(diskstats, |name| name.len() == 3), Some((1536.0, 2560.0)));
+
         let dev = "Inter-| Receive\n  eth0:70 1 0 0 0 0 0 0 90 1\n vxlan0: 5 1 0 0 0 0 0 0 5 1\n";
         assert_eq!(network(dev, |name| name == "eth0"), Some((70.0, 90.0)));
         assert_eq!(network(dev, |_| false), None);

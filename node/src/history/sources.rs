@@ -38,6 +38,7 @@ pub(super) async fn read(
             Unit::Replica(_) | Unit::Instance(_) => {}
         }
     }
+
     let (vms, volumes, databases, apps) =
         join4(all(vms), all(volumes), all(databases), apps(engines, state)).await;
     [vms, volumes, databases, apps].into_iter().flatten().collect()
@@ -73,6 +74,7 @@ async fn database(engines: &Engines, state: &State, id: ResourceId, me: NodeId) 
     let databases = engines.databases.as_ref()?;
     let status = state.storage.databases.get(&id)?;
     let it = databases.activity(id).await.ok()?;
+
     // Count transactions only on the primary, because MariaDB's replicas also count those that they apply.
     let transactions = if status.primary == Some(me) { databases.transactions(id).await.ok() } else { None };
     // Take the larger lag, because the engine's figure omits the time for which a replica is disconnected.
@@ -99,5 +101,6 @@ async fn apps(engines: &Engines, state: &State) -> Vec<Sample> {
         let reading = [requests as f64, errors as f64, pool.latency_sum_us as f64 / 1e6].map(Some);
         samples.push((Object::App(app.resource.id), (Instant::now(), reading.into())));
     }
+
     samples
 }

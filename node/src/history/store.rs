@@ -52,6 +52,7 @@ impl Store {
             remove(&self.dir);
             DirBuilder::new().mode(0o700).create(&self.dir)?;
         }
+
         let mut outcome = Ok(());
         for (object, row) in rows {
             let path = self.path(*object);
@@ -75,6 +76,7 @@ impl Store {
         if File::open(self.path(object)).and_then(|file| file.take(length).read_to_end(&mut bytes)).is_err() {
             return Vec::new();
         }
+
         let row = |step: u64| {
             let cells = decode(bytes.get(offset(range, step) as usize..)?.first_chunk()?, step)?;
             Some(cells.iter().map(|(mean, samples)| (*samples > 0).then_some(*mean)).collect())
@@ -88,6 +90,7 @@ impl Store {
         let written = |entry: fs::DirEntry| Some((entry.metadata().ok()?.modified().ok()?, entry.path()));
         let mut files: Vec<_> = entries.filter_map(written).collect();
         files.sort_by_key(|(at, _)| Reverse(*at));
+
         for (rank, (at, path)) in files.iter().enumerate() {
             if rank >= objects_max || at.elapsed().is_ok_and(|age| age > KEPT_FOR) {
                 remove(path);
@@ -124,16 +127,19 @@ fn add(path: &Path, at_s: u64, row: &Row) -> io::Result<()> {
         }
         file.write_all_at(&encode(&cells, step), offset(range, step))?;
     }
+
     Ok(())
 }
 
 fn encode(cells: &Cells, step: u64) -> [u8; SLOT_BYTES] {
     let mut slot = [0; SLOT_BYTES];
     slot[..4].copy_from_slice(&(step as u32).to_le_bytes());
+
     for (bytes, (mean, samples)) in slot[4..].chunks_exact_mut(CELL_BYTES).zip(cells) {
         bytes[..4].copy_from_slice(&mean.to_le_bytes());
         bytes[4] = *samples;
     }
+
     let checksum = crc32c::crc32c(&slot[..CHECKED_BYTES]);
     slot[CHECKED_BYTES..].copy_from_slice(&checksum.to_le_bytes());
     slot
@@ -144,6 +150,7 @@ fn decode(slot: &[u8; SLOT_BYTES], step: u64) -> Option<Cells> {
     if checked[..4] != (step as u32).to_le_bytes() || *checksum != crc32c::crc32c(checked).to_le_bytes() {
         return None;
     }
+
     let mut cells = Cells::default();
     for (cell, bytes) in cells.iter_mut().zip(checked[4..].chunks_exact(CELL_BYTES)) {
         *cell = (f32::from_le_bytes(*bytes.first_chunk()?), bytes[4]);
@@ -203,22 +210,26 @@ mod tests {
         let first = || values(&store, HistoryRange::Hour, START_S).first().copied().flatten();
         let (path, at) = (store.path(NODE), offset(HistoryRange::Hour, START_S / 15) as usize);
         record();
+
         let whole = fs::read(&path).unwrap();
         let flipped = (at..at + SLOT_BYTES).map(|at| {
             let mut bytes = whole.clone();
             bytes[at] ^= 1;
             bytes
         });
+
         for damaged in flipped.chain([whole[..at + 9].to_vec(), Vec::new(), vec![0xff; 1 << 20]]) {
             fs::write(&path, damaged).unwrap();
             assert_eq!(first(), None);
             record();
             assert_eq!(first(), Some(7.0));
         }
+
         remove(&path);
         fs::create_dir(&path).unwrap();
         record();
         assert_eq!(first(), Some(7.0));
+
         remove(&store.dir);
         fs::write(&store.dir, "not a directory").unwrap();
         record();
@@ -235,9 +246,11 @@ mod tests {
             File::open(store.path(object)).unwrap().set_modified(written).unwrap();
             object
         });
+
         let kept = || objects.map(|object| store.path(object).exists());
         store.prune(OBJECTS_MAX);
         assert_eq!(kept(), [true, true, true, false]);
+
         store.prune(2);
         assert_eq!(kept(), [true, true, false, false]);
     }

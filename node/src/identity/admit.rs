@@ -71,12 +71,14 @@ impl Admitter {
         if !self.issuer.has_key() {
             return Err(JoinRefusal::Unavailable { why: NO_KEY.into() });
         }
+
         self.released(stranger.node()).await?;
         let state = self.proposer.published.state();
         let city = state.city.as_ref();
         let city =
             city.ok_or_else(|| JoinRefusal::Unavailable { why: "the city is not initialised".into() })?;
         let profile = located(request.profile, city.country);
+
         let admission = AdmitNode {
             token: request.token,
             secret_digest: JoinSecret(request.secret).digest(),
@@ -84,12 +86,14 @@ impl Admitter {
             public_key: stranger.public_key,
             profile: profile.clone(),
         };
+
         let command = Command::AdmitNode(Box::new(admission.clone()));
         let answer =
             self.proposer.command(Actor::Node(stranger.node()), command).await.map_err(unavailable)?;
         if let Err(Rejection::WrongState { subject: Subject::JoinToken(_), .. }) = answer.result {
             return self.request_approval(admission).await;
         }
+
         answer.result?;
         let certificate = self
             .issuer
@@ -118,11 +122,13 @@ impl Admitter {
                 .linearizable()
                 .await
                 .map_err(|error| JoinRefusal::Unavailable { why: error.to_string() })?;
+
             let lingers = {
                 let status = self.proposer.raft.status();
                 let status = status.borrow();
                 status.voters.contains(&node) || status.learners.contains(&node)
             };
+
             // Do not wait for a current member: it was admitted, and only repeats its request because the
             // response was lost.
             if !lingers || self.proposer.published.state().nodes.contains_key(&node) {
@@ -132,6 +138,7 @@ impl Admitter {
                 let why = "the Raft group has not yet removed this server, which left a moment ago".into();
                 return Err(JoinRefusal::Unavailable { why });
             }
+
             tokio::time::sleep(RELEASE_PAUSE).await;
         }
     }
@@ -143,12 +150,14 @@ impl Admitter {
         let state = self.proposer.published.state();
         let others = state.nodes_up().map(|node| node.id).filter(|id| !status.voters.contains(id));
         let known = status.leader.into_iter().chain(status.voters.iter().copied()).chain(others);
+
         let mut asked = BTreeSet::from([self.proposer.me()]);
         for node in known.take(HOLDERS_ASKED_MAX) {
             if asked.insert(node) && removal::holds_key(&self.proposer, &self.issuer, node).await {
                 return Ok(node);
             }
         }
+
         let why = match status.leader {
             None => {
                 "it has no leader: an election is in progress, or a majority of its voters is out of reach"
@@ -171,6 +180,7 @@ impl Admitter {
         let Some(city) = &state.city else {
             return Err(JoinRefusal::Unavailable { why: "the city is not initialised".into() });
         };
+
         let status = self.proposer.raft.status().borrow().clone();
         let peer = |(id, node): (&NodeId, &scp_model::node::Node)| Peer {
             node: *id,
@@ -178,6 +188,7 @@ impl Admitter {
             public_key: node.public_key,
             is_voter: status.voters.contains(id),
         };
+
         Ok(JoinReply {
             city: city.id,
             city_name: city.name.clone(),

@@ -59,6 +59,7 @@ pub fn is_copy(data_dir: &Path) -> Result<bool> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
         Err(error) => return Err(error).with_context(|| format!("cannot read {}", path.display())),
     };
+
     let here = File::open(&path).and_then(|file| Birthplace::of(&file));
     let here = here.with_context(|| format!("cannot read {}", path.display()))?;
     Ok(codec::decode::<Birthplace>(VERSION, &bytes, BYTES_MAX).ok() != Some(here))

@@ -136,12 +136,14 @@ pub async fn await_project_key(proposer: &Proposer, custody: &Arc<Custody>, proj
     let peers = Peers { proposer: proposer.clone(), custody: custody.clone() };
     let keyring = custody.keyring();
     peers.create_missing_key(project).await;
+
     let retries = async {
         loop {
             sleep(KEY_RETRY).await;
             peers.create_missing_key(project).await;
         }
     };
+
     tokio::select! {
         biased;
         _ = timeout(KEY_WITHIN, keyring.wait_for(project)) => {}
@@ -232,11 +234,13 @@ impl Service for Dealing {
         if self.seen.is_none() {
             return Ok(());
         }
+
         if peers.view().is_leader {
             for project in state.projects_without_key() {
                 peers.custody.add_project_key(peers, project).await?;
             }
         }
+
         Ok(self.dealer.deal_if_due(&peers.custody, peers).await?)
     }
 

@@ -45,6 +45,7 @@ fn places(data_dir: &Path) -> io::Result<Vec<(PathBuf, &'static str)>> {
             false => places.push((data_dir.join(name), what)),
         }
     }
+
     let disks = children(&data_dir.join("disks"))?.into_iter();
     places.extend(disks.map(|disk| (disk.join("mount/copies"), "replicas on an added disk")));
     places.retain(|(path, _)| path.exists());
@@ -67,6 +68,7 @@ fn has_files(path: &Path) -> io::Result<bool> {
             false => return Ok(true),
         }
     }
+
     Ok(false)
 }
 
@@ -81,6 +83,7 @@ pub fn remnants(data_dir: &Path) -> Result<Vec<LocalRemnant>> {
             });
         }
     }
+
     // Report an unmounted disk too: its mount point is empty, but its contents are unknown.
     for disk in children(&data_dir.join("disks"))?
         .into_iter()
@@ -103,6 +106,7 @@ pub fn erase(data_dir: &Path) -> Result<()> {
             link.display()
         );
     }
+
     for path in paths {
         let erased = match path.is_dir() {
             true => empty(&path).and_then(|()| fs::File::open(&path)?.sync_all()),
@@ -110,6 +114,7 @@ pub fn erase(data_dir: &Path) -> Result<()> {
         };
         erased.with_context(|| format!("cannot erase {}", path.display()))?;
     }
+
     Ok(())
 }
 
@@ -131,6 +136,7 @@ fn empty(dir: &Path) -> io::Result<()> {
             )));
         }
     }
+
     Ok(())
 }
 

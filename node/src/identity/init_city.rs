@@ -63,6 +63,7 @@ pub fn prepare(
     let profile = NodeProfile { country: founding.country, ..founding.profile };
     let certificate = authority.issue(&Subject::of(key.public_key(), &profile), clock.now())?;
     let identity = Identity::new(key, &certificate, authority.certificate_pem())?;
+
     let proposal = Proposal {
         request: RequestId(Uuid::new_v4()),
         actor: Actor::Local(identity.id()),
@@ -80,6 +81,7 @@ pub fn prepare(
             flavors: flavors(),
         })),
     };
+
     directory.store_city_key(&city_key)?;
     write_file(&data_dir.join(FOUNDING_FILE), &codec::encode(FOUNDING_VERSION, &proposal)?)?;
     directory.store(&identity)?;
@@ -102,6 +104,7 @@ pub fn prepare_again(
     let city_key = CityKey::generate()?;
     let profile = located(profile, before.country);
     let certificate = authority.issue(&Subject::of(key.public_key(), &profile), now)?;
+
     let city = City {
         id,
         ca_certificate: authority.certificate_pem().to_owned(),
@@ -111,6 +114,7 @@ pub fn prepare_again(
         former_authorities: Vec::new(),
         ..before.clone()
     };
+
     let identity = Identity::new(key, &certificate, authority.certificate_pem())?;
     let node = identity.id();
     let public_key = identity.key.public_key();
@@ -138,13 +142,16 @@ pub async fn complete(data_dir: &Path, proposer: &Proposer) -> Result<()> {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(error).with_context(|| format!("cannot read {}", path.display())),
     };
+
     let proposal: Proposal = codec::decode(FOUNDING_VERSION, &bytes, PROPOSAL_BYTES_MAX)
         .with_context(|| format!("{} is damaged", path.display()))?;
     proposer.raft.initialize().await.context("cannot found the group")?;
+
     let answer = proposer.propose(proposal).await.context("cannot found the city")?;
     if let Err(rejection) = answer.result {
         bail!("the city cannot be founded: {rejection}");
     }
+
     std::fs::remove_file(&path).with_context(|| format!("cannot remove {}", path.display()))
 }
 

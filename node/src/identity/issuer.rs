@@ -127,6 +127,7 @@ impl Issuer {
         if names.is_empty() {
             return Err(not_here("this voter does not know the host name yet"));
         }
+
         let service = scp_mesh::authority::Service { names, addresses: Vec::new() };
         https::issue_for_service(&self.https_authority()?, public_half, &service, self.clock.now())
             .map_err(not_here)
@@ -203,10 +204,12 @@ impl Issuer {
                 tracing::warn!(%holder, "a node sent a city key that does not open the authority");
                 continue;
             }
+
             match self.directory.store_city_key_of(key_name(&state), &key) {
                 Ok(()) => tracing::info!(%holder, "received the city key"),
                 Err(error) => tracing::warn!(%error, "cannot keep the city key"),
             }
+
             return;
         }
     }
@@ -248,6 +251,7 @@ pub fn members(state: &State) -> Option<Arc<scp_mesh::Members>> {
         .take(City::CROSS_CERTIFICATES_MAX)
         .map(|authority| &*authority.certificate);
     let members: scp_mesh::Members = state.nodes.iter().map(|(id, node)| (*id, node.public_key)).collect();
+
     // Record the state's time, because a node that is not listed may simply have joined later.
     Some(Arc::new(
         members.known_until(state.time).with_authorities([&*city.ca_certificate].into_iter().chain(former)),

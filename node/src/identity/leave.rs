@@ -53,23 +53,29 @@ pub(crate) async fn leave_without_loss(
     if state.nodes.len() <= 1 {
         return remove(proposer).await;
     }
+
     removal::check_backups(&state, databases, node).await.map_err(LifeError::Leave)?;
     let before = state.nodes.get(&node).map(|node| (node.draining, node.schedulable));
     change(proposer, Command::DrainNode(DrainNode { node, keeps_data: false })).await?;
+
     let gone = async {
         hand_over(proposer).await?;
         dispensable(proposer, issuer).await?;
+
         // Check again, because instances may have accepted mail during the drain.
         check_mail_queue(apps).await?;
         removal::check_backups(&proposer.published.state(), databases, node)
             .await
             .map_err(LifeError::Leave)?;
+
         // Redundancy is given up only for an administrator who has drained the node, and so was told what stays.
         if before.is_some_and(|(was_draining, _)| was_draining) {
             removal::give_up_surplus(proposer, Actor::Local(node), node).await;
         }
+
         remove(proposer).await
     };
+
     let gone = gone.await;
     if gone.is_err() && before == Some((false, true)) {
         let stay = Command::SetNodeSchedulable(SetNodeSchedulable { node, schedulable: true });
@@ -102,6 +108,7 @@ async fn hand_over(proposer: &Proposer) -> Result<(), LifeError> {
         if Instant::now() > deadline {
             return Err(anyhow!("no other node takes over as the leader; see scpctl status").into());
         }
+
         if status.voters.len() > 1 {
             // Ignore a failure: the transfer is rejected while the voters change, and the loop retries it.
             let _ = proposer.raft.transfer_leadership().await;
@@ -131,6 +138,7 @@ async fn remove(proposer: &Proposer) -> Result<(), LifeError> {
         time: proposer.clock.now(),
         command: Command::RemoveNode(RemoveNode { node: proposer.me(), force: false }),
     };
+
     let entry = proposer.entry(&proposal).await.context("the removal cannot be written")?;
     let deadline = Instant::now() + TIMEOUT;
     loop {
@@ -140,9 +148,11 @@ async fn remove(proposer: &Proposer) -> Result<(), LifeError> {
             Err(Try::Never(error)) => return Err(anyhow::Error::from(error).into()),
             Err(Try::Again(why)) => why,
         };
+
         if Instant::now() > deadline {
             return Err(anyhow!("the city does not confirm the removal: {why}").into());
         }
+
         tokio::time::sleep(PAUSE).await;
     }
 }

@@ -96,6 +96,7 @@ pub fn wipe(data_dir: &Path, raft_dir: &Path) -> Result<()> {
         Ok(()) | Err(_) => Ok(()),
     };
     audit::put_aside(data_dir).context("the audit log of the city before cannot be put aside")?;
+
     let note = data_dir.join(FILE);
     // Remove the owner record first. If it outlived its log, the next log would be attributed to the old
     // city.
@@ -112,12 +113,15 @@ mod tests {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let raft = dir.path().join("raft");
         std::fs::create_dir(&raft).expect("writable");
+
         let (left, other) = (CityId::from_u128(1), CityId::from_u128(2));
         assert!(!is_of(dir.path(), left));
         assert!(!is_noted(dir.path()));
+
         note(dir.path(), left).expect("noted");
         assert!(is_noted(dir.path()));
         assert!(is_of(dir.path(), left) && !is_of(dir.path(), other));
+
         wipe(dir.path(), &raft).expect("wiped");
         assert!(!is_noted(dir.path()) && !raft.exists());
         wipe(dir.path(), &raft).expect("nothing to wipe is no error");

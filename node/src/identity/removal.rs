@@ -71,10 +71,12 @@ pub(crate) async fn give_up_surplus(proposer: &Proposer, actor: Actor, node: Nod
                 return tracing::warn!(%error, "the surplus copies of a node that leaves stay there");
             }
         }
+
         let state = proposer.published.state();
         if state.units_on(node).next().is_none() && state.evictions_on(node).next().is_none() {
             return;
         }
+
         sleep(SURPLUS_POLL).await;
     }
 }
@@ -103,6 +105,7 @@ pub async fn refused(proposer: &Proposer, issuer: &Issuer, node: NodeId) -> Opti
     if state.nodes.len() == 1 || !state.nodes.get(&node).is_some_and(Node::is_up) {
         return None;
     }
+
     let voters = proposer.raft.status().borrow().voters.clone();
     if let Some(rejection) = needs_vote_of(&state, &voters, node) {
         return Some(rejection);
@@ -111,11 +114,13 @@ pub async fn refused(proposer: &Proposer, issuer: &Issuer, node: NodeId) -> Opti
         let state = "needed for its share of the city's secret, until that is dealt again; see scpctl encryption show";
         return Some(Rejection::WrongState { subject: Subject::Node(node), state: state.into() });
     }
+
     for voter in voters.into_iter().filter(|voter| *voter != node) {
         if holds_key(proposer, issuer, voter).await {
             return None;
         }
     }
+
     let state = "the only one that is known to hold the city key; another voter is about to fetch it".into();
     Some(Rejection::WrongState { subject: Subject::Node(node), state })
 }
@@ -131,6 +136,7 @@ pub(crate) async fn check_backups(
         return Ok(());
     }
     let Some(server) = state.nodes.get(&node) else { return Ok(()) };
+
     let all: Vec<_> = state.resources_and_trash_of(Kind::Database).collect();
     for database in all {
         let id = database.id;
@@ -140,6 +146,7 @@ pub(crate) async fn check_backups(
                 || state.outside_copies().any(|(_, copy)| {
                     copy.content == content && copy.place.server().is_some_and(|at| at.0 == node)
                 });
+
         if !holds {
             continue;
         }
@@ -148,6 +155,7 @@ pub(crate) async fn check_backups(
             Some(databases) => databases.backups_only_on(node, id, spec).await.ok(),
             None => None,
         };
+
         let why = match count {
             Some(0) => continue,
             Some(_) if database.is_trashed() => format!(
@@ -161,9 +169,11 @@ pub(crate) async fn check_backups(
                 server.profile.name
             ),
         };
+
         let state = format!("needed for its backups of database {id}: {why}");
         return Err(Rejection::WrongState { subject: Subject::Node(node), state });
     }
+
     Ok(())
 }
 
@@ -184,6 +194,7 @@ fn needs_vote_of(state: &State, voters: &BTreeSet<NodeId>, node: NodeId) -> Opti
     if !up.contains(&node) || stays * 2 > voters.len() {
         return None;
     }
+
     let name = |id: &NodeId| {
         state.nodes.get(id).map_or_else(|| id.to_string(), |node| node.profile.name.to_string())
     };
@@ -193,6 +204,7 @@ fn needs_vote_of(state: &State, voters: &BTreeSet<NodeId>, node: NodeId) -> Opti
     } else {
         format!("bring back or remove first what is down ({})", down.join(", "))
     };
+
     let state = format!(
         "needed: without its vote only {stays} of {} voters would be up, which is no quorum; {remedy}",
         voters.len()

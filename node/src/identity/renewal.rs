@@ -71,11 +71,13 @@ impl Service for NodeCertificates {
         if state.city.as_ref().is_some_and(|city| !city.former_authorities.is_empty()) && !issuer.has_key() {
             issuer.fetch_key(&proposer.raft, &*proposer.transport).await;
         }
+
         // Wait for the clock's confirmation, because a wrong clock would produce certificates that no node
         // accepts.
         clock.confirmed(CONFIRMED_WITHIN).await;
         let names = self.renewal.names();
         let now = clock.now();
+
         // Check the addresses in the certificate itself. They may have changed before this service started,
         // or the voter that signed it may not have known the new ones yet.
         let addresses: Vec<IpAddr> = names.iter().flat_map(|(_, mesh, api)| [*mesh, *api]).collect();
@@ -84,6 +86,7 @@ impl Service for NodeCertificates {
                 || !https.has_addresses(&addresses)
                 || is_replaced(&state, &https.authority_pem())
         };
+
         if names.is_some() && (names != self.https_issued_for || self.https.as_ref().is_none_or(is_due)) {
             match self.renewal.renew_https().await {
                 Ok(renewed) => (self.https, self.https_issued_for) = (Some(renewed), names.clone()),
@@ -92,6 +95,7 @@ impl Service for NodeCertificates {
                 Err(why) => tracing::debug!(%why, "there is no new certificate for HTTPS yet"),
             }
         }
+
         let renamed = self.issued_for.is_some() && names != self.issued_for
             || !certificate::has_addresses(self.identity.chain()[0].as_ref(), &addresses);
         if renamed
@@ -106,6 +110,7 @@ impl Service for NodeCertificates {
             }
             tracing::info!("the certificate was renewed");
         }
+
         self.issued_for = names;
         stored
     }
@@ -114,12 +119,14 @@ impl Service for NodeCertificates {
         let published = &self.renewal.proposer.published;
         let seen = &self.seen;
         let mut applied = published.applied();
+
         let authority = |state: &State| {
             state
                 .city
                 .as_ref()
                 .map(|city| city.former_authorities.first().map(|authority| authority.replaced_at))
         };
+
         let is_same =
             |state: &State| state.nodes.len() == seen.nodes.len() && authority(state) == authority(seen);
         let changed = async {
@@ -135,6 +142,7 @@ impl NodeCertificates {
     fn store_members(&mut self) -> anyhow::Result<()> {
         self.seen = self.renewal.proposer.published.state();
         let is_new = |now: &Arc<Members>| self.members.as_ref().is_none_or(|stored| !stored.is_same(now));
+
         // After a start, do not overwrite the stored member list until the Raft log is replayed, because
         // until then the state may be older than that list.
         let is_current = self.members.is_some() || freshness::is_caught_up(&self.renewal.fresh);
@@ -142,6 +150,7 @@ impl NodeCertificates {
             self.renewal.directory.store_members(&members)?;
             self.members = Some(members);
         }
+
         Ok(())
     }
 }
@@ -198,6 +207,7 @@ impl Renewal {
                 .await
                 .map_err(|error| error.to_string())?
         };
+
         self.directory.store(&renewed).map_err(|error| error.to_string())?;
         self.mesh.reload(renewed.clone()).map_err(|error| error.to_string())?;
         self.https.replace(&renewed).map_err(|error| error.to_string())?;
@@ -218,5 +228,6 @@ pub(crate) async fn ask_voters<R: Request + Clone>(
             Err(error) => last = error.to_string(),
         }
     }
+
     Err(last)
 }

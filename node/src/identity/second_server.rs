@@ -59,6 +59,7 @@ pub async fn check(transport: &dyn Transport, state: &State, second: SocketAddr)
     if state.nodes.get(&me).is_none_or(is_known_here) || scp_mutant::on("second-server-takes-part") {
         return Ok(());
     }
+
     let others = state.nodes.keys().filter(|node| **node != me);
     let answers = join_all(others.map(async |other| {
         wire::call(transport, *other, WhoElse { address: second }, ASK_TIMEOUT).await.ok()?
@@ -103,10 +104,12 @@ impl SecondServers {
         if first == second || !listens(node, first).await {
             return None;
         }
+
         let known = self.known().insert(node, (SecondServer { first, second }, Instant::now()));
         if known.is_none() {
             tracing::warn!(%node, %first, %second, "two servers have one identity; the second takes no part");
         }
+
         Some(first)
     }
 

@@ -124,6 +124,7 @@ fn destination(state: &State, command: &Command) -> Option<(SecretHolder, KeyNam
         }
         _ => return None,
     };
+
     Some((holder, key, secrets.into_iter().filter(|secret| !secret.is_empty()).map(<[u8]>::to_vec).collect()))
 }
 
@@ -147,26 +148,32 @@ pub(crate) async fn sealed(proposer: &Proposer, command: &Command) -> Result<Opt
     let stored =
         state.secrets_of(&holder).filter(|(known, _)| *known == key).map(|(_, all)| all).unwrap_or_default();
     new.retain(|value| !stored.contains(&&value[..]));
+
     if new.is_empty() {
         return Ok(None);
     }
+
     let keyring = custody.keyring();
     if new.iter().any(|value| secret::is_sealed(value) && open(&state, &keyring, key, value).is_err()) {
         return Err(ClusterError::refused(format!(
             "a value cannot begin with {PREFIX}, which marks encrypted ones"
         )));
     }
+
     if !state.seals_secrets() {
         return Ok(None);
     }
+
     // Validate here, because the state machine sees only ciphertext.
     let is_text = !matches!(holder, SecretHolder::Vm(_) | SecretHolder::User(_));
     if is_text && new.iter().any(|value| value.contains(&0)) {
         return Err(ClusterError::refused("a variable or password cannot contain a NUL character".into()));
     }
+
     Box::pin(await_project_key(proposer, custody, key.project)).await;
     let plain =
         stored.iter().filter_map(|value| Some((open(&state, &keyring, key, value).ok()?, value.to_vec())));
+
     // Map each plaintext to its existing ciphertext. Insert in reverse, so that the record's current
     // ciphertexts, which come first in `stored`, take precedence.
     let mut forms: BTreeMap<Vec<u8>, Vec<u8>> = plain.rev().collect();
@@ -176,6 +183,7 @@ pub(crate) async fn sealed(proposer: &Proposer, command: &Command) -> Result<Opt
             place.insert(sealed.into_bytes());
         }
     }
+
     let mut command = command.clone();
     replace_in(&mut command, &mut |value| forms.get(value).cloned());
     Ok(Some(command))
@@ -212,6 +220,7 @@ pub(super) fn sealing(
         bytes += value.len();
         sealed.push(value);
     }
+
     Ok(SealSecrets { basis: state.secrets_basis(&holder), count: clear.len() as u64, sealed, holder })
 }
 
@@ -239,6 +248,7 @@ impl OpensSecrets {
             Err(Unreadable::Lost) => Vec::new(),
             other => other.map_err(|error| DriverError::retryable(doing, error))?,
         };
+
         Ok(())
     }
 
@@ -277,6 +287,7 @@ impl Driver for OpensSecrets {
         if !has_sealed(op) {
             return self.driver.carry_out(op).await;
         }
+
         let mut op = op.clone();
         match &mut op {
             Op::EnsureVm(order) => self.open_vm(order).await?,
@@ -288,6 +299,7 @@ impl Driver for OpensSecrets {
             }
             _ => {}
         }
+
         self.driver.carry_out(&op).await
     }
 

@@ -28,6 +28,7 @@ pub async fn prepare(
     proposer.raft.linearizable().await.map_err(|error| error.to_string())?;
     let present = issuer.authority()?;
     let state = proposer.published.state();
+
     let made = present.successor(proposer.clock.now()).and_then(|(next, cross)| {
         let key = CityKey::generate()?;
         Ok((next.seal(&key)?, next, cross, key))
@@ -35,6 +36,7 @@ pub async fn prepare(
     let (key_sealed, next, cross_certificate, key) = made.map_err(|error| error.to_string())?;
     let authority = next.fingerprint();
     issuer.directory.store_city_key_of(Some(authority), &key).map_err(|error| error.to_string())?;
+
     let voters = proposer.raft.status().borrow().voters.clone();
     let others = state.nodes_up().map(|node| node.id);
     let others =
@@ -48,6 +50,7 @@ pub async fn prepare(
     {
         return Err(format!("no second voter has stored the new key: {error}"));
     }
+
     let replaces = present.certificate_pem().to_owned();
     let certificate = next.certificate_pem().to_owned();
     Ok(ReplaceAuthority { replaces, certificate, cross_certificate, key_sealed, stolen })

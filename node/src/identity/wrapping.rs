@@ -51,12 +51,15 @@ impl Wrapping {
         if self.searched.is_some_and(is_known) {
             return Ok(());
         }
+
         let holders: Vec<SecretHolder> = state.holders_of_clear_secrets().collect();
         self.searched = holders.is_empty().then(|| (state.index, Instant::now()));
+
         let mut outcome = Ok(());
         for holder in holders.into_iter().take(SEALED_A_ROUND_MAX) {
             let Some((key, _)) = state.secrets_of(&holder) else { continue };
             await_project_key(&self.proposer, custody, key.project).await;
+
             let command = Command::SealSecrets(Box::new(secrets::sealing(state, &self.keys, holder)?));
             let title = state.title(subject_of(&command));
             match self.proposer.command(Actor::Leader(self.proposer.me()), command).await?.result {
@@ -79,11 +82,13 @@ impl Service for Wrapping {
         if !state.keys.is_enabled() || self.proposer.raft.status().borrow().leader != Some(me) {
             return Ok(());
         }
+
         let sealed = self.seal_secrets(&state).await;
         let kinds = [Kind::BackupSchedule, Kind::Database, Kind::Volume];
         let resources = kinds.into_iter().flat_map(|kind| state.resources_of(kind));
         let changes: Vec<ChangeResource> =
             resources.filter_map(|resource| change(&state, &self.keys, resource)).collect();
+
         let mut refused = None;
         for change in changes {
             let answer =
@@ -93,6 +98,7 @@ impl Service for Wrapping {
                 Err(rejection) => refused = Some(rejection),
             }
         }
+
         let Some(rejection) = refused else { return sealed };
         bail!("a secret is not wrapped yet, or an image is not released: {rejection}")
     }
@@ -119,6 +125,7 @@ fn change(state: &State, keys: &Keyring, resource: &Resource) -> Option<ChangeRe
         }
         _ => return None,
     };
+
     Some(ChangeResource { id: resource.id, basis: resource.generation, spec })
 }
 
@@ -134,19 +141,23 @@ fn with_wrapped_secret(
         let wrapped = WrappedSecret::new(&keys.wrap(name, &secret.0).ok()?)?;
         Some((Encryption::Wrapped(wrapped), Digest([0; 32])))
     };
+
     if database.encryption == Encryption::Converted {
         let (encryption, secret) = wrap(name, database.secret)?;
         return Some(Database { encryption, secret, ..database.clone() });
     }
+
     let mut from = database.from.clone()?;
     let is_converted = match from.encryption {
         Encryption::Off => state.spec_of::<Database>(from.of).is_some_and(|source| source.encryption.is_on()),
         Encryption::Converted => true,
         Encryption::FromCreation | Encryption::Wrapped(_) => false,
     };
+
     if !is_converted {
         return None;
     }
+
     (from.encryption, from.secret) = wrap(KeyName { resource: from.of, ..name }, from.secret)?;
     Some(Database { from: Some(from), ..database.clone() })
 }

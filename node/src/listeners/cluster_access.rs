@@ -152,11 +152,13 @@ impl Consensus for ClusterAccess {
         if let Some(why) = self.proposer.raft.stuck() {
             return Err(ClusterError::ReadOnly { why });
         }
+
         if self.awaits_encryption(&proposal.command) {
             let why = "the city's setup was interrupted before it enabled encryption. An administrator completes it: \
                        scpctl encryption enable";
             return Err(ClusterError::refused(why.to_owned()));
         }
+
         if let Command::RemoveNode(RemoveNode { node, force }) = proposal.command {
             let state = self.proposer.published.state();
             let result = match removal::refused(&self.proposer, &self.issuer, node).await {
@@ -167,10 +169,12 @@ impl Consensus for ClusterAccess {
             if result.is_err() {
                 return Ok(Answer { index: state.index, result });
             }
+
             if !force {
                 removal::give_up_surplus(&self.proposer, proposal.actor, node).await;
             }
         }
+
         self.proposer.propose(proposal).await
     }
 
@@ -236,6 +240,7 @@ impl Nodes for ClusterAccess {
             let record = Command::RemoveDisk(RemoveDisk { node, disk });
             self.proposer.release.admits(&record, &self.proposer.published.state(), self.now())?;
         }
+
         if let NodeRequest::AttachDisk(AttachDisk { disk, .. }) = request {
             let seen = DiskSeen { name: String::new(), size_mib: 0, fault: None };
             let record = AddDisk { node, disk, seen, san: DEFAULT_SAN.parse().ok() };
@@ -245,9 +250,11 @@ impl Nodes for ClusterAccess {
                 self.now(),
             )?;
         }
+
         if node == self.me() {
             return self.service.answer_api(request).await.map_err(refused);
         }
+
         let packed = wire::pack(&request).map_err(internal)?;
         let reply = self.proposer.transport.request(node, Lane::Forward, packed, timeout).await;
         reply.map_err(|error| unreachable(node, error))
@@ -374,6 +381,7 @@ impl Connections for ClusterAccess {
             let console = self.engines.hypervisor.console(vm).await.map_err(console_error)?;
             return Ok(Box::new(console));
         }
+
         let opening = wire::pack(&Opening::Console { vm }).map_err(internal)?;
         let opened = self.proposer.transport.open(node, opening, ASK_TIMEOUT).await;
         Ok(Box::new(opened.map_err(|error| unreachable(node, error))?))
@@ -395,6 +403,7 @@ impl Connections for ClusterAccess {
             let opened = self.engines.connections.open(vm, port).await;
             return Ok(Box::new(opened.map_err(|error| ClusterError::NotFound { why: error.to_string() })?));
         }
+
         let opening = wire::pack(&Opening::Connection { vm, port }).map_err(internal)?;
         let opened = self.proposer.transport.open(node, opening, ASK_TIMEOUT).await;
         Ok(Box::new(opened.map_err(|error| unreachable(node, error))?))
@@ -413,6 +422,7 @@ impl Connections for ClusterAccess {
             let opened = apps.terminal(instance).await;
             return Ok(Box::new(opened.map_err(|error| ClusterError::NotFound { why: error.to_string() })?));
         }
+
         let opening = wire::pack(&Opening::Terminal { instance }).map_err(internal)?;
         let opened = self.proposer.transport.open(node, opening, TERMINAL_TIMEOUT).await;
         Ok(Box::new(opened.map_err(|error| unreachable(node, error))?))

@@ -105,6 +105,7 @@ async fn status(State(daemon): State<Arc<Daemon>>) -> Result<Json<LocalStatus>, 
     let city = state.as_ref().and_then(|state| state.city.as_ref()).map(|city| city.name.to_string());
     let named =
         state.as_ref().and_then(|state| state.nodes.get(&node)).map(|node| node.profile.name.to_string());
+
     Ok(Json(LocalStatus {
         city,
         node: node.to_string(),
@@ -133,18 +134,22 @@ async fn init(
     let city: Name = valid("city", asked.city.parse())?;
     let country: Country = valid("country", asked.country.parse())?;
     valid("country", country.misnomer().map_or(Ok(()), Err))?;
+
     let names = names(asked.node_name, asked.zone)?;
     if let Some(password) = &asked.admin_password {
         v1::password_is_acceptable(password)
             .map_err(|why| LifeError::Invalid { field: "admin_password", why })?;
     }
+
     let made = if asked.admin_password.is_none() { Some(make_password()) } else { None };
     let password = asked.admin_password.or_else(|| made.clone()).unwrap_or_default();
     let hash = password::hash(PasswordCost::default(), &password)
         .map_err(|why| LifeError::Invalid { field: "admin_password", why })?;
+
     if query.as_deref() == Some(REQUIRE_ENCRYPTION) {
         daemon.require_encryption().await?;
     }
+
     let founding = daemon.clone();
     let city = NewCity { name: city, country, password_hash: hash };
     let member = to_its_end(async move { founding.init(city, names).await }).await?;
@@ -156,6 +161,7 @@ async fn init(
 async fn initialised(daemon: &Daemon, member: &Member) -> Result<LocalInitialised, LifeError> {
     let join_token = first_token(member).await?;
     await_level(member).await;
+
     let state = member.proposer.published.state();
     let node = member.proposer.me();
     Ok(LocalInitialised {
@@ -191,6 +197,7 @@ async fn first_token(member: &Member) -> Result<String, LifeError> {
         secret_digest: token.secret_digest(),
         expires_at: member.proposer.clock.now().plus_ms(FIRST_TOKEN_VALIDITY_MS),
     });
+
     // A rebuilt city may require a second person's approval for join tokens, but no approver can log in until
     // this response has named the new CA. So propose as the leader, which is exempt.
     let has_rule = member.proposer.published.state().tenancy.approvers.contains_key(&None::<ProjectId>);
@@ -209,6 +216,7 @@ async fn join(
     let token: JoinToken =
         asked.token.parse().map_err(|error| LifeError::Join(scp_mesh::JoinError::Token(error)))?;
     let names = names(asked.node_name, asked.zone)?;
+
     let own = daemon.config.api_address;
     let joining = daemon.clone();
     let (member, joined) = to_its_end(async move { joining.join(address, token, names).await }).await?;
@@ -393,6 +401,7 @@ impl Failure {
                 (StatusCode::INTERNAL_SERVER_ERROR, "failed", "See the log of scpd, then repeat".into())
             }
         };
+
         let problem = Problem {
             type_uri: format!("/errors/{code}"),
             title: status.canonical_reason().unwrap_or_default().into(),
@@ -406,6 +415,7 @@ impl Failure {
             messages: Vec::new(),
             retry_after_s: None,
         };
+
         (status, problem)
     }
 }

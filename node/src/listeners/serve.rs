@@ -64,6 +64,7 @@ impl Certificate {
         if let Some(parsed) = self.console.load_full().filter(|parsed| parsed.0 == issued.chain) {
             return Some(parsed.1.clone());
         }
+
         // Errors are not expected here: the same parser accepted the certificate before it was stored.
         let key =
             secrets::open(&state, &self.keyring, scp_model::secret::key_of(None), issued.key.as_bytes())
@@ -101,6 +102,7 @@ impl ResolvesServerCert for Certificate {
         if let Some(console) = hello.server_name().and_then(|host| self.of_console(host)) {
             return Some(console);
         }
+
         let node = self.node.load_full();
         let Some(https) = self.https.load_full() else { return Some(node) };
         let has_one_authority = https.cert.last() == node.cert.last();
@@ -136,9 +138,11 @@ pub async fn local(path: &Path, router: Router, stop: CancellationToken) -> Resu
 
 fn bind_local(path: &Path) -> Result<UnixListener> {
     use std::os::unix::fs::PermissionsExt;
+
     if let Some(parent) = path.parent() {
         std::fs::create_dir_all(parent).with_context(|| format!("cannot create {}", parent.display()))?;
     }
+
     // Bind at a temporary path and rename once the mode is set, so that the socket is never open to others.
     let new = path.with_extension("new");
     let _ = std::fs::remove_file(&new);
@@ -146,6 +150,7 @@ fn bind_local(path: &Path) -> Result<UnixListener> {
         UnixListener::bind(&new).with_context(|| format!("cannot listen on {}", path.display()))?;
     std::fs::set_permissions(&new, std::fs::Permissions::from_mode(0o600))
         .with_context(|| format!("cannot restrict {} to root", path.display()))?;
+
     // This replaces a socket left by a killed `scpd`. The data directory's lock prevents two running
     // instances.
     std::fs::rename(&new, path).with_context(|| format!("cannot place {}", path.display()))?;

@@ -43,6 +43,7 @@ pub(crate) async fn test(request: &TestOutbound) -> (Option<String>, Result<(), 
         Ok(url) => url,
         Err(error) => return (None, Err(format!("the URL is invalid: {error}"))),
     };
+
     let outcome = match timeout(TEST_TIMEOUT, Box::pin(reach(&url, request.authority.as_deref()))).await {
         Ok(outcome) => outcome.map_err(|error| format!("{error:#}")),
         Err(_) => Err(format!("no response within {} s", TEST_TIMEOUT.as_secs())),
@@ -58,16 +59,20 @@ async fn reach(url: &Url, authority: Option<&str>) -> Result<()> {
         Some(proxy) => drop(outbound::connect(&proxy, host, port).await?),
         None => drop(TcpStream::connect(format!("{host}:{port}")).await.context("cannot connect")?),
     }
+
     if url.scheme() == "sftp" {
         return Ok(());
     }
+
     let client = outbound::http_client(authority)?.redirect(Policy::none()).build()?;
     let response = client.head(url.clone()).send().await.map_err(reqwest::Error::without_url)?;
     let status = response.status();
+
     // Only these responses are the proxy's errors. Any other comes from the destination: a bucket, for
     // example, refuses an unsigned request.
     let is_from_proxy =
         matches!(status.as_u16(), 407 | 502..=504) || response.headers().contains_key("x-squid-error");
     ensure!(!is_from_proxy, "the response has status {status}");
+
     Ok(())
 }

@@ -31,12 +31,14 @@ pub(super) async fn token(client: &MailOauth) -> Result<String> {
     if is_sealed(client.client_secret.as_bytes()) {
         return Err(Unreadable::Locked.into());
     }
+
     let fields = [
         ("grant_type", "client_credentials"),
         ("client_id", client.client_id.as_str()),
         ("client_secret", client.client_secret.as_str()),
         ("scope", client.scope.as_str()),
     ];
+
     // A form body has the same encoding as a query string.
     let form = Url::parse_with_params("form:/", fields)?.query().unwrap_or_default().to_owned();
     let http = outbound::http_client(None)?.timeout(TIMEOUT).redirect(Policy::none()).build()?;
@@ -51,6 +53,7 @@ pub(super) async fn token(client: &MailOauth) -> Result<String> {
             why.replace(&client.client_secret, "***").replace(['\r', '\n'], " ")
         );
     };
+
     let lifetime = Duration::from_secs(body["expires_in"].as_u64().unwrap_or(0).min(LIFETIME_S_MAX));
     *lock(&CACHE) = Some((client.clone(), token.to_owned(), Instant::now() + lifetime / 2));
     Ok(token.to_owned())

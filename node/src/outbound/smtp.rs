@@ -115,6 +115,7 @@ impl Session {
         if std::mem::replace(&mut self.needs_reset, true) {
             self.command("RSET").await?;
         }
+
         let mut start = format!("MAIL FROM:<{}>", self.relay.sender);
         let is_international = !start.is_ascii() || recipients.iter().any(|recipient| !recipient.is_ascii());
         if is_international && self.connection.server_info().supports_feature(Extension::SmtpUtfEight) {
@@ -123,9 +124,11 @@ impl Session {
         if !message.is_ascii() && self.connection.server_info().supports_feature(Extension::EightBitMime) {
             start += " BODY=8BITMIME";
         }
+
         if let Some(Refusal { code, text }) = self.command(&start).await? {
             bail!("the relay refuses the sender: {code} {text}");
         }
+
         let mut accepted = Vec::new();
         let mut refused = Vec::new();
         for recipient in recipients {
@@ -137,11 +140,13 @@ impl Session {
                 refused.insert(0, (recipient.clone(), untried));
                 continue;
             }
+
             match self.command(&format!("RCPT TO:<{recipient}>")).await? {
                 None => accepted.push(recipient.clone()),
                 Some(refusal) => refused.push((recipient.clone(), refusal)),
             }
         }
+
         if !accepted.is_empty() {
             match self.transfer(message).await? {
                 None => self.needs_reset = false,
@@ -157,6 +162,7 @@ impl Session {
         if let Some(refusal) = self.command("DATA").await? {
             return Ok(Some(refusal));
         }
+
         let rewritten = self.relay.rewrites_from.then(|| rewrite_from(message, &self.relay.sender));
         let message = rewritten.as_deref().unwrap_or(message);
         // Strip the final line ending, because lettre adds its own.
@@ -280,6 +286,7 @@ fn rewrite_from(message: &[u8], sender: &str) -> Vec<u8> {
         }
         length += line.len();
     }
+
     let is = |header: &[u8], name: &str| {
         header.get(..name.len()).is_some_and(|start| start.eq_ignore_ascii_case(name.as_bytes()))
     };
@@ -289,12 +296,15 @@ fn rewrite_from(message: &[u8], sender: &str) -> Vec<u8> {
         .map(|header| header["from:".len()..].to_vec())
         .unwrap_or_default();
     headers.retain(|header| !is(header, "from:") && !is(header, "sender:"));
+
     let name = original.iter().rposition(|byte| *byte == b'<').map(|end| &original[..end]);
     let name = name.filter(|header| !header.contains(&b'@')).unwrap_or(b" ".as_slice());
     headers.push([b"From:".as_slice(), name, format!("<{sender}>\r\n").as_bytes()].concat());
+
     if original.contains(&b'@') && !headers.iter().any(|header| is(header, "reply-to:")) {
         headers.push([b"Reply-To:".as_slice(), original.as_slice()].concat());
     }
+
     [headers.concat().as_slice(), &message[length..]].concat()
 }
 

@@ -122,6 +122,7 @@ impl Contacts {
             self.renew(&mut known).await;
             known.asked_at = Some(Instant::now());
         }
+
         let mut contacts = BTreeMap::clone(&known.contacts);
         contacts.insert(self.proposer.me(), Contact::Answers(Some(self.own())));
         contacts
@@ -133,16 +134,19 @@ impl Contacts {
         let voters = self.proposer.raft.status().borrow().voters.clone();
         let others = state.nodes.keys().copied().filter(|node| !voters.contains(node));
         let asked = voters.iter().copied().chain(others).filter(|node| *node != me).take(ASKED_MAX);
+
         let is_recent = known.asked_at.is_some_and(|at| at.elapsed() < ASKED_RECENTLY);
         let before = known.contacts.clone();
         let timeout = |node: &NodeId| match before.get(node) {
             Some(Contact::Silent(_)) if is_recent => ASK_AGAIN_TIMEOUT,
             Some(Contact::Silent(_) | Contact::Answers(_)) | None => ASK_TIMEOUT,
         };
+
         let answers = join_all(asked.map(async |node| (node, self.ask(node, timeout(&node)).await))).await;
         let now = self.proposer.clock.now();
         let live = self.live.all();
         known.answered_at.retain(|node, _| state.nodes.contains_key(node));
+
         let contact = |(node, answer): (NodeId, Option<Contact>)| {
             if let Some(answers) = answer {
                 known.answered_at.insert(node, now);
@@ -161,6 +165,7 @@ impl Contacts {
             Err(CallError::Format(_)) => return Some(Contact::Answers(None)),
             Err(CallError::Mesh(error)) => error,
         };
+
         match error {
             // A refusal shows that the node is alive: it runs an older release that does not know the
             // request, or is busy.

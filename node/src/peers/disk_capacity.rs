@@ -164,12 +164,14 @@ impl Service for DiskCapacity {
         if free_mib < self.least_free_mib + STEP_MIB {
             return Ok(());
         }
+
         let disk_mib = self.measure(probe::disk_mib).await?;
         self.least_free_mib = free_mib;
         if disk_mib < self.sizes.capacity_mib.load(Relaxed) + STEP_MIB {
             return Ok(());
         }
         self.sizes.capacity_mib.store(disk_mib, Relaxed);
+
         // If this fails, the service `server-profile` publishes the capacity after the next log entry.
         self.profile.publish().await
     }

@@ -72,6 +72,7 @@ impl Facts {
         let Some(gossip) = self.start(&stop).await else { return };
         let mut ticks = tokio::time::interval(INTERVAL);
         let begun = Instant::now();
+
         let view = gossip.view();
         let mut published = BTreeSet::new();
         loop {
@@ -84,6 +85,7 @@ impl Facts {
                 }
             }
         }
+
         gossip.shutdown().await;
     }
 
@@ -94,6 +96,7 @@ impl Facts {
             () = stop.cancelled() => return None,
             () = self.proposer.clock.confirmed(CONFIRMED_WITHIN) => {}
         }
+
         let mut applied = self.proposer.published.applied();
         loop {
             if let Some(city) = &self.proposer.published.state().city {
@@ -118,8 +121,10 @@ impl Facts {
             old_heads,
             mut problems,
         } = measured;
+
         let count = self.proposer.raft.recent_elections();
         problems.extend((count >= FREQUENT_ELECTIONS).then_some(ServerProblem::FrequentElections { count }));
+
         let gauges = [
             (live::UPTIME, uptime_s.to_string()),
             (live::LOAD, load_percent.to_string()),
@@ -132,14 +137,17 @@ impl Facts {
             (live::DISKS, live::encode_free_space(&disks_mib_free)),
             (live::CLOCK, (self.proposer.clock.ahead_ms() / 1000).to_string()),
         ];
+
         let mut outcomes = vec![gossip.set_fact(live::SOFTWARE, SOFTWARE)];
         outcomes.extend(old_heads.map(|count| gossip.set_fact(live::OLD_HEADS, count.to_string())));
+
         for (key, value) in gauges.into_iter().chain(live::encode_problems(problems)) {
             if !value.is_empty() || published.contains(key) {
                 published.insert(key);
                 outcomes.push(gossip.set_gauge(key, value));
             }
         }
+
         for error in outcomes.into_iter().filter_map(Result::err) {
             tracing::error!(%error, "a fact cannot be published");
         }

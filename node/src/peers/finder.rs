@@ -73,6 +73,7 @@ impl Service for PeerAddresses {
             // End the process. The next start uses the server's new address.
             panic!("this server has no longer the address {}", self.own);
         }
+
         self.finder.look(&mut self.turns).await;
         Ok(())
     }
@@ -110,9 +111,11 @@ impl Finder {
         let is_missing = |node: &&Node| node.id != me && !connected.contains(&node.id);
         let missing: Vec<&Node> = state.nodes.values().filter(is_missing).take(MISSING_MAX).collect();
         turns.retain(|node, _| !connected.contains(node));
+
         if missing.is_empty() {
             return;
         }
+
         let heard = self.ask(&connected).await;
         join_all(missing.into_iter().map(|node| self.places(node, &heard))).await.into_iter().for_each(
             |(node, places)| {
@@ -137,12 +140,14 @@ impl Finder {
         let told = self.told.lock().unwrap_or_else(PoisonError::into_inner).get(&node.id).copied();
         let heard = heard.iter().filter(|(id, _)| *id == node.id).map(|(_, address)| *address);
         let mut places: Vec<SocketAddr> = [known].into_iter().chain(told).chain(heard).collect();
+
         let name = node.profile.name.to_string();
         let port = known.port();
         let looked_up = tokio::task::spawn_blocking(move || (name.as_str(), port).to_socket_addrs());
         if let Ok(Ok(Ok(found))) = timeout(ASK_TIMEOUT, looked_up).await {
             places.extend(found.filter(|address| !address.ip().is_loopback()));
         }
+
         let mut seen = BTreeSet::new();
         places.retain(|place| seen.insert(*place));
         (node.id, places)

@@ -46,6 +46,7 @@ impl Follow {
                 let status = status.borrow_and_update();
                 (status.leader, status.voters.clone())
             };
+
             // Compare the node tables by pointer, which is cheap and usually equal: most commands do not change them.
             if !seen.nodes.ptr_eq(&state.nodes)
                 || leader != now_leading
@@ -56,6 +57,7 @@ impl Follow {
                 seen = (*state).clone();
                 leader = now_leading;
             }
+
             tokio::select! {
                 () = stop.cancelled() => return,
                 Ok(()) = applied.changed() => {}
@@ -71,6 +73,7 @@ impl Follow {
                 (self.set_address)(*id, Some(address));
             }
         }
+
         for (id, _) in old.nodes.iter().filter(|(id, _)| !new.nodes.contains_key(*id)) {
             (self.set_address)(*id, None);
         }
@@ -80,10 +83,12 @@ impl Follow {
         if state.city.is_none() {
             return;
         }
+
         self.members.send_replace(crate::identity::issuer::members(state));
         let seat = |node: &Node| Seat { node: node.id, zone: node.profile.zone.clone(), is_up: node.is_up() };
         let seats = state.nodes.values().map(seat).collect();
         self.watchlist.send_replace(Arc::new(Watchlist { seats, leader }));
+
         let members = state.nodes.iter().map(|(id, node)| (*id, Node::is_up(node))).collect();
         self.roster.send_replace(Arc::new(Roster { members, voters }));
     }

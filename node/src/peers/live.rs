@@ -35,6 +35,7 @@ struct Heard {
 pub fn encode_free_space(free: &BTreeMap<DiskId, u64>) -> String {
     let mut free: Vec<(u64, u32)> = free.iter().map(|(disk, mib)| (*mib, LiveNode::short(*disk))).collect();
     free.sort_unstable();
+
     let mut text = String::new();
     for (mib, disk) in free {
         let step = disk_step_mib(mib);
@@ -70,6 +71,7 @@ pub fn encode_problems(mut problems: Vec<ServerProblem>) -> [(&'static str, Stri
             value.extend([&line, "\n"]);
         }
     }
+
     facts
 }
 
@@ -113,6 +115,7 @@ impl LiveNodes {
             };
             (*node, live)
         });
+
         live.collect()
     }
 }
@@ -147,13 +150,17 @@ mod tests {
         live.hear(&view("10"));
         tokio::time::sleep(Duration::from_secs(4)).await;
         live.hear(&view("10"));
+
         let heard = live.all().remove(&NodeId(1)).expect("it was heard");
         assert_eq!((heard.heard_ms_ago, heard.load_percent, heard.memory_mib_free), (4000, Some(250), None));
+
         live.hear(&view("14"));
         assert_eq!(live.all()[&NodeId(1)].heard_ms_ago, 0);
+
         let free = (0..40).map(|number| (DiskId::from_u128(number), 1000 + u64::from(number as u32)));
         let told = encode_free_space(&free.collect());
         assert!(told.len() <= FACT_VALUE_BYTES_MAX && disks_in(&told).get(&3) == Some(&960), "{told}");
+
         live.hear(&View::default());
         assert!(live.all().is_empty(), "who left is forgotten");
     }

@@ -134,10 +134,12 @@ impl ServerChecks {
             Liveness::Up => silent.get(&node.id).is_some_and(|silence| *silence >= SILENCE_MS_MIN),
             Liveness::Down { since, .. } => time.since_ms(since) < GRACE_MS,
         };
+
         let mut checks = self.checks();
         // If this node itself was stalled, do not count the missed responses against any server.
         let goes_on = checks.looked_at.is_some_and(|at| now - at < PAUSE_MAX);
         checks.looked_at = Some(now);
+
         let before = std::mem::take(&mut checks.of);
         for node in state.nodes.values().filter(in_question) {
             let known = if goes_on { before.get(&node.id) } else { None };
@@ -149,6 +151,7 @@ impl ServerChecks {
                 self.ask(node.id, address_of(node));
             }
         }
+
         checks.announced.retain(|node, announced| {
             let gone_at = match state.nodes.get(node).map(|node| &node.liveness) {
                 Some(Liveness::Up) => time,
@@ -157,6 +160,7 @@ impl ServerChecks {
             };
             gone_at.since_ms(*announced) < GONE_WITHIN_MS
         });
+
         let there = checks.of.iter().filter(|(_, check)| now - check.there_at < GONE_AFTER);
         there.map(|(node, _)| *node).chain(checks.announced.keys().copied()).collect()
     }

@@ -331,6 +331,7 @@ impl Parts {
                 request.reply(&folders::list_here(&state(), &self.keyring(), request.schedule).await?)
             }
         };
+
         reply.map_err(|error| wire::unreadable(&error))
     }
 
@@ -472,6 +473,7 @@ impl Parts {
                 &disks::add(engines.volumes.clone(), proposer, request.device.clone(), request.disk).await,
             ),
         };
+
         reply.map_err(|error| wire::unreadable(&error))
     }
 }

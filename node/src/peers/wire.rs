@@ -217,11 +217,13 @@ mod tests {
             assert_eq!(scp_codec::to_payload(request).as_deref(), Ok(payload));
             assert_eq!(scp_codec::from_payload::<T>(payload).as_ref(), Ok(request));
         }
+
         same(&PeerRequest::from(Propose { entry: vec![7, 8].into() }), &[0, 2, 7, 8]);
         same(&PeerRequest::from(GetStanding {}), &[14]);
         same(&PeerRequest::from(LookAtFolder { folder: "/b".into() }), &[19, 0, 2, b'/', b'b']);
         same(&NodeRequest::from(Reboot { vms: LeftVms::Wait }), &[15, 1]);
         same(&NodeRequest::from(CheckAudit {}), &[17]);
+
         for unknown in [&[17][..], &[19, 9], &[200]] {
             assert!(scp_codec::from_payload::<PeerRequest>(unknown).is_err(), "{unknown:?}");
         }

@@ -25,12 +25,14 @@ impl<T: Clone + Send + 'static> Check<T> {
             ended => ended.and_then(Result::ok),
         };
         self.running = None;
+
         if self.started.is_none_or(|started| started.elapsed() >= interval) {
             let (sender, receiver) = oneshot::channel();
             let thread = std::thread::Builder::new().name("health-check".into());
             self.running = thread.spawn(move || drop(sender.send(job()))).ok().map(|_| receiver);
             self.started = Some(Instant::now());
         }
+
         ended
     }
 
@@ -71,6 +73,7 @@ mod tests {
         let (mut check, limit) = (Check::default(), Duration::from_millis(20));
         assert_eq!(check.run(limit, move || hang.recv().unwrap()).await, None);
         assert_eq!(check.run(limit, || 2).await, None);
+
         release.send(1).unwrap();
         let mut result = None;
         while result.is_none() {

@@ -39,13 +39,16 @@ impl DiskProbe {
         let is_suspect = self.is_slow || self.samples.front().is_some_and(|last| *last >= SLOW);
         let interval = if is_suspect { SUSPECT_INTERVAL } else { INTERVAL };
         let dir = self.dir.clone();
+
         // Ignore errors, because full and failed disks have their own warnings.
         if let Some(sample) = self.check.poll(interval, move || sync_time(&dir).unwrap_or_default()) {
             self.record(sample);
         }
+
         if self.check.running_for().is_some_and(|time| time >= HUNG_AFTER) {
             return Some(ServerProblem::HungDisk { disk });
         }
+
         self.is_slow
             .then(|| ServerProblem::SlowDisk { disk, sync_ms: self.median().as_millis() as u64 / 10 * 10 })
     }
@@ -72,6 +75,7 @@ fn sync_time(dir: &Path) -> io::Result<Duration> {
         file.write_all_at(&[1; 4096], 0)?;
         file.sync_data().map(|()| started.elapsed())
     };
+
     // Repeat a slow first sync, because it also commits other programs' changes in the file system's journal.
     let first = sync()?;
     if first < SLOW { Ok(first) } else { sync() }
@@ -87,9 +91,11 @@ mod tests {
         let mut probe = DiskProbe::new(std::env::temp_dir());
         probe.check.poll(INTERVAL, move || hang.recv().unwrap());
         assert_eq!(probe.poll(None), None);
+
         tokio::time::advance(HUNG_AFTER).await;
         assert_eq!(probe.poll(None), Some(ServerProblem::HungDisk { disk: None }));
         release.send(HUNG_AFTER).unwrap();
+
         while probe.poll(None).is_some() {
             std::thread::yield_now();
         }

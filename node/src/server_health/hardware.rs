@@ -94,6 +94,7 @@ md2 : active raid0 sdd[1] sdc[0]
             [.., "/dev/sdb"] => json!({ "smart_status": { "passed": false } }),
             _ => json!({ "smartctl": { "exit_status": 2 } }),
         });
+
         assert_eq!(
             found,
             [ServerProblem::SmartFailing { device: "/dev/sdb".into(), device_type: "sat".into() }]

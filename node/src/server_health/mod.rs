@@ -72,11 +72,13 @@ impl ServerMonitor {
         problems.extend(self.redundancy.latest(REDUNDANCY_INTERVAL, hardware::degraded));
         problems.extend(self.smart.latest(SMART_INTERVAL, hardware::failing_disks));
         problems.extend(self.server.networks.iter().flat_map(|networks| networks.problems()));
+
         let is_probed =
             self.accelerator == Accelerator::Auto && !self.server.engines.hypervisor.is_probing_kvm();
         if is_probed && *self.server.compute.borrow() == Compute::Tcg {
             problems.push(ServerProblem::Emulation);
         }
+
         problems
     }
 }
@@ -95,9 +97,11 @@ impl Measure for ServerMonitor {
             self.added_space.run(SPACE_TIMEOUT, move || free_mib(&added)),
             self.old_heads.run(SPACE_TIMEOUT, move || volumes.map_or(0, |it| it.old_heads().len())),
         );
+
         if let Some(mounted) = &disks_mib_free {
             self.track_disks(mounted);
         }
+
         Measured {
             load_percent: facts::load_percent(),
             memory_mib_free: facts::memory_mib_free(),

@@ -25,6 +25,7 @@ struct Address {
 pub async fn others(own: IpAddr) -> Vec<String> {
     let mut ip = Command::new("ip");
     ip.args(["-json", "address", "show", "up", "scope", "global"]);
+
     match program::run(&mut ip).await {
         Ok(output) => read(output.as_bytes(), own),
         Err(error) => {
@@ -53,6 +54,7 @@ mod tests {
             {"ifname":"eth1","addr_info":[{"family":"inet","local":"192.168.1.2"},
                 {"family":"inet6","local":"2001:db8::7"},
                 {"family":"inet6","local":"2001:db8::aaaa","temporary":true}]}]"#;
+
         let own = "10.0.0.1".parse().expect("an address");
         assert_eq!(read(json, own), ["192.168.1.2", "2001:db8::7"]);
         assert!(read(b"Object \"address\" is unknown", own).is_empty());

@@ -180,6 +180,7 @@ impl Config {
             Some(path) => read_file(path)?,
             None => File::default(),
         };
+
         let listen = match flags.listen.or(file.listen) {
             Some(address) if address.is_unspecified() => bail!(
                 "--listen {address} is not an address that other servers can reach; name the one of this server"
@@ -187,6 +188,7 @@ impl Config {
             Some(address) => address,
             None => default_address()?,
         };
+
         let port = |flag: Option<u16>, file: Option<u16>, default| flag.or(file).unwrap_or(default);
         Ok(Self {
             file: flags.config,
@@ -225,6 +227,7 @@ fn ovs(driver: NetworkDriver, options: OvsOptions) -> Result<Option<OvsOptions>>
     if let Some(collector) = options.sflow.filter(|sflow| sflow.port() == 0 || sflow.ip().is_unspecified()) {
         bail!("--ovs-sflow {collector} is not the address of a collector; most of them listen at port 6343");
     }
+
     match driver {
         NetworkDriver::Ovs => Ok(Some(options)),
         NetworkDriver::Kernel if options == OvsOptions::default() => Ok(None),
@@ -295,6 +298,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let path = dir.path().join("scpd.toml");
         std::fs::write(&path, "listen = '127.0.0.1'\nname = 'from-file'\nmesh_port = 1\n").expect("writable");
+
         let path = path.to_str().expect("UTF-8");
         let config = Config::load(flags(&["--config", path, "--mesh-port", "2"])).expect("valid");
         assert_eq!(config.names.name, Some(Name::new("from-file").expect("a name")));
@@ -334,6 +338,7 @@ mod tests {
         };
         let ovs = load("--network-driver ovs --ovs-mirror eth2").expect("valid").ovs;
         assert_eq!(ovs, Some(OvsOptions { mirror: Some("eth2".into()), sflow: None }));
+
         for (words, why) in [
             ("--ovs-sflow 127.0.0.1:6343", "add --network-driver ovs"),
             ("--network-driver ovs --ovs-mirror a/b", "not the name of an interface"),

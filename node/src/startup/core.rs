@@ -111,6 +111,7 @@ impl Core {
             return Err(second.into());
         }
         raft.release();
+
         let proposer = Proposer {
             batcher: ProposalBatcher::start(raft.clone(), ports.transport.clone()),
             raft,
@@ -120,6 +121,7 @@ impl Core {
             release: ports.release,
             custody: ports.custody.clone(),
         };
+
         let fresh = watch::Sender::new(None);
         let failing = watch::Sender::default();
         let live = LiveNodes::default();
@@ -135,6 +137,7 @@ impl Core {
             stop: CancellationToken::new(),
             tasks: TaskTracker::new(),
         };
+
         core.start_loops(ports, fresh, failing);
         Ok(core)
     }
@@ -149,6 +152,7 @@ impl Core {
         let stop = &self.stop;
         let watchlist = watch::Sender::new(Arc::<Watchlist>::default());
         let roster = watch::Sender::new(Arc::<Roster>::default());
+
         let server_checks = ServerChecks::new(ports.ask_kernel);
         let observer = Observer::start(ports.transport.clone(), watchlist.subscribe());
         ports.service.open(Parts {
@@ -168,12 +172,14 @@ impl Core {
             power: self.power.clone(),
             probes: Default::default(),
         });
+
         let facts = Facts {
             proposer: proposer.clone(),
             roster: roster.subscribe(),
             measure: ports.measure,
             live: self.live.clone(),
         };
+
         let follow = Follow {
             published: ports.published,
             raft: proposer.raft.clone(),
@@ -182,6 +188,7 @@ impl Core {
             watchlist,
             roster,
         };
+
         let agent_loop = AgentLoop {
             proposer: proposer.clone(),
             driver: ports.engines.driver,
@@ -190,6 +197,7 @@ impl Core {
             failing,
             stage: self.power.stage(),
         };
+
         let raft = proposer.raft.clone();
         let issuer = ports.issuer;
         self.spawn(follow.run(stop.clone()));
@@ -197,6 +205,7 @@ impl Core {
         self.spawn(agent_loop.run(stop.clone()));
         self.spawn(city_clock::keep(proposer.clone(), stop.clone()));
         self.spawn(freshness::keep(raft.clone(), fresh, stop.clone()));
+
         let (tracked, contact) = watch::channel(Default::default());
         self.spawn(crate::consensus::outage::track(raft.clone(), self.fresh.clone(), tracked, stop.clone()));
         self.spawn(
@@ -212,9 +221,11 @@ impl Core {
         self.start_service(TrashRelief { proposer: proposer.clone(), live: self.live.clone() });
         self.spawn(membership::keep(proposer.clone(), stop.clone()));
         self.spawn(end_with_agreement(raft.clone(), stop.clone()));
+
         let watched =
             second_server::watch(ports.transport.clone(), proposer.published.clone(), ports.address);
         self.spawn(until_stopped(watched, stop.clone()));
+
         let stop = stop.clone();
         self.spawn(async move { issuer.keep_key(raft, ports.transport, stop).await });
     }
@@ -306,6 +317,7 @@ async fn start_raft(config: scp_raft::Config, ports: &CorePorts) -> Result<Raft>
         network: Arc::new(RaftNetwork(ports.transport.clone())),
         disk: ports.disk.clone(),
     };
+
     match Raft::start(config, raft_ports).await {
         // This error needs no additional context.
         Err(StartError::TooNew(too_new)) => Err(too_new.into()),

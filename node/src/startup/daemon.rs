@@ -142,6 +142,7 @@ impl Daemon {
             is_recovering: AtomicBool::new(false),
             is_erased: AtomicBool::new(false),
         };
+
         if let Some(identity) = daemon.directory.load()? {
             let member = daemon.start_member(identity, Vec::new()).await?;
             let dir = daemon.config.data_dir.clone();
@@ -156,6 +157,7 @@ impl Daemon {
                 }
             });
         }
+
         Ok(daemon)
     }
 
@@ -208,9 +210,11 @@ impl Daemon {
             peers,
             goes_on_alone,
         };
+
         let member = Arc::new(Member::start(start).await?);
         self.member.store(Some(member.clone()));
         self.entered_city.send_replace(());
+
         let mut told = member.proposer.published.too_new();
         let too_new = self.too_new.clone();
         tokio::spawn(async move {
@@ -219,6 +223,7 @@ impl Daemon {
                 too_new.send_replace(known.clone());
             }
         });
+
         Ok(member)
     }
 
@@ -228,6 +233,7 @@ impl Daemon {
         if self.is_erased.load(Ordering::Relaxed) {
             return Err(anyhow::anyhow!("this server was erased. First: systemctl restart scpd").into());
         }
+
         match names.country.or(self.config.names.country).and_then(Country::misnomer) {
             Some(meant) => Err(LifeError::Invalid { field: "--country of scpd", why: meant.into() }),
             None => Ok(guard),
@@ -263,6 +269,7 @@ impl Daemon {
         let NewCity { name, country, password_hash } = city;
         let founding = Founding { name, country, profile, password_hash };
         log_owner::wipe(&self.config.data_dir, &self.raft_dir())?;
+
         let identity = init_city::prepare(&self.config.data_dir, &self.directory, &*self.clock, founding)?;
         let member = self.start_member(identity, Vec::new()).await?;
         init_city::complete(&self.config.data_dir, &member.proposer).await?;
@@ -285,14 +292,17 @@ impl Daemon {
         let data_dir = &self.config.data_dir;
         let raft_dir = self.raft_dir();
         log_owner::wipe(data_dir, &raft_dir)?;
+
         let (identity, state) = init_city::prepare_again(&self.directory, &*self.clock, &backup, profile)?;
         let disk = Arc::new(FileDisk::open(&raft_dir).map_err(anyhow::Error::from)?);
         let config = scp_raft::Config::new(identity.id());
         let seeded =
             scp_raft::seed(&config, disk, state.index, Box::new(Frozen { state, audit: None })).await;
         seeded.map_err(anyhow::Error::from)?;
+
         // From here on the server is a member, even after a crash.
         self.directory.store(&identity).map_err(anyhow::Error::from)?;
+
         let member = self.start_member(identity, Vec::new()).await?;
         recovery::leads(&member).await?;
         noted(data_dir, &member).await?;
@@ -312,6 +322,7 @@ impl Daemon {
             Ok(alone) => alone,
             Err(error) => return self.joined_before(&token).await.ok_or(error),
         };
+
         let profile = self.server.profile(&self.config, names.or(self.config.names.clone()))?;
         let key = self.directory.load_or_create_key().map_err(anyhow::Error::from)?;
         let joined =
@@ -321,12 +332,15 @@ impl Daemon {
         } else {
             log_owner::wipe(&self.config.data_dir, &self.raft_dir())?;
         }
+
         self.directory.waive_encryption().map_err(anyhow::Error::from)?;
         self.directory.store(&joined.identity).map_err(anyhow::Error::from)?;
+
         let peers = joined.reply.peers.iter().map(|peer| (peer.node, peer.address)).collect();
         let member = self.start_member(joined.identity, peers).await?;
         caught_up(&member, joined.reply.admitted_at).await?;
         log_owner::note(&self.config.data_dir, joined.reply.city)?;
+
         let JoinReply { city_name: city, authority, .. } = joined.reply;
         Ok((member, Joined { city, authority, warnings: joined.warnings }))
     }
@@ -338,6 +352,7 @@ impl Daemon {
         if member.cluster.join_hint().ca_fingerprint != token.authority.0 {
             return None;
         }
+
         let mut applied = member.proposer.published.applied();
         let me = member.proposer.me();
         let is_here = async {
@@ -347,11 +362,13 @@ impl Daemon {
             Some(())
         };
         tokio::time::timeout(CATCH_UP_TIMEOUT, is_here).await.ok()??;
+
         let state = member.proposer.published.state();
         let (by, _) = state.join_tokens.get(&token.id)?.used?;
         if by != me {
             return None;
         }
+
         let city = state.city.as_ref()?;
         let joined =
             Joined { city: city.name.clone(), authority: city.ca_certificate.clone(), warnings: vec![] };
@@ -363,11 +380,13 @@ impl Daemon {
     pub async fn leave(&self) -> Result<(), LifeError> {
         let _guard = self.change.lock().await;
         let Some(member) = self.member() else { return Err(LifeError::NoMember) };
+
         let apps = self.server.engines.apps.as_deref();
         let databases = self.server.engines.databases.as_deref();
         leave::leave_without_loss(&member.proposer, &member.issuer, apps, databases).await?;
         self.member.store(None);
         member.shutdown().await;
+
         if let Some(city) = &member.proposer.published.state().city {
             log_owner::note(&self.config.data_dir, city.id)?;
         }
@@ -385,6 +404,7 @@ impl Daemon {
             log_owner::released(&self.raft_dir()).await?;
         }
         self.is_erased.store(true, Ordering::Relaxed);
+
         let data_dir = self.config.data_dir.clone();
         let apps = self.server.engines.apps.clone();
         let encrypted = self.server.images.encrypted_files();
@@ -402,20 +422,24 @@ impl Daemon {
     pub async fn recover(&self) -> Result<PathBuf, LifeError> {
         let _guard = self.change.lock().await;
         let Some(member) = self.member() else { return Err(LifeError::NoMember) };
+
         let since = tokio::time::Instant::now();
         let lost = recovery::check(&member).await?;
         let identity = self.directory.load().map_err(anyhow::Error::from)?.ok_or(LifeError::NoMember)?;
         self.is_recovering.store(true, Ordering::Relaxed);
         self.member.store(None);
         member.shutdown().await;
+
         // Drop the member first, because it holds the log open.
         drop(member);
+
         let released = log_owner::released(&self.raft_dir()).await;
         let kept = released.and_then(|()| recovery::keep_copy(&self.raft_dir()));
         // If the log could not be copied, the node continues as before.
         let member =
             self.start_with_peers(identity, Vec::new(), kept.is_ok()).await.context(RECOVERY_FAILED)?;
         self.is_recovering.store(false, Ordering::Relaxed);
+
         let kept = kept?;
         recovery::leads(&member).await?;
         recovery::give_up(&member, lost, since).await?;
@@ -457,6 +481,7 @@ async fn caught_up(member: &Member, admitted_at: u64) -> Result<()> {
         }
         Ok(())
     };
+
     tokio::time::timeout(CATCH_UP_TIMEOUT, wait).await.context(
         "this server was admitted, but the city's log does not reach it; check that UDP passes both ways, \
          then: scpctl status",

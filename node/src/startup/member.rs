@@ -101,16 +101,19 @@ impl Member {
             server_checks::listen(address).with_context(|| format!("cannot listen on {address}"))?;
         let published = Published::default();
         follow_state(&published, &start.server);
+
         let clock = Arc::new(CityClock::new(start.clock.clone()));
         let issuer = Arc::new(Issuer {
             directory: start.directory.clone(),
             published: published.clone(),
             clock: clock.clone(),
         });
+
         let audit = open_audit(&start.config.data_dir);
         let (core, mesh) = start_core(&start, published, clock, audit.clone(), issuer.clone()).await?;
         let proposer = core.proposer.clone();
         start.server.chunks.connect(Some(proposer.transport.clone()));
+
         let cities = Arc::new(Cities::default());
         let cluster: Arc<dyn Cluster> = Arc::new(ClusterAccess {
             proposer: proposer.clone(),
@@ -131,9 +134,11 @@ impl Member {
             post: Post::new(start.config.sendmail.clone()),
             audit: audit.clone(),
         });
+
         let https = serve::Certificate::new(&start.identity)?
             .with_console(proposer.published.clone(), proposer.keyring());
         let backups = start_backups(&start, &core, &cluster, &cities, audit.clone());
+
         let options = Options {
             reader: start.config.reader,
             http_client: Some(scp_host::outbound::http_client),
@@ -141,6 +146,7 @@ impl Member {
             restores: Some(Arc::new(crate::backups::reader::NodeRestores(backups.clone()))),
             ..directories(&start)
         };
+
         let api = with_console(Api::new(cluster.clone(), options), &start.config);
         let vaults = start_vaults(&core, &backups);
         cities.open(mesh.clone(), proposer.clone(), api.router_for_cities().merge(vaults));
@@ -148,6 +154,7 @@ impl Member {
         core.spawn(serve::https(listener, serve::tls(https.clone())?, api.router(), core.stopping()));
         core.spawn(api.run_operations(core.stopping()));
         let finder = Arc::new(Finder::new(mesh.clone(), proposer.clone()));
+
         let renewal = Renewal {
             proposer: proposer.clone(),
             issuer: issuer.clone(),
@@ -157,11 +164,13 @@ impl Member {
             https,
             fresh: core.fresh.clone(),
         };
+
         core.start_service(renewal.into_service(start.identity.clone()));
         core.start_service(cities.service().reporting_to(core.contacts.clone()));
         core.start_service(finder.clone().service(start.config.mesh_address.ip()));
         start_city_services(&start, &core, &cluster, audit.clone());
         start_workload_services(&start.server, &core, &issuer, &api);
+
         let local = api.router_local();
         Ok(Self { proposer, cluster, issuer, local, finder, core, mesh, server: start.server, audit })
     }
@@ -177,6 +186,7 @@ impl Member {
         self.server.chunks.connect(None);
         scp_host::outbound::follow(None);
         self.mesh.shutdown().await;
+
         if let Some(archive) = self.audit.clone() {
             // Sync the audit files, because a `Member` that is started later appends to them.
             let _ = tokio::task::spawn_blocking(move || archive.synced()).await;
@@ -218,12 +228,14 @@ async fn start_core(
     let mesh_config = MeshConfig { listen: start.config.mesh_address };
     let mesh = Mesh::start(mesh_config, start.identity.clone(), mesh_ports).await?;
     start.peers.iter().for_each(|(peer, address)| mesh.set_address(*peer, Some(*address)));
+
     let addresses = mesh.clone();
     let mut engines = start.server.engines.clone();
     let (driver, removals) = firmware::before_removals(engines.driver);
     let keyring = start.server.custody.keyring();
     engines.driver =
         Arc::new(crate::identity::secrets::OpensSecrets { driver, keyring, published: published.clone() });
+
     let ports = CorePorts {
         transport: Arc::new(mesh.clone()) as Arc<dyn Transport>,
         service,
@@ -252,6 +264,7 @@ async fn start_core(
         audit,
         custody: Some(start.server.custody.clone()),
     };
+
     let data_dir = &start.config.data_dir;
     let config = scp_raft::Config {
         has_taken_part: log_owner::is_noted(data_dir),
@@ -259,6 +272,7 @@ async fn start_core(
         goes_on_alone: start.goes_on_alone,
         ..scp_raft::Config::new(start.identity.id())
     };
+
     match Core::start(config, ports).await {
         Ok(core) => {
             let vms = data_dir.join("compute/vms");
@@ -292,6 +306,7 @@ fn start_city_services(start: &Start, core: &Core, cluster: &Arc<dyn Cluster>, a
         truth: with_capacity(profile::truth(start.server.clone(), start.config.clone()), disk.clone()),
         compute: start.server.compute.clone(),
     };
+
     let alerts = Alerts {
         proposer: proposer.clone(),
         cluster: cluster.clone(),
@@ -302,6 +317,7 @@ fn start_city_services(start: &Start, core: &Core, cluster: &Arc<dyn Cluster>, a
         data_dir: data_dir.clone(),
         after_s: start.config.alert_after_s,
     };
+
     crate::identity::encryption::start_services(core, &start.server.custody);
     core.start_service(profile().into_service());
     core.start_service(DiskCapacity::new(profile(), disk.clone(), data_dir.clone()));
@@ -315,15 +331,19 @@ fn start_city_services(start: &Start, core: &Core, cluster: &Arc<dyn Cluster>, a
         databases: start.server.engines.databases.clone(),
     });
     core.start_service(BackgroundBudget { published: proposer.published.clone(), applied_mib_s: None });
+
     let accounts = Arc::new(DiskAccounts::new(proposer.me(), proposer.published.clone(), data_dir.clone()));
     start.server.images.disk().follow(accounts.clone());
     core.start_service(DiskReserves::new(accounts));
     core.start_service(Shredding::new(data_dir, &start.server));
+
     if let Some(encryption) = ImageEncryption::new(proposer.clone(), &start.server) {
         core.start_service(encryption);
     }
+
     let scrub = ImageScrub(start.server.images.clone());
     core.start_service(ImageAndCopyScrub(scrub, start.server.engines.volumes.clone()));
+
     if let Some(volumes) = start.server.engines.volumes.clone() {
         core.start_service(ImageRepair::new(
             proposer.published.clone(),
@@ -331,10 +351,12 @@ fn start_city_services(start: &Start, core: &Core, cluster: &Arc<dyn Cluster>, a
             volumes,
         ));
     }
+
     crate::workloads::apps::start_acme(core);
     if let Some(history) = start.server.engines.history.clone() {
         core.start_service(Sampler::new(history, proposer.clone(), start.server.engines.clone()));
     }
+
     if let Some(archive) = audit {
         core.start_service(AuditRepair::new(archive.clone(), proposer.clone()));
         core.start_service(crate::audit::retention::AuditRetention {
@@ -364,8 +386,10 @@ fn start_backups(
         tests: Arc::default(),
         activities: Arc::default(),
     };
+
     core.service.open_to_backups(backups.clone());
     core.start_service(BackupService::new(backups.clone(), core.fresh.clone()));
+
     let keys = start.server.custody.keyring();
     core.start_service(
         VolumeBackups { proposer: core.proposer.clone(), node: backups.clone(), keys }.into_service(),
@@ -398,6 +422,7 @@ fn start_workload_services(server: &Server, core: &Core, issuer: &Arc<Issuer>, a
     let stop = core.stopping();
     core.spawn(async move { stop.run_until_cancelled(shutdowns).await.unwrap_or_default() });
     core.start_service(crate::listeners::leavers::Leavers(api.clone()));
+
     if let Some(networks) = &server.networks {
         core.start_service(networks.clone().service(proposer.clone(), fresh.clone()));
         core.start_service(NetworkProbes {
@@ -407,6 +432,7 @@ fn start_workload_services(server: &Server, core: &Core, issuer: &Arc<Issuer>, a
         });
         core.spawn(networks.clone().inform(proposer.clone(), core.stopping()));
     }
+
     if let Some(databases) = &server.engines.databases {
         core.start_service(DatabaseCertificates {
             proposer: proposer.clone(),
@@ -418,10 +444,12 @@ fn start_workload_services(server: &Server, core: &Core, issuer: &Arc<Issuer>, a
         core.start_service(leases.proxy(server.engines.volumes.clone(), server.custody.keyring()));
         core.start_service(leases);
     }
+
     if let Some(apps) = &server.engines.apps {
         apps.start_services(core, issuer);
         apps.serve_staff_logins(core, api.staff_logins());
     }
+
     if let Some(volumes) = server.engines.volumes.clone() {
         core.start_service(ProcessWatchdog::new(volumes.clone()));
         core.start_service(SnapshotUpkeep::new(proposer, &server.engines, fresh.clone(), core.live.clone()));

@@ -27,10 +27,12 @@ pub fn close(config: &Config) {
     // Create `compute` here, so that its permissions are restricted below. A driver would create it later as
     // a parent directory, and leave it listable. Ignore a failure, which the drivers report themselves.
     let _ = fs::create_dir(config.data_dir.join("compute"));
+
     // Skip mount points: a mount may hang, and its contents belong to a tenant.
     let table = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
     let mounts: BTreeSet<PathBuf> =
         table.lines().filter_map(|line| Some(line.split(' ').nth(4)?.into())).collect();
+
     // Restrict the socket's directory only if it is ours, because other programs may share it.
     let run = config.socket.parent().filter(|dir| dir.ends_with("scp"));
     for dir in [Some(&*config.data_dir), run].into_iter().flatten().filter_map(|dir| dir.canonicalize().ok())
@@ -44,6 +46,7 @@ fn close_tree(path: &Path, mounts: &BTreeSet<PathBuf>) {
     if !(seen.is_dir() || seen.is_file()) || seen.uid() != rustix::process::geteuid().as_raw() {
         return;
     }
+
     // Leave the group's permissions if the group is not root's: it is then QEMU's, which needs them.
     let open = seen.mode() & if seen.gid() == 0 { 0o066 } else { 0o006 };
     if open != 0
@@ -51,9 +54,11 @@ fn close_tree(path: &Path, mounts: &BTreeSet<PathBuf>) {
     {
         tracing::warn!(path = %path.display(), %error, "other accounts of this server can read a file");
     }
+
     if seen.is_file() || seen.mode() & 0o001 == 0 {
         return;
     }
+
     let entries = fs::read_dir(path).into_iter().flatten().flatten().map(|entry| entry.path());
     let is_own = |path: &PathBuf| {
         !mounts.contains(path) && !READ_BY_OTHERS.iter().any(|suffix| path.ends_with(suffix))

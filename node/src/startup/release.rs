@@ -43,10 +43,12 @@ impl Release {
         if state.level == Level::KNOWN {
             return Ok(());
         }
+
         let needed = (self.level_of)(command);
         if needed <= state.level {
             return Ok(());
         }
+
         let behind = state.held_back_by(needed, now).map(named).collect();
         Err(ClusterError::LevelTooLow { needed, level: state.level, behind })
     }
@@ -61,6 +63,7 @@ impl Release {
             }
             None => "the scpd that the other servers run".into(),
         };
+
         TooNew(format!(
             "this scpd is too old for its city: it is release {SOFTWARE} and reads up to {}, the city is at {city}. \
              Nothing was changed here, and VMs keep running. Install {install} on this server, then: systemctl \

@@ -62,14 +62,17 @@ impl Server {
     pub async fn open(config: &Config, clock: Arc<dyn Clock>) -> Result<Self> {
         scp_host::background::join(&volumes_run_dir(config))
             .context("cannot open the budget for background work")?;
+
         let chunks = Arc::new(MeshChunks::default());
         let custody = Arc::new(Custody::new(config.data_dir.join("identity/shares")));
         let images = open_images(config, chunks.clone(), custody.keyring()).await;
         let images = Arc::new(images.context("cannot open the image store")?);
+
         let (networks, connections, why) = match config.accelerator {
             Accelerator::None => (None, unconnected(), None),
             Accelerator::Auto | Accelerator::Kvm | Accelerator::Tcg => open_networks(config).await,
         };
+
         let open = |accelerator| open(config, &images, accelerator, &connections, custody.keyring(), clock);
         let (hypervisor, compute) = match config.accelerator {
             Accelerator::None => switched_off(),
@@ -77,24 +80,29 @@ impl Server {
             Accelerator::Kvm => open(Some(probe::Accelerator::Kvm)).await,
             Accelerator::Tcg => open(Some(probe::Accelerator::Tcg)).await,
         };
+
         let compute = match (&networks, why) {
             (Some(networks), _) => networks.compute(compute),
             (None, Some(reason)) => hypervisor::settled(Compute::None { reason }),
             (None, None) => compute,
         };
+
         match &*compute.borrow() {
             Compute::None { reason } => tracing::warn!(%reason, "this server runs no VMs"),
             known @ (Compute::Kvm | Compute::Tcg | Compute::Off) => {
                 tracing::info!(compute = ?known, "how this server runs VMs")
             }
         }
+
         if let Some(why) = reboot::guests_begin_by_themselves() {
             tracing::warn!("{why}");
         }
+
         let capacity =
             probe::resources(&config.data_dir).context("cannot determine this server's capacity")?;
         let volumes = volumes(config, &images, custody.keyring())?;
         let databases = databases(config, custody.keyring())?;
+
         let mut driver = Drivers::new(images.clone(), hypervisor.clone());
         let apps = apps(config, &images, volumes.clone(), networks.clone())?;
         if let Some((apps, databases)) = apps.clone().zip(databases.clone()) {
@@ -104,6 +112,7 @@ impl Server {
                 Arc::new(InstanceDriver(apps)),
             );
         }
+
         let driver = Arc::new(AwaitsKeys { driver: Arc::new(driver), keyring: custody.keyring() });
         let history = Some(Arc::new(History::new(&config.data_dir)));
         let engines = Engines {
@@ -116,6 +125,7 @@ impl Server {
             apps,
             history,
         };
+
         let release = Release::default();
         Ok(Self { networks, engines, images, chunks, compute, capacity, release, custody })
     }
@@ -127,6 +137,7 @@ impl Server {
             Some(name) => name,
             None => host_name()?,
         };
+
         Ok(NodeProfile {
             name,
             zone: names.zone.unwrap_or_else(default_zone),
@@ -146,10 +157,12 @@ async fn open_images(config: &Config, chunks: Arc<MeshChunks>, keys: Keyring) ->
     let run = std::path::absolute(volumes_run_dir(config))?;
     let images = Images::open(config.data_dir.join("images"), chunks).await?;
     let images = images.with_conversion(run.with_file_name("conversions")).await?;
+
     // Mount no disks from inside another program, such as a test, or without the right to do so.
     if config.reader.is_none() || !rustix::process::geteuid().is_root() {
         return Ok(images);
     }
+
     Ok(images.with_encryption(&run.with_file_name("encrypted"), keys)?)
 }
 
@@ -173,6 +186,7 @@ fn volumes(config: &Config, images: &Images, keys: Keyring) -> Result<Option<Arc
     if config.accelerator == Accelerator::None {
         return Ok(None);
     }
+
     let identity = config.data_dir.join("identity");
     let me = IdentityDirectory::open(&identity)?.load_or_create_key()?.id();
     Ok(Some(Volumes::new(scp_volume::Config {
@@ -192,6 +206,7 @@ fn databases(config: &Config, keys: Keyring) -> Result<Option<Arc<Databases>>> {
     if config.accelerator == Accelerator::None {
         return Ok(None);
     }
+
     let identity = config.data_dir.join("identity");
     let me = IdentityDirectory::open(&identity)?.load_or_create_key()?.id();
     let run = volumes_run_dir(config).with_file_name("databases");

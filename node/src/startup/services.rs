@@ -79,11 +79,13 @@ impl Services {
                 true => Some(round.await),
                 false => stop.run_until_cancelled(round).await,
             };
+
             let Some(outcome) = outcome else { return };
             let outcome =
                 outcome.unwrap_or_else(|_| Err(anyhow!("no result after {} s", S::DEADLINE.as_secs())));
             let has_failed = outcome.is_err();
             self.record(S::NAME, outcome);
+
             let pause = async {
                 tokio::select! {
                     biased;
@@ -99,6 +101,7 @@ impl Services {
         let mut records = self.records();
         let Record { health, failing_since } = records.entry(service).or_default();
         health.rounds += 1;
+
         let Err(error) = outcome else {
             if failing_since.take().is_some() {
                 tracing::info!(service, "the service works again");
@@ -107,10 +110,12 @@ impl Services {
             health.error = None;
             return;
         };
+
         let error = format!("{error:#}");
         if health.error.as_ref() != Some(&error) {
             tracing::warn!(service, %error, "the service failed, and is retried");
         }
+
         failing_since.get_or_insert_with(Instant::now);
         health.failures += 1;
         health.failures_in_a_row += 1;

@@ -72,10 +72,12 @@ impl AgentLoop {
         let mut running = JoinSet::new();
         let mut reporting = false;
         let mut observing = true;
+
         // An observation that starts during the probe lacks the processor, without which a guest could not migrate.
         let mut observes_during_probe = self.hypervisor.is_probing_kvm();
         let mut observe_at = self.next_observation();
         self.observe(&mut agent, &mut running);
+
         let mut wake_at: Option<Timestamp> = None;
         let mut planned = self.proposer.published.state();
         let mut standing = self.standing();
@@ -121,9 +123,11 @@ impl AgentLoop {
             }
             planned = self.proposer.published.state();
             standing = self.standing();
+
             let plan = self.plan(&mut agent, &planned, standing);
             waits.retain(|subject, wait| !wait.is_closed() && !plan.cancelled.contains(subject));
             plan.ops.into_iter().for_each(|op| self.carry_out(&mut running, &mut waits, op));
+
             if reporting {
                 // Send one batch of reports at a time, so that they arrive in order. Planning runs again when
                 // the batch is done.
@@ -132,6 +136,7 @@ impl AgentLoop {
                 reporting = true;
                 self.report(&mut running, plan.reports);
             }
+
             wake_at = plan.wake_at;
             self.failing.send_if_modified(|known| {
                 let failing = agent.failing();
@@ -180,6 +185,7 @@ impl AgentLoop {
     fn carry_out(&self, running: &mut JoinSet<Done>, waits: &mut GuestWaits, op: Op) {
         tracing::info!(op = %summary(&op), "carrying out");
         let driver = self.driver.clone();
+
         let (wait, cancelled) = oneshot::channel();
         waits.extend(op.waits_for_guest().then(|| (op.subject(), wait)));
         running.spawn(async move {
@@ -213,6 +219,7 @@ impl AgentLoop {
                 }
                 Err(error) => tracing::debug!(%error, "a report has to wait"),
             }
+
             Done::Reported
         });
     }

@@ -53,6 +53,7 @@ impl services::Service for DatabaseCertificates {
         self.issued.retain(|id, _| {
             state.storage.databases.contains_key(id) || self.databases.remove_certificate(*id).is_err()
         });
+
         let wanted: Vec<_> =
             state.storage.databases.keys().filter_map(|id| Some((*id, service(&state, *id)?))).collect();
         for (id, mut wanted) in wanted {
@@ -63,6 +64,7 @@ impl services::Service for DatabaseCertificates {
             }) {
                 continue;
             }
+
             match self.renew(id).await {
                 Ok(certificate) => {
                     // Remember only the addresses that the certificate has. If the signing voter did not know
@@ -73,6 +75,7 @@ impl services::Service for DatabaseCertificates {
                 Err(error) => outcome = Err(error.context(format!("database {id} has no new certificate"))),
             }
         }
+
         outcome
     }
 }
@@ -88,6 +91,7 @@ impl DatabaseCertificates {
                 .map_err(|error| error.why),
             false => ask_voters(&self.proposer, CertifyDatabase { database, public_half }).await,
         };
+
         let certificate = HttpsIdentity::new(&key, &papers.map_err(anyhow::Error::msg)?)?;
         self.databases.set_certificate(database, certificate.pem())?;
         Ok(certificate)

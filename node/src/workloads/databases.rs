@@ -92,14 +92,17 @@ impl Service for DatabaseLeases {
             if let Some(at) = confirmed_at {
                 self.databases.renew_leases(&endpoints, at);
             }
+
             if is_due || *self.latest.borrow() != endpoints {
                 // Also keep the backups of databases in the trash, which have no endpoint.
                 self.databases.retain_backups(state.storage.databases.keys());
                 self.latest.send_replace(endpoints);
                 self.due_at = Instant::now() + LOOK_EVERY;
             }
+
             self.sent_for = state;
         }
+
         Ok(())
     }
 

@@ -120,6 +120,7 @@ impl FirmwareReports {
             Unit::Vm(vm) if *node == me => state.compute.vms.get(vm),
             _ => None,
         });
+
         let mut stores = BTreeMap::new();
         if state.level >= Level::THIRD {
             for vm in state.vms_on(me).chain(leaving) {
@@ -196,14 +197,17 @@ impl Service for FirmwareReports {
         while let Ok(removal) = self.removals.0.try_recv() {
             self.waiting.push(removal);
         }
+
         let stores = self.stores(&self.proposer.published.state());
         self.reported.retain(|key, _| stores.contains_key(key));
+
         let mut outcome = Ok(());
         for (key, store) in stores {
             let reported = self.report(key, store).await;
             let what = || format!("cannot save the UEFI variables or TPM state of VM {}", key.0);
             outcome = outcome.and(reported.with_context(what));
         }
+
         self.waiting.clear();
         outcome
     }

@@ -56,6 +56,7 @@ pub(crate) async fn open(config: &Config, apps: Option<&Arc<Applications>>) -> O
     for entry in fs::read_dir(sandboxes.run.join("data")).into_iter().flatten().flatten() {
         remove(sandboxes.clone(), entry.file_name().to_string_lossy().into()).await;
     }
+
     let apps = apps.map(Arc::downgrade).unwrap_or_default();
     Some(Arc::new(JobSandboxes {
         sandboxes,
@@ -129,14 +130,17 @@ impl JobSandboxes {
         let running = Running { sandboxes: self.sandboxes.clone(), name };
         let data = parent.join(&running.name);
         make_dir(&self.sandboxes.run).and(make_dir(&parent)).and(make_private_dir(&data))?;
+
         let listener = UnixListener::bind(data.join(SOCKET))?;
         chown(data.join(SOCKET), Some(first_id + USER), None)?;
         // Let the job enter the directory but not write to it, so that it cannot fill the server's /run.
         chown(&data, None, Some(first_id + USER))?;
         fs::set_permissions(&data, std::os::unix::fs::PermissionsExt::from_mode(0o751))?;
+
         let name = running.name.clone();
         let root = Root::of_node();
         let sandbox = Sandbox { name, first_id, memory_mib: MEMORY_MIB, vcpus: 2, root, data };
+
         let lease = share.map(Arc::new);
         let mut writable = Vec::new();
         if let Some(lease) = &lease {
@@ -145,12 +149,14 @@ impl JobSandboxes {
             // user namespace.
             writable.push(Bind { from: apps.mount_share(lease).await?, to: MOUNT.into() });
         }
+
         self.sandboxes.ensure_with(&sandbox, &self.binds(), &writable).await?;
         let job = async move {
             let _lease = lease;
             let Running { sandboxes, name } = &running;
             sandboxes.run_client(name, &[PROGRAM, command], &[]).await
         };
+
         Ok(Box::pin(stream::try_unfold((listener, job.boxed()), |(listener, mut job)| async move {
             let connection = tokio::select! {
                 accepted = listener.accept() => accepted?.0,

@@ -43,9 +43,11 @@ impl Service for Leftovers {
     async fn reconcile(&mut self) -> Result<()> {
         let state = self.proposer.published.state();
         let me = self.proposer.me();
+
         if state.level >= Level::FOURTH && self.databases.is_some() {
             self.allow_added_disks().await;
         }
+
         let has_test_restore = !self.remove_test_restore(&state).await?;
         let own = state
             .outside_copies()
@@ -61,6 +63,7 @@ impl Service for Leftovers {
                     if is_needed == Some(true) || is_in_use && is_erased(&state, database) {
                         return None;
                     }
+
                     let is_deleted = !state.storage.databases.contains_key(&database);
                     let is_old = age_ms >= DELETED_BACKUPS_KEPT_MS
                         || state.has_outlived_fetched(database)
@@ -74,24 +77,29 @@ impl Service for Leftovers {
                     return None;
                 }
             };
+
             Some((number, check))
         });
+
         let checks: Vec<_> = checks.collect();
         let data_dir: _ = self.data_dir.clone();
         if checks.is_empty() && state.residency.erasures.is_empty() {
             return Ok(());
         }
+
         let look = move || {
             remove_erased(&state, &data_dir)?;
             let gone = checks.iter().map(|(number, check)| Ok(check.settle(&data_dir)?.then_some(*number)));
             gone.filter_map(io::Result::transpose).collect::<io::Result<Vec<u64>>>()
         };
+
         let copies =
             tokio::task::spawn_blocking(look).await?.context("data that was left behind cannot be erased")?;
         if !copies.is_empty() {
             let confirm = Command::ConfirmErasure(ConfirmErasure { copies, node: Some(me) });
             self.proposer.command(Actor::Node(me), confirm).await?.result?;
         }
+
         Ok(())
     }
 
@@ -119,6 +127,7 @@ impl Leftovers {
             matches!(copy.content, CopyContent::Holding(Holding::Backup(database)) if is_erased(state, database))
                 && matches!(copy.place, CopyPlace::Server { node, .. } if node == self.proposer.me())
         });
+
         match self.databases.as_ref().filter(|_| is_awaited) {
             Some(databases) => {
                 databases.remove_test_restore().await.context("a test restore cannot be erased")
@@ -138,6 +147,7 @@ fn is_erased(state: &State, database: ResourceId) -> bool {
                 && copy.project.as_ref().is_some_and(|(project, _)| erasures.contains_key(project))
         })
     };
+
     // Check that the database is really gone: clients choose ids, so a later database may have the same id.
     !state.storage.databases.contains_key(&database)
         && (erasures.values().any(|erasure| erasure.databases.contains(&database)) || was_purged())
@@ -200,10 +210,12 @@ mod tests {
             fs::create_dir_all(file.parent().expect("it has one")).expect("writable");
             fs::write(file, "data").expect("writable");
         }
+
         let is_gone = |check: Check| check.settle(dir.path()).expect("readable");
         assert!(!is_gone(Check::Backups { database, has_expired: false }));
         assert!(is_gone(Check::Backups { database, has_expired: true }) && !dir.path().join(full).exists());
         assert!(!is_gone(Check::AuditEntries { last_index: 50 }));
+
         fs::remove_file(dir.path().join(old)).expect("it is there");
         assert!(is_gone(Check::AuditEntries { last_index: 50 }));
     }

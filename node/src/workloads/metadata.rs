@@ -82,6 +82,7 @@ pub async fn serve(visits: &mut Visits, proposer: &Proposer, stop: CancellationT
         };
         let Some((stream, _, vm)) = next else { return };
         let Some(place) = places.take(vm) else { continue };
+
         let proposer = proposer.clone();
         tokio::spawn(async move {
             let _place = place;
@@ -96,8 +97,10 @@ pub async fn serve(visits: &mut Visits, proposer: &Proposer, stop: CancellationT
                     Ok(response)
                 }
             });
+
             let mut http = hyper::server::conn::http1::Builder::new();
             http.timer(TokioTimer::new()).header_read_timeout(CONNECTION_TIME);
+
             // A guest that breaks off, or takes too long, gets no further response.
             let _ = timeout(CONNECTION_TIME, http.serve_connection(TokioIo::new(stream), service)).await;
         });
@@ -114,6 +117,7 @@ async fn store_password(proposer: &Proposer, vm: VmId, body: Incoming) -> Status
     let text = bytes.ok().and_then(|bytes| String::from_utf8(bytes.to_vec()).ok());
     let Some(password) = text.filter(|text| !text.is_empty()) else { return StatusCode::BAD_REQUEST };
     let subject = Subject::Vm(vm);
+
     let state = proposer.published.state();
     if state.level < Level::THIRD {
         return StatusCode::METHOD_NOT_ALLOWED;
@@ -124,6 +128,7 @@ async fn store_password(proposer: &Proposer, vm: VmId, body: Incoming) -> Status
     if state.annotations(subject).attribute(PASSWORD_ATTRIBUTE).is_some() {
         return StatusCode::CONFLICT;
     }
+
     let change = AnnotationChange::default().attribute(PASSWORD_ATTRIBUTE, Some(password));
     let annotations = Some(Box::new(change));
     let amend = Amend {
@@ -136,6 +141,7 @@ async fn store_password(proposer: &Proposer, vm: VmId, body: Incoming) -> Status
         protects: false,
         restores: None,
     };
+
     match proposer.command(Actor::Leader(proposer.me()), Command::Amend(Box::new(amend))).await {
         Ok(answer) if answer.result.is_ok() => StatusCode::OK,
         Ok(_) => StatusCode::CONFLICT,
@@ -149,11 +155,13 @@ fn answer(proposer: &Proposer, vm: VmId, request: &Request<Incoming>) -> Respons
         let response = Response::builder().status(status).header(header::CONTENT_TYPE, media);
         response.body(Body::from(content)).expect("status and media type are valid")
     };
+
     let text = "text/plain; charset=utf-8";
     if request.method() != Method::GET {
         return reply(StatusCode::METHOD_NOT_ALLOWED, text, Vec::new());
     }
     let Some(vm) = state.compute.vms.get(&vm) else { return reply(StatusCode::NOT_FOUND, text, Vec::new()) };
+
     let key = scp_model::secret::key_of(Some(vm.spec.project));
     let user_data = match crate::identity::secrets::open(state, &proposer.keyring(), key, &vm.spec.user_data)
     {
@@ -162,6 +170,7 @@ fn answer(proposer: &Proposer, vm: VmId, request: &Request<Incoming>) -> Respons
         }
         opened => opened.unwrap_or_default(),
     };
+
     match find(&files(state, vm, &user_data), request.uri().path()) {
         Some(Found::File(content)) if content.starts_with(b"{") => {
             reply(StatusCode::OK, "application/json", content)
@@ -185,6 +194,7 @@ fn find(files: &Files, path: &str) -> Option<Found> {
     if let Some(content) = files.get(path) {
         return Some(Found::File(content.clone()));
     }
+
     let folder = if path.is_empty() { String::new() } else { format!("{path}/") };
     let inside = files.keys().filter_map(|name| name.strip_prefix(&folder));
     let names: BTreeSet<String> = inside
@@ -211,6 +221,7 @@ fn files(state: &State, vm: &Vm, user_data: &[u8]) -> Files {
             files.insert(format!("openstack/{version}/user_data"), user_data.to_vec());
         }
     }
+
     for version in VERSIONS_EC2 {
         let known = ec2(state, vm);
         files.extend(
@@ -220,6 +231,7 @@ fn files(state: &State, vm: &Vm, user_data: &[u8]) -> Files {
             files.insert(format!("{version}/user-data"), user_data.to_vec());
         }
     }
+
     files
 }
 
@@ -256,6 +268,7 @@ fn ec2(state: &State, vm: &Vm) -> BTreeMap<String, String> {
     ]
     .map(|(name, text)| (name.to_owned(), text))
     .into();
+
     if let Some((id, port)) = state.ports_of(vm.id).next().map(|(port, spec)| (port.id, spec)) {
         let address =
             |port: &Port| port.addresses.iter().find(|address| matches!(address, IpAddr::V4(_))).copied();
@@ -266,6 +279,7 @@ fn ec2(state: &State, vm: &Vm) -> BTreeMap<String, String> {
         let floating = floating.and_then(|id| state.spec_of::<FloatingIp>(*id)?.address);
         known.extend(floating.map(|at| ("public-ipv4".to_owned(), at.to_string())));
     }
+
     let keys = vm.spec.ssh_keys.iter().enumerate();
     known.extend(keys.map(|(at, key)| (format!("public-keys/{at}/openssh-key"), key.clone())));
     known
@@ -284,6 +298,7 @@ mod tests {
             Some(Found::Directory(names)) => names.join(" "),
             other => panic!("{path}: {other:?}"),
         };
+
         assert_eq!(listed("/"), "latest/");
         assert_eq!(listed("/latest"), "meta-data/ user-data");
         assert_eq!(listed("/latest/meta-data/"), "hostname public-keys/");

@@ -114,6 +114,7 @@ impl InForce {
                 None => drop(in_force.instance_ports.insert(id)),
             }
         }
+
         for (number, router) in &order.routers {
             for (id, vm) in &router.arriving {
                 let addresses = Vec::new();
@@ -160,6 +161,7 @@ impl TenantNetworks {
             Some(reason) if compute.runs_vms() => Compute::None { reason: reason.clone() },
             Some(_) | None => compute.clone(),
         };
+
         let first = together(&without.borrow_and_update(), &missing.borrow_and_update());
         let (compute, follow) = watch::channel(first);
         tokio::spawn(async move {
@@ -237,18 +239,22 @@ impl TenantNetworks {
     async fn apply(&self, order: &NodeNetwork) -> Result<Vec<Repair>, NetworkError> {
         let mut missing = self.driver.missing().await;
         let is_equipped = missing.is_empty();
+
         // Continue without WireGuard: the node then gets no new guests, but must still apply the rules that
         // block unencrypted traffic.
         if order.encryption == TunnelEncryption::On {
             missing.extend(self.driver.tunnels().await?.lacks);
         }
+
         let missing = describe(&missing);
         self.missing.send_if_modified(|known| std::mem::replace(known, missing.clone()) != missing);
         if !is_equipped {
             return Ok(Vec::new());
         }
+
         let done = self.driver.maintain(order).await;
         self.applied.send_replace(Some(order.clone()));
+
         let trouble = done.as_ref().err().map(ToString::to_string);
         // Publish the configuration even after an error. Guests whose router works can continue, and the
         // driver refuses the others.
@@ -276,6 +282,7 @@ impl TenantNetworks {
         {
             return Ok(());
         }
+
         Err(self.in_force.borrow().trouble.clone().unwrap_or_else(|| "its port is not on this server".into()))
     }
 
@@ -307,10 +314,12 @@ impl TenantNetworks {
                 .iter()
                 .all(|id| here.iter().any(|port| port.id == *id && (may_be_arriving || !port.is_arriving)))
         };
+
         let mut in_force = self.in_force.subscribe();
         if let Ok(Ok(found)) = timeout(IN_FORCE_WITHIN, in_force.wait_for(is_whole)).await {
             return Ok(found.ports.get(&vm).cloned().unwrap_or_default());
         }
+
         let trouble = self.in_force.borrow().trouble.clone();
         let why = trouble.unwrap_or_else(|| "its ports are not on this server".into());
         Err(DriverError::retryable(doing, why))
@@ -340,8 +349,10 @@ impl Service for NetworkConfiguration {
             self.known = self.proposer.published.state();
             self.order = Some(node_network(&self.known, self.proposer.me()));
         }
+
         let Some(order) = &self.order else { return Ok(()) };
         let applied = self.networks.apply(order).await;
+
         if self.known.level >= Level::THIRD && self.report_at <= Instant::now() {
             self.report_at = Instant::now() + REPORT_INTERFACES_EVERY;
             self.networks.report_interfaces(&self.proposer).await;
@@ -349,10 +360,12 @@ impl Service for NetworkConfiguration {
         if self.known.level >= Level::THIRD {
             self.networks.report_tunnels(&self.proposer, &mut self.tunnels_reported).await;
         }
+
         let repairs = applied?;
         if !repairs.is_empty() {
             report_repairs(&self.proposer, repairs);
         }
+
         Ok(())
     }
 
@@ -360,6 +373,7 @@ impl Service for NetworkConfiguration {
         if self.order.is_none() {
             return tokio::time::sleep(LOOK_FIRST_EVERY).await;
         }
+
         let changed = async {
             while self.applied.changed().await.is_ok()
                 && is_same(&self.known, &self.proposer.published.state())
@@ -415,6 +429,7 @@ impl Connections for TenantNetworks {
             let name = prepared.map_err(|error| DriverError::retryable(&doing, error))?;
             taps.push(Tap { port: port.id, name, mtu: self.mtu_of(&port) });
         }
+
         Ok(taps)
     }
 
@@ -470,6 +485,7 @@ impl Connections for TenantNetworks {
         for port in &ports {
             addresses.extend(port.addresses.iter().map(|address| (port.router, *address)));
         }
+
         let mut why =
             "this server knows no address of it; a VM without one gets it at its next start".to_owned();
         for (router, address) in addresses {
@@ -482,6 +498,7 @@ impl Connections for TenantNetworks {
                 Err(_) => why = format!("{address} does not answer"),
             }
         }
+
         Err(DriverError::retryable(doing, why))
     }
 }

@@ -46,11 +46,14 @@ pub async fn reboot(proposer: &Proposer, vms: LeftVms) -> Result<(), String> {
     if let Some(why) = guests_begin_by_themselves() {
         return Err(why);
     }
+
     if vms == LeftVms::Wait {
         announce(proposer).await;
     }
+
     let by_hand = |why| format!("this server cannot be restarted through systemd: {why}. Restart it by hand");
     systemctl("reboot").await.map_err(by_hand)?;
+
     if vms == LeftVms::Wait {
         let proposer = proposer.clone();
         tokio::spawn(tokio::time::timeout(crate::workloads::shutdown::ALONE_WITHIN, async move {
@@ -60,6 +63,7 @@ pub async fn reboot(proposer: &Proposer, vms: LeftVms) -> Result<(), String> {
             }
         }));
     }
+
     Ok(())
 }
 

@@ -70,6 +70,7 @@ impl Service for ImageScrub {
                 tracing::error!(damaged, images = ?report.images_damaged, "images were damaged on this disk");
             }
         }
+
         Ok(())
     }
 

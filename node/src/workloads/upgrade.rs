@@ -35,17 +35,21 @@ async fn run(request: &UpgradePackages) -> io::Result<Status> {
         file::replace(Path::new(PROXY_SETTINGS), proxy_settings().await?.as_bytes())?;
         script = PACKAGED_SCRIPT;
     }
+
     // Run the script through bash, because /var can be mounted with noexec.
     let mut command = Command::new("bash");
     command.arg(script).args(json!(request.step).as_str()).arg(request.operation.to_string());
+
     let output = program::output(&mut command, Limit::PROGRESS).await?;
     if !output.status.success() {
         return Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned()));
     }
+
     let text = String::from_utf8_lossy(&output.stdout);
     let [phase, version, reboot, message] = text.splitn(4, '\n').collect::<Vec<_>>()[..] else {
         return Err(io::Error::other(format!("{script} has printed {text:?}")));
     };
+
     Ok(Status {
         phase: serde_json::from_value(json!(phase))?,
         version: version.into(),
@@ -57,6 +61,7 @@ async fn run(request: &UpgradePackages) -> io::Result<Status> {
 /// apt's configuration for the city's outbound proxy. Without that proxy, apt's own settings apply.
 async fn proxy_settings() -> io::Result<String> {
     let Some(proxy) = outbound::setting() else { return Ok(String::new()) };
+
     let list = ["indextargets", "--no-release-info", "--format", "$(REPO_URI)"];
     let sources = program::run(Command::new("apt-get").args(list)).await?;
     let sources: Vec<Url> = sources.lines().flat_map(Url::parse).collect();
@@ -66,6 +71,7 @@ async fn proxy_settings() -> io::Result<String> {
         let direct = sources.iter().filter_map(Url::host_str).filter(|host| !proxy.serves(host));
         lines.extend(direct.map(|host| format!("Acquire::{scheme}::Proxy::{host} \"DIRECT\";\n")));
     }
+
     if let Some(trusted) = outbound::trusted_bundle(None) {
         file::replace_public(Path::new(PROXY_AUTHORITIES), trusted.as_bytes())?;
         lines.push(format!("Acquire::https::CaInfo \"{PROXY_AUTHORITIES}\";\n"));

@@ -78,10 +78,12 @@ pub async fn freeze(
             tokio::spawn(hold(proposer.clone(), engines.clone(), vm, volumes.to_vec(), far));
             return read(proposer, engines, volumes, near).await;
         }
+
         let opening = wire::pack(&Opening::HoldVm { vm, volumes: volumes.to_vec() }).map_err(failed)?;
         let stream = proposer.transport.open(node.id, opening, OPEN_TIMEOUT).await.map_err(failed)?;
         read(proposer, engines, volumes, stream).await
     };
+
     captured.await.map_err(|error| {
         let state = proposer.published.state();
         let name = state.compute.vms.get(&vm).map_or_else(|| vm.to_string(), |vm| vm.spec.name.to_string());
@@ -104,6 +106,7 @@ async fn read(
     let freezes = volumes.iter().zip(&held).map(async |(volume, held)| {
         let mut nodes: Vec<_> = held.sources.iter().filter_map(|node| state.nodes.get(node)).collect();
         nodes.sort_by_key(|node| node.id != proposer.me());
+
         let mut frozen = Err(failed("no current replica is reachable"));
         for node in nodes {
             frozen = driver.freeze(lineage(&state, *volume), (node.id, node.profile.mesh_address.ip())).await;
@@ -111,16 +114,20 @@ async fn read(
                 break;
             }
         }
+
         frozen.map_err(|error| about(&state, *volume, error))
     });
+
     let frozen =
         timeout(HOLD_MAX, try_join_all(freezes)).await.map_err(|_| failed("a replica is too slow"))??;
     stream.write_u8(0).await?;
     stream.flush().await?;
     let consistency = receive(&mut stream).await?;
+
     // Check that no volume's head has been replaced. A head that is cut off would not know that, and its
     // successor would have kept writing during the capture.
     proposer.raft.linearizable().await.map_err(failed)?;
+
     let now = proposer.published.state();
     for (volume, held) in volumes.iter().zip(&held) {
         let is_reverted = lineage(&now, *volume) != lineage(&state, *volume);
@@ -128,6 +135,7 @@ async fn read(
             return Err(about(&state, *volume, "its head was replaced meanwhile"));
         }
     }
+
     Ok(Captured { at, consistency, frozen })
 }
 
@@ -163,12 +171,14 @@ async fn hold_for_reader(
     if let Some(id) = volumes.iter().find(|id| state.is_reverting(**id)) {
         return Err(about(&state, *id, "it is being reverted"));
     }
+
     // Freeze the guest before holding writes, because freezing makes it flush its own writes.
     let frozen = engines.hypervisor.freeze(vm).await;
     let holds = volumes.iter().map(async |volume| {
         Held::begin(&paths.head_socket(*volume)).await.map_err(|error| about(&state, *volume, error))
     });
     let holds = try_join_all(holds).await?;
+
     let state = proposer.published.state();
     let held = volumes.iter().zip(&holds).map(|(volume, hold)| {
         held_volume(&state, proposer.me(), *volume, hold)
@@ -176,13 +186,16 @@ async fn hold_for_reader(
     });
     send(stream, Ok(held.collect::<io::Result<Vec<_>>>()?)).await?;
     timeout(HOLD_MAX, stream.read_u8()).await.map_err(|_| failed("the reader is too slow"))??;
+
     for (volume, released) in volumes.iter().zip(join_all(holds.into_iter().map(Held::release)).await) {
         released.map_err(|error| about(&state, *volume, error))?;
     }
+
     let was_frozen = match frozen {
         Some(guest) => guest.thaw().await,
         None => false,
     };
+
     let is_stopped = state.compute.vms.get(&vm).is_some_and(|vm| vm.status.phase == VmPhase::Stopped);
     Ok(match (was_frozen, is_stopped) {
         (true, _) => SnapshotConsistency::FileSystem,

@@ -46,16 +46,19 @@ pub async fn freeze(
 ) -> Result<Captured<FrozenVolume>, ClusterError> {
     proposer.raft.linearizable().await.map_err(no_quorum)?;
     await_replica(proposer, engines, volume).await;
+
     let awaits_head = |state: &State| {
         sources(state, proposer.me(), volume)
             .is_ok_and(|nodes| nodes.iter().all(|node| may_be_corrected(state, volume, node.id)))
     };
     wait_while(proposer, SETTLEMENT_TIMEOUT, awaits_head).await;
+
     let state = proposer.published.state();
     let nodes = settled_sources(&state, proposer.me(), volume)?;
     let server = share_server(&state, volume);
     let mut at = proposer.clock.now();
     let mut consistency = SnapshotConsistency::Crash;
+
     // Skip the sync if another node serves the share and may run release 0.3, which cannot sync shares.
     if let Some(server) =
         server.filter(|server| *server == proposer.me() || state.level >= scp_model::Level::FOURTH)
@@ -65,8 +68,10 @@ pub async fn freeze(
         consistency = SnapshotConsistency::FileSystem;
         sync(proposer, engines, server, volume, SYNC_TIMEOUT).await?;
     }
+
     let (node, frozen) = freeze_idle_replica(engines, &state, volume, nodes).await?;
     proposer.raft.linearizable().await.map_err(no_quorum)?;
+
     // Check that the replica is unchanged. This also detects a revert to an image, which replaces the
     // replica.
     let standing = |state: &State| {
@@ -76,12 +81,14 @@ pub async fn freeze(
             .get(&node.id)
             .map(|replica| (replica.epoch, replica.since, status.server, status.reverting))
     };
+
     if standing(&proposer.published.state()) != standing(&state) {
         let why = format!(
             "the volume's replica or server changed meanwhile; try again, or see: scpctl volume show {volume}"
         );
         return Err(ClusterError::refused(why));
     }
+
     Ok(Captured { at, consistency, frozen })
 }
 
@@ -98,6 +105,7 @@ pub(crate) async fn read(
     {
         tracing::warn!(%volume, %error, "a share is read without its cached writes");
     }
+
     let state = proposer.published.state();
     let node = sources(&state, proposer.me(), volume)?[0];
     let (size, contents) = freeze_replica(engines, &state, volume, node).await?.into_contents();
@@ -167,6 +175,7 @@ fn settled_sources(state: &State, me: NodeId, volume: ResourceId) -> Result<Vec<
              the VM has a server that is up. See: scpctl volume show {volume}"
         )));
     }
+
     Ok(nodes)
 }
 
@@ -179,14 +188,17 @@ fn sources(state: &State, me: NodeId, volume: ResourceId) -> Result<Vec<&Node>, 
     if status.reverting.is_some() {
         return Err(ClusterError::refused(message::volume_is_reverting(volume).english()));
     }
+
     if status.is_lost() {
         return Err(not_found(
             "the volume was lost with its servers; for its backups, see: scpctl backup list",
         ));
     }
+
     if status.replicas.is_empty() {
         return Err(not_found("nothing was ever written to the volume"));
     }
+
     let current = state.openable(status).filter(|node| status.is_current(*node));
     let mut nodes: Vec<&Node> = current.filter_map(|node| state.nodes.get(&node)).collect();
     nodes.sort_by_key(|node| {
@@ -197,6 +209,7 @@ fn sources(state: &State, me: NodeId, volume: ResourceId) -> Result<Vec<&Node>, 
             node.id != me,
         )
     });
+
     if nodes.is_empty() {
         return Err(not_found("no server with an in-sync replica of the volume is up"));
     }
@@ -228,6 +241,7 @@ async fn freeze_replica(
     let volumes = engines.volumes.as_ref();
     let volumes = volumes.ok_or_else(|| not_found("this server has no volumes; ask another one"))?;
     let frozen = volumes.freeze(lineage(state, volume), (node.id, node.profile.mesh_address.ip())).await;
+
     frozen.map_err(|error| match error.kind() {
         io::ErrorKind::ResourceBusy => ClusterError::VolumeBusy,
         _ if is_being_created(state, volume, node.id) => {
@@ -256,6 +270,7 @@ pub(crate) async fn sync(
         let synced = wire::call(&*proposer.transport, server, SyncShare { volume }, within).await;
         synced.unwrap_or_else(|error| Err(error.to_string()))
     };
+
     synced.map_err(|why| {
         ClusterError::refused(format!("the share cannot be synced: {why}; see: scpctl status"))
     })
@@ -293,6 +308,7 @@ mod tests {
             reserved: Resources::default(),
             compute: Compute::Tcg,
         };
+
         let (epoch, since) = (Epoch(1), Timestamp(0));
         for (id, is_unsettled) in [NodeId(1), NodeId(2)].into_iter().zip(unsettled) {
             let storage = ReplicaStorage { is_unsettled, ..ReplicaStorage::default() };
@@ -301,6 +317,7 @@ mod tests {
             status.replicas.insert(id, replica);
             state.nodes.insert(id, Node::new(id, PublicKey::default(), profile.clone(), since));
         }
+
         state.storage.volumes.insert(VOLUME, status);
         state
     }
@@ -320,12 +337,15 @@ mod tests {
         let mut replaced = state.clone();
         let evidence = Evidence { leader_silence_ms: 0, observers: Vec::new() };
         state.nodes.get_mut(&NodeId(1)).unwrap().liveness = Liveness::Down { since: Timestamp(0), evidence };
+
         let status = replaced.storage.volumes.get_mut(&VOLUME).unwrap();
         status.replicas.get_mut(&NodeId(1)).unwrap().is_in_sync = false;
+
         for state in [&state, &replaced] {
             let nodes = settled_sources(state, NodeId(2), VOLUME).unwrap();
             assert_eq!(nodes.iter().map(|it| it.id).collect::<Vec<_>>(), [NodeId(2)]);
         }
+
         // A stale replica can be a witness if a head has written to it.
         replaced.storage.volumes.get_mut(&VOLUME).unwrap().epoch = Epoch(2);
         assert!(settled_sources(&replaced, NodeId(2), VOLUME).is_err());

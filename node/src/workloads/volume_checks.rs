@@ -50,13 +50,16 @@ impl ImageRepair {
                 scp_volume::maintain_image(&paths, &bases, volume, epoch, digest, need)
             })
         };
+
         if attempt().await.is_ok() || !is_wanted() {
             return Ok(());
         }
+
         // Verify the stored image. If it cannot be rebuilt from its chunks, it is removed, and the agent fetches it again.
         if let Err(error) = self.images.verify_base(digest).await {
             tracing::warn!(%volume, %error, "the stored image cannot be rebuilt");
         }
+
         let outcome = attempt().await;
         if is_wanted() { Ok(outcome?) } else { Ok(()) }
     }
@@ -78,6 +81,7 @@ impl Service for ImageRepair {
                     .and(result.with_context(|| format!("cannot verify the image of volume {volume}")));
             }
         }
+
         self.pause = if outcome.is_ok() { INTERVAL } else { Self::RETRY };
         outcome
     }
@@ -106,9 +110,11 @@ pub(crate) async fn compare(
         Err(error) if error.kind() == io::ErrorKind::Unsupported => return Ok(None),
         compared => compared.map_err(|error| error.to_string())?,
     };
+
     if offsets.is_empty() {
         return Ok(Some((offsets, next)));
     }
+
     let after = proposer.published.state();
     if after
         .storage
@@ -118,8 +124,10 @@ pub(crate) async fn compare(
     {
         return Err("its head or its replicas changed meanwhile".into());
     }
+
     if status.head.is_none() && status.contents == Contents::MayDiffer {
         return Err("it has not been opened since a crash; start its VM".into());
     }
+
     Ok(Some((offsets, next)))
 }

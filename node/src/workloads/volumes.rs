@@ -78,6 +78,7 @@ impl Service for VolumeProcesses {
                 tracing::warn!(%volume, %error, "a head from before the upgrade is not replaced yet");
             }
         }
+
         supervised.context("replicas of volumes on this server cannot be reached")
     }
 
@@ -113,6 +114,7 @@ impl Service for ProcessWatchdog {
         if Instant::now() < self.rotate_at {
             return Ok(());
         }
+
         let run = &self.volumes.paths().run;
         let bound = |dir: &Path| {
             process::bound_logs(dir).with_context(|| format!("cannot rotate a log in {}", dir.display()))

@@ -42,9 +42,11 @@ async fn servers_that_all_have_new_addresses_need_to_be_told_of_one() {
     for server in &servers {
         server.stop().await;
     }
+
     for (server, number) in servers.iter_mut().zip(101..) {
         moves(&site, server, number).await;
     }
+
     let order = json!({ "node": "n1", "address": servers[0].config.mesh_address }).to_string();
     for server in &servers[1..] {
         let (status, _) = ask_locally::<serde_json::Value>(server, "/local/locate", &order).await;

@@ -39,6 +39,7 @@ impl Hook {
             hook.taken.lock().expect("no panic").push(notice);
             StatusCode::NO_CONTENT
         };
+
         let router = Router::new().route("/town", post(take));
         tokio::spawn(async move { axum::serve(listener, router).await });
         address

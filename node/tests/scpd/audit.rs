@@ -96,6 +96,7 @@ fn any_changed_byte_of_the_audit_log_is_found_and_its_entry_named() {
     let mut node = Node::new();
     node.apply_to(ENTRIES);
     assert_eq!((node.check().entries, node.check().changed), (ENTRIES, vec![]));
+
     let (path, whole) = (node.file(), fs::read(node.file()).expect("it is read"));
     let (mut entry, mut end) = (0, 0);
     for at in 0..whole.len() {
@@ -104,6 +105,7 @@ fn any_changed_byte_of_the_audit_log_is_found_and_its_entry_named() {
             end += codec::HEADER_BYTES + header.length;
             entry += u64::from(at > 0);
         }
+
         for bit in [0, 3, 7] {
             let mut changed = whole.clone();
             changed[at] ^= 1 << bit;
@@ -116,6 +118,7 @@ fn any_changed_byte_of_the_audit_log_is_found_and_its_entry_named() {
             assert_eq!(named, entry.max(1), "byte {at}, bit {bit}: {check:?}");
         }
     }
+
     fs::write(&path, whole).expect("it is written");
     assert_eq!(node.check().changed, vec![]);
 }
@@ -125,19 +128,24 @@ fn an_audit_log_that_was_cut_is_found_and_completed_from_the_citys_log() {
     let mut node = Node::new();
     node.apply_to(ENTRIES);
     node.check();
+
     let whole = fs::read(node.file()).expect("it is read");
     for length in (0..whole.len()).step_by(41) {
         fs::write(node.file(), &whole[..length]).expect("it is written");
         assert_ne!(node.check().changed, vec![], "cut to {length} bytes");
+
         node = node.restarted();
         let check = node.check();
         assert_eq!((check.entries, check.changed), (ENTRIES, vec![]), "cut to {length} bytes");
+
         // A power cut leaves zeros if the file's size was written but its data was not.
         let zeros = vec![0; whole.len() - length];
         fs::write(node.file(), [&whole[..length], &zeros].concat()).expect("it is written");
         node = node.restarted();
+
         let check = node.check();
         assert!(zeros.len() < 64 || check.changed.is_empty(), "zeros from {length} on: {check:?}");
+
         fs::write(node.file(), &whole).expect("it is written");
         node = node.restarted();
     }
@@ -147,8 +155,10 @@ fn an_audit_log_that_was_cut_is_found_and_completed_from_the_citys_log() {
 fn an_export_finds_any_entry_that_was_cut_out() {
     let mut node = Node::new();
     node.apply_to(ENTRIES);
+
     let intact = node.export();
     assert_eq!((intact.entries.len() as u64, intact.is_incomplete), (ENTRIES, false));
+
     let frames = node.frames();
     for at in 1..frames.len() {
         fs::write(node.file(), [&frames[..at], &frames[at + 1..]].concat().concat()).expect("it is written");
@@ -187,29 +197,36 @@ fn a_beginning_that_was_cut_off_is_found_unless_it_has_expired() {
 async fn the_audit_log_of_a_backup_is_verified_after_a_rebuild_and_reaches_later_nodes() {
     const SAVED: u64 = SECOND_FILE + 2;
     const REBUILT_AT: u64 = 1000;
+
     let mut old = Node::new();
     old.apply_to(SAVED);
+
     let saved = old.state.clone();
     old.apply_to(SAVED + 3);
     for (withheld_through, entries, missing) in [(0, SAVED + 1, vec![]), (5, 4, vec![(0, SECOND_FILE)])] {
         let mut first = Node { state: State { index: REBUILT_AT, ..saved.clone() }, ..Node::new() };
         Arc::make_mut(&mut first.state.audit).complete_after = Some(REBUILT_AT);
         first.archive.restored(&first.state);
+
         // Skip two indexes for Raft's internal entries, which precede the first command.
         first.state.index += 2;
         first.apply_to(REBUILT_AT + 3);
+
         for file in old.archive.files_to_back_up(NodeId(1), &saved, withheld_through).expect("listed") {
             let pieces: Vec<_> = file.read().await.expect("opened").try_collect().await.expect("read");
             first.archive.install(&first.state, &file.name, pieces.concat()).expect("installed");
         }
+
         let later = Node { state: first.state.clone(), ..Node::new() };
         later.archive.restored(&later.state);
         [&first, &later].into_iter().for_each(|node| node.archive.synced());
+
         while let Some(gap) = newest_gap(later.dir.path(), &mut BTreeSet::new()).expect("read")
             && let Some(found) = page(first.dir.path(), &gap).expect("read")
         {
             keep_page(later.dir.path(), &found).expect("written");
         }
+
         for node in [first, later] {
             let check = node.check();
             assert_eq!((check.entries, &check.missing, check.changed), (entries, &missing, vec![]));
@@ -222,11 +239,13 @@ async fn the_audit_log_of_a_backup_is_verified_after_a_rebuild_and_reaches_later
 fn what_a_node_missed_is_told_and_what_follows_is_verified() {
     let mut other = Node::new();
     other.apply_to(ENTRIES);
+
     let mut node = Node::new();
     node.apply_to(3);
     node.state = other.state.clone();
     node.archive.restored(&node.state);
     assert_eq!((node.check().missing, node.check().changed), (vec![(3, ENTRIES + 1)], vec![]));
+
     node.apply_to(ENTRIES + 5);
     let check = node.check();
     assert_eq!((check.missing, check.changed, check.entries), (vec![(3, ENTRIES + 1)], vec![], 8));
@@ -236,6 +255,7 @@ fn what_a_node_missed_is_told_and_what_follows_is_verified() {
 fn what_a_node_missed_is_taken_from_another_if_it_is_what_was_applied() {
     let mut other = Node::new();
     other.apply_to(ENTRIES);
+
     let mut node = Node::new();
     node.apply_to(3);
     node.state = other.state.clone();
@@ -243,6 +263,7 @@ fn what_a_node_missed_is_taken_from_another_if_it_is_what_was_applied() {
     node.apply_to(ENTRIES + 5);
     assert_eq!(node.check().missing.len(), 1);
     other.check();
+
     let gap = newest_gap(node.dir.path(), &mut BTreeSet::new()).expect("read").expect("something is missing");
     let found = page(other.dir.path(), &gap).expect("read").expect("the other has it");
     for at in 0..found.records.len() {
@@ -250,8 +271,10 @@ fn what_a_node_missed_is_taken_from_another_if_it_is_what_was_applied() {
         forged.records[at].note = vec![0; 9].into();
         assert!(!forged.closes(&gap), "entry {at} was forged");
     }
+
     assert!(found.closes(&gap));
     keep_page(node.dir.path(), &found).expect("written");
+
     let check = node.check();
     assert_eq!((check.missing, check.changed, check.entries), (vec![], vec![], ENTRIES + 5));
     assert_eq!(newest_gap(node.dir.path(), &mut BTreeSet::new()).expect("read"), None);
@@ -264,12 +287,15 @@ async fn every_node_has_the_whole_audit_log_also_one_that_was_off() {
         let answer = propose(&*cluster(&servers[0]), RequestId(Uuid::new_v4()), department(number)).await;
         answer.result.expect("the department is made");
     };
+
     write(1).await;
     servers[1].stop().await;
     write(2).await;
+
     let again = start_again(&servers[1]).await;
     write(3).await;
     servers[1].daemon = Arc::new(again);
+
     let asked = cluster(&servers[0]);
     eventually("both have everything", async || {
         let [first, second] =
@@ -287,9 +313,11 @@ fn a_log_that_fills_before_its_entries_expire_warns() {
     node.apply_to(ENTRIES);
     node.archive.synced();
     assert_eq!(node.archive.oldest(), Some(Timestamp(1)));
+
     let warning =
         |days: u64| node.archive.early_removal(Timestamp(1 + days * 86_400_000)).expect("it is read");
     assert_eq!(warning(88), None);
+
     fs::File::options().write(true).open(node.file()).and_then(|it| it.set_len(1800 << 20)).expect("a hole");
     assert_eq!(warning(88).as_deref(), Some("it is 88% full, and has space for 100 days instead of 400"));
     assert_eq!(warning(390), None);

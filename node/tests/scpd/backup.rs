@@ -36,12 +36,15 @@ async fn fill(client: &Client, dir: &Path) {
         city_roles: vec![v1::CityRole::Operator],
         grants: Vec::new(),
     };
+
     client.create_user(&user).await.expect("a user");
     let file = dir.join("disk.raw");
     fs::write(&file, vec![7; 1 << 20]).expect("writable");
+
     let about = v1::ImageUpload { name: "debian".into(), ..v1::ImageUpload::default() };
     let upload = Upload { id: ImageId(Uuid::new_v4()), about, file };
     client.upload_image(&upload, |_, _| {}).await.expect("an image");
+
     let vm: v1::VmCreate = serde_json::from_value(serde_json::json!({ "name": "shop", "image": "debian" }))
         .expect("the least that is asked for");
     client.create_vm(&vm).await.expect("a VM, which waits for a server that runs some");
@@ -58,6 +61,7 @@ async fn city_of_three(dirs: &[tempfile::TempDir]) -> Vec<Scpd> {
         join_at.join_token = token.expect("a token").token;
         servers.push(server);
     }
+
     servers
 }
 
@@ -155,11 +159,14 @@ async fn one_backup_a_day_is_kept_for_a_week_and_only_if_something_changed() {
             backup::keep_todays(dir.path(), &state, u64::MAX).expect("it is written");
         }
     }
+
     let names = kept_in(dir.path());
     assert_eq!(names.len(), backup::KEPT, "{names:?}");
     assert!(names[0].ends_with("1970-01-05.backup"), "the oldest go: {names:?}");
+
     let mode = fs::metadata(&names[0]).expect("it is there").permissions().mode();
     assert_eq!(mode & 0o777, 0o600, "root alone reads it");
+
     let bytes = fs::read(&names[6]).expect("readable");
     let (about, read) = backup::read(bytes.into(), None).await.expect("it is whole");
     assert_eq!((about.index, &read), (state.index, &State { time: Timestamp(16 * DAY_MS), ..state }));
@@ -173,6 +180,7 @@ fn backups_that_a_wrong_clock_dated_ahead_are_the_first_to_go() {
         (state.index, state.time) = (state.index + 1, Timestamp(day * DAY_MS));
         backup::keep_todays(dir.path(), &state, u64::MAX).expect("it is written");
     }
+
     let names = kept_in(dir.path());
     assert!(names[0].ends_with("1970-01-01.backup") && names[6].ends_with("1970-01-07.backup"), "{names:?}");
 }

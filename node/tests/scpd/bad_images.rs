@@ -57,9 +57,11 @@ impl Files {
         files.qemu_img("create -q -f qcow2 plain.qcow2 1M");
         files.qemu_img("create -q -f qcow2 -F raw -b base.qcow2 backed.qcow2");
         files.qemu_img("create -q -f qcow2 -o data_file=data,data_file_raw=on external.qcow2 1M");
+
         for format in ["qed", "parallels"] {
             files.qemu_img(&format!("convert -O {format} base.qcow2 {format}.qcow2"));
         }
+
         files
     }
 
@@ -178,6 +180,7 @@ impl Served {
     async fn upload(&self, body: &[u8], length: Length) -> Option<(u16, Value)> {
         let mut head = format!("PUT /v1/images/{}?name=debian&project=default HTTP/1.1\r\n", Uuid::new_v4());
         head += "Host: scpd\r\nConnection: close\r\nContent-Type: application/octet-stream\r\n";
+
         let said = match length {
             True => write!(head, "Content-Length: {}", body.len()),
             OneMore => write!(head, "Content-Length: {}", body.len() + 1),
@@ -185,6 +188,7 @@ impl Served {
             Says(header) => write!(head, "{header}"),
         };
         said.expect("a string grows");
+
         let talk = async {
             let mut socket = UnixStream::connect(self.dir.path().join("sock")).await.expect("it listens");
             // Ignore a write error: the server may reject the headers and close before the body is sent.
@@ -196,6 +200,7 @@ impl Served {
             let _ = socket.read_to_end(&mut answer).await;
             answer
         };
+
         let answer = timeout(site::PATIENCE, talk).await.expect("it answers or closes");
         let answer = String::from_utf8(answer).expect("an answer is text");
         let (head, body) = answer.split_once("\r\n\r\n")?;
@@ -241,13 +246,16 @@ async fn images_that_lie_are_refused_with_their_reason_and_leave_nothing() {
     for (what, bytes, length, verdict) in cases {
         judge(what, served.upload(&bytes, length).await, verdict);
     }
+
     let read = cluster(&served.city[0]).read(Consistency::Linearizable).await.expect("it reads");
     assert!(read.state.compute.images.is_empty(), "{:?}", read.state.compute.images);
+
     // Poll, because cleanup is asynchronous, and the aborted upload has no response to wait for.
     eventually("nothing is left of them", async || {
         ["chunks", "tmp", "base", "held"].iter().all(|part| files_under(&served.images().join(part)) == 0)
     })
     .await;
+
     let (status, image) = served.upload(&files.read("plain"), True).await.expect("an answer");
     assert_eq!((status, image["name"].as_str()), (201, Some("debian")), "what is sound is taken: {image}");
     assert!(files_under(&served.images().join("chunks")) > 0, "this is where they would have been");

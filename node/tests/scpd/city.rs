@@ -65,6 +65,7 @@ async fn a_node_that_stops_is_declared_down_with_evidence_and_up_again_when_it_r
         snapshot.is_ok_and(|snapshot| !snapshot.state.nodes[&down].is_up())
     })
     .await;
+
     let daemon = start_again(&servers[2]).await;
     eventually("n3 is up", async || {
         let snapshot = cluster(&servers[0]).read(Consistency::Linearizable).await;
@@ -78,13 +79,16 @@ async fn a_node_that_stops_is_declared_down_with_evidence_and_up_again_when_it_r
 async fn a_city_that_lost_power_comes_back_by_itself() {
     let servers = Site::new().city(3).await;
     propose(&*cluster(&servers[0]), RequestId(Uuid::new_v4()), department(7)).await.result.expect("created");
+
     for server in &servers {
         server.daemon.shutdown().await;
     }
+
     let mut daemons = Vec::new();
     for server in &servers {
         daemons.push(start_again(server).await);
     }
+
     eventually("the city answers", async || {
         let member = daemons[1].member().expect("still a member");
         let read = member.cluster.read(Consistency::Linearizable).await;
@@ -101,11 +105,13 @@ async fn a_node_leaves_and_joins_again_under_the_same_identity() {
     let who = id(&servers[2]);
     servers[2].daemon.leave().await.expect("leaves");
     assert!(servers[2].daemon.member().is_none());
+
     eventually("the city forgets it", async || {
         let snapshot = cluster(&servers[0]).read(Consistency::Linearizable).await;
         snapshot.is_ok_and(|snapshot| !snapshot.state.nodes.contains_key(&who))
     })
     .await;
+
     let token = token(&servers[0]).await;
     let address = servers[1].config.mesh_address;
     servers[2].daemon.join(address, token, Names::default()).await.expect("joins again");
@@ -153,9 +159,11 @@ async fn the_only_voter_of_two_nodes_leaves_and_the_other_goes_on() {
     let servers = site.city(2).await;
     propose(&*cluster(&servers[1]), RequestId(Uuid::new_v4()), department(1)).await.result.expect("created");
     assert_eq!(cluster(&servers[0]).agreement().voters, [id(&servers[0])]);
+
     servers[0].daemon.leave().await.expect("leaves");
     propose(&*cluster(&servers[1]), RequestId(Uuid::new_v4()), department(2)).await.result.expect("created");
     assert!(knows(&servers[1], 1).await && knows(&servers[1], 2).await);
+
     let third = site.server(3).await;
     let address = servers[1].config.mesh_address;
     let joined = third.daemon.join(address, token(&servers[1]).await, Names::default()).await;
@@ -204,10 +212,12 @@ async fn a_used_token_admits_nobody_else_and_changes_nothing() {
     let address = servers[0].config.mesh_address;
     let second = site.server(2).await;
     second.daemon.join(address, token.clone(), Names::default()).await.expect("joins");
+
     let third = site.server(3).await;
     let error = third.daemon.join(address, token, Names::default()).await.err().expect("refused");
     assert!(error.to_string().contains("has been used"), "{error}");
     assert!(third.daemon.member().is_none());
+
     let snapshot = cluster(&servers[0]).read(Consistency::Linearizable).await.expect("reads");
     assert_eq!(snapshot.state.nodes.len(), 2);
 }

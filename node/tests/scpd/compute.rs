@@ -41,9 +41,11 @@ async fn a_hypervisor_that_appears_is_told_to_the_city_without_a_restart() {
     let none = |reason: &str| Compute::None { reason: reason.into() };
     let (compute, follow) = watch::channel(none("QEMU is not installed"));
     server.compute = follow;
+
     let daemon = Daemon::start_on(server, config, clock, directory).await.expect("the daemon starts");
     daemon.init(city(), Names::default()).await.expect("the city is founded");
     assert_eq!(known(&daemon), none("QEMU is not installed"));
+
     for now in [none("libvirtd does not answer"), Compute::Tcg] {
         compute.send_replace(now.clone());
         eventually("the city knows what the node can do", async || known(&daemon) == now).await;
@@ -61,6 +63,7 @@ fn a_libvirtd_that_is_started_after_scpd_is_found() {
             let (site, dir) = (Site::new(), tempfile::tempdir().expect("a temporary directory"));
             let mut config = site.config(1, &dir);
             fs::create_dir_all(&config.data_dir).expect("the directory is made");
+
             // QEMU runs as another user, who must be able to traverse these directories.
             for on_the_way in [dir.path(), &config.data_dir] {
                 let mode = fs::Permissions::from_mode(0o711);
@@ -68,10 +71,13 @@ fn a_libvirtd_that_is_started_after_scpd_is_found() {
             }
             config.libvirt_uri = "qemu:///system".into();
             config.accelerator = Accelerator::Tcg;
+
             let daemon = Arc::new(Daemon::start(config).await.expect("scpd starts without libvirtd"));
             daemon.init(city(), Names::default()).await.expect("the city is founded");
+
             let before = known(&daemon);
             assert!(matches!(&before, Compute::None { reason } if reason.contains("libvirt")), "{before:?}");
+
             let disks = dir.path().join("server");
             let daemons = tokio::task::spawn_blocking(move || Daemons::start(&disks)).await;
             let _daemons = daemons.expect("libvirtd starts");

@@ -41,6 +41,7 @@ async fn engines(engine: &Engine, config: &Config) -> server::Server {
     let images = Arc::new(images);
     let hypervisor = Arc::new(Fake::new(engine, Arc::new(|| SystemClock.now())));
     let driver = Arc::new(Drivers::new(images.clone(), hypervisor.clone()));
+
     server::Server {
         engines: Engines {
             driver,
@@ -73,6 +74,7 @@ async fn take_image(cluster: &dyn Cluster, project: ProjectId) {
     for (number, sector) in disk.chunks_exact_mut(512).enumerate() {
         sector[..8].copy_from_slice(&(number as u64 + 1).to_le_bytes());
     }
+
     let body = Box::pin(futures::stream::iter([Ok(Bytes::from(disk))]));
     let content = cluster.take_image(IMAGE, body).await.expect("a disk");
     let create = CreateImage {
@@ -85,6 +87,7 @@ async fn take_image(cluster: &dyn Cluster, project: ProjectId) {
         firmware: Default::default(),
         origin: None,
     };
+
     let answer = propose(cluster, RequestId(Uuid::new_v4()), Command::CreateImage(Box::new(create))).await;
     answer.result.expect("created");
 }
@@ -97,6 +100,7 @@ async fn create_vm(cluster: &dyn Cluster, project: ProjectId, number: u8) -> VmI
         restart: RestartPolicy::Always,
         ..VmSpec::new(name(&format!("vm-{number}")), project, name("tiny"), resources, IMAGE, mac)
     };
+
     let create = Command::CreateVm(Box::new(CreateVm { id, spec, volumes: Vec::new(), attachments: None }));
     propose(cluster, RequestId(Uuid::new_v4()), create).await.result.expect("created");
     id

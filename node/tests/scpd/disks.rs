@@ -59,6 +59,7 @@ fn an_upload_onto_a_full_disk_is_refused_as_that_and_leaves_nothing() {
         let (site, dir) = (Site::new(), TempDir::new().expect("a directory"));
         let images = site.config(1, &dir).data_dir.join("images");
         small_disk(&images, 20);
+
         let server = site.found(site.server_in(dir, 1, Arc::new(SystemClock)).await).await;
         let cluster = cluster(&server);
         let refused = upload(&*cluster, disk(32)).await;
@@ -66,6 +67,7 @@ fn an_upload_onto_a_full_disk_is_refused_as_that_and_leaves_nothing() {
             panic!("it was to be refused for space, and became {refused:?}");
         };
         assert!(why.contains("is full") && why.contains("nothing half-written was kept"), "{why}");
+
         eventually("nothing is left of it", async || {
             ["chunks", "tmp", "base", "held"].iter().all(|part| files_under(&images.join(part)) == 0)
         })
@@ -80,6 +82,7 @@ fn a_file_system_that_has_grown_is_offered_without_a_restart() {
         let (site, dir) = (Site::new(), TempDir::new().expect("a directory"));
         let data_dir = site.config(1, &dir).data_dir;
         small_disk(&data_dir, 1024);
+
         let server = site.found(site.server_in(dir, 1, Arc::new(SystemClock)).await).await;
         let cluster = cluster(&server);
         let capacity_mib = async || {
@@ -87,6 +90,7 @@ fn a_file_system_that_has_grown_is_offered_without_a_restart() {
             state.nodes[&cluster.node()].profile.capacity.disk_mib
         };
         assert!(capacity_mib().await <= 1024);
+
         run("mount", &["-o", "remount,size=4096m", data_dir.to_str().expect("UTF-8")]);
         eventually("the capacity has grown", async || (4000..=4096).contains(&capacity_mib().await)).await;
     });
@@ -114,6 +118,7 @@ async fn written(cluster: &dyn Cluster, number: u128) -> Result<(), ClusterError
 async fn city_with_a_small_disk(site: &Site) -> [Server; 3] {
     let dir = TempDir::new().expect("a directory");
     small_disk(&site.config(3, &dir).data_dir, 256);
+
     let first = site.found(site.server(1).await).await;
     let (second, small) = (site.server(2).await, site.server_in(dir, 3, Arc::new(SystemClock)).await);
     join(&second, &first).await;
@@ -128,6 +133,7 @@ fn a_node_whose_disk_is_full_to_the_last_says_so_at_its_door_and_recovers() {
         let site = Site::new();
         let [first, second, small] = city_with_a_small_disk(&site).await;
         fill(&small.config.data_dir);
+
         let (open, full) = (cluster(&first), cluster(&small));
         let (mut number, mut acknowledged) = (0, vec![10_000, 10_001]);
         let why = loop {
@@ -140,11 +146,13 @@ fn a_node_whose_disk_is_full_to_the_last_says_so_at_its_door_and_recovers() {
                 Err(error) => panic!("{error}"),
             }
         };
+
         assert!(why.contains("space"), "{why}");
         written(&*cluster(&second), 10_000).await.expect("the others go on");
         full.read(Consistency::Stale).await.expect("what it has, it tells");
         fs::remove_file(small.config.data_dir.join("filler")).expect("it is there");
         eventually("it takes writes again", async || written(&*full, 10_001).await.is_ok()).await;
+
         let there = full.read(Consistency::Linearizable).await.expect("it reads").state;
         for number in acknowledged {
             let id = scp_model::DepartmentId::from_u128(number);

@@ -37,6 +37,7 @@ async fn ask(server: &Server, city: Option<&str>, method: Method, path: &str, bo
     if let Some(city) = city {
         request = request.header(v1::CITY, city);
     }
+
     let request = request.body(body).expect("a request");
     let response = local::router(server.daemon.clone()).oneshot(request).await.expect("it answers");
     let (status, headers) = (response.status().as_u16(), response.headers().clone());
@@ -63,6 +64,7 @@ async fn cities() -> [Vec<Server>; 2] {
         voting(&first, 1).await;
         cities.push(vec![first, second]);
     }
+
     cities.try_into().unwrap_or_else(|_| unreachable!("two were made"))
 }
 
@@ -76,6 +78,7 @@ async fn agree(agueda: &Server, valladolid: &Server, questions: &[&str]) -> Stri
     let kept = post(agueda, "/v1/treaties", json!({"document": signed["document"]})).await.ok();
     assert_eq!(kept["document"], signed["document"]);
     assert_eq!((&kept["name"], &signed["name"]), (&json!("valladolid"), &json!("agueda")));
+
     kept["document"].as_str().expect("a text").to_owned()
 }
 
@@ -139,15 +142,19 @@ async fn a_public_image_is_copied_from_city_to_city() {
     let [agueda, valladolid] = cities().await;
     // Even if the treaty also allows project queries, private images are not shared.
     agree(&agueda[0], &valladolid[0], &["images", "projects"]).await;
+
     let dir = tempfile::tempdir().expect("a directory");
     let (raw, disk) = (dir.path().join("raw"), dir.path().join("disk.qcow2"));
+
     // Generate enough non-repeating data for more than two chunks.
     let contents: Vec<u8> =
         (0..9u32 << 18).flat_map(|number| number.wrapping_mul(2_654_435_761).to_le_bytes()).collect();
     std::fs::write(&raw, contents).expect("it is written");
+
     let made =
         Command::new("qemu-img").args(["convert", "-f", "raw", "-O", "qcow2"]).args([&raw, &disk]).status();
     assert!(made.expect("qemu-img runs").success());
+
     let bytes = std::fs::read(&disk).expect("it was just made");
     for (name, visibility) in [("open", "public"), ("closed", "private")] {
         let path = format!("/v1/images/{}?name={name}&visibility={visibility}", uuid::Uuid::new_v4());
@@ -156,17 +163,21 @@ async fn a_public_image_is_copied_from_city_to_city() {
         let router = local::router(valladolid[0].daemon.clone());
         assert_eq!(router.oneshot(request).await.expect("it answers").status(), 201);
     }
+
     let pull = async |server: &Server, image: &str| {
         let path = format!("/v1/images/{}?name=copy&from=valladolid:{image}", uuid::Uuid::new_v4());
         ask(server, None, Method::PUT, &path, Body::empty()).await
     };
+
     eventually("the treaty is known", async || {
         get(&agueda[1], "valladolid", "/v1/images").await.status == 200
     })
     .await;
+
     let listed = get(&agueda[1], "valladolid", "/v1/images").await.ok();
     assert_eq!(listed["items"].as_array().map(Vec::len), Some(1), "{listed}");
     assert_eq!(pull(&agueda[1], "closed").await.code(), "not_found");
+
     let copy = pull(&agueda[1], "open").await.ok();
     assert_eq!(copy["digest"], listed["items"][0]["digest"]);
     assert_eq!(copy["size_bytes"], bytes.len());

@@ -80,6 +80,7 @@ async fn a_clock_that_is_off_is_told_with_its_direction_and_the_token_stays_good
         refused(&late, here, &good.to_string(), said).await;
     }
     assert_eq!(nodes(&city[0]).await, [id(&city[0])]);
+
     // A server whose clock is within the tolerance joins with the same token.
     let near = site.server_by(4, Arc::new(Shifted(-3_000))).await;
     near.daemon.join(here, good, Names::default()).await.expect("it joins");
@@ -92,6 +93,7 @@ async fn joining(city: &Server, token: &JoinToken, change: impl FnOnce(&mut Node
     profile.name = name("another");
     profile.mesh_address.set_port(7601);
     change(&mut profile);
+
     let (address, token) = (city.config.mesh_address, token.clone());
     let key = NodeKey::generate().expect("a key");
     let config = join::JoinConfig { address, token, key, profile, clock: Arc::new(SystemClock) };
@@ -105,6 +107,7 @@ async fn a_taken_name_or_address_and_a_release_too_far_are_told_and_the_token_st
     let good = token(&city[0]).await;
     let (older, newer) =
         (PROTOCOL.checked_sub(PROTOCOL_DISTANCE_MAX + 1), PROTOCOL + PROTOCOL_DISTANCE_MAX + 1);
+
     let taken = city[0].config.mesh_address;
     let mut refusals = vec![
         (joining(&city[0], &good, |it| it.name = name("n1")).await, "name_taken", "--node-name NAME"),
@@ -119,15 +122,18 @@ async fn a_taken_name_or_address_and_a_release_too_far_are_told_and_the_token_st
             "Upgrade the city first",
         ),
     ];
+
     if let Some(older) = older {
         let error = joining(&city[0], &good, |it| it.protocol = older).await;
         refusals.push((error, "protocol_too_far", "Install the city's release"));
     }
+
     for (error, code, next) in refusals {
         assert_eq!(error.code(), code, "{error}");
         assert!(error.remedy().contains(next), "{error}: {}", error.remedy());
     }
     assert_eq!(nodes(&city[0]).await, [id(&city[0])]);
+
     let second = site.server(2).await;
     second.daemon.join(taken, good, Names::default()).await.expect("it joins with the same token");
 }
@@ -145,6 +151,7 @@ async fn servers_that_join_at_once_all_join() {
             server
         });
     }
+
     let servers = joins.join_all().await;
     assert_eq!(nodes(&servers[3]).await.len(), 5);
 }
@@ -157,10 +164,12 @@ async fn a_city_without_its_key_says_what_is_missing_and_admits_nobody_half() {
     let key = city[0].config.data_dir.join("identity/city.key");
     let aside = key.with_extension("aside");
     std::fs::rename(&key, &aside).expect("it is there");
+
     let second = site.server(2).await;
     let said = ["unavailable", "holds the city key", "scpctl join"];
     refused(&second, here, &good.to_string(), said).await;
     assert_eq!(nodes(&city[0]).await, [id(&city[0])]);
+
     std::fs::rename(&aside, &key).expect("it can be put back");
     second.daemon.join(here, good, Names::default()).await.expect("the token was not used up");
 }
@@ -175,12 +184,14 @@ async fn an_access_token_of_a_removed_node_is_refused_by_the_others() {
     let client = |server: &Server| {
         Client::https([server.config.api_address.to_string()], &authority).expect("a client")
     };
+
     let login = TokenRequest { user: "admin".into(), password: PASSWORD.into(), lifetime_s: None };
     let token = client(&city[2]).login(&login).await.expect("the password is right").token;
     let elsewhere = client(&city[0]).with_token(&token);
     elsewhere.whoami().await.expect("any node honours it");
     city[2].daemon.leave().await.expect("it leaves");
     eventually("the city has forgotten n3", async || nodes(&city[0]).await.len() == 2).await;
+
     let error = elsewhere.whoami().await.expect_err("its signer is gone");
     assert_eq!(error.code(), "token_refused", "{error}");
     let remedy = error.problem().and_then(|problem| problem.remedy.clone());
@@ -200,6 +211,7 @@ async fn the_same_join_again_finishes_one_that_was_interrupted_at_any_moment() {
         let (status, joined) = ask_locally::<LocalJoined>(&server, "/local/join", &order).await;
         assert_eq!((status, &*joined.city), (200, "agueda"), "interrupted after {after_ms} ms");
         assert!(nodes(&city[0]).await.contains(&id(&server)));
+
         // A different token does not count as a repetition of the same join.
         let other = token(&city[0]).await.to_string();
         let order = json!({ "address": city[0].config.mesh_address, "token": other }).to_string();

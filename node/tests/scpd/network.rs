@@ -48,12 +48,15 @@ fn a_small_mtu_is_told_with_its_size() {
             .strip_prefix("packets of more than ")
             .and_then(|rest| rest.split_once(" bytes do not reach 127."));
         let (bytes, remedy) = size.unwrap_or_else(|| panic!("{mtu}"));
+
         // Expect 1280 minus the IPv4 and UDP headers, measured to within 32 bytes.
         assert!((1220..=1252).contains(&bytes.parse::<u32>().expect("a number")), "{mtu}");
         assert!(remedy.contains("set the same MTU (1500 or more)"), "{mtu}");
         assert!(is_of_the_address(address), "{address}");
+
         return;
     }
+
     let script = "ip link set lo mtu 1280 up && exec \"$0\" \"$@\"";
     let output = Command::new("unshare")
         .args(["--net", "--kill-child", "--fork", "sh", "-c", script])

@@ -14,6 +14,7 @@ fn a_node_whose_agreement_panics_ends_its_process() {
     if std::env::var_os(CHILD).is_some() {
         return tokio::runtime::Runtime::new().expect("a runtime starts").block_on(panic_in_agreement());
     }
+
     let own = std::env::current_exe().expect("this program has a path");
     let child = Command::new(own).args(["--exact", TEST, "--nocapture"]).env(CHILD, "1").output();
     let child = child.expect("it starts once more");

@@ -46,6 +46,7 @@ fn init() -> Command {
             compute: Compute::Tcg,
         },
     };
+
     Command::InitCity(Box::new(InitCity {
         city: CityId::from_u128(1),
         name: name("agueda"),
@@ -73,6 +74,7 @@ fn the_state_as_machine_passes_rafts_suite() {
         let id = DepartmentId::from_u128(number);
         Command::CreateDepartment(CreateDepartment { id, name: name(&format!("d{number}")) })
     };
+
     let commands = [
         entry(1, init()),
         entry(2, department(2)),
@@ -86,6 +88,7 @@ fn the_state_as_machine_passes_rafts_suite() {
         entry(2, department(2)),
         entry(5, department(5)),
     ];
+
     scp_raft::machine::suite::check(
         || Box::new(Machine::new(Published::default(), Executor::Thread, Release::default())),
         &commands,

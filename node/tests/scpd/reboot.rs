@@ -60,6 +60,7 @@ async fn an_announced_restart_counts_for_the_loss_that_follows_it_and_for_no_lat
     let evidence = || Evidence { leader_silence_ms: 0, observers: vec![] };
     let down = |at| city(Liveness::Down { since: Timestamp(at), evidence: evidence() });
     let node = first(&down(0));
+
     // Probe for long enough that the leader can conclude that the server does not answer.
     let there = async |state: &State, at| {
         for _ in 0..5 {
@@ -69,6 +70,7 @@ async fn an_announced_restart_counts_for_the_loss_that_follows_it_and_for_no_lat
         checks.servers_there(state, &[], Timestamp(at)).contains(&node)
     };
     assert!(!there(&down(900), 900).await, "it is lost without a word");
+
     checks.announce(node, Timestamp(1_000));
     assert!(there(&down(5_000), 5_000).await && there(&down(5_000), 200_000).await, "it is to come back");
     assert!(

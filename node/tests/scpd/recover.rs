@@ -75,17 +75,20 @@ async fn a_recovery_goes_on_when_its_command_is_interrupted() {
     let city = site.city(3).await;
     city[1].stop().await;
     city[2].stop().await;
+
     let has_stopped = async {
         while city[0].daemon.member().is_some() {
             tokio::time::sleep(std::time::Duration::from_millis(1)).await;
         }
     };
+
     // Cancel the request at the worst moment: recovery has stopped the daemon's old `Member`, and has not yet
     // started the new one.
     tokio::select! {
         said = ask_locally::<serde_json::Value>(&city[0], "/local/recover", "{}") => panic!("it was not interrupted: {said:?}"),
         () = has_stopped => {}
     }
+
     eventually("the server is in its city again", async || city[0].daemon.member().is_some()).await;
     voting(&city[0], 1).await;
     propose(&*cluster(&city[0]), RequestId(Uuid::new_v4()), department(1))

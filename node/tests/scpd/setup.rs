@@ -31,6 +31,7 @@ async fn post(screen: &LocalSetup, route: &str, ticket: Uuid, body: &Value) -> (
     let certificate =
         response.extensions().get::<TlsInfo>().and_then(TlsInfo::peer_certificate).expect("TLS");
     assert_eq!(scp_mesh::certificate::fingerprint(certificate).to_string(), screen.fingerprint);
+
     (response.status().as_u16(), response.json::<Value>().await.unwrap_or_default())
 }
 
@@ -44,6 +45,7 @@ async fn attempt(screen: &LocalSetup, action: Value) -> Value {
     for _ in 0..2 {
         assert_eq!(post(screen, "start", ticket, &request).await.0, 202);
     }
+
     eventually("the attempt ends", async || {
         post(screen, "progress", ticket, &Value::Null).await.1["step"].is_null()
     })

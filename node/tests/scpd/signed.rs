@@ -34,6 +34,7 @@ fn said() -> signed::Said {
         in_trash: false,
         outside: None,
     };
+
     signed::Said::Where(v1::Where {
         city: reference("porto"),
         controller: None,
@@ -62,6 +63,7 @@ fn signed_by(authority: &Authority, issued_at: Timestamp) -> String {
         reserved: Default::default(),
         compute: scp_model::node::Compute::Tcg,
     };
+
     let subject = Subject::of(key.public_key(), &profile);
     let certificate = authority.issue(&subject, issued_at).expect("a certificate is issued");
     signed::sign(&said(), &certificate, |message| key.sign(message))
@@ -72,6 +74,7 @@ fn a_signed_answer_is_believed_as_it_is_and_with_no_byte_changed() {
     let authority = authority();
     let text = signed_by(&authority, NOW);
     assert_eq!(signed::verify(&text, authority.certificate_pem()), Ok(said()));
+
     for at in 0..text.len() {
         for bit in [0x01, 0x20] {
             let mut changed = text.clone().into_bytes();
@@ -81,6 +84,7 @@ fn a_signed_answer_is_believed_as_it_is_and_with_no_byte_changed() {
             assert!(believed.is_err(), "byte {at} was changed: {believed:?}");
         }
     }
+
     assert!(signed::verify(&text[..text.len() - 1], authority.certificate_pem()).is_err(), "it was cut");
     assert!(
         signed::verify(&format!("{text}\n"), authority.certificate_pem()).is_err(),

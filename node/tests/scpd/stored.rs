@@ -64,6 +64,7 @@ impl Stored {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let data = dir.path().join("data");
         fs::create_dir(&data).expect("writable");
+
         let archive = fs::File::open(self.dir.join("data.tar.zst")).expect("it is kept");
         let mut tar = Command::new("tar");
         let tar = tar.args(["--extract", "--directory"]).arg(&data).stdin(Stdio::piped());
@@ -71,6 +72,7 @@ impl Stored {
         let unpacked = zstd::stream::copy_decode(archive, tar.stdin.take().expect("it was asked for"));
         unpacked.expect("the archive is whole");
         assert!(tar.wait().expect("it ends").success(), "{} is no archive", self.dir.display());
+
         dir
     }
 
@@ -99,6 +101,7 @@ async fn told(daemon: &Arc<Daemon>, name: &str, is_list: bool) -> Result<Value, 
         if !is_good {
             return Err(String::from_utf8_lossy(&bytes).into_owned());
         }
+
         let mut page: Value = serde_json::from_slice(&bytes).expect("JSON");
         let Some(Value::Array(found)) = page.get_mut("items").map(Value::take) else { return Ok(page) };
         items.extend(found);
@@ -154,6 +157,7 @@ fn differ(place: &str, then: &Value, now: &Value, found: &mut Vec<String>) {
                     None => found.push(format!("{place}: {it} is gone")),
                 }
             }
+
             let is_new = |it: &&Value| !then.iter().any(|other| key(other) == key(it));
             // New events are expected, so they are not differences.
             let new = now.iter().filter(is_new).filter(|_| place != "events");
@@ -238,14 +242,17 @@ async fn a_city_that_was_off_for_ten_years_goes_on() {
         let site = Site::new();
         let clock = Shifted::to(stored.last_event().plus_ms(10 * 365 * 24 * 3600 * 1000));
         let server = start(&site, &stored, clock).await;
+
         // Skip the lists that are expected to change. The city raises its format level, which increases what databases reserve on
         // nodes and in quotas. After ten years, backups are overdue, and an encrypted volume in the trash expires.
         let changing = ["join-tokens", "nodes", "projects", "backup-schedules", "trash", "encryption"];
         let mut differences = stored.differences(&server.daemon, &changing).await;
         differences.retain(|difference| !is_expiry_of_runtime(difference));
         assert_none(&stored, &differences);
+
         let made = propose(&*cluster(&server), RequestId(Uuid::new_v4()), department(7)).await;
         made.result.expect("it takes changes");
+
         // The fixture's second server has been down for so long that it does not keep the city from raising
         // its format level. A city of release 0.1 passes through every level.
         eventually("the city is at the newest level", async || {
@@ -255,6 +262,7 @@ async fn a_city_that_was_off_for_ten_years_goes_on() {
                 .is_ok_and(|read| read.state.level == Level::KNOWN)
         })
         .await;
+
         let directory = IdentityDirectory::open(server.config.data_dir.join("identity")).expect("it opens");
         eventually("its certificate is good again", async || {
             let identity = directory.load().expect("it is whole").expect("it is a member");
@@ -276,6 +284,7 @@ async fn browsers_accept_a_city_of_an_earlier_release_and_programs_keep_the_auth
             let authority = fs::read_to_string(identity.join(file)).map_err(|error| error.to_string())?;
             tls::trusts(program, address, &authority, Arc::new(clock)).await
         };
+
         eventually("a browser accepts it", async || trusts(Program::Browser, "browsers.pem").await.is_ok())
             .await;
         // The server's address has changed, so wait for its node certificate, which is renewed after the one for browsers.

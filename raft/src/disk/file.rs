@@ -28,8 +28,10 @@ impl FileDisk {
     pub fn open(dir: impl Into<PathBuf>) -> Result<Self, DiskError> {
         let dir = dir.into();
         std::fs::create_dir_all(&dir).map_err(|error| named(&dir, error))?;
+
         // Restrict access to the owner, because the log contains the city's secrets.
         std::fs::set_permissions(&dir, Permissions::from_mode(0o700)).map_err(|error| named(&dir, error))?;
+
         let path = dir.join(LOCK);
         let lock = OpenOptions::new()
             .create(true)
@@ -44,6 +46,7 @@ impl FileDisk {
             }
             Err(error) => return Err(named(&path, error.into())),
         }
+
         let dir_file = File::open(&dir).map_err(|error| named(&dir, error))?;
         let disk = Self { dir, dir_file, _lock: lock };
         disk.sync_dir()?;
@@ -60,6 +63,7 @@ impl Disk for FileDisk {
             .write(true)
             .open(&path)
             .map_err(|error| named(&path, error))?;
+
         // Remove a half-created file, which is useless and takes space.
         zero(&file, size).map_err(|error| {
             let _ = std::fs::remove_file(&path);
@@ -96,6 +100,7 @@ impl Disk for FileDisk {
                 names.push(name.to_owned());
             }
         }
+
         names.sort();
         Ok(names)
     }
@@ -115,10 +120,12 @@ fn zero(file: &File, size: u64) -> std::io::Result<()> {
     if size == 0 {
         return Ok(());
     }
+
     rustix::fs::fallocate(file, rustix::fs::FallocateFlags::empty(), 0, size).or_else(|error| {
         // Some file systems do not support `fallocate`. There, writing the zeroes below allocates the space.
         if error == rustix::io::Errno::OPNOTSUPP { Ok(()) } else { Err(error) }
     })?;
+
     let zeroes = vec![0; ZERO_BYTES.min(size as usize)];
     let mut at = 0;
     while at < size {
@@ -126,6 +133,7 @@ fn zero(file: &File, size: u64) -> std::io::Result<()> {
         file.write_all_at(&zeroes[..length], at)?;
         at += length as u64;
     }
+
     Ok(())
 }
 

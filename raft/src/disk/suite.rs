@@ -35,13 +35,16 @@ fn names_are_created_once_renamed_over_and_removed(disk: &dyn Disk) {
     disk.create("a", 1).expect("there is space").write_at(0, b"a").expect("inside");
     disk.create("b", 1).expect("there is space").write_at(0, b"b").expect("inside");
     assert_eq!(disk.create("a", 1).err(), Some(DiskError::Exists("a".into())));
+
     disk.rename("a", "b").expect("replaces");
     disk.sync_dir().expect("syncs");
     assert_eq!(disk.list().expect("lists"), ["b"]);
     assert_eq!(disk.open("a").err(), Some(DiskError::NotFound("a".into())));
+
     let mut byte = [0];
     disk.open("b").expect("exists").read_at(0, &mut byte).expect("reads");
     assert_eq!(&byte, b"a");
+
     disk.remove("b").expect("removes");
     disk.remove("b").expect("removing twice is no error");
     assert!(disk.list().expect("lists").is_empty());
@@ -50,11 +53,14 @@ fn names_are_created_once_renamed_over_and_removed(disk: &dyn Disk) {
 fn replace_replaces(disk: &dyn Disk) {
     disk.replace("small", b"first").expect("writes");
     disk.replace("small", b"2nd").expect("writes");
+
     let file = disk.open("small").expect("exists");
     assert_eq!(file.size(), Ok(3));
+
     let mut bytes = [0; 3];
     file.read_at(0, &mut bytes).expect("reads");
     assert_eq!(&bytes, b"2nd");
+
     disk.remove("small").expect("removes");
     assert!(disk.list().expect("lists").is_empty(), "replace leaves nothing behind");
 }

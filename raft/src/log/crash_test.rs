@@ -87,9 +87,11 @@ pub(super) fn workload(seed: u64, length: usize) -> Vec<Vec<Record>> {
             3 if rng.random_ratio(1, 4) => vec![Record::Purge(position(term, last + 7))],
             _ => append(&mut rng, &model, term),
         };
+
         model.apply(&request);
         requests.push(request);
     }
+
     requests
 }
 
@@ -99,6 +101,7 @@ fn append(rng: &mut StdRng, model: &Model, term: u64) -> Vec<Record> {
     if let Some(entry) = model.entries.front().filter(|_| rng.random()) {
         records.push(Record::Committed(entry.at));
     }
+
     for index in first..first + rng.random_range(1..6) {
         let mut bytes = vec![0; rng.random_range(0..700)];
         rng.fill(&mut bytes[..]);
@@ -121,6 +124,7 @@ pub(super) fn run(disk: &MemDisk, requests: &[Vec<Record>]) -> usize {
             return answered + 1;
         }
     }
+
     requests.len()
 }
 
@@ -133,6 +137,7 @@ pub(super) fn open(disk: &MemDisk) -> Result<Recovered, LogError> {
 pub(super) fn holds_a_prefix(recovered: &Recovered, requests: &[Vec<Record>], answered: usize) -> bool {
     let mut model = Model::default();
     requests[..answered].iter().for_each(|request| model.apply(request));
+
     let mut candidates = vec![model.clone()];
     if let Some(next) = requests.get(answered) {
         for record in next {
@@ -140,6 +145,7 @@ pub(super) fn holds_a_prefix(recovered: &Recovered, requests: &[Vec<Record>], an
             candidates.push(model.clone());
         }
     }
+
     candidates.iter().any(|model| {
         let mut wanted = model.base;
         // Compare the commit position separately: it is only a hint, which recovery may drop together with
@@ -157,9 +163,11 @@ fn nothing_answered_is_lost_whatever_operation_the_power_fails_at() {
         let requests = workload(seed, 60);
         let whole = MemDisk::new();
         assert_eq!(run(&whole, &requests), requests.len());
+
         for operation in 0..=whole.operations() {
             let disk = MemDisk::new();
             disk.crash_at(operation);
+
             let answered = run(&disk, &requests);
             let losses = [Loss::All, Loss::Nothing, Loss::Torn(operation), Loss::Torn(operation ^ 0x5bd1)];
             for loss in losses {
@@ -182,12 +190,14 @@ fn goes_on(disk: &MemDisk, recovered: &Recovered) {
         Writer::open(Arc::new(disk.clone()), SEGMENT_BYTES, None).expect("it opened before");
     assert_eq!((&again.base, &again.entries), (&recovered.base, &recovered.entries));
     assert!(!again.cut, "the first opening cut all there was to cut");
+
     let mut model = Model { base: again.base, entries: again.entries };
     let index = model.last().map_or(0, |last| last + 1);
     let entry = LogEntry { at: position(99, index), content: Content::Blank };
     let more = [Record::Entry(entry), Record::Vote(Ballot { term: 99, candidate: NodeId(1), won: true })];
     writer.commit(&more).expect("the disk works");
     model.apply(&more);
+
     let last = open(&disk.crash(Loss::All)).expect("a synced log opens");
     assert_eq!((last.base, last.entries), (model.base, model.entries));
 }
@@ -199,10 +209,12 @@ fn a_crash_while_recovering_loses_nothing() {
     let whole = MemDisk::new();
     run(&whole, &requests);
     disk.crash_at(whole.operations() - 3);
+
     let answered = run(&disk, &requests);
     let torn = disk.crash(Loss::Torn(3));
     let rehearsal = torn.fork(Loss::Nothing);
     open(&rehearsal).expect("opens");
+
     for operation in 0..=rehearsal.operations() {
         for loss in [Loss::All, Loss::Nothing, Loss::Torn(operation)] {
             let disk = torn.fork(Loss::Nothing);
@@ -225,15 +237,19 @@ fn a_sync_that_failed_makes_its_group_void() {
         }
         writer.replenish().expect("the disk works");
         disk.fail_syncs(1);
+
         let void_from = writer.next_group();
         assert!(writer.commit(&requests[failing]).is_err());
+
         let void_from = writer.next_group().max(void_from);
         drop(writer);
+
         // The unsynced bytes are still in the page cache. Pass `void_from`, so that recovery does not mistake
         // them for durable data.
         let (_, recovered) =
             Writer::open(Arc::new(disk.clone()), SEGMENT_BYTES, Some(void_from)).expect("opens");
         assert!(holds_a_prefix(&recovered, &requests, failing), "request {failing}");
+
         let after_power_loss = open(&disk.crash(Loss::All)).expect("opens");
         assert_eq!(after_power_loss.entries, recovered.entries, "what was read was durable");
         assert_eq!(after_power_loss.base, recovered.base);
@@ -245,10 +261,12 @@ fn what_a_new_process_reads_is_durable_even_if_its_sync_failed_in_the_old_one() 
     let requests = workload(11, 30);
     let disk = MemDisk::new();
     assert_eq!(run(&disk, &requests[..29]), 29);
+
     let (mut writer, _) = Writer::open(Arc::new(disk.clone()), SEGMENT_BYTES, None).expect("opens");
     writer.replenish().expect("there is space");
     disk.fail_syncs(1);
     assert!(writer.commit(&[Record::Vote(Ballot { term: 77, candidate: NodeId(1), won: false })]).is_err());
+
     // Restart only the process. The page cache still has the records whose sync failed, and has marked their pages clean.
     let again = disk.crash(Loss::Nothing);
     let read = open(&again).expect("opens");
@@ -263,10 +281,12 @@ fn a_full_disk_leaves_a_segment_of_reserve_and_then_refuses() {
     let (mut writer, _) = Writer::open(Arc::new(disk.clone()), SEGMENT_BYTES, None).expect("opens");
     writer.replenish().expect("there is space");
     disk.set_capacity(Some(disk.used()));
+
     let entry = |index| {
         let content = Content::Command(vec![7; 500].into());
         [Record::Entry(LogEntry { at: position(1, index), content })]
     };
+
     let mut index = 0;
     // Write until the spare segment is in use and no other is left.
     while writer.has_spare() {
@@ -274,17 +294,21 @@ fn a_full_disk_leaves_a_segment_of_reserve_and_then_refuses() {
         index += 1;
     }
     assert_eq!(writer.replenish(), Err(DiskError::Full));
+
     let reserve = writer.reserve();
     assert!(reserve > SEGMENT_BYTES / 4, "{reserve} bytes are left for votes and started writes");
+
     while writer.reserve() > 600 {
         writer.commit(&entry(index)).expect("the reserve takes it");
         index += 1;
     }
     assert_eq!(writer.commit(&entry(index)), Err(DiskError::Full));
     assert_eq!(writer.commit(&[Record::Vote(Ballot { term: 9, candidate: NodeId(1), won: false })]), Ok(()));
+
     disk.set_capacity(None);
     writer.replenish().expect("space came back");
     writer.commit(&entry(index)).expect("and writes go on");
+
     let recovered = open(&disk.crash(Loss::All)).expect("opens");
     assert_eq!(recovered.entries.len() as u64, index + 1);
     assert_eq!(recovered.base.vote.map(|vote| vote.term), Some(9));
@@ -300,10 +324,12 @@ fn a_spare_made_aside_is_reported_used_and_waited_for() {
         let wake = wake.clone();
         writer.replenish_aside(move || wake.send(()).expect("the test listens"))
     };
+
     aside(&mut writer).expect("a thread is to be had");
     woken.recv().expect("it ends");
     aside(&mut writer).expect("it was made");
     assert!(writer.has_spare());
+
     // From here on, each spare segment is created in the background while the current one fills up. The
     // writer waits if the spare is not ready in time.
     let mut written = 0;
@@ -315,8 +341,10 @@ fn a_spare_made_aside_is_reported_used_and_waited_for() {
         aside(&mut writer).expect("there is space");
         written += 1;
     }
+
     writer.settle();
     drop(writer);
+
     let (_, recovered) = Writer::open(disk, SEGMENT_BYTES, None).expect("opens");
     assert_eq!(recovered.entries.len(), written);
 }
@@ -333,19 +361,23 @@ fn purged_segments_are_written_again_and_nothing_old_is_read_from_them() {
         writer
             .commit(&[Record::Entry(LogEntry { at: position(1, index), content })])
             .expect("there is space");
+
         if index % 60 == 59 {
             writer.commit(&[Record::Purge(position(1, index - 5))]).expect("there is space");
             most = most.max(disk.used());
         }
         waited |= disk.list().expect("lists").contains(&"spare-2".to_owned());
+
         for loss in [Loss::All, Loss::Nothing, Loss::Torn(index)] {
             let recovered = open(&disk.fork(loss)).expect("opens");
             assert_eq!(recovered.entries.back().map(|entry| entry.at.index), Some(index), "{loss:?}");
             assert!(!recovered.cut, "what the file held before is no unfinished write");
         }
     }
+
     assert!(waited, "several segments were freed at once");
     assert!(most <= 10 * SEGMENT_BYTES, "{most} bytes for some 60 entries");
+
     let recovered = open(&disk.crash(Loss::All)).expect("opens");
     assert_eq!(recovered.entries.front().map(|entry| entry.at.index), Some(595));
 }

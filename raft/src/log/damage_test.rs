@@ -22,10 +22,12 @@ fn a_rotten_bit_in_synced_data_is_an_error_and_never_cut() {
     let requests = workload(5, 60);
     let disk = MemDisk::new();
     assert_eq!(run(&disk, &requests), requests.len());
+
     let before = open(&disk.fork(Loss::Nothing)).expect("opens");
     let names = disk.list().expect("lists");
     let segments: Vec<&String> = names.iter().filter(|name| name.starts_with("segment-")).collect();
     assert!(segments.len() > 1, "the workload crosses segments");
+
     let mut rng = StdRng::seed_from_u64(1);
     let mut found = 0;
     for name in &segments {
@@ -35,6 +37,7 @@ fn a_rotten_bit_in_synced_data_is_an_error_and_never_cut() {
             let at = rng.random_range(0..=end) as u64;
             let rotten = disk.fork(Loss::Nothing);
             rotten.flip(name, at, rng.random_range(0..8));
+
             let bytes = rotten.bytes(name);
             match open(&rotten) {
                 Err(LogError::Corrupt { file, .. }) => {
@@ -61,10 +64,12 @@ fn damaged_tails_of_real_files_are_errors_unless_nothing_tells_them_from_torn_wr
         let disk: Arc<dyn Disk> = Arc::new(FileDisk::open(dir.path()).expect("opens"));
         Writer::open(disk, SEGMENT_BYTES, None)
     };
+
     let (mut writer, _) = open().expect("an empty directory opens");
     requests.iter().for_each(|request| writer.commit(request).expect("the disk works"));
     writer.seal(true).expect("the disk works");
     drop(writer);
+
     let last = segments(dir.path()).pop().expect("there is one");
     let original = std::fs::read(&last).expect("reads");
     let end = original.iter().rposition(|&byte| byte != 0).expect("it is not empty") + 1;
@@ -77,6 +82,7 @@ fn damaged_tails_of_real_files_are_errors_unless_nothing_tells_them_from_torn_wr
             1 => bytes.truncate(at),
             _ => bytes[at] ^= 1 << rng.random_range(0..8),
         }
+
         std::fs::write(&last, &bytes).expect("writes");
         match open().map(|(_, recovered)| recovered) {
             // If the disk lost the tail of its synced writes, the log must be a prefix without invented records.
@@ -88,6 +94,7 @@ fn damaged_tails_of_real_files_are_errors_unless_nothing_tells_them_from_torn_wr
             Err(LogError::Corrupt { .. } | LogError::Version { .. }) => {}
             Err(LogError::Disk(error)) => panic!("byte {at}: {error}"),
         }
+
         std::fs::write(&last, &original).expect("writes");
     }
     assert!(answered(&open().expect("the original opens").1));
@@ -102,11 +109,13 @@ fn a_torn_seal_is_no_damage_though_segments_follow() {
         Record::Entry(LogEntry { at: position(1, index), content: Content::Command(vec![7; 900].into()) })
     };
     let requests: Vec<_> = (0..40).map(|index| vec![entry(index)]).collect();
+
     let dir = tempfile::tempdir().expect("a directory is to be had");
     let open = || {
         let disk: Arc<dyn Disk> = Arc::new(FileDisk::open(dir.path()).expect("opens"));
         Writer::open(disk, SEGMENT_BYTES, None).map(|(writer, recovered)| (writer.next_group(), recovered))
     };
+
     let disk: Arc<dyn Disk> = Arc::new(FileDisk::open(dir.path()).expect("opens"));
     let (mut writer, _) = Writer::open(disk, SEGMENT_BYTES, None).expect("an empty directory opens");
     for request in &requests {
@@ -114,10 +123,12 @@ fn a_torn_seal_is_no_damage_though_segments_follow() {
         writer.seal(false).expect("the disk works");
     }
     drop(writer);
+
     let sealed = open().expect("nothing happened to it");
     let mut all = segments(dir.path());
     all.pop().expect("there is one");
     assert!(!all.is_empty(), "nothing is tried without a segment that others follow");
+
     for path in all {
         let original = std::fs::read(&path).expect("reads");
         let salt = SegmentHead::decode(&original).expect("it begins like a segment").salt;
@@ -130,6 +141,7 @@ fn a_torn_seal_is_no_damage_though_segments_follow() {
             std::fs::write(&path, &bytes).expect("writes");
             assert_eq!(open().expect("no group is concerned"), sealed);
         }
+
         let mut bytes = original.clone();
         bytes[seal - 16] ^= 1;
         bytes[seal..].fill(0);
@@ -154,6 +166,7 @@ fn a_missing_segment_is_an_error() {
     let disk = MemDisk::new();
     let mut requests = workload(5, 200);
     requests.retain(|request| matches!(request[..], [Record::Vote(_)]));
+
     let names = loop {
         requests.extend_from_within(..);
         assert_eq!(run(&disk, &requests), requests.len());
@@ -162,6 +175,7 @@ fn a_missing_segment_is_an_error() {
             break names;
         }
     };
+
     let segments: Vec<&String> = names.iter().filter(|name| name.starts_with("segment-")).collect();
     let missing = disk.fork(Loss::Nothing);
     missing.remove(segments[1]).expect("removes");

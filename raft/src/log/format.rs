@@ -82,6 +82,7 @@ impl SegmentHead {
             size: self.size,
             base: self.base,
         };
+
         let body = scp_codec::to_payload(&body).expect("a segment's head is plain numbers");
         let mut out = Vec::with_capacity(HEAD_BYTES);
         out.extend_from_slice(&MAGIC);
@@ -90,6 +91,7 @@ impl SegmentHead {
         out.extend_from_slice(&u32::try_from(body.len()).expect("a head is small").to_le_bytes());
         out.extend_from_slice(&body);
         out.resize(HEAD_BYTES, 0);
+
         let crc = head_checksum(&out);
         out[12..16].copy_from_slice(&crc.to_le_bytes());
         out
@@ -101,6 +103,7 @@ impl SegmentHead {
         if bytes[..8] != MAGIC {
             return Err(HeadError::NotASegment);
         }
+
         let format = u16::from_le_bytes([bytes[8], bytes[9]]);
         if format == 0 || format > FORMAT {
             return Err(HeadError::Format(format));
@@ -108,10 +111,12 @@ impl SegmentHead {
         if head_checksum(bytes) != number32(bytes, 12) {
             return Err(HeadError::Checksum);
         }
+
         let length = number32(bytes, HEAD_CHECKED_FROM) as usize;
         let from = HEAD_CHECKED_FROM + 4;
         let body = bytes.get(from..from.saturating_add(length)).ok_or(HeadError::Malformed)?;
         let body: HeadBody = scp_codec::from_payload(body).map_err(|_| HeadError::Malformed)?;
+
         Ok(Self {
             sequence: body.sequence,
             salt: body.salt,
@@ -185,8 +190,10 @@ impl GroupBuilder {
         self.bytes[8..16].copy_from_slice(&number.to_le_bytes());
         self.bytes[16..20].copy_from_slice(&length.to_le_bytes());
         self.bytes[20..24].copy_from_slice(&self.records.to_le_bytes());
+
         let crc = checksum(salt, &self.bytes[8..]);
         self.bytes[4..8].copy_from_slice(&crc.to_le_bytes());
+
         let padded = self.bytes.len().next_multiple_of(ALIGN);
         self.bytes.resize(padded, 0);
         self.bytes
@@ -210,12 +217,14 @@ impl<'a> Group<'a> {
         if number32(head, 0) != GROUP_MAGIC {
             return None;
         }
+
         let length = number32(head, 16) as usize;
         let end = GROUP_HEAD_BYTES.checked_add(length)?;
         let payload = bytes.get(GROUP_HEAD_BYTES..end)?;
         if checksum(salt, &bytes[8..end]) != number32(head, 4) && !scp_mutant::on("torn-group-believed") {
             return None;
         }
+
         let size = end.next_multiple_of(ALIGN);
         Some(Self { number: number64(head, 8), size, records: number32(head, 20), payload })
     }
@@ -234,6 +243,7 @@ impl<'a> Group<'a> {
             records.push(scp_codec::from_payload(body).ok()?);
             rest = behind;
         }
+
         (records.len() == self.records as usize).then_some(records)
     }
 }

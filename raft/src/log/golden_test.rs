@@ -49,6 +49,7 @@ fn expected() -> Recovered {
         purged: Some(position(2, 5)),
         committed: Some(position(2, 6)),
     };
+
     let entry = |index, content| LogEntry { at: position(2, index), content };
     let entries = [entry(6, Content::Blank), entry(7, Content::Command(b"a command".to_vec().into()))].into();
     Recovered { base, entries, cut: false }
@@ -81,15 +82,19 @@ fn files_of_format_1_are_read() {
             std::fs::copy(dir.path().join("new").join(name), golden("v1").join(name)).expect("copies");
         }
     }
+
     for file in std::fs::read_dir(golden("v1")).expect("it is checked in") {
         let file = file.expect("reads");
         std::fs::copy(file.path(), dir.path().join(file.file_name())).expect("copies");
     }
+
     let disk: Arc<dyn Disk> = Arc::new(FileDisk::open(dir.path()).expect("opens"));
     let (_, recovered) = Writer::open(disk.clone(), SEGMENT_BYTES, None).expect("the format is known");
     assert_eq!(recovered, expected());
+
     let snapshot = Snapshots::open(disk).expect("the format is known").current().expect("there is one");
     assert_eq!(snapshot.meta, meta());
+
     let mut state = Vec::new();
     std::io::Read::read_to_end(&mut snapshot.state().expect("it was verified"), &mut state).expect("reads");
     assert_eq!(state, b"a state");

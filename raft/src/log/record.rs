@@ -209,6 +209,7 @@ pub(crate) mod tests {
             (proptest::collection::vec(nodes(), 0..3), nodes())
                 .prop_map(|(voters, all)| Content::Members(Members { voters, all })),
         ];
+
         prop_oneof![
             (any::<u64>(), any::<u64>(), any::<bool>()).prop_map(|(term, node, won)| Record::Vote(Ballot {
                 term,

@@ -70,6 +70,7 @@ pub(crate) fn recover(
     disk.sync_dir()?;
     let mut sequences: Vec<u64> = disk.list()?.iter().filter_map(|name| parse_segment_name(name)).collect();
     sequences.sort_unstable();
+
     let mut segments: Vec<ReadSegment> = Vec::with_capacity(sequences.len());
     let mut replay = Replay::default();
     let mut next_group = None;
@@ -81,23 +82,28 @@ pub(crate) fn recover(
         let size = file.size()?;
         let mut bytes = vec![0; usize::try_from(size).map_err(|_| corrupt(0, "is larger than memory"))?];
         file.read_at(0, &mut bytes)?;
+
         let head = read_head(&name, &bytes)?;
         if head.size != size {
             return Err(corrupt(size, "the file does not have the size it was made with"));
         }
+
         let before = segments.last();
         if head.sequence != sequence || before.is_some_and(|before| before.head.sequence + 1 != sequence) {
             return Err(corrupt(0, "a segment is missing before it"));
         }
+
         if next_group != Some(head.first_group)
             && let Some(before) = before
         {
             let name = segment_name(before.head.sequence);
             return Err(self::corrupt(&name, before.end, "a synced group is damaged: segments follow"));
         }
+
         if segments.is_empty() {
             replay.base = head.base;
         }
+
         let scan = Scan { name: &name, bytes: &bytes, head: &head, void_from };
         let found = scan.run(&mut replay)?;
         if Some(sequence) == last {
@@ -106,6 +112,7 @@ pub(crate) fn recover(
         next_group = Some(found.next_group);
         segments.push(ReadSegment { file, head, size, end: found.end as u64, index_max: found.index_max });
     }
+
     let recovered = replay.finish()?;
     Ok((segments, next_group.unwrap_or(1), recovered))
 }
@@ -150,10 +157,12 @@ impl Scan<'_> {
             index_max: None,
             torn: false,
         };
+
         while let Some(group) = Group::parse(salt, &self.bytes[found.end..]) {
             if group.number != found.next_group || self.void_from.is_some_and(|void| group.number >= void) {
                 break;
             }
+
             let records = group
                 .records()
                 .ok_or_else(|| corrupt(self.name, found.end as u64, "a group holds no records"))?;
@@ -163,10 +172,12 @@ impl Scan<'_> {
                 }
                 replay.step(record).map_err(|why| corrupt(self.name, found.end as u64, why))?;
             }
+
             found.last_group_at = Some(found.end);
             found.end = (found.end + group.size).min(self.bytes.len());
             found.next_group += 1;
         }
+
         self.judge_tail(&mut found)?;
         Ok(found)
     }
@@ -180,6 +191,7 @@ impl Scan<'_> {
         if self.void_from.is_some() {
             return Ok(());
         }
+
         for at in (0..tail.len()).step_by(ALIGN) {
             let group = Group::parse(self.head.salt, &tail[at..]).map(|group| group.number);
             let number = group.or_else(|| parse_seal(self.head.salt, &tail[at..]));
@@ -188,6 +200,7 @@ impl Scan<'_> {
                 return Err(corrupt(self.name, found.end as u64, why));
             }
         }
+
         Ok(())
     }
 }
@@ -255,12 +268,14 @@ impl Replay {
                 self.entries.pop_front();
             }
         }
+
         let first = self.entries.front().map(|entry| entry.at.index);
         if let (Some(first), Some(purged)) = (first, self.base.purged)
             && first != purged.index + 1
         {
             return Err(corrupt("log", 0, "entries are missing behind the purged ones"));
         }
+
         self.base.committed = self.base.committed.filter(|at| self.holds(at));
         Ok(Recovered { base: self.base, entries: self.entries, cut: self.cut })
     }
@@ -270,6 +285,7 @@ impl Replay {
         if self.base.purged.is_some_and(|purged| at.index <= purged.index) {
             return true;
         }
+
         let first = self.entries.front().map_or(0, |entry| entry.at.index);
         at.index
             .checked_sub(first)

@@ -45,6 +45,7 @@ impl Spares {
                 disk.remove(&name)?;
             }
         }
+
         Ok(Self { disk, segment_bytes, ready, making: None })
     }
 
@@ -78,6 +79,7 @@ impl Spares {
                 answer => self.put(answer.unwrap_or_else(|_| Err(thread_ended()))),
             };
         }
+
         if self.ready.is_empty() {
             let disk = self.disk.clone();
             let segment_bytes = self.segment_bytes;
@@ -87,12 +89,14 @@ impl Spares {
                 let _ = put.send(make(&*disk, segment_bytes));
                 made();
             };
+
             std::thread::Builder::new()
                 .name("raft-spare".into())
                 .spawn(work)
                 .map_err(|error| DiskError::Failed(format!("no thread for a new segment: {error}")))?;
             self.making = Some(get);
         }
+
         Ok(())
     }
 
@@ -154,6 +158,7 @@ mod tests {
         let disk = MemDisk::new();
         disk.create("segment", 4096).expect("there is space");
         disk.set_capacity(Some(disk.used()));
+
         let mut spares = Spares::open(Arc::new(disk), 4096).expect("opens");
         spares.replenish_aside(|| {}).expect("a thread is to be had");
         spares.keep_or_remove("segment").expect("renames");

@@ -78,6 +78,7 @@ impl Log {
         let (writer, recovered) = Writer::open(disk, segment_bytes, void_from)?;
         let (space_out, space) =
             watch::channel(Space { reserve: writer.reserve(), full: None, failed: None });
+
         let mut memory = Memory {
             vote: recovered.base.vote.map(Vote::from),
             purged: recovered.base.purged.map(LogId::from),
@@ -85,6 +86,7 @@ impl Log {
             ..Memory::default()
         };
         recovered.entries.into_iter().for_each(|entry| memory.push(entry.into()));
+
         let delays = Delays::default();
         let jobs = spawn(writer, place, space_out, delays.clone())
             .map_err(|error| DiskError::Failed(format!("the log's thread did not start: {error}")))?;
@@ -116,6 +118,7 @@ impl Log {
         if let Some(at) = committed {
             let _ = self.write(vec![Record::Committed(at.into())]).await;
         }
+
         let (done, closed) = oneshot::channel();
         self.jobs.send(Job::Close { done }).await.ok()?;
         closed.await.ok()
@@ -160,6 +163,7 @@ impl Log {
             let voted = memory.vote.map_or(0, |vote| vote.leader_id.term);
             let term = last.map_or(0, |last| last.term).max(voted) + 1;
             let at = Position { term, leader: node, index: last.map_or(0, |last| last.index + 1) };
+
             let all = BTreeSet::from([node]);
             let content = Content::Members(Members { voters: vec![all.clone()], all });
             let entry = LogEntry { at, content };
@@ -217,13 +221,16 @@ impl Log {
             Bound::Excluded(&at) => at + 1,
             Bound::Unbounded => 0,
         };
+
         let memory = self.lock();
         let Some(first) = memory.first() else { return Vec::new() };
         let skip = usize::try_from(start.saturating_sub(first)).unwrap_or(usize::MAX);
+
         let entries_max = match range.end_bound() {
             Bound::Included(&end) | Bound::Excluded(&end) => end.saturating_sub(start),
             Bound::Unbounded => u64::MAX,
         };
+
         let there = memory.entries.len().saturating_sub(skip);
         let mut entries =
             Vec::with_capacity(usize::try_from(entries_max).map_or(there, |max| there.min(max)));
@@ -238,6 +245,7 @@ impl Log {
             }
             entries.push(held.entry.clone());
         }
+
         entries
     }
 }
@@ -346,6 +354,7 @@ impl RaftLogStorage<Types> for Log {
             if std::mem::take(&mut memory.committed_is_new) {
                 records.extend(memory.committed.map(|at| Record::Committed(at.into())));
             }
+
             for entry in entries {
                 let index = entry.log_id.index;
                 if memory.last().is_some_and(|last| last.index + 1 != index) {
@@ -355,10 +364,12 @@ impl RaftLogStorage<Types> for Log {
                 records.push(Record::Entry(LogEntry::from(&entry)));
                 memory.push(entry);
             }
+
             if memory.outgrown() {
                 self.grown.notify_one();
             }
         }
+
         let job = Job::Write { records, done: Done::Flushed(callback) };
         self.jobs.send(job).await.map_err(|_| closed())
     }
@@ -371,9 +382,11 @@ impl RaftLogStorage<Types> for Log {
                 memory.entries.pop_back();
             }
         }
+
         if scp_mutant::on("truncation-not-logged") {
             return Ok(());
         }
+
         self.write(vec![Record::TruncateAfter(last.map(Into::into))]).await
     }
 

@@ -80,6 +80,7 @@ impl Writer {
                 begin_segment(&*disk, spares.take()?, head)?
             }
         };
+
         let kept = segments
             .iter()
             .map(|segment| Kept { sequence: segment.head.sequence, index_max: segment.index_max })
@@ -129,6 +130,7 @@ impl Writer {
         for record in records {
             let before = group.mark();
             group.push(record);
+
             if !self.fits(&group) {
                 let next = group.split_last(before);
                 self.write_group(std::mem::replace(&mut group, next))?;
@@ -136,15 +138,19 @@ impl Writer {
             if !self.fits(&group) {
                 self.roll()?;
             }
+
             if !self.fits(&group) {
                 return Err(DiskError::Failed(format!("a record of {} bytes fits no segment", group.size())));
             }
+
             self.note(record);
         }
+
         self.write_group(group)?;
         if records.iter().any(|record| matches!(record, Record::Purge(_))) {
             self.drop_purged()?;
         }
+
         Ok(())
     }
 
@@ -179,10 +185,12 @@ impl Writer {
         if group.is_empty() {
             return Ok(());
         }
+
         let mut bytes = group.finish(self.current.salt, self.next_group);
         let end = self.current.end + bytes.len() as u64;
         bytes.resize(bytes.len() + clear_behind(end, self.current.size), 0);
         self.current.file.write_at(self.current.end, &bytes)?;
+
         if !scp_mutant::on("append-not-synced") {
             self.current.file.sync()?;
         }
@@ -202,6 +210,7 @@ impl Writer {
             size: self.segment_bytes,
             base: self.base,
         };
+
         let next = begin_segment(&*self.disk, spare, head)?;
         self.kept.push_back(Kept { sequence: self.current.sequence, index_max: self.current.index_max });
         self.current = next;
@@ -220,6 +229,7 @@ impl Writer {
             // damage.
             self.disk.sync_dir()?;
         }
+
         Ok(())
     }
 }
@@ -232,6 +242,7 @@ fn begin_segment(disk: &dyn Disk, spare: Spare, head: SegmentHead) -> Result<Cur
     file.sync()?;
     disk.rename(&name, &segment_name(head.sequence))?;
     disk.sync_dir()?;
+
     Ok(Current {
         file,
         sequence: head.sequence,

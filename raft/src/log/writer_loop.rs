@@ -99,6 +99,7 @@ pub(crate) fn spawn(
             });
         }
     }
+
     Ok(jobs)
 }
 
@@ -130,6 +131,7 @@ impl WriterLoop {
         let mut records = Vec::new();
         let mut waiting = Vec::new();
         let mut closing = None;
+
         // On a full disk, try to create a spare only when `keeper` requests it, not at every write.
         let mut try_spare = self.space.borrow().full.is_none();
         let mut next = Some(first);
@@ -147,13 +149,16 @@ impl WriterLoop {
             }
             next = if records.len() < GROUP_RECORDS_MAX { queue.try_recv().ok() } else { None };
         }
+
         let result = self.commit(&records);
         if !records.is_empty() {
             self.delays.record_sync(started_at.elapsed());
         }
+
         for done in waiting {
             done.tell(result.clone());
         }
+
         if let Some(done) = closing {
             if self.failed().is_none() {
                 // Ignore the result: `keep_failure` records an error, and the response reports how far the log is synced.
@@ -163,6 +168,7 @@ impl WriterLoop {
             let _ = done.send(self.writer.next_group());
             return std::ops::ControlFlow::Break(());
         }
+
         if try_spare {
             self.replenish();
         } else {
@@ -172,9 +178,11 @@ impl WriterLoop {
                 false
             });
         }
+
         if queue.is_empty() && self.failed().is_none() {
             let _ = self.keep_failure(|writer| writer.seal(false));
         }
+
         std::ops::ControlFlow::Continue(())
     }
 
@@ -207,6 +215,7 @@ impl WriterLoop {
         if self.failed().is_some() {
             return;
         }
+
         let before = self.space.borrow().full.clone();
         let full = match self.wake.clone() {
             None => self.writer.replenish().err(),
@@ -222,6 +231,7 @@ impl WriterLoop {
                 asked.err().or(before.filter(|_| !self.writer.has_spare()))
             }
         };
+
         let reserve = self.writer.reserve();
         self.space.send_if_modified(|space| {
             let changed = space.full != full;

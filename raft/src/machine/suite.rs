@@ -50,12 +50,14 @@ fn a_restored_machine_goes_on_like_the_original(make: &impl Fn() -> Box<dyn Mach
     let (first, second) = commands.split_at(commands.len() / 2);
     let mut original = make();
     feed(&mut *original, first, 1);
+
     let snapshot = bytes(&*original.snapshot());
     let mut restored = make();
     // Restore into a machine that is not empty: its earlier contents must disappear.
     feed(&mut *restored, second, 1);
     restored.restore(&mut snapshot.as_slice()).expect("it was written so");
     assert_eq!(bytes(&*restored.snapshot()), snapshot);
+
     let next = 1 + first.len() as u64;
     assert_eq!(feed(&mut *restored, second, next), feed(&mut *original, second, next));
     assert_eq!(bytes(&*restored.snapshot()), bytes(&*original.snapshot()));
@@ -63,13 +65,16 @@ fn a_restored_machine_goes_on_like_the_original(make: &impl Fn() -> Box<dyn Mach
 
 fn a_failed_restore_changes_nothing(make: &impl Fn() -> Box<dyn Machine>, commands: &[Vec<u8>]) {
     struct Broken;
+
     impl io::Read for Broken {
         fn read(&mut self, _into: &mut [u8]) -> io::Result<usize> {
             Err(io::Error::other("the disk failed"))
         }
     }
+
     let mut machine = make();
     feed(&mut *machine, commands, 1);
+
     let before = bytes(&*machine.snapshot());
     machine.restore(&mut Broken).expect_err("nothing was read");
     machine.restore(&mut &before[..before.len() / 2]).expect_err("half of it was read");

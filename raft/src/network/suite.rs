@@ -73,16 +73,19 @@ async fn a_call_to_a_silent_peer_ends_in_time_and_holds_up_no_other(fixture: &im
         }),
     );
     fixture.serve(THREE, echo());
+
     let port = fixture.port(ONE);
     let asked_at = Instant::now();
     let silent = port.call(TWO, Bytes::from_static(b"slow"), SHORT).await;
     assert_eq!(silent.expect_err("it says nothing").peer, TWO);
     assert!(asked_at.elapsed() < LONG);
+
     let waiting = {
         let port = port.clone();
         tokio::spawn(async move { port.call(TWO, Bytes::from_static(b"slow"), LONG).await })
     };
     tokio::task::yield_now().await;
+
     for (peer, request) in [(THREE, "hello"), (TWO, "quick")] {
         let answer = timeout(LONG / 2, port.call(peer, request.into(), LONG)).await;
         answer.expect("nothing is waited for").expect("it is there");

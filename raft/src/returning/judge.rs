@@ -61,6 +61,7 @@ impl Case<'_> {
         // started may not know the voters yet.
         let newest = newest.filter(|answer| answer.last > self.own && !answer.voters.is_empty());
         let voters = newest.map_or(self.voters, |answer| &answer.voters);
+
         let has_answered = |node: &NodeId| *node == self.me || self.answers.contains_key(node);
         let all_voters = voters.iter().all(has_answered);
         let all = all_voters && self.others.iter().all(has_answered);
@@ -70,6 +71,7 @@ impl Case<'_> {
         if !(all || (all_voters && self.waited) || self.is_led_without_us(voters)) {
             return Verdict::Wait;
         }
+
         Verdict::Behind {
             last: self.answers.values().filter_map(|answer| answer.last).max(),
             ballot: self.answers.values().filter_map(|answer| answer.ballot).max(),

@@ -124,11 +124,13 @@ impl Returning {
             Err(DiskError::NotFound(_)) => BTreeMap::new(),
             Err(error) => return Err(error),
         };
+
         let is_known = match disk.open(OLD_COPY_FILE) {
             Ok(_) => true,
             Err(DiskError::NotFound(_)) => false,
             Err(error) => return Err(error),
         };
+
         let memory = Memory { confirmed, is_copy: config.is_copy || is_known, ..Memory::default() };
         let standing = watch::Sender::new(Standing::Asking);
         let is_held = watch::Sender::new(config.is_held);
@@ -204,6 +206,7 @@ impl Returning {
                 is_new = true;
             }
         }
+
         is_new
     }
 }
@@ -221,6 +224,7 @@ impl Core {
         let metrics = metrics.borrow_watched();
         let voters: BTreeSet<NodeId> = metrics.membership_config.membership().voter_ids().collect();
         let only_asker_votes = voters.iter().eq([&from]);
+
         // If the requester is the only voter, it has acknowledged everything committed.
         let committed = metrics.local_committed.map(Position::from);
         let last = if only_asker_votes { committed } else { self.log.last().map(Position::from) };
@@ -228,6 +232,7 @@ impl Core {
         let noted = returning.memory().confirmed.get(&from).copied();
         let confirmed = live.map(Position::from).max(noted).max(committed.filter(|_| only_asker_votes));
         let index = |at: Option<Position>| at.map_or(0, |at| at.index);
+
         let lost = confirmed.filter(|_| confirmed > theirs).map(|at| at.index).max(lost);
         let known = returning.memory().old_copies.get(&from).map(|(copy, _)| *copy);
         if lost.is_some() || known.is_some() {
@@ -235,6 +240,7 @@ impl Core {
             let copy = OldCopy { node: from, has: index(theirs), confirmed, is_level: lost.is_none() };
             returning.note_old_copy(copy);
         }
+
         let ballot = self.log.vote().map(Ballot::from);
         Recollection { ballot, last, confirmed, voters, takes_part: returning.takes_part() }
     }
@@ -250,6 +256,7 @@ impl Core {
                 None => return,
             },
         };
+
         let last_log_id = self.log.last();
         let request = VoteRequest { vote: Vote::from(ballot), last_log_id, leadership_transfer: true };
         // This fails only when openraft stops, and then this node is shutting down.
@@ -267,11 +274,13 @@ pub(crate) async fn settle(inner: Arc<Inner>, mut stop: watch::Receiver<bool>) {
         let asks = has_promised && !scp_mutant::on("old-copy-votes");
         let mut uninformed = if asks { ask_others(&inner).await } else { BTreeSet::new() };
         inner.parts.returning.standing.send_replace(Standing::TakesPart);
+
         while !uninformed.is_empty() {
             sleep(WAIT_PAUSE).await;
             uninformed = report_resynced(&inner, uninformed).await;
         }
     };
+
     tokio::select! {
         () = settled => {}
         _ = stop.wait_for(|stop| *stop) => {}
@@ -284,6 +293,7 @@ async fn ask_others(inner: &Arc<Inner>) -> BTreeSet<NodeId> {
     let me = inner.parts.config.node;
     let returning = &inner.parts.returning;
     let mut others = BTreeSet::new();
+
     // The log position that this node once acknowledged but has lost. Once known, it is sent with each
     // request, or the peers would assume that this node's log is complete.
     let mut lost = None;
@@ -291,14 +301,17 @@ async fn ask_others(inner: &Arc<Inner>) -> BTreeSet<NodeId> {
         // There is no `Core` while the log is being reopened after a disk failure.
         let Some(core) = inner.core() else { return BTreeSet::new() };
         let own = core.log.last().map(Position::from);
+
         // openraft's metrics list no members until its core task has run, and with no members it would seem that all
         // peers have answered. Wait for a no-op request: the task publishes its metrics before it handles one.
         if members_of(&core).1.is_empty() && core.raft.with_raft_state(|_| ()).await.is_err() {
             sleep(PAUSE).await;
             continue;
         }
+
         let (voters, members) = members_of(&core);
         others.extend(members.into_iter().filter(|node| *node != me));
+
         let answers = answers(inner, &others, own, lost).await;
         let case = Case {
             me,
@@ -309,16 +322,19 @@ async fn ask_others(inner: &Arc<Inner>) -> BTreeSet<NodeId> {
             waited: began.elapsed() >= inner.parts.config.patience_max(),
             answers: &answers,
         };
+
         if let (Some(missing), false) = (case.missing(), case.is_copy) {
             remember_old_copy(inner).await;
             tracing::warn!(has = ?own, confirmed = ?missing, "this node's log is an old copy: it takes no part yet");
         }
+
         let verdict = case.judge();
         let is_short = match verdict {
             Verdict::Wait => returning.is_copy() && case.waited,
             Verdict::Behind { last, .. } => own < last,
             Verdict::TakesPart => false,
         };
+
         if is_short {
             let has = own.map_or(0, |at| at.index);
             let confirmed = case.missing().map(|at| at.index);
@@ -330,6 +346,7 @@ async fn ask_others(inner: &Arc<Inner>) -> BTreeSet<NodeId> {
                 self::answers(inner, &others, own, lost).await;
             }
         }
+
         match verdict {
             Verdict::Wait => sleep(if case.waited { WAIT_PAUSE } else { PAUSE }).await,
             Verdict::TakesPart => return BTreeSet::new(),
@@ -342,6 +359,7 @@ async fn ask_others(inner: &Arc<Inner>) -> BTreeSet<NodeId> {
                 return report_resynced(inner, others).await;
             }
         }
+
         others.extend(answers.into_values().flat_map(|answer| answer.voters).filter(|node| *node != me));
     }
 }
@@ -381,6 +399,7 @@ async fn catch_up(inner: &Arc<Inner>, last: Option<Position>) {
         }
         sleep(PAUSE).await;
     }
+
     let me = inner.parts.config.node;
     let returning = &inner.parts.returning;
     let disk = returning.disk.clone();
@@ -389,6 +408,7 @@ async fn catch_up(inner: &Arc<Inner>, last: Option<Position>) {
         tracing::warn!(%error, "this node asks the others again after its next start");
     }
     returning.memory().is_copy = false;
+
     let own = inner.core().and_then(|core| core.log.last()).map(Position::from);
     let known = returning.memory().old_copies.get(&me).map(|(copy, _)| *copy);
     if let Some(copy) = known {
@@ -433,11 +453,13 @@ pub(crate) async fn note_confirmed(inner: Arc<Inner>, mut stop: watch::Receiver<
             () = sleep(NOTE_INTERVAL) => {}
             _ = stop.wait_for(|stop| *stop) => ends = true,
         }
+
         let status = inner.status();
         let Some(core) = inner.core() else { continue };
         if status.borrow().role != Role::Leader {
             continue;
         }
+
         let metrics = core.raft.metrics();
         let matched = metrics.borrow_watched().replication.clone().unwrap_or_default();
         let me = inner.parts.config.node;
@@ -446,11 +468,13 @@ pub(crate) async fn note_confirmed(inner: Arc<Inner>, mut stop: watch::Receiver<
         if !returning.note_confirmed(matched.filter_map(|(node, at)| Some((node, at?)))) {
             continue;
         }
+
         let write = move || {
             let confirmed = returning.memory().confirmed.clone();
             let bytes = scp_codec::encode(FILE_VERSION, &confirmed).expect("positions encode");
             returning.disk.replace(CONFIRMED_FILE, &bytes)
         };
+
         if let Ok(Err(error)) = inner.parts.applier.worker().run(write).await {
             tracing::debug!(%error, "what others confirmed is noted later");
         }

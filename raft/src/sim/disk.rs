@@ -125,6 +125,7 @@ impl MemDisk {
             Loss::All | Loss::Nothing => 0,
             Loss::Torn(seed) => seed,
         });
+
         let names = match loss {
             Loss::All => &state.durable_names,
             Loss::Nothing => &state.names,
@@ -133,6 +134,7 @@ impl MemDisk {
                 survived.checked_sub(1).map_or(&state.durable_names, |at| &state.pending_names[at])
             }
         };
+
         let names: Names = names
             .iter()
             .map(|(name, data)| {
@@ -147,6 +149,7 @@ impl MemDisk {
                 (name.clone(), Arc::new(Mutex::new(Data { live, durable, pending })))
             })
             .collect();
+
         let reborn = State {
             names: names.clone(),
             durable_names: names,
@@ -209,6 +212,7 @@ impl MemDisk {
     pub fn flip(&self, name: &str, byte: u64, bit: u8) {
         let data = self.lock().names.get(name).cloned().expect("the file is there");
         let mut data = data.lock().expect("no panics");
+
         let at = byte as usize;
         let flip = |pages: &mut Pages| {
             let mut byte = [0];
@@ -284,6 +288,7 @@ impl Disk for MemDisk {
         if state.names.contains_key(name) {
             return Err(DiskError::Exists(name.into()));
         }
+
         state.has_space(size)?;
         let size = size as usize;
         let pending = vec![(0, Written::Zeroes(size))];
@@ -365,11 +370,13 @@ impl DiskFile for MemFile {
     fn write_at(&self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
         let mut state = self.disk.lock();
         state.alive()?;
+
         let end = offset + bytes.len() as u64;
         let more = end.saturating_sub(self.data().live.len() as u64);
         if more > 0 {
             state.has_space(more)?;
         }
+
         let mut data = self.data();
         data.live.put(offset as usize, bytes);
         data.pending.push((offset, Written::Bytes(bytes.to_vec())));
@@ -388,15 +395,18 @@ impl DiskFile for MemFile {
     fn sync(&self) -> Result<(), DiskError> {
         let mut state = self.disk.lock();
         state.count()?;
+
         let mut data = self.data();
         let pending = std::mem::take(&mut data.pending);
         if state.failing_syncs > 0 {
             state.failing_syncs -= 1;
             return Err(DiskError::Failed("the device did not sync".into()));
         }
+
         for (offset, written) in pending {
             written.put(&mut data.durable, offset);
         }
+
         Ok(())
     }
 

@@ -128,9 +128,11 @@ impl Network for Port {
             let target = state.nodes.get(&peer).cloned().ok_or_else(|| unreachable("it is not there"))?;
             (target, state.latency)
         };
+
         let switch = self.switch.clone();
         let node = self.node;
         let lost = std::future::pending::<Bytes>();
+
         // Use a separate task, so that a delivered request is handled even if the caller gives up.
         let answer = tokio::spawn(async move {
             tokio::time::sleep(latency).await;
@@ -141,6 +143,7 @@ impl Network for Port {
             tokio::time::sleep(latency).await;
             if switch.passes(peer, node) { answer } else { std::future::pending().await }
         });
+
         let abort = answer.abort_handle();
         match tokio::time::timeout(timeout, answer).await {
             Ok(Ok(answer)) => Ok(answer),

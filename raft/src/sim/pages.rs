@@ -46,6 +46,7 @@ impl Pages {
         if offset + into.len() > self.length {
             return false;
         }
+
         for piece in pieces(offset, into.len()) {
             let into = &mut into[piece.at..piece.at + piece.length];
             match &self.pages[piece.page] {
@@ -53,6 +54,7 @@ impl Pages {
                 None => into.fill(0),
             }
         }
+
         true
     }
 }

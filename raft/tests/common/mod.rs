@@ -99,6 +99,7 @@ impl Machine for Ledger {
             public.clear();
             self.restored = false;
         }
+
         let from = public.len();
         public.extend_from_slice(&self.lines[from..]);
     }
@@ -177,13 +178,16 @@ impl Group {
         for node in 2..=size {
             group.add_learner(NodeId(node)).await;
         }
+
         let voters: BTreeSet<NodeId> = (1..=size).map(NodeId).collect();
         group.raft(NodeId(1)).change_voters(voters.clone()).await.expect("all have caught up");
+
         for node in voters {
             group
                 .until(node, "knows all voters", |status| status.voters.len() as u64 == size && !status.joint)
                 .await;
         }
+
         group
     }
 
@@ -205,13 +209,16 @@ impl Group {
     async fn boot_as(&mut self, mut config: Config, disk: MemDisk) -> Result<(), StartError> {
         let node = config.node;
         (self.tune)(&mut config);
+
         let ledger = Ledger { is_old: self.old.contains(&node), ..Ledger::default() };
         let view = ledger.view();
+
         let ports = Ports {
             machine: Box::new(ledger),
             network: self.switch.port(node),
             disk: Arc::new(disk.clone()) as Arc<dyn Disk>,
         };
+
         let raft = Raft::start(config, ports).await?;
         self.switch.plug(node, raft.clone());
         self.members.insert(node, Member { raft, view, disk });
@@ -228,6 +235,7 @@ impl Group {
     pub async fn join(&self, node: NodeId) {
         let leader = self.leader().await;
         self.raft(leader).add_learner(node).await.expect("the leader adds it");
+
         let last = self.member(leader).status().last_log;
         self.until(node, "catches up", |status| status.applied >= last).await;
         self.until(leader, "sees it caught up", |status| {
@@ -298,6 +306,7 @@ impl Group {
                 outcome.expect("a majority is up");
             }
         }
+
         commands
     }
 
@@ -320,9 +329,11 @@ impl Group {
         for (&node, member) in &self.members {
             member.raft.linearizable().await.unwrap_or_else(|error| panic!("node {node}: {error}"));
         }
+
         let mut views = self.members.values().map(|member| member.view.lines());
         let first = views.next().expect("a node runs");
         assert!(views.all(|view| view == first), "all nodes applied the same at the same indices");
+
         for command in wanted {
             let times = first.iter().filter(|(_, line)| line == command.as_bytes()).count();
             assert_eq!(times, 1, "{command} was acknowledged");

@@ -72,10 +72,12 @@ fn clients_ask_for_every_command_that_people_can_give() {
                 ledger.suppose(&command);
             }
         }
+
         if expected.iter().all(|command| asked.contains(command)) {
             break;
         }
     }
+
     let missing: Vec<_> = expected.iter().filter(|command| !asked.contains(*command)).collect();
     assert!(missing.is_empty(), "nobody asks for {missing:?}");
 }

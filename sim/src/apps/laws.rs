@@ -34,24 +34,30 @@ impl AppLaws {
             if status.instances.iter().any(|(epoch, it)| it.is_healthy() && !was_healthy(*epoch)) {
                 return Err(format!("an instance of {name} counts as healthy, and never was"));
             }
+
             let is_well = |epoch: &Epoch| {
                 let instance = status.instances.get(epoch);
                 instance
                     .is_some_and(|it| it.is_healthy() && state.nodes.get(&it.node).is_some_and(Node::is_up))
             };
+
             let live: Vec<Epoch> =
                 status.live.into_iter().flat_map(|it| status.web_of(it)).map(|it| it.0).collect();
+
             // Compare only within one generation of the spec, because a change of the spec may have stopped
             // the application on purpose.
             let served = before.get(&id).filter(|(generation, _)| *generation == app.resource.generation);
             let could_serve = served.is_some_and(|(_, epochs)| epochs.iter().any(is_well));
+
             // A persistent application stops before its successor starts.
             let overlaps = app.spec.template.local_share().is_none();
             if could_serve && overlaps && !live.iter().copied().any(was_healthy) {
                 return Err(format!("a rollout took the last healthy instance of {name} away"));
             }
+
             self.0.insert(id, (app.resource.generation, live.into_iter().filter(is_well).collect()));
         }
+
         Ok(())
     }
 }
@@ -68,6 +74,7 @@ pub(crate) fn unsettled(
             return Some(format!("{node} still has {} of {}", order.label, order.name));
         }
     }
+
     if let Some(app) = state.apps().find(|app| !is_as_wanted(state, instances, *app)) {
         let (status, name) = (app.status, &app.resource.name);
         let all: Vec<_> =
@@ -77,6 +84,7 @@ pub(crate) fn unsettled(
             "{name} has release {live:?}, next {next:?}, wants {wanted} instances, and has {all:?}"
         ));
     }
+
     let mut shares = state.each::<Volume>().filter(|(_, volume)| volume.share.is_some());
     let unserved = shares.find(|(share, _)| {
         let status = &state.storage.volumes[&share.id];
@@ -97,10 +105,12 @@ fn is_as_wanted(state: &State, instances: &Instances, app: AppRecord<'_>) -> boo
             feasibility::obstacle_of_instance(state, id, &release.template.program, needs, node, room)
                 .is_none()
         };
+
         // Also require a node that has the release's code, whose only replica may have been on a lost server.
         let code = &state.compute.images[&release.code.unwrap_or(release.template.package)];
         state.nodes.values().any(fits) && code.holders().next().is_some()
     };
+
     let is_running = app.spec.power == Power::Running;
     let rolls_out = status.next.is_some_and(|next| match status.releases[&next].phase {
         ReleasePhase::Building => can_run(next, Job::Build),
@@ -108,6 +118,7 @@ fn is_as_wanted(state: &State, instances: &Instances, app: AppRecord<'_>) -> boo
         _ => can_run(next, Job::Release),
     });
     let Some(live) = status.live.filter(|live| can_run(*live, Job::Web(0))) else { return !rolls_out };
+
     let serves = |(epoch, it): (Epoch, &Instance)| {
         it.is_healthy() && instances.is_healthy(it.node, InstanceKey { app: id, epoch })
     };

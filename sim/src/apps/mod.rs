@@ -48,6 +48,7 @@ impl Applications {
             let name = name(&format!("app-{number}"));
             Command::CreateResource(Box::new(CreateResource { id, name, project: Some(HOME), spec }))
         };
+
         if self.packages.is_empty() {
             return Command::CreateArchive(Box::new(CreateArchive {
                 id: ImageId(id.0),
@@ -58,11 +59,13 @@ impl Applications {
                 held_by: NodeId::default(),
             }));
         }
+
         if self.shares.len() < SHARES_MAX && rng.chance(100) {
             let (replicas, share) = (rng.between(1, 3) as u8, Some(Share::default()));
             let volume = Volume { share, ..Volume::new(64, replicas) };
             return create(Spec::Volume(volume));
         }
+
         if self.apps.is_empty() || self.apps.len() < APPS_MAX && rng.chance(300) {
             let job = CronJob { schedule: "* * * * *".into(), command: "true".into() };
             return create(Spec::App(App {
@@ -77,6 +80,7 @@ impl Applications {
                 logins: Logins::default(),
             }));
         }
+
         let app = *rng.pick(&self.apps.keys().copied().collect::<Vec<_>>());
         let key = ResourceKey { kind: Kind::App, id: app };
         let subject = Subject::Resource(key);
@@ -100,6 +104,7 @@ impl Applications {
             rng.chance(250)
                 .then(|| ("BROKEN".into(), (*rng.pick(&["web", "web", "build", "release"])).into())),
         );
+
         let mount =
             |share: &ResourceId| Mount { path: "files".into(), share: *share, directory: String::new() };
         Template {
@@ -135,6 +140,7 @@ impl Applications {
             }
             _ => app.power = Power::Stopped,
         }
+
         Command::ChangeResource(Box::new(ChangeResource { id, basis: 0, spec: Spec::App(app) }))
     }
 

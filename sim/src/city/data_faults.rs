@@ -39,11 +39,14 @@ impl SimulatedCity {
         if rng.chance(BACKUP_PERMILLE) {
             self.shared.databases.back_up(self.hosts[at].id);
         }
+
         if !rng.chance(STALL_PERMILLE) {
             return;
         }
+
         let processes = self.processes_on(self.hosts[at].id);
         let Some(process) = processes.get(rng.below(processes.len().max(1) as u64) as usize) else { return };
+
         let until_us = self.now_us + rng.between(1_000, 30_000) * 1000;
         let cause = match process {
             // A stalled database engine is killed only if another member can take over, so use a stall that ends by itself.
@@ -79,11 +82,13 @@ impl SimulatedCity {
     pub(super) fn play_data_faults(&mut self, rng: &mut SplitMix) -> Result<(), Violation> {
         self.remove_delays();
         self.recover()?;
+
         let any = ResourceId::from_u128(0);
         let of_volumes = [Process::Head(any), Process::StorageDaemon(any), Process::Gateway];
         for kind in of_volumes.into_iter().chain([Process::DatabaseProxy, Process::Engine(any)]) {
             self.play_hang(kind, rng)?;
         }
+
         self.net.lock().heal();
         self.shared.databases.expect_detection();
         (0..DAMAGE_ROUNDS).try_for_each(|_| self.play_damage(rng))?;
@@ -107,12 +112,14 @@ impl SimulatedCity {
         self.pass(WRITES_WITHIN_MS)?;
         let mut active = self.writes();
         active.retain(|id, writes| before.get(id).is_some_and(|before| *before < *writes));
+
         let on = |at: usize| self.processes_on(self.hosts[at].id).into_iter().map(move |it| (at, it));
         let all = (0..self.hosts.len()).flat_map(on);
         let candidates: Vec<_> = all.filter(|(_, it)| discriminant(it) == discriminant(&kind)).collect();
         if candidates.is_empty() {
             return Ok(());
         }
+
         let (at, process) = *rng.pick(&candidates);
         let (cause, limit_ms) = match process {
             // No watchdog probes a database engine, so any cause of a permanent stall will do.
@@ -122,12 +129,14 @@ impl SimulatedCity {
             }
         };
         self.stall(at, process, cause);
+
         let (me, began_us) = (self.hosts[at].id, self.now_us);
         let mut when_replaced = None;
         self.within(limit_ms, &format!("{process} is replaced, and writes continue"), |city| {
             let is_replaced = city.shared.stalls.is_empty() && !city.shared.volumes.is_ended(me, process);
             is_replaced && city.have_grown(&active, when_replaced.get_or_insert_with(|| city.writes()))
         })?;
+
         let took_ms = (self.now_us - began_us) / 1000;
         self.say(self.hosts[at].name.as_str(), format!("{process} is replaced after {took_ms} ms"));
         self.recover()
@@ -139,24 +148,29 @@ impl SimulatedCity {
     fn play_damage(&mut self, rng: &mut SplitMix) -> Result<(), Violation> {
         self.hosts.iter().for_each(|host| self.shared.databases.back_up(host.id));
         self.pass(rng.between(3_000, 6_000))?;
+
         let databases = self.shared.databases.with_three_members();
         if databases.is_empty() {
             return Ok(());
         }
+
         let (database, members) = rng.pick(&databases);
         let mut servers: Vec<usize> =
             (0..self.hosts.len()).filter(|at| members.contains(&self.hosts[*at].id)).collect();
         let damaged = servers.swap_remove(rng.below(servers.len() as u64) as usize);
         let lost = servers.swap_remove(rng.below(servers.len() as u64) as usize);
         self.cut_power(damaged);
+
         let text = self.shared.databases.damage(self.hosts[damaged].id, *database, rng);
         self.say(self.hosts[damaged].name.as_str(), text);
+
         let is_lost_early = rng.chance(500);
         if is_lost_early {
             self.cut_power(lost);
         }
         self.pass(rng.between(100, 5_000))?;
         self.restore_power(damaged);
+
         if rng.chance(500) {
             self.stall(servers[0], Process::Gateway, Cause::Stopped);
         }
@@ -164,9 +178,11 @@ impl SimulatedCity {
             self.pass(rng.between(0, 1_500))?;
             self.cut_power(lost);
         }
+
         self.pass(rng.between(3_000, 20_000))?;
         self.restore_power(lost);
         self.recover()?;
+
         let before = Writes::from([(*database, self.writes().get(database).copied().unwrap_or_default())]);
         self.until("a repaired database accepts writes", |city| city.have_grown(&before, &before))?;
         self.shared.databases.broken().map_or(Ok(()), |why| Err(Violation(why)))

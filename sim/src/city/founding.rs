@@ -21,39 +21,48 @@ impl SimulatedCity {
             self.start(at);
         }
         self.until("all processes are up", |city| city.hosts.iter().all(|host| host.process().is_some()))?;
+
         let founder = self.hosts[0].process().expect("it is up").core.clone();
         self.hosts[0].spawn(async move {
             founder.proposer.raft.initialize().await.expect("the first node founds the group");
         });
+
         let init = self.init_city();
         self.ask(0, init)?;
+
         for at in 1..self.hosts.len() {
             let (token, admit) = self.admission(at, at as u128);
             self.ask(0, token)?;
             self.ask(0, admit)?;
         }
+
         for command in self.ledger.foundation(self.options.tight) {
             self.ask(0, command)?;
         }
         self.forgeries()?;
+
         let voters = match self.hosts.len() {
             0..3 => 1,
             3..7 => 3,
             7.. => 5,
         };
+
         self.until("the voters are chosen", |city| {
             let process = city.hosts[0].process().expect("nothing is killed yet");
             let status = process.core.proposer.raft.status().borrow().clone();
             status.voters.len() == voters && !status.joint
         })?;
+
         for number in 0..self.options.databases {
             self.until("the city has room for a database", SimulatedCity::is_settled)?;
             self.ask(0, lasting_database(number))?;
         }
+
         if let Some(papers) = &self.papers {
             let age = papers.age(&self.hosts);
             self.say("city", age);
         }
+
         Ok(())
     }
 
@@ -66,6 +75,7 @@ impl SimulatedCity {
             let expires_at = Timestamp(now_ms + expires_ms);
             self.ask(0, Command::CreateJoinToken(CreateJoinToken { id, secret_digest: secret, expires_at }))?;
         }
+
         let used = (JoinTokenId::from_u128(1), Digest([1; 32]));
         // Try the expired token only after 12 s, because the hosts' clocks may differ by up to 10 s.
         for (from_s, (token, secret)) in [(0, used), (12, (short, secret)), (0, (good, Digest([0; 32])))] {
@@ -75,6 +85,7 @@ impl SimulatedCity {
             admit.profile.name = name(&format!("stranger-{from_s}"));
             self.ledger.forgeries.push((self.now_us + from_s * 1_000_000, admit));
         }
+
         Ok(())
     }
 

@@ -21,10 +21,12 @@ impl SimulatedCity {
         if busy.is_empty() || !rng.chance(CUT_PERMILLE) {
             return Ok(());
         }
+
         let host = &self.hosts[*rng.pick(&busy)];
         let (id, name, world) = (host.id, host.name.clone(), host.world.clone());
         self.say(name.as_str(), "is cut off from all for long");
         self.net.lock().set_apart(id);
+
         self.pass(BEFORE_CRASH_MS)?;
         self.say(name.as_str(), "its guests crash");
         world.running().into_iter().for_each(|(vm, _)| world.engine.crash(vm));

@@ -48,6 +48,7 @@ impl SimulatedCity {
             if self.is_held(at)? {
                 return Err(Violation("the crash of one server was taken for an outage".into()));
             }
+
             self.start(at);
             self.until("the city converges after the crash", SimulatedCity::is_settled)?;
             // The restarted node must have received heartbeats before the next crash.

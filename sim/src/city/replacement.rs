@@ -76,6 +76,7 @@ impl SimulatedCity {
             image.holders().eq([lost])
                 && others.all(|node| state.forbids(Holding::Image(image.id), node, state.time).is_some())
         };
+
         let mut vms = state
             .compute
             .vms
@@ -93,17 +94,20 @@ impl SimulatedCity {
         let databases =
             state.storage.databases.keys().filter(|database| state.is_only_member(**database, lost));
         let databases = databases.map(|id| ResourceKey { kind: Kind::Database, id: *id });
+
         // Skip resources in the trash, which are purged when the server is removed.
         for key in volumes.chain(databases).filter(|key| !state.is_trashed(Subject::Resource(*key))) {
             if state.resources[&key].is_protected {
                 let subject = Subject::Resource(key);
                 self.ask(other, Command::SetProtection(SetProtection { subject, is_protected: false }))?;
             }
+
             // Read again: an application may have been deleted for another share already.
             let now = self.state_of(other).unwrap_or_else(|| state.clone());
             for key in now.users_of(key).map(|user| user.key()).filter(|user| user.kind == Kind::App) {
                 self.ask(other, Command::DeleteResource(DeleteResource { key }))?;
             }
+
             let vm = state.spec_of::<Volume>(key.id).and_then(|volume| volume.vm);
             match vm {
                 Some(vm) => {
@@ -116,6 +120,7 @@ impl SimulatedCity {
                 None => self.ask(other, Command::DeleteResource(DeleteResource { key }))?,
             }
         }
+
         Ok(())
     }
 }

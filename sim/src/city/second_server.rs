@@ -21,29 +21,36 @@ impl SimulatedCity {
         self.say(self.hosts[at].name.as_str(), format!("a copy of it is switched on at {}", second.address));
         self.net.lock().homes.insert(second.address, second.id);
         second.start(&self.net);
+
         let addresses = (self.hosts[at].address, second.address);
         self.second = Some(second);
+
         let department = DepartmentId::from_u128(2);
         self.ask(at, Command::CreateDepartment(CreateDepartment { id: department, name: name("beside") }))?;
+
         let mut takes_part = false;
         self.within(TOLD_APART_MS, "a second server ends", |city| {
             let second = city.second.as_ref().expect("it was switched on");
             takes_part = second.process().is_some();
             takes_part || second.failure().is_some_and(|why| why.contains(REASON))
         })?;
+
         let node = self.hosts[at].id;
         let is_named = self.hosts.iter().filter_map(|host| host.process()).any(|process| {
             let known = process.core.second_servers.list();
             known.iter().any(|(id, it)| *id == node && (it.first, it.second) == addresses)
         });
+
         if takes_part || !is_named {
             let how = if takes_part { "takes part" } else { "is named by nobody" };
             return Err(Violation(format!("a copy of {} {how}", self.hosts[at].name)));
         }
+
         if let Some(mut second) = self.second.take() {
             second.kill();
             self.net.lock().homes.remove(&second.address);
         }
+
         self.until("the city converges again", SimulatedCity::is_settled)
     }
 

@@ -51,6 +51,7 @@ impl SimulatedCity {
         let up = first.nodes.values().all(Node::is_up);
         let vms = first.compute.vms.values().all(|vm| self.vm_is_as_wanted(first, vm));
         let raised = first.level == Level::KNOWN;
+
         let level = first.storage.volumes.keys().all(|volume| volume_is_level(first, *volume));
         let databases = first.storage.databases.values().all(database_is_level);
         same && whole
@@ -75,6 +76,7 @@ impl SimulatedCity {
                     ));
                 }
             }
+
             for image in state.compute.images.values() {
                 let held = image.holders().any(|holder| holder == host.id);
                 if held && !host.world.holds_image(image.id) {
@@ -85,6 +87,7 @@ impl SimulatedCity {
                 }
             }
         }
+
         let hosts = self.hosts.iter().map(|host| host.id);
         crate::apps::laws::unsettled(state, &self.shared.instances, hosts)
             .or_else(|| self.papers.as_ref()?.overdue(&self.hosts))
@@ -95,6 +98,7 @@ impl SimulatedCity {
             let host = self.hosts.iter().find(|host| host.id == node);
             host.is_some_and(|host| host.world.running().iter().any(|(id, _)| *id == vm.id))
         };
+
         match (vm.spec.power, vm.status.phase) {
             (_, VmPhase::Deleting) => false,
             (Power::Running, VmPhase::Running) => vm.node().is_some_and(runs),
@@ -113,6 +117,7 @@ impl SimulatedCity {
         let indices: Vec<u64> = states.iter().map(|(_, state)| state.index).collect();
         let (_, first) = &states[0];
         let down = first.nodes.values().filter(|node| !node.is_up()).count();
+
         let odd: Vec<String> = first
             .compute
             .vms
@@ -121,11 +126,13 @@ impl SimulatedCity {
             .map(|vm| format!("{} {:?}/{:?} on {:?}", vm.spec.name, vm.spec.power, vm.status, vm.node()))
             .take(5)
             .collect();
+
         let images: Vec<_> = first.compute.images.values().map(|image| &image.replicas).collect();
         let uneven = first.storage.volumes.iter().filter(|(volume, _)| !volume_is_level(first, **volume));
         let uneven: Vec<_> = uneven.take(5).collect();
         let databases: Vec<_> =
             first.storage.databases.iter().filter(|(_, it)| !database_is_level(it)).take(5).collect();
+
         let evictions = first.evictions.len();
         let stray = self.stray(first).unwrap_or_else(|| "nothing astray".into());
         format!(

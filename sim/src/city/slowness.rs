@@ -57,6 +57,7 @@ impl SimulatedCity {
                 return Err(Violation("a node that is only slow is declared down".into()));
             }
         }
+
         match term(self) - term_before {
             0..=ELECTIONS_MAX => Ok(()),
             elections => Err(Violation(format!("slowness alone causes {elections} elections"))),
@@ -66,9 +67,11 @@ impl SimulatedCity {
     fn kill_slow_leader(&mut self) -> Result<(), Violation> {
         let leader = self.raft_statuses().find(|(_, status)| status.role == Role::Leader);
         let Some((at, old)) = leader.filter(|(_, status)| status.voters.len() >= 3) else { return Ok(()) };
+
         self.say("city", "the leader is killed while all disks are slow");
         self.kill(at);
         self.hosts[at].disk = self.hosts[at].disk.crash(Loss::Nothing);
+
         let end_us = self.now_us + ELECTION_MS_MAX * 1000;
         while !self.raft_statuses().any(|(_, new)| new.role == Role::Leader && new.committed > old.last_log) {
             if self.now_us > end_us {
@@ -78,6 +81,7 @@ impl SimulatedCity {
             }
             self.tick()?;
         }
+
         self.start(at);
         Ok(())
     }

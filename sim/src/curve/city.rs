@@ -36,6 +36,7 @@ fn admission(number: u64) -> AdmitNode {
     let mut key = [7; 32];
     key[..8].copy_from_slice(&number.to_be_bytes());
     let public_key = PublicKey(key);
+
     let profile = NodeProfile {
         name: name(format!("n{number}")),
         zone: name(format!("z{}", number % ZONES)),
@@ -48,6 +49,7 @@ fn admission(number: u64) -> AdmitNode {
         reserved: Resources::default(),
         compute: Compute::Kvm,
     };
+
     let (token, secret_digest) = (JoinTokenId::from_u128(number.into()), Digest::default());
     AdmitNode { token, secret_digest, node: node_id_of(&public_key), public_key, profile }
 }
@@ -57,6 +59,7 @@ impl SyntheticCity {
         let first = admission(0);
         let nodes = vec![first.node];
         let mut city = Self { state: State::default(), nodes, now: Timestamp(1_000_000), proposals: 0 };
+
         let init = InitCity {
             city: CityId::from_u128(1),
             name: name("curve".into()),
@@ -76,6 +79,7 @@ impl SyntheticCity {
             project: ProjectId::from_u128(1),
             flavors: Vec::new(),
         };
+
         city.must(Actor::Local(city.leader()), Command::InitCity(Box::new(init)));
         (1..count).for_each(|number| city.join(admission(number)));
         city
@@ -118,10 +122,12 @@ impl SyntheticCity {
             sleep(ROUND).await;
             let elapsed_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
             self.now = leader_since.plus_ms(elapsed_ms);
+
             let suspicions = suspicions(&observer, &self.state, &observer.silences()).await;
             if suspicions.is_empty() {
                 continue;
             }
+
             let (now, me, heard) = (self.now, self.leader(), Default::default());
             let servers_there = Default::default();
             let view =

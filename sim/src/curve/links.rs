@@ -96,6 +96,7 @@ impl Transport for Link {
             let timeout_ms = u64::try_from(limit.as_millis()).unwrap_or(u64::MAX);
             return Err(MeshError::Timeout { peer, timeout_ms });
         }
+
         let answer = self.inner.request(peer, lane, request, limit).await?;
         self.count(peer, self.node(), answer.len());
         Ok(answer)

@@ -160,6 +160,7 @@ impl fmt::Display for Point {
             let (mean, max, leader) = (self.sent_mean, self.sent_max, self.received_leader);
             write!(f, "sent {mean} B/s (most {max}, leader hears {leader}), ")?;
         }
+
         write!(
             f,
             "death noticed p50 {}, p99 {} (most {}; {} of {}), false deaths {} (and {} of {} stalled)",
@@ -172,6 +173,7 @@ impl fmt::Display for Point {
             self.stalled_deaths,
             self.stalled,
         )?;
+
         self.misses().into_iter().try_for_each(|what| write!(f, "\n        MISSED: {what}"))
     }
 }
@@ -180,6 +182,7 @@ impl fmt::Display for Point {
 pub fn measure(plan: Plan, tell: impl Fn(&str)) -> Point {
     let Plan { members, scope, .. } = plan;
     assert!(members > VOTERS, "somebody has to die, and no voter does");
+
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .start_paused(true)
@@ -199,6 +202,7 @@ pub fn measure(plan: Plan, tell: impl Fn(&str)) -> Point {
             }
             Scope::Deaths => sleep(SETTLE_OBSERVERS).await,
         }
+
         tell("some are cut off for a moment");
         curve.stalls(&mut point).await;
         tell("some are killed");
@@ -235,6 +239,7 @@ impl Curve {
         let seats =
             seats.map(|node| Seat { node: node.id, zone: node.profile.zone.clone(), is_up: true }).collect();
         let (watching, watchlist) = watch::channel(Arc::new(Watchlist { seats, leader: Some(nodes[0]) }));
+
         let roster = Roster {
             members: nodes.iter().map(|node| (*node, true)).collect(),
             voters: nodes.iter().take(VOTERS).copied().collect(),
@@ -242,6 +247,7 @@ impl Curve {
         let (rostering, roster) = watch::channel(Arc::new(roster));
         let network = MemoryNetwork::new();
         network.set_delay_everywhere(Duration::from_millis(1));
+
         let tallies: links::Tallies =
             Arc::new(nodes.iter().map(|node| (*node, Arc::<Tally>::default())).collect());
         let mut gossips = BTreeMap::new();
@@ -251,14 +257,17 @@ impl Curve {
             let link = Arc::new(link);
             let observer = Observer::start(link.clone(), watchlist.clone());
             probe_service.open(observer.clone());
+
             if plan.scope == Scope::All {
                 let config = GossipConfig { city: CityId::from_u128(1), incarnation: 1 };
                 let gossip = Gossip::start(config, link, roster.clone());
                 tell(&gossip, 0);
                 gossips.insert(*node, gossip);
             }
+
             (*node, Member { observer, tally: tallies[node].clone() })
         };
+
         let members: BTreeMap<_, _> = nodes.iter().map(start).collect();
         let (declare, declared) = mpsc::unbounded_channel();
         let leader = members[&nodes[0]].observer.clone();
@@ -280,6 +289,7 @@ impl Curve {
             self.gossips.values().for_each(|gossip| tell(gossip, turn));
             sleep(LOAD_INTERVAL).await;
         }
+
         let sent = self.members.values().map(|member| member.tally.sent() / QUIET.as_secs());
         point.sent_max = sent.clone().max().unwrap_or_default();
         point.sent_mean = sent.sum::<u64>() / self.members.len() as u64;
@@ -293,9 +303,11 @@ impl Curve {
             let (roster, value) = (self.roster.borrow().clone(), number.to_string());
             let mut hearers: BTreeSet<NodeId> = roster.members_of(roster.cell_of(node)).collect();
             hearers.extend(&roster.voters);
+
             let mut views: Vec<_> = hearers.iter().map(|node| self.gossips[node].view()).collect();
             let began = Instant::now();
             self.gossips[&node].set_fact("probe", value.clone()).expect("a good fact");
+
             while !views.is_empty() && began.elapsed() < SPREAD_MAX {
                 sleep(LOOK).await;
                 views.retain(|view| {
@@ -305,6 +317,7 @@ impl Curve {
                     !knows
                 });
             }
+
             point.spread_ms.extend(views.iter().map(|_| millis(SPREAD_MAX)));
             sleep(UPDATE_INTERVAL.saturating_sub(began.elapsed())).await;
         }
@@ -324,6 +337,7 @@ impl Curve {
         let victims = self.victims();
         victims.iter().for_each(|node| self.members[node].tally.stall(true));
         sleep(STALL).await;
+
         victims.iter().for_each(|node| self.members[node].tally.stall(false));
         sleep(AFTER).await;
         self.noted();
@@ -339,17 +353,21 @@ impl Curve {
             sleep(self.plan.apart).await;
             let member = self.members.remove(&node).expect("a victim is a member");
             member.observer.shutdown();
+
             if let Some(gossip) = self.gossips.remove(&node) {
                 gossip.shutdown().await;
             }
+
             // A server without power refuses no request, so its callers wait for their timeout.
             member.tally.stall(true);
             self.network.leave(node);
             killed.insert(node, Instant::now());
         }
+
         sleep(AFTER).await;
         self.noted();
         point.killed = killed.len();
+
         for (node, at) in &self.deaths {
             match killed.get(node) {
                 Some(killed) => point.noticed_ms.push(millis(at.duration_since(*killed))),
@@ -368,9 +386,11 @@ fn tell(gossip: &Gossip, turn: u64) {
         ("disk_mib_free", "4194304".to_owned()),
         ("load_percent", turn.to_string()),
     ];
+
     for (key, value) in facts {
         gossip.set_fact(key, value).expect("a good fact");
     }
+
     for (key, value) in gauges {
         gossip.set_gauge(key, value).expect("a good fact");
     }

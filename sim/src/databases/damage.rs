@@ -64,8 +64,10 @@ impl Databases {
         if !things.stalls.is_enabled() {
             return;
         }
+
         things.down = state.nodes.values().filter(|node| !node.is_up()).map(|node| node.id).collect();
         things.statuses = state.storage.databases.iter().map(|(id, status)| (*id, status.clone())).collect();
+
         for ((node, id), member) in &mut things.members {
             let status = things.statuses.get(id);
             let is_alone =
@@ -92,6 +94,7 @@ impl Things {
                 self.witnessed(peer.node, key) > member.disk.sequence
                     && (self.stalls.answers(peer.node, Process::Gateway) || is_awaited(peer.node))
             });
+
         let is_undone = member.disk.is_made && !is_detectable && !self.expects_detection;
         let member = self.member(key);
         if let Some(disk) = member.undamaged.take_if(|_| is_undone) {

@@ -42,6 +42,7 @@ impl Things {
         if matches!(self.member(key).order.role, Role::Replica { .. }) {
             self.stalls.end(key.0, engine);
         }
+
         let answers = self.stalls.answers(key.0, engine);
         let since = &mut self.member(key).memory.engine_silent_since;
         *since = (!answers).then(|| since.unwrap_or_else(Instant::now));
@@ -57,10 +58,12 @@ impl Things {
         if member.memory.has_recalled || !member.is_engine_stopped {
             return None;
         }
+
         let answer =
             |peer: NodeId| self.stalls.answers(peer, Process::Gateway).then(|| self.witnessed(peer, key));
         let answers: Vec<_> = member.order.peers.iter().map(|peer| (peer.node, answer(peer.node))).collect();
         let down = self.down.clone();
+
         let memory = &mut self.member(key).memory;
         let waited = memory.recalling_since.get_or_insert_with(Instant::now).elapsed();
         match memory.proof.recall(&answers, |node| !down.contains(&node), waited) {
@@ -72,6 +75,7 @@ impl Things {
             Ok(false) => {}
             Err(error) => (memory.recalling_since, memory.recall_error) = (None, Some(error.to_string())),
         }
+
         Some(memory.recall_error.clone().map_or(MemberRun::Starting, MemberRun::Failing))
     }
 
@@ -89,6 +93,7 @@ impl Things {
             member.is_engine_stopped = false;
             return None;
         }
+
         let may_create = !member.disk.is_made && may_create(&member.order);
         let has_data = match member.order.role {
             Role::Primary { .. } => may_create,
@@ -98,11 +103,13 @@ impl Things {
             }
             Role::Halted | Role::Dormant => false,
         };
+
         let member = self.member(key);
         member.is_engine_stopped = !has_data;
         if !has_data {
             return Some(MemberRun::Failing("its data is missing or stale".into()));
         }
+
         member.disk.is_made = true;
         member.memory.proof.reset();
         self.raise(key);
@@ -117,6 +124,7 @@ impl Things {
         if !has_log || !member.memory.proof.begin_raise(position) {
             return;
         }
+
         let number = self.raise(key);
         self.member(key).memory.proof.update_report();
         for peer in self.members[&key].order.peers.clone() {

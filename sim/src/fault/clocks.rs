@@ -27,6 +27,7 @@ impl Faulter {
         if city.hosts.iter().any(|host| is_wrong(host.time.offset_ms.load(Ordering::Relaxed))) {
             return;
         }
+
         let days = self.rng.between(1, 400) as i64 * if self.rng.chance(700) { 1 } else { -1 };
         let host = &city.hosts[at];
         let text = format!("its clock is {days} days off");

@@ -22,10 +22,12 @@ impl Faulter {
     /// with outdated logs cannot correct each other.
     pub(super) fn put_back(&mut self, city: &mut SimulatedCity, at: usize) {
         let Some(backup) = self.backups.remove(&at) else { return };
+
         let is_whole = !city.hosts[at].disk.is_dead() && city.hosts[at].rot.is_none();
         if !is_whole || city.hosts.iter().any(|host| host.is_copy) {
             return;
         }
+
         let name = city.hosts[at].name.to_string();
         strike(city, &name, "its disk is put back to an older copy", [(at, Seen::Damage, None)]);
         city.kill(at);
@@ -40,9 +42,11 @@ impl Faulter {
         if !city.hosts[at].is_running() || city.hosts[at].rot.is_some() {
             return;
         }
+
         self.stop(city, at, until_us, Stop::Killed);
         let host = &mut city.hosts[at];
         host.rot = Rot::strike(&host.disk, &mut self.rng);
+
         let Some(rot) = &host.rot else { return };
         let (name, text) = (host.name.to_string(), format!("a bit of its file {} turns round", rot.file));
         strike(city, &name, text, [(at, Seen::Damage, None)]);
@@ -58,6 +62,7 @@ pub(super) fn damage_data(city: &SimulatedCity, at: usize) {
     {
         strike(city, host.name.as_str(), text, []);
     }
+
     if let Some(text) = city.damage_member(at) {
         strike(city, host.name.as_str(), text, []);
     }
@@ -68,12 +73,14 @@ pub(super) fn repair(city: &mut SimulatedCity, at: usize) {
     over(city, at..at + 1, &[Seen::Damage]);
     let Some(rot) = city.hosts[at].rot.take() else { return };
     city.say(&city.hosts[at].name.to_string(), "its disk is repaired");
+
     let was_on = city.hosts[at].is_running();
     if was_on {
         city.kill(at);
         city.hosts[at].disk = city.hosts[at].disk.crash(Loss::Nothing);
     }
     rot.mend(&city.hosts[at].disk);
+
     if was_on {
         city.start(at);
     }

@@ -23,6 +23,7 @@ impl History {
         let processes = city.hosts.iter().filter_map(|host| host.process());
         let mut states: Vec<_> = processes.map(|process| process.core.proposer.published.state()).collect();
         states.sort_by_key(|state| state.index);
+
         for state in states {
             if self.0.last().is_none_or(|(_, known)| known.index < state.index) {
                 self.0.push((city.now_us(), state));
@@ -62,6 +63,7 @@ fn permits(state: &State, flow: Flow, reply: &Reply) -> Result<(), &'static str>
         Flow::Image => Question::Images,
         Flow::Closed => return Err("what no treaty can name was answered"),
     };
+
     let project =
         state.tenancy.projects.values().find(|it| it.name.as_str() == PROJECT).expect("it is made first");
     let rules = &state.residency.projects[&project.id].rules;
@@ -85,6 +87,7 @@ fn permits_copy(state: &State, treaty: &Treaty, rules: &DataRules) -> Result<(),
     if class > treaty.data {
         return Err("an image above the treaty's class was given away");
     }
+
     let (home, country) = (state.city.as_ref().expect("it was founded").country, treaty.country);
     let basis = state.residency.legal_bases.get(&country).copied().unwrap_or_else(|| LegalBasis::of(country));
     let forbidden = rules.policy.forbids(Data { class, home }, Location { country, basis }, state.time);

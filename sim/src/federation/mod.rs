@@ -96,6 +96,7 @@ impl Federation {
         let drawn = Options::draw(&mut rng);
         let net = SharedNet::new(rng.fork(), drawn.link);
         net.lock().trace.aloud = settings.aloud;
+
         let Faults { crash, power, pause, partition, cut, disk_stall, isolate, restart, .. } = drawn.faults;
         let options = Options {
             nodes: settings.nodes.unwrap_or(3),
@@ -116,6 +117,7 @@ impl Federation {
             sizes: Sizes { segment_bytes: 64 << 10, ..drawn.sizes },
             ..drawn
         };
+
         let settings = Settings { tier: Tier::Quic, record: None, ..settings.clone() };
         let cities = SITES.map(|site| {
             SimulatedCity::on(
@@ -126,11 +128,13 @@ impl Federation {
                 scratch,
             )
         });
+
         let border = Border::draw(&mut rng, cities[1].hosts.iter().map(|host| host.id).collect());
         if let Some(city) = border.behind_firewall {
             cities[0].say("border", format!("{} cannot be dialed", SITES[city].name));
         }
         net.lock().border = Some(border);
+
         Self {
             cities,
             histories: Default::default(),
@@ -170,10 +174,12 @@ impl Federation {
         self.troubles(&signed)?;
         // The earlier treaty files are outdated, so sign a new treaty.
         self.sign(Order::offer(SITES[1].name, &requests::QUESTIONS, "special"))?;
+
         for city in 0..2 {
             self.insist((city, 0), &Order::resume(SITES[1 - city].name))?;
             self.insist((city, 0), &Order::drop_policy())?;
         }
+
         self.live_apart()?;
         self.catch_up()?;
         self.suspend_and_resume()?;
@@ -190,6 +196,7 @@ impl Federation {
                 city.tick()?;
             }
         }
+
         self.settle()?;
         for (city, site) in SITES.iter().enumerate() {
             self.insist((city, 0), &Order::create_project(PROJECT))?;
@@ -197,6 +204,7 @@ impl Federation {
             self.insist((city, 0), &Order::upload(site.name, PUBLIC_IMAGE))?;
             self.insist((city, 0), &Order::upload(site.name, PRIVATE_IMAGE))?;
         }
+
         Ok(())
     }
 
@@ -215,6 +223,7 @@ impl Federation {
         while self.now_us() < end_us {
             faulters.iter_mut().zip(&mut self.cities).for_each(|(faulter, city)| faulter.step(city));
             signing = self.continue_signing(signing)?;
+
             let server = self.any_server();
             let other = SITES[1 - server.0];
             if self.is_due(ASK_EVERY_MS) {
@@ -225,13 +234,16 @@ impl Federation {
                 let order = Order::draw_change(&mut self.rng, other.name, other.country, signed);
                 self.pending.push(self.begin(server, order));
             }
+
             if self.is_due(BORDER_EVERY_MS) {
                 let ways = *self.rng.pick(&[[true, true], [true, false], [false, true]]);
                 let is_cut = if self.rng.chance(300) { ways } else { [false; 2] };
                 self.cut(is_cut);
             }
+
             self.tick()?;
         }
+
         faulters.iter_mut().zip(&mut self.cities).for_each(|(faulter, city)| faulter.heal(city));
         self.pending.extend(signing.map(|(_, pending)| pending));
         self.cut([false; 2]);
@@ -257,11 +269,13 @@ impl Federation {
         self.cut([true; 2]);
         let for_ms = *self.rng.pick(&[0, 5_000, 40_000]);
         self.wait(for_ms)?;
+
         let server = self.any_server();
         let reply = self.ask(server, &projects_abroad(server.0))?;
         if reply.is_ok || !reply.text.contains(SITES[1 - server.0].name) {
             return Err(Violation(format!("a city that is cut off is not named; {}", reply.text)));
         }
+
         for server in self.servers() {
             self.insist_for(WRITE_MS, server, &Order::create_project(&written_by(server)))?;
         }
@@ -280,6 +294,7 @@ impl Federation {
                 )));
             }
         }
+
         let server = self.any_server();
         let other = SITES[1 - server.0].name;
         let copy = self.insist(server, &Order::pull(other, PUBLIC_IMAGE))?;
@@ -299,6 +314,7 @@ impl Federation {
                 return Err(Violation("a suspension was acknowledged, and is not in force".into()));
             }
         }
+
         self.insist((city, at), &Order::resume(other)).map(drop)
     }
 
@@ -308,7 +324,9 @@ impl Federation {
             city.say(city.hosts[at].name.as_str(), "is lost");
             city.kill(at);
         }
+
         self.wait(SPREAD_MS)?;
+
         // A city that cannot open connections to its partner must wait until the partner's leader connects.
         let waits =
             self.net.lock().border.as_ref().and_then(|border| border.behind_firewall).map(|city| 1 - city);
@@ -321,6 +339,7 @@ impl Federation {
                 self.insist(server, &projects_abroad(server.0))?;
             }
         }
+
         Ok(())
     }
 }
@@ -369,11 +388,13 @@ impl Federation {
             city.tick()?;
             history.note(city);
         }
+
         for mut pending in std::mem::take(&mut self.pending) {
             if self.poll(&mut pending)?.is_none() {
                 self.pending.push(pending);
             }
         }
+
         Ok(())
     }
 
@@ -386,6 +407,7 @@ impl Federation {
         while !self.pending.is_empty() {
             self.tick()?;
         }
+
         let end_us = self.now_us() + self.cities[0].options.liveness_ms * 1000;
         while !self.cities.iter_mut().all(SimulatedCity::is_settled) {
             if self.now_us() > end_us {
@@ -394,6 +416,7 @@ impl Federation {
             }
             self.tick()?;
         }
+
         Ok(())
     }
 
@@ -421,10 +444,12 @@ impl Federation {
             }
             Err(TryRecvError::Empty) => return Ok(None),
         };
+
         let detail = reply.field("detail");
         let end = if reply.is_ok { "ok" } else { detail.as_str().unwrap_or(&reply.text) };
         let home = &self.cities[*city];
         home.say(home.hosts[*at].name.as_str(), format!("{}: {end}", asked()));
+
         match order.flow {
             Some(flow) if reply.is_ok => {
                 self.answered += 1;
@@ -435,6 +460,7 @@ impl Federation {
             Some(_) => self.refused += 1,
             None => {}
         }
+
         Ok(Some(reply))
     }
 
@@ -464,9 +490,11 @@ impl Federation {
                     reply.text
                 )));
             }
+
             if reply.is_ok {
                 return Ok(reply);
             }
+
             self.repeated += 1;
             self.wait(REPEAT_AFTER_MS)?;
         }

@@ -185,6 +185,7 @@ impl Order {
             14 => ((*rng.pick(&["users", "events", "treaties", "where"])).to_owned(), Flow::Closed),
             _ => return Self::pull(city, if rng.chance(750) { PUBLIC_IMAGE } else { PRIVATE_IMAGE }),
         };
+
         let consistency = rng.pick(&["linearizable", "stale"]);
         Self::ask(city, &format!("/v1/{path}?consistency={consistency}"), flow)
     }
@@ -199,6 +200,7 @@ impl Order {
         if let Some(city) = self.city {
             request = request.header(v1::CITY, city);
         }
+
         let Ok(response) =
             api.oneshot(request.body(Body::from(self.body)).expect("orders are well-formed")).await;
         let is_ok = response.status().is_success();

@@ -69,13 +69,16 @@ impl HeadRig {
             }
             self.act();
         }
+
         self.damage_replica();
         self.act();
+
         match self.draw(4) {
             0 | 1 => self.lose_head(),
             2 => (0..2).for_each(|_| self.tell_city()),
             _ => {}
         }
+
         self.act();
         (0..60).for_each(|_| self.step(false));
         self.calm_down();
@@ -93,19 +96,23 @@ impl HeadRig {
             }
             disk.is_linked = false;
         }
+
         if std::env::var("SEED").is_ok() {
             eprintln!("HEAD LOST {:?}", self.city);
         }
+
         let pending =
             self.asked.values().map(|(command, bytes)| (*command, bytes.first().copied().unwrap_or(0)));
         let mut pending: Vec<(Command, u64)> = pending.collect();
         // If this guest never started, keep the previous guest's unanswered requests.
         pending.extend(self.unanswered.take().unwrap_or_default());
         self.unanswered = Some(pending);
+
         let awaits_all = self.has_invisible_damage();
         for copied in self.city.replicas.values_mut() {
             copied.is_away = !awaits_all && self.rng.chance(300);
         }
+
         self.city.revision += 1;
         (self.city.epoch, self.city.opened_as) = (Epoch(self.city.revision), Contents::MayDiffer);
         (self.asked, self.written, self.bytes) = Default::default();
@@ -120,10 +127,12 @@ impl HeadRig {
         if self.in_sync() == [node] || self.disks.values().any(|disk| disk.files.is_damaged) {
             return;
         }
+
         self.break_link_of(node, true);
         let (kind, lowest) = (self.draw(3), self.core.sync().mark);
         let disk = self.disks.get_mut(&node).expect("it was listed");
         let (cells, mark) = if kind == 0 { ([0; CELLS], Mark::EMPTY) } else { disk.files.backup };
+
         // A block-level restore leaves no sign that the file was modified. Simulate one only if its older
         // flush number (mark) makes it detectable.
         let is_older = mark < lowest && mark < disk.files.proof.mark;

@@ -69,6 +69,7 @@ impl Boot {
             published: published.clone(),
             clock: self.clock.clone(),
         });
+
         let ports = CorePorts {
             transport: self.ends.transport,
             service: self.ends.service,
@@ -88,10 +89,12 @@ impl Boot {
             audit: None,
             custody: None,
         };
+
         let core = match Core::start(config, ports).await {
             Ok(core) => Arc::new(core),
             Err(error) => return drop(failed.set(format!("{error:#}"))),
         };
+
         let mesh = self.ends.papers.as_ref().filter(|_| self.site.has_partner).map(|(mesh, _)| mesh.clone());
         let cities = Arc::<Cities>::default();
         if let Some((mesh, identity)) = self.ends.papers {
@@ -106,6 +109,7 @@ impl Boot {
             };
             core.start_service(renewal.into_service(identity));
         }
+
         let Level(protocol) = self.release.known;
         let profile = Profile {
             proposer: core.proposer.clone(),
@@ -113,6 +117,7 @@ impl Boot {
             compute: hypervisor::settled(Compute::Tcg),
         };
         core.start_service(profile.into_service());
+
         let cluster: Arc<dyn Cluster> = Arc::new(ClusterAccess {
             proposer: core.proposer.clone(),
             engines: self.engines,
@@ -129,6 +134,7 @@ impl Boot {
             post: Post::new("/nowhere".into()),
             audit: None,
         });
+
         let api = mesh.map(|mesh| open_to_cities(&core, cluster.clone(), cities, mesh));
         let _ = process.set(Process { core, cluster, api });
     }
@@ -144,9 +150,11 @@ fn open_to_cities(core: &Core, cluster: Arc<dyn Cluster>, cities: Arc<Cities>, m
     // Use the minimum cost, because no user logs in.
     let password_cost = PasswordCost { memory_kib: 8, passes: 1, lanes: 1 };
     let api = Api::new(cluster, Options { password_cost, ..Options::default() });
+
     // Build the process-wide route table on another thread. On this thread it would change the hash keys of
     // only the first seed that the process runs, which would break determinism.
     static ROUTES: std::sync::Once = std::sync::Once::new();
+
     ROUTES.call_once(|| std::thread::scope(|scope| drop(scope.spawn(|| api.router_local()))));
     core.spawn(api.run_operations(core.stopping()));
     cities.open(mesh, core.proposer.clone(), api.router_for_cities());

@@ -34,6 +34,7 @@ fn admission(number: u8) -> AdmitNode {
         reserved: Resources::default(),
         compute: Compute::Tcg,
     };
+
     let (token, secret_digest) = (JoinTokenId::from_u128(number.into()), Digest::default());
     AdmitNode { token, secret_digest, node: node_id_of(&public_key), public_key, profile }
 }
@@ -45,6 +46,7 @@ pub(super) fn nodes() -> [NodeId; 3] {
 impl MigrationRig {
     pub(super) fn found(&mut self) {
         let first = nodes()[0];
+
         let admin = CreateUser {
             id: UserId::from_u128(1),
             name: name("admin"),
@@ -53,6 +55,7 @@ impl MigrationRig {
             city_roles: [CityRole::Admin].into(),
             grants: Default::default(),
         };
+
         let init = InitCity {
             city: CityId::from_u128(1),
             name: name("town"),
@@ -65,6 +68,7 @@ impl MigrationRig {
             project: PROJECT,
             flavors: Vec::new(),
         };
+
         self.must(Actor::Local(first), Command::InitCity(Box::new(init)));
         for admit in [2, 3].map(admission) {
             let (id, secret_digest, expires_at) =
@@ -75,6 +79,7 @@ impl MigrationRig {
             );
             self.must(Actor::Node(admit.node), Command::AdmitNode(Box::new(admit)));
         }
+
         for protocol in 2..=Level::KNOWN.0 {
             for AdmitNode { node, profile, .. } in [1, 2, 3].map(admission) {
                 let update = UpdateNode { node, profile: NodeProfile { protocol, ..profile } };
@@ -83,6 +88,7 @@ impl MigrationRig {
             let raise = self.state().raise_level(first, self.now).expect("all nodes are upgraded");
             self.must(Actor::Leader(first), raise);
         }
+
         self.must(Actor::Node(first), image(first));
         self.must(Actor::Local(first), vm());
     }
@@ -118,6 +124,7 @@ fn vm() -> Command {
         restart: RestartPolicy::Always,
         ..VmSpec::new(name("mover"), PROJECT, name("small"), resources, IMAGE, [2, 0, 0, 0, 0, 1])
     };
+
     let attachments =
         Some(VmAttachments { network: Default::default(), disk: VmDisk::Volume { replicas: 2 } });
     Command::CreateVm(Box::new(CreateVm { id: VM, spec, volumes: Vec::new(), attachments }))

@@ -192,6 +192,7 @@ impl Machines {
                     accepted: None,
                     file: Default::default(),
                 };
+
                 let before = self.on(me).replica.as_ref().filter(|replica| replica.fact.epoch == order.epoch);
                 let (newest, writes) = before.map_or((Epoch(0), 0), |it| (it.newest_head, it.writes));
                 let newest_head = Some(fact.serves.unwrap_or(newest)).filter(|head| *head >= newest)?;
@@ -212,6 +213,7 @@ impl Machines {
     fn on_guest(&mut self, me: NodeId, op: &Op) -> Option<Vec<Fact>> {
         self.cut_stream(me);
         let boot = self.boots + 1;
+
         let machine = self.on(me);
         let here = machine.guest.as_ref().map(|guest| guest.fact.epoch);
         match op {
@@ -222,6 +224,7 @@ impl Machines {
                     machine.guest.iter_mut().for_each(|guest| (guest.boot, guest.is_whole) = (boot, true));
                     self.boots = boot;
                 }
+
                 let machine = self.on(me);
                 machine.guest.iter_mut().for_each(|guest| guest.fact.generation = order.generation);
                 machine.offer = None;
@@ -233,6 +236,7 @@ impl Machines {
             }
             _ => return None,
         }
+
         Some(vec![self.on(me).guest_fact()])
     }
 
@@ -255,6 +259,7 @@ impl Machines {
                     let machine = self.on(me);
                     let is_first = machine.sent_in.replace(epoch) != Some(epoch);
                     machine.sending = is_first.then_some((*send, Stage::Begun));
+
                     let run = if is_first {
                         MigrationRun::Sending
                     } else {
@@ -265,6 +270,7 @@ impl Machines {
                 return self.on(me).outcome.iter().cloned().map(Fact::Migration).collect();
             }
         };
+
         vec![Fact::Migration(migration(epoch, run)), self.on(me).guest_fact()]
     }
 
@@ -284,6 +290,7 @@ impl Machines {
     /// Advances this node's outgoing migration by one step.
     pub(super) fn transfer(&mut self, me: NodeId) {
         let Some((send, stage)) = self.on(me).sending else { return };
+
         let is_active = |guest: &Guest| matches!(guest.fact.run, RunState::Running | RunState::Paused);
         let source = self.on(me).guest.clone().filter(is_active);
         let to = self.on(send.to);
@@ -291,6 +298,7 @@ impl Machines {
         let arrival =
             to.guest.as_mut().filter(|guest| is_there && is_active(guest) == (stage > Stage::Begun));
         let Some((source, arrival)) = source.zip(arrival) else { return self.cut_stream(me) };
+
         let next = match stage {
             Stage::Begun => {
                 (arrival.boot, arrival.fact.is_migrated) = (source.boot, true);
@@ -339,12 +347,14 @@ impl Machines {
         if fact.epoch > epoch {
             return None;
         }
+
         self.on(me).head.iter_mut().for_each(|head| head.is_removed = true);
         let can_close = matches!(&fact.run, HeadRun::Running(sync) if sync.is_ready && sync.lost.is_empty());
         if !can_close && fact.run != HeadRun::Closed {
             self.on(me).kill_head();
             return Some(gone);
         }
+
         self.is_unclosed &= !can_close;
         self.on(me).head.iter_mut().for_each(|head| head.ended = Some(HeadRun::Closed));
         Some(vec![Fact::Head(HeadFact { run: HeadRun::Closed, ..fact })])
@@ -374,6 +384,7 @@ impl Machines {
         let (order, required) = (&head.order, Self::required(head));
         let is_away = |node: &NodeId| self.all[node].is_off || order.replicas[node].is_away;
         let is_lost = |node: &&NodeId| is_away(node) && self.served(order, **node).is_none();
+
         let sync = HeadSync {
             revision: order.revision,
             is_ready: head.has_opened && required.iter().all(|node| self.served(order, *node).is_some()),
@@ -382,6 +393,7 @@ impl Machines {
             level: head.level.clone(),
             ..HeadSync::default()
         };
+
         let run = if order.is_waiting() { HeadRun::Waiting } else { HeadRun::Running(sync) };
         Some(HeadFact { volume: order.volume, epoch: order.epoch, run: head.ended.clone().unwrap_or(run) })
     }
@@ -391,6 +403,7 @@ impl Machines {
         self.write(me);
         let news = self.shown_head(me);
         self.on(me).events.extend(news);
+
         let running: Vec<&Guest> =
             self.all.values().filter(|it| it.is_running()).flat_map(|it| &it.guest).collect();
         let boots: BTreeSet<u64> = running.iter().map(|guest| guest.boot).collect();
@@ -407,17 +420,20 @@ impl Machines {
         let found: BTreeSet<u64> =
             required.iter().map(|node| self.served(&order, *node)).collect::<Option<_>>()?;
         self.ensure(found == [self.acknowledged].into(), "a replica in sync lacks an acknowledged write");
+
         if !has_opened {
             let is_true = order.opened_as != Some(Contents::Equal) || !self.is_unclosed;
             self.ensure(is_true, "replicas count as equal, and their last head was not closed");
             self.is_unclosed = true;
         }
+
         let stale = order
             .replicas
             .keys()
             .filter(|node| !required.contains(node) && self.served(&order, **node).is_some());
         let stale: Vec<NodeId> = stale.copied().collect();
         required.extend(&stale);
+
         let (acknowledged, machine) = (self.acknowledged, self.on(me));
         machine.head.iter_mut().for_each(|head| head.has_opened = true);
         machine.head.iter_mut().for_each(|head| head.level.extend(&stale));
@@ -429,10 +445,12 @@ impl Machines {
             );
             self.acknowledged += 1;
         }
+
         let writes = self.acknowledged;
         for node in required {
             self.on(node).replica.iter_mut().for_each(|replica| replica.writes = writes);
         }
+
         Some(())
     }
 }

@@ -67,6 +67,7 @@ pub fn run(seed: u64) -> Result<u64, Violation> {
     let played = rig.play();
     let outcome = rig.machines.broken.take().map_or(played, Err);
     outcome.map_err(|why| Violation(format!("live migration: {why}")))?;
+
     let last =
         rig.history.iter().filter_map(|state| state.compute.vms.get(&VM)?.control.migration.as_deref());
     let done: BTreeSet<_> = last.filter(|it| it.phase == MigrationPhase::Done).map(|it| it.epoch).collect();
@@ -85,6 +86,7 @@ impl MigrationRig {
             earlier: Vec::new(),
             cuts_streams: false,
         };
+
         rig.found();
         founding::nodes().into_iter().for_each(|node| rig.restart(node));
         rig
@@ -92,6 +94,7 @@ impl MigrationRig {
 
     fn play(&mut self) -> Result<(), String> {
         self.until("the VM starts", Self::is_at_rest)?;
+
         // Some seeds have few faults, so that migrations also get to their last steps.
         let faults_per_mille = [2, 10, 30][self.draw(3)];
         for _ in 0..STEPS {
@@ -100,14 +103,17 @@ impl MigrationRig {
             }
             self.step();
         }
+
         self.heal()?;
         let boots = self.machines.boots;
         self.drain("a drain without faults", |_, _| ())?;
         if self.machines.boots != boots {
             return Err("a drain without faults has restarted the guest".into());
         }
+
         self.drain("a drain whose streams are cut", |rig, _| rig.cuts_streams = true)?;
         self.drain("a drain to a hung hypervisor", |rig, to| rig.machines.on(to).is_hypervisor_hung = true)?;
+
         self.drain("a failover beside a hung hypervisor", |rig, to| {
             rig.machines.on(to).is_hypervisor_hung = true;
             let home = rig.home();
@@ -243,10 +249,12 @@ impl MigrationRig {
     fn plan(&mut self, node: NodeId) {
         let scpd = self.nodes.get_mut(&node).expect("each node has its process");
         self.machines.on(node).events.drain(..).for_each(|fact| scpd.agent.noticed(fact));
+
         let is_fresh = self.now.since_ms(scpd.heard_at) < 1_500;
         let standing = if is_fresh { Standing::CaughtUp } else { Standing::Behind };
         let plan = scpd.agent.plan(&self.history[scpd.applied - 1], standing, self.now);
         scpd.ops.extend(plan.ops);
+
         match scpd.reports.is_empty() {
             true => scpd.reports = plan.reports,
             false => scpd.agent.not_sent(&plan.reports),
@@ -256,6 +264,7 @@ impl MigrationRig {
     fn carry_out(&mut self, node: NodeId) {
         let (count, now) = (self.scpd(node).ops.len(), self.now);
         let at = self.draw(count.max(1));
+
         let is_hung = self.machines.on(node).is_hypervisor_hung;
         let returns = |op: &Op| !is_hung || op.subject() != OpSubject::Unit(Unit::Vm(VM));
         if self.scpd(node).ops.get(at).is_some_and(returns) {
@@ -295,6 +304,7 @@ impl MigrationRig {
             Suspicion { node, evidence: Evidence { leader_silence_ms: silence, observers } }
         });
         let (me, suspicions) = (self.leader(), suspicions.into_iter().collect());
+
         let view = View {
             now: self.now,
             me,
@@ -304,6 +314,7 @@ impl MigrationRig {
             time_zones: [].into(),
             servers_there: BTreeSet::new(),
         };
+
         for command in scp_scheduler::plan(self.state(), &view) {
             let _ = self.propose(Actor::Leader(me), command);
         }
@@ -326,11 +337,13 @@ impl MigrationRig {
                 self.machines.work(node);
                 self.report(node);
             }
+
             self.schedule();
             if holds(self) {
                 return Ok(());
             }
         }
+
         Err(format!(
             "this does not happen: {what}; the VM is {:?} with {:?}",
             self.vm().status,
@@ -358,10 +371,12 @@ impl MigrationRig {
         self.bring_back();
         self.cuts_streams = false;
         self.ask(Command::ControlVm(Box::new(ControlVm { vm: VM, action: VmAction::Unpause })));
+
         for node in founding::nodes() {
             self.machines.on(node).is_hypervisor_hung = false;
             self.ask(Command::SetNodeSchedulable(SetNodeSchedulable { node, schedulable: true }));
         }
+
         for _ in 0..3 {
             let before = self.machines.acknowledged;
             self.until("the VM runs and writes", |rig| {
@@ -370,6 +385,7 @@ impl MigrationRig {
             // Advance the time until earlier migration failures are forgotten.
             self.now = self.now.plus_ms(scp_model::migration::FAILURES_REMEMBERED_MS);
         }
+
         Ok(())
     }
 
@@ -378,8 +394,10 @@ impl MigrationRig {
         let node = self.home();
         self.ask(Command::DrainNode(DrainNode { node, keeps_data: false }));
         self.schedule();
+
         let to = self.vm().migration().ok_or_else(|| format!("{what} begins no migration"))?.to;
         trouble(self, to);
+
         // Also accept a placement on the hung hypervisor, where the VM cannot run: the scheduler may put a
         // restarted VM there like any new VM.
         let has_left = |rig: &Self| {

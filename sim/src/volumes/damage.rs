@@ -17,6 +17,7 @@ impl Volumes {
             let has_peer = status.in_sync().any(|node| node != me);
             things.copies.contains_key(&(me, **volume)) && status.mark.epoch.0 > 0 && has_peer && !is_damaged
         });
+
         let survives: Vec<_> = survives.collect();
         let (volume, status) = survives.get(rng.below(survives.len().max(1) as u64) as usize)?;
         let copy = things.copies.get_mut(&(me, **volume))?;
@@ -36,6 +37,7 @@ impl Volumes {
                 "is restored from a backup".to_owned()
             }
         };
+
         Some(format!("its replica of volume {volume} {what}"))
     }
 
@@ -49,8 +51,10 @@ impl Volumes {
                 things.reverts.extend(state.root_of(vm).map(|volume| (volume, Epoch(event.index))));
             }
         }
+
         things.next_event = things.next_event.max(state.next_event);
         things.statuses = state.storage.volumes.iter().map(|(id, status)| (*id, status.clone())).collect();
+
         for ((node, volume), copy) in &mut things.copies {
             let is_alone = things.statuses.get(volume).is_some_and(|status| status.in_sync().eq([*node]));
             let mut heads = things.heads.iter().filter(|((_, of), _)| of == volume);

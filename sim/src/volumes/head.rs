@@ -102,13 +102,16 @@ impl Head {
         self.execute(copies);
         self.core.copy(BLOCK_BYTES);
         self.execute(copies);
+
         if !self.core.sync().is_ready {
             return Ok(());
         }
+
         let mut writes = match self.writes {
             Some(writes) => writes,
             None => self.start_guest(copies, *acknowledged)?,
         };
+
         if self.unanswered.is_none() {
             (*acknowledged, writes) = (writes, writes + 1);
             let ticket = self.core.guest(Command::Write(BLOCK));
@@ -116,10 +119,12 @@ impl Head {
             self.written.insert(ticket, writes);
             self.execute(copies);
         }
+
         self.writes = Some(writes);
         if self.unanswered.is_none() {
             *acknowledged = writes;
         }
+
         Ok(())
     }
 
@@ -129,6 +134,7 @@ impl Head {
         let found: Vec<u64> =
             in_sync.filter_map(|(node, _)| Some(copies.get(&(*node, *volume))?.file.writes)).collect();
         self.reported = self.core.sync().mark;
+
         match found.first() {
             Some(first) if *first >= acknowledged && found.iter().all(|writes| writes == first) => Ok(*first),
             Some(_) | None => Err(format!(
@@ -155,6 +161,7 @@ impl Head {
             let has_route = *node == self.me || self.stalls.answers(*node, Process::Gateway);
             (has_route && copy.serves == Some(order.epoch) && copy.epoch == replica.epoch).then_some(copy)
         };
+
         self.links.retain(|node, start| {
             let is_intact = reached(node).is_some_and(|copy| copy.starts == *start);
             if !is_intact {
@@ -163,6 +170,7 @@ impl Head {
             is_intact
         });
         self.core.order(&Order::from(order));
+
         for (node, copy) in order.replicas.keys().filter_map(|node| Some((*node, reached(node)?))) {
             let answers = self.stalls.answers(node, Process::StorageDaemon(order.volume));
             if answers && self.links.insert(node, copy.starts).is_none() {
@@ -178,6 +186,7 @@ impl Head {
             if actions.is_empty() {
                 return;
             }
+
             for action in actions {
                 match action {
                     Action::Send { node, ticket, of, command } => {
@@ -207,6 +216,7 @@ impl Head {
         let Some(copy) = copies.get_mut(&(node, volume)).filter(|_| self.links.contains_key(&node)) else {
             return;
         };
+
         if self.stalls.answers(node, Process::StorageDaemon(volume)) {
             self.apply(copy, request.of, request.command);
             self.core.answered(node, request.ticket, Ok(()));

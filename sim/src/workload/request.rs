@@ -72,6 +72,7 @@ pub async fn carry_out(Asked { cluster, time, world }: Asked, task: Task, outcom
                 snapshots::complete(&mut command, &seen.state);
                 apps::complete(&mut command, &seen.state);
             }
+
             let image = match &mut command {
                 Command::CreateImage(create) => Some((create.id, &mut create.held_by)),
                 Command::CreateArchive(create) => Some((create.id, &mut create.held_by)),
@@ -82,11 +83,13 @@ pub async fn carry_out(Asked { cluster, time, world }: Asked, task: Task, outcom
                 }
                 _ => None,
             };
+
             if let Some((id, held_by)) = image {
                 // The receiving node stores an image's bytes before the image is proposed.
                 world.hold(id);
                 *held_by = cluster.node();
             }
+
             let proposal = Proposal { request: task.request, actor, time: cluster.now(), command };
             cluster.propose(proposal).await.map_or_else(|error| failed(&error), Outcome::Answered)
         }

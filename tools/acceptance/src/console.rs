@@ -38,6 +38,7 @@ impl Console {
         let mut child = command.spawn().context("what relays the console cannot be started")?;
         let keys = child.stdin.take().expect("stdin was asked to be a pipe");
         let mut stdout = child.stdout.take().expect("stdout was asked to be a pipe");
+
         let shown = Arc::new(Mutex::new(Vec::new()));
         let screen = Arc::clone(&shown);
         std::thread::spawn(move || {
@@ -46,6 +47,7 @@ impl Console {
                 lock(&screen).extend_from_slice(&buffer[..count]);
             }
         });
+
         Ok(Self { child: KillOnDrop(child), keys, shown, seen: 0, patience: 1 })
     }
 
@@ -68,9 +70,11 @@ impl Console {
                 .enumerate()
                 .find_map(|(which, wanted)| Some((which, text.find(wanted)? + wanted.len())))
         });
+
         let Some((which, behind)) = found else {
             bail!("the console never showed {}; it showed:\n{}", texts.join(" or "), self.text());
         };
+
         self.seen += behind;
         Ok(which)
     }
@@ -98,6 +102,7 @@ impl Console {
                 Err(_) => false,
             };
         }
+
         self.type_line("root")?;
         self.expect(ANSWER_WITHIN, &["# "]).map(drop)
     }

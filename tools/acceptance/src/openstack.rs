@@ -125,18 +125,22 @@ fn with_city(
     let options = Options { count: servers, ..Options::default() };
     let mut city = guest::city(&cargo::build_binaries()?, &options)?;
     demo::found_quietly(&mut city)?;
+
     // Shorten the timeout, because some tests stop VMs whose disks are not bootable, and which therefore
     // ignore the shutdown request.
     city.scpctl("n1", &["settings", "set", "--shutdown-timeout", "30s"])?;
+
     let dir = city.share().join("openstack");
     fs::create_dir(&dir)?;
     fs::copy(image, dir.join("cloud.qcow2")).context("the guest image cannot be copied")?;
+
     let variables = vec![
         ("HOME", dir.clone()),
         ("SCP_CONFIG", dir.join("scpctl.toml")),
         ("CITY_SOCKET", city.servers.get("n1")?.path("/run/scp/scpd.sock")?),
         ("PYTHONPYCACHEPREFIX", guest::cache_dir()?.join("python-bytecode")),
     ];
+
     let client = city.servers.outsider("openstack", CLIENT)?;
     city.run(|city| check(&mut Bench { city, client, python, dir, variables }))
 }
@@ -150,8 +154,10 @@ impl Bench<'_> {
         command.arg(cargo::root().join(SCRIPTS).join(script)).args(arguments).current_dir(&self.dir);
         command.env_clear().env("PATH", path).env("LANG", "C.UTF-8");
         command.envs(selection).envs(self.variables.clone());
+
         let status = command.stdin(Stdio::null()).stdout(std::io::stderr()).status()?;
         ensure!(status.success(), "{script} failed ({status}); its messages are above");
+
         Ok(())
     }
 }
@@ -161,6 +167,7 @@ impl Bench<'_> {
 fn cached(name: &str, recipe: impl Hash, build: impl FnOnce(&Path) -> Result<()>) -> Result<PathBuf> {
     let mut hasher = DefaultHasher::new();
     recipe.hash(&mut hasher);
+
     let dir = guest::cache_dir()?.join(format!("{name}-{:016x}", hasher.finish()));
     if !dir.join("finished").exists() {
         progress!("preparing {name} (once), in {}", dir.display());

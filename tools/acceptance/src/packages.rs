@@ -382,9 +382,11 @@ fn require_apt(names: &[String]) -> Result<()> {
             "this machine has no apt-get. Use Debian 12 or 13, for example in a VM; Ubuntu LTS is untested"
         );
     }
+
     if output(Command::new("id").arg("-u"))?.trim() != "0" {
         bail!("only root can install packages. As root: apt-get install {}", names.join(" "));
     }
+
     Ok(())
 }
 
@@ -396,9 +398,11 @@ pub fn update_lists() -> Result<()> {
         let age = changed.ok().and_then(|time| SystemTime::now().duration_since(time).ok());
         is_list && age.is_some_and(|age| age < LISTS_AGE_MAX)
     });
+
     if fresh {
         return Ok(());
     }
+
     progress!("fetching Debian's package lists");
     scp_servers::run(Command::new("apt-get").args(["--quiet", "update"]))
 }
@@ -439,6 +443,7 @@ fn newer_than_the_release() -> Result<Vec<String>> {
         .args(FAMILIES)
         .output()
         .context("dpkg-query could not be started")?;
+
     let mut back = Vec::new();
     for line in String::from_utf8_lossy(&list.stdout).lines() {
         let ["installed", name, version] = line.split(' ').collect::<Vec<_>>()[..] else { continue };
@@ -460,6 +465,7 @@ fn version_to_go_back_to(offered: &str, installed: &str) -> Option<String> {
     if versions.contains(&installed) {
         return None;
     }
+
     versions.first().map(|version| (*version).to_string())
 }
 
@@ -467,9 +473,11 @@ fn version_to_go_back_to(offered: &str, installed: &str) -> Option<String> {
 pub fn unpack(name: &str, into: &Path) -> Result<()> {
     fs::create_dir_all(into).with_context(|| format!("{} cannot be made", into.display()))?;
     update_lists()?;
+
     // Download as root, or apt warns that its own user cannot write here. The download is still verified.
     let options = ["-o", "APT::Sandbox::User=root", "--quiet", "download", name];
     scp_servers::run(Command::new("apt-get").current_dir(into).args(options))?;
+
     let archive = fs::read_dir(into)?
         .flatten()
         .map(|entry| entry.path())

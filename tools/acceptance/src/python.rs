@@ -19,5 +19,6 @@ pub fn environment(name: &str, requirements: &str) -> Result<PathBuf> {
         run(Command::new(&python).args(pip).args(requirements.lines()))?;
         fs::write(&installed, requirements)?;
     }
+
     Ok(python)
 }

@@ -27,8 +27,10 @@ pub fn binaries(commit: &str) -> Result<Binaries> {
     if let Ok(binaries) = cargo::binaries_in(&dir) {
         return Ok(binaries);
     }
+
     packages::install(&[Step::Build])?;
     progress!("compiling the released programs, commit {commit} (once)");
+
     let source = guest::cache_dir()?.join(format!("source-{commit}"));
     let built = check_out(commit, &source).and_then(|()| build(&source, &dir));
     let removed = scp_servers::run(git().args(["worktree", "remove", "--force"]).arg(&source));
@@ -52,9 +54,11 @@ fn git() -> Command {
 fn check_out(commit: &str, source: &Path) -> Result<()> {
     let mut add = git();
     add.args(["worktree", "add", "--force", "--detach"]).arg(source).arg(commit);
+
     if source.exists() {
         fs::remove_dir_all(source).with_context(|| format!("{} cannot be removed", source.display()))?;
     }
+
     scp_servers::run(&mut add).with_context(|| {
         format!("commit {commit} cannot be checked out. If this clone has not all of the history: git fetch --unshallow")
     })
@@ -66,12 +70,15 @@ fn build(source: &Path, dir: &Path) -> Result<()> {
     let target = source.join("target");
     let words = ["build", "--locked", "--bin", "scpd", "--bin", "scpctl", "--target-dir"];
     cargo::run(cargo::cargo(&words).arg(&target).current_dir(source))?;
+
     // Publish both binaries atomically, so that an interrupted copy is never used.
     let new = dir.with_extension("new");
     fs::create_dir_all(&new).with_context(|| format!("{} cannot be made", new.display()))?;
+
     for name in ["scpd", "scpctl"] {
         fs::copy(target.join("debug").join(name), new.join(name))
             .with_context(|| format!("{name} cannot be copied"))?;
     }
+
     fs::rename(&new, dir).with_context(|| format!("{} cannot be put in place", dir.display()))
 }

@@ -18,6 +18,7 @@ pub fn install() -> Result<()> {
     if fs::read_to_string(&installed).is_ok_and(|text| text == lock) {
         return Ok(());
     }
+
     progress!("installing the console's tools with npm");
     npm(&["ci", "--include=dev", "--ignore-scripts", "--prefer-offline"])?;
     fs::write(&installed, lock).with_context(|| format!("{} cannot be written", installed.display()))

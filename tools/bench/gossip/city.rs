@@ -58,6 +58,7 @@ fn admission(number: usize, seated: &Seated) -> Result<AdmitNode> {
         reserved: Resources::default(),
         compute: Compute::Kvm,
     };
+
     Ok(AdmitNode {
         token: JoinTokenId::from_u128(number as u128),
         secret_digest: Digest::default(),
@@ -73,6 +74,7 @@ impl LeaderState {
         let first = admission(0, seated.first().context("a city has a node")?)?;
         let (leader, since) = (first.node, SystemClock.now());
         let mut city = Self { state: State::default(), leader, since, proposals: 0 };
+
         let admin = CreateUser {
             id: UserId::from_u128(1),
             name: Name::new("admin")?,
@@ -81,6 +83,7 @@ impl LeaderState {
             city_roles: [CityRole::Admin].into(),
             grants: BTreeMap::new(),
         };
+
         let init = InitCity {
             city: CITY,
             name: Name::new("bench")?,
@@ -93,6 +96,7 @@ impl LeaderState {
             project: ProjectId::from_u128(1),
             flavors: Vec::new(),
         };
+
         city.apply(Actor::Local(leader), Command::InitCity(Box::new(init)))?;
         for (number, seated) in seated.iter().enumerate().skip(1) {
             let admission = admission(number, seated)?;
@@ -101,6 +105,7 @@ impl LeaderState {
             city.apply(Actor::Leader(leader), Command::CreateJoinToken(token))?;
             city.apply(Actor::Node(admission.node), Command::AdmitNode(Box::new(admission)))?;
         }
+
         Ok(city)
     }
 
@@ -120,6 +125,7 @@ impl LeaderState {
             let silences = observer.silences();
             let suspicions = suspicions(&observer, &self.state, &silences).await;
             let heard = heard(&observer, &self.state);
+
             let (now, me, leader_since) = (SystemClock.now(), self.leader, self.since);
             let servers_there = Default::default();
             let view =

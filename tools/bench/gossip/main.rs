@@ -66,14 +66,18 @@ fn main() -> Result<()> {
     {
         return member::run(Path::new(dir), at.parse().context("a member has a number")?);
     }
+
     if env::var_os(INSIDE).is_none() {
         return enter();
     }
+
     sides::check_parsers();
     network::check_parser();
     network::up()?;
+
     let load = std::fs::read_to_string("/proc/loadavg")?;
     eprintln!("gossip: load before it began: {}", load.trim());
+
     let dir = tempfile::Builder::new().prefix("scp-gossip-").tempdir()?;
     trials::run(&plan()?, dir.path())
 }
@@ -89,6 +93,7 @@ fn plan() -> Result<Plan> {
         (MEMBERS_MIN..=MEMBERS_MAX).contains(&members),
         "SCP_BENCH_MEMBERS is {MEMBERS_MIN} to {MEMBERS_MAX}"
     );
+
     Ok(Plan { members, pairs })
 }
 
@@ -105,5 +110,6 @@ fn enter() -> Result<()> {
     if !status.success() {
         bail!("the benchmark in its own network failed ({status}); it needs root");
     }
+
     Ok(())
 }

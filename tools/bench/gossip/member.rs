@@ -59,6 +59,7 @@ pub fn prepare(dir: &Path, count: usize) -> Result<()> {
         directory.store(&Identity::new(key, &certificate, authority.certificate_pem())?)?;
         list += &format!("{address}:{PORT} z{} {}\n", at % ZONES, HEXLOWER.encode(&public_key.0));
     }
+
     fs::write(dir.join(LIST), list).context("the list of members cannot be written")
 }
 
@@ -84,6 +85,7 @@ async fn live(seated: &[Seated], at: usize, identity: Identity) -> Result<()> {
     let nodes: Vec<NodeId> = seated.iter().map(Seated::node).collect();
     let numbers: BTreeMap<NodeId, usize> =
         nodes.iter().enumerate().map(|(number, node)| (*node, number)).collect();
+
     let keys: Members = seated.iter().map(|seated| (seated.node(), seated.public_key)).collect();
     let (_members, members) = watch::channel(Some(Arc::new(keys)));
     let probe_service = Arc::new(ProbeService::default());
@@ -92,17 +94,21 @@ async fn live(seated: &[Seated], at: usize, identity: Identity) -> Result<()> {
     for seated in seated {
         mesh.set_address(seated.node(), Some(seated.address));
     }
+
     let seat = |seated: &Seated| Seat { node: seated.node(), zone: seated.zone.clone(), is_up: true };
     let seats = seated.iter().map(seat).collect();
     let watchlist = watch::Sender::new(Arc::new(Watchlist { seats, leader: Some(nodes[0]) }));
+
     let roster = Roster {
         members: nodes.iter().map(|node| (*node, true)).collect(),
         voters: nodes.iter().take(5).copied().collect(),
     };
+
     let roster = watch::Sender::new(Arc::new(roster));
     let transport: Arc<dyn scp_mesh::Transport> = Arc::new(mesh);
     let observer = Observer::start(transport.clone(), watchlist.subscribe());
     probe_service.open(observer.clone());
+
     let config = GossipConfig { city: CITY, incarnation: SystemClock.now().0 };
     let gossip = Gossip::start(config, transport, roster.subscribe());
     let lead = async {
@@ -115,6 +121,7 @@ async fn live(seated: &[Seated], at: usize, identity: Identity) -> Result<()> {
         };
         LeaderState::new(seated)?.lead(observer, tell).await
     };
+
     tokio::select! {
         ended = lead => ended,
         ended = obey(&gossip, &nodes, &roster, &watchlist) => ended,
@@ -137,6 +144,7 @@ async fn speak(gossip: &Gossip) {
             ("disk_mib_free", "4194304".into()),
             ("load_percent", load),
         ];
+
         let facts = facts.map(|(key, value)| gossip.set_fact(key, value));
         let gauges = gauges.map(|(key, value)| gossip.set_gauge(key, value));
         if let Some(error) = facts.into_iter().chain(gauges).find_map(Result::err) {
@@ -156,11 +164,13 @@ async fn watch(gossip: &Gossip, numbers: &BTreeMap<NodeId, usize>) {
             known = told;
             println!("knows {told}");
         }
+
         let alive = now.values().filter(|member| member.alive).count();
         if live != alive {
             live = alive;
             println!("lives {alive}");
         }
+
         for (node, member) in &*now {
             let Some(value) = member.facts.get(FACT) else { continue };
             if seen.get(node) != Some(value) {
@@ -168,6 +178,7 @@ async fn watch(gossip: &Gossip, numbers: &BTreeMap<NodeId, usize>) {
                 seen.insert(*node, value.clone());
             }
         }
+
         if view.changed().await.is_err() {
             return;
         }
@@ -193,11 +204,13 @@ async fn obey(
             "down" => false,
             _ => bail!("no order: {line}"),
         };
+
         let node = nodes.get(rest.parse::<usize>()?).context("a member has this number")?;
         roster.send_modify(|roster| {
             Arc::make_mut(roster).members.insert(*node, is_up);
         });
         watchlist.send_modify(|watchlist| Arc::make_mut(watchlist).mark(*node, is_up));
     }
+
     Ok(())
 }

@@ -32,11 +32,13 @@ pub fn up() -> Result<()> {
     let mut rules = String::from("add table inet bench\n");
     rules += "add chain inet bench sent { type filter hook output priority 0; }\n";
     rules += "add chain inet bench lost { type filter hook input priority 0; }\n";
+
     for side in Which::BOTH {
         let ([a, b], name) = (prefix(side), side.name());
         rules += &format!("add counter inet bench {name}\n");
         rules += &format!("add rule inet bench sent ip saddr {a}.{b}.0.0/16 counter name {name}\n");
     }
+
     nft(&rules)
 }
 
@@ -73,6 +75,7 @@ fn nft(rules: &str) -> Result<()> {
     if !child.wait()?.success() {
         bail!("nft refused:\n{rules}");
     }
+
     Ok(())
 }
 

@@ -26,6 +26,7 @@ impl Process {
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut child = command.spawn().with_context(|| format!("{command:?} cannot be started"))?;
         let stdin = child.stdin.take().context("stdin is a pipe")?;
+
         let mut lines = BufReader::new(child.stdout.take().context("stdout is a pipe")?);
         std::thread::Builder::new().stack_size(256 << 10).spawn(move || {
             let mut line = String::new();

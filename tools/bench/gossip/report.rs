@@ -31,6 +31,7 @@ pub fn pairs(name: &str, pairs: &[(f64, f64)], sides: Value, goal: Option<Goal>)
         "high": rounded(percentile(&ratios, 100)),
         "pairs": pairs.len(),
     });
+
     for (key, value) in sides.as_object().into_iter().flatten() {
         measure[key] = value.clone();
     }

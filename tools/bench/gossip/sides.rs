@@ -72,14 +72,17 @@ impl Side {
         if which == Which::Ours {
             member::prepare(dir, count)?;
         }
+
         let mut processes = Vec::new();
         for at in 0..count {
             let mut command = match which {
                 Which::Ours => ours(dir, at)?,
                 Which::Serf => serf(at),
             };
+
             let log = fs::File::create(dir.join(format!("{}{at}.log", which.name())))?;
             command.stderr(Stdio::from(log));
+
             let lines = lines.clone();
             processes.push(Process::spawn(&mut command, move |when, line| {
                 let heard = match which {
@@ -89,6 +92,7 @@ impl Side {
                 heard.is_none_or(|heard| lines.send(Line { side: which, by: at, when, heard }).is_ok())
             })?);
         }
+
         Ok(Self { which, processes, alive: (0..count).collect() })
     }
 

@@ -67,6 +67,7 @@ pub fn run(plan: &Plan, dir: &Path) -> Result<()> {
     let mut run = Run { dir, sides, lines, phase: "join", false_deaths: Vec::new(), known, lives };
     run.complete()?;
     run.false_deaths.clear();
+
     run.phase = "rest";
     run.listen(SETTLE, |_| false)?;
     run.updates(plan.pairs)?;
@@ -98,9 +99,11 @@ impl Run<'_> {
                 Err(RecvTimeoutError::Disconnected) => bail!("every process has ended"),
             }
         }
+
         for side in &mut self.sides {
             side.check(self.dir)?;
         }
+
         Ok(false)
     }
 
@@ -133,6 +136,7 @@ impl Run<'_> {
             let count = run.sides[0].processes.len();
             run.known.iter().flatten().filter(|known| known.len() < count).count()
         };
+
         while missing(self) > 0 {
             if begin.elapsed() > COMPLETE_MAX {
                 let known = self.known.each_ref().map(|side| side.iter().map(BTreeSet::len));
@@ -141,6 +145,7 @@ impl Run<'_> {
             }
             self.listen(Duration::from_millis(500), |_| false)?;
         }
+
         eprintln!("gossip: all know all after {:.1} s", begin.elapsed().as_secs_f64());
         Ok(())
     }
@@ -151,6 +156,7 @@ impl Run<'_> {
             let begin = Instant::now();
             let before = Which::BOTH.map(|side| (network::sent(side), self.side(side).cpu()));
             self.listen(WINDOW, |_| false)?;
+
             let after = Which::BOTH.map(|side| (network::sent(side), self.side(side).cpu()));
             let per = begin.elapsed().as_secs_f64() * self.sides[0].alive.len() as f64;
             let [mut sent, mut used] = [[0.0; 2]; 2];
@@ -161,11 +167,13 @@ impl Run<'_> {
             bytes.push((sent[0], sent[1]));
             cpu.push((used[0], used[1]));
         }
+
         let median = |pairs: &[(f64, f64)]| {
             let of =
                 |pick: fn(&(f64, f64)) -> f64| percentile(&pairs.iter().map(pick).collect::<Vec<_>>(), 50);
             (rounded(of(|pair| pair.0)), rounded(of(|pair| pair.1)))
         };
+
         let (ours, serf) = median(&bytes);
         let goal = Goal { text: "<= 1500 B/s", met: ours <= 1_500.0 };
         report::pairs(
@@ -174,12 +182,15 @@ impl Run<'_> {
             json!({ "ours": { "bytes_per_s": ours }, "serf": { "bytes_per_s": serf } }),
             Some(goal),
         );
+
         let (ours, serf) = median(&cpu);
         let sides = json!({ "ours": { "cpu_ms_per_s": ours }, "serf": { "cpu_ms_per_s": serf } });
         report::pairs("cpu_of_a_member", &cpu, sides, None);
+
         let lives: usize = self.lives.iter().sum();
         let share = lives as f64 * 100.0 / (self.lives.len() as f64).powi(2);
         println!("{}", json!({ "name": "alive_in_gossips_opinion", "value": rounded(share), "unit": "%" }));
+
         let [ours, serf] = Which::BOTH.map(|side| self.side(side).memory_kib());
         let sides = json!({ "ours": { "rss_kib": ours }, "serf": { "rss_kib": serf } });
         report::pairs("memory_of_a_member", &[(ours as f64, serf as f64)], sides, None);
@@ -197,6 +208,7 @@ impl Run<'_> {
             ours.extend(of_ours);
             serf.extend(of_serf);
         }
+
         let goal = Goal { text: "p99 <= 1 s", met: percentile(&ours, 99) <= 1_000.0 };
         let sides = json!({ "ours": spread(&ours), "serf": spread(&serf) });
         report::pairs("update_known_to_all", &last, sides, Some(goal));
@@ -208,6 +220,7 @@ impl Run<'_> {
         self.listen(PAUSE, |_| false)?;
         let mut missing = self.side(which).alive.clone();
         self.side(which).update(origin, value)?;
+
         let mut told = Vec::new();
         self.listen(SPREAD_MAX, |line| {
             if line.side == which && line.heard == Heard::Updated(origin) && missing.remove(&line.by) {
@@ -215,9 +228,11 @@ impl Run<'_> {
             }
             missing.is_empty()
         })?;
+
         let Some((_, begin)) = told.iter().find(|(by, _)| *by == origin).copied() else {
             bail!("{} {origin} does not note its own update", which.name());
         };
+
         let ms = |when: Instant| when.saturating_duration_since(begin).as_secs_f64() * 1e3;
         let mut taken: Vec<_> =
             told.iter().filter(|(by, _)| *by != origin).map(|(_, when)| ms(*when)).collect();
@@ -235,6 +250,7 @@ impl Run<'_> {
             let both = run.sides.iter().flat_map(|side| stalled.iter().map(|at| &side.processes[*at]));
             both.into_iter().try_for_each(|process| process.signal(signal))
         };
+
         signal(self, Signal::STOP)?;
         self.listen(STALL, |_| false)?;
         signal(self, Signal::CONT)?;
@@ -264,6 +280,7 @@ impl Run<'_> {
             serf_first.extend(serf.first().copied());
             serf_all.extend(serf.last().copied());
         }
+
         let noticed = ours.iter().zip(&serf_all).map(|(ours, serf)| (*ours, *serf));
         let met = percentile(&ours, 99) <= 3_000.0;
         let sides = json!({
@@ -280,12 +297,14 @@ impl Run<'_> {
         self.listen(PAUSE, |_| false)?;
         let side = self.side(which);
         side.alive.remove(&victim);
+
         let mut missing = match which {
             Which::Ours => BTreeSet::from([0]),
             Which::Serf => side.alive.clone(),
         };
         let killed = Instant::now();
         side.processes[victim].kill();
+
         let mut taken = Vec::new();
         self.listen(DETECTION_MAX, |line| {
             if line.side == which && line.heard == Heard::Failed(victim) && missing.remove(&line.by) {

@@ -41,9 +41,11 @@ impl LoopbackCity {
             let scpd = start_node(scpd, &dir.join(format!("n{at}")), at, ports[at], ports[NODES + at])?;
             nodes.push(Node { scpd, id: String::new() });
         }
+
         for node in &nodes {
             node.wait().await?;
         }
+
         let password = Uuid::new_v4().to_string();
         let (authority, user) = found(&mut nodes, &password).await?;
         let addresses = ports[NODES..].iter().map(|port| format!("127.0.0.1:{port}"));
@@ -51,6 +53,7 @@ impl LoopbackCity {
         let login = TokenRequest { user, password, lifetime_s: None };
         let token = https.login(&login).await.context("cannot log in")?.token;
         let https = https.with_token(&token);
+
         let city = Self {
             nodes,
             api_ports: ports[NODES..].to_vec(),
@@ -59,6 +62,7 @@ impl LoopbackCity {
             project: project(&https).await?,
             https,
         };
+
         city.wait_for_voters().await?;
         Ok(city)
     }
@@ -141,13 +145,16 @@ impl LoopbackCity {
 /// Builds the value that is written to both etcd and the city: a unique OpenSSH key with a comment, 256 bytes in all.
 pub fn value(id: Uuid) -> String {
     const BYTES: usize = 256;
+
     let mut blob = b"\x00\x00\x00\x0bssh-ed25519\x00\x00\x00\x20".to_vec();
     blob.extend_from_slice(id.as_bytes());
     blob.extend_from_slice(id.as_bytes());
+
     let mut line = String::with_capacity(BYTES);
     line.push_str("ssh-ed25519 ");
     data_encoding::BASE64.encode_append(&blob, &mut line);
     line.push(' ');
+
     let mut line = line.into_bytes();
     line.resize(BYTES, b'c');
     String::from_utf8(line).expect("letters and digits")
@@ -178,15 +185,18 @@ async fn found(nodes: &mut [Node], password: &str) -> Result<(String, String)> {
         zone: None,
         admin_password: Some(password.into()),
     };
+
     let first = nodes[0].client()?;
     let made = first.local_init(&order).await.context("the city cannot be founded")?;
     nodes[0].id = made.node;
+
     for node in &mut nodes[1..] {
         let token = first.create_join_token(&JoinTokenCreate::default()).await?;
         let order =
             LocalJoin { address: token.join_address, token: token.token, node_name: None, zone: None };
         node.id = node.client()?.local_join(&order).await.context("a node cannot join")?.node;
     }
+
     Ok((made.ca_certificate, made.admin_user))
 }
 

@@ -130,11 +130,13 @@ impl Client {
     pub async fn watch(&self, prefix: &[u8], count: usize) -> Result<Streaming<WatchResponse>> {
         let mut range_end = prefix.to_vec();
         *range_end.last_mut().context("a prefix is not empty")? += 1;
+
         let create = WatchCreateRequest { key: prefix.to_vec(), range_end };
         let create = WatchRequest { create_request: Some(create) };
         let requests = stream::iter(std::iter::repeat_n(create, count)).chain(stream::pending());
         let mut grpc = self.0.clone();
         grpc.ready().await?;
+
         let path = PathAndQuery::from_static("/etcdserverpb.Watch/Watch");
         let codec: ProstCodec<WatchRequest, WatchResponse> = ProstCodec::default();
         let answer = grpc.streaming(Request::new(requests), path, codec).await;
@@ -153,6 +155,7 @@ impl Etcd {
     pub async fn start(dir: &Path) -> Result<Self> {
         fs::create_dir_all(dir)?;
         let (authority, identity) = certificates(dir)?;
+
         let ports = free_ports(2 * MEMBERS)?;
         let peers: Vec<_> =
             (0..MEMBERS).map(|at| format!("m{at}=https://127.0.0.1:{}", ports[MEMBERS + at])).collect();
@@ -162,6 +165,7 @@ impl Etcd {
             let process = etcd.spawn(at)?;
             etcd.members.push(process);
         }
+
         for port in &ports[..MEMBERS] {
             let tls = ClientTlsConfig::new()
                 .ca_certificate(Certificate::from_pem(&authority))
@@ -174,6 +178,7 @@ impl Etcd {
                 .initial_connection_window_size(16 << 20);
             etcd.clients.push(Client(Grpc::new(endpoint.connect_lazy())));
         }
+
         etcd.wait().await?;
         Ok(etcd)
     }
@@ -245,6 +250,7 @@ fn arguments(dir: &Path, at: usize, ports: &[u16], cluster: &str) -> Vec<String>
         ("--logger", "zap".into()),
         ("--log-level", "error".into()),
     ];
+
     let mut words: Vec<String> =
         pairs.into_iter().flat_map(|(flag, value)| [flag.to_owned(), value]).collect();
     words.extend(["--client-cert-auth".into(), "--peer-client-cert-auth".into()]);
@@ -255,11 +261,13 @@ fn arguments(dir: &Path, at: usize, ports: &[u16], cluster: &str) -> Vec<String>
 fn certificates(dir: &Path) -> Result<(String, Identity)> {
     let mut params = CertificateParams::new(Vec::<String>::new())?;
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+
     let authority = CertifiedIssuer::self_signed(params, KeyPair::generate()?)?;
     let key = KeyPair::generate()?;
     let mut params = CertificateParams::new(vec!["localhost".into(), "127.0.0.1".into()])?;
     params.extended_key_usages =
         vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+
     let leaf = params.signed_by(&key, &authority)?;
     fs::write(dir.join("authority.pem"), authority.pem())?;
     fs::write(dir.join("node.pem"), leaf.pem())?;

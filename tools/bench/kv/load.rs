@@ -45,14 +45,17 @@ where
             anyhow::Ok(latencies)
         });
     }
+
     let mut latencies = Vec::new();
     while let Some(done) = tasks.join_next().await {
         latencies.extend(done.context("a client panicked")??);
     }
+
     let elapsed = begin.elapsed();
     let count = latencies.len().max(1) as f64;
     let us = |before: Duration, after: Duration| (after - before).as_secs_f64() * 1e6 / count;
     latencies.sort();
+
     let at = |percent: usize| latencies[(latencies.len() * percent / 100).min(latencies.len() - 1)];
     Ok(Run {
         per_second: count / elapsed.as_secs_f64(),
@@ -81,6 +84,7 @@ fn rounded(value: f64) -> f64 {
 pub fn report(name: &str, regime: &str, pairs: &[(Run, Run)], goal: Option<f64>) {
     let mut ratios: Vec<f64> = pairs.iter().map(|(etcd, ours)| ours.per_second / etcd.per_second).collect();
     ratios.sort_by(f64::total_cmp);
+
     let ratio = median(ratios.iter().copied());
     let side = |pick: fn(&(Run, Run)) -> Run| -> Value {
         let of = |value: fn(Run) -> f64| rounded(median(pairs.iter().map(|pair| value(pick(pair)))));
@@ -92,6 +96,7 @@ pub fn report(name: &str, regime: &str, pairs: &[(Run, Run)], goal: Option<f64>)
             "p99_ms": of(|run| run.p99_ms),
         })
     };
+
     let mut measure = json!({
         "name": name,
         "regime": regime,
@@ -103,6 +108,7 @@ pub fn report(name: &str, regime: &str, pairs: &[(Run, Run)], goal: Option<f64>)
         "ours": side(|pair| pair.1),
         "etcd": side(|pair| pair.0),
     });
+
     if let Some(goal) = goal {
         measure["goal"] = json!(format!(">= {goal}"));
         measure["met"] = json!(ratio >= goal);

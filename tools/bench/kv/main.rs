@@ -86,6 +86,7 @@ impl Plan {
             Err(_) => Ok(if quick { quickly } else { usually }),
         };
         let (disk, memory) = (("disk", PathBuf::from("/var/tmp")), ("tmpfs", PathBuf::from("/dev/shm")));
+
         Ok(Self {
             pairs: count("SCP_BENCH_PAIRS", 3, 7)?,
             kills: count("SCP_BENCH_KILLS", 5, 50)?,
@@ -105,10 +106,12 @@ fn main() -> Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     let load = std::fs::read_to_string("/proc/loadavg")?;
     eprintln!("kv: load before it began: {}", load.trim());
+
     for (regime, dir) in &plan.regimes {
         let dir = tempfile::Builder::new().prefix("scp-kv-").tempdir_in(dir)?;
         runtime.block_on(regime_of(&plan, regime, dir.path()))?;
     }
+
     Ok(())
 }
 
@@ -125,6 +128,7 @@ async fn regime_of(plan: &Plan, regime: &str, dir: &Path) -> Result<()> {
         if !plan.wants(&name) {
             continue;
         }
+
         // Use new clusters for each measurement. Together, the writes would exceed a city's limit of a million keypairs.
         let dir = tempfile::Builder::new().prefix(&name).tempdir_in(dir)?;
         let both = Both::start(&plan.scpd, dir.path()).await?;
@@ -143,6 +147,7 @@ async fn others(plan: &Plan, regime: &str, dir: &Path) -> Result<()> {
     if !OTHERS.iter().any(|name| plan.wants(name)) {
         return Ok(());
     }
+
     let mut both = Both::start(&plan.scpd, dir).await?;
     if plan.wants("reads_1000") {
         reads(plan, regime, &both).await?;
@@ -150,12 +155,14 @@ async fn others(plan: &Plan, regime: &str, dir: &Path) -> Result<()> {
     if plan.wants("watch_5000") {
         watched(plan, regime, &both).await?;
     }
+
     if plan.wants("syncs") {
         count_syncs(regime, &both, dir).await?;
     }
     if regime == "disk" && plan.wants("failover") {
         failovers(plan.kills, &mut both).await?;
     }
+
     Ok(())
 }
 
@@ -211,6 +218,7 @@ impl Both {
 
 async fn reads(plan: &Plan, regime: &str, both: &Both) -> Result<()> {
     const AT: usize = 1_000;
+
     let mut ours = Vec::new();
     let mut theirs = Vec::new();
     for at in 0..READ_KEYS {
@@ -220,6 +228,7 @@ async fn reads(plan: &Plan, regime: &str, both: &Both) -> Result<()> {
         theirs.push((key, keypair.public_key.clone()));
         ours.push((keypair.id, keypair.public_key));
     }
+
     let (ours, theirs) = (Arc::new(ours), Arc::new(theirs));
     let mut pairs = Vec::new();
     for _ in 0..plan.pairs {
@@ -238,6 +247,7 @@ async fn reads(plan: &Plan, regime: &str, both: &Both) -> Result<()> {
             },
         )
         .await?;
+
         tokio::time::sleep(SETTLE).await;
         let (city, keys) = (both.city.clone(), ours.clone());
         let city = run(
@@ -254,9 +264,11 @@ async fn reads(plan: &Plan, regime: &str, both: &Both) -> Result<()> {
             },
         )
         .await?;
+
         tokio::time::sleep(SETTLE).await;
         pairs.push((etcd, city));
     }
+
     report(&format!("reads_{AT}"), regime, &pairs, None);
     let per_second = median(pairs.iter().map(|(_, ours)| ours.per_second)).round();
     print_goal("reads_per_second", regime, per_second, ">=", READS_PER_SECOND, "reads/s");
@@ -271,6 +283,7 @@ async fn watched(plan: &Plan, regime: &str, both: &Both) -> Result<()> {
         tokio::time::sleep(SETTLE).await;
         pairs.push((theirs, both.measure_watches().await?));
     }
+
     report("watch_5000", regime, &pairs, None);
     let per_second = median(pairs.iter().map(|(_, ours)| ours.per_second)).round();
     print_goal("watch_events_per_second", regime, per_second, ">=", watch::PER_SECOND, "events/s");
@@ -294,15 +307,18 @@ async fn count_syncs(regime: &str, both: &Both, dir: &Path) -> Result<()> {
         let pids = if ours { both.city.pids() } else { both.etcd.pids() };
         let syncs = Syncs::count(&pids, dir)?;
         tokio::time::sleep(SETTLE).await;
+
         let load = match ours {
             true => both.writes(SYNCED_CLIENTS).await?,
             false => both.etcd_writes(SYNCED_CLIENTS).await?,
         };
+
         let count = syncs.end()?;
         let writes = (load.per_second * WINDOW.as_secs_f64()).round();
         let name = if ours { "syncs_ours" } else { "syncs_etcd" };
         let least = 2.0 * writes / SYNCED_CLIENTS as f64;
         ensure!(count as f64 >= least, "{name}: {writes} writes were acknowledged with {count} syncs");
+
         println!(
             "{}",
             json!({ "name": name, "regime": regime, "value": count, "unit": "syncs", "writes": writes })
@@ -343,6 +359,7 @@ async fn failovers(count: usize, both: &mut Both) -> Result<()> {
         // Let the cluster recover fully before the next kill.
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
+
     for (name, values) in [("failover_etcd", &mut theirs), ("failover", &mut ours)] {
         values.sort_by(f64::total_cmp);
         let p99 = values[(values.len() * 99).div_ceil(100) - 1];
@@ -353,6 +370,7 @@ async fn failovers(count: usize, both: &mut Both) -> Result<()> {
                 "kills": values.len(), "goal": format!("<= {FAILOVER_MS}"), "met": met })
         );
     }
+
     Ok(())
 }
 
@@ -378,5 +396,6 @@ where
             }
         }
     }
+
     anyhow::bail!("no write was acknowledged within {} s of the leader's death", FAILOVER_MAX.as_secs())
 }

@@ -88,6 +88,7 @@ where
     let take = |left: &AtomicU64| {
         left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok()
     };
+
     let mut writers = JoinSet::new();
     for _ in 0..WRITERS {
         let (write, left) = (write.clone(), left.clone());
@@ -98,9 +99,11 @@ where
             anyhow::Ok(())
         });
     }
+
     while let Some(done) = writers.join_next().await {
         done.context("a writer panicked")??;
     }
+
     let all = async {
         while let Some(done) = watchers.tasks.join_next().await {
             done.context("a watcher panicked")??;
@@ -108,6 +111,7 @@ where
         anyhow::Ok(())
     };
     timeout(TOLD_MAX, all).await.context("some watchers were not told everything")??;
+
     let elapsed = begin.elapsed();
     let count = (WATCHERS * CHANGES) as f64;
     let us = |before: Duration, after: Duration| (after - before).as_secs_f64() * 1e6 / count;
@@ -138,6 +142,7 @@ impl Watchers {
                 all_done(watchers).await
             });
         }
+
         drop(opened);
         all_ready(ready).await?;
         Ok(Self { tasks })
@@ -159,10 +164,12 @@ impl Watchers {
                     }
                     events += response.events.len();
                 }
+
                 ensure!(events == count * CHANGES, "more events than changes");
                 Ok(())
             });
         }
+
         drop(opened);
         all_ready(ready).await?;
         Ok(Self { tasks })
@@ -197,10 +204,12 @@ async fn count_frames(mut response: reqwest::Response, opened: mpsc::Sender<()>)
     let (mut rest, mut events, mut is_ready) = (Vec::new(), 0, false);
     while events < CHANGES {
         let chunk = response.chunk().await?.context("a node ended a watch")?;
+
         // The first frame confirms that the watch is established.
         if !std::mem::replace(&mut is_ready, true) {
             opened.send(()).await?;
         }
+
         for piece in chunk.split_inclusive(|byte| *byte == b'\n') {
             rest.extend_from_slice(piece);
             if piece.ends_with(b"\n") {
@@ -209,6 +218,7 @@ async fn count_frames(mut response: reqwest::Response, opened: mpsc::Sender<()>)
             }
         }
     }
+
     ensure!(events == CHANGES, "more events than changes");
     Ok(())
 }

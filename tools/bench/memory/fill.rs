@@ -32,6 +32,7 @@ impl Writer {
         let disk = Arc::new(FileDisk::open(data_dir.join("raft"))?);
         let published = Published::default();
         let machine = Box::new(Machine::new(published.clone(), disk.place(), Release::default()));
+
         let config = Config { has_taken_part: true, ..Config::new(node) };
         let raft = Raft::start(config, Ports { machine, network: Arc::new(Nobody), disk }).await?;
         let mut status = raft.status();
@@ -53,6 +54,7 @@ impl Writer {
             let (request, time) = (RequestId(Uuid::new_v4()), SystemClock.now());
             machine::to_entry(level, &Proposal { request, actor, time, command }).map(Bytes::from)
         };
+
         let entries: Vec<Bytes> = commands.into_iter().map(entry).collect::<Result<_, _>>()?;
         for written in self.raft.write_many(entries).await? {
             let answer = machine::from_answer(&written?.answer)?;
@@ -60,6 +62,7 @@ impl Writer {
                 .result
                 .map_err(|rejection| anyhow!("what was to fill the city is refused: {rejection}"))?;
         }
+
         Ok(())
     }
 

@@ -17,6 +17,7 @@ pub async fn fill(writer: &Writer, count: usize) -> Result<()> {
     let me = Actor::Local(writer.node);
     let quota = Quota { keypairs: u64::try_from(count)?, ..state.tenancy.projects[&project].quota };
     writer.write(vec![(me, Command::SetQuota(SetQuota { project, quota: quota.into() }))]).await?;
+
     for first in (0..count).step_by(GROUP_MAX) {
         let group = first..(first + GROUP_MAX).min(count);
         let keypairs = group.map(|number| {
@@ -27,6 +28,7 @@ pub async fn fill(writer: &Writer, count: usize) -> Result<()> {
         });
         writer.write(keypairs.collect::<Result<_>>()?).await?;
     }
+
     Ok(())
 }
 

@@ -58,6 +58,7 @@ fn main() -> Result<()> {
     let scpd = env::var("SCP_BENCH_SCPD").context("SCP_BENCH_SCPD names the scpd to measure")?;
     let load = std::fs::read_to_string("/proc/loadavg")?;
     eprintln!("memory: load before it began: {}", load.trim());
+
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     let scpd = Path::new(&scpd);
     let beside = |place: &str| tempfile::Builder::new().prefix("scp-memory-").tempdir_in(place);
@@ -66,11 +67,13 @@ fn main() -> Result<()> {
         let dir = beside(DISK.1)?;
         runtime.block_on(member(scpd, dir.path(), nodes, vms))?;
     }
+
     let (restarts, objects) = (if quick { 1 } else { 5 }, number("SCP_BENCH_OBJECTS", OBJECTS)?);
     for (regime, place) in if quick { &[DISK][..] } else { &[DISK, TMPFS] } {
         let dir = beside(place)?;
         runtime.block_on(restart(scpd, dir.path(), regime, objects, restarts))?;
     }
+
     Ok(())
 }
 
@@ -93,22 +96,26 @@ fn at_most(value: f64, most: f64) -> Value {
 async fn member(scpd: &Path, dir: &Path, nodes: usize, vms: usize) -> Result<()> {
     let mut node = Scpd::found(scpd, dir).await?;
     node.stop()?;
+
     let begin = Instant::now();
     let writer = fill::Writer::open(&node.data_dir()).await?;
     let mut peers = peers::Peers::start(&node.data_dir(), &writer, nodes - 1).await?;
     vms::fill(&writer, &peers, vms).await?;
     writer.close().await;
+
     eprintln!("memory: {nodes} nodes and {vms} VMs after {:.1} s", begin.elapsed().as_secs_f64());
     node.start()?;
     node.ready().await?;
     peers.live();
     tokio::time::sleep(SETTLE_PER_NODE * u32::try_from(nodes)?).await;
+
     let (cpu, since) = (node.cpu(), Instant::now());
     let mut peak = 0.0_f64;
     while since.elapsed() < WATCH {
         tokio::time::sleep(Duration::from_secs(1)).await;
         peak = peak.max(node.memory()?.rss);
     }
+
     let last = node.memory()?;
     let cpu_share = (node.cpu() - cpu).as_secs_f64() / since.elapsed().as_secs_f64() * 100.0;
     let more = json!({
@@ -116,6 +123,7 @@ async fn member(scpd: &Path, dir: &Path, nodes: usize, vms: usize) -> Result<()>
         "nodes": nodes, "told": node.status_summary().await?,
         "peers_connected": peers.connected(), "cpu_percent_of_a_core": rounded(cpu_share),
     });
+
     print("member_rss", peak, "MiB", merged(more, at_most(peak, RSS_MIB_MAX)));
     Ok(())
 }
@@ -130,11 +138,13 @@ fn merged(mut one: Value, other: Value) -> Value {
 async fn restart(scpd: &Path, dir: &Path, regime: &str, objects: usize, times: usize) -> Result<()> {
     let mut node = Scpd::found(scpd, dir).await?;
     node.stop()?;
+
     let begin = Instant::now();
     let writer = fill::Writer::open(&node.data_dir()).await?;
     keypairs::fill(&writer, objects).await?;
     writer.close().await;
     eprintln!("memory: {objects} keypairs after {:.1} s", begin.elapsed().as_secs_f64());
+
     let bytes = node.bytes_on_disk()?;
     for (name, in_order) in [("restart_after_kill", false), ("restart_after_stop", true)] {
         let mut taken = Vec::new();
@@ -142,19 +152,23 @@ async fn restart(scpd: &Path, dir: &Path, regime: &str, objects: usize, times: u
             // Start the node first, because each measurement begins by stopping or killing it.
             node.start()?;
             node.ready().await?;
+
             if in_order {
                 node.stop()?
             } else {
                 node.kill()
             }
+
             let begin = Instant::now();
             node.start()?;
             node.healthy().await?;
+
             let healthy = begin.elapsed().as_secs_f64();
             node.ready().await?;
             taken.push((healthy, begin.elapsed().as_secs_f64(), node.cpu().as_secs_f64()));
             node.kill();
         }
+
         taken.sort_by(|a, b| a.0.total_cmp(&b.0));
         let (healthy, read, cpu) = taken[taken.len() / 2];
         let more = json!({
@@ -163,8 +177,10 @@ async fn restart(scpd: &Path, dir: &Path, regime: &str, objects: usize, times: u
         });
         print(name, healthy, "s", merged(more, at_most(healthy, READY_S_MAX)));
     }
+
     node.start()?;
     node.ready().await?;
+
     let memory = node.memory()?;
     let (anonymous, file) = (rounded(memory.anonymous), rounded(memory.file));
     let more = json!({ "regime": regime, "anonymous": anonymous, "file": file, "objects": objects });

@@ -49,6 +49,7 @@ impl Peers {
         let state = writer.state();
         let city = state.city.as_ref().context("the city was founded")?;
         let authority = Authority::unseal(city.id, &city.ca_certificate, &city.ca_key_sealed, &city_key)?;
+
         let mut peers = Vec::new();
         for number in 1..=count {
             let key = NodeKey::generate()?;
@@ -58,6 +59,7 @@ impl Peers {
                 name: name.clone(),
                 addresses: vec![[127, 0, 0, 1].into()],
             };
+
             let certificate = authority.issue(&subject, SystemClock.now())?;
             let identity = Identity::new(key.clone(), &certificate, authority.certificate_pem())?;
             let probe_service = Arc::new(ProbeService::default());
@@ -68,6 +70,7 @@ impl Peers {
             admit(writer, number, name, &key, &mesh).await?;
             peers.push(Peer { mesh, probe_service, node: key.id() });
         }
+
         let (city, leader, state) = (city.id, writer.node, writer.state());
         Ok(Self { peers, city, leader, state, keep: Vec::new(), watching: Vec::new(), gossips: Vec::new() })
     }
@@ -78,6 +81,7 @@ impl Peers {
             members: self.state.nodes.keys().map(|node| (*node, true)).collect(),
             voters: [self.leader].into(),
         });
+
         let seats = self.state.nodes.values();
         let seats =
             seats.map(|node| Seat { node: node.id, zone: node.profile.zone.clone(), is_up: true }).collect();
@@ -86,10 +90,12 @@ impl Peers {
             for (node, known) in &self.state.nodes {
                 peer.mesh.set_address(*node, Some(known.profile.mesh_address));
             }
+
             let (rostering, roster) = watch::channel(roster.clone());
             let (watching, watchlist) = watch::channel(watchlist.clone());
             let transport: Arc<dyn scp_mesh::Transport> = Arc::new(peer.mesh.clone());
             peer.probe_service.open(Observer::start(transport.clone(), watchlist));
+
             let config = GossipConfig { city: self.city, incarnation: SystemClock.now().0 };
             let gossip = Gossip::start(config, transport, roster);
             // Ignore the result: it is an error only for a fact that is too long, and this one is short.
@@ -124,8 +130,10 @@ async fn admit(writer: &Writer, number: usize, name: Name, key: &NodeKey, mesh: 
         reserved: Resources::default(),
         compute: Compute::Kvm,
     };
+
     let (token, secret_digest) = (JoinTokenId::from_u128(number as u128), Digest::default());
     let (node, public_key) = (key.id(), key.public_key());
+
     let expires_at = Timestamp(SystemClock.now().0 + TOKEN_LIFETIME_MS);
     let create = CreateJoinToken { id: token, secret_digest, expires_at };
     let admit = AdmitNode { token, secret_digest, node, public_key, profile };

@@ -40,6 +40,7 @@ impl Scpd {
         let ports = free_ports(2)?;
         let mut node = Self(start_node(program, dir, 0, ports[0], ports[1])?);
         node.until(async |node| node.client().ok()?.local_status().await.ok()).await?;
+
         let order = LocalInit {
             city: "bench".into(),
             country: "PT".into(),
@@ -47,6 +48,7 @@ impl Scpd {
             zone: None,
             admin_password: None,
         };
+
         node.client()?.local_init(&order).await.context("the city cannot be founded")?;
         Ok(node)
     }
@@ -84,6 +86,7 @@ impl Scpd {
             }
             tokio::time::sleep(PAUSE).await;
         }
+
         bail!("scpd does not come up within {PATIENCE:?}:\n{}", self.0.process.log_end())
     }
 

@@ -30,6 +30,7 @@ pub async fn fill(writer: &Writer, peers: &Peers, count: usize) -> Result<()> {
         Quota { vms: MUCH, vcpus: MUCH, memory_mib: MUCH, disk_mib: MUCH, images: MUCH, keypairs: 1_000 };
     let holder = peers.nodes().next().context("somebody holds the image")?;
     let image = ImageId(Uuid::new_v4());
+
     let content = ImageContent {
         format: ImageFormat::Qcow2,
         size_bytes: 600 << 20,
@@ -37,6 +38,7 @@ pub async fn fill(writer: &Writer, peers: &Peers, count: usize) -> Result<()> {
         digest: Digest([7; 32]),
         manifest: Digest([8; 32]),
     };
+
     let (name, visibility) = (Name::new("debian")?, Visibility::Public);
     let create = CreateImage {
         id: image,
@@ -48,11 +50,13 @@ pub async fn fill(writer: &Writer, peers: &Peers, count: usize) -> Result<()> {
         firmware: Default::default(),
         origin: None,
     };
+
     let first = vec![
         (me, Command::SetQuota(SetQuota { project, quota: quota.into() })),
         (Actor::Node(holder), Command::CreateImage(Box::new(create))),
     ];
     writer.write(first).await?;
+
     for first in (0..count).step_by(GROUP_MAX) {
         let group = first..(first + GROUP_MAX).min(count);
         let vms = group.map(|number| {
@@ -67,6 +71,7 @@ pub async fn fill(writer: &Writer, peers: &Peers, count: usize) -> Result<()> {
                 image,
                 [2, 0, a, b, c, d],
             );
+
             anyhow::Ok((
                 me,
                 Command::CreateVm(Box::new(CreateVm {
@@ -79,6 +84,7 @@ pub async fn fill(writer: &Writer, peers: &Peers, count: usize) -> Result<()> {
         });
         writer.write(vms.collect::<Result<_>>()?).await?;
     }
+
     place(writer).await
 }
 
@@ -97,10 +103,12 @@ async fn place(writer: &Writer) -> Result<()> {
             time_zones: [].into(),
             servers_there,
         };
+
         let commands = scp_scheduler::plan(&writer.state(), &view);
         if commands.is_empty() {
             break;
         }
+
         let mut group = Vec::new();
         for command in commands {
             let fetched = match &command {
@@ -113,6 +121,7 @@ async fn place(writer: &Writer) -> Result<()> {
                 group.push((Actor::Node(node), Command::Report(ReportBatch { node, reports })));
             }
         }
+
         let mut group = group.into_iter();
         loop {
             let part: Vec<_> = group.by_ref().take(GROUP_MAX).collect();
@@ -122,10 +131,12 @@ async fn place(writer: &Writer) -> Result<()> {
             writer.write(part).await?;
         }
     }
+
     ensure!(
         writer.state().derived.pending.is_empty(),
         "{} VMs found no place",
         writer.state().derived.pending.len()
     );
+
     Ok(())
 }

@@ -95,9 +95,11 @@ impl Fleet {
         let (state, now) = (State::default(), Timestamp(1_000_000));
         let mut city = Self { state, now, leader: first.node, proposals: 0, vms: 0 };
         city.init(first);
+
         let raise = city.state.raise_level(city.leader, now).expect("a new city is at the first level");
         city.lead(raise);
         assert_eq!(city.state.level.0, PROTOCOL, "the city is at this release's format level");
+
         (1..nodes).for_each(|number| city.join(number));
         (0..PROJECTS).for_each(|number| city.project(number));
         (0..IMAGES).for_each(|number| city.image(number));
@@ -128,6 +130,7 @@ impl Fleet {
             city_roles: [CityRole::Admin].into(),
             grants: BTreeMap::new(),
         };
+
         let init = InitCity {
             city: CityId::from_u128(1),
             name: name("bench".into()),
@@ -170,6 +173,7 @@ impl Fleet {
             digest: Digest([7; 32]),
             manifest: Digest([8; 32]),
         };
+
         let create = CreateImage {
             id: ImageId::from_u128(id(4, number)),
             project: ProjectId::from_u128(id(3, 0)),
@@ -187,6 +191,7 @@ impl Fleet {
     pub fn create(&mut self) {
         let number = self.vms;
         self.vms += 1;
+
         let draw = scrambled(number.wrapping_mul(3));
         let mut share = draw % 100;
         let flavor = FLAVORS.iter().position(|(of_100, _)| {
@@ -194,13 +199,16 @@ impl Fleet {
             share = share.saturating_sub(*of_100);
             here
         });
+
         let flavor = flavor.expect("the shares are a hundred together");
         let zone = (draw >> 8) % ZONES;
         let kind = (draw >> 16) % 100;
+
         // The VMs of an anti-affinity group are created consecutively, as in practice, so decide membership
         // once per `GROUP_SIZE` VMs.
         let run = number / GROUP_SIZE;
         let in_group = scrambled(run ^ 0x5eed << 40) % 100 < GROUPED;
+
         let mac = (number.wrapping_mul(0x9e_3779_b97f) & 0xff_ffff_ffff).to_be_bytes();
         let mac = [2, mac[3], mac[4], mac[5], mac[6], mac[7]];
         let spec = VmSpec {
@@ -215,6 +223,7 @@ impl Fleet {
                 mac,
             )
         };
+
         let id = VmId::from_u128(id(5, number));
         let attachments = Some(VmAttachments { network: Default::default(), disk: VmDisk::Ephemeral });
         self.lead(Command::CreateVm(Box::new(CreateVm { id, spec, volumes: Vec::new(), attachments })));

@@ -116,6 +116,7 @@ fn apply(city: &mut Fleet, commands: Vec<Command>) -> u64 {
             }
             _ => None,
         };
+
         city.lead(command);
         if let Some((node, image)) = fetched {
             let reports = vec![Report::ImageHeld { image }];
@@ -133,25 +134,30 @@ fn fill(nodes: u64, vms: u64) {
     loop {
         timed(&mut times.create, || ask(&mut city));
         city.now = city.now.plus_ms(1);
+
         if rounds.len().is_multiple_of(CHECK_EVERY) {
             let before = cpu();
             checked += 1;
             wrong += u64::from(!first_is_best(&city));
             cpu_checks += cpu() - before;
         }
+
         let view = view(&city, Vec::new());
         let (bound, planning) = round(&mut city, &view, &mut times);
         placed += bound;
         rounds.push(planning.as_secs_f64() * 1e3);
         decisions.push(planning.as_secs_f64() * 1e6 / bound.max(1) as f64);
+
         if placed >= vms && reached.is_none() {
             reached = Some((times.all(), cpu() - cpu_before - cpu_checks));
             report_times(&times, placed);
         }
+
         if bound < BATCH {
             break;
         }
     }
+
     let (wall, cpu) = reached.unwrap_or((Duration::MAX, Duration::MAX));
     print("nodes", nodes as f64, "nodes");
     print("placed_at_first_refusal", placed as f64, "VMs");
@@ -159,6 +165,7 @@ fn fill(nodes: u64, vms: u64) {
     print_goal("fill_cpu", cpu.as_secs_f64(), Goal::AtMost(120.0), "s");
     print("times_faster_than_c2m", 22.0 * 60.0 / wall.as_secs_f64(), "ratio");
     print_goal("decision_p99", percentile(&mut decisions, 99) / 1e3, Goal::AtMost(1.0), "ms");
+
     print("decision_p50", percentile(&mut decisions, 50) / 1e3, "ms");
     print("round_p99", percentile(&mut rounds, 99), "ms");
     print("round_p50", percentile(&mut rounds, 50), "ms");
@@ -195,6 +202,7 @@ fn check(city: &Fleet) {
     print_goal("violated_constraints", violations as f64, Goal::AtMost(0.0), "VMs and nodes");
     print_goal("refused_though_feasible", unjust as f64, Goal::AtMost(0.0), "VMs");
     print("refused", state.derived.pending.len() as f64, "VMs");
+
     if let Err(broken) = invariants::check(state) {
         panic!("the state's invariants are broken: {broken}");
     }
@@ -210,6 +218,7 @@ fn lone_rounds(mut city: Fleet) {
         let (_, planning) = round(&mut city, &view, &mut Times::default());
         times.push(planning.as_secs_f64() * 1e3);
     }
+
     let used = (cpu() - cpu_before).as_secs_f64() * 1e3 / LONE_ROUNDS as f64;
     // This CPU time includes creating and binding the VM.
     print("lone_decision_cpu_mean", used, "ms");
@@ -224,16 +233,19 @@ fn lose_a_fifth(nodes: u64, vms: u64) {
         let view = view(&city, Vec::new());
         round(&mut city, &view, &mut Times::default());
     }
+
     let leader = city.leader;
     let lost: BTreeSet<NodeId> =
         city.state.nodes.keys().copied().filter(|node| *node != leader).step_by(5).collect();
     let witnesses: Vec<NodeId> =
         city.state.nodes.keys().copied().filter(|node| !lost.contains(node)).take(5).collect();
     let displaced = lost.iter().map(|node| city.state.vms_on(*node).count()).sum::<usize>();
+
     let suspicion = |node: &NodeId| {
         let observers = witnesses.iter().map(|witness| (*witness, Some(3_000))).collect();
         Suspicion { node: *node, evidence: Evidence { leader_silence_ms: 3_000, observers } }
     };
+
     let (mut times, cpu_before, mut rounds) = (Times::default(), cpu(), 0);
     while lost.iter().any(|node| city.state.vms_on(*node).next().is_some())
         || !city.state.derived.pending.is_empty()
@@ -244,14 +256,17 @@ fn lose_a_fifth(nodes: u64, vms: u64) {
         rounds += 1;
         assert!(rounds < 1_000, "what was lost finds a place within bounded rounds");
     }
+
     let used = cpu() - cpu_before;
     print("loss_vms", displaced as f64, "VMs");
     print("loss_rounds", f64::from(rounds), "rounds");
     print_goal("loss_wall", times.all().as_secs_f64() * 1e3, Goal::AtMost(250.0), "ms");
     print("loss_plan", times.plan.as_secs_f64() * 1e3, "ms");
     print("loss_cpu", used.as_secs_f64() * 1e3, "ms");
+
     let violations = oracle::violations(&city.state);
     print_goal("loss_violated_constraints", violations as f64, Goal::AtMost(0.0), "VMs and nodes");
+
     if let Err(broken) = invariants::check(&city.state) {
         panic!("the state's invariants are broken: {broken}");
     }

@@ -26,14 +26,17 @@ pub fn violations(state: &State) -> u64 {
             found += 1;
             continue;
         };
+
         let sum = taken.entry(id).or_default();
         *sum = sum.plus(needs(vm));
         found += u64::from(!takes_vms(node));
         found += u64::from(vm.spec.zone.as_ref().is_some_and(|zone| *zone != node.profile.zone));
+
         if let Some(group) = &vm.spec.anti_affinity {
             found += u64::from(!groups.insert((vm.spec.project, group, id)));
         }
     }
+
     let offered = |id: &NodeId| state.nodes.get(id).map(|node| state.offered(node)).unwrap_or_default();
     found + taken.iter().filter(|(id, sum)| !offered(id).holds(**sum)).count() as u64
 }
@@ -48,12 +51,14 @@ pub fn best(state: &State, vm: &Vm) -> Option<NodeId> {
     let mates = group.into_iter().flat_map(|group| state.group(vm.spec.project, group));
     let mates: Vec<&Node> =
         mates.filter(|(_, mate)| mate.id != vm.id).filter_map(|(node, _)| state.nodes.get(&node)).collect();
+
     let replicas = state.compute.images.get(&vm.spec.image).map(|image| &image.replicas);
     let feasible = state.nodes.values().filter(|node| state.obstacle(vm, node).is_none());
     let best = feasible.min_by_key(|node| {
         let (after, offered) = (state.free(node).minus(needs(vm)), state.offered(node));
         let taken = |free: u64, offered: u64| (offered - free) * 1_000_000 / offered.max(1);
         let memory = taken(after.memory_mib, offered.memory_mib);
+
         let near = match replicas.and_then(|replicas| replicas.get(&node.id)) {
             Some(ReplicaStatus::Held) => 2,
             Some(ReplicaStatus::Assigned) => 1,
@@ -62,6 +67,7 @@ pub fn best(state: &State, vm: &Vm) -> Option<NodeId> {
         let mates = mates.iter().filter(|mate| mate.profile.zone == node.profile.zone).count();
         (mates, memory / 125_000, Reverse(near), memory, taken(after.vcpus, offered.vcpus), node.id)
     });
+
     best.map(|node| node.id)
 }
 

@@ -74,9 +74,11 @@ pub fn chart(record: &Record, spans: &Spans) -> Chart {
         let top = bottom(&bands);
         bands.push(draw.node(node, spans, top));
     }
+
     let top = bottom(&bands);
     let moves = draw.moves();
     bands.extend(draw.clients(top));
+
     let height = bottom(&bands) + SECONDS;
     let marks = html! {
         (draw.grid(height))
@@ -90,6 +92,7 @@ pub fn chart(record: &Record, spans: &Spans) -> Chart {
         (moves)
         (draw.phases(height))
     };
+
     let labels = html! {
         @for band in &bands {
             text.name x="4" y=(band.top + 12) { (band.title) }
@@ -163,12 +166,14 @@ impl<'a> Draw<'a> {
             | What::Started { .. }
             | What::Stopped { .. } => None,
         });
+
         let mut free = 0.0;
         let phases = phases.map(|(x, at, text)| {
             // Omit a label that would overlap the previous one.
             let shown = (x >= free).then(|| free = x + text.chars().count() as f64 * LETTER + 12.0);
             (x, at, text, shown.is_some())
         });
+
         let is_broken = matches!(self.record.verdict, crate::Verdict::Broken(_));
         let x = self.scale.x(self.record.end) - 1.0;
         html! {
@@ -186,6 +191,7 @@ impl<'a> Draw<'a> {
 
     fn leaders(&mut self, roles: &[RoleSpan]) -> Band {
         let led: Vec<_> = roles.iter().filter(|role| role.role == Role::Leader).collect();
+
         // Use separate lanes for nodes that consider themselves leader at the same time.
         let mut lanes = Lanes::default();
         let placed: Vec<_> = led.iter().map(|role| (lanes.put(role.span, None) as u64, *role)).collect();
@@ -194,6 +200,7 @@ impl<'a> Draw<'a> {
                 (self.term(role, AXIS + lane * (BAR + 1), &format!("{}, term {}", self.record.nodes[role.node], role.term)))
             } }
         };
+
         let height = (lanes.0.len() as u64).max(1) * (BAR + 1);
         let about = format!("led {} times", led.len());
         Band { title: "leader".into(), about, top: AXIS, height, body }
@@ -210,16 +217,19 @@ impl<'a> Draw<'a> {
             (Role::Follower, _) => "mark follows",
             (Role::Learner | Role::Out, _) => "mark learns",
         };
+
         let (y, height) = match role.role {
             Role::Leader | Role::Candidate => (y, BAR),
             Role::Learner | Role::Follower | Role::Out => (y + BAR / 2 - 1, 2),
         };
+
         let shown = (role.role == Role::Leader).then_some(text);
         let shown = shown.filter(|text| text.chars().count() as f64 * LETTER < width).or_else(|| {
             // If the label does not fit, show only the term's number.
             let is_short = role.role == Role::Leader && width > LETTER * 3.0;
             is_short.then(|| text.rsplit(' ').next()).flatten()
         });
+
         html! {
             g class=(class) {
                 title { (name) " " (role.role.word()) " in term " (role.term) ", " (period(role.span)) }
@@ -236,6 +246,7 @@ impl<'a> Draw<'a> {
         let mut lanes = Lanes::default();
         let strips: Vec<_> =
             strips.into_iter().map(|fault| (lanes.put(fault.span, None) as u64, fault)).collect();
+
         let role_top = top + 2 + lanes.0.len() as u64 * STRIP;
         let index_top = role_top + BAR + 2;
         let vm_top = index_top + INDEX + 2;
@@ -250,6 +261,7 @@ impl<'a> Draw<'a> {
             (self.index(&spans.applied[node], index_top))
             (vms)
         };
+
         let about = match faults.len() {
             0 => "no faults".to_string(),
             1 => "1 fault".to_string(),
@@ -284,6 +296,7 @@ impl<'a> Draw<'a> {
             | What::Started { .. }
             | What::Stopped { .. } => None,
         });
+
         let most = most.max().unwrap_or(0).max(1);
         let y = |index: u64| (top + INDEX) as f64 - index as f64 * INDEX as f64 / most as f64;
         let mut last = None;
@@ -293,6 +306,7 @@ impl<'a> Draw<'a> {
             if last.is_some_and(|(before, _)| before == pixel) {
                 continue;
             }
+
             if let Some((_, level)) = last {
                 // Draw a step: the line stays level until the index rises.
                 path.push_str(&format!("{},{} ", px(self.scale.x(*at)), px(level)));
@@ -300,6 +314,7 @@ impl<'a> Draw<'a> {
             path.push_str(&format!("{},{} ", px(self.scale.x(*at)), px(y(*index))));
             last = Some((pixel, y(*index)));
         }
+
         let Some((_, first)) = points.first() else { return html! {} };
         let end = points.last().map_or(*first, |(_, index)| *index);
         html! {
@@ -321,6 +336,7 @@ impl<'a> Draw<'a> {
                 placed.push((tenancy, top + lane as u64 * VM));
             }
         }
+
         self.places.extend(placed.iter().map(|(tenancy, y)| (*tenancy, (*y + VM / 2) as f64)));
         let body = html! { @for (tenancy, y) in placed { (self.tenancy(tenancy, y)) } };
         (body, lanes.0.len() as u64)
@@ -333,6 +349,7 @@ impl<'a> Draw<'a> {
         let label = if *epoch > 0 { format!("{vm} e{epoch}") } else { vm.clone() };
         let label = [label, vm.clone()].into_iter().find(|text| text.len() as f64 * LETTER * 0.85 < width);
         let told = |span: &Option<Span>| span.map_or("never".to_string(), period);
+
         let runs: Vec<_> = ran.iter().take(RUNS_TOLD_MAX).map(|span| period(*span)).collect();
         let runs = if runs.is_empty() { "never".into() } else { runs.join(" and ") };
         html! {
@@ -359,10 +376,12 @@ impl<'a> Draw<'a> {
     fn moves(&mut self) -> Markup {
         let mut places = std::mem::take(&mut self.places);
         places.sort_by_key(|(tenancy, _)| (&tenancy.vm, tenancy.epoch, tenancy.whole()));
+
         let pairs = places.windows(2).filter(|pair| {
             let [(a, _), (b, _)] = pair else { return false };
             a.vm == b.vm && a.node != b.node
         });
+
         html! {
             g.moves aria-hidden="true" {
                 @for pair in pairs { (self.curve(pair[0], pair[1])) }
@@ -393,6 +412,7 @@ impl<'a> Draw<'a> {
             let bucket = self.scale.bucket(operation.begun, TICK);
             clients.entry(&operation.client).or_default().entry(bucket).or_default().push(operation);
         }
+
         let mut bands = Vec::new();
         let mut top = top;
         for (name, buckets) in clients {
@@ -404,6 +424,7 @@ impl<'a> Draw<'a> {
             bands.push(Band { title: name.to_string(), about, top, height: CLIENT, body });
             top += CLIENT + 1;
         }
+
         bands
     }
 
@@ -417,6 +438,7 @@ impl<'a> Draw<'a> {
             Outcome::Unknown => ("mark op unknown", top + 1, 13),
             Outcome::Failed => ("mark op failed", top, 14),
         };
+
         html! {
             g class=(class) {
                 title { (self.told(operations)) }
@@ -441,6 +463,7 @@ impl<'a> Draw<'a> {
             let (client, outcome) = (&only.client, only.outcome.word());
             return format!("{} s: {client} asked{node}: {what}: {outcome}{took}", seconds(only.begun));
         }
+
         let counts = Outcome::ALL.into_iter().filter_map(|outcome| {
             let count = operations.iter().filter(|it| it.outcome == outcome).count();
             (count > 0).then(|| format!("{count} {}", outcome.word()))

@@ -77,6 +77,7 @@ pub fn report(record: &Record, colours: Colours) -> String {
     head(&mut out, record, &layout);
     legend(&mut out, &layout);
     titles(&mut out, record, &layout);
+
     for row in &rows {
         line(&mut out, record, &layout, row);
     }
@@ -98,6 +99,7 @@ fn head(out: &mut String, record: &Record, layout: &Layout) {
             put(out, &format!("  {}  {piece}", layout.paint(DIM, &format!("{name:<width$}"))));
         }
     }
+
     for command in &record.again {
         put(out, &format!("  {}  {command}", layout.paint(DIM, &format!("{:<width$}", "again"))));
     }
@@ -109,6 +111,7 @@ fn life(cell: &Cell) -> char {
     if let Some(fault) = still.into_iter().find(|fault| cell.faults.contains(fault)) {
         return fault.symbol();
     }
+
     match cell.role {
         None => '·',
         Some(Role::Leader) => '█',
@@ -132,6 +135,7 @@ fn legend(out: &mut String, layout: &Layout) {
             .collect();
         parts.join("   ")
     };
+
     let untied = |text: &str| text.replace(TIED, " ");
     let mut lines = vec![("lane", roles.to_string()), ("", untied(&told(still)))];
     let beside = wrapped(&told(other), WIDTH - 12);
@@ -141,6 +145,7 @@ fn legend(out: &mut String, layout: &Layout) {
     lines.push(("t4 1211", "term and applied index, where they are new".into()));
     lines.push(("⋮", "a stretch without events: what clients were told and what became of VMs".into()));
     out.push('\n');
+
     for (name, text) in lines {
         put(out, &format!("  {}  {text}", layout.paint(DIM, &format!("{name:<9}"))));
     }
@@ -164,12 +169,14 @@ fn lane(layout: &Layout, cell: &Cell) -> String {
         (_, false) => YELLOW,
         (_, true) => "",
     };
+
     let beside: Vec<_> = cell.faults.iter().filter(|fault| !fault.is_still()).collect();
     let mut flags: String = beside.iter().take(FLAGS).map(|fault| fault.symbol()).collect();
     if beside.len() > FLAGS {
         flags.pop();
         flags.push('+');
     }
+
     layout.paint(code, &format!("{symbol}{flags:<FLAGS$}"))
 }
 
@@ -195,10 +202,12 @@ fn line(out: &mut String, record: &Record, layout: &Layout, row: &Row) {
         Kind::Phase => BOLD,
         Kind::Quiet => DIM,
     };
+
     let time = match row.kind {
         Kind::Quiet => "⋮".to_string(),
         Kind::Event | Kind::Fault | Kind::Leader | Kind::Phase => seconds(row.at),
     };
+
     let name = row.node.map_or("", |node| &record.nodes[node]);
     for (at, piece) in wrapped(&row.text, layout.text).iter().enumerate() {
         let is_first = at == 0;
@@ -215,10 +224,12 @@ fn verdict(out: &mut String, record: &Record, layout: &Layout) {
         Verdict::Good => GREEN_BOLD,
         Verdict::None | Verdict::Broken(_) => RED_BOLD,
     };
+
     let Verdict::Broken(reasons) = &record.verdict else {
         put(out, &layout.paint(code, &story::verdict_line(record)));
         return;
     };
+
     for why in reasons {
         let told = story::blamed(record, why);
         put(out, "What led to it:");
@@ -228,6 +239,7 @@ fn verdict(out: &mut String, record: &Record, layout: &Layout) {
                 put(out, &layout.paint(RED, &format!("{mark:1}{time:>8}  {piece}")));
             }
         }
+
         let broken = format!("BROKEN at {} s: {}", seconds(record.end), record.named(why));
         wrapped(&broken, WIDTH).iter().for_each(|piece| put(out, &layout.paint(code, piece)));
     }
@@ -250,11 +262,13 @@ fn wrapped(text: &str, width: usize) -> Vec<String> {
                 last.push_str(&word);
                 break;
             }
+
             if used == 0 {
                 let rest = word.chars().skip(width).collect();
                 last.extend(word.chars().take(width));
                 word = rest;
             }
+
             pieces.push(String::new());
         }
     }

@@ -43,6 +43,7 @@ pub fn page(record: &Record) -> String {
             }
         }
     };
+
     markup.into_string()
 }
 
@@ -66,6 +67,7 @@ fn head(record: &Record) -> Markup {
         Verdict::None => ("none", "?"),
         Verdict::Broken(_) => ("broken", "✗"),
     };
+
     html! {
         header {
             p class=(format!("verdict {class}")) { span.symbol aria-hidden="true" { (symbol) } " " (story::verdict_line(record)) }
@@ -206,6 +208,7 @@ fn tick(outcome: Outcome) -> Markup {
         Outcome::Unknown => ("op unknown", 1, 13),
         Outcome::Failed => ("op failed", 0, 14),
     };
+
     html! {
         g class=(class) {
             @for x in [4, 12, 20] {
@@ -257,6 +260,7 @@ fn line(record: &Record, row: &Row) -> Markup {
         Kind::Phase => "phase",
         Kind::Quiet => "quiet",
     };
+
     let who = row.node.map_or("", |node| &record.nodes[node]);
     html! { tr class=(class) { td { (seconds(row.at)) } td { (who) } td { (row.text) } } }
 }

@@ -74,6 +74,7 @@ pub fn of(record: &Record) -> Spans {
     for event in &record.events {
         take(&mut open, &mut spans, event.at, &event.what);
     }
+
     let end = record.end;
     let Open { faults, roles, mut tenancies, granted, running } = open;
     spans.faults.extend(faults.into_values().map(|(fault, until)| closed_fault(fault, until, end)));
@@ -81,9 +82,11 @@ pub fn of(record: &Record) -> Spans {
     for (key, from) in granted {
         tenancy(&mut tenancies, &key).granted = Some(Span { from, to: end });
     }
+
     for (key, from) in running {
         tenancy(&mut tenancies, &key).ran.push(Span { from, to: end });
     }
+
     spans.tenancies = tenancies.into_values().collect();
     spans.faults.sort_by_key(|fault| (fault.span, fault.node));
     spans.roles.sort_by_key(|role| (role.span, role.node));
@@ -198,6 +201,7 @@ mod tests {
             (50, began(Fault::Clock, None)),
             (60, began(Fault::Clock, None)),
         ]));
+
         let found: Vec<_> = spans.faults.iter().map(|it| (it.fault, it.span.from, it.span.to)).collect();
         let expected =
             [(Fault::Pause, 10, 20), (Fault::Crash, 30, 40), (Fault::Clock, 50, 60), (Fault::Clock, 60, 100)];
@@ -222,6 +226,7 @@ mod tests {
             (25, What::Started { node: 1, vm: vm.clone(), epoch }),
             (30, What::GrantEnded { node: 1, vm: vm.clone(), epoch }),
         ]));
+
         let ran = vec![Span { from: 15, to: 20 }, Span { from: 25, to: 100 }];
         let granted = Some(Span { from: 10, to: 30 });
         assert_eq!(spans.tenancies, [Tenancy { node: 1, vm, epoch, granted, ran }]);

@@ -54,6 +54,7 @@ pub fn rows(record: &Record) -> Vec<Row> {
         teller.pass(event.at);
         teller.take(event.at, &event.what);
     }
+
     teller.pass(record.end);
     teller.flush_moves();
     teller.quiet(record.end);
@@ -110,6 +111,7 @@ impl<'a> Teller<'a> {
         let over = record.operations.iter().map(|it| (it.ended.unwrap_or(it.begun), it.outcome));
         let mut answers: Vec<_> = over.collect();
         answers.sort_unstable();
+
         Self {
             record,
             cells: vec![Cell::default(); record.nodes.len()],
@@ -130,6 +132,7 @@ impl<'a> Teller<'a> {
         let due = self.until.iter().filter(|(_, until)| **until <= at).map(|(key, until)| (*until, *key));
         let mut due: Vec<_> = due.collect();
         due.sort_unstable();
+
         for (until, key) in due {
             self.until.remove(&key);
             if key.1 == Fault::Pause {
@@ -140,6 +143,7 @@ impl<'a> Teller<'a> {
                 self.tell(until, Kind::Event, Some(key.0), "goes on");
             }
         }
+
         if self.moving.as_ref().is_some_and(|moving| at > moving.at + MOVE_TOGETHER) {
             self.flush_moves();
         }
@@ -148,6 +152,7 @@ impl<'a> Teller<'a> {
     fn tell(&mut self, at: Micros, kind: Kind, node: Option<usize>, text: impl Into<String>) {
         self.quiet(at);
         let row = Row { at, kind, node, text: text.into(), cells: self.cells.clone() };
+
         // Report an event only once if it affects several nodes at the same time.
         let is_same = |last: &Row| (last.at, last.kind, &last.text) == (row.at, row.kind, &row.text);
         match self.rows.last_mut().filter(|last| is_same(last)) {
@@ -165,12 +170,15 @@ impl<'a> Teller<'a> {
             *self.counts.answers.entry(*outcome).or_default() += 1;
             self.answered += 1;
         }
+
         if at.saturating_sub(self.last) < QUIET_MIN {
             return;
         }
+
         let stretch = at - self.last;
         self.last = at;
         let Some(text) = told(&std::mem::take(&mut self.counts), stretch) else { return };
+
         let mut cells = self.cells.clone();
         cells.iter_mut().for_each(|cell| cell.is_new = true);
         self.rows.push(Row { at, kind: Kind::Quiet, node: None, text, cells });
@@ -193,9 +201,11 @@ impl<'a> Teller<'a> {
                 self.quiet(at);
                 let cell = &mut self.cells[*node];
                 cell.faults.insert(*fault);
+
                 if fault.ends_process() {
                     cell.role = None;
                 }
+
                 match until {
                     Some(until) => self.until.insert((*node, *fault), *until),
                     None => self.until.remove(&(*node, *fault)),
@@ -228,12 +238,15 @@ impl<'a> Teller<'a> {
             (Some(Role::Follower | Role::Candidate), Role::Learner | Role::Out) => Some(role.word().into()),
             (_, _) => None,
         };
+
         if text.is_some() {
             self.quiet(at);
         }
+
         let cell = &mut self.cells[node];
         cell.is_new |= before != Some(role) || cell.term != term;
         (cell.role, cell.term) = (Some(role), term);
+
         let kind = if role == Role::Leader { Kind::Leader } else { Kind::Event };
         if let Some(text) = text {
             self.tell(at, kind, Some(node), text);
@@ -256,6 +269,7 @@ impl<'a> Teller<'a> {
     fn start(&mut self, at: Micros, node: usize, vm: &'a str, epoch: u64) {
         let on = self.running.entry(vm).or_default();
         on.insert((node, epoch));
+
         if on.len() > 1 {
             let where_ =
                 |(node, epoch): &(usize, u64)| format!("{} (epoch {epoch})", self.record.nodes[*node]);
@@ -275,6 +289,7 @@ fn told(counts: &Counts, stretch: Micros) -> Option<String> {
     if counts.ended > 0 {
         parts.push(format!("{} left their place", counts.ended));
     }
+
     let (seconds, tenth) = (stretch / 1_000_000, stretch / 100_000 % 10);
     (!parts.is_empty()).then(|| format!("{seconds}.{tenth} s: {}", parts.join(", ")))
 }
@@ -287,6 +302,7 @@ pub fn blamed(record: &Record, why: &str) -> Vec<(Micros, String)> {
     let is_named = |name: &str| words.contains(name);
     let nodes = || record.nodes.iter().enumerate().filter(|(_, name)| is_named(name)).map(|(at, _)| at);
     let nodes: BTreeSet<usize> = nodes().collect();
+
     let names_vm = record.events.iter().any(|event| vm_of(&event.what).is_some_and(is_named));
     let concerns = |what: &What| match vm_of(what) {
         // If the verdict names a VM, the other VMs on its node are irrelevant.
@@ -295,8 +311,10 @@ pub fn blamed(record: &Record, why: &str) -> Vec<(Micros, String)> {
             !matches!(what, What::Applied { .. }) && node_of(what).is_none_or(|node| nodes.contains(&node))
         }
     };
+
     let concerned = record.events.iter().filter(|event| concerns(&event.what));
     let (vms, others): (Vec<_>, Vec<_>) = concerned.partition(|event| vm_of(&event.what).is_some());
+
     let last = |events: Vec<&Event>| {
         let told = events.into_iter().filter_map(|event| Some((event.at, sentence(record, &event.what)?)));
         let told: Vec<_> = told.collect();

@@ -21,8 +21,10 @@ fn no_line_is_wider_than_a_terminal_and_colours_change_no_word() {
     for line in plain.lines() {
         assert!(line.chars().count() <= 120, "{line}");
     }
+
     let painted = report(&example::run(), Colours::Ansi);
     assert!(painted.contains("\x1b["), "nothing is painted");
+
     let mut words = String::new();
     for piece in painted.split("\x1b[") {
         words.push_str(
@@ -32,6 +34,7 @@ fn no_line_is_wider_than_a_terminal_and_colours_change_no_word() {
                 .map_or(piece, |(_, rest)| rest),
         );
     }
+
     let squeeze = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
     assert_eq!(squeeze(&words), squeeze(&plain));
 }

@@ -20,6 +20,7 @@ fn a_page_loads_nothing_and_shows_what_is_hostile_as_text() {
     for loads in ["src=", "href=", "url(http", "@import", "//cdn", "http://", "https://"] {
         assert_eq!(count(&page, loads), 0, "{loads} in the page");
     }
+
     // The page has only its own script and style.
     assert_eq!((count(&page, "<script"), count(&page, "<style")), (1, 1));
     assert!(page.contains("&lt;script&gt;document.title="), "the text of the run is not there");
@@ -39,6 +40,7 @@ fn every_element_is_closed() {
     let text = format!("{}{rest}{end}", head.trim_start_matches("<!DOCTYPE html>"));
     let mut reader = quick_xml::Reader::from_str(&text);
     reader.config_mut().check_end_names = false;
+
     loop {
         use quick_xml::events::Event;
         match reader.read_event().expect("the page is well formed") {
@@ -52,6 +54,7 @@ fn every_element_is_closed() {
             _ => {}
         }
     }
+
     assert_eq!(open, Vec::<String>::new());
 }
 
@@ -59,6 +62,7 @@ fn every_element_is_closed() {
 fn a_long_run_makes_a_page_of_a_few_megabytes() {
     let mut record = example::run();
     record.end = 3_600_000_000;
+
     let request = |number: u64| Operation {
         client: format!("client {}", number % 20),
         node: None,
@@ -67,8 +71,10 @@ fn a_long_run_makes_a_page_of_a_few_megabytes() {
         what: "write register-1".into(),
         outcome: Outcome::Ok,
     };
+
     record.operations = (0..200_000).map(request).collect();
     record.finish();
+
     let page = page::page(&record);
     assert!(page.len() < 8 << 20, "{} bytes", page.len());
     assert!(page.contains("marks did not fit"), "nothing is said of what was left out");
@@ -87,6 +93,7 @@ fn browser(options: &[&str], page: &Path) -> String {
         .output()
         .expect("chromium runs: `apt-get install chromium`, or `cargo xtask test` installs it");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
@@ -107,20 +114,24 @@ fn a_browser_shows_every_part_of_the_run() {
     told("VM vm-1 epoch 17 runs on n1 and n2");
     told("cargo run --profile sim -p scp-sim -- --seed 7 --report");
     told("0123456789abcdef");
+
     for fault in ["crash", "power", "pause", "partition", "oneway", "slow", "lossy", "clock", "full", "stall"]
     {
         told(&format!("id=\"p-{fault}\""));
         told(&format!("data-fault=\"{fault}\""));
     }
+
     told("n2 leads in term 1, 0.450 to 7.000 s (6550 ms)");
     told("n3 leads in term 2");
     told("vm-1 on n1, epoch 15: granted 10.000 to 31.000 s");
     // The example has a VM that moved without being stopped on its old node.
     assert!(count(&dom, "<path d=\"M") >= 2, "no curve of a VM that moves");
+
     told("class=\"ran late\"");
     for outcome in ["ok", "refused", "unknown", "failed"] {
         told(&format!("mark op {outcome}"));
     }
+
     // Six rows are focusable: one for the leader, three for nodes and two for clients.
     assert_eq!(count(&dom, "<g class=\"band\" tabindex=\"0\""), 6);
     assert_eq!(count(&dom, "<script>"), 1);
@@ -135,6 +146,7 @@ fn the_script_of_the_page_runs_and_no_other() {
     let page = std::fs::read_to_string(&path).expect("it was written");
     let forged = page.replace("</body>", "<script>document.title = 'taken'</script></body>");
     std::fs::write(&path, forged).expect("it can be written");
+
     let dom = browser(&["--dump-dom"], &path);
     assert!(dom.contains("<title>BROKEN: "), "a script that is not ours ran");
     assert!(dom.contains("data-keys=\"ready\""), "our own script did not run");

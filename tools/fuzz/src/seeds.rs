@@ -126,6 +126,7 @@ pub fn dictionary(sources: &[&str]) -> String {
             words.extend(literal.split(u8::is_ascii_whitespace).map(<[u8]>::to_vec));
             words.insert(literal);
         }
+
         for pair in tokens.windows(2) {
             if let [TokenTree::Ident(field), TokenTree::Punct(colon)] = pair
                 && colon.as_char() == ':'

@@ -138,13 +138,16 @@ impl City {
         // Use `env -C`, because the directory must be changed inside the server's namespaces.
         let mut command = server.command("env")?;
         command.arg("-C").arg(self.share()).args(words);
+
         let path = std::env::var("PATH").unwrap_or_else(|_| "/usr/sbin:/usr/bin:/sbin:/bin".into());
         command.env("PATH", format!("{}:{path}", self.bin().display()));
         // Give each server's root user a separate `scpctl` configuration.
         command.env("SCP_CONFIG", server.disks().join("scpctl.toml"));
+
         if let Ok(bug) = fs::read_to_string(self.servers.run.dir.join(SEEDED_BUG)) {
             command.env("SCPD_SEEDED_BUG", bug);
         }
+
         Ok(command)
     }
 
@@ -171,6 +174,7 @@ impl City {
             let _ = fs::remove_file(server.path(SOCKET)?);
             self.spawn(name, &mut command)?;
         }
+
         names.iter().try_for_each(|name| {
             let socket = self.server(name)?.path(SOCKET)?;
             self.wait_for_start(name, || socket.exists())
@@ -199,6 +203,7 @@ impl City {
         if started != Some(true) {
             bail!("scpd does not come up on {name}. The end of its log:\n{}", self.log_end(name));
         }
+
         Ok(())
     }
 

@@ -32,6 +32,7 @@ pub fn output_of(shown: &str, command: &mut Command) -> Result<String> {
     if !done.status.success() {
         bail!("{shown} failed ({}): {}", done.status, String::from_utf8_lossy(&done.stderr).trim());
     }
+
     Ok(String::from_utf8_lossy(&done.stdout).into_owned())
 }
 

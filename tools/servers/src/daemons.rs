@@ -33,6 +33,7 @@ fn copy_capabilities(from: &Path, to: &Path) -> io::Result<()> {
         fs::copy(file.path(), &part)?;
         fs::rename(&part, to.join(file.file_name()))?;
     }
+
     Ok(())
 }
 
@@ -43,8 +44,10 @@ pub(crate) fn configure(disks: &Path) -> Result<()> {
         // Ignore a failure: no saved cache exists before the first run has ended.
         let _ = copy_capabilities(Path::new(SAVED_CAPABILITIES), &disks.join(CAPABILITIES));
     }
+
     let etc = disks.join("etc/libvirt");
     fs::create_dir_all(etc.join("qemu")).context("/etc/libvirt cannot be made")?;
+
     // The server has no polkit, so the socket's file mode restricts it to root.
     run::write(&etc.join("libvirtd.conf"), "auth_unix_rw = \"none\"\nunix_sock_rw_perms = \"0700\"\n")
 }

@@ -100,6 +100,7 @@ impl LoopbackNode {
         let (socket, data_dir) = (dir.join("sock"), dir.join("data"));
         command.arg("--data-dir").arg(&data_dir).arg("--socket").arg(&socket);
         command.args(["--listen", address, "--name", &format!("n{number}"), "--accelerator", "none"]);
+
         let mut process = Process::spawn(&mut command, &dir.join("scpd.log"))?;
         let started = wait_until(SOON, || {
             let is_up = UnixStream::connect(&socket).is_ok();

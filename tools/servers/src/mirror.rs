@@ -75,6 +75,7 @@ fn answer_requests(mut client: &TcpStream, dir: &Path) -> io::Result<()> {
             None => client.write_all(b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n")?,
         }
     }
+
     Ok(())
 }
 
@@ -99,15 +100,18 @@ fn archive_url(label: &str) -> Option<&'static str> {
 /// Downloads a file. Packages never change, so they are cached for other servers and root file systems.
 fn download(url: &str, dir: &Path) -> Option<File> {
     static DOWNLOADS: AtomicU64 = AtomicU64::new(0);
+
     let kept = url.rsplit('/').next().filter(|name| name.ends_with(".deb")).map(|name| dir.join(name));
     if let Some(Ok(file)) = kept.as_ref().map(File::open) {
         return Some(file);
     }
+
     let path = dir.join(format!("download-{}", DOWNLOADS.fetch_add(1, Ordering::Relaxed)));
     let mut command = Command::new("/usr/lib/apt/apt-helper");
     command
         .args(["-o", "APT::Sandbox::User=root", "-o", "Acquire::Retries=2", "download-file", url])
         .arg(&path);
+
     let file = output(&mut command).ok().and_then(|_| File::open(&path).ok());
     let _ = kept
         .filter(|_| file.is_some())

@@ -119,6 +119,7 @@ fn sandboxes(anchor: u32) -> Vec<Held> {
     let notes = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path().join("pid"));
     let first =
         notes.filter_map(|note| fs::read_to_string(note).ok()?.split(' ').next()?.parse::<u32>().ok());
+
     let named = fs::read_dir(format!("/proc/{anchor}/root/run/netns")).into_iter().flatten().flatten();
     let named = named.filter(|entry| {
         let prefixes = ["scp-share-", "scp-iscsi-", "scp-instance-"];
@@ -129,6 +130,7 @@ fn sandboxes(anchor: u32) -> Vec<Held> {
         let file = File::open(path).ok()?;
         Some(Held { inode: file.metadata().ok()?.ino(), _file: file })
     });
+
     let own = namespace_of_pid(std::process::id());
     network.filter(|network| Some(network.inode) != own).collect()
 }
@@ -140,10 +142,12 @@ impl Inside {
             let file = File::open(format!("/proc/{pid}/ns/mnt")).ok()?;
             Some(Held { inode: file.metadata().ok()?.ino(), _file: file })
         });
+
         // Never treat the host's mount namespace as a server's, even if the process `anchor` is in it.
         let own = mounts_of_pid(std::process::id());
         let mounts = mounts.filter(|mounts| Some(mounts.inode) != own);
         let anchor = anchor.filter(|_| mounts.is_some());
+
         Self {
             network,
             mounts,
@@ -189,10 +193,12 @@ impl Inside {
         let has = |pid: u32, dir: &str| Path::new(&format!("/proc/{pid}/root/run/scp/{dir}")).exists();
         let has_shares = |pid: &u32| has(*pid, "shares") || has(*pid, "iscsi");
         let Some(anchor) = self.anchor.filter(has_shares) else { return Ok(()) };
+
         // Stop all processes first: in a real power cut, none could react to the errors.
         self.signal(Signal::STOP)?;
         let mut command = Command::new("nsenter");
         command.args(["--target", &anchor.to_string(), "--mount", "sh", "-c", ABORT_SHARES]);
+
         // The server may be ending already, and is killed in any case.
         command.output().map(drop).context("the shares of a server cannot be aborted")
     }
@@ -210,6 +216,7 @@ impl Inside {
             }
             pids.is_empty().then_some(())
         });
+
         if done.is_none() {
             bail!("processes {:?} in namespace {} do not die", self.pids()?, self.network);
         }
@@ -236,6 +243,7 @@ fn vm_process(pid: u32) -> Option<VmProcess> {
     if !program.file_name()?.to_str()?.starts_with("qemu-system-") {
         return None;
     }
+
     let line = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
     let words = line.split(|byte| *byte == 0).map(String::from_utf8_lossy);
     let uuid = words.skip_while(|word| word != "-uuid").nth(1)?.into_owned();

@@ -66,6 +66,7 @@ impl Acknowledged {
         let there: BTreeMap<u64, &str> =
             lines.filter_map(|(number, run)| Some((number.parse().ok()?, run))).collect();
         let lost = self.records.iter().filter(|(number, run)| there.get(number) != Some(&run.as_str()));
+
         let late = there.iter().filter(|(number, run)| {
             self.runs
                 .get(**run)
@@ -99,6 +100,7 @@ impl RecordWatch {
             let is_on_disk = server.disks().join("var/lib/scp/identity").exists();
             dirs.push(if is_on_disk { outside } else { server.path(&inside)? });
         }
+
         let seen = Arc::<Mutex<Acknowledged>>::default();
         let shared = Arc::downgrade(&seen);
         std::thread::spawn(move || {
@@ -145,6 +147,7 @@ impl Logs {
                 self.0.entry((path, metadata.ino())).or_insert_with(|| (BufReader::new(file), Vec::new()));
             }
         }
+
         for (log, line) in self.0.values_mut() {
             while log.read_until(b'\n', line).is_ok() && line.ends_with(b"\n") {
                 seen.take(&String::from_utf8_lossy(&std::mem::take(line)));
@@ -162,6 +165,7 @@ pub fn read_copy(server: &Server, volume: &str, area: (u64, u64)) -> Result<Vec<
     let from = format!(
         "driver=raw,offset={offset},size={size},file.driver=nbd,file.path={dir}/copy.nbd,file.export={export}"
     );
+
     let to = server.disks().join("copy.raw");
     run(server.command("qemu-img")?.args(["convert", "--image-opts", &from]).arg(&to))?;
     fs::read(to).context("what was read of the copy is gone")
@@ -179,6 +183,7 @@ mod tests {
         for line in console.lines() {
             seen.take(line);
         }
+
         assert_eq!(seen.compare(b"1 aaaaaaaa\n\0\x002 bbbbbbbb\n\0"), Damage::default());
         assert_eq!(seen.compare(b"2 bbbbbbbb\n"), Damage { lost: 1, late: 0 });
         assert_eq!(seen.compare(b"1 aaaaaaaa\n2 aaaaaaaa\n"), Damage { lost: 1, late: 1 });

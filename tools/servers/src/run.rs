@@ -115,11 +115,13 @@ impl Run {
     pub(crate) fn begin() -> Result<(Self, Reaper)> {
         let owner = std::process::id();
         let began = processes::began(owner).context("/proc/self cannot be read")?;
+
         // Record the owner before the directory gets its final name, so that a concurrent sweep never sees a
         // run without an owner.
         let nameless = runs_dir().join(format!(".new-{owner}-{:?}", std::thread::current().id()));
         fs::create_dir_all(&nameless).context("the runs' directory cannot be made")?;
         write(&nameless.join("owner"), &format!("{owner} {began}"))?;
+
         // The id is short because it is part of other names. It is unique because renaming onto an existing run fails.
         let taken =
             |number: &u32| fs::rename(&nameless, runs_dir().join(format!("{owner:x}{number}"))).is_err();
@@ -188,6 +190,7 @@ impl Run {
                 deleted?;
             }
         }
+
         match fs::remove_dir_all(&self.dir) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                 Err(error).with_context(|| format!("{} cannot be removed", self.dir.display()))

@@ -122,9 +122,11 @@ impl Server {
         if self.anchor().is_some() {
             bail!("server {} is on already", self.name);
         }
+
         self.make_disks()?;
         self.set_cable(true)?;
         self.start_anchor()?;
+
         if self.has_own_disk() {
             let drive = self.mount_own_disk()?;
             self.children.push(drive);
@@ -132,6 +134,7 @@ impl Server {
         if self.libvirt {
             daemons::start(self)?;
         }
+
         Ok(())
     }
 
@@ -142,9 +145,11 @@ impl Server {
             // Create the mount point on the host. A real node's existing directory is left unchanged.
             fs::create_dir_all(dir).with_context(|| format!("{dir} cannot be made"))?;
         }
+
         if self.libvirt {
             daemons::configure(&self.disks)?;
         }
+
         Ok(())
     }
 
@@ -163,15 +168,18 @@ impl Server {
             .process_group(0)
             .spawn()
             .context("the server's namespaces cannot be made")?;
+
         let mut line = String::new();
         let stdout = child.stdout.take().expect("stdout was asked to be a pipe");
         BufReader::new(stdout).read_line(&mut line).context("the anchor does not answer")?;
+
         let pid = child.id();
         self.children.push(child);
         if line != "on\n" {
             let said = fs::read_to_string(self.disks.join("anchor.log")).unwrap_or_default();
             bail!("server {} cannot be switched on: {}", self.name, said.trim());
         }
+
         let began = processes::began(pid).context("the anchor is gone")?;
         run::write(&self.disks.join("anchor"), &format!("{pid} {began}"))
     }
@@ -237,20 +245,25 @@ impl Server {
             inside.signal(Signal::STOP)?;
             self.kill_drive()?;
         }
+
         let killed = inside.kill()?;
         drop(inside);
+
         for mut child in self.children.drain(..) {
             // Kill children directly too, because one that was still entering the namespace was not found there.
             child.kill().context("a process of the server cannot be killed")?;
             child.wait().context("a killed process cannot be waited for")?;
         }
+
         let network = format!("--net=/run/netns/{}", self.namespace);
         run_command(Command::new("nsenter").args([&network, "sh", "-c", FORGET]))?;
+
         for namespace in nested {
             let network = format!("--net=/proc/{}/fd/{}", std::process::id(), namespace.as_raw_fd());
             // Ignore a failure: the file in `/run/netns` may not have had a namespace mounted on it yet.
             let _ = run_command(Command::new("nsenter").args([&network, "sh", "-c", FORGET_TUNNELS]));
         }
+
         Ok(killed)
     }
 
@@ -270,6 +283,7 @@ impl Server {
             }
             false => "delete table inet frozen",
         };
+
         run_command(self.command("nft")?.arg(rules))?;
         self.inside().signal(if frozen { Signal::STOP } else { Signal::CONT })
     }
@@ -280,6 +294,7 @@ impl Server {
             let words = ["-n", &self.namespace, "address", verb, &format!("{address}/24"), "dev", "eth0"];
             run_command(Command::new("ip").args(words))
         };
+
         // Delete the old address first, because deleting it also removes secondary addresses in its range.
         change("delete", &self.address)?;
         change("add", address)?;

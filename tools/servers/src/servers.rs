@@ -44,6 +44,7 @@ impl Servers {
         if options.count == 0 || options.count > COUNT_MAX {
             bail!("{} servers were asked for; 1 to {COUNT_MAX} can be built", options.count);
         }
+
         Run::sweep()?;
         let (run, reaper) = Run::begin()?;
         let network = run.namespace("net");
@@ -51,12 +52,14 @@ impl Servers {
         ip(&["-n", &network, "link", "set", "lo", "up"])?;
         ip(&["-n", &network, "link", "add", "br0", "mtu", "1500", "type", "bridge"])?;
         ip(&["-n", &network, "link", "set", "br0", "up"])?;
+
         let mut table = String::new();
         for number in 1..=options.count {
             let (name, address) = (format!("n{number}"), format!("10.77.0.{}", FIRST_ADDRESS + number - 1));
             connect(&run, &name, &address)?;
             table.push_str(&format!("{name} {address} {}\n", options.libvirt));
         }
+
         run::write(&run.dir.join("servers"), &table)?;
         let built = Self { servers: read_table(&run)?, run, reaper: Some(reaper) };
         if let Some(debian) = std::env::var_os(crate::system::VARIABLE) {
@@ -107,6 +110,7 @@ impl Servers {
             daemons::save_capabilities(server.disks());
             crate::kvm::note_failure(server.disks());
         }
+
         self.run.end()?;
         match self.reaper.take() {
             Some(reaper) => reaper.dismiss(),
@@ -150,6 +154,7 @@ fn read_table(run: &Run) -> Result<Vec<Server>> {
     let path = run.dir.join("servers");
     let table =
         std::fs::read_to_string(&path).with_context(|| format!("{} cannot be read", path.display()))?;
+
     let parse = |line: &str| {
         let [name, address, libvirt] = line.split(' ').collect::<Vec<_>>()[..] else {
             bail!("{} holds a line that is not a server: {line:?}", path.display());

@@ -41,11 +41,13 @@ impl Server {
             fs::create_dir_all(own.join(dir)).context("the server's system cannot be created")?;
         }
         symlink(debian, own.join("lower")).context("the server has a system already")?;
+
         let programs = env::current_exe()?.ancestors().nth(2).map(PathBuf::from);
         let repository = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).map(PathBuf::from);
         let binaries = env::var_os("SCP_BINARIES").and_then(|dir| std::path::absolute(dir).ok());
         let shared =
             [env::home_dir(), repository, programs, binaries, Some(runs_dir())].into_iter().flatten();
+
         // Never share `/`: it would cover the server's system, and its upgrades would change this machine.
         let shared = shared.filter(|dir| dir.parent().is_some());
         let lines: String = shared.map(|dir| format!("{}\n", dir.display())).collect();

@@ -90,6 +90,7 @@ fn a_power_cut_and_a_standstill_reach_what_runs_in_networks_of_the_servers_own()
 fn a_power_cut_reaches_a_sandbox_that_is_still_starting() {
     let mut servers = two();
     servers.servers.iter_mut().for_each(|server| server.start().expect("switches on"));
+
     let n1 = servers.get("n1").expect("was built");
     let script = "unshare --net --mount sh -c 'sleep 100 >/dev/null 2>&1 & echo $!'";
     let pid = output(n1.command("sh").expect("is on").args(["-c", script])).expect("starts");
@@ -146,10 +147,12 @@ fn servers_reach_each_other_until_the_cable_is_pulled() {
     for name in ["n1", "n2"] {
         servers.get(name).expect("was built").start().expect("switches on");
     }
+
     let address = servers.get("n2").expect("was built").address.clone();
     let n1 = servers.get("n1").expect("was built");
     let hostname = output(&mut n1.command("hostname").expect("is on")).expect("has a name");
     assert_eq!(hostname.trim(), "n1");
+
     // Test reachability by ARP, which needs no daemon: a reached neighbour has an entry with a hardware address.
     let reaches = |server: &scp_servers::Server| {
         let script = format!("exec 3<>/dev/udp/{address}/9 && echo >&3; ip neigh show {address}");
@@ -157,9 +160,11 @@ fn servers_reach_each_other_until_the_cable_is_pulled() {
         seen.contains("lladdr") && !seen.contains("FAILED")
     };
     assert!(wait_until(SOON, || reaches(n1).then_some(())).is_some(), "n2 is reached over the bridge");
+
     n1.set_cable(false).expect("is pulled");
     run(n1.command("ip").expect("is on").args(["neigh", "flush", "dev", "eth0"])).expect("flushes");
     assert!(!reaches(n1), "nothing is reached without a cable");
+
     n1.set_cable(true).expect("is plugged in");
     assert!(wait_until(SOON, || reaches(n1).then_some(())).is_some(), "n2 is reached again");
 }
@@ -170,10 +175,12 @@ fn an_owner_that_waits_to_be_killed() {
     if std::env::var_os("SCP_SERVERS_OWNER").is_none() {
         return;
     }
+
     let mut servers = two();
     let n1 = servers.get("n1").expect("was built");
     n1.start().expect("switches on");
     run(n1.command("ip").expect("is on").args(["netns", "add", "tenant"])).expect("has networks of its own");
+
     let mut daemon = n1.command("nsenter").expect("is on");
     let pid = n1.spawn("daemon", daemon.args(["--net=/run/netns/tenant", "sleep", "1000"])).expect("starts");
     println!("pid {pid}");

@@ -24,6 +24,7 @@ pub fn bench(name: Option<&str>, as_json: bool) -> Result<()> {
             bail!("{name:?} is no benchmark; there are: {}", known.join(", "));
         }
     }
+
     let mut measures = Vec::new();
     for (package, bench) in &benches {
         progress!("benchmark {package} {bench}");
@@ -32,10 +33,12 @@ pub fn bench(name: Option<&str>, as_json: bool) -> Result<()> {
         let with: Vec<_> = scpd.iter().map(|scpd| ("SCP_BENCH_SCPD", scpd.as_os_str())).collect();
         measures.extend(run(package, bench, &with)?);
     }
+
     for (bench, measure) in WITH_SERVERS.into_iter().filter(|bench| name.is_none_or(|name| name == bench.0)) {
         progress!("benchmark {bench}");
         measures.extend(measure()?);
     }
+
     if as_json {
         println!("{:#}", json!({ "ratios": ratios(&measures), "measures": measures }));
     } else {
@@ -43,6 +46,7 @@ pub fn bench(name: Option<&str>, as_json: bool) -> Result<()> {
             println!("{measure}");
         }
     }
+
     Ok(())
 }
 
@@ -91,6 +95,7 @@ fn benches(metadata: &Value) -> Vec<(String, String)> {
             }
         }
     }
+
     found.sort();
     found
 }
@@ -99,11 +104,13 @@ fn benches(metadata: &Value) -> Vec<(String, String)> {
 pub fn run(package: &str, bench: &str, with: &[(&str, &OsStr)]) -> Result<Vec<Value>> {
     let mut command = cargo(&["bench", "--quiet", "--locked", "--package", package, "--bench", bench]);
     command.envs(with.iter().copied());
+
     let done =
         command.stdin(Stdio::null()).stderr(Stdio::inherit()).output().context("cargo cannot be started")?;
     if !done.status.success() {
         bail!("benchmark {package} {bench} failed ({})", done.status);
     }
+
     let text = String::from_utf8_lossy(&done.stdout);
     let mut measures = Vec::new();
     for line in text.lines().filter(|line| line.starts_with('{')) {
@@ -112,6 +119,7 @@ pub fn run(package: &str, bench: &str, with: &[(&str, &OsStr)]) -> Result<Vec<Va
         measure["bench"] = json!(bench);
         measures.push(measure);
     }
+
     if measures.is_empty() {
         bail!("benchmark {package} {bench} measured nothing");
     }

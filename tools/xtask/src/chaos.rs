@@ -93,6 +93,7 @@ fn command(folder: &str, options: &Chaos, released: Option<&Binaries>) -> Result
     if let Some(name) = options.names.iter().find(|name| !known.contains(name)) {
         bail!("{name:?} is no scenario; there are: {}", known.join(", "));
     }
+
     progress!("compiling scpd and scp-chaos");
     let binaries = cargo::build_binaries()?;
     let dir_of =
@@ -100,6 +101,7 @@ fn command(folder: &str, options: &Chaos, released: Option<&Binaries>) -> Result
     let names = if options.names.is_empty() { &known } else { &options.names };
     let mut command = Command::new(cargo::build_chaos()?);
     command.current_dir(cargo::root()).arg("--binaries").arg(dir_of(&binaries)?).arg("--guest").arg(guest);
+
     if let Some(released) = released {
         command.arg("--released").arg(dir_of(released)?);
     }
@@ -109,9 +111,11 @@ fn command(folder: &str, options: &Chaos, released: Option<&Binaries>) -> Result
     if options.json {
         command.arg("--json");
     }
+
     for name in names {
         command.arg(cargo::root().join(folder).join(format!("{name}.toml")));
     }
+
     // Pass stderr through, because it has the human-readable reports.
     command.stdin(Stdio::null()).stderr(Stdio::inherit());
     command.stdout(if options.json { Stdio::inherit() } else { Stdio::piped() });
@@ -140,6 +144,7 @@ pub fn scenarios(folder: &str) -> Result<Vec<(String, String)>> {
         let word = |key: &str| scenario.get(key).and_then(toml::Value::as_str).unwrap_or_default().to_owned();
         scenarios.push((word("name"), word("about")));
     }
+
     scenarios.sort();
     Ok(scenarios)
 }

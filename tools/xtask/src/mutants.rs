@@ -15,12 +15,15 @@ const SEEDS_MAX: &str = "300";
 pub fn mutants(json: bool) -> Result<()> {
     packages::install(&[Step::Build])?;
     progress!("compiling the simulator with its seeded bugs; then some minutes of cities");
+
     let run = ["run", "--quiet", "--locked", "--profile", "sim", "--package", "scp-sim"];
     let mut command = cargo(&run);
     command.args(["--features", "mutations", "--", "--mutants", SEEDS_MAX]);
+
     if json {
         command.arg("--json");
     }
+
     let status = command.stdin(Stdio::null()).status().context("the simulator cannot be started")?;
     match status.success() {
         true => Ok(()),

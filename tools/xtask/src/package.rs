@@ -44,14 +44,17 @@ fn build(is_quick: bool) -> Result<[PathBuf; 2]> {
     let binaries = if is_quick { cargo::build_binaries()? } else { cargo::build_release()? };
     let dir = cargo::target_dir()?.join("package");
     let source = dir.join("scp");
+
     if dir.exists() {
         fs::remove_dir_all(&dir).with_context(|| format!("{} cannot be removed", dir.display()))?;
     }
     lay_out(&source, &binaries)?;
+
     let version = version()?;
     let changelog = changelog(&version)?;
     fs::write(source.join("debian/changelog"), changelog).context("the changelog cannot be written")?;
     progress!("packing {version}");
+
     let mut pack = Command::new("dpkg-buildpackage");
     if is_quick {
         // zstd gives larger packages than xz, but packs and unpacks much faster.
@@ -69,22 +72,27 @@ fn lay_out(source: &Path, binaries: &Binaries) -> Result<()> {
         fs::create_dir_all(dir).with_context(|| format!("{} cannot be made", dir.display()))?;
     }
     cargo::run(Command::new("cp").arg("-r").arg(cargo::root().join("debian")).arg(source))?;
+
     let copies = [
         (cargo::root().join("node/scpd.service"), source.join("debian/scpd.service")),
         (binaries.scpd.clone(), built.join("scpd")),
         (binaries.scpctl.clone(), built.join("scpctl")),
     ];
+
     for (from, to) in copies {
         fs::copy(&from, to).with_context(|| format!("{} cannot be copied", from.display()))?;
     }
+
     for (file, shell) in COMPLETIONS {
         let script = output(Command::new(&binaries.scpctl).args(["completions", shell]))?;
         fs::write(completions.join(file), script).with_context(|| format!("{file} cannot be written"))?;
     }
     cargo::run(Command::new(&binaries.scpctl).arg("manual").arg(&manual))?;
+
     let licenses = output(Command::new(&binaries.scpd).arg("licenses"))?;
     fs::write(built.join("console-licenses.txt"), licenses)
         .context("the licence notices cannot be written")?;
+
     let page = output(Command::new(&binaries.scpd).arg("manual"))?;
     fs::write(manual.join("scpd.8"), page).context("the manual page cannot be written")
 }

@@ -90,11 +90,13 @@ impl Batcher {
             room = room.saturating_sub(bytes);
             room > 0
         };
+
         let count = gathering.waiting.iter().take(BATCH_CHANGES_MAX).take_while(fits).count();
         if count == 0 {
             gathering.batches -= 1;
             return None;
         }
+
         Some(gathering.waiting.drain(..count).collect())
     }
 }
@@ -106,6 +108,7 @@ impl Client {
         if body.len() + url.as_str().len() > CHANGE_BYTES_MAX {
             return None;
         }
+
         let body =
             (!body.is_empty()).then(|| serde_json::from_slice::<Box<RawValue>>(body)).transpose().ok()?;
         let path = match url.query() {
@@ -145,10 +148,12 @@ impl Client {
             Ok(answer) => Some(self.leader(answer).unwrap_or(address)),
             Err(_) => None,
         };
+
         let refused = match answered {
             Ok(answer) => return tell(answer, callers).await,
             Err(refused) => refused,
         };
+
         for caller in callers.iter_mut().filter_map(Option::take) {
             // The caller may have gone away.
             let _ = caller.send(Err(refused.clone()));
@@ -169,6 +174,7 @@ impl Client {
         let response = timeout(SILENCE_MAX, self.transmit(request, address)).await;
         let response =
             response.unwrap_or_else(|_| Err(Attempt::Lost(format!("{address}: no answer in time"))))?;
+
         // If a batch is refused as a whole, as by a busy node, none of it is executed.
         let status = response.status();
         let refused = || Attempt::Refused(format!("{address}: it takes no batches now: {status}"));

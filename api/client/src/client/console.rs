@@ -151,6 +151,7 @@ impl Client {
                 Err(_) => tried.push(format!("{}: no answer in time", self.address(round))),
             }
         }
+
         Err(ClientError::Unreachable { tried })
     }
 
@@ -158,10 +159,12 @@ impl Client {
         let address = self.address(round);
         let mut url = self.url(&address, path)?;
         url.query_pairs_mut().extend_pairs(query);
+
         let url = match &self.shared.door {
             Door::Https { .. } => url.as_str().replacen("https:", "wss:", 1),
             Door::Unix { .. } => url.as_str().replacen("http:", "ws:", 1),
         };
+
         let bad = |why: String| ClientError::Config { why };
         let mut request: Request<()> = url.into_client_request().map_err(|error| bad(error.to_string()))?;
         if let Some(token) = &self.token {
@@ -171,6 +174,7 @@ impl Client {
         if self.consistency == Consistency::Stale {
             request.headers_mut().insert(v1::CONSISTENCY, HeaderValue::from_static("stale"));
         }
+
         let stream = self.open_stream(&address).await?;
         let config = WebSocketConfig::default()
             .max_message_size(Some(MESSAGE_BYTES_MAX))

@@ -183,6 +183,7 @@ impl Client {
         if addresses.is_empty() {
             return Err(ClientError::Config { why: "the address of at least one node is needed".into() });
         }
+
         // Enable HTTP/2 on a copy of the TLS configuration. Console WebSockets need HTTP/1.1, so they use the original.
         let mut both = (*tls).clone();
         both.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
@@ -202,6 +203,7 @@ impl Client {
         let shared =
             Arc::new(Shared { http, door, preferred: AtomicUsize::new(0), age_ms: AtomicU64::new(0) });
         let consistency = Consistency::Linearizable;
+
         Ok(Self {
             shared,
             batcher: Arc::default(),

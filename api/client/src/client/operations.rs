@@ -120,6 +120,7 @@ impl Client {
                     .take()
                     .map_or(Ok(operation), |error| Err(ClientError::Problem(Box::new(error))));
             }
+
             sleep(*pause.insert(POLL.after(pause))).await;
             let obstacle = match self.get_operation(&operation.id).await {
                 Ok(current) => {
@@ -128,6 +129,7 @@ impl Client {
                 }
                 Err(error) => Some(error),
             };
+
             match obstacle {
                 None => available_at = Instant::now(),
                 Some(error)

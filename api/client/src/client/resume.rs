@@ -80,6 +80,7 @@ impl Piece {
         if of(&now) == of(&self.before) {
             return Ok(());
         }
+
         let why = "it changes while it is sent, as a file does that is still being downloaded or written; repeat this \
                    when it is whole";
         Err(io::Error::other(why))
@@ -93,11 +94,13 @@ fn body(pieces: &[Piece], sent: Arc<AtomicU64>, progress: Progress) -> Body {
     let mut rest = all.clone();
     let mut skip = sent.load(Ordering::Relaxed);
     progress(skip, total);
+
     for piece in &mut rest {
         let skipped = skip.min(piece.length());
         piece.range.start += skipped;
         skip -= skipped;
     }
+
     Body::wrap_stream(stream::iter(rest).then(Piece::read).try_flatten().and_then(move |chunk| {
         let sent = sent.fetch_add(chunk.len() as u64, Ordering::Relaxed) + chunk.len() as u64;
         progress(sent, total);
@@ -152,6 +155,7 @@ impl Client {
         let total = pieces.iter().map(Piece::length).sum::<u64>();
         let mut url = self.url(address, call.path)?;
         url.query_pairs_mut().extend_pairs(&call.query);
+
         let mut request = self.request_for(call, url, Some(key)).header(v1::UPLOAD_ID, &id);
         let mut offset = 0;
         let mut fruitless = 0;
@@ -165,15 +169,18 @@ impl Client {
                 Ok((_, answer)) => return Ok(answer),
                 Err(error) => error,
             };
+
             let is_cut = matches!(error, ClientError::Lost { .. })
                 || error.code() == Code::SlowBody.text()
                 || offset > 0 && error.is_transient();
             if !is_cut {
                 return Err(error);
             }
+
             pieces
                 .iter()
                 .try_for_each(|piece| piece.check().map_err(|error| unreadable(&piece.file, error)))?;
+
             let received = self
                 .received_bytes(address, &id)
                 .await
@@ -181,6 +188,7 @@ impl Client {
             let received = received.ok_or(error)?;
             fruitless = if received > offset { 0 } else { fruitless + 1 };
             offset = received;
+
             let mut url = self.url(address, &["v1", "uploads", &id])?;
             url.query_pairs_mut().append_pair("offset", &offset.to_string());
             request = self.request(Method::PATCH, url).header(v1::CONSISTENCY, "stale");
@@ -193,6 +201,7 @@ impl Client {
         let Door::Https { addresses, .. } = &self.shared.door else { return None };
         let url = self.url(address, &["v1", "uploads", id]).ok()?;
         let mut pauses = Pauses::default();
+
         let cut_at = Instant::now();
         let mut offline_at = Instant::now();
         while cut_at.elapsed() / OFFLINE_DEADLINES < self.deadline && offline_at.elapsed() < self.deadline {
@@ -203,12 +212,14 @@ impl Client {
                 Err(error) if error.is_transient() => {}
                 Err(_) => return None,
             }
+
             let others =
                 addresses.iter().filter(|other| *other != address).map(|address| self.is_alive(address));
             if !join_all(others.collect::<Vec<_>>()).await.contains(&true) {
                 offline_at = Instant::now();
             }
         }
+
         None
     }
 
@@ -226,6 +237,7 @@ impl Client {
             let response = self.stream(request, address).await?;
             Ok((response.status(), response.bytes().await.map_err(|error| lost(error.to_string()))?))
         };
+
         tokio::select! {
             answer = answer => answer,
             () = self.until_hung(address, sent) => {

@@ -86,6 +86,7 @@ pub(super) fn pairs(query: &impl Serialize) -> Vec<(String, String)> {
     else {
         return Vec::new();
     };
+
     let text = |value| match value {
         serde_json::Value::String(text) => text,
         other => other.to_string(),
@@ -149,10 +150,12 @@ impl Client {
             let response = routes.call(call.method, target, call.body.unwrap_or_default()).await;
             return response.map_err(|problem| ClientError::Problem(Box::new(problem)));
         }
+
         let key =
             (call.method != Method::GET).then(|| self.request.unwrap_or_else(|| RequestId(Uuid::now_v7())));
         let deadline = Instant::now() + self.deadline;
         let mut backoff = Pauses::default();
+
         let mut failures = Failures::default();
         let mut no_quorum_since: Option<Instant> = None;
         for round in 0usize.. {
@@ -162,10 +165,12 @@ impl Client {
             if !call.query.is_empty() {
                 url.query_pairs_mut().extend_pairs(&call.query);
             }
+
             let attempt = match timeout_at(limit, self.attempt(&call, url, round, key)).await {
                 Ok(attempt) => attempt,
                 Err(_) => Err(Attempt::Lost(format!("{address}: no answer in time"))),
             };
+
             let mut pause = (round + 1).is_multiple_of(self.address_count());
             match attempt {
                 Ok((status, body)) if status.is_success() => {
@@ -186,12 +191,14 @@ impl Client {
                     pause = true;
                 }
             }
+
             let wait = if pause { backoff.next() } else { Duration::ZERO };
             if Instant::now() + wait >= deadline {
                 break;
             }
             sleep(wait).await;
         }
+
         Err(failures.into_error(key))
     }
 
@@ -213,6 +220,7 @@ impl Client {
         if let Some(body) = &call.body {
             request = request.header(header::CONTENT_TYPE, "application/json").body(body.clone());
         }
+
         request
     }
 
@@ -221,6 +229,7 @@ impl Client {
         let mut response = self.transmit(self.request_for(call, url, key), &address).await?;
         let status = response.status();
         self.note_age(&response);
+
         let mut body = Vec::new();
         loop {
             match response.chunk().await {
@@ -260,10 +269,12 @@ impl Client {
             Err(Attempt::Refused(why)) => return Err(ClientError::Unreachable { tried: vec![why] }),
             Err(Attempt::Lost(why)) => return Err(ClientError::Lost { why, request: self.request }),
         };
+
         let status = response.status();
         if status.is_success() {
             return Ok(response);
         }
+
         let body = response.bytes().await.unwrap_or_default();
         Err(ClientError::Problem(Box::new(problem(status, &body))))
     }
@@ -276,6 +287,7 @@ impl Client {
         if let Some(city) = &self.city {
             request = request.header(v1::CITY, &**city);
         }
+
         match self.consistency {
             Consistency::Linearizable => request,
             Consistency::Stale => request.header(v1::CONSISTENCY, "stale"),
@@ -288,10 +300,12 @@ impl Client {
             Door::Unix { .. } => "http://localhost/".to_owned(),
         };
         let bad = |why: String| ClientError::Config { why: format!("{address:?} is not an address: {why}") };
+
         // The URL standard drops such segments, which would change the request.
         if let Some(part) = path.iter().find(|part| matches!(**part, "" | "." | "..")) {
             return Err(ClientError::Config { why: format!("{part:?} is neither an id nor a name") });
         }
+
         let mut url = Url::parse(&base).map_err(|error| bad(error.to_string()))?;
         url.path_segments_mut().map_err(|()| bad("it has no path".into()))?.clear().extend(path);
         Ok(url)

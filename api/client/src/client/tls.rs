@@ -37,9 +37,11 @@ pub(super) fn client_config_at(
         let certificate = certificate.map_err(|error| bad(error.to_string()))?;
         roots.add(certificate).map_err(|error| bad(error.to_string()))?;
     }
+
     if roots.is_empty() {
         return Err(bad("there is no PEM certificate in it".into()));
     }
+
     trusting(roots, clock).map(Arc::new)
 }
 

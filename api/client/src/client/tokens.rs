@@ -22,6 +22,7 @@ impl Client {
             other => return other,
         }
         self.revoke_api_token(request.id.as_deref().unwrap_or_default()).await?;
+
         let request = ApiTokenCreate { id: made(&None), ..request };
         self.create(&["v1", "api-tokens"], &request).await
     }
@@ -52,6 +53,7 @@ impl Client {
             other => return other,
         }
         self.revoke_join_token(request.id.as_deref().unwrap_or_default()).await?;
+
         let request = JoinTokenCreate { id: made(&None), ..request };
         self.create(&["v1", "join-tokens"], &request).await
     }

@@ -130,6 +130,7 @@ impl Client {
             let address = self.address(round);
             let mut url = self.url(&address, path)?;
             url.query_pairs_mut().extend_pairs(&query);
+
             match self.stream(self.request(Method::GET, url), &address).await {
                 Ok(answer) => {
                     self.prefer(round);
@@ -142,6 +143,7 @@ impl Client {
                 Err(error) => return Err(error),
             }
         }
+
         Err(failed.expect("a client has an address"))
     }
 
@@ -160,6 +162,7 @@ impl Client {
                 Err(error) => error,
             };
             round += 1;
+
             let wait = backoff.next();
             // Try every address at least once, even if the upload has outlasted the deadline.
             if !error.is_transient() || (round >= self.address_count() && Instant::now() + wait >= deadline) {

@@ -67,12 +67,15 @@ impl Watch {
                     Err(_) => Some(ClientError::Lost { why: "the node fell silent".into(), request: None }),
                 },
             };
+
             let Some(error) = broken else {
                 deadline = Instant::now() + self.client.deadline;
                 continue;
             };
+
             self.stream = None;
             self.round += 1;
+
             let refused = error.problem().is_some_and(|problem| !matches!(problem.status, 502..=504));
             let wait = self.backoff.next();
             if refused || Instant::now() + wait >= deadline {
@@ -86,10 +89,12 @@ impl Watch {
         let address = self.client.address(self.round);
         let mut url = self.client.url(&address, &["v1", "events", "watch"])?;
         url.query_pairs_mut().extend_pairs(pairs(&self.query));
+
         let mut request = self.client.request(Method::GET, url).header(header::ACCEPT, "text/event-stream");
         if let Some(position) = self.position {
             request = request.header("last-event-id", position);
         }
+
         let connecting = timeout(self.client.deadline, self.client.stream(request, &address)).await;
         let silent = |_| ClientError::Lost { why: format!("{address}: no answer in time"), request: None };
         let response = connecting.map_err(silent)??;
@@ -119,6 +124,7 @@ impl Watch {
             // Newer servers may send other kinds of frame.
             _ => return Ok(None),
         };
+
         Ok(Some(watched))
     }
 }
@@ -170,6 +176,7 @@ where
                 }
                 continue;
             }
+
             let line = std::mem::take(&mut self.line);
             let line = String::from_utf8_lossy(line.strip_suffix(b"\r").unwrap_or(&line)).into_owned();
             self.end_line(&line);
@@ -185,6 +192,7 @@ where
             }
             return;
         }
+
         let (field, value) = line.split_once(':').unwrap_or((line, ""));
         let value = value.strip_prefix(' ').unwrap_or(value);
         match field {

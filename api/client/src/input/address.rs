@@ -36,6 +36,7 @@ fn split(place: &str) -> (String, Option<u16>) {
     if place.parse::<std::net::Ipv6Addr>().is_ok() {
         return (format!("[{place}]"), None);
     }
+
     match place.rsplit_once(':') {
         Some((server, port)) if !server.contains(':') || server.ends_with(']') => match port.parse() {
             Ok(port) => (server.to_owned(), Some(port)),
@@ -65,6 +66,7 @@ mod tests {
         ] {
             assert_eq!(read(text).with_port(8443), expected, "{text}");
         }
+
         assert!(read("https://10.0.0.1:8443").is_link);
         assert!(!read("10.0.0.1:8443").is_link);
     }

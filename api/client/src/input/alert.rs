@@ -27,6 +27,7 @@ pub fn read(text: &str) -> Result<Destination, String> {
             (false, false) => "it begins with mailto: or https://".to_owned(),
         });
     };
+
     match scheme.to_ascii_lowercase().as_str() {
         "mailto" => mail(rest).map(Destination::Mail),
         "https" | "http" => hook(&text, rest).map(Destination::Hook),
@@ -44,22 +45,26 @@ fn mail(text: &str) -> Result<String, String> {
             text.trim_start_matches('/')
         ));
     }
+
     if text.contains([',', ';', '?']) {
         return Err("it is one mail address and nothing else; add another alert for each further one".into());
     }
     let Some((who, domain)) = text.rsplit_once('@') else {
         return Err(format!("{text:?} has no @: write it as mailto:ops@town.example"));
     };
+
     let is_word = |word: &str| {
         !word.is_empty() && !word.contains(|c: char| c.is_whitespace() || "<>()@\\\"".contains(c))
     };
     let is_label = |label: &str| !label.is_empty() && label.chars().all(|c| c.is_alphanumeric() || c == '-');
+
     if !is_word(who) || who.starts_with('-') {
         return Err(format!("{who:?} before the @ is nobody's name"));
     }
     if !domain.split('.').all(is_label) {
         return Err(format!("{domain:?} after the @ is no name of a mail server"));
     }
+
     Ok(text.to_owned())
 }
 
@@ -94,6 +99,7 @@ pub fn name_of(address: &str) -> String {
         Ok(Destination::Hook(url)) => server_of(&url),
         Err(_) => LoginUrl::read(address).without_secrets(),
     };
+
     let name: String =
         part.chars().map(|c| if c.is_ascii_alphanumeric() || c == '.' { c } else { '-' }).collect();
     let name = name.trim_matches(['-', '.']);
@@ -130,6 +136,7 @@ mod tests {
             read(" MAILTO:ops+night@it.town.example "),
             Ok(Destination::Mail("ops+night@it.town.example".into()))
         );
+
         for hook in [
             "https://hook.example/services/T0/B1?key=x",
             "http://127.0.0.1:9/x",

@@ -78,6 +78,7 @@ mod tests {
         {
             assert_eq!(duration(text), Some(Duration::from_millis(ms)), "{text}");
         }
+
         for bad in ["", "30", "-1s", "1s ago", "1mo", "1m30"] {
             assert_eq!(duration(bad), None, "{bad}");
         }

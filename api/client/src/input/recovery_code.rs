@@ -61,6 +61,7 @@ impl FromStr for RecoveryCode {
             '8' => b'B',
             other => u8::try_from(other.to_ascii_uppercase()).unwrap_or(b'?'),
         };
+
         let letters: Vec<u8> = text.chars().filter(|c| c.is_alphanumeric()).map(letter).collect();
         if letters.len() != CHARACTERS {
             return Err(format!(
@@ -68,6 +69,7 @@ impl FromStr for RecoveryCode {
                 letters.len()
             ));
         }
+
         let checked = BASE32_NOPAD.decode(&letters).ok().and_then(|bytes| {
             let (random, check) = bytes.split_first_chunk::<RANDOM_BYTES>()?;
             Some(Self(*random)).filter(|code| code.public_key().0.starts_with(check))

@@ -104,6 +104,7 @@ pub fn read(text: &str) -> Result<String, KeyError> {
     if text.contains("PRIVATE KEY") || text.contains("PuTTY-User-Key-File") {
         return Err(KeyError::Private);
     }
+
     let lines: Vec<String> =
         text.lines().map(plain).filter(|line| !line.is_empty() && !line.starts_with('#')).collect();
     let Some(first) = lines.first() else { return Err(KeyError::Empty) };
@@ -113,6 +114,7 @@ pub fn read(text: &str) -> Result<String, KeyError> {
     if let Some(kind) = first.strip_prefix("-----BEGIN ") {
         return Err(KeyError::Pem(beginning(kind.trim_end_matches('-'))));
     }
+
     match &lines[..] {
         [line] => of_line(line),
         lines => of_lines(lines),
@@ -124,11 +126,13 @@ fn of_lines(lines: &[String]) -> Result<String, KeyError> {
     let begins =
         |line: &&String| line.split(' ').any(|word| TYPES.contains(&word) || word.starts_with(KEY_BEGIN));
     let keys = lines.iter().filter(begins).count();
+
     // A continuation line of a wrapped key can start with `AAAA` by chance. So report several keys only if
     // some line is a valid key by itself.
     if keys > 1 && lines.iter().any(|line| of_line(line).is_ok()) {
         return Err(KeyError::Several(keys));
     }
+
     // Also try joining the lines with spaces, because wrapping at a space removes that space.
     of_line(&lines.concat()).or_else(|_| of_line(&lines.join(" "))).or_else(|_| of_line(&lines[0]))
 }
@@ -165,11 +169,13 @@ fn of_putty(lines: &[String]) -> Result<String, KeyError> {
         {
             comment = value.trim().trim_matches('"');
         }
+
         if header.is_none() && !continued {
             key.push_str(line);
         }
         continued = (header.is_some() || continued) && line.ends_with('\\');
     }
+
     finished(None, &key, comment)
 }
 
@@ -184,9 +190,11 @@ fn finished(said: Option<&str>, key: &str, comment: &str) -> Result<String, KeyE
     {
         return Err(KeyError::OtherType { said: said.into(), is: beginning(is) });
     }
+
     if !TYPES.contains(&is) {
         return Err(KeyError::Type(beginning(is)));
     }
+
     let inside = PublicKey::from_bytes(&bytes).map_err(|_| KeyError::Damaged)?;
     if let KeyData::Rsa(rsa) = inside.key_data() {
         let bits = rsa.n.as_positive_bytes().map_or(0, |bytes| 8 * bytes.len());
@@ -194,9 +202,11 @@ fn finished(said: Option<&str>, key: &str, comment: &str) -> Result<String, KeyE
             return Err(KeyError::Weak(bits));
         }
     }
+
     if scp_model::control_character(comment).is_some() {
         return Err(KeyError::ControlCharacter);
     }
+
     Ok(if comment.is_empty() { format!("{is} {key}") } else { format!("{is} {key} {comment}") })
 }
 
@@ -259,6 +269,7 @@ mod tests {
         ] {
             assert_eq!(read(&decode(&bytes).expect("it is text")).as_ref(), Ok(&expected), "{kind}");
         }
+
         assert_eq!(read(ED25519).as_deref(), Ok(ED25519), "a key needs no comment");
         let spaced = format!("{ED25519} Ana Sá Müller (câmara, 2º andar)");
         assert_eq!(read(&spaced), Ok(spaced));
@@ -281,6 +292,7 @@ mod tests {
             let blob = [b"\0\0\0\x0bssh-ed25519".as_slice(), &length, &vec![7; bytes]].concat();
             format!("ssh-ed25519 {}", BASE64.encode(&blob))
         };
+
         let rsa = |bytes: usize| {
             let length = u32::try_from(bytes).expect("it is small").to_be_bytes();
             let blob =
@@ -288,6 +300,7 @@ mod tests {
             format!("ssh-rsa {}", BASE64.encode(&blob))
         };
         assert!(read(&ed25519(32)).is_ok() && read(&rsa(256)).is_ok());
+
         for (text, expected) in [
             ("", KeyError::Empty),
             ("-----BEGIN OPENSSH PRIVATE KEY-----\n", KeyError::Private),
@@ -308,6 +321,7 @@ mod tests {
         ] {
             assert_eq!(read(text), Err(expected), "{text}");
         }
+
         let other = format!("ssh-rsa {}", &ED25519["ssh-ed25519 ".len()..]);
         assert!(matches!(read(&other), Err(KeyError::OtherType { .. })), "{:?}", read(&other));
     }

@@ -139,6 +139,7 @@ pub fn password(text: &str) -> String {
 /// The beginning of a file's text, with unprintable characters escaped, for use in a message.
 pub fn beginning(text: &str) -> String {
     const CHARACTERS_MAX: usize = 40;
+
     let mut out = String::new();
     for c in text.chars().take(CHARACTERS_MAX) {
         if c.is_control() {
@@ -147,6 +148,7 @@ pub fn beginning(text: &str) -> String {
             out.push(c)
         }
     }
+
     if text.chars().nth(CHARACTERS_MAX).is_some() { out + "…" } else { out }
 }
 

@@ -25,11 +25,13 @@ pub fn read(bytes: Vec<u8>) -> UserData {
     if bytes.starts_with(GZIP) {
         return UserData { bytes, mended };
     }
+
     let is_marked = MARKS.iter().any(|mark| bytes.starts_with(mark));
     let is_script = |text: &[u8]| SCRIPTS.iter().any(|begin| text.starts_with(begin.as_bytes()));
     let has_returns = |text: &[u8]| text.windows(2).any(|pair| pair == b"\r\n");
     let Ok(text) = text::decode(&bytes) else { return UserData { bytes, mended } };
     let text = text.into_bytes();
+
     if is_marked {
         let utf8 = bytes.starts_with(MARKS[0]);
         mended.push(if utf8 {
@@ -38,9 +40,11 @@ pub fn read(bytes: Vec<u8>) -> UserData {
             "text is converted from UTF-16 to UTF-8"
         });
     }
+
     if is_script(&text) && has_returns(&bytes) {
         mended.push("lines end as Linux ends them");
     }
+
     let bytes = if mended.is_empty() { bytes } else { text };
     UserData { bytes, mended }
 }

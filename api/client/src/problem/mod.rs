@@ -183,6 +183,7 @@ impl IntoResponse for Problem {
             }
             _ => {}
         }
+
         response.extensions_mut().insert(self);
         response
     }

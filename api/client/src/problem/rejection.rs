@@ -104,6 +104,7 @@ fn unapproved(detail: String, need: &ApprovalNeed) -> Problem {
             "Repeat it with scpctl, which opens a request. See the open ones: scpctl approval list".into()
         }
     };
+
     let messages = need.messages.iter().map(Into::into).collect();
     Problem { messages, ..Problem::new(Code::ApprovalNeeded, detail).remedy(remedy) }
 }

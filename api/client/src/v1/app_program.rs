@@ -113,6 +113,7 @@ impl TryFrom<&AppProgram> for Program {
         let words = Runtime::ALL.map(Runtime::word).join(", ");
         let runtime =
             Runtime::from_word(&it.runtime).ok_or_else(|| format!("the runtime is one of {words}"))?;
+
         let kind = match it.health_check.as_deref() {
             None => HealthKind::Automatic,
             Some("port") => HealthKind::Port,
@@ -122,11 +123,13 @@ impl TryFrom<&AppProgram> for Program {
             }
             Some(_) => return Err("the health check is a path such as /health, port, or process".into()),
         };
+
         let mut services = BTreeMap::new();
         for (name, service) in it.services {
             let service = Service::try_from(service).map_err(|why| format!("service {name}: {why}"))?;
             services.insert(service_name(&name)?, service);
         }
+
         Ok(Self {
             runtime,
             services,

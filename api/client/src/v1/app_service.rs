@@ -173,9 +173,11 @@ impl TryFrom<AppService> for Service {
         let AppServiceCheck { test, interval_ms, timeout_ms, start_period_ms, retries } = service.healthcheck;
         let mut depends_on = BTreeMap::new();
         let mut mounts = BTreeMap::new();
+
         for (name, condition) in &service.depends_on {
             depends_on.insert(service_name(name)?, value_of(&CONDITIONS, condition)?);
         }
+
         for (path, mount) in service.mounts {
             let source = match mount.kind.as_str() {
                 "volume" => MountSource::Volume { name: mount.source, is_seeded: !mount.no_copy },
@@ -185,6 +187,7 @@ impl TryFrom<AppService> for Service {
             };
             mounts.insert(path, ServiceMount { source, is_read_only: mount.read_only });
         }
+
         Ok(Self {
             image: service.image,
             entrypoint: service.entrypoint,

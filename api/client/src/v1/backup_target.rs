@@ -155,6 +155,7 @@ impl BackupTargetAddress {
         } else if !self.host_keys.is_empty() {
             return Err(Problem::invalid_field("host_keys", "is only for SFTP"));
         }
+
         if let TargetLocation::S3 { endpoint, region, authority, .. } = &mut location {
             if let Some(TargetLocation::S3 { endpoint: known, region: its_region, authority: its_ca, .. }) =
                 before
@@ -162,11 +163,13 @@ impl BackupTargetAddress {
             {
                 (*region, *authority) = (its_region.clone(), its_ca.clone());
             }
+
             *region = self.region.clone().unwrap_or_else(|| region.clone());
             *authority = self.ca.clone().or_else(|| authority.take());
             if region.is_empty() || !region.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c)) {
                 return Err(Problem::invalid_field("region", "must be a name such as eu-west-1"));
             }
+
             if authority.as_ref().is_some_and(|authority| {
                 !authority.contains("BEGIN CERTIFICATE") || authority.contains("PRIVATE KEY")
             }) {
@@ -206,6 +209,7 @@ impl BackupTargetAddress {
             _ if self.has_credentials() => "a folder or a partner city needs none",
             _ => return Ok(TargetCredentials::None),
         };
+
         Err(Problem::invalid_field("credentials", why))
     }
 }
@@ -226,6 +230,7 @@ fn private_key(text: &str) -> Result<TargetCredentials, Problem> {
     if is_encrypted || !key.contains("PRIVATE KEY") {
         return Err(Problem::invalid_field("ssh_key", "must be a private key without a passphrase"));
     }
+
     Ok(TargetCredentials::SshKey(key))
 }
 

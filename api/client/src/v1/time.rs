@@ -20,6 +20,7 @@ impl std::fmt::Display for Time {
         let Ok(at) = OffsetDateTime::from_unix_timestamp_nanos(i128::from(self.0.0) * 1_000_000) else {
             return f.write_str("9999-12-31T23:59:59.999Z");
         };
+
         let date = at.date();
         let (hour, minute, second, ms) = at.time().as_hms_milli();
         let year = date.year();
@@ -83,6 +84,7 @@ mod tests {
             let text = serde_json::to_string(&time).expect("a time is plain text");
             assert_eq!(serde_json::from_str::<Time>(&text).expect("reads what was written"), time, "{text}");
         }
+
         assert_eq!(Time(Timestamp(0)).to_string(), "1970-01-01T00:00:00.000Z");
         assert_eq!(Time(Timestamp(u64::MAX)).to_string(), "9999-12-31T23:59:59.999Z");
         assert_eq!("1970-01-01T01:00:00+01:00".parse(), Ok(Time(Timestamp(0))));

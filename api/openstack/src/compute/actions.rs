@@ -51,6 +51,7 @@ fn plain(vm: VmId, action: &str) -> Option<(V1, &'static [&'static str])> {
 pub(super) async fn act(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
     let vm = os.vm(&id)?.clone();
     os.may(Action::VmManage, Scope::Project(vm.spec.project))?;
+
     let (action, arguments) = body.single()?;
     if let Some((request, statuses)) = plain(vm.id, &action) {
         if arguments.as_object().is_some_and(|fields| !fields.is_empty()) {
@@ -62,6 +63,7 @@ pub(super) async fn act(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
         os.run(request).await?;
         return empty(if action == "confirmResize" { StatusCode::NO_CONTENT } else { StatusCode::ACCEPTED });
     }
+
     let os = &mut os;
     match action.as_str() {
         "rebuild" => return rebuild(os, &vm, arguments).await,
@@ -80,6 +82,7 @@ pub(super) async fn act(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
         "removeFixedIp" => interfaces::remove_address(os, &vm, input::typed(&action, arguments)?).await?,
         _ => return Err(Fault::unsupported(&format!("The action {}", shown(&action)))),
     }
+
     empty(StatusCode::ACCEPTED)
 }
 
@@ -105,6 +108,7 @@ async fn reboot(os: &mut Os, vm: &Vm, body: Reboot) -> Result<()> {
         }
         _ => return Err(Fault::bad_request("Invalid input for reboot.type: use HARD or SOFT.")),
     };
+
     os.run(request).await
 }
 
@@ -142,8 +146,10 @@ async fn resize(os: &mut Os, vm: &Vm, mut arguments: Value) -> Result<()> {
     if flavor.name == vm.spec.flavor {
         return Err(Fault::bad_request("When resizing, instances must change flavor."));
     }
+
     Status::of(&os.state, vm).allows("resize", &["ACTIVE", "SHUTOFF"])?;
     images::is_not_being_saved(os, vm, "resize")?;
+
     let action = v1::VmAction { flavor: Some(flavor.id.to_string()), ..VmActionKind::Resize.into() };
     os.run(control(vm.id, action)).await?;
     described.set_up(os, vm.id).await
@@ -168,25 +174,31 @@ async fn rebuild(os: &mut Os, vm: &Vm, mut arguments: Value) -> Reply {
     if body.preserve_ephemeral == Some(true) {
         return Err(Fault::unsupported("preserve_ephemeral"));
     }
+
     let mut annotations = described.annotations()?.remove_attribute(PASSWORD_ATTRIBUTE);
     if let Some(metadata) = body.metadata {
         metadata::check(&metadata)?;
         annotations = annotations.replace_metadata(metadata);
     }
+
     let image = image::find(os, &body.image).map_err(invalid)?.id;
     Status::of(&os.state, vm).allows("rebuild", &["ACTIVE", "SHUTOFF", "ERROR"])?;
     images::is_not_being_saved(os, vm, "rebuild")?;
+
     let mut problems = Invalid::default();
     let password = body.admin_password.filter(|password| !password.is_empty());
     let setup = GuestSetup {
         root_password_hash: vm_control::password_hash(vm.id, password.as_deref(), &mut problems),
         keeps_partitions: described.keeps_partitions().unwrap_or(vm.spec.setup.keeps_partitions),
     };
+
     problems.finish()?;
     os.commit(vm_control::command(vm.id, VmAction::Rebuild(image, setup)), Some(annotations)).await?;
+
     if let Some(name) = described.name.filter(|name| os.state.display_name(Subject::Vm(vm.id)) != name) {
         servers::rename(os, vm.id, &name, AnnotationChange::default()).await?;
     }
+
     accepted(&servers::basic(os, vm.id)?)
 }
 

@@ -72,8 +72,10 @@ pub(super) async fn attach(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
     if body.device.as_deref().is_some_and(|name| !name.is_empty() && !name.starts_with("/dev/")) {
         return Err(Fault::bad_request("Invalid input for device: it is a path such as /dev/vdc."));
     }
+
     let volume = volume::find(&os, &body.volume)?.0.id;
     Status::of(&os.state, vm).allows("attach_volume", &super::ACCEPTS_DEVICES)?;
+
     let vm = vm.id;
     let request = |os: &Os| {
         let (resource, spec) = volume::find(os, &body.volume)?;

@@ -84,6 +84,7 @@ fn mappings_of(os: &Os, image: &Image) -> Result<Vec<Mapping>> {
         return Ok(Vec::new());
     }
     let Some(text) = text else { return Ok(Vec::new()) };
+
     let mappings = serde_json::from_str::<Vec<Mapping>>(text).ok();
     let snapshots =
         mappings.filter(|all| all.iter().all(|mapping| mapping.source_type == SourceType::Snapshot));
@@ -114,6 +115,7 @@ impl Mapping {
                     let why = format!("Volume {} is smaller than volume_size. Extend it first.", resource.id);
                     return Err(Fault::bad_request(why));
                 }
+
                 super::attachments::is_available(os, resource, spec)?;
                 Contents::Existing(resource.id)
             }
@@ -131,6 +133,7 @@ impl Mapping {
             }
             SourceType::Blank => Contents::New { source: Source::Blank, size_gib },
         };
+
         Ok(Device { contents, is_deleted_with_server: self.delete_on_termination.unwrap_or_default() })
     }
 }
@@ -142,26 +145,31 @@ impl Disks {
             .map(|id| image::find(os, id).map_err(invalid))
             .transpose()?;
         let mut disks = Self { image: image.map(|image| image.id), ..Self::default() };
+
         let has_boot_volume = mappings
             .iter()
             .any(|mapping| mapping.is_boot() && mapping.destination_type != Some(Destination::Local));
         if !has_boot_volume && let Some(image) = image {
             mappings.extend(mappings_of(os, image)?);
         }
+
         // The volumes are attached in this order.
         mappings.sort_by_key(|mapping| mapping.boot_index.filter(|index| *index >= 0).unwrap_or(i64::MAX));
         for mapping in &mappings {
             disks.add(os, mapping)?;
         }
+
         // As in Nova, a boot volume takes precedence over imageRef.
         if disks.boot.is_some() {
             disks.image = None;
         }
+
         if disks.image.is_none() && disks.boot.is_none() {
             return Err(Fault::bad_request(
                 "The server needs an imageRef, or a block device with boot_index 0.",
             ));
         }
+
         Ok(disks)
     }
 
@@ -172,10 +180,12 @@ impl Disks {
         if !is(&mapping.device_type, "disk") || !is(&mapping.disk_bus, "virtio") {
             return Err(Fault::unsupported("A block device other than a virtio disk"));
         }
+
         let is_local = match mapping.destination_type {
             Some(destination) => destination == Destination::Local,
             None => matches!(mapping.source_type, SourceType::Image | SourceType::Blank),
         };
+
         if is_local {
             let is_own_disk = mapping.is_boot() && mapping.source_type == SourceType::Image;
             if !is_own_disk || mapping.volume_size.is_some_and(|size| size > 0) {
@@ -183,6 +193,7 @@ impl Disks {
                     "A local block device other than the flavor's disk with the image",
                 ));
             }
+
             let image = image::find(os, mapping.id()?).map_err(invalid)?.id;
             return match *self.image.get_or_insert(image) == image {
                 true => Ok(()),
@@ -191,6 +202,7 @@ impl Disks {
                 }
             };
         }
+
         let device = mapping.device(os)?;
         match mapping.is_boot() {
             true if self.boot.is_some() => {
@@ -236,6 +248,7 @@ impl Disks {
             };
             volumes.push(VmVolume { volume: id.to_string(), delete_with_vm: device.is_deleted_with_server });
         }
+
         Ok((self.boot.map(|_| volumes.remove(0)), volumes))
     }
 }

@@ -122,20 +122,24 @@ impl NewServer {
             (!self.personality.is_empty(), "Injecting files"),
             (!self.tags.is_empty(), "A server with tags"),
         ];
+
         if let Some((_, what)) = lacking.into_iter().find(|(is_requested, _)| *is_requested) {
             return Err(Fault::unsupported(what));
         }
+
         self.metadata.as_ref().map_or(Ok(()), metadata::check)
     }
 
     async fn plan(self, os: &mut Os, name: String, described: &Described, hints: Hints) -> Result<Plan> {
         let (min, max) = self.counts()?;
         self.check()?;
+
         let mut requested = self.availability_zone.filter(|name| !name.is_empty());
         let any =
             requested.take_if(|name| name.as_str() == zone::ANY && !zone::has_node(&os.state, zone::ANY));
         let annotations = described.annotations()?.attribute(zone::REQUESTED, any);
         let flavor = flavors::find(os, &super::reference_id(&self.flavor)).map_err(invalid)?.id;
+
         let key_name = self.key_name.filter(|name| !name.is_empty());
         let keypair =
             key_name.as_deref().map(|name| keypairs::find(os, name).map_err(invalid)).transpose()?;
@@ -150,10 +154,12 @@ impl NewServer {
             keep_partitions: described.keeps_partitions().unwrap_or_default(),
             ..VmCreate::default()
         };
+
         join_group(os, hints.group.as_deref(), &mut template)?;
         let disks = Disks::of(os, self.image.as_deref(), self.block_device_mapping_v2)?;
         template.image = disks.image.map(|image| image.to_string()).unwrap_or_default();
         template.ports = ports(os, self.networks, &self.security_groups).await?;
+
         let annotations =
             annotations.attribute(KEY_NAME, key_name).merge_metadata(self.metadata.unwrap_or_default());
         Ok(Plan { first: VmId(Uuid::now_v7()), name, min, max, template, annotations, disks })
@@ -180,6 +186,7 @@ async fn ports(os: &mut Os, mut nics: Vec<Nic>, names: &[GroupName]) -> Result<V
     } else if nics.iter().any(|nic| nic.uuid.is_none() && nic.port.is_none()) {
         return Err(Fault::bad_request("Invalid input for networks: each needs a uuid or a port."));
     }
+
     let default = ensure_default_group(os, project).await?;
     let named = names.iter().map(|name| security_groups::named(os, project, &name.name).map_err(invalid));
     let named: Vec<ResourceId> = named.collect::<Result<_>>()?;
@@ -195,6 +202,7 @@ fn port(os: &Os, nic: &Nic, named: &[ResourceId], default: ResourceId) -> Result
         }
         return Ok(VmPort { port: Some(resource.id.to_string()), ..VmPort::default() });
     }
+
     let network = nic.uuid.as_deref().map(|id| super::own::<Network>(os, os.project, "Network", id));
     let network = network.transpose().map_err(invalid)?.map(|(network, _)| network.id);
     let default = (named.is_empty() && interfaces::has_port_security(os, network)).then_some(default);
@@ -217,9 +225,11 @@ impl Plan {
         let id = if number == 1 { self.first } else { VmId(Uuid::now_v7()) };
         let mut body = VmCreate { id: Some(id.to_string()), boot_volume, volumes, ..self.template.clone() };
         hardware::from_properties(&os.state, &mut body);
+
         for port in body.ports.iter_mut().filter(|port| port.port.is_none()) {
             port.id = Some(Uuid::now_v7().to_string());
         }
+
         let request = |_: &Os, name: String| {
             Ok(V1::post("/v1/vms", &VmCreate { name, ..body.clone() }).annotations(self.annotations.clone()))
         };
@@ -244,12 +254,14 @@ impl Plan {
         if done.iter().any(|id| os.state.compute.vms.get(id).is_none_or(|vm| vm.is_deleting())) {
             return Err(Fault::conflict("A server of the request was deleted before all were created."));
         }
+
         for number in (1..=self.max).skip(done.len()) {
             match self.create(os, number, created).await {
                 Err(fault) if number > self.min && fault.is(Code::QuotaExceeded) => break,
                 outcome => outcome?,
             }
         }
+
         Ok(())
     }
 }
@@ -272,11 +284,13 @@ async fn roll_back(os: &mut Os, created: &[Subject]) {
     for vm in &vms {
         let _ = os.run(V1::delete(format!("/v1/vms/{vm}?purge=true"))).await;
     }
+
     if created.len() > vms.len() {
         let _ = os
             .wait_at_most(DELETED_WITHIN, |state| !vms.iter().any(|vm| state.compute.vms.contains_key(vm)))
             .await;
     }
+
     for subject in created {
         if let Subject::Resource(volume) = subject {
             let _ = os.run(V1::delete(format!("/v1/volumes/{}?purge=true", volume.id))).await;
@@ -296,17 +310,20 @@ pub(super) async fn create(
     let mut fields: Value = body.open("server")?;
     let described = Described::take(&mut fields, &Described::FIELDS)?;
     let name = described.name.clone().ok_or_else(|| Fault::bad_request("The server needs a name."))?;
+
     let server: NewServer = input::typed("server", fields)?;
     let wants_reservation = server.return_reservation_id == Some(true);
     let mut plan = server.plan(&mut os, name.clone(), &described, hints).await?;
     if plan.max > 1 && plan.is_for_one_server() {
         return Err(Fault::bad_request("Several servers cannot share a port, a fixed IP or a volume."));
     }
+
     let reservation = format!("r-{:08x}", rand::random::<u32>());
     plan.annotations = plan
         .annotations
         .attribute(RESERVATION, wants_reservation.then(|| reservation.clone()))
         .attribute(CREATE_REQUEST, Some(request));
+
     let id = plan.first.to_string();
     let project = Subject::Project(os.project);
     if plan.max > 1 || plan.disks.has_new_volume() {
@@ -314,9 +331,11 @@ pub(super) async fn create(
     } else {
         plan.execute(&mut os, Vec::new()).await?;
     }
+
     if wants_reservation {
         return accepted(&json!({ "reservation_id": reservation }));
     }
+
     let vm = os.vm(&id)?;
     let mut response = accepted(&json!({ "server": {
         "id": id,
@@ -324,6 +343,7 @@ pub(super) async fn create(
         "OS-DCF:diskConfig": view::disk_config(vm),
         "security_groups": view::group_names(&os.state, &view::ports(&os.state, vm)),
     } }))?;
+
     let location = HeaderValue::try_from(os.url(&format!("/compute/v2.1/servers/{id}"))).ok();
     response.headers_mut().extend(location.map(|url| (header::LOCATION, url)));
     Ok(response)

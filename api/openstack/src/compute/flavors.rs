@@ -49,11 +49,13 @@ fn listed(os: &Os, mut query: Query, view: fn(&Os, &Flavor) -> Value) -> Reply {
     let page = query.page(os, &["id", "flavorid", "name", "memory_mb", "vcpus", "root_gb", "created_at"])?;
     let min_disk = query.number("minDisk")?.unwrap_or_default();
     let min_ram = query.number("minRam")?.unwrap_or_default();
+
     let is_public = match query.take("is_public").filter(|text| !text.eq_ignore_ascii_case("none")) {
         Some(text) => input::truth(&text).ok_or_else(|| Fault::bad_request("Invalid is_public filter."))?,
         None => true,
     };
     query.finish()?;
+
     let fits = |flavor: &&Flavor| {
         flavor.resources.disk_mib.div_ceil(MIB_PER_GIB) >= min_disk && flavor.resources.memory_mib >= min_ram
     };
@@ -61,6 +63,7 @@ fn listed(os: &Os, mut query: Query, view: fn(&Os, &Flavor) -> Value) -> Reply {
         os.state.compute.flavors.values().filter(|flavor| is_public && fits(flavor)).collect();
     // Sort largest first. Paging reverses the order, so clients see the smallest first.
     flavors.sort_by_key(|flavor| std::cmp::Reverse((flavor.resources.memory_mib, flavor.id)));
+
     let field = |flavor: &&Flavor, key: &str| match key {
         "name" => json!(os.state.display_name(Subject::Flavor(flavor.id))),
         "memory_mb" => json!(flavor.resources.memory_mib),
@@ -113,6 +116,7 @@ impl NewFlavor {
             (self.rxtx_factor.is_some_and(|factor| (factor - 1.0).abs() > f64::EPSILON), "rxtx_factor"),
             (self.disk.unwrap_or(0) == 0, "A flavor without a disk of at least 1 GB"),
         ];
+
         match lacking.into_iter().find(|(is_requested, _)| *is_requested) {
             Some((_, what)) => Err(Fault::unsupported(what)),
             None => super::check_name(&self.name),
@@ -127,6 +131,7 @@ impl NewFlavor {
             Some(other) => other.to_string(),
         };
         input::check_length("id", &id)?;
+
         match id.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c)) && id != "detail" {
             true => Ok(Some(id)),
             false => Err(Fault::bad_request("Invalid input for id: use letters, digits, '.', '_' and '-'.")),
@@ -138,6 +143,7 @@ pub(super) async fn create(mut os: Os, body: Envelope) -> Reply {
     os.may(Action::FlavorManage, Scope::City)?;
     let body: NewFlavor = body.open("flavor")?;
     body.check()?;
+
     let chosen = body.chosen_id()?;
     let has_name = |id: &FlavorId| os.state.display_name(Subject::Flavor(*id)) == body.name;
     if os.state.compute.flavors.keys().any(has_name)
@@ -145,11 +151,13 @@ pub(super) async fn create(mut os: Os, body: Envelope) -> Reply {
     {
         return Err(Fault::conflict("A flavor with this name or id exists already."));
     }
+
     let resources = json!({
         "vcpus": body.vcpus.unwrap_or(0),
         "memory_mib": body.ram.unwrap_or(0),
         "disk_mib": u64::from(body.disk.unwrap_or(0)) * MIB_PER_GIB,
     });
+
     let annotations = AnnotationChange::default().attribute(CHOSEN_ID, chosen.clone());
     let request = |_: &Os, name: String| {
         Ok(V1::post("/v1/flavors", &json!({ "name": name, "resources": resources }))

@@ -100,6 +100,7 @@ pub(super) async fn associate(os: &mut Os, vm: &Vm, body: Association) -> Result
         Some(fixed) => port.addresses.contains(&fixed.into()),
         None => port.addresses.iter().any(std::net::IpAddr::is_ipv4),
     };
+
     let port = view::ports(&os.state, vm)
         .into_iter()
         .find(|(_, port)| is_target(port))
@@ -121,6 +122,7 @@ pub(super) async fn disassociate(os: &mut Os, vm: &Vm, body: Association) -> Res
             body.address
         )));
     }
+
     let id = resource.id.to_string();
     FloatingIps::update(os, &id, json!({ "port_id": null })).await
 }

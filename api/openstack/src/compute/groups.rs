@@ -17,6 +17,7 @@ fn view(os: &Os, resource: &Resource, group: &ServerGroup) -> Value {
         GroupPolicy::Affinity => "affinity",
         GroupPolicy::AntiAffinity => "anti-affinity",
     };
+
     let members: Vec<String> = os.state.vms_in_group(resource).map(|vm| vm.id.to_string()).collect();
     json!({
         "id": resource.id.to_string(),
@@ -34,6 +35,7 @@ pub(super) async fn list(os: Os, mut query: Query) -> Reply {
     let groups =
         os.resources::<ServerGroup>().filter(|(resource, _)| of_all || resource.project == Some(os.project));
     let paged = page.of(&os, groups.collect(), |(resource, _), _| json!(resource.id.to_string()))?;
+
     // Omit pagination links, because Nova's server group list has none at any microversion.
     let views: Vec<Value> =
         paged.items.into_iter().map(|(resource, group)| view(&os, resource, group)).collect();
@@ -55,11 +57,13 @@ struct NewGroup {
 pub(super) async fn create(mut os: Os, body: Envelope) -> Reply {
     let NewGroup { name, policies: [policy] } = body.open("server_group")?;
     super::check_name(&name)?;
+
     let policy = match policy.as_str() {
         "affinity" => "affinity",
         "anti-affinity" => "anti_affinity",
         _ => return Err(Fault::unsupported("A policy other than affinity and anti-affinity")),
     };
+
     let project = os.project;
     let request = |_: &Os, name: String| {
         Ok(V1::post(

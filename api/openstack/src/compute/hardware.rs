@@ -20,6 +20,7 @@ pub(super) fn from_properties(state: &State, body: &mut VmCreate) {
         (None, Some(id)) => image_metadata(state, Subject::Resource(ResourceKey { kind: Kind::Volume, id })),
         (None, None) => BTreeMap::new(),
     };
+
     let has = |key: &str, value: &str| properties.get(key) == Some(&value);
     let is_uefi = has("hw_firmware_type", "uefi");
     let is_iso = image.is_some_and(|image| image.content.format == ImageFormat::Iso);

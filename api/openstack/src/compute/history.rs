@@ -40,6 +40,7 @@ fn actions(os: &Os, vm: &Vm) -> impl Iterator<Item = Value> {
     by_index.into_values().rev().map(move |(event, action)| {
         let request = if action == "create" { created_by } else { None };
         let request = request.map_or_else(|| Uuid::from_u128(event.index.into()).to_string(), str::to_owned);
+
         let user = match event.actor {
             Actor::User(user, _) | Actor::Program { user, .. } => user.0,
             Actor::Node(_) | Actor::Leader(_) | Actor::Local(_) => Uuid::nil(),

@@ -52,9 +52,11 @@ fn detail(os: &Os, image: &Image) -> Value {
     ] {
         view[key] = value;
     }
+
     if let Some(server) = metadata.get(SERVER).filter(|id| uuid::Uuid::try_parse(id).is_ok()) {
         view["server"] = json!({ "id": server, "links": links(os, "servers", server) });
     }
+
     view
 }
 
@@ -62,6 +64,7 @@ fn listed(os: &Os, mut query: Query, view: fn(&Os, &Image) -> Value) -> Reply {
     let page = query.page(os, &[])?;
     let name = query.take("name");
     let wanted_status = query.take("status");
+
     // The `server` filter can be an id or a URL that ends with the id.
     let server = query.take("server").and_then(|text| Some(text.rsplit('/').next()?.to_owned()));
     let properties = [(SERVER, server), (TYPE, query.take("type"))];
@@ -69,6 +72,7 @@ fn listed(os: &Os, mut query: Query, view: fn(&Os, &Image) -> Value) -> Reply {
     let min_disk = query.number("minDisk")?.unwrap_or(0);
     let min_ram = query.number("minRam")?.unwrap_or(0);
     query.finish()?;
+
     let keeps = |image: &&Image| {
         let subject = Subject::Image(image.id);
         let metadata = &os.state.annotations(subject).metadata;
@@ -81,6 +85,7 @@ fn listed(os: &Os, mut query: Query, view: fn(&Os, &Image) -> Value) -> Reply {
             && image.settings.min_disk_mib.div_ceil(MIB_PER_GIB) >= min_disk
             && image.settings.min_memory_mib >= min_ram
     };
+
     let images = image::visible(os).filter(keeps).collect();
     page.of(os, images, |image, _| json!(image.id.to_string()))?.reply(os, "images", |image| view(os, image))
 }
@@ -134,6 +139,7 @@ pub(super) async fn back_up(os: &mut Os, vm: &Vm, body: NewBackup) -> Reply {
     if os.state.boot_volume_of(vm.id).is_some() {
         return Err(Fault::unsupported("A backup of a server with a boot volume"));
     }
+
     let mut metadata = body.metadata.unwrap_or_default();
     metadata.extend([(TYPE.into(), "backup".into()), (BACKUP_TYPE.into(), body.backup_type)]);
     let copies = plan(os, vm, &body.name, metadata)?;
@@ -148,12 +154,14 @@ pub(crate) async fn rotate_backups(os: &mut Os, new: ImageId, kept: usize) -> Re
         let properties = [SERVER, TYPE, BACKUP_TYPE].map(|key| metadata.get(key));
         (image::status(os, image) == "active").then_some((image.project, properties))
     };
+
     let Some(own) = series(image::find(os, &new.to_string())?) else { return Ok(()) };
     let backups = image::visible(os).filter(|image| series(image) == Some(own));
     let backups: BTreeSet<_> = backups.map(|image| (image.created_at, image.id)).collect();
     for (_, id) in backups.into_iter().rev().skip(kept) {
         image::delete(os, id).await?;
     }
+
     Ok(())
 }
 
@@ -172,10 +180,12 @@ fn plan(os: &Os, vm: &Vm, name: &str, mut properties: metadata::Metadata) -> Res
     super::check_name(name)?;
     metadata::check(&properties)?;
     Status::of(&os.state, vm).allows("createImage", &["ACTIVE", "SHUTOFF", "PAUSED"])?;
+
     let root = os.state.root_of(vm.id).ok_or_else(|| Fault::unsupported("An image of an ephemeral disk"))?;
     is_not_being_saved(os, vm, "createImage")?;
     properties.entry(TYPE.into()).or_insert_with(|| "snapshot".into());
     properties.insert(SERVER.into(), vm.id.to_string());
+
     let annotations = AnnotationChange::default().display_name(Some(name.to_owned()));
     let mut new = image::NewImage::private(vm.spec.project, annotations);
     let mut copies = Vec::new();
@@ -183,6 +193,7 @@ fn plan(os: &Os, vm: &Vm, name: &str, mut properties: metadata::Metadata) -> Res
         properties.insert(IMAGE_PROPERTY.into(), plan_snapshots(os, vm, &new, &mut copies)?);
     }
     new.annotations = new.annotations.merge_metadata(properties);
+
     let base =
         os.state.spec_of::<Volume>(root).and_then(|volume| os.state.compute.images.get(&volume.image?));
     if let Some(base) = base {
@@ -190,6 +201,7 @@ fn plan(os: &Os, vm: &Vm, name: &str, mut properties: metadata::Metadata) -> Res
         let memory = base.settings.min_memory_mib;
         new.changes = vec![ImageChange::MinDiskMib(disk), ImageChange::MinMemoryMib(memory)];
     }
+
     // If volume snapshots were planned, the first is of the boot volume, so the image can reuse its data.
     let layout = copies.first().map_or(Layout::Compact, |copy| Layout::Like(copy.image.id));
     copies.push(VolumeCopy::new(os, root, new, layout));
@@ -205,6 +217,7 @@ pub(super) fn is_not_being_saved(os: &Os, vm: &Vm, action: &str) -> Result<()> {
         let why = format!("Cannot '{action}' the instance while it is in task_state image_uploading.");
         return Err(Fault::conflict(why));
     }
+
     Ok(())
 }
 
@@ -216,6 +229,7 @@ fn plan_snapshots(os: &Os, vm: &Vm, new: &image::NewImage, copies: &mut Vec<Volu
         let (resource, spec) = volume::find(os, &id.to_string())?;
         let is_root = spec.is_root;
         let is_own = resource.made_for == Some(vm.id);
+
         // Derive the snapshot's id from the image's, because the ids of one operation's images must be equal
         // except for their last 32 bits.
         let snapshot = ImageId::from_u128(new.id.0.as_u128() ^ number);
@@ -230,5 +244,6 @@ fn plan_snapshots(os: &Os, vm: &Vm, new: &image::NewImage, copies: &mut Vec<Volu
             "delete_on_termination": is_own,
         }));
     }
+
     Ok(Value::Array(mappings).to_string())
 }

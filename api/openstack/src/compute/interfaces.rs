@@ -122,14 +122,17 @@ async fn new_port(os: &mut Os, project: ProjectId, body: NewInterface) -> Result
         let id = super::own::<Port>(os, project, "Port", id)?.0.id;
         return Ok((NewPort { id: NewPortId::Existing(id), ..NewPort::default() }, id));
     }
+
     let network = match &body.net_id {
         Some(id) => Some(super::own::<Network>(os, project, "Network", id)?.0.id),
         None => only_network(os, project).map_err(|fault| fault.with_status(400))?,
     };
+
     let mut groups = BTreeSet::new();
     if has_port_security(os, network) {
         groups.insert(ensure_default_group(os, project).await?);
     }
+
     let id = ResourceId(Uuid::now_v7());
     let addresses = body.fixed_ips.iter().map(|ip| ip.ip_address).collect();
     Ok((NewPort { network, addresses, groups: Some(groups), id: NewPortId::Chosen(id), mac: None }, id))

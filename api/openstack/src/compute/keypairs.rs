@@ -42,6 +42,7 @@ pub(super) async fn list(os: Os, mut query: Query) -> Reply {
     let marker = query.take("marker");
     let limit = query.number("limit")?;
     query.finish()?;
+
     let marker = marker.map(|name| find(&os, &name).map_err(|fault| fault.with_status(400))).transpose()?;
     let after = own(&os).filter(|keypair| marker.is_none_or(|marker| keypair.id > marker.id));
     let page = after.take(limit.map_or(usize::MAX, |limit| limit as usize));
@@ -64,6 +65,7 @@ pub(super) async fn show(os: Os, Id(name): Id) -> Reply {
     ] {
         view[key] = value;
     }
+
     ok(&json!({ "keypair": view }))
 }
 
@@ -83,6 +85,7 @@ pub(super) async fn create(mut os: Os, body: Envelope) -> Reply {
     if kind.is_some_and(|kind| kind != "ssh") {
         return Err(Fault::unsupported("A key pair of another type than ssh"));
     }
+
     super::check_name(&name)?;
     if !name.chars().all(|c| c.is_ascii_alphanumeric() || "_-@. ".contains(c)) {
         return Err(Fault::bad_request("Invalid input for name: use letters, digits, spaces and '_-@.'."));
@@ -90,6 +93,7 @@ pub(super) async fn create(mut os: Os, body: Envelope) -> Reply {
     if find(&os, &name).is_ok() {
         return Err(Fault::conflict(format!("Key pair '{name}' already exists.")));
     }
+
     let (text, private) = match uploaded {
         Some(text) => (text, None),
         None => {
@@ -97,6 +101,7 @@ pub(super) async fn create(mut os: Os, body: Envelope) -> Reply {
             (pair.public, Some(pair.private))
         }
     };
+
     let line =
         public_key(&text).map_err(|why| Fault::bad_request(format!("Keypair data is invalid: {why}.")))?;
     let annotations = AnnotationChange::default().attribute(UPLOADED, (text != line).then_some(text));
@@ -106,11 +111,14 @@ pub(super) async fn create(mut os: Os, body: Envelope) -> Reply {
         Ok(V1::post("/v1/keypairs", &body).annotations(annotations.clone()))
     };
     os.create(NameScope::Keypairs(project), &name, request).await?;
+
     let mut view = view(&os, find(&os, &name)?);
     view["user_id"] = json!(hex(os.user.0));
+
     if let Some(private) = private {
         view["private_key"] = json!(private);
     }
+
     ok(&json!({ "keypair": view }))
 }
 

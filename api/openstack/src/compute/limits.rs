@@ -48,10 +48,12 @@ fn rows(os: &Os, project: Option<ProjectId>) -> BTreeMap<&'static str, Row> {
         ("ram", quota.memory_mib, usage.resources.memory_mib),
         ("key_pairs", quota.keypairs, usage.keypairs),
     ];
+
     let kinds = KINDS.map(|(key, kind)| match project {
         Some(id) => (key, state.quota_of(id, kind), state.count_of(id, kind)),
         None => (key, kind.about().quota, 0),
     });
+
     let counted = own.into_iter().chain(kinds).map(|(key, limit, used)| {
         (key, Row { limit: if limit >= QUOTA_MAX { -1 } else { limit as i64 }, used })
     });
@@ -91,6 +93,7 @@ fn changes(os: &Os, project: ProjectId, mut body: Map<String, Value>) -> Result<
     let force = force.map_err(|_| Fault::bad_request("Invalid input for force: use true or false."))?;
     let rows = rows(os, Some(project));
     let path = format!("/v1/projects/{project}/quota");
+
     let mut fields = Map::new();
     let mut requests = Vec::new();
     for (key, value) in body {
@@ -102,6 +105,7 @@ fn changes(os: &Os, project: ProjectId, mut body: Map<String, Value>) -> Result<
             let why = format!("The quota {key} would be less than the {used} in use. That needs force.");
             return Err(Fault::bad_request(why));
         }
+
         if let Some((_, field)) = FIELDS.iter().find(|(name, _)| *name == key) {
             fields.insert((*field).to_owned(), json!(limit));
         } else if let Some((_, kind)) = KINDS.iter().find(|(name, _)| *name == key) {
@@ -113,6 +117,7 @@ fn changes(os: &Os, project: ProjectId, mut body: Map<String, Value>) -> Result<
             )));
         }
     }
+
     requests.extend((!fields.is_empty()).then(|| V1::put(path, &fields)));
     Ok(requests)
 }
@@ -132,6 +137,7 @@ pub(super) async fn limits(os: Os, mut query: Query) -> Reply {
     // Ignore `reserved`: the platform never reserves quota.
     query.take("reserved");
     query.finish()?;
+
     let rows = rows(&os, Some(project));
     let mut absolute = Map::new();
     for (key, limit, used) in [
@@ -152,6 +158,7 @@ pub(super) async fn limits(os: Os, mut query: Query) -> Reply {
         absolute.insert(limit.to_owned(), json!(rows[key].limit));
         absolute.extend(used.map(|used| (used.to_owned(), json!(rows[key].used))));
     }
+
     ok(&json!({ "limits": { "absolute": absolute, "rate": [] } }))
 }
 
@@ -170,6 +177,7 @@ pub(super) async fn zone_details(os: Os) -> Reply {
     if !os.is_admin() {
         return Err(Fault::forbidden("Only administrators see the hosts of availability zones."));
     }
+
     let mut zones: BTreeMap<&str, (bool, Map<String, Value>)> = BTreeMap::new();
     for node in os.state.nodes.values() {
         let (is_up, hosts) = zones.entry(node.profile.zone.as_str()).or_default();
@@ -177,6 +185,7 @@ pub(super) async fn zone_details(os: Os) -> Reply {
         let service = json!({ "available": node.is_up(), "active": node.schedulable, "updated_at": null });
         hosts.insert(node.profile.name.to_string(), json!({ "scpd": service }));
     }
+
     let views = zones.iter().map(
         |(name, zone)| json!({ "zoneName": name, "zoneState": { "available": zone.0 }, "hosts": zone.1 }),
     );

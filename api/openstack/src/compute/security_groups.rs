@@ -57,12 +57,14 @@ async fn regroup(
 pub(super) async fn add(os: &mut Os, vm: &Vm, body: GroupName) -> Result<()> {
     ensure_default_group(os, vm.spec.project).await?;
     let group = named(os, vm.spec.project, &body.name)?;
+
     let ports = view::ports(&os.state, vm);
     if ports.is_empty() || ports.iter().any(|(_, port)| port.options.has_no_port_security) {
         return Err(Fault::bad_request(
             "Security groups need a port, and port security on all ports of the server.",
         ));
     }
+
     let ports = ports.iter().map(|(port, _)| port.id).collect();
     regroup(os, ports, move |groups| groups.extend([group])).await
 }
@@ -83,6 +85,7 @@ fn rule_view(os: &Os, rule: &Value) -> Value {
         Some("tcp" | "udp" | "6" | "17") => (json!(1), json!(u16::MAX)),
         Some(_) => (json!(-1), json!(-1)),
     };
+
     let or = |key: &str, default: Value| if rule[key].is_null() { default } else { rule[key].clone() };
     let peer = rule["remote_group_id"].as_str().and_then(|id| SecurityGroups::view(os, id).ok());
     let everything = if rule["ethertype"] == "IPv6" { "::/0" } else { "0.0.0.0/0" };
@@ -197,6 +200,7 @@ pub(super) async fn create_rule(mut os: Os, body: Envelope) -> Reply {
         "remote_ip_prefix": body.cidr,
         "remote_group_id": body.group_id,
     });
+
     let id = Rules::create(&mut os, rule).await.map_err(as_nova)?;
     ok(&json!({ "security_group_rule": rule_view(&os, &Rules::view(&os, &id)?) }))
 }

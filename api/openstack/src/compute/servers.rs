@@ -62,12 +62,15 @@ impl Filter {
             (true, None) => None,
             (_, named) => Some(os.project_or_own(named.as_deref())?),
         };
+
         if query.flag("deleted")? == Some(true) {
             return Err(Fault::unsupported("A list of deleted servers"));
         }
+
         let mut keys =
             vec!["image", "flavor", "uuid", "user_id", "key_name", "availability_zone", RESERVATION];
         keys.extend(["vm_state"].into_iter().chain(os.is_admin().then_some("host")));
+
         Ok(Self {
             project,
             name: pattern(query, "name")?,
@@ -85,6 +88,7 @@ impl Filter {
     fn keeps<'a>(&self, os: &'a Os, viewer: &Viewer<'a>, vm: &'a Vm) -> bool {
         let state = &*os.state;
         let subject = Subject::Vm(vm.id);
+
         let has_address = |pattern: &Regex, is_of_family: fn(&IpAddr) -> bool| {
             let addresses = state.ports_of(vm.id).flat_map(|(_, port)| &port.addresses);
             addresses
@@ -92,6 +96,7 @@ impl Filter {
                 .any(|address| pattern.is_match(&address.to_string()))
         };
         let has_status = |wanted: &String| wanted.eq_ignore_ascii_case(Status::of(state, vm).status);
+
         self.name.as_ref().is_none_or(|name| name.is_match(state.display_name(subject)))
             && self.ipv4.as_ref().is_none_or(|pattern| has_address(pattern, IpAddr::is_ipv4))
             && self.ipv6.as_ref().is_none_or(|pattern| has_address(pattern, IpAddr::is_ipv6))
@@ -126,11 +131,13 @@ fn listed<'a, V: Serialize>(os: &'a Os, mut query: Query, view: impl Fn(&Viewer<
     let filter = Filter::take(os, &mut query)?;
     query.finish()?;
     os.may(Action::VmRead, filter.project.map_or(Scope::City, Scope::Project))?;
+
     let viewer = Viewer::new(os);
     let mut vms: Vec<&Vm> = match filter.project {
         Some(project) => os.state.vms_of(project).collect(),
         None => os.state.compute.vms.values().collect(),
     };
+
     vms.retain(|vm| filter.keeps(os, &viewer, vm));
     vms.sort_unstable_by_key(|vm| (vm.created_at, vm.id));
     page.of(os, vms, |vm, key| field(os, &viewer, vm, key))?.reply(os, "servers", |vm| view(&viewer, vm))
@@ -222,13 +229,16 @@ fn canonical<A: std::str::FromStr + ToString>(field: &str, text: Option<&str>) -
 pub(super) async fn rename(os: &mut Os, id: VmId, name: &str, annotations: AnnotationChange) -> Result<()> {
     let subject = Subject::Vm(id);
     let project = os.vm(&id.to_string())?.spec.project;
+
     if os.state.display_name(subject) == name {
         return os.annotate(subject, annotations).await;
     }
+
     let annotations = annotations.display_name(Some(name.to_owned()));
     if names::gives_vm_name(name, &os.vm(&id.to_string())?.spec.name) {
         return os.annotate(subject, annotations).await;
     }
+
     let free = names::free(&os.state, NameScope::Vms(project), name);
     let request = V1::patch(format!("/v1/vms/{id}"), &json!({ "name": free }));
     os.run(request.annotations(annotations)).await
@@ -243,6 +253,7 @@ pub(super) async fn update(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
         Some(name) => rename(&mut os, id, name, annotations).await?,
         None => os.annotate(Subject::Vm(id), annotations).await?,
     }
+
     ok(&basic(&os, id)?)
 }
 

@@ -30,6 +30,7 @@ impl Status {
         let control = &vm.control;
         let is_stopped = vm.spec.power == Power::Stopped;
         let is_executed = vm.status.observed_generation == vm.generation;
+
         let is_unreachable =
             vm.node().and_then(|node| state.nodes.get(&node)).is_some_and(|node| !node.is_up());
         if phase != VmPhase::Deleting
@@ -38,6 +39,7 @@ impl Status {
         {
             return Self::of_task(task);
         }
+
         match phase {
             // Keep reporting `SHUTOFF` or `ACTIVE` during deletion, because Terraform expects one of them
             // until the server is gone.

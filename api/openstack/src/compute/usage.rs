@@ -25,6 +25,7 @@ fn period(os: &Os, mut query: Query) -> Result<Period> {
     if start > end {
         return Err(Fault::bad_request("Invalid input for start: it is after the end."));
     }
+
     Ok(Period { start, end: end.min(now), now })
 }
 
@@ -84,5 +85,6 @@ pub(super) async fn list(os: Os, mut query: Query) -> Reply {
             fields.remove("server_usages");
         }
     }
+
     ok(&json!({ "tenant_usages": reports }))
 }

@@ -172,6 +172,7 @@ pub(super) fn addresses<'a>(state: &'a State, ports: &[(&Resource, &Port)], deta
         let floating = floating.and_then(|id| state.spec_of::<FloatingIp>(*id)?.address);
         let fixed = port.addresses.iter().map(|address| (*address, "fixed"));
         let addresses = fixed.chain(floating.map(|address| (address.into(), "floating")));
+
         let mac = is_extended.then(|| mac_text(port.mac.unwrap_or_default()));
         let of_network = all.entry(name_of(state, Kind::Network, port.network)).or_default();
         of_network.extend(addresses.map(|(addr, kind)| Address {
@@ -181,6 +182,7 @@ pub(super) fn addresses<'a>(state: &'a State, ports: &[(&Resource, &Port)], deta
             mac: mac.clone(),
         }));
     }
+
     all
 }
 
@@ -237,6 +239,7 @@ impl<'a> Viewer<'a> {
                 })
                 .collect()
         };
+
         Self {
             os,
             is_admin: os.is_admin(),
@@ -267,6 +270,7 @@ impl<'a> Viewer<'a> {
         let status = Status::of(state, vm);
         let ports = ports(state, vm);
         let reference = |collection, id: String| Reference { links: [bookmark(os, collection, &id)], id };
+
         let Summary { id, name, links } = summary(os, vm);
         let fault = || ServerFault {
             code: 500,

@@ -25,6 +25,7 @@ fn view(os: &Os, resource: &Resource, spec: &Volume) -> Value {
         ("snapshotId", "snapshot_id"),
     ];
     let mut view: Value = fields.into_iter().map(|(key, from)| (key, cinder[from].clone())).collect();
+
     // Nova shows an empty object for a volume that is not attached.
     view["attachments"] =
         json!([spec.vm.map_or_else(|| json!({}), |vm| attachments::view(&os.state, vm, resource.id))]);
@@ -34,6 +35,7 @@ fn view(os: &Os, resource: &Resource, spec: &Volume) -> Value {
 pub(super) async fn list(os: Os, mut query: Query) -> Reply {
     let page = query.page(&os, &[])?;
     query.finish()?;
+
     let is_shown = |resource: &Resource| {
         resource.project == Some(os.project) && volume::find(&os, &resource.id.to_string()).is_ok()
     };

@@ -113,6 +113,7 @@ async fn list(os: Os, mut query: Query) -> Reply {
     if query.flag("all_projects")? != Some(true) {
         views.retain(|view| view["project_id"] == project);
     }
+
     if let Some(datastore) = query.take("datastore") {
         let name = catalog::datastore_name(catalog::engine(&os, &datastore)?);
         views.retain(|view| view["datastore"]["type"] == name);
@@ -145,23 +146,27 @@ struct BackupBody {
 async fn create(mut os: Os, body: Envelope) -> Reply {
     let BackupBody { name, instance: text, description, incremental } = body.open("backup")?;
     description.iter().chain([&name]).try_for_each(|text| input::check_length("backup", text))?;
+
     let instance = find_own(&os, &text)?.0.id;
     let has_base = |state: &State| {
         state.storage.databases.get(&instance).is_some_and(|database| database.backup.full_at.0 > 0)
     };
     os.wait(|state| has_base(state) || !state.takes_writes(instance)).await?;
+
     if !has_base(&os.state) {
         let why = format!(
             "Instance {instance} has not completed its first automatic backup. Try again in a minute."
         );
         return Err(Fault::new(422, why));
     }
+
     let backup = Backup { id: Uuid::now_v7(), instance, at: os.cluster().now(), name, description };
     let record = serde_json::to_string(&backup).expect("a backup is plain data");
     let mut annotations =
         AnnotationChange::default().attribute(&format!("{PREFIX}{}", backup.id), Some(record));
     let expired = recorded(&os.state, find_own(&os, &text)?.0).filter(|backup| has_expired(&os, backup));
     annotations.attributes.extend(expired.map(|backup| (format!("{PREFIX}{}", backup.id), None)));
+
     let backup_after = (incremental != Some(true)).then(|| backup.at.into());
     let keep_moment = (os.state.level >= Level::FIFTH).then(|| backup.at.into());
     change(
@@ -171,11 +176,13 @@ async fn create(mut os: Os, body: Envelope) -> Reply {
         annotations,
     )
     .await?;
+
     // Wait, because MariaDB restores only to whole seconds, and the backup must not contain what the client
     // does next.
     if super::find(&os, &text)?.1.engine == Engine::Mysql {
         tokio::time::sleep(Duration::from_millis(1000 - backup.at.0 % 1000)).await;
     }
+
     accepted(&json!({ "backup": view(&os, &backup)? }))
 }
 

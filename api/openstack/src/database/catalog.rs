@@ -108,6 +108,7 @@ pub(super) fn datastore_of(os: &Os, resource: &Resource, database: &Database) ->
     let major = database.recipe().version;
     let installed = status.and_then(|status| os.state.engine_on(status.primary?, engine));
     let running = installed.filter(|version| engine.major(version) == major);
+
     json!({
         "type": datastore_name(engine),
         "version": major,
@@ -121,6 +122,7 @@ pub(super) fn datastore_at(os: &Os, resource: &Resource, database: &Database, at
     let Some(former) = database.former_versions.iter().find(|former| at <= former.until) else {
         return datastore_of(os, resource, database);
     };
+
     json!({
         "type": datastore_name(database.engine),
         "version": former.version,

@@ -77,6 +77,7 @@ pub(super) fn with_databases(os: &Os, mut database: Database, new: &[NewDatabase
                 shown(name)
             )));
         }
+
         database = changed(
             os,
             &database,
@@ -104,9 +105,11 @@ fn with_password(os: &Os, database: &Database, user: &NewUser) -> Result<Databas
     if user.host.as_deref().is_some_and(|host| !["", ANY_HOST].contains(&host)) {
         return Err(Fault::unsupported("A user that is limited to one host"));
     }
+
     if !user.databases.is_empty() {
         has_all(database, &user.databases)?;
     }
+
     let user = v1::DatabaseUser { name: user.name.clone(), password: user.password.clone() };
     changed(os, database, &v1::DatabaseChange { user: Some(user), ..Default::default() })
 }
@@ -118,6 +121,7 @@ fn has_all(database: &Database, named: &[NewDatabase]) -> Result<()> {
     if database.schemas.iter().all(|name| named.iter().any(|wanted| wanted.name == name.as_str())) {
         return Ok(());
     }
+
     let all: Vec<&str> = database.schemas.iter().map(Name::as_str).collect();
     Err(Fault::bad_request(format!(
         "Every user has access to every database of its instance, so a user has to name all of them: --databases {}",
@@ -140,12 +144,14 @@ async fn edit(mut os: Os, id: &str, edit: impl Fn(&Os, &Database) -> Result<Data
         Ok((Command::ChangeResource(Box::new(change)), AnnotationChange::default()))
     })
     .await?;
+
     let (id, generation) = find(&os, id).map(|(resource, _)| (resource.id, resource.generation))?;
     os.wait(|state| {
         !state.takes_writes(id)
             || state.storage.databases.get(&id).is_none_or(|database| database.generation >= generation)
     })
     .await?;
+
     empty(StatusCode::ACCEPTED)
 }
 

@@ -92,6 +92,7 @@ pub(super) async fn create(mut os: Os, body: Envelope) -> Reply {
     let source = backup.as_ref().and_then(|backup| os.state.spec_of::<Database>(backup.instance)).cloned();
     let engine = body.datastore.engine(&os, source.as_ref().map(|database| database.engine));
     let engine = engine.map_err(|fault| fault.with_status(400))?;
+
     let network = match body.nics.as_slice() {
         [] => None,
         [nic] => Some(
@@ -99,6 +100,7 @@ pub(super) async fn create(mut os: Os, body: Envelope) -> Reply {
         ),
         _ => return Err(Fault::unsupported("An instance in several networks")),
     };
+
     let request = v1::DatabaseCreate {
         engine: engine.word().into(),
         version: body.datastore.version(engine).map_err(|fault| fault.with_status(400))?,
@@ -114,17 +116,21 @@ pub(super) async fn create(mut os: Os, body: Envelope) -> Reply {
         public: body.access.public(None)?,
         ..Default::default()
     };
+
     let annotations = AnnotationChange::default()
         .display_name(Some(body.name))
         .attribute(FLAVOR, Some(flavor.id.to_string()));
     let id = ResourceId(Uuid::now_v7());
+
     let project = Some(os.project);
     let command = |os: &Os, name: Name| {
         let mut database = validated(os, &v1::DatabaseCreate { name: name.to_string(), ..request.clone() })?;
         database.users = source.as_ref().map(|database| database.users.clone()).unwrap_or_default();
+
         if source.is_none() && !body.databases.is_empty() {
             database.schemas.clear();
         }
+
         let database =
             contents::with_users(os, contents::with_databases(os, database, &body.databases)?, &body.users)?;
         Ok(Command::CreateResource(Box::new(CreateResource {
@@ -135,6 +141,7 @@ pub(super) async fn create(mut os: Os, body: Envelope) -> Reply {
         })))
     };
     os.commit_new(NameScope::Resources(Kind::Database, project), annotations, command).await?;
+
     let (resource, database) = find(&os, &id.to_string())?;
     ok(&json!({ "instance": view(&os, resource, database) }))
 }

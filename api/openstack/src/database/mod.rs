@@ -63,6 +63,7 @@ fn reply_with_list(os: &Os, key: &str, id: &str, mut query: Query, views: Vec<Va
     if let Some(next) = paged.next {
         body["links"] = json!([{ "rel": "next", "href": next }]);
     }
+
     ok(&body)
 }
 
@@ -88,6 +89,7 @@ fn view(os: &Os, resource: &Resource, database: &Database) -> Value {
         Some(status) if status.restarting.is_some() => "RESIZE",
         Some(_) | None => "ACTIVE",
     };
+
     let outside = database.outside.as_ref();
     let network = database.network.map(|id| id.to_string());
     let private =
@@ -95,6 +97,7 @@ fn view(os: &Os, resource: &Resource, database: &Database) -> Value {
     let public =
         outside.and_then(|outside| outside.address).map(|at| json!({ "address": at, "type": "public" }));
     let addresses: Vec<Value> = private.chain(public).collect();
+
     let allowed: Vec<String> =
         outside.iter().flat_map(|outside| &outside.from).map(ToString::to_string).collect();
     let mut view = json!({
@@ -114,10 +117,12 @@ fn view(os: &Os, resource: &Resource, database: &Database) -> Value {
         "updated": timestamp(os.updated_at(subject, resource.created_at)),
         "links": [{ "rel": "self", "href": os.url(&format!("/database/v1.0/{}/instances/{}", hex(os.project.0), resource.id)) }],
     });
+
     if let Some(primary) = failed {
         view["fault"] =
             json!({ "message": primary.message, "created": timestamp(primary.since), "details": "" });
     }
+
     view
 }
 
@@ -167,6 +172,7 @@ impl Access {
             let allow = ranges.unwrap_or_else(|| vec![scp_model::network::IpRange::ALL_IPV4.to_string()]);
             return Ok(Some(v1::DatabasePublic { external_network: None, allow, requires_tls }));
         }
+
         match self.allowed_cidrs.is_some_and(|ranges| !ranges.is_empty()) {
             true => Err(Fault::unsupported("allowed_cidrs for an instance that is not public")),
             false => Ok(None),
@@ -236,6 +242,7 @@ async fn act(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
         }
         _ => return Err(Fault::unsupported(&format!("The action {}", shown(&action)))),
     }
+
     change(&mut os, &id, &wanted, annotations).await?;
     empty(StatusCode::ACCEPTED)
 }
@@ -249,6 +256,7 @@ async fn delete(mut os: Os, Id(id): Id) -> Reply {
             format!("Instance {id} has backups, which cannot be restored without it. Delete them first");
         return Err(Fault::conflict(format!("{why}: openstack database backup delete {}", backup.id)));
     }
+
     let path = format!("/v1/databases/{}", resource.id);
     os.run(V1::delete(path)).await?;
     empty(StatusCode::ACCEPTED)

@@ -100,10 +100,12 @@ pub(super) async fn issue(Shared(cloud): Shared<Cloud>, request: Request) -> Rep
     let Origin(origin) = Origin::of(&parts);
     let query = Query::from_request_parts(&mut parts, &()).await?;
     let catalog = tokens::catalog_origin(query, &origin)?;
+
     let request = scp_server::body::of_stranger(Request::from_parts(parts, body));
     let auth: Auth = Envelope::from_request(request, &()).await?.open("auth")?;
     let state = freshest(server).await?.state;
     let cluster = &server.shared.cluster;
+
     let login = authenticate(server, &state, auth.identity, address).await?;
     let has_role =
         |scope| Scoped { scope, ..login.scoped }.identity(login.user, &state, cluster.now()).is_ok();
@@ -111,11 +113,13 @@ pub(super) async fn issue(Shared(cloud): Shared<Cloud>, request: Request) -> Rep
         None => Some(login.scoped.scope).filter(|scope| has_role(*scope)).unwrap_or(TokenScope::None),
         Some(requested) => requested.resolve(&state, has_role)?,
     };
+
     if login.is_confined && scope != login.scoped.scope {
         return Err(Fault::forbidden(
             "A scoped token cannot be exchanged for another scope. Authenticate again.",
         ));
     }
+
     let scoped = Scoped { scope, ..login.scoped };
     let identity = scoped.identity(login.user, &state, cluster.now()).map_err(Problem::from)?;
     record_use(cluster, &state, identity.actor());
@@ -132,6 +136,7 @@ async fn authenticate<'a>(
 ) -> Result<Login<'a>> {
     let mut names: Vec<&str> = given.methods.iter().map(String::as_str).collect();
     names.sort_unstable();
+
     match (&names[..], given.password, given.totp, given.token, given.application_credential) {
         (["password"], Some(password), None, None, None) => {
             with_password(server, state, password.user, None, address).await
@@ -160,6 +165,7 @@ async fn with_password<'a>(
     let is_same = |other: &NamedUser| other.find(state).map(|user| user.id) == user.map(|user| user.id);
     let has_code = totp.is_some();
     let code = totp.filter(is_same).and_then(|totp| totp.password);
+
     let password = named.password.filter(|password| password.len() <= v1::PASSWORD_BYTES_MAX);
     let login = v1::TokenRequestWithCode {
         user: named.id.or(named.name).unwrap_or_default(),
@@ -167,6 +173,7 @@ async fn with_password<'a>(
         code,
         lifetime_s: None,
     };
+
     let login = check_login(server, state, user, login, address).await.map_err(|problem| match Fault::from(problem) {
         fault if fault.is(scp_server::Code::TotpRequired) => Fault::unauthorized(
             "This user has a second factor. Add the totp method, or use an application credential: scpctl openstack config",
@@ -175,12 +182,14 @@ async fn with_password<'a>(
     })?;
     let user = login.user;
     let cluster = &*server.shared.cluster;
+
     if user.totp.is_none() && state.settings.requires_second_factor {
         return Err(Problem::from(token::TokenError::NotEnrolled).into());
     }
     if has_code && user.totp.is_none() {
         return Err(Fault::unauthorized("This user has no second factor. Remove the totp method."));
     }
+
     let methods = if user.totp.is_some() { PASSWORD | TOTP } else { PASSWORD };
     let scoped = Scoped { methods, scope: default_scope(state, user.id), api_token: None };
     let claims = Claims::of_login(cluster, &login, cluster.now().plus_ms(LIFETIME_MS));
@@ -271,6 +280,7 @@ impl RequestedScope {
                 inside.map(TokenScope::Project).collect()
             }
         };
+
         candidates.retain(|scope| has_role(*scope));
         match candidates[..] {
             [scope] => Ok(scope),

@@ -46,6 +46,7 @@ fn expanded(url: &str, user: UserId, project: Option<ProjectId>) -> Option<Strin
             url = url.replace(&format!("%({name})s"), &hex(id));
         }
     }
+
     (!url.contains("%(")).then_some(url)
 }
 
@@ -58,6 +59,7 @@ pub(super) fn of(state: &State, origin: &str, user: UserId, project: Option<Proj
         let endpoints: Vec<_> = endpoints_of(at, &url).collect();
         json!({ "id": service_id(at), "type": kind, "name": name, "endpoints": endpoints })
     });
+
     let registered = state.entries(EntryKind::Service).filter_map(|(service, entry)| {
         let Entry::Service(CatalogService { r#type: kind, name, enabled: true, .. }) = entry else { return None };
         let endpoints = state.entries(EntryKind::Endpoint).filter_map(|(id, entry)| match entry {
@@ -68,10 +70,12 @@ pub(super) fn of(state: &State, origin: &str, user: UserId, project: Option<Proj
             }
             _ => None,
         });
+
         let name = name.as_deref().unwrap_or_default();
         let endpoints = endpoints.collect::<Value>();
         Some(json!({ "id": service, "type": kind, "name": name, "endpoints": endpoints }))
     });
+
     own.chain(registered).collect()
 }
 
@@ -117,6 +121,7 @@ pub(super) fn check_endpoint(endpoint: &CatalogEndpoint) -> Result<()> {
     if !INTERFACES.contains(&endpoint.interface.as_str()) {
         return Err(Fault::bad_request("Invalid input for interface: expected public, internal or admin."));
     }
+
     match expanded(&endpoint.url, UserId::default(), Some(ProjectId::default())) {
         Some(url) if Url::parse(&url).is_ok() => Ok(()),
         _ => Err(Fault::bad_request(

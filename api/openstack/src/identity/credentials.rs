@@ -39,11 +39,13 @@ fn view(os: &Os, token: &ApiToken) -> Value {
     let id = hex(token.id.0);
     let user = hex(token.user.0);
     let annotations = os.state.annotations(subject);
+
     let limited = WithToken { id: token.id, limits: token.limits };
     let owner = os.state.tenancy.users.get(&token.user).map(|owner| Identity::of(owner, Some(limited)));
     let scope = token.limits.project.map_or(Scope::City, Scope::Project);
     let roles: Value =
         owner.iter().flat_map(|owner| Role::effective(owner, scope)).map(Role::reference).collect();
+
     let expires_at =
         annotations.attribute(EXPIRES_AT).map(str::to_owned).or(token.expires_at.map(time::micros));
     json!({
@@ -100,6 +102,7 @@ fn role(os: &Os, requested: &[NamedRole]) -> Result<Option<Role>> {
         highest =
             highest.max(Some(*role.ok_or_else(|| Fault::bad_request("The user lacks a requested role."))?));
     }
+
     Ok(highest.or(held.last().copied()))
 }
 
@@ -108,18 +111,22 @@ pub(super) async fn create(mut os: Os, Id(user): Id, body: Envelope) -> Reply {
         Fault::forbidden("Users create only their own application credentials, with a token for a project.")
     })?;
     os.may(Action::ApiTokenManage, Scope::User(os.user))?;
+
     let body: CredentialBody = body.open("application_credential")?;
     let unsupported = [
         (body.secret.is_some_and(|secret| !secret.is_empty()), "A secret that the client chooses"),
         (body.unrestricted == Some(true), "An unrestricted application credential"),
         (body.access_rules.is_some_and(|rules| !rules.is_empty()), "An access rule"),
     ];
+
     if let Some((_, what)) = unsupported.iter().find(|(is_requested, _)| *is_requested) {
         return Err(Fault::unsupported(what));
     }
+
     let names =
         os.state.api_tokens_of(os.user).map(|token| os.state.display_name(Subject::ApiToken(token.id)));
     check_name("application credential", &body.name, names)?;
+
     let expires_at = body.expires_at.as_deref().map(|text| time::parse(EXPIRES_AT, text)).transpose()?;
     let request = v1::ApiTokenCreate {
         name: names::free(&os.state, NameScope::ApiTokens(os.user), &body.name).into(),
@@ -128,6 +135,7 @@ pub(super) async fn create(mut os: Os, Id(user): Id, body: Envelope) -> Reply {
         lifetime_s: expires_at.map(|end| end.0.saturating_sub(os.cluster().now().0) / 1000),
         ..Default::default()
     };
+
     let annotations = AnnotationChange::default().display_name(Some(body.name)).description(body.description);
     let request =
         V1::post("/v1/api-tokens", &request).annotations(annotations.attribute(EXPIRES_AT, body.expires_at));

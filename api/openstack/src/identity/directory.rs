@@ -61,6 +61,7 @@ pub(super) fn routes() -> Router<Cloud> {
         if collection.kind == EntryKind::Region {
             one = one.put(move |os: Os, Id(id): Id, body: Envelope| collection.create(os, Some(id), body));
         }
+
         router
             .route(&format!("/{}", collection.plural), all)
             .route(&format!("/{}/{{{}}}", collection.plural, collection.kind.word()), one)
@@ -132,6 +133,7 @@ impl Collection {
                 view["suspended"] = true.into();
             }
         }
+
         self.completed(os, view)
     }
 
@@ -143,6 +145,7 @@ impl Collection {
             EntryKind::Group => os.may(Action::UserRead, Scope::City)?,
             _ => {}
         }
+
         let sees_entries = self.kind == EntryKind::Region || os.allowed(Action::UserRead, Scope::City);
         let entries = os.state.entries(self.kind).filter(|(id, _)| sees_entries && keep(id));
         let own = self.own(os).into_iter().filter(|view| view["id"].as_str().is_some_and(&keep));
@@ -183,14 +186,17 @@ impl Collection {
                 input::typed("options", fields.remove("options").unwrap_or_default())?;
             check_no_options(options.as_ref())?;
         }
+
         fields.retain(|key, value| match (self.kind, key.as_str()) {
             (EntryKind::Domain, "tags") => *value != json!([]),
             (EntryKind::Role, "domain_id") => !value.is_null(),
             _ => true,
         });
+
         for (key, value) in fields.iter().filter(|(key, _)| !matches!(key.as_str(), "blob" | "url")) {
             value.as_str().map_or(Ok(()), |text| input::check_length(key, text))?;
         }
+
         Ok(fields)
     }
 
@@ -210,12 +216,14 @@ impl Collection {
         if fields.remove("id").is_some_and(|given| given != id) {
             return Err(Fault::bad_request("Invalid input for id: it cannot be chosen or changed."));
         }
+
         if self.kind == EntryKind::Endpoint
             && let Some(region) = fields.remove("region")
             && *fields.entry("region_id").or_insert_with(|| region.clone()) != region
         {
             return Err(Fault::bad_request("Invalid input for region: it differs from region_id."));
         }
+
         let entry = input::typed("body", json!({ (self.kind.word()): merged(base, fields.into()) }))?;
         check(os, id, &entry)?;
         Ok(entry)
@@ -232,6 +240,7 @@ impl Collection {
     ) -> Result<Value> {
         let entry = |os: &Os| self.entry(os, id, base(os)?, given).map(Some);
         entry(os)?;
+
         if let Some(region) = given.get("region").and_then(Value::as_str)
             && REGIONS.one(os, region).is_err()
         {
@@ -239,6 +248,7 @@ impl Collection {
             let new = Entry::Region(Region { description: Some(String::new()), parent_region_id: None });
             store(os, &key, |os| Ok(Some(os.state.entry(&key).unwrap_or(&new).clone()))).await?;
         }
+
         store(os, &self.kind.key(id), entry).await?;
         Ok(json!({ (self.kind.word()): self.one(os, id)? }))
     }
@@ -247,6 +257,7 @@ impl Collection {
         os.may(Action::UserManage, Scope::City)?;
         let mut given = self.given(body)?;
         given.retain(|_, value| !value.is_null());
+
         let chosen =
             if self.kind == EntryKind::Region { given.get("id").and_then(Value::as_str) } else { None };
         let id = id.or(chosen.map(str::to_owned)).unwrap_or_else(|| hex(Uuid::now_v7()));

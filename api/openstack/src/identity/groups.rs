@@ -27,10 +27,12 @@ async fn relation(mut os: Os, method: &Method, key: EntryKey, entry: Entry) -> R
     if method != Method::PUT && os.state.entry(&key).is_none() {
         return Err(Fault::new(404, format!("The {} does not exist.", key.kind.word())));
     }
+
     if !method.is_safe() {
         let entry = (method == Method::PUT).then_some(entry);
         store(&mut os, &key, |_| Ok(entry.clone())).await?;
     }
+
     empty(StatusCode::NO_CONTENT)
 }
 
@@ -112,6 +114,7 @@ pub(super) fn assignment_view(state: &State, assignment: &Assignment, holder: &H
             _ => ("group", json!({ "id": id })),
         },
     };
+
     let project = reference(state, Subject::Project(assignment.project_id), assignment.project_id.0);
     json!({ "role": role_reference(state, &assignment.role_id), key: holder, "scope": { "project": project } })
 }

@@ -60,6 +60,7 @@ pub(super) fn routes() -> Router<Cloud> {
             .route(&format!("{target}/users/{{user}}/roles"), get(roles::list_of_user))
             .route(&format!("{target}/users/{{user}}/roles/{{role}}"), one);
     }
+
     router
 }
 

@@ -31,12 +31,14 @@ impl ProjectBody {
     fn annotations(&self, domain: &str) -> Result<AnnotationChange> {
         domains::check_unchanged(self.domain_id.as_deref(), domain)?;
         check_no_options(self.options.as_ref())?;
+
         if self.parent_id.as_ref().is_some_and(|parent| parent != domain) || self.is_domain == Some(true) {
             return Err(Fault::unsupported("A hierarchy of projects"));
         }
         if self.enabled == Some(false) {
             return Err(Fault::unsupported("Disabling a project"));
         }
+
         let change = AnnotationChange::default().description(self.description.clone());
         Ok(match &self.tags {
             Some(tags) => change.replace_tags(tags.clone()),
@@ -96,16 +98,19 @@ pub(super) async fn list_of_user(os: Os, Id(user): Id, query: Query) -> Reply {
         Identity::User { token: Some(token), .. } => token.limits.project,
         _ => None,
     };
+
     let user = match user.parse() == Ok(os.user) {
         true => os.state.tenancy.users.get(&os.user).expect("a verified token has a user"),
         false => users::find(&os, &user)?,
     };
+
     let is_admin = users::is_admin(user);
     let extra: Vec<_> = os.state.assignments_of(user.id).map(|assignment| assignment.project_id).collect();
     let has_role = |project: &&Project| {
         (is_admin || user.grants.contains_key(&project.id) || extra.contains(&project.id))
             && only.is_none_or(|id| id == project.id)
     };
+
     let views =
         os.state.tenancy.projects.values().filter(has_role).map(|project| view(&os, project)).collect();
     os.list("projects", query, views, FILTERS)
@@ -125,6 +130,7 @@ pub(super) async fn create(mut os: Os, body: Envelope) -> Reply {
     let annotations =
         domains::joined(&os.state, domain, body.annotations(domain.unwrap_or(DEFAULT_DOMAIN))?)?;
     let name = body.name.unwrap_or_default();
+
     let tenancy = &os.state.tenancy;
     let only = tenancy.departments.keys().next().copied().filter(|_| tenancy.departments.len() == 1);
     let department = tenancy.projects.get(&os.project).map(|project| project.department).or(only);
@@ -133,6 +139,7 @@ pub(super) async fn create(mut os: Os, body: Envelope) -> Reply {
             "The city has several departments. Use a token for a project of the new project's department.",
         )
     })?;
+
     let id = os
         .create(NameScope::Projects(department), &name, |os, free| {
             check_unique(os, &name, None)?;
@@ -148,6 +155,7 @@ pub(super) async fn update(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
     let project = find(&os, &id)?.id;
     let body: ProjectBody = body.open("project")?;
     body.name.iter().try_for_each(|name| check_unique(&os, name, Some(project)))?;
+
     let annotations =
         body.annotations(domains::of(&os.state, Subject::Project(project)))?.display_name(body.name);
     os.annotate(Subject::Project(project), annotations).await?;

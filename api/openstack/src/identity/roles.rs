@@ -115,12 +115,14 @@ impl Assignment {
             Some(project) => os.may(Action::GrantManage, Scope::Project(project))?,
             None => os.may(Action::UserManage, Scope::City)?,
         }
+
         if let Some(domain) = self.domain.as_deref().filter(|domain| *domain != DEFAULT_DOMAIN) {
             domains::check_exists(&os.state, domain)?;
             return Err(Fault::forbidden(
                 "Only the default domain has roles. Assign the role in each project.",
             ));
         }
+
         Ok((users::by_id(os, &self.user)?, project))
     }
 }
@@ -147,17 +149,20 @@ pub(super) async fn assignment(mut os: Os, method: Method, Path(path): Path<Assi
         }
         (None, None) => return Err(unsupported()),
     };
+
     let city_role = match (role, project) {
         (Role::Admin, _) => Some(v1::CityRole::Admin),
         (Role::Reader, None) => Some(v1::CityRole::Auditor),
         _ => None,
     };
     city_role.map_or(Ok(()), |_| os.may(Action::UserManage, Scope::City))?;
+
     let assigned = Role::shown(&os, user, project);
     let is_held = match project {
         Some(_) => assigned == Some(role),
         None => city_role.is_some_and(|role| view::grants(user).0.contains(&role)),
     };
+
     match method {
         Method::PUT if project.is_none() && city_role.is_none() => return Err(unsupported()),
         Method::PUT => {}
@@ -167,6 +172,7 @@ pub(super) async fn assignment(mut os: Os, method: Method, Path(path): Path<Assi
             return Err(Fault::new(404, format!("The user is not assigned the role {} there.", role.name())));
         }
     }
+
     if let Some(city_role) = city_role {
         os.change(|os| {
             let mut roles = view::grants(users::by_id(os, &path.user)?).0;
@@ -177,6 +183,7 @@ pub(super) async fn assignment(mut os: Os, method: Method, Path(path): Path<Assi
         })
         .await?;
     }
+
     if let Some(grant) = project.map(|project| format!("/v1/users/{id}/grants/{project}")) {
         os.change(|os| {
             let highest =
@@ -189,6 +196,7 @@ pub(super) async fn assignment(mut os: Os, method: Method, Path(path): Path<Assi
         })
         .await?;
     }
+
     empty(StatusCode::NO_CONTENT)
 }
 
@@ -198,8 +206,10 @@ pub(super) async fn list_assignments(os: Os, mut query: Query) -> Reply {
         os.may(Action::GrantManage, Scope::Project(os.project))?;
     }
     let is_effective = query.flag("effective")?.unwrap_or_default();
+
     // Ignore `include_names`, because the response always includes names.
     query.flag("include_names")?;
+
     let filters = [
         ("user.id", "/user/id"),
         ("group.id", "/group/id"),
@@ -207,6 +217,7 @@ pub(super) async fn list_assignments(os: Os, mut query: Query) -> Reply {
         ("scope.project.id", "/scope/project/id"),
         ("scope.domain.id", "/scope/domain/id"),
     ];
+
     let filters = filters.map(|(key, pointer)| (pointer, query.take(key)));
     let only_system = query.take("scope.system").is_some();
     let mut views = Vec::new();
@@ -214,6 +225,7 @@ pub(super) async fn list_assignments(os: Os, mut query: Query) -> Reply {
         let project = |id: &ProjectId| {
             (Some(*id), json!({ "project": reference(&os.state, Subject::Project(*id), id.0) }))
         };
+
         let domain = domains::reference(&os.state, DEFAULT_DOMAIN);
         let city = [json!({ "system": { "all": true } }), json!({ "domain": domain })];
         let scopes = user.grants.keys().map(project).chain(city.map(|scope| (None, scope)));
@@ -226,6 +238,7 @@ pub(super) async fn list_assignments(os: Os, mut query: Query) -> Reply {
             views.extend(roles.map(|role| json!({ "role": role.reference(), "user": user, "scope": scope })));
         }
     }
+
     if sees_all {
         for assignment in os.state.assignments() {
             let holders = if is_effective {
@@ -236,11 +249,13 @@ pub(super) async fn list_assignments(os: Os, mut query: Query) -> Reply {
             views.extend(holders.iter().map(|holder| groups::assignment_view(&os.state, assignment, holder)));
         }
     }
+
     views.retain(|view| {
         let has =
             |pointer, wanted: &String| view.pointer(pointer).is_some_and(|id| *id == wanted.replace('-', ""));
         filters.iter().all(|(pointer, wanted)| wanted.iter().all(|wanted| has(pointer, wanted)))
             && (!only_system || view["scope"].get("system").is_some())
     });
+
     os.list("role_assignments", query, views, &[])
 }

@@ -78,22 +78,26 @@ pub(super) async fn validate(os: Os, body: Envelope) -> Reply {
     os.may(Action::UserRead, Scope::City)?;
     let signed: Signed = body.open("credentials")?;
     let state = &*os.state;
+
     let now = os.cluster().now();
     let is_in_force = |id: &str| !state.is_entry_suspended(&EntryKind::Credential.key(id));
     let view =
         state.entries(EntryKind::Credential).filter(|(id, _)| is_in_force(id)).find_map(|(id, entry)| {
             let Entry::Credential(credential) = &super::directory::opened(&os, entry) else { return None };
             signed.verify(&keys(credential).filter(|keys| keys.access == signed.access)?.secret)?;
+
             let user = state.tenancy.users.get(&credential.user_id).filter(|user| user.enabled)?;
             let mut expires_at = now.plus_ms(tokens::LIFETIME_MS);
             if state.provider_of(user).is_some_and(|provider| provider.issuer().is_some()) {
                 expires_at = expires_at.min(oidc_expiry(id).filter(|end| now < *end)?);
             }
+
             let scope = TokenScope::Project(credential.project_id?);
             let scoped = Scoped { methods: tokens::EC2, scope, api_token: None };
             let claims = Claims::new(os.cluster(), state, user, expires_at);
             Some(tokens::view(state, &claims, scoped, &scoped.identity(user, state, now).ok()?, None))
         });
+
     ok(&view.ok_or_else(|| {
         Fault::unauthorized(
             "The signature is wrong, its key has expired or is suspended, or its user has no access to the project.",

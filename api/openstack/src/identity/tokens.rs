@@ -55,6 +55,7 @@ pub(super) fn view(
         METHODS.iter().filter(|(bit, _)| scoped.methods & bit != 0).map(|it| it.1).collect();
     let mut user = reference(state, Subject::User(claims.user), claims.user.0);
     user["password_expires_at"] = Value::Null;
+
     let mut token = json!({
         "methods": methods,
         "user": user,
@@ -62,10 +63,12 @@ pub(super) fn view(
         "issued_at": time::micros(claims.issued_at) + "Z",
         "expires_at": time::micros(claims.expires_at) + "Z",
     });
+
     if let Some(id) = scoped.api_token {
         let name = state.display_name(Subject::ApiToken(id));
         token["application_credential"] = json!({ "id": hex(id.0), "name": name, "restricted": true });
     }
+
     let (key, target, scope, project) = match scoped.scope {
         TokenScope::None => return json!({ "token": token }),
         TokenScope::Project(id) => {
@@ -76,12 +79,15 @@ pub(super) fn view(
         TokenScope::System => ("system", json!({ "all": true }), Scope::City, None),
     };
     token[key] = target;
+
     let extra =
         scoped.extra_roles(claims.user, state).into_iter().map(|id| groups::role_reference(state, id));
     token["roles"] = Role::effective(identity, scope).map(Role::reference).chain(extra).collect();
+
     if let Some(origin) = catalog_origin {
         token["catalog"] = catalog::of(state, origin, claims.user, project);
     }
+
     json!({ "token": token })
 }
 
@@ -140,11 +146,14 @@ pub(super) async fn revoke(mut os: Os, headers: HeaderMap) -> Reply {
     let server = os.server.clone();
     let is_program = os.identity.api_token().is_some();
     let _turn = if is_program { Some(server.shared.logouts.of_programs.lock().await) } else { None };
+
     if is_program {
         os.refresh().await?;
         check_room_for_logout(&os, &claims)?;
     }
+
     let end = EndSession { user: claims.user, session: SessionId(claims.id), expires_at: claims.expires_at };
+
     // Act as the user, because the state accepts no change to a user from an API token that is limited to a
     // project.
     let actor = match os.actor() {

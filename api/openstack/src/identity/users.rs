@@ -39,8 +39,10 @@ impl UserBody {
         check_no_options(self.options.as_ref())?;
         self.email.iter().try_for_each(|email| input::check_length(EMAIL, email))?;
         self.project_id.iter().try_for_each(|text| input::check_length(PROJECT_ID, text))?;
+
         let password = self.password.as_deref().map_or(Ok(()), v1::password_is_acceptable);
         password.map_err(|why| Problem::invalid_field("password", why))?;
+
         let change = AnnotationChange::default()
             .description(self.description.clone())
             .attribute(EMAIL, self.email.clone())
@@ -71,11 +73,13 @@ fn view(os: &Os, user: &User) -> Value {
         "password_expires_at": null,
         "options": {},
     });
+
     for key in [EMAIL, PROJECT_ID, DEFAULT_PROJECT] {
         if let Some(value) = annotations.attribute(key) {
             view[key] = value.into();
         }
     }
+
     view
 }
 
@@ -112,6 +116,7 @@ pub(super) async fn create(mut os: Os, body: Envelope) -> Reply {
     let body: UserBody = body.open("user")?;
     let annotations = domains::joined(&os.state, body.domain_id.as_deref(), body.annotations(&os)?)?;
     let name = body.name.unwrap_or_default();
+
     // Without a password, use a random one, so that the user cannot log in until one is set.
     let password = body.password.unwrap_or_else(|| HEXLOWER.encode(&rand::random::<[u8; 32]>()));
     let id = os
@@ -124,9 +129,11 @@ pub(super) async fn create(mut os: Os, body: Envelope) -> Reply {
                 .annotations(annotations.clone()))
         })
         .await?;
+
     if body.enabled == Some(false) {
         os.run(V1::patch(format!("/v1/users/{id}"), &json!({ "enabled": false }))).await?;
     }
+
     created(&json!({ "user": view(&os, by_id(&os, &hex(id))?) }))
 }
 
@@ -137,11 +144,14 @@ pub(super) async fn update(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
     if body.name.as_ref().is_some_and(|name| name != os.state.display_name(Subject::User(user))) {
         return Err(Fault::unsupported("Renaming a user"));
     }
+
     domains::check_unchanged(body.domain_id.as_deref(), domains::of(&os.state, Subject::User(user)))?;
     let annotations = body.annotations(&os)?;
+
     if let Some(password) = body.password {
         os.run(V1::put(format!("/v1/users/{user}/password"), &json!({ "password": password }))).await?;
     }
+
     // Revoke on disabling: as in Keystone, tokens and application credentials do not return when the user is
     // enabled again.
     let change = json!({ "enabled": body.enabled, "revoke_tokens": body.enabled == Some(false) });
@@ -167,6 +177,7 @@ pub(super) async fn change_password(mut os: Os, Id(id): Id, body: Envelope) -> R
     if id.parse() != Ok(os.user) {
         return Err(Fault::forbidden("Users change only their own password with this request."));
     }
+
     os.may(Action::PasswordSet, Scope::User(os.user))?;
     let PasswordChange { password, original_password } = body.open("user")?;
     let body = v1::PasswordSet { password, current_password: Some(original_password) };

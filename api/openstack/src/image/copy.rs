@@ -88,14 +88,17 @@ impl VolumeCopy {
         os.may(Action::ImageManage, Scope::Project(self.image.project))?;
         os.may_read(Access::Content, volume::subject(volume)).await?;
         copy_keeps_policy(os, volume, self.image.project).await?;
+
         let taken = os
             .cluster()
             .take_snapshot(None, &[volume], SnapshotOwner::Unclaimed)
             .await
             .map_err(Problem::from)?;
         let Some(taken) = taken else { return Ok(false) };
+
         os.catch_up(0).await?;
         os.look(Access::Content, volume::subject(volume)).await?;
+
         // Apply the `Snapshot` change first. It sets the image's source, and would otherwise overwrite the
         // source that identifies a clone's temporary image.
         image.changes.insert(0, ImageChange::Snapshot { volume, id: taken.id });
@@ -207,10 +210,12 @@ impl<'a> Copying<'a> {
             };
             opened.push((copy.transfer(), data));
         }
+
         for (at, copy) in copies.iter().enumerate() {
             if copy.is_resumed(run) {
                 continue;
             }
+
             let registered = register(os, copy.image.clone(), copy.claim.clone()).await;
             if registered.is_err() && run.record().is_none() {
                 for earlier in &copies[..at] {
@@ -220,6 +225,7 @@ impl<'a> Copying<'a> {
             }
             registered?;
         }
+
         let volumes = copies.iter().filter_map(|copy| os.state.spec_of::<Volume>(copy.volume));
         run.expect_bytes(volumes.map(|volume| volume.size_mib << 20).sum());
         Ok(Self { copies, opened, _place: place })
@@ -231,6 +237,7 @@ impl<'a> Copying<'a> {
             self.opened.into_iter().map(|(copy, data)| copy.run(os.clone(), data)).collect();
         let mut outcomes = join_all(transfers).await;
         os.catch_up(0).await?;
+
         for copy in self.copies {
             if matches!(copy.layout, Layout::Like(_)) && copy.awaits_data(os) {
                 let data = copy.read(os, run).await;
@@ -239,6 +246,7 @@ impl<'a> Copying<'a> {
             }
             outcomes.push(complete(os, copy.image.id).map(drop));
         }
+
         outcomes.into_iter().collect()
     }
 }

@@ -69,6 +69,7 @@ pub(super) async fn register(os: &mut Os, new: NewImage, pending: Pending) -> Re
         if pending != Pending::Queued && !changes.iter().any(inherits) {
             may_be_here(os, &About { id, project, name: name.clone(), visibility })?;
         }
+
         let pending = pending.clone();
         let changes = changes.clone();
         Ok(Command::RegisterImage(Box::new(RegisterImage {
@@ -80,6 +81,7 @@ pub(super) async fn register(os: &mut Os, new: NewImage, pending: Pending) -> Re
             changes,
         })))
     };
+
     os.commit_new(NameScope::Images(project), annotations, command).await
 }
 
@@ -92,6 +94,7 @@ pub(super) fn is_abandoned(os: &Os, id: ImageId, node: NodeId, since: Timestamp)
     {
         return own.ended_at.is_some();
     }
+
     let live = os.cluster().live_nodes().remove(&node);
     let uptime_ms = live.and_then(|live| Some(live.uptime_s? * 1000 + live.heard_ms_ago));
     !os.state.nodes.get(&node).is_some_and(|node| node.is_up())
@@ -147,6 +150,7 @@ impl Transfer {
         if let Err(error) = progress(&mut os, self.id, self.claim.clone(), to).await {
             tracing::info!(image = %self.id, %fault, %error, "the failure of an image's transfer is not recorded");
         }
+
         Err(fault)
     }
 
@@ -154,6 +158,7 @@ impl Transfer {
         let id = self.id;
         let cluster = os.server.shared.cluster.clone();
         let bytes = os.permit.clone().guard(data.bytes);
+
         let format = match data.format {
             ImageFormat::Raw => Format::Raw,
             ImageFormat::Qcow2 | ImageFormat::Iso => Format::Detected,
@@ -163,18 +168,21 @@ impl Transfer {
             content = store(os, file, bytes) => content?,
             () = deleted(os, id) => return Err(Fault::new(410, "The image was deleted while its data arrived.")),
         };
+
         let firmware =
             match os.state.annotations(Subject::Image(id)).metadata.get(FIRMWARE).map(String::as_str) {
                 Some("uefi") => Firmware::Uefi,
                 Some(_) => Firmware::Bios,
                 None => cluster.firmware(id).await.and_then(Result::ok).unwrap_or_default(),
             };
+
         let checksums = self.hashes.as_ref().filter(|_| !self.is_converted).map(|hashes| {
             let hashes = hashes.lock().unwrap_or_else(PoisonError::into_inner);
             let md5 = hashes.md5.clone().finalize();
             let sha512 = hashes.sha512.clone().finish();
             Checksums { md5: HEXLOWER.encode(&md5), sha512: HEXLOWER.encode(sha512.as_ref()) }
         });
+
         let fill = FillImage {
             id,
             basis: self.claim.clone(),
@@ -259,17 +267,20 @@ pub(super) async fn download(os: Os, Id(id): Id) -> Reply {
     if image.pending.is_some() {
         return empty(StatusCode::NO_CONTENT);
     }
+
     if image.settings.is_deactivated && !os.is_admin() {
         return Err(Fault::forbidden(format!(
             "Image {id} is deactivated, so its data cannot be downloaded."
         )));
     }
+
     // As in `/v1`, readers may not download a private image, because it may be a copy of a volume.
     if image.visibility == Visibility::Private {
         let through = if image.is_open_to(os.project) { os.project } else { image.project };
         os.may(Action::ImageManage, Scope::Project(through))?;
     }
     os.export(Subject::Image(image.id)).await?;
+
     let mut response = os.bytes(image.content.size_bytes, read_image(&os, image).await?);
     let md5 = image.checksums.as_ref().and_then(|checksums| HeaderValue::try_from(&checksums.md5).ok());
     response.headers_mut().extend(md5.map(|md5| (header::HeaderName::from_static("content-md5"), md5)));

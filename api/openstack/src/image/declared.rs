@@ -66,17 +66,21 @@ impl Declared {
             let Some(more) = bytes.try_next().await.map_err(broken)? else { break };
             start.extend_from_slice(&more);
         }
+
         let name = self.name;
         let marked = start.get(self.mark_at..).unwrap_or_default();
+
         if self.stored == ImageFormat::Raw && start.starts_with(QCOW2_MAGIC) {
             let why = "The data is in the format qcow2, not raw. Create the image with --disk-format qcow2.";
             return Err(Fault::new(415, why));
         }
+
         if !self.marks.is_empty() && !self.marks.iter().any(|mark| marked.starts_with(mark)) {
             let why =
                 format!("The data is not in the format {name}. Create the image with its own --disk-format.");
             return Err(Fault::new(415, why));
         }
+
         let bytes = Box::pin(stream::iter([Ok(start.into())]).chain(bytes));
         Ok(if name == "vhd" { with_vhd_footer(bytes) } else { bytes })
     }

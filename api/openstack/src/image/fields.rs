@@ -94,6 +94,7 @@ impl Edit {
             "private" | "shared" => Visibility::Private,
             _ => return Err(Fault::unsupported(&format!("The visibility {}", shown(&name)))),
         });
+
         let members =
             image.filter(|_| name != "shared").into_iter().flat_map(|image| image.settings.members.keys());
         self.changes.extend(members.map(|member| ImageChange::Member(*member, None)));
@@ -111,12 +112,14 @@ impl Edit {
                 "The {key} {name} is not supported by this cloud; use {known}."
             )));
         }
+
         let is_fixed = |image: &Image| {
             super::status(os, image) != "queued" && view(os, image)[key].as_str() != name.as_deref()
         };
         if image.is_some_and(is_fixed) {
             return Err(Fault::forbidden(format!("The {key} can change only while the image is queued.")));
         }
+
         self.attribute(key, name);
         Ok(())
     }
@@ -157,9 +160,11 @@ pub(super) fn patch(os: &Os, image: &Image, headers: &HeaderMap, body: &[u8]) ->
             ));
         }
     };
+
     let steps: Vec<Map<String, Value>> = serde_json::from_slice(body)
         .map_err(|_| Fault::bad_request("The body has to be an array of patch operations."))?;
     let mut edit = Edit::default();
+
     let before = os.state.annotations(Subject::Image(image.id));
     let mut tags: Vec<Value> = before.tags.iter().map(|tag| tag.as_str().into()).collect();
     for mut step in steps {
@@ -173,9 +178,11 @@ pub(super) fn patch(os: &Os, image: &Image, headers: &HeaderMap, body: &[u8]) ->
             edit.set(os, Some(image), "tags", tags.clone().into())?;
             continue;
         }
+
         if path.contains('/') {
             return Err(Fault::unsupported(&format!("The path {}", shown(path))));
         }
+
         let key = path.replace("~1", "/").replace("~0", "~");
         let exists =
             edit.annotations.metadata.get(&key).map_or(before.metadata.contains_key(&key), Option::is_some);
@@ -189,6 +196,7 @@ pub(super) fn patch(os: &Os, image: &Image, headers: &HeaderMap, body: &[u8]) ->
             _ => return Err(malformed()),
         }
     }
+
     Ok(edit)
 }
 
@@ -212,5 +220,6 @@ fn patch_tags(tags: &mut Vec<Value>, operation: &str, at: &str, value: Option<Va
         "remove" if at < tags.len() => drop(tags.remove(at)),
         _ => return None,
     }
+
     Some(())
 }

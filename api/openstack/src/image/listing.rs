@@ -18,6 +18,7 @@ pub(super) async fn list(os: Os, mut query: Query) -> Reply {
     if !["accepted", "pending", "rejected", "all"].contains(&member_status.as_str()) {
         return Err(Fault::bad_request(format!("Invalid member_status {}.", shown(&member_status))));
     }
+
     let is_listed = |image: &&Image| {
         let membership = image.settings.members.get(&os.project);
         let is_foreign = image.project != os.project && image.visibility == Visibility::Private;
@@ -25,8 +26,10 @@ pub(super) async fn list(os: Os, mut query: Query) -> Reply {
             .filter(|_| is_foreign)
             .is_none_or(|member| member_status == "all" || status_name(*member) == member_status)
     };
+
     let mut views: Vec<Value> = visible(&os).filter(is_listed).map(|image| view(&os, image)).collect();
     filter(query, &mut views)?;
+
     let paged = page.of(&os, views, |view, key| view[key].clone())?;
     let mut body = json!({ "images": paged.items, "first": "/v2/images", "schema": "/v2/schemas/images" });
     if let Some(next) = paged.next.as_deref().and_then(|next| next.split_once('?')) {
@@ -39,15 +42,18 @@ pub(super) async fn list(os: Os, mut query: Query) -> Reply {
 fn filter(mut query: Query, views: &mut Vec<Value>) -> Result<()> {
     let is_hidden = query.flag("os_hidden")?.unwrap_or_default();
     views.retain(|view| view["os_hidden"] == is_hidden);
+
     if let Some(is_protected) = query.flag("protected")? {
         views.retain(|view| view["protected"] == is_protected);
     }
+
     let least = query.number("size_min")?;
     let most = query.number("size_max")?;
     if least.or(most).is_some() {
         let sizes = least.unwrap_or_default()..=most.unwrap_or(u64::MAX);
         views.retain(|view| view["size"].as_u64().is_some_and(|size| sizes.contains(&size)));
     }
+
     for (key, text) in query.rest() {
         match (key.as_str(), text.as_str()) {
             ("visibility", "all") => {}
@@ -68,6 +74,7 @@ fn filter(mut query: Query, views: &mut Vec<Value>) -> Result<()> {
             }
         }
     }
+
     Ok(())
 }
 
@@ -84,6 +91,7 @@ fn filter_by_time(views: &mut Vec<Value>, key: &str, text: &str) -> Result<()> {
         "lte" => Ordering::is_le,
         _ => return Err(Fault::unsupported(&format!("The operator {}", shown(operator)))),
     };
+
     let at = time::seconds(time::parse(key, at)?);
     views.retain(|view| view[key].as_str().is_some_and(|value| holds(value.cmp(at.as_str()))));
     Ok(())

@@ -74,6 +74,7 @@ pub(super) async fn show(os: Os, Ids(id, text): Ids) -> Reply {
 pub(super) async fn add(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
     let image = find_own(&os, &id)?;
     must_be_shared(&os, image)?;
+
     let text: String = body.open("member")?;
     let project =
         text.parse().ok().filter(|project: &ProjectId| os.state.tenancy.projects.contains_key(project));
@@ -84,6 +85,7 @@ pub(super) async fn add(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
             hex(project.0)
         )));
     }
+
     let image = image.id;
     set(&mut os, image, project, Some(Membership::Pending)).await?;
     ok(&view(&os, find(&os, &id)?, project))
@@ -102,6 +104,7 @@ pub(super) async fn answer(mut os: Os, Ids(id, text): Ids, Envelope(body): Envel
     let project = member(&os, image, &text)?;
     let image = image.id;
     os.may(Action::ImageManage, Scope::Project(project))?;
+
     let body: Answer = typed("member", body.into())?;
     let all = [Membership::Pending, Membership::Accepted, Membership::Rejected];
     let membership = all.into_iter().find(|membership| status_name(*membership) == body.status);

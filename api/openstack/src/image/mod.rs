@@ -150,12 +150,14 @@ pub(super) fn view(os: &Os, image: &Image) -> Value {
     let subject = Subject::Image(image.id);
     let id = image.id;
     let annotations = os.state.annotations(subject);
+
     let content = image.pending.is_none().then_some(&image.content);
     let (hash_name, hash) = match &image.checksums {
         Some(checksums) => Some(("sha512", checksums.sha512.clone())),
         None => content.map(|content| ("sha256", content.digest.to_string())),
     }
     .unzip();
+
     let mut view = json!({
         "id": id.to_string(),
         "name": Some(os.state.display_name(subject)).filter(|name| !name.is_empty()),
@@ -180,13 +182,16 @@ pub(super) fn view(os: &Os, image: &Image) -> Value {
         "file": format!("/v2/images/{id}/file"),
         "schema": "/v2/schemas/image",
     });
+
     let object = view.as_object_mut().expect("the view is an object");
     if let Some(Pending::Failed { why }) = &image.pending {
         object.insert("os_glance_failure".into(), why.as_str().into());
     }
+
     for (key, value) in &annotations.metadata {
         object.entry(key).or_insert_with(|| value.as_str().into());
     }
+
     view
 }
 
@@ -202,15 +207,19 @@ async fn create(mut os: Os, Envelope(mut body): Envelope) -> Reply {
             id.ok_or_else(|| Fault::bad_request("Invalid input for id: expected a UUID."))?
         }
     };
+
     let owner: Option<String> = super::input::typed("owner", body.remove("owner").unwrap_or_default())?;
     let project = os.project_or_own(owner.as_deref())?;
     body.entry("visibility").or_insert_with(|| "shared".into());
+
     let mut edit = Edit::default();
     body.into_iter().try_for_each(|(key, value)| edit.set(&os, None, &key, value))?;
+
     let Edit { changes, annotations, visibility } = edit;
     let visibility = visibility.unwrap_or(Visibility::Private);
     data::register(&mut os, NewImage { id, project, visibility, changes, annotations }, Pending::Queued)
         .await?;
+
     let mut response = created(&view(&os, find(&os, &id.to_string())?))?;
     let location = HeaderValue::try_from(os.url(&format!("/image/v2/images/{id}"))).ok();
     response.headers_mut().extend(location.map(|location| (header::LOCATION, location)));
@@ -224,6 +233,7 @@ async fn update(mut os: Os, Id(id): Id, headers: HeaderMap, body: Bytes) -> Repl
         os.may(action_for(visibility), Scope::Project(image.project))?;
         changes.push(ImageChange::Visibility(visibility));
     }
+
     let command = Command::ChangeImage(ChangeImage { id: image.id, changes });
     os.commit(command, Some(annotations)).await?;
     ok(&view(&os, find(&os, &id)?))
@@ -266,9 +276,11 @@ async fn act(mut os: Os, Ids(id, action): Ids) -> Reply {
         "reactivate" => false,
         _ => return Err(Fault::not_found("Action", &action)),
     };
+
     if image.pending.is_some() {
         return Err(Fault::forbidden(format!("Image {id} has no data, so its status cannot change.")));
     }
+
     let change = ChangeImage { id: image.id, changes: vec![ImageChange::Deactivated(is_deactivated)] };
     os.commit(Command::ChangeImage(change), None).await?;
     empty(StatusCode::NO_CONTENT)

@@ -39,6 +39,7 @@ fn image() -> Value {
     };
     let mut properties: Map<_, _> =
         FIELDS.iter().map(|(name, types)| ((*name).to_owned(), field(types))).collect();
+
     // List the supported disk formats in the schema, from which Horizon takes the choices that it offers.
     let formats = FORMATS.into_iter().map(|format| Some(format.name)).chain([None]);
     properties["disk_format"]["enum"] = json!(formats.collect::<Vec<_>>());

@@ -93,11 +93,13 @@ async fn add(os: &mut Os, first: ResourceId, port: u16, texts: AnnotationChange)
         Ok(texts.clone())
     })
     .await;
+
     let balancer = super::find(os, &first.to_string())?;
     let is_added = balancer.group().iter().any(|balancer| balancer.port() == Some(port));
     if edited.is_ok() || is_added || !balancer.has(PART) || balancer.spec.vip_port().is_none() {
         return edited.map(|()| first);
     }
+
     balancer.may_change()?;
     let texts = texts.display_name(Some(format!("{}-{port}", balancer.resource.name)));
     let project = balancer.resource.project;
@@ -109,6 +111,7 @@ async fn create(mut os: Os, body: Envelope) -> Reply {
     let body: NewListener = open(body, "listener", &fixed())?;
     let first = super::find_first(&os, &body.loadbalancer_id)?.resource.id;
     check_protocol(&body.protocol)?;
+
     let protocol = Some(body.protocol.clone());
     let texts =
         PART.texts(&[("name", &body.name), ("description", &body.description), (PROTOCOL, &protocol)])?;
@@ -152,5 +155,6 @@ async fn delete(mut os: Os, Id(id): Id) -> Reply {
         must_have_no_pool(balancer)?;
         os.run(V1::delete(format!("/v1/load-balancers/{id}"))).await?;
     }
+
     empty(StatusCode::NO_CONTENT)
 }

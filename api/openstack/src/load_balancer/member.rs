@@ -58,6 +58,7 @@ async fn views(os: &mut Os, pool: &str) -> Result<Vec<Value>> {
         Some(request) => os.fetch::<v1::LoadBalancerHealth>(request).await?.members,
         None => Vec::new(),
     };
+
     let balancer = parts::find(os, Part::Pool, pool)?;
     Ok(balancer.members().into_iter().map(|vm| view(balancer, vm, &health)).collect())
 }
@@ -99,6 +100,7 @@ impl NewMember {
                 at == self.address && self.subnet_id.iter().all(|id| *id == subnet)
             })
         };
+
         let own =
             os.state.compute.vms.values().filter(|vm| Some(vm.spec.project) == balancer.resource.project);
         let found: Vec<_> = own.filter(|vm| !vm.is_deleting()).filter(is_meant).collect();
@@ -121,12 +123,14 @@ async fn create(mut os: Os, Id(pool): Id, body: Envelope) -> Reply {
         if before.has(Part::Member(vm)) {
             return Err(Fault::conflict(format!("{} is a member of the pool already.", body.address)));
         }
+
         if spec.member_port != body.protocol_port && !before.members().is_empty() {
             return Err(Fault::unsupported(&format!(
                 "A member at another port than the others, {},",
                 spec.member_port
             )));
         }
+
         spec.member_port = body.protocol_port;
         spec.members.insert(vm);
         Part::Member(vm).texts(&[("name", &body.name)])
@@ -160,5 +164,6 @@ async fn delete(mut os: Os, Ids(pool, id): Ids) -> Reply {
         }
     })
     .await?;
+
     empty(StatusCode::NO_CONTENT)
 }

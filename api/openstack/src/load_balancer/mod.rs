@@ -89,9 +89,11 @@ fn view(balancer: Balancer<'_>) -> Value {
     let private = spec.private_address();
     let public = || router_addresses(&os.state).into_iter().next();
     let network = private.or(os.state.app_settings().address).map(|(network, _)| network.to_string());
+
     let group = balancer.group();
     let references =
         |part: Part| group.iter().flat_map(|balancer| balancer.references(part)).collect::<Vec<_>>();
+
     let statuses = group
         .iter()
         .filter(|balancer| balancer.has(Part::Listener))
@@ -114,6 +116,7 @@ fn view(balancer: Balancer<'_>) -> Value {
         "created_at": time::seconds(resource.created_at),
         "updated_at": time::seconds(os.updated_at(subject, resource.created_at)),
     });
+
     merged(view, fixed())
 }
 
@@ -173,6 +176,7 @@ impl NewBalancer {
                 return Err(Fault::bad_request("A load balancer needs vip_subnet_id or vip_network_id."));
             }
         };
+
         // Without an explicit `vip_address`, the allocated address is guaranteed to be in the requested subnet only if
         // a VIP port is created (from format level 4 on), or if the network has just one IPv4 subnet.
         let is_certain = || {
@@ -183,10 +187,12 @@ impl NewBalancer {
             let has_address = self.vip_address.map_or_else(is_certain, |at| subnet.range.contains(at.into()));
             subnet.network == network && subnet.range.is_ipv4() && has_address
         };
+
         if !subnet.is_none_or(fits) {
             let why = "vip_subnet_id has to be an IPv4 subnet of the network, and to contain vip_address.";
             return Err(Fault::bad_request(why));
         }
+
         Ok(Front::Private(PrivateFront { network, address: self.vip_address, port: None, vip_port: None }))
     }
 
@@ -237,6 +243,7 @@ async fn create(mut os: Os, body: Envelope) -> Reply {
     let body: NewBalancer = open(body, "loadbalancer", &merged(fixed(), json!({ "vip_port_id": null })))?;
     let project = os.project_or_own(body.project_id.as_deref())?;
     os.may(Action::ResourceManage, Scope::Project(project))?;
+
     let mut front = body.front(&os).map_err(|fault| fault.with_status(400))?;
     let mut port = None;
     if let Front::Private(private) = &mut front
@@ -245,12 +252,14 @@ async fn create(mut os: Os, body: Envelope) -> Reply {
         port = Some(body.create_port(&mut os, project, private.network).await?);
         private.vip_port = port;
     }
+
     let annotations = Texts { name: body.name, description: body.description, tags: body.tags }.change();
     let committed = commit(&mut os, Some(project), front, annotations).await;
     if let Some(port) = port.filter(|_| committed.is_err()) {
         // Ignore a failed cleanup: the port stays visible, so its owner can delete it.
         let _ = Ports::delete(&mut os, &port.to_string()).await;
     }
+
     let id = committed?;
     created(&json!({ "loadbalancer": view(find(&os, &id.to_string())?) }))
 }
@@ -264,14 +273,17 @@ async fn update(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
 async fn delete(mut os: Os, Id(id): Id, mut query: Query) -> Reply {
     let cascades = query.flag("cascade")?.unwrap_or_default();
     query.finish()?;
+
     let balancer = find_first(&os, &id)?;
     let port = balancer.spec.vip_port();
+
     let mut group = balancer.group();
     if group.iter().any(|balancer| balancer.has(Part::Listener)) && !cascades {
         return Err(Fault::bad_request(format!(
             "Load balancer {id} has a listener. Delete it first, or use cascade."
         )));
     }
+
     // Delete the oldest platform load balancer last, because it has the id that a retry would look up. But
     // try a deletion-protected one first, so that its refusal leaves all of them intact.
     group.sort_by_key(|balancer| balancer.resource.is_protected);
@@ -279,8 +291,10 @@ async fn delete(mut os: Os, Id(id): Id, mut query: Query) -> Reply {
     for id in ids {
         os.run(V1::delete(format!("/v1/load-balancers/{id}"))).await?;
     }
+
     if let Some(port) = port {
         Ports::delete(&mut os, &port.to_string()).await?;
     }
+
     empty(StatusCode::NO_CONTENT)
 }

@@ -77,6 +77,7 @@ impl MonitorBody {
                 "Only a health monitor of the type HTTP has url_path and expected_codes.",
             ));
         }
+
         spec.health_path = self.url_path.clone().or(spec.health_path.take());
         let before = spec.monitor.take().unwrap_or_default();
         spec.monitor = Some(Monitor {
@@ -86,6 +87,7 @@ impl MonitorBody {
             fall: self.max_retries_down.unwrap_or(before.fall),
             statuses: self.expected_codes.clone().unwrap_or(before.statuses),
         });
+
         PART.texts(&[("name", &self.name)])
     }
 }
@@ -98,6 +100,7 @@ async fn create(mut os: Os, body: Envelope) -> Reply {
         Some("TCP") => None,
         _ => return Err(Fault::unsupported("A health monitor of another type than HTTP or TCP")),
     };
+
     edit(&mut os, id, |before, spec| {
         before.must_lack(PART)?;
         // Octavia's defaults.
@@ -127,5 +130,6 @@ async fn delete(mut os: Os, Id(id): Id) -> Reply {
         Ok(AnnotationChange::default())
     })
     .await?;
+
     empty(StatusCode::NO_CONTENT)
 }

@@ -136,6 +136,7 @@ impl<'a> Balancer<'a> {
             Part::Pool => "A listener",
             Part::Monitor | Part::Member(_) => "A pool",
         };
+
         let id = self.id_of(part);
         let noun = part.noun().to_lowercase();
         let why = format!("{owner} has only one {noun}, and this one has {id} already.");
@@ -210,16 +211,20 @@ pub(super) async fn edit(
     os.commit_change(|os| {
         let before = super::find(os, &id.to_string())?;
         before.may_change()?;
+
         let mut spec = before.spec.clone();
         spec.members.retain(|vm| os.state.compute.vms.contains_key(vm));
+
         let mut annotations = edit(before, &mut spec)?;
         if spec.front != before.spec.front {
             spec.may_be_made(os)?;
         }
+
         let after = Balancer { spec: &spec, ..before };
         let members = before.spec.members.iter().copied().map(Part::Member);
         let gone = members.chain([Part::Listener, Part::Monitor]).filter(|part| !after.has(*part));
         annotations.attributes.extend(gone.flat_map(removal));
+
         let change = ChangeResource { id, basis: before.resource.generation, spec: Spec::LoadBalancer(spec) };
         Ok((Command::ChangeResource(Box::new(change)), annotations))
     })

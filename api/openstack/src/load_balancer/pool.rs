@@ -47,6 +47,7 @@ fn view(balancer: Balancer<'_>) -> Value {
         "members": members.collect::<Vec<_>>(),
         "healthmonitor_id": balancer.has(Part::Monitor).then(|| balancer.id_of(Part::Monitor)),
     });
+
     let mut view = balancer.view(PART, own, fixed());
     if spec.is_sticky {
         view["session_persistence"] = json!({ "type": "HTTP_COOKIE" });
@@ -83,6 +84,7 @@ async fn create(mut os: Os, body: Envelope) -> Reply {
     if body.loadbalancer_id.as_ref().is_some_and(|named| *named != group.to_string()) {
         return Err(Fault::bad_request("The listener belongs to another load balancer."));
     }
+
     check_protocol(&body.protocol)?;
     let protocol = Some(body.protocol.clone());
     edit(&mut os, id, |before, spec| {
@@ -91,6 +93,7 @@ async fn create(mut os: Os, body: Envelope) -> Reply {
         PART.texts(&[("name", &body.name), ("description", &body.description), (PROTOCOL, &protocol)])
     })
     .await?;
+
     created(&json!({ "pool": view(super::find(&os, &id.to_string())?) }))
 }
 
@@ -111,6 +114,7 @@ async fn update(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
         PART.texts(&[("name", &body.name), ("description", &body.description)])
     })
     .await?;
+
     show(os, Id(id)).await
 }
 

@@ -79,9 +79,11 @@ async fn create<C: Collection>(mut os: Os, body: Envelope) -> Reply {
         (key, Value::Array(bodies)) if key.strip_suffix('s') == Some(C::KEY) => (key, bodies),
         _ => return Err(Fault::bad_request(format!("The body needs the key '{0}' or '{0}s'.", C::KEY))),
     };
+
     if !(1..=BULK_MAX).contains(&bodies.len()) {
         return Err(Fault::bad_request(format!("A bulk request has between 1 and {BULK_MAX} objects.")));
     }
+
     let mut ids = Vec::new();
     for body in bodies {
         match C::create(&mut os, body).await {
@@ -94,6 +96,7 @@ async fn create<C: Collection>(mut os: Os, body: Envelope) -> Reply {
             }
         }
     }
+
     let views = ids.iter().map(|id| C::view(&os, id)).collect::<Result<Vec<_>>>()?;
     created(&json!({ key: views }))
 }
@@ -155,6 +158,7 @@ impl Common {
         if self.project_id.as_ref().zip(self.tenant_id.as_ref()).is_some_and(|(one, other)| one != other) {
             return Err(Fault::bad_request("'project_id' and 'tenant_id' do not match."));
         }
+
         let named = self.project_id.as_deref().or(self.tenant_id.as_deref());
         let project = match (named, parent.and_then(|parent| parent.project)) {
             (None, Some(project)) => project,

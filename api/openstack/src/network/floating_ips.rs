@@ -42,11 +42,13 @@ impl Body {
             return fixed
                 .map_or(Ok(None), |_| Err(Fault::bad_request("'fixed_ip_address' needs 'port_id'.")));
         };
+
         let (resource, port) = os.resource::<Port>("Port", id)?;
         let target = FloatingIp { fixed_address: fixed, ..FloatingIp::of_network(external) }.target(port);
         let target = target.filter(|target| fixed.is_none_or(|fixed| fixed == *target));
         let target =
             target.ok_or_else(|| Fault::bad_request(format!("Port {id} has no such IPv4 address.")))?;
+
         let router = os.state.router_of(port.network).filter(|(_, router)| has_gateway_in(router, external));
         let subnets = router.map(|(_, router)| os.state.connected_subnets(router)).unwrap_or_default();
         if !subnets
@@ -56,6 +58,7 @@ impl Body {
             let why = format!("No router connects the subnet of port {id} to external network {external}.");
             return Err(Fault::new(404, why).of_type("ExternalGatewayForFloatingIPNotFound"));
         }
+
         Ok(Some(json!({ "port": resource.id.to_string(), "fixed_address": target })))
     }
 }
@@ -67,6 +70,7 @@ fn floating_view(os: &Os, resource: &Resource, floating: &FloatingIp) -> Value {
             ["name", "network_id", "mac_address", "admin_state_up", "status", "device_id", "device_owner"];
         Value::Object(fields.into_iter().map(|field| (field.to_owned(), port[field].clone())).collect())
     });
+
     let own = json!({
         "floating_ip_address": floating.address,
         "floating_network_id": floating.external.to_string(),
@@ -76,6 +80,7 @@ fn floating_view(os: &Os, resource: &Resource, floating: &FloatingIp) -> Value {
         "status": if port.is_some() || !floating.forwards.is_empty() { "ACTIVE" } else { "DOWN" },
         "port_details": details,
     });
+
     let mut view = view(os, resource, own);
     // Omit the name, so that clients show the address instead.
     if let Some(fields) = view.as_object_mut() {
@@ -107,6 +112,7 @@ impl Collection for FloatingIps {
         let network = body.floating_network_id.as_deref();
         let network =
             network.ok_or_else(|| Fault::bad_request("A floating IP needs 'floating_network_id'."))?;
+
         let project = common.owner(os, None)?;
         let external = external_network(os, network)?.id;
         let is_other = |subnet: &str| subnet != external_subnet_id(external).to_string();
@@ -114,10 +120,12 @@ impl Collection for FloatingIps {
             ("name", common.name.is_some()),
             ("subnet_id", given(body.subnet_id.as_deref()).is_some_and(is_other)),
         ])?;
+
         let address = given(body.floating_ip_address.as_deref());
         let own = json!({ "external_network": external.to_string(), "address": address });
         let body = merged(own, body.target(os, external)?.unwrap_or_default());
         common.name = Some("floating-ip".into());
+
         let created = common.create(os, Kind::FloatingIp, project, body).await;
         created.map_err(|error| {
             if error.is(Code::LimitReached) { error.of_type("IpAddressGenerationFailure") } else { error }
@@ -132,8 +140,10 @@ impl Collection for FloatingIps {
         {
             return Err(read_only("floating_network_id, floating_ip_address or subnet_id"));
         }
+
         refuse(&[("name", common.name.is_some())])?;
         let (resource, floating) = os.resource::<FloatingIp>("Floating IP", id)?;
+
         // As in Neutron, an empty body disassociates the address. Port forwards are not an association, and
         // stay.
         let disassociates =

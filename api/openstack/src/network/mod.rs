@@ -70,6 +70,7 @@ pub(super) fn routes() -> Router<Cloud> {
     fn tagged<C: Collection>() -> Router<Cloud> {
         collection::routes::<C>().merge(tags::routes::<C>())
     }
+
     Router::new()
         .merge(tagged::<Networks>())
         .merge(tagged::<Subnets>())

@@ -54,6 +54,7 @@ impl Body {
             ])?;
             return Ok(None);
         };
+
         let found = os.state.find_resource(Kind::ExternalNetwork, None, name).map(|resource| resource.id);
         let id = found.ok_or_else(|| {
             Fault::bad_request("provider:physical_network is not the name of an external network.")
@@ -64,6 +65,7 @@ impl Body {
             let actual = vlan.map_or_else(|| "flat".to_owned(), |vlan| format!("VLAN {vlan}"));
             return Err(Fault::bad_request(format!("External network {name} is {actual}.")));
         }
+
         Ok(Some(id))
     }
 
@@ -75,11 +77,13 @@ impl Body {
                 "An administrator creates external networks with: {command}"
             )));
         }
+
         refuse(&[
             ("shared", self.shared == Some(true)),
             ("mtu", self.mtu.is_some_and(|given| given != mtu(os, external))),
             ("availability_zone_hints", is_set(&self.availability_zone_hints)),
         ])?;
+
         Ok(
             json!({ "settings": { "enabled": self.admin_state_up, "port_security": self.port_security_enabled } }),
         )
@@ -114,6 +118,7 @@ fn network_view(os: &Os, resource: &Resource, network: Network, subnets: &[Strin
         "availability_zone_hints": [],
         "availability_zones": super::zones(os),
     });
+
     let provider = |id| os.state.resources.get(&ResourceKey { kind: Kind::ExternalNetwork, id });
     if let Some(external) = network.external.and_then(provider) {
         let vlan = vlan(os, external.id);
@@ -121,6 +126,7 @@ fn network_view(os: &Os, resource: &Resource, network: Network, subnets: &[Strin
         own["provider:network_type"] = json!(network_type(vlan));
         own["provider:segmentation_id"] = json!(vlan);
     }
+
     view(os, resource, own)
 }
 
@@ -193,10 +199,12 @@ impl Collection for Networks {
             "provider:physical_network",
             body.provider(os)?.is_some_and(|provider| Some(provider) != external),
         )])?;
+
         if key.kind == Kind::Network {
             let body = body.for_v1(os, external)?;
             return common.update(os, key.kind, key.id, body).await;
         }
+
         refuse(&[
             ("router:external", body.is_external == Some(false)),
             ("admin_state_up", body.admin_state_up == Some(false)),

@@ -107,6 +107,7 @@ impl Body {
             let how = "Attach the port with: openstack server add port SERVER PORT";
             return Err(Fault::bad_request(format!("'device_id' and 'device_owner' cannot be set. {how}")));
         }
+
         refuse(&[
             (
                 "binding:vnic_type",
@@ -117,11 +118,13 @@ impl Body {
             ("extra_dhcp_opts", is_set(&self.extra_dhcp_opts)),
             ("mac_address", !now.is_null() && differs("mac_address", &self.mac_address)),
         ])?;
+
         let pair =
             |pair: &Pair| match given(pair.mac_address.as_deref()).filter(|mac| now["mac_address"] != *mac) {
                 Some(mac) => format!("{}={mac}", pair.ip_address),
                 None => pair.ip_address.clone(),
             };
+
         let fixed_ips = self.fixed_ips.as_ref().map(|all| all.iter().map(|it| it.for_v1(os, network)));
         Ok(json!({
             "enabled": self.admin_state_up,
@@ -179,6 +182,7 @@ fn attributes(state: &State, id: ResourceId, port: &Port) -> Value {
         let address = bare.unwrap_or_else(|| pair.range.to_string());
         json!({ "ip_address": address, "mac_address": mac_text(pair.mac.unwrap_or(mac)) })
     };
+
     let (device, owner) = match (port.vm, state.router_at(id)) {
         (Some(vm), _) => (vm.to_string(), "compute:nova"),
         (None, Some(router)) => (router.id.to_string(), ROUTER_INTERFACE),
@@ -188,6 +192,7 @@ fn attributes(state: &State, id: ResourceId, port: &Port) -> Value {
             None => (String::new(), ""),
         },
     };
+
     json!({
         "network_id": port.network.to_string(),
         "mac_address": mac_text(mac),
@@ -220,10 +225,12 @@ fn interface_views(os: &Os) -> impl Iterator<Item = Value> {
         let subnets = os.state.connected_subnets(spec).into_iter();
         let at_gateway =
             subnets.filter(|(id, _)| spec.options.interfaces.get(id).is_none_or(Option::is_none));
+
         at_gateway.map(move |(subnet_id, subnet)| {
             let id = interface_id(router.id, spec, subnet_id);
             let addresses: BTreeSet<IpAddr> = subnet.gateway.into_iter().collect();
             let port = Port { mac: Some(GATEWAY_MAC), addresses, ..Port::in_network(subnet.network) };
+
             let own = json!({
                 "status": "ACTIVE",
                 "device_id": router.id.to_string(),
@@ -245,6 +252,7 @@ fn is_interface(id: &str) -> Fault {
 fn update_interface(os: &Os, id: &str, now: &Value, body: &Value) -> Result<()> {
     let router = os.resource::<Router>("Port", now["device_id"].as_str().unwrap_or_default())?.0;
     may_manage(os, router.project.unwrap_or_default())?;
+
     let is_same = |field: &String, value: &Value| match (field.as_str(), value.as_array().map(Vec::as_slice))
     {
         ("fixed_ips", Some([Value::Object(only)])) => {
@@ -252,6 +260,7 @@ fn update_interface(os: &Os, id: &str, now: &Value, body: &Value) -> Result<()> 
         }
         _ => now[field] == *value,
     };
+
     let changes_nothing =
         body.as_object().is_some_and(|body| body.iter().all(|(key, value)| is_same(key, value)));
     if changes_nothing { Ok(()) } else { Err(is_interface(id)) }
@@ -297,15 +306,18 @@ impl Collection for Ports {
             .map(|(resource, port)| own_view(os, resource, port));
         let mut views: Vec<Value> = interface_views(os).chain(own).collect();
         views.retain(|view| devices.is_empty() || devices.iter().any(|device| view["device_id"] == *device));
+
         // `fixed_ips` filters with the same key are combined with OR, and those with different keys with AND.
         let filters = query.take_all("fixed_ips");
         filters.iter().try_for_each(|filter| has_fixed_ip(&Value::Null, filter).map(drop))?;
+
         for key in ["ip_address=", "ip_address_substr=", "subnet_id="] {
             let same: Vec<_> = filters.iter().filter(|filter| filter.starts_with(key)).collect();
             views.retain(|view| {
                 same.is_empty() || same.iter().any(|filter| has_fixed_ip(view, filter).unwrap_or(false))
             });
         }
+
         Ok(views)
     }
 
@@ -317,6 +329,7 @@ impl Collection for Ports {
     async fn create(os: &mut Os, body: Value) -> Result<String> {
         let (mut common, body) = Common::split::<Body>(Self::KEY, body)?;
         common.attributes.extend(body.pair_attribute());
+
         let network =
             body.network_id.as_deref().ok_or_else(|| Fault::bad_request("A port needs 'network_id'."))?;
         let (resource, network) = own_network(os, network)?;
@@ -325,10 +338,12 @@ impl Collection for Ports {
         let has_port_security = body.port_security_enabled.unwrap_or(!network.has_no_port_security);
         let mut settings = body.settings(os, id, &Value::Null)?;
         settings["port_security"] = has_port_security.into();
+
         let groups = match body.groups(os).await? {
             None if has_port_security => vec![ensure_default_group(os, project).await?.to_string()],
             groups => groups.unwrap_or_default(),
         };
+
         let mac = given(body.mac_address.as_deref());
         let body =
             json!({ "network": id.to_string(), "mac": mac, "security_groups": groups, "settings": settings });
@@ -340,11 +355,13 @@ impl Collection for Ports {
         let Ok((resource, port)) = os.resource::<Port>("Port", id) else {
             return update_interface(os, id, &now, &body);
         };
+
         let (mut common, body) = Common::split::<Body>(Self::KEY, body)?;
         common.attributes.extend(body.pair_attribute());
         if body.network_id.is_some() {
             return Err(read_only("network_id"));
         }
+
         let route = path(Kind::Port, resource.id);
         let settings = body.settings(os, port.network, &now)?;
         let annotations = common.changes()?;
@@ -366,6 +383,7 @@ impl Collection for Ports {
             may_manage(os, os.project)?;
             return Err(is_interface(id));
         }
+
         let id = os.resource::<Port>("Port", id)?.0.id;
         // Do not detach the floating IP of a load balancer's port, because deleting that port is refused
         // anyway.
@@ -375,6 +393,7 @@ impl Collection for Ports {
         {
             os.change(|_| Ok(V1::patch(path(Kind::FloatingIp, floating), &json!({ "vm": "" })))).await?;
         }
+
         let deleted = os.run(V1::delete(path(Kind::Port, id))).await;
         deleted.map_err(|fault| if fault.is(Code::InUse) { fault.of_type("PortInUse") } else { fault })
     }

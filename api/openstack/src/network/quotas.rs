@@ -42,6 +42,7 @@ async fn index(os: Os, query: Query) -> Reply {
         |id: &&ProjectId| KINDS.iter().any(|(_, kind)| os.state.quota_of(**id, *kind) != kind.about().quota);
     let projects =
         os.state.tenancy.projects.keys().filter(is_changed).filter(|id| os.sees_project(Some(**id)));
+
     let view = |id: &ProjectId| {
         let mut view = limits(|kind| os.state.quota_of(*id, kind));
         view.extend(["project_id", "tenant_id"].map(|key| (key.to_owned(), hex(id.0).into())));
@@ -65,6 +66,7 @@ async fn details(os: Os, Id(id): Id) -> Reply {
     let of_kind = |kind| detail(os.state.quota_of(project, kind).into(), os.state.count_of(project, kind));
     let mut quota: Map<_, _> =
         KINDS.iter().map(|(name, kind)| ((*name).to_owned(), of_kind(*kind))).collect();
+
     let groups = os
         .resources::<scp_model::network::spec::SecurityGroup>()
         .filter(|(resource, _)| resource.project == Some(project));
@@ -89,6 +91,7 @@ async fn update(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
     let [force, check_limit] =
         ["force", "check_limit"].map(|key| body.remove(key).and_then(|value| value.as_bool()));
     let checks_usage = force == Some(false) || check_limit == Some(true);
+
     let mut limits = Vec::new();
     for (name, value) in body.into_iter().filter(|(name, value)| !(name == RULES && *value == -1)) {
         let kind = KINDS.iter().find(|(known, _)| *known == name).map(|(_, kind)| *kind);
@@ -101,6 +104,7 @@ async fn update(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
         }
         limits.push((kind, limit));
     }
+
     set(&mut os, project, limits).await?;
     quota(&os, project)
 }

@@ -58,6 +58,7 @@ impl Body {
             ("availability_zone_hints", is_set(&self.availability_zone_hints)),
             ("external_fixed_ips", gateway.is_some_and(|gateway| is_set(&gateway.external_fixed_ips))),
         ])?;
+
         let network = gateway.and_then(|gateway| given(gateway.network_id.as_deref()));
         let network =
             network.map(|id| external_network(os, id).map(|network| network.id.to_string())).transpose()?;
@@ -65,6 +66,7 @@ impl Body {
         if network.is_none() && snat.is_some() {
             return Err(Fault::bad_request("'external_gateway_info' needs 'network_id'."));
         }
+
         let is_named = self.external_gateway_info.is_some();
         let has_way_out = is_named.then_some(network.is_some() && snat != Some(false));
         let settings = json!({
@@ -106,6 +108,7 @@ fn check_no_floating_ip(state: &State, subnets: &[(ResourceId, &Subnet)], error_
         subnets.iter().find(|(_, subnet)| subnet.network == port.network && subnet.range.contains(target))?;
         floating.address
     };
+
     match state.each::<FloatingIp>().find_map(|(_, floating)| leads_there(floating)) {
         Some(address) => {
             let message = format!("Floating IP {address} needs this connection. Disassociate it first.");
@@ -151,6 +154,7 @@ impl Collection for Routers {
             let subnets = os.state.connected_subnets(router);
             check_no_floating_ip(&os.state, &subnets, "RouterExternalGatewayInUseByFloatingIp")?;
         }
+
         let id = resource.id;
         common.update(os, Kind::Router, id, json!({ "way_out": has_way_out, "settings": settings })).await
     }
@@ -162,6 +166,7 @@ impl Collection for Routers {
                 Fault::conflict(format!("Router {} still has ports.", resource.id)).of_type("RouterInUse")
             );
         }
+
         let id = resource.id;
         os.run(V1::delete(path(Kind::Router, id))).await
     }
@@ -195,6 +200,7 @@ fn subnet_of_port(os: &Os, id: &str) -> Result<(ResourceId, ResourceId)> {
     if is_used || os.state.router_at(resource.id).is_some() {
         return Err(Fault::conflict(format!("Port {} is in use.", resource.id)).of_type("PortInUse"));
     }
+
     let mut subnets = os.state.subnets_by_id(port.network);
     match (
         subnets.find(|(_, subnet)| port.addresses.iter().any(|at| subnet.range.contains(*at))),
@@ -215,9 +221,11 @@ async fn add_interface(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
         }
         _ => return Err(Fault::bad_request("Specify either 'subnet_id' or 'port_id'.")),
     };
+
     if os.state.connected_subnets(router).iter().any(|(connected, _)| *connected == subnet) {
         return Err(Fault::bad_request(format!("Router already has a port on subnet {subnet}.")));
     }
+
     let change = json!({ "connect_subnets": [{ "subnet": subnet.to_string(), "port": port }] });
     let route = path(Kind::Router, resource.id);
     os.change(|_| Ok(V1::patch(&route, &change))).await?;
@@ -230,6 +238,7 @@ async fn remove_interface(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
     let subnet = given(body.subnet_id.as_deref());
     let port = given(body.port_id.as_deref());
     let named = subnet.or(port).ok_or_else(|| Fault::bad_request("Specify 'subnet_id' or 'port_id'."))?;
+
     let is_named = |id: ResourceId| {
         subnet.is_none_or(|subnet| id.to_string() == subnet)
             && port.is_none_or(|port| interface_id(resource.id, router, id).to_string() == port)
@@ -237,17 +246,21 @@ async fn remove_interface(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
     let found = os.state.connected_subnets(router).into_iter().find(|(id, _)| is_named(*id));
     let (subnet, spec) = found.ok_or_else(|| Fault::not_found("Router interface", named))?;
     check_no_floating_ip(&os.state, &[(subnet, spec)], "RouterInterfaceInUseByFloatingIP")?;
+
     if let Some(route) = router.options.routes.iter().find(|route| spec.range.contains(route.via)) {
         let message = format!("The route to {} needs this interface. Remove the route first.", route.to);
         return Err(Fault::conflict(message).of_type("RouterInterfaceInUseByRoute"));
     }
+
     let removed = interface_view(&os, &id, subnet)?;
     let route = path(Kind::Router, resource.id);
     let port = router.options.interfaces.get(&subnet).copied().flatten();
     os.change(|_| Ok(V1::patch(&route, &json!({ "disconnect_subnets": [subnet.to_string()] })))).await?;
+
     if let Some(port) = port {
         os.run(V1::delete(path(Kind::Port, port))).await?;
     }
+
     ok(&removed)
 }
 
@@ -277,6 +290,7 @@ async fn change_routes(mut os: Os, id: &str, removed: &[Route], added: &[Route])
         let routes: Vec<String> = kept.chain(&added).map(ToString::to_string).collect();
         Ok(V1::patch(path(Kind::Router, resource.id), &json!({ "settings": { "routes": routes } })))
     };
+
     os.change(request).await?;
     ok(&json!({ "router": Routers::view(&os, id)? }))
 }

@@ -71,9 +71,11 @@ impl Body {
             "0" | "ip" => return Ok(Protocol::Any),
             other => other.parse().ok(),
         };
+
         if number == Some(58) && !self.is_ipv6()? {
             return invalid("Invalid ethertype IPv4 for the protocol ipv6-icmp.");
         }
+
         let known = number.map(Protocol::numbered).or_else(|| Protocol::named(&name));
         known.ok_or_else(|| Fault::unsupported("This security group rule protocol"))
     }
@@ -85,12 +87,14 @@ impl Body {
         if let Some(port) = [min, max].into_iter().flatten().find(|port| !(0..=65535).contains(port)) {
             return invalid(format!("Invalid value for port {port}."));
         }
+
         let ports = |word: &str| match (min, max) {
             (None, None) => Ok(word.to_owned()),
             (Some(0), _) => invalid("Invalid value for port 0."),
             (Some(min), Some(max)) if min <= max => Ok(format!("{word}:{min}-{max}")),
             _ => invalid("For TCP/UDP protocols, port_range_min must be <= port_range_max."),
         };
+
         match (self.protocol()?, min, max) {
             (Protocol::Tcp { .. }, _, _) => ports("tcp"),
             (Protocol::Udp { .. }, _, _) => ports("udp"),
@@ -122,6 +126,7 @@ impl Body {
             Some("egress") => true,
             _ => return invalid("Invalid input for direction: it is ingress or egress."),
         };
+
         let prefix = given(self.remote_ip_prefix.as_deref());
         let remote = given(self.remote_group_id.as_deref());
         let is_ipv6 = self.is_ipv6()?;
@@ -135,6 +140,7 @@ impl Body {
             }
             Some(Some(_)) | None => {}
         }
+
         let allow = self.allow()?;
         let peer = prefix.or(remote).map(str::to_owned);
         let protocol_name = self.protocol_name();
@@ -153,6 +159,7 @@ pub(super) fn rule_attributes(os: &Os, group: &Resource, id: ResourceId, rule: &
         Protocol::IcmpType { kind, code } => (Some(icmp.into()), (Some(kind.into()), code.map(u16::from))),
         Protocol::Number(number) => (Some(number.to_string()), (None, None)),
     };
+
     let range = rule
         .peer
         .and_then(|peer| if let Source::Range(range) = peer { Some(range.to_string()) } else { None });
@@ -172,6 +179,7 @@ pub(super) fn rule_attributes(os: &Os, group: &Resource, id: ResourceId, rule: &
         "updated_at": crate::time::seconds(group.created_at),
         "revision_number": 0,
     });
+
     let mut view = part_view(os, group, id, own);
     if let Some(fields) = view.as_object_mut() {
         fields.remove("name");
@@ -216,6 +224,7 @@ fn new_id(os: &Os, group_id: ResourceId, asked: &v1::GroupRule) -> Result<Resour
         let message = format!("Security group rule already exists. Rule id is {id}.");
         return Err(Fault::conflict(message).of_type("SecurityGroupRuleExists"));
     }
+
     Ok(id)
 }
 
@@ -249,22 +258,27 @@ impl Collection for Rules {
     async fn create(os: &mut Os, body: Value) -> Result<String> {
         let (common, body) = Common::split::<Body>(Self::KEY, body)?;
         refuse(&[("name", common.name.is_some())])?;
+
         let description = common.description.clone().unwrap_or_default();
         input::check_length("description", &description)?;
+
         let rule = body.for_v1(description)?;
         let Some(group_id) = &body.security_group_id else {
             return invalid("A rule needs 'security_group_id'.");
         };
         common.owner(os, Some(&*group(os, group_id)?))?;
+
         if let Some(remote) = given(body.remote_group_id.as_deref()) {
             stored_group(os, remote).await?;
         }
+
         let group_id = stored_group(os, group_id).await?;
         let id = new_id(os, group_id, &rule)?;
         let request = |os: &Os| {
             new_id(os, group_id, &rule)?;
             Ok(V1::patch(path(Kind::SecurityGroup, group_id), &json!({ "add_rules": [rule] })))
         };
+
         let added = os.change(request).await;
         added
             .map_err(|fault| if fault.is(Code::LimitReached) { fault.of_type("OverQuota") } else { fault })?;

@@ -42,6 +42,7 @@ fn future_default(os: &Os, project: ProjectId) -> Option<Resource> {
     if !os.sees_project(Some(project)) {
         return None;
     }
+
     let (id, group) = default_group(project);
     let is_taken = os.state.resources.contains_key(&ResourceKey { kind: Kind::SecurityGroup, id });
     (stored_default(os, project).is_none() && !is_taken).then(|| Resource {
@@ -84,11 +85,13 @@ pub(crate) async fn ensure_default_group(os: &mut Os, project: ProjectId) -> Res
     if let Some(id) = stored_default(os, project) {
         return Ok(id);
     }
+
     let (id, group) = default_group(project);
     let body = json!({
         "id": id.to_string(), "name": DEFAULT, "project": project.to_string(), "admits_members": group.admits_members,
     });
     let Err(fault) = os.run(V1::post("/v1/security-groups", &body)).await else { return Ok(id) };
+
     // The creation can fail because a concurrent request has already created and changed the default group, so look it up again.
     os.refresh().await?;
     stored_default(os, project).ok_or(fault)
@@ -139,9 +142,11 @@ impl Collection for SecurityGroups {
     async fn create(os: &mut Os, body: Value) -> Result<String> {
         let common = parse(body)?;
         let project = common.owner(os, None)?;
+
         if common.name.as_ref().is_some_and(|name| name.eq_ignore_ascii_case(DEFAULT)) {
             return Err(default_exists());
         }
+
         // Create the default group first. Otherwise a name such as `default!` would be given the platform
         // name `default`.
         ensure_default_group(os, project).await?;
@@ -152,6 +157,7 @@ impl Collection for SecurityGroups {
         let common = parse(body)?;
         let group = group(os, id)?.into_owned();
         may_manage(os, group.project.unwrap_or_default())?;
+
         match (group.name.as_str() == DEFAULT, common.name.as_deref()) {
             (true, Some(name)) if name != DEFAULT => {
                 let message = "The default security group cannot be renamed.";
@@ -160,6 +166,7 @@ impl Collection for SecurityGroups {
             (false, Some(name)) if name.eq_ignore_ascii_case(DEFAULT) => return Err(default_exists()),
             _ => {}
         }
+
         let id = stored_group(os, id).await?;
         let subject = scp_model::Subject::Resource(ResourceKey { kind: Kind::SecurityGroup, id });
         os.annotate(subject, common.changes()?).await
@@ -172,16 +179,19 @@ impl Collection for SecurityGroups {
             let message = "Only administrators may remove the default security group.";
             return Err(Fault::conflict(message).of_type("SecurityGroupCannotRemoveDefault"));
         }
+
         let users: Vec<ResourceKey> = os.state.users_of(group.key()).map(Resource::key).collect();
         if let Some(user) = users.iter().find(|user| user.kind != Kind::SecurityGroup) {
             let message = format!("Security Group {} in use by {user}.", group.id);
             return Err(Fault::conflict(message).of_type("SecurityGroupInUse"));
         }
+
         // As in Neutron, delete the rules that refer to the group too.
         for user in users.into_iter().filter(|user| user.id != group.id) {
             os.change(|os| without(os, user.id, |_, rule| rule.effect().from.group() == Some(group.id)))
                 .await?;
         }
+
         match os.state.resources.contains_key(&group.key()) {
             true => os.run(V1::delete(path(Kind::SecurityGroup, group.id))).await,
             false => Ok(()),

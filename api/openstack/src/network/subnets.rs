@@ -97,6 +97,7 @@ impl Body {
             ("use_default_subnetpool", is_set(&self.use_default_subnetpool)),
             ("service_types", is_set(&self.service_types)),
         ])?;
+
         let pool = |pool: &Pool| AddressPool { first: pool.start, last: pool.end }.to_string();
         let settings = json!({
             "default_route": self.gateway_ip.map(|gateway| gateway.is_some()),
@@ -123,12 +124,14 @@ fn pools_without(range: IpRange, mut excluded: Vec<IpRange>) -> Vec<AddressPool>
     let mut places = Vec::new();
     excluded.retain(|exclusion| exclusion.overlaps(range));
     excluded.sort();
+
     for exclusion in
         excluded.into_iter().map(|exclusion| if exclusion.covers(range) { range } else { exclusion })
     {
         places.push(next..place(exclusion.first()).min(end));
         next = next.max(place(exclusion.last()) + 1);
     }
+
     places.push(next..end);
     let pool = |span: std::ops::Range<u128>| {
         Some(AddressPool { first: range.nth(span.start)?, last: range.nth(span.end - 1)? })
@@ -220,8 +223,10 @@ impl Collection for Subnets {
                 "A subnet needs 'network_id' and 'cidr'. This cloud has no subnet pools.",
             ));
         };
+
         let (network, _) = own_network(os, network)?;
         let project = common.owner(os, Some(network))?;
+
         let range: IpRange =
             cidr.parse().map_err(|error| Fault::bad_request(format!("Invalid cidr: {error}.")))?;
         if body.ip_version != Some(if range.is_ipv4() { 4 } else { 6 }) {
@@ -229,6 +234,7 @@ impl Collection for Subnets {
                 "'ip_version' is missing, or does not match the cidr {range}."
             )));
         }
+
         let place = json!({ "network": network.id.to_string(), "range": range.to_string() });
         common.create(os, Kind::Subnet, project, merged(body.for_v1(range)?, place)).await
     }
@@ -238,6 +244,7 @@ impl Collection for Subnets {
         if body.network_id.is_some() || body.cidr.is_some() || body.ip_version.is_some() {
             return Err(read_only("network_id, cidr or ip_version"));
         }
+
         let (resource, subnet) = own_subnet(os, id)?;
         let is_gateway = |router: &scp_model::network::spec::Router| {
             router.options.interfaces.get(&resource.id) == Some(&None)
@@ -249,6 +256,7 @@ impl Collection for Subnets {
                 Fault::conflict("A router has the subnet's gateway address.").of_type("GatewayIpInUse")
             );
         }
+
         let id = resource.id;
         let body = body.for_v1(subnet.range)?;
         common.update(os, Kind::Subnet, id, body).await

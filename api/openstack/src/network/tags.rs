@@ -43,6 +43,7 @@ async fn change<C: Collection>(os: &mut Os, id: &str, change: AnnotationChange) 
     if C::KEY == SecurityGroups::KEY {
         stored_group(os, id).await?;
     }
+
     // Search only the resource kinds of this collection, because two kinds can use the same id.
     let kinds =
         KINDS.into_iter().filter(|kind| kind.word().replace('_', "").ends_with(&C::KEY.replace('_', "")));

@@ -24,6 +24,7 @@ pub(super) async fn act(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
     if action != "os-show_image_metadata" {
         find_own(&os, &id)?;
     }
+
     let none = AnnotationChange::default();
     match action.as_str() {
         "os-extend" => extend(&mut os, &id, typed(&action, body)?).await?,
@@ -57,6 +58,7 @@ pub(super) async fn act(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
         }
         _ => return Err(Fault::unsupported(&format!("The action {}", shown(&action)))),
     }
+
     empty(StatusCode::ACCEPTED)
 }
 
@@ -196,6 +198,7 @@ async fn upload(os: &mut Os, id: &str, body: Upload) -> Reply {
     if formats != ("raw", "bare") {
         return Err(Fault::unsupported("An upload in other formats than raw and bare"));
     }
+
     let (resource, volume) = find(os, id)?;
     must_be(
         os,
@@ -203,11 +206,13 @@ async fn upload(os: &mut Os, id: &str, body: Upload) -> Reply {
         volume,
         if body.force == Some(true) { &["available", "in-use"] } else { &["available"] },
     )?;
+
     let view = basic_view(os, resource, volume);
     let volume = resource.id;
     let annotations = AnnotationChange::default().display_name(Some(body.image_name.clone()));
     let new = NewImage::private(project_of(resource), annotations);
     let image = VolumeCopy::new(os, volume, new, Layout::Raw).start(os).await?;
+
     accepted(&json!({ "os-volume_upload_image": {
         "id": view["id"],
         "status": "uploading",

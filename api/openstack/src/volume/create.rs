@@ -67,6 +67,7 @@ fn from_image(os: &Os, image: &Image, annotations: AnnotationChange) -> Start {
     let fields = fields.map(|key| (key, key)).into_iter().chain([("image_id", "id"), ("image_name", "name")]);
     metadata
         .extend(fields.filter(|(_, key)| !view[*key].is_null()).map(|(to, key)| (to.to_owned(), text(key))));
+
     let mut annotations = annotations.attribute(BOOTABLE, Some("true".into()));
     annotations
         .attributes
@@ -98,9 +99,11 @@ fn start(os: &Os, source: Source, annotations: AnnotationChange) -> Result<Start
             if project_of(resource) != os.project {
                 return Err(Fault::unsupported("A clone of another project's volume"));
             }
+
             let annotations = inherited(&os.state, Subject::Resource(resource.key()), annotations)
                 .attribute(BOOTABLE, Some(is_bootable(&os.state, resource, volume).to_string()))
                 .attribute(SOURCE_VOLUME, Some(id.to_string()));
+
             let is_usable = |image: ImageId| {
                 os.state
                     .usable_image(image, os.project)
@@ -108,6 +111,7 @@ fn start(os: &Os, source: Source, annotations: AnnotationChange) -> Result<Start
             };
             let is_like_new = is_untouched(os, id) && volume.image.is_none_or(is_usable);
             let (image, copy_of) = if is_like_new { (volume.image, None) } else { (None, Some(id)) };
+
             Start {
                 image,
                 copy_of,
@@ -149,6 +153,7 @@ fn plan(os: &Os, new: NewVolume) -> Result<(VolumePlan, Option<VolumeCopy>)> {
             least_gib.max(1)
         )));
     }
+
     let id = ResourceId(uuid::Uuid::now_v7());
     let size_mib = size_gib.saturating_mul(1 << 10);
     let copy = copy_of.map(|volume| {
@@ -158,6 +163,7 @@ fn plan(os: &Os, new: NewVolume) -> Result<(VolumePlan, Option<VolumeCopy>)> {
             NewImage { changes: vec![ImageChange::Source(source)], ..NewImage::private(os.project, name) };
         VolumeCopy::new(os, volume, image, Layout::Compact)
     });
+
     let annotations = annotations.attribute(CLONE_IMAGE, copy.as_ref().map(|copy| copy.image.id.to_string()));
     Ok((VolumePlan { id, size_mib, replicas: new.replicas.or(replicas), image, annotations }, copy))
 }
@@ -175,6 +181,7 @@ impl VolumePlan {
             });
             Ok(V1::post("/v1/volumes", &body).annotations(self.annotations.clone()))
         };
+
         let scope = NameScope::Resources(Kind::Volume, Some(os.project));
         let name = self.annotations.display_name.as_deref().unwrap_or_default();
         os.create(scope, name, request).await.map(ResourceId)
@@ -202,10 +209,12 @@ impl ClonePlan {
         if !created_before(run).contains(&subject(id)) {
             self.volume.create(os).await?;
         }
+
         let begun = self.begin(os, run).await;
         if begun.is_err() && run.record().is_none() {
             os.run(V1::delete(format!("/v1/volumes/{id}?purge=true"))).await?;
         }
+
         let Some((image, copying)) = begun? else { return Ok(()) };
         let filled = if let Some(copying) = copying { copying.fill(os, run).await } else { Ok(()) };
         let os = &mut os.publishing();
@@ -213,6 +222,7 @@ impl ClonePlan {
         if os.state.compute.images.get(&image).is_some_and(|image| !image.is_deleted) {
             return reverted.and(image::delete(os, image).await);
         }
+
         reverted
     }
 
@@ -223,6 +233,7 @@ impl ClonePlan {
             let set = SetDataClass { subject: subject(self.volume.id), class: Some(class) };
             os.commit(Command::SetDataClass(set), None).await?;
         }
+
         let Some(copy) = &self.copy else { return Ok(None) };
         let is_snapshot = match copy.is_resumed(run) {
             true => os.state.compute.images.get(&copy.image.id).is_some_and(|image| image.is_in_replicas()),
@@ -231,6 +242,7 @@ impl ClonePlan {
                 copy.try_snapshot(os).await?
             }
         };
+
         let copying =
             if is_snapshot { None } else { Some(Copying::begin(os, run, slice::from_ref(copy)).await?) };
         Ok(Some((copy.image.id, copying)))
@@ -242,6 +254,7 @@ async fn revert(os: &mut Os, id: ResourceId, image: ImageId) -> Result<()> {
     if os.state.spec_of::<Volume>(id).is_some_and(|volume| volume.image == Some(image)) {
         return Ok(());
     }
+
     let request = |os: &Os| {
         if !is_untouched(os, id) {
             return Err(Fault::conflict("The clone was attached before its data arrived."));
@@ -307,10 +320,12 @@ pub(super) async fn post(mut os: Os, mut body: Envelope) -> Reply {
     if body.0.remove("OS-SCH-HNT:scheduler_hints").is_some_and(|hints| !is_empty(&hints)) {
         return Err(Fault::unsupported("A scheduler hint for a volume"));
     }
+
     let body: VolumeBody = body.open("volume")?;
     if body.multiattach == Some(true) || body.consistencygroup_id.or(body.backup_id).is_some() {
         return Err(Fault::unsupported("A volume with multiattach, consistencygroup_id or backup_id"));
     }
+
     let requested = body.availability_zone.clone().filter(|name| !["", zone::ANY].contains(&name.as_str()));
     if let Some(name) = requested.as_deref().filter(|name| !zone::has_node(&os.state, name)) {
         return Err(Fault::bad_request(format!(
@@ -318,6 +333,7 @@ pub(super) async fn post(mut os: Os, mut body: Envelope) -> Reply {
             shown(name)
         )));
     }
+
     let source = body.source(&os)?;
     let replicas = body
         .volume_type
@@ -325,8 +341,10 @@ pub(super) async fn post(mut os: Os, mut body: Envelope) -> Reply {
         .filter(|volume_type| !volume_type.is_empty())
         .map(info::replicas_of)
         .transpose()?;
+
     let metadata = body.metadata.unwrap_or_default();
     input::check_metadata(&metadata)?;
+
     let annotations = AnnotationChange::default()
         .display_name(body.name)
         .description(body.description)
@@ -334,12 +352,14 @@ pub(super) async fn post(mut os: Os, mut body: Envelope) -> Reply {
         .merge_metadata(metadata);
     let (volume, copy) = plan(&os, NewVolume { source, size_gib: body.size, replicas, annotations })?;
     let id = volume.id;
+
     if let Source::Volume(source) = source {
         let name = volume.annotations.display_name.clone().unwrap_or_default();
         Steps::Clone(ClonePlan { source, volume, copy }).start(&mut os, subject(source), &name).await?;
     } else {
         volume.create(&mut os).await?;
     }
+
     let (resource, volume) = find(&os, &id.to_string())?;
     accepted(&json!({ "volume": basic_view(&os, resource, volume) }))
 }

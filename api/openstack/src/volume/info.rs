@@ -105,6 +105,7 @@ async fn extensions(_: Os) -> Reply {
         ("os-vol-image-meta", "VolumeImageMetadata", "Shows and changes a volume's image metadata."),
         ("os-vol-tenant-attr", "VolumeTenantAttribute", "Shows a volume's project."),
     ];
+
     let views = all.map(|(alias, name, description)| {
         json!({ "alias": alias, "name": name, "description": description, "links": [], "updated": "2026-01-01T00:00:00+00:00" })
     });
@@ -142,6 +143,7 @@ fn rows_of(os: &Os, project: ProjectId) -> Result<[Row; 7]> {
         .projects
         .get(&project)
         .ok_or_else(|| Fault::not_found("Project", &hex(project.0)))?;
+
     let in_use = [
         os.state.count_of(project, Kind::Volume),
         snapshots::all(os).filter(|(image, _)| image.project == project).count() as u64,
@@ -154,6 +156,7 @@ async fn limits(os: Os, mut query: Query) -> Reply {
     let project =
         os.project_or_own(query.take("project_id").or_else(|| query.take("tenant_id")).as_deref())?;
     query.finish()?;
+
     let [volumes, snapshots, gigabytes, _, backups, backup_gigabytes, _] = rows_of(&os, project)?;
     ok(&json!({ "limits": { "rate": [], "absolute": {
         "maxTotalVolumes": volumes.limit,
@@ -211,9 +214,11 @@ async fn update_quota(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
     if values.iter().flatten().any(|limit| *limit < -1) || body.tenant_id.is_some_and(|tenant| tenant != id) {
         return Err(Fault::bad_request("A quota is at least -1, and is that of the project in the URL."));
     }
+
     let limit = |value: Option<i32>, shift: u8| {
         value.map(|value| u64::try_from(value).map_or(QUOTA_MAX, |value| (value << shift).min(QUOTA_MAX)))
     };
+
     let path = format!("/v1/projects/{project}/quota");
     if body.snapshots.or(body.gigabytes).is_some() {
         let quota = json!({ "images": limit(body.snapshots, 0), "disk_mib": limit(body.gigabytes, 10) });
@@ -222,5 +227,6 @@ async fn update_quota(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
     if let Some(limit) = limit(body.volumes, 0) {
         os.run(V1::put(format!("{path}/volume"), &json!({ "limit": limit }))).await?;
     }
+
     quota_set(project, &rows_of(&os, project)?, |row| row.limit.into())
 }

@@ -93,6 +93,7 @@ pub(super) fn status(os: &Os, resource: &Resource, volume: &Volume) -> &'static 
         let copy = os.state.compute.images.get(&copy).map(|copy| image::status(os, copy));
         return if matches!(copy, Some("saving" | "active")) { "creating" } else { "error" };
     }
+
     match volume.vm {
         _ if os.state.storage.volumes.get(&resource.id).is_some_and(|status| status.is_lost()) => "error",
         _ if os.state.fill_of(resource.id).is_some() => "restoring-backup",
@@ -157,6 +158,7 @@ fn basic_view(os: &Os, resource: &Resource, volume: &Volume) -> Value {
             "device": device_of(&os.state, vm, resource.id),
         })
     };
+
     json!({
         "id": id,
         "name": or_null(os.state.display_name(subject)),
@@ -206,6 +208,7 @@ fn listed_project(os: &Os, query: &mut Query) -> Result<Option<ProjectId>> {
 fn reply_with_list(os: &Os, key: &str, mut query: Query, mut views: Vec<Value>, brief: &[&str]) -> Reply {
     const SORT_KEYS: [&str; 8] =
         ["id", "name", "display_name", "status", "size", "bootable", "created_at", "updated_at"];
+
     let page = query.page(os, &SORT_KEYS)?;
     if let Some(name) = query.take("display_name") {
         views.retain(|view| view["name"] == name);
@@ -213,6 +216,7 @@ fn reply_with_list(os: &Os, key: &str, mut query: Query, mut views: Vec<Value>, 
     if let Some(is_bootable) = query.flag("bootable")? {
         views.retain(|view| view["bootable"].as_str().and_then(input::truth) == Some(is_bootable));
     }
+
     if let Some(text) = query.take("metadata") {
         // Python clients send a dict's `repr`, so also try with the quotes replaced.
         let wanted = serde_json::from_str(&text).or_else(|_| serde_json::from_str(&text.replace('\'', "\"")));
@@ -220,8 +224,10 @@ fn reply_with_list(os: &Os, key: &str, mut query: Query, mut views: Vec<Value>, 
             wanted.map_err(|_| Fault::bad_request("The filter metadata is an object of strings."))?;
         views.retain(|view| wanted.iter().all(|(key, value)| view["metadata"][key] == *value));
     }
+
     query.filter(&mut views, &["id", "name", "status", "size", "availability_zone", "volume_id", "user_id"]);
     query.finish()?;
+
     let is_detailed = os.uri.path().ends_with("/detail");
     let paged = page.of(os, views, |view, key| view[key.trim_start_matches("display_")].clone())?;
     paged.reply(os, key, |mut view| {
@@ -289,22 +295,28 @@ pub(super) async fn delete(mut os: Os, Id(id): Id, mut query: Query) -> Reply {
     let cascades = query.flag("cascade")?.unwrap_or_default();
     let is_forced = query.flag("force")?.unwrap_or_default();
     query.finish()?;
+
     let (resource, volume) = find_own(&os, &id)?;
     let deletable = ["available", "error", "creating", "attaching"];
     must_be(&os, resource, volume, if is_forced { &deletable } else { &deletable[..3] })?;
+
     let mut images: Vec<ImageId> = snapshots::of_volume(&os, resource.id).collect();
     if !images.is_empty() && !cascades {
         return Err(Fault::bad_request(format!(
             "Invalid volume: volume {id} has snapshots. Delete them first."
         )));
     }
+
     let copy = attribute(&os.state, resource, CLONE_IMAGE).and_then(|id| id.parse::<ImageId>().ok());
     images.extend(copy.filter(|id| os.state.compute.images.get(id).is_some_and(|image| !image.is_deleted)));
+
     let path = format!("/v1/volumes/{}", resource.id);
     // Delete the volume before its snapshots, so that they remain if deletion protection refuses the request.
     os.run(V1::delete(path)).await?;
+
     for id in images {
         image::delete(&mut os, id).await?;
     }
+
     empty(StatusCode::ACCEPTED)
 }

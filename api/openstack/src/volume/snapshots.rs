@@ -65,6 +65,7 @@ pub(crate) fn view(os: &Os, image: &Image, source: ImageSource) -> Value {
         "saving" => "creating",
         _ => "error",
     };
+
     json!({
         "id": image.id.to_string(),
         "name": or_null(os.state.display_name(subject)),

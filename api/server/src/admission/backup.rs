@@ -48,6 +48,7 @@ pub(crate) fn fits_image(saved: &SavedVolume) -> Result<(), Problem> {
     if saved.size_bytes <= scp_model::image::IMAGE_BYTES_MAX {
         return Ok(());
     }
+
     let name = &saved.name;
     Err(Problem::new(
         crate::Code::TooLarge,

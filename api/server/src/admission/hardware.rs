@@ -35,10 +35,12 @@ pub(crate) fn change(
             invalid.take("hardware.cdrom", image).map(|image| CdDrive::Loaded(image.id))
         }
     };
+
     let boot = body.boot.map(|boot| match boot {
         v1::BootDevice::Disk => BootDevice::Disk,
         v1::BootDevice::Cdrom => BootDevice::Cdrom,
     });
+
     HardwareChange {
         firmware: body.firmware.map(|firmware| match firmware {
             v1::Firmware::Bios => Firmware::Bios,

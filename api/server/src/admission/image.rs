@@ -93,18 +93,21 @@ pub(crate) fn worth_sending(call: &Call, about: &About, images: u64) -> Result<(
     let Some(project) = call.state.tenancy.projects.get(&about.project) else {
         return Err(Problem::not_found("project", &about.project.to_string()));
     };
+
     may_be_here(call, about)?;
     if call.state.derived.names.contains_key(&(NameScope::Images(project.id), about.name.clone())) {
         let kind = "image".to_owned();
         let name = about.name.to_string();
         return Err(scp_model::Rejection::NameTaken { kind, name }.into());
     }
+
     let used = call.state.usage_of(project.id).images;
     let limit = project.quota.images;
     if used + images > limit {
         let resource = scp_model::rejection::QuotaResource::Images;
         return Err(scp_model::Rejection::QuotaExceeded { resource, limit, used, asked: images }.into());
     }
+
     Ok(())
 }
 

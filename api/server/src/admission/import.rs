@@ -29,6 +29,7 @@ pub(crate) fn watched(call: Call, subject: Subject, database: Box<dyn Duplex>) -
             }
             Some(())
         };
+
         let download = async {
             let mut buffer = vec![0; BUFFER_BYTES];
             let mut returned = 0;
@@ -41,8 +42,10 @@ pub(crate) fn watched(call: Call, subject: Subject, database: Box<dyn Duplex>) -
                 }
                 to_client.write_all(&buffer[..count]).await.ok()?;
             }
+
             Some(())
         };
+
         tokio::select! {
             _ = upload => {}
             _ = download => {}

@@ -39,6 +39,7 @@ pub(crate) fn may_take_hosts(call: &Call, command: &Command) -> Result<(), Probl
         Command::ChangeResource(it) => &it.spec,
         _ => return Ok(()),
     };
+
     let routed = spec.site().into_iter().flat_map(|site| &site.routes).map(|route| &route.host);
     let mut hosts = routed.chain(Certificate::of(spec).map(|certificate| &certificate.host));
     let allowed = hosts.try_for_each(|host| may_take_host(call, host));
@@ -46,6 +47,7 @@ pub(crate) fn may_take_hosts(call: &Call, command: &Command) -> Result<(), Probl
         // If the state would reject the command even for an administrator, report that instead of the missing permission.
         call.try_out(command.clone())?;
     }
+
     allowed
 }
 
@@ -54,6 +56,7 @@ pub(crate) fn may_take_host(call: &Call, host: &str) -> Result<(), Problem> {
     if !call.state.settings.restricts_hosts || call.state.takers_of(host).next().is_some() {
         return Ok(());
     }
+
     call.may(Action::CityResourceManage, Scope::City).map_err(|problem| {
         problem.remedy(format!(
             "Leave out {host}, which is new to this project. An administrator can add its first route, or let \

@@ -79,18 +79,22 @@ pub(crate) fn vm_network(look: &Look<'_>, body: &v1::VmCreate, invalid: &mut Inv
             let id = NewPortId::Existing(invalid.take("ports", look.find(Kind::Port, text))?);
             return Some(NewPort { id, ..NewPort::default() });
         }
+
         let network =
             port.network.as_deref().map(|text| invalid.take("ports", look.find(Kind::Network, text)));
         let addresses = addresses("ports", &port.addresses, invalid)?;
+
         let groups = match &port.security_groups {
             None => None,
             Some(names) => Some(groups(look, "ports", names, invalid)?),
         };
+
         let chosen = port.id.as_deref().and_then(|text| invalid.take("ports", text.parse()));
         let id = chosen.map_or(NewPortId::Derived, NewPortId::Chosen);
         let mac = port.mac.as_deref().and_then(|text| invalid.take("ports", mac(text)));
         Some(NewPort { network: network.flatten(), addresses, groups, id, mac })
     });
+
     let ports = ports.collect::<Option<Vec<_>>>()?;
     let allow = rules(look, "allow", &body.allow, invalid)?;
     let public = match (body.public, body.external_network.as_deref()) {

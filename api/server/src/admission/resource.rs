@@ -144,7 +144,9 @@ impl Call {
         if kind == Kind::Alert {
             return self.find_alert(text, project);
         }
+
         let (read, _) = actions(kind, None);
+
         // Ignore the project for city-wide kinds, because clients send their context's project with every
         // name.
         let project = project.filter(|_| !kind.about().is_of_city);
@@ -154,22 +156,26 @@ impl Call {
                 && self.allowed(read, scope(resource.project))
                 && within.is_none_or(|project| resource.project == Some(project))
         };
+
         let by_id = ResourceId::from_str(text)
             .ok()
             .and_then(|id| self.state.resources.get(&ResourceKey { kind, id }));
         if let Some(found) = by_id.map(|found| &**found).filter(visible) {
             return Ok(found);
         }
+
         let owners: Vec<Option<ProjectId>> = match (kind.about().is_of_city, within) {
             (true, _) => vec![None],
             (false, Some(project)) => vec![Some(project)],
             (false, None) => self.projects(read).into_iter().map(Some).collect(),
         };
+
         let named = owners.iter().filter_map(|owner| self.state.find_resource(kind, *owner, text));
         let mut found: Vec<&Resource> = named.filter(visible).collect();
         if found.is_empty() && kind == Kind::FloatingIp {
             found.extend(floating_at(&self.state, text).map(|(resource, _)| resource).filter(visible));
         }
+
         the_only(&found, kind, text)
     }
 
@@ -180,6 +186,7 @@ impl Call {
             let found = self.state.find_resource(Kind::Alert, owner, text)?;
             self.allowed(actions(Kind::Alert, owner).0, scope(owner)).then_some(found)
         };
+
         let found: Vec<&Resource> = match find(within).or_else(|| find(None)) {
             Some(found) => vec![found],
             None if within.is_some() => Vec::new(),

@@ -15,6 +15,7 @@ pub(crate) fn template(state: &State, app: &App, number: u64) -> Result<Template
     let key = app.site.subdomain.as_ref().and_then(|label| state.derived.resources.subdomains.get(label));
     let record = key.and_then(|key| state.app(key.id)).ok_or("a new application has no releases")?;
     let (number, template) = choose(state, record, &app.template, number)?;
+
     let live = record.status.live.and_then(|live| record.status.releases.get(&live));
     let writer = live.map(|release| &release.template).filter(|template| template.persistence.is_some());
     if writer
@@ -26,6 +27,7 @@ pub(crate) fn template(state: &State, app: &App, number: u64) -> Result<Template
              root differs. Push its package again, or return to its data too: scpctl app rollback {name} {number} --with-data"
         ));
     }
+
     Ok(template)
 }
 
@@ -44,6 +46,7 @@ fn choose(
         let missing = || format!("release {number} was never live, or is not kept: {list}");
         return found.map(|(_, release)| (number, restored(state, now, release))).ok_or_else(missing);
     }
+
     let previous = were_live
         .find(|(_, release)| Template { restarts: now.restarts, ..release.template.clone() } != *now);
     let (number, previous) = previous.ok_or_else(|| format!("no other release was live: {list}"))?;
@@ -62,6 +65,7 @@ pub(crate) fn restored(state: &State, now: &Template, release: &Release) -> Temp
     template.mounts.extend(
         mounts.into_iter().filter(|mount| !is_mounted(&mount.path) && state.is_share_in_use(mount.share)),
     );
+
     for (engine, binding) in databases {
         let resource = state.resources.get(&ResourceKey { kind: Kind::Database, id: binding.database });
         let has_user = state
@@ -71,5 +75,6 @@ pub(crate) fn restored(state: &State, now: &Template, release: &Release) -> Temp
             template.databases.entry(engine).or_insert(binding);
         }
     }
+
     template
 }

@@ -54,6 +54,7 @@ fn understood(call: &Call, body: v1::VmCreate, mut invalid: Invalid) -> Result<C
             call.may(Action::ResourceManage, Scope::Project(project))?;
         }
     }
+
     let look = Look::new(&call.state, project);
     let boot = body.boot_volume.as_ref().and_then(|boot| boot_volume(&look, &body, boot, &mut invalid));
     let volumes =
@@ -61,25 +62,31 @@ fn understood(call: &Call, body: v1::VmCreate, mut invalid: Invalid) -> Result<C
     let affinity = body.affinity.as_deref().and_then(|group| invalid.name("affinity", group));
     let id = invalid.id(body.id.as_deref(), VmId(call.made_id()));
     let name = invalid.name("name", &body.name);
+
     let zone = body.zone.as_deref().and_then(|zone| invalid.name("zone", zone));
     let known = |zone: &scp_model::Name| call.state.nodes.values().any(|node| node.profile.zone == *zone);
     invalid.check(zone.as_ref().is_none_or(known), "zone", "no node is in this zone");
+
     let anti_affinity = body.anti_affinity.as_deref().and_then(|group| invalid.name("anti_affinity", group));
     let user_data =
         invalid.take("user_data_base64", user_data(body.user_data_base64.as_deref())).unwrap_or_default();
+
     let inside = project.map(|project| {
         let image = base_image(&call.state, project, &body, boot.map(|(_, volume)| volume), &mut invalid);
         let change = hardware::change(&call.state, project, CdDrive::Absent, &body.hardware, &mut invalid);
         let ssh_keys = ssh_keys(&call.state, project, &body.keypairs, &mut invalid);
         (project, image, ssh_keys, Hardware::default().with(change))
     });
+
     let image = inside.as_ref().and_then(|(_, image, ..)| call.state.compute.images.get(image.as_ref()?));
     let flavor = invalid.take("flavor", flavor(&call.state, &body.flavor, image));
     starts_with(flavor, &mut invalid);
+
     let disk = boot.map_or_else(|| vm_disk(&body, &mut invalid), |(attached, _)| VmDisk::Existing(attached));
     let network = vm_network(&look, &body, &mut invalid);
     let hash = id.and_then(|id| password_hash(id, body.root_password.as_deref(), &mut invalid));
     invalid.finish()?;
+
     let (project, image, ssh_keys, hardware) = valid(inside);
     let flavor = valid(flavor);
     let id = valid(id);
@@ -104,6 +111,7 @@ fn understood(call: &Call, body: v1::VmCreate, mut invalid: Invalid) -> Result<C
         power: if body.power == v1::Power::Running { Power::Running } else { Power::Stopped },
         reboots: 0,
     };
+
     Ok(CreateVm { id, spec, attachments: Some(VmAttachments { network, disk }), volumes })
 }
 
@@ -121,6 +129,7 @@ fn base_image(
         // The image may be gone, because a flattened volume no longer needs it.
         return boot?.image.filter(|id| state.compute.images.contains_key(id));
     }
+
     let image = state.find_image(project, &body.image).map(|image| image.id);
     invalid.take("image", image.ok_or_else(|| Unusable::missing("image", &body.image)))
 }
@@ -164,6 +173,7 @@ fn vm_disk(body: &v1::VmCreate, invalid: &mut Invalid) -> VmDisk {
         "disk_replicas",
         "an ephemeral disk has none",
     );
+
     match body.ephemeral_disk {
         true => VmDisk::Ephemeral,
         false => VmDisk::Volume { replicas: body.disk_replicas.unwrap_or(REPLICAS) },
@@ -182,6 +192,7 @@ fn flavor<'a>(state: &'a State, text: &str, image: Option<&Image>) -> Result<&'a
     if !text.is_empty() {
         return state.find_flavor(text).ok_or_else(|| Unusable::missing("flavor", text));
     }
+
     let needs = image.map_or(0, |image| image.content.virtual_size_bytes.div_ceil(1 << 20));
     let fits = |flavor: &&Flavor| flavor.resources.disk_mib >= needs;
     let smallest = || {
@@ -192,6 +203,7 @@ fn flavor<'a>(state: &'a State, text: &str, image: Option<&Image>) -> Result<&'a
             .filter(fits)
             .min_by_key(|flavor| (flavor.resources.memory_mib, flavor.resources.disk_mib, flavor.id))
     };
+
     let found = state.find_flavor("small").filter(fits).or_else(smallest);
     found.ok_or_else(|| "is needed: no size has a disk as large as the image".into())
 }
@@ -207,6 +219,7 @@ fn user_data(base64: Option<&str>) -> Result<Vec<u8>, String> {
     if base64.len() > USER_DATA_BYTES_MAX.div_ceil(3) * 4 {
         return Err(too_large());
     }
+
     let bytes = BASE64.decode(base64.as_bytes()).map_err(|error| format!("is not base64: {error}"))?;
     let bytes = input::user_data::read(bytes).bytes;
     if bytes.len() <= USER_DATA_BYTES_MAX { Ok(bytes) } else { Err(too_large()) }
@@ -223,6 +236,7 @@ fn ssh_keys(state: &State, project: ProjectId, keypairs: &[String], invalid: &mu
             lines.push(keypair.public_key.to_string());
         }
     }
+
     lines
 }
 
@@ -234,6 +248,7 @@ fn mac(state: &State, vm: VmId) -> [u8; 6] {
         hash.update(b"mac");
         hash.update(vm.0.as_bytes());
         hash.update(attempt.to_be_bytes());
+
         let hash: [u8; 32] = hash.finalize().into();
         let mut mac: [u8; 6] = *hash.first_chunk().expect("SHA-256 has 32 bytes");
         // Make the address locally administered and unicast.
@@ -253,6 +268,7 @@ pub fn password_hash(vm: VmId, password: Option<&str>, invalid: &mut Invalid) ->
             .add("root_password", format!("has 1 to {PASSWORD_BYTES_MAX} bytes, and no control characters"));
         return None;
     }
+
     let salt = data_encoding::HEXLOWER.encode(&Sha256::digest(vm.0.as_bytes())[..8]);
     let hash = sha512_crypt_b64(password.as_bytes(), salt.as_bytes(), &Sha512Params::default());
     Some(format!("$6${salt}${}", hash.expect("the default number of rounds is valid")))

@@ -68,14 +68,17 @@ pub fn identify(proof: &Proof, state: &State, server: &Server, check: Check) -> 
         Proof::Token(token) => token,
     };
     server.shared.logouts.check(token)?;
+
     let verified = match check {
         Check::Signature | Check::Enrolment => token.verify(&server.shared.signatures, state, cluster.now()),
         Check::Again => token.check(state, cluster.now()),
     };
+
     let Credential::Access(access) = token else { return Ok(verified?) };
     if access.claims.is_provisional() && access.claims.signer != cluster.node() {
         return Err(TokenError::Provisional.into());
     }
+
     match verified {
         Err(TokenError::NotEnrolled) if check == Check::Enrolment => Ok(Identity::User {
             id: access.claims.user,
@@ -93,12 +96,14 @@ pub(super) fn bearer(headers: &HeaderMap) -> Result<Credential, Problem> {
         return Err(Problem::new(Code::Unauthenticated, "one Authorization header is needed")
             .remedy("Log in (scpctl login, or POST /v1/tokens) and send Authorization: Bearer TOKEN"));
     };
+
     let text = value.to_str().unwrap_or_default();
     let (scheme, token) = text.split_once(' ').unwrap_or_default();
     if !scheme.eq_ignore_ascii_case("bearer") {
         return Err(Problem::new(Code::Unauthenticated, "the Authorization header is not a bearer token's")
             .remedy("Send Authorization: Bearer TOKEN"));
     }
+
     Ok(Credential::parse(token)?)
 }
 

@@ -64,6 +64,7 @@ impl Template {
                 suffix,
             })
             .collect();
+
         let fixed = slots.iter().map(|slot| slot.suffix).chain([prefix]);
         let letters = fixed.flat_map(str::bytes).filter(u8::is_ascii_alphanumeric).count();
         Self { code, prefix, slots, letters }
@@ -101,8 +102,10 @@ impl<'a> Search<'a> {
         if let Some(known) = self.best.get(text) {
             return known.as_ref().map_or(0, |known| known.letters);
         }
+
         // Insert a placeholder first, so that a template that is only a parameter does not recurse for ever.
         self.best.insert(text, None);
+
         let mut most = 0;
         let mut best = None;
         for template in self.candidates.clone() {
@@ -113,6 +116,7 @@ impl<'a> Search<'a> {
                 best = Some(Match { template, values, letters: most });
             }
         }
+
         self.best.insert(text, best);
         most
     }
@@ -123,10 +127,12 @@ impl<'a> Search<'a> {
         let Some((slot, others)) = slots.split_first() else {
             return text.is_empty().then_some((0, Vec::new()));
         };
+
         let ends: Vec<usize> = match others.is_empty() {
             true => vec![text.strip_suffix(slot.suffix)?.len()],
             false => text.match_indices(slot.suffix).map(|(at, _)| at).collect(),
         };
+
         let mut best: Option<(usize, Vec<&'a str>)> = None;
         for end in ends {
             self.steps_left = self.steps_left.checked_sub(1)?;
@@ -137,6 +143,7 @@ impl<'a> Search<'a> {
             let Some((later, mut values)) = self.fill(others, &text[end + slot.suffix.len()..]) else {
                 continue;
             };
+
             let letters = later + if slot.is_phrase { self.explain(value) } else { 0 };
             if best.as_ref().is_none_or(|it| letters > it.0) {
                 values.insert(0, value);

@@ -40,14 +40,17 @@ pub(crate) async fn add_codes(request: Request, next: Next) -> Response {
     if !is_requested || !is_small_json(&response) {
         return response;
     }
+
     let (mut parts, body) = response.into_parts();
     let Ok(plain) = to_bytes(body, BODY_BYTES_MAX).await else {
         return StatusCode::INTERNAL_SERVER_ERROR.into_response();
     };
+
     let json = plain.clone();
     let Ok(Some(coded)) = tokio::task::spawn_blocking(move || with_codes(&json)).await else {
         return Response::from_parts(parts, Body::from(plain));
     };
+
     parts.headers.remove(header::CONTENT_LENGTH);
     Response::from_parts(parts, Body::from(coded))
 }
@@ -65,13 +68,16 @@ fn with_codes(json: &[u8]) -> Option<Vec<u8>> {
     let value: Value = serde_json::from_slice(json).ok()?;
     let mut sentences = BTreeSet::new();
     collect_sentences("", &value, &mut sentences);
+
     let mut coded = BTreeMap::new();
     for sentence in sentences.into_iter().take(SENTENCES_MAX) {
         matcher::recognize(sentence, &mut coded);
     }
+
     if coded.is_empty() {
         return None;
     }
+
     body.extend_from_slice(b",\"coded\":");
     serde_json::to_writer(&mut body, &coded).ok()?;
     body.push(b'}');

@@ -74,21 +74,25 @@ pub(crate) async fn has_room(call: &Call, project: ProjectId, size_bytes: u64) -
         Err(Problem::new(Code::NoRoom, why)
             .remedy("Stream the dump from your computer: scpctl db import --help"))
     };
+
     if let Some(package) = shared.options.jobs.as_ref().map_or(Some("runc"), |jobs| jobs.missing_package()) {
         return refused(format!("the server lacks the Debian package {package}"));
     }
     if let Err(over_quota) = state.may_store(project, size_bytes) {
         return refused(over_quota.to_string());
     }
+
     let room = shared.staging.spare_bytes(Some(project)).await?.min(IMAGE_BYTES_MAX) / space::COPIES;
     if size_bytes > room {
         let room = scp_workflow::text::bytes(room);
         return refused(format!("the server's system disk has room for a dump of only {room}"));
     }
+
     let mut holders = state
         .nodes
         .values()
         .filter(|node| ban_of_new_image(state, project, Visibility::Private, node).is_none());
+
     let data = state.resources.values().filter(|resource| {
         resource.project == Some(project) && matches!(resource.spec.kind(), Kind::Database | Kind::Volume)
     });
@@ -100,6 +104,7 @@ pub(crate) async fn has_room(call: &Call, project: ProjectId, size_bytes: u64) -
             "some of the project's data has stricter data rules than its stored files would".into(),
         );
     }
+
     Ok(())
 }
 
@@ -131,6 +136,7 @@ pub(crate) async fn store(
             io::Result::Ok(Some((Bytes::from(chunk), (reader, number + 1))))
         }
     });
+
     let file = NewFile { id, project, format: Format::Raw, expected_bytes };
     let content = upload::store(call, file, Box::pin(encrypted)).await?;
     let held_by = cluster.node();
@@ -167,6 +173,7 @@ pub(crate) async fn read(call: &Call, file: &Image, offset: u64) -> Result<ByteS
     let cluster = call.server.shared.cluster.clone();
     let file = Arc::new(file.clone());
     let owner = owner(call);
+
     let list = cluster.image_piece(&file, file.content.manifest).await?;
     let wanted: Vec<_> =
         (0..).zip(chunks(&list)).filter(|(number, _)| *number >= offset / DATA_BYTES).collect();

@@ -91,11 +91,13 @@ pub(super) async fn run(run: &Run, work: &Workflow, job: Job, file: &str) -> Res
     {
         return Ok(Outcome { file: Some(id.to_string()), ..Outcome::default() });
     }
+
     let input = work.files.iter().find(|id| id.to_string() == file);
     let input = input.and_then(|id| run.call.state.compute.images.get(id));
     if input.is_none() && job.has_input() {
         return Err(Error::not_found("the uploaded file is gone").remedy("repeat the command"));
     }
+
     execute(run, work.project, job, input.map(|image| Input::Stored(Box::new(image.clone())))).await
 }
 
@@ -118,6 +120,7 @@ async fn execute(run: &Run, project: Option<ProjectId>, job: Job, input: Option<
     let mut call = run.step();
     let _slot = run.queue(&shared.runners.jobs, project, "other imports and exports on its server").await?;
     call.renew(Consistency::Stale).await?;
+
     let database = match job.login() {
         Some(login) => {
             let found = call.find_resource(Kind::Database, &login.id, None)?;
@@ -128,15 +131,18 @@ async fn execute(run: &Run, project: Option<ProjectId>, job: Job, input: Option<
         }
         None => None,
     };
+
     run.expect_bytes(input.as_ref().map_or(0, Input::length));
     let jobs = shared.options.jobs.as_ref().ok_or_else(|| failed("this server runs no jobs"))?;
     let connections = jobs.start(share_of(&call, &job).await?).await.map_err(failed)?;
+
     let (output, stored, outcome) = Default::default();
     let served = Served { run, project, call, job, database, input, output, stored, outcome };
     tokio::select! {
         ended = served.serve_all(connections) => ended?,
         () = served.silence() => return Err(failed(format!("it moved no data for {} hours", SILENCE_MAX.as_secs() / 3600))),
     }
+
     let outcome = served.outcome.into_inner().ok_or_else(|| failed("it ended without a result"))?;
     let Some((id, command)) = served.output.get().zip(served.stored.get()) else {
         return if served.job.has_input() {
@@ -145,6 +151,7 @@ async fn execute(run: &Run, project: Option<ProjectId>, job: Job, input: Option<
             Err(failed("it wrote no file"))
         };
     };
+
     let committed = persist(&run.live, || async { served.call.clone().commit(command.clone()).await }).await;
     committed.map_err(|problem| if lacks_room(&problem) { no_room(problem) } else { problem.into() })?;
     files::await_replica(&served.call, *id).await;
@@ -158,6 +165,7 @@ async fn share_of(call: &Call, job: &Job) -> Result<Option<ResourceId>> {
     call.may(Action::ResourceManage, found.project.map_or(Scope::City, Scope::Project))?;
     call.may_pass_here(Subject::Resource(found.key()))?;
     call.may_read(Access::Content, Subject::Resource(found.key())).await?;
+
     call.state
         .is_share_in_use(found.id)
         .then_some(Some(found.id))
@@ -177,6 +185,7 @@ impl Served<'_> {
                 Some(served) = open.next() => served?,
             }
         }
+
         Ok(())
     }
 
@@ -216,6 +225,7 @@ impl Served<'_> {
                 self.run.update(OperationUpdate::Checkpoint { name, value }).await?;
             }
         }
+
         connection.write_all(reply.to_string().as_bytes()).await.map_err(failed)
     }
 
@@ -225,12 +235,14 @@ impl Served<'_> {
             Some(Input::Uploaded(_, body)) => body.lock().await.take().filter(|_| offset == 0),
             None => None,
         };
+
         let unreadable = |error: io::Error| {
             let exit =
                 if error.kind() == io::ErrorKind::InvalidData { Exit::Usage } else { Exit::Unavailable };
             Error::new(exit, "file", format!("the uploaded file cannot be read: {error}"))
                 .remedy("repeat the command")
         };
+
         let mut bytes = bytes.ok_or_else(|| failed("it has no input"))?;
         let mut position = offset;
         while let Some(chunk) = bytes.try_next().await.map_err(unreadable)? {
@@ -241,6 +253,7 @@ impl Served<'_> {
                 self.run.live.send_modify(|live| live.progress.done_bytes = position);
             }
         }
+
         Ok(())
     }
 
@@ -263,6 +276,7 @@ impl Served<'_> {
 
     async fn connect(&self, mut connection: Connection) -> Result<()> {
         let key = self.database.ok_or_else(|| failed("it has no database"))?;
+
         // Commit a progress update to check that this runner has not been replaced. A replaced runner's job
         // must not connect, because it would empty the database that the new runner is loading.
         let progress = self.run.live.borrow().progress;
@@ -271,6 +285,7 @@ impl Served<'_> {
         if self.job.has_input() {
             database = watched(self.call.clone(), Subject::Resource(key), database);
         }
+
         // Ignore errors: the database's client program reports a lost connection itself.
         let _ =
             copy_bidirectional_with_sizes(&mut connection, &mut database, BUFFER_BYTES, BUFFER_BYTES).await;

@@ -105,6 +105,7 @@ pub async fn perform(
         call.state = run.call.cluster().read(Consistency::Stale).await?.state;
         return outcome.map(|()| None);
     }
+
     let known = call.state.operations.get(id);
     // On a retried request, restart a failed copy operation. Do not restart a failed workflow, which may have
     // had side effects and whose files have been deleted.
@@ -114,13 +115,16 @@ pub async fn perform(
     }) {
         return join(call, id, prefer).await;
     }
+
     if let Some(kind) = work.kind() {
         call.needs_level(kind.rules().since)?;
     }
     has_no_rival(call, id, &work)?;
+
     let subject = work.subject();
     let runner = first_runner(call, &work);
     let start = ChangeOperation { id, subject, change: OperationChange::Start { work, runner } };
+
     // Use a new request id. With the old one, the state would return its stored answer instead of restarting
     // the failed operation.
     if call.repeated().is_some() {
@@ -177,6 +181,7 @@ async fn join_until(
         if awaited.is_some_and(|subject| operation.created.contains(&subject)) {
             return Ok(None);
         }
+
         if prefer == Prefer::RespondAsync {
             let mut response =
                 call.answer(StatusCode::ACCEPTED, &view::operation::operation(call, operation))?;
@@ -185,10 +190,12 @@ async fn join_until(
             response.headers_mut().insert(header::LOCATION, location);
             return Ok(Some(response));
         }
+
         let _ = timeout(POLL_INTERVAL, call.cluster().applied().wait_for(|at| *at > call.state.index))
             .await
             .is_ok();
         tokio::time::sleep(runner::DEBOUNCE).await;
+
         let read = call.cluster().read(Consistency::Linearizable).await.map(|read| call.state = read.state);
         match read.err().map(Problem::from).or_else(|| call.server.shared.runners.live(id)?.obstacle) {
             None => unblocked_at = Instant::now(),

@@ -59,17 +59,20 @@ pub(crate) async fn take(
     let call = &run.call;
     treaty_in_force(call, &origin.city).await?;
     call.asks_abroad(origin.city.clone(), format!("/v1/images/{}", origin.image)).await?;
+
     let source = Source {
         city: origin.city.clone(),
         image: origin.image.to_string(),
         headers: asked_by(call, &HeaderMap::new())?,
         call: call.clone(),
     };
+
     let about = source.ask(&[]).await?;
     let about: v1::Image = serde_json::from_slice(&about).map_err(|_| broken("its answer makes no sense"))?;
     if about.visibility != v1::Visibility::Public {
         return Err(Problem::invalid_field("from", "is not a public image there"));
     }
+
     origin.class = kept_class(call, &about, project)?;
     let list =
         source.piece(about.manifest.parse().map_err(|_| broken("its release gives no images away"))?).await?;
@@ -77,6 +80,7 @@ pub(crate) async fn take(
     if wanted.len() as u64 != about.size_bytes.div_ceil(CHUNK_BYTES) {
         return Err(broken("the list of chunks is not as long as the image"));
     }
+
     run.expect_bytes(about.size_bytes);
     let bytes = run.counted(Box::pin(source.contents(wanted)));
     let format = match about.format {
@@ -85,6 +89,7 @@ pub(crate) async fn take(
         v1::ImageFormat::Raw if !about.is_iso => Format::Raw,
         v1::ImageFormat::Qcow2 | v1::ImageFormat::Raw => Format::Detected,
     };
+
     let content =
         store(call, NewFile { id: image, project, format, expected_bytes: about.size_bytes }, bytes).await?;
     if content.digest.to_string() != about.digest {
@@ -99,11 +104,13 @@ fn kept_class(call: &Call, about: &v1::Image, project: ProjectId) -> Result<Opti
     let class = about.data_class.as_deref().map(str::parse::<DataClass>).transpose();
     let class = class.map_err(|_| broken("its data class is unknown here"))?;
     let Some(class) = class.filter(|class| *class > DataClass::Public) else { return Ok(None) };
+
     if call.state.level < Level::THIRD {
         let needed = Level::THIRD;
         let level = call.state.level;
         return Err(ClusterError::LevelTooLow { needed, level, behind: Vec::new() }.into());
     }
+
     let here = call.state.nodes.get(&call.cluster().node());
     match here.map_or(Ok(()), |here| call.state.accepts_class(project, class, here)) {
         Ok(()) => Ok(Some(class)),
@@ -137,6 +144,7 @@ impl Source {
         if !answer.status().is_success() {
             return Err(refusal(answer).await);
         }
+
         let bytes = to_bytes(answer.into_body(), 2 * CHUNK_BYTES as usize).await;
         bytes.map_err(|_| Problem::new(Code::Timeout, "the other city's answer broke off"))
     }
@@ -153,9 +161,11 @@ impl Source {
                 Err(problem) => problem,
             };
             failures += u32::from(!matches!(problem.status, 424 | 429 | 502..=504));
+
             if failures == ATTEMPTS || started.elapsed() >= OUTAGE_MAX {
                 return Err(problem);
             }
+
             sleep(if problem.code == Code::TooManyQuestions.text() { PAUSE_AT_LIMIT } else { PAUSE }).await;
         }
     }

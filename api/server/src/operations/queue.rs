@@ -35,6 +35,7 @@ fn free_server(state: &State, operation: &Operation, total: u64) -> Option<NodeI
             && state.may_run(&operation.work, node)
             && (has_sandboxes || !matches!(operation.work, Work::Workflow(_)))
     };
+
     let free = state.nodes_up().filter(is_able).filter_map(|node| {
         let running = || state.operations.running_on(node.id);
         let taken = running().count() as u64;
@@ -62,6 +63,7 @@ impl Run {
                 self.live.send_modify(|live| live.report.waiting_for = None);
                 return Ok(slot);
             }
+
             let state = self.call.cluster().read(Consistency::Stale).await?.state;
             if let Some(operation) = self.record()
                 && state.level >= Level::FIFTH

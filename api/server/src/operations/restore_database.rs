@@ -92,14 +92,17 @@ pub async fn await_start(run: &mut Run, id: ResourceId) -> Result<(), Problem> {
         if status.is_lost() || resource.is_trashed() {
             return Err(not_started(run, resource, "it was deleted, or its restore was abandoned"));
         }
+
         if !status.is_restoring {
             run.live.send_modify(|live| live.report.waiting_for = None);
             return Ok(());
         }
+
         let primary = status.primary.filter(|node| state.nodes.get(node).is_some_and(|node| node.is_up()));
         let primary = primary.and_then(|node| status.members.get(&node));
         let view = spec.view(state, resource);
         let is_building = view.awaited_runtime.is_some() && view.build_failure.is_none();
+
         let has_awaited_log =
             primary.is_some_and(|primary| primary.message.as_deref() == Some(RESTORE_AWAITS_LOG));
         if is_building
@@ -108,11 +111,13 @@ pub async fn await_start(run: &mut Run, id: ResourceId) -> Result<(), Problem> {
         {
             active_at = Instant::now();
         }
+
         let why =
             primary.and_then(|primary| primary.message.clone()).or(view.build_failure).or(view.obstacle);
         let why = why.as_deref().unwrap_or("the server of its primary is down");
         let waiting_for = (active_at.elapsed() > IDLE_REPORTED_AFTER).then(|| why.to_owned());
         run.live.send_modify(|live| live.report.waiting_for = waiting_for);
+
         if status.members.is_empty() && active_at.elapsed() > IDLE_MAX {
             return Err(Problem::new(
                 Code::NoRoom,
@@ -121,12 +126,14 @@ pub async fn await_start(run: &mut Run, id: ResourceId) -> Result<(), Problem> {
             .reason(why)
             .remedy("Check the servers, and repeat the restore: scpctl node list"));
         }
+
         if why.starts_with(RESTORE_REFUSED) || active_at.elapsed() > IDLE_MAX {
             return Err(not_started(run, resource, why));
         }
         if started_at.elapsed() > WITHIN_MIN + Duration::from_secs(spec.resources.disk_mib) {
             return Err(not_started(run, resource, "the recovery of its engine does not end"));
         }
+
         sleep(POLL_INTERVAL).await;
     }
 }
@@ -139,6 +146,7 @@ fn not_started(run: &Run, database: &Resource, why: &str) -> Problem {
             .reason(why)
             .remedy(remedy);
     }
+
     // Replace the remedy that the database member reported. It refers to a source database, which a restore
     // from fetched files does not have.
     Problem::new(Code::Failed, format!("database {} did not start from its backup", database.name))

@@ -18,6 +18,7 @@ impl Run {
         let Some(image) = state.compute.images.get(&id).filter(|image| image.is_lost()) else {
             return Ok(());
         };
+
         if let Some(here) = state.nodes.get(&node)
             && let Some(obstacle) = feasibility::ban(&state, Holding::Image(id), here)
         {
@@ -26,11 +27,13 @@ impl Run {
                 Problem::new(Code::WrongState, why).remedy("Restore it on another server: scpctl node list")
             );
         }
+
         // A rebuilt city gets back all that it had. A project's own restore is limited to its share of the disk.
         let disk = &self.call.server.shared.options.system_disk;
         let is_recovery =
             self.record().is_some_and(|operation| operation.work.is(OperationKind::CityRecovery));
         let _arrival = (!is_recovery).then(|| disk.charge(id, image.project));
+
         // Store the bytes as they are: the file was examined when it was uploaded, and must not be converted
         // again.
         if cluster.take_disk(id, self.counted(file)).await?.digest != image.content.digest {
@@ -40,6 +43,7 @@ impl Run {
                 Problem::new(Code::BadContent, why).remedy("Restore another backup: scpctl backup list")
             );
         }
+
         let report = ReportBatch { node, reports: vec![Report::ImageHeld { image: id }] };
         propose(cluster, &self.live, Command::Report(report)).await.map(drop)
     }

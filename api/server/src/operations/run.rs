@@ -78,6 +78,7 @@ pub(super) async fn propose(
             .propose(Proposal { request, actor, time: cluster.now(), command: command.clone() })
             .await?)
     };
+
     let answer = persist(live, send).await?;
     Ok(answer.result.map(|()| answer.index)?)
 }
@@ -109,6 +110,7 @@ impl Run {
         if self.record().is_none_or(|operation| operation.attempts <= 1) {
             return Ok(());
         }
+
         Err(Problem::new(
             crate::Code::Failed,
             "the snapshot was interrupted, and the disks may have changed since it was requested",
@@ -193,6 +195,7 @@ impl Run {
             let command = command.clone();
             async move { step.commit(command).await.map(|()| step.state) }
         };
+
         self.call.state =
             if fence.is_some() { persist(&self.live, request).await? } else { request().await? };
         Ok(())

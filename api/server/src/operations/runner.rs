@@ -94,8 +94,10 @@ pub(crate) async fn run_assigned(server: Server, stop: CancellationToken) {
     let _stops_tasks = server.shared.runners.stop.clone().drop_guard();
     let proofs = super::kinds::backup::proof::start_due(server.clone());
     tokio::spawn(server.shared.runners.stop.clone().run_until_cancelled_owned(proofs));
+
     let mut applied = server.shared.cluster.applied();
     applied.mark_changed();
+
     while let Some(Ok(())) = stop.run_until_cancelled(applied.changed()).await {
         // Check again after a pause, because the applied index is published slightly before the state.
         stop.run_until_cancelled(sleep(DEBOUNCE)).await;
@@ -119,6 +121,7 @@ pub(super) fn adopt(server: &Server, state: &State) {
             Entry::Occupied(_) => continue,
             Entry::Vacant(entry) => entry.insert(live.subscribe()),
         };
+
         let server = server.clone();
         let operation = operation.clone();
         let stop = runners.stop.clone();
@@ -155,9 +158,11 @@ impl Runner {
                 () = self.superseded() => return None,
                 () = self.report_progress() => return None,
             };
+
             if !self.is_worth_retrying(&problem) {
                 return self.fail(problem).await;
             }
+
             tracing::info!(code = problem.code, "an operation starts again");
             sleep(*pause.insert(RETRY.after(pause))).await;
         }
@@ -169,6 +174,7 @@ impl Runner {
         if let Work::Workflow(_) = self.operation.work {
             return matches!(problem.status, 502 | 503) && self.operation.attempts < WORKFLOW_ATTEMPTS_MAX;
         }
+
         let is_transient = [Code::InUse, Code::WrongState].iter().any(|code| problem.code == code.text())
             || matches!(problem.status, 500..=504);
         is_transient
@@ -204,6 +210,7 @@ impl Runner {
             let detail: String = problem.detail.chars().take(OPERATION_ERROR_BYTES_MAX / 8).collect();
             problem = Problem { status: problem.status, ..Problem::new(Code::WrongState, detail) };
         }
+
         // Encryption fails on a server that lacks the city's secret. In that case store the encryption error
         // instead, which contains no tenant data.
         let sealed = seal(self.cluster(), self.operation.work.project(), &problem).await;
@@ -219,6 +226,7 @@ impl Runner {
         let state = persist(&self.live, read).await.ok()?.state;
         self.operation =
             state.operations.running.get(&id).filter(|operation| operation.epoch == epoch)?.clone();
+
         let stored: Result<OperationReport, _> =
             open(self.cluster(), self.operation.work.project(), &self.operation.report);
         self.live.send_modify(|live| {
@@ -229,6 +237,7 @@ impl Runner {
             );
             *live = Live { report: OperationReport { notes, ..Default::default() }, ..Live::default() };
         });
+
         Some(state)
     }
 
@@ -246,6 +255,7 @@ impl Runner {
     async fn attempt(&self, state: Arc<State>) -> Result<(), Problem> {
         let call = Call::of_operation(&self.server, state, self.operation.actor)?;
         attempts::note_caller(&call);
+
         let withdrawn = call.permit.clone().withdrawn(Expiry::Ends);
         let mut run = Run::new(call, &self.operation, self.live.clone());
         let work = async {
@@ -257,9 +267,11 @@ impl Runner {
                     Some(run.queue(slots, copy.project(), "other copies and snapshots on its server").await?)
                 }
             };
+
             run.call.state = self.cluster().read(Consistency::Stale).await?.state;
             super::execute(&mut run, &self.operation.work).await
         };
+
         tokio::select! {
             outcome = work => outcome,
             problem = withdrawn => Err(problem),

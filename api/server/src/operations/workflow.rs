@@ -89,6 +89,7 @@ pub(super) async fn execute(run: &mut Run, work: &Workflow) -> Result<(), Proble
         }
         sleep(Duration::from_secs(1)).await;
     }
+
     let result = kinds::run(run, work).await?;
     let report = OperationReport { result, ..run.live.borrow().report.clone() };
     run.update(OperationUpdate::Succeed(seal(run.call.cluster(), work.project, &report).await?)).await

@@ -115,6 +115,7 @@ impl<'a> Prober<'a> {
                 .filter(|(_, contact)| matches!(contact, Contact::Silent(_)))
                 .map(|(node, _)| node),
         );
+
         self
     }
 

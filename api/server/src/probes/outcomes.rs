@@ -31,11 +31,13 @@ impl Outcomes {
             Ok(outcomes) => outcomes,
             Err(finding) => return self.absent.extend([(node, finding)]),
         };
+
         for (target, outcome) in targets.into_iter().zip(outcomes) {
             let Target::Guests(vms) = &target else {
                 self.by_probe.insert((node, target), outcome);
                 continue;
             };
+
             for vm in vms {
                 let own = match &outcome {
                     Outcome::HaltedGuests(halted) if halted.contains(vm) => {
@@ -75,10 +77,12 @@ impl Outcomes {
             name: dependency.name.clone(),
             verdict: self.evidence(state, dependency, now).verdict(),
         };
+
         let ways = |probes: &Vec<Probe>| -> Vec<Finding> {
             probes.iter().filter_map(|probe| self.way(state, probe)).collect()
         };
         let no_directory = service.lacks_directory.then(|| vec![Finding::Failed(Cause::NoDirectory)]);
+
         Evidence {
             now,
             pause: service.pause,
@@ -139,6 +143,7 @@ impl Outcomes {
         let Some(outcome) = self.get(probe) else {
             return self.absent.get(node).cloned().unwrap_or_else(no_result);
         };
+
         match (target, outcome) {
             (_, Outcome::Passed) => Finding::Passed,
             (Target::Share(id), Outcome::Share(usage)) => share(state, *id, usage),

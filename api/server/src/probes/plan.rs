@@ -287,6 +287,7 @@ fn why_no_writes(state: &State, status: &DatabaseStatus) -> Option<Cause> {
             causes.extend((waiting > 0).then(|| count(waiting, "waiting commit")));
         }
     }
+
     (!causes.is_empty())
         .then(|| Cause::Check(format!("it takes no writes at the moment: {}", causes.join("; "))))
 }
@@ -301,11 +302,13 @@ fn served_volume(state: &State, resource: &Resource, now: Timestamp) -> Option<S
             .any(|(_, export)| export.volume == id)
             .then_some(Target::IscsiTarget(id))?,
     };
+
     let probes = match head(state, id) {
         _ if state.fill_of(id).is_some() => Err(failed("it is being restored")),
         Some((node, volume)) => Ok(vec![(node, volume), (node, server)]),
         None => Err(failed("it has no server")),
     };
+
     let pause = pauses::of_share(state, resource, now);
     Some(Service { probes, pause, ..Service::of(ServiceKind::Share, resource) })
 }
@@ -319,6 +322,7 @@ pub(crate) fn vm(state: &State, vm: &Vm, now: Timestamp) -> Option<Service> {
     if vm.spec.power == Power::Stopped || vm.control.is_paused || vm.is_deleting() {
         return None;
     }
+
     let status = &vm.status;
     let age_ms = now.since_ms(vm.status.since);
     let fill = state.fill_of_vm(vm.id);
@@ -334,6 +338,7 @@ pub(crate) fn vm(state: &State, vm: &Vm, now: Timestamp) -> Option<Service> {
         None if fill.is_some() => Err("its disks are being restored".into()),
         None => Err(status.message.clone().unwrap_or_else(|| "its guest is not running".into())),
     };
+
     let service = Service::new(ServiceKind::Vm, vm.id.to_string(), &vm.spec.name, Some(vm.spec.project));
     Some(Service { probes: probes.map_err(failed), pause: pauses::of_vm(state, vm, now), ..service })
 }

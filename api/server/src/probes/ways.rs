@@ -132,6 +132,7 @@ pub(super) fn to_database(state: &State, database: &Database, entrance: NodeId) 
         let mut own = node.interfaces.iter().filter(|interface| interface.subnet.contains(address));
         own.any(|interface| outside.from.iter().any(|range| range.contains(interface.address)))
     };
+
     let from = others(state, entrance).find(is_admitted)?;
     let address = SocketAddr::new(address, database.engine.port());
     Some((from.id, Target::Visit { address, host: None, reach: Reach::Expected }))

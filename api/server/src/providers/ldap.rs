@@ -135,6 +135,7 @@ async fn connect(url: &str, ca: &str) -> Result<Ldap, String> {
         let config = ClientConfig::builder().with_root_certificates(roots(ca)?).with_no_client_auth();
         settings = settings.set_config(Arc::new(config));
     }
+
     let (connection, ldap) = LdapConnAsync::with_settings(settings, url).await.map_err(|error| {
         let advice = match error.to_string().contains("certificate") {
             true => "Give its CA with --ca. The certificate needs the URL's host as a subject alternative name, and must not use SHA-1 or be a CA itself",
@@ -142,6 +143,7 @@ async fn connect(url: &str, ca: &str) -> Result<Ldap, String> {
         };
         format!("no TLS connection to {url}: {error}. {advice}")
     })?;
+
     // The task that drives the connection ends when the `ldap` handle is dropped.
     tokio::spawn(connection.drive());
     Ok(ldap)
@@ -182,6 +184,7 @@ impl Connection {
         let settings = &provider.settings;
         let ldap = connect(url, &settings.ca).await?;
         steps.push(format!("connected to {url} with TLS"));
+
         let mut this = Self {
             ldap,
             is_active_directory: false,
@@ -191,6 +194,7 @@ impl Connection {
             user_filter: settings.user_filter.clone(),
             mapped: settings.roles.iter().map(|it| it.0.clone()).collect(),
         };
+
         let account = &settings.account;
         match this.bind(account, &settings.secret.0).await? {
             Password::Accepted => {}
@@ -201,6 +205,7 @@ impl Connection {
                 ));
             }
         }
+
         steps.push(format!("logged in as {account}"));
         let wanted = &["supportedCapabilities", "defaultNamingContext", "namingContexts"];
         if let Some(root) = search(&mut this.ldap, "", Scope::Base, ANY, wanted).await?.pop() {
@@ -213,6 +218,7 @@ impl Connection {
                 }
             }
         }
+
         this.check_bases().await?;
         let kind = if this.is_active_directory { "Active Directory" } else { "an LDAP directory" };
         steps.push(format!("read {} in {kind}", this.base));
@@ -237,6 +243,7 @@ impl Connection {
         if password.is_empty() || password.contains('\0') {
             return Ok(Password::Refused);
         }
+
         match self.ldap.with_timeout(TIMEOUT).simple_bind(dn, password).await {
             Ok(result) if result.rc == 0 => Ok(Password::Accepted),
             Ok(result) if REFUSED.contains(&result.rc) => Ok(Password::of_refusal(&result.text)),
@@ -264,6 +271,7 @@ impl Connection {
                 .await
             }
         };
+
         let policies = found.iter().flatten().filter_map(Entry::lockout_policy);
         policies.reduce(Policy::and).unwrap_or_else(Policy::assumed)
     }
@@ -293,6 +301,7 @@ impl Connection {
         if name.is_empty() {
             return Ok(None);
         }
+
         let condition = match self.is_active_directory {
             true => format!("(|(sAMAccountName={name})(userPrincipalName={name}))"),
             false => format!("(uid={name})"),
@@ -301,6 +310,7 @@ impl Connection {
         if found.is_empty() && name.contains('@') {
             found = self.people(&format!("(mail={name})")).await?;
         }
+
         Ok(found.pop().filter(|_| found.is_empty()))
     }
 
@@ -329,16 +339,19 @@ impl Connection {
         if entry.is_disabled(now) {
             return Ok(None);
         }
+
         let flags = self.is_active_directory.then_some("userAccountControl");
         if let Some(name) =
             flags.into_iter().chain([self.subject_attribute()]).find(|flag| entry.values(flag).is_empty())
         {
             return Err(format!("the service account cannot read {name} of {}", entry.dn()));
         }
+
         let groups = match self.is_active_directory {
             true => self.token_groups(entry).await?,
             false => self.nested_groups(entry).await?,
         };
+
         Ok(Some(Account {
             subject: self.subject(entry),
             login: entry.login(),
@@ -361,12 +374,14 @@ impl Connection {
                 found.values("tokenGroups").iter().map(|sid| format!("(objectSid={})", escaped(sid))),
             );
         }
+
         if sids.is_empty() {
             let dn = entry.dn();
             return Err(format!(
                 "the service account cannot read the groups of {dn}. Add it to the Windows Authorization Access Group"
             ));
         }
+
         self.groups(&sids).await
     }
 
@@ -374,6 +389,7 @@ impl Connection {
         let has_member = |dn: &str| format!("(member={0})(uniqueMember={0})", ldap_escape(dn));
         let mut next = vec![has_member(entry.dn())];
         next.extend(entry.values("uid").first().map(|uid| format!("(memberUid={})", escaped(uid))));
+
         let mut groups = Vec::new();
         let mut seen = BTreeSet::new();
         while !next.is_empty() {
@@ -382,6 +398,7 @@ impl Connection {
             next = found.iter().map(|group| has_member(group.dn())).collect();
             groups.append(&mut found);
         }
+
         self.unambiguous(groups, &seen).await
     }
 
@@ -399,6 +416,7 @@ impl Connection {
         if names.is_empty() {
             return Ok(groups);
         }
+
         let filter = format!("(&(|{names})(|(member=*)(uniqueMember=*)(objectClass=posixGroup)))");
         for other in self.groups(&[filter]).await? {
             let name = other.group_name();
@@ -406,13 +424,16 @@ impl Connection {
             if own_dns.contains(dn) {
                 continue;
             }
+
             if self.mapped.contains(&name) && groups.iter().any(|group| group.group_name() == name) {
                 return Err(format!(
                     "several groups are named {name}, among them {dn}. Rename one, or exclude it with --group-base"
                 ));
             }
+
             groups.retain(|group| group.group_name() != name);
         }
+
         Ok(groups)
     }
 }

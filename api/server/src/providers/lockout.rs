@@ -84,6 +84,7 @@ async fn propose(
     if state.level < Level::FIFTH || cluster.leader().is_none() {
         return None;
     }
+
     let proposal = Proposal {
         request: RequestId(Uuid::now_v7()),
         actor: Actor::User(NOBODY, None),

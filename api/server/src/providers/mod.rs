@@ -163,6 +163,7 @@ async fn locate(
     if matches!(who, Claimant::Linked(account) if account.provider.as_str() != name) {
         return Ok(None);
     }
+
     let provider = Opened::named(server, state, name)?;
     let mut connection = Connection::open(&provider).await.map_err(|error| provider.unavailable(&error))?;
     let entry = match who {

@@ -78,6 +78,7 @@ async fn fetch(request: RequestBuilder) -> Result<(StatusCode, Value), String> {
             return Err(format!("the response of {} is too large", response.url()));
         }
     }
+
     Ok((response.status(), serde_json::from_slice(&body).unwrap_or_default()))
 }
 
@@ -108,6 +109,7 @@ fn groups_of(claims: &Value, claim: &str) -> BTreeSet<String> {
         "" => vec![&claims["groups"], &claims["roles"]],
         path => vec![claims.get(path).unwrap_or_else(|| path.split('.').fold(claims, |it, key| &it[key]))],
     };
+
     let items = values
         .into_iter()
         .flat_map(|value| value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice));
@@ -129,6 +131,7 @@ impl Issuer {
             .map_err(|error| error.to_string())?;
         let http = builder.https_only(true).redirect(Policy::none()).timeout(TIMEOUT).build();
         let http = http.map_err(|error| with_causes(&error))?;
+
         let url = format!("{issuer}/.well-known/openid-configuration");
         let (status, metadata) = fetch(http.get(&url)).await?;
         match text(&metadata, &["issuer"]).trim_end_matches('/') {
@@ -140,6 +143,7 @@ impl Issuer {
             }
             _ => {}
         }
+
         Ok(Self { http, settings, metadata })
     }
 
@@ -161,6 +165,7 @@ impl Issuer {
     ) -> Result<String, String> {
         let mut scopes = vec!["openid", "profile", "email"];
         scopes.extend(optional.iter().copied().filter(|scope| self.supports("scopes_supported", scope)));
+
         let mut url = self.endpoint("authorization_endpoint")?;
         url.query_pairs_mut()
             .append_pair("response_type", "code")
@@ -171,6 +176,7 @@ impl Issuer {
             .append_pair("nonce", &derived("nonce", pending))
             .append_pair("code_challenge", &derived("", &derived("verifier", pending)))
             .append_pair("code_challenge_method", "S256");
+
         // Google lacks that scope, and issues a refresh token only together with a consent.
         if optional.contains(&"offline_access") && self.metadata["issuer"] == GOOGLE {
             url.query_pairs_mut().append_pair("access_type", "offline").append_pair("prompt", "consent");
@@ -190,6 +196,7 @@ impl Issuer {
         let mut request = self.http.post(self.endpoint("token_endpoint")?);
         let mut form = form_urlencoded::Serializer::new(String::new());
         form.extend_pairs(grant);
+
         let methods = "token_endpoint_auth_methods_supported";
         if self.supports(methods, "client_secret_post") && !self.supports(methods, "client_secret_basic") {
             form.append_pair("client_id", id).append_pair("client_secret", secret);
@@ -197,6 +204,7 @@ impl Issuer {
             let encoded = |text: &str| form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>();
             request = request.basic_auth(encoded(id), Some(encoded(secret)));
         }
+
         Ok(request.header(header::CONTENT_TYPE, "application/x-www-form-urlencoded").body(form.finish()))
     }
 
@@ -235,21 +243,25 @@ impl Issuer {
             ("redirect_uri", redirect_uri),
             ("code_verifier", verifier.as_str()),
         ];
+
         let tokens =
             self.tokens(&grant).await?.map_err(|error| format!("the provider refuses the code: {error}"))?;
         let keys = self.keys().await?;
         self.verify(text(&tokens, &["id_token"]), keys, pending)
             .map_err(|error| format!("the ID token is invalid: {}", with_causes(&*error)))?;
+
         let claims = claims_of(&tokens).ok_or("the ID token is unreadable")?;
         let groups = groups_of(&claims, &self.settings.groups_claim);
         if groups.is_empty() && !claims["_claim_names"]["groups"].is_null() {
             return Err("the person has too many groups for an ID token. Use app roles".into());
         }
+
         // Identify Entra ID users by `oid`, because their `sub` differs for each OAuth client. The issuer
         // prefix, which contains the Entra tenant, makes the subject unique.
         let issuer = text(&claims, &["iss"]);
         let id: &[&str] =
             if issuer.starts_with("https://login.microsoftonline.com/") { &["oid", "sub"] } else { &["sub"] };
+
         let account = Account {
             password_changed_at: None,
             subject: format!("{issuer}#{}", text(&claims, id)),

@@ -44,6 +44,7 @@ mod tests {
     #[test]
     fn the_time_of_a_change_is_read_from_each_kind_of_directory() {
         const NEW_YEAR_MS: u64 = 1_767_225_600_000;
+
         let touched = ("whenChanged", "20260101000007.0Z");
         for (attributes, expected_ms) in [
             (vec![], 0),

@@ -33,6 +33,7 @@ pub(crate) fn free_name(state: &State, login: &str) -> Name {
         number += 1;
         name = format!("{stem}-{number}");
     }
+
     Name::new(name).expect("it has only the characters of a name")
 }
 
@@ -47,6 +48,7 @@ pub(crate) async fn commit(
         cluster.propose(proposal).await?.result?;
         Ok::<_, Problem>(cluster.read(Consistency::Linearizable).await?.state)
     };
+
     timeout(COMMIT_WITHIN, applied).await.map_err(|_| {
         Problem::new(Code::NoQuorum, "a first login and changed roles need a quorum")
             .remedy("Log in as a local user.")
@@ -94,6 +96,7 @@ pub(crate) async fn admit(
     let known = state.user_of_account(&link);
     let (city_roles, grants) = state.mapped_roles(&link);
     let has_role = !city_roles.is_empty() || !grants.is_empty();
+
     let id = known.map_or_else(|| UserId(Uuid::now_v7()), |user| user.id);
     let mut current = state.clone();
     if (has_role || known.is_some())
@@ -106,6 +109,7 @@ pub(crate) async fn admit(
             Err(problem) => return Err(problem),
         }
     }
+
     if !has_role {
         let name = &provider.name;
         return Err(Problem::new(
@@ -114,6 +118,7 @@ pub(crate) async fn admit(
         )
         .remedy(format!("An administrator can map one: scpctl directory set {name} --map GROUP=auditor")));
     }
+
     let user = current.tenancy.users.get(&id).filter(|user| user.enabled).cloned();
     Ok((current, user.ok_or_else(|| disabled(&account.login))?))
 }
@@ -130,6 +135,7 @@ pub(crate) async fn check_exclusions(state: &State, provider: &Opened, now: Time
             "these settings would end the sessions and API tokens of {name}. If that is intended, disable that user first"
         )
     };
+
     let mut connection = Connection::open(provider).await?;
     let mut outcome = Ok(());
     let mut includes_anybody = false;
@@ -139,6 +145,7 @@ pub(crate) async fn check_exclusions(state: &State, provider: &Opened, now: Time
         if !is_relevant {
             continue;
         }
+
         let groups =
             connection.recheck(&link.subject, now).await?.map(|person| person.groups).unwrap_or_default();
         if provider.settings.roles.iter().any(|it| groups.contains(&it.0)) {
@@ -150,6 +157,7 @@ pub(crate) async fn check_exclusions(state: &State, provider: &Opened, now: Time
             outcome = Err(refusal(&user.name));
         }
     }
+
     outcome
 }
 
@@ -159,6 +167,7 @@ pub(crate) async fn recheck_all(server: Server) -> Result<(), String> {
     if cluster.leader() != Some(cluster.node()) {
         return Ok(());
     }
+
     let state = cluster.read(Consistency::Stale).await.map_err(|error| error.to_string())?.state;
     let mut outcome = Ok(());
     for name in super::ldap_names(&state) {
@@ -166,6 +175,7 @@ pub(crate) async fn recheck_all(server: Server) -> Result<(), String> {
             outcome = Err(format!("leavers keep their access: {error}. See: scpctl directory test {name}"));
         }
     }
+
     outcome
 }
 
@@ -180,6 +190,7 @@ async fn recheck(server: &Server, state: &State, name: &str) -> Result<(), Strin
         if !user.enabled || link.groups.is_empty() {
             continue;
         }
+
         let change = match connection.recheck(&link.subject, cluster.now()).await {
             Ok(Some(account)) => update(state, &provider, &account, user.id),
             Ok(None) => Some(ChangeLogins::Leave { user: user.id, version: provider.settings.version }),
@@ -190,11 +201,13 @@ async fn recheck(server: &Server, state: &State, name: &str) -> Result<(), Strin
                 None
             }
         };
+
         if let Some(change) = change
             && let Err(problem) = commit(cluster, Actor::Leader(cluster.node()), change).await
         {
             outcome = Err(problem.detail);
         }
     }
+
     outcome
 }

@@ -25,6 +25,7 @@ pub fn main() -> io::Result<()> {
     let mut socket = file(&io::stdout())?;
     let mut order = Vec::new();
     socket.read_to_end(&mut order)?;
+
     let mut order: Order = serde_json::from_slice(&order)?;
     let files = Files { input: Some(file(&io::stdin())?), output: Some(file(&io::stderr())?) };
     let result = match confine(&mut order) {
@@ -41,6 +42,7 @@ fn confine(order: &mut Order) -> io::Result<()> {
     limit(Resource::Core, 0)?;
     // The CPU limit ends the child even if `scpd` is killed meanwhile.
     limit(Resource::Cpu, READ_WITHIN.as_secs())?;
+
     // Isolate the process only when running as root. A developer's unprivileged `scpd` has no privileges to drop.
     if geteuid().is_root() {
         isolate(&std::mem::replace(&mut order.directory, "/".into()))?;
@@ -58,6 +60,7 @@ fn isolate(root: &Path) -> io::Result<()> {
     chown(root, Some(USER), Some(USER))?;
     chroot(root)?;
     chdir("/")?;
+
     let user = Uid::from_raw(USER);
     let group = Gid::from_raw(USER);
     set_thread_groups(&[])?;

@@ -58,6 +58,7 @@ impl Job {
                 let name =
                     prepared.stated.name.as_ref().or(prepared.default_name.as_ref()).map(Name::to_string);
                 let before = name.as_ref().and_then(|name| apps.get(name));
+
                 let mut dumps = prepared.package.dumps();
                 let prepared = prepared.with_compose(before)?;
                 if prepared.is_composed() {
@@ -66,6 +67,7 @@ impl Job {
                     let mounted = prepared.package.dumps();
                     dumps.retain(|dump| !mounted.contains(dump));
                 }
+
                 json(&Analysis {
                     files: prepared.package.file_count() as u64,
                     unpacked_bytes: prepared.package.size_bytes(),
@@ -109,6 +111,7 @@ fn read_descriptor(read: &v1::OvfRead) -> Result<v1::OvfContents, String> {
     if digests.get(&read.file_name).is_some_and(|digest| !digest.matches(&bytes[..]).unwrap_or_default()) {
         return Err(format!("{name} {DIGEST_MISMATCH}"));
     }
+
     let vm = descriptor::read(&descriptor::text(&bytes), read.configuration.as_deref())
         .map_err(|why| format!("{name} cannot be imported: {why}"))?;
     let checksums = digests.into_iter().map(|(name, digest)| (name, digest.to_string())).collect();

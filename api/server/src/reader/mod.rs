@@ -164,12 +164,14 @@ async fn in_child(program: Program, order: Order, files: Files) -> Result<String
     let (mut socket, theirs) = UnixStream::pair()?;
     let theirs = theirs.into_std()?;
     theirs.set_nonblocking(false)?;
+
     let stdio = |file: Option<File>| file.map_or_else(Stdio::null, Stdio::from);
     let mut command = tokio::process::Command::from(program()?);
     // Shrink mimalloc's arena, or it would reserve a GiB before the memory limit is set.
     command.arg(COMMAND).env("MIMALLOC_ARENA_RESERVE", "32MiB").kill_on_drop(true);
     command.stdin(stdio(files.input)).stdout(OwnedFd::from(theirs)).stderr(stdio(files.output));
     let ended = wait(command.spawn()?, Limit::Deadline(READ_WITHIN));
+
     // Drop `command` to close our copy of the child's end of the socket.
     drop(command);
     let exchange = async move {
@@ -179,14 +181,17 @@ async fn in_child(program: Program, order: Order, files: Files) -> Result<String
         socket.take(RESULT_BYTES_MAX).read_to_end(&mut result).await?;
         Ok::<_, io::Error>(result)
     };
+
     let (output, result) =
         futures::future::try_join(ended, exchange).await.map_err(|error| match error.kind() {
             io::ErrorKind::TimedOut => Failure::Timeout,
             _ => Failure::from(error),
         })?;
+
     if let Ok(result) = serde_json::from_slice(&result) {
         return result;
     }
+
     tracing::warn!(status = %output.status, "the reader of a tenant's file ended without a result");
     Err(Failure::Content(format!("it cannot be read within {MEMORY_MIB_MAX} MiB of memory")))
 }

@@ -61,6 +61,7 @@ pub(super) async fn authenticate(
         invalid.number("lifetime_s", login.lifetime_s, TOKEN_LIFETIME_S_DEFAULT, 1..=TOKEN_LIFETIME_S_MAX);
     invalid.check(login.password.len() <= v1::PASSWORD_BYTES_MAX, "password", "is too long");
     invalid.finish()?;
+
     let Snapshot { state, .. } = freshest(server).await?;
     let named = state.find_user(&login.user).filter(|user| user.name.as_str() == login.user);
     let user = named.or_else(|| state.local_user_with_email(&providers::folded(&login.user)));
@@ -83,6 +84,7 @@ pub(super) async fn authenticate(
             Ok(None) | Err(_) => {}
         }
     }
+
     let login = check_login(server, &state, user, login, address).await?;
     Ok(token::issue(&*server.shared.cluster, &login, lifetime_s, purpose))
 }
@@ -137,6 +139,7 @@ pub(super) async fn check_password_of(
         .await
         .map(|()| state.clone());
     };
+
     let admitted = through_directory(server, state, Claimant::Linked(account), &password, address).await?;
     admitted.map(|(state, _)| state).ok_or_else(login_failed)
 }
@@ -159,8 +162,10 @@ async fn conclude<'a>(
         }
         Err(problem) => Err(problem),
     };
+
     attempts::login(server, user, &login.user, address, checked.as_ref().err()).await;
     let (user, standing) = checked?;
+
     // Read the state again, to include the log entries that this login committed. A token's issue time is the
     // state's time, which advances only with commits, so an older state would make the new token look old.
     let later = server.shared.cluster.read(Consistency::Stale).await?.state;
@@ -192,6 +197,7 @@ pub(crate) async fn check_password(
     let passwords = &server.shared.passwords;
     let throttled = |wait| too_many("failed logins as this user from this address", wait);
     throttle.check(name, address).map_err(throttled)?;
+
     // An attempt counts as failed until it succeeds. Count it only once it has a hashing slot, so that logins
     // which are merely queued throttle nobody.
     let turn = passwords.turn(address).await?;
@@ -199,6 +205,7 @@ pub(crate) async fn check_password(
     if !passwords.verify(&turn, hash, password).await? {
         return Err(login_failed());
     }
+
     throttle.succeeded(name, address);
     Ok(())
 }
@@ -213,10 +220,12 @@ pub(crate) async fn whoami(call: Call) -> Answer {
         Identity::Local(_) | Identity::Visitor(_) => None,
         Identity::User { id, .. } => call.state.tenancy.users.get(id),
     };
+
     let Some(user) = user else {
         let city_roles = vec![v1::CityRole::Admin];
         let name = "root on this server".to_owned();
         let grants = Vec::new();
+
         let expires_at = None;
         let api_token = None;
         return call.ok(&v1::Whoami {
@@ -231,12 +240,14 @@ pub(crate) async fn whoami(call: Call) -> Answer {
             api_token,
         });
     };
+
     let (city_roles, grants) = view::grants(user);
     let expires_at = call.proof.token().and_then(|token| token.expires_at(&call.state)).map(Into::into);
     let needs_second_factor =
         call.state.requires_totp_of(user) && user.totp.is_none() && call.identity.api_token().is_none();
     let api_token = call.identity.api_token().and_then(|id| call.state.tenancy.api_tokens.get(&id));
     let api_token = api_token.map(|token| view::api_token(&call.state, token));
+
     let id = Some(user.id.to_string());
     let name = user.name.to_string();
     call.ok(&v1::Whoami {

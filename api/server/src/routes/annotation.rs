@@ -42,6 +42,7 @@ pub(crate) async fn annotate(
         Subject::Project(project) => call.may(Action::DataClassManage, Scope::Project(project))?,
         _ => call.may_annotate(subject)?,
     }
+
     let v1::AnnotationsChange { description, metadata } = body;
     call.annotations = Some(Box::new(AnnotationChange { description, metadata, ..Default::default() }));
     call.commit_labels(subject).await?;

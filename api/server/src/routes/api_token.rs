@@ -37,6 +37,7 @@ fn find(call: &Call, text: &str) -> Result<ApiTokenId, Problem> {
     if let Some(token) = by_id {
         return if is_visible(call, token) { Ok(token.id) } else { Err(not_found()) };
     }
+
     let named = call
         .state
         .tenancy
@@ -77,19 +78,23 @@ pub(crate) async fn create_api_token(mut call: Call, Body(body): Body<v1::ApiTok
     let user = owner(&call, body.user.as_deref())?;
     call.may(Action::ApiTokenManage, Scope::User(user))?;
     call.has_fresh_proof()?;
+
     let mut invalid = Invalid::default();
     let id = invalid.id(body.id.as_deref(), ApiTokenId(call.made_id()));
     let name = invalid.name("name", &body.name);
     let project = body.project.as_deref().map(|text| call.find_project(text).map(|project| project.id));
     let project = invalid.take("project", project.transpose().map_err(Unusable::from));
+
     let provider = call.state.tenancy.users.get(&user).and_then(|user| call.state.provider_of(user));
     let must_expire = provider.is_some_and(|provider| provider.issuer().is_some());
     let longest_s = if must_expire { OIDC_LIFETIME_S_MAX } else { API_TOKEN_LIFETIME_S_MAX };
     let lifetime_s = invalid.number("lifetime_s", body.lifetime_s, longest_s, 60..=longest_s);
     invalid.finish()?;
+
     let id = valid(id);
     let (secret, secret_digest) = new_secret();
     let now = call.cluster().now().max(call.state.time);
+
     let command = CreateApiToken {
         id,
         user,
@@ -103,6 +108,7 @@ pub(crate) async fn create_api_token(mut call: Call, Body(body): Body<v1::ApiTok
         expires_at: (must_expire || body.lifetime_s.is_some()).then(|| now.plus_ms(lifetime_s * 1000)),
     };
     call.commit(Command::CreateApiToken(Box::new(command))).await?;
+
     let token = call.made(call.state.tenancy.api_tokens.get(&id))?;
     if token.secret_digest != secret_digest {
         let told = format!("API token {} exists, and its secret was already shown", token.name);
@@ -110,6 +116,7 @@ pub(crate) async fn create_api_token(mut call: Call, Body(body): Body<v1::ApiTok
             .reason("the secret is not stored, so it cannot be shown again")
             .remedy(format!("Revoke it (scpctl token revoke {id}) and make another.")));
     }
+
     call.created(&v1::ApiTokenCreated {
         id: id.to_string(),
         name: token.name.to_string(),

@@ -40,6 +40,7 @@ impl Call {
         if matches!(self.identity, Identity::Visitor(_)) {
             return problem.remedy("Ask the project's members in that city.");
         }
+
         let approvers = view::rule(&self.state, need.project).approvers;
         let approvers: Vec<String> = approvers.into_iter().map(|approver| approver.name).collect();
         match self.open_request(need).await {
@@ -50,6 +51,7 @@ impl Call {
                     .filter(|approver| !request.agreed.contains(approver))
                     .map(String::as_str)
                     .collect();
+
                 let count = if request.agreed.is_empty() { "two" } else { "one" };
                 let notice = request
                     .valid_from
@@ -78,6 +80,7 @@ impl Call {
             self.cluster().propose(proposal).await?.result?;
             state = self.cluster().read(Consistency::Linearizable).await?.state;
         }
+
         let (number, approval) = self.made(state.approval_for(actor, &need, time))?;
         Ok(view::approval(&state, number, approval, time))
     }
@@ -142,10 +145,12 @@ pub(crate) async fn set_two_person_rule(
 ) -> Answer {
     let project = project_of(&call, &query)?;
     call.may(Action::GrantManage, project.map_or(Scope::City, Scope::Project))?;
+
     let invalid = |why: String| Problem::invalid_field("approvers", why);
     if body.approvers.len() > APPROVERS_MAX {
         return Err(invalid(format!("are at most {APPROVERS_MAX}")));
     }
+
     let user = |text: &String| {
         call.state
             .find_user(text)
@@ -156,6 +161,7 @@ pub(crate) async fn set_two_person_rule(
     if approvers.len() == 1 {
         return Err(invalid("are at least two different users".into()));
     }
+
     call.commit(Command::SetTwoPersonRule(SetTwoPersonRule { project, approvers })).await?;
     call.ok(&view::rule(&call.state, project))
 }
@@ -187,11 +193,13 @@ pub(crate) async fn request_access(mut call: Call, Body(body): Body<v1::AccessRe
     })?;
     let reason = body.reason;
     let is_emergency = body.emergency_s.is_some();
+
     let command = match body.emergency_s {
         Some(duration_s) => Command::OpenEmergencyAccess(OpenEmergencyAccess { project, reason, duration_s }),
         None => Command::RequestApproval(Box::new(RequestApproval { need: need.clone(), reason })),
     };
     call.commit(command).await?;
+
     let is_meant = |approval: &Approval| {
         (approval.requester, &approval.need, approval.is_emergency)
             == (call.identity.user(), &need, is_emergency)

@@ -62,6 +62,7 @@ fn is_by(entry: &AuditEntry, user: &str) -> bool {
     if matches!(&entry.proposal.command, Command::RecordAttempt(it) if it.who.as_deref() == Some(user)) {
         return true;
     }
+
     match entry.proposal.actor {
         Actor::User(id, _) | Actor::Program { user: id, .. } => {
             entry.note.who.as_ref().is_some_and(|name| name.as_str() == user) || id.to_string() == user
@@ -99,11 +100,13 @@ async fn found(call: &Call, query: &v1::AuditQuery, purpose: Purpose) -> Result<
         Purpose::List => (LIMIT_DEFAULT, LIMIT_MAX),
         Purpose::Export => (AUDIT_EXPORT_MAX, AUDIT_EXPORT_MAX),
     };
+
     let mut invalid = Invalid::default();
     let most = invalid.number("limit", query.limit, limit, 1..=limit_max) as usize;
     let since = invalid.take("since", query.since.as_deref().map(str::parse::<v1::Time>).transpose());
     invalid.check(query.project.is_some() || !query.deleted, "deleted", "needs the name of a project");
     invalid.finish()?;
+
     let ids = projects.iter().map(|(id, _)| *id).collect();
     let wanted = AuditFilter {
         projects: ids,
@@ -111,6 +114,7 @@ async fn found(call: &Call, query: &v1::AuditQuery, purpose: Purpose) -> Result<
         object: query.object.clone(),
         nodes: query.nodes,
     };
+
     let identity = call.identity.clone();
     let search = AuditSearch {
         before: query.before,
@@ -119,10 +123,12 @@ async fn found(call: &Call, query: &v1::AuditQuery, purpose: Purpose) -> Result<
         is_wanted: Arc::new(move |entry| wanted.has(entry) && is_visible(&identity, entry)),
         verified_by: (purpose == Purpose::Export).then(|| call.state.clone()),
     };
+
     let found = call.cluster().search_audit(search).await?;
     let export =
         found.check.as_ref().map(|check| export(call, filter(call, query, &projects), check)).transpose()?;
     let city = call.state.city.as_ref().ok_or_else(|| Problem::from(Rejection::NotInitialised))?;
+
     let mut items = view::audit::entries(&call.state, &found.entries, |rejection| call.concealed(rejection));
     name_deleted_projects(&mut items, &projects);
     Ok(v1::AuditList {
@@ -149,11 +155,13 @@ async fn projects(call: &Call, query: &v1::AuditQuery) -> Result<Vec<(ProjectId,
         Err(problem) if !query.deleted => problem,
         Ok(_) | Err(_) => Problem::not_found("deleted project", text),
     };
+
     // Only city-wide roles can read a deleted project's entries, because its members' roles were deleted with
     // it.
     if !call.allowed(Action::AuditRead, Scope::City) {
         return Err(unknown);
     }
+
     let name = text.rsplit('/').next().unwrap_or(text).to_owned();
     let state = call.state.clone();
     let seen = Mutex::new(BTreeSet::new());
@@ -166,6 +174,7 @@ async fn projects(call: &Call, query: &v1::AuditQuery) -> Result<Vec<(ProjectId,
             && !state.tenancy.projects.contains_key(&id)
             && seen.lock().unwrap_or_else(PoisonError::into_inner).insert(id)
     });
+
     let search =
         AuditSearch { before: None, since: Timestamp(0), most: NAMESAKES_MAX, is_wanted, verified_by: None };
     let found = call.cluster().search_audit(search).await?.entries;
@@ -182,6 +191,7 @@ fn name_deleted_projects(items: &mut [v1::AuditEntry], queried: &[(ProjectId, St
         items.iter().filter_map(|item| item.project.as_ref()).filter(|project| project.name != project.id);
     let mut names: BTreeMap<_, _> = named.map(|project| (project.id.clone(), project.name.clone())).collect();
     names.extend(queried.iter().map(|(id, name)| (id.to_string(), name.clone())));
+
     for project in items.iter_mut().filter_map(|item| item.project.as_mut()) {
         if let Some(name) = names.get(&project.id) {
             project.name.clone_from(name);
@@ -215,6 +225,7 @@ fn export(call: &Call, filter: Vec<String>, check: &AuditCheck) -> Result<Box<v1
             "Export from another server. An auditor sees which are intact: scpctl audit verify --all-nodes",
         ));
     }
+
     let is_auditor = call.allowed(Action::AuditRead, Scope::City);
     Ok(Box::new(v1::AuditExport {
         requested_by: call.who(),
@@ -235,6 +246,7 @@ fn lost(state: &State, checks: &[&AuditCheck]) -> Vec<(u64, u64)> {
         return Vec::new();
     }
     let Some(after) = state.audit.complete_after else { return Vec::new() };
+
     let mut lost = vec![(after, u64::MAX)];
     for check in checks {
         let pairs = lost.iter().flat_map(|lost| check.missing.iter().map(move |gap| (lost, gap)));
@@ -255,6 +267,7 @@ pub(crate) async fn check(call: Call, Params(query): Params<v1::AuditCheckQuery>
         true => call.state.nodes.keys().copied().collect(),
         false => vec![call.cluster().node()],
     };
+
     let checks = join_all(nodes.iter().map(|node| call.cluster().call(*node, CheckAudit {}, SLOW)));
     let oldest = join_all(nodes.iter().map(|node| call.cluster().call(*node, GetOldestAuditTime {}, QUICK)));
     let (checks, oldest) = tokio::join!(checks, oldest);

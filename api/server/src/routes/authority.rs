@@ -48,6 +48,7 @@ pub(crate) async fn show_exposure(call: Call) -> Answer {
             (in_use.trim() == city.ca_certificate.trim()).then_some(node.id)
         });
     }
+
     let current: Vec<NodeId> = join_all(asked).await.into_iter().flatten().collect();
     call.ok(&view::theft::exposure(&call.state, &current))
 }
@@ -63,6 +64,7 @@ pub(crate) async fn replace_authority(mut call: Call, Body(body): Body<v1::Autho
     if let Some(answer) = call.repeated() {
         return answer.and_then(|()| call.ok(&view::theft::authority(&call.state)));
     }
+
     call.needs_level(Level::FOURTH)?;
     let stolen = body.stolen.as_deref().map(|name| node::find(&call, name)).transpose()?;
     if let Some(node) = stolen.filter(|node| call.state.nodes.get(node).is_some_and(|node| node.is_up())) {
@@ -73,6 +75,7 @@ pub(crate) async fn replace_authority(mut call: Call, Body(body): Body<v1::Autho
         })
         .remedy(format!("Disconnect {name} or switch it off, wait ten seconds, and repeat the command.")));
     }
+
     let command = ask_a_voter(&call, PrepareAuthority { stolen }).await?;
     call.commit(Command::ReplaceAuthority(Box::new(command))).await?;
     call.ok(&view::theft::authority(&call.state))
@@ -86,6 +89,7 @@ where
 {
     let mut voters = call.cluster().agreement().voters;
     voters.retain(|voter| call.state.nodes.get(voter).is_some_and(|node| node.is_up()));
+
     let mut last = "no voter is up".to_owned();
     for voter in voters {
         match call
@@ -98,6 +102,7 @@ where
             Ok(Err(why)) | Err(why) => last = why,
         }
     }
+
     Err(Problem::new(Code::WrongState, format!("no server could use the key of the city's CA: {last}"))
         .remedy("Nothing was changed. Check the servers, and repeat the command: scpctl status"))
 }

@@ -58,11 +58,13 @@ pub(crate) async fn carry_out(State(Many { server, routes }): State<Many>, reque
     if changes.is_empty() || changes.len() > BATCH_CHANGES_MAX {
         return Err(Problem::invalid_field("changes", format!("has 1 to {BATCH_CHANGES_MAX} of them")));
     }
+
     let (proposals, carried) = Proposals::carried(server.shared.cluster.clone());
     let company = BatchContext { call: call.clone(), proposals };
     let requests = each(changes, company, peer)?;
     let places = requests.len().div_ceil(CHANGES_A_PLACE) as u32;
     let places = server.shared.requests.clone().try_acquire_many_owned(places).map_err(|_| overloaded())?;
+
     let id = Uuid::new_v4().to_string();
     let under_way: FuturesUnordered<_> = requests
         .into_iter()
@@ -75,6 +77,7 @@ pub(crate) async fn carry_out(State(Many { server, routes }): State<Many>, reque
             line(at, crate::attempts::observed(server.clone(), method, uri, work), id.clone())
         })
         .collect();
+
     let mut under_way = under_way.ready_chunks(BATCH_CHANGES_MAX);
     let mut carried = Box::pin(carried.fuse());
     let mut limit = Box::pin(sleep(server.shared.options.request_timeout));
@@ -87,8 +90,10 @@ pub(crate) async fn carry_out(State(Many { server, routes }): State<Many>, reque
         let _ = carried.as_mut().poll(context);
         limit.as_mut().poll(context).map(|()| None)
     });
+
     let mut response = call.stamp(HttpBody::from_stream(lines).into_response());
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(LINES));
+
     if let Some(address) = leader(&call) {
         response.headers_mut().insert(v1::LEADER, address);
     }
@@ -129,10 +134,12 @@ fn alone(change: Change) -> Result<HttpRequest, (&'static str, String)> {
         "DELETE" => Method::DELETE,
         other => return Err(("method", format!("{} is none of POST, PUT, PATCH, DELETE", shown(other)))),
     };
+
     let mut request = HttpRequest::builder().method(method).uri(change.path);
     if let Some(key) = change.idempotency_key {
         request = request.header(v1::IDEMPOTENCY_KEY, key);
     }
+
     let body = match change.body {
         Some(body) => {
             request = request.header(header::CONTENT_TYPE, "application/json");
@@ -149,10 +156,12 @@ async fn line(at: usize, answer: impl Future<Output = Response>, id: String) -> 
         Ok(answer) => answer,
         Err(_) => internal("a change panicked").into_response(),
     };
+
     let answer = finish(answer, &id).await;
     let status = answer.status().as_u16();
     let is_json = is_json(&answer);
     let mut line = format!("{{\"at\":{at},\"status\":{status}").into_bytes();
+
     // The response to a change is a single object, of about the size of its request.
     let body = to_bytes(answer.into_body(), 4 * BODY_BYTES_MAX).await.unwrap_or_default();
     if is_json && !body.is_empty() {

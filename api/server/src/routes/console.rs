@@ -80,8 +80,10 @@ pub(crate) async fn screen(
     let (vm, admitted) = admitted(&call, &vm, query.project.as_deref(), upgrade)?;
     // Below this format level, the audit log cannot record the access.
     call.needs_level(Level::THIRD)?;
+
     let state = &call.state;
     call.look(Access::Screen, Subject::Vm(vm)).await?;
+
     let screen = call.cluster().screen(vm).await.map_err(|error| {
         let mut problem = Problem::from(error);
         if let Some(found) = state.compute.vms.get(&vm) && problem.code == Code::WrongState.text() {
@@ -111,6 +113,7 @@ pub(crate) async fn connect(
     let mut invalid = Invalid::default();
     invalid.check(query.port != 0, "port", "a TCP port, from 1 to 65535, is needed");
     invalid.finish()?;
+
     let (vm, admitted) = admitted(&call, &vm, query.project.as_deref(), upgrade)?;
     call.look(Access::Connection { port: query.port }, Subject::Vm(vm)).await?;
     let connection =
@@ -167,6 +170,7 @@ pub(crate) fn place(
         Problem::new(Code::MalformedRequest, format!("this is a WebSocket: {}", rejection.body_text()))
             .remedy("Open it with a WebSocket client, or scpctl vm console VM.")
     })?;
+
     let place = call.server.shared.consoles.try_take((&call.identity).into());
     let place =
         place.ok_or_else(|| Problem::new(Code::Overloaded, "too many consoles are open on this node"))?;
@@ -182,6 +186,7 @@ pub(crate) fn relayed(
     let expires_at = call.proof.token().and_then(|token| token.expires_at(&call.state));
     let good_for = expires_at.map_or(SESSION_MAX, |end| Duration::from_millis(end.since_ms(now)));
     let ended = ended(call.permit.clone(), good_for);
+
     let upgrade = upgrade.max_message_size(MESSAGE_BYTES_MAX).max_frame_size(MESSAGE_BYTES_MAX);
     upgrade.on_upgrade(async move |mut socket| {
         let _place = place;
@@ -259,9 +264,11 @@ pub(crate) async fn log(
     let bytes_max =
         invalid.number("bytes", query.bytes, CONSOLE_LOG_BYTES_DEFAULT, 1..=CONSOLE_LOG_BYTES_MAX);
     invalid.finish()?;
+
     let vm: &Vm = call.find(Action::VmRead, &vm, query.project.as_deref())?;
     call.may(Action::VmConsole, crate::Scope::Project(vm.spec.project))?;
     call.look(Access::ConsoleLog, Subject::Vm(vm.id)).await?;
+
     let request = GetConsoleLog { vm: vm.id, bytes_max };
     let log = async { call.cluster().call(node_of(vm)?, request, QUICK).await };
     Ok(text(&call, log.await.map_err(|error| of_guest(&call, vm.id, error))?.into()))

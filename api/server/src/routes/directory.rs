@@ -32,6 +32,7 @@ fn summary(state: &State, registered: &Registered) -> String {
         Some(Entry::Service(service)) => service.r#type.clone(),
         other => other.and_then(Entry::unique_name).unwrap_or(id).to_owned(),
     };
+
     let user = |id| state.display_name(Subject::User(id));
     let (text, is_enabled) = match &registered.entry {
         Entry::Domain(it) => (it.name.clone(), it.enabled),
@@ -58,5 +59,6 @@ fn summary(state: &State, registered: &Registered) -> String {
         Entry::Policy(it) => (it.r#type.clone(), true),
         Entry::Credential(it) => (format!("{} of {}", it.r#type, user(it.user_id)), !registered.is_suspended),
     };
+
     if is_enabled { text } else { format!("{text}, disabled") }
 }

@@ -61,21 +61,25 @@ pub(crate) async fn add_disk(
 ) -> Answer {
     let node = find(&call, &node)?;
     call.may(Action::NodeManage, Scope::City)?;
+
     let mut invalid = Invalid::default();
     let named_san = body.san.as_deref().and_then(|name| invalid.name("san", name));
     let source = source(&body, &mut invalid);
     invalid.finish()?;
+
     let is_lun = matches!(source, Some(DiskSource::Lun { .. }));
     let disk = DiskId(call.made_id());
     let added = match source {
         Some(source) => call.cluster().call(node, AttachDisk { source, disk }, SLOW).await?,
         None => call.cluster().call(node, FormatDisk { device: body.device, disk }, SLOW).await?,
     };
+
     let (disk, seen) = added.map_err(ClusterError::refused)?;
     let has_san = call.state.storage.disks.get(&(node, disk)).is_some_and(|known| known.san.is_some());
     let san = named_san.or_else(|| Name::new(DEFAULT_SAN).ok().filter(|_| is_lun && !has_san));
     let size_mib = seen.size_mib;
     call.commit(Command::AddDisk(Box::new(AddDisk { node, disk, seen, san }))).await?;
+
     // Report the new size now, because the state learns of a disk's growth only from the node's next report.
     call.created(&v1::Disk { size_mib, ..shown(&call, node, disk)? })
 }
@@ -87,6 +91,7 @@ fn source(body: &v1::DiskAdd, invalid: &mut Invalid) -> Option<DiskSource> {
     invalid.check(body.device.is_empty() == body.lvm.is_some(), "device", "or lvm is needed, and not both");
     invalid.check(is_lun || body.chap.is_none(), "chap", "is for a LUN");
     invalid.check(is_lun || !body.overwrite, "overwrite", "is for a LUN");
+
     if let Some(v1::LogicalVolume { group, size_mib }) = body.lvm.clone() {
         let is_name = (1..=127).contains(&group.len())
             && !group.starts_with(['-', '.'])
@@ -95,9 +100,11 @@ fn source(body: &v1::DiskAdd, invalid: &mut Invalid) -> Option<DiskSource> {
         invalid.check(size_mib >= SIZE_MIB_MIN, "lvm.size_mib", format!("is at least {SIZE_MIB_MIN} MiB"));
         return Some(DiskSource::LogicalVolume { group, size_mib });
     }
+
     if !is_lun {
         return None;
     }
+
     let chap = body.chap.clone().map(|v1::ChapCredentials { user, password }| Chap { user, password });
     let is_storable =
         chap.iter().all(|chap| Chap::is_storable(&chap.user) && Chap::is_storable(&chap.password));
@@ -106,6 +113,7 @@ fn source(body: &v1::DiskAdd, invalid: &mut Invalid) -> Option<DiskSource> {
         "chap",
         "needs a user and a password of 1 to 255 ASCII characters, without spaces",
     );
+
     let lun = invalid.take("device", body.device.parse::<Lun>())?;
     Some(DiskSource::Lun { lun, chap, may_overwrite: body.overwrite })
 }

@@ -26,6 +26,7 @@ async fn shown(call: &Call) -> Answer {
             Some((node, call.cluster().call(node, GetKeyStanding {}, ANSWERS_WITHIN).await.ok()?))
         });
     }
+
     let answers = join_all(asked).await.into_iter().flatten().collect();
     call.ok(&view::encryption::of_city(&call.state, &answers))
 }

@@ -19,11 +19,13 @@ fn statement(call: &Call, text: &str) -> Result<v1::ProjectErasure, Problem> {
         }
         None => erasure.name.as_str() == text || text.parse() == Ok(*id),
     };
+
     let manager = call.identity.user().filter(|_| call.identity.api_token().is_none());
     let is_visible = |id: &ProjectId, erasure: &ProjectErasure| {
         call.allowed(Action::WhereRead, Scope::Project(*id))
             || manager.is_some_and(|user| erasure.managers.contains(&user))
     };
+
     let found = call
         .state
         .residency
@@ -47,8 +49,10 @@ pub(crate) async fn erase_project(mut call: Call, Path(project): Path<String>) -
     if let Some(answer) = call.repeated() {
         return answer.and_then(|()| call.ok(&statement(&call, &project)?));
     }
+
     let id = call.find_project(&project)?.id;
     call.may(Action::GrantManage, Scope::Project(id))?;
+
     if call.identity.api_token().is_some() {
         // Require a city role, so that a deployment token cannot erase its project.
         call.may(Action::ProjectManage, Scope::City)?;
@@ -57,6 +61,7 @@ pub(crate) async fn erase_project(mut call: Call, Path(project): Path<String>) -
         let why = "backups also protect a project from its managers: without a two-person rule, an administrator erases them";
         call.may(Action::ProjectManage, Scope::City).map_err(|problem| problem.reason(why))?;
     }
+
     call.commit(Command::EraseProject(EraseProject { id })).await?;
     call.ok(&statement(&call, &id.to_string())?)
 }

@@ -57,6 +57,7 @@ impl EventFilter {
             let project = call.find_project(text).map_err(Unusable::from);
             invalid.take("project", project).map(|project| project.id)
         });
+
         let kind = query.subject_kind.as_deref().map(SubjectKind::from_word);
         if kind == Some(None) {
             let words: Vec<_> = SubjectKind::ALL.iter().map(|kind| kind.word()).collect();
@@ -82,11 +83,13 @@ pub(crate) async fn list(call: Call, Params(query): Params<EventQuery>) -> Answe
     let mut invalid = Invalid::default();
     let limit = invalid.number("limit", query.limit, LIMIT_DEFAULT, 1..=LIMIT_MAX) as usize;
     invalid.finish()?;
+
     let wanted = EventFilter::new(&call, &query)?;
     let state = &call.state;
     let oldest = oldest(state);
     let from = query.after.map_or(0, |after| after.saturating_add(1)).max(oldest);
     let skip = usize::try_from(from - oldest).unwrap_or(usize::MAX);
+
     let keep = |event: &&Event| wanted.has(event) && visible(&call.identity, event);
     let list = if query.newest {
         let kept = state.events.iter().skip(skip).rev().filter(keep);
@@ -101,6 +104,7 @@ pub(crate) async fn list(call: Call, Params(query): Params<EventQuery>) -> Answe
         let after = if more { last.unwrap_or_default() } else { state.next_event.saturating_sub(1) };
         v1::EventList { items, after, more, oldest }
     };
+
     call.ok(&list)
 }
 
@@ -114,18 +118,21 @@ pub(crate) async fn watch(call: Call, headers: HeaderMap, Params(query): Params<
     if let Some(project) = wanted.project {
         call.may(Action::ProjectRead, Scope::Project(project))?;
     }
+
     let after = last_event_id(&headers)?.or(query.after);
     let place = call.server.shared.watches.try_take((&call.identity).into());
     let place = place.ok_or_else(|| {
         Problem::new(Code::Overloaded, "too many watches are open on this node").remedy("Ask another node.")
     })?;
     let applied = call.server.shared.cluster.applied();
+
     let next = after.map_or(call.state.next_event, |after| after.saturating_add(1));
     let start = Position::of(&call.state, next);
     let server = call.server.clone();
     let proof = call.proof.clone();
     let silent_until = Instant::now() + KEEP_ALIVE;
     let watcher = Watcher { server, proof, wanted, applied, next: start.next, silent_until, _place: place };
+
     let first = stream::iter([Ok(Bytes::from(start.frame))]);
     let frames = Body::from_stream(
         first.chain(watcher.frames()).take_until(call.permit.clone().withdrawn(Expiry::Ends)),
@@ -186,11 +193,13 @@ impl Watcher {
             let shared = &self.server.shared;
             let Snapshot { state, .. } = shared.cluster.read(Consistency::Stale).await.ok()?;
             let identity = identify(&self.proof, &state, &self.server, Check::Again).ok()?;
+
             let Ok(events) = state.events_from(self.next) else {
                 let resync = Position::resync(&state, self.next);
                 self.next = resync.next;
                 return Some(self.said(resync.frame.into()));
             };
+
             let mut seen = 0;
             let mut next = self.next;
             let told = events.take(BATCH).inspect(|event| (seen, next) = (seen + 1, event.sequence + 1));
@@ -198,12 +207,14 @@ impl Watcher {
             let mut frames = BytesMut::new();
             shared.event_cache.append(&mut frames, &state, told);
             self.next = next;
+
             if !frames.is_empty() {
                 return Some(self.said(frames.freeze()));
             }
             if seen == BATCH {
                 continue;
             }
+
             match timeout_at(self.silent_until, self.applied.changed()).await {
                 Ok(changed) => changed.ok()?,
                 // Send an SSE comment as a keepalive.

@@ -36,6 +36,7 @@ pub(crate) async fn upload_file(
     let project = call.project_for(Action::ResourceManage, query.project.as_deref())?.id;
     call.may(Action::ResourceManage, Scope::Project(project))?;
     call.needs_level(Level::FOURTH)?;
+
     let id: ImageId = id.parse().map_err(|_| Problem::invalid_field("id", "is not a UUID"))?;
     if !call.state.compute.images.contains_key(&id) {
         staging::may_be_on(&call.state, call.cluster().node(), project, "dump")?;
@@ -49,6 +50,7 @@ pub(crate) async fn upload_file(
         let record = files::store(&call, id, project, files::NAME, length, body).await?;
         call.commit(record).await?;
     }
+
     let file =
         call.state.compute.images.get(&id).filter(|image| image.is_archive && image.project == project);
     let file = file
@@ -64,11 +66,13 @@ fn find<'a>(call: &'a Call, text: &str) -> Result<(&'a Operation, &'a Image), Pr
         .ok()
         .and_then(|id: ImageId| call.state.compute.images.get(&id))
         .filter(|image| image.is_archive);
+
     let mut own = call.state.operations.all().filter(|operation| {
         operation.phase == OperationPhase::Succeeded && view::operation::is_own(call, operation)
     });
     let found = file
         .and_then(|file| Some((&**own.find(|operation| operation.files().any(|id| id == file.id))?, file)));
+
     let gone = || {
         Problem::not_found("file", text)
             .remedy("Export again: a file stays until its download, and for a day at most.")

@@ -53,6 +53,7 @@ pub(crate) async fn create(mut call: Call, Body(body): Body<v1::FlavorCreate>) -
     let name = invalid.name("name", &body.name);
     let least = RESOURCES_MIN;
     let most = Resources { vcpus: VCPUS_MAX, ..RESOURCES_MAX };
+
     let mut number = |field: &str, value, range| invalid.number(field, Some(value), 0, range);
     let given = body.resources;
     let resources = Resources {
@@ -61,6 +62,7 @@ pub(crate) async fn create(mut call: Call, Body(body): Body<v1::FlavorCreate>) -
         disk_mib: number("resources.disk_mib", given.disk_mib, least.disk_mib..=most.disk_mib),
     };
     invalid.finish()?;
+
     let id = valid(id);
     let nesting = body.nested_virtualisation.unwrap_or_default();
     call.commit(Command::CreateFlavor(CreateFlavor { id, name: valid(name), resources, nesting })).await?;
@@ -77,6 +79,7 @@ pub(crate) async fn delete(mut call: Call, Path(flavor): Path<String>) -> Answer
     if let Some(answer) = call.repeated() {
         return answer.and_then(|()| call.no_content());
     }
+
     let found = call.state.find_flavor(&flavor).ok_or_else(|| Problem::not_found("flavor", &flavor))?;
     let id = found.id;
     call.commit(Command::DeleteFlavor(DeleteFlavor { id })).await?;

@@ -75,10 +75,12 @@ fn is_unprotected(state: &State, vm: Option<VmId>, id: ResourceId) -> Result<(),
         Problem::new(Code::WrongState, format!("{name} is protected, so its contents cannot be replaced"))
             .remedy(format!("Remove the protection first: {unprotect}"))
     };
+
     let Subject::Resource(key) = Unit::Replica(id).subject() else { return Ok(()) };
     if let Some(volume) = state.resources.get(&key).filter(|volume| volume.is_protected) {
         return Err(refusal(&volume.name, format!("scpctl volume unprotect {}", volume.name)));
     }
+
     let booted = state.spec_of::<Volume>(id).filter(|volume| volume.is_root).and_then(|volume| volume.vm);
     let protected = vm.or(booted).and_then(|vm| state.compute.vms.get(&vm)).filter(|vm| vm.is_protected);
     protected
@@ -149,6 +151,7 @@ fn disk(
         name: call.state.name_of(Unit::Replica(volume).subject())?.clone(),
         is_root: call.state.spec_of::<Volume>(volume)?.is_root,
     };
+
     let id = ImageId(derived(call.made_id(), &[volume.0.as_bytes()]));
     let name =
         Name::new(format!("{snapshot}-{}", source.name)).or_else(|_| Name::new(id.to_string())).ok()?;

@@ -44,14 +44,17 @@ pub(crate) async fn show_history(State(server): State<Server>, mut parts: Parts)
     let recorded_s =
         (call.cluster().now().0 / 1000).saturating_sub(RECORDED_AFTER_S + HistoryRange::Hour.step_s());
     let first = (recorded_s / range.step_s() + 1).saturating_sub(range.steps());
+
     let mut missing: BTreeSet<NodeId> = match object {
         Some(Object::Node(node)) => [node].into(),
         _ => call.state.nodes.keys().copied().collect(),
     };
+
     let is_asked = |node: &NodeId| {
         *node == call.cluster().node() || call.state.nodes.get(node).is_some_and(|node| node.is_up())
     };
     let asked: Vec<NodeId> = missing.iter().copied().filter(is_asked).collect();
+
     let ask =
         |node| ask(&call, node, GetHistory { object: object.unwrap_or(Object::Node(node)), range, first });
     let replies = stream::iter(asked).map(ask).buffer_unordered(ASKED_AT_ONCE);
@@ -61,6 +64,7 @@ pub(crate) async fn show_history(State(server): State<Server>, mut parts: Parts)
         missing.remove(&node);
         records.push(rows);
     }
+
     call.ok(&v1::History {
         step_s: range.step_s(),
         start: first * range.step_s(),

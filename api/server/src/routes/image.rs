@@ -49,12 +49,14 @@ pub(crate) async fn list(call: Call, Params(query): Params<v1::ListQuery>) -> An
                 .members
                 .keys()
                 .any(|member| call.allowed(Action::ImageRead, Scope::Project(*member)));
+
         visible
             && !image.is_deleted
             && call.may_know(image.id).is_ok()
             && filter.keeps(Subject::Image(image.id), &image.name, Some(image.project))
             && filter.phase.is_none_or(|wanted| wanted == view::image_phase(&call.state, image))
     };
+
     call.ok(&filter
         .page_of(&call.state, &call.state.compute.images, keep, |image| view::image(&call.state, image)))
 }
@@ -98,8 +100,10 @@ pub(crate) async fn upload(
     let id = command.id;
     let project = command.project;
     call.may(action_for(command.visibility), Scope::Project(project))?;
+
     let operation = OperationId(id.0);
     let asked = about.firmware.map(stated_firmware);
+
     let is_copying = call.state.operations.running.contains_key(&operation);
     if !is_copying && let Some(there) = call.state.compute.images.get(&id) {
         let same = !there.is_deleted
@@ -107,9 +111,11 @@ pub(crate) async fn upload(
             && (&there.name, there.project, there.visibility) == (&command.name, project, command.visibility);
         return if same { call.ok(&stored(&call, id, &about).await?) } else { Err(id_taken()) };
     }
+
     if !is_copying {
         worth_sending(&call, &command, 1)?;
     }
+
     if let Some(source) = source(&call, &about)? {
         let About { name, visibility, .. } = command;
         let work = CopyImage {
@@ -121,6 +127,7 @@ pub(crate) async fn upload(
             source,
             is_standalone: about.standalone,
         };
+
         if let Some(accepted) =
             operations::perform(&mut call, operation, Work::CopyImage(work), prefer).await?
         {
@@ -134,6 +141,7 @@ pub(crate) async fn upload(
         let image = CreateImage { firmware, ..command.create(content, call.cluster().node()) };
         call.commit(Command::CreateImage(Box::new(image))).await?;
     }
+
     call.created(&stored(&call, id, &about).await?)
 }
 
@@ -189,6 +197,7 @@ async fn take_body(
     let mut left = content_length(&request)?;
     let differs = Arc::new(AtomicBool::new(false));
     let found = differs.clone();
+
     let file = NewFile { id, project, format: Format::Detected, expected_bytes: left };
     let (_place, body) = receive(call, Some(project).into(), request)?;
     let body = body.map(move |piece| {
@@ -201,6 +210,7 @@ async fn take_body(
         }
         Ok(piece)
     });
+
     store(call, file, Box::pin(body)).await.map_err(|error| match differs.load(Ordering::Relaxed) {
         true => Problem::new(Code::BadContent, "the file does not match its checksum")
             .remedy("Copy or export it again."),
@@ -225,6 +235,7 @@ pub(crate) async fn conversion(
     if !call.allowed(Action::ImagePublish, Scope::Project(project)) {
         call.may(Action::ImageManage, Scope::Project(project))?;
     }
+
     let id = image.parse().map_err(|_| Problem::not_found("upload", &image))?;
     call.ok(&v1::ImageConversion { percent: call.cluster().conversion_percent(id) })
 }
@@ -246,9 +257,11 @@ pub(crate) async fn change_image(
         v1::Visibility::Private => Visibility::Private,
         v1::Visibility::Public => Visibility::Public,
     });
+
     for visibility in visibility.into_iter().chain([image.visibility]) {
         call.may(action_for(visibility), Scope::Project(image.project))?;
     }
+
     let settings = [
         visibility.map(ImageChange::Visibility),
         body.protected.map(ImageChange::Protected),
@@ -257,6 +270,7 @@ pub(crate) async fn change_image(
         body.min_memory_mib.map(ImageChange::MinMemoryMib),
         body.standalone.then_some(ImageChange::Standalone),
     ];
+
     let id: _ = image.id;
     let mut changes: Vec<_> = settings.into_iter().flatten().collect();
     let project =
@@ -271,6 +285,7 @@ pub(crate) async fn change_image(
         };
         changes.push(ImageChange::Member(project, Some(membership)));
     }
+
     for text in &body.unshare_with {
         changes.push(ImageChange::Member(project(text)?, None));
     }
@@ -291,6 +306,7 @@ fn about_image(call: &Call, id: &str, about: &v1::ImageUpload) -> Result<About, 
         v1::Visibility::Private => Visibility::Private,
         v1::Visibility::Public => Visibility::Public,
     };
+
     let project = call.project_for(Action::ImageManage, about.project.as_deref());
     let project = invalid.take("project", project.map_err(Unusable::from));
     let id = invalid.take("id", id.parse::<ImageId>());
@@ -315,6 +331,7 @@ pub(crate) async fn delete(
     if let Some(answer) = call.repeated() {
         return answer.and_then(|()| call.no_content());
     }
+
     let image: &Image = call.find(Action::ImageRead, &image, query.project.as_deref())?;
     let id = image.id;
     call.may(action_for(image.visibility), Scope::Project(image.project))?;
@@ -327,6 +344,7 @@ pub(crate) async fn delete(
 pub fn is_in_no_vm_snapshot(state: &scp_state::State, image: &Image) -> Result<(), Problem> {
     let Some(part) = &image.snapshot else { return Ok(()) };
     let Some(vm) = state.compute.vms.get(&part.vm) else { return Ok(()) };
+
     let snapshot = &part.name;
     let vm = &vm.spec.name;
     Err(Problem::new(

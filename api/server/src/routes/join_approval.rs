@@ -67,9 +67,11 @@ fn find(call: &Call, text: &str) -> Result<ApproveJoin, Problem> {
         let is_meant = id.map_or(applicant.name.as_str() == text, |id| applicant.node == id);
         is_meant.then_some(ApproveJoin { token: token.id, node: applicant.node })
     };
+
     let mut tokens: Vec<&JoinToken> = call.state.join_tokens.values().filter(is_usable).collect();
     // If the server has tried several join tokens, approve the newest, which is the one that it retries with.
     tokens.sort_by_key(|token| token.created_at);
+
     let mut found: Vec<ApproveJoin> = tokens.into_iter().filter_map(approval).collect();
     let Some(newest) = found.pop() else {
         return Err(Problem::new(Code::NotFound, format!("no server {} waits for approval", shown(text)))
@@ -79,5 +81,6 @@ fn find(call: &Call, text: &str) -> Result<ApproveJoin, Problem> {
         return Err(Problem::new(Code::Ambiguous, format!("several servers named {} wait", shown(text)))
             .remedy("Give the id that the right one printed. See all of them: scpctl node approval"));
     }
+
     Ok(newest)
 }

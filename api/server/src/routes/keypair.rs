@@ -61,10 +61,12 @@ pub(crate) async fn create(mut call: Call, Body(body): Body<v1::KeypairCreate>) 
     if let Some(project) = project {
         call.may(Action::KeypairManage, Scope::Project(project))?;
     }
+
     let id = invalid.id(body.id.as_deref(), KeypairId(call.made_id()));
     let name = invalid.name("name", &body.name);
     let key = invalid.take("public_key", public_key(&body.public_key));
     invalid.finish()?;
+
     let id = valid(id);
     let public_key = valid(key).into();
     let command = CreateKeypair { id, project: valid(project), name: valid(name), public_key };
@@ -86,6 +88,7 @@ pub(crate) async fn delete(
     if let Some(answer) = call.repeated() {
         return answer.and_then(|()| call.no_content());
     }
+
     let keypair: &Keypair = call.find(Action::KeypairRead, &keypair, query.project.as_deref())?;
     let id = keypair.id;
     call.may(Action::KeypairManage, Scope::Project(keypair.project))?;

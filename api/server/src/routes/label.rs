@@ -40,12 +40,14 @@ pub(crate) async fn image(
 ) -> Answer {
     let image: &Image = call.find(Action::ImageRead, &image, query.project.as_deref())?;
     let id = image.id;
+
     let action = match image.visibility {
         Visibility::Public => Action::ImagePublish,
         Visibility::Private => Action::ImageManage,
     };
     call.may(action, Scope::Project(image.project))?;
     set(&mut call, Subject::Image(id), &body).await?;
+
     let image = call.made(call.state.compute.images.get(&id))?;
     call.one(Subject::Image(id), &view::image(&call.state, image))
 }

@@ -47,6 +47,7 @@ pub(crate) async fn show(State(server): State<Server>, mut parts: Parts) -> Answ
         let call = Call::from_request_parts(&mut parts, &server).await?;
         call.may(Action::MetricsRead, Scope::City)?;
     }
+
     let cluster = &server.shared.cluster;
     let Snapshot { state, age_ms } = cluster.read(Consistency::Stale).await?;
     let mut registry = Registry::with_prefix("scp");
@@ -55,12 +56,15 @@ pub(crate) async fn show(State(server): State<Server>, mut parts: Parts) -> Answ
     capacity(&mut registry, &state);
     databases::register(&mut registry, &state);
     apps::register(&mut registry, &state, &cluster.traffic().await);
+
     let readings = cluster.call(cluster.node(), GetReadings {}, QUICK).await.unwrap_or_default();
     load::register(&mut registry, &view::node_reference(&state, cluster.node()).name, &readings);
     live(&mut registry, &state, &cluster.live_nodes());
     services(&mut registry, &cluster.services());
+
     let prober = Prober::new(&**cluster, &state, Recency::Minute);
     workloads::register(&mut registry, &prober.check(plan::all(&state, cluster.now())).await);
+
     let mut text = String::new();
     let meter = server.shared.meter.registry();
     let written = encode_registry(&mut text, &registry)
@@ -82,6 +86,7 @@ fn agreement(registry: &mut Registry, from: &Agreement, state: &City, age_ms: u6
     number(registry, "raft_has_leader", "Whether this node knows a leader", u64::from(from.leader.is_some()));
     number(registry, "raft_voters", "Voters", from.voters.len() as u64);
     number(registry, "raft_learners", "Learners", from.learners.len() as u64);
+
     let age = Gauge::<f64, AtomicU64>::default();
     age.set(age_ms as f64 / 1000.0);
     registry.register_with_unit("state_age", "How old this node's state may be", Unit::Seconds, age);
@@ -93,6 +98,7 @@ fn objects(registry: &mut Registry, state: &City) {
         let labels = vec![("kind", kind.to_owned()), ("phase", phase.to_owned())];
         family.get_or_create(&labels).set(count);
     };
+
     let v1::VmCounts { pending, bound, starting, running, stopping, stopped, crashed, deleting, unknown } =
         view::counts(state);
     for (phase, count) in [
@@ -108,11 +114,13 @@ fn objects(registry: &mut Registry, state: &City) {
     ] {
         set("vm", phase, count);
     }
+
     let nodes = |wanted| state.nodes.values().filter(|node| view::node_phase(node) == wanted).count() as u64;
     set("node", "up", nodes(v1::NodePhase::Up));
     set("node", "cordoned", nodes(v1::NodePhase::Cordoned));
     set("node", "draining", nodes(v1::NodePhase::Draining));
     set("node", "down", nodes(v1::NodePhase::Down));
+
     let images = |wanted| {
         state
             .compute
@@ -121,6 +129,7 @@ fn objects(registry: &mut Registry, state: &City) {
             .filter(|image| !image.is_deleted && view::image_phase(state, image) == wanted)
             .count() as u64
     };
+
     set("image", "ready", images(v1::ImagePhase::Ready));
     set("image", "replicating", images(v1::ImagePhase::Replicating));
     set("image", "unavailable", images(v1::ImagePhase::Unavailable));
@@ -144,6 +153,7 @@ fn services(registry: &mut Registry, services: &[ServiceHealth]) {
         failures.get_or_create(&labels).inc_by(service.failures);
         failing.get_or_create(&labels).set(service.keeps_failing().into());
     }
+
     registry.register("service_rounds", "Rounds of each service of this node", rounds);
     registry.register("service_failures", "Rounds that failed", failures);
     registry.register("service_failing", "Whether a service keeps failing", failing);
@@ -163,6 +173,7 @@ fn live(registry: &mut Registry, state: &City, live: &BTreeMap<NodeId, LiveNode>
             ];
             versions.get_or_create(&labels).set(1);
         }
+
         for (what, value) in [
             ("heard_ms_ago", Some(said.heard_ms_ago)),
             ("uptime_s", said.uptime_s),
@@ -176,6 +187,7 @@ fn live(registry: &mut Registry, state: &City, live: &BTreeMap<NodeId, LiveNode>
             }
         }
     }
+
     registry.register("node_live", "Live figures that nodes report", family);
     registry.register("node_software", "Which version of scpd each node runs", versions);
 }
@@ -193,6 +205,7 @@ fn capacity(registry: &mut Registry, state: &City) {
                 ];
                 family.get_or_create(&labels).set(value);
             };
+
             set("vcpus", amount.vcpus);
             set("memory_mib", amount.memory_mib);
             set("disk_mib", amount.disk_mib);

@@ -68,6 +68,7 @@ fn destination(call: &Call, vm: &Vm, wanted: Option<&str>) -> Result<NodeId, Pro
             invalid.take("vm", call.state.migration_target(vm).map_err(refusal))
         }
     };
+
     invalid.finish()?;
     Ok(valid(node))
 }

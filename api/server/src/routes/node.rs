@@ -183,6 +183,7 @@ async fn check_mail_queue(call: &Call, id: NodeId) -> Result<(), Problem> {
     else {
         return Ok(());
     };
+
     let queue = call.cluster().call(id, GetMailQueue {}, QUICK).await.ok();
     let name = &node.profile.name;
     let (detail, first) = match queue {
@@ -193,6 +194,7 @@ async fn check_mail_queue(call: &Call, id: NodeId) -> Result<(), Problem> {
         None if call.state.app_settings().mail.is_none() => return Ok(()),
         None => (format!("{name} does not respond, and may have undelivered mail"), "Bring it back"),
     };
+
     Err(Problem::new(Code::InUse, detail).remedy(format!(
         "{first}, and wait until `scpctl mail queue` is empty. To rely on its replicas, switch the server off, then: scpctl node remove {name} --force"
     )))
@@ -213,10 +215,12 @@ pub(crate) async fn remove(
     if let Some(answer) = call.repeated() {
         return answer.and_then(|()| call.no_content());
     }
+
     let node = find(&call, &node)?;
     if !query.force {
         check_mail_queue(&call, node).await?;
     }
+
     let removed = call.commit(Command::RemoveNode(RemoveNode { node, force: query.force })).await;
     removed.map_err(|problem| with_advice(&call, node, problem))?;
     call.no_content()
@@ -226,10 +230,12 @@ fn with_advice(call: &Call, node: NodeId, problem: Problem) -> Problem {
     if problem.code != Code::InUse.text() {
         return problem;
     }
+
     let impact = call.cluster().impact(&call.state, node, Departure::Removal);
     let Some(advice) = view::drain::advise_removal(&call.state, node, &impact, call.names()) else {
         return problem;
     };
+
     match advice.detail {
         Some(detail) => Problem::new(Code::InUse, detail).remedy(advice.remedy),
         None => problem.remedy(advice.remedy),
@@ -248,6 +254,7 @@ pub(crate) async fn list_join_tokens(call: Call, Params(query): Params<v1::ListQ
             return Err(Problem::invalid_field(field, "does not apply here"));
         }
     }
+
     let filter: Filter<JoinTokenId, NoPhase> = Filter::new(&call, &query, ByProject::No)?;
     call.ok(&filter.page(&call.state.join_tokens, |_| true, |token| view::join_token(&call.state, token)))
 }
@@ -261,6 +268,7 @@ pub(crate) async fn create_join_token(mut call: Call, Body(body): Body<v1::JoinT
     call.may(Action::JoinTokenManage, Scope::City)?;
     let mut invalid = Invalid::default();
     let id = invalid.id(body.id.as_deref(), JoinTokenId(call.made_id()));
+
     let lifetime_s = invalid.number(
         "lifetime_s",
         body.lifetime_s,
@@ -268,12 +276,14 @@ pub(crate) async fn create_join_token(mut call: Call, Body(body): Body<v1::JoinT
         60..=JOIN_TOKEN_LIFETIME_S_MAX,
     );
     invalid.finish()?;
+
     let id = valid(id);
     let secret: [u8; 16] = rand::random();
     let secret_digest = Digest(sha2::Sha256::digest(secret).into());
     let expires_at = call.cluster().now().max(call.state.time).plus_ms(lifetime_s * 1000);
     let command = CreateJoinToken { id, secret_digest, expires_at };
     call.commit(Command::CreateJoinToken(command)).await?;
+
     let token = call.made(call.state.join_tokens.get(&id))?;
     if token.secret_digest != secret_digest {
         return Err(Problem::new(
@@ -283,6 +293,7 @@ pub(crate) async fn create_join_token(mut call: Call, Body(body): Body<v1::JoinT
         .reason("the secret is not stored, so it cannot be shown again")
         .remedy(format!("Revoke it (scpctl token delete {id}) and make another.")));
     }
+
     let hint = call.cluster().join_hint();
     call.created(&v1::JoinTokenCreated {
         id: id.to_string(),

@@ -80,22 +80,27 @@ pub(crate) async fn start_operation(
         let Admitted { mut work, output_bytes } = admit(&call, &mut request)?;
         call.needs_level(Level::FOURTH)?;
         operations::has_no_rival(&call, id, &Work::Workflow(work.clone()))?;
+
         if let Request::DumpImport(import) = &request {
             check_password(&call, &import.into)?;
         }
         if let (Request::Push(push), Some(project)) = (&request, work.project) {
             check_claims(&call.state, project, push).map_err(scp_workflow::Error::from)?;
         }
+
         if let (Some(project), size_bytes @ 1..) =
             (work.project, output_bytes.max(query.size_bytes.unwrap_or(0)))
         {
             files::has_room(&call, project, size_bytes).await?;
         }
+
         if query.dry_run == Some(true) {
             return call.no_content();
         }
+
         work.wait_s = query.wait_s.unwrap_or(0);
         attach_files(&call, &mut request, &mut work)?;
+
         let started = workflow::perform(&mut call, work, &request, Prefer::RespondAsync).await;
         // Return the error only if no operation was created. An operation that failed immediately reports the
         // error in its own record.
@@ -103,6 +108,7 @@ pub(crate) async fn start_operation(
             started?;
         }
     }
+
     call.answer(StatusCode::ACCEPTED, &view::operation(&call, find(&call, &id.to_string())?))
 }
 
@@ -120,6 +126,7 @@ pub(crate) async fn upgrade_city(mut call: Call, Body(request): Body<v1::CityUpg
         work.wait_s = request.wait_s;
         CityUpgradeSteps::start(&mut call, work, &request).await?;
     }
+
     call.answer(StatusCode::ACCEPTED, &view::operation(&call, call.made(call.state.operations.get(id))?))
 }
 
@@ -145,9 +152,11 @@ pub(crate) async fn cancel_operation(mut call: Call, Path(id): Path<String>) -> 
             None => call.may(Action::NodeManage, Scope::City)?,
         }
     }
+
     if operation.phase == OperationPhase::Running {
         call.commit(operation.command(OperationChange::Cancel)).await?;
     }
+
     match find(&call, &id)? {
         Operation { id, phase: OperationPhase::Succeeded, .. } => {
             Err(Problem::new(Code::WrongState, "the operation has already succeeded")

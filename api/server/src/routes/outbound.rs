@@ -47,6 +47,7 @@ pub(crate) async fn test_outbound(call: Call, Body(body): Body<v1::OutboundTest>
             invalid.take("url", alert::origin(url).ok_or("must begin with https://, http:// or sftp://"));
         all = url.into_iter().map(|url| (url.clone(), all.get(&url).cloned().flatten())).collect();
     }
+
     invalid.finish()?;
     let call = &call;
     let mut checks = Vec::new();
@@ -63,6 +64,7 @@ pub(crate) async fn test_outbound(call: Call, Body(body): Body<v1::OutboundTest>
             });
         }
     }
+
     let checks = join_all(checks).await;
     call.ok(&v1::OutboundReport { checks })
 }
@@ -73,6 +75,7 @@ fn destinations(state: &State) -> BTreeMap<String, Option<String>> {
     let from = &settings.registries;
     let mirrors = [&from.pypi, &from.npm, &from.composer, &from.debian].into_iter().flatten();
     let tokens = settings.mail.iter().flat_map(|mail| &mail.oauth).map(|oauth| &oauth.token_url);
+
     let webhooks = state
         .each::<Alert>()
         .filter(|(resource, _)| resource.project.is_none())
@@ -87,6 +90,7 @@ fn destinations(state: &State) -> BTreeMap<String, Option<String>> {
         TargetLocation::Sftp { host, port, .. } => Some((format!("sftp://{host}:{port}"), None)),
         TargetLocation::Folder { .. } | TargetLocation::Partner { .. } => None,
     }));
+
     all.into_iter().filter_map(|(url, authority)| Some((alert::origin(&url)?, authority))).collect()
 }
 
@@ -103,6 +107,7 @@ pub(super) async fn mail_queues(
             (id, if is_up { call.cluster().call(id, GetMailQueue {}, timeout).await.ok() } else { None })
         });
     }
+
     join_all(requests).await
 }
 
@@ -121,6 +126,7 @@ pub(crate) async fn show_mail_queue(call: Call) -> Answer {
             continue;
         };
         queue.total += total;
+
         for mail in mails {
             let app = call.state.resources.get(&ResourceKey { kind: Kind::App, id: mail.app });
             let project = app.and_then(|resource| call.state.name_of(Subject::Project(resource.project?)));
@@ -134,6 +140,7 @@ pub(crate) async fn show_mail_queue(call: Call) -> Answer {
             });
         }
     }
+
     queue.mails.sort_by_key(|mail| mail.queued_at);
     call.ok(&queue)
 }
@@ -146,6 +153,7 @@ pub(super) fn changed_proxy(
     if change.url.as_deref() == Some("") {
         return None;
     }
+
     let mut proxy = before.unwrap_or_default();
     let url = invalid.take("outbound_proxy.url", proxy_url(change.url.as_deref().unwrap_or(&proxy.url)))?;
     // Drop the stored credentials when the proxy's URL changes. Otherwise a caller could learn the password
@@ -154,11 +162,13 @@ pub(super) fn changed_proxy(
         proxy.url = url;
         proxy.login = None;
     }
+
     if let Some(login) = &change.login {
         let is_valid = login.is_empty() || login.contains(':') && !login.contains(char::is_control);
         invalid.check(is_valid, "outbound_proxy.login", "must be USER:PASSWORD");
         proxy.login = (!login.is_empty()).then(|| login.clone());
     }
+
     if let Some(pem) = &change.ca {
         proxy.authority = invalid.take("outbound_proxy.ca", authority(pem))?;
     }
@@ -168,6 +178,7 @@ pub(super) fn changed_proxy(
     if let Some(list) = &change.build_domains {
         proxy.build_domains = invalid.take("outbound_proxy.build_domains", hosts(list))?;
     }
+
     Some(proxy)
 }
 
@@ -205,6 +216,7 @@ fn authority(pem: &str) -> Result<Option<String>, &'static str> {
     if pem.contains("PRIVATE KEY") {
         return Err("contains a private key; give only the certificate");
     }
+
     let mut roots = RootCertStore::empty();
     let is_valid = CertificateDer::pem_slice_iter(pem.as_bytes())
         .all(|parsed| parsed.is_ok_and(|certificate| roots.add(certificate).is_ok()));
@@ -223,6 +235,7 @@ pub(super) fn set_mail_options(
         (relay.rewrites_from, relay.authority) = (before.rewrites_from, before.authority);
         relay.oauth = if is_same { before.oauth } else { None };
     }
+
     relay.rewrites_from = body.mail_rewrite_from.unwrap_or(relay.rewrites_from);
     if let Some(pem) = &body.mail_ca {
         relay.authority = invalid.take("mail_ca", authority(pem)).flatten();

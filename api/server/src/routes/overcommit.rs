@@ -31,6 +31,7 @@ pub(crate) async fn set_overcommit(mut call: Call, Body(body): Body<v1::Overcomm
     call.may(Action::OvercommitManage, Scope::City)?;
     let v1::Overcommit { vcpus_percent, memory_percent, disk_percent } = body;
     let overcommit = units::Overcommit { vcpus_percent, memory_percent, disk_percent };
+
     let range = units::Overcommit::PERCENT_RANGE;
     let mut invalid = Invalid::default();
     for (field, percent) in
@@ -38,6 +39,7 @@ pub(crate) async fn set_overcommit(mut call: Call, Body(body): Body<v1::Overcomm
     {
         invalid.within(field, percent.into(), (*range.start()).into()..=(*range.end()).into());
     }
+
     invalid.finish()?;
     call.commit(Command::SetOvercommit(SetOvercommit { overcommit })).await?;
     call.one(Subject::City, &view::overcommit(call.state.overcommit))

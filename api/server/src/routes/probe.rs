@@ -98,11 +98,13 @@ pub(super) async fn mark_blocked(call: &Call, vms: &mut [v1::Vm]) {
     if !vms.iter().any(|vm| is_running(&vm)) {
         return;
     }
+
     let has_full_disk = !nearly_full(state, &cluster.live_nodes()).is_empty();
     let has_damage = |vm: &Vm| {
         let volumes = state.volumes_of(vm.id).filter_map(|(volume, _)| state.storage.volumes.get(&volume.id));
         volumes.flat_map(|status| status.replicas.values()).any(|replica| replica.storage.damaged_blocks > 0)
     };
+
     let suspects: Vec<Service> = vms
         .iter()
         .filter(is_running)

@@ -38,9 +38,11 @@ pub(crate) async fn show_processing(call: Call, Params(query): Params<v1::OneQue
         places.project.as_ref().is_none_or(|wanted| wanted.id == project.id.to_string())
             && call.allowed(Action::WhereRead, Scope::Project(project.id))
     };
+
     let projects = call.state.tenancy.projects.values().filter(is_shown);
     let mut activities: Vec<_> = projects.map(|project| activity(&call.state, project, &places)).collect();
     activities.sort_by(|a, b| (&a.department, &a.project.name).cmp(&(&b.department, &b.project.name)));
+
     let v1::Where { city, country, controller, answered_at, .. } = places;
     call.ok(&v1::ProcessingRecord { city, country, controller, answered_at, activities })
 }
@@ -53,9 +55,11 @@ fn activity(state: &State, project: &Project, places: &v1::Where) -> v1::Process
             .iter()
             .filter(|holding| holding.project.as_ref().is_some_and(|project| project.id == reference.id))
     };
+
     let known = own().filter(|holding| holding.country != v1::COUNTRY_UNKNOWN);
     let locations: BTreeSet<String> =
         known.map(|holding| format!("{} ({})", holding.country, holding.legal_basis)).collect();
+
     let outside = own().filter_map(|holding| {
         Some(format!(
             "{} {}, {}",
@@ -64,6 +68,7 @@ fn activity(state: &State, project: &Project, places: &v1::Where) -> v1::Process
             holding.outside.as_ref()?.place
         ))
     });
+
     let rules =
         state.residency.projects.get(&project.id).map(|project| project.rules.clone()).unwrap_or_default();
     let notes = state.tenancy.annotations.get(&Subject::Project(project.id));
@@ -119,6 +124,7 @@ fn partners(state: &State, project: &Project, now: Timestamp) -> Vec<String> {
             || targets(state, project, now).any(|(_, target)| target.access.location == location)
             || state.bars_from_vault(&city.name, Subject::Project(project.id), now).is_none()
     });
+
     let phrase = |(city, treaty): (&Resource, &Treaty)| {
         let basis = state.law_in(treaty.country).basis.at(now);
         let until = Day::of(treaty.until);
@@ -156,6 +162,7 @@ fn retention(state: &State, project: &Project, now: Timestamp) -> Vec<String> {
     let trash = format!("trash: {}", days(state.trash_retention_s(project.id)));
     let databases = resources(state, project, Kind::Database).next();
     let databases = databases.map(|_| format!("backups of databases: {}", days(BACKUP_RETENTION_MS / 1000)));
+
     let schedules = schedules(state, project).map(|(resource, schedule)| {
         let unit = match schedule.every {
             Every::Hour => "hour",
@@ -164,6 +171,7 @@ fn retention(state: &State, project: &Project, now: Timestamp) -> Vec<String> {
         };
         format!("backup schedule {}: {}", resource.name, count(schedule.keep.into(), unit))
     });
+
     let vaults = state.residency.vaults.iter();
     let vaults =
         vaults.filter(|(city, _)| state.bars_from_vault(city, Subject::Project(project.id), now).is_none());
@@ -171,6 +179,7 @@ fn retention(state: &State, project: &Project, now: Timestamp) -> Vec<String> {
         let keep_s = vault.settings.keep_s;
         format!("backups in {city}: {0}, and locked for {0} after their deletion", days(keep_s))
     });
+
     let targets = targets(state, project, now).map(|(name, target)| {
         format!("backups in the target {name}: {}", days(target.settings.retention.span_ms() / 1000))
     });
@@ -185,11 +194,13 @@ fn test_restores(state: &State, project: &Project) -> Vec<String> {
         let checked_at = state.storage.databases.get(&resource.id).map(|status| status.backup.checked_at);
         format!("database {}: {}", resource.name, day(checked_at))
     });
+
     let volumes =
         schedules(state, project).flat_map(|(_, schedule)| &schedule.volumes).map(|(id, backups)| {
             let volume = Subject::Resource(scp_model::ResourceKey { kind: Kind::Volume, id: *id });
             format!("{}: {} (read back and compared)", state.title(volume), day(backups.checked_at))
         });
+
     let services = view::backup_catalog::services(state, project.id, &project.name, None).into_iter();
     let proofs = services.filter_map(|service| {
         Some(format!(

@@ -55,6 +55,7 @@ pub(crate) async fn create_department(mut call: Call, Body(body): Body<v1::Depar
     let id = invalid.id(body.id.as_deref(), DepartmentId(call.made_id()));
     let name = invalid.name("name", &body.name);
     invalid.finish()?;
+
     let id = valid(id);
     call.commit(Command::CreateDepartment(CreateDepartment { id, name: valid(name) })).await?;
     call.created(&view::department(&call.state, call.made(call.state.tenancy.departments.get(&id))?))
@@ -111,6 +112,7 @@ pub(crate) async fn create(mut call: Call, Body(body): Body<v1::ProjectCreate>) 
     let mut invalid = Invalid::default();
     let id = invalid.id(body.id.as_deref(), ProjectId(call.made_id()));
     let name = invalid.name("name", &body.name);
+
     let department = match &body.department {
         Some(text) => {
             call.find_department(text).map(|department| department.id).map_err(|problem| problem.detail)
@@ -120,6 +122,7 @@ pub(crate) async fn create(mut call: Call, Body(body): Body<v1::ProjectCreate>) 
         }
         None => Err("is needed: there is not exactly one".to_owned()),
     };
+
     let department = invalid.take("department", department);
     let quota = quota(Quota::default(), &body.quota.unwrap_or_default(), "quota.", &mut invalid);
     invalid.finish()?;
@@ -134,6 +137,7 @@ fn quota(base: Quota, set: &QuotaSet, prefix: &str, invalid: &mut Invalid) -> Qu
     let mut number = |field: &str, base: u64, set: Option<u64>| {
         invalid.number(&format!("{prefix}{field}"), set, base, 0..=QUOTA_MAX)
     };
+
     Quota {
         vms: number("vms", base.vms, set.vms),
         vcpus: number("vcpus", base.vcpus, set.vcpus),
@@ -198,14 +202,17 @@ pub(crate) async fn set_quota(
     let id = project.id;
     let base = project.quota;
     call.may(Action::ProjectManage, Scope::City)?;
+
     let mut invalid = Invalid::default();
     quota(base, &body, "", &mut invalid);
     invalid.finish()?;
+
     // Omit the limits that were not given instead of repeating them: another request may be changing them
     // right now.
     let QuotaSet { vms, vcpus, memory_mib, disk_mib, images, keypairs } = body;
     let quota = QuotaChange { vms, vcpus, memory_mib, disk_mib, images, keypairs };
     call.commit(Command::SetQuota(SetQuota { project: id, quota })).await?;
+
     let project = call.made(call.state.tenancy.projects.get(&id))?;
     call.one(Subject::Project(id), &view::quota_usage(&call.state, project))
 }
@@ -225,12 +232,14 @@ pub(crate) async fn set_resource_quota(
 ) -> Answer {
     let id = call.find_project(&project)?.id;
     call.may(Action::ProjectManage, Scope::City)?;
+
     let known = Kind::from_word(&kind.replace('-', "_")).filter(|kind| !kind.about().is_of_city);
     let kind = known.ok_or_else(|| Problem::not_found("kind of resource", &kind))?;
     let mut invalid = Invalid::default();
     let limit = invalid.number("limit", Some(body.limit), 0, 0..=QUOTA_MAX);
     invalid.finish()?;
     call.commit(Command::SetResourceQuota(SetResourceQuota { project: id, kind, limit })).await?;
+
     let project = call.made(call.state.tenancy.projects.get(&id))?;
     call.one(Subject::Project(id), &view::quota_usage(&call.state, project))
 }

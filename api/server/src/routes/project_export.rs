@@ -62,14 +62,17 @@ fn classified(subject: Subject) -> Option<String> {
 pub(crate) async fn show_project_export(call: Call, Path(project): Path<String>) -> Answer {
     let (project, city) = managed(&call, &project)?;
     call.look(Access::Environment, Subject::Project(project)).await?;
+
     let state = &call.state;
     let roles =
         state.tenancy.users.values().filter_map(|user| {
             Some((user.name.to_string(), view::project_role(*user.grants.get(&project)?)))
         });
+
     let classes = state.residency.data_classes.iter();
     let classes = classes.filter(|(subject, _)| state.project_of(**subject) == Some(project));
     let classes = classes.filter_map(|(subject, class)| Some((classified(*subject)?, class.to_string())));
+
     let user_data = state.vms_of(project).filter(|vm| !vm.spec.user_data.is_empty());
     let user_data = user_data.map(|vm| {
         let plain = call.opened(scp_model::secret::key_of(Some(project)), &vm.spec.user_data)?;
@@ -107,6 +110,7 @@ pub(crate) async fn sign_project_export(
         checksums: checksums.to_string(),
         answered_at: call.cluster().now().max(call.state.time).into(),
     }));
+
     let certificate = call.cluster().certificate()?;
     let text = signed::sign(&said, &certificate, |message| call.cluster().sign(message));
     call.ok(&v1::SignedText { text })
@@ -141,6 +145,7 @@ pub(crate) async fn start_export_download(
                 plan.resumes.push(snapshot);
             }
         }
+
         call.needs_level(Level::FOURTH)?;
         for name in &body.volumes {
             let volume = call.find_resource(Kind::Volume, name, Some(&project))?;
@@ -152,9 +157,11 @@ pub(crate) async fn start_export_download(
                 plan.volumes.push(volume.id);
             }
         }
+
         let work = ExportDownloadSteps::work(&call, subject, call.find_project(&project)?.name.clone());
         ExportDownloadSteps::start(&mut call, work, &plan).await?;
     }
+
     call.answer(
         StatusCode::ACCEPTED,
         &view::operation::operation(&call, call.made(call.state.operations.get(id))?),
@@ -197,6 +204,7 @@ pub(crate) async fn renew_export_download(
         };
         snapshots.entry(snapshot.id).or_insert(new).volumes.push(volume.to_string());
     }
+
     call.ok(&v1::ExportDownload {
         operation: view::operation::operation(&call, operation),
         is_ready: operation.checkpoints.contains_key(READY),
@@ -233,6 +241,7 @@ pub(crate) async fn import_share_files(
 ) -> Answer {
     let share = call.find_resource(Kind::Volume, &name, query.project.as_deref())?;
     call.may(Action::ResourceManage, share.project.map_or(Scope::City, Scope::Project))?;
+
     let subject = Subject::Resource(share.key());
     let is_incomplete = call.state.tenancy.labels.get(&subject).is_some_and(|all| {
         all.iter().any(|(key, value)| key.as_str() == LABEL && value.as_str().ends_with(INCOMPLETE))
@@ -241,6 +250,7 @@ pub(crate) async fn import_share_files(
         return Err(Problem::new(Code::WrongState, format!("{} is not being imported", share.name))
             .remedy("Mount the share, and copy the files there."));
     }
+
     let length = content_length(&request)?;
     let (_place, archive) = receive(&call, share.project.into(), request)?;
     call.look(Access::Content, subject).await?;

@@ -56,6 +56,7 @@ fn mapped_role(call: &Call, mapping: &v1::GroupRole) -> Result<(String, MappedRo
             );
         }
     };
+
     let group = providers::folded(&mapping.group);
     if group.is_empty() || control_character(&group).is_some() {
         return Err("needs a group's name".into());
@@ -130,6 +131,7 @@ pub(crate) async fn add_login_directory(
         return Err(Problem::new(Code::NameTaken, format!("the directory {name} exists already"))
             .remedy(format!("See it: scpctl directory show {name}")));
     }
+
     let has_staff_names = call.state.level >= Level::FIFTH;
     let is_secondary = has_staff_names && call.state.providers().next().is_some();
     store(call, &name, Provider { is_secondary, has_staff_names, ..Provider::default() }, body).await
@@ -170,18 +172,21 @@ fn merged(
             invalid.check(control_character(stored).is_none(), field, "must be one line");
         }
     }
+
     if !body.urls.is_empty() {
         provider.urls.clone_from(&body.urls);
     }
     provider.ca = body.ca.clone().unwrap_or(provider.ca);
     provider.secret.0 = body.secret.clone().unwrap_or(provider.secret.0);
     provider.has_second_factor = body.has_second_factor.unwrap_or(provider.has_second_factor);
+
     for group in &body.unmap {
         let group = providers::folded(group);
         let count = provider.roles.len();
         provider.roles.retain(|(mapped, _)| *mapped != group);
         invalid.check(provider.roles.len() < count, "unmap", format!("the group {group:?} has no role"));
     }
+
     provider.roles.extend(body.map.iter().filter_map(|role| invalid.take("map", mapped_role(call, role))));
     provider
 }
@@ -206,10 +211,12 @@ fn validate(provider: &mut Provider, invalid: &mut Invalid) {
         "account",
         "is needed: the service account, or the client id",
     );
+
     if !provider.ca.is_empty() {
         invalid.take("ca", ldap::roots(&provider.ca));
         invalid.check(!provider.ca.contains("PRIVATE KEY"), "ca", "must not contain a private key");
     }
+
     let filter = &provider.user_filter;
     let is_filter = !is_oidc && filter.starts_with('(') && ldap3::parse_filter(filter).is_ok();
     invalid.check(
@@ -217,13 +224,16 @@ fn validate(provider: &mut Provider, invalid: &mut Invalid) {
         "user_filter",
         "is an LDAP filter in parentheses, for LDAP only",
     );
+
     invalid.check(
         is_oidc || !provider.has_second_factor,
         "has_second_factor",
         "applies only to OpenID providers",
     );
+
     let has_domain = provider.roles.iter().any(|role| role.0.contains('\\'));
     invalid.check(is_oidc || !has_domain, "map", "give the group's name without its domain");
+
     if is_oidc {
         let url = parsed(&provider.console_url, &["https"])
             .ok_or("is needed, for example https://cloud.town.example:8443");
@@ -238,11 +248,13 @@ async fn store(mut call: Call, text: &str, before: Provider, body: v1::Directory
     if let Some(answer) = call.repeated() {
         return answer.and_then(|()| respond(&call, text));
     }
+
     call.has_fresh_proof()?;
     let mut invalid = Invalid::default();
     let name = invalid.name("name", text);
     let mut provider = merged(&call, before.clone(), &body, &mut invalid);
     validate(&mut provider, &mut invalid);
+
     // Require the secret again if the server changes, so that a caller cannot have the stored secret sent to
     // a server of their choice.
     let is_same_server = provider.urls == before.urls && provider.ca == before.ca;
@@ -250,11 +262,13 @@ async fn store(mut call: Call, text: &str, before: Provider, body: v1::Directory
         body.secret.as_ref().map_or(is_same_server, |secret| secret::is_clear(secret.as_bytes()));
     invalid.check(has_secret, "secret", "is needed for a new URL or CA");
     invalid.finish()?;
+
     let name = valid(name);
     let is_same_scope = provider.urls == before.urls
         && provider.base == before.base
         && provider.group_base == before.group_base
         && provider.user_filter == before.user_filter;
+
     let is_only_mapping = provider == Provider { roles: provider.roles.clone(), ..before };
     if !(body.skip_test || is_only_mapping) {
         let opened = Opened::new(&call.server, &name, &provider)?;
@@ -263,11 +277,13 @@ async fn store(mut call: Call, text: &str, before: Provider, body: v1::Directory
         if tested.is_ok() && !is_same_scope && provider.issuer().is_none() {
             tested = providers::users::check_exclusions(&call.state, &opened, call.cluster().now()).await;
         }
+
         tested.map_err(|failure| {
             Problem::new(Code::DirectoryUnavailable, failure)
                 .remedy("Nothing was changed. Correct the settings, or add --skip-test.")
         })?;
     }
+
     if let Some(plain) = body.secret {
         provider.secret.0 = call.cluster().seal_secret(secret::key_of(None), plain).await?;
     }
@@ -325,6 +341,7 @@ async fn test(
         return user
             .map_or(Ok(()), |_| Err("an OpenID provider describes people only when they log in".into()));
     }
+
     for url in &provider.settings.urls {
         let mut connection = Connection::open_at(provider, url, steps).await?;
         let Some(user) = user else { continue };
@@ -333,15 +350,18 @@ async fn test(
         };
         let entry = connection.find(user).await?.ok_or_else(missing)?;
         steps.push(format!("found {}", entry.dn()));
+
         let account = connection.account(&entry, call.cluster().now()).await?;
         let groups = account.ok_or("the account is disabled or has expired")?.groups;
         let mut roles = shown(&call.state, &provider.name, &provider.settings).roles;
         roles.retain(|role| groups.contains(&role.group));
         steps.push(format!("groups: {}", Vec::from_iter(groups).join(", ")));
         steps.extend(roles.iter().map(|role| format!("role: {role}")));
+
         if roles.is_empty() {
             steps.push("no group has a role: this person can log in only to staff-only applications".into());
         }
     }
+
     Ok(())
 }

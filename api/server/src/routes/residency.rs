@@ -56,6 +56,7 @@ pub(crate) async fn set_data_rules(
 ) -> Answer {
     let project = call.find_project(&project)?.id;
     call.may(Action::ProjectManage, Scope::City)?;
+
     let mut invalid = Invalid::default();
     let classes = invalid.take("classes", all_of(&body.classes));
     let clauses = invalid.take("policy", all_of(&body.policy));
@@ -64,6 +65,7 @@ pub(crate) async fn set_data_rules(
     if let Some(meant) = view::countries_in(&rules).find_map(|country| call.state.misnomer(country)) {
         return Err(Problem::invalid_field("policy", meant));
     }
+
     keeps_installed_classes(&call, project, rules.class())?;
     let set = SetDataRules { project, rules, moves_data: body.move_data };
     call.commit(Command::SetDataRules(Box::new(set))).await?;
@@ -75,6 +77,7 @@ fn keeps_installed_classes(call: &Call, project: ProjectId, highest: DataClass) 
     if highest >= call.state.class_of_project(project) {
         return Ok(());
     }
+
     let own =
         call.state.resources_and_trash_of(Kind::App).filter(|resource| resource.project == Some(project));
     for app in own.filter_map(|resource| call.state.app(resource.id)) {
@@ -90,6 +93,7 @@ fn keeps_installed_classes(call: &Call, project: ProjectId, highest: DataClass) 
             }
         }
     }
+
     Ok(())
 }
 
@@ -111,15 +115,18 @@ pub(crate) async fn set_data_class(
 ) -> Answer {
     let project = call.find_project(&project)?.id;
     call.may(Action::DataClassManage, Scope::Project(project))?;
+
     let class = body.class.as_deref().map(str::parse).transpose();
     let mut invalid = Invalid::default();
     let class = invalid.take("class", class);
     invalid.finish()?;
+
     let state = &call.state;
     let resource = |kind: Kind| {
         let found = state.find_resource(kind, Some(project), &body.name)?;
         Some(Subject::Resource(ResourceKey { kind, id: found.id }))
     };
+
     let subject = match body.kind.as_str() {
         "vm" => state.find_vm(project, &body.name).map(|vm| Subject::Vm(vm.id)),
         "image" => {
@@ -131,6 +138,7 @@ pub(crate) async fn set_data_class(
         "app" => resource(Kind::App),
         _ => return Err(Problem::invalid_field("kind", "is vm, image, volume or database")),
     };
+
     let subject = subject.ok_or_else(|| Problem::not_found(&body.kind, &body.name))?;
     call.commit(Command::SetDataClass(SetDataClass { subject, class: valid(class) })).await?;
     told(&call, call.made(call.state.tenancy.projects.get(&project))?)
@@ -170,12 +178,14 @@ pub(crate) async fn set_legal_basis(
     let country = invalid.take("country", country.parse::<Country>());
     let basis = invalid.take("basis", body.basis.as_deref().map(str::parse::<LegalBasis>).transpose());
     invalid.finish()?;
+
     let country = valid(country);
     if body.basis.is_some()
         && let Some(meant) = call.state.misnomer(country)
     {
         return Err(Problem::invalid_field("country", meant));
     }
+
     call.commit(Command::SetLegalBasis(SetLegalBasis { country, basis: valid(basis) })).await?;
     call.ok(&view::legal_basis(&call.state, country))
 }
@@ -245,10 +255,12 @@ async fn queued_mail(call: &Call, query: &v1::WhereQuery) -> (view::MailHolders,
     if query.at.is_some() || query.since.is_some() {
         omitted.push("logs and mail that have left their server".to_owned());
     }
+
     let has_apps = call.state.resources_and_trash_of(Kind::App).next().is_some();
     if !has_apps {
         return (holders, omitted);
     }
+
     for (node, reply) in super::outbound::mail_queues(call, MAIL_TIMEOUT).await {
         let Some((_, mails)) = reply else {
             let name = view::node_reference(&call.state, node).name;
@@ -259,6 +271,7 @@ async fn queued_mail(call: &Call, query: &v1::WhereQuery) -> (view::MailHolders,
             holders.entry(mail.app).or_default().insert(node);
         }
     }
+
     (holders, omitted)
 }
 
@@ -267,6 +280,7 @@ pub(super) async fn said(call: &Call, query: &v1::WhereQuery) -> Result<v1::Wher
     if let Some(project) = project {
         call.may(Action::WhereRead, Scope::Project(project.id))?;
     }
+
     let (mail, mut not_listed) = queued_mail(call, query).await;
     let now = call.cluster().now().max(call.state.time);
     let mut invalid = Invalid::default();
@@ -274,10 +288,12 @@ pub(super) async fn said(call: &Call, query: &v1::WhereQuery) -> Result<v1::Wher
     let at = invalid.take("at", time(&query.at));
     let since = invalid.take("since", time(&query.since));
     invalid.finish()?;
+
     let at = valid(at).map_or(now, |at| at.0);
     if at > now {
         return Err(Problem::invalid_field("at", "is in the future"));
     }
+
     let period = view::Period { now, at, since: valid(since).map(|since| since.0) };
     let wanted = project.map(|project| project.id);
     let shows = |owner: Option<ProjectId>| match owner {
@@ -288,19 +304,23 @@ pub(super) async fn said(call: &Call, query: &v1::WhereQuery) -> Result<v1::Wher
                 && call.allowed(Action::WhereRead, Scope::Project(owner))
         }
     };
+
     let mut holdings = view::holdings(&call.state, &period, &mail, shows);
     if let Some(part) = query.name.as_deref().map(str::to_lowercase) {
         holdings.retain(|holding| holding.name.to_lowercase().contains(&part));
         not_listed.push(format!("objects whose name does not contain {}", crate::problem::shown(&part)));
     }
+
     if holdings.len() > WHERE_ENTRIES_MAX {
         return Err(Problem::new(Code::TooLarge, format!("these are {} entries", holdings.len()))
             .remedy("Ask for one project at a time: scpctl where --project PROJECT"));
     }
+
     let city = call.state.city.as_ref().ok_or_else(|| Problem::from(scp_model::Rejection::NotInitialised))?;
     let may_know = call.allowed(Action::NodeRead, Scope::City);
     let mut warnings = if may_know { view::warnings(&call.state, now) } else { Vec::new() };
     warnings.extend(view::ending_transfers(&call.state, now, shows));
+
     Ok(v1::Where {
         controller: call.state.residency.controller.clone(),
         city: v1::Reference { id: city.id.to_string(), name: city.name.to_string() },

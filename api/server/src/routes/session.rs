@@ -40,6 +40,7 @@ pub(crate) async fn create_session(State(server): State<Server>, request: Reques
     let Body(v1::SessionCreate { user, password, code }) = Body::from_request(request, &server).await?;
     let login = v1::TokenRequestWithCode { user, password, code, lifetime_s: None };
     let (cookie, claims) = authenticate(&server, login, address, Purpose::Session).await?;
+
     let level = server.shared.cluster.read(Consistency::Stale).await?.state.level;
     let cookie = session::masked(&sent, &cookie, level).unwrap_or(cookie);
     let headers = [
@@ -57,6 +58,7 @@ async fn of_cookie(server: &Server, parts: &mut Parts) -> Result<(Call, EndSessi
     };
     session::cookie(&parts.headers).ok_or_else(none)?;
     parts.headers.insert(v1::CONSISTENCY, HeaderValue::from_static("stale"));
+
     let call = Call::from_request_parts(parts, server).await?;
     let end = call.proof.token().and_then(Credential::session).ok_or_else(none)?;
     Ok((call, end))

@@ -32,12 +32,14 @@ pub(crate) async fn change_city_settings(mut call: Call, Body(body): Body<v1::Se
         call.may(Action::UserManage, Scope::City)?;
         call.has_fresh_proof()?;
     }
+
     let mut invalid = Invalid::default();
     let mut checked =
         |field, text: &Option<String>, check: fn(&str) -> Result<String, String>| match text.as_deref()? {
             "" => Some(String::new()),
             text => invalid.take(field, check(text)),
         };
+
     let change = SettingsChange {
         evacuation_delay_s: body.evacuation_delay_s,
         rebuild_delay_s: body.rebuild_delay_s,
@@ -52,6 +54,7 @@ pub(crate) async fn change_city_settings(mut call: Call, Body(body): Body<v1::Se
         time_zone: checked("time_zone", &body.time_zone, time_zone::checked),
         locale: checked("locale", &body.locale, locale::checked),
     };
+
     for (field, value, range) in change.values() {
         invalid.within(field, value.into(), (*range.start()).into()..=(*range.end()).into());
     }
@@ -77,5 +80,6 @@ fn respond(call: &Call) -> Answer {
         time_zone,
         locale,
     };
+
     call.one(Subject::City, &view)
 }

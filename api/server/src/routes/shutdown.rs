@@ -60,12 +60,14 @@ pub(crate) async fn shut_down_city(
     let mut invalid = Invalid::default();
     let deadline_s = invalid.number("deadline_s", body.deadline_s, SHUTDOWN_DEADLINE_S_DEFAULT, 30..=86_400);
     invalid.finish()?;
+
     let attempt = Attempt::Request("POST /v1/shutdown".into());
     let entry = RecordAttempt { attempt, subject: Subject::City, who: None, failure: None, omitted: 0 };
     let mut step = call.step();
     let is_audited =
         matches!(timeout(STEP_TIMEOUT, step.commit(Command::RecordAttempt(entry.into()))).await, Ok(Ok(_)));
     tracing::warn!(who = call.who(), deadline_s, is_audited, "the city is being shut down");
+
     let requests: Vec<_> =
         call.state.nodes.keys().map(|node| shut_down(&call, *node, deadline_s * 1000)).collect();
     call.ok(&v1::Shutdown { nodes: join_all(requests).await })

@@ -122,6 +122,7 @@ pub(crate) async fn callback(State(server): State<Server>, request: Request) -> 
 async fn finish(server: &Server, query: &str, pending: &str, address: IpAddr) -> Result<String, Problem> {
     let code = oidc::code_of(query, pending)
         .map_err(|why| Problem::new(Code::Forbidden, why).remedy("Open the console, and log in again."))?;
+
     let state = freshest(server).await?.state;
     let provider = Opened::named(server, &state, oidc::provider_of(pending))?;
     let redeemed = async {
@@ -132,6 +133,7 @@ async fn finish(server: &Server, query: &str, pending: &str, address: IpAddr) ->
             .await
             .map_err(|error| provider.unavailable(&error))
     };
+
     let (account, _) = providers::limited(server, redeemed).await?;
     let (state, user) = users::admit(server, &state, &provider, &account, address).await?;
     if state.requires_totp_of(&user) {
@@ -140,6 +142,7 @@ async fn finish(server: &Server, query: &str, pending: &str, address: IpAddr) ->
             "If the provider enforces one, an administrator can run: scpctl directory set {name} --has-second-factor true"
         )));
     }
+
     attempts::login(server, Some(&user), "", address, None).await;
     let login = CheckedLogin { user: &user, state, standing: Standing::Recorded };
     Ok(token::issue(&*server.shared.cluster, &login, TOKEN_LIFETIME_S_DEFAULT, Purpose::Session).0)
@@ -164,6 +167,7 @@ pub(crate) async fn approve_login(call: Call, Body(body): Body<v1::LoginApproval
             return Err(Problem::new(Code::Forbidden, "only a session of the console can approve a login"));
         }
     };
+
     let id = HEXLOWER
         .decode(body.challenge.as_bytes())
         .ok()
@@ -172,6 +176,7 @@ pub(crate) async fn approve_login(call: Call, Body(body): Body<v1::LoginApproval
     let id = id.ok_or_else(|| Problem::invalid_field("challenge", "is incomplete; open the whole link"))?;
     let user = call.state.tenancy.users.get(&claims.user);
     attempts::login(&call.server, user, "", Ipv4Addr::UNSPECIFIED.into(), None).await;
+
     call.ok(&v1::LoginCode {
         code: token::reissue(call.cluster(), Claims { id, ..claims }, Purpose::Approval),
     })
@@ -190,9 +195,11 @@ pub(crate) async fn exchange_login(State(server): State<Server>, request: Reques
     let cluster = &*server.shared.cluster;
     let claims = code.claims;
     code.verify_once(&server.shared.signatures, &state, cluster.now())?;
+
     if id_of(&Sha256::digest(verifier)) != Some(claims.id) {
         return Err(TokenError::Signature.into());
     }
+
     let token = token::reissue(cluster, claims, Purpose::Bearer);
     let body = v1::Token { token, expires_at: claims.expires_at.into(), user: claims.user.to_string() };
     Ok((StatusCode::CREATED, [(header::CACHE_CONTROL, "no-store")], Json(body)).into_response())

@@ -38,14 +38,17 @@ pub(crate) async fn show(State(server): State<Server>, mut parts: Parts) -> Answ
         }
     };
     call.may(Action::StatusRead, Scope::City)?;
+
     let nodes_shown = call.allowed(Action::NodeRead, Scope::City);
     let projects = (!nodes_shown).then(|| {
         let all = call.state.tenancy.projects.keys().copied();
         all.filter(|project| call.allowed(Action::VmRead, Scope::Project(*project))).collect()
     });
+
     let audience = Audience { projects, names: call.names(), recency: Recency::Seconds };
     let mut status = status(call.cluster(), &call.state, reading, audience).await;
     status.warnings.extend(any_logins(&call));
+
     if !nodes_shown {
         status.nodes.clear();
         let is_own = |project: Option<_>| {
@@ -57,6 +60,7 @@ pub(crate) async fn show(State(server): State<Server>, mut parts: Parts) -> Answ
         status.allocated = v1::Resources::default();
         status.overcommit = None;
     }
+
     let answer = call.ok(&status)?;
     debug_assert!(answer.headers().contains_key(AGE_MS), "an answer says how old it is");
     Ok(answer)

@@ -57,6 +57,7 @@ pub(crate) async fn enable_totp(
     if let Some(answer) = call.repeated() {
         return answer.and_then(|()| shown(&call, user.id));
     }
+
     let mut invalid = Invalid::default();
     let secret = invalid.take("secret", totp::read_secret(&body.secret));
     let now = call.cluster().now();
@@ -65,21 +66,26 @@ pub(crate) async fn enable_totp(
     invalid.check(fits, "code", "is not the current code of this secret; check the authenticator's clock");
     invalid.check(body.password.len() <= v1::PASSWORD_BYTES_MAX, "password", "is too long");
     invalid.finish()?;
+
     // Avoid 401, which would make clients log in again.
     let wrong = |problem: Problem| match problem.code == Code::LoginFailed.text() {
         true => Problem::invalid_field("password", "is wrong"),
         false => problem,
     };
+
     let anywhere = Ipv4Addr::UNSPECIFIED.into();
     check_password_of(&call.server, &call.state, &user, anywhere, body.password).await.map_err(wrong)?;
+
     let (step, codes) = match call.state.level >= Level::FOURTH {
         true => (valid(step), totp::new_recovery_codes()),
         false => (0, Vec::new()),
     };
+
     let recovery_codes: BTreeSet<Digest> = codes.iter().map(|code| totp::recovery_hash(code)).collect();
     let set =
         SetTotp { user: user.id, secret: Some(valid(secret)), recovery_codes: recovery_codes.clone(), step };
     call.commit(Command::SetTotp(set)).await?;
+
     let user = call.made(call.state.tenancy.users.get(&user.id))?;
     // Return these recovery codes only if they are the stored ones: a concurrent request with the same
     // `Idempotency-Key` may have stored different codes first.

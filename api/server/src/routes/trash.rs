@@ -69,10 +69,12 @@ impl Call {
         if self.state.trash().next().is_none() || self.state.name_of(subject).is_some() {
             return Ok(());
         }
+
         let mut after = State::clone(&self.state);
         if after.rehearse(self.actor(), creation).is_ok() && after.is_blocked_by_trash(subject) {
             return Err(trash_holds_space());
         }
+
         Ok(())
     }
 
@@ -98,6 +100,7 @@ impl Call {
                 && query.kind.as_deref().is_none_or(|kind| kind == entry.trash_subject().kind())
                 && self.sees_entry(entry)
         });
+
         let is_meant = |resource: &&Resource| {
             resource.trash_name().as_str() == text || resource.trash_subject().id() == text
         };
@@ -162,6 +165,7 @@ pub(crate) async fn list_trash(call: Call, Params(query): Params<v1::ListQuery>)
     let kept = call.state.trash().filter(|entry| !disks_of_vms.contains(&entry.key())).filter(|entry| {
         filter.keeps(entry.trash_subject(), entry.trash_name(), entry.project) && call.sees_entry(entry)
     });
+
     // The key includes the kind, because two kinds may have the same id.
     let key = |subject: Subject| format!("{}/{}", subject.id(), subject.kind());
     let mut entries: Vec<(String, &Resource)> =
@@ -198,12 +202,15 @@ pub(crate) async fn restore_trash_entry(
     if call.repeated().is_some_and(|answer| answer.is_ok()) {
         return call.no_content();
     }
+
     let entry = call.find_entry(&entry, &query)?;
     let subject = entry.trash_subject();
     call.may_change(subject)?;
+
     let mut invalid = Invalid::default();
     let name = body.name.as_deref().and_then(|name| invalid.name("name", name));
     invalid.finish()?;
+
     let wanted = name.as_ref().unwrap_or(entry.trash_name()).to_string();
     let restored = call.commit(Command::RestoreFromTrash(RestoreFromTrash { subject, name })).await;
     restored.map_err(|problem| with_remedy(problem, subject, &wanted))?;
@@ -242,8 +249,10 @@ pub(crate) async fn purge_trash_entry(
     if let Some(answer) = call.repeated() {
         return answer.and_then(|()| call.no_content());
     }
+
     let subject = call.find_entry(&entry, &query)?.trash_subject();
     call.may_change(subject)?;
+
     let purge = PurgeFromTrash { subject, reason: PurgeReason::Requested, basis: None };
     call.commit(Command::PurgeFromTrash(purge)).await?;
     call.no_content()

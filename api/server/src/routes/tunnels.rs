@@ -28,6 +28,7 @@ pub(crate) async fn show_tunnels(call: Call) -> Answer {
         (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn set_tunnels(mut call: Call, Body(body): Body<v1::TunnelsChange>) -> Answer {
     call.may(Action::EncryptionManage, Scope::City)?;
+
     // Skip the WireGuard check below this format level, where no node reports a key. The commit then fails,
     // and asks for the upgrade.
     let is_switched_on = body.encrypted
@@ -37,6 +38,7 @@ pub(crate) async fn set_tunnels(mut call: Call, Body(body): Body<v1::TunnelsChan
         let detail = format!("tunnels cannot be encrypted: there is no WireGuard on {nodes}");
         return Err(Problem::new(Code::WrongState, detail).remedy(view::tunnels::INSTALL));
     }
+
     call.commit(Command::SetTunnelEncryption(SetTunnelEncryption { is_on: body.encrypted })).await?;
     call.ok(&view::tunnels::of_city(&call.state))
 }

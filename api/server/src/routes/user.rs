@@ -45,6 +45,7 @@ pub(super) fn shown(call: &Call, id: UserId) -> Answer {
         view.labels.clear();
         view.annotations = None;
         view.has_totp = false;
+
         view.email.clear();
         view.directory = None;
         view.grants.retain(|grant| {
@@ -52,6 +53,7 @@ pub(super) fn shown(call: &Call, id: UserId) -> Answer {
             project.is_ok_and(|project| call.allowed(Action::GrantManage, Scope::Project(project)))
         });
     }
+
     call.one(Subject::User(id), &view)
 }
 
@@ -88,6 +90,7 @@ fn person(invalid: &mut Invalid, full_name: &str, email: &str) -> Person {
     let full_name = full_name.trim().to_owned();
     let email = providers::folded(email);
     invalid.check(control_character(&full_name).is_none(), "full_name", "must be one line");
+
     let is_address =
         email.split_once('@').is_some_and(|(name, domain)| !name.is_empty() && !domain.is_empty())
             && !email.contains(|c: char| c.is_whitespace() || c.is_control());
@@ -134,15 +137,18 @@ pub(crate) async fn create(mut call: Call, Body(body): Body<v1::UserCreate>) -> 
     call.may(Action::UserManage, Scope::City)?;
     let mut invalid = Invalid::default();
     let id = invalid.id(body.id.as_deref(), UserId(call.made_id()));
+
     // If the name is a mail address, store it as the mail address, and derive the name from it.
     let is_address = body.name.contains('@');
     let email = if is_address && body.email.is_empty() { &body.name } else { &body.email };
     let person = person(&mut invalid, &body.full_name, email);
+
     let name = match is_address {
         true => Some(providers::users::free_name(&call.state, &body.name)),
         false => invalid.name("name", &body.name),
     };
     check_new_password(&mut invalid, &body.password);
+
     let mut grants = BTreeMap::new();
     for (at, grant) in body.grants.iter().enumerate() {
         let project = call.find_project(&grant.project).map_err(Unusable::from);
@@ -150,6 +156,7 @@ pub(crate) async fn create(mut call: Call, Body(body): Body<v1::UserCreate>) -> 
             grants.insert(project.id, project_role(grant.role));
         }
     }
+
     invalid.finish()?;
     let id = valid(id);
     let password_hash = call.server.shared.passwords.hash(body.password).await?;
@@ -177,12 +184,14 @@ pub(crate) async fn update(
         call.may(Action::UserManage, Scope::City)?;
     }
     call.may(Action::TokensRevoke, Scope::User(id))?;
+
     let mut invalid = Invalid::default();
     let full_name = body.full_name.unwrap_or(before.full_name);
     let email = body.email.unwrap_or(before.email);
     let person = is_described.then(|| person(&mut invalid, &full_name, &email));
     call.labels = labels::changes(&body.labels, &mut invalid);
     invalid.finish()?;
+
     let command = UpdateUser {
         city_roles: body.city_roles.as_deref().map(city_roles),
         enabled: body.enabled,
@@ -190,6 +199,7 @@ pub(crate) async fn update(
         revoke_tokens: body.revoke_tokens,
         ..unchanged(id)
     };
+
     call.commit(Command::UpdateUser(command)).await?;
     shown(&call, id)
 }
@@ -225,9 +235,11 @@ pub(crate) async fn set_password(
     let name = user.name.to_string();
     let hash = user.password_hash.clone();
     call.may(Action::PasswordSet, Scope::User(id))?;
+
     if let Some(account) = &user.external {
         return Err(message::managed_by_provider(&name, &account.provider).invalid("user").into());
     }
+
     let own = call.identity.user() == Some(id);
     let mut invalid = Invalid::default();
     check_new_password(&mut invalid, &body.password);
@@ -236,9 +248,11 @@ pub(crate) async fn set_password(
         "current_password",
         "is needed to change your own",
     );
+
     let bounded = body.current_password.as_ref().is_none_or(|password| password.len() <= PASSWORD_BYTES_MAX);
     invalid.check(bounded, "current_password", "is too long");
     invalid.finish()?;
+
     if own && let Some(current) = body.current_password {
         // Check the current password with throttling, so that a stolen token cannot be used to guess it.
         // Report a wrong password as 403, because the token is valid and 401 would make clients log in again.
@@ -250,6 +264,7 @@ pub(crate) async fn set_password(
             .await
             .map_err(wrong)?;
     }
+
     let password_hash = Some(call.server.shared.passwords.hash(body.password).await?);
     let command = UpdateUser { password_hash, revoke_tokens: true, ..unchanged(id) };
     call.commit(Command::UpdateUser(command)).await?;

@@ -55,6 +55,7 @@ pub(super) fn partner(call: &Call, text: &str) -> Result<(Name, DataClass), Prob
         "See the treaties: scpctl federate list. For a new one: scpctl federate invite {name} --controller TEXT --until DAY \
          --allow status,backups"
     );
+
     let treaty = call.state.vault_treaty(&name, call.cluster().now());
     let data = treaty.map_err(|why| Problem::new(Code::NoTreaty, why).remedy(remedy))?.1.data;
     Ok((name, data))
@@ -116,18 +117,21 @@ pub(crate) async fn set_vault(
             let classes = DataClass::ALL.into_iter().filter(|class| *class <= covered).collect();
             VaultSettings { every_s: DAY_S, keep_s: KEEP_S, classes }
         });
+
     let class = |text: &String| match text.parse::<DataClass>() {
         Ok(class) if class > covered => {
             Err(format!("the treaty with {city} covers no more than {covered} data"))
         }
         parsed => parsed.map_err(|error| error.to_string()),
     };
+
     let classes = body.classes.map_or(Ok(before.classes), |texts| texts.iter().map(class).collect());
     let settings = VaultSettings {
         every_s: body.every_s.unwrap_or(before.every_s),
         keep_s: body.keep_s.unwrap_or(before.keep_s),
         classes: classes.map_err(|why| Problem::invalid_field("classes", why))?,
     };
+
     if !call.state.keys.is_enabled() {
         return Err(Problem::new(
             Code::WrongState,
@@ -135,6 +139,7 @@ pub(crate) async fn set_vault(
         )
         .remedy("Create one: scpctl encryption enable"));
     }
+
     change(call, city, VaultChange::Set(settings)).await
 }
 
@@ -211,6 +216,7 @@ pub(crate) async fn list_vault_backups(
     let request = VaultRequest::List { to: moment.to.map(|time| time.0) };
     let asked =
         call.cluster().call(call.cluster().node(), AskPartnerVault { partner: city.clone(), request }, SLOW);
+
     let late = |_| ClusterError::CityUnreachable { city: city.clone(), why: "no answer in time".into() };
     let reply = tokio::time::timeout(SLOW, asked).await.map_err(late)??;
     let reply = reply.map_err(|why| Problem::new(Code::CityUnreachable, why))?;
@@ -241,6 +247,7 @@ pub(crate) async fn host_vault(
         keep_s_max: body.max_keep_s.or(before.map(|vault| vault.keep_s_max)).unwrap_or(KEEP_S_MAX),
     };
     call.commit(Command::ChangeVault(Box::new(ChangeVault { city: city.clone(), change }))).await?;
+
     let vault = call.made(call.state.residency.hosted_vaults.get(&city))?;
     call.ok(&view::hosted(&call.state, &city, vault, call.cluster().now()))
 }
@@ -272,6 +279,7 @@ pub(crate) async fn list_hosted_backups(
         let keep_s = call.made(call.state.residency.hosted_vaults.get(&hosted(&call, &city)?.0))?.keep_s_max;
         view::merge(&mut stored, vec![view::stored(STATE, export.stored_at, keep_s * 1000, export.states())]);
     }
+
     call.ok(&view::contents(None, &stored))
 }
 
@@ -297,9 +305,11 @@ pub(crate) async fn export_hosted_state(
     {
         return Ok(call.bytes(export.length(), export.into_stream()));
     }
+
     let remedy = format!(
         "See what is stored, and choose an earlier one with --to: scpctl backup vault show {city} --hosted"
     );
+
     let missing = || Problem::new(Code::NotFound, format!("there is no such backup of the state of {city}"));
     let record = state.ok_or_else(missing)?.record;
     let mut pieces: Vec<Bytes> = Vec::new();
@@ -310,6 +320,7 @@ pub(crate) async fn export_hosted_state(
         };
         pieces.push(piece);
     }
+
     let length = pieces.iter().map(|piece| piece.len() as u64).sum();
     Ok(call.bytes(length, Box::pin(stream::iter(pieces.into_iter().map(Ok)))))
 }

@@ -74,6 +74,7 @@ pub(crate) async fn create(
 ) -> Answer {
     let mut command = creation(&mut call, body)?;
     let id = command.id;
+
     // A city at the first format level has no networks or volumes, so a VM that requests nothing special is
     // created without them.
     if call.state.level < Level::RESOURCES {
@@ -81,6 +82,7 @@ pub(crate) async fn create(
             attachments.network == VmNetwork::default() && !matches!(attachments.disk, VmDisk::Existing(_))
         });
     }
+
     call.protect_new(query);
     let command = Command::CreateVm(Box::new(command));
     call.fits_beside_trash(&command)?;
@@ -103,17 +105,21 @@ pub(crate) async fn change(
     let vm: &Vm = call.find(Action::VmRead, &vm, query.project.as_deref())?;
     let id = vm.id;
     call.may(Action::VmManage, Scope::Project(vm.spec.project))?;
+
     let mut invalid = Invalid::default();
     let name = body.name.as_deref().and_then(|name| invalid.name("name", name));
+
     let flavor = body.flavor.as_deref().and_then(|text| {
         let flavor = call.state.find_flavor(text).ok_or_else(|| Unusable::missing("flavor", text));
         invalid.take("flavor", flavor)
     });
     starts_with(flavor, &mut invalid);
+
     let drive = vm.spec.hardware.cd_drive;
     let hardware = hardware::change(&call.state, vm.spec.project, drive, &body.hardware, &mut invalid);
     let labels = labels::changes(&body.labels, &mut invalid);
     invalid.finish()?;
+
     let size = flavor.map(|flavor| super::vm_control::size_with(&call.state, vm, flavor));
     call.labels = labels;
     call.commit(Command::ChangeVm(Box::new(ChangeVm { vm: id, name, size, hardware }))).await?;
@@ -173,6 +179,7 @@ pub(crate) async fn delete(
     if let Some(answer) = call.repeated() {
         return answer.and_then(|()| call.no_content());
     }
+
     let vm: &Vm = call.find(Action::VmRead, &vm, query.project.as_deref())?;
     let id = vm.id;
     call.may(Action::VmManage, Scope::Project(vm.spec.project))?;
@@ -196,6 +203,7 @@ pub(crate) async fn explain(
     } else {
         view::Names::Withheld
     };
+
     let explanation = call.cluster().explain(&call.state, vm.id).await?;
     call.ok(&view::explanation(&explanation, names))
 }

@@ -42,15 +42,18 @@ pub(crate) async fn control_vm(
     let vm: &Vm = call.find(Action::VmRead, &vm, query.project.as_deref())?;
     let id = vm.id;
     call.may(Action::VmManage, Scope::Project(vm.spec.project))?;
+
     if body.action == VmActionKind::AddOwnGroup {
         call.may(Action::ResourceManage, Scope::Project(vm.spec.project))?;
     }
+
     let command = command(id, action(&call.state, vm, &body)?);
     if body.action == VmActionKind::Rebuild {
         let root = call.state.root_of(id);
         let replaced = Replaced { vm: Some(id), volumes: root.as_slice(), purges: body.purge };
         former_contents::keep(&call, replaced, &command).await?;
     }
+
     call.commit(command).await?;
     call.one(Subject::Vm(id), &view::vm(&call.state, call.made(call.state.compute.vms.get(&id))?))
 }
@@ -66,6 +69,7 @@ fn action(state: &State, vm: &Vm, body: &v1::VmAction) -> Result<VmAction, Probl
         "image",
         "is only for rebuild",
     );
+
     invalid.check(
         body.flavor.is_none() || body.action == VmActionKind::Resize,
         "flavor",
@@ -76,12 +80,14 @@ fn action(state: &State, vm: &Vm, body: &v1::VmAction) -> Result<VmAction, Probl
         "shutdown_timeout_s",
         "is only for set_shutdown_timeout",
     );
+
     invalid.check(!body.purge || body.action == VmActionKind::Rebuild, "purge", "is only for rebuild");
     invalid.check(
         body.allow.is_empty() || body.action == VmActionKind::AddOwnGroup,
         "allow",
         "is only for add_own_group",
     );
+
     let action = match body.action {
         VmActionKind::AddOwnGroup => own_group(state, vm, &body.allow, &mut invalid),
         VmActionKind::PowerOff => Some(VmAction::PowerOff),
@@ -104,6 +110,7 @@ fn action(state: &State, vm: &Vm, body: &v1::VmAction) -> Result<VmAction, Probl
         }
         VmActionKind::Resize => size(state, vm, body.flavor.as_deref(), &mut invalid).map(VmAction::Resize),
     };
+
     invalid.finish()?;
     Ok(valid(action))
 }

@@ -36,8 +36,10 @@ use crate::{
 pub(crate) async fn read_descriptor(call: Call, Body(body): Body<v1::OvfRead>) -> Answer {
     let project = call.projects(Action::VmManage).into_iter().next();
     call.may(Action::VmManage, project.map_or(Scope::City, Scope::Project))?;
+
     let is_base64 = BASE64.decode(body.descriptor_base64.as_bytes()).is_ok();
     is_base64.then_some(()).ok_or_else(|| Problem::invalid_field("descriptor_base64", "is not base64"))?;
+
     let read = call
         .server
         .shared
@@ -63,6 +65,7 @@ pub(crate) async fn import_vm(mut call: Call, prefer: Prefer, Body(mut body): Bo
     let project = call.project_for(Action::VmManage, body.vm.project.as_deref())?.id;
     call.may(Action::VmManage, Scope::Project(project))?;
     call.may(Action::ResourceManage, Scope::Project(project))?;
+
     let id = VmId(call.made_id());
     let operation = workflow::id(&call);
     let mut notes = Vec::new();
@@ -76,6 +79,7 @@ pub(crate) async fn import_vm(mut call: Call, prefer: Prefer, Body(mut body): Bo
         if body.dry_run {
             return call.ok(&v1::VmImported::default());
         }
+
         let vm = v1::VmCreate { id: Some(id.to_string()), project: Some(project.to_string()), ..body.vm };
         let import = Import { id, vm, volumes, source, disabled_ports: body.disabled_ports };
         if call.state.level < Level::FOURTH {
@@ -87,6 +91,7 @@ pub(crate) async fn import_vm(mut call: Call, prefer: Prefer, Body(mut body): Bo
             call = started.map_err(|error| internal(&error.to_string()))??;
         }
     }
+
     if call.state.operations.get(operation).is_some() {
         if let Some(accepted) = operations::join(&mut call, operation, prefer).await? {
             return Ok(accepted);
@@ -95,6 +100,7 @@ pub(crate) async fn import_vm(mut call: Call, prefer: Prefer, Body(mut body): Bo
         let report: v1::OperationReport = workflow::open(call.cluster(), Some(project), sealed)?;
         notes = serde_json::from_value(report.result["notes"].clone()).unwrap_or_default();
     }
+
     let vm = view::vm(&call.state, call.made(call.state.compute.vms.get(&id))?);
     call.created(&v1::VmImported { vm: Some(vm), notes })
 }
@@ -109,9 +115,11 @@ async fn start(mut call: Call, project: ProjectId, import: Import) -> Result<Cal
         let found = named.flatten().filter_map(|text| call.state.find_image(project, text));
         found.filter(|image| !image.is_in_replicas()).map(|image| image.id).collect()
     };
+
     for image in images {
         files::await_replica(&call, image).await;
     }
+
     let name = Name::new(&import.vm.name).expect("the plan has checked the name");
     let lock = Some(format!("{} {project} {name}", VmImportSteps::KIND));
     let work = Workflow { lock, ..VmImportSteps::work(&call, Subject::Project(project), name) };
@@ -128,6 +136,7 @@ fn plan_clone(
     let Some(text) = &body.clone_of else { return Ok(None) };
     let vm = call.find::<Vm>(Action::VmRead, text, Some(&project.to_string()))?.id;
     may_snapshot(call, project)?;
+
     let mut invalid = Invalid::default();
     invalid.check(body.disks.is_empty(), "disks", "must be empty for a clone");
     invalid.check(
@@ -136,9 +145,11 @@ fn plan_clone(
         "has an ephemeral disk, which has no snapshots",
     );
     invalid.finish()?;
+
     let volumes = || call.state.volumes_of(vm);
     body.disks =
         volumes().map(|(_, volume)| v1::ImportedDisk { size_mib: volume.size_mib, image: None }).collect();
+
     let name = format!("clone-{:08x}", call.made_id().as_u128() & 0xffff_ffff);
     let name = Name::new(name).expect("letters, digits and a hyphen");
     let snapshot = SnapshotVm { vm, project, name, backup: None };
@@ -153,12 +164,15 @@ fn plan(call: &Call, project: ProjectId, body: &mut v1::VmImport) -> Result<Vec<
     let has_volumes = vm.boot_volume.is_some() || !vm.volumes.is_empty();
     invalid.check(!has_disk && !has_volumes, "vm", "has only the disks that `disks` lists");
     invalid.check(vm.id.is_none(), "id", "follows from the Idempotency-Key; leave it out");
+
     let is_new_port = |id: &String| vm.ports.iter().any(|port| port.id.as_ref() == Some(id));
     invalid.check(disabled_ports.iter().all(is_new_port), "disabled_ports", "has only the ids of new ports");
     invalid.name("name", &vm.name);
+
     let why = format!("has more than {IMPORT_NAME_BYTES_MAX} characters");
     invalid.check(vm.name.len() <= IMPORT_NAME_BYTES_MAX, "name", why);
     invalid.within("disks", disks.len() as u64, 1..=descriptor::DEVICES_MAX as u64);
+
     let mut find = |text: &str| {
         let image = call.state.find_image(project, text);
         invalid.take("disks", image.ok_or_else(|| Unusable::missing("image", text)))
@@ -166,11 +180,13 @@ fn plan(call: &Call, project: ProjectId, body: &mut v1::VmImport) -> Result<Vec<
     let images: Vec<Option<&Image>> =
         disks.iter().map(|disk| disk.image.as_deref().and_then(&mut find)).collect();
     invalid.finish()?;
+
     if vm.hardware.secure_boot != Some(true)
         && let Some(image) = valid(images.first())
     {
         vm.hardware.firmware.get_or_insert(view::image(&call.state, image).firmware);
     }
+
     let volume = |(at, (disk, image)): (usize, (&v1::ImportedDisk, Option<&Image>))| {
         let id = match at {
             // Use the root volume's id, because a VM that boots from any other volume cannot be restored from
@@ -181,6 +197,7 @@ fn plan(call: &Call, project: ProjectId, body: &mut v1::VmImport) -> Result<Vec<
                 ResourceId::from_u128((derived(call.made_id(), &[b"disks"]).as_u128() & !0xffff) | at as u128)
             }
         };
+
         let least_mib = image.map_or(1, |image| image.content.virtual_size_bytes.div_ceil(1 << 20));
         let order = v1::VolumeCreate {
             id: Some(id.to_string()),
@@ -193,6 +210,7 @@ fn plan(call: &Call, project: ProjectId, body: &mut v1::VmImport) -> Result<Vec<
         };
         NewVolume { key: ResourceKey { kind: Kind::Volume, id }, order }
     };
+
     Ok(disks.iter().zip(images).enumerate().map(volume).collect())
 }
 
@@ -204,6 +222,7 @@ fn check(call: &Call, project: ProjectId, vm: &v1::VmCreate, volumes: &[NewVolum
     let mut trial = call.step();
     let command = creation(&mut trial, blank)?;
     trial.try_out(Command::CreateVm(Box::new(command)))?;
+
     match new()
         .find(|volume| call.state.find_resource(Kind::Volume, Some(project), &volume.order.name).is_some())
     {

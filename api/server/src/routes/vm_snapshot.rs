@@ -85,6 +85,7 @@ pub(crate) async fn create_vm_snapshot(
     let project = vm.spec.project;
     let vm = vm.id;
     may_snapshot(&call, project)?;
+
     let name = Name::new(body.name).map_err(|error| Problem::invalid_field("name", error.to_string()))?;
     let id = OperationId(call.made_id());
     match call.repeated().filter(|_| call.state.operations.get(id).is_none()) {
@@ -99,6 +100,7 @@ pub(crate) async fn create_vm_snapshot(
             }
         }
     }
+
     call.created(&call.made(view(&call.state, vm, &name))?)
 }
 
@@ -153,6 +155,7 @@ pub(crate) async fn revert_vm(
     let vm = vm.id;
     call.may(Action::VmManage, Scope::Project(project))?;
     call.may(Action::ResourceManage, Scope::Project(project))?;
+
     let snapshot =
         Name::new(body.snapshot).map_err(|error| Problem::invalid_field("snapshot", error.to_string()))?;
     let volumes: Vec<_> = call
@@ -161,6 +164,7 @@ pub(crate) async fn revert_vm(
         .iter()
         .filter_map(|(_, part)| Some(call.state.volume_to_revert(vm, &part.source)?.0.id))
         .collect();
+
     let command = Command::RevertVm(RevertVm { vm, snapshot: snapshot.clone() });
     former_contents::keep(&call, Replaced { vm: Some(vm), volumes: &volumes, purges: body.purge }, &command)
         .await?;

@@ -86,6 +86,7 @@ fn named_by_sites(state: &State, directory: &Name, own: &BTreeSet<String>) -> BT
             .filter(|(group, names)| names.contains(directory) && own.contains(&providers::folded(group)));
         named.extend(matching.map(|(group, _)| group));
     }
+
     named
 }
 
@@ -166,6 +167,7 @@ pub(super) async fn start_oidc(
             &["groups", "offline_access"],
         )
     };
+
     let url = exchange(server, &provider, work).await.map_err(refusal)?;
     Ok(Redirect { url, pending })
 }
@@ -174,12 +176,14 @@ pub(super) async fn start_oidc(
 async fn check_reusable(state: &State, issuer: &Issuer, token: &str) -> Result<(), String> {
     let bytes_max =
         if state.level >= Level::FIFTH { REFRESH_TOKEN_BYTES_MAX } else { LEVEL_4_REFRESH_TOKEN_BYTES_MAX };
+
     if token.is_empty() {
         return Err("the provider has issued no refresh token".into());
     }
     if token.len() > bytes_max {
         return Err(format!("the refresh token has {} bytes, and at most {bytes_max} fit", token.len()));
     }
+
     issuer.refresh(token).await?.ok_or("the refresh token yields no ID token")?;
     issuer.refresh(token).await?.ok_or("the refresh token is valid only once")?;
     Ok(())
@@ -234,12 +238,14 @@ pub(super) async fn recheck(server: &Server, state: &State, person: &Person) -> 
         }
         return Ok(person_of(state, &provider, account, &of_login_ms.to_string()));
     };
+
     if !subject.starts_with(issuer.trim_end_matches('/')) {
         return Err(Refusal::Denied);
     }
     if token.is_empty() {
         return Ok(person.clone());
     }
+
     let token = decrypt(&provider.settings.secret.0, token).ok_or(Refusal::Denied)?;
     let work = async { Issuer::discover(server, &provider).await?.refresh(&token).await };
     let own = rechecked(&provider, work).await?;
@@ -263,6 +269,7 @@ mod tests {
             email: "e".repeat(60),
             groups: (0..5).map(|number| format!("{number:036}")).collect(),
         };
+
         let expires_at = Timestamp(1_900_000_000_000);
         let claims = Claims {
             signer: NodeId(u64::MAX),

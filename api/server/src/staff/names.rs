@@ -71,11 +71,13 @@ async fn is_reserved(server: &Server, state: &State, person: &Person) -> Result<
     if !has_staff_names(state, person.directory()) {
         return Ok(false);
     }
+
     let wanted = comparable(&person.user);
     for name in providers::ldap_names(state) {
         if has_staff_names(state, &name) {
             continue;
         }
+
         let provider = Opened::named(server, state, &name)?;
         let mut connection =
             Connection::open(&provider).await.map_err(|cause| provider.unavailable(&cause))?;
@@ -88,6 +90,7 @@ async fn is_reserved(server: &Server, state: &State, person: &Person) -> Result<
             }
         }
     }
+
     Ok(false)
 }
 

@@ -61,6 +61,7 @@ mod tests {
         assert_eq!(check(&pass, "site", 59), Some(login));
         assert_eq!((check(&pass, "site", 60), check(&pass, "other", 0)), (None, None));
         assert_eq!(verify(&pass, "site", Timestamp(0), |_| None), None);
+
         for at in 0..pass.len() {
             let other = if pass.as_bytes()[at] == b'A' { 'B' } else { 'A' };
             assert_eq!(check(&format!("{}{other}{}", &pass[..at], &pass[at + 1..]), "site", 0), None);

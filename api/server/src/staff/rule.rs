@@ -48,6 +48,7 @@ pub(crate) fn with_groups(state: &State, rule: &AccessRule, texts: &[String]) ->
             changed.directories.entry(group.to_owned()).or_default().extend(directories);
         }
     }
+
     Ok(changed)
 }
 
@@ -63,5 +64,6 @@ pub(crate) fn group_texts(state: &State, rule: &AccessRule) -> Vec<String> {
             texts.extend(directories.iter().map(|directory| format!("{directory}:{group}")));
         }
     }
+
     texts
 }

@@ -101,6 +101,7 @@ fn bounded(
                 None => io::Error::new(io::ErrorKind::InvalidData, "more bytes than announced"),
             },
         };
+
         Some((Err(error), None))
     })
 }

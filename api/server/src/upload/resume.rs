@@ -115,6 +115,7 @@ impl Sessions {
                 format!("is beyond the {received} bytes that have arrived"),
             ));
         }
+
         let (part, response) = Part::new(offset, body);
         self.with(id, &head.headers, |session| drop(session.parts.try_send(part)))?;
         response.await.map_err(|_| interrupted())
@@ -193,6 +194,7 @@ impl Relay {
             };
             self.status.send_modify(|status| status.interrupted_at = self.part.is_none().then(Instant::now));
         };
+
         let Part { body, reply, .. } = self.part?;
         // Drop the body before replying, because the listener drains an unread body only if it was dropped before the response.
         drop(body);
@@ -216,6 +218,7 @@ impl Relay {
             }
             self.output.take_if(|_| part.offset >= total_bytes);
         }
+
         self.output = None;
         part.reply.closed().await;
         None

@@ -15,11 +15,13 @@ fn warn_of_expiring_tokens(state: &State, names: Names, out: &mut Warnings) {
     const DAY_MS: u64 = 24 * 3600 * 1000;
     const NOTICE_MS: u64 = 14 * DAY_MS;
     const LIFETIME_MS_MIN: u64 = 60 * DAY_MS;
+
     let expiring = state.tenancy.api_tokens.values().filter_map(|token| {
         let end = token.expires_at.filter(|end| (1..NOTICE_MS).contains(&end.since_ms(state.time)))?;
         let is_in_use = state.time.since_ms(token.used_at?) < NOTICE_MS;
         (is_in_use && end.since_ms(token.created_at) >= LIFETIME_MS_MIN).then_some((token, end))
     });
+
     for (token, end) in expiring.take(WARNINGS_EACH) {
         let name = names.of(&token.name, token.id);
         let end = crate::v1::Time(end);
@@ -40,6 +42,7 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
         );
         out.add("join_waiting", message, remedy).about(token.id);
     }
+
     let subnets = state.each::<Subnet>();
     let overlapping =
         subnets.filter_map(|(resource, subnet)| Some((resource, subnet, state.subnet_conflict(subnet)?)));
@@ -49,6 +52,7 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
             "subnet {name} ({}) overlaps {conflict}: floating IPs behind its router do not answer clients from there",
             subnet.range
         );
+
         let remedy = format!(
             "Move its VMs to a network with another range, then: scpctl subnet delete {}",
             resource.id

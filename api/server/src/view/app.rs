@@ -51,11 +51,13 @@ pub(crate) fn app(state: &State, record: AppRecord<'_>) -> v1::App {
     let routes =
         if program.health.kind == HealthKind::Process { Vec::new() } else { state.routes_of(&spec.site) };
     let (phase, message) = standing(state, record);
+
     let mounts = template.mounts.iter().map(|mount| v1::AppMount {
         path: mount.path.clone(),
         share: reference(state, Kind::Volume, mount.share).name,
         directory: mount.directory.clone(),
     });
+
     let groups = spec.groups.iter().flatten().map(|id| reference(state, Kind::SecurityGroup, *id));
     let befores = std::iter::once(None).chain(status.releases.values().map(Some));
     let releases = status
@@ -65,6 +67,7 @@ pub(crate) fn app(state: &State, record: AppRecord<'_>) -> v1::App {
         .map(|((number, stored), before)| release(state, record, *number, stored, before));
     let path =
         |own: &str| if own.len() > program.prefix.len() { own.to_owned() } else { program.prefix.clone() };
+
     v1::App {
         phase,
         message,
@@ -180,6 +183,7 @@ pub(super) fn standing(state: &State, app: AppRecord<'_>) -> (v1::AppPhase, Opti
         }
         _ => None,
     });
+
     let trouble = unhealthy(app).or_else(|| {
         status.failures.as_ref().map(|failures| format!("an instance did not start: {}", failures.why))
     });
@@ -236,6 +240,7 @@ fn instance(state: &State, epoch: Epoch, instance: &Instance) -> v1::AppInstance
         InstanceRun::Unhealthy(why) => ("unhealthy", None, Some(why.clone())),
         InstanceRun::Failed { why, .. } => ("failed", None, Some(why.clone())),
     };
+
     let addresses = state.port_of_instance(instance).into_iter().flat_map(|(_, port)| &port.addresses);
     v1::AppInstance {
         name: instance.job.label(),
@@ -299,6 +304,7 @@ fn release(
         ];
         parts.into_iter().filter(|(_, differs)| *differs).map(|(word, _)| word.to_owned()).collect()
     };
+
     let package = state.compute.images.get(&release.template.package);
     v1::AppRelease {
         number,
@@ -321,6 +327,7 @@ pub(crate) fn task(number: u64, task: &Task) -> v1::AppTask {
         TaskPhase::Succeeded => ("succeeded", None, Some(0)),
         TaskPhase::Failed { why, exit_code } => ("failed", Some(why.clone()), *exit_code),
     };
+
     v1::AppTask {
         number,
         command: task.command.clone(),
@@ -349,6 +356,7 @@ pub(crate) fn app_settings_at(state: &State, now: scp_model::Timestamp) -> v1::A
     let registries = registries
         .into_iter()
         .filter_map(|(name, url)| Some((name.into(), LoginUrl::read(url.as_ref()?).masked_login())));
+
     v1::AppSettings {
         checks_logins: state.level >= scp_model::Level::FIFTH,
         domain: settings.domain.clone(),

@@ -29,6 +29,7 @@ pub(super) fn logins(state: &State, app: AppRecord<'_>) -> v1::AppLogins {
         database: unknown.attempt.name.clone(),
         at: v1::Time(unknown.at),
     });
+
     v1::AppLogins {
         users: users.into_iter().collect(),
         names: accepted.names.into_iter().collect(),
@@ -45,19 +46,23 @@ pub(super) fn unknown_logins(state: &State, app: AppRecord<'_>) -> Vec<String> {
             (Some(login), None) => format!("a login as {:?}", login.user),
             (None, name) => format!("the database name {:?}", name.as_deref().unwrap_or_default()),
         };
+
         let finding = match is_observed {
             true => format!("{subject} is in use, and is not found in the application's files"),
             false => format!("{subject} was refused"),
         };
+
         let command = format!("scpctl app login accept {} {number}", app.resource.name);
         format!("{finding}. If it is the application's own, let it reach the live data: {command}")
     };
+
     recent(app, state.time).map(warning).collect()
 }
 
 /// The warnings of `status` about bindings that still accept any login, as release 0.4 did by default.
 pub(crate) fn any_login_warnings(state: &State, apps: &[AppRecord<'_>], names: Names) -> Vec<v1::Warning> {
     const CODE: &str = "any_login_accepted";
+
     let mut warnings = Vec::new();
     if state.level >= Level::FIFTH {
         for app in apps.iter() {
@@ -70,6 +75,7 @@ pub(crate) fn any_login_warnings(state: &State, apps: &[AppRecord<'_>], names: N
                     ),
                     Names::Withheld => (id.to_string(), binding.database.to_string()),
                 };
+
                 warnings.push(v1::Warning {
                 code: CODE.into(),
                 message: format!(

@@ -84,6 +84,7 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
         .filter(|app| is_lasting(state, *app))
         .take(WARNINGS_EACH)
         .for_each(|app| warn_of_app(state, app, names, out));
+
     for (resource, why) in
         running().filter_map(|app| Some((app.resource, degraded(app)?))).take(WARNINGS_EACH)
     {
@@ -92,6 +93,7 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
         let message = scp_model::message::app_service_down(name, names.words(&why));
         out.add_coded("app_degraded", &message, &remedy).about(resource.id).of_project(resource.project);
     }
+
     for (resource, certificate) in state.each::<Certificate>() {
         let host = names.words(&certificate.host);
         let failure = certificate.failure.as_ref();
@@ -100,12 +102,14 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
             Some((_, why)) => Some(format!("ACME issued no certificate for {host}: {}", names.words(why))),
             None => expiry(state.time, certificate.issued.as_ref(), is_renewed, host),
         };
+
         if let Some(message) = message {
             let remedy = match is_renewed {
                 _ if resource.project.is_none() => "See it, or replace it: scpctl certificate console",
                 true => "See the routes' certificates: scpctl certificate list",
                 false => "Replace it: scpctl certificate set HOST --certificate FILE --key FILE",
             };
+
             let added =
                 out.add("route_certificate", message, remedy).about(resource.id).of_project(resource.project);
             let has_expired =
@@ -116,6 +120,7 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
             }
         }
     }
+
     let settings = state.app_settings();
     let host = format!("*.{}", settings.domain);
     let order = settings.acme.as_ref().and_then(|acme| acme.wildcard.as_ref());

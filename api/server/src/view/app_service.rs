@@ -39,5 +39,6 @@ pub(crate) fn app_services(app: AppRecord<'_>, facts: &[ServiceFact]) -> Vec<v1:
             log_source: log_source(name.as_str()),
         }
     });
+
     all.collect()
 }

@@ -86,6 +86,7 @@ fn warn_of_exceptions(
                 ("rule_change_announced", message, "An approver can prevent it")
             }
         };
+
         out.add(code, message, format!("{remedy}: scpctl approval close {number}"))
             .about(number)
             .since(Some(approval.requested_at));

@@ -33,6 +33,7 @@ pub(crate) fn entries(
             let (outcome, why) = outcome(entry, &concealed);
             (Some(outcome), why)
         });
+
         if let Command::RecordAttempt(it) = &entry.proposal.command
             && let Attempt::Access { index, .. } = it.attempt
         {
@@ -40,6 +41,7 @@ pub(crate) fn entries(
         }
         items.push(item);
     }
+
     items.reverse();
     items
 }
@@ -68,12 +70,14 @@ fn audit_entry(state: &State, entry: &AuditEntry) -> v1::AuditEntry {
         Subject::City => "the city".to_owned(),
         _ => format!("{} {name}", subject.kind().replace('_', " ")),
     };
+
     let address = match proposal.actor {
         Actor::User(_, address) | Actor::Program { address, .. } => {
             address.map(|address| address.to_string())
         }
         Actor::Node(_) | Actor::Leader(_) | Actor::Local(_) => None,
     };
+
     v1::AuditEntry {
         index: *index,
         time: proposal.time.into(),
@@ -114,6 +118,7 @@ fn attempted(record: &RecordAttempt) -> String {
         Attempt::Request(request) => request.clone(),
         Attempt::Access { index, .. } => format!("end the access of entry {index}"),
     };
+
     match record.omitted {
         0 => what,
         omitted => format!("{what} (the last of {omitted} more that have no entry of their own)"),
@@ -126,12 +131,14 @@ fn who(entry: &AuditEntry) -> String {
     {
         return who.clone();
     }
+
     if let Command::RecordAccess(access) = &entry.proposal.command
         && let Some(abroad) = &access.abroad
         && let Some(user) = &abroad.user
     {
         return format!("{user} of {}", abroad.city);
     }
+
     let name = |id: String| entry.note.who.as_ref().map_or(id, ToString::to_string);
     match entry.proposal.actor {
         Actor::User(id, _) | Actor::Program { user: id, .. } => name(id.to_string()),
@@ -350,6 +357,7 @@ pub(crate) fn audit_check(
         trouble: Some(error.to_string()),
         ..audit::AuditCheck::default()
     });
+
     let audit::AuditCheck { files, entries, from, to, changed, missing, trouble } = checked;
     let fault = |fault: audit::AuditFault| v1::AuditFault {
         entry: fault.entry,

@@ -138,10 +138,12 @@ fn user(state: &State, update: &UpdateUser, previous: Option<&AuditPrevious>) ->
     };
     all.extend(update.grants.iter().map(|(project, role)| grant(state, *project, *role)));
     all.extend(update.enabled.map(|enabled| if enabled { "enable" } else { "disable" }.to_owned()));
+
     match update.password_hash {
         Some(_) => all.push("set password".into()),
         None => all.extend(update.revoke_tokens.then(|| "revoke all tokens".to_owned())),
     }
+
     all
 }
 
@@ -195,6 +197,7 @@ fn compare(path: &str, before: &Value, after: &Value, all: &mut Vec<String>) {
     if before == after {
         return;
     }
+
     let is_nested = |value: &Value| value.is_object() || value.is_null();
     if is_nested(before) && after.is_object() {
         let keys = [before, after].into_iter().filter_map(Value::as_object).flat_map(|object| object.keys());
@@ -204,6 +207,7 @@ fn compare(path: &str, before: &Value, after: &Value, all: &mut Vec<String>) {
         }
         return;
     }
+
     // Do not compare arrays of numbers item by item: they are the bytes of digests or keys, which must not be shown.
     let items = |value: &Value| value.as_array().filter(|items| !items.iter().any(Value::is_number)).cloned();
     if let Some((before, after)) = items(before).zip(items(after)) {
@@ -220,8 +224,10 @@ fn compare(path: &str, before: &Value, after: &Value, all: &mut Vec<String>) {
                 .filter(|element| !after.contains(element))
                 .map(|element| format!("remove {} from {path}", item(element))),
         );
+
         return;
     }
+
     all.push(match (shown(before), shown(after)) {
         _ if after.is_null() => format!("remove {path}"),
         (Some(old), Some(new)) if !before.is_null() => format!("{path} = {new} (was {old})"),

@@ -34,6 +34,7 @@ pub(crate) fn services(
     present.retain(|object| {
         wanted.is_none_or(|text| object.name.as_str() == text || object.subject.id() == text)
     });
+
     let mut objects: BTreeMap<Subject, SavedObject> =
         present.into_iter().map(|service| (service.subject, service)).collect();
     for history in &histories {
@@ -47,6 +48,7 @@ pub(crate) fn services(
             }
         }
     }
+
     let owner = v1::Reference { id: project.to_string(), name: name.to_string() };
     let listed = objects.into_values().map(|object| {
         let points =
@@ -72,6 +74,7 @@ fn service(
     let own = statuses(histories, object.subject);
     let items = state.backup_item_of(subject).into_iter().chain(object.uses.iter().copied());
     let failure = items.flat_map(|item| statuses(histories, item)).find_map(|status| status.failure.as_ref());
+
     let proof = own.iter().filter_map(|status| status.proof).max_by_key(|proof| proof.at);
     let last =
         histories.iter().filter_map(|history| history.point(subject, None)).max_by_key(|history| history.at);

@@ -56,11 +56,13 @@ pub(crate) fn target(
     let settings = &target.settings;
     let mut warnings = Warnings::default();
     view.warn(&mut warnings);
+
     let (protection, caveat) = protection(&target.access.protection);
     let servers = state.nodes_up().filter_map(|node| {
         let error = target.reach.get(&node.id)?.fault.as_ref().map(|fault| fault.why.clone());
         Some(v1::BackupTargetServer { node: node_reference(state, node.id), error })
     });
+
     let left_out = state.left_out_of_target(name, now).into_iter();
     let city = state.backup_history(&view.city()).and_then(|history| history.point(Subject::City, None));
     let (deleting, removal_losses) = view.removal();
@@ -123,6 +125,7 @@ impl TargetView<'_> {
         let state = self.state;
         let deleted = self.state.deleted_projects_with_backups();
         let mut deleting = 0;
+
         let mut is_stuck = false;
         let mut losses = Vec::new();
         for (key, repository) in state.backups.repositories.iter().filter(|(key, _)| key.target == *self.name)
@@ -132,6 +135,7 @@ impl TargetView<'_> {
             {
                 losses.push(format!("the deleted project {project} can no longer be restored from this target, even if it is added again"));
             }
+
             if state.has_pending_deletions(key, self.now) {
                 let advances = state.deletion_hold(self.name).is_none()
                     && state.backup_worker(key, self.now).is_some()
@@ -141,6 +145,7 @@ impl TargetView<'_> {
                 is_stuck |= !advances;
             }
         }
+
         if is_stuck {
             losses.push(
                 "forgotten, erased or expired backups that cannot be deleted now stay in the target".into(),
@@ -195,6 +200,7 @@ impl TargetView<'_> {
         let count = |counts: fn(&ItemStanding) -> bool| {
             self.items.iter().filter(|standing| counts(standing)).count() as u64
         };
+
         let failures = self.items.iter().filter_map(|standing| {
             Some(format!(
                 "{}: {}",
@@ -202,9 +208,11 @@ impl TargetView<'_> {
                 self.names.words(&standing.status.failure.as_ref()?.why)
             ))
         });
+
         let skipped = self.state.skipped_by_backups(self.name, self.now);
         let mut keys = self.state.repositories_of(self.name);
         let faults: Vec<String> = keys.iter().filter_map(|key| self.fault_of(key)).collect();
+
         // Once all requested backups are done, count each repository that still has to be indexed or repaired
         // as one pending item.
         let requested = count(|standing| standing.is_requested);
@@ -226,17 +234,20 @@ impl TargetView<'_> {
         let name = self.name;
         let show = format!("See its state: scpctl backup target show {name}");
         let again = format!("Fix that, then: scpctl backup target run {name} --wait");
+
         if self.state.backups.lineage.recovery.is_none()
             && let Some(hold) = self.hold()
         {
             out.add_coded("backup_target_stopped", &hold, &show).about(name);
         }
+
         self.warn_of_reach(&again, out);
         if let TargetProtection::OwnDisk { device } = &self.target.access.protection {
             let remedy = "Use a NAS, a USB disk or S3 instead: scpctl backup target add --help";
             out.add_coded("backup_target_own_disk", &message::target_on_own_disk(name, device), remedy)
                 .about(name);
         }
+
         // Each item has its own warning, because an alert is sent once per warning.
         let about = |standing: &ItemStanding| format!("{name}:{}", standing.item.id());
         let failed =
@@ -246,12 +257,14 @@ impl TargetView<'_> {
                 message::backup_failed(self.title(standing.item), name, self.names.words(&failure.why));
             out.add_coded("backup_failed", &message, &again).about(about(standing));
         }
+
         let overdue =
             self.items.iter().filter(|standing| standing.is_overdue && standing.status.failure.is_none());
         for standing in overdue.take(WARNINGS_EACH) {
             let message = message::backup_overdue(self.title(standing.item), name);
             out.add_coded("backup_overdue", &message, &show).about(about(standing));
         }
+
         let mut own = Warnings::default();
         for (key, repository) in self.state.backups.repositories.iter().filter(|(key, _)| key.target == *name)
         {
@@ -292,6 +305,7 @@ impl TargetView<'_> {
                 }
                 None => "unlisted snapshots".to_owned(),
             });
+
         let items: Vec<String> = items.collect::<BTreeSet<_>>().into_iter().collect();
         let remedy = format!(
             "If the target's files can be brought back, do that, then: scpctl backup target run {name} --wait. Otherwise these \
@@ -305,6 +319,7 @@ impl TargetView<'_> {
         let owner = self.title(key.owner());
         let status = &repository.status;
         let about = |subject: Subject| format!("{name}:{}", subject.id());
+
         let remedy = format!("Check the target's storage, then: scpctl backup target run {name} --wait");
         if let Some((at, why)) = &status.damage {
             let (message, remedy) = match status.broken.is_empty() {
@@ -316,6 +331,7 @@ impl TargetView<'_> {
                 .since(Some(*at))
                 .critical();
         }
+
         if let Some((at, count)) = status.vanished.filter(|it| now.since_ms(it.0) < VANISHED_SHOWN_MS) {
             let remedy = match self.target.access.protection {
                 TargetProtection::Locked { .. } => {
@@ -325,16 +341,19 @@ impl TargetView<'_> {
                     "Find out who deleted them. See what is left: scpctl backup list --all-projects"
                 }
             };
+
             let message = message::backups_vanished(count, &owner, name);
             out.add_coded("backups_vanished", &message, remedy)
                 .about(about(key.owner()))
                 .since(Some(at))
                 .critical();
         }
+
         if let Some((task, failure)) = status.failures.iter().find(|(_, failure)| failure.count > 1) {
             let message = message::backup_task_failed(task.word(), &owner, name, names.words(&failure.why));
             out.add_coded("backup_maintenance_failed", &message, &remedy).about(about(key.owner()));
         }
+
         for (subject, status) in &repository.objects {
             if let Some(failure) = status.proof_failure.as_ref()
                 && self.state.saved_object(*subject).is_some()
@@ -358,15 +377,18 @@ pub(super) fn warn(state: &State, now: Timestamp, names: Names, out: &mut Warnin
         );
         out.add_coded("recovery_pending", &message::recovery_pending(target), &remedy);
     }
+
     for (name, target) in targets {
         TargetView { state, name, target, items: state.backup_standings(name, now), names, now }.warn(out);
     }
+
     let Some(first) = targets.keys().next() else { return };
     let left_out = state.tenancy.projects.keys().copied().filter(|id| {
         let key = |target: &Name| RepositoryKey { target: target.clone(), project: Some(*id) };
         !state.is_being_erased(*id)
             && targets.keys().all(|target| state.bars_from_target(&key(target), now).is_some())
     });
+
     let left_out: Vec<String> = left_out.map(|id| title(state, Subject::Project(id), names)).collect();
     if !left_out.is_empty() {
         let remedy = format!("See why: scpctl backup target show {first}");
@@ -417,6 +439,7 @@ pub(super) fn changes(command: &ChangeTarget) -> Vec<String> {
         ]);
         all.extend(settings.country.map(|country| format!("country = {country}")));
     }
+
     if let TargetChange::Forget { objects, .. } = &command.change {
         all.extend(objects.iter().map(|object| format!("forget {object}")));
     }

@@ -13,6 +13,7 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
         let without = volumes.filter(|volume| state.lacks_backup(resource, schedule, volume.id));
         missing.extend(without.map(|volume| (resource, schedule, volume)));
     }
+
     for (resource, schedule, volume) in missing.into_iter().take(WARNINGS_EACH) {
         let known = schedule.volumes.get(&volume.id);
         let failure = known.and_then(|known| known.failure.as_ref());
@@ -20,6 +21,7 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
             Some(failure) => names.words(&failure.why).to_string(),
             None => format!("no server sees the backups in {}", names.words(&schedule.folder)),
         };
+
         let of = names.of(&volume.name, volume.id);
         let message = match known.and_then(|known| known.last) {
             Some(last) if failure.is_some_and(|failure| last.at >= schedule.last_turn(failure.at)) => {
@@ -30,10 +32,12 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
             }
             None => format!("volume {of} has no backup yet: {why}"),
         };
+
         let schedule = names.of(&resource.name, resource.id);
         let remedy = format!("Fix that, then: scpctl backup run {schedule}");
         out.add("backup_missing", message, remedy).about(volume.id);
     }
+
     let exposed = state
         .each::<BackupSchedule>()
         .filter(|(_, schedule)| state.keys.rotation() > 0 && state.keys.is_old_folder(schedule.repository));

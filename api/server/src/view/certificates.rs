@@ -77,12 +77,14 @@ fn chain_warnings(chain: &str, now: Timestamp) -> Vec<String> {
             }));
             break;
         }
+
         warnings.extend(defect(certificate, now).map(|why| {
             format!("clients will refuse the chain: {subject} {why}. Get a replacement from the CA")
         }));
         if ROOTS.contains(issuer.as_raw()) {
             break;
         }
+
         if all.get(depth + 1).is_none_or(|next| next.subject() != issuer) {
             warnings.push(format!(
                 "the chain lacks its issuer {issuer}, which is not a public root CA. Clients refuse the chain unless they \
@@ -91,6 +93,7 @@ fn chain_warnings(chain: &str, now: Timestamp) -> Vec<String> {
             break;
         }
     }
+
     warnings
 }
 

@@ -21,16 +21,19 @@ pub(super) fn warn(state: &State, seen: &Seen, out: &mut Warnings) {
         let ahead_s = seen.live.get(&node.id)?.clock_ahead_s.filter(|ahead_s| *ahead_s != 0)?;
         Some((&node.profile.name, ahead_s))
     });
+
     let off: Vec<_> = off.take(WARNINGS_EACH).collect();
     if off.is_empty() {
         apart(state, seen, out);
     }
+
     for (name, ahead_s) in off {
         let by = health::duration_ms(ahead_s.unsigned_abs() * 1000);
         let way = if ahead_s > 0 { "ahead of" } else { "behind" };
         let message = format!("the clock of {name} is {by} {way} the city's time, and is not followed");
         out.add("clock_off", message, format!("On {name}: timedatectl set-ntp true")).about(name);
     }
+
     let ahead_ms = state.time.since_ms(seen.at);
     if ahead_ms > AHEAD_MS_MAX {
         let by = health::duration_ms(ahead_ms);
@@ -50,6 +53,7 @@ fn apart(state: &State, seen: &Seen, out: &mut Warnings) {
         Contact::Answers(Some(Standing { clock, .. })) => Some(*clock),
         Contact::Answers(None) | Contact::Silent(_) => None,
     };
+
     let own = state.nodes.get(&seen.by).and_then(|node| Some((&node.profile.name, clock(&node.id)?)));
     let Some((me, here)) = own else { return };
     for node in state.nodes.values() {

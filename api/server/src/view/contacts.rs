@@ -71,6 +71,7 @@ fn failures(state: &State, node: &str, standing: &Standing, names: Names, out: &
             service_fails(node, service, out);
         }
     }
+
     for failing in &standing.failing {
         let needs_key = matches!(failing.subject, OpSubject::Unit(Unit::Replica(id) | Unit::Head(id))
             if state.spec_of::<Volume>(id).is_some_and(|volume| volume.is_encrypted));
@@ -84,6 +85,7 @@ fn silent(state: &State, node: &Node, since: Option<Timestamp>, now: Timestamp, 
     let name = &node.profile.name;
     let message = format!("{name} does not answer");
     let remedy = format!("See whether it runs and is connected. On {name}: systemctl status scpd");
+
     // Give this warning the id of the `node_down` warning, so that both count as one issue when the node is
     // marked down a moment later.
     let added = out.add("node_silent", message, remedy).known_as(format!("node_down:{name}")).since(since);
@@ -166,6 +168,7 @@ fn fails(state: &State, node: &str, failing: &Failing, names: Names, out: &mut W
             (id.to_string(), format!("disk {}", disk.seen.name), "scpctl storage list".to_owned())
         }
     };
+
     let message =
         format!("{node} failed {} in a row with {what}; last error: {why}", plural((*tries).into(), "time"));
     out.add("keeps_failing", message, format!("See it: {remedy}")).about(format!("{node}:{id}"));

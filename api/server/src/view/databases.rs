@@ -30,6 +30,7 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
                 .critical();
             continue;
         }
+
         let primary = status.primary.and_then(|primary| Some((primary, status.members.get(&primary)?)));
         if let Some(message) = primary.and_then(|(_, member)| member.message.as_ref()) {
             let name = names.of(&resource.name, resource.id);
@@ -37,6 +38,7 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
             let message = format!("database {name}: {}", names.words(message));
             out.add("database_needs_help", message, remedy).about(resource.id).of_project(resource.project);
         }
+
         warn_of_members(state, resource, status, names, out);
     }
 }
@@ -52,6 +54,7 @@ pub(super) fn diverged_notes(state: &State, names: Names) -> Vec<String> {
             .get(&resource.id)
             .is_some_and(|database| database.backup.aside.iter().any(is_recent))
     });
+
     let notes = diverged.take(WARNINGS_EACH).map(|(resource, _)| {
         let name = names.of(&resource.name, resource.id);
         format!("database {name} lacks transactions of the last week that a returned server had: scpctl db show {name}")
@@ -80,6 +83,7 @@ fn warn_of_members(
             let message = format!("database {name}: the replica on {server} is {} s behind", health.lag_s);
             out.add("database_replica_lagging", message, &remedy).about(&about);
         }
+
         if member.oom_killed_at.is_some_and(|at| state.time.since_ms(at) < OOM_KILL_SHOWN_FOR_MS) {
             let kills = plural(health.oom_kills, "kill");
             let message = format!(

@@ -40,6 +40,7 @@ fn system_disks(state: &State, seen: &Seen, out: &mut Warnings) {
         let percent = percent_full(seen.live.get(&node.id)?.disk_mib_free?, node.profile.capacity.disk_mib);
         (percent >= NEARLY_FULL_PERCENT).then_some((node, percent))
     });
+
     let nodes: Vec<_> = nodes.collect();
     let can_move = nodes.len() < state.nodes_up().count();
     for (node, percent) in nodes.into_iter().take(WARNINGS_EACH) {
@@ -50,12 +51,14 @@ fn system_disks(state: &State, seen: &Seen, out: &mut Warnings) {
             ),
             false => format!("Free space outside /var/lib/scp, or add a disk: scpctl storage add {name}"),
         };
+
         if seen.nodes_shown()
             && matches!(seen.names, super::Names::Told)
             && let Some(users) = super::files::largest_users(state, node.id)
         {
             remedy = format!("{users} {remedy}");
         }
+
         let message = format!("the disk of {name} is {percent} % full; guests whose disks are there pause");
         if percent >= FULL_PERCENT {
             let added = out.add("disk_full", message, remedy).about(name);
@@ -71,6 +74,7 @@ pub(super) fn warn(state: &State, seen: &Seen, out: &mut Warnings) {
     state.storage.disks.iter().for_each(|((node, id), disk)| added_disk(state, *node, *id, disk, seen, out));
     old_heads(state, seen, out);
     sans_and_exports(state, seen, out);
+
     let mut lost = Vec::new();
     let mut gone = Vec::new();
     let mut needed = BTreeSet::new();
@@ -79,6 +83,7 @@ pub(super) fn warn(state: &State, seen: &Seen, out: &mut Warnings) {
     snapshots(state, seen, out);
     blocked_reverts(state, seen, out);
     damaged_blocks(state, seen, out);
+
     for volume in state.resources_of(Kind::Volume).filter(|volume| state.data_loss(volume.id).is_none()) {
         match copies(state, volume) {
             Copies::Gone => gone.push(seen.names.of(&volume.name, volume.id)),
@@ -91,6 +96,7 @@ pub(super) fn warn(state: &State, seen: &Seen, out: &mut Warnings) {
             }
         }
     }
+
     if !lost.is_empty() {
         let count = plural(lost.len() as u64, "volume");
         let message = format!("{count} whose in-sync replicas are all down: {}", named(&lost));
@@ -98,6 +104,7 @@ pub(super) fn warn(state: &State, seen: &Seen, out: &mut Warnings) {
         let remedy = format!("Bring back the servers or disks that have them: {}", named(&servers));
         out.add("volume_unavailable", message, remedy).critical();
     }
+
     if !gone.is_empty() {
         let count = plural(gone.len() as u64, "volume");
         let message = format!("{count} lost with the servers that had it: {}", named(&gone));
@@ -105,12 +112,14 @@ pub(super) fn warn(state: &State, seen: &Seen, out: &mut Warnings) {
         out.add("volume_lost", message, super::backup_targets::remedy_for_loss(state).unwrap_or(remedy))
             .critical();
     }
+
     if !state.compute.file_disks.is_empty() {
         let count = plural(state.compute.file_disks.len() as u64, "VM");
         let vms = state.compute.file_disks.iter().filter_map(|vm| state.compute.vms.get(vm));
         let names: Vec<String> = vms.map(|vm| seen.names.of(&vm.spec.name, vm.id)).collect();
         let message =
             format!("{count} of an earlier release with a disk on one server alone: {}", named(&names));
+
         let first = names.first().map_or("", String::as_str);
         let remedy = format!(
             "Its disk becomes a volume when it starts again: scpctl vm stop {first} --wait && scpctl vm start {first}"
@@ -129,11 +138,13 @@ fn sans_and_exports(state: &State, seen: &Seen, out: &mut Warnings) {
         let remedy = "Make room on a disk outside that SAN, then add a replica and remove one. See the disks: scpctl storage list";
         out.add("replicas_on_one_san", message, remedy).about(resource.id);
     }
+
     let exports = state.each::<scp_model::iscsi::IscsiExport>().filter(|(resource, export)| {
         super::iscsi_server(state, export).is_none()
             && state.fill_of(export.volume).is_none()
             && state.time.since_ms(resource.created_at) >= SERVED_WITHIN_MS
     });
+
     for (resource, export) in exports.take(WARNINGS_EACH) {
         let name = seen.names.of(&resource.name, resource.id);
         let message = format!("iSCSI export {name} has no server at the moment, and its initiators wait");
@@ -171,6 +182,7 @@ fn snapshots(state: &State, seen: &Seen, out: &mut Warnings) {
             _ => {}
         }
     }
+
     if !lost.is_empty() {
         let remedy = "Check the free space, take new snapshots, and delete these: scpctl image list";
         out.add_coded("snapshot_lost", &message::snapshots_lost(named(&lost)), remedy);
@@ -188,6 +200,7 @@ fn blocked_reverts(state: &State, seen: &Seen, out: &mut Warnings) {
             state.revert_sources(status.reverting.filter(|revert| revert.is_checked)?).is_empty();
         Some((volume, lacks_source.then_some(RevertFault::Unreachable).or(status.revert_fault)?))
     });
+
     for (volume, fault) in blocked.take(WARNINGS_EACH) {
         let name = seen.names.of(&volume.name, volume.id);
         let id = volume.id;
@@ -197,6 +210,7 @@ fn blocked_reverts(state: &State, seen: &Seen, out: &mut Warnings) {
             }
             RevertFault::Unreachable => (message::revert_lacks_source(name), "the servers are back"),
         };
+
         let remedy = format!(
             "It continues when {cure}. Otherwise restore a backup under a new name, or take another snapshot or image: scpctl volume revert {id} IMAGE"
         );
@@ -213,12 +227,14 @@ fn data_loss(state: &State, seen: &Seen, out: &mut Warnings) {
         let id = volume.id;
         let message = format!("volume {name} has no usable replica: {why}");
         let mut remedy = "Bring back the server or the file with the newest data.".to_owned();
+
         let mut replicas = state.storage.volumes.get(&id).into_iter().flat_map(|status| &status.replicas);
         let acceptable = replicas.find(|(node, replica)| {
             replica.is_in_sync
                 && !matches!(replica.defect, Some(Defect::Missing | Defect::Corrupt))
                 && state.is_there(**node, replica)
         });
+
         if let Some((node, _)) = acceptable {
             let node = node_reference(state, *node).name;
             remedy += &format!(
@@ -226,6 +242,7 @@ fn data_loss(state: &State, seen: &Seen, out: &mut Warnings) {
                  scpctl volume accept {id} {node}"
             );
         }
+
         out.add("volume_replica_damaged", message, remedy).about(id).critical();
     }
 }
@@ -242,6 +259,7 @@ fn damaged_blocks(state: &State, seen: &Seen, out: &mut Warnings) {
         let places: Vec<String> = places.collect();
         (!places.is_empty()).then(|| (volume, places.join(" and ")))
     });
+
     for (volume, places) in damaged.take(WARNINGS_EACH) {
         let name = seen.names.of(&volume.name, volume.id);
         let id = volume.id;
@@ -267,6 +285,7 @@ fn added_disk(state: &State, node: NodeId, id: DiskId, disk: &Disk, seen: &Seen,
         out.add("disk_faulty", message, remedy).about(id).since(Some(since)).critical();
         return;
     }
+
     let free = seen.live.get(&node).and_then(|said| said.disks_mib_free.get(&LiveNode::short(id)));
     let Some(percent) = free.map(|free| percent_full(*free, disk.seen.size_mib)) else { return };
     if percent >= NEARLY_FULL_PERCENT {

@@ -27,6 +27,7 @@ pub(crate) fn preview(state: &State, node: NodeId, impact: &Impact, names: Names
     let vms: Vec<&Vm> = state.vms_on(node).filter(|vm| !vm.is_deleting()).collect();
     let stays = |vm: &Vm| staying.iter().any(|staying| staying.unit == Unit::Vm(vm.id));
     let loses_its_disk = |vm: &&&Vm| state.root_of(vm.id).is_none() && !stays(vm);
+
     let mut staying_vms = Vec::new();
     let mut staying_databases = Vec::new();
     let mut staying_apps = Vec::new();
@@ -40,6 +41,7 @@ pub(crate) fn preview(state: &State, node: NodeId, impact: &Impact, names: Names
             Unit::Replica(_) => {}
         }
     }
+
     let leaving = vms.iter().filter(|vm| vm.spec.power == Power::Running && !stays(vm));
     let restart = |vm: &&Vm| {
         let why = state.migration_target(vm).err()?;
@@ -47,6 +49,7 @@ pub(crate) fn preview(state: &State, node: NodeId, impact: &Impact, names: Names
         let why = state.why_not_live(vm).unwrap_or_else(|| names.words(&why)).to_owned();
         Some(v1::StayingVm { vm: vm_reference(vm, names), why })
     };
+
     let restarted: Vec<_> = leaving.clone().filter_map(restart).collect();
     let surplus = impact.copies.iter().filter(|copy| copy.is_surplus());
     v1::DrainPreview {
@@ -80,16 +83,19 @@ pub(crate) fn waits_for(
         let stop = predicted.effects.get(&service).and_then(Effect::stop);
         stop.is_some_and(|stop| !stop.remedies.is_empty())
     };
+
     let moves = |service: Subject| {
         departure != Departure::Loss
             && predicted.staying.iter().all(|staying| staying.unit.subject() != service)
     };
+
     let is_awaited = |service: Subject, effect: &Effect| match effect {
         Effect::Stops(stop) => !matches!(stop.cause, Cause::Needs(_)),
         Effect::Pauses(Pause::Resync) => true,
         Effect::Pauses(Pause::NewPrimary | Pause::Restart) => moves(service),
         Effect::Pauses(Pause::ReplicaLost | Pause::RouterAddress | Pause::Needs(_)) => false,
     };
+
     let awaited = now.effects.iter().filter(|(service, effect)| is_awaited(**service, effect));
     let awaited = awaited.map(|(service, _)| *service).filter(|service| !is_lasting(*service));
     let services = awaited.map(|service| message::service_depends_on_server(title(state, service, names)));
@@ -167,6 +173,7 @@ pub(crate) fn advise_removal(
         Hold::Members(_) => drain("Move its databases away first"),
         Hold::Instances(_) => drain("Move its applications away first"),
     };
+
     Some(RemovalAdvice { detail: None, remedy })
 }
 
@@ -202,6 +209,7 @@ fn advise_waiting(name: &str, count: usize) -> RemovalAdvice {
 pub(super) fn only_copies(state: &State, node: NodeId, names: Names) -> Vec<String> {
     let volumes =
         state.resources_and_trash_of(Kind::Volume).filter(|volume| state.is_only_copy(volume.id, node));
+
     let is_alone_here = |image: &&Image| match state.snapshot_of(image).filter(|_| image.is_in_replicas()) {
         Some(snapshot) => snapshot.holders.iter().eq([&node]),
         None => image.holders().eq([node]),
@@ -210,6 +218,7 @@ pub(super) fn only_copies(state: &State, node: NodeId, names: Names) -> Vec<Stri
     // An application's package, its build and its dump are images with one name.
     let images: BTreeSet<String> =
         images.map(|image| format!("image {}", names.of(&image.name, image.id))).collect();
+
     let databases = state.resources_and_trash_of(Kind::Database).filter(|database| {
         state.storage.databases.get(&database.id).is_some_and(|status| {
             let current = status.primary.or(status.former).into_iter().chain(status.confirmed());

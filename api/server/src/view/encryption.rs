@@ -77,6 +77,7 @@ fn on_private_images(state: &State) -> usize {
     if state.level >= scp_model::Level::FIFTH {
         return 0;
     }
+
     let volumes = state
         .resources_and_trash_of(Kind::Volume)
         .filter(|resource| Volume::of(&resource.spec).is_some_and(|volume| volume.is_encrypted));
@@ -94,6 +95,7 @@ pub(crate) fn of_city(state: &State, answers: &BTreeMap<NodeId, KeyStanding>) ->
         share_fault: answers.get(node).and_then(|answer| answer.share_fault.clone()),
         unlocked: answers.get(node).map(|answer| dealing.is_some() && !answer.is_locked),
     });
+
     v1::Encryption {
         enabled: state.keys.is_enabled(),
         recovery_key: in_force.map(key_text),
@@ -116,6 +118,7 @@ pub(super) fn note(state: &State) -> Option<&'static str> {
             "data is not encrypted at rest until the city has a recovery code: scpctl encryption enable",
         );
     };
+
     let is_plain = state.each::<Volume>().any(|(_, volume)| !volume.is_encrypted)
         || state.each::<Database>().any(|(_, database)| !database.encryption.is_on());
     let holders_up = state.nodes_up().filter(|node| dealing.holders.contains_key(&node.id)).count();
@@ -155,6 +158,7 @@ pub(super) fn warn(state: &State, seen: &Seen, node: &str, standing: &Standing, 
             added.failure(format!("{node} is locked"));
         }
     }
+
     if let Some(fault) = &standing.keys.share_fault {
         let message = format!(
             "the share of the city's secret on {node} is {fault}, and does not count after a restart"
@@ -170,6 +174,7 @@ fn how_to_unlock(state: &State, seen: &Seen, node: &str) -> String {
     let with_code = format!("enter the recovery code on {node}, as root: scpctl encryption unlock");
     let Some(dealing) = &state.keys.dealing else { return format!("If this persists, {with_code}") };
     let holders = dealing.holders.keys().filter_map(|holder| state.nodes.get(holder));
+
     let mut absent = Vec::new();
     let mut intact = 0;
     for holder in holders {
@@ -179,10 +184,12 @@ fn how_to_unlock(state: &State, seen: &Seen, node: &str) -> String {
             Some(Contact::Silent(_)) | None => absent.push(holder.profile.name.to_string()),
         }
     }
+
     let is_unlocked =
         |contact: &Contact| matches!(contact, Contact::Answers(Some(contact)) if !contact.keys.is_locked);
     let needed = usize::from(dealing.threshold);
     absent.sort();
+
     if intact >= needed || seen.contacts.values().any(is_unlocked) {
         format!("Wait: it unlocks as soon as it reaches the others. If this persists, {with_code}")
     } else if intact + absent.len() >= needed {

@@ -55,6 +55,7 @@ pub(crate) fn erasure(
     left.extend(logs_on_down_servers(state, record));
     left.extend(state.outside_copies().filter_map(|(number, copy)| outside(state, id, record, number, copy)));
     left.extend(retained(state, record));
+
     v1::ProjectErasure {
         city: v1::Reference { id: city.id.to_string(), name: city.name.to_string() },
         country: city.country.to_string(),
@@ -85,6 +86,7 @@ fn erased(state: &State, id: ProjectId, record: &ProjectErasure) -> Vec<ErasedDa
     let copies = || state.residency.outside.values().filter(|copy| is_of(copy, id));
     let past = state.residency.past_holdings.iter();
     let past = past.filter(|holding| holding.held.project == Some(id) && holding.until >= record.started_at);
+
     // Omit volume heads, which store no data, and backups, whose residency records end without confirmation
     // that the data was removed.
     let past = past.filter(|holding| {
@@ -95,6 +97,7 @@ fn erased(state: &State, id: ProjectId, record: &ProjectErasure) -> Vec<ErasedDa
     });
     let mut confirmed: BTreeMap<_, _> =
         past.map(|holding| ((holding.node, holding.holding), holding)).collect();
+
     // Do not count data as erased if it is still listed as a holding or an outside copy. A holding's record
     // also ends, without any removal, when its server leaves the city or moves to another country.
     confirmed.retain(|key, _| !state.residency.holdings.contains_key(key));
@@ -103,6 +106,7 @@ fn erased(state: &State, id: ProjectId, record: &ProjectErasure) -> Vec<ErasedDa
             confirmed.remove(&(node, holding));
         }
     }
+
     let holdings = confirmed.into_values().map(|past| ErasedData {
         kind: past.holding.word().into(),
         name: past.held.name.to_string(),
@@ -110,6 +114,7 @@ fn erased(state: &State, id: ProjectId, record: &ProjectErasure) -> Vec<ErasedDa
         at: past.until.into(),
         confirmed_by: format!("node {}", past.node_name),
     });
+
     let folders = record.folders.iter().map(|((path, node), at)| ErasedData {
         kind: "volume_backups".into(),
         name: record.name.to_string(),
@@ -117,6 +122,7 @@ fn erased(state: &State, id: ProjectId, record: &ProjectErasure) -> Vec<ErasedDa
         at: (*at).into(),
         confirmed_by: format!("node {node}"),
     });
+
     let ended = copies().filter_map(|copy| {
         let end = copy.end.as_ref().filter(|end| end.at >= record.started_at)?;
         Some(ErasedData {
@@ -153,6 +159,7 @@ fn in_state(state: &State, id: ProjectId, record: &ProjectErasure) -> Vec<Remain
     if record.removed_at.is_some() {
         return Vec::new();
     }
+
     let schedules = state.each::<BackupSchedule>().filter(|(resource, _)| resource.project == Some(id));
     let folders = schedules.map(|(resource, schedule)| {
         let failures = schedule.volumes.values().filter_map(|volume| volume.failure.as_ref());
@@ -164,6 +171,7 @@ fn in_state(state: &State, id: ProjectId, record: &ProjectErasure) -> Vec<Remain
             };
         remaining("volume_backups", &resource.name, format!("in {}", schedule.folder), until)
     });
+
     let until = "until its VMs have stopped and its backup folders are purged";
     let project = remaining("project", &record.name, "in the city's state, with its key".into(), until);
     folders.chain([project]).map(|remaining| RemainingData { in_progress: true, ..remaining }).collect()
@@ -212,6 +220,7 @@ fn on_servers(state: &State, id: ProjectId, record: &ProjectErasure) -> Vec<Rema
             | Holding::Log => Some(it),
         }
     });
+
     left.collect()
 }
 
@@ -223,6 +232,7 @@ fn logs_on_down_servers(state: &State, record: &ProjectErasure) -> Vec<Remaining
         .nodes
         .values()
         .filter(|node| matches!(node.liveness, Liveness::Down { since, .. } if since < removed_by));
+
     down.map(|node| {
         let server = &node.profile.name;
         let until = format!("until {server}, which is down, returns and removes them");
@@ -306,16 +316,19 @@ fn retained(state: &State, record: &ProjectErasure) -> [RemainingData; 3] {
         expected_end: record.removed_at.zip(after_ms).map(|(at, ms)| at.plus_ms(ms).into()),
         ..remaining(kind, name, format!("on {}", servers.join(", ")), until)
     };
+
     let has_key = record.had_key || record.removed_at.is_none();
     let contents = if has_key {
         "settings, user data, variables, commands of tasks, wrapped key"
     } else {
         "settings, user data, variables, commands of tasks"
     };
+
     // Give no expected removal date, because none can be promised for an idle city, or for a server that is down.
     let replaced = format!(
         "until {STATE_BACKUPS_KEPT} newer backups replace them: one on each day on which the server runs and the city changes"
     );
+
     [
         entry("state_backups", contents, replaced, None),
         entry(

@@ -16,6 +16,7 @@ pub(crate) fn event(state: &State, event: &Event) -> v1::Event {
         Value::Object(details) => details,
         _ => Map::new(),
     };
+
     let messages = match &event.kind {
         EventKind::Rerouted { changes: messages }
         | EventKind::Approval(ApprovalEvent::Requested { messages, .. }) => {
@@ -23,6 +24,7 @@ pub(crate) fn event(state: &State, event: &Event) -> v1::Event {
         }
         _ => Vec::new(),
     };
+
     v1::Event {
         sequence: event.sequence,
         index: event.index,

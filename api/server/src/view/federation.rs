@@ -28,15 +28,18 @@ pub(super) fn warn_of_links(state: &State, seen: &Seen, out: &mut Warnings) {
         )
         .about(city);
     }
+
     let standings = seen.contacts.values().filter_map(|contact| match contact {
         Contact::Answers(standing) => standing.as_ref(),
         Contact::Silent(_) => None,
     });
+
     for (id, CutLink { since, why }) in standings.flat_map(|standing| &standing.cut_links).take(WARNINGS_EACH)
     {
         let is_in_force = state.spec_of::<Treaty>(*id).is_some_and(|treaty| treaty.is_in_force(seen.at));
         let treaty = state.resources.get(&ResourceKey { kind: Kind::Treaty, id: *id });
         let Some(city) = treaty.filter(|_| is_in_force).map(|resource| &resource.name) else { continue };
+
         let added = match why.contains(NO_TREATY_HERE) {
             true => out.add(
                 "partner_left",
@@ -68,6 +71,7 @@ pub(super) fn warn_of_countries(state: &State, out: &mut Warnings) {
         );
         out.add("country_unknown", message, remedy).about(country);
     }
+
     for (id, residency) in &state.residency.projects {
         let Some(project) = state.tenancy.projects.get(id) else { continue };
         let named: BTreeSet<Country> = residency.all().flat_map(countries_in).collect();

@@ -17,6 +17,7 @@ pub(super) fn affected(state: &State, impact: &Impact, names: Names) -> Vec<v1::
             Effect::Pauses(pause) => why_it_pauses(state, *pause, names),
             Effect::Stops(stop) => why_it_stops(state, &stop.cause, names),
         };
+
         v1::AffectedService {
             kind: kind(state, *service).to_owned(),
             service: reference(state, *service, names),
@@ -26,6 +27,7 @@ pub(super) fn affected(state: &State, impact: &Impact, names: Names) -> Vec<v1::
             remedy: effect.stop().and_then(|stop| command_line(state, &stop.remedies, names)),
         }
     };
+
     let mut all: Vec<v1::AffectedService> = impact.effects.iter().map(describe).collect();
     all.sort_by_key(|service| (service.effect, service.cause == EffectCause::Dependency));
     all
@@ -95,6 +97,7 @@ pub(super) fn command_line(state: &State, remedies: &[Remedy], names: Names) -> 
         Remedy::EndMaintenance => "scpctl maintenance end".to_owned(),
         Remedy::AddServer => "scpctl token create".to_owned(),
     };
+
     let commands: Vec<String> = remedies.iter().map(command).collect();
     (!commands.is_empty()).then(|| commands.join(" && "))
 }

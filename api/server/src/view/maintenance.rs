@@ -14,6 +14,7 @@ pub(super) fn warn(state: &State, now: Timestamp, out: &mut Warnings) {
         );
         out.add("maintenance", message, "When the work is done: scpctl maintenance end");
     }
+
     let held = state.nodes.values().filter_map(|node| Some((node, state.evacuation_hold(node, now)?)));
     for (node, hold) in held.take(WARNINGS_EACH) {
         let count = state.vms_on(node.id).filter(|vm| vm.spec.power == Power::Running).count();

@@ -101,6 +101,7 @@ pub(crate) fn annotations_of(state: &State, subject: Subject) -> Option<v1::Anno
         let name = state.name_of(Subject::User(id)).map_or_else(|| id.to_string(), ToString::to_string);
         v1::Reference { id: id.to_string(), name }
     };
+
     Some(v1::Annotations {
         display_name: annotations.display_name.as_ref().map(|name| name.text.clone()),
         description: Some(annotations.description.clone()).filter(|text| !text.is_empty()),

@@ -59,6 +59,7 @@ pub(crate) fn node(state: &State, agreement: &Agreement, node: &Node, said: Opti
         Compute::None { .. } => v1::ComputeKind::None,
         Compute::Off => v1::ComputeKind::Off,
     };
+
     let compute_reason = node.profile.compute.why_not().map(str::to_owned);
     let down = match &node.liveness {
         Liveness::Up => None,
@@ -72,6 +73,7 @@ pub(crate) fn node(state: &State, agreement: &Agreement, node: &Node, said: Opti
                 .collect(),
         }),
     };
+
     let profile = &node.profile;
     let added_mib = state.disks_on(node.id).map(|(_, disk)| disk.seen.size_mib).sum();
     let members = state.storage.databases.values().filter(|database| database.members.contains_key(&node.id));

@@ -81,6 +81,7 @@ pub(crate) fn error(call: &Call, operation: &Operation) -> Option<Problem> {
         let earlier = problem.reason.take().map(|reason| reason + "\n").unwrap_or_default();
         problem.reason = Some(format!("{earlier}{node} stays cordoned until: scpctl node uncordon {node}"));
     }
+
     let is_explained = problem
         .reason
         .as_ref()
@@ -96,6 +97,7 @@ pub(crate) fn error(call: &Call, operation: &Operation) -> Option<Problem> {
         problem.reason =
             Some(problem.reason.take().map(|reason| reason + "\n").unwrap_or_default() + &remains);
     }
+
     Some(problem)
 }
 
@@ -141,6 +143,7 @@ pub(crate) fn operation(call: &Call, operation: &Operation) -> v1::Operation {
     let is_here = is_running && operation.runner == call.cluster().node();
     let live = if is_here { call.server.shared.runners.live(operation.id) } else { None };
     let progress = Some(live.as_ref().map_or(operation.progress, |live| live.progress));
+
     let stored = || open(call.cluster(), operation.work.project(), &operation.report).unwrap_or_default();
     let mut report: v1::OperationReport = live.as_ref().map_or_else(stored, |live| live.report.clone());
     if operation.checkpoints.contains_key(scp_model::operation::CANCEL_REQUESTED) {
@@ -148,14 +151,17 @@ pub(crate) fn operation(call: &Call, operation: &Operation) -> v1::Operation {
         report.waiting_for = Some(format!("cancelled, and ends after this server. {what}"));
     }
     report.waiting_for.take_if(|_| !is_running);
+
     if !sees_data(call, operation) {
         report = v1::OperationReport { waiting_for: report.waiting_for, ..Default::default() };
     }
+
     let object = |subject: &Subject| v1::OperationObject {
         kind: subject.kind().into(),
         id: subject.id(),
         name: name(state, *subject),
     };
+
     // For a failed operation, list only the created objects that still exist. Even if the operation is not
     // undone, the failing step may have deleted some.
     let error = error(call, operation);

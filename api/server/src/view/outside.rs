@@ -37,6 +37,7 @@ fn entry(state: &State, number: u64, copy: &OutsideCopy, period: &Period) -> v1:
         let name = state.tenancy.projects.get(id).map_or(then, |project| &project.name);
         v1::Reference { id: id.to_string(), name: name.to_string() }
     });
+
     let (id, name) =
         copy.place.server().map(|(id, name)| (id.to_string(), name.to_string())).unwrap_or_default();
     let basis = copy.country.map_or(LegalBasis::None, |country| state.law_in(country).basis.at(period.at));
@@ -67,6 +68,7 @@ fn entry(state: &State, number: u64, copy: &OutsideCopy, period: &Period) -> v1:
         erasure_confirmed_by: copy.end.as_ref().and_then(|end| end.confirmed_by.clone()),
         retained_until: copy.place.retained_until().map(Into::into),
     };
+
     v1::Holding {
         kind: copy.content.word().into(),
         name: copy.name.to_string(),
@@ -100,6 +102,7 @@ pub(crate) fn ending_transfers(
             cause.into_iter().for_each(|cause| *affected.entry((name, cause)).or_default() += 1);
         }
     }
+
     let sentence = |((city, cause), count): ((&Name, String), u64)| {
         format!("{cause}, and {city} has data under it: {}", plural(count, "transfer"))
     };
@@ -142,6 +145,7 @@ pub(super) fn warn(state: &State, now: Timestamp, out: &mut Warnings) {
         };
         out.add("outside_copy_forbidden", message, remedy);
     }
+
     for (place, message) in ending_transfers(state, now, |_| true).into_iter().enumerate() {
         out.add("transfer_basis_ends", message, remedy).about(place);
     }

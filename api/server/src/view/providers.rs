@@ -30,6 +30,7 @@ pub(super) fn changes(state: &State, change: &ChangeLogins) -> Vec<String> {
         | ChangeLogins::CountFailure { .. }
         | ChangeLogins::ForgetFailures { .. } => return Vec::new(),
     };
+
     lines.insert(0, format!("directory={name}"));
     lines
 }

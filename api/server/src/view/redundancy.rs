@@ -52,6 +52,7 @@ pub(crate) fn exposed(
         Subject::Resource(key) => state.resources.get(&key)?.project,
         _ => None,
     };
+
     let mut all = Vec::new();
     for (node, impact) in losses.filter(|(_, impact)| !impact.loses_quorum) {
         let visible = impact.stops().filter(|(service, _)| is_visible(project_of(*service)));
@@ -86,6 +87,7 @@ pub(super) fn notes(state: &State, seen: &Seen) -> Vec<String> {
         if !seen.nodes_shown() {
             return message::loss_would_stop_own(service).english();
         }
+
         let (_, why) = why_it_stops(state, &stop.cause, seen.names);
         let loss = message::loss_would_stop(node_reference(state, *node).name, service, why).english();
         match command_line(state, &stop.remedies, seen.names) {
@@ -134,8 +136,10 @@ fn warn_of_volumes(state: &State, seen: &Seen, out: &mut Warnings) {
         let is_short = (1..wanted).contains(&current_replicas(state, status).count());
         (is_short && !is_new).then(|| (seen.names.of(&resource.name, resource.id), cause(state, status)))
     });
+
     let few: Vec<(String, String)> = few.collect();
     let Some((first, _)) = few.first() else { return };
+
     let volumes: Vec<String> = few.iter().map(|(name, cause)| format!("{name} ({cause})")).collect();
     let count = plural(few.len() as u64, "volume");
     let message = format!("{count} on fewer servers than wanted: {}", named(&volumes));
@@ -167,8 +171,10 @@ fn warn_of_databases(state: &State, seen: &Seen, out: &mut Warnings) {
         state.takes_writes(resource.id)
             && status.is_some_and(|status| current_members(state, status) < wanted)
     });
+
     let names: Vec<String> = few.map(|(resource, _)| seen.names.of(&resource.name, resource.id)).collect();
     let Some(first) = names.first() else { return };
+
     let count = plural(names.len() as u64, "database");
     let message = format!("{count} on fewer servers than wanted: {}", named(&names));
     let remedy = format!(

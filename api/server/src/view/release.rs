@@ -25,11 +25,13 @@ pub(super) fn behind(state: &State, now: Timestamp) -> Vec<(String, String, Stri
     let Some(newest) = state.nodes.values().max_by_key(|node| release(&node.profile)) else {
         return Vec::new();
     };
+
     let held_back = state.held_back_by(Level(newest.profile.protocol), now);
     let held_back: BTreeSet<NodeId> = held_back.map(|node| node.id).collect();
     let told = |node: &Node| {
         let name = &node.profile.name;
         let ahead = &newest.profile.name;
+
         let so = match (level::knows(node, state.level), held_back.contains(&node.id)) {
             (false, _) => format!("; it is too old for the city, which is at {}", state.level),
             (true, true) => format!("; the city stays at {} until it is upgraded", state.level),
@@ -40,6 +42,7 @@ pub(super) fn behind(state: &State, now: Timestamp) -> Vec<(String, String, Stri
             format!("Install the scpd that {ahead} runs on {name}, then there: systemctl restart scpd");
         (name.to_string(), message, remedy)
     };
+
     let is_behind = |node: &&Node| release(&node.profile) < release(&newest.profile);
     state.nodes.values().filter(is_behind).map(told).collect()
 }

@@ -35,6 +35,7 @@ pub(crate) fn project_data(
         .misplaced(now)
         .into_iter()
         .filter(|misplaced| shows_data && is_own(misplaced.node, misplaced.holding));
+
     let abroad = residency
         .all()
         .last()
@@ -102,6 +103,7 @@ pub(crate) fn holdings(
         let in_trash = state.is_kept_for_trash(*holding);
         Some(v1::Holding { node: node_reference(state, node.id), zone, forbidden, in_trash, ..entry })
     });
+
     let is_told = |until: Timestamp| until > period.since.unwrap_or(period.at);
     let past = state.residency.past_holdings.iter().filter(|holding| {
         is_told_alone(holding.holding) && is_there(&holding.held) && is_told(holding.until)
@@ -111,6 +113,7 @@ pub(crate) fn holdings(
         let entry = entry(state, holding.holding, &holding.held, holding.location, period.at);
         v1::Holding { node, until: Some(holding.until.into()), ..entry }
     });
+
     let mut all: Vec<v1::Holding> =
         present.chain(past).chain(super::outside::entries(state, period, &shows)).collect();
     all.extend(leftovers(state, &all));
@@ -139,6 +142,7 @@ fn app_logs(
         holding.kind == Holding::Log.word()
             && holding.outside.as_ref().is_some_and(|outside| outside.on_former_server)
     });
+
     for app in state.log_owners().filter(|app| shows(app.project)) {
         let first = entries.len();
         entries.extend(former.iter().filter(|entry| app.created_at <= entry.since.0).map(|server| {
@@ -149,12 +153,14 @@ fn app_logs(
                 ..server.clone()
             }
         }));
+
         for node in state.nodes.values() {
             // Skip a server that the policy forbids, unless it still has queued mail, which stays there until it is delivered.
             let forbidden = state.forbids_transit(Subject::Resource(app.key()), node, state.time);
             if forbidden.is_some() && mail.get(&app.id).is_none_or(|holders| !holders.contains(&node.id)) {
                 continue;
             }
+
             let since = app.created_at.max(node.joined_at);
             let held = Held { since, project: app.project, name: app.name.clone() };
             entries.extend((since <= period.at).then(|| v1::Holding {
@@ -166,6 +172,7 @@ fn app_logs(
                 ..entry(state, Holding::Log, &held, state.location(node), period.at)
             }));
         }
+
         // Every server that may hold the application's logs may also hold its queued mail or a replica of
         // that mail, so list it for both.
         if app.key().kind == Kind::App && (state.app_settings().mail.is_some() || mail.contains_key(&app.id))
@@ -175,6 +182,7 @@ fn app_logs(
             entries.extend(logs.into_iter().map(|log| v1::Holding { kind: MAIL_QUEUE.into(), ..log }));
         }
     }
+
     entries
 }
 
@@ -186,12 +194,14 @@ fn leftovers(state: &State, listed: &[v1::Holding]) -> Vec<v1::Holding> {
     if state.resources_of(Kind::AppSettings).next().is_none() {
         return Vec::new();
     }
+
     let is_absent = |holding: &v1::Holding| match &holding.outside {
         Some(copy) => copy.on_former_server,
         None => {
             holding.until.is_none() && state.find_node(&holding.node.id).is_some_and(|node| !node.is_up())
         }
     };
+
     let servers = listed.iter().filter(|holding| holding.kind == Holding::Log.word() && is_absent(holding));
     let entries = servers.flat_map(|server| {
         [APP_LOGS, MAIL_QUEUE].map(|kind| v1::Holding {
@@ -230,6 +240,7 @@ pub(super) fn matters(state: &State, now: Timestamp) -> Vec<(&'static str, Strin
             format!("{what} where a policy forbids it: data is moved as far as there is capacity"),
         )
     });
+
     let ending = warnings(state, now).into_iter().map(|message| ("data_law_ends", message));
     misplaced.into_iter().chain(ending).collect()
 }
@@ -243,11 +254,13 @@ pub(crate) fn warnings(state: &State, now: Timestamp) -> Vec<String> {
             LegalBasis::Adequacy { ends: Some(day) } => day.to_string(),
             LegalBasis::Eea | LegalBasis::Adequacy { ends: None } | LegalBasis::None => String::new(),
         };
+
         format!(
             "the adequacy decision for {country} ends on {ends}: by then {} copies of data have to be elsewhere, and \
              will be moved as far as there is capacity",
             affected.len()
         )
     });
+
     ending.collect()
 }

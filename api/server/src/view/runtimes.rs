@@ -57,6 +57,7 @@ fn services(state: &State, now: Timestamp) -> Vec<Service<'_>> {
         let is_outdated = state.is_app_outdated(app)
             || (app.status.next.is_some() || has_last_failed) && is_between_roots(state, app);
         let has_failed = is_outdated && has_last_failed;
+
         Some(Service {
             resource: app.resource,
             root: app.spec.template.program.root_spec()?,
@@ -65,6 +66,7 @@ fn services(state: &State, now: Timestamp) -> Vec<Service<'_>> {
             obstacle: None,
         })
     });
+
     let databases = state.each::<Database>().filter_map(|(resource, database)| {
         let status = state.storage.databases.get(&resource.id)?;
         let is_outdated = state.is_database_outdated(database, status);
@@ -90,6 +92,7 @@ pub(super) fn list(state: &State, now: Timestamp) -> Vec<v1::AppRuntime> {
             Some((node.profile.name.to_string(), node.app_support.runtimes.get(&runtime)?))
         });
         let (nodes, versions): (Vec<String>, Vec<&String>) = nodes.unzip();
+
         v1::AppRuntime {
             name: runtime.to_string(),
             version: versions.into_iter().min().cloned(),
@@ -97,12 +100,14 @@ pub(super) fn list(state: &State, now: Timestamp) -> Vec<v1::AppRuntime> {
             ..Default::default()
         }
     });
+
     let offered = RECIPES.iter().filter(|_| state.level >= Level::FOURTH).map(RootSpec::from);
     let added = state
         .app_settings()
         .roots
         .keys()
         .map(|name| RootSpec { name: name.clone(), packages: BTreeSet::new() });
+
     let services = services(state, now);
     let to_build = state.roots_to_build(state.time);
     let due = state.roots_due(state.time);
@@ -121,6 +126,7 @@ pub(super) fn list(state: &State, now: Timestamp) -> Vec<v1::AppRuntime> {
             ..describe(state, root)
         }
     });
+
     own.chain(named).collect()
 }
 
@@ -134,6 +140,7 @@ fn describe(state: &State, root: &RootSpec) -> v1::AppRuntime {
     let can_run = |node: &&Node| {
         archive.is_some() || is_plain && recipe.is_some_and(|recipe| state.node_has(node, recipe))
     };
+
     v1::AppRuntime {
         name: root.to_string(),
         version: recipe.filter(|_| !added).map(|recipe| recipe.version.into()),
@@ -166,6 +173,7 @@ fn revision_age_ms(state: &State, root: &RootSpec) -> u64 {
 pub(super) fn warn(state: &State, names: Names, now: Timestamp, out: &mut Warnings) {
     let services = services(state, now);
     warn_of_databases(&services, names, out);
+
     if let Some(list) = listed(services.iter().filter(|service| is_end_of_life(state, &service.root)), names)
     {
         let message = format!("applications run on a runtime that gets no security updates: {list}");
@@ -175,6 +183,7 @@ pub(super) fn warn(state: &State, names: Names, now: Timestamp, out: &mut Warnin
             "Port them to a current runtime. See those: scpctl app runtime list",
         );
     }
+
     let is_overdue = |service: &&Service<'_>| {
         service.has_failed || service.is_outdated && revision_age_ms(state, &service.root) >= OVERDUE_MS
     };
@@ -188,6 +197,7 @@ pub(super) fn warn(state: &State, names: Names, now: Timestamp, out: &mut Warnin
             remedy,
         );
     }
+
     let is_stale = |service: &&Service<'_>| {
         let is_added =
             service.root.packages.is_empty() && state.app_settings().roots.contains_key(&service.root.name);
@@ -195,6 +205,7 @@ pub(super) fn warn(state: &State, names: Names, now: Timestamp, out: &mut Warnin
             && !is_end_of_life(state, &service.root)
             && revision_age_ms(state, &service.root) >= ADDED_AGE_MAX_MS
     };
+
     if let Some(list) = listed(services.iter().filter(is_stale), names) {
         let message = format!(
             "services run on a runtime that was added more than 90 days ago, and gets no updates: {list}"
@@ -205,6 +216,7 @@ pub(super) fn warn(state: &State, names: Names, now: Timestamp, out: &mut Warnin
             "Add a current one under the same name: scpctl app runtime add --help",
         );
     }
+
     for root in state.roots_to_build(state.time).iter().take(WARNINGS_EACH) {
         warn_of_build(state, root, names, out);
     }
@@ -221,6 +233,7 @@ fn warn_of_databases(services: &[Service<'_>], names: Names, out: &mut Warnings)
             PACKAGE. Debian has the extension vector only for PostgreSQL 17: scpctl db upgrade NAME --to 17";
         out.add("runtime_incomplete", message, remedy);
     }
+
     if let Some(list) =
         listed(services.iter().filter(|service| service.obstacle == Some(UpdateObstacle::Failing)), names)
     {
@@ -247,6 +260,7 @@ fn warn_of_build(state: &State, root: &RootSpec, names: Names, out: &mut Warning
         }
         Some(_) => return,
     };
+
     let remedy = "Let the servers reach a Debian mirror, or name one: scpctl app settings set --registry debian=URL. Without \
         one, build it on another machine: scpctl app runtime build --help";
     out.add_coded("runtime_build", &message, remedy).about(root);

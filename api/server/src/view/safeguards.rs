@@ -28,6 +28,7 @@ pub(crate) fn without_outside_backup(
     {
         saved.extend(schedule.volumes.iter().filter(|(_, backups)| backups.last.is_some()).map(|(id, _)| id));
     }
+
     saved.extend(in_targets(state, now));
     let volumes = state
         .resources_of(Kind::Volume)
@@ -55,6 +56,7 @@ fn in_targets(state: &State, now: Timestamp) -> impl Iterator<Item = ResourceId>
             && state.bars_from_target(key, now).is_none()
             && state.old_key_hold(&key.target).is_none()
     });
+
     let objects = outside
         .flat_map(|(_, repository)| repository.catalog.values())
         .flat_map(|entry| entry.backup.objects());
@@ -77,6 +79,7 @@ pub(super) fn notes(state: &State, seen: &Seen) -> Vec<String> {
         true => "Back up everything to a NAS, a USB disk or S3: scpctl backup target add --help",
         false => "See the targets: scpctl backup target list",
     };
+
     let backup_note = |kind: Kind| {
         let keys = seen.without_outside_backup.iter().filter(|key| key.kind == kind);
         let names: Vec<String> = keys.filter_map(|key| seen.name_of(state.resources.get(key)?)).collect();
@@ -85,6 +88,7 @@ pub(super) fn notes(state: &State, seen: &Seen) -> Vec<String> {
             format!("no backup outside the servers is known for {count}: {}. {remedy}", named(&names))
         })
     };
+
     let alerts = "no alert address is set, so nobody is notified of a failure: scpctl alert add --help";
     let notes = [
         backup_note(Kind::Volume),

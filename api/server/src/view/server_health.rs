@@ -31,8 +31,10 @@ pub(super) fn warn(state: &State, seen: &Seen, out: &mut Warnings) {
                 .map(|problem| (problem, node)),
         );
     }
+
     problems.sort_by_key(|(problem, node)| (*problem, &node.profile.name));
     uplinks(state, out);
+
     for (problem, node) in problems.iter().take(WARNINGS_EACH) {
         hardware(state, node, problem, out);
         network(state, node, problem, out);
@@ -113,6 +115,7 @@ fn network(state: &State, node: &Node, problem: &ServerProblem, out: &mut Warnin
             .find(|profile| profile.mesh_address.ip() == *address)
             .map(|profile| &profile.name)
     };
+
     let inspect = |chain: &str| match chain.strip_prefix("iptables-legacy ") {
         Some(chain) => format!("To see the rules, on {name}: iptables-legacy -S {chain}"),
         None => format!("To see the rules, on {name}: nft list chain {chain}"),
@@ -141,6 +144,7 @@ fn network(state: &State, node: &Node, problem: &ServerProblem, out: &mut Warnin
                 chain.as_ref().map(|chain| format!("; chain {chain} may drop it")).unwrap_or_default();
             let message =
                 format!("the traffic of tenant networks from {peer} does not arrive at {name}{suspect}");
+
             let between =
                 if state.tunnel_encryption() == TunnelEncryption::On { WIREGUARD_PORT } else { TUNNEL_PORT };
             let inspect = chain.as_deref().map_or_else(|| format!("On {peer}: nft list ruleset"), inspect);
@@ -174,6 +178,7 @@ fn city_wide(problems: &[(&ServerProblem, &Node)], out: &mut Warnings) {
             _ => {}
         }
     }
+
     if elections > 0 {
         let message = format!(
             "the leader changed {elections} times in ten minutes; changes and failovers wait for each election"
@@ -182,6 +187,7 @@ fn city_wide(problems: &[(&ServerProblem, &Node)], out: &mut Warnings) {
             "Look for overloaded servers, slow disks and packet loss between the voters: scpctl node list";
         out.add("frequent_elections", message, remedy);
     }
+
     if let Some(name) = first {
         let message =
             format!("KVM does not work on {}: VMs there are emulated, which is slow", named(&emulating));
@@ -207,6 +213,7 @@ fn uplinks(state: &State, out: &mut Warnings) {
                     external.interface.as_deref().unwrap_or("its interface")
                 ),
             };
+
             let message = format!("{name} is cut off from external network {network}: {cause}");
             let next = match state.must_avoid_uplink(node.id, resource.id) {
                 true => format!("A VM's own floating IP moves only with the VM: scpctl node drain {name}"),

@@ -176,6 +176,7 @@ fn facts(state: &State, agreement: &Agreement, quorum: Quorum, seen: &Seen, warn
         answers: seen.answers(node.id),
         is_drained: node.draining,
     };
+
     let waits =
         |vm: &&Vm| vm.status.phase == VmPhase::Pending && seen.at.since_ms(vm.status.since) >= WAITING_MS_MIN;
     Facts {

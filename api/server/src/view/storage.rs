@@ -32,6 +32,7 @@ fn system(state: &State, node: &Node, said: Option<&LiveNode>) -> v1::Disk {
         }
         Unit::Vm(_) | Unit::Head(_) | Unit::Member(_) | Unit::Instance(_) => false,
     });
+
     v1::Disk {
         id: None,
         node: node_reference(state, node.id),
@@ -63,10 +64,12 @@ pub(crate) fn added(
         (None, true) => v1::DiskPhase::Leaving,
         (None, false) => v1::DiskPhase::InUse,
     };
+
     let volumes =
         state.copies_on(node, id).map(|(volume, status)| waits_for(state, node, volume, status, names));
     let members = state.members_on(node, Some(id)).map(|database| member_waits_for(state, database, names));
     let waits = volumes.chain(members).take(if phase == v1::DiskPhase::InUse { 0 } else { WAITS_MAX });
+
     v1::Disk {
         id: Some(id.to_string()),
         node: node_reference(state, node),
@@ -115,6 +118,7 @@ fn waits_for(state: &State, node: NodeId, id: ResourceId, status: &VolumeStatus,
             node_reference(state, *other).name
         );
     }
+
     let behind = others().find(|(_, replica)| !replica.is_in_sync);
     match behind {
         Some((other, _)) => {

@@ -53,6 +53,7 @@ pub(crate) fn project(state: &State, project: &Project) -> v1::Project {
         .departments
         .get(&id)
         .map_or_else(|| id.to_string(), |department| department.name.to_string());
+
     let v1::QuotaUsage { quota, usage, resources } = quota_usage(state, project);
     v1::Project {
         id: project.id.to_string(),
@@ -212,6 +213,7 @@ pub fn image(state: &State, image: &Image) -> v1::Image {
         };
         v1::Replica { node: node_reference(state, *node), state: state_of, message, at }
     };
+
     let held = ReplicaStatus::Held;
     let in_replicas = snapshot_holders(state, image).map(|node| (node, &held));
     v1::Image {

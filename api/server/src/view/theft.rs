@@ -51,6 +51,7 @@ pub(crate) fn exposure(state: &State, current: &[NodeId]) -> v1::Exposure {
         data_with_old_keys(state),
         secrets_with_old_keys(state),
     ];
+
     v1::Exposure {
         servers_with_former_authority: behind.map(|node| node_reference(state, *node)).collect(),
         steps: steps.concat(),
@@ -86,6 +87,7 @@ fn trust(state: &State) -> Vec<v1::ExposureStep> {
             "Remove the old CA from every browser, and import: scpctl app ca --browsers",
         ),
     ];
+
     if state.apps().next().is_some() {
         steps.push(step(
             "instances",
@@ -93,6 +95,7 @@ fn trust(state: &State) -> Vec<v1::ExposureStep> {
             "scpctl app restart NAME",
         ));
     }
+
     let partners = listed(state.each::<Treaty>().map(|(resource, _)| resource.name.to_string()));
     steps.extend(partners.map(|partners| {
         step(
@@ -111,6 +114,7 @@ fn logins(state: &State) -> Vec<v1::ExposureStep> {
         "the hashes of the passwords of users, database users and guests; weak passwords can be guessed",
         "scpctl user password NAME; scpctl db user --help",
     )];
+
     let settings = state.app_settings();
     let mirrors = [&settings.registries.pypi, &settings.registries.npm, &settings.registries.composer];
     let urls = settings.mail.iter().map(|relay| &relay.url).chain(mirrors.into_iter().flatten());
@@ -119,6 +123,7 @@ fn logins(state: &State) -> Vec<v1::ExposureStep> {
             .filter(|url| url.user().is_some())
             .map(|url| url.without_secrets()),
     );
+
     steps.extend(with_login.map(|urls| {
         step(
             "relay_and_mirrors",
@@ -126,6 +131,7 @@ fn logins(state: &State) -> Vec<v1::ExposureStep> {
             "Change them there, then: scpctl app settings set --help",
         )
     }));
+
     let alerts = listed(state.resources_of(Kind::Alert).map(|resource| name(state, resource)));
     steps.extend(alerts.map(|alerts| {
         step(
@@ -148,6 +154,7 @@ fn data(state: &State, city: &City) -> Vec<v1::ExposureStep> {
         let what = format!("{secrets} from before {}, in old log entries and backups", v1::Time(until));
         steps.push(step("secrets", what, change));
     }
+
     let volumes =
         state.each::<Volume>().filter(|(_, volume)| !volume.is_encrypted).map(|(resource, _)| resource);
     let databases = state
@@ -159,6 +166,7 @@ fn data(state: &State, city: &City) -> Vec<v1::ExposureStep> {
         .filter(|(_, schedule)| schedule.wrapped_key.is_none())
         .map(|(resource, _)| resource);
     let plain = listed(volumes.chain(databases).chain(schedules).map(|resource| name(state, resource)));
+
     let report = "Assess what the server held, and whether to report a breach: scpctl where";
     steps.extend(
         plain.map(|names| step("unencrypted", format!("unencrypted data and backups: {names}"), report)),
@@ -171,6 +179,7 @@ fn data(state: &State, city: &City) -> Vec<v1::ExposureStep> {
         },
         report,
     ));
+
     if state.keys.dealing.as_ref().is_some_and(|dealing| dealing.threshold == 1) {
         steps.push(step(
             "too_few_servers",
@@ -178,6 +187,7 @@ fn data(state: &State, city: &City) -> Vec<v1::ExposureStep> {
             "Add a server: scpctl token create",
         ));
     }
+
     steps
 }
 
@@ -208,12 +218,15 @@ fn data_with_old_keys(state: &State) -> Vec<v1::ExposureStep> {
     let schedules =
         state.each::<BackupSchedule>().filter(|(_, schedule)| keys.is_old_folder(schedule.repository));
     let schedules: Vec<String> = schedules.map(|it| name(state, it.0)).collect();
+
     let converted = state.each::<Database>().filter(|(resource, database)| {
         matches!(database.encryption, Encryption::Converted | Encryption::Wrapped(_))
             && !keys.pinned.contains_key(&resource.id)
     });
+
     let mut databases = pinned(state, Kind::Database);
     databases.extend(converted.map(|it| name(state, it.0)));
+
     let steps = [
         old_key(
             "targets",
@@ -240,18 +253,21 @@ fn data_with_old_keys(state: &State) -> Vec<v1::ExposureStep> {
             "Stop their clients, and replace each with a copy: scpctl db restore NAME --as NEW --wait",
         ),
     ];
+
     steps.into_iter().flatten().collect()
 }
 
 /// Returns the remediation steps for secrets that can still be decrypted with a replaced recovery code.
 fn secrets_with_old_keys(state: &State) -> Vec<v1::ExposureStep> {
     let Some(at) = state.keys.rotations.values().next_back() else { return Vec::new() };
+
     // Always include restored TPMs: they keep the original's passphrase, which may predate the key rotation.
     let tpms = state.compute.vms.values().filter(|vm| {
         let tpm = &vm.control.stores.tpm;
         tpm.passphrase.is_some()
             || (tpm.is_encrypted && state.keys.pinned.contains_key(&vm.key_name().resource))
     });
+
     let tpms: Vec<String> = tpms.map(|vm| vm.spec.name.to_string()).collect();
     let secrets = "variables, passwords, logins of targets, user data, TOTP secrets and keys of certificates";
     let steps = [
@@ -274,5 +290,6 @@ fn secrets_with_old_keys(state: &State) -> Vec<v1::ExposureStep> {
             "If somebody else has the replaced recovery code, change them",
         )),
     ];
+
     steps.into_iter().flatten().collect()
 }

@@ -69,6 +69,7 @@ pub(crate) fn of_city(state: &State) -> v1::Tunnels {
             sflow: reported.sflow.map(|collector| collector.to_string()),
         }
     };
+
     let mut nodes: Vec<_> = state.tunnel_nodes().map(of_node).collect();
     nodes.sort_by(|a, b| a.node.name.cmp(&b.node.name));
     v1::Tunnels { encryption: encryption(state), mtu: mtu(state), nodes }
@@ -78,6 +79,7 @@ pub(super) fn warn(state: &State, out: &mut Warnings) {
     if state.tunnel_encryption() != TunnelEncryption::On {
         return;
     }
+
     if let Some(nodes) = names(state.nodes_without_wireguard().filter(|node| node.tunnels.is_some())) {
         let message = format!(
             "tunnels are encrypted, and there is no WireGuard on {nodes}: VMs there reach no other server's"
@@ -86,6 +88,7 @@ pub(super) fn warn(state: &State, out: &mut Warnings) {
             format!("{INSTALL}. Or switch the whole city to clear text: scpctl network encryption off");
         out.add("no_wireguard", message, remedy).critical();
     }
+
     if let Some(nodes) = unconfirmed(state) {
         let message = format!("the encryption of tunnels is not confirmed by {nodes}");
         out.add("tunnels_unconfirmed", message, "Wait a few seconds. If it stays: scpctl node list");

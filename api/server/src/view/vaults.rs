@@ -99,6 +99,7 @@ pub(crate) fn in_target(state: &State, partner: &Name, to: Option<Timestamp>) ->
             all.extend(entries.last().map(|entry| stored(id, entry.backup.at, keep_ms, entries.len())));
         }
     }
+
     all
 }
 
@@ -125,6 +126,7 @@ pub(crate) fn contents(owner: Option<&State>, listing: &Listing) -> v1::VaultCon
             Some(Spec::Volume(volume)) if volume.share.is_some() => "share",
             Some(spec) => spec.kind().word(),
         };
+
         v1::VaultBackup {
             kind: kind.into(),
             id: record.object.to_string(),
@@ -138,6 +140,7 @@ pub(crate) fn contents(owner: Option<&State>, listing: &Listing) -> v1::VaultCon
             count,
         }
     };
+
     let backups = listing.newest.iter().map(backup).collect();
     v1::VaultContents { used_bytes: listing.used_bytes, quota_bytes: listing.quota_bytes, backups }
 }
@@ -147,6 +150,7 @@ pub(super) fn warn(state: &State, now: Timestamp, names: Names, out: &mut Warnin
         let since = vault.complete_at.map_or("there is no complete one yet".into(), |at| {
             format!("the last complete one is from {}", v1::Time(at))
         });
+
         let remedy = format!("Fix that, then: scpctl backup vault run {partner} --wait");
         let last = vault.last_backup.as_ref();
         if let Some((last, first)) = last.and_then(|run| Some((run, run.failures.first()?))) {
@@ -157,6 +161,7 @@ pub(super) fn warn(state: &State, now: Timestamp, names: Names, out: &mut Warnin
             let message = format!("the backup in {partner} failed, and {since}: {why}");
             let warning =
                 out.add("partner_backup_failed", message, remedy).about(partner).since(Some(last.ended_at));
+
             // The failure is critical if the partner city has no backup target for us yet, because the
             // vault's backups from release 0.3 expire and nothing replaces them.
             if vault.complete_at.is_some() && state.target_in(partner).is_none() {
@@ -167,8 +172,10 @@ pub(super) fn warn(state: &State, now: Timestamp, names: Names, out: &mut Warnin
             out.add("partner_backup_overdue", message, "See its progress: scpctl backup vault list")
                 .about(partner);
         }
+
         warn_of_dropped(state, partner, now, names, out);
     }
+
     for (city, vault) in &state.residency.hosted_vaults {
         if !state.nodes.contains_key(&vault.node) && state.vault_treaty(city, now).is_ok() {
             let message = format!("the backups of {city} were on a server that was removed");
@@ -186,12 +193,14 @@ fn warn_of_dropped(state: &State, partner: &Name, now: Timestamp, names: Names, 
     if state.vault_treaty(partner, now).is_err() {
         return;
     }
+
     let sent = state.outside_copies().filter_map(|(_, copy)| match (copy.content, &copy.place) {
         (CopyContent::Object(Subject::Project(id)), CopyPlace::Vault { name, .. }) if name == partner => {
             Some(id)
         }
         _ => None,
     });
+
     let target = state.target_in(partner).map(|it| it.0);
     let saved = state.backups.repositories.iter().filter_map(|(key, repository)| {
         key.project.filter(|_| Some(&key.target) == target && !repository.catalog.is_empty())
@@ -205,6 +214,7 @@ fn warn_of_dropped(state: &State, partner: &Name, now: Timestamp, names: Names, 
         .filter_map(|id| state.tenancy.projects.get(&id))
         .map(|project| names.of(&project.name, project.id))
         .collect();
+
     if !dropped.is_empty() {
         let projects = named(&Vec::from_iter(dropped));
         let message = format!("these projects are no longer backed up in {partner}: {projects}");

@@ -186,6 +186,7 @@ pub(crate) fn verdicts(from: &[NodeVerdict], names: Names) -> Vec<v1::NodeVerdic
         (Obstacle::Affinity { .. }, Names::Withheld) => "does not hold the VM's affinity group".to_owned(),
         (told, _) => told.to_string(),
     };
+
     let nodes = from.iter().map(|verdict| v1::NodeVerdict {
         node: v1::Reference { id: verdict.node.to_string(), name: verdict.name.to_string() },
         feasible: verdict.obstacle.is_none(),

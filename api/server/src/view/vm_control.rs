@@ -18,6 +18,7 @@ pub(super) fn migration(state: &State, migration: &Migration) -> v1::VmMigration
         MigrationPhase::Done => (v1::MigrationPhase::Done, None),
         MigrationPhase::Failed(why) => (v1::MigrationPhase::Failed, Some(why.clone())),
     };
+
     let from = node_reference(state, migration.from);
     let to = node_reference(state, migration.to);
     v1::VmMigration { epoch: migration.epoch.0, from, to, phase, since: migration.since.into(), error }

@@ -118,10 +118,12 @@ pub(super) fn warnings(state: &State, agreement: &Agreement, quorum: Quorum, see
     if quorum == Quorum::Missed {
         no_quorum(state, agreement, seen, &mut out);
     }
+
     down_warnings(state, seen, &mut out);
     super::maintenance::warn(state, seen.at, &mut out);
     contacts::warn(state, quorum, seen, &mut out);
     seen.copies.iter().for_each(|copy| copy_warning(state, *copy, &mut out));
+
     node_warnings(state, agreement, &mut out);
     super::tunnels::warn(state, &mut out);
     super::audit::warn(state, &mut out);
@@ -129,6 +131,7 @@ pub(super) fn warnings(state: &State, agreement: &Agreement, quorum: Quorum, see
     disks::warn(state, seen, &mut out);
     super::trash::warn(state, seen.at, &mut out);
     super::server_health::warn(state, seen, &mut out);
+
     service_warnings(state, seen, seen.names, &mut out);
     redundancy::warn(state, seen, &mut out);
     super::runtimes::warn(state, seen.names, seen.at, &mut out);
@@ -136,12 +139,14 @@ pub(super) fn warnings(state: &State, agreement: &Agreement, quorum: Quorum, see
     super::backup_targets::warn(state, seen.at, seen.names, &mut out);
     super::vaults::warn(state, seen.at, seen.names, &mut out);
     access::warn(state, seen.names, &mut out);
+
     for (place, (code, message)) in residency::matters(state, seen.at).into_iter().enumerate() {
         out.add(code, message, "See what is where: scpctl where").about(place);
     }
     super::outside::warn(state, seen.at, &mut out);
     super::approvals::warn(state, seen.at, seen.names, &mut out);
     super::erasure::warn(state, seen.at, &mut out);
+
     super::federation::warn_of_links(state, seen, &mut out);
     super::federation::warn_of_countries(state, &mut out);
     image_warnings(state, seen.names, &mut out);
@@ -184,6 +189,7 @@ fn no_quorum(state: &State, agreement: &Agreement, seen: &Seen, out: &mut Warnin
         let counts_as_down = state.nodes.get(*id).is_some_and(|node| !node.is_up());
         counts_as_down || !seen.answers(**id)
     };
+
     let silent: Vec<String> = agreement.voters.iter().filter(silent).map(|id| name_of(state, *id)).collect();
     let message = match silent.len() {
         0 => "the voters have no quorum".to_owned(),
@@ -197,6 +203,7 @@ fn down_warnings(state: &State, seen: &Seen, out: &mut Warnings) {
         Liveness::Up => None,
         Liveness::Down { since, .. } => Some((node, since)),
     });
+
     for (node, since) in down.take(WARNINGS_EACH) {
         let name = &node.profile.name;
         let left_ms = if seen.servers_there.contains(&node.id) { grace_left_ms(node, seen.at) } else { None };
@@ -214,6 +221,7 @@ fn down_warnings(state: &State, seen: &Seen, out: &mut Warnings) {
             }
             None => (format!("node {name} is down"), down_remedy(state, node, seen)),
         };
+
         let added = out.add("node_down", message, remedy).about(name).since(Some(since));
         if !may_be_off(state, node, seen.at) {
             added.critical();
@@ -230,9 +238,11 @@ fn down_remedy(state: &State, node: &Node, seen: &Seen) -> String {
     } else {
         format!("Check the power and the cables of {name}, and start it; it rejoins automatically.")
     };
+
     let only_here = drain::only_copies(state, node.id, seen.names);
     let is_recent =
         matches!(node.liveness, Liveness::Down { since, .. } if seen.at.since_ms(since) < REBOOTED_WITHIN_MS);
+
     let data = named(&only_here);
     let remove = format!("scpctl node remove {name} --force");
     match (only_here.is_empty(), is_recent || has_only_replica(state, node.id)) {
@@ -291,6 +301,7 @@ fn node_warnings(state: &State, agreement: &Agreement, out: &mut Warnings) {
         let message = format!("only {} among {up} nodes", plural(agreement.voters.len() as u64, "voter"));
         out.add("few_voters", message, "Wait a minute: voters are chosen automatically.");
     }
+
     // Warn only of nodes that are unable to run VMs, not of those on which VMs were deliberately disabled.
     let failed = |node: &&Node| matches!(node.profile.compute, Compute::None { .. });
     for node in state.nodes_up().filter(failed).take(WARNINGS_EACH) {
@@ -298,6 +309,7 @@ fn node_warnings(state: &State, agreement: &Agreement, out: &mut Warnings) {
         let message = format!("node {name} runs no VMs");
         out.add("no_compute", message, format!("See why: scpctl node show {name}")).about(name);
     }
+
     for node in state.nodes.values().filter(|node| !node.orphans.is_empty()).take(WARNINGS_EACH) {
         let name = &node.profile.name;
         let message = format!(
@@ -306,6 +318,7 @@ fn node_warnings(state: &State, agreement: &Agreement, out: &mut Warnings) {
         );
         out.add("orphans", message, format!("See them: scpctl node show {name}")).about(name);
     }
+
     for (name, message, remedy) in release::behind(state, state.time).into_iter().take(WARNINGS_EACH) {
         out.add("mixed_releases", message, remedy).about(name);
     }
@@ -317,12 +330,14 @@ fn image_warnings(state: &State, names: Names, out: &mut Warnings) {
         let found = stored.filter(move |image: &&Image| image.holders().count() == holders);
         found.map(|image| names.of(&image.name, image.id)).collect::<Vec<_>>()
     };
+
     let lost = held_by(0);
     if !lost.is_empty() {
         let message = format!("{} on no node: {}", plural(lost.len() as u64, "image"), named(&lost));
         let remedy = "Bring back a node that has them, or upload them again: scpctl image list";
         out.add("image_unavailable", message, remedy).critical();
     }
+
     let alone = if state.nodes.len() > 1 { held_by(1) } else { Vec::new() };
     if !alone.is_empty() {
         let message = format!("{} on one node only: {}", plural(alone.len() as u64, "image"), named(&alone));
@@ -336,28 +351,33 @@ fn vm_warnings(state: &State, shown: Names, out: &mut Warnings) {
         let late = move |vm: &&Vm| vm.status.phase == phase && state.time.since_ms(vm.status.since) >= ms;
         state.compute.vms.values().filter(late).collect::<Vec<_>>()
     };
+
     let name = |vm: &Vm| shown.of(&vm.spec.name, vm.id);
     let names = |vms: &[&Vm]| named(&vms.iter().map(|vm| name(vm)).collect::<Vec<_>>());
     let since = |vms: &[&Vm]| vms.iter().map(|vm| vm.status.since).min();
     let mut pending = late(VmPhase::Pending, PENDING_MS_MAX);
     pending.retain(|vm| state.fill_of_vm(vm.id).is_none());
+
     if let Some(first) = pending.first() {
         let message = format!("{} without a node: {}", plural(pending.len() as u64, "VM"), names(&pending));
         let remedy = format!("See why: scpctl explain {}", name(first));
         out.add("vm_pending", message, remedy).since(since(&pending)).critical();
     }
+
     let crashed = late(VmPhase::Crashed, 0);
     if !crashed.is_empty() {
         let message = format!("{} crashed: {}", plural(crashed.len() as u64, "VM"), names(&crashed));
         let remedy = "See them: scpctl vm list --phase crashed";
         out.add("vm_crashed", message, remedy).since(since(&crashed)).critical();
     }
+
     let fails = |vm: &&Vm| match vm.status.phase {
         VmPhase::Bound | VmPhase::Starting | VmPhase::Stopping | VmPhase::Deleting => {
             vm.status.failures >= FAILURES_MIN && vm.status.message.is_some()
         }
         VmPhase::Pending | VmPhase::Running | VmPhase::Stopped | VmPhase::Crashed => false,
     };
+
     for vm in state.compute.vms.values().filter(fails).take(WARNINGS_EACH) {
         let name = name(vm);
         let status = &vm.status;

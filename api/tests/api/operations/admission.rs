@@ -36,6 +36,7 @@ async fn an_administrator_cancels_in_a_guarded_project_only_after_two_approvers_
     let (city, path) = (city().await, format!("/v1/operations/{ID}"));
     Request::prepare(&city, "endless").await.start(&city).await;
     city.put("manager", RULE, json!({ "approvers": ["manager", "auditor"] })).await.ok();
+
     let cancel = format!("{path}/cancel");
     for approver in ["manager", "auditor"] {
         let number = opened(city.by("admin", Method::POST, &cancel).send().await);
@@ -55,6 +56,7 @@ async fn a_read_only_token_sees_its_users_operation_but_not_its_data_and_changes
     let ask = |method: Method, path: &str| city.ask(method, path).header("authorization", &bearer);
     let seen = ask(Method::GET, &path_of(&done)).send().await.ok();
     assert_eq!((&seen["phase"], &seen["report"]), (&json!("succeeded"), &json!({ "notes": [] })));
+
     let file = format!("/v1/files/{}", done["report"]["result"]["file"].as_str().expect("an id"));
     for refused in [
         ask(Method::GET, &file),
@@ -73,12 +75,14 @@ async fn a_dry_run_reports_a_running_import_and_otherwise_a_wrong_password() {
     let city = with_database().await;
     // Dropping this future stops the runners, so the import keeps its lock.
     assert!(city.api.run_operations(Default::default()).now_or_never().is_none());
+
     let import = |into: Value| json!({ "dump_import": { "into": into, "dump": {} } });
     let with = |password: &str| import(json!({ "name": "ledger", "password": password }));
     city.post("member", DRY_RUN, import(login())).await.ok();
     city.post("member", DRY_RUN, with("another long password")).await.problem("failed");
     Request::prepare(&city, "dump_import").await.start(&city).await;
     city.post("manager", DRY_RUN, with("")).await.problem("name_taken");
+
     let mut other = login();
     other["database"] = json!("other");
     city.post("member", DRY_RUN, import(other)).await.ok();
@@ -103,6 +107,7 @@ async fn an_export_that_is_too_large_for_the_server_ends_with_no_room_and_leaves
 #[tokio::test(start_paused = true)]
 async fn a_step_waits_as_long_as_its_user_has_requested() {
     let city = with_database().await;
+
     // No scheduler runs, so the new database is never placed.
     let push = json!({ "push": { "name": "shop", "databases": [{ "name": "shop", "engine": "mysql" }] } });
     let path = path_of(&city.post("member", "/v1/operations?wait_s=1000", push).await.expect(202));

@@ -47,6 +47,7 @@ pub fn back_up(cluster: &TestCluster) {
     let mut state = cluster.snapshot();
     let (location, protection) =
         (TargetLocation::Folder { path: "/mnt/nas".into() }, TargetProtection::Deletable);
+
     let target = BackupTarget {
         access: TargetAccess {
             location,
@@ -64,10 +65,12 @@ pub fn back_up(cluster: &TestCluster) {
         reach: [(cluster.node, TargetReach { since: state.time, fault: None })].into(),
     };
     state.backups.targets.insert(name("nas"), target);
+
     let services = state.backup_services(DEFAULT).into_iter().filter(|it| it.kind != SavedKind::App);
     for (number, item) in (1_u8..).zip(services.map(|it| it.subject).chain([Subject::Project(DEFAULT)])) {
         let json = serde_json::to_vec(&state.settings_to_back_up(item)).expect("it is plain data");
         cluster.images.lock().expect("no panic").insert(ImageId::from_u128(number.into()), json.into());
+
         let (snapshot, backup) =
             (Digest([number; 32]), state.describe_backup(item, state.time).expect("it exists"));
         let key = RepositoryKey { target: name("nas"), project: Some(DEFAULT) };
@@ -75,10 +78,12 @@ pub fn back_up(cluster: &TestCluster) {
         for object in backup.objects() {
             repository.objects.entry(object.subject).or_default();
         }
+
         repository
             .catalog
             .insert(snapshot, Arc::new(CatalogEntry { snapshot, backup, added_bytes: 0, directory: None }));
     }
+
     cluster.reset(state);
 }
 
@@ -95,6 +100,7 @@ pub fn back_up_and_lose(cluster: &TestCluster, volume: &str) {
         .status
         .done_at
         .insert(RepositoryTask::Index, state.time);
+
     let id = state.find_resource(Kind::Volume, Some(DEFAULT), volume).expect("it exists").id;
     state.storage.volumes.get_mut(&id).expect("it exists").contents = Contents::Equal;
     state.derived.volumes_to_adjust.remove(&id);
@@ -108,6 +114,7 @@ pub fn start_vault_restore(cluster: &TestCluster, volume: &str) {
     let key = state.find_resource(Kind::Volume, Some(DEFAULT), volume).expect("it exists").key();
     let record = Record { until: state.time, object: key.id, at: state.time, pieces: 1 };
     let saved = VaultVolume { partner: name("braga"), record, size_bytes: 4, data_bytes: 4 };
+
     let (id, subject) = (OperationId(super::kinds::ID), Subject::Resource(key));
     let work = Work::Workflow(Workflow {
         kind: OperationKind::VaultRestore,
@@ -156,11 +163,13 @@ pub async fn serve_fills(cluster: Arc<TestCluster>) {
                 answer.result.expect("the replica is assigned");
             }
         }
+
         for (id, mut status) in cluster.snapshot().storage.volumes {
             if status.reverting.take_if(|it| it.of == Some(id)).is_some() {
                 cluster.state.lock().expect("no panic").storage.volumes.insert(id, status);
             }
         }
+
         for (id, mut status) in cluster.snapshot().storage.databases {
             if std::mem::take(&mut status.is_restoring) {
                 cluster.state.lock().expect("no panic").storage.databases.insert(id, status);

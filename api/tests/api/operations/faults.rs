@@ -63,11 +63,13 @@ impl Run {
     fn new(started: &TestCluster) -> Self {
         let (cluster, (sender, proposals)) = (Arc::new(started.fork()), mpsc::channel(8));
         cluster.interceptor.set(sender).expect("the cluster is new");
+
         // Fake working services only if the city has no application. An application's rollback applies a
         // command to the state that it reads, which a faked, inconsistent state would break.
         if cluster.snapshot().apps.statuses.is_empty() {
             cluster.seen_as.get_or_init(|| with_working_services);
         }
+
         let mut run = Self {
             cluster,
             jobs: FakeJobs::new(1),
@@ -76,6 +78,7 @@ impl Run {
             scheduler: JoinSet::new(),
             passed: 0,
         };
+
         run.scheduler.spawn(serve_fills(run.cluster.clone()));
         run.add_runner();
         run
@@ -138,11 +141,13 @@ impl Run {
         assert!(self.pass(STEPS_MAX).await.is_none(), "the runners do not end");
         let record = self.record();
         assert_ne!(record.phase, OperationPhase::Running, "{}", record.report);
+
         let stored = format!("{record:?} {:?}", self.cluster.audit.lock().expect("no panic"));
         let passwords = self.jobs.passwords.lock().expect("no panic");
         for password in passwords.iter().map(String::as_str).chain([DATABASE_PASSWORD]) {
             assert!(!stored.contains(password), "the record or the audit log has the password {password}");
         }
+
         record
     }
 
@@ -168,17 +173,21 @@ impl Baseline {
         let request = Request::prepare(city, kind).await;
         request.start(city).await;
         assert_eq!(city.get("admin", "/v1/operations").await.ok()["items"][0]["kind"], request.kind);
+
         let started = city.cluster.fork();
         let mut run = Run::new(&started);
         assert_eq!(run.finish().await.phase, OperationPhase::Succeeded);
+
         let complete = run.changes_since(&before);
         let found = [result, "archive operation-file", "cordon", "user export", UNFINISHED];
         let expected = [count, i32::from(kind.ends_with("export")), 0, 0, 0];
         assert_eq!(found.map(|it| added(&complete, it)), expected, "{complete:?}");
+
         if kind == "app_rollback" {
             let live: Vec<_> = run.cluster.snapshot().apps().map(|it| it.status.live).collect();
             assert_eq!(live, [Some(2)], "the newer release could start on the reverted files");
         }
+
         let steps = run.passed;
         assert!(steps >= 3, "it has only {steps} steps");
         Self { request, started, before, complete, steps }
@@ -194,6 +203,7 @@ impl Baseline {
             || (kind, trouble, step) == ("image_pull", Trouble::Repeat, 1);
         let is_cancelled = trouble == Trouble::Cancel && !run.record().is_published;
         run.disturb(held, trouble).await;
+
         // A snapshot fails after a takeover, unless its data is complete. The takeover undoes the images of a VM's snapshot.
         let has_data = kind.ends_with("volume_snapshot") && !run.record().created.is_empty()
             || kind == "openstack_copy" && has_complete_image(&run);
@@ -203,6 +213,7 @@ impl Baseline {
         assert_eq!(matches!(phase, OperationPhase::Failed(_)), fails, "{phase:?}");
         assert_eq!(phase == OperationPhase::Cancelled, is_cancelled, "{phase:?}");
         assert!(!is_published || !self.request.is_copy(), "a copy can be undone until it ends");
+
         let mut left = run.changes_since(&self.before);
         if phase == OperationPhase::Succeeded {
             assert_eq!(left, self.complete);
@@ -245,9 +256,11 @@ async fn caught<T>(failures: &mut Vec<String>, case: &str, work: impl Future<Out
 #[tokio::test(start_paused = true)]
 async fn every_operation_is_complete_or_leaves_nothing_whatever_happens_at_any_step() {
     use Trouble::*;
+
     let city = add_services(city().await, &FakeJobs::new(1)).await;
     // Dropping this future stops the API's runners for good.
     assert!(city.api.run_operations(Default::default()).now_or_never().is_none());
+
     let (furnished, mut failures) = (city.cluster.snapshot(), Vec::new());
     let copies = COPIES.into_iter().chain(IN_REPLICAS).map(|case| (case, None));
     let workflows = OperationKind::ALL.iter().map(|&kind| (case_of(kind), Some(kind)));
@@ -269,5 +282,6 @@ async fn every_operation_is_complete_or_leaves_nothing_whatever_happens_at_any_s
             }
         }
     }
+
     assert!(failures.is_empty(), "{} cases fail:\n{}", failures.len(), failures.join("\n"));
 }

@@ -24,16 +24,21 @@ pub fn footprint(cluster: &TestCluster, jobs: &FakeJobs) -> Vec<String> {
     let mut lines: Vec<String> = state.compute.images.values().map(|it| image(&state, it)).collect();
     lines.extend(state.resources.values().flat_map(|it| resource(&state, it, jobs)));
     lines.extend(state.compute.vms.values().map(|it| format!("VM {}", it.spec.name)));
+
     let cordoned = state.nodes.values().filter(|it| it.draining || !it.schedulable);
     lines.extend(cordoned.map(|it| format!("cordon of {}", it.profile.name)));
+
     let upgrades = state.storage.databases.values().filter_map(|it| it.upgrade_in_progress());
     lines.extend(upgrades.map(|it| format!("upgrade to {}", it.to)));
+
     let releases = state.apps.statuses.values().flat_map(|it| it.releases.keys());
     lines.extend(releases.map(|number| format!("release {number}")));
     lines.extend((0..cluster.reboots.load(Ordering::Relaxed)).map(|_| "reboot".to_owned()));
+
     let upgraded =
         cluster.packages().values().filter(|it| matches!(it.phase, Phase::Installed | Phase::Kept)).count();
     lines.extend(repeat_n("new packages".to_owned(), upgraded));
+
     let exported = state.operations.all().flat_map(|it| state.export_snapshots(it.id));
     lines.extend(exported.map(|_| "export snapshot".to_owned()));
     lines.extend(state.operations.running.keys().map(|_| "running operation".to_owned()));
@@ -49,6 +54,7 @@ fn image(state: &State, image: &Image) -> String {
         (None | Some(Pending::InReplicas), None, Some(_)) => "volume snapshot",
         _ => "incomplete image",
     };
+
     let firmware = if state.compute.uefi_images.contains(&image.id) { " with UEFI" } else { "" };
     format!("{kind} {}{firmware}", image.name)
 }
@@ -57,6 +63,7 @@ fn resource(state: &State, resource: &Resource, jobs: &FakeJobs) -> Vec<String> 
     let Resource { id, name, spec, .. } = resource;
     let mut lines = vec![spec.kind().word().to_owned()];
     lines.extend(repeat_n(format!("data in {name}"), jobs.loads_into(&id.to_string())));
+
     let volume = state.storage.volumes.get(id);
     if volume.is_some_and(|it| it.restored_mib.is_some() && it.fill.is_none() && !it.is_lost()) {
         lines.push("filled volume".into());
@@ -64,11 +71,13 @@ fn resource(state: &State, resource: &Resource, jobs: &FakeJobs) -> Vec<String> 
     if let Spec::Database(database) = spec {
         lines.extend(database.users.keys().map(|user| format!("user {user} of {name}")));
     }
+
     // A project import labels each object (here with `mark`), and adds a suffix to that label while the object is incomplete.
     let labels = state.tenancy.labels.get(&Subject::Resource(resource.key()));
     if labels.is_some_and(|all| all.values().any(|it| it.as_str().starts_with("mark-"))) {
         lines.push(UNFINISHED.into());
     }
+
     lines
 }
 

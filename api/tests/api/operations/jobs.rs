@@ -91,6 +91,7 @@ impl FakeJobs {
             self.passwords.lock().expect("no panic").extend(login.password.clone());
             socket.open(Ask::Database).await?.read_u8().await.ok()?;
         }
+
         match job {
             Job::ImportDump(login, load) => self.import(&socket, login.id, load).await?,
             Job::ExportDump(_) => {
@@ -100,6 +101,7 @@ impl FakeJobs {
             Job::UnpackShare(id) if self.loads_into(&id) > 0 => {}
             Job::UnpackShare(id) => self.loaded.lock().expect("no panic").push(id),
         }
+
         socket.request(Ask::End(Ok(Outcome::default()))).await
     }
 
@@ -107,6 +109,7 @@ impl FakeJobs {
     async fn import(&self, socket: &Socket, database: String, load: Load) -> Option<()> {
         let publishes = load.purpose == Purpose::Import;
         let save = |value: &str| Ask::Save(Checkpoint { value: value.into(), publishes });
+
         let is_committed = match load.checkpoint.as_deref() {
             Some("committing") => self.loads_into(&database) > 0,
             other => other == Some("done"),
@@ -115,6 +118,7 @@ impl FakeJobs {
             socket.request::<()>(save("committing")).await?;
             self.loaded.lock().expect("no panic").push(database);
         }
+
         socket.request(save("done")).await
     }
 }

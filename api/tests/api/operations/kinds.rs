@@ -83,8 +83,10 @@ pub async fn city() -> FakeCity {
     let vm = city.vm("web").await.parse().expect("an id");
     city.post("member", "/v1/volumes", json!({ "name": "data", "size_mib": 10, "vm": "web" })).await.ok();
     city.post("member", "/v1/volumes", json!({ "name": "endless", "size_mib": 10 })).await.ok();
+
     let schedule = json!({ "name": "nightly", "project": "default", "folder": "/mnt/backup" });
     city.post("admin", "/v1/backup-schedules", schedule).await.ok();
+
     let saved = |id: u8, volume| SavedVolume {
         set: Some(BackupSet { vm, consistency: SnapshotConsistency::Crash, disks: 2 }),
         id: Digest([id; 32]),
@@ -96,6 +98,7 @@ pub async fn city() -> FakeCity {
         boots: id == 1,
         last_app: None,
     };
+
     *city.cluster.backups.lock().expect("no panic") = vec![saved(1, "web"), saved(2, "data")];
     city
 }
@@ -106,6 +109,7 @@ pub async fn add_services(city: FakeCity, jobs: &FakeJobs) -> FakeCity {
     report(&city, Report::AppSupport(AppSupport { runtimes, serves_shares: true, ..AppSupport::default() }));
     report(&city, Report::Engines([(Engine::Mysql, "10.11.6".into())].into()));
     create(&city, "/v1/volumes", json!({ "name": "files", "size_mib": 256, "share": true })).await;
+
     let ledger = json!({
         "name": "ledger", "engine": "mysql", "members": 1, "storage_mib": 512, "password": DATABASE_PASSWORD,
     });
@@ -113,6 +117,7 @@ pub async fn add_services(city: FakeCity, jobs: &FakeJobs) -> FakeCity {
     let basis = city.cluster.snapshot().storage.databases[&database].revision;
     let assign = Command::AssignMember(AssignMember { database, node, wanted: true, basis });
     city.cluster.apply_as(Actor::Leader(node), assign).result.expect("the node has the capacity");
+
     let mut state = city.cluster.snapshot();
     let status = state.storage.databases.get_mut(&database).expect("it was created");
     status.members.get_mut(&node).expect("it was assigned").phase = MemberPhase::Serving;
@@ -126,6 +131,7 @@ pub async fn add_revertible_app(city: &FakeCity) {
     city.cluster.allow_snapshots();
     let settings = json!({ "running": false, "persistent_share": "files" });
     crate::apps::push(city, "member", "shop", settings).await.ok();
+
     let mut state = city.cluster.snapshot();
     let app = *state.apps.statuses.keys().next().expect("the shop");
     let share = state.app(app).and_then(|it| it.spec.template.shares().next()).expect("its share");
@@ -133,6 +139,7 @@ pub async fn add_revertible_app(city: &FakeCity) {
     status.live = status.next.take();
     status.releases.values_mut().for_each(|it| it.phase = ReleasePhase::Live);
     city.cluster.reset(state);
+
     let owner = SnapshotOwner::Release { app, live: 1, next: 1 };
     city.cluster.take_snapshot(None, &[share], owner).await.expect("the share has a replica");
 }
@@ -145,6 +152,7 @@ pub fn with_working_services(state: &mut State, node: NodeId) {
         upgrade.phase = UpgradePhase::Done;
         state.storage.databases.insert(id, status);
     }
+
     for (id, mut status) in state.storage.volumes.clone() {
         if state.is_share_in_use(id) {
             let (epoch, since, storage) = (Epoch(1), state.time, Default::default());
@@ -197,6 +205,7 @@ async fn project_import(city: &FakeCity) -> Value {
     (share["name"], database["name"]) = (json!("result-files"), json!("result"));
     share["protected"] = json!(true);
     (database["users"], database["databases"]) = (json!(["result"]), json!(["result"]));
+
     let description = json!({
         "format": 1, "project": project, "shares": [share], "databases": [database],
         "data_rules": { "classes": [], "policy": [] }, "data_classes": {}, "roles": {}, "taken_at": {},
@@ -204,6 +213,7 @@ async fn project_import(city: &FakeCity) -> Value {
         "floating_ips": [], "server_groups": [], "images": [], "volumes": [], "vms": [], "apps": [],
         "load_balancers": [], "not_exported": [],
     });
+
     let (tar, dump) = (upload(city, ROW).await, upload(city, ROW).await);
     json!({
         "project": "default", "description": description, "mark": "mark",
@@ -247,6 +257,7 @@ impl Request {
     pub async fn prepare(city: &FakeCity, kind: &'static str) -> Self {
         let kind = kind.strip_prefix("instant ").inspect(|_| city.cluster.allow_snapshots()).unwrap_or(kind);
         let backup = format!("nightly:{BACKUP}");
+
         let to = |target: &str, body: Value| Self { kind, target: target.into(), body };
         let image = |source: &str| to(&format!("/v1/images/{ID}?name=result&{source}"), Value::Null);
         let workflow = |parameters: Value| to("/v1/operations", json!({ kind: parameters }));
@@ -327,6 +338,7 @@ impl Request {
         } else {
             "member"
         };
+
         let ask = match &self.body {
             Value::Null => city.by(user, Method::PUT, &self.target),
             body => city.by(user, Method::POST, &self.target).json(body.clone()),

@@ -71,18 +71,22 @@ async fn an_export_keeps_its_snapshots_only_while_a_client_renews_or_resumes_it(
         let path = format!("{DOWNLOADS}/{}/renew", operation["id"].as_str().expect("an id"));
         city.by("manager", Method::POST, &path).send().await.ok()
     };
+
     let first = Request::prepare(&city, "instant export_download").await.ask(&city).send().await.expect(202);
     let taken = renew_after(35, &first).await["snapshots"].clone();
     assert_eq!(taken.as_array().map(Vec::len), Some(2), "{taken}");
+
     let resume = json!({ "volumes": [], "resumes": [taken[0]["id"]] });
     let second = city.post("manager", DOWNLOADS, resume).await.expect(202);
     for _ in 0..2 {
         assert_eq!(renew_after(35, &second).await["snapshots"], json!([taken[0]]));
     }
+
     let [volume, id] = [&taken[0]["volumes"][0], &taken[0]["id"]].map(|it| it.as_str().expect("an id"));
     let content = city.get("manager", &format!("/v1/volumes/{volume}/content?snapshot={id}")).await;
     assert_eq!(content.bytes.len(), 420);
     assert_eq!(renew_after(0, &second).await["snapshots"], json!([taken[0]]), "a transfer renews too");
+
     let abandoned = renew_after(0, &first).await;
     assert_eq!(abandoned["operation"]["phase"], "failed");
     assert_eq!(abandoned["snapshots"], json!([]));
@@ -132,6 +136,7 @@ async fn a_dump_needs_no_password_and_leaves_no_user() {
     let jobs = FakeJobs::new(1);
     let city = add_services(FakeCity::risen().await, &jobs).await;
     city.cluster.seen_as.get_or_init(|| kinds::with_working_services);
+
     let before = city.get("member", "/v1/databases/ledger").await.ok();
     let (login, file) = (json!({ "name": "ledger" }), upload(&city, &jobs.dump).await);
     let import = json!({ "dump_import": { "into": login, "dump": { "file": file } } });

@@ -20,19 +20,23 @@ use crate::{apps::report, city::FakeCity};
 async fn restore(city: &FakeCity, run: MemberRun) -> String {
     let made = city.post("member", "/v1/databases?protected=true", database_restore()).await.expect(201);
     assert_eq!(made["labels"]["purpose"], "audit");
+
     let database: ResourceId = made["id"].as_str().expect("an id").parse().expect("an id");
     let (node, status) = (city.cluster.node, || city.cluster.snapshot().storage.databases[&database].clone());
     assert!(status().is_restoring, "clients are admitted while the restore can be undone");
+
     let assign = AssignMember { database, node, wanted: true, basis: status().revision };
     city.cluster
         .apply_as(Actor::Leader(node), Command::AssignMember(assign))
         .result
         .expect("the node has the capacity");
+
     let (epoch, revision, health) = (status().term, status().revision, Default::default());
     report(
         city,
         Report::Member(MemberFact { database, epoch, generation: 1, revision, run, sequence: 0, health }),
     );
+
     format!("/v1/operations/{database}")
 }
 

@@ -46,6 +46,7 @@ async fn with_shop() -> FakeCity {
         "bind": [{ "database": "ledger", "user": "ledger", "schema": "ledger", "password": DATABASE_PASSWORD }],
     });
     push(&city, "member", "shop", settings).await.ok();
+
     let mut state = city.cluster.snapshot();
     let id = *state.apps.statuses.keys().next().expect("the shop");
     let status = std::sync::Arc::make_mut(state.apps.statuses.get_mut(&id).expect("the shop"));
@@ -79,12 +80,15 @@ fn settings(city: &FakeCity) -> Value {
 async fn a_copy_of_an_application_has_its_own_data_and_no_host_name_or_job_of_its_original() {
     let city = with_shop().await;
     back_up(&city.cluster);
+
     let refused =
         city.post("member", RESTORE, json!({ "kind": "app", "name": "shop" })).await.problem("name_taken");
     assert!(refused.to_string().contains("restore app shop --as"), "{refused}");
+
     let request = json!({ "kind": "app", "name": "shop", "as": "old" });
     let done = restore(&city, "member", request.clone()).await;
     assert_eq!(done["report"]["result"]["name"], "old", "{done}");
+
     let state = city.cluster.snapshot();
     let id = |kind, name: &str| state.find_resource(kind, Some(DEFAULT), name).expect("it was restored").id;
     let copy = state.app(id(Kind::App, "old")).expect("it was restored");
@@ -92,10 +96,12 @@ async fn a_copy_of_an_application_has_its_own_data_and_no_host_name_or_job_of_it
     let binding = template.databases.values().next().expect("it is bound");
     assert_eq!((binding.database, binding.schema.as_str()), (id(Kind::Database, "old-ledger"), "ledger"));
     assert!(binding.former_hosts.iter().any(|it| it == "ledger.db"));
+
     let is_blocked = |name: &str| {
         let database = state.spec_of::<Database>(id(Kind::Database, name)).expect("it exists");
         binding.former_hosts.contains(&database.addresses.first().expect("an address").to_string())
     };
+
     assert!(is_blocked("ledger") && !is_blocked("old-ledger"));
     assert!(
         template.shares().eq([id(Kind::Volume, "old-files")]) && site.routes.is_empty() && cron.is_empty()
@@ -146,16 +152,19 @@ async fn the_leader_proves_a_backup_once_whatever_the_quota_and_leaves_nothing()
     city.post("member", "/v1/volumes", json!({ "name": "data", "size_mib": 10 })).await.ok();
     back_up(&city.cluster);
     city.cluster.state.lock().expect("no panic").tenancy.resource_quotas.insert((DEFAULT, Kind::Volume), 1);
+
     let before = footprint(&city.cluster, &jobs);
     city.cluster.advance_ms(2 * DAY_MS);
     tokio::spawn(serve_fills(city.cluster.clone()));
     tokio::spawn(jobs.api(&city.cluster).run_operations(Default::default()));
     sleep(Duration::from_secs(1000)).await;
+
     let state = city.cluster.snapshot();
     assert_eq!(
         Vec::from_iter(state.operations.all().map(|it| it.phase.clone())),
         [OperationPhase::Succeeded]
     );
+
     let objects = state.backups.repositories.values().flat_map(|it| it.objects.iter());
     assert_eq!(
         objects.filter(|(it, status)| matches!(it, Subject::Resource(_)) && status.proof.is_some()).count(),
@@ -169,10 +178,12 @@ async fn an_erasure_cancels_the_copy_of_its_project() {
     let city = add_services(FakeCity::risen().await, &FakeJobs::new(1)).await;
     back_up(&city.cluster);
     let has_copy = || city.cluster.snapshot().tenancy.projects.values().any(|it| it.name.as_str() == "copy");
+
     // `serve_fills` is not running, so the volumes get no replicas and the restore keeps waiting.
     let waiting =
         restore(&city, "admin", json!({ "kind": "project", "name": "default", "as": "copy" })).await;
     assert!(waiting["phase"] == "running" && has_copy(), "{waiting}");
+
     city.cluster.must(Command::EraseProject(EraseProject { id: DEFAULT }));
     assert!(city.cluster.snapshot().operations.running.is_empty() && !has_copy());
 }
@@ -208,6 +219,7 @@ async fn a_rebuilt_city_denies_no_backup_before_it_has_listed_them() {
 async fn a_project_that_a_rebuild_discovers_has_its_two_person_rule_before_its_restore() {
     let city = FakeCity::risen().await;
     back_up(&city.cluster);
+
     let (node, project) = (city.cluster.node, ProjectId::from_u128(99));
     let known =
         ["manager", "auditor"].map(|it| city.cluster.snapshot().find_user(it).expect("the user exists").id);
@@ -220,10 +232,12 @@ async fn a_project_that_a_rebuild_discovers_has_its_two_person_rule_before_its_r
         let answer = city.cluster.apply_as(Actor::Node(node), Command::ReportTarget(Box::new(report)));
         answer.result.expect("the project is unknown");
     }
+
     let state = city.cluster.snapshot();
     assert!(state.access_need(project).is_some());
     assert!(state.access_need(orphan).is_none(), "nobody could approve its restore");
     assert_eq!(state.tenancy.approvers[&Some(project)].len(), known.len());
+
     let rule = format!("/v1/two-person-rule?project={project}");
     opened(city.put("admin", &rule, json!({ "approvers": [] })).await);
 }
@@ -237,13 +251,17 @@ async fn with_backup_of_foreign_data() -> (FakeCity, Value) {
     let upload = city.by("admin", Method::PUT, &target).header("content-length", "4");
     upload.body("application/octet-stream", "disk").send().await.ok();
     city.post("member", "/v1/volumes", json!({ "name": "maps", "image": image, "size_mib": 10 })).await.ok();
+
     let target = format!("/v1/images/{image}/settings");
     city.by("admin", Method::PATCH, &target).json(json!({ "visibility": "private" })).send().await.ok();
+
     let rules = json!({ "classes": ["personal"], "policy": ["personal:home"] });
     city.put("admin", "/v1/projects/other/data-rules", rules.clone()).await.ok();
     back_up(&city.cluster);
+
     let done = restore(&city, "member", json!({ "kind": "volume", "name": "maps", "as": "old" })).await;
     assert_eq!(done["error"]["code"], "data_forbidden", "{done}");
+
     city.delete("admin", "/v1/volumes/maps?purge=true").await.ok();
     city.delete("admin", &format!("/v1/images/{image}")).await.ok();
     (city, rules)
@@ -256,8 +274,10 @@ async fn a_lost_project_inherits_the_policy_of_an_image_that_it_cannot_use() {
         city.delete("admin", &format!("/v1/{path}?purge=true")).await.ok();
     }
     city.cluster.must(Command::DeleteProject(DeleteProject { id: DEFAULT }));
+
     let done = restore(&city, "admin", json!({ "kind": "project", "name": "default" })).await;
     assert_eq!(done["phase"], "succeeded", "{done}");
+
     let state = city.cluster.snapshot();
     let rules = state.residency.projects[&DEFAULT].all().last().expect("the project has rules");
     assert_eq!(rules.class().word(), "personal");
@@ -270,9 +290,11 @@ async fn a_restore_keeps_the_policy_of_an_image_that_is_unshared_or_deleted() {
     let project = json!({ "kind": "project", "name": "default" });
     let done = restore(&city, "admin", project.clone()).await;
     assert_eq!(done["error"]["code"], "data_forbidden", "{done}");
+
     city.put("admin", "/v1/projects/default/data-rules", rules).await.ok();
     let done = restore(&city, "admin", project).await;
     assert_eq!(done["phase"], "succeeded", "{done}");
+
     let listed = city.get("admin", "/v1/where?project=other").await.ok().to_string();
     assert!(listed.contains("copied into the project default"), "{listed}");
 }
@@ -299,6 +321,7 @@ async fn stored_settings_stay_readable() {
         city.vm("web").await;
         fs::write(&path, format!("{}\n", settings(&city))).expect("the folder is writable");
     }
+
     let text = fs::read_to_string(path).expect("the file exists");
     let read: SavedSettings = serde_json::from_str(&text).expect("a field was renamed, or has no default");
     assert!(covers(&json!(read), &serde_json::from_str(&text).expect("it is JSON")), "a field was renamed");

@@ -69,6 +69,7 @@ async fn create_volume(city: &FakeCity) -> ResourceId {
             .result
             .expect("the node has the capacity");
     }
+
     volume
 }
 
@@ -98,6 +99,7 @@ async fn an_upgrade_runs_alone_and_holds_the_level_until_its_end() {
         .await
         .problem("name_taken");
     assert!(!may_rise(&city, ROLLBACK_MS_MAX));
+
     let (ended, phases) =
         finish(&city, second, &path, Status { needs_reboot: true, ..status(Phase::Installed) }).await;
     assert_eq!((&ended["phase"], phases), (&json!("succeeded"), [Phase::Kept; 2]), "{ended}");
@@ -161,11 +163,13 @@ async fn a_fault_that_appears_during_a_drain_also_stops_the_repeated_upgrade() {
     let (second, volume) = (city.add_node("second"), create_volume(&city).await);
     // The drain lasts while the server has the only current replica.
     replicate(&city, volume, Some(city.cluster.node));
+
     let path = start(&city).await;
     break_qemu(&city, second);
     replicate(&city, volume, None);
     let (ended, _) = finish(&city, second, &path, status(Phase::Prepared)).await;
     assert!(ended["error"]["detail"].to_string().contains("has stopped before second"), "{ended}");
+
     assert_repetition_is_refused(&city).await;
     assert_eq!(city.cluster.packages()[&second].phase, Phase::Prepared);
 }

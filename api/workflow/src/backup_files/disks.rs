@@ -29,6 +29,7 @@ pub(super) fn find(order: &Order, tools: &Tools, notes: &mut Vec<String>) -> Res
     let windows = from_windows(&order.path);
     let path = Path::new(windows.as_ref().unwrap_or(&order.path));
     let partitions = partitions(order, tools).map_err(|error| order.unreadable(path, &error))?;
+
     let mut found = Vec::new();
     let mut lacking = Vec::new();
     let mut unread = Vec::new();
@@ -42,6 +43,7 @@ pub(super) fn find(order: &Order, tools: &Tools, notes: &mut Vec<String>) -> Res
             Err(error) => unread.push((format, format!("{title} was not searched: {error}"))),
         }
     }
+
     // A file is certainly absent only if all partitions were searched. Ignore unsearched FAT partitions here,
     // because every UEFI guest has one for booting.
     let is_certain = !lacking.is_empty() && unread.iter().all(|it| it.0 == "vfat");
@@ -52,11 +54,13 @@ pub(super) fn find(order: &Order, tools: &Tools, notes: &mut Vec<String>) -> Res
         let candidates = found.iter().map(|it| it.0.clone()).chain(unread);
         return Err(candidates.fold(error, Error::because).remedy("add the options of one of them"));
     }
+
     if let Some((title, place)) = found.pop() {
         notes.push(format!("Found on {title}."));
         notes.extend(unread);
         return Ok(place);
     }
+
     let error = if is_certain {
         order.not_found(path).because("a path starts at the root of its file system, without the mount point")
     } else if partitions.is_empty()
@@ -77,6 +81,7 @@ fn search(partition: &Partition, path: &Path, tools: &Tools) -> io::Result<Optio
         "ntfs" => Box::new(Ntfs::open(tools, &partition.device)?),
         _ => return Err(io::Error::other("single files can be read only from ext4 and NTFS")),
     };
+
     let mut tree = Tree { systems: vec![system], mounts: Vec::new() };
     let root = tree.root_of(0);
     let found = tree.find(&root, path)?;
@@ -96,6 +101,7 @@ fn partitions(order: &Order, tools: &Tools) -> io::Result<Vec<Partition>> {
             ranges.push((None, 0, disk.size_bytes));
         }
         ranges.retain(|it| order.partition.is_none() || it.0 == order.partition);
+
         for (number, offset, length) in ranges {
             let device = device(index, offset, length.min(disk.size_bytes.saturating_sub(offset)));
             let format =

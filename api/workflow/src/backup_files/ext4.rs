@@ -41,6 +41,7 @@ impl Ext4 {
                 return Err(io::Error::other(why));
             }
         }
+
         // -c skips the allocation bitmaps, which are spread over the whole disk.
         let mut debugfs = tools.start("debugfs", &["-c", "-f", "-", device])?;
         let output = BufReader::new(debugfs.child.stdout.take().expect("standard output is a pipe"));
@@ -56,8 +57,10 @@ impl Ext4 {
     fn exchange(&mut self, command: &str, output: &mut dyn Write) -> io::Result<String> {
         let input = self.debugfs.child.stdin.as_mut().expect("standard input is a pipe");
         input.write_all(format!("{command}\n{}", self.marker).as_bytes())?;
+
         // Skip the command's echo.
         self.output.skip_until(b'\n')?;
+
         let mut held = Vec::<u8>::new();
         while held != self.marker.as_bytes() {
             let piece = self.output.fill_buf()?;
@@ -68,12 +71,15 @@ impl Ext4 {
                     self.debugfs.take_messages()?
                 )));
             }
+
             held.extend_from_slice(piece);
             self.output.consume(length);
+
             let tail = held.split_off(held.len().saturating_sub(self.marker.len()));
             output.write_all(&held)?;
             held = tail;
         }
+
         self.debugfs.take_messages()
     }
 
@@ -113,6 +119,7 @@ impl FileSystem for Ext4 {
             };
             stat.file.link = Some(SavedPath::new(&target));
         }
+
         Ok(stat)
     }
 
@@ -148,6 +155,7 @@ pub(super) fn parse_listing(printed: &[u8]) -> Option<Vec<(OsString, Inode)>> {
             entries.push((OsString::from_vec(name.to_vec()), Inode { number, path: String::new() }));
         }
     }
+
     Some(entries)
 }
 
@@ -161,6 +169,7 @@ pub(super) fn parse_stat(text: &str) -> Option<(Stat, u64)> {
         "bad" => return None,
         _ => (SavedFileKind::Special, 0),
     };
+
     // For a large inode, debugfs prints a second number after the time. It holds the nanoseconds and two more
     // high bits of the seconds.
     let extra = number(field(text, "mtime:")?.split(' ').next()?, ":", 16).unwrap_or(0);

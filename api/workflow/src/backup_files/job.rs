@@ -104,6 +104,7 @@ fn receive_mount(node: &UnixStream) -> io::Result<OwnedFd> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut control = RecvAncillaryBuffer::new(&mut space);
     recvmsg(node, &mut [IoSliceMut::new(&mut [0])], &mut control, RecvFlags::CMSG_CLOEXEC)?;
+
     let mount = match control.drain().next() {
         Some(RecvAncillaryMessage::ScmRights(mut descriptors)) => descriptors.next(),
         _ => None,
@@ -119,6 +120,7 @@ pub fn serve(node: &UnixStream) -> io::Result<()> {
     let tools = Tools::new(receive_mount(node)?);
     let mut line = String::new();
     BufReader::new(node).read_line(&mut line)?;
+
     let order: Order = serde_json::from_str(&line)?;
     match run(&order, &tools, node) {
         Ok(()) => send(node, FileRecord::End),
@@ -139,6 +141,7 @@ fn run(order: &Order, tools: &Tools, output: &UnixStream) -> Result<()> {
     for text in notes {
         send(output, FileRecord::Note { text }).map_err(|error| order.unreadable(&top.path, &error))?;
     }
+
     let mut pending = vec![(PathBuf::new(), top)];
     while let Some((path, node)) = pending.pop() {
         let failed = |error: io::Error| order.unreadable(&node.path, &error);
@@ -148,6 +151,7 @@ fn run(order: &Order, tools: &Tools, output: &UnixStream) -> Result<()> {
             pending.extend(children.into_iter().rev().map(|(name, child)| (path.join(name), child)));
         }
     }
+
     Ok(())
 }
 
@@ -161,18 +165,21 @@ fn send_entry(
     if path.as_os_str().len() > PATH_BYTES_MAX {
         return Err(io::Error::other("its path is too long"));
     }
+
     let stat = tree.stat(node)?;
     if !order.is_listing
         && let Some(why) = stat.obstacle
     {
         return Err(io::Error::other(why));
     }
+
     let kind = stat.file.kind;
     let size = stat.file.size_bytes;
     send(
         output,
         FileRecord::Entry(SavedFile { path: SavedPath::new(path.as_os_str().as_bytes()), ..stat.file }),
     )?;
+
     if size > 0 && !order.is_listing {
         let mut data = BufWriter::with_capacity(FRAME_BYTES_MAX, DataFrames { output, sent_bytes: 0 });
         tree.copy(node, size, &mut data)?;
@@ -182,6 +189,7 @@ fn send_entry(
             return Err(io::Error::other(format!("{sent} bytes were read instead of {size}")));
         }
     }
+
     Ok(kind)
 }
 

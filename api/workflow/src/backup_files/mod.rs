@@ -53,11 +53,13 @@ impl Frame {
         if !line.ends_with(b"\n") {
             return Err(io::Error::other("the stream of files ended early"));
         }
+
         let record: FileRecord = serde_json::from_slice(&line)?;
         let length = if let FileRecord::Data { bytes } = record { bytes } else { 0 };
         if length > FRAME_BYTES_MAX {
             return Err(io::Error::other("a record is too large"));
         }
+
         let mut data = vec![0; length];
         input.read_exact(&mut data).await?;
         Ok(Self { record, data })

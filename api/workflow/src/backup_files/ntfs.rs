@@ -66,6 +66,7 @@ impl FileSystem for Ntfs {
     fn stat(&mut self, inode: &Inode) -> io::Result<Stat> {
         let (printed, ended) =
             self.tools.text("ntfsinfo", &["-f", "-i", &inode.number.to_string(), &self.device])?;
+
         // Check the name: the NTFS journal is not replayed, so a directory entry can point to a record that
         // another file has reused.
         let name = inode.path.rsplit_once('/').map_or(".", |(_, name)| name);
@@ -74,6 +75,7 @@ impl FileSystem for Ntfs {
         if is_intact && let Some(stat) = parse_stat(&printed) {
             return Ok(stat);
         }
+
         self.check(&ended)?;
         Err(io::Error::other("its record is damaged, or was being changed during the backup"))
     }
@@ -104,6 +106,7 @@ pub(super) fn parse_stat(text: &str) -> Option<Stat> {
         text.split("\nDumping attribute ")
             .find(|attribute| attribute.starts_with(kind) && !attribute.contains("\tAttribute name:"))
     };
+
     let standard = unnamed("$STANDARD_INFORMATION")?;
     let reparse = unnamed("$REPARSE_POINT");
     let tag = reparse.and_then(|text| number(text, "Reparse tag:", 16)).unwrap_or(0);
@@ -116,6 +119,7 @@ pub(super) fn parse_stat(text: &str) -> Option<Stat> {
         SavedFile { size_bytes, ..SavedFile::new(SavedFileKind::File, 0o600) }
     };
     file.modified_at = Some(parse_time(field(standard, "File Altered Time:")?).unwrap_or_default());
+
     // Mark a reparse point as unreadable, because ntfscat would print zeros for it.
     let filtered =
         reparse.map(|_| "only Windows can read it: it is deduplicated, system-compressed or a cloud file");

@@ -71,14 +71,17 @@ impl<R: AsyncBufRead + Unpin> Receiver<'_, R> {
             let error = Error::usage(format!("{} exists, and is never overwritten", destination.display()));
             return Err(error.remedy("choose another directory with --into"));
         }
+
         let failed = |error: io::Error| Error::file(&destination, &error);
         fs::create_dir_all(directory).map_err(failed)?;
+
         let private = Permissions::from_mode(0o700);
         let staging = tempfile::Builder::new()
             .prefix(".scpctl-")
             .permissions(private)
             .tempdir_in(directory)
             .map_err(failed)?;
+
         // Open the directory before writing, because `syncfs` reports only the write errors since its
         // descriptor was opened.
         let handle = File::open(staging.path()).map_err(failed)?;
@@ -105,6 +108,7 @@ impl<R: AsyncBufRead + Unpin> Receiver<'_, R> {
             if !is_inside {
                 return Err(Error::failed(format!("the backup has the unsafe path {}", relative.display())));
             }
+
             let mode = entry.mode & 0o777;
             match (entry.kind, &entry.link) {
                 (SavedFileKind::Directory, _) => {
@@ -132,12 +136,15 @@ impl<R: AsyncBufRead + Unpin> Receiver<'_, R> {
                     continue;
                 }
             }
+
             set_time(&path, entry.modified_at).map_err(failed)?;
             saved.files += 1;
         }
+
         for (path, time) in directories {
             set_time(&path, time).map_err(|error| Error::file(destination, &error))?;
         }
+
         Ok(saved)
     }
 
@@ -150,12 +157,14 @@ impl<R: AsyncBufRead + Unpin> Receiver<'_, R> {
             if length == 0 || length > size_bytes - offset {
                 return Err(broken(format!("{} does not have its declared size", shown.display())));
             }
+
             if data.iter().any(|byte| *byte != 0) {
                 file.write_all_at(&data, offset).map_err(|error| Error::file(shown, &error))?;
             }
             offset += length;
             (self.progress)(length);
         }
+
         file.set_len(size_bytes).map_err(|error| Error::file(shown, &error))
     }
 
@@ -239,6 +248,7 @@ mod tests {
             assert!(save(input, into).await.is_err(), "{}", String::from_utf8_lossy(input));
             assert_eq!(fs::read_dir(into).unwrap().count(), 0);
         }
+
         assert_eq!(save(&good, into).await, Ok(Saved { files: 2, size_bytes: 2, skipped: 0 }));
         assert_eq!(save(&stream("other"), into).await.unwrap_err().exit, Exit::Usage);
         assert_eq!(fs::metadata(into.join("out/file")).unwrap().permissions().mode() & 0o7000, 0);

@@ -47,14 +47,18 @@ impl Shares {
                 share: persistence.share,
                 directory,
             };
+
             let is_image = template.program.runtime == Runtime::Oci && !template.program.is_composed();
             image_share = is_image.then_some(persistence.share);
+
             let own = ["/", HOME_DIR].into_iter().chain(image_share.is_none().then_some(CODE_DIR));
             mounts.extend(own.map(|path| mount(path, directory_of(path))));
+
             let inherited =
                 persistence.inherited.iter().filter(|path| !Path::new(path).starts_with(DIRECTORY));
             mounts.extend(inherited.map(|path| mount(path, path.clone())));
         }
+
         mounts.extend(template.mounts.iter().cloned());
         Self { base: CODE_DIR.into(), mounts, image_share }
     }
@@ -78,6 +82,7 @@ impl Shares {
         for (index, disk) in order.disks.iter().enumerate() {
             tree.systems.push(Box::new(Ext4::open(tools, &device(index, 0, disk.size_bytes))?));
         }
+
         let mut root = Node { path: "/".into(), layers: Vec::new() };
         let mut mounts = Vec::new();
         for mount in &self.mounts {
@@ -88,6 +93,7 @@ impl Shares {
                 mounts.push(Node { path: Path::new(&self.base).join(&mount.path), layers: found.layers });
             }
         }
+
         if let Some(share) = self.image_share
             && let Some(current) = on_share(&mut tree, order, share, &format!("{DIRECTORY}/roots/current"))?
         {
@@ -98,6 +104,7 @@ impl Shares {
             root.layers
                 .extend(on_share(&mut tree, order, share, &upper)?.into_iter().flat_map(|it| it.layers));
         }
+
         tree.mounts = mounts;
         Ok((tree, root))
     }

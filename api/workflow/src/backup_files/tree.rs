@@ -79,6 +79,7 @@ impl Tree {
                 children.entry(name).or_insert_with_key(empty).layers.push((*system, inode));
             }
         }
+
         for mount in &self.mounts {
             let Some(name) = mount.path.strip_prefix(&node.path).ok().and_then(|it| it.iter().next()) else {
                 continue;
@@ -88,6 +89,7 @@ impl Tree {
                 child.layers.clone_from(&mount.layers);
             }
         }
+
         Ok(children)
     }
 
@@ -115,6 +117,7 @@ impl Tree {
                 }
             }
         }
+
         Ok(Some(trail.pop().unwrap_or_else(|| root.clone())))
     }
 
@@ -125,6 +128,7 @@ impl Tree {
         {
             return Ok(exact);
         }
+
         let wanted = name.to_string_lossy().to_lowercase();
         Ok(children
             .into_iter()

@@ -38,6 +38,7 @@ pub(super) async fn exact(server: &mut TcpStream, table: &str, printed: &[u8]) -
         else {
             continue;
         };
+
         let found = Printed { table, column, text: printed, tokens };
         match found.correct(server, &mut edits, &mut definition.numbered).await {
             Ok(()) => {}
@@ -48,10 +49,12 @@ pub(super) async fn exact(server: &mut TcpStream, table: &str, printed: &[u8]) -
             Err(error) => return Err(error),
         }
     }
+
     definition.text = printed.to_vec();
     for (range, text) in edits.into_iter().rev() {
         definition.text.splice(range, text.into_bytes());
     }
+
     Ok(definition)
 }
 
@@ -68,6 +71,7 @@ fn elements(printed: &[u8]) -> Vec<Vec<Token>> {
         }
         depth += i32::from(text == b"(") - i32::from(text == b")");
     }
+
     elements
 }
 
@@ -109,10 +113,12 @@ impl Printed<'_> {
                 has_empty_member |= hex.is_empty();
                 edits.extend(self.replacement(token, hex));
             }
+
             if is_numbered || edits.len() > edits_before {
                 numbered.insert(self.column.name.clone());
             }
         }
+
         let default = (2..self.tokens.len()).find(|at| self.token(*at) == b"DEFAULT");
         if let Some(token) = default.and_then(|at| self.tokens.get(at + 1)) {
             edits.extend(match self.token(1) {
@@ -122,6 +128,7 @@ impl Printed<'_> {
                 }
                 _ => None,
             });
+
             if has_empty_member && self.token(1) == b"set" && token.kind == Kind::String {
                 return Err(io::Error::new(
                     REFUSED,
@@ -129,6 +136,7 @@ impl Printed<'_> {
                 ));
             }
         }
+
         Ok(())
     }
 
@@ -144,6 +152,7 @@ impl Printed<'_> {
              END FOR; END",
             self.table, self.column.name
         );
+
         exact::ask(server, &list).await?;
         exact::ask_one(server, "SELECT @scp_members").await
     }
@@ -161,12 +170,14 @@ impl Printed<'_> {
         let Ok(printed) = String::from_utf8_lossy(&self.text[start..start + length]).parse::<f64>() else {
             return Ok(None);
         };
+
         let name = &self.column.name;
         let expression = match self.column.kind {
             b'f' => format!("CAST(DEFAULT({name}) AS DOUBLE)"),
             b'y' => format!("YEAR(DEFAULT({name}))"),
             _ => return Ok(None),
         };
+
         let stored = self.of_default(server, &expression).await?;
         let loaded = if self.token(1) == b"float" { f64::from(printed as f32) } else { printed };
         Ok((stored.parse() != Ok(loaded)).then_some((start..start + length, stored)))

@@ -121,6 +121,7 @@ impl<'a> RowsQuery<'a> {
                 .find(|column| column.name == *name)
                 .map_or_else(|| (*name).to_owned(), Column::expression)
         };
+
         let columns: Vec<String> = match self.columns[..] {
             ["*"] => known.iter().filter(|column| column.is_visible).map(Column::expression).collect(),
             _ => self.columns.iter().map(expression).collect(),
@@ -156,15 +157,18 @@ pub(super) fn copy(
                 Finding::Warning(warning) => warnings.push(warning),
             }
         }
+
         if let Some(delimiter) = line.strip_prefix(b"DELIMITER ") {
             is_in_routine = delimiter.trim_ascii() != b";";
         }
         if !is_in_routine && inserts.iter().any(|insert| line.starts_with(insert.as_bytes())) {
             line.splice(.."INSERT".len(), *b"INSERT IGNORE");
         }
+
         to.write_all(&line)?;
         line.clear();
     }
+
     to.flush().map(|()| warnings)
 }
 
@@ -176,8 +180,10 @@ pub(super) async fn relay(
 ) -> io::Result<()> {
     let (mut client, _) = listener.accept().await?;
     drop(listener);
+
     let server = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?;
     client.set_nodelay(true).and(server.set_nodelay(true))?;
+
     let mut session = Session { server, numbered: BTreeSet::new(), findings };
     let mut buffer = vec![0; BUFFER_BYTES];
     let mut first_byte = [0];
@@ -216,6 +222,7 @@ impl Session {
         {
             return Err(io::Error::other("mariadb-dump asks for TLS or compression within the tunnel"));
         }
+
         if let Some(sql) = packet.body.strip_prefix(ROWS_QUERY) {
             let query = RowsQuery::parse(sql)
                 .ok_or_else(|| io::Error::other("mariadb-dump sent an unknown query"))?;
@@ -225,6 +232,7 @@ impl Session {
         {
             packet.body = query.into();
         }
+
         write_packet(&mut self.server, &packet).await
     }
 
@@ -235,6 +243,7 @@ impl Session {
                 column.kind = b'n';
             }
         }
+
         let geometries = known.iter().filter(|column| column.kind == b'g');
         let unset: Vec<String> = geometries.map(|column| format!("LENGTH({}) = 0", column.name)).collect();
         if !unset.is_empty() {
@@ -247,6 +256,7 @@ impl Session {
                 let _ = self.findings.send(Finding::UnsetGeometry(query.table.into()));
             }
         }
+
         Ok(query.exact(&known))
     }
 
@@ -258,14 +268,18 @@ impl Session {
             Err(error) if error.kind() == REFUSED => return Ok(None),
             rows => rows?.concat(),
         };
+
         if !printed.starts_with(b"CREATE TABLE ") {
             return Ok(None);
         }
+
         let exact = definition::exact(&mut self.server, table, &printed).await?;
         self.numbered = exact.numbered;
+
         for warning in exact.warnings {
             let _ = self.findings.send(Finding::Warning(warning));
         }
+
         let query =
             || format!("\x03SELECT '' AS `Table`, X'{}' AS `Create Table`", HEXUPPER.encode(&exact.text));
         Ok((exact.text != printed).then(query))
@@ -320,6 +334,7 @@ fn last_value(mut row: &[u8]) -> Option<&[u8]> {
             [0xfd, low, middle, high, rest @ ..] => (u32::from_le_bytes([*low, *middle, *high, 0]), rest),
             [length, rest @ ..] => (u32::from(*length), rest),
         };
+
         match rest.split_at_checked(length as usize)? {
             (value, []) => return Some(value),
             (_, later) => row = later,

@@ -115,15 +115,18 @@ fn export_mariadb(target: &Target, mut output: &File) -> Result<()> {
     writeln!(output, "{SETTING_COMMENT}COLLATE {collation}").map_err(io_failed)?;
     writeln!(output, "-- CREATE DATABASE `{}` COLLATE {collation};", target.login.database)
         .map_err(io_failed)?;
+
     for grant in target.mariadb_grants()?.lines() {
         writeln!(output, "{GRANT_COMMENT}{grant}").map_err(io_failed)?;
     }
+
     let runtime = Handle::current();
     let listener = runtime.block_on(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))).map_err(io_failed)?;
     let port = listener.local_addr().map_err(io_failed)?.port();
     let (found, findings) = std::sync::mpsc::channel();
     let relay = runtime.spawn(exact::relay(listener, target.port, found));
     let mut dump = Target { port, ..*target }.mariadb("mariadb-dump");
+
     // Disable TLS and compression, because the relay has to read the queries. The tunnel has its own
     // encryption.
     dump.args(["--skip-ssl", "--skip-compress"]);
@@ -131,6 +134,7 @@ fn export_mariadb(target: &Target, mut output: &File) -> Result<()> {
     dump.args(["--max-allowed-packet=1G", "--default-character-set=utf8mb4"]);
     // Also dump the old rows of system-versioned tables. Clients before 10.11 ignore the option.
     dump.arg("--loose-dump-history");
+
     let dumped =
         target.spawn(dump.arg(&target.login.database).stdout(Stdio::piped())).and_then(|mut child| {
             let text = BufReader::new(child.stdout.take().expect("its output is a pipe"));
@@ -141,6 +145,7 @@ fn export_mariadb(target: &Target, mut output: &File) -> Result<()> {
             }
             status.success().then_some(()).ok_or_else(|| Error::failed("mariadb-dump ended with an error"))
         });
+
     relay.abort();
     match runtime.block_on(relay) {
         Ok(Err(cause)) => dumped.map_err(|error| error.because(cause.to_string())),
@@ -170,6 +175,7 @@ fn export_postgres(target: &Target, output: &File) -> Result<()> {
 fn export_as_sql(target: &Target, definition: &str, mut output: &File) -> Result<()> {
     let mut session = Session::open(target)?;
     session.query(&format!("{DUMP_SETTINGS}; BEGIN ISOLATION LEVEL REPEATABLE READ"))?;
+
     let snapshot = session.query("SELECT pg_export_snapshot()")?;
     let tables = session.query(FORCED_TABLES)?;
     let tables: Vec<(&str, &str)> = tables.lines().filter_map(|line| line.split_once('\t')).collect();
@@ -178,15 +184,18 @@ fn export_as_sql(target: &Target, definition: &str, mut output: &File) -> Result
         command.args(["--encoding=UTF8", "--snapshot", snapshot.trim()]).args(sections);
         target.run(command.args(tables.iter().map(|(_, name)| format!("--exclude-table-data={name}"))))
     };
+
     // Wrap the sections in one more header and trailer, so that an import detects a dump that was truncated
     // between sections.
     writeln!(output, "-- PostgreSQL database dump").map_err(io_failed)?;
     writeln!(output, "-- {}", creation(definition)).map_err(io_failed)?;
+
     // Cut each setting at a carriage return, which would end the SQL comment.
     for setting in postgres_settings(definition).filter_map(|setting| setting.split('\r').next()) {
         writeln!(output, "{SETTING_COMMENT}{setting}").map_err(io_failed)?;
     }
     dump(&["--section=pre-data", "--section=data"])?;
+
     for (columns, name) in &tables {
         writeln!(output, "COPY {columns} FROM stdin;").map_err(io_failed)?;
         let copy = format!(
@@ -196,6 +205,7 @@ fn export_as_sql(target: &Target, definition: &str, mut output: &File) -> Result
         session.run(&copy, &mut BufWriter::new(output))?;
         writeln!(output, "\\.").map_err(io_failed)?;
     }
+
     dump(&["--section=post-data"])?;
     session.run(MEMBERSHIPS, &mut BufWriter::new(output))?;
     writeln!(output, "-- PostgreSQL database dump complete").map_err(io_failed)
@@ -241,6 +251,7 @@ impl Session {
             answer.write_all(&line).map_err(io_failed)?;
             line.clear();
         }
+
         Err(Error::failed("psql ended with an error"))
     }
 

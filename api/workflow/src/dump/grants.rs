@@ -38,6 +38,7 @@ impl Target<'_> {
                 chunk.iter().map(|rest| format!("CALL mysql.{procedure}({schema}, {rest})")).collect();
             rows.extend(self.query(&calls.join("; "))?.lines().map(str::to_owned));
         }
+
         Ok(rows)
     }
 

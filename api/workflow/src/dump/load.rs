@@ -189,11 +189,13 @@ impl Import<'_> {
     fn load_postgres(&self, report: &Report) -> Result<Loaded> {
         let Self { load, target } = self;
         let marker = self.load.attempt.map(marker).unwrap_or_default();
+
         for session in self.earlier_sessions() {
             target.query(&format!(
                 "SET ROLE NONE; SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE application_name = '{session}'"
             ))?;
         }
+
         let mut is_empty = load.purpose != Purpose::Import || load.dump.replace_data;
         if load.has_reached(COMMITTING)
             && !target.query(&format!("SELECT to_regnamespace('{marker}')"))?.is_empty()
@@ -205,11 +207,13 @@ impl Import<'_> {
             if load.needs_empty_database() && !target.query(POSTGRES_TABLES)?.is_empty() {
                 return self.check_is_recorded(report).map(|()| Loaded::Already);
             }
+
             self.announce();
             if !target.has_contents().map_err(|error| error.because(NOTHING))? {
                 is_empty = true;
                 self.adopt_sort_order(&report.region)?;
             }
+
             let first = [
                 load.attempt.map(|attempt| {
                     format!("{ENDS_WITH_CLIENT}; SET application_name = {}", session(attempt))
@@ -218,9 +222,11 @@ impl Import<'_> {
                 load.attempt.map(|_| format!("CREATE SCHEMA {marker}")),
                 self.record_statement(report)?,
             ];
+
             let first = first.into_iter().flatten().collect::<Vec<_>>().join("; ");
             self.send_to_postgres(&first, report, || self.save(COMMITTING))?;
         }
+
         self.save(DONE).map_err(io_failed)?;
         if !report.roles.restricted().is_empty() {
             target.query("SELECT pg_catalog.scp_end_application_sessions()")?;
@@ -228,16 +234,19 @@ impl Import<'_> {
         if load.attempt.is_some() && target.query(&format!("DROP SCHEMA IF EXISTS {marker}")).is_err() {
             target.context.say(&format!("warning: the empty schema {marker} remains, and can be dropped"));
         }
+
         Ok(if is_empty { Loaded::IntoEmpty } else { Loaded::BesideOthers })
     }
 
     fn load_mariadb(&self, report: &Report) -> Result<Loaded> {
         let Self { load, target } = self;
         let name = &self.target.login.name;
+
         for session in self.earlier_sessions() {
             // Tolerate an SQL error, because `KILL` fails if the earlier attempt's session has already ended.
             target.attempt(&format!("KILL CONNECTION (IS_USED_LOCK('{session}'))"))?;
         }
+
         let contents = format!("{MARIADB_TABLES}; {MARIADB_PROGRAMS}");
         match load.checkpoint.as_deref() {
             Some(DONE) => return Ok(Loaded::BesideOthers),
@@ -253,20 +262,25 @@ impl Import<'_> {
             }
             None => {}
         }
+
         let is_seed = load.purpose != Purpose::Import;
         if load.needs_empty_database() && !self.has_no_tables()? {
             return self.check_is_recorded(report).map(|()| Loaded::Already);
         }
+
         self.announce();
         self.restrict_accounts(&report.accounts).map_err(|error| error.because(NOTHING))?;
+
         if load.dump.replace_data {
             self.clear()?;
         }
+
         let is_empty = is_seed || !target.has_contents().map_err(|error| error.because(NOTHING))?;
         if is_empty {
             self.adopt_sort_order(&report.region)?;
         }
         self.save(if is_empty { EMPTY } else { STARTED }).map_err(io_failed)?;
+
         let first = load
             .attempt
             .map(|attempt| format!("DO GET_LOCK('{}', 0);", session(attempt)))
@@ -310,6 +324,7 @@ impl Import<'_> {
             }
             error
         })?;
+
         self.target.query(&format!("DROP TABLE IF EXISTS {MARKER}")).map(drop)
     }
 
@@ -331,11 +346,13 @@ fn apply_settings(target: &Target) -> Result<Vec<String>> {
     if dump.read_exact(&mut magic).is_err() {
         return Ok(Vec::new());
     }
+
     let dump = io::Cursor::new(magic).chain(dump);
     let settings = match magic == *ARCHIVE_MAGIC {
         true => archived_settings(target, dump)?,
         false => commented_settings(dump, target.login.engine).map_err(io_failed)?,
     };
+
     let name = &target.login.database;
     let mut refused = Vec::new();
     for setting in settings {
@@ -347,6 +364,7 @@ fn apply_settings(target: &Target) -> Result<Vec<String>> {
             refused.push(setting.trim_end_matches(';').to_owned());
         }
     }
+
     Ok(refused)
 }
 
@@ -371,9 +389,11 @@ fn archived_settings(target: &Target, mut archive: impl Read + Send + 'static) -
         .args(["--create", "--use-list=/dev/null", "--file=-"])
         .stdin(Stdio::piped())
         .stdout(Stdio::piped());
+
     let mut child = target.spawn(&mut restore)?;
     let mut input = child.stdin.take().expect("its input is a pipe");
     std::thread::spawn(move || io::copy(&mut archive, &mut input));
+
     let output = child.wait_with_output().ok().filter(|output| output.status.success());
     let output = output.ok_or_else(|| Error::failed("pg_restore cannot read the database's settings"))?;
     Ok(postgres_settings(&String::from_utf8_lossy(&output.stdout)).map(str::to_owned).collect())
@@ -393,6 +413,7 @@ fn commented_settings(dump: impl Read, engine: Engine) -> io::Result<Vec<String>
         text.strip_prefix("COLLATE ")
             .is_some_and(|name| name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_'))
     };
+
     let mut settings = Vec::new();
     for line in BufReader::new(dump.take(COMMENTS_BYTES_MAX)).split(b'\n') {
         let line = String::from_utf8_lossy(&line?).into_owned();

@@ -105,6 +105,7 @@ impl DatabaseLogin {
         }
         let Some(attempt) = host.attempt() else { return Ok(None) };
         let name = format!("dump-{:08x}", attempt.operation.as_u128() as u32);
+
         let password = new_password();
         let login = Self { user: Some(name.clone()), password: Some(password.clone()), ..self.clone() };
         let change = DatabaseChange { user: Some(DatabaseUser { name, password }), ..Default::default() };
@@ -129,6 +130,7 @@ async fn remove_temporary_user(login: Option<DatabaseLogin>, host: &dyn Host) ->
             "warning: a temporary user remains. Remove it: scpctl db user remove {name} {user}"
         ));
     }
+
     Ok(())
 }
 
@@ -212,6 +214,7 @@ async fn watched(job: Job, login: &Login, file: &str, host: &dyn Host) -> Result
         // have hosted the database's primary.
         crate::wait::works(host, client, &client.get_resource::<Database>(&login.id, None).await?).await?;
     }
+
     let unresponsive = async {
         let mut answered_at = Instant::now();
         while answered_at.elapsed() < host.wait_limit().max(10 * PROBE_INTERVAL) {
@@ -220,6 +223,7 @@ async fn watched(job: Job, login: &Login, file: &str, host: &dyn Host) -> Result
                 Ok(found) => found.is_awaited() || found.state == ServiceState::Stopped,
                 Err(error) => error.problem().is_none(),
             };
+
             // A database that refuses its applications, as a read-only one does, still serves this job.
             let is_ready = async {
                 client.get_resource::<Database>(&login.id, None).await.is_ok_and(|found| found.spec.ready)
@@ -228,11 +232,13 @@ async fn watched(job: Job, login: &Login, file: &str, host: &dyn Host) -> Result
                 answered_at = Instant::now();
             }
         }
+
         let name = &login.name;
         let seconds = answered_at.elapsed().as_secs();
         Error::failed(format!("the database {name} has not answered for {seconds} s"))
             .remedy(format!("see why: scpctl db show {name}"))
     };
+
     tokio::select! {
         outcome = host.run_job(job, file) => outcome,
         error = unresponsive => Err(error),

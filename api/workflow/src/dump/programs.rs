@@ -134,11 +134,13 @@ impl<'a> Target<'a> {
         // The tunnel has already verified the city's certificate. Without this option, MariaDB 11's client
         // would warn that it cannot verify the server.
         command.arg("--skip-ssl-verify-server-cert").stderr(self.context.errors());
+
         if let Some(password) = &self.login.password {
             command.env("MYSQL_PWD", password);
         } else if std::env::var_os("MYSQL_PWD").is_none() {
             command.arg("--password");
         }
+
         command
     }
 
@@ -147,6 +149,7 @@ impl<'a> Target<'a> {
             Engine::Postgres => "postgresql-client",
             Engine::MariaDb => "mariadb-client",
         };
+
         command.spawn().map_err(|error| {
             Error::failed(format!("{} cannot be started: {error}", program_name(command))).remedy(format!(
                 "install it, as root: apt install {package}; or use another program: scpctl db connect {} --listen {}",
@@ -168,6 +171,7 @@ impl<'a> Target<'a> {
             }
             Engine::MariaDb => client.args(["--batch", "--skip-column-names", "--execute", sql, database]),
         };
+
         let child = self.spawn(client.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()))?;
         let failed = |why: &str| {
             let exit = if is_lost_connection(why) { Exit::Unavailable } else { Exit::Failed };
@@ -175,6 +179,7 @@ impl<'a> Target<'a> {
                 .because(why.trim())
                 .remedy(format!("check the password, and that the database is ready: scpctl db show {name}"))
         };
+
         let output = child.wait_with_output().map_err(|error| failed(&error.to_string()))?;
         match output.status.success() {
             true => Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned()),

@@ -100,6 +100,7 @@ impl Import<'_> {
                 false => format!("warning: {} cannot take the dump's setting {name:?}", login.title()),
             });
         }
+
         Ok(())
     }
 
@@ -109,6 +110,7 @@ impl Import<'_> {
             Some(SortOrder::Locale(tag)) => scp_model::database::locale::parse(tag),
             Some(SortOrder::CodePoints | SortOrder::Collation(_)) | None => None,
         };
+
         let is_this = |login: &Login| login.database == self.target.login.database;
         let is_only_contents = was_empty
             && region.time_zone.is_some()
@@ -126,6 +128,7 @@ pub(super) async fn request_sort_order(login: &Login, locale: String, host: &dyn
         client.change_resource::<Database>(&login.id, None, &change).await?;
         crate::wait::ready_database(host, client, &login.id).await?;
     }
+
     Ok(())
 }
 

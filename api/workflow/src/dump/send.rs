@@ -75,6 +75,7 @@ impl Import<'_> {
         let dump = &self.load.dump;
         let context = self.target.context;
         let engine = self.target.login.engine;
+
         let owner = checked.and_then(|report| report.roles.owner()).map(str::to_owned);
         let options = Options { engine, only: dump.only.clone(), is_edited: dump.edited, owner };
         match context.directory() {
@@ -102,14 +103,17 @@ impl Import<'_> {
         let mut psql = self.target.postgres("psql");
         psql.args(["--no-psqlrc", "--quiet", "--no-align", "--tuples-only", "--set=ON_ERROR_STOP=1"]);
         psql.args(["--command", &format!("BEGIN; SET client_min_messages = warning; {first}")]);
+
         if !report.extensions.is_empty() {
             psql.args(extension_checks(&report.extensions).iter().flat_map(|sql| ["--command", sql]));
         }
+
         let commit = |input: &mut dyn Write, executed: &mpsc::Receiver<()>| {
             writeln!(input, "\n\\echo {COMMITTING}").and_then(|()| input.flush())?;
             executed.recv().map_err(io::Error::other)?;
             may_commit().and_then(|()| writeln!(input, "COMMIT;"))
         };
+
         let Sent { progress, status, translated } =
             self.send(psql.arg("--file=-"), &roles::creation(report), report, commit)?;
         let name = &self.target.login.name;
@@ -142,6 +146,7 @@ impl Import<'_> {
             }
             Err(error) => self.refusal(error),
         };
+
         Err(error.because(NOTHING))
     }
 
@@ -149,11 +154,13 @@ impl Import<'_> {
         let mut client = self.target.mariadb("mariadb");
         client.args(["--binary-mode", "--comments", "--unbuffered", "--show-warnings", "--skip-reconnect"]);
         client.args(["--skip-force", "--max-allowed-packet=1G", "--default-character-set=utf8mb4"]);
+
         // The dump may come from a package or an export of somebody else, and must not read this machine's files.
         client.args(
             (self.load.purpose != Purpose::Import || self.load.attempt.is_some())
                 .then_some("--local-infile=0"),
         );
+
         let start = format!("{first} SELECT '{STARTED}';");
         let Sent { progress, status, translated } =
             self.send(client.arg(&self.target.login.database), &start, report, |input, _| writeln!(input))?;
@@ -163,6 +170,7 @@ impl Import<'_> {
                 count(progress.value_warnings, "warning")
             ));
         }
+
         if progress.has_lost_characters {
             return Err(Error::failed("the imported text is damaged: MariaDB replaced characters with \"?\"")
                 .because("a table's character set lacks them, or the dump is not in the encoding that it declares")
@@ -171,12 +179,14 @@ impl Import<'_> {
                     self.target.login.name, self.target.login.database
                 )));
         }
+
         let error = match translated {
             Ok(()) if status.success() => return Ok(()),
             Ok(()) | Err(DumpError::Write(_)) => Error::failed("mariadb ended with an error")
                 .remedy("fix the error that mariadb printed above, then import again; mysqldump's dumps replace existing tables. LOAD DATA LOCAL needs --direct"),
             Err(error) => self.refusal(error),
         };
+
         Err(error.because(match progress.has_started {
             true => INCOMPLETE,
             false => NOTHING,
@@ -204,6 +214,7 @@ impl Import<'_> {
                     end(&mut input, &executed).and_then(|()| input.flush()).map_err(DumpError::Write)
                 });
             drop(input);
+
             let status = programs::wait(&mut child)?;
             Ok(Sent { progress: watching.join().expect("watching does not panic"), status, translated })
         })
@@ -261,6 +272,7 @@ impl Import<'_> {
         let name = &self.target.login.name;
         let again = |file: &str| format!("scpctl db import {name} {file}") + &self.flags();
         let file = quoted(&self.load.dump.name);
+
         let truncated = |why: String| Error::failed(format!("{shown} is truncated or damaged")).because(why);
         let copy_again = "copy or create the dump again, and check that its disk has free space";
         match error {
@@ -327,6 +339,7 @@ fn extension_checks(extensions: &BTreeSet<String>) -> [String; 2] {
              SELECT name FROM pg_available_extension_versions WHERE installed OR trusted OR NOT superuser)",
         names.join(",")
     );
+
     [
         format!("SELECT '{MISSING_EXTENSION}' || needed {missing}"),
         format!("DO $$BEGIN IF EXISTS (SELECT {missing}) THEN RAISE 'extensions are missing'; END IF; END$$"),

@@ -68,6 +68,7 @@ pub fn main() -> io::Result<()> {
     let port = listener.local_addr()?.port();
     let errors = tempfile::tempfile()?;
     runtime.spawn(forward(listener));
+
     let sandbox = Sandbox { port, input_bytes, errors, printed: Mutex::default() };
     let ended = job.run(&sandbox);
     let errors = sandbox.last_errors()?;
@@ -84,6 +85,7 @@ pub fn main() -> io::Result<()> {
             Err(error)
         }
     };
+
     request(&Ask::End(ended))
 }
 
@@ -114,6 +116,7 @@ impl Sandbox {
     fn last_errors(&self) -> io::Result<Vec<String>> {
         const LINES: usize = 12;
         (&self.errors).rewind()?;
+
         let shorten =
             |line: Vec<u8>| String::from_utf8_lossy(&line[..line.len().min(TEXT_BYTES_MAX / LINES)]).into();
         let lines = BufReader::new(&self.errors).split(b'\n').map(|line| line.map(shorten));
@@ -171,9 +174,11 @@ impl Read for StoredInput {
         if self.position >= self.length || buffer.is_empty() {
             return Ok(0);
         }
+
         let connection = self.connection.take().map_or_else(|| open(&Ask::Input(self.position)), Ok)?;
         let count = self.connection.insert(connection).read(buffer)?;
         self.position += count as u64;
+
         // Treat an early end as an error, so that a lost runner does not look like the end of the file.
         Some(count).filter(|count| *count > 0).ok_or_else(|| io::ErrorKind::ConnectionAborted.into())
     }
@@ -186,6 +191,7 @@ impl Seek for StoredInput {
             SeekFrom::End(by) => self.length.checked_add_signed(by),
             SeekFrom::Current(by) => self.position.checked_add_signed(by),
         };
+
         let position = position.ok_or(io::ErrorKind::InvalidInput)?;
         if std::mem::replace(&mut self.position, position) != position {
             self.connection = None;

@@ -38,6 +38,7 @@ pub async fn fill(share: &str, file: &str, host: &dyn Host) -> Result<()> {
             }
         }
     };
+
     tokio::select! {
         outcome = host.run_job(Job::UnpackShare(share.id.clone()), file) => outcome.map(drop),
         error = unresponsive => Err(error),
@@ -57,10 +58,12 @@ fn unpack(context: &dyn Context) -> io::Result<()> {
     let mut child =
         shell.arg("-c").arg(command(MOUNT)).stdin(Stdio::piped()).stderr(context.errors()).spawn()?;
     let copied = io::copy(&mut archive, &mut child.stdin.take().expect("its input is a pipe"));
+
     if !child.wait()?.success() {
         return Err(io::Error::other("tar ended with an error"));
     }
     copied?;
+
     // Create and remove a directory to force a journal commit. Closed files are already durable, but the
     // modes and times of directories are not.
     tempfile::tempdir_in(MOUNT)?.close()

@@ -146,6 +146,7 @@ fn check_names<'a>(kind: &str, names: impl IntoIterator<Item = &'a String>) -> R
         };
         return Err(Error::usage(format!("{name:.80} cannot be the name of a {kind}")).because(why));
     }
+
     Ok(())
 }
 
@@ -158,9 +159,11 @@ impl Description {
         let id = &project.id.clone();
         let volumes = list::<v1::Volume>(client, id).await?;
         let (shares, volumes) = volumes.into_iter().partition(|volume| volume.spec.share.is_some());
+
         // Skip the network ports of application instances, because they are created and deleted with the instances.
         let mut ports = list::<v1::Port>(client, id).await?;
         ports.retain(|port| port.spec.app.is_none());
+
         let apps = list::<v1::App>(client, id).await?;
         let load_balancers = list::<v1::LoadBalancer>(client, id).await?;
         let is_restricted = apps.iter().any(|app| app.spec.staff_only.is_some())
@@ -172,6 +175,7 @@ impl Description {
         } else {
             FORMAT
         };
+
         Ok(Self {
             format,
             project,
@@ -206,6 +210,7 @@ impl Description {
         check_names("network", names(&self.networks))?;
         check_names("subnet", names(&self.subnets))?;
         check_names("router", names(&self.routers))?;
+
         check_names("security group", names(&self.security_groups))?;
         check_names("port", names(&self.ports))?;
         check_names("floating IP", names(&self.floating_ips))?;
@@ -213,6 +218,7 @@ impl Description {
         check_names("image", self.images.iter().map(|image| &image.name))?;
         check_names("volume", names(&self.volumes).chain(names(&self.shares)))?;
         check_names("database", names(&self.databases))?;
+
         for database in &self.databases {
             check_names("database", &database.spec.databases)?;
             check_names("database user", &database.spec.users)?;
@@ -228,6 +234,7 @@ impl Description {
             items.push(Item::Package(app));
             items.extend(app.spec.program.needs_build.then_some(Item::Built(app)));
         }
+
         for database in &self.databases {
             items.extend(database.spec.databases.iter().map(|inner| Item::Dump(database, inner)));
         }
@@ -286,37 +293,46 @@ impl Description {
         for it in self.images.extract_if(.., |image| image.pending.is_some()) {
             notes.push(format!("image {}: it has no data", it.name));
         }
+
         let is_unreleased = |app: &v1::App| app.release.is_none() && app.next_release.is_none();
         for it in self.apps.extract_if(.., |app| is_unreleased(&app.spec)) {
             notes.push(format!("app {}: it has no live release", it.name));
         }
+
         for app in &self.apps {
             notes.push(format!("app {}: its logs, and its releases other than the live one", app.name));
         }
+
         for database in &self.databases {
             notes.push(format!(
                 "database {}: its backups, its log, and the passwords of its users",
                 database.name
             ));
         }
+
         for vm in &self.vms {
             notes.push(vm_omissions(vm, &self.volumes));
         }
+
         for certificate in list::<v1::Certificate>(client, id).await? {
             notes.push(format!(
                 "certificate of {}: private keys do not leave the city",
                 certificate.spec.host
             ));
         }
+
         for it in list::<v1::BackupSchedule>(client, id).await? {
             notes.push(format!("backup schedule {}, and its backups in {}", it.name, it.spec.folder));
         }
+
         for it in list::<v1::IscsiExport>(client, id).await? {
             notes.push(format!("iSCSI export {} of volume {}", it.name, it.spec.volume.name));
         }
+
         for entry in collect(query(id), |query| client.list_trash(query)).await? {
             notes.push(format!("{} {}: it is in the trash", entry.kind, entry.name));
         }
+
         notes.push("users' passwords, second factors and API tokens".into());
         notes.push(format!(
             "events, metrics and the audit log. For the log: scpctl audit export audit.txt --project {}",
@@ -347,6 +363,7 @@ fn vm_omissions(vm: &v1::Vm, volumes: &[Resource<v1::Volume>]) -> String {
         (vm.hardware.firmware == v1::Firmware::Uefi, "its UEFI variables"),
         (true, "its console log"),
     ];
+
     let lacks: Vec<&str> = lacks.into_iter().filter(|it| it.0).map(|it| it.1).collect();
     format!("vm {}: {}", vm.name, lacks.join("; "))
 }

@@ -40,8 +40,10 @@ pub(crate) async fn run(request: &ProjectDump, host: &dyn Host) -> Result<Outcom
     let change = DatabaseChange { user: Some(user.clone()), ..Default::default() };
     let database = client.change_resource::<Database>(&request.name, None, &change).await?;
     wait::ready_database(host, client, &database.id).await?;
+
     let from = DatabaseLogin::of(&database, &request.database, &user);
     let outcome = dump::export(&DumpExport { from, path: request.path.clone() }, host).await?;
+
     if host.attempt().is_some() {
         let change = DatabaseChange { without_user: Some(user.name), ..Default::default() };
         client.change_resource::<Database>(&database.id, None, &change).await?;

@@ -119,6 +119,7 @@ impl ProjectData {
                 ..Existing::new(volume, share.and_then(|share| share.last_app.clone()))
             }
         };
+
         let database =
             |database: &Resource<Database>| Existing::new(database, database.spec.last_app.clone());
         Self {
@@ -232,6 +233,7 @@ pub(super) async fn mark_finished(push: &AppPush, host: &dyn Host) -> Result<()>
             }
         }
     }
+
     Ok(())
 }
 

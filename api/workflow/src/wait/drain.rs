@@ -18,6 +18,7 @@ pub async fn drained(host: &dyn Host, client: &Client, id: &str) -> Result<v1::N
         if vms + primaries > 0 {
             return Ok(Err(what));
         }
+
         Ok(serving(&node, 0).map_or(Ok(node), Err))
     })
     .await
@@ -42,17 +43,20 @@ pub async fn warn_of_forced_stops(host: &dyn Host, client: &Client, node: &str) 
         limit: Some(v1::LIMIT_MAX),
         ..Default::default()
     };
+
     let events = client.list_events(&query).await?.items;
     let forced: Vec<&str> = {
         let of_drain = events.iter().rev().take_while(|event| event.kind != "node_drain_started");
         let forced = of_drain.filter(|event| event.kind == "vm_forced_off");
         forced.filter_map(|event| event.details.get("vm")?.as_str()).collect()
     };
+
     for id in forced {
         // Fall back to the id, because an operator may not be allowed to see the names of tenants' VMs.
         let name = client.get_vm(id, None).await.map_or_else(|_| id.to_owned(), |vm| vm.name);
         host.say(format!("warning: VM {name} did not shut down, and was switched off by force."));
     }
+
     Ok(())
 }
 
@@ -105,6 +109,7 @@ pub async fn handed_over(host: &dyn Host, client: &Client, node: &v1::Node) -> R
     if !node.draining || node.down.is_some() {
         return Ok(());
     }
+
     host.extend_wait(SLOW_WORK_S);
     until(host, &node.name, &format!("scpctl node show {}", node.name), || async {
         Ok(match client.preview_drain(&node.id, v1::Departure::Removal).await?.moving {

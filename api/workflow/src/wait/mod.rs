@@ -69,6 +69,7 @@ async fn await_database(
         let unbuilt = || database.build_failure.clone().filter(|_| database.members.is_empty());
         messages.find(|message| message.starts_with("the restore is refused")).or_else(unbuilt)
     };
+
     if client
         .get_resource::<v1::Database>(id, None)
         .await
@@ -76,6 +77,7 @@ async fn await_database(
     {
         host.extend_wait(SLOW_WORK_S);
     }
+
     let started = Instant::now();
     let database = until(host, "the database", &format!("scpctl db show {id}"), || async {
         let database = client.get_resource::<v1::Database>(id, None).await?;
@@ -89,15 +91,18 @@ async fn await_database(
             {
                 return format!("{} waits for the primary to answer", member.node.name);
             }
+
             let message = member.message.as_ref().map(|message| format!(": {message}")).unwrap_or_default();
             format!("{} is {}{message}", member.node.name, member.phase)
         });
+
         let phases: Vec<String> = phases.collect();
         let what = if phases.is_empty() { "waiting for a node".into() } else { phases.join(", ") };
         let what = match &database.spec.obstacle {
             Some(obstacle) => format!("{what}: {obstacle}"),
             None => what,
         };
+
         if refusal(&database.spec).is_some() {
             return Ok(Ok(database));
         }
@@ -107,11 +112,13 @@ async fn await_database(
         if awaited == Awaited::Ready {
             return Ok(Ok(database));
         }
+
         Ok(probe::problem(host, client, "databases", id)
             .await?
             .map_or(Ok(database), |found| Err(probe::progress(host, started, found))))
     })
     .await?;
+
     match refusal(&database.spec) {
         Some(why) => Err(Error::failed(why).remedy(format!("scpctl db delete {}", database.name))),
         None => Ok(database),
@@ -137,9 +144,11 @@ pub async fn until<T, F: Future<Output = Looked<T>>>(
             Ok(Err(what)) | Err(Error { exit: Exit::Unavailable, what, .. }) => progress.say(&what),
             Err(error) => return Err(error),
         }
+
         if Instant::now() >= deadline {
             return Err(timeout(host, &format!("{name}: {}", progress.last)).remedy(remedy));
         }
+
         let pause = (start.elapsed() / 8).clamp(LOOK / 4, LOOK);
         tokio::time::sleep_until(deadline.min(Instant::now() + pause)).await;
     }

@@ -76,6 +76,7 @@ pub async fn works<T: ResourceKind>(host: &dyn Host, client: &Client, resource: 
             if Instant::now() >= quick_until {
                 return Ok(Err(progress(host, started, found)));
             }
+
             tokio::time::sleep(QUICK_RETRY_DELAY).await;
         }
     })

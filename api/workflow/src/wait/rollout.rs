@@ -67,9 +67,11 @@ fn judge(app: &v1::App, release: Option<u64>) -> Verdict {
             _ => Verdict::Waiting(health(app)),
         };
     };
+
     let Some(found) = app.releases.iter().find(|release| release.number == number) else {
         return Verdict::Hopeless("later releases have replaced it".into());
     };
+
     match found.phase.as_str() {
         // The release is live, but wait for its remaining instances. If no older release is serving, a
         // release goes live as soon as its first instance is healthy.
@@ -112,6 +114,7 @@ pub async fn follow(changed: Application, host: &dyn Host) -> Result<Application
     // For a persistent application, start reading the log immediately. The job that stages the release's
     // files may already have finished, and its output would be missed.
     progress.read_at = release.and(now.spec.persistent_share.as_ref()).map(|_| start);
+
     // Why the last request got no answer, such as a city without a leader.
     let mut outage: Option<Error> = None;
     loop {
@@ -120,6 +123,7 @@ pub async fn follow(changed: Application, host: &dyn Host) -> Result<Application
             None => judge(&now.spec, release),
         };
         progress.print(&now, &verdict).await;
+
         // Do not time out during a build or a release command: the city itself ends those if they hang.
         let is_preparing =
             |instance: &v1::AppInstance| ["build", "stage", "release"].contains(&instance.name.as_str());
@@ -128,6 +132,7 @@ pub async fn follow(changed: Application, host: &dyn Host) -> Result<Application
         {
             host.extend_wait(start.elapsed().as_secs());
         }
+
         match verdict {
             Verdict::Reached => {
                 warn_if_degraded(&now, host);
@@ -151,6 +156,7 @@ pub async fn follow(changed: Application, host: &dyn Host) -> Result<Application
             Verdict::Waiting(_) if outage.is_some() => {}
             Verdict::Waiting(_) => progress.check_placement(&now, &client).await?,
         }
+
         sleep(POLL).await;
         match client.get_resource(&id, None).await.map_err(Error::from) {
             Ok(found) => (now, outage) = (found, None),
@@ -177,6 +183,7 @@ async fn failure(now: &Application, release: Option<u64>, why: String, client: &
         _ => what,
     });
     error.why.extend(why.lines().map(str::to_owned));
+
     if now.spec.release.is_none()
         && let Some(share) = now.spec.persistent_share.as_ref()
     {
@@ -185,14 +192,17 @@ async fn failure(now: &Application, release: Option<u64>, why: String, client: &
              scpctl app delete {name} --purge && scpctl share delete {share}"
         ));
     }
+
     // Wait briefly, because the last log lines may not be written yet.
     sleep(logs::POLL).await;
+
     let query = AppLogQuery { lines: Some(FAILURE_LINES), release, ..AppLogQuery::default() };
     if let Ok(log) = client.app_log(v1::App::PATH, &now.id, &query).await {
         // Drop duplicates, because every health check of every instance logs the same error.
         let mut seen = BTreeSet::new();
         error.why.extend(log.lines.iter().filter(|line| seen.insert(&line.text)).map(logs::brief));
     }
+
     // The state stores a build's refusal only as this text, which is frozen.
     if let Some(project) = &now.project
         && why.contains("its result cannot be stored: the project may have")
@@ -202,6 +212,7 @@ async fn failure(now: &Application, release: Option<u64>, why: String, client: &
             project.name
         ));
     }
+
     error.remedy(format!("correct that and repeat the command. The whole log: scpctl app logs {name}"))
 }
 
@@ -247,9 +258,11 @@ impl<'a> Progress<'a> {
             let what = if let Verdict::Waiting(what) = verdict { Some(what) } else { None };
             return self.host.waiting(what.map(|what| format!("{}: {what}", now.name)));
         }
+
         let release = now.spec.releases.iter().find(|release| Some(release.number) == self.release);
         let is_preparing =
             release.is_some_and(|release| matches!(release.phase.as_str(), "building" | "preparing"));
+
         if self.read_at.is_some_and(|at| at.elapsed() >= logs::POLL || *verdict == Verdict::Reached) {
             // Ignore errors in reading the log, because the rollout does not depend on it.
             let lines = self.tail.next(self.host).await.unwrap_or_default();
@@ -262,15 +275,18 @@ impl<'a> Progress<'a> {
             }
             self.read_at = None;
         }
+
         if is_preparing || release.is_some() && now.spec.persistent_share.is_some() {
             self.read_at.get_or_insert_with(Instant::now);
         }
+
         if let Verdict::Waiting(what) = verdict
             && *what != self.said
         {
             self.host.say(format!("{}: {what}", now.name));
             self.said.clone_from(what);
         }
+
         for it in now.spec.instances.iter().filter(|instance| Some(instance.release) == self.release) {
             if self.phases.insert(it.epoch, it.phase.clone()).as_ref() != Some(&it.phase) {
                 self.host.say(format!("  {}", instance(it)));
@@ -287,9 +303,11 @@ impl<'a> Progress<'a> {
             self.placeable_at = Instant::now();
             return Ok(());
         }
+
         if self.explained_at.elapsed() < UNPLACEABLE_FOR / 4 {
             return Ok(());
         }
+
         self.explained_at = Instant::now();
         let explanation = client.explain_copies::<v1::App>(&now.id, None).await.ok();
         match explanation.filter(|explanation| {
@@ -304,6 +322,7 @@ impl<'a> Progress<'a> {
                     ),
                     None => "the rollout continues in the background when one can".into(),
                 };
+
                 let mut error = unplaceable(what, &explanation).because(outlook);
                 if explanation
                     .nodes
@@ -318,6 +337,7 @@ impl<'a> Progress<'a> {
             }
             Some(_) => {}
         }
+
         Ok(())
     }
 }

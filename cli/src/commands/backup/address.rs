@@ -53,6 +53,7 @@ impl TargetLogin {
             self.password_file.as_deref().map(|path| terminal::password("Password", Some(path), app.out));
         let host_keys =
             self.host_key.iter().flat_map(|keys| keys.split('\n')).filter(|line| !line.starts_with('#'));
+
         Ok(BackupTargetAddress {
             url,
             host_keys: host_keys.map(str::to_owned).collect(),
@@ -72,6 +73,7 @@ impl TargetLogin {
             Ok(value) if !value.is_empty() => Ok(value),
             Ok(_) | Err(_) => terminal::secret(prompt, "--credentials-file FILE"),
         };
+
         match location(url)? {
             _ if address.has_credentials() => {}
             TargetLocation::Sftp { user, host, .. } => {

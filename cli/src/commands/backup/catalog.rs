@@ -52,12 +52,14 @@ pub(super) async fn list(order: &List, app: &App) -> Result<()> {
         }
         return print(&older, volumes::rows, &services, app);
     }
+
     let query = order.label.of(app.list_query(order.all_projects));
     let page = |query| client.list_resources::<BackupSchedule>(query);
     let schedules = beside(&services, app.all(query, page, |service| &service.name).await, app)?;
     if schedules.is_empty() && services.is_empty() && order.label.selector.is_none() {
         app.out.talk("There is no backup schedule yet, and no service in a target. Start here: scpctl backup target add --help");
     }
+
     print(&schedules, resource::rows::<BackupSchedule>, &services, app)
 }
 
@@ -66,6 +68,7 @@ async fn services(order: &List, app: &App) -> Result<Vec<ServiceBackups>> {
     if order.label.selector.is_some() {
         return Ok(Vec::new());
     }
+
     let client = app.client().await?;
     let project = order.name.as_deref().map_or_else(|| app.project(), |name| app.within(name));
     let project = if order.all_projects { None } else { project };
@@ -102,6 +105,7 @@ fn print<T: Serialize>(
     if services.is_empty() {
         return app.out.data(&older, |older| rows(older));
     }
+
     let all: Vec<_> = older.iter().map(|it| json!(it)).chain(services.iter().map(|it| json!(it))).collect();
     let mut tables = vec![service_rows(services)];
     tables.extend(services.iter().filter(|service| !service.restore_points.is_empty()).map(point_rows));
@@ -117,6 +121,7 @@ fn service_rows(services: &[ServiceBackups]) -> String {
             (None, Some(why)) => format!("test restore failed: {why}"),
             (None, None) => String::new(),
         };
+
         [
             service.kind.clone(),
             service.name.clone(),
@@ -141,6 +146,7 @@ fn point_rows(service: &ServiceBackups) -> String {
             point.consistency.map(vm_snapshot::consistency).unwrap_or_default().to_owned(),
         ]
     });
+
     let rows = table(["RESTORE POINT", "TARGET", "DATA", "ADDED", "SNAPSHOT", "CONSISTENCY"], rows);
     format!("{} {} ({}):\n{rows}", service.kind, service.name, service.id)
 }
@@ -155,6 +161,7 @@ pub(super) async fn forget(order: &Forget, app: &App) -> Result<()> {
         project: app.within(name),
         from: from.clone(),
     };
+
     let forgotten = client.forget_backups(&request).await?;
     app.out.talk("Data that is locked, or in the backup of another object, stays until it expires.");
     app.out

@@ -131,6 +131,7 @@ async fn of_city(file: &Path, passphrase_file: Option<&Path>, app: &App) -> Resu
         file.display(),
         bytes(backup.len() as u64)
     ));
+
     Ok(())
 }
 

@@ -164,10 +164,12 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                     app.out.talk(format!("warning: after the removal, {loss}"));
                 }
             }
+
             terminal::confirm(&format!("Stop all backups to {url}?"), *yes)?;
             if !*force {
                 await_deletions(name, app).await?;
             }
+
             client
                 .remove_backup_target(name, &BackupTargetRemoveQuery { force: *force, consistency: None })
                 .await?;
@@ -187,6 +189,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
 async fn await_deletions(name: &str, app: &App) -> Result<()> {
     app.extend_wait(SLOW_WORK_S);
     let client = app.client().await?.clone().with_consistency(Consistency::Linearizable);
+
     let settled = |target: BackupTarget| match target.deleting > 0 && target.removal_losses.is_empty() {
         true => Err("deleting forgotten and expired backups".to_owned()),
         false => Ok(()),
@@ -224,6 +227,7 @@ async fn add(name: &str, request: &BackupTargetSet, app: &App) -> Result<()> {
         "Keep the recovery code and the password outside the server room. The code rebuilds the city; with the password, restic \
          reads all backups. To print it: scpctl backup target password {name}"
     ));
+
     if added.target.paused { Ok(()) } else { finish(added.target, app).await.map(drop) }
 }
 
@@ -232,6 +236,7 @@ async fn change(order: &Change, app: &App) -> Result<()> {
     let name = &order.name;
     let mut request = order.settings.request(order.login.given(order.url.as_deref(), app)?);
     request.paused = request.paused.or(order.resume.then_some(false));
+
     let poll = async || client.change_backup_target(name, &request).await.map(tested);
     let (target, _) = wait::until(app, name, "repeat the command", poll).await?;
     let target = if order.end_recovery { client.end_recovery(name).await? } else { target };
@@ -249,9 +254,11 @@ async fn finish(mut target: BackupTarget, app: &App) -> Result<BackupTarget> {
         });
         return Ok(target);
     }
+
     app.extend_wait(SLOW_WORK_S);
     let client = app.client().await?.clone().with_consistency(Consistency::Linearizable);
     let mut progress = Progress::new(app, name.clone());
+
     let mut advanced_at = Instant::now();
     let started_at = advanced_at;
     while target.run.requested > 0 {
@@ -261,12 +268,15 @@ async fn finish(mut target: BackupTarget, app: &App) -> Result<BackupTarget> {
             let what = format!("{} of {} items cannot be backed up", target.run.blocked, target.run.items);
             return Err(CliError::failed(what).because(why).remedy(remedy));
         }
+
         if advanced_at.elapsed() >= app.wait_limit() {
             return Err(wait::timeout(app, &format!("the backup to {name} makes no progress")).remedy(remedy));
         }
+
         progress.say(&activity(&target.run));
         // A run with few changes takes seconds, so the first polls are frequent.
         sleep((started_at.elapsed() / 30).clamp(LOOK / 5, LOOK)).await;
+
         match client.get_backup_target(&name).await.map_err(CliError::from) {
             Ok(next) if next.run == target.run => target = next,
             Ok(next) => (target, advanced_at) = (next, Instant::now()),
@@ -274,16 +284,19 @@ async fn finish(mut target: BackupTarget, app: &App) -> Result<BackupTarget> {
             Err(error) => return Err(error),
         }
     }
+
     progress.done();
     if let Some(hold) = target.hold.clone() {
         return Err(CliError::failed(format!("no backups are made in {name}")).because(hold).remedy(remedy));
     }
+
     let BackupTargetRun { items, failed, failures, .. } = &target.run;
     if *failed > 0 {
         return Err(CliError::failed(format!("the backup is incomplete: {failed} of {items} items failed"))
             .because(failures.join("; "))
             .remedy(format!("fix that, then: scpctl backup target run {name} --wait")));
     }
+
     let lost = target.run.skipped.iter().map(|skipped| format!("{skipped} ({SKIPPED})"));
     let left_out = target
         .left_out
@@ -294,6 +307,7 @@ async fn finish(mut target: BackupTarget, app: &App) -> Result<BackupTarget> {
         true => format!("The backup to {name} is complete. See it: scpctl backup list"),
         false => format!("The backup to {name} has ended without {missing}. See it: scpctl backup list"),
     });
+
     Ok(target)
 }
 
@@ -328,6 +342,7 @@ fn rows(list: &BackupTargetList) -> String {
             BackupProtection::Deletable => "deletable",
             BackupProtection::Locked => "locked",
         };
+
         [
             target.name.clone(),
             target.url.clone(),
@@ -353,20 +368,24 @@ fn details(target: &BackupTarget) -> Vec<(&'static str, String)> {
         ("last run", last_run(target)),
         ("state", target.hold.clone().unwrap_or_else(|| state(target))),
     ];
+
     rows.extend(target.directory.clone().map(|directory| ("directory", directory)));
     rows.extend(target.host_keys.iter().map(|key| ("host key", key.clone())));
+
     for server in &target.servers {
         rows.push((
             "server",
             format!("{}: {}", server.node.name, server.error.as_deref().unwrap_or("reaches it")),
         ));
     }
+
     rows.extend(
         target
             .left_out
             .iter()
             .map(|left_out| ("left out", format!("{}: {}", left_out.project.name, left_out.why))),
     );
+
     if !target.saves_audit_log {
         rows.push(("left out", "the audit log, as far as it may name a project that is left out".into()));
     }

@@ -169,6 +169,7 @@ async fn export(city: &str, file: &Path, moment: VaultMoment, app: &App) -> Resu
     let response = timeout(silence, client.export_hosted_vault(city, moment)).await;
     let (length, chunks) = response.map_err(|_| stalled(silence))??;
     let mut chunks = std::pin::pin!(chunks);
+
     let mut header = Vec::<u8>::new();
     write_file(file, async |part| {
         let failed = |error: std::io::Error| CliError::file(file, &error);
@@ -181,6 +182,7 @@ async fn export(city: &str, file: &Path, moment: VaultMoment, app: &App) -> Resu
         Ok(())
     })
     .await?;
+
     let is_target = header == EXPORT_HEADER.as_bytes();
     let next = match is_target {
         true => format!(
@@ -188,6 +190,7 @@ async fn export(city: &str, file: &Path, moment: VaultMoment, app: &App) -> Resu
         ),
         false => format!("Then, under a new treaty: scpctl backup vault restore CITY{to} --wait"),
     };
+
     app.out.talk(format!(
         "The state of {city} is written: {}, {}. Only its recovery code opens it.\n\
          On its new server: scpctl init --from-backup {0} --recovery-code-file FILE\n{next}",
@@ -206,15 +209,18 @@ async fn finish(vault: Vault, work: Work, app: &App) -> Result<()> {
         app.out.talk(format!("The {noun} has started. See its result: scpctl backup vault list"));
         return app.out.data(&vault, show);
     }
+
     let done = wait::until(app, &partner, "scpctl backup vault list", async || {
         let vault = client.list_vaults().await?.vaults.into_iter().find(|vault| vault.partner == partner);
         let is_due =
             |vault: &Vault| if work == Work::Backup { vault.backup_requested } else { vault.restore_due };
         Ok(if vault.as_ref().is_some_and(is_due) { Err(format!("the {noun} is running")) } else { Ok(vault) })
     });
+
     let done = done.await?.ok_or_else(|| CliError::failed(format!("the vault in {partner} was removed")))?;
     let last = if work == Work::Backup { &done.last_backup } else { &done.last_restore };
     let Some(last) = last.as_ref().filter(|run| run.failed > 0) else { return app.out.data(&done, show) };
+
     let again = match work {
         Work::Backup => format!("scpctl backup vault run {partner} --wait"),
         Work::Restore => {
@@ -223,6 +229,7 @@ async fn finish(vault: Vault, work: Work, app: &App) -> Result<()> {
             )
         }
     };
+
     Err(CliError::failed(format!("the {noun} is incomplete: {}", result(last)))
         .because(last.failures.join("; "))
         .remedy(format!("fix that, then: {again}")))
@@ -248,21 +255,25 @@ fn show(vault: &Vault) -> String {
         ("classes", vault.classes.join(", ")),
         ("complete", vault.complete_at.map_or_else(|| "never".into(), |at| at.to_string())),
     ];
+
     rows.extend(
         vault
             .left_out
             .iter()
             .map(|left_out| ("left out", format!("{}: {}", left_out.project.name, left_out.why))),
     );
+
     let runs = [
         ("backup", vault.backup_due, &vault.last_backup),
         ("restore", vault.restore_due, &vault.last_restore),
     ];
+
     for (noun, is_due, last) in runs {
         rows.extend(is_due.then(|| (noun, "is running".to_owned())));
         rows.extend(last.iter().map(|run| (noun, format!("{}: {}", run.ended_at, result(run)))));
         rows.extend(last.iter().flat_map(|run| &run.failures).map(|why| ("failed", why.clone())));
     }
+
     fields(rows)
 }
 
@@ -294,6 +305,7 @@ fn show_contents(contents: &VaultContents) -> String {
             backup.until.to_string(),
         ]
     });
+
     let rows = table(["WHAT", "NAME", "PROJECT", "BACKUPS", "NEWEST", "STAYS UNTIL"], rows);
     format!("{rows}{} of {} are used.\n", bytes(contents.used_bytes), bytes(contents.quota_bytes))
 }

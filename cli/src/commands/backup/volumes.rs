@@ -108,6 +108,7 @@ fn minutes_of(every: BackupEvery) -> u64 {
 /// Describes a schedule, as in `every day at 02:00 UTC`.
 fn rhythm(schedule: &BackupSchedule) -> String {
     const DAYS: [&str; 7] = ["Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday", "Sunday"];
+
     let day = schedule.at_minute / 1440;
     let hour = schedule.at_minute / 60 % 24;
     let minute = schedule.at_minute % 60;
@@ -162,6 +163,7 @@ fn of_volume(backups: &VolumeBackups) -> String {
         }
         _ => "no backup yet".into(),
     };
+
     let checked = backups.checked_at.map(|at| format!(", read back {at}")).unwrap_or_default();
     let failure =
         backups.failure.as_ref().map(|why| format!("; the last try failed: {why}")).unwrap_or_default();
@@ -195,6 +197,7 @@ pub(super) async fn schedule(order: &Schedule, app: &App) -> Result<()> {
         true => None,
         false => Some(new_passphrase(order.passphrase_file.as_deref(), app)?),
     };
+
     let has_passphrase = passphrase.is_some();
     let last = order.what.rsplit('/').next().unwrap_or(&order.what);
     let create = BackupScheduleCreate {
@@ -209,8 +212,10 @@ pub(super) async fn schedule(order: &Schedule, app: &App) -> Result<()> {
         folder: order.to.clone(),
         passphrase,
     };
+
     let made = app.slow_client().await?.create_resource::<BackupSchedule>(&create).await?;
     app.out.talk(format!("The first backups are made now. See them: scpctl backup list {}", made.name));
+
     if let Some(at) = order.at {
         app.out.talk(format!("--at means {}, so it runs {}.", moment::shown(at), rhythm(&made.spec)));
     }
@@ -218,6 +223,7 @@ pub(super) async fn schedule(order: &Schedule, app: &App) -> Result<()> {
         let keep = "Keep the passphrase outside the server room: it opens the backups when the city is lost.";
         app.out.talk(keep);
     }
+
     let made = if app.global.wait { wait::backups(app, client, &made).await? } else { made };
     app.out.data(&made, resource::show)
 }
@@ -250,6 +256,7 @@ async fn backups_named(name: &str, app: &App, named: Named) -> Result<Vec<(Strin
                 let is_schedule = name == schedule.name || name == schedule.id;
                 let own_volume =
                     schedule.spec.volume.as_ref().filter(|_| is_schedule).map(|volume| &volume.id);
+
                 // Filter the list, because it has all backups in the folder, including those of other schedules.
                 let own = |Backup { volume, .. }: &Backup| match named {
                     Named::Volume => {
@@ -262,9 +269,11 @@ async fn backups_named(name: &str, app: &App, named: Named) -> Result<Vec<(Strin
             Err(error) => failure = Some(error),
         }
     }
+
     // Remove duplicates, because schedules that share a folder list each other's backups.
     found.sort_by(|(_, a), (_, b)| b.at.cmp(&a.at).then_with(|| a.id.cmp(&b.id)));
     found.dedup_by(|(_, a), (_, b)| a.id == b.id);
+
     match failure {
         Some(failure) if found.is_empty() => Err(failure.into()),
         _ => Ok(found),
@@ -306,6 +315,7 @@ pub(super) async fn run(name: &str, app: &App) -> Result<()> {
         let done = wait::backups(app, client, &asked).await?;
         return app.out.data(&done, resource::show);
     }
+
     app.out.talk(format!("Backups are being made. See them: scpctl backup show {name}"));
     Ok(())
 }
@@ -313,6 +323,7 @@ pub(super) async fn run(name: &str, app: &App) -> Result<()> {
 pub(super) async fn restore(order: &Restore, app: &App) -> Result<()> {
     let mut all = backups_of(&order.volume, app).await?;
     all.retain(|(_, backup)| !order.all_disks || has_all_disks(backup));
+
     let found = all.iter().find(|(_, backup)| order.to.is_none_or(|to| backup.at <= to));
     let Some((schedule, backup)) = found else {
         let before = order.to.map(|to| format!(" from before {}", moment::shown(to))).unwrap_or_default();
@@ -321,6 +332,7 @@ pub(super) async fn restore(order: &Restore, app: &App) -> Result<()> {
         return Err(CliError::failed(what)
             .remedy(format!("see which there are: scpctl backup list {}", order.volume)));
     };
+
     let old = &backup.volume.name;
     match backup.set.as_ref().filter(|_| order.all_disks) {
         Some(set) => restore_set(schedule, backup, &set.vm, order, app).await,
@@ -352,10 +364,12 @@ async fn restore_set(schedule: &str, backup: &Backup, vm: &str, order: &Restore,
         }
         Err(error) => return Err(error.into()),
     }
+
     let all = client.backups(schedule).await?.items;
     for disk in all.iter().filter(|other| (other.at, &other.set) == (backup.at, &backup.set)) {
         restore_one(schedule, disk, format!("{name}-{}", disk.volume.name), order, app).await?;
     }
+
     Ok(())
 }
 
@@ -381,6 +395,7 @@ async fn restore_one(
     let client = app.client().await?;
     let old = &backup.volume.name;
     app.out.talk(format!("{name} will have what was in {old} at {}.", moment::shown(backup.at)));
+
     if (order.volumes || !backup.boots)
         && let Some(id) = fill(schedule, backup, &name, app).await?
     {
@@ -390,10 +405,12 @@ async fn restore_one(
         };
         return app.out.data(&made, resource::show);
     }
+
     if order.volumes {
         return Err(CliError::failed("--volumes needs a city that is completely upgraded from release 0.3")
             .remedy("see the state of the upgrade: scpctl status"));
     }
+
     let about = ImageUpload {
         name: name.clone(),
         project: app.project(),
@@ -401,6 +418,7 @@ async fn restore_one(
         backup: Some(format!("{schedule}:{}", backup.id)),
         ..ImageUpload::default()
     };
+
     let made = follow(app, async |client| client.pull_image(Client::new_image_id(), &about).await).await?;
     let made = if app.global.wait { wait::replicated(app, client, &made.id).await? } else { made };
     if backup.boots {
@@ -413,6 +431,7 @@ async fn restore_one(
         ));
         return app.out.data(&made, image::show);
     }
+
     let volume = VolumeCreate {
         id: None,
         name,

@@ -43,6 +43,7 @@ pub fn require_tools(items: &[Item<'_>]) -> Result<()> {
         };
         tools.extend(needed.iter().map(|tool| (tool.program, *tool)));
     }
+
     tools.into_values().try_for_each(Tool::require)
 }
 
@@ -63,6 +64,7 @@ pub async fn download(
             None => drop(copies::download(app, &volume.id, &raw, create_private).await?),
         }
     }
+
     match item {
         Item::Image(it) if it.is_iso || it.format == v1::ImageFormat::Qcow2 => {
             image(it, parts, &scratch.join(OUTPUT), app).await
@@ -122,6 +124,7 @@ async fn image(image: &v1::Image, parts: &Path, to: &Path, app: &App) -> Result<
         copies::receive(start, open, &mut |bytes| file.append(bytes).map_err(failed), app).await?;
         return file.finish(to).map_err(failed);
     }
+
     let mut file = Partial::open(partial::path(parts, &[&image.digest])).map_err(failed)?;
     let client = app.with_slow_deadline(app.client().await?.clone());
     let piece = async |digest: &str| {
@@ -131,6 +134,7 @@ async fn image(image: &v1::Image, parts: &Path, to: &Path, app: &App) -> Result<
             false => Err(CliError::failed(format!("a piece of image {} arrived damaged", image.name))),
         }
     };
+
     let manifest = piece(&image.manifest).await?;
     let bar = checksums::progress(app.out, image.size_bytes);
     for digest in manifest.as_chunks::<32>().0.iter().skip(file.offset.div_ceil(CHUNK_BYTES) as usize) {
@@ -156,6 +160,7 @@ impl Dumps {
             let Some(stored) = outcome.file else { return Ok(()) };
             return workflow::download(&stored, &output, app).await;
         }
+
         let silence_max = copies::silence_max(app);
         tokio::select! {
             dumped = request.run(app) => dumped.map(drop),
@@ -173,6 +178,7 @@ impl Dumps {
                 client.change_resource::<v1::Database>(&database.id, None, &change).await?;
             }
         }
+
         Ok(())
     }
 }

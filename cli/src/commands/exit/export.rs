@@ -183,12 +183,14 @@ fn report(args: &Args, description: &Description, journal: &Journal, app: &App) 
         files: journal.files.keys().collect(),
         not_exported: &description.not_exported,
     };
+
     app.out.talk(format!(
         "Exported {} with data ({}). They are not encrypted, and hold secrets. In another city: scpctl project import {}",
         count(report.files.len(), "file"),
         bytes(report.size_bytes),
         quoted(&report.directory)
     ));
+
     app.out.data(&report, |report| {
         report.not_exported.iter().map(|missing| format!("not exported: {}\n", clean(missing))).collect()
     })
@@ -214,11 +216,13 @@ impl Directory {
             CliError::new(Exit::Refused, "in_use", format!("{} {why}", given.display()))
                 .remedy("name a new directory")
         };
+
         let path = std::path::absolute(given).map_err(failed)?;
         let lock = create_dirs(&path).and_then(|()| File::open(&path)).map_err(failed)?;
         if flock(&lock, FlockOperation::NonBlockingLockExclusive) == Err(Errno::WOULDBLOCK) {
             return Err(refused("is being written by another export"));
         }
+
         let journal = match fs::read(path.join(UNFINISHED).join(JOURNAL)) {
             Ok(bytes) => serde_json::from_slice::<Journal>(&bytes)
                 .ok()
@@ -234,6 +238,7 @@ impl Directory {
                 {
                     return Err(refused("is not empty"));
                 }
+
                 let login = format!("export-{:08x}", rand::random::<u32>());
                 Journal {
                     project: project.id.clone(),
@@ -244,9 +249,11 @@ impl Directory {
                 }
             }
         };
+
         if journal.project != project.id {
             return Err(refused("has an unfinished export of another project"));
         }
+
         let directory = Self { path, journal, _lock: lock };
         directory.save_journal()?;
         Ok(directory)
@@ -294,6 +301,7 @@ impl Directory {
     fn review_earlier_data(&mut self, description: &Description, app: &App) -> Result<()> {
         let parts = self.parts()?;
         let journal = &mut self.journal;
+
         let items = description.items().into_iter();
         let changing = items.filter(|item| matches!(item, Item::Volume(_) | Item::Share(_) | Item::Dump(..)));
         let paths: BTreeSet<String> = changing.map(|item| item.path()).collect();
@@ -314,6 +322,7 @@ impl Directory {
                 v1::Time(oldest)
             ));
         }
+
         journal.running = writers(description)
             .filter(|writer| !writer.is_stopped)
             .map(|writer| writer.id.clone())
@@ -340,11 +349,14 @@ impl Directory {
         let project = &description.project.id;
         self.remove_obsolete(&items)?;
         self.prune_snapshots(&items)?;
+
         let lost = self.journal.snapshots.lost(project, app).await?;
         self.forget_snapshots(&lost, &items)?;
+
         let missing = self.missing(&items);
         self.journal.snapshots.request(project, &missing, app).await?;
         self.save_journal()?;
+
         let renewals = partial::renew(project, self.journal.snapshots.operation.clone(), app);
         tokio::select! {
             downloaded = Box::pin(self.download_each(project, &items, dumps, app)) => downloaded,
@@ -368,9 +380,11 @@ impl Directory {
                 app.out.talk(format!("{title}: complete since {taken_at}"));
                 continue;
             }
+
             let moment =
                 self.journal.snapshots.of(*item).map(|snapshot| format!(", as of {}", snapshot.taken_at));
             app.out.talk(format!("{title}{}", moment.unwrap_or_default()));
+
             match self.download(*item, dumps, app).await {
                 Ok(()) => {}
                 Err(error) if error.exit == Exit::Denied => return Err(error),
@@ -386,14 +400,17 @@ impl Directory {
                 }
             }
         }
+
         self.forget_snapshots(&lost, items)?;
         let Some((object, first)) = failures.first() else { return Ok(()) };
+
         let what = format!("the export lacks {}", count(failures.len(), "file"));
         let mut error = CliError::new(first.exit, "incomplete", what);
         for (object, failure) in &failures {
             error.why.push(format!("{object}: {}", failure.what));
             error.why.extend(failure.why.iter().chain(&failure.remedy).map(|line| format!("  {line}")));
         }
+
         Err(error.because(format!("to do without one, add for example: --without {object}")))
     }
 
@@ -411,6 +428,7 @@ impl Directory {
             }
             self.journal.snapshots.forget(&snapshot.id, &parts);
         }
+
         self.save_journal()
     }
 
@@ -427,6 +445,7 @@ impl Directory {
                 Ok(()) | Err(_) => {}
             }
         }
+
         self.journal.files.retain(|path, _| wanted.contains(path));
         self.save_journal()
     }
@@ -448,11 +467,13 @@ impl Directory {
             snapshot.as_ref().map_or_else(|| v1::Time(Timestamp(now_ms())), |snapshot| snapshot.taken_at);
         let snapshot = snapshot.as_ref().map(|snapshot| snapshot.id.as_str());
         contents::download(item, snapshot, &scratch, &parts, dumps, app).await?;
+
         let output = scratch.join(contents::OUTPUT);
         let failed = |error: io::Error| CliError::file(&output, &error);
         let file = File::open(&output).map_err(failed)?;
         let size_bytes = file.metadata().map_err(failed)?.len();
         let sha256 = blocking(move || checksums::of_file(&file, out)).await.map_err(failed)?;
+
         // Write the journal before moving the file to its final name, so that the journal lists every file
         // even after a crash. A listed file that is missing is downloaded again.
         let held = self.path.join(UNFINISHED).join(contents::OUTPUT);
@@ -473,6 +494,7 @@ impl Directory {
     ) -> Result<()> {
         let files = &self.journal.files;
         description.taken_at = files.iter().map(|(path, file)| (path.clone(), file.taken_at)).collect();
+
         let mut list: Checksums =
             files.iter().map(|(path, file)| (path.clone(), file.sha256.clone())).collect();
         let omissions: String =
@@ -487,11 +509,13 @@ impl Directory {
             self.write(name, &text)?;
             list.insert(name.into(), checksums::of_bytes(text.as_bytes()));
         }
+
         let list = checksums::text(&list);
         let query = v1::ExportSignQuery { checksums: checksums::of_bytes(list.as_bytes()) };
         let signed = app.client().await?.sign_project_export(&description.project.id, &query).await?;
         self.write(CHECKSUMS, &list)?;
         self.write(SIGNATURE, &signed.text)?;
+
         let removed =
             remove_tree(&self.path.join(UNFINISHED)).and_then(|()| File::open(&self.path)?.sync_all());
         removed.map_err(|error| CliError::file(&self.path, &error))

@@ -71,6 +71,7 @@ impl Tool {
         let path = format!("{}:/usr/sbin:/sbin", std::env::var("PATH").unwrap_or_else(|_| "/usr/bin".into()));
         let mut command = Command::new(self.program);
         command.args(arguments).current_dir(dir).env("PATH", path).env("LC_ALL", "C");
+
         program::blocking::output(&mut command, Limit::PROGRESS).map_err(|error| {
             if error.kind() == io::ErrorKind::TimedOut {
                 return CliError::failed(error.to_string())

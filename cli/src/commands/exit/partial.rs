@@ -123,8 +123,10 @@ impl Snapshots {
         let Ok(download) = found(app.client().await?.renew_export_download(project, id).await) else {
             return Ok(Vec::new());
         };
+
         let download = download.and_then(|download| running(download).ok());
         self.operation.take_if(|_| download.is_none());
+
         let kept = download.map(|download| download.snapshots).unwrap_or_default();
         Ok(self
             .taken
@@ -143,6 +145,7 @@ impl Snapshots {
             volumes: volumes.map(|volume| volume.id.clone()).collect(),
             resumes: self.taken.iter().map(|snapshot| snapshot.id.clone()).collect(),
         };
+
         let client = app.slow_client().await?;
         let id = match client.start_export_download(project, &request).await {
             Ok(operation) => operation.id,
@@ -154,6 +157,7 @@ impl Snapshots {
             }
             Err(error) => return Err(error.into()),
         };
+
         let interrupted = self.operation.replace(id.clone());
         let mut pause = None;
         let download = loop {
@@ -163,14 +167,17 @@ impl Snapshots {
                 break download;
             }
         };
+
         download.operation.report.notes.into_iter().for_each(|note| app.out.talk(note));
         self.taken.extend(
             download.snapshots.into_iter().filter(|snapshot| !request.resumes.contains(&snapshot.id)),
         );
+
         if let Some(id) = interrupted {
             // Ignore a failure to cancel: the operation expires anyway, because its lease is not renewed.
             let _ = timeout(END_TIMEOUT, client.cancel_operation(&id)).await;
         }
+
         Ok(())
     }
 
@@ -191,6 +198,7 @@ impl Snapshots {
             return Ok(());
         }
         let Some(id) = self.operation.as_ref() else { return Ok(()) };
+
         let client = app.client().await?;
         let ended = async {
             match outcome {
@@ -198,9 +206,11 @@ impl Snapshots {
                 Err(_) => client.cancel_operation(id).await.map(drop),
             }
         };
+
         if !matches!(timeout(END_TIMEOUT, ended).await, Ok(Ok(()))) {
             app.out.talk("warning: the snapshots of this export were not deleted. They expire after an hour");
         }
+
         Ok(())
     }
 
@@ -247,6 +257,7 @@ pub async fn download(volume: &str, snapshot: &str, dir: &Path, to: &Path, app: 
     let failed = |error: io::Error| CliError::file(dir, &error);
     let mut file = Partial::open(path(dir, &[snapshot, volume])).map_err(failed)?;
     let client = app.client().await?;
+
     let start = file.offset;
     let open = |offset| client.read_export_snapshot(volume, snapshot, offset);
     let received = copies::receive(start, open, &mut |bytes| file.append(bytes).map_err(failed), app).await;
@@ -272,6 +283,7 @@ mod tests {
         killed.append(b"saved").unwrap();
         killed.save().unwrap();
         copies::write(&killed.file, 5, b"torn").unwrap();
+
         let mut next = open();
         next.append(&[0; 2]).unwrap();
         next.finish(&done).unwrap();

@@ -24,6 +24,7 @@ pub fn write(scratch: &Path, disk: &str, output: &File) -> Result<()> {
     if !matches!(checked.status.code(), Some(0..=3)) {
         return Err(E2FSCK.failure(&checked));
     }
+
     let dumped = DEBUGFS.run(&["-R", &format!("rdump /{EXPORTED} ."), disk], scratch)?;
     // debugfs reports failures only in its output, after a line with its version. Ignore ownership errors,
     // because a share's files have no owners.
@@ -35,6 +36,7 @@ pub fn write(scratch: &Path, disk: &str, output: &File) -> Result<()> {
         let error = CliError::failed("debugfs cannot read all files of the share");
         return Err(errors.into_iter().fold(error, CliError::because));
     }
+
     let root = scratch.join(EXPORTED);
     let mut archive = tar::Builder::new(BufWriter::new(output));
     let written = fs::remove_file(scratch.join(disk))
@@ -53,10 +55,12 @@ fn append_tree(archive: &mut tar::Builder<impl Write>, root: &Path) -> io::Resul
         header.set_metadata(&metadata);
         header.set_uid(0);
         header.set_gid(0);
+
         if metadata.is_symlink() {
             archive.append_link(&mut header, name, fs::read_link(&path)?)?;
             continue;
         }
+
         // Make the file readable. Its original mode, which may forbid reading, is already recorded in the tar header.
         fs::set_permissions(&path, Permissions::from_mode(0o700))?;
         if metadata.is_file() {
@@ -64,14 +68,17 @@ fn append_tree(archive: &mut tar::Builder<impl Write>, root: &Path) -> io::Resul
             fs::remove_file(&path)?;
             continue;
         }
+
         if path != root {
             archive.append_data(&mut header, name, io::empty())?;
         }
+
         let mut children =
             fs::read_dir(&path)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
         children.sort_by(|a, b| b.cmp(a));
         pending.extend(children);
     }
+
     Ok(())
 }
 
@@ -85,6 +92,7 @@ pub fn remove_tree(root: &Path) -> io::Result<()> {
             pending.extend(entry.file_type()?.is_dir().then(|| entry.path()));
         }
     }
+
     if root.exists() { fs::remove_dir_all(root) } else { Ok(()) }
 }
 
@@ -103,8 +111,10 @@ pub fn check(file: &File) -> io::Result<()> {
             return Err(io::Error::other(format!("{name} is not a file, a directory or a symbolic link")));
         }
     }
+
     let mut file = archive.into_inner();
     io::Seek::rewind(&mut file)?;
+
     for entry in tar::Archive::new(file).entries_with_seek()? {
         let entry = entry?;
         let path = entry.path()?;
@@ -112,6 +122,7 @@ pub fn check(file: &File) -> io::Result<()> {
             return Err(io::Error::other(format!("{} is outside the share", path.display())));
         }
     }
+
     Ok(())
 }
 

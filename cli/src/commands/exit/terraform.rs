@@ -116,6 +116,7 @@ pub fn configuration(description: &Description) -> String {
         .iter()
         .filter(|port| description.has_network(&port.spec.network))
         .for_each(|port| writer.port(port));
+
     writer.disks();
     writer.servers();
     writer.floating_ips();
@@ -140,9 +141,11 @@ impl Writer<'_> {
             .chain(bridged.map(|network| ("bridged network", &network.name)))
             .chain(forwarding.map(|floating_ip| ("the forwarded ports of floating IP", &floating_ip.name)))
             .chain(it.vms.iter().filter(|vm| it.disks_of(vm).is_none()).map(|vm| ("vm", &vm.name)));
+
         self.text.push_str(
             "\n# Not in this configuration; see project.json:\n#   users, roles, labels and user data\n",
         );
+
         for (kind, name) in objects {
             let _ = writeln!(self.text, "#   {kind} {name}");
         }
@@ -155,10 +158,12 @@ impl Writer<'_> {
             let body = Body::named(&network.name).maybe("admin_state_up", enabled);
             self.resource(NETWORK, &network.name, body.maybe("port_security_enabled", port_security));
         }
+
         for it in description.subnets.iter().filter(|subnet| description.has_network(&subnet.spec.network)) {
             let settings = &it.spec.settings;
             let is_ipv6 = it.spec.range.contains(':');
             let has_gateway = settings.default_route != Some(false) && !it.spec.gateway.is_empty();
+
             let pools = settings.pools.iter().flatten().filter_map(|pool| pool.split_once('-'));
             let pools = pools.map(|(start, end)| Body::default().text("start", start).text("end", end));
             let servers = settings.dns_servers.as_ref().filter(|servers| !servers.is_empty());
@@ -175,6 +180,7 @@ impl Writer<'_> {
                 .maybe("dns_nameservers", servers.map(|all| list(all.iter().map(|it| string(it)))))
                 .blocks("allocation_pool", pools);
             self.resource(SUBNET, &it.name, body);
+
             for (route, number) in routes(settings.routes.as_deref()).zip(1..) {
                 let body = route.set("subnet_id", id(SUBNET, &it.name));
                 self.resource("openstack_networking_subnet_route_v2", &format!("{}-{number}", it.name), body);
@@ -201,10 +207,12 @@ impl Writer<'_> {
         let gateway = router.spec.way_out.then_some("data.openstack_networking_network_v2.external.id");
         let body = Body::named(&router.name).maybe("admin_state_up", router.spec.settings.enabled);
         self.resource(ROUTER, &router.name, body.maybe("external_network_id", gateway));
+
         for subnet in self.interfaces(router) {
             let body = Body::default().set("router_id", id(ROUTER, &router.name));
             self.resource(INTERFACE, subnet, body.set("subnet_id", id(SUBNET, subnet)));
         }
+
         for (route, number) in routes(router.spec.settings.routes.as_deref()).zip(1..) {
             let body = route
                 .set("router_id", id(ROUTER, &router.name))
@@ -217,6 +225,7 @@ impl Writer<'_> {
         // Rename the security group `default`, because OpenStack's Neutron reserves that name.
         let name = if it.name.eq_ignore_ascii_case("default") { "exported-default" } else { &it.name };
         self.resource(GROUP, &it.name, Body::named(name).set("delete_default_rules", true));
+
         for (rule, number) in it.spec.all_rules.iter().zip(1..) {
             let (protocol, range) = rule.allow.split_once(':').unwrap_or((&rule.allow, ""));
             let (first, last) = range.split_once(['-', '/']).unzip();
@@ -229,6 +238,7 @@ impl Writer<'_> {
                 "icmp" => (Some(protocol), first, last),
                 _ => (Some(protocol), first, last.or(first)),
             };
+
             let prefix = rule.peer.as_deref().filter(|peer| peer.contains(['/', ':']));
             let group = if prefix.is_none() { rule.peer.as_deref() } else { None };
             let body = Body::default()
@@ -258,11 +268,13 @@ impl Writer<'_> {
                 .find(|subnet| subnet.spec.network.id == port.network.id && has_it(&subnet.spec.range))?;
             Some(Body::default().set("subnet_id", id(SUBNET, &subnet.name)).text("ip_address", address))
         });
+
         let pairs = port.settings.address_pairs.iter().flatten().map(|pair| {
             let (range, mac) = pair.split_once('=').unzip();
             Body::default().text("ip_address", range.unwrap_or(pair)).maybe("mac_address", mac.map(string))
         });
         let groups = list(port.security_groups.iter().map(|group| id(GROUP, &group.name)));
+
         let body = Body::named(&it.name)
             .set("network_id", id(NETWORK, &port.network.name))
             .text("mac_address", &port.mac)
@@ -283,6 +295,7 @@ impl Writer<'_> {
             (hardware.disk_bus == v1::DiskBus::Sata, "hw_disk_bus = \"sata\""),
             (hardware.nic_model == v1::NicModel::E1000e, "hw_vif_model = \"e1000e\""),
         ];
+
         let properties: Vec<&str> = properties.into_iter().filter(|it| it.0).map(|it| it.1).collect();
         let body = Body::named(name)
             .set("local_file_path", format!("\"${{path.module}}/{path}\""))
@@ -302,6 +315,7 @@ impl Writer<'_> {
             let hardware = v1::Hardware { firmware: image.firmware, ..Default::default() };
             self.image(&format!("image-{}", image.name), &image.name, Item::Image(image), hardware);
         }
+
         for volume in &description.volumes {
             let vm =
                 volume.spec.vm.as_ref().and_then(|vm| description.vms.iter().find(|other| other.id == vm.id));
@@ -319,6 +333,7 @@ impl Writer<'_> {
             let body = Body::named(&keypair.name).text("public_key", &keypair.public_key);
             self.resource("openstack_compute_keypair_v2", &keypair.name, body);
         }
+
         for group in &description.server_groups {
             let policy =
                 if group.spec.policy == v1::GroupPolicy::Affinity { "affinity" } else { "anti-affinity" };
@@ -328,6 +343,7 @@ impl Writer<'_> {
                 Body::named(&group.name).set("policies", list([string(policy)])),
             );
         }
+
         for vm in &description.vms {
             let Some(disks) = description.disks_of(vm) else { continue };
             let disks = disks.into_iter().map(|disk| {
@@ -335,14 +351,17 @@ impl Writer<'_> {
                 body.text("destination_type", "volume")
                     .set("boot_index", if disk.spec.boots { 0 } else { -1 })
             });
+
             let ports = description
                 .ports_of(vm)
                 .into_iter()
                 .map(|port| Body::default().set("port", id(PORT, &port.name)));
+
             let group = description
                 .server_groups
                 .iter()
                 .find(|group| group.spec.members.iter().any(|member| member.id == vm.id));
+
             let flavor = string(&vm.flavor);
             let v1::Resources { vcpus, memory_mib, .. } = vm.resources;
             let body = Body::named(&vm.name)
@@ -369,6 +388,7 @@ impl Writer<'_> {
                 .port
                 .as_ref()
                 .and_then(|port| description.ports.iter().find(|other| other.id == port.id));
+
             // Associate the floating IP with its port only if the port's network has a router with an
             // external gateway, as OpenStack's Neutron requires.
             let mut routers = description.routers.iter().filter(|router| router.spec.way_out);
@@ -383,6 +403,7 @@ impl Writer<'_> {
                     unrouted.name
                 );
             }
+
             let body = Body::default()
                 .set("pool", "var.external_network")
                 .maybe("port_id", port.map(|port| id(PORT, &port.name)))

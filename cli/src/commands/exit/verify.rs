@@ -83,6 +83,7 @@ fn open(dir: &Path, name: &str) -> Result<File> {
             return Err(refused(name, format!("{part} is a symbolic link or a special file")));
         }
     }
+
     File::open(&path).map_err(|error| CliError::file(&path, &error))
 }
 
@@ -109,10 +110,12 @@ fn signed_list(dir: &Path, authority: Option<&str>) -> Result<(v1::ExportStateme
     let said =
         signed::verify(&text(dir, SIGNATURE)?, &authority).map_err(|error| refused(SIGNATURE, error))?;
     let Said::Export(statement) = said else { return Err(refused(SIGNATURE, "it is not about an export")) };
+
     let list = text(dir, CHECKSUMS)?;
     if checksums::of_bytes(list.as_bytes()) != statement.checksums {
         return Err(refused(CHECKSUMS, "it is not the list that the city signed"));
     }
+
     Ok((*statement, checksums::parse(&list).map_err(|why| refused(CHECKSUMS, why))?))
 }
 
@@ -121,6 +124,7 @@ fn description(text: &str) -> Result<Description> {
     struct Head {
         format: u32,
     }
+
     let Head { format } = serde_json::from_str(text).map_err(|error| refused(DESCRIPTION, error))?;
     if !(FORMAT..=SOURCES_FORMAT).contains(&format) {
         return Err(refused(
@@ -129,6 +133,7 @@ fn description(text: &str) -> Result<Description> {
         )
         .remedy("use the release of scpctl that wrote it, or a later one"));
     }
+
     let description: Description = serde_json::from_str(text).map_err(|error| refused(DESCRIPTION, error))?;
     description.check_names()?;
     Ok(description)
@@ -145,11 +150,13 @@ impl Verified {
                 false => CliError::usage(format!("{} has no export: {SIGNATURE} is missing", dir.display())),
             });
         }
+
         let (statement, checksums) = signed_list(dir, authority)?;
         let mut description = description(&listed_text(dir, DESCRIPTION, &checksums)?)?;
         if description.project.id != statement.project.id {
             return Err(refused(DESCRIPTION, "it describes another project than the city signed for"));
         }
+
         // Drop the parser's message, because it could quote a secret.
         let secrets = serde_json::from_str(&listed_text(dir, SECRETS, &checksums)?)
             .map_err(|error| refused(SECRETS, format!("line {} is not valid", error.line())))?;
@@ -160,6 +167,7 @@ impl Verified {
             wanted.remove(&path).ok_or_else(|| refused(&path, format!("{CHECKSUMS} does not list it")))?;
         }
         without.iter().try_for_each(|object| description.leave_out(object))?;
+
         let mut identities = BTreeMap::new();
         let items = description.items().into_iter().map(|item| (item.path(), Some(item)));
         for (name, item) in wanted.into_keys().map(|name| (name, None)).chain(items) {
@@ -172,12 +180,14 @@ impl Verified {
             if checksums::of_file(&file, out).map_err(|error| refused(&name, error))? != checksums[&name] {
                 return Err(damaged(&name));
             }
+
             if let Some(item) = item {
                 let checked = file.rewind().and_then(|()| check_contents(item, &file, &dir.join(&name)));
                 checked.map_err(|error| refused(&name, error))?;
             }
             identities.insert(name, identity);
         }
+
         Ok(Self { statement, description, secrets, checksums, dir: dir.to_owned(), identities })
     }
 
@@ -216,6 +226,7 @@ fn check_contents(item: Item<'_>, file: &File, path: &Path) -> io::Result<()> {
             if let Some(error) = killed {
                 return Err(error);
             }
+
             checked.map(drop).map_err(|error| match error {
                 DumpError::Command { line, name } => {
                     io::Error::other(format!("line {line} has the client command {name}"))
@@ -240,6 +251,7 @@ fn check_qcow2(file: &File, size_bytes_max: u64) -> io::Result<()> {
     if *backing_file != [0; 8] {
         return Err(io::Error::other("it refers to a backing file"));
     }
+
     match u64::from_be_bytes(*size_bytes) > size_bytes_max {
         true => Err(io::Error::other(format!("its disk is larger than {}", bytes(size_bytes_max)))),
         false => Ok(()),

@@ -35,12 +35,14 @@ impl Source {
                 if path.is_absolute() { path.to_owned() } else { path.canonicalize().map_err(failed)? };
             return Ok(Some(Self::Url(folder.display().to_string())));
         }
+
         if path.is_file() {
             let file = File::open(path).map_err(failed)?;
             let mut header = [0; EXPORT_HEADER.len()];
             let is_export = file.read_exact_at(&mut header, 0).is_ok() && header == EXPORT_HEADER.as_bytes();
             return Ok(is_export.then_some(Self::Export(file)));
         }
+
         if text.starts_with("partner:") {
             return Err(CliError::usage(
                 "a server without a city has no treaty, so it cannot reach a partner",
@@ -49,9 +51,11 @@ impl Source {
                 "name the file that the partner's administrator writes: scpctl backup vault export CITY FILE",
             ));
         }
+
         if text.contains("://") || (text.contains('@') && text.contains(':')) {
             return Ok(Some(Self::Url(text.into_owned())));
         }
+
         if files::is_stdin(path) { Ok(None) } else { path.metadata().map(|_| None).map_err(failed) }
     }
 }
@@ -61,12 +65,15 @@ pub(super) async fn run(source: Source, args: &Args, app: &App) -> Result<()> {
         return Err(CliError::usage("a backup target needs the recovery code, and has no passphrase")
             .remedy("give the code: --recovery-code-file FILE"));
     }
+
     let (address, export) = match source {
         Source::Url(url) => (Some(args.login.complete(&url, app)?), None),
         Source::Export(file) => (None, Some(file)),
     };
+
     let local = args.server.ready(app).await?;
     let disks = args.server.disks.confirm(&local).await?;
+
     let request = LocalRebuild {
         address,
         recovery_code: encryption::read_code(args.recovery_code_file.as_deref(), app)?.reveal(),
@@ -76,16 +83,19 @@ pub(super) async fn run(source: Source, args: &Args, app: &App) -> Result<()> {
         node_name: args.server.node_name.clone(),
         zone: args.server.zone.clone(),
     };
+
     let rebuilt = tokio::select! {
         rebuilt = local.rebuild(body(&request, export)) => rebuilt,
         never = show_steps(&local, app) => match never {},
     };
     app.waiting(None);
+
     let rebuilt = rebuilt?;
     let city = &rebuilt.begun.city;
     app.out.data(&rebuilt, |_| show(city, None))?;
     remember(app, city, None).await;
     explain(&rebuilt, args, app);
+
     let added = disks.add(app, &city.node_name).await;
     added.map_err(|error| {
         error.because("once the servers have their disks, start the recovery: scpctl restore city")
@@ -125,17 +135,20 @@ fn explain(rebuilt: &LocalRebuilt, args: &Args, app: &App) {
         begun.backup_of
     ));
     warnings.iter().for_each(|warning| app.out.note(&format!("warning: {warning}")));
+
     if args.rehearsal {
         app.out.talk(
             "This is a rehearsal: it writes to no backup target, and sends no alerts. Its applications and VMs will run, with \
              their addresses, cron jobs and mail: keep these servers off the original's networks.",
         );
     }
+
     if let Some(partner) = partner {
         app.out.talk(format!(
             "The data is in {partner}. Sign a new treaty with that city; its administrator then gives access: \
              scpctl backup vault host {city} --quota SIZE"
         ));
     }
+
     app.out.talk("The join command is for the next server, as root; for further ones: scpctl token create");
 }

@@ -52,6 +52,7 @@ pub fn pauses(services: &[v1::AffectedService]) -> String {
             titles.push(title(service));
         }
     }
+
     let lines = by_cause.iter().map(|((_, why), titles)| format!("Pauses: {} ({why}).", listed(titles)));
     lines.map(|line| clean(&line) + "\n").collect()
 }

@@ -109,6 +109,7 @@ pub fn show(node: &v1::Node) -> String {
         Some(reason) => format!("{}: {reason}", compute(node)),
         None => compute(node).into(),
     };
+
     let orphans: Vec<_> =
         node.orphans.iter().map(|orphan| format!("{}: {}", orphan.name, orphan.detail)).collect();
     let down = node.down.as_ref().map(|down| format!("since {}", down.since));
@@ -140,6 +141,7 @@ pub fn show(node: &v1::Node) -> String {
         ("key", node.public_key.clone()),
         ("joined", node.joined_at.to_string()),
     ];
+
     fields(about.into_iter().chain(label::row(&node.labels)))
 }
 
@@ -153,6 +155,7 @@ pub fn explain(node: &v1::Node, all: &[v1::Node]) -> String {
             down.since,
             duration_ms(down.leader_silence_ms)
         ));
+
         for observer in &down.observers {
             let who =
                 all.iter().find(|node| node.id == observer.node).map_or(&observer.node, |node| &node.name);
@@ -161,10 +164,12 @@ pub fn explain(node: &v1::Node, all: &[v1::Node]) -> String {
                 None => format!("  {who} was queried and did not answer; it does not count."),
             });
         }
+
         lines.push(format!(
             "Check its power and cables. If it will never come back, this lists what is lost, and asks: scpctl node remove {name} --force"
         ));
     }
+
     match node.phase {
         v1::NodePhase::Draining => lines.push(format!(
             "{name} is being drained, {} to go. It takes VMs again after: scpctl node uncordon {name}",
@@ -175,15 +180,18 @@ pub fn explain(node: &v1::Node, all: &[v1::Node]) -> String {
         )),
         v1::NodePhase::Up | v1::NodePhase::Down => {}
     }
+
     if let Some(reason) = &node.compute_reason {
         lines.push(format!("{name} runs no VMs: {reason}."));
     }
+
     for orphan in &node.orphans {
         lines.push(format!(
             "{name} runs {} that the city does not manage ({}). It is never deleted by the platform; look at it on the server: virsh dominfo {0}",
             orphan.name, orphan.detail
         ));
     }
+
     if lines.is_empty() {
         lines.push(format!(
             "{name} is up and takes VMs: {} free of {} memory.",
@@ -191,6 +199,7 @@ pub fn explain(node: &v1::Node, all: &[v1::Node]) -> String {
             mib(node.offered.memory_mib)
         ));
     }
+
     let mut text = String::new();
     for line in lines {
         text.push_str(&crate::output::clean(&line));
@@ -231,6 +240,7 @@ mod tests {
                 v1::Observer { node: "unknown".into(), silence_ms: None },
             ],
         });
+
         assert_eq!(
             explain(&node, &[testing::node("n1")]),
             "n2 was declared down at 2025-11-24T16:00:00.000Z: the leader had received no heartbeat for 2 s.\n\
@@ -247,6 +257,7 @@ mod tests {
         node.compute = v1::ComputeKind::None;
         node.compute_reason = Some("libvirtd does not answer".into());
         node.orphans = vec![v1::Orphan { name: "scp-x".into(), detail: "running".into() }];
+
         let text = explain(&node, &[]);
         assert!(text.contains("scpctl node uncordon n3"), "{text}");
         assert!(text.contains("n3 runs no VMs: libvirtd does not answer."), "{text}");

@@ -63,9 +63,11 @@ impl Shown for Alert {
             ("told and still so", self.told.join("\n")),
         ];
         rows.extend(self.added_by.clone().map(|user| ("added by", user)));
+
         if self.paused {
             rows.push(("paused", "the user who added it has left the project".to_owned()));
         }
+
         rows
     }
 }
@@ -86,10 +88,12 @@ async fn remove(app: &App, names: &[String]) -> Result<()> {
     for name in names {
         found.push(find(app, name).await?);
     }
+
     for alert in found {
         app.client().await?.delete_resource::<Alert>(&alert.id, None).await?;
         app.out.talk(format!("The alert {} is deleted.", alert.name));
     }
+
     Ok(())
 }
 
@@ -117,6 +121,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             // Validate before contacting the city: the usual mistake is a typo.
             alert::read(address)
                 .map_err(|why| CliError::usage(format!("{address:?} cannot be sent to: {why}")))?;
+
             let name = name.clone().unwrap_or_else(|| alert::name_of(address));
             let order = AlertCreate {
                 id: None,
@@ -125,8 +130,10 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                 address: address.clone(),
                 relay: relay.clone(),
             };
+
             let made = app.client().await?.create_resource::<Alert>(&order).await?;
             app.out.data(&made, super::show)?;
+
             let argument = if made.project.is_some() { &made.id } else { &name };
             app.out.talk(format!("See whether it arrives: scpctl alert test {argument}"));
             Ok(())
@@ -146,6 +153,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                         ));
                 }
             }
+
             Ok(())
         }
     }

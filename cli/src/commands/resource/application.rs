@@ -171,6 +171,7 @@ async fn open(name: &str, app: &App) -> Result<()> {
             .because("it has no route, or it is a worker, whose health check is process")
     })?;
     app.out.data(&url, |url| clean(url) + "\n")?;
+
     let has_display =
         ["DISPLAY", "WAYLAND_DISPLAY"].iter().filter_map(std::env::var_os).any(|value| !value.is_empty());
     if has_display && url.starts_with("https://") {
@@ -179,5 +180,6 @@ async fn open(name: &str, app: &App) -> Result<()> {
             app.out.talk(format!("warning: xdg-open cannot be started: {error}"));
         }
     }
+
     Ok(())
 }

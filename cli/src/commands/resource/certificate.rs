@@ -67,11 +67,13 @@ impl Files {
             }
             bytes => Ok(bytes),
         };
+
         let all = self.certificate.iter().chain(&self.key).map(read).collect::<Result<Vec<_>>>()?;
         let texts: Vec<_> = all
             .iter()
             .map(|bytes| text::decode(bytes).ok().filter(|text| text.contains("-----BEGIN")))
             .collect();
+
         let empty = CertificateFiles::default();
         Ok(match &texts[..] {
             [] => None,
@@ -121,6 +123,7 @@ impl Shown for Certificate {
             (None, None) => "pending",
             (None, Some(_)) => "failed",
         };
+
         let expires = self.issued.as_ref().map(|issued| issued.expires_at.to_string()).unwrap_or_default();
         [if self.acme { "ACME" } else { "uploaded" }.into(), state.into(), expires]
     }
@@ -189,6 +192,7 @@ async fn set_console(request: &v1::ConsoleCertificateSet, app: &App) -> Result<C
     if !app.global.wait {
         return Ok(set);
     }
+
     let what = format!("the certificate of {}", set.host);
     let found = wait::until(app, &what, "scpctl certificate console", async || {
         let found = client.console_certificate().await?;
@@ -211,6 +215,7 @@ pub async fn wildcard_issued(app: &App) -> Result<v1::AppSettings> {
             .ok_or("being ordered".into()))
     })
     .await?;
+
     match found.acme_wildcard.as_ref().and_then(|wildcard| wildcard.failure.as_ref()) {
         None => Ok(found),
         Some(why) => Err(CliError::failed(format!("ACME issued no certificate for *.{}", found.domain))
@@ -270,6 +275,7 @@ pub async fn delete_if_unused(name: &str, project: Option<&Reference>, app: &App
     else {
         return Ok(());
     };
+
     let of_apps = all::<v1::App>(project, app).await?.into_iter().flat_map(|app| app.spec.routes);
     let of_balancers =
         all::<LoadBalancer>(project, app).await?.into_iter().flat_map(|balancer| balancer.spec.routes);
@@ -277,5 +283,6 @@ pub async fn delete_if_unused(name: &str, project: Option<&Reference>, app: &App
         app.client().await?.delete_resource::<Certificate>(&found.id, None).await?;
         app.out.talk(format!("The certificate of {name} is deleted."));
     }
+
     Ok(())
 }

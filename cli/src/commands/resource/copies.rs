@@ -45,6 +45,7 @@ pub(super) async fn clone(
     let snapshot = snapshot(app, volume, &order.name).await?;
     let order = v1::VolumeCreate { image: Some(snapshot.id.clone()), ..order };
     let made = super::create_protected::<v1::Volume>(app, &order, is_protected).await;
+
     // A snapshot stored in the volume's replicas can be deleted immediately, because they retain it until the
     // clone has copied the data. A snapshot that was copied to an image must stay, as the clone's base image.
     if snapshot.in_replicas {
@@ -60,6 +61,7 @@ pub(crate) async fn snapshot_as(app: &App, volume: &str, about: v1::ImageUpload)
     if about.standalone {
         app.out.talk(format!("Copying volume {volume}. It stays in use."));
     }
+
     let image =
         follow(app, async |client| client.snapshot_volume(Client::new_image_id(), &about).await).await?;
     match app.global.wait {
@@ -74,10 +76,12 @@ pub(super) async fn export(app: &App, volume: &str, file: &Path) -> Result<()> {
         let remedy = "give another name, or move it away";
         return Err(CliError::usage(format!("{} is there already", file.display())).remedy(remedy));
     }
+
     let again = format!("repeat it: scpctl volume export {volume} {}", file.display());
     let fill = async |part: &Path| download(app, volume, part, |path| fs::File::create(path)).await.map(drop);
     let written = write_file(file, fill).await;
     written.map_err(|error| if &*error.code == "failed" { error.remedy(again) } else { error })?;
+
     let length = file.metadata().map_err(|error| CliError::file(file, &error))?.len();
     app.out.talk(format!("{} has what was in volume {volume} ({}).", file.display(), bytes(length)));
     Ok(())
@@ -97,6 +101,7 @@ pub(crate) async fn download(
     let request = timeout(silence_max, client.read_volume(volume, within.as_deref()));
     let (length, contents) = request.await.map_err(|_| stalled(silence_max))??;
     let bar = if app.out.animated() { bar(length) } else { ProgressBar::hidden() };
+
     let to = create(path).map_err(failed)?;
     let mut contents = pin!(contents);
     let mut at = 0;
@@ -106,10 +111,12 @@ pub(crate) async fn download(
         at += piece.len() as u64;
         bar.set_position(at);
     }
+
     bar.finish_and_clear();
     if at != length {
         return Err(CliError::failed(format!("volume {volume} was interrupted after {}", bytes(at))));
     }
+
     to.set_len(length).map_err(failed)?;
     Ok(to)
 }
@@ -136,6 +143,7 @@ where
             let end = offset + length;
             let mut pieces = pin!(pieces);
             bar.set_length(end);
+
             while let Some(piece) = timeout(RECONNECT_AFTER, pieces.next()).await.map_err(|_| silent())? {
                 let piece = piece?;
                 store(piece.as_ref())?;
@@ -143,8 +151,10 @@ where
                 received_at = Instant::now();
                 bar.set_position(offset);
             }
+
             if offset < end { Err(silent()) } else { Ok(()) }
         };
+
         let outcome: Result<()> = rest.await;
         if !outcome.as_ref().is_err_and(|error| error.exit == Exit::Unavailable)
             || received_at.elapsed() >= app.wait_limit()
@@ -152,6 +162,7 @@ where
             bar.finish_and_clear();
             return outcome;
         }
+
         sleep(Duration::from_secs(1)).await;
     }
 }

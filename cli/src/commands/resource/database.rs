@@ -195,19 +195,23 @@ async fn create(mut order: DatabaseCreate, is_protected: bool, app: &App) -> Res
             app.out.talk("warning: writes wait until a second server joins. With --members 1 they do not.");
         }
     }
+
     if order.members == Some(2) && order.durability == Durability::Replicated {
         app.out.talk(
             "With two members, writes wait while one of them is lost. With three members, or --degrade, writes continue.",
         );
     }
+
     let made = super::create_protected::<Database>(app, &order, is_protected).await?;
     scp_workflow::push::warn_of_two_servers(&made, app).await?;
+
     match &made.spec.awaited_runtime {
         Some(runtime) => app.out.talk(format!(
             "The city builds {runtime} from Debian's packages, which takes some minutes once."
         )),
         None => explain::warn_if_unplaceable::<Database>(&made.id, app).await,
     }
+
     let made = if app.global.wait { wait::database(app, client, &made.id).await? } else { made };
     let address = url(&made, &order.name, &order.password);
     app.out.data(
@@ -219,6 +223,7 @@ async fn create(mut order: DatabaseCreate, is_protected: bool, app: &App) -> Res
                     .chain(made.database.spec.details())
                     .chain([("url", address), ("password", made.password.clone())]),
             );
+
             format!(
                 "{shown}\nThe password is shown this once. A new one: scpctl db user password {0} {0}\n",
                 made.database.name
@@ -266,6 +271,7 @@ async fn logs(name: &str, server: Option<&str>, app: &App) -> Result<()> {
 async fn switch_over(name: &str, app: &App) -> Result<()> {
     let client = app.client().await?;
     let id = find(name, app).await?.id;
+
     // Wait for starting replicas before the switchover. Commits on a new primary may be waiting for a
     // replica, and a switchover would close those clients' sessions.
     let database = wait::until(app, "the switchover", &format!("scpctl db show {id}"), async || {
@@ -285,6 +291,7 @@ async fn switch_over(name: &str, app: &App) -> Result<()> {
         _ => error,
     })?;
     client.switch_over(&database.id).await?;
+
     if app.global.wait {
         let primary = wait::database(app, client, &database.id).await?.spec.primary;
         let before = database.spec.primary.as_ref().map(|node| &node.id);
@@ -297,6 +304,7 @@ async fn switch_over(name: &str, app: &App) -> Result<()> {
     } else {
         app.out.talk(format!("Another member of {name} is being chosen."));
     }
+
     Ok(())
 }
 
@@ -353,6 +361,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                 encrypted: unencrypted.then_some(false),
                 ..DatabaseCreate::default()
             };
+
             create(order, *protect, app).await
         }
         Command::Backup { name } => backups::back_up(name, app).await,

@@ -145,18 +145,21 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                 let (vm, to) = vm_and_port(vm);
                 PortForwardCreate { port: port.clone(), vm, to }
             });
+
             let change = FloatingIpChange {
                 forward: new.collect(),
                 remove: remove.clone(),
                 ..FloatingIpChange::default()
             };
             super::change::<FloatingIp>(app, name, &change).await?;
+
             if port.is_some() {
                 app.out.talk(
                     "The VM's security groups decide who is let in, by clients' own addresses. To see whether one is: \
                      scpctl network trace CLIENT ADDRESS:PORT",
                 );
             }
+
             Ok(())
         }
         Command::Detach { name } => {
@@ -183,6 +186,7 @@ mod tests {
             vm: None,
             forwards: vec![forward("tcp:443", "web", 443), forward("tcp:2222", "db", 22)],
         };
+
         assert_eq!(floating.columns()[1], "tcp:443 to web, tcp:2222 to db:22");
         assert_eq!(vm_and_port("db:22"), ("db".into(), Some(22)));
         assert_eq!(vm_and_port("db"), ("db".into(), None));

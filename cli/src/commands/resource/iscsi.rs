@@ -86,6 +86,7 @@ pub async fn create(order: &Create, app: &App) -> Result<()> {
         external_network: order.external_network.clone(),
         address: order.address.clone(),
     };
+
     let client = app.client().await?;
     let mut made = client.create_resource::<IscsiExport>(&create).await?;
     if app.global.wait {
@@ -99,6 +100,7 @@ pub async fn create(order: &Create, app: &App) -> Result<()> {
         .await?;
         super::volume::wait_until_served(app, &create.volume).await?;
     }
+
     app.out.data(&made, super::show)?;
     app.out.talk(format!(
         "iSCSI is not encrypted: use it on a network that you trust. Its CHAP password: scpctl iscsi-export credentials {}",

@@ -156,6 +156,7 @@ impl Options {
             fall: self.check_fall,
             statuses: self.check_statuses.clone(),
         };
+
         LoadBalancerChange {
             round_robin: self.round_robin,
             monitor: Some(monitor).filter(|monitor| *monitor != HealthMonitor::default()),
@@ -196,10 +197,12 @@ impl Shown for LoadBalancer {
             ("member port", self.member_port.to_string()),
             ("health check", self.health_path.clone().unwrap_or_else(|| "port".into())),
         ];
+
         rows.extend(self.network.iter().map(|network| ("network", network.name.clone())));
         rows.extend(self.vip_port.iter().map(|port| ("vip port", port.name.clone())));
         rows.extend(self.round_robin.then(|| ("algorithm", "round robin".into())));
         rows.extend(self.monitor.as_ref().and_then(timing).map(|timing| ("checked", timing)));
+
         if self.protocol == "http" {
             rows.extend([
                 ("routes", self.routes.join(", ")),
@@ -214,6 +217,7 @@ impl Shown for LoadBalancer {
                 self.allow.as_ref().map_or_else(|| "everybody".into(), |ranges| ranges.join(", ")),
             ));
         }
+
         rows
     }
 }
@@ -261,6 +265,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         Command::Add(it) => (&it.name, LoadBalancerChange { add_members: it.members.clone(), ..none }),
         Command::Remove(it) => (&it.name, LoadBalancerChange { remove_members: it.members.clone(), ..none }),
     };
+
     finish(&client.change_resource(name, app.within(name).as_deref(), &change).await?, &change, app).await
 }
 
@@ -276,9 +281,11 @@ async fn finish(resource: &Resource<LoadBalancer>, change: &LoadBalancerChange, 
             certificate::issued(&set, app).await?;
         }
     }
+
     for route in &change.remove_routes {
         certificate::delete_if_unused(&certificate::host(route), resource.project.as_ref(), app).await?;
     }
+
     if app.global.wait {
         let client = app.client().await?;
         crate::wait::until(app, &resource.name, &format!("scpctl lb show {}", resource.id), async || {
@@ -288,6 +295,7 @@ async fn finish(resource: &Resource<LoadBalancer>, change: &LoadBalancerChange, 
         })
         .await?;
     }
+
     app.out.data(resource, show)
 }
 
@@ -310,6 +318,7 @@ async fn show_health(name: &str, app: &App) -> Result<()> {
         };
         [health.vm.name.clone(), word.into()]
     };
+
     app.out.data(&WithHealth { balancer, health }, |shown| {
         format!("{}\n{}", show(&shown.balancer), table(["MEMBER", "HEALTH"], shown.health.iter().map(row)))
     })

@@ -144,6 +144,7 @@ async fn delete<T: Shown>(app: &App, names: &[String], options: deletion::Option
     for name in names {
         found.push(client.get_resource::<T>(name, app.within(name).as_deref()).await?);
     }
+
     let mut deletions = Vec::new();
     if let Some(loss) = T::LOSS {
         let targets = found.iter().filter_map(|resource| {
@@ -158,9 +159,11 @@ async fn delete<T: Shown>(app: &App, names: &[String], options: deletion::Option
                 is_protected,
             })
         });
+
         let noun = Noun { collection: T::PATH, loss, needs_yes: T::NEEDS_YES };
         deletions = deletion::confirm(app, &noun, &targets.collect::<Vec<_>>(), options).await?;
     }
+
     for (at, (name, resource)) in names.iter().zip(&found).enumerate() {
         let deletion = deletions.get(at);
         match deletion.is_some_and(|deletion| deletion.skips_trash) {
@@ -171,6 +174,7 @@ async fn delete<T: Shown>(app: &App, names: &[String], options: deletion::Option
         app.out.talk(format!("The {} {name} is deleted.{remark}", T::WORD));
         resource.spec.left_behind().into_iter().for_each(|remark| app.out.talk(remark));
     }
+
     Ok(())
 }
 
@@ -186,12 +190,14 @@ async fn create_protected<T: Shown>(app: &App, order: &T::Create, is_protected: 
     if is_protected {
         deletion::require_protection(app).await?;
     }
+
     let query = v1::CreateQuery { protected: is_protected.then_some(true) };
     let made: Resource<T> = app.client().await?.create_with(T::PATH, order, query).await?;
     // Below level 4 the parameter is ignored, so set the protection separately.
     if is_protected && !made.protected {
         deletion::protect(app, T::PATH, &made.id, &made.name, true).await?;
     }
+
     Ok(Resource { protected: is_protected, ..made })
 }
 
@@ -228,6 +234,7 @@ async fn taken_up(app: &App, vm: Option<&str>) -> Result<()> {
         return Ok(());
     }
     let Some(vm) = vm else { return Ok(()) };
+
     let client = app.client().await?;
     // The change is already committed, so do not fail because the node restarts: retry this read for the whole wait limit.
     let patient = client.clone().with_deadline(app.deadline().max(app.wait_limit()));
@@ -235,6 +242,7 @@ async fn taken_up(app: &App, vm: Option<&str>) -> Result<()> {
     if vm.power == v1::Power::Running {
         wait::vm(app, client, &vm.id, wait::Goal::Running).await?;
     }
+
     Ok(())
 }
 
@@ -254,6 +262,7 @@ pub fn show<T: Shown>(resource: &Resource<T>) -> String {
     let project =
         resource.project.as_ref().map_or_else(|| "(the city)".into(), |project| project.name.clone());
     let head = [("name", resource.name.clone()), ("id", resource.id.clone()), ("project", project)];
+
     fields(
         head.into_iter()
             .chain(resource.spec.details())

@@ -160,6 +160,7 @@ fn allowed(egress: &Egress) -> String {
     if egress.allowed.is_empty() {
         return format!("Project {project} has no allowances in the servers' network.\n");
     }
+
     let rows = egress
         .allowed
         .iter()
@@ -182,12 +183,14 @@ async fn create(app: &App, wanted: &Create) -> Result<()> {
     let router = wanted.router.as_deref();
     let client = app.client().await?;
     let project = app.project();
+
     let order = NetworkCreate {
         name: name.into(),
         project: project.clone(),
         external_network: wanted.external_network.clone(),
         ..NetworkCreate::default()
     };
+
     let made: Resource<Network> = client.create_resource::<Network>(&order).await?;
     let mut subnets = Vec::new();
     let completed = async {
@@ -206,12 +209,15 @@ async fn create(app: &App, wanted: &Create) -> Result<()> {
             };
             subnets.push(client.create_resource::<Subnet>(&subnet).await?.id);
         }
+
         if let Some(router) = router {
             let connect = RouterChange { connect: vec![made.id.clone()], ..RouterChange::default() };
             client.change_resource::<Router>(router, app.within(router).as_deref(), &connect).await?;
         }
+
         Ok(())
     };
+
     if let Err(error) = completed.await {
         // Delete the partly created network and its subnets, which would block the next attempt.
         for subnet in &subnets {
@@ -220,9 +226,11 @@ async fn create(app: &App, wanted: &Create) -> Result<()> {
         let _ = client.delete_resource::<Network>(&made.id, None).await;
         return Err(error);
     }
+
     if ranges.is_empty() {
         app.out.talk(format!("VMs get no address in it until it has a range: scpctl subnet create {name} --network {name} --range 10.20.0.0/24"));
     }
+
     let made = client.get_resource::<Network>(&made.id, None).await?;
     app.out.data(&made, super::show)
 }

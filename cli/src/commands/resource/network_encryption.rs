@@ -16,12 +16,14 @@ pub async fn run(app: &App, switch: Option<Switch>) -> Result<()> {
     let Some(switch) = switch else { return app.out.data(&before, show) };
     let after = client.set_tunnels(&TunnelsChange { encrypted: switch == Switch::On }).await?;
     app.out.data(&after, show)?;
+
     if after.mtu != before.mtu {
         app.out.talk(format!(
             "The MTU of tenant networks is now {}. Running VMs keep working with {}, and get the new one at their next start.",
             after.mtu, before.mtu
         ));
     }
+
     Ok(())
 }
 
@@ -40,11 +42,13 @@ fn row(it: &NodeTunnels) -> [String; 6] {
         Some(NetworkDriver::Ovs) => "ovs",
         Some(NetworkDriver::OvsUserspace) => "ovs (userspace)",
     };
+
     let traffic = match (it.blocks_clear_text, &it.wireguard_key) {
         (true, Some(_)) => "encrypted",
         (true, None) => "blocked",
         (false, _) => "clear text",
     };
+
     let [mirror, sflow] = [&it.mirror, &it.sflow].map(|it| it.clone().unwrap_or_default());
     [it.node.name.clone(), driver.into(), yes_no(it.wireguard_key.is_some()), traffic.into(), mirror, sflow]
 }

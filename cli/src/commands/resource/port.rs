@@ -95,6 +95,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         let before = before.spec.vm.map(|vm| vm.id);
         taken_up(app, if vm.is_empty() { before.as_deref() } else { Some(vm) }).await
     };
+
     match command {
         Command::Any(verb) => run_verb::<Port>(verb, app).await,
         Command::Create { name, network, vm, address, mac, security_group, options } => {
@@ -109,6 +110,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                 security_groups: security_group.clone(),
                 settings: options.settings(),
             };
+
             super::create::<Port>(app, &order).await?;
             taken_up(app, vm.as_deref()).await
         }

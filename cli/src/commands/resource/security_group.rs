@@ -69,6 +69,7 @@ impl Rules {
         if !self.egress && self.description.is_none() {
             return (rules(&self.rules, self.from.as_deref()), Vec::new());
         }
+
         let rule = |allow: &String| GroupRule {
             egress: self.egress,
             allow: allow.clone(),
@@ -92,6 +93,7 @@ fn egress_lines(rules: &[GroupRule]) -> String {
             None => rule.allow.clone(),
         }
     };
+
     let lines: Vec<_> = egress().map(line).collect::<BTreeSet<_>>().into_iter().collect();
     if lines.is_empty() { "nothing".into() } else { lines.join("\n") }
 }

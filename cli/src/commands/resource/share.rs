@@ -140,6 +140,7 @@ pub fn details(volume: &Volume, share: &scp_client::v1::Share) -> [(&'static str
         true => format!("not reachable. To let VMs mount it: scpctl share open {name}"),
         false => format!("mount -t nfs -o {MOUNT_OPTIONS} {address}:/ /mnt"),
     };
+
     [
         ("share served on", name_of(volume.written_on.as_ref())),
         ("apps", names(&share.apps)),
@@ -185,6 +186,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
     for name in command.shares() {
         require(name, app).await?;
     }
+
     match command {
         Command::Create(args) => create(args, app).await,
         Command::Any(verb) => run_verb::<Share>(verb, app).await,
@@ -240,12 +242,14 @@ async fn create(args: &Create, app: &App) -> Result<()> {
             encrypted: args.unencrypted.then_some(false),
             ..VolumeCreate::default()
         };
+
         match &args.from_volume {
             Some(volume) => copies::clone(app, volume, order, args.protect).await?,
             None => super::create_protected(app, &order, args.protect).await?,
         }
     };
     explain::warn_if_unplaceable::<Volume>(&made.id, app).await;
+
     if app.global.wait {
         wait::volume(app, client, &made.id).await?;
         made = wait::until(app, "the share", &format!("scpctl volume explain {name}"), async || {
@@ -254,5 +258,6 @@ async fn create(args: &Create, app: &App) -> Result<()> {
         })
         .await?;
     }
+
     app.out.data(&made, show)
 }

@@ -23,6 +23,7 @@ pub(super) async fn of<T: ResourceKind>(resource: &Resource<T>, app: &App) -> Re
     if app.city.is_some() {
         return Ok(None);
     }
+
     let late = |_| {
         Ok(ProbeResult {
             reason: format!("a test request has had no answer for {} s", PROBED_WITHIN.as_secs()),
@@ -33,6 +34,7 @@ pub(super) async fn of<T: ResourceKind>(resource: &Resource<T>, app: &App) -> Re
             answers: false,
         })
     };
+
     let probed = timeout(PROBED_WITHIN, app.client().await?.probe(T::PATH, &resource.id)).await;
     Ok(probed.unwrap_or_else(late).ok())
 }

@@ -173,6 +173,7 @@ fn copy(replica: &VolumeReplica) -> String {
     if let Some((disk, why)) = replica.disk.as_ref().zip(replica.disk_fault.as_ref()) {
         return format!("{} (its disk {disk} cannot be used: {why})", replica.node.name);
     }
+
     let how = match (replica.up, replica.in_sync) {
         (true, true) => "in sync",
         (true, false) => "being resynced",
@@ -208,9 +209,11 @@ impl Shown for Volume {
             ("image", name_of(self.image.as_ref())),
             ("encrypted", crate::commands::encryption::state(self.encryption)),
         ];
+
         rows.extend(self.snapshots_mib.map(|size| ("snapshots", format!("{} in each replica", mib(size)))));
         rows.extend(self.former_contents.as_ref().map(|image| ("former contents", image.name.clone())));
         rows.extend(super::volume_check::details(self));
+
         match &self.share {
             Some(exported) => rows.extend(share::details(self, exported)),
             None => rows.extend([
@@ -219,6 +222,7 @@ impl Shown for Volume {
                 ("written on", name_of(self.written_on.as_ref())),
             ]),
         }
+
         rows
     }
 }
@@ -261,6 +265,7 @@ async fn is_free_for(app: &App, volume: &str, vm: &str) -> Result<()> {
     if client.get_vm(&has.id, None).await?.phase == VmPhase::Stopped {
         return Ok(());
     }
+
     Err(CliError::new(Exit::Refused, "in_use", format!("volume {volume} is in use by vm {}", has.name))
         .remedy(format!("Unmount it in that guest, then: scpctl volume detach {volume} --wait")))
 }
@@ -286,6 +291,7 @@ pub async fn create_and_flatten(app: &App, order: &VolumeCreate, image: &str) ->
         let change = VolumeChange { encrypt: true, ..VolumeChange::default() };
         made = client.change_resource::<Volume>(&made.id, None, &change).await?;
     }
+
     let name = &order.name;
     if made.spec.encryption == EncryptionState::Converting {
         client.delete_image(image, None).await?;
@@ -296,6 +302,7 @@ pub async fn create_and_flatten(app: &App, order: &VolumeCreate, image: &str) ->
     } else {
         app.out.talk(format!("The restored data is in image {name}."));
     }
+
     explain::warn_if_unplaceable::<Volume>(&made.id, app).await;
     let made = if app.global.wait { wait::volume(app, client, &made.id).await? } else { made };
     app.out.data(&made, super::show)
@@ -321,6 +328,7 @@ async fn encrypt(app: &App, volume: &str) -> Result<()> {
         })
         .await?;
     }
+
     app.out.data(&changed, super::show)
 }
 
@@ -328,6 +336,7 @@ async fn accept(app: &App, volume: &str, node: &str, yes: bool) -> Result<()> {
     let question =
         format!("Continue volume {volume} with its replica on {node}, and lose the writes that it lacks?");
     terminal::confirm(&question, yes)?;
+
     let client = app.client().await?;
     let id = client.accept_replica(volume, app.within(volume).as_deref(), node).await?.id;
     let remedy = format!("if too little of the file is left, restore a backup: scpctl backup list {volume}");
@@ -342,6 +351,7 @@ async fn accept(app: &App, volume: &str, node: &str, yes: bool) -> Result<()> {
         Ok(defect.map_or(Ok(found), |defect| Err(format!("the replica on {node} {defect}"))))
     })
     .await?;
+
     app.out.talk(format!("The replica on {node} is accepted. Check the file systems in the guest."));
     app.out.data(&accepted, super::show)
 }

@@ -64,6 +64,7 @@ pub(super) async fn run(app: &App, name: &str) -> Result<()> {
     let change = VolumeChange { check: true, ..VolumeChange::default() };
     let before = client.change_resource::<Volume>(name, app.within(name).as_deref(), &change).await?;
     let is_pending = |replica: &&VolumeReplica| replica.checked < before.spec.checks;
+
     let progress = Cell::new((0, Instant::now()));
     let after = wait::until(app, "the check", &format!("scpctl volume show {name}"), async || {
         let volume = client.get_resource::<Volume>(&before.id, None).await?;
@@ -73,6 +74,7 @@ pub(super) async fn run(app: &App, name: &str) -> Result<()> {
         if reading.is_some() || damaged != progress.get().0 {
             progress.set((damaged, Instant::now()));
         }
+
         let has_source = is_clone(&volume.spec) || replicas.iter().filter(|replica| replica.up).count() > 1;
         let may_repair = has_source && progress.get().1.elapsed() < REPAIRED_WITHIN;
         let state = match reading {
@@ -82,6 +84,7 @@ pub(super) async fn run(app: &App, name: &str) -> Result<()> {
         Ok(state.map_or(Ok(volume), Err))
     })
     .await?;
+
     app.out.data(&after, super::show)?;
     if let Some(damaged) = by_node(&after.spec, |replica| replica.damaged_blocks) {
         let why = format!("volume {name} has damaged blocks that no reachable replica has intact: {damaged}");
@@ -90,17 +93,20 @@ pub(super) async fn run(app: &App, name: &str) -> Result<()> {
         } else {
             ""
         };
+
         let remedy = format!(
             "{wait}Bring back its other replicas, or restore a backup. Otherwise an administrator can give these blocks up: \
              scpctl volume zero-damaged {name}"
         );
         return Err(CliError::failed(why).remedy(remedy));
     }
+
     if let Some(replica) = after.spec.replicas.iter().find(is_pending) {
         let why = if replica.up { "it has no checksums yet" } else { "it is unreachable" };
         let error = CliError::failed(format!("the replica on {} was not checked: {why}", replica.node.name));
         return Err(error.remedy(format!("Repeat the check later: scpctl volume check {name}")));
     }
+
     let repaired = sum(&after.spec, |replica| replica.repaired_blocks)
         .saturating_sub(sum(&before.spec, |replica| replica.repaired_blocks));
     let is_compared = compare(app, name, &after.id).await?;
@@ -112,6 +118,7 @@ pub(super) async fn run(app: &App, name: &str) -> Result<()> {
              0.4, and a reboot of their servers since."
         }
     });
+
     Ok(())
 }
 
@@ -133,6 +140,7 @@ async fn compare(app: &App, name: &str, id: &str) -> Result<bool> {
                 return Err(error.remedy(format!("Repeat the check later: scpctl volume check {name}")));
             }
         };
+
         if let Some(first) = step.offsets.first() {
             let why = format!("the replicas of volume {name} differ, first in the 4 KiB at offset {first}");
             return Err(CliError::failed(why).remedy(format!(
@@ -140,8 +148,10 @@ async fn compare(app: &App, name: &str, id: &str) -> Result<bool> {
                  the guest's data, and add the others again: scpctl volume replicas {name} 1"
             )));
         }
+
         next = step.next_offset;
     }
+
     Ok(true)
 }
 
@@ -149,6 +159,7 @@ pub(super) async fn zero_damaged(app: &App, name: &str, yes: bool) -> Result<()>
     terminal::confirm(&format!("Replace the damaged blocks of volume {name} with zeros?"), yes)?;
     let client = app.client().await?;
     let mut zeroed = ZeroedBlocks::default();
+
     // Defer any error, so that the blocks zeroed before it are still printed.
     let result = loop {
         match client.zero_damaged_blocks(name, app.within(name).as_deref()).await {
@@ -156,6 +167,7 @@ pub(super) async fn zero_damaged(app: &App, name: &str, yes: bool) -> Result<()>
             result => break result,
         }
     };
+
     let line = |offset: &u64| format!("zeroed 4 KiB at offset {offset}\n");
     app.out.data(&zeroed, |zeroed| zeroed.offsets.iter().map(line).collect())?;
     result?;
@@ -165,5 +177,6 @@ pub(super) async fn zero_damaged(app: &App, name: &str, yes: bool) -> Result<()>
         }
         count => format!("Blocks zeroed: {count}. Check the file systems in the guest."),
     });
+
     Ok(())
 }

@@ -26,6 +26,7 @@ pub(super) async fn run(args: &Args, app: &App) -> Result<()> {
     if args.no_wait {
         return app.out.data(&started, operation::show);
     }
+
     let ended = operation::follow_through_outages(started, app).await?;
     app.out.data(&ended, |ended| {
         format!("The recovery of {} is complete, and the restored services answer.\n", ended.name)

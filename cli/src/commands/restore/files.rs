@@ -54,6 +54,7 @@ pub(super) async fn run(args: &Files, app: &App) -> Result<()> {
         disk: args.disk.clone(),
         partition: args.partition,
     };
+
     let input = app.client().await?.backup_files(&query).await?;
     let spinner = app.spinner("Opening the backup");
     let note = |text: &str| spinner.suspend(|| app.out.note(text));
@@ -61,6 +62,7 @@ pub(super) async fn run(args: &Files, app: &App) -> Result<()> {
         spinner.inc(length);
         spinner.set_message(format!("Received {}", bytes(spinner.position())));
     };
+
     let mut receiver = Receiver { input, note: &note, progress: &progress };
     let origin = receiver.origin().await?;
     note(&format!(
@@ -70,6 +72,7 @@ pub(super) async fn run(args: &Files, app: &App) -> Result<()> {
         shown(origin.at),
         origin.target
     ));
+
     let name = local_name(&args.path, &origin);
     if args.list {
         let mut entries = receiver.list().await?;
@@ -80,12 +83,14 @@ pub(super) async fn run(args: &Files, app: &App) -> Result<()> {
         }
         return app.out.data(&entries, |all| table(["MODIFIED", "SIZE", "NAME"], all.iter().map(row)));
     }
+
     let saved = tokio::select! {
         biased;
         Ok(()) = interrupted() => Err(CliError::failed("the restore was interrupted, and nothing was saved")),
         saved = receiver.save(&args.into, Path::new(&name)) => saved,
     };
     spinner.finish_and_clear();
+
     // Prefix the path with `./`, so that a name starting with a dash is not taken for an option in the suggested command.
     let local: PathBuf = Path::new(".").join(&args.into).join(name).components().collect();
     report(args, &origin, &saved?, &local.to_string_lossy(), app)
@@ -124,6 +129,7 @@ fn report(args: &Files, origin: &FilesOrigin, saved: &Saved, local: &str, app: &
     let line =
         format!("Saved {} ({}) as {}.\n", count(saved.files, "file"), bytes(saved.size_bytes), clean(local));
     app.out.data(&json!({ "backup": origin, "path": local, "saved": saved }), |_| line)?;
+
     if origin.kind == "app" && !origin.deleted {
         // The suggested command has no `--project`, so use the application's id if its name could refer to
         // another application.
@@ -135,5 +141,6 @@ fn report(args: &Files, origin: &FilesOrigin, saved: &Saved, local: &str, app: &
             "To put it back (--force replaces files): scpctl app files put {name} {local} {path}"
         ));
     }
+
     Ok(())
 }

@@ -69,6 +69,7 @@ impl Saved {
         if self.no_wait {
             return app.out.data(&started, operation::show);
         }
+
         let ended = operation::follow_through_outages(started, app).await?;
         let restored: BackupRestored = workflow::result(ended.report.result)?;
         app.out.data(&restored, |restored| {

@@ -43,6 +43,7 @@ impl FirstDisks {
             }
             names.push(device.name.clone());
         }
+
         Ok(ConfirmedDisks(names))
     }
 }

@@ -77,6 +77,7 @@ pub async fn connect(app: &App, deadline: Duration) -> Result<Client> {
         return Err(CliError::usage("a support bundle cannot be collected through a treaty")
             .remedy("leave out --city and --all-cities: scpctl support-bundle"));
     }
+
     let client = client.with_consistency(v1::Consistency::Stale).with_deadline(deadline);
     let caller = within(deadline, async { Ok(client.whoami().await?) }).await?;
     let is_limited = caller.api_token.is_some_and(|token| token.project.is_some() || token.role.is_some());
@@ -89,6 +90,7 @@ pub async fn connect(app: &App, deadline: Duration) -> Result<Client> {
             .because(why)
             .remedy("as an administrator, or as root on a server: scpctl support-bundle --socket /run/scp/scpd.sock"));
     }
+
     Ok(client)
 }
 
@@ -98,6 +100,7 @@ pub async fn collect(client: &Client, deadline: Duration) -> (Vec<Item>, String)
         u64::MAX => "from a node that has had no quorum since it started".to_owned(),
         age_ms => format!("from one node, as of {} before", duration_ms(age_ms)),
     };
+
     let city = ApiReader { client, deadline };
     let backups = v1::ServiceBackupsQuery::default();
     let others = join_all([
@@ -122,6 +125,7 @@ pub async fn collect(client: &Client, deadline: Duration) -> (Vec<Item>, String)
         city.resources::<v1::LoadBalancer>(LOAD_BALANCERS),
         city.resources::<v1::Certificate>(CERTIFICATES),
     ]);
+
     let (mut items, others) = tokio::join!(city.status_and_devices(), others);
     items.extend(others);
     (items, state)
@@ -131,6 +135,7 @@ pub async fn collect(client: &Client, deadline: Duration) -> (Vec<Item>, String)
 /// can contain user names or user input.
 async fn recent_events(client: &Client) -> client::Result<Vec<v1::Event>> {
     const SUBJECTS_WITH_SENTENCE: [&str; 5] = ["node", "vm", "volume", "image", "database"];
+
     let query = v1::EventQuery { newest: true, limit: Some(v1::LIMIT_MAX), ..v1::EventQuery::default() };
     let mut events = client.list_events(&query).await?.items;
     for event in
@@ -138,6 +143,7 @@ async fn recent_events(client: &Client) -> client::Result<Vec<v1::Event>> {
     {
         event.message.clear();
     }
+
     Ok(events)
 }
 
@@ -187,6 +193,7 @@ impl<'a> ApiReader<'a> {
             status.warnings.iter_mut().for_each(omit_recipient);
             status
         });
+
         let devices = status.iter().flat_map(|status| &status.nodes).map(|node| async move {
             let name = format!("devices-{}", node.name);
             if node.phase == v1::NodePhase::Down || node.answers == Some(false) {
@@ -194,6 +201,7 @@ impl<'a> ApiReader<'a> {
             }
             self.item(&name, DEVICES, async { Ok(self.client.list_devices(&node.id).await?.items) }).await
         });
+
         let mut items = vec![json_item("city/status.json".into(), STATUS, &status)];
         items.extend(join_all(devices).await);
         items
@@ -260,6 +268,7 @@ mod tests {
         }))
         .unwrap();
         omit_recipient(&mut warning);
+
         let text = json_item(String::new(), STATUS, &Ok(json!({ "warnings": [warning] }))).content.unwrap();
         assert!(text.contains("alerts are not delivered") && !text.contains("silva"), "{text}");
     }
@@ -272,6 +281,7 @@ mod tests {
             "version": {"now_an_object": "x"},
         }]);
         let text = json_item(String::new(), DATABASES, &Ok(database)).content.unwrap();
+
         let expected = json!([{
             "name": "shop", "ready": true, "version": {},
             "members": [{"node": {"name": "n1"}, "lag_s": 2, "message": "replay failed: [redacted]"}],

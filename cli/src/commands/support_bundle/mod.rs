@@ -88,9 +88,11 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     let folder = format!("scp-support-{host}-{}", now.strftime("%Y%m%dT%H%M%SZ"));
     let file = args.file.clone().unwrap_or_else(|| format!("{folder}{EXTENSION}").into());
     check_destination(&file)?;
+
     let spinner = app.spinner("Collecting");
     let collected = collect(app).await;
     spinner.finish_and_clear();
+
     let (items, state) = collected?;
     let header = [
         ("created", format!("{now:.0}")),
@@ -98,12 +100,14 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         ("scpctl", env!("CARGO_PKG_VERSION").to_owned()),
         ("city's state", state),
     ];
+
     let archive = pack(&folder, &index(header, &items), &items)
         .map_err(|error| CliError::failed(format!("the archive cannot be built: {error}")))?;
     match files::is_stdin(&file) {
         true => app.out.raw(&archive)?,
         false => write_new(&file, &archive)?,
     }
+
     report(app, &file, archive.len() as u64, &items)
 }
 
@@ -113,6 +117,7 @@ async fn collect(app: &App) -> Result<(Vec<Item>, String)> {
         true => ITEM_DEADLINE,
         false => Duration::from_secs(app.global.timeout),
     };
+
     let is_server = server::is_root_on_server(&app.socket());
     let of_city = async {
         match city::connect(app, deadline).await {
@@ -125,12 +130,14 @@ async fn collect(app: &App) -> Result<(Vec<Item>, String)> {
             Err(error) => Err(error),
         }
     };
+
     let of_server = async {
         Ok::<_, CliError>(match is_server {
             true => server::collect(app, deadline).await,
             false => vec![Item::missing("server/", "system facts and the log need root on a server")],
         })
     };
+
     let ((mut items, state), of_server) = tokio::try_join!(of_city, of_server)?;
     items.extend(of_server);
     Ok((items, state))
@@ -159,6 +166,7 @@ fn index(header: [(&str, String); 4], items: &[Item]) -> String {
         Ok(text) => [item.name.clone(), bytes(text.len() as u64)],
         Err(why) => [item.name.clone(), format!("MISSING: {why}")],
     };
+
     format!(
         "Support bundle of the Storm Cloud Platform\n\n{}\n{}\n{} marks text that could hold a secret or a tenant's data.\n",
         fields(header),
@@ -179,6 +187,7 @@ fn pack(folder: &str, index: &str, items: &[Item]) -> io::Result<Vec<u8>> {
         header.set_mtime(now_ms() / 1000);
         archive.append_data(&mut header, format!("{folder}/{name}"), text.as_bytes())?;
     }
+
     archive.into_inner()?.finish()
 }
 
@@ -191,9 +200,11 @@ fn check_destination(file: &Path) -> Result<()> {
             false => Ok(()),
         };
     }
+
     if file.symlink_metadata().is_ok() {
         return Err(write_error(file, &io::ErrorKind::AlreadyExists.into()));
     }
+
     let directory = file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     fs::metadata(directory).map(drop).map_err(|error| CliError::file(directory, &error))
 }
@@ -231,6 +242,7 @@ fn report(app: &App, file: &Path, size_bytes: u64, items: &[Item]) -> Result<()>
         collected: Vec::new(),
         missing: BTreeMap::new(),
     };
+
     for Item { name, content } in items {
         match content {
             Ok(_) => summary.collected.push(name.clone()),
@@ -240,14 +252,17 @@ fn report(app: &App, file: &Path, size_bytes: u64, items: &[Item]) -> Result<()>
             }
         }
     }
+
     if summary.missing.contains_key("city/") {
         app.out.talk("For the city's state, run this command on another server too.");
     }
+
     app.out.talk(format!(
         "The bundle has {} in {}. It contains names and IP addresses: read it before you pass it on.",
         count(summary.collected.len(), "item"),
         bytes(size_bytes)
     ));
+
     if files::is_stdin(file) {
         Ok(())
     } else {

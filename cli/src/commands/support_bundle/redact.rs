@@ -72,6 +72,7 @@ pub fn message(text: &str) -> String {
 pub fn log(text: &str) -> String {
     let text = anstream::adapter::strip_str(text).to_string();
     let mut kept = String::new();
+
     // Drop leading continuation lines, because the log may start in the middle of a record that needs redaction.
     let mut keeps_next_line = false;
     for line in text.lines() {
@@ -109,8 +110,10 @@ fn from_json(line: &str) -> Option<String> {
     if let Some(id) = record["span"]["request_id"].as_str() {
         text += &format!("request{{request_id={id}}}: ");
     }
+
     text +=
         &format!("{}: {}", plain(&record["target"]), fields.get("message").map(plain).unwrap_or_default());
+
     // Put the fields that quote an error last. Redaction cuts off the rest of the line there, and the fields
     // that identify the object should survive.
     let mut fields: Vec<_> = fields.iter().filter(|(name, _)| *name != "message").collect();
@@ -133,6 +136,7 @@ fn secret_start(text: &str) -> Option<usize> {
         PRIVATE_FIELDS.iter().any(|field| name.ends_with(field)).then_some(at + 1)
     });
     let start = SECRET_STARTS.iter().filter_map(|start| lower.find(start)).chain(values).min()?;
+
     // Cut before a whole URL: a cut inside `https://user:password@host` would hide the `@` from `mask`.
     let word = lower[..start].rfind(' ').map_or(0, |space| space + 1);
     Some(lower[word..start].find("://").map_or(start, |scheme| word + scheme + 3))
@@ -147,6 +151,7 @@ fn tenant_word(text: &str) -> Option<usize> {
         }
         at += word.len();
     }
+
     None
 }
 
@@ -172,9 +177,11 @@ fn mask(word: &str) -> String {
         let path = if path.len() > 1 { format!("/{MARK}") } else { path.to_owned() };
         return format!("{}://{host}{path}", mask(scheme));
     }
+
     if word.contains('@') {
         return MARK.to_owned();
     }
+
     let is_separator = |c: char| !c.is_ascii_alphanumeric() && !"+_-".contains(c);
     let runs = word.split_inclusive(is_separator).map(|piece| {
         let run = piece.trim_end_matches(is_separator);
@@ -246,6 +253,7 @@ INSERT hunter2
 thread 'main' panicked at raft/src/core.rs:1:1:
 the log has a gap
 ";
+
         let expected = "\
 2026-01-01T10:00:00.1Z  INFO request{request_id=7}: scp_api: answered status=503
 2026-01-01T10:00:01.1Z  WARN scp_database::member: a member fails error=ERROR 1062: [redacted]

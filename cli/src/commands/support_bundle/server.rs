@@ -86,6 +86,7 @@ async fn of_scpd(app: &App, deadline: Duration) -> Vec<Item> {
         within(deadline, async { app.local()?.status().await }),
         within(deadline, async { app.local()?.recovery().await })
     );
+
     let data_dir = status.as_ref().ok().and_then(|status| status.data_dir.as_deref());
     let file = format!("{}/scpd.log", data_dir.unwrap_or(daemon::DATA_DIR));
     let mut log: Vec<&str> = match Path::new(SYSTEMD).exists() {
@@ -93,6 +94,7 @@ async fn of_scpd(app: &App, deadline: Duration) -> Vec<Item> {
         false => vec!["tail", &file],
     };
     log.extend(["-n", LOG_LINES]);
+
     let log = run(&log, deadline).await;
     // Redact in a separate thread, so that it does not use up the deadlines of other items.
     let log = tokio::task::spawn_blocking(move || log.map(|text| redact::log(&text))).await;
@@ -110,6 +112,7 @@ async fn run(words: &[&str], deadline: Duration) -> Result<String, String> {
     let (name, arguments) = words.split_first().expect("a command has a program");
     let mut command = Command::new(name);
     command.args(arguments).env("LC_ALL", "C.UTF-8").kill_on_drop(true);
+
     match program::output(&mut command, Limit::Deadline(deadline)).await {
         Ok(output) if output.status.success() => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
         Ok(output) => {

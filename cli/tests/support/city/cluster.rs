@@ -177,10 +177,12 @@ impl Storage for TestCluster {
                 &chunk.map_err(|error| ClusterError::Internal { why: error.to_string() })?,
             );
         }
+
         if bytes.starts_with(b"lies") {
             let why = "the image has a backing file, which could be any file of the server".to_owned();
             return Err(ClusterError::BadContent { code: "backing_file", why });
         }
+
         let digest = Digest(sha2::Sha256::digest(&bytes).into());
         let size_bytes = bytes.len() as u64;
         let format = ImageFormat::Raw;

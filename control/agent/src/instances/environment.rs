@@ -36,26 +36,31 @@ pub(super) fn of(
         "application_uris": routes.iter().map(Route::to_string).collect::<Vec<_>>(),
         "limits": { "mem": template.memory_mib },
     });
+
     set("VCAP_APPLICATION", application.to_string());
     set("MEMORY_LIMIT", format!("{}m", template.memory_mib));
     set("SCP_RELEASE", instance.release.to_string());
+
     if let Some(zone) = &template.region.time_zone {
         set(TIME_ZONE_VARIABLE, zone.clone());
     }
     if let Some(locale) = &template.region.locale {
         set(LOCALE_VARIABLE, locale.clone());
     }
+
     if let Some(route) = routes.first() {
         set("SCP_URL", state.app_settings().url(&route.host, &template.program.prefix));
     }
     if let Job::Web(index) = instance.job {
         set("CF_INSTANCE_INDEX", index.to_string());
     }
+
     let services = template
         .databases
         .iter()
         .map(|(engine, binding)| (label(*engine), [service(state, *engine, binding)]));
     set("VCAP_SERVICES", json!(services.collect::<BTreeMap<_, _>>()).to_string());
+
     if let Some((engine, binding)) = template.databases.first_key_value() {
         set("DATABASE_URL", url(*engine, binding));
         set("DB_HOST", HOST.into());
@@ -64,14 +69,17 @@ pub(super) fn of(
         set("DB_USER", binding.user.to_string());
         set("DB_PASSWORD", binding.password.clone());
     }
+
     let is_composed = template.program.is_composed();
     // Services with their own images get only the `SCP_` variables, because vendors' images give their own
     // meaning to names such as `PORT` and `DB_HOST`.
     env.retain(|name, _| !is_composed || name.starts_with("SCP_"));
     env.extend(template.env.clone());
+
     if !is_composed {
         env.insert("PORT".into(), PORT.to_string());
     }
+
     env
 }
 
@@ -92,6 +100,7 @@ fn service(state: &State, engine: Engine, binding: &Binding) -> Value {
     let name = state.name_of(Subject::Resource(ResourceKey { kind: Kind::Database, id: binding.database }));
     let name = name.map(|name| name.as_str());
     let label = label(engine);
+
     let port = engine.port();
     let Binding { user, password, schema, .. } = binding;
     json!({

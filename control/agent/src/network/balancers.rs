@@ -37,6 +37,7 @@ impl Builder<'_> {
         let is_routed = state
             .subnets_of(port.network)
             .any(|subnet| subnet.range.contains(to.into()) && state.is_routed(subnet));
+
         let mut outside = BTreeSet::new();
         if is_routed
             && let Some(floating) = self.floating(id, port)
@@ -45,6 +46,7 @@ impl Builder<'_> {
             self.add_duty(duty, Floating { leads_to: same_ports(to, &numbers), ..floating });
             outside.insert("0.0.0.0/0".parse::<IpRange>().expect("the constant is a range"));
         }
+
         numbers.into_iter().map(|number| service(to, number, outside.clone())).collect()
     }
 }

@@ -51,9 +51,11 @@ pub fn node_network(state: &State, me: NodeId) -> NodeNetwork {
     let uplinks: Vec<ResourceId> = state.each::<ExternalNetwork>().map(|(network, _)| network.id).collect();
     let mut network = state.surroundings_of(me);
     network.own = router_address(state, me, &uplinks);
+
     for (number, domain) in domains_here(state, me) {
         let builder = Builder { state, me, uplinks: &uplinks, router: Router::default() };
         network.routers.insert(number, builder.build(&domain));
+
         let tenant = network.tenants.entry(domain.project).or_insert_with(|| Tenant {
             routers: BTreeSet::new(),
             allowed: state
@@ -102,12 +104,14 @@ fn domains_here(state: &State, me: NodeId) -> BTreeMap<NetNumber, Domain> {
         Unit::Vm(_) | Unit::Replica(_) | Unit::Head(_) | Unit::Member(_) => None,
     });
     let guests = guests.chain(instances);
+
     // The node need not host a member of a public database, because every node runs a database proxy.
     let public = state.each::<Database>().filter(|(_, database)| database.outside.is_some());
     let entered = public.filter(|(resource, _)| state.duty(resource.id, me).is_some());
     let forwarding = state.forwarding().filter(|(joined, _, _)| state.entrance(joined.id) == Some(me));
     let forwarding = forwarding.filter_map(|(_, _, floating)| floating.forwards.first());
     let forwarded = forwarding.filter_map(|forward| Some(state.spec_of::<Port>(forward.port)?.network));
+
     let exports =
         state.each::<IscsiExport>().filter(|(_, export)| state.server_of(export.volume) == Some(me));
     let guests = guests.chain(exports.filter_map(|(_, export)| export.network));
@@ -115,6 +119,7 @@ fn domains_here(state: &State, me: NodeId) -> BTreeMap<NetNumber, Domain> {
     let guests = guests.chain(vips.filter_map(|port| Some(state.spec_of::<Port>(port)?.network)));
     let here: BTreeSet<ResourceId> =
         guests.chain(entered.filter_map(|(_, database)| database.network)).chain(forwarded).collect();
+
     here.into_iter()
         .filter_map(|network| Domain::around(state, network))
         .map(|domain| (domain.number, domain))
@@ -171,6 +176,7 @@ impl Builder<'_> {
         (self.router.has_way_out, self.router.domain) = (domain.has_way_out, domain.name.clone());
         self.router.lan = domain.networks.first().and_then(|network| self.state.lan_of(*network));
         self.add_inner_ranges(domain);
+
         for network in &domain.networks {
             let Some(number) = self.state.spec_of::<Network>(*network).and_then(|network| network.number)
             else {
@@ -182,6 +188,7 @@ impl Builder<'_> {
             let segment = self.segment(*network);
             self.router.segments.insert(number, segment);
         }
+
         self.router.names.sort_by(|a, b| a.name.cmp(&b.name));
         let ports = self.router.segments.values().flat_map(|segment| &segment.here);
         let policies =
@@ -202,9 +209,11 @@ impl Builder<'_> {
         };
         let is_inner =
             |range: &IpRange| !is_connected(*range) && state.outside_reason(networks, *range).is_none();
+
         let router = networks.first().and_then(|network| state.router_of(*network));
         let routes = router.into_iter().flat_map(|(_, router)| &router.options.routes);
         self.router.routes = routes.filter(|route| is_inner(&route.to)).copied().collect();
+
         let users =
             networks.iter().flat_map(|id| state.users_of(ResourceKey { kind: Kind::Network, id: *id }));
         let pairs =
@@ -234,6 +243,7 @@ impl Builder<'_> {
         if port.options.address_pairs.is_empty() && !port.options.has_no_port_security {
             return BTreeSet::new();
         }
+
         let networks = state.joined_networks(port.network);
         if port.options.has_no_port_security {
             let subnets = networks.iter().flat_map(|id| state.subnets_of(*id)).map(|subnet| subnet.range);
@@ -242,16 +252,19 @@ impl Builder<'_> {
                 .map(|range| (range, own))
                 .collect();
         }
+
         let index = &state.derived.resources;
         let is_idle = |id: ResourceId| {
             state.spec_of::<Port>(id).is_some_and(|port| port.vm.is_none())
                 && !state.derived.instance_ports.contains_key(&id)
         };
+
         let is_usable = |pair: &(IpRange, Mac)| {
             let (range, mac) = *pair;
             state.outside_reason(&networks, range).is_none()
                 && (mac == own || index.macs.get(&(port.network, mac)).is_none_or(|id| is_idle(*id)))
         };
+
         let pairs = port.options.address_pairs.iter().map(|pair| (pair.range, pair.mac.unwrap_or(own)));
         pairs.filter(is_usable).collect()
     }
@@ -263,6 +276,7 @@ impl Builder<'_> {
         let state = self.state;
         let address =
             range.single().filter(|at| state.subnets_of(network).any(|subnet| subnet.range.contains(*at)))?;
+
         let is_reserved_only = |key: &ResourceKey| {
             let port = state.resources.get(key).and_then(|resource| Port::of(&resource.spec));
             port.is_some_and(|port| port.vm.is_none())
@@ -284,17 +298,20 @@ impl Builder<'_> {
         let Some(joined) = domain.networks.first().map(|network| self.state.joined_by(*network)) else {
             return;
         };
+
         let all: Vec<Floating> = self
             .state
             .forwarding()
             .filter(|(of, _, _)| *of == joined)
             .filter_map(|(_, _, floating)| self.forwarded(floating))
             .collect();
+
         let node = self.state.entrance(joined.id);
         if all.is_empty() || node == Some(self.me) {
             self.router.floating.extend(all);
             return;
         }
+
         let node =
             node.and_then(|node| self.state.nodes.get(&node)).map(|node| node.profile.mesh_address.ip());
         let forwards = all.iter().flat_map(|floating| floating.forwards());
@@ -319,6 +336,7 @@ impl Builder<'_> {
             let options = subnet.options.clone();
             Some(Subnet { range: subnet.range, gateway: subnet.gateway?, is_routed, options })
         });
+
         let mut segment = Segment { subnets: subnets.collect(), ..Segment::default() };
         let key = ResourceKey { kind: Kind::Network, id: network };
         for (resource, database) in
@@ -331,6 +349,7 @@ impl Builder<'_> {
                     .push(DnsName { name, addresses: database.addresses.iter().copied().collect() });
             }
         }
+
         for (resource, volume) in state.users_of(key).filter_map(|user| Some((user, Volume::of(&user.spec)?)))
         {
             let Some(address) = volume.share.and_then(Share::open_address).map(IpAddr::V4) else {
@@ -342,13 +361,16 @@ impl Builder<'_> {
             let name = Name::new(format!("{}.share", resource.name));
             self.router.names.extend(name.map(|name| DnsName { name, addresses: vec![address] }));
         }
+
         segment.services.extend(state.users_of(key).filter_map(balancers::at_own_address));
         let exports = state.users_of(key).filter_map(|user| IscsiExport::of(&user.spec));
         segment.services.extend(exports.filter_map(|export| self.portal(export)));
+
         for (resource, port) in state.users_of(key).filter_map(|user| Some((user, Port::of(&user.spec)?))) {
             self.port(&mut segment, resource, port);
             segment.services.extend(self.listeners(resource.id, port));
         }
+
         segment
     }
 
@@ -362,24 +384,28 @@ impl Builder<'_> {
             self.router.names.push(DnsName { name: hostname.clone(), addresses: addresses.clone() });
         }
         self.router.names.push(DnsName { name, addresses: addresses.clone() });
+
         if state.router_at(resource.id).is_some() {
             let first_port = DNS_PORT;
             let last_port = DNS_PORT;
             let service = |address| Service { address, first_port, last_port, outside: BTreeSet::new() };
             segment.services.extend(addresses.iter().copied().map(service));
         }
+
         let instance = state.derived.instance_ports.get(&resource.id).and_then(|key| state.instance(*key));
         let node = vm.and_then(Vm::node).or(instance.map(|instance| instance.node));
         let Some((node, mac)) = node.zip(port.mac) else { return };
         let pairs = self.pairs(port, mac);
         if node == self.me {
             self.floating_of_pairs(port.network, &pairs);
+
             let filter = PortFilter {
                 is_disabled: state.is_port_disabled(port),
                 egress: state.egress_of(port),
                 pairs,
                 has_any_mac: port.options.has_no_port_security,
             };
+
             let policy = self.policy(resource.id, port);
             self.router.floating.extend(self.floating(resource.id, port));
             segment.here.push(LocalPort {
@@ -413,6 +439,7 @@ impl Builder<'_> {
         } else {
             self.state.policy_of(id, port)
         };
+
         let known = self.router.policies.iter().position(|known| *known == policy);
         known.unwrap_or_else(|| {
             self.router.policies.push(policy);
@@ -425,6 +452,7 @@ impl Builder<'_> {
         if scp_mutant::on("floating-needs-every-server") && !all_are_up() {
             return None;
         }
+
         let floating =
             self.state.spec_of::<FloatingIp>(*self.state.derived.resources.floating_of.get(&id)?)?;
         let uplink = self.uplinks.iter().position(|network| *network == floating.external)?;
@@ -436,6 +464,7 @@ impl Builder<'_> {
     fn floating_of_pairs(&mut self, network: ResourceId, pairs: &BTreeSet<(IpRange, Mac)>) {
         let addresses: BTreeSet<IpAddr> =
             pairs.iter().filter_map(|(range, _)| self.delivered(network, *range)).collect();
+
         let floating = |address: IpAddr| {
             let id = self.state.derived.resources.addresses.get(&(network, address))?.id;
             let floating = self.floating(id, self.state.spec_of::<Port>(id)?)?;

@@ -45,9 +45,11 @@ impl Builder<'_> {
         if self.state.server_of(export.volume) != Some(self.me) {
             return None;
         }
+
         let uplink = self.uplinks.iter().position(|network| *network == external)?;
         let to = export.inner_address?;
         self.router.floating.push(Floating { address, uplink, leads_to: same_ports(to, &[ISCSI_PORT]) });
+
         Some(Service {
             address: to.into(),
             first_port: ISCSI_PORT,

@@ -206,8 +206,10 @@ impl ControlPlane {
             .iter()
             .filter(|(on, _)| *on == node)
             .map(|(_, image)| Fact::ImageHeld { image: *image });
+
         let mut agent = self.agents.remove(&node).expect("each node has its agent");
         agent.observed(held.chain(self.sandboxes.observe(node)).collect());
+
         let mut reports = Vec::new();
         for _ in 0..2 {
             let plan = agent.plan(&self.town.state, Standing::CaughtUp, self.town.now);
@@ -217,6 +219,7 @@ impl ControlPlane {
                 agent.finished(&op, Ok(facts), self.town.now);
             }
         }
+
         self.agents.insert(node, agent);
         if !reports.is_empty() {
             self.town.report_from(node, reports);
@@ -235,6 +238,7 @@ impl ControlPlane {
             }
             _ => Vec::new(),
         };
+
         if let Op::EnsureInstance(order) = op {
             self.started.push((**order).clone());
             if self.bad.contains(&node) {
@@ -242,9 +246,11 @@ impl ControlPlane {
                 self.sandboxes.disturb(node, order.key, failed, 0);
             }
         }
+
         if let Some(Fact::ImageHeld { image }) = facts.first() {
             self.images.insert((node, *image));
         }
+
         facts
     }
 }

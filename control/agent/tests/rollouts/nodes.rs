@@ -46,6 +46,7 @@ fn instances_of_a_lost_node_are_replaced_and_spread_again_when_it_returns() {
     city.power_off("n2");
     city.settle();
     assert!(city.serving().len() == 3 && !city.serving().contains(&"n2"), "{:?}", city.serving());
+
     city.fewest = 3;
     city.power_on("n2");
     city.settle();
@@ -93,6 +94,7 @@ fn a_task_waits_a_day_for_a_node() {
         city.ask(Command::SetNodeSchedulable(SetNodeSchedulable { node, schedulable: false }));
     }
     run_task(&mut city, "true");
+
     for (hours, has_ended) in [(23, false), (1, true)] {
         city.town.pass_ms(hours * 3_600_000);
         city.settle();
@@ -105,6 +107,7 @@ fn a_task_on_a_lost_node_fails_and_does_not_run_again() {
     let mut city = ControlPlane::with_shop(|_| {});
     run_task(&mut city, "wait");
     city.settle();
+
     let name = node_of(&city, Job::Task(1));
     city.power_off(&name);
     city.settle();
@@ -124,6 +127,7 @@ fn a_build_on_a_lost_node_is_repeated_and_a_release_command_is_not() {
         app.template.program.needs_build = true;
         app.template.program.release_command = Some("wait".into());
     });
+
     for (job, label) in [(Job::Build, "build"), (Job::Release, "release")] {
         city.run_until(|city| city.starts(label) == 1);
         let name = node_of(&city, job);
@@ -131,6 +135,7 @@ fn a_build_on_a_lost_node_is_repeated_and_a_release_command_is_not() {
         city.run(2);
         city.power_on(&name);
     }
+
     city.settle();
     assert!(
         matches!(city.phase(2), ReleasePhase::Failed(why) if why.contains("was lost")),
@@ -145,15 +150,19 @@ fn another_node_takes_a_share_over_with_a_higher_epoch() {
     let (mut city, id) = (ControlPlane::of(&["n1", "n2", "n3"]), ResourceId::from_u128(9));
     city.add(id, "files", Spec::Volume(share()));
     city.settle();
+
     let head = |city: &ControlPlane| city.town.state.storage.volumes[&id].head.expect("it is served");
     let first = head(&city);
     let name = name_of(&city, Some(first.node));
     city.power_off(&name);
     city.settle();
+
     let second = head(&city);
     assert!(second.node != first.node && second.epoch > first.epoch);
+
     let pool = &routing(&city.town.state, second.node).pools[&format!("share-{id}")];
     assert_eq!(pool.backends.iter().map(|it| it.place.node).collect::<Vec<_>>(), [second.node]);
+
     city.power_on(&name);
     city.settle();
     assert_eq!(head(&city), second, "it does not move back");
@@ -164,11 +173,14 @@ fn only_the_server_of_an_exported_volume_has_its_portal_and_another_node_takes_o
     let (mut city, id) = (ControlPlane::of(&["n1", "n2", "n3"]), ResourceId::from_u128(9));
     let external = ExternalNetwork::new("192.0.2.0/29".parse().expect("a range"));
     city.add(ResourceId::from_u128(8), "public", Spec::ExternalNetwork(external));
+
     let volume = Volume::new(64, 3);
     city.add(id, "archive", Spec::Volume(volume));
+
     let allow = ["198.51.100.7/32".parse().expect("a range")];
     city.add(id, "archive", Spec::IscsiExport(IscsiExport::new(id, allow.into())));
     city.settle();
+
     let served = |city: &ControlPlane| {
         let state = &city.town.state;
         let head = state.storage.volumes[&id].head.expect("it is served");
@@ -181,13 +193,17 @@ fn only_the_server_of_an_exported_volume_has_its_portal_and_another_node_takes_o
             let backends = routing.pools.get(&format!("iscsi-{id}")).map_or(0, |pool| pool.backends.len());
             assert_eq!([portals, floating, backends], [usize::from(node == head.node); 3]);
         }
+
         head
     };
+
     let (first, before) = (served(&city), city.town.state.clone());
     city.power_off(&name_of(&city, Some(first.node)));
     city.settle();
+
     let second = served(&city);
     assert!(second.node != first.node && second.epoch > first.epoch);
+
     let mut moved = before.clone();
     moved.storage = city.town.state.storage.clone();
     assert!(!scp_agent::network::is_same(&before, &moved), "the networks follow the server");
@@ -231,11 +247,13 @@ fn instances_packages_and_routes_leave_a_country_that_a_rule_excludes() {
     city.town
         .propose(Actor::Node(node), Command::UpdateNode(Box::new(UpdateNode { node, profile })))
         .expect("it moves");
+
     let clauses = vec!["internal:home".parse().expect("a clause")];
     let rules =
         DataRules { classes: ["internal".parse().expect("a class")].into(), policy: Policy { clauses } };
     city.ask(Command::SetDataRules(Box::new(SetDataRules { project: PROJECT, rules, moves_data: true })));
     city.settle();
+
     let state = &city.town.state;
     assert!(city.fewest == 3 && !city.serving().contains(&"n3"), "{:?}", city.serving());
     assert!(state.compute.images.values().all(|image| !image.replicas.contains_key(&node)));

@@ -77,12 +77,14 @@ fn labels(city: &mut ControlPlane) -> Vec<String> {
 fn a_push_stages_beside_the_old_instance_and_then_replaces_it_in_place() {
     let mut city = wiki();
     assert_eq!(labels(&mut city), ["1 release", "1 web.0"]);
+
     let home = server(&city);
     city.push(&[]);
     run_checked(&mut city);
     assert_eq!(labels(&mut city), ["2 stage", "2 release", "2 web.0"]);
     assert_eq!((city.serving(), city.phase(2)), (vec![&*home], &ReleasePhase::Live));
     assert!(routing(&city.town.state, city.town.node("n1")).pools[&pool_name(KEY)].holds_requests);
+
     city.change(|app| app.template.restarts += 1);
     run_checked(&mut city);
     assert_eq!(labels(&mut city), ["3 web.0"]);
@@ -95,6 +97,7 @@ fn a_conflict_stops_nothing_and_the_live_release_returns_after_a_failed_start() 
     city.push(&[("BROKEN", "stage")]);
     run_checked(&mut city);
     assert_eq!((labels(&mut city), city.fewest), (vec!["2 stage".to_owned()], 1));
+
     city.push(&[("BROKEN", "web")]);
     run_checked(&mut city);
     assert_eq!(city.started.last().and_then(|it| it.merge), Some(Conflicts::Keep));
@@ -133,6 +136,7 @@ fn the_instance_follows_its_share_from_a_lost_or_drained_server_and_stays_on_the
     city.power_off(&lost);
     run_checked(&mut city);
     assert!(city.serving() == [&server(&city)] && server(&city) != lost);
+
     for is_last in [false, true] {
         let (name, starts) = (server(&city), city.starts("web"));
         city.ask(Command::DrainNode(DrainNode { node: city.town.node(&name), keeps_data: true }));
@@ -149,9 +153,11 @@ fn a_task_runs_beside_the_instance_and_a_drain_waits_for_it() {
     run_task(&mut city, "wait");
     run_checked(&mut city);
     assert!(city.started.last().is_some_and(|it| it.label == "task.1" && it.merge.is_none()));
+
     city.ask(Command::DrainNode(DrainNode { node: city.town.node(&home), keeps_data: true }));
     run_checked(&mut city);
     assert_eq!((city.serving(), city.fewest), (vec![&*home], 1));
+
     city.ask(Command::CancelTask(CancelTask { app: SHOP, task: 1 }));
     run_checked(&mut city);
     assert!(city.serving() == [&server(&city)] && server(&city) != home);
@@ -166,12 +172,15 @@ fn scaling_moves_the_files_to_the_network_and_back_and_a_failure_restores_the_sc
     });
     run_checked(&mut city);
     assert_eq!((city.app().scale, city.serving().len()), (ONE, 1));
+
     city.change(|app| app.scale = Scale { min: 3, max: 3 });
     run_checked(&mut city);
     assert_eq!(city.serving(), ["n1", "n2", "n3"]);
+
     city.push(&[]);
     run_checked(&mut city);
     assert_eq!((city.serving().len(), city.status().next), (3, None));
+
     city.change(|app| app.scale = ONE);
     run_checked(&mut city);
     assert_eq!(city.serving(), [&server(&city)]);
@@ -185,6 +194,7 @@ fn an_application_is_converted_in_both_directions_without_a_gap() {
     run_checked(&mut city);
     assert_eq!((city.serving(), city.fewest), (vec![&*server(&city)], 1));
     assert!(city.status().instances.values().all(|it| it.job == Job::Web(0)));
+
     city.change(|app| app.template.persistence = None);
     run_checked(&mut city);
     assert_eq!((city.status().live, city.fewest), (Some(3), 1));

@@ -52,6 +52,7 @@ fn the_first_release_is_built_and_migrated_once_and_runs_on_two_nodes() {
     let labels: Vec<&str> = city.started.iter().map(|order| order.label.as_str()).collect();
     assert_eq!(labels, ["build", "release", "web.0", "web.1"]);
     assert!(matches!(city.serving()[..], [a, b] if a != b), "{:?}", city.serving());
+
     let web = &city.started[2];
     assert_eq!((web.env["PORT"].as_str(), &web.hosts[..]), ("8080", &["shop.apps.internal".to_owned()][..]));
     assert!(web.card.as_ref().is_some_and(|card| !card.addresses.is_empty()));
@@ -101,6 +102,7 @@ fn a_release_whose_instance_crashes_before_the_switch_fails() {
     city.push(&[]);
     city.run_until(|city| city.starts("web") == 3);
     disturb(&city, 2, 1, &InstanceRun::Unhealthy("status 500".into()));
+
     city.run_until(|city| city.status().next.is_none());
     assert!(
         matches!(city.phase(2), ReleasePhase::Failed(it) if it.contains("status 500")),
@@ -133,6 +135,7 @@ fn a_push_during_a_migration_waits_for_it() {
     city.change(|app| app.template.program.release_command = Some("true".into()));
     city.settle();
     assert_eq!((city.phase(2), city.phase(3)), (&ReleasePhase::Cancelled, &ReleasePhase::Preparing));
+
     city.town.pass_ms(HOUR_MS);
     city.settle();
     assert_eq!((city.status().live, city.starts("release")), (Some(3), 2));
@@ -160,8 +163,10 @@ fn a_release_that_fits_nowhere_fails_after_ten_minutes_in_which_the_application_
     city.town.pass_ms(9 * 60_000);
     city.settle();
     assert_eq!(city.phase(2), &ReleasePhase::Starting);
+
     city.town.pass_ms(60_000);
     city.settle();
+
     let ReleasePhase::Failed(why) = city.phase(2) else { panic!("{:?}", city.phase(2)) };
     assert!(why.contains("for 10 minutes") && why.contains("5000 needed"), "{why}");
     assert_eq!((city.status().live, city.serving().len(), city.app().template.memory_mib), (Some(1), 2, 512));
@@ -193,9 +198,11 @@ fn the_number_of_instances_follows_the_load_within_its_bounds() {
     });
     city.run(120);
     assert_eq!(city.serving(), ["n1", "n2", "n3"]);
+
     disturb(&city, 1, 3, &InstanceRun::Healthy(Load::Low));
     city.run(280);
     assert_eq!(city.serving().len(), 3);
+
     city.run(700);
     assert_eq!((city.serving().len(), city.starts("web")), (1, 3));
 }
@@ -206,6 +213,7 @@ fn a_cron_job_runs_each_minute_and_fills_no_history() {
     city.change(|app| every_minute(app, "true"));
     city.town.pass_ms(60_000 - city.town.now.0 % 60_000);
     city.run(30);
+
     let (events, history) = (city.town.state.next_event, city.town.state.residency.past_holdings.len());
     city.run(300);
     assert_eq!(city.starts("cron.often"), 6);
@@ -221,6 +229,7 @@ fn a_cron_job_does_not_overlap_itself_or_run_while_stopped() {
     let mut city = ControlPlane::with_shop(|app| every_minute(app, "wait"));
     city.run(200);
     assert_eq!(city.starts("cron"), 1);
+
     let mut city = ControlPlane::with_shop(|_| {});
     city.change(|app| {
         every_minute(app, "true");
@@ -240,6 +249,7 @@ fn drains_and_cron_jobs_go_on_after_the_clock_is_set_back() {
     city.run_until(|city| city.status().live == Some(2));
     city.town.now = right;
     city.ask(Command::CorrectTime(CorrectTime { to: right }));
+
     let before = city.starts("cron");
     city.run(70);
     assert!(city.status().instances.values().all(|it| it.release == 2));
@@ -262,9 +272,11 @@ fn an_application_returns_from_the_trash_without_a_build_or_a_migration() {
     city.ask(Command::MoveToTrash(MoveToTrash::new(subject)));
     city.town.pass_ms(2 * HOUR_MS);
     city.settle();
+
     let state = &city.town.state;
     assert!(state.nodes.keys().all(|node| city.sandboxes.on(*node).is_empty()));
     assert!(state.nodes.keys().all(|node| scp_agent::routing::routing(state, *node).routes.is_empty()));
+
     city.ask(Command::RestoreFromTrash(RestoreFromTrash { subject, name: None }));
     city.settle();
     assert_eq!((city.serving().len(), city.starts("build"), city.starts("release")), (2, 1, 1));
@@ -274,12 +286,15 @@ fn an_application_returns_from_the_trash_without_a_build_or_a_migration() {
 fn archives_that_no_kept_release_uses_are_deleted_after_an_hour() {
     let mut city = ControlPlane::with_shop(|_| {});
     let (first, unused) = (city.app().template.package, city.upload());
+
     for _ in 0..scp_state::limits::RELEASES_KEPT {
         city.push(&[]);
         city.settle();
     }
+
     let has = |city: &ControlPlane, id| city.town.state.compute.images.contains_key(&id);
     assert!(has(&city, first) && has(&city, unused));
+
     city.town.pass_ms(HOUR_MS);
     city.settle();
     assert!(!has(&city, first) && !has(&city, unused));

@@ -84,12 +84,14 @@ impl Server {
             // The image was lost since the agent last observed it.
             return Err(Failure { class: FailureClass::Retryable, message: "its image is not here".into() });
         }
+
         if let Some(instance) = self.vms.get(&order.vm) {
             assert_eq!(
                 instance.fact.epoch, order.epoch,
                 "an older instance is removed before a new one starts"
             );
         }
+
         let now = self.now;
         let instance = self.vms.entry(order.vm).or_insert_with(|| Instance {
             fact: VmFact::new(order.vm, order.epoch, 0, RunState::Stopped),
@@ -97,6 +99,7 @@ impl Server {
             starts: 0,
         });
         (instance.fact.generation, instance.fact.reboots) = (order.generation, order.reboots);
+
         match instance.fact.run {
             RunState::Running => {}
             RunState::Paused => instance.fact.run = RunState::Running,
@@ -105,9 +108,11 @@ impl Server {
                 instance.starts += 1;
             }
         }
+
         if order.is_paused {
             instance.fact.run = RunState::Paused;
         }
+
         Ok(vec![Fact::Vm(instance.fact.clone())])
     }
 

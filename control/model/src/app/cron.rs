@@ -76,11 +76,13 @@ impl FromStr for Schedule {
             "@yearly" | "@annually" => "0 0 1 1 *",
             fields => fields,
         };
+
         let [minute, hour, day, month, weekday] = expanded.split_whitespace().collect::<Vec<_>>()[..] else {
             return Err(format!(
                 "{text:?} is not a schedule: write minute, hour, day, month and weekday, as in \"30 2 * * *\", or @daily"
             ));
         };
+
         let weekdays = field(weekday, "weekday", 0..=7, &WEEKDAYS)?;
         Ok(Self {
             minutes: field(minute, "minute", 0..=59, &[])?,
@@ -104,6 +106,7 @@ fn field(text: &str, what: &str, range: RangeInclusive<u8>, names: &[&str]) -> R
         let named = (least..).zip(names).find(|(_, name)| **name == word).map(|(number, _)| number);
         named.or_else(|| word.parse().ok()).filter(|number| range.contains(number)).ok_or_else(wrong)
     };
+
     let mut bits = 0;
     for part in text.split(',') {
         let (span, step) = part.split_once('/').map_or((part, None), |(span, step)| (span, Some(step)));
@@ -113,6 +116,7 @@ fn field(text: &str, what: &str, range: RangeInclusive<u8>, names: &[&str]) -> R
             None if step.is_some() => (number(span)?, most),
             None => (number(span)?, number(span)?),
         };
+
         let step: usize = step.map_or(Ok(1), str::parse).map_err(|_| wrong())?;
         if step == 0 || first > last {
             return Err(wrong());
@@ -145,6 +149,7 @@ impl Schedule {
     fn matches(&self, at: Timestamp) -> bool {
         let seconds = i64::try_from(at.0 / 1000).unwrap_or(i64::MAX);
         let Ok(at) = time::OffsetDateTime::from_unix_timestamp(seconds) else { return false };
+
         let has = |bits: u64, value: u8| bits >> value & 1 == 1;
         let day = has(self.days, at.day());
         let weekday = has(self.weekdays, at.weekday().number_days_from_sunday());
@@ -178,6 +183,7 @@ mod tests {
         ] {
             assert_eq!(text.parse::<Schedule>().unwrap().last_due(at(0, 0, 0), at(9, 12, 7)), last, "{text}");
         }
+
         let every_minute: Schedule = "* * * * *".parse().unwrap();
         assert_eq!(every_minute.last_due(at(1, 0, 0), at(1, 0, 0).plus_ms(59_999)), None);
     }

@@ -103,6 +103,7 @@ impl Private {
             forms
                 .any(|form| form.rsplit_once('.').is_some_and(|(_, own)| words(list).any(|word| word == own)))
         };
+
         let listed = LIST.iter().find(|(_, extensions, names)| {
             words(names).any(|word| word == name) || has_extension(extensions)
         });
@@ -135,6 +136,7 @@ pub fn name_pattern() -> String {
     fn any<'a>(lists: impl IntoIterator<Item = &'a str>) -> String {
         lists.into_iter().flat_map(words).collect::<Vec<_>>().join("|").replace('.', r"\.")
     }
+
     let extensions = any(LIST.map(|it| it.1));
     let names = any(LIST.map(|it| it.2));
     let endings = any([ENDINGS]);

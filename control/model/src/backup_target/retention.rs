@@ -49,6 +49,7 @@ impl Series<'_> {
             (number(*from)..=number(*until))
                 .for_each(|period| periods.entry(period).or_default().push(position));
         }
+
         let count = u64::from(count);
         let expected = (count * length_ms).div_ceil(self.every_ms.max(length_ms));
         let ranked = periods.into_iter().rev().zip(0u64..);
@@ -94,16 +95,19 @@ impl BackupRetention {
             kept.extend(of_day.first().into_iter().chain(of_day.last()));
             kept.extend(of_day.iter().filter(|index| backups[**index].0 < backups[**index].1));
         }
+
         let recent: BTreeSet<usize> = days.iter().take(2).flatten().copied().collect();
         let mut hours = BTreeSet::new();
         kept.extend(recent.iter().filter(|index| hours.insert(backups[**index].1.0 / HOUR_MS)));
         kept.extend(recent.iter().rev().take(RECENT_KEPT));
+
         if self.weeks > 0 {
             kept.extend(series.periods(self.weeks, WEEK_MS, week).iter().map(|period| period[0]));
         }
         if self.months > 0 {
             kept.extend(series.periods(self.months, MONTH_MS, month).iter().map(|period| period[0]));
         }
+
         kept
     }
 }
@@ -113,6 +117,7 @@ impl FromStr for BackupRetention {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         const FORM: &str = "write days, weeks and months, each at most once: for example 30d or 14d,8w,12m";
+
         let mut retention = Self { days: 0, weeks: 0, months: 0 };
         for part in text.split(',').map(str::trim) {
             let (number, unit) = part.split_at(part.find(|c: char| !c.is_ascii_digit()).ok_or(FORM)?);
@@ -123,6 +128,7 @@ impl FromStr for BackupRetention {
                 "y" | "years" => (&mut retention.months, 12),
                 _ => return Err(FORM),
             };
+
             let count = number.parse::<u16>().ok().and_then(|count| count.checked_mul(scale));
             *field = count.filter(|count| *count > 0 && *field == 0).ok_or(FORM)?;
         }

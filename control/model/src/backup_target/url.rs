@@ -16,17 +16,20 @@ impl TargetLocation {
     pub fn from_url(url: &str) -> Result<Self, &'static str> {
         const MOUNT: &str =
             "mount this share on the servers and name the folder, or use sftp://USER@HOST/PATH";
+
         if url.len() > URL_BYTES_MAX || control_character(url).is_some() {
             return Err("must be one line of at most 512 bytes");
         }
         if url.starts_with("//") || url.starts_with(r"\\") {
             return Err(MOUNT);
         }
+
         if url.starts_with('/') {
             let path =
                 Some(normalised(url)?).filter(|it| !it.is_empty()).ok_or("must be a folder below /")?;
             return Ok(Self::Folder { path: format!("/{path}") });
         }
+
         if let Some(city) = url.strip_prefix("partner:") {
             return Name::new(city).map(|city| Self::Partner { city }).map_err(|_| "write partner:CITY");
         }
@@ -34,6 +37,7 @@ impl TargetLocation {
             let scp = "write sftp://USER@HOST/PATH, or sftp://USER@HOST/~/PATH below the user's home";
             return Err(if url.contains('@') { scp } else { FORMS });
         };
+
         let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
         match scheme.to_ascii_lowercase().as_str() {
             "sftp" | "ssh" => sftp(authority, &normalised(path)?),
@@ -102,10 +106,12 @@ fn is_word(text: &str, punctuation: &str) -> bool {
 
 fn host_and_port(text: &str) -> Result<(&str, Option<u16>), &'static str> {
     const FORM: &str = "write the host as NAME, NAME:PORT or [IPV6]:PORT, and a slash before the path";
+
     let (host, port) = match text.rsplit_once(':').filter(|_| !text.ends_with(']')) {
         Some((host, port)) => (host, Some(port.parse::<u16>().ok().filter(|port| *port > 0).ok_or(FORM)?)),
         None => (text, None),
     };
+
     match host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
         Some(address) if address.parse::<Ipv6Addr>().is_ok() => Ok((address, port)),
         None if is_word(host, ".-_") => Ok((host, port)),
@@ -115,14 +121,17 @@ fn host_and_port(text: &str) -> Result<(&str, Option<u16>), &'static str> {
 
 fn sftp(authority: &str, path: &str) -> Result<TargetLocation, &'static str> {
     const FORM: &str = "needs a user and a folder: sftp://USER@HOST/PATH";
+
     let (user, address) = authority.rsplit_once('@').ok_or(FORM)?;
     if user.contains(':') {
         return Err(HAS_SECRET);
     }
+
     let (host, port) = host_and_port(address)?;
     if !is_word(user, ".-_@") || matches!(path, "" | "~") {
         return Err(FORM);
     }
+
     Ok(TargetLocation::Sftp {
         user: user.into(),
         host: host.to_ascii_lowercase(),
@@ -136,17 +145,20 @@ fn s3(scheme: &str, authority: &str, path: &str) -> Result<TargetLocation, &'sta
     if authority.contains('@') || path.contains(['@', '?']) {
         return Err(HAS_SECRET);
     }
+
     let authority = authority.to_ascii_lowercase();
     let (host, _) = host_and_port(&authority)?;
     let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
     if !is_word(bucket, ".-_") {
         return Err("needs a host and a bucket: s3://HOST/BUCKET/PREFIX");
     }
+
     // Infer the region from the host name, which is `s3.REGION.DOMAIN.TLD` at many providers.
     let region = match host.split('.').collect::<Vec<_>>()[..] {
         ["s3", region, _, _] if region.contains('-') => region,
         _ => "us-east-1",
     };
+
     Ok(TargetLocation::S3 {
         endpoint: format!("{scheme}://{authority}"),
         region: region.into(),

@@ -248,6 +248,7 @@ mod tests {
     #[test]
     fn values_get_one_spelling_and_invalid_ones_are_refused() {
         use Engine::{Mysql, Postgres};
+
         let cases = [
             (Postgres, "work_mem", "16 MiB", Some("16MB")),
             (Postgres, "WORK_MEM", "1536k", Some("1536kB")),
@@ -269,11 +270,13 @@ mod tests {
             (Mysql, "sql_mode", "no_zero_date, ansi,ANSI", Some("ANSI,NO_ZERO_DATE")),
             (Mysql, "sql_mode", "ANSI,ORACLE", None),
         ];
+
         for (engine, name, text, stored) in cases {
             let values = &find(engine, name).unwrap().values;
             assert_eq!(values.parse(text, 256).as_deref(), stored, "{name} = {text}");
             assert_eq!(stored.and_then(|stored| values.parse(stored, 256)).as_deref(), stored);
         }
+
         assert!(find(Postgres, "synchronous_commit").is_none() && find(Mysql, "work_mem").is_none());
     }
 }

@@ -33,6 +33,7 @@ fn names<'a>(services: impl IntoIterator<Item = &'a ServiceFacts>) -> String {
     let mut names: Vec<&str> = services.into_iter().filter_map(|service| service.name.as_deref()).collect();
     names.sort_unstable();
     names.dedup();
+
     match names.split_at(names.len().min(NAMED_MAX)) {
         ([], _) => String::new(),
         (all, []) => format!(" ({})", all.join(", ")),
@@ -77,6 +78,7 @@ pub(super) fn summary(services: &[ServiceFacts]) -> String {
             [first @ .., last] => format!("{} and {last} {verb}{names}. ", first.join(", ")),
         }
     };
+
     let paused = names(services.iter().filter(|service| service.state == ServiceState::Paused));
     sentence(ServiceState::Working, "works", "work", "")
         + &sentence(ServiceState::Starting, "is starting", "are starting", "")

@@ -38,6 +38,7 @@ impl Message {
             text.push_str(self.parameters.get(name)?);
             text.push_str(rest);
         }
+
         Some(text)
     }
 

@@ -45,6 +45,7 @@ impl Lan {
         if payload.forwardable().is_some_and(|(_, port)| self.platform_ports.contains(&port)) {
             return Some(Step::PlatformPorts);
         }
+
         let allows = |allowance: &Allowance| {
             allowance.to.contains(to) && allowance.protocol.has(payload, IpFamily::V4)
         };

@@ -86,6 +86,7 @@ impl GroupRule {
             Some(Source::Range(range)) => Source::Range(range),
             Some(Source::Group(group) | Source::GroupIn(group, _)) => Source::GroupIn(group, self.family),
         };
+
         let protocol = match self.protocol {
             Protocol::Tcp { first: 0, last } => Protocol::Tcp { first: 1, last },
             Protocol::Udp { first: 0, last } => Protocol::Udp { first: 1, last },

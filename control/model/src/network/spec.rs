@@ -231,6 +231,7 @@ pub fn protocol(text: &str) -> Result<Protocol, String> {
         Some((word, ports)) => (word.trim(), Some(ports.trim())),
         None => (text.as_str(), None),
     };
+
     let range = |ports: Option<&str>| -> Result<(u16, u16), String> {
         let Some(ports) = ports else { return Ok((1, u16::MAX)) };
         let (first, last) = ports.split_once('-').unwrap_or((ports, ports));
@@ -238,6 +239,7 @@ pub fn protocol(text: &str) -> Result<Protocol, String> {
             let port = text.trim().parse::<u16>().ok().filter(|port| *port > 0);
             port.ok_or_else(|| format!("{text:?} is not a port: 1 to 65535, or a range as 8000-8010"))
         };
+
         let first = port(first)?;
         let last = port(last)?;
         if first > last {
@@ -245,6 +247,7 @@ pub fn protocol(text: &str) -> Result<Protocol, String> {
         }
         Ok((first, last))
     };
+
     match (word, ports) {
         ("tcp", ports) => range(ports).map(|(first, last)| Protocol::Tcp { first, last }),
         ("udp", ports) => range(ports).map(|(first, last)| Protocol::Udp { first, last }),
@@ -282,6 +285,7 @@ mod tests {
         ] {
             assert_eq!(protocol(text), Ok(expected), "{text}");
         }
+
         for (text, why) in [
             ("tcp:0", "not a port"),
             ("tcp:70000", "not a port"),

@@ -94,6 +94,7 @@ mod tests {
         let office =
             Rule { protocol: Protocol::Any, from: Source::Range("10.1.0.0/16".parse().expect("a range")) };
         let policy = Policy { rules: [WEB, office].into() };
+
         let member: IpAddr = "10.0.0.5".parse().expect("an address");
         let groups = [(GROUP, [member].into())].into();
         let found = |from: &str, payload| {
@@ -102,6 +103,7 @@ mod tests {
         };
         assert_eq!(found("10.0.0.5", Payload::Tcp(80)), Some(WEB));
         assert_eq!(found("10.0.0.5", Payload::Tcp(89)), Some(WEB));
+
         for (from, payload) in [
             ("10.0.0.5", Payload::Tcp(90)),
             ("10.0.0.5", Payload::Udp(80)),
@@ -111,6 +113,7 @@ mod tests {
         ] {
             assert_eq!(found(from, payload), None, "{from} {payload:?}");
         }
+
         assert_eq!(found("10.1.2.3", Payload::Other), Some(office));
     }
 

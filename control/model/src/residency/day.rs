@@ -50,6 +50,7 @@ impl FromStr for Day {
         let is_digits = |part: &str, digits: usize| {
             part.len() == digits && part.bytes().all(|byte| byte.is_ascii_digit())
         };
+
         let mut parts = text.splitn(3, '-');
         let year = parts.next();
         let month = parts.next();
@@ -60,6 +61,7 @@ impl FromStr for Day {
         if !is_digits(year, 4) || !is_digits(month, 2) || !is_digits(day, 2) {
             return Err(ResidencyError::Day);
         }
+
         let year = year.parse().ok();
         let month = month.parse().ok();
         let day = day.parse().ok();

@@ -62,6 +62,7 @@ impl Trail {
             ("x-forwarded-proto", "https"),
             ("x-forwarded-for", "127.0.0.1"),
         ];
+
         let cookies: Vec<String> =
             self.cookies.iter().map(|(name, value)| format!("{name}={value}")).collect();
         let cookie = (!cookies.is_empty()).then(|| ("cookie", cookies.join("; ")));
@@ -136,9 +137,11 @@ fn without_dots(target: &str) -> String {
             segment => segments.push(segment),
         }
     }
+
     if path.ends_with("/.") || path.ends_with("/..") {
         segments.push("");
     }
+
     format!("/{}{query}", segments.join("/"))
 }
 

@@ -84,6 +84,7 @@ fn missing_pages_degrade_a_service_unless_a_new_release_has_removed_them() {
                 _ => recorder.record(Request { code, ..request }, Answer::Status(404), 1, now_ms),
             };
         }
+
         Evidence { traffic: Vec::from_iter(recorder.report(59_000)), ..with_checks(vec![]) }.verdict()
     };
 

@@ -26,6 +26,7 @@ pub(super) fn abandoned_disks(round: &Round<'_>) -> Vec<Command> {
         labels
             .is_some_and(|all| all.iter().any(|(key, value)| (key.as_str(), value.as_str()) == UPLOAD_LABEL))
     };
+
     let uploads: Vec<&Image> = state.compute.images.values().filter(is_upload).collect();
     let is_importing = |project: ProjectId| {
         let mut imports = state.operations.all().filter(|it| it.work.is(OperationKind::ProjectImport));
@@ -33,6 +34,7 @@ pub(super) fn abandoned_disks(round: &Round<'_>) -> Vec<Command> {
             || imports
                 .any(|import| import.work.project() == Some(project) && import.ended_at.is_none_or(is_recent))
     };
+
     let unused =
         uploads.iter().filter(|upload| !upload.settings.is_protected && !state.is_image_used(upload.id));
     unused
@@ -47,8 +49,10 @@ pub(super) fn unused_archives(round: &Round<'_>) -> Vec<Command> {
         .filter(|image| image.is_archive && round.view.now.since_ms(image.created_at) >= ARCHIVE_UNUSED_MS)
         .peekable();
     let Some(mut used) = old.peek().map(|_| round.state.archives_in_use()) else { return Vec::new() };
+
     let operations = round.state.operations.all().filter(|operation| keeps_files(round, operation));
     used.extend(operations.flat_map(|operation| operation.files()));
+
     old.filter(|image| !used.contains(&image.id))
         .map(|image| Command::DeleteArchive(DeleteArchive { id: image.id }))
         .collect()
@@ -63,6 +67,7 @@ fn keeps_files(round: &Round<'_>, operation: &Operation) -> bool {
     if !work.is(OperationKind::ProjectExport) {
         return age_ms < EXPORT_KEPT_MS;
     }
+
     let mut downloads =
         round.state.operations.running.values().filter(|it| it.work.is(OperationKind::ExportDownload));
     age_ms < ARCHIVE_UNUSED_MS

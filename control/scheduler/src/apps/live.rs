@@ -38,6 +38,7 @@ impl<'a> Plan<'_, 'a> {
         if self.app.spec.power != Power::Running {
             return None;
         }
+
         let number = status.live?;
         if status.next.is_some_and(|next| status.web_of(next).next().is_some()) {
             return None;
@@ -48,10 +49,12 @@ impl<'a> Plan<'_, 'a> {
         if self.is_persistent(number) && !self.may_start(number) {
             return None;
         }
+
         let (leaving, staying): (Vec<_>, Vec<_>) =
             self.web_of(Some(number)).into_iter().partition(|(epoch, instance)| {
                 self.must_leave(*epoch, instance) || self.is_sick(number, instance)
             });
+
         let wanted = usize::from(status.wanted);
         let may_grow = staying.len() + leaving.len() < 2 * wanted;
         if may_grow
@@ -60,15 +63,18 @@ impl<'a> Plan<'_, 'a> {
         {
             return Some(step);
         }
+
         if staying.iter().any(|(_, instance)| instance.run == InstanceRun::Starting) {
             return None;
         }
+
         let on_same_node =
             |node: NodeId| staying.iter().filter(|(_, instance)| instance.node == node).count();
         let surplus = staying.iter().filter(|_| staying.len() > wanted);
         let surplus = surplus.max_by_key(|(epoch, instance)| {
             (!self.is_serving(instance), on_same_node(instance.node), Reverse(*epoch))
         });
+
         // At the limit of twice the desired instances, no replacement can start. Drain an unhealthy instance
         // to make room for one.
         let sick = leaving.iter().find(|(_, instance)| !instance.is_healthy() && !may_grow);
@@ -108,6 +114,7 @@ impl<'a> Plan<'_, 'a> {
         let most = staying.iter().map(|(_, instance)| new.mates_on(instance.node)).max().unwrap_or(0);
         let status = self.app.status;
         let is_steady = staying.len() == usize::from(status.wanted) && self.serving(staying) == staying.len();
+
         // Do not rebalance after a failure: only the last failed node is remembered, so the instance would
         // alternate between two bad nodes.
         let is_calm = status.next.is_none() && status.failures.is_none();

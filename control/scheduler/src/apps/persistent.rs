@@ -139,6 +139,7 @@ impl<'a> Plan<'_, 'a> {
             feasibility::obstacle_of_job(state, self.app.resource.id, template, Job::Web(0), node, room)
                 .is_none()
         };
+
         let Some(share) = template.local_share() else { return state.nodes.values().any(fits) };
         state.server_of(share).and_then(|node| state.nodes.get(&node)).is_some_and(fits)
             || self.can_move(template, share)
@@ -151,6 +152,7 @@ impl<'a> Plan<'_, 'a> {
         let Some((number, release)) = status.next.zip(status.newest()) else { return false };
         let has_begun =
             || self.instances().any(|(_, instance)| instance.release == number && instance.job.merges());
+
         let is_due = match release.phase {
             ReleasePhase::Preparing => true,
             ReleasePhase::Starting => self.app.spec.power == Power::Running,
@@ -168,11 +170,13 @@ impl<'a> Plan<'_, 'a> {
         let own = |job: Job| {
             self.instances().find(|(_, instance)| instance.release == number && instance.job == job)
         };
+
         if self.app.status.needs_staging(number) {
             let is_busy = self.instances().any(|(_, instance)| instance.job == Job::Stage);
             let staging = if is_busy { None } else { self.place(board, number, Job::Stage) };
             return staging.or_else(|| self.fail_if_overdue(board, number, Job::Stage));
         }
+
         if let Some(placed) = own(job) {
             let is_ready = placed.1.is_web() && self.is_serving(placed.1);
             return self.relapsed(&[placed]).or(is_ready.then_some(AppStep::Promote));
@@ -180,12 +184,14 @@ impl<'a> Plan<'_, 'a> {
         if !self.is_switching() {
             return self.fail_if_overdue(board, number, job);
         }
+
         let rivals: Vec<Placed<'a>> = self.rivals_of(number).collect();
         if !rivals.is_empty() || self.awaits_files(number) {
             let running =
                 rivals.iter().find(|(_, instance)| instance.is_web() && instance.draining_since.is_none());
             return running.map(|(epoch, _)| AppStep::Drain(*epoch));
         }
+
         self.place(board, number, job).or_else(|| self.fail_if_overdue(board, number, job))
     }
 
@@ -206,6 +212,7 @@ impl<'a> Plan<'_, 'a> {
         else {
             return self.may_start(live).then(|| self.place(board, live, Job::Web(0)))?;
         };
+
         let state = self.round.state;
         let template = self.template(live)?;
         let node = state.nodes.get(&instance.node).filter(|node| node.is_up())?;

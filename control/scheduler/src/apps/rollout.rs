@@ -44,6 +44,7 @@ impl<'a> Plan<'_, 'a> {
             }
             _ => return None,
         };
+
         self.place(board, number, job).or_else(|| self.fail_if_overdue(board, number, job))
     }
 
@@ -51,15 +52,18 @@ impl<'a> Plan<'_, 'a> {
     pub(super) fn fail_if_overdue(&self, board: &Board<'a>, number: u64, job: Job) -> Option<AppStep> {
         let state = self.round.state;
         let release = self.app.status.releases.get(&number)?;
+
         if self.instances().any(|(_, instance)| instance.release == number)
             || state.is_held_by_restore(Subject::Resource(self.app.resource.key()))
         {
             return None;
         }
+
         if let Some(root) = state.awaited_root(self.app) {
             let why = state.root_obstacle(&root, release.created_at)?.english();
             return Some(AppStep::FailRollout { why });
         }
+
         let root = state.archive_for(&release.template.program).and_then(|id| state.compute.images.get(&id));
         let since = release.waiting_since.max(self.round.view.leader_since);
         if self.age_ms(root.map_or(since, |image| since.max(image.created_at)))
@@ -67,9 +71,11 @@ impl<'a> Plan<'_, 'a> {
         {
             return None;
         }
+
         if let Some(awaited) = state.awaited_data(release) {
             return Some(AppStep::FailRollout { why: awaited.english() });
         }
+
         let new = NewInstance::of(self.app, number, job)?;
         let cause = |slot: &Slot<'a>| match new.obstacle(board, slot) {
             Some(obstacle) => format!("{} {obstacle}", slot.node.profile.name),
@@ -78,6 +84,7 @@ impl<'a> Plan<'_, 'a> {
             }
             None => format!("{} does not answer", slot.node.profile.name),
         };
+
         let causes: Vec<String> = board.slots.iter().take(CAUSES_MAX).map(cause).collect();
         let label = job.label();
         let causes = causes.join("; ");
@@ -90,26 +97,31 @@ impl<'a> Plan<'_, 'a> {
         let status = self.app.status;
         let new = self.web_of(Some(number));
         let old = self.web_of(status.live);
+
         if new.len() < usize::from(status.wanted)
             && let Some(step) = self.place(board, number, self.next_web(number))
         {
             return Some(step);
         }
+
         if scp_mutant::on("last-instance-unguarded") && !new.is_empty() && !old.is_empty() {
             return Some(AppStep::Promote);
         }
         if let Some(step) = self.relapsed(&new) {
             return Some(step);
         }
+
         let healthy = self.serving(&new);
         if healthy > 0 && (healthy == new.len() || self.serving(&old) == 0) {
             return Some(AppStep::Promote);
         }
+
         let is_making_room =
             self.instances().any(|(_, instance)| instance.draining_since.is_some()) || self.awaits_removal();
         if !new.is_empty() || is_making_room {
             return None;
         }
+
         // No node has capacity for a new instance. Remove an old instance if that frees enough, but never the
         // last one that is serving.
         let wanted = NewInstance::of(self.app, number, Job::Web(0))?;
@@ -121,6 +133,7 @@ impl<'a> Plan<'_, 'a> {
                 (others > 0 || !instance.is_healthy()) && wanted.obstacle(board, &slot).is_none()
             })
         };
+
         let drain = old.iter().find(makes_room).map(|(epoch, _)| AppStep::Drain(*epoch));
         drain.filter(|_| self.has_data(number)).or_else(|| self.fail_if_overdue(board, number, Job::Web(0)))
     }

@@ -239,14 +239,17 @@ impl<'a> Rehearsal<'a> {
         if !self.is_drained || copies.is_replaced {
             return;
         }
+
         let unit = copies.of.unit();
         let is_final = |replica: &Replica| match replica.node == self.node {
             true => replica.is_removable || replica.is_unwanted || copies.of.resource.is_trashed(),
             false => replica.has_everything || !self.is_left(replica.node),
         };
+
         if copies.added == 0 && copies.present.iter().all(is_final) {
             self.remaining.insert(unit);
         }
+
         let remedies = self.steps_to_remove(copies);
         self.impact.copies.push(StayingCopy { unit, remedies });
     }
@@ -259,10 +262,12 @@ impl<'a> Rehearsal<'a> {
         if let Some(stop) = stop.filter(|stop| !stop.remedies.is_empty()) {
             return stop.remedies.clone();
         }
+
         // The engines of a database in the trash are stopped, so its members cannot agree to go on without one.
         if of.resource.is_trashed() && matches!(of.data, Data::Database(..)) {
             return vec![Remedy::Purge(id)];
         }
+
         let elsewhere = copies.others.len() + copies.added;
         if stop.is_none() && elsewhere > 0 && elsewhere + 1 == self.off.nodes.len() {
             return Vec::new();
@@ -270,6 +275,7 @@ impl<'a> Rehearsal<'a> {
         if self.off.settings.is_in_maintenance(self.round.view.now) {
             return vec![Remedy::EndMaintenance];
         }
+
         let fewer = match (of.data, u8::try_from(elsewhere).unwrap_or(u8::MAX)) {
             (_, 0) => Remedy::AddServer,
             (Data::Volume(..), count) => Remedy::SetReplicas(id, count),

@@ -161,6 +161,7 @@ impl<'a> Rehearsal<'a> {
             Effect::Pauses(Pause::ReplicaLost) => true,
             Effect::Pauses(_) => effect.stop().is_some(),
         };
+
         if self.impact.effects.get(&service).is_none_or(is_worse) {
             self.impact.effects.insert(service, effect);
         }
@@ -224,6 +225,7 @@ impl<'a> Rehearsal<'a> {
         if state.apps.router_node != Some(self.node) || state.app_settings().address.is_none() {
             return;
         }
+
         let pause = Pause::RouterAddress;
         let effect = if self.is_drained { Effect::Pauses(pause) } else { self.after_failover(pause) };
         for app in state.apps().filter(|app| live_release(*app).is_some()) {

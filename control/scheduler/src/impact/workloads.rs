@@ -80,12 +80,14 @@ impl<'a> Rehearsal<'a> {
         if self.off.root_of(vm.id).is_none() && self.is_lost_with_node(vm.spec.image) {
             return Some(stop(Cause::OnlyCopy, Vec::new()));
         }
+
         let hold = self.off.evacuation_hold(self.off.nodes.get(&self.node)?, self.round.view.now);
         if self.departure != Departure::Removal
             && hold.is_some_and(|hold| hold.reason == HoldReason::Maintenance)
         {
             return Some(stop(Cause::Maintenance, vec![Remedy::EndMaintenance]));
         }
+
         Some(self.after_failover(Pause::Restart))
     }
 
@@ -109,6 +111,7 @@ impl<'a> Rehearsal<'a> {
             Unit::Instance(key) => Some(key.app),
             Unit::Vm(_) | Unit::Replica(_) | Unit::Head(_) | Unit::Member(_) => None,
         });
+
         for app in ids.collect::<BTreeSet<_>>().into_iter().filter_map(|id| state.app(id)) {
             if let Some(effect) = self.move_application(app) {
                 self.record(Subject::Resource(app.resource.key()), effect);
@@ -147,17 +150,20 @@ impl<'a> Rehearsal<'a> {
                     self.stay(Unit::Instance(key), obstacles.to_string());
                 }
             }
+
             // After a loss the share moves even to a cordoned node, and a share's server takes its application anyway.
             let takes_it_anyway = |slot: &Slot<'_>| {
                 let open = Node { schedulable: true, ..slot.node.clone() };
                 let is_feasible = new.obstacle(&self.board, &Slot { node: &open, ..*slot }).is_none();
                 is_feasible && cannot_serve(slot).is_none()
             };
+
             if share.is_some()
                 && self.board.slots.iter().filter(|slot| self.is_left(slot.node.id)).any(takes_it_anyway)
             {
                 return Some(self.after_failover(Pause::Restart));
             }
+
             return serving.is_empty().then(|| stop(Cause::NoPlace(obstacles), self.room_for(new, 1)));
         }
         if !serving.is_empty() {

@@ -50,6 +50,7 @@ fn a_server(copies: u32) -> impl Strategy<Value = Server> {
         copies / 4 + 1 => Just(Some(ReplicaStatus::Assigned)),
         1 => Just(Some(ReplicaStatus::Failed { message: String::new(), at: Timestamp(0) })),
     ];
+
     let taken = (0..17u64, 0..17u64, prop_oneof![4 => Just(0u64), 1 => 0..17u64]);
     (0..3u8, 0..SIZES.len(), taken, prop::bool::weighted(0.9), copy)
         .prop_map(|(zone, size, taken, schedulable, copy)| Server { zone, size, taken, schedulable, copy })
@@ -80,6 +81,7 @@ fn a_node(id: NodeId, server: &Server) -> Node {
         reserved: Resources::default(),
         compute: if id.0.is_multiple_of(4) { Compute::Tcg } else { Compute::Kvm },
     };
+
     Node { schedulable: server.schedulable, ..Node::new(id, Default::default(), profile, Timestamp(0)) }
 }
 
@@ -109,6 +111,7 @@ fn a_city(servers: &[Server]) -> State {
         replicas: Default::default(),
         created_at: Timestamp(0),
     };
+
     for (id, server) in (0..).map(NodeId).zip(servers) {
         let node = a_node(id, server);
         let (offered, taken) = (state.offered(&node), server.taken);
@@ -117,10 +120,12 @@ fn a_city(servers: &[Server]) -> State {
             memory_mib: offered.memory_mib * taken.1 / 16,
             disk_mib: offered.disk_mib * taken.2 / 16,
         };
+
         state.derived.allocated.insert(id, allocated);
         state.nodes.insert(id, node);
         image.replicas.extend(server.copy.clone().map(|copy| (id, copy)));
     }
+
     state.compute.images.insert(image.id, image);
     state
 }
@@ -135,6 +140,7 @@ fn a_vm(number: usize, ask: &Ask) -> Vm {
         restart: RestartPolicy::Always,
         ..VmSpec::new(name(0), ProjectId::from_u128(1), name(0), resources, image, [2; 6])
     };
+
     let since = Timestamp(0);
     let status =
         VmStatus { phase: VmPhase::Pending, since, observed_generation: 0, message: None, failures: 0 };
@@ -163,6 +169,7 @@ fn is_sound(order: &Order, board: &Board<'_>) -> bool {
 fn compare(servers: &[Server], asks: &[Ask]) -> Result<(), TestCaseError> {
     let state = a_city(servers);
     let mut vms: Vec<Vm> = asks.iter().enumerate().map(|(number, ask)| a_vm(number, ask)).collect();
+
     // Place a third of the VMs before the scheduler round starts, so that `Board::lift` has placed VMs to free.
     let present = vms.len() / 3;
     for vm in &mut vms[..present] {
@@ -170,6 +177,7 @@ fn compare(servers: &[Server], asks: &[Ask]) -> Result<(), TestCaseError> {
         let (epoch, since) = (scp_model::Epoch(1), Timestamp(0));
         vm.placement = Some(scp_model::sandbox::Placement { node, epoch, since });
     }
+
     let mut state = state;
     for vm in &vms[..present] {
         let node = vm.node().expect("it was placed above");
@@ -178,18 +186,22 @@ fn compare(servers: &[Server], asks: &[Ask]) -> Result<(), TestCaseError> {
             state.derived.groups.insert((vm.spec.project, group.clone(), node, vm.id));
         }
     }
+
     let mut board = Board::new(&state);
     // Vary when the board switches from scanning to the sorted index, so that both are tested.
     board.looks_left = asks.len() % 4 * servers.len();
+
     let mut lifted = std::collections::BTreeSet::new();
     for (ask, vm) in asks.iter().zip(&vms).skip(present) {
         if let Some(at) = ask.lift.filter(|at| *at < present && lifted.insert(*at)) {
             board.lift(&vms[at]);
         }
+
         let skip = |node: NodeId| node.0 % 20 == ask.skip;
         let looked = board.looks_left > 0;
         let best = board.best(vm, skip);
         prop_assert_eq!(best, exhaustive(&board, vm, skip), "{:?}", vm);
+
         if let Some(node) = best {
             board.bind(vm, node);
         }
@@ -197,6 +209,7 @@ fn compare(servers: &[Server], asks: &[Ask]) -> Result<(), TestCaseError> {
         prop_assert!(board.order().is_none_or(|order| is_sound(order, &board)));
         prop_assert!(looked || board.order().is_some());
     }
+
     Ok(())
 }
 

@@ -86,6 +86,7 @@ impl Town {
             counter: 1000,
         };
         let node = town.admission(first, JoinTokenId::from_u128(0));
+
         let admin = CreateUser {
             id: UserId::from_u128(1),
             name: name("admin"),
@@ -94,6 +95,7 @@ impl Town {
             city_roles: [CityRole::Admin].into(),
             grants: BTreeMap::new(),
         };
+
         let init = InitCity {
             city: CityId::from_u128(1),
             name: name("town"),
@@ -106,8 +108,10 @@ impl Town {
             project: PROJECT,
             flavors: Vec::new(),
         };
+
         let local = Actor::Local(town.node(first.name));
         town.must(local, Command::InitCity(Box::new(init)));
+
         let much = 1 << 40;
         let quota =
             Quota { vms: much, vcpus: much, memory_mib: much, disk_mib: much, images: much, keypairs: 0 };
@@ -152,9 +156,11 @@ impl Town {
         let mut key = [0; 32];
         let bytes = shape.name.as_bytes();
         key[..bytes.len()].copy_from_slice(bytes);
+
         let public_key = PublicKey(key);
         let node = node_id_of(&public_key);
         self.nodes.insert(shape.name.into(), node);
+
         let profile = NodeProfile {
             name: name(shape.name),
             zone: name(shape.zone),
@@ -167,6 +173,7 @@ impl Town {
             reserved: Resources::default(),
             compute: shape.compute.clone(),
         };
+
         AdmitNode { token, secret_digest: Digest::default(), node, public_key, profile }
     }
 
@@ -174,6 +181,7 @@ impl Town {
     pub fn image(&mut self, image: &str, held_by: &str) {
         let id = ImageId::from_u128(self.count());
         self.images.insert(image.into(), id);
+
         let content = ImageContent {
             format: ImageFormat::Qcow2,
             size_bytes: 20 << 20,
@@ -181,6 +189,7 @@ impl Town {
             digest: Digest([7; 32]),
             manifest: Digest([8; 32]),
         };
+
         let held_by = self.node(held_by);
         let (name, visibility) = (name(image), Visibility::Public);
         let create = CreateImage {
@@ -200,6 +209,7 @@ impl Town {
         let number = self.count();
         let id = VmId::from_u128(number);
         self.vms.insert(shape.name.into(), id);
+
         let mac_tail = u32::try_from(number).expect("few VMs").to_be_bytes();
         let mac = [2, 0, mac_tail[0], mac_tail[1], mac_tail[2], mac_tail[3]];
         let image = self.image_id(shape.image);
@@ -210,6 +220,7 @@ impl Town {
             power: shape.power,
             ..VmSpec::new(name(shape.name), PROJECT, name("custom"), shape.resources, image, mac)
         };
+
         self.lead(Command::CreateVm(Box::new(CreateVm { id, spec, volumes: Vec::new(), attachments: None })))
             .expect("the VM is created");
     }
@@ -263,6 +274,7 @@ impl Town {
             let update = Command::UpdateNode(Box::new(UpdateNode { node: node.id, profile }));
             self.must(Actor::Node(node.id), update);
         }
+
         let leader = self.leader();
         let raise = self.state.raise_level(leader, self.now).expect("all are upgraded");
         self.must(Actor::Leader(leader), raise);

@@ -29,6 +29,7 @@ impl Effect for RecordAccess {
         if subject != Subject::City && change.state.name_of(subject).is_none() {
             return Err(Rejection::NotFound { subject });
         }
+
         if let Some(abroad) = &self.abroad {
             at_most("bytes of a question", abroad.question.len(), QUESTION_BYTES_MAX)?;
             at_most("bytes of a user's name", abroad.user.as_ref().map_or(0, String::len), USER_BYTES_MAX)?;
@@ -77,6 +78,7 @@ impl Effect for CountersignAudit {
         if !state.resources.contains_key(&key) {
             return Err(Rejection::NotFound { subject: Subject::Resource(key) });
         }
+
         at_most("bytes of a signed hash", self.witness.document.len(), DOCUMENT_BYTES_MAX)?;
         let current: BTreeSet<_> = state.audit_witnesses().map(|(treaty, _)| treaty.id).collect();
         let held =
@@ -94,6 +96,7 @@ impl Effect for CountersignAudit {
                 self.witness.clone()
             }
         };
+
         let now = change.now();
         let witnesses = &mut Arc::make_mut(&mut change.state.audit).witnesses;
         witnesses.retain(|treaty, _| current.contains(treaty));

@@ -27,6 +27,7 @@ impl Effect for AdmitNode {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let now = change.now();
         let token = change.state.join_tokens.get(&self.token);
+
         // Treat a wrong secret like an unknown token, so that guessing reveals nothing.
         let token = token.filter(|token| {
             token.secret_digest == self.secret_digest || scp_mutant::on("token-secret-ignored")
@@ -43,10 +44,13 @@ impl Effect for AdmitNode {
             }
             None => {}
         }
+
         join_approval::check(change.state, token, &self.public_key)?;
         enrol(change, self.node, self.public_key, &self.profile)?;
+
         let token = change.state.join_tokens.get_mut(&self.token);
         token.expect("the token was found above").used = Some((self.node, now));
+
         let used = EventKind::JoinTokenUsed { node: self.node };
         change.event(Subject::JoinToken(self.token), None, used);
         Ok(())
@@ -110,13 +114,16 @@ pub(super) fn profile_is_acceptable(state: &State, id: NodeId, profile: &NodePro
     if taken.is_some_and(|subject| subject != Subject::Node(id)) {
         return Err(Rejection::NameTaken { kind: "node".into(), name: profile.name.to_string() });
     }
+
     line_within("software", &profile.software, SOFTWARE_BYTES_MAX)?;
     if let Compute::None { reason } = &profile.compute {
         line_within("compute.reason", reason, MESSAGE_BYTES_MAX)?;
     }
+
     if !CAPACITY_MAX.holds(profile.capacity) {
         return Err(invalid("capacity", "is larger than any server"));
     }
+
     protocol_is_near(state, id, profile.protocol)
 }
 
@@ -127,6 +134,7 @@ fn protocol_is_near(state: &State, id: NodeId, protocol: u32) -> Verdict {
         let fits = (city..=city.saturating_add(PROTOCOL_DISTANCE_MAX)).contains(&protocol);
         return if fits { Ok(()) } else { Err(Rejection::ProtocolTooFar { node: protocol, city }) };
     }
+
     // At the first format level, compare with each member's protocol. Release 0.1 does so, and may apply the
     // same command, so the results must agree.
     let others = state.nodes.values().filter(|node| node.id != id).map(|node| node.profile.protocol);

@@ -30,6 +30,7 @@ fn amend(it: &Amend, change: &mut Change<'_>) -> Verdict {
     if command.is_some_and(|command| audit::subject_of(command) != it.subject) {
         return Err(invalid("subject", "is not what the command works on"));
     }
+
     if let Some(tag) = it.tag {
         let subject = it.subject;
         match change.state.tag(subject) {
@@ -38,6 +39,7 @@ fn amend(it: &Amend, change: &mut Change<'_>) -> Verdict {
             Some(_) => {}
         }
     }
+
     let is_there = change.state.name_of(it.subject).is_some();
     change.whole(|change| {
         if let Some(command) = command {
@@ -51,6 +53,7 @@ fn amend(it: &Amend, change: &mut Change<'_>) -> Verdict {
                 return Ok(());
             }
         }
+
         if let Some(last_app) = it.restores.as_ref().and_then(|restoration| restoration.last_app.clone()) {
             change.state.set_last_app(it.subject, last_app);
         }
@@ -60,6 +63,7 @@ fn amend(it: &Amend, change: &mut Change<'_>) -> Verdict {
         if it.protects {
             SetProtection { subject: it.subject, is_protected: true }.apply(change)?;
         }
+
         change.label(it.subject, &it.labels)
     })
 }
@@ -75,6 +79,7 @@ impl Change<'_> {
         if self.state.name_of(subject).is_none() {
             return Err(Rejection::NotFound { subject });
         }
+
         let before = self.state.tenancy.labels.get(&subject).cloned().unwrap_or_default();
         let mut labels = (*before).clone();
         for (key, value) in changes {
@@ -83,10 +88,12 @@ impl Change<'_> {
                 None => labels.remove(key),
             };
         }
+
         at_most("labels of one thing", labels.len(), LABELS_MAX)?;
         if labels == *before {
             return Ok(());
         }
+
         match labels.is_empty() {
             true => drop(self.state.tenancy.labels.remove(&subject)),
             false => drop(self.state.tenancy.labels.insert(subject, Arc::new(labels))),

@@ -25,14 +25,17 @@ impl Change<'_> {
         if subject == Subject::City {
             return Err(invalid("annotations", "the city itself has none"));
         }
+
         let name = self.state.name_of(subject).ok_or(Rejection::NotFound { subject })?;
         let before = self.state.annotations(subject);
         let mut after = change.applied_to(before, name);
         within_bounds(&after)?;
+
         let is_changed = after != *before;
         if let (Age::New, Actor::User(user, _)) = (age, self.actor) {
             after.creator = Some(user);
         }
+
         // Update the change time even if the annotations are unchanged, provided that the command wrapped in
         // the `Amend` caused an event. This gives an object without annotations its first change time.
         if is_changed || !self.events.is_empty() {
@@ -42,6 +45,7 @@ impl Change<'_> {
         if is_changed && age == Age::Existing {
             self.event(subject, self.state.project_of(subject), EventKind::Annotated);
         }
+
         Ok(())
     }
 }
@@ -54,6 +58,7 @@ fn within_bounds(annotations: &Annotations) -> Verdict {
     if annotations.metadata.contains_key("") || annotations.tags.contains("") {
         return Err(invalid("annotations", "a key or tag cannot be empty"));
     }
+
     at_most("metadata items of one object", annotations.metadata.len(), ITEMS_MAX)?;
     at_most("tags of one object", annotations.tags.len(), ITEMS_MAX)?;
     at_most("attributes of one object", annotations.attributes.len(), ATTRIBUTES_MAX)?;
@@ -84,6 +89,7 @@ impl State {
                 self.tenancy.annotations.remove(&event.subject);
                 continue;
             };
+
             let stored = self.tenancy.annotations.get_mut(&event.subject).expect("they were found above");
             let annotations = Arc::make_mut(stored);
             annotations.changed_at = event.time;

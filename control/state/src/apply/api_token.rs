@@ -96,10 +96,12 @@ impl Effect for ResumeApiToken {
         let Some(token) = change.state.tenancy.api_tokens.get_mut(&self.id) else {
             return Err(Rejection::NotFound { subject: Subject::ApiToken(self.id) });
         };
+
         if std::mem::take(&mut token.is_suspended) {
             let owner = Subject::User(token.user);
             change.event(owner, None, EventKind::UserChanged);
         }
+
         Ok(())
     }
 }
@@ -112,10 +114,12 @@ impl Effect for RecordApiTokenUse {
         let Some(token) = change.state.tenancy.api_tokens.get(&self.id) else {
             return Err(Rejection::NotFound { subject: Subject::ApiToken(self.id) });
         };
+
         if use_is_due(token, now) {
             let used = ApiToken { used_at: Some(now), ..token.clone() };
             change.state.tenancy.api_tokens.insert(self.id, used);
         }
+
         Ok(())
     }
 }
@@ -158,6 +162,7 @@ pub(super) fn permit(state: &State, proposal: &Proposal, note: &AuditNote) -> Ve
     let Some(token) = token.filter(|token| !token.has_expired(state.time) && !token.is_suspended) else {
         return refused("the API token was revoked or has expired");
     };
+
     if matches!(
         proposal.command,
         Command::RecordApiTokenUse(_) | Command::RecordAccess(_) | Command::RecordAttempt(_)
@@ -165,12 +170,14 @@ pub(super) fn permit(state: &State, proposal: &Proposal, note: &AuditNote) -> Ve
         // These commands only record an access or an attempt, so the token's limits do not apply to them.
         return Ok(());
     }
+
     if matches!(note.subject, Subject::ApiToken(_)) {
         return refused("an API token makes and revokes no tokens");
     }
     if token.limits.is_read_only {
         return refused("the API token is for reading only");
     }
+
     if token
         .limits
         .project
@@ -178,6 +185,7 @@ pub(super) fn permit(state: &State, proposal: &Proposal, note: &AuditNote) -> Ve
     {
         return refused("the API token is for another project");
     }
+
     Ok(())
 }
 

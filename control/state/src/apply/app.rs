@@ -38,16 +38,19 @@ impl Effect for RunTask {
         if status.tasks.values().any(|task| task.id == Some(self.id)) {
             return Ok(());
         }
+
         bytes_within("command", self.command.len(), COMMAND_BYTES_MAX)?;
         if status.live.is_none() {
             return Err(invalid("app", format!("{name} has no live release yet: scpctl app show {name}")));
         }
+
         let live = status.live.and_then(|live| status.releases.get(&live));
         if let Some((service, live)) = self.service.as_ref().zip(live)
             && !live.template.program.all_services().contains_key(service)
         {
             return Err(message::no_such_service(&name, service).invalid("service"));
         }
+
         let active = status.tasks.values().filter(|task| !task.has_ended()).count();
         room_for("running tasks of one application", active, TASKS_ACTIVE_MAX)?;
         change.add_task(
@@ -58,6 +61,7 @@ impl Effect for RunTask {
             self.is_terminal,
             self.service.clone(),
         );
+
         Ok(())
     }
 }
@@ -74,6 +78,7 @@ impl Effect for CancelTask {
             }
             change.fail_task(self.app, self.task, "it was cancelled", None);
         }
+
         Ok(())
     }
 }
@@ -97,16 +102,21 @@ impl Change<'_> {
         let app = self.state.spec_of::<App>(id).expect(KNOWN).clone();
         let now = self.now();
         self.resume_events(&app.template);
+
         let status = self.app_status(id);
         status.wanted = status.wanted.clamp(app.scale.min, app.scale.max);
+
         // Restart the rollout's wait for a node, because the time during which the application was stopped
         // does not count.
         restart_waiting(status, now);
         status.cron_handled.retain(|job, _| app.cron.contains_key(job));
+
         for job in app.cron.keys() {
             status.cron_handled.entry(job.clone()).or_insert(now);
         }
+
         let ports: Vec<ResourceId> = status.instances.values().filter_map(|instance| instance.port).collect();
+
         // If the first release has failed, there is no live release to compare the template with, so compare with the
         // failed one. Otherwise stopping or scaling the application would roll the failed template out again.
         let failed = status
@@ -118,6 +128,7 @@ impl Change<'_> {
             self.create_release(id, app.template);
         }
         self.record_unknown_attempts(id, &BTreeSet::new());
+
         let groups = app.groups.unwrap_or_default();
         for id in ports {
             let port = self.state.spec_of::<Port>(id).filter(|port| port.groups != groups).cloned();
@@ -135,13 +146,16 @@ impl Change<'_> {
         if let Some(release) = status.next.take().and_then(|next| status.releases.get_mut(&next)) {
             release.phase = ReleasePhase::Cancelled;
         }
+
         if status.newest().is_some_and(|live| live.template == template) {
             return;
         }
+
         let is_same_code = |release: &&Release| {
             release.template.package == template.package
                 && release.template.program.builds_like(&template.program)
         };
+
         let built = status.releases.values().filter(is_same_code).find_map(|release| release.code);
         let code = if template.program.needs_build { built } else { Some(template.package) };
         let number = status.releases.keys().next_back().map_or(1, |last| last + 1);
@@ -149,6 +163,7 @@ impl Change<'_> {
         let release =
             Release { template, code, root, phase, created_at, waiting_since: created_at, is_staged: false };
         status.releases.insert(number, release);
+
         status.next = Some(number);
         advance(status, number);
         prune_releases(status);
@@ -168,6 +183,7 @@ impl Change<'_> {
             !(has_ended && is_same(&release.template))
                 || instances.values().any(|instance| instance.release == *number)
         });
+
         app.template.restarts += 1;
         self.respec(key_of(id), Spec::App(app));
     }
@@ -189,15 +205,18 @@ impl Change<'_> {
         if status.next.take_if(|next| *next == number).is_none() {
             return;
         }
+
         status.releases.get_mut(&number).expect(KNOWN).phase = ReleasePhase::Failed(why.clone());
         let live = status.newest().map(|live| live.template.clone());
         self.app_event(id, AppEvent::ReleaseFailed { release: number, why });
+
         let app = self.state.app(id).expect(KNOWN);
         let reverted = live.map(|template| {
             let scale =
                 if template.local_share().is_some() { Scale { min: 1, max: 1 } } else { app.spec.scale };
             Spec::App(App { template, scale, ..app.spec.clone() })
         });
+
         let exists =
             |key: &ResourceKey| self.state.resources.get(key).is_some_and(|resource| !resource.is_trashed());
         if let Some(spec) =
@@ -223,9 +242,11 @@ impl Change<'_> {
         let is_cron = cron.is_some();
         tasks
             .insert(number, Task { id, cron, command, is_terminal, phase, epoch: None, created_at, service });
+
         let ended: Vec<u64> =
             tasks.iter().filter(|(_, task)| task.has_ended()).map(|(number, _)| *number).collect();
         ended.iter().rev().skip(TASKS_KEPT).for_each(|number| drop(tasks.remove(number)));
+
         if !is_cron {
             self.app_event(app, AppEvent::TaskCreated { task: number });
         }
@@ -239,11 +260,13 @@ impl Change<'_> {
         let Some(task) = self.app_status(app).tasks.get_mut(&number).filter(|task| !task.has_ended()) else {
             return;
         };
+
         let failure = match &phase {
             TaskPhase::Failed { why, .. } => Some(why.clone()),
             TaskPhase::Pending | TaskPhase::Running | TaskPhase::Succeeded => None,
         };
         task.phase = phase;
+
         // Record no event for a successful cron run, because a job that runs every minute would push all
         // other events out.
         if failure.is_some() || task.cron.is_none() {
@@ -256,11 +279,13 @@ impl Change<'_> {
         if !self.state.is_trashed(Subject::Resource(key_of(id))) {
             return self.change_app(id);
         }
+
         self.remove_instances(id);
         let status = self.app_status(id);
         if let Some(release) = status.next.take().and_then(|next| status.releases.get_mut(&next)) {
             release.phase = ReleasePhase::Cancelled;
         }
+
         for task in status.tasks.values_mut().filter(|task| !task.has_ended()) {
             task.phase = TaskPhase::Failed { why: "the application was deleted".into(), exit_code: None };
         }
@@ -302,6 +327,7 @@ pub(super) fn advance(status: &mut AppStatus, number: u64) {
             .map(|binding| (binding.database, binding.schema.clone()))
             .collect::<Vec<_>>()
     };
+
     let has_run = status.releases.values().filter(|other| other.phase.was_live()).any(|other| {
         let other = &other.template;
         other.package == own.package

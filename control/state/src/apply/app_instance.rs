@@ -32,10 +32,12 @@ impl Change<'_> {
         let port = self.without_events(|change| change.whole(|change| change.make_port(key, job)));
         let root = self.select_root(app, number, node);
         let is_guarded = matches!(job, Job::Web(_)) && self.state.level >= Level::FIFTH;
+
         let status = self.app_status(app);
         let release = status.releases.get(&number).expect(KNOWN);
         let takes = takes_of_instance(&release.template, job);
         let code = release.code.unwrap_or(release.template.package);
+
         let instance = Instance {
             node,
             release: number,
@@ -50,15 +52,18 @@ impl Change<'_> {
             is_guarded,
         };
         status.instances.insert(key.epoch, instance);
+
         let task = match job {
             Job::Task(number) => status.tasks.get_mut(&number),
             Job::Web(_) | Job::Build | Job::Release | Job::Stage => None,
         };
+
         match task {
             Some(task) => (task.phase, task.epoch) = (TaskPhase::Running, Some(key.epoch)),
             None => self.app_event(app, AppEvent::InstancePlaced { job, release: number, node }),
         }
         self.settle_on(Unit::Instance(key), node, takes);
+
         match port {
             Ok(port) => drop(self.state.derived.instance_ports.insert(port, key)),
             Err(why) => self.fail_instance(key, &format!("it has no port on its network: {why}"), None),
@@ -74,6 +79,7 @@ impl Change<'_> {
         if release.root.is_some() || self.state.level < Level::FOURTH {
             return release.root;
         }
+
         let program = &release.template.program;
         let newest = self.state.archive_for(program);
         if status.next == Some(number) && status.instances.values().all(|instance| instance.release != number)
@@ -81,6 +87,7 @@ impl Change<'_> {
             self.app_status(app).releases.get_mut(&number).expect(KNOWN).root = newest;
             return newest;
         }
+
         let is_served = self.state.nodes.get(&node).is_some_and(|node| node.app_support.serves(program));
         if is_served { None } else { newest }
     }
@@ -102,9 +109,11 @@ impl Change<'_> {
         let name = name.unwrap_or_else(|_| app.resource.name.clone());
         let groups = app.spec.groups.clone().unwrap_or_default();
         let port = Port { groups, ..Port::in_network(network) };
+
         if self.state.resources.contains_key(&ResourceKey { kind: Kind::Port, id }) {
             return Err(super::check::invalid("id", "another port has it"));
         }
+
         self.make(id, project, &name, Spec::Port(port), None).map(|()| id)
     }
 
@@ -114,15 +123,18 @@ impl Change<'_> {
             return;
         };
         self.evict(Unit::Instance(key), node, key.epoch, takes);
+
         let now = self.now();
         let status = self.app_status(key.app);
         status.instances.remove(&key.epoch);
+
         // Restart the rollout's placement timeout if it was waiting for this instance. That includes the
         // build or release command of a cancelled release.
         if status.next == Some(release) || matches!(job, Job::Build | Job::Release) {
             restart_waiting(status, now);
         }
         prune_releases(status);
+
         if let Some(id) = port {
             self.state.derived.instance_ports.remove(&id);
             self.without_events(|change| change.drop_resource(ResourceKey { kind: Kind::Port, id }));
@@ -155,6 +167,7 @@ impl Change<'_> {
             instance.since = now;
             return self.app_event(key.app, AppEvent::InstanceFailed { job, node, why });
         }
+
         self.remove_instance(key);
         match job {
             Job::Web(_) => {
@@ -218,6 +231,7 @@ impl Change<'_> {
         {
             status.failures = None;
         }
+
         // A new cause does not reset the time for which the instance has been unhealthy.
         if !matches!((&instance.run, &run), (InstanceRun::Unhealthy(_), InstanceRun::Unhealthy(_))) {
             instance.since = now;
@@ -229,6 +243,7 @@ impl Change<'_> {
         let build =
             self.state.instance(key).filter(|instance| instance.node == node && instance.job == Job::Build);
         let Some(number) = build.map(|build| build.release) else { return };
+
         let resource = self.state.app(key.app).expect(KNOWN).resource;
         let archive = CreateArchive {
             id: key.archive(),
@@ -238,11 +253,14 @@ impl Change<'_> {
             content: content.clone(),
             held_by: node,
         };
+
         if let Err(why) = self.create_archive(&archive) {
             return self.fail_instance(key, &format!("its result cannot be stored: {why}"), None);
         }
+
         let status = self.app_status(key.app);
         status.releases.get_mut(&number).expect(KNOWN).code = Some(archive.id);
+
         if status.next == Some(number) {
             advance(status, number);
         }

@@ -36,6 +36,7 @@ impl Effect for StepApp {
         let app = state.app(id).filter(|app| !app.resource.is_trashed() && app.status.revision == self.basis);
         let app = app.ok_or_else(|| stale("the application has changed meanwhile"))?;
         check(state, app, &self.step)?;
+
         let key = |epoch: Epoch| InstanceKey { app: id, epoch };
         let now = change.now();
         match &self.step {
@@ -65,6 +66,7 @@ impl Effect for StepApp {
                 change.fail_release(id, number, clipped(why, MESSAGE_BYTES_MAX));
             }
         }
+
         Ok(())
     }
 }
@@ -78,6 +80,7 @@ fn check(state: &State, app: AppRecord<'_>, step: &AppStep) -> Verdict {
             .map(|(epoch, _)| epoch)
             .collect::<Vec<Epoch>>()
     };
+
     let is_guarded = !scp_mutant::on("last-instance-unguarded");
     let holds = match step {
         AppStep::Place { release, job, node } => return may_place(state, app, *release, *job, *node),
@@ -108,6 +111,7 @@ fn check(state: &State, app: AppRecord<'_>, step: &AppStep) -> Verdict {
             status.next.is_some_and(|next| status.instances.values().all(|instance| instance.release != next))
         }
     };
+
     if holds { Ok(()) } else { Err(stale("the application's instances have changed meanwhile")) }
 }
 
@@ -127,9 +131,11 @@ fn may_place(state: &State, app: AppRecord<'_>, number: u64, job: Job, node: Nod
                 && status.tasks.get(&task).is_some_and(|task| task.phase == TaskPhase::Pending)
         }
     };
+
     let template = &release.template;
     let is_persistent =
         |number| status.releases.get(number).is_some_and(|release| release.template.persistence.is_some());
+
     let mut rivals =
         status.instances.values().filter(|instance| instance.release != number && instance.job.merges());
     let is_due = is_due
@@ -149,14 +155,17 @@ pub(super) fn promote(change: &mut Change<'_>, app: ResourceId) {
     if let Some(former) = status.live.replace(release).and_then(|former| status.releases.get_mut(&former)) {
         former.phase = ReleasePhase::Retired;
     }
+
     status.releases.get_mut(&release).expect(KNOWN).phase = ReleasePhase::Live;
     status.failures = None;
     status.scaled_at = now;
+
     for old in
         status.instances.values_mut().filter(|instance| instance.is_web() && instance.release != release)
     {
         old.draining_since.get_or_insert(now);
     }
+
     change.app_event(app, AppEvent::ReleaseLive { release });
 }
 
@@ -167,6 +176,7 @@ fn run_cron(change: &mut Change<'_>, step: &StepApp, job: &Name, due: Timestamp)
         active.len() >= TASKS_ACTIVE_MAX || active.iter().any(|task| task.cron.as_ref() == Some(job));
     let command = app.spec.cron.get(job).filter(|_| !is_busy).map(|job| job.command.clone());
     change.app_status(step.app).cron_handled.insert(job.clone(), due);
+
     if let Some(command) = command {
         change.add_task(step.app, None, Some(job.clone()), command, false, None);
     }

@@ -45,6 +45,7 @@ impl Change<'_> {
     pub(super) fn apply_approved(&mut self, proposal: &Proposal) -> Verdict {
         let command = &proposal.command;
         self.is_logged_in_to_decide(proposal)?;
+
         let numbers = self.state.approvals_of(proposal.actor, command, self.now());
         let numbers = numbers.map_err(|need| Rejection::ApprovalNeeded { need })?;
         let approvals = numbers
@@ -53,6 +54,7 @@ impl Change<'_> {
         let used: Vec<(u64, Approval)> =
             approvals.filter(|(_, approval)| approval.need.action != Guarded::Access).collect();
         effect(command).apply(self)?;
+
         for (number, approval) in used {
             self.state.tenancy.approvals.remove(&number);
             self.approval_event(approval.need.project, ApprovalEvent::Used { number });
@@ -60,9 +62,11 @@ impl Change<'_> {
                 self.state.record_approvers(erase.id, &approval.agreed);
             }
         }
+
         if let (Command::RequestApproval(request), Actor::User(user, _)) = (command, proposal.actor) {
             self.count_requester(user, request);
         }
+
         Ok(())
     }
 
@@ -100,6 +104,7 @@ impl Change<'_> {
     fn add_approval(&mut self, approval: Approval) -> Verdict {
         let now = self.now();
         let listed = || self.state.tenancy.approvals.values().filter(|approval| approval.is_listed(now));
+
         // Requests and emergency accesses are counted separately, so that requests cannot block an emergency
         // access.
         let alike = || listed().filter(|other| other.is_emergency == approval.is_emergency);
@@ -121,6 +126,7 @@ impl Effect for SetTwoPersonRule {
         if (1..AGREEMENTS).contains(&approvers.len()) {
             return Err(invalid("approvers", "are at least two different users"));
         }
+
         for id in approvers {
             let user =
                 state.tenancy.users.get(id).ok_or(Rejection::NotFound { subject: Subject::User(*id) })?;
@@ -131,6 +137,7 @@ impl Effect for SetTwoPersonRule {
                 return Err(scp_model::message::approver_needs_totp(&user.name).invalid("approvers"));
             }
         }
+
         let before = match approvers.is_empty() {
             true => state.tenancy.approvers.remove(project),
             false => state.tenancy.approvers.insert(*project, approvers.clone()),
@@ -138,6 +145,7 @@ impl Effect for SetTwoPersonRule {
         if before.as_ref() == Some(approvers).filter(|approvers| !approvers.is_empty()) {
             return Ok(());
         }
+
         let is_affected = |approval: &Approval| {
             approval.need.rule == *project || project.is_some() && approval.need.project == *project
         };
@@ -155,13 +163,16 @@ impl Effect for RequestApproval {
         if change.state.two_person_rule(need.project).map(|(rule, _)| rule) != Some(need.rule) {
             return Err(invalid("project", "has no two-person rule, so nothing needs approval"));
         }
+
         let coded =
             need.messages.iter().flat_map(|message| message.parameters.values().chain([&message.code]));
         let description: String = coded.chain([&need.what]).map(String::as_str).collect();
         line_within("what", &description, WHAT_BYTES_MAX)?;
+
         if !self.reason.is_empty() {
             line_within("reason", &self.reason, REASON_BYTES_MAX)?;
         }
+
         if change
             .state
             .approval_for(change.actor, need, now)
@@ -169,6 +180,7 @@ impl Effect for RequestApproval {
         {
             return Ok(());
         }
+
         let is_notice = matches!(change.actor, Actor::Local(_)) && need.action == Guarded::ChangeRule;
         let valid_from = is_notice.then(|| now.plus_ms(NOTICE_MS));
         change.add_approval(Approval {
@@ -181,6 +193,7 @@ impl Effect for RequestApproval {
             expires_at: valid_from.map_or(now.plus_ms(REQUEST_MS), |from| from.plus_ms(REQUEST_MS)),
             is_emergency: false,
         })?;
+
         let number = change.index;
         let what = need.what.clone();
         let messages = need.messages.clone();
@@ -198,17 +211,20 @@ impl Effect for DecideApproval {
         let mut approval = known
             .cloned()
             .ok_or_else(|| invalid("number", format!("no open request has the number {number}")))?;
+
         let user = requester(change.actor);
         let is_enabled =
             |user: &UserId| change.state.tenancy.users.get(user).is_some_and(|user| user.enabled);
         let approvers = change.state.two_person_rule(project).map(|(_, approvers)| approvers);
         let approver = user
             .filter(|user| is_enabled(user) && approvers.is_some_and(|approvers| approvers.contains(user)));
+
         let is_own = approval.requester == user;
         if !agrees {
             if approver.is_none() && !is_own {
                 return Err(forbidden("only an approver or the requester closes a request"));
             }
+
             let is_recent = now.since_ms(approval.requested_at) < REPORTED_MS_MIN;
             match approval.is_emergency && (is_own || is_recent) {
                 // End the emergency access, but keep its record so that it is still reported.
@@ -218,11 +234,14 @@ impl Effect for DecideApproval {
                 }
                 false => change.state.tenancy.approvals.remove(&number),
             };
+
             change.approval_event(project, ApprovalEvent::Closed { number });
             return Ok(());
         }
+
         let approver = approver
             .ok_or_else(|| forbidden("only the approvers that the rule names approve, each with a login"))?;
+
         if approval.is_emergency {
             return Err(forbidden("an emergency access is not approved, only closed"));
         }
@@ -232,6 +251,7 @@ impl Effect for DecideApproval {
         if !approval.agreed.insert(approver) {
             return Err(forbidden("you have agreed already; the second person must be another approver"));
         }
+
         let is_approved = approval.agreed.len() >= AGREEMENTS;
         if is_approved {
             let valid_ms = if approval.need.action == Guarded::Access { ACCESS_MS } else { SINGLE_USE_MS };
@@ -249,12 +269,14 @@ impl Effect for OpenEmergencyAccess {
         let now = change.now();
         let user = requester(change.actor);
         state.known_project(self.project)?;
+
         let is_admin = |user| {
             state.tenancy.users.get(&user).is_some_and(|user| user.city_roles.contains(&CityRole::Admin))
         };
         if !user.is_none_or(is_admin) {
             return Err(forbidden("only an administrator has emergency access"));
         }
+
         let need = state.access_need(self.project);
         let need =
             need.ok_or_else(|| invalid("project", "has no two-person rule, so nothing needs approval"))?;
@@ -262,6 +284,7 @@ impl Effect for OpenEmergencyAccess {
         if !(1..=ACCESS_MS / 1000).contains(&self.duration_s) {
             return Err(invalid("duration_s", format!("is 1 to {} seconds (4 hours)", ACCESS_MS / 1000)));
         }
+
         let reason = self.reason.trim().to_owned();
         let until = now.plus_ms(self.duration_s * 1000);
         change.add_approval(Approval {
@@ -274,6 +297,7 @@ impl Effect for OpenEmergencyAccess {
             expires_at: until,
             is_emergency: true,
         })?;
+
         let number = change.index;
         let who = change.actor_name();
         change.approval_event(
@@ -308,6 +332,7 @@ impl State {
         self.drop_approvals(|other| {
             !other.is_emergency && (other.requester == Some(user) || other.agreed.contains(&user))
         });
+
         let emergencies =
             self.tenancy.approvals.iter().filter(|(_, approval)| approval.requester == Some(user));
         for number in emergencies.map(|(number, _)| *number).collect::<Vec<_>>() {

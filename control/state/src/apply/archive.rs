@@ -32,6 +32,7 @@ impl Effect for CreateArchive {
                 ARCHIVES_UNUSED_MAX,
             )?;
         }
+
         change.create_archive(self)
     }
 }
@@ -124,10 +125,12 @@ impl Change<'_> {
         if !self.has_valid_size(asked) {
             return Err(invalid("package", format!("has 1 to {ARCHIVE_BYTES_MAX} bytes, compressed")));
         }
+
         let node = self.state.known_node(held_by)?;
         if let Some(obstacle) = feasibility::ban_of_new_image(self.state, project, visibility, node) {
             return Err(unfit(format!("the package of {name}"), node, obstacle));
         }
+
         room_for("images", self.state.compute.images.len(), IMAGES_MAX)?;
         let uploaded_by = if self.state.level >= Level::FOURTH { user_of(self.actor) } else { None };
         let archive = Image { uploaded_by, ..record(asked, self.now()) };

@@ -25,6 +25,7 @@ impl Effect for AssignImage {
         if image.pending.is_some() {
             return Err(stale(format!("image {} has no data", image.name)));
         }
+
         let project = image.owner();
         let kind = match (self.wanted, image.replicas.get(&self.node)) {
             (true, Some(ReplicaStatus::Assigned | ReplicaStatus::Held)) | (false, None) => return Ok(()),
@@ -44,6 +45,7 @@ impl Effect for AssignImage {
                 EventKind::ImageUnassigned { node: self.node }
             }
         };
+
         derived::settle_copy(change.state, self.image, self.node);
         change.event(Subject::Image(self.image), project, kind);
         Ok(())

@@ -21,6 +21,7 @@ impl Effect for AssignReplica {
         else {
             return Err(stale(format!("{} is gone", Unit::Replica(self.volume).subject())));
         };
+
         let Some(node) = state.nodes.get(&self.node) else {
             return Err(stale(format!("{} is gone", Subject::Node(self.node))));
         };
@@ -30,12 +31,14 @@ impl Effect for AssignReplica {
         if status.is_lost() {
             return Err(stale("it is lost: there is nothing to copy"));
         }
+
         if status.revision != self.basis {
             return Err(stale(format!(
                 "it was made for revision {}, this is {}",
                 self.basis, status.revision
             )));
         }
+
         let name = &node.profile.name;
         if !self.wanted {
             if state.is_only_copy(self.volume, self.node) {
@@ -48,9 +51,11 @@ impl Effect for AssignReplica {
             change.drop_replica(self.volume, self.node);
             return Ok(());
         }
+
         if state.fill_defers_replicas(self.volume) {
             return Err(message::fill_not_ready().stale());
         }
+
         // One replica above the limit is allowed while a replica is being replaced.
         if status.replicas.len() > usize::from(REPLICAS_MAX) {
             return Err(stale("it has enough copies"));
@@ -58,10 +63,12 @@ impl Effect for AssignReplica {
         if state.evictions.contains_key(&(self.node, Unit::Replica(self.volume))) {
             return Err(stale(format!("node {name} has not yet removed its old copy")));
         }
+
         let room = Room { offered: state.offered(node), free: state.free(node) };
         if let Some(obstacle) = feasibility::obstacle_of_replica(state, self.volume, volume, node, room) {
             return Err(unfit(state.title(Unit::Replica(self.volume).subject()), node, obstacle));
         }
+
         change.add_replica(self.volume, self.node);
         Ok(())
     }

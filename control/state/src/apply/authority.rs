@@ -18,6 +18,7 @@ impl Effect for ReplaceAuthority {
         if change.state.city.as_ref().is_none_or(|city| city.ca_certificate != self.replaces) {
             return Err(message::ca_replaced().stale());
         }
+
         change.whole(|change| {
             self.stolen.map_or(Ok(()), |node| RemoveNode { node, force: true }.apply(change))?;
             // Revoke the unused join tokens, because each names the CA under which it was created.
@@ -25,9 +26,11 @@ impl Effect for ReplaceAuthority {
             let unused: Vec<JoinTokenId> = unused.map(|token| token.id).collect();
             unused.into_iter().try_for_each(|id| RevokeJoinToken { id }.apply(change))
         })?;
+
         let replaced_at = change.now();
         let city = change.state.city.as_mut().expect("the city was found above");
         city.ca_key_sealed.clone_from(&self.key_sealed);
+
         let certificate = std::mem::replace(&mut city.ca_certificate, self.certificate.clone());
         let cross_certificate = self.cross_certificate.clone();
         city.former_authorities.insert(0, FormerAuthority { certificate, cross_certificate, replaced_at });

@@ -16,12 +16,14 @@ impl Change<'_> {
                 Arc::make_mut(&mut self.state.keys).left_folders.insert(folder_id(before.repository));
             }
         }
+
         for (volume, known) in now.into_iter().flat_map(|now| &now.volumes) {
             // The server that wrote the backup may have been removed since.
             if let Some(last) = known.last.filter(|last| self.state.nodes.contains_key(&last.node)) {
                 self.state.begin_holding(Holding::VolumeBackup(*volume), last.node);
             }
         }
+
         let is_told_of = |volume: &ResourceId| {
             self.state.each::<BackupSchedule>().any(|(_, schedule)| schedule.volumes.contains_key(volume))
         };

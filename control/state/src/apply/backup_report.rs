@@ -38,6 +38,7 @@ impl Effect for ReportTarget {
         if target.access.identity != self.identity {
             return Err(message::other_target_there(&self.target).stale());
         }
+
         match &self.report {
             TargetReport::Reach(fault) => {
                 let fault = fault.as_ref().map(|fault| TargetFault {
@@ -58,6 +59,7 @@ impl Effect for ReportTarget {
                 change.record_report(&key, self.node, report);
             }
         }
+
         Ok(())
     }
 }
@@ -138,6 +140,7 @@ impl State {
             .outside
             .get(&number)
             .filter(|copy| matches!(copy.place, CopyPlace::Target { .. }))?;
+
         let mut keys = self.backups.repositories.keys();
         keys.find(|key| {
             copy.content == CopyContent::Object(key.owner()) && self.copy_in_target(key) == Some(number)
@@ -181,17 +184,21 @@ impl State {
                 None => {}
             }
         }
+
         repository.add(entry);
         let Some(ticket) = ticket else { return };
+
         // After the repository has lost data, an item's next backup uploads that data again if the item still
         // has it. That may repair broken snapshots, so check them again.
         if repository.objects.get(&item).is_some_and(|object| object.saved_at.is_none()) {
             repository.recheck_broken();
         }
+
         let status = repository.objects.entry(item).or_default();
         if ticket.rereads || status.reread_at == Timestamp(0) {
             status.reread_at = now;
         }
+
         status.saved_at = Some(now);
         status.failure = None;
         // For the backup of the city's state, record the Raft index at which it was scheduled (`ticket.index`). Other
@@ -202,6 +209,7 @@ impl State {
 
     fn record_gone(&self, key: &RepositoryKey, repository: &mut Repository, snapshots: &[Digest]) {
         let Some(target) = self.backups.targets.get(&key.target) else { return };
+
         // A missing snapshot is not always a loss: the city that this one was rebuilt from may have expired
         // snapshots that the restored catalog still lists.
         let is_sole_writer =
@@ -213,16 +221,20 @@ impl State {
                 repository.recheck_broken();
                 repository.status.broken.remove(snapshot);
             }
+
             let Some(entry) = repository.catalog.remove(snapshot) else { continue };
             vanished +=
                 u64::from(is_sole_writer || self.backups.lineage.ancestor(entry.backup.city).is_none());
+
             let status = repository.objects.entry(entry.backup.item.subject).or_default();
             status.vanished_at = status.vanished_at.max(Some(entry.backup.at));
             repository.make_due(entry.backup.item.subject);
         }
+
         if vanished > 0 {
             repository.status.vanished = Some((self.time, vanished));
         }
+
         if target
             .reach
             .values()
@@ -231,6 +243,7 @@ impl State {
         {
             repository.status.done_at.remove(&RepositoryTask::Prune);
         }
+
         let saved: BTreeSet<Subject> = repository
             .catalog
             .values()
@@ -250,6 +263,7 @@ impl Change<'_> {
     fn record_report(&mut self, key: &RepositoryKey, node: NodeId, report: &RepositoryReport) {
         let now = self.now();
         let reporter = self.actor_name();
+
         let state = &mut *self.state;
         let mut repository = state.backups.repositories.get(key).cloned().unwrap_or_default();
         match report {
@@ -312,6 +326,7 @@ impl Change<'_> {
                 repository.proved(objects, *duration_ms, failure.as_deref(), now)
             }
         }
+
         state.backups.repositories.insert(key.clone(), repository);
         if let Some(project) = key.project {
             state.release_project_key(project);
@@ -371,6 +386,7 @@ impl Repository {
     fn set_damage(&mut self, why: Option<&str>, now: Timestamp) {
         let since = self.status.damage.as_ref().map_or(now, |it| it.0);
         self.status.damage = why.map(|why| (since, clipped(why, MESSAGE_BYTES_MAX)));
+
         if why.is_some() {
             self.status.done_at.insert(RepositoryTask::Check, Timestamp(0));
         } else if std::mem::take(&mut self.status.broken).keys().any(|snapshot| !self.knows(snapshot)) {
@@ -384,6 +400,7 @@ impl Repository {
         if self.has_new_damage() {
             self.status.done_at.remove(&RepositoryTask::Check);
         }
+
         let before = std::mem::take(&mut self.status.broken);
         for snapshot in snapshots.iter().take(BROKEN_MAX) {
             let since = before.get(snapshot).copied();

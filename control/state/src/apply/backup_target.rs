@@ -34,6 +34,7 @@ impl Effect for ChangeTarget {
         if !matches!(self.change, TargetChange::Add(_)) {
             state.target_mut(name)?;
         }
+
         match &self.change {
             TargetChange::Add(setup) => {
                 state.set_up_target(name, setup)?;
@@ -74,6 +75,7 @@ impl Effect for ChangeTarget {
                 return Ok(());
             }
         }
+
         change.event(Subject::City, None, EventKind::SettingsChanged);
         Ok(())
     }
@@ -84,12 +86,14 @@ fn settings_are_acceptable(settings: &TargetSettings) -> Verdict {
         ("every_s", settings.every_s, 60, 31 * DAY_MS / 1000),
         ("at_minute", u64::from(settings.at_minute), 0, WEEK_MS / MINUTE_MS - 1),
     ];
+
     if let Some((field, value, min, max)) = ranges.into_iter().find(|it| !(it.2..=it.3).contains(&it.1)) {
         return Err(message::out_of_range(value, min, max).invalid(field));
     }
     if !(settings.every_ms()..=RETENTION_DAYS_MAX * DAY_MS).contains(&settings.retention.span_ms()) {
         return Err(message::retention_out_of_range().invalid("keep"));
     }
+
     if settings.classes.is_empty() { Err(message::required().invalid("classes")) } else { Ok(()) }
 }
 
@@ -102,11 +106,13 @@ impl State {
     pub fn accepts_target(&self, name: &Name, setup: &TargetSetup) -> Result<(), Rejection> {
         refuse(self.backups.lineage.is_rehearsal.then(message::city_is_rehearsal))?;
         settings_are_acceptable(&setup.settings)?;
+
         let size = scp_codec::to_payload(&setup.access).map_or(usize::MAX, |payload| payload.len());
         coded_bytes_within("address", size, ACCESS_BYTES_MAX)?;
         if !self.backups.targets.contains_key(name) && self.backups.targets.len() >= TARGETS_MAX {
             return Err(message::too_many_targets(TARGETS_MAX).limit_reached());
         }
+
         refuse((!self.keys.is_enabled()).then(message::target_needs_recovery_code))
     }
 
@@ -114,6 +120,7 @@ impl State {
         let TargetSetup { access, settings, tested_by } = setup;
         let now = self.time;
         self.accepts_target(name, setup)?;
+
         for (other, known) in &self.backups.targets {
             match (other == name, known.access.identity == access.identity) {
                 (true, false) => return Err(message::other_target_there(name).invalid("url")),
@@ -121,6 +128,7 @@ impl State {
                 (true, true) | (false, false) => {}
             }
         }
+
         let target = self.backups.targets.entry(name.clone()).or_insert_with(|| BackupTarget {
             access: access.clone(),
             settings: settings.clone(),
@@ -131,8 +139,10 @@ impl State {
             locks: Default::default(),
             reach: Default::default(),
         });
+
         let keeps_less = !settings.retention.includes(target.settings.retention);
         target.settings = settings.clone();
+
         if let Some(node) = tested_by {
             if target.access.location != access.location {
                 target.reach.clear();
@@ -141,12 +151,14 @@ impl State {
             target.access = access.clone();
             target.reach.insert(*node, TargetReach { since: now, fault: None });
         }
+
         if let TargetLocation::Partner { city } = &access.location
             && let Some(vault) = self.residency.vaults.get_mut(city)
             && vault.settings.applied_to(settings) != *settings
         {
             vault.settings = VaultSettings::of_target(settings);
         }
+
         for key in self.repositories_of(name) {
             if let Some(copy) =
                 self.copy_in_target(&key).and_then(|number| self.residency.outside.get_mut(&number))
@@ -157,6 +169,7 @@ impl State {
                 repository.status.done_at.remove(&RepositoryTask::Prune);
             }
         }
+
         Ok(())
     }
 
@@ -166,6 +179,7 @@ impl State {
         let now = self.time;
         let target = self.target_mut(name)?;
         target.requested_at = now.max(target.turn(now).plus_ms(1));
+
         for key in self.repositories_of(name) {
             let Some(repository) = self.backups.repositories.get_mut(&key) else { continue };
             repository.recheck_broken();
@@ -174,6 +188,7 @@ impl State {
                 *at = Timestamp(0);
             }
         }
+
         Ok(())
     }
 
@@ -184,12 +199,14 @@ impl State {
         refuse(
             (!is_locked).then(|| message::target_retains_nothing(name)).or_else(|| self.restore_hold(name)),
         )?;
+
         for key in self.repositories_of(name) {
             let is_erased = key.project.is_some_and(|project| self.residency.erasures.contains_key(&project));
             let Some(repository) = self.backups.repositories.get_mut(&key) else { continue };
             repository.status.awaits_revival = !is_erased && repository.status.locked_until.is_none();
             repository.status.failures.remove(&RepositoryTask::Index);
         }
+
         Ok(())
     }
 
@@ -201,10 +218,12 @@ impl State {
         {
             return Err(message::still_backed_up(object.name).invalid("name"));
         }
+
         let Some(repository) = self.backups.repositories.get_mut(key) else { return Ok(()) };
         let is_meant = |subject: &Subject| objects.contains(subject) || objects.contains(&key.owner());
         let entries = repository.catalog.values().filter(|entry| is_meant(&entry.backup.item.subject));
         let snapshots: Vec<_> = entries.map(|entry| entry.snapshot).collect();
+
         let known: Vec<Subject> = repository.objects.keys().copied().filter(is_meant).collect();
         for subject in known.iter().chain(objects) {
             repository.objects.insert(*subject, SavedStatus { is_forgotten: true, ..SavedStatus::default() });
@@ -227,16 +246,19 @@ impl State {
             });
             self.backups.targets = targets;
         }
+
         let known = self
             .backups
             .of_project(project)
             .filter(|(key, repository)| subject == key.owner() || repository.objects.contains_key(&subject));
         let keys: Vec<RepositoryKey> = known.map(|(key, _)| key.clone()).collect();
+
         // Skip an object that is deleted because its restore is being undone, so that its retention still
         // counts from the original deletion.
         if keys.is_empty() || self.saved_object(subject).is_none() || self.is_held_by_restore(subject) {
             return;
         }
+
         let deleted_at = Some(self.time).filter(|_| !self.has_lost_data(subject));
         let may_return = subject == Subject::Project(project) && !self.is_being_erased(project);
         let last = if may_return { self.saved_project(project).map(|project| project.spec) } else { None };
@@ -266,9 +288,11 @@ impl State {
                 .backups
                 .of_project(project)
                 .any(|(_, repository)| repository.status.locked_until.is_none());
+
         if is_needed || !self.keys.projects.contains_key(&project) {
             return;
         }
+
         Arc::make_mut(&mut self.keys).projects.remove(&project);
         if let Some(at) =
             self.residency.erasures.get_mut(&project).and_then(|erasure| erasure.removed_at.as_mut())
@@ -304,12 +328,14 @@ impl State {
         {
             self.backups.ancestor_mut(city.id, former.time).rebuilt_at = now;
         }
+
         self.note_loss(former);
         each(&mut self.backups.targets, |target| {
             target.reach.clear();
             target.locks = Default::default();
             (target.added_at, target.requested_at, target.state_due_from) = (now, now, 0);
         });
+
         each(&mut self.backups.repositories, |repository| {
             repository.status.worker = None;
             repository.status.failures.clear();
@@ -343,6 +369,7 @@ impl BackupTables {
                 rebuilt_at: state_at,
             });
         }
+
         ancestors.last_mut().expect("the list has this city")
     }
 
@@ -359,12 +386,14 @@ impl BackupTables {
             let status = &mut repository.status;
             status.done_at.values_mut().chain(status.broken.values_mut()).for_each(back);
             status.failures.values_mut().for_each(|failure| back(&mut failure.at));
+
             status.damage.iter_mut().for_each(|it| back(&mut it.0));
             status.vanished.iter_mut().for_each(|it| back(&mut it.0));
             each(&mut repository.objects, |status| {
                 if status.turn > to {
                     status.turn = Timestamp(0);
                 }
+
                 status
                     .saved_at
                     .iter_mut()

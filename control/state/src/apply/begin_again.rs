@@ -119,6 +119,7 @@ impl State {
         let since = self.time;
         let without = |image: &Image| Image { replicas: Default::default(), ..image.clone() };
         self.compute.images = self.compute.images.iter().map(|(id, image)| (*id, without(image))).collect();
+
         // Volumes that were never written to are lost too: they may have been written after the backup.
         let lost = |status: &VolumeStatus| VolumeStatus {
             epoch: status.epoch,
@@ -128,6 +129,7 @@ impl State {
             ..VolumeStatus::default()
         };
         self.storage.volumes = self.storage.volumes.iter().map(|(id, status)| (*id, lost(status))).collect();
+
         let lost = |status: &DatabaseStatus| DatabaseStatus {
             term: status.term,
             since,
@@ -135,6 +137,7 @@ impl State {
             generation: status.generation.max(1),
             ..DatabaseStatus::default()
         };
+
         self.storage.databases =
             self.storage.databases.iter().map(|(id, status)| (*id, lost(status))).collect();
         self.compute.vms = self.compute.vms.iter().map(|(id, vm)| (*id, self.without_disk(vm))).collect();
@@ -144,6 +147,7 @@ impl State {
         if vm.is_deleting() {
             return Vm { placement: None, ..vm.clone() };
         }
+
         let phase = VmPhase::Pending;
         let since = self.time;
         let message = Some(DISK_IS_LOST.into());
@@ -151,11 +155,13 @@ impl State {
         let mut vm = Vm { placement: None, status, ..vm.clone() };
         vm.control.migration = None;
         vm.control.cpu = None;
+
         // Stop a VM whose ephemeral disk is lost, or it would restart from its image.
         if self.root_of(vm.id).is_none() {
             Arc::make_mut(&mut vm.spec).power = Power::Stopped;
             vm.generation += 1;
         }
+
         vm
     }
 }

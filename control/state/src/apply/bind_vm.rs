@@ -26,31 +26,37 @@ impl Effect for BindVm {
         if vm.status.phase != VmPhase::Pending {
             return Err(stale(format!("vm {} is not pending but {:?}", vm.spec.name, vm.status.phase)));
         }
+
         if vm.generation != self.basis {
             return Err(stale(format!(
                 "it was made for generation {}, this is {}",
                 self.basis, vm.generation
             )));
         }
+
         if let Some(holdout) = state.holdout(vm.id) {
             let vm = &vm.spec.name;
             let node = &holdout.profile.name;
             return Err(stale(format!("node {node} has not yet removed vm {vm}")));
         }
+
         if let Some(volume) = state.lost_volume(vm.id) {
             return Err(stale(format!(
                 "no node that is up has the latest contents of volume {}",
                 volume.name
             )));
         }
+
         if let Some(holdout) = state.old_copy_on(vm.id) {
             let vm = &vm.spec.name;
             let node = &holdout.profile.name;
             return Err(stale(format!("node {node} has not yet removed an old copy of a volume of vm {vm}")));
         }
+
         if let Some(obstacle) = state.obstacle(vm, node) {
             return Err(unfit(format!("vm {}", vm.spec.name), node, obstacle));
         }
+
         change.grant(self.vm, self.node);
         Ok(())
     }

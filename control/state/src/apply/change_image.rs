@@ -46,23 +46,29 @@ impl Effect for FillImage {
         let image = snapshot.map_or_else(|| change.state.known_image(self.id), Ok)?;
         is_still(image, &self.basis)?;
         sizes_are_possible(&self.content)?;
+
         let mut checksums = self.checksums.iter().flat_map(|checksums| [&checksums.md5, &checksums.sha512]);
         checksums.try_for_each(|checksums| bytes_within("checksums", checksums.len(), CHECKSUM_BYTES_MAX))?;
+
         let node = change.state.known_node(self.held_by)?;
         if let Some(obstacle) = feasibility::ban(change.state, Holding::Image(self.id), node) {
             return Err(unfit(format!("image {}", image.name), node, obstacle));
         }
+
         let project = image.project;
         let source = image.source;
+
         // A snapshot's data was the project's already, and a volume may be waiting for its file.
         if !image.is_in_replicas() {
             change.state.may_store(project, self.content.size_bytes)?;
         }
         change.store_image(self.id, &self.content, self.held_by);
         image_mut(change.state, self.id).checksums.clone_from(&self.checksums);
+
         if self.firmware == Firmware::Uefi {
             change.state.compute.uefi_images.insert(self.id);
         }
+
         change.event(
             Subject::Image(self.id),
             Some(project),
@@ -105,6 +111,7 @@ fn apply(state: &mut State, id: ImageId, change: &ImageChange) -> Verdict {
     if let ImageChange::Member(project, Some(_)) = change {
         state.known_project(*project)?;
     }
+
     let image = image_mut(state, id);
     let settings = &mut image.settings;
     match change {
@@ -146,6 +153,7 @@ fn apply(state: &mut State, id: ImageId, change: &ImageChange) -> Verdict {
             image.pending = Some(to.clone());
         }
     }
+
     Ok(())
 }
 

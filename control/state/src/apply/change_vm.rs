@@ -45,8 +45,10 @@ impl Effect for ChangeVm {
         if vm.is_deleting() {
             return Err(wrong_state(vm, "being deleted"));
         }
+
         change.state.is_unlocked(self.vm)?;
         self.size.iter().try_for_each(|_| has_no_pending_resize(vm))?;
+
         change.whole(|change| {
             self.size.iter().try_for_each(|size| change.resize_vm(self.vm, size))?;
             change.change_hardware(self.vm, self.hardware)?;
@@ -62,21 +64,25 @@ impl Change<'_> {
         if spec.name == *name {
             return Ok(());
         }
+
         let scope = NameScope::Vms(spec.project);
         self.state.name_is_free(scope, name, "vm")?;
         self.state.derived.names.remove(&(scope, spec.name.clone()));
         self.state.derived.names.insert((scope, name.clone()), Subject::Vm(id));
+
         let vm = self.state.compute.vms.get_mut(&id).expect("the VM was found above");
         // The node has nothing to do, so the generation stays the same.
         Arc::make_mut(&mut vm.spec).name = name.clone();
         self.state.rename_holding(Holding::Unit(Unit::Vm(id)), name);
         self.event(Subject::Vm(id), Some(spec.project), EventKind::VmRenamed { name: name.clone() });
+
         for key in self.made_for(id) {
             if self.state.resources.get(&key).is_some_and(|made| made.name == spec.name) {
                 let name = self.free_name(key.kind, spec.project, name, key.id);
                 self.rename_resource(key, name);
             }
         }
+
         Ok(())
     }
 }
@@ -89,16 +95,19 @@ impl Change<'_> {
         if is_as_asked {
             return Ok(());
         }
+
         resources_within_bounds(size.resources)?;
         if size.resources.disk_mib < vm.spec.resources.disk_mib {
             let has = vm.spec.resources.disk_mib;
             return Err(invalid("disk_mib", format!("it has {has} MiB; a disk can only grow")));
         }
+
         let had = self.state.size(&vm);
         let is_off = is_off(&vm);
         self.grow_root(&vm, size.resources.disk_mib)?;
         self.count_size(&vm, size)?;
         self.set_size(id, size);
+
         if vm.placement.is_some() {
             // A disk that is a volume grows immediately.
             let disk_mib =
@@ -109,15 +118,18 @@ impl Change<'_> {
                 false => drop(self.state.compute.sizes.insert(id, had)),
             }
         }
+
         let vm = self.state.known_vm(id)?;
         if !had.holds(size.resources)
             && let Some(why) = no_room(self.state, vm)
         {
             return Err(Rejection::NoRoom { what: format!("vm {}", vm.spec.name), why });
         }
+
         if is_off && in_place(self.state, vm).is_none() {
             self.give_size(id);
         }
+
         Ok(())
     }
 
@@ -128,6 +140,7 @@ impl Change<'_> {
         if volume.size_mib >= size_mib {
             return Ok(());
         }
+
         let before = Spec::Volume(volume);
         let draft = Draft { id, name: &vm.spec.name, project: Some(vm.spec.project), before: Some(&before) };
         let spec = resources::complete(self.state, &draft, Spec::Volume(Volume { size_mib, ..volume }))?;
@@ -140,8 +153,10 @@ impl Change<'_> {
         let before = self.state.counts(vm);
         let mut spec = (*vm.spec).clone();
         spec.resources = size.resources;
+
         let after = self.state.counts(&Vm { spec: Arc::new(spec), ..vm.clone() });
         resources::quota_suffices(self.state, Some(vm.spec.project), after.minus(before))?;
+
         let usage = self.state.derived.usage.get_mut(&vm.spec.project).expect("a project has its usage");
         usage.resources = usage.resources.minus(before).plus(after);
         Ok(())
@@ -154,9 +169,11 @@ impl Change<'_> {
             true => drop(self.state.compute.nesting.insert(subject)),
             false => drop(self.state.compute.nesting.remove(&subject)),
         }
+
         let vm = self.state.compute.vms.get_mut(&id).expect("a VM that is resized is known");
         let spec = Arc::make_mut(&mut vm.spec);
         (spec.flavor, spec.resources) = (size.flavor.clone(), size.resources);
+
         let project = vm.spec.project;
         self.event(subject, Some(project), EventKind::VmResized { flavor: size.flavor.clone() });
     }
@@ -167,6 +184,7 @@ impl Change<'_> {
         if !self.state.compute.sizes.contains_key(&id) {
             return;
         }
+
         let vm = self.state.compute.vms.get(&id).expect("a VM that has a size is known");
         let is_up = vm.node().and_then(|node| self.state.nodes.get(&node)).is_some_and(|node| node.is_up());
         if is_off(vm) && in_place(self.state, vm).is_none() {
@@ -204,6 +222,7 @@ fn in_place(state: &State, vm: &Vm) -> Option<Obstacle> {
     let wants = state.counts(vm);
     let has = state.takes(vm);
     let room = feasibility::Room::of(state, node);
+
     // Check only the resources that grow, so that a node that is overcommitted in one resource still lets the VM grow in another.
     feasibility::shortage(wants.minus(has), room)?;
     let free = room.free.plus(has);
@@ -231,6 +250,7 @@ fn no_room(state: &State, vm: &Vm) -> Option<String> {
         };
         lacks.push(format!("{} {obstacle}", node.profile.name));
     }
+
     let more = lacks.len().saturating_sub(NODES_NAMED_MAX);
     lacks.truncate(NODES_NAMED_MAX);
     lacks.extend((more > 0).then(|| format!("and {more} more have no room either")));

@@ -69,6 +69,7 @@ pub(super) fn resources_within_bounds(resources: Resources) -> Verdict {
         ("memory_mib", resources.memory_mib, RESOURCES_MIN.memory_mib, RESOURCES_MAX.memory_mib),
         ("disk_mib", resources.disk_mib, RESOURCES_MIN.disk_mib, RESOURCES_MAX.disk_mib),
     ];
+
     let outside = parts.into_iter().find(|(_, has, min, max)| !(min..=max).contains(&has));
     match outside {
         Some((field, has, min, max)) => Err(invalid(field, format!("{has} is not within {min} to {max}"))),
@@ -153,13 +154,16 @@ pub(super) fn counted(count: u64, what: &str) -> String {
 /// Truncates `text` to `limit` bytes at a character boundary, adding an ellipsis if anything was cut.
 pub(super) fn clipped(text: &str, limit: usize) -> String {
     const ELLIPSIS: &str = "…";
+
     if text.len() <= limit {
         return text.into();
     }
+
     let mut end = limit - ELLIPSIS.len();
     while !text.is_char_boundary(end) {
         end -= 1;
     }
+
     format!("{}{ELLIPSIS}", &text[..end])
 }
 

@@ -27,6 +27,7 @@ impl Effect for InitCity {
         if !self.admin.city_roles.contains(&CityRole::Admin) {
             return Err(invalid("admin.city_roles", "the first user is to be an admin"));
         }
+
         let before = change.state.clone();
         let begun = begin(self, change);
         if begun.is_err() {
@@ -55,9 +56,11 @@ fn begin(init: &InitCity, change: &mut Change<'_>) -> Verdict {
         region: Default::default(),
     });
     change.event(Subject::City, None, EventKind::CityInitialised { name: init.name.clone() });
+
     let AdmitNode { node, public_key, profile, token: _, secret_digest: _ } = &init.node;
     admit_node::enrol(change, *node, *public_key, profile)?;
     CreateDepartment { id: init.department, name: default.clone() }.apply(change)?;
+
     let id = init.project;
     let department = init.department;
     let name = default;
@@ -75,15 +78,18 @@ impl Effect for SetOvercommit {
             ("memory_percent", memory_percent),
             ("disk_percent", disk_percent),
         ];
+
         let range = Overcommit::PERCENT_RANGE;
         if let Some((field, percent)) = parts.into_iter().find(|(_, percent)| !range.contains(percent)) {
             let why = format!("{percent} is not within {} to {}", range.start(), range.end());
             return Err(invalid(field, why));
         }
+
         if change.state.overcommit != self.overcommit {
             change.state.overcommit = self.overcommit;
             change.event(Subject::City, None, EventKind::SettingsChanged);
         }
+
         Ok(())
     }
 }
@@ -100,16 +106,19 @@ impl Effect for SettingsChange {
         if let Some((field, value, range)) = self.values().find(|(_, value, range)| !range.contains(value)) {
             return Err(message::out_of_range(value, range.start(), range.end()).invalid(field));
         }
+
         let settings = self.applied_to(change.state.settings, change.now());
         let region_before = change.state.region();
         if let Some(city) = &mut change.state.city {
             city.region.change(self.time_zone.as_deref(), self.locale.as_deref());
         }
+
         if std::mem::replace(&mut change.state.settings, settings) != settings
             || change.state.region() != region_before
         {
             change.event(Subject::City, None, EventKind::SettingsChanged);
         }
+
         Ok(())
     }
 }

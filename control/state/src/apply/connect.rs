@@ -48,6 +48,7 @@ impl Change<'_> {
         if !needs_home(spec) {
             return Ok(());
         }
+
         let home = self.home(project)?;
         let network = match spec {
             Spec::Database(database) => &mut database.network,
@@ -59,6 +60,7 @@ impl Change<'_> {
             }
             _ => return Ok(()),
         };
+
         network.get_or_insert(home.network);
         Ok(())
     }
@@ -134,6 +136,7 @@ impl Change<'_> {
         let size_mib = spec.resources.disk_mib;
         let usage = self.state.derived.usage.get_mut(&spec.project).expect("a project has its usage");
         usage.resources.disk_mib -= size_mib;
+
         let volume = Volume {
             image: spec.base_image(),
             vm: Some(id),
@@ -152,12 +155,14 @@ impl Change<'_> {
         if ports.len() > resources::PORTS_OF_VM_MAX {
             return Err(invalid("ports", format!("a VM has at most {}", resources::PORTS_OF_VM_MAX)));
         }
+
         for (at, new) in ports.iter().enumerate() {
             // The first NIC gets the MAC address from the VM's spec.
             let port = derived_id(id.0, &format!("port {at}"));
             let mac = (at == 0).then_some(spec.mac);
             self.plug_port(id, new, PortDefaults { id: port, mac, group: own_group })?;
         }
+
         match wanted.public {
             None => Ok(()),
             Some(public) => self.make_public(id, public),
@@ -171,16 +176,19 @@ impl Change<'_> {
             NewPortId::Chosen(id) => id,
             NewPortId::Existing(id) => return self.attach_port(vm, id, defaults.group),
         };
+
         let key = ResourceKey { kind: Kind::Port, id };
         if new.id != NewPortId::Derived && self.state.resources.contains_key(&key) {
             return Err(Rejection::IdTaken { subject: scp_model::Subject::Resource(key) });
         }
+
         let spec = self.state.known_vm(vm)?.spec.clone();
         let home =
             if new.network.is_none() || new.groups.is_none() { Some(self.home(spec.project)?) } else { None };
         let network = new.network.or_else(|| home.as_ref().map(|home| home.network));
         let network = network.expect("a port without a network is in the project's own");
         let groups = new.groups.clone().or_else(|| home.as_ref().map(|home| [home.group].into()));
+
         let mut port = Port {
             vm: Some(vm),
             mac: new.mac.or(defaults.mac),
@@ -188,6 +196,7 @@ impl Change<'_> {
             groups: groups.unwrap_or_default().into_iter().chain(defaults.group).collect(),
             ..Port::in_network(network)
         };
+
         let names_no_group = defaults.group.is_none() && new.groups.as_ref().is_none_or(BTreeSet::is_empty);
         if names_no_group
             && self.state.spec_of::<Network>(network).is_some_and(|network| network.has_no_port_security)
@@ -195,6 +204,7 @@ impl Change<'_> {
             port.groups = BTreeSet::new();
             port.options.has_no_port_security = true;
         }
+
         self.make(id, spec.project, &spec.name, Spec::Port(port), Some(vm))
     }
 
@@ -203,6 +213,7 @@ impl Change<'_> {
         if wanted.allow.is_empty() {
             return Ok(None);
         }
+
         let spec = self.state.known_vm(vm)?.spec.clone();
         let group = SecurityGroup { rules: wanted.allow.clone(), ..SecurityGroup::default() };
         let id = derived_id(vm.0, "group");
@@ -216,6 +227,7 @@ impl Change<'_> {
             Public::Of(external) => external,
             Public::Any => resources::external_with_room(self.state)?,
         };
+
         let port = self.state.port_for_floating_ip(vm);
         let floating = FloatingIp { port, ..FloatingIp::of_network(external) };
         let id = derived_id(vm.0, "floating");
@@ -233,6 +245,7 @@ impl Change<'_> {
             None => {
                 let network = derived_id(project.0, "network");
                 self.make(network, project, &name, Spec::Network(Network::default()), None)?;
+
                 let v4 = home_range_v4(self.state);
                 for (label, range) in [("ipv4", v4), ("ipv6", home_range_v6(project))] {
                     let subnet =
@@ -240,14 +253,17 @@ impl Change<'_> {
                     let label = Name::new(format!("default-{label}")).expect("letters and digits are a name");
                     self.make(derived_id(project.0, label.as_str()), project, &label, subnet, None)?;
                 }
+
                 if there(self.state, Kind::Router).is_none() {
                     let router =
                         Router { networks: [network].into(), has_way_out: true, ..Router::default() };
                     self.make(derived_id(project.0, "router"), project, &name, Spec::Router(router), None)?;
                 }
+
                 network
             }
         };
+
         let group = match there(self.state, Kind::SecurityGroup) {
             Some(group) => group,
             None => {
@@ -295,16 +311,19 @@ impl Change<'_> {
         let mut made = self.made_for(vm);
         // Remove dependent resources first: each kind is declared after the kinds that it uses.
         made.sort_by_key(|key| std::cmp::Reverse(key.kind));
+
         let (kept, made): (Vec<_>, Vec<_>) = made.into_iter().partition(|key| self.outlives(*key, vm));
         for key in kept {
             let resource = self.state.resources.get_mut(&key).expect(INDEXED);
             Arc::make_mut(resource).made_for = None;
             self.state.derived.resources.made_for.remove(&(vm, key));
         }
+
         for key in made {
             self.release(key);
             self.delete_for_good(key);
         }
+
         let left: Vec<ResourceKey> = self.state.ports_of(vm).map(|(port, _)| port.key()).collect();
         for key in left {
             let port = self.state.resources.get(&key).and_then(|port| Port::of(&port.spec).cloned());
@@ -312,6 +331,7 @@ impl Change<'_> {
             self.end_forwards(key.id);
             self.respec(key, Spec::Port(Port { vm: None, ..port }));
         }
+
         self.keep_firmware(vm);
         let left: Vec<(ResourceKey, Volume)> =
             self.state.volumes_of(vm).map(|(volume, spec)| (volume.key(), *spec)).collect();
@@ -330,6 +350,7 @@ impl Change<'_> {
                 .get(&key)
                 .is_some_and(|group| self.state.owner_of_group(group).is_none());
         }
+
         let floating = self.state.resources.get(&key).and_then(|resource| FloatingIp::of(&resource.spec));
         let Some(floating) = floating else { return false };
         let ports = floating.port.into_iter().chain(floating.forwards.iter().map(|forward| forward.port));
@@ -362,6 +383,7 @@ impl Change<'_> {
             };
             self.respec(user.key(), spec);
         }
+
         let floating = self.state.derived.resources.floating_of.get(&key.id).copied();
         if key.kind == Kind::Port
             && let Some(id) = floating
@@ -370,6 +392,7 @@ impl Change<'_> {
             let key = ResourceKey { kind: Kind::FloatingIp, id };
             self.respec(key, Spec::FloatingIp(FloatingIp { port: None, ..floating }));
         }
+
         self.end_forwards(key.id);
     }
 

@@ -38,6 +38,7 @@ impl Effect for ControlVm {
         if vm.is_deleting() && self.action != VmAction::PowerOff {
             return Err(wrong_state(&vm, "being deleted"));
         }
+
         // Allow a rebuilt city to restore the firmware of a locked VM, because the VM is restored with its
         // lock.
         let is_recovery = matches!(self.action, VmAction::RestoreFirmware(_)) && vm.placement.is_none();
@@ -46,6 +47,7 @@ impl Effect for ControlVm {
         {
             change.state.is_unlocked(vm.id)?;
         }
+
         change.whole(|change| match &self.action {
             VmAction::Pause => change.pause(&vm),
             VmAction::Unpause => change.unpause(&vm),
@@ -131,6 +133,7 @@ impl Change<'_> {
     pub(super) fn settle_task(&mut self, id: VmId) {
         let now = self.now();
         let level = self.state.level;
+
         let vm = self.vm_mut(id);
         let phase = vm.status.phase;
         let is_at_rest = matches!(phase, VmPhase::Running | VmPhase::Stopped | VmPhase::Crashed);
@@ -149,6 +152,7 @@ impl Change<'_> {
         if vm.spec.power != Power::Running || vm.status.phase != VmPhase::Running {
             return Err(wrong_state(vm, "not running"));
         }
+
         self.control(vm.id).is_paused = true;
         self.vm_mut(vm.id).generation += 1;
         self.vm_event(vm, VmEvent::Paused);
@@ -159,11 +163,13 @@ impl Change<'_> {
         if vm.spec.power != Power::Running {
             return Err(wrong_state(vm, "stopped"));
         }
+
         if vm.control.is_paused {
             self.control(vm.id).is_paused = false;
             self.vm_mut(vm.id).generation += 1;
             self.vm_event(vm, VmEvent::Unpaused);
         }
+
         Ok(())
     }
 
@@ -171,11 +177,13 @@ impl Change<'_> {
         if vm.status.phase == VmPhase::Pending {
             return Err(wrong_state(vm, "not placed yet"));
         }
+
         if vm.spec.power == Power::Stopped {
             self.start_vm(vm.id);
         } else {
             self.take_up_size(vm.id);
         }
+
         self.count_reboot(vm.id, VmTask::HardReboot);
         Ok(())
     }
@@ -184,22 +192,26 @@ impl Change<'_> {
         let state = &*self.state;
         state.is_unprotected(Subject::Vm(vm.id))?;
         has_no_pending_resize(vm)?;
+
         if vm.node().and_then(|node| state.nodes.get(&node)).is_some_and(|node| !node.is_up()) {
             return Err(wrong_state(vm, "on a server that is down"));
         }
         if state.boot_volume_of(vm.id).is_some() {
             return Err(invalid("vm", "boots from a volume that was not created with it"));
         }
+
         image_fits(state, &VmSpec { image, ..(*vm.spec).clone() })?;
         let known = state.compute.images.get(&image).expect("the image was checked above");
         let name = known.name.clone();
         if state.root_of(vm.id).is_none() {
             state.can_copy_snapshot(known)?;
         }
+
         if !state.is_image_reachable(known) {
             let why = format!("no server that is up has image {name}; see: scpctl image show {name}");
             return Err(invalid("image", why));
         }
+
         // A new placement also gives the VM a new ephemeral disk.
         self.revoke(vm.id, VmPhase::Pending);
         self.reset_root(vm.id, image)?;
@@ -262,16 +274,19 @@ impl Change<'_> {
         self.state.is_not_paused(vm.id)?;
         let resources = Resources { disk_mib: vm.spec.resources.disk_mib, ..size.resources };
         self.resize_vm(vm.id, &VmSize { flavor: size.flavor.clone(), resources })?;
+
         if vm.spec.power == Power::Stopped || !self.state.compute.sizes.contains_key(&vm.id) {
             return Ok(());
         }
         if self.state.root_of(vm.id).is_none() {
             return Err(wrong_state(vm, "running with an ephemeral disk"));
         }
+
         self.take_up_size(vm.id);
         if self.state.compute.sizes.contains_key(&vm.id) {
             return Err(wrong_state(vm, "running and unable to move to a server with room"));
         }
+
         self.begin_task(vm.id, task);
         Ok(())
     }

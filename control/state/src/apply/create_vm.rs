@@ -26,11 +26,13 @@ impl Effect for CreateVm {
         if change.state.compute.vms.contains_key(&self.id) {
             return self.create(change);
         }
+
         let Some(VmAttachments { network, disk }) = &self.attachments else {
             self.create(change)?;
             change.connect_if_alone(self.id);
             return Ok(());
         };
+
         change.whole(|change| {
             self.create(change)?;
             match *disk {
@@ -109,11 +111,14 @@ pub(super) fn may_exist(state: &State, spec: &VmSpec) -> Verdict {
     if state.derived.macs.contains_key(&spec.mac) {
         return Err(invalid("mac", "another VM has this hardware address"));
     }
+
     room_for("VMs", state.compute.vms.len(), VMS_MAX)?;
     let quota = state.known_project(spec.project)?.quota;
+
     if scp_mutant::on("quota-ignored") {
         return Ok(());
     }
+
     quota_suffices(quota, state.charged_usage(spec.project), spec.resources)
 }
 
@@ -134,8 +139,10 @@ fn spec_is_acceptable(level: scp_model::Level, spec: &VmSpec) -> Verdict {
     if spec.ssh_keys.len() > SSH_KEYS_MAX {
         return Err(invalid("ssh_keys", format!("{} keys, at most {SSH_KEYS_MAX} fit", spec.ssh_keys.len())));
     }
+
     spec.ssh_keys.iter().try_for_each(|key| line_within("ssh_keys", key, SSH_KEY_BYTES_MAX))?;
     setup_is_acceptable(&spec.setup)?;
+
     // Bit 0 of the first byte marks a multicast address. Bit 1 marks a locally administered one.
     if spec.mac[0] & 0b11 != 0b10 {
         return Err(invalid("mac", "a VM's hardware address is locally administered and unicast"));
@@ -143,6 +150,7 @@ fn spec_is_acceptable(level: scp_model::Level, spec: &VmSpec) -> Verdict {
     if spec.affinity.is_some() && spec.anti_affinity.is_some() {
         return Err(invalid("affinity", "a VM cannot be in an anti-affinity group too"));
     }
+
     match spec.reboots {
         0 => Ok(()),
         _ => Err(invalid("reboots", "nothing was rebooted yet")),
@@ -164,6 +172,7 @@ pub(super) fn image_fits(state: &State, spec: &VmSpec) -> Verdict {
             format!("image {} needs {needs} MiB, and the VM has {has}; take a larger flavor", image.name);
         return Err(invalid("memory_mib", why));
     }
+
     let needs = image.disk_mib_min();
     if needs > spec.resources.disk_mib {
         let has = spec.resources.disk_mib;
@@ -171,6 +180,7 @@ pub(super) fn image_fits(state: &State, spec: &VmSpec) -> Verdict {
             format!("{has} MiB are less than the {needs} MiB of image {}; take a larger flavor", image.name);
         return Err(invalid("disk_mib", why));
     }
+
     Ok(())
 }
 
@@ -194,9 +204,11 @@ pub(super) fn insert(change: &mut Change<'_>, id: VmId, spec: &VmSpec) {
     state.derived.names.insert((NameScope::Vms(spec.project), spec.name.clone()), Subject::Vm(id));
     state.derived.macs.insert(spec.mac, id);
     derived::use_images(state, spec);
+
     let usage = state.derived.usage.get_mut(&spec.project).expect("a project has its usage");
     usage.vms += 1;
     usage.resources = usage.resources.plus(spec.resources);
+
     let spec = Arc::new(spec.clone());
     let vm = Vm::new(id, spec, status, now);
     state.derived.pending.insert((now, id));

@@ -71,14 +71,17 @@ impl Effect for AssignMember {
         let Some(node) = state.nodes.get(&self.node) else {
             return Err(stale(format!("{} is gone", Subject::Node(self.node))));
         };
+
         let there = status.members.get(&self.node);
         if there.is_some_and(|member| !member.is_leaving) == self.wanted {
             return Ok(());
         }
+
         is_current(status, self.basis)?;
         if status.is_lost() {
             return Err(stale("it is lost: a new member would be empty"));
         }
+
         let name = &node.profile.name;
         if !self.wanted {
             if status.primary.or(status.former) == Some(self.node) {
@@ -89,12 +92,14 @@ impl Effect for AssignMember {
             change.dismiss(self.database, self.node);
             return Ok(());
         }
+
         if there.is_some() {
             change.database(self.database, |status| {
                 status.members.entry(self.node).and_modify(|member| member.is_leaving = false);
             });
             return Ok(());
         }
+
         // One member above the limit is allowed while a member is being replaced.
         if status.members.len() > usize::from(MEMBERS_MAX) {
             return Err(stale("it has enough members"));
@@ -102,12 +107,14 @@ impl Effect for AssignMember {
         if state.evictions.contains_key(&(self.node, Unit::Member(self.database))) {
             return Err(stale(format!("node {name} has not yet removed its old member")));
         }
+
         let room = Room { offered: state.offered(node), free: state.free(node) };
         if let Some(obstacle) =
             feasibility::obstacle_of_member(state, self.database, database, status, node, room)
         {
             return Err(unfit(state.title(Unit::Member(self.database).subject()), node, obstacle));
         }
+
         change.add_member(self.database, self.node);
         Ok(())
     }
@@ -117,6 +124,7 @@ impl Effect for ReplacePrimary {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let (database, status) = known(change.state, self.database)?;
         is_current(status, self.basis)?;
+
         let Some(primary) = status.primary else {
             // A primary is already being chosen. The only change allowed is from switchover to failover, when
             // the former primary does not stop.
@@ -126,6 +134,7 @@ impl Effect for ReplacePrimary {
             change.halt(self.database, false);
             return Ok(());
         };
+
         let is_up = |node: &NodeId| change.state.nodes.get(node).is_some_and(|node| node.is_up());
         let waits = database.durability != Durability::Local;
         if let Some(away) = status.confirmed().find(|node| waits && !is_up(node)) {
@@ -133,18 +142,21 @@ impl Effect for ReplacePrimary {
                 "node {away} is down, and may be the only one that has the last transactions"
             )));
         }
+
         if !status.confirmed().any(|node| is_up(&node)) {
             return Err(stale("no other member has everything"));
         }
         if self.is_planned && status.is_converting() {
             return Err(message::primary_is_upgrading().stale());
         }
+
         if self.is_planned && status.has_unlogged_tables() {
             return Err(message::primary_has_unlogged_tables().stale());
         }
         if self.is_planned && !is_up(&primary) {
             return Err(stale("the primary's node is down"));
         }
+
         change.halt(self.database, self.is_planned);
         Ok(())
     }
@@ -193,6 +205,7 @@ impl Change<'_> {
                 *allocated = allocated.plus(now).minus(before.resources);
             }
         }
+
         self.let_go(id);
     }
 
@@ -202,6 +215,7 @@ impl Change<'_> {
         let takes = self.state.takes_of_member(id);
         let disk = self.state.disk_for(Unit::Member(id), node, takes.disk_mib);
         let disk = if self.state.level >= Level::THIRD { disk } else { None };
+
         let member = Member {
             disk,
             is_encrypted: self
@@ -210,6 +224,7 @@ impl Change<'_> {
                 .is_some_and(|database| database.encryption.is_on()),
             ..Member::new(epoch, since)
         };
+
         let is_first = self.database(id, |status| {
             let is_first = status.members.is_empty();
             status.members.insert(node, member);
@@ -220,9 +235,11 @@ impl Change<'_> {
             }
             is_first
         });
+
         self.settle_on(Unit::Member(id), node, takes);
         derived::promise_on(self.state, (node, disk), 0, takes.disk_mib);
         self.database_event(id, EventKind::MemberAssigned { node });
+
         if is_first {
             self.database_event(id, EventKind::PrimaryChosen { node });
         }
@@ -244,6 +261,7 @@ impl Change<'_> {
         else {
             return;
         };
+
         // A member on a failed disk acknowledges nothing, and would block its own replacement.
         let has_failed = |node: NodeId, member: &Member| {
             let disk = member.disk.and_then(|disk| self.state.storage.disks.get(&(node, disk)));
@@ -252,6 +270,7 @@ impl Change<'_> {
         let is_needed =
             |node, member: &Member| member.is_confirmed && !may_be_alone && !has_failed(node, member);
         let has_others = status.members.values().any(|member| member.is_confirmed && !member.is_leaving);
+
         // An asynchronous primary counts no acknowledgements, so it never reports that it has stopped counting a member's.
         let is_async = |database: &Database| database.durability == Durability::Local;
         let is_counted =
@@ -260,6 +279,7 @@ impl Change<'_> {
             member.is_leaving
                 && !(is_needed(**node, member) || member.is_confirmed && has_others && is_counted)
         });
+
         let left: Vec<NodeId> = left.map(|(node, _)| *node).collect();
         left.into_iter().for_each(|node| self.take_member_off(id, node));
     }
@@ -281,6 +301,7 @@ impl Change<'_> {
         if is_primary {
             self.halt(id, false);
         }
+
         self.take_member_off(id, node);
         self.database(id, |status| status.former = status.former.filter(|former| *former != node));
         self.choose(id);
@@ -291,6 +312,7 @@ impl Change<'_> {
         if self.state.storage.databases.get(&id).is_some_and(DatabaseStatus::is_converting) {
             self.set_upgrade_phase(id, UpgradePhase::Failed(message::upgrade_primary_lost()));
         }
+
         let term = Epoch(self.index);
         let since = self.now();
         let halted = self.database(id, |status| {
@@ -302,6 +324,7 @@ impl Change<'_> {
             status.members.values_mut().for_each(|member| member.position = None);
             halted
         });
+
         if let Some(node) = halted {
             self.database_event(id, EventKind::PrimaryHalted { node, is_planned });
         }
@@ -312,36 +335,44 @@ impl Change<'_> {
         let id = fact.database;
         let now = self.now();
         let city_level = self.state.level;
+
         let Some(status) = self.state.storage.databases.get_mut(&id).filter(|status| !status.is_dormant)
         else {
             return;
         };
+
         let is_current = status.revision == fact.revision || scp_mutant::on("member-of-old-revision");
         let is_former = status.former == Some(node);
         let is_primary = status.primary == Some(node);
         let Some(member) = status.members.get_mut(&node).filter(|member| member.epoch == fact.epoch) else {
             return;
         };
+
         let (phase, message) = phase_of(&fact.run);
         let message = message.map(|message| clipped(message, MESSAGE_BYTES_MAX));
+
         if member.phase != phase {
             member.phase = phase;
             member.since = now;
         }
         member.message = message;
         member.is_encrypted |= fact.health.is_encrypted;
+
         if fact.health.oom_kills > member.health.oom_kills {
             member.oom_killed_at = Some(now);
         }
         (member.sequence, member.health) = (member.sequence.max(fact.sequence), health_of(fact));
+
         if status.is_restoring && phase == MemberPhase::Serving {
             // The new revision tells the primary to admit clients.
             (status.is_restoring, status.revision) = (false, self.index);
             self.state.operations.publish_database_restore(id);
         }
+
         if !is_current {
             return self.pass_restart_on(id);
         }
+
         match &fact.run {
             MemberRun::Serving { settled, level, lost, backup, .. } if is_primary => {
                 status.generation = *settled;
@@ -367,6 +398,7 @@ impl Change<'_> {
             | MemberRun::Starting
             | MemberRun::Failing(_) => {}
         }
+
         self.pass_restart_on(id);
     }
 
@@ -388,11 +420,13 @@ impl Change<'_> {
         let new = new.filter(|(node, member)| !member.is_leaving && Some(**node) != status.primary);
         let new: Vec<NodeId> = new.map(|(node, _)| *node).collect();
         let away: Vec<NodeId> = status.confirmed().filter(|node| lost.contains(node)).collect();
+
         // Unconfirm the lost replicas only if a confirmed replica remains, or if the database may run on its primary alone.
         let is_enough = status.confirmed().count() > away.len() || may_be_alone;
         for node in new {
             self.confirm(id, node, true);
         }
+
         for node in away.into_iter().filter(|_| is_enough) {
             self.confirm(id, node, false);
         }
@@ -418,6 +452,7 @@ impl Change<'_> {
         let Some(node) = successor(self.state, id) else { return };
         let term = Epoch(self.index);
         let since = self.now();
+
         let may_be_alone = self.state.spec_of::<Database>(id).is_some_and(Database::may_be_alone);
         let needs_replica = self.state.level >= Level::FOURTH && !may_be_alone;
         self.database(id, |status| {
@@ -436,6 +471,7 @@ impl Change<'_> {
                 // was to stay.
                 member.is_leaving &= *other != node;
             }
+
             status.primary = Some(node);
             status.former = None;
             status.is_planned = false;
@@ -457,6 +493,7 @@ fn awaits_comparison(state: &State, status: &DatabaseStatus) -> bool {
         up.filter_map(|node| status.members.get(&node))
     };
     let works = |member: &Member| member.phase != MemberPhase::Failing;
+
     // Do not wait for a failing member, unless it is unverified: it has then just started, and its failure is often brief.
     holders().any(|holder| holder.health.is_unverified && works(holder))
         && holders().any(|holder| holder.position.is_none() && (holder.health.is_unverified || works(holder)))
@@ -467,12 +504,14 @@ pub(super) fn successor(state: &State, id: ResourceId) -> Option<NodeId> {
     if status.primary.is_some() || awaits_comparison(state, status) {
         return None;
     }
+
     let node = |node: &NodeId| state.nodes.get(node);
     let is_up = |id: &NodeId| node(id).is_some_and(|node| node.is_up());
     let position = |node: NodeId| status.members.get(&node).and_then(|member| member.position);
     let said = status.members.iter().filter_map(|(node, member)| Some((*node, member.position?)));
     let said: Vec<(NodeId, Position)> = said.collect();
     let stopped = status.former.and_then(position);
+
     let unverified_former = status
         .former
         .filter(|former| status.members.get(former).is_some_and(|member| member.health.is_unverified));
@@ -484,12 +523,14 @@ pub(super) fn successor(state: &State, id: ResourceId) -> Option<NodeId> {
         };
         return ready.min_by_key(|(id, _)| (node(id).is_some_and(leaves), *id)).map(|(id, _)| id);
     }
+
     let asked: Vec<NodeId> =
         status.confirmed().filter(|node| database.durability != Durability::Local || is_up(node)).collect();
     let all_said = !asked.is_empty() && asked.iter().all(|node| position(*node).is_some());
     if !all_said && stopped.is_none() && !scp_mutant::on("first-standby-wins") {
         return None;
     }
+
     // Choose the member with the most advanced log. The former primary loses a tie, unless it halted only to
     // have its data verified after a restart.
     let furthest = said.into_iter().max_by_key(|(node, at)| {

@@ -23,6 +23,7 @@ impl State {
             return false;
         }
         let Some(member) = status.members.get(&node) else { return false };
+
         let (phase, message) = phase_of(&fact.run);
         let message = message.map(|message| clipped(message, MESSAGE_BYTES_MAX));
         if member.phase != phase || member.message != message {
@@ -31,12 +32,14 @@ impl State {
         if member.sequence < fact.sequence || member.health != health_of(fact) {
             return true;
         }
+
         if self.member_to_restart(fact.database, status) != status.restarting {
             return true;
         }
         if status.revision != fact.revision {
             return false;
         }
+
         match &fact.run {
             MemberRun::Serving { settled, level, lost, backup, .. } => {
                 let told = |backup: &Backup| {
@@ -48,6 +51,7 @@ impl State {
                 let is_new = |node: &NodeId| {
                     status.members.get(node).is_some_and(|member| !member.is_confirmed && !member.is_leaving)
                 };
+
                 let away = status.confirmed().filter(|node| lost.contains(node)).count();
                 let is_enough = status.confirmed().count() > away || database.may_be_alone();
                 status.generation != *settled

@@ -61,6 +61,7 @@ impl Change<'_> {
         if !is_listed {
             self.state.list_files(Subject::Project(project), name, holding, runner);
         }
+
         Ok(())
     }
 
@@ -79,12 +80,14 @@ impl Change<'_> {
             let has_data = || message::database_not_lost(&resource.name).invalid("database");
             return if is_repeated { Ok(()) } else { Err(has_data()) };
         }
+
         if database.engine.recipe(version).is_none() {
             return Err(message::unknown_version(database.engine.product(), version).invalid("version"));
         }
         if !self.state.is_fetching(files.id) {
             return Err(message::files_not_fetched().stale());
         }
+
         let holders = status.backup.holders.clone();
         let main_schema = self.state.main_schema(id).cloned();
         let restored_at = self.now().max(database.period().since.plus_ms(1));
@@ -96,6 +99,7 @@ impl Change<'_> {
             }
         })?;
         self.database(id, |status| (status.is_restoring, status.backup.holders) = (true, holders));
+
         // Keep the generation, because no setting has changed. A change based on the former spec is still
         // refused, because its `restored_at` differs.
         let restored = self.state.resources.get_mut(&key).expect("the database was found above");
@@ -111,9 +115,11 @@ impl Change<'_> {
         if !status.is_restoring {
             return Err(message::no_restore_to_abandon().invalid("database"));
         }
+
         for node in status.members.keys().copied().collect::<Vec<_>>() {
             self.take_member_off(id, node);
         }
+
         let since = self.now();
         self.database(id, |status| {
             let DatabaseStatus { term, revision, backup, is_dormant, .. } = std::mem::take(status);

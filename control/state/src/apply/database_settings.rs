@@ -16,12 +16,14 @@ impl Effect for AllowDatabaseExtension {
         if allowed.contains(&self.extension) == self.is_allowed {
             return Ok(());
         }
+
         if self.is_allowed {
             at_most("allowed extensions", allowed.len() + 1, NAMES_MAX)?;
             allowed.insert(self.extension.clone());
         } else {
             allowed.remove(&self.extension);
         }
+
         change.event(Subject::City, None, EventKind::SettingsChanged);
         let users = change
             .state
@@ -30,6 +32,7 @@ impl Effect for AllowDatabaseExtension {
         for id in users.map(|(resource, _)| resource.id).collect::<Vec<_>>() {
             change.database(id, |_| ());
         }
+
         Ok(())
     }
 }
@@ -40,6 +43,7 @@ impl Change<'_> {
         if self.state.level < Level::FIFTH {
             return;
         }
+
         for binding in template.databases.values() {
             let database = self.state.spec_of::<Database>(binding.database);
             if let Some(mut database) = database.filter(|database| database.events_await_binding()).cloned() {

@@ -117,6 +117,7 @@ impl State {
         let status = self.storage.databases.get(&id)?;
         let upgrade = status.upgrade_in_progress()?;
         let database = self.spec_of::<Database>(id)?;
+
         let primary = status.primary.and_then(|node| status.members.get(&node));
         let report = primary
             .and_then(|member| member.health.upgrade.as_ref())
@@ -147,6 +148,7 @@ impl State {
             }
             _ => return None,
         };
+
         Some(UpgradeStep::Enter(phase))
     }
 
@@ -165,6 +167,7 @@ impl State {
             MemberPhase::Following => member.is_confirmed && !member.is_leaving,
             MemberPhase::Starting | MemberPhase::Failing => false,
         };
+
         status.primary.is_some()
             && status.restarting.is_none()
             && status
@@ -184,9 +187,11 @@ impl Change<'_> {
             let busy = || message::upgrade_in_progress(&name).invalid(field);
             return if is_same { Ok(()) } else { Err(busy()) };
         }
+
         if status.backup.full_at == Timestamp(0) {
             return Err(message::upgrade_needs_backup(&name).invalid(field));
         }
+
         // Refuse to start unless the database accepts writes, because the upgrade could not finish otherwise.
         if !self.state.takes_writes(id) && reverts_to.is_none() {
             return Err(message::upgrade_needs_writes(&name).invalid(field));
@@ -194,6 +199,7 @@ impl Change<'_> {
         if database.former_versions.len() >= FORMER_VERSIONS_MAX {
             return Err(message::too_many_upgrades(FORMER_VERSIONS_MAX).limit_reached());
         }
+
         let phase = if reverts_to.is_some() { UpgradePhase::Ready } else { UpgradePhase::Rehearsing };
         let from = database.recipe().version.to_owned();
         let since = self.now();
@@ -209,6 +215,7 @@ impl Change<'_> {
         let database = self.state.spec_of::<Database>(id).expect("the step was checked");
         let hands_over = has_failed && status.is_converting() && has_complete_replica(database, status);
         self.set_upgrade_phase(id, phase);
+
         if hands_over {
             self.halt(id, false);
         }
@@ -231,6 +238,7 @@ impl Change<'_> {
             status.update_to = None;
             status.upgrade.as_ref().map(|upgrade| upgrade.to.clone())
         });
+
         self.set_upgrade_phase(id, UpgradePhase::Resyncing);
         self.publish_upgrade(id);
         self.respec(ResourceKey { kind: Kind::Database, id }, Spec::Database(database));

@@ -13,11 +13,13 @@ impl Effect for DeleteVm {
         change.state.is_unprotected(Subject::Vm(self.vm))?;
         change.state.is_unlocked(self.vm)?;
         let is_deleting = change.state.known_vm(self.vm)?.is_deleting();
+
         // A final deletion overrides a pending move to the trash.
         change.state.compute.vms.get_mut(&self.vm).expect("the VM was found above").goes_to_trash = false;
         if !is_deleting {
             change.begin_deletion(self.vm);
         }
+
         Ok(())
     }
 }

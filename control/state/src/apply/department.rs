@@ -38,6 +38,7 @@ impl Effect for DeleteDepartment {
         if let Some(project) = a_project_of(change.state, self) {
             return Err(Rejection::InUse { subject, by: format!("project {project}") });
         }
+
         let name = department.name.clone();
         change.state.derived.names.remove(&(NameScope::Departments, name));
         change.state.tenancy.departments.remove(&self.id);

@@ -23,6 +23,7 @@ impl Effect for ChangeDirectory {
         let state = &mut *change.state;
         let key = &self.key;
         line_within("id", &key.id, ENTRY_ID_BYTES_MAX)?;
+
         // Storing a suspended credential resumes it, even if it is unchanged.
         if state.entry(key) == self.entry.as_ref() && !state.is_entry_suspended(key) {
             return Ok(());
@@ -30,6 +31,7 @@ impl Effect for ChangeDirectory {
         if state.tenancy.directory.get(key).map(|entry| entry.version) != self.version {
             return Err(Rejection::Changed { subject: Subject::City });
         }
+
         if let Some(entry) = &self.entry {
             check_bounds(state, key, entry)?;
             check_references(state, key, entry)?;
@@ -48,6 +50,7 @@ impl Effect for ChangeDirectory {
             state.tenancy.directory.remove(key);
             state.drop_entries_of(&target);
         }
+
         change.event(Subject::City, None, EventKind::SettingsChanged);
         Ok(())
     }
@@ -59,14 +62,17 @@ fn check_bounds(state: &State, key: &EntryKey, entry: &Entry) -> Verdict {
         Entry::Assignment(it) => (it.key() == *key, RELATIONS_MAX),
         _ => (entry.kind() == key.kind, ENTRIES_MAX),
     };
+
     if !is_filed {
         return Err(invalid("id", "does not match the entry"));
     }
+
     let encoded = scp_codec::to_payload(&entry.redacted()).expect("what a log can hold encodes");
     bytes_within(key.kind.word(), encoded.len(), ENTRY_BYTES_MAX)?;
     entry.blob().map_or(Ok(()), |blob| {
         bytes_within("blob", counted_len(state.level, blob.0.as_bytes()), BLOB_BYTES_MAX)
     })?;
+
     let others = || state.entries(key.kind).filter(|(id, _)| *id != key.id);
     if let Some(name) = entry.unique_name() {
         line_within("name", name, ENTRY_ID_BYTES_MAX)?;
@@ -75,6 +81,7 @@ fn check_bounds(state: &State, key: &EntryKey, entry: &Entry) -> Verdict {
             return Err(Rejection::NameTaken { kind: key.kind.word().into(), name: name.into() });
         }
     }
+
     room_for("directory entries of one kind", others().count(), most)
 }
 
@@ -85,10 +92,12 @@ fn check_references(state: &State, key: &EntryKey, entry: &Entry) -> Verdict {
         Some(Target::Project(id)) => return Err(Rejection::NotFound { subject: Subject::Project(id) }),
         None => {}
     }
+
     let parent = |entry: &Entry| match entry {
         Entry::Region(region) => Some(EntryKind::Region.key(region.parent_region_id.as_ref()?)),
         _ => None,
     };
+
     let ancestors = std::iter::successors(parent(entry), |region| parent(state.entry(region)?));
     match ancestors.take(ENTRIES_MAX).any(|ancestor| ancestor == *key) {
         true => Err(invalid("parent_region_id", "a region cannot be its own ancestor")),

@@ -42,6 +42,7 @@ impl Effect for AddDisk {
             }
             return Ok(());
         }
+
         at_most("disks of one node", change.state.disks_on(self.node).count() + 1, DISKS_OF_NODE_MAX)?;
         let seen = clip(&self.seen);
         let faulty_since = seen.fault.as_ref().map(|_| change.now());
@@ -59,6 +60,7 @@ impl Effect for RemoveDisk {
         let Some(disk) = change.state.storage.disks.get(&key).filter(|disk| !disk.is_leaving) else {
             return Ok(());
         };
+
         let name = disk.seen.name.clone();
         let lost = lost_with(change.state, self.node, self.disk);
         if let Some(volume) = lost
@@ -68,11 +70,13 @@ impl Effect for RemoveDisk {
             let is_faulty = disk.faulty_since.is_some();
             return Err(Rejection::DiskNeeded { disk: name, volume: volume.name.clone(), is_faulty });
         }
+
         let databases = databases_lost_with(change.state, self.node, self.disk);
         if let Some(database) = databases.iter().find(|database| !database.is_trashed()) {
             let by = format!("database {}, whose only current member is on disk {name}", database.name);
             return Err(Rejection::InUse { subject: Subject::Node(self.node), by });
         }
+
         let lost: Vec<ResourceKey> = lost.into_iter().chain(databases).map(Resource::key).collect();
         lost.into_iter().for_each(|key| change.purge(key, PurgeReason::StorageRemoved));
         change.state.storage.disks.get_mut(&key).expect("the disk was found above").is_leaving = true;
@@ -81,6 +85,7 @@ impl Effect for RemoveDisk {
             None,
             EventKind::DiskChanged { disk: name, to: DiskChange::Leaving },
         );
+
         Ok(())
     }
 }
@@ -108,6 +113,7 @@ fn databases_lost_with(state: &State, node: NodeId, disk: DiskId) -> Vec<&Resour
                     .is_none()
             })
     };
+
     let only = state.members_on(node, Some(disk)).filter(|id| state.is_only_member(*id, node));
     let lost = only.filter(|id| is_faulty || !can_move(*id));
     lost.filter_map(|id| {
@@ -121,6 +127,7 @@ fn can_be_copied(state: &State, id: ResourceId) -> bool {
     let Some((volume, status)) = state.spec_of::<Volume>(id).zip(state.storage.volumes.get(&id)) else {
         return false;
     };
+
     status.replicas.len() > 1
         || state.nodes.values().filter(|node| !status.replicas.contains_key(&node.id)).any(|node| {
             let room = Room { offered: state.offered(node), free: state.free(node) };
@@ -156,19 +163,23 @@ pub(super) fn disks_seen(change: &mut Change<'_>, node: NodeId, found: &BTreeMap
             }
             None => DiskSeen { fault: Some(UNKNOWN_THERE.into()), ..disk.seen.clone() },
         };
+
         let name = seen.name.clone();
         let faulty_since = seen.fault.as_ref().map(|_| disk.faulty_since.unwrap_or(change.now()));
+
         let to = match (&seen.fault, disk.faulty_since) {
             (Some(why), None) => Some(DiskChange::Failed { why: why.clone() }),
             (None, Some(_)) => Some(DiskChange::Back),
             (Some(_), Some(_)) | (None, None) => None,
         };
         is_news |= to.is_some();
+
         if let Some(to) = to {
             change.event(Subject::Node(node), None, EventKind::DiskChanged { disk: name, to });
         }
         change.state.storage.disks.insert((node, id), Disk { seen, faulty_since, ..disk });
     }
+
     if is_news {
         change.settle_volumes_on(node);
     }

@@ -17,14 +17,17 @@ impl Effect for ChangeEgress {
         if let Some(other) = self.allow.iter().find(|allowance| !allowance.to.is_ipv4()) {
             return Err(invalid("allow", format!("{} is IPv6, and only IPv4 leaves a network", other.to)));
         }
+
         let mut egress = before - &self.revoke;
         egress.extend(&self.allow);
         at_most("allowed destinations of one project", egress.len(), ALLOWANCES_MAX)?;
+
         if egress != *before {
             let project = change.state.tenancy.projects.get_mut(&self.project);
             project.expect("the project was found above").egress = egress;
             change.event(Subject::Project(self.project), Some(self.project), EventKind::SettingsChanged);
         }
+
         Ok(())
     }
 }

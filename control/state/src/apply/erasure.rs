@@ -35,8 +35,10 @@ impl Effect for EraseProject {
         if state.residency.erasures.contains_key(&id) {
             return Ok(());
         }
+
         let project = state.known_project(id)?;
         state.may_erase(id)?;
+
         let managers =
             state.tenancy.users.values().filter(|user| user.grants.get(&id) == Some(&ProjectRole::Manager));
         let databases =
@@ -55,6 +57,7 @@ impl Effect for EraseProject {
             removed_at: None,
             had_key: false,
         };
+
         let erasures = &mut change.state.residency.erasures;
         let ended = erasures.iter().filter_map(|(id, erasure)| Some((erasure.removed_at?, *id)));
         if erasures.len() >= ERASURES_MAX
@@ -62,6 +65,7 @@ impl Effect for EraseProject {
         {
             erasures.remove(&oldest);
         }
+
         erasures.insert(id, erasure);
         change.event(Subject::Project(id), Some(id), EventKind::ProjectErasureStarted);
         change.cancel_copies_of(id);
@@ -84,16 +88,19 @@ impl Effect for ConfirmFolderErasure {
         let key = ResourceKey { kind: Kind::BackupSchedule, id: self.schedule };
         let project = state.known_resource(key)?.project.filter(|project| state.is_being_erased(*project));
         let project = project.ok_or_else(|| stale("its project is not being erased"))?;
+
         let schedule =
             state.spec_of::<BackupSchedule>(self.schedule).expect("the schedule was found above").clone();
         if schedule.run.is_none_or(|run| run.node != self.node) {
             return Err(stale("the node has not claimed the schedule"));
         }
+
         let folder = (schedule.folder.clone(), state.known_node(self.node)?.profile.name.clone());
         let erasure = change.state.residency.erasures.get_mut(&project).expect("it is being erased");
         if erasure.folders.len() < FOLDERS_MAX {
             erasure.folders.insert(folder, now);
         }
+
         // Clear the schedule's volumes first, so that deleting it lists no backups as left behind.
         change.respec(key, Spec::BackupSchedule(BackupSchedule { volumes: Default::default(), ..schedule }));
         change.drop_resource(key);
@@ -112,12 +119,15 @@ impl State {
             self.is_unprotected(Subject::Vm(vm.id))?;
             self.is_unlocked(vm.id)?;
         }
+
         let mut resources = self.resources.values().filter(|resource| resource.project == Some(project));
         resources.try_for_each(|resource| self.is_unprotected(Subject::Resource(resource.key())))?;
+
         let mut images = self.compute.images.values().filter(|image| image.project == project);
         if let Some(image) = images.find(|image| image.settings.is_protected && !image.is_deleted) {
             return Err(Rejection::Protected { subject: Subject::Image(image.id) });
         }
+
         let settings = self.app_settings();
         let mut roots = settings.roots.iter();
         match roots.find(|(_, root)| self.project_of(Subject::Image(root.archive)) == Some(project)) {
@@ -134,12 +144,14 @@ impl State {
         if self.residency.erasures.is_empty() {
             return Ok(());
         }
+
         let command = unamended(command);
         let Some(project) =
             self.project_of_command(command).filter(|project| self.residency.erasures.contains_key(project))
         else {
             return Ok(());
         };
+
         let subject = Subject::Project(project);
         let is_allowed = match command {
             Command::CreateProject(_) => return Err(Rejection::IdTaken { subject }),
@@ -169,6 +181,7 @@ impl Change<'_> {
         if self.state.residency.erasures.is_empty() {
             return;
         }
+
         let deletions = self
             .events
             .iter()
@@ -190,6 +203,7 @@ impl Change<'_> {
                 self.begin_deletion(id);
             }
         }
+
         self.purge_trash_of(project);
         self.drop_all(project, |kind| {
             matches!(kind, Kind::IscsiExport | Kind::LoadBalancer | Kind::App | Kind::Database)
@@ -197,11 +211,13 @@ impl Change<'_> {
         if self.state.vms_of(project).next().is_some() {
             return;
         }
+
         self.drop_all(project, |kind| kind != Kind::BackupSchedule);
         self.drop_images_and_keypairs(project);
         if self.state.count_of(project, Kind::BackupSchedule) > 0 {
             return;
         }
+
         let now = self.now();
         let had_key = self.state.keys.projects.contains_key(&project);
         if (DeleteProject { id: project }).apply(self).is_ok() {
@@ -234,6 +250,7 @@ impl Change<'_> {
             RetireImage { id }.apply(self).expect("no image was protected when the project was frozen");
         }
         self.drop_archives_of(project);
+
         let keypairs = self.state.tenancy.keypairs.values().filter(|keypair| keypair.project == project);
         for id in keypairs.map(|it| it.id).collect::<Vec<_>>() {
             DeleteKeypair { id }.apply(self).expect("the keypair was listed above");

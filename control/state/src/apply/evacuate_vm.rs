@@ -16,12 +16,14 @@ impl Effect for EvacuateVm {
         if placement.epoch != self.epoch {
             return Err(Rejection::StaleEpoch { got: self.epoch.0, granted: placement.epoch.0 });
         }
+
         let node = change.state.known_node(placement.node)?;
         let is_misplaced =
             || feasibility::ban(change.state, Holding::Unit(Unit::Vm(self.vm)), node).is_some();
         if node.is_up() && !node.draining && !is_misplaced() {
             return Err(stale(format!("node {} is up and does not drain", node.profile.name)));
         }
+
         change.evacuate(self.vm);
         Ok(())
     }

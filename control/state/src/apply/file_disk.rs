@@ -33,6 +33,7 @@ impl Change<'_> {
             .vms
             .get(&id)
             .filter(|vm| self.state.compute.file_disks.contains(&id) && is_off(vm));
+
         let is_up = |at: &Placement| self.state.nodes.get(&at.node).is_some_and(scp_model::node::Node::is_up);
         if let Some(at) = vm.and_then(|vm| vm.placement).filter(is_up) {
             let _ = self.whole(|change| change.make_volume_of_file(id, at));
@@ -47,9 +48,11 @@ impl Change<'_> {
         self.state.compute.file_disks.remove(&id);
         self.make_root(id, REPLICAS)?;
         derived::seat(self.state, Unit::Vm(id), at.node);
+
         let has = self.state.takes(&vm);
         let allocated = self.state.derived.allocated.get_mut(&at.node).expect("a node has its sum");
         *allocated = allocated.minus(had).plus(has);
+
         let volume = self.state.root_of(id).expect("the volume was made above");
         self.begin_as(volume, id, at);
         Ok(())

@@ -55,11 +55,13 @@ impl Change<'_> {
         };
         let volume = self.state.known_resource(ResourceKey { kind: Kind::Volume, id })?;
         self.state.has_no_placed_vm(&volume)?;
+
         // The volume may not be new, because a VM can also be given an existing volume with that id. Never
         // overwrite its data.
         if self.state.storage.volumes[&id].contents != Contents::Untouched {
             return Err(message::volume_not_lost(&volume.name).invalid("volume"));
         }
+
         if self.state.is_reverting(id) {
             // The volume was to start from a snapshot, but the backup provides its contents instead.
             self.begin_anew(id);
@@ -77,6 +79,7 @@ impl Change<'_> {
         if self.state.fill_of(id).is_some_and(|fill| fill.operation != operation.id) {
             return self.state.is_not_filling(id);
         }
+
         match step {
             FillStep::Begin { source, data_bytes } => {
                 self.begin_fill(operation, &volume, source, data_bytes)?
@@ -95,6 +98,7 @@ impl Change<'_> {
             FillStep::Abandon if self.state.fill_of(id).is_none() => return Ok(()),
             FillStep::Abandon => self.abandon_fill(id),
         }
+
         // Without an event, this step would count as routine and be left out of the audit log.
         self.event(Subject::Resource(key), volume.project, EventKind::ResourceChanged);
         Ok(())
@@ -111,13 +115,16 @@ impl Change<'_> {
         let state = &*self.state;
         let status = &state.storage.volumes[&id];
         let runner = state.known_node(operation.runner)?;
+
         if status.fill.is_none() && !status.is_lost() {
             return Err(message::volume_not_lost(&volume.name).invalid("volume"));
         }
+
         state.has_no_placed_vm(volume)?;
         if let Some(obstacle) = feasibility::ban(state, Holding::Unit(Unit::Head(id)), runner) {
             return Err(unfit(state.title(Subject::Resource(volume.key())), runner, obstacle));
         }
+
         let has_replica = state.openable(status).any(|node| status.is_current(node));
         let resumed = status.fill.filter(|fill| fill.source == Some(source) && has_replica);
         let fill = Fill {
@@ -127,6 +134,7 @@ impl Change<'_> {
             source: Some(source),
             cursor: resumed.map_or(0, |fill| fill.cursor),
         };
+
         if resumed.is_none() {
             let size_mib = state.spec_of::<Volume>(id).expect("the resource is a volume").size_mib;
             let data_bytes = data_bytes.min(size_mib << 20);
@@ -134,6 +142,7 @@ impl Change<'_> {
             self.begin_anew(id);
             self.status(id, |status| status.restored_mib = Some(data_bytes.div_ceil(1 << 20)));
         }
+
         self.set_fill(id, Some(fill));
         Ok(())
     }

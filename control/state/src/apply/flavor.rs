@@ -49,6 +49,7 @@ impl Effect for DeleteFlavor {
         let Some(flavor) = change.state.compute.flavors.remove(&self.id) else {
             return Err(Rejection::NotFound { subject });
         };
+
         change.state.derived.names.remove(&(NameScope::Flavors, flavor.name));
         change.state.compute.nesting.remove(&subject);
         change.event(subject, None, EventKind::FlavorDeleted);

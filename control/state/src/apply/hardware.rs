@@ -39,6 +39,7 @@ pub(super) fn is_acceptable(state: &State, spec: &VmSpec, before: Option<ImageId
         return Err(invalid("boot", "the VM has no CD drive to boot from"));
     }
     let Some(id) = hardware.cd_drive.image().filter(|id| Some(*id) != before) else { return Ok(()) };
+
     let image = state.usable_image(id, spec.project)?;
     match image.content.format == ImageFormat::Iso {
         true => Ok(()),
@@ -54,13 +55,16 @@ impl Change<'_> {
         if hardware == before {
             return Ok(());
         }
+
         let spec = VmSpec { hardware, ..(*vm.spec).clone() };
         is_acceptable(self.state, &spec, before.cd_drive.image())?;
         self.may_read_cd(&vm, hardware)?;
+
         let resets_variables = self.state.firmware_of(&spec) != self.state.firmware_of(&vm.spec)
             || hardware.has_secure_boot != before.has_secure_boot;
         let resets_tpm = hardware.has_tpm != before.has_tpm;
         let needs_stop = resets_variables || resets_tpm || hardware.disk_bus != before.disk_bus;
+
         let is_stopped = vm.spec.power == Power::Stopped && vm.status.phase == VmPhase::Stopped;
         if needs_stop && vm.placement.is_some() && !is_stopped {
             let name = &spec.name;
@@ -70,10 +74,12 @@ impl Change<'_> {
             );
             return Err(invalid("hardware", why));
         }
+
         self.replace_spec(&vm, spec);
         let changed = self.state.compute.vms.get_mut(&id).expect("the VM was found above");
         changed.generation += 1;
         changed.control.hardware_generation = changed.generation;
+
         if resets_variables {
             self.reset_store(id, StoreKind::Variables);
         }
@@ -81,6 +87,7 @@ impl Change<'_> {
             self.reset_store(id, StoreKind::Tpm);
             self.inherit_firmware(id);
         }
+
         self.event(Subject::Vm(id), Some(vm.spec.project), EventKind::Vm(VmEvent::HardwareChanged));
         Ok(())
     }
@@ -162,6 +169,7 @@ impl Change<'_> {
         if vm.placement.is_some() && !is_off {
             return Err(message::firmware_needs_stop(&vm.spec.name).invalid("firmware"));
         }
+
         for kind in [StoreKind::Variables, StoreKind::Tpm] {
             // The passphrase was wrapped with the key that the VM has now.
             let inherited_from = vm.control.stores.get(kind).inherited_from;
@@ -171,6 +179,7 @@ impl Change<'_> {
                 inherited_from,
                 ..stores.get(kind).clone()
             };
+
             let bytes = store.contents.0.len() + store.passphrase.as_ref().map_or(0, |it| it.0.len());
             if store.contents.0.is_empty() {
                 self.reset_store(vm.id, kind);
@@ -179,6 +188,7 @@ impl Change<'_> {
                 *self.vm_mut(vm.id).control.stores.get_mut(kind) = store;
             }
         }
+
         self.vm_event(vm, VmEvent::HardwareChanged);
         Ok(())
     }
@@ -189,6 +199,7 @@ impl Change<'_> {
             return;
         }
         let Some(vm) = self.state.compute.vms.get_mut(&id) else { return };
+
         let store = vm.control.stores.get_mut(kind);
         let fits = (1..=STORE_BYTES_MAX).contains(&seen.contents.0.len());
         if fits && store.serial == seen.serial && store.epoch <= seen.epoch {

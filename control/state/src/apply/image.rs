@@ -27,6 +27,7 @@ impl Effect for CreateImage {
         if self.firmware == Firmware::Uefi {
             change.state.compute.uefi_images.insert(self.id);
         }
+
         Ok(())
     }
 }
@@ -41,6 +42,7 @@ fn insert(create: &CreateImage, change: &mut Change<'_>) -> Verdict {
             && image.content == create.content;
         return if same { Ok(()) } else { Err(Rejection::IdTaken { subject }) };
     }
+
     sizes_are_possible(&create.content)?;
     let node = change.state.known_node(create.held_by)?;
     change.state.known_project(create.project)?;
@@ -49,6 +51,7 @@ fn insert(create: &CreateImage, change: &mut Change<'_>) -> Verdict {
     {
         return Err(unfit(format!("image {}", create.name), node, obstacle));
     }
+
     if let Some(class) = create.origin.as_ref().and_then(|origin| origin.class) {
         change.state.accepts_class(create.project, class, node)?;
     }
@@ -115,11 +118,13 @@ pub(super) fn sizes_are_possible(content: &ImageContent) -> Verdict {
         let why = format!("{} is not within 1 to {IMAGE_BYTES_MAX}", content.size_bytes);
         return Err(invalid("content.size_bytes", why));
     }
+
     let limit = RESOURCES_MAX.disk_mib << 20;
     if !(1..=limit).contains(&content.virtual_size_bytes) {
         let why = format!("{} is not within 1 to {limit}", content.virtual_size_bytes);
         return Err(invalid("content.virtual_size_bytes", why));
     }
+
     Ok(())
 }
 
@@ -131,6 +136,7 @@ impl Effect for DeleteImage {
         if let Some(users) = change.state.derived.image_users.get(&self.id) {
             return Err(Rejection::InUse { subject, by: counted(*users, "VM") });
         }
+
         // A volume that is being flattened (copying the image's data into its replicas) does not block the
         // deletion. The image's data is retained until the copy is complete.
         let keeps_reading = |volume: &Volume| volume.flattening == Flattening::Off;
@@ -139,9 +145,11 @@ impl Effect for DeleteImage {
                 && change.state.restored_mib(resource.id).is_none()
                 && Volume::of(&resource.spec).is_none_or(keeps_reading)
         };
+
         if let Some(volume) = change.state.volumes_from(self.id).find(is_obstacle) {
             return Err(Rejection::InUse { subject, by: format!("volume {}", volume.name) });
         }
+
         RetireImage { id: self.id }.apply(change)
     }
 }
@@ -153,6 +161,7 @@ impl Effect for RetireImage {
         if image.settings.is_protected {
             return Err(Rejection::Protected { subject });
         }
+
         let project = image.project;
         let name = image.name.clone();
         let source = image.source;
@@ -161,6 +170,7 @@ impl Effect for RetireImage {
         change.state.compute.images.get_mut(&self.id).expect("the image was found above").is_deleted = true;
         change.state.tenancy.labels.remove(&subject);
         change.state.tenancy.annotations.remove(&subject);
+
         change.release_image(self.id);
         change.settle_source(source);
         change.event(subject, Some(project), EventKind::ImageDeleted);
@@ -180,12 +190,14 @@ impl State {
         let image = image.ok_or(Rejection::NotFound { subject: Subject::Image(id) })?;
         let name = &image.name;
         self.is_no_lost_snapshot(image)?;
+
         if image.pending.is_some() && !image.is_in_replicas() {
             return Err(invalid("image", format!("{name} has no data; see: scpctl image show {id}")));
         }
         if image.settings.is_deactivated {
             return Err(invalid("image", format!("{name} is deactivated; see: scpctl image show {id}")));
         }
+
         Ok(image)
     }
 }

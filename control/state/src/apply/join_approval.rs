@@ -57,6 +57,7 @@ pub(super) fn is_administrator(change: &Change<'_>) -> bool {
         let user = change.state.tenancy.users.get(&id);
         user.is_some_and(|user| user.city_roles.contains(&CityRole::Admin))
     };
+
     change.state.level >= Level::THIRD
         && match change.actor {
             Actor::User(user, _) | Actor::Program { user, .. } => has_role(user),
@@ -129,6 +130,7 @@ impl Effect for ApproveJoin {
         if token.expires_at <= now {
             return Err(Rejection::TokenExpired);
         }
+
         applicant.is_approved = true;
         let name = applicant.name.clone();
         token.expires_at = token.expires_at.max(now.plus_ms(VALIDITY_MS));

@@ -60,6 +60,7 @@ impl Effect for DeleteKeypair {
         let Some(keypair) = change.state.tenancy.keypairs.remove(&self.id) else {
             return Err(Rejection::NotFound { subject });
         };
+
         change.state.derived.names.remove(&(NameScope::Keypairs(keypair.project), keypair.name));
         change.state.derived.usage.get_mut(&keypair.project).expect("a project has its usage").keypairs -= 1;
         change.event(subject, Some(keypair.project), EventKind::KeypairDeleted);

@@ -45,6 +45,7 @@ impl Effect for DealSecret {
             let what = "former secrets".into();
             return Err(Rejection::LimitReached { what, limit: FORMER_SECRETS_MAX as u64 });
         }
+
         former.values().chain([sealed]).try_for_each(is_a_key)?;
         if let Some(why) = change.state.keys.obstacle_to(&self.dealing) {
             return Err(stale(why));
@@ -52,6 +53,7 @@ impl Effect for DealSecret {
         if holders.keys().any(|node| !change.state.nodes.contains_key(node)) {
             return Err(stale("a holder of a share has left the city"));
         }
+
         let before = Arc::make_mut(&mut change.state.keys).dealing.replace(self.dealing.clone());
         let old_code = before.map(|dealing| dealing.recovery_key);
         if change.state.level >= Level::FOURTH && old_code != Some(self.dealing.recovery_key) {
@@ -65,6 +67,7 @@ impl Effect for DealSecret {
                 change.rotate_keys(self.dealing.generation);
             }
         }
+
         Ok(())
     }
 }
@@ -106,6 +109,7 @@ impl Effect for AddProjectKey {
             change.state.known_project(self.project)?;
         }
         is_a_key(&self.key.wrapped)?;
+
         let keys = &change.state.keys;
         if keys.projects.contains_key(&self.project) {
             return Err(stale("the project has a key"));
@@ -113,6 +117,7 @@ impl Effect for AddProjectKey {
         if keys.dealing.as_ref().is_none_or(|dealing| dealing.generation != self.key.generation) {
             return Err(stale("it is not wrapped with the current secret"));
         }
+
         Arc::make_mut(&mut change.state.keys).projects.insert(self.project, self.key.clone());
         Ok(())
     }

@@ -48,6 +48,7 @@ impl Effect for MarkNodeUp {
         if node.is_up() {
             return Err(stale(format!("node {} is up already", node.profile.name)));
         }
+
         // The city's format level rose while the node was down. The node cannot be marked up until it is
         // upgraded and has reported its new protocol.
         if !level::knows(node, change.state.level) {
@@ -55,6 +56,7 @@ impl Effect for MarkNodeUp {
             let Level(city) = change.state.level;
             return Err(Rejection::ProtocolTooFar { node, city });
         }
+
         let node = change.state.nodes.get_mut(&self.node).expect("the node was found above");
         node.liveness = Liveness::Up;
         node.outage_hold = None;
@@ -80,6 +82,7 @@ fn evidence_is_sound(change: &Change<'_>, node: NodeId, evidence: &Evidence) -> 
     if scp_mutant::on("evidence-not-required") {
         return Ok(());
     }
+
     at_most("observers", evidence.observers.len(), OBSERVERS_MAX)?;
     let observers: BTreeSet<NodeId> = evidence.observers.iter().map(|(observer, _)| *observer).collect();
     if observers.len() != evidence.observers.len() || observers.contains(&node) {
@@ -89,6 +92,7 @@ fn evidence_is_sound(change: &Change<'_>, node: NodeId, evidence: &Evidence) -> 
         let why = format!("{} ms are too short, {SILENCE_MS_MIN} are needed", evidence.leader_silence_ms);
         return Err(invalid("evidence.leader_silence_ms", why));
     }
+
     let counts = |observer: &NodeId| change.state.nodes.get(observer).is_some_and(|node| node.is_up());
     let answers = evidence.observers.iter().filter(|(observer, _)| counts(observer));
     let answers: Vec<u64> = answers.filter_map(|(_, silence)| *silence).collect();
@@ -97,6 +101,7 @@ fn evidence_is_sound(change: &Change<'_>, node: NodeId, evidence: &Evidence) -> 
     if alone || 2 * silent > answers.len() {
         return Ok(());
     }
+
     let why = format!("{silent} of {} observers that answered have not heard of it", answers.len());
     Err(invalid("evidence.observers", format!("{why}; a majority is needed")))
 }

@@ -48,6 +48,7 @@ impl Change<'_> {
     fn begin_migration(&mut self, vm: &Vm, to: NodeId) -> Verdict {
         let state = &*self.state;
         let node = state.known_node(to)?;
+
         if vm.control.migration.as_ref().is_some_and(|migration| migration.is_in_progress()) {
             return Err(wrong_state(vm, "being migrated"));
         }
@@ -57,6 +58,7 @@ impl Change<'_> {
         if let Some(why) = state.migration_obstacle(vm, node) {
             return Err(invalid("to", format!("{} {why}", node.profile.name)));
         }
+
         let migration = Migration {
             from: vm.node().expect("a running VM is placed"),
             to,
@@ -67,10 +69,12 @@ impl Change<'_> {
             since: self.now(),
             earlier_failures: state.failed_migrations(vm, self.now()),
         };
+
         // Drop an earlier eviction of the VM from the destination. It is redundant, because that node removes
         // the VM's remains from earlier epochs before it prepares the migration.
         self.drop_eviction(to, Unit::Vm(vm.id));
         self.state.begin_holding(Holding::Unit(Unit::Vm(vm.id)), to);
+
         let allocated = self.state.derived.allocated.get_mut(&to).expect("a node has its sum");
         *allocated = allocated.plus(migration.takes);
         self.state.derived.migrating.insert(vm.id);
@@ -101,9 +105,11 @@ impl Change<'_> {
         else {
             return;
         };
+
         if migration.is_before_handover() {
             self.evict_inert(id, migration.to, migration.epoch, migration.takes);
         }
+
         let why = clipped(why, MESSAGE_BYTES_MAX);
         self.set_migration_phase(id, MigrationPhase::Failed(why.clone()));
         self.vm_event(&vm, VmEvent::MigrationFailed { why });
@@ -131,6 +137,7 @@ impl Change<'_> {
         let is_meant =
             |migration: &&Migration| migration.epoch == epoch || scp_mutant::on("migration-epoch-ignored");
         let Some(migration) = vm.migration().filter(is_meant) else { return };
+
         let is_copying = migration.phase == MigrationPhase::Copying;
         match report {
             MigrationReport::Ready if node == migration.to && !is_copying => {
@@ -158,9 +165,11 @@ impl Change<'_> {
         let left = self.vm_mut(vm.id).placement.replace(arrived).expect("a VM that is migrated is placed");
         self.set_migration_phase(vm.id, MigrationPhase::Resuming);
         self.evict_inert(vm.id, from, left.epoch, takes);
+
         // The VM's capacity was allocated when the migration began.
         derived::unseat(self.state, Unit::Vm(vm.id), from);
         derived::seat(self.state, Unit::Vm(vm.id), to);
+
         for volume in self.volume_ids(vm.id) {
             let is_closed = closed.contains(&volume) || scp_mutant::on("killed-head-taken-for-closed");
             self.hand_head_over(volume, arrived, is_closed.then_some(from));
@@ -175,6 +184,7 @@ impl Change<'_> {
             return self
                 .fail_migration(vm.id, "the guest did not continue on the destination, and restarts there");
         }
+
         self.set_migration_phase(vm.id, MigrationPhase::Done);
         let from = self.state.nodes.get(&from).map(|node| node.profile.name.clone());
         self.vm_event(vm, VmEvent::Migrated { from, to: self.node_name(to) });
@@ -213,18 +223,21 @@ fn broken_premise(state: &State, vm: &Vm, migration: &Migration) -> Option<Strin
         let is_older = |head: Epoch| head < migration.epoch || scp_mutant::on("later-head-overlooked");
         state.grant(Unit::Head(volume), from.id).is_some_and(is_older)
     };
+
     if !from.is_up() {
         return Some(format!("{} is down", from.profile.name));
     }
     if vm.generation != migration.generation || state.takes(vm) != migration.takes {
         return Some("the VM was changed".into());
     }
+
     if vm.status.phase != VmPhase::Running {
         return Some("the guest is not running".into());
     }
     if !state.volumes_of(vm.id).all(|(volume, _)| has_same_head(volume.id)) {
         return Some("a volume was reopened".into());
     }
+
     // Check the destination with zero resources, because the VM's capacity is already reserved there.
     let rival = || state.group_on(vm.spec.project, vm.spec.anti_affinity.as_ref()?, to.id).next();
     let obstacle = feasibility::obstacle(state, vm, Resources::default(), to, Room::of(state, to), rival)?;

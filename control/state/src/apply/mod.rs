@@ -171,6 +171,7 @@ impl<'a> Change<'a> {
             *self.state = before;
             self.events.truncate(events);
         }
+
         made
     }
 
@@ -305,6 +306,7 @@ fn effect(command: &Command) -> &dyn Effect {
             }
         };
     }
+
     arms! {
         inline:
         SetTwoPersonRule DecideApproval OpenEmergencyAccess EraseProject ConfirmFolderErasure
@@ -361,9 +363,11 @@ mod tests {
             };
             state.publish(&[event]);
         }
+
         assert_eq!(state.events.len(), limits::EVENTS_MAX);
         assert_eq!(state.events_from(4).err(), Some(crate::EventsGap { oldest: 5 }));
         assert_eq!(state.events_from(5).map(Iterator::count), Ok(limits::EVENTS_MAX));
+
         let last = state.next_event - 1;
         assert_eq!(
             state.events_from(last).map(|mut events| events.next().map(|e| e.sequence)),

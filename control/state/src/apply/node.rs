@@ -19,6 +19,7 @@ impl Effect for UpdateNode {
             change.state.rise_to(level);
             change.event(Subject::City, None, EventKind::LevelRaised { level });
         }
+
         Ok(())
     }
 }
@@ -30,10 +31,12 @@ impl Effect for SetNodeSchedulable {
         if node.schedulable == self.schedulable {
             return Ok(());
         }
+
         let node = change.state.nodes.get_mut(&self.node).expect("the node was found above");
         node.schedulable = self.schedulable;
         node.draining = node.draining && !self.schedulable;
         node.keeps_data &= node.draining;
+
         let schedulable = self.schedulable;
         change.event(Subject::Node(self.node), None, EventKind::NodeSchedulableSet { schedulable });
         Ok(())
@@ -47,6 +50,7 @@ impl Effect for DrainNode {
         if node.draining && (self.keeps_data || !node.keeps_data) {
             return Ok(());
         }
+
         let node = change.state.nodes.get_mut(&self.node).expect("the node was found above");
         node.draining = true;
         node.keeps_data = self.keeps_data;

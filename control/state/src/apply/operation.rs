@@ -42,9 +42,11 @@ impl Effect for ChangeOperation {
             OperationChange::Start { work, .. } => Some(work),
             _ => state.operations.get(id).map(|operation| &operation.work),
         };
+
         if work.is_none_or(|work| work.subject() != self.subject) {
             return Err(message::unknown_operation().invalid("operation"));
         }
+
         let next = Epoch(change.index);
         let progress = OperationProgress::default();
         let changed = match self.change.clone() {
@@ -65,6 +67,7 @@ impl Effect for ChangeOperation {
                 if operation.work.starts_over() {
                     change.undo(&mut operation);
                 }
+
                 match operation.attempts < ATTEMPTS_MAX {
                     true => {
                         Operation { epoch: next, attempts: operation.attempts + 1, progress, ..operation }
@@ -93,6 +96,7 @@ impl Effect for ChangeOperation {
                 else {
                     return Ok(());
                 };
+
                 let mut operation = Operation::clone(operation);
                 if operation.is_published {
                     operation.checkpoints.insert(CANCEL_REQUESTED.into(), String::new());
@@ -103,6 +107,7 @@ impl Effect for ChangeOperation {
                 operation
             }
         };
+
         change.store_operation(changed);
         Ok(())
     }
@@ -144,9 +149,11 @@ fn updated(
             operation.phase = OperationPhase::Succeeded;
         }
     }
+
     if !operation.report.is_empty() {
         coded_bytes_within("report", plain_len(operation.report.as_bytes()), OPERATION_REPORT_BYTES_MAX)?;
     }
+
     Ok(operation)
 }
 
@@ -182,13 +189,16 @@ impl Change<'_> {
         if matches!(work, Work::Workflow(_)) && operations.get(id).is_some() {
             return Ok(());
         }
+
         if let Some(known) =
             operations.get(id).filter(|operation| !matches!(operation.phase, OperationPhase::Failed(_)))
         {
             return if known.work == work { Ok(()) } else { Err(Rejection::KeyReused) };
         }
+
         work.project().map(|project| self.state.known_project(project)).transpose()?;
         self.state.known_node(runner)?;
+
         if let Work::Workflow(workflow) = &work {
             coded_bytes_within(
                 "body",
@@ -196,9 +206,11 @@ impl Change<'_> {
                 OPERATION_PARAMETERS_BYTES_MAX,
             )?;
         }
+
         if operations.rival_of(&work).is_some() {
             return Err(Rejection::NameTaken { kind: "operation".into(), name: work.name().to_string() });
         }
+
         let running = operations
             .running
             .values()
@@ -207,9 +219,11 @@ impl Change<'_> {
         if running >= OPERATIONS_OF_PROJECT_MAX {
             return Err(message::too_many_operations(OPERATIONS_OF_PROJECT_MAX).limit_reached());
         }
+
         if work.is(OperationKind::CityRecovery) {
             self.state.retry_listings();
         }
+
         self.store_operation(Operation {
             id,
             actor: self.requester,
@@ -258,15 +272,18 @@ impl Change<'_> {
         let created = command.filter(|command| audit::created(command).is_some()).map(audit::subject_of);
         let created = created.filter(|subject| self.state.name_of(*subject).is_none());
         operation.created.extend(created);
+
         if let Some(Command::ChangeResource(it)) = command
             && let (Spec::Database(new), Some(old)) = (&it.spec, self.state.spec_of::<Database>(it.id))
         {
             let added = new.users.keys().filter(|name| !old.users.contains_key(*name));
             operation.database_users.extend(added.map(|name| (it.id, name.to_string())));
         }
+
         if let Some(command) = command {
             self.note_maintenance(&mut operation, command);
         }
+
         match created.filter(|_| fence.fills) {
             Some(created) => self.whole(|change| {
                 step(change)?;
@@ -274,6 +291,7 @@ impl Change<'_> {
             })?,
             None => step(self)?,
         }
+
         operation.is_published |= fence.publishes;
         if fence.is_last {
             operation.phase = OperationPhase::Succeeded;
@@ -317,21 +335,26 @@ impl Change<'_> {
         {
             self.undo(&mut operation);
         }
+
         if operation.epoch == Epoch(self.index) {
             self.pause_fills(|fill| fill.operation == operation.id);
         }
+
         if operation.phase != OperationPhase::Running {
             self.abandon_fills_of(operation.id);
             self.end_maintenance(&mut operation);
             operation.ended_at = Some(self.now());
+
             // Keep the checkpoints of a failed operation: they show what it left behind.
             operation.checkpoints.retain(|_, _| operation.phase != OperationPhase::Succeeded);
+
             if let Work::Workflow(work) = &mut operation.work {
                 work.parameters.clear();
                 for id in std::mem::take(&mut work.files) {
                     self.delete_upload_of(operation.actor, id);
                 }
             }
+
             let ended = &mut self.state.operations.ended;
             let oldest =
                 ended.values().min_by_key(|operation| operation.ended_at).map(|operation| operation.id);
@@ -341,6 +364,7 @@ impl Change<'_> {
                 ended.remove(&oldest);
             }
         }
+
         let id = operation.id;
         let ends_download = operation.work.is(OperationKind::ExportDownload) && operation.ended_at.is_some();
         self.state.operations.store(operation);

@@ -35,11 +35,13 @@ impl Change<'_> {
         if operation.phase == OperationPhase::Succeeded {
             return;
         }
+
         self.abandon_restores_of(operation);
         if !operation.is_published {
             // Ignore a refusal: a database upgrade whose data conversion cannot be cancelled finishes without its operation.
             let _ = self.cancel_upgrade_of(operation);
         }
+
         let Some(before) = drained else { return };
         // If `keeps_data` is clear, the drain has ended or was turned into a full drain, so leave the node
         // alone.
@@ -48,6 +50,7 @@ impl Change<'_> {
             operation.drained = Some(before);
             return;
         }
+
         // Only an uncordon ends a drain, so uncordon the node first, and then restore its previous setting.
         let uncordon = SetNodeSchedulable { node: before.node, schedulable: true };
         uncordon.apply(self).and_then(|()| before.apply(self)).expect("the node was found above");
@@ -63,6 +66,7 @@ impl Change<'_> {
                 .get(id)
                 .is_some_and(|database| database.upgrade_in_progress().is_some())
         };
+
         let Some(database) = operation.upgraded.filter(is_running) else { return Ok(()) };
         StepDatabase { database, step: DatabaseStep::Cancel }.apply(self)
     }

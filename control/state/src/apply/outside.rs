@@ -38,13 +38,16 @@ impl Effect for ConfirmErasure {
                 let why = format!("copy {number} is {}, and nobody can erase it before then", copy.place);
                 return Err(Rejection::Forbidden { why });
             }
+
             if let Some(key) = change.state.repository_of_copy(*number) {
                 return Err(message::copy_is_maintained(number, &key.target).invalid("copies"));
             }
+
             let keeper = match &copy.place {
                 CopyPlace::Server { node, name } => Some((*node, name)),
                 _ => None,
             };
+
             if keeper.map(|(node, _)| node) != self.node {
                 let why = match keeper {
                     Some((_, name)) => format!("only {name} itself confirms the erasure of copy {number}"),
@@ -53,6 +56,7 @@ impl Effect for ConfirmErasure {
                 return Err(Rejection::Forbidden { why });
             }
         }
+
         let by = change.actor_name();
         self.copies.iter().for_each(|number| change.state.end_outside(*number, Some(by.clone())));
         Ok(())
@@ -66,10 +70,12 @@ impl Effect for SetController {
         if text.trim().is_empty() || control_character(text).is_some() {
             return Err(invalid("controller", "is one line with a name and an address"));
         }
+
         if change.state.residency.controller.as_ref() != Some(text) {
             change.state.residency.controller = Some(text.clone());
             change.event(Subject::City, None, EventKind::SettingsChanged);
         }
+
         Ok(())
     }
 }

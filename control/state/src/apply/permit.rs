@@ -12,6 +12,7 @@ pub(super) fn permit(change: &Change<'_>, command: &Command) -> Verdict {
         (true, true) => return Err(Rejection::AlreadyInitialised),
         (true, false) => {}
     }
+
     let speaker = speaker(command);
     match (change.actor, speaker) {
         (Actor::User(..) | Actor::Program { .. }, Speaker::Only(node)) => {

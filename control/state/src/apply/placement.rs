@@ -32,6 +32,7 @@ impl Change<'_> {
             *allocated = allocated.minus(takes);
             return;
         }
+
         let since = self.now();
         self.leave_eviction(Eviction { unit, node, epoch, takes, disk: None, since, is_inert: false });
     }
@@ -76,9 +77,11 @@ impl Change<'_> {
             // the VM's remains from earlier epochs before it starts the VM.
             self.drop_eviction(node, Unit::Vm(id));
         }
+
         self.connect_if_alone(id);
         self.close_disk_slots(id);
         self.begin_disk(id);
+
         let epoch = Epoch(self.index);
         let since = self.now();
         let vm = self.state.compute.vms.get_mut(&id).expect("a VM that is bound is known");
@@ -86,9 +89,11 @@ impl Change<'_> {
         vm.placement = Some(Placement { node, epoch, since });
         vm.status = VmStatus { phase: VmPhase::Bound, since, ..vm.status.clone() };
         let vm = vm.clone();
+
         if let Some(waited) = waited {
             self.state.derived.pending.remove(&waited);
         }
+
         let takes = self.state.takes(&vm);
         self.settle_on(Unit::Vm(id), node, takes);
         self.event(Subject::Vm(id), Some(vm.spec.project), EventKind::VmBound { node, epoch });
@@ -101,10 +106,13 @@ impl Change<'_> {
         let since = self.now();
         let vm = self.state.compute.vms.get_mut(&id).expect("a VM whose placement ends is known");
         vm.control.cpu = None;
+
         let waited = derived::wait_of(vm);
         let placement = vm.placement.take();
+
         // The next node starts over: the previous node's observations do not apply there.
         vm.status = VmStatus { phase, since, observed_generation: 0, message: None, failures: 0 };
+
         let waits = derived::wait_of(vm);
         let vm = vm.clone();
         if let Some(waited) = waited {
@@ -113,6 +121,7 @@ impl Change<'_> {
         if let Some(waits) = waits {
             self.state.derived.pending.insert(waits);
         }
+
         let Placement { node, epoch, since: _ } = placement?;
         let takes = self.state.takes(&vm);
         // At its next placement, the VM gets the most recently requested size.
@@ -136,9 +145,11 @@ impl Change<'_> {
         if !vm.is_deleting() || self.state.holdout(id).is_some() {
             return;
         }
+
         let project = vm.spec.project;
         let images = vm.spec.images();
         let counts = self.state.counts(vm);
+
         if vm.goes_to_trash {
             self.trash_vm(id);
         }
@@ -154,6 +165,7 @@ impl Change<'_> {
         let from = vm.status.phase;
         let since = if from == seen.phase { vm.status.since } else { seen.since };
         vm.status = VmStatus { since, ..seen };
+
         let to = vm.status.phase;
         let message = vm.status.message.clone();
         let project = vm.spec.project;
@@ -170,15 +182,19 @@ fn forget(state: &mut State, id: VmId, counts: Resources) {
     let vm = state.compute.vms.remove(&id).expect("a VM whose deletion is settled is known");
     state.compute.nesting.remove(&Subject::Vm(id));
     state.compute.file_disks.remove(&id);
+
     if state.trashed(Subject::Vm(id)).is_none() {
         state.residency.data_classes.remove(&Subject::Vm(id));
     }
+
     let spec = &vm.spec;
     state.derived.names.remove(&(NameScope::Vms(spec.project), spec.name.clone()));
     state.derived.macs.remove(&spec.mac);
     derived::release_images(state, spec);
+
     let usage = state.derived.usage.get_mut(&spec.project).expect("a project has its usage");
     usage.vms -= 1;
+
     if !scp_mutant::on("usage-not-released") {
         usage.resources = usage.resources.minus(counts);
     }

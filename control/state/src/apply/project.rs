@@ -61,9 +61,11 @@ impl Effect for SetQuota {
         if quota == before {
             return Ok(());
         }
+
         let project =
             change.state.tenancy.projects.get_mut(&self.project).expect("the project was found above");
         project.quota = quota;
+
         let subject = Subject::Project(self.project);
         change.event(subject, Some(self.project), EventKind::ProjectQuotaSet);
         Ok(())
@@ -77,15 +79,18 @@ impl Effect for DeleteProject {
         let project = change.state.known_project(self.id)?;
         let scope = NameScope::Projects(project.department);
         let name = project.name.clone();
+
         if let Some(by) = contents(change.state, self.id) {
             return Err(Rejection::InUse { subject, by });
         }
+
         change.state.note_deletion(subject);
         change.purge_trash_of(self.id);
         change.drop_archives_of(self.id);
         drop_frame(change, self.id);
         take_roles_away(change.state, self.id);
         change.drop_api_tokens_for(self.id);
+
         change.state.drop_entries_of(&Target::Project(self.id));
         change.state.derived.names.remove(&(scope, name));
         change.state.derived.usage.remove(&self.id);
@@ -100,6 +105,7 @@ impl Effect for DeleteProject {
 
 fn contents(state: &State, project: ProjectId) -> Option<String> {
     let Usage { vms, resources: _, images, keypairs } = state.usage_of(project);
+
     // The former contents of deleted volumes are purged with the trash.
     let volumes = state.trash_of(project).filter(|entry| entry.spec.kind() == Kind::Volume);
     let images =
@@ -121,6 +127,7 @@ fn drop_frame(change: &mut Change<'_>, project: ProjectId) {
         let keys: Vec<ResourceKey> = of_project.map(Resource::key).collect();
         keys.into_iter().for_each(|key| change.drop_resource(key));
     }
+
     let quotas = &mut change.state.tenancy.resource_quotas;
     for kind in Kind::ALL {
         quotas.remove(&(project, kind));

@@ -78,17 +78,21 @@ fn set_provider(change: &mut Change<'_>, name: &Name, provider: &Provider) -> Ve
         SETTINGS_BYTES_MAX,
     )?;
     coded_bytes_within("ca", provider.ca.len() + provider.secret.0.len(), RECORD_BYTES_MAX)?;
+
     if provider.version == 0 && change.state.providers().count() >= PROVIDERS_MAX {
         return Err(message::too_many_providers(PROVIDERS_MAX).limit_reached());
     }
+
     // A different issuer has different users.
     let is_replaced =
         change.state.provider(name).is_some_and(|existing| existing.issuer() != provider.issuer());
     let city = change.state.city.as_mut().ok_or(Rejection::NotInitialised)?;
     city.providers.insert(name.clone(), Arc::new(Provider { version: change.index, ..provider.clone() }));
+
     for user in users_of(change.state, name) {
         if is_replaced { leave(change, user) } else { store(change, user) }
     }
+
     Ok(())
 }
 
@@ -105,6 +109,7 @@ fn sync(
         account.groups.iter().chain(texts).map(String::len).sum(),
         RECORD_BYTES_MAX,
     )?;
+
     let person = person.clone();
     match change.state.user_of_account(account).cloned() {
         Some(user) if user.id == id => {
@@ -193,6 +198,7 @@ fn store(change: &mut Change<'_>, mut user: User) {
     if user == *before {
         return;
     }
+
     if before.enabled && !user.enabled || before.has_role() && !user.has_role() {
         user.tokens_valid_from = change.now();
         change.drop_api_tokens_of(id);

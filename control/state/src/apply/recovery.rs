@@ -36,16 +36,19 @@ impl State {
         if former.backups.targets.is_empty() {
             return;
         }
+
         let volumes = former.storage.volumes.iter().filter(|(_, status)| {
             status.contents == Contents::Untouched
                 && status.fill.is_none()
                 && status.reverting.is_none()
                 && status.began_as.is_none()
         });
+
         let databases = former.storage.databases.iter().filter(|(id, status)| {
             status.generation == 0
                 && former.spec_of::<Database>(**id).is_some_and(|database| database.from.is_none())
         });
+
         let lineage = Arc::make_mut(&mut self.backups.lineage);
         lineage.unwritten.retain(|store| former.is_store_lost(*store));
         lineage.unwritten.extend(volumes.map(|(id, _)| ResourceKey { kind: Kind::Volume, id: *id }));
@@ -68,15 +71,18 @@ impl Change<'_> {
     pub(super) fn restart_empty(&mut self, key: ResourceKey) -> Verdict {
         let project = self.state.known_resource(key)?.project;
         let since = self.now();
+
         if !self.state.is_store_lost(key) {
             return Ok(());
         }
+
         if key.kind == Kind::Volume {
             self.begin_anew(key.id);
             derived::settle_replicas(self.state, key.id);
         } else {
             self.database(key.id, |status| (status.generation, status.since) = (0, since));
         }
+
         Arc::make_mut(&mut self.state.backups.lineage).unwritten.remove(&key);
         self.event(Subject::Resource(key), project, EventKind::ResourceChanged);
         Ok(())

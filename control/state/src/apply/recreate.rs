@@ -73,17 +73,21 @@ impl Change<'_> {
         let operation = amend.fence.and_then(|fence| self.state.operations.running.get(&fence.operation));
         let work = operation.map(|operation| &operation.work).filter(|work| work.recreates());
         let work = work.ok_or_else(|| message::unknown_operation().invalid("operation"))?;
+
         if self.state.name_of(subject).is_some() {
             return Err(Rejection::IdTaken { subject });
         }
+
         let create = |change: &mut Self| change.create_restored(command, &restoration.details);
         match work.project().filter(|_| work.is(OperationKind::BackupProof)) {
             Some(project) => self.without_quota(project, create)?,
             None => create(self)?,
         }
+
         let Some((class, project)) = restoration.class.zip(self.state.project_of(subject)) else {
             return Ok(());
         };
+
         // If setting the object's saved data class is refused, the object gets its project's most sensitive
         // class. The refusal is therefore an error only if that class is less sensitive than the saved one.
         let is_covered = class <= self.state.class_of_project(project);
@@ -100,6 +104,7 @@ impl Change<'_> {
             Quota { vms: any, vcpus: any, memory_mib: any, disk_mib: any, images: any, keypairs: any };
         tenancy.projects.insert(id, project);
         tenancy.resource_quotas.extend(Kind::ALL.map(|kind| ((id, kind), any)));
+
         let created = create(self);
         (self.state.tenancy.projects, self.state.tenancy.resource_quotas) = before;
         created
@@ -134,15 +139,18 @@ impl Change<'_> {
         tenancy
             .resource_quotas
             .extend(saved.resource_quotas.iter().map(|(kind, limit)| ((id, *kind), *limit)));
+
         for (user, role) in &saved.roles {
             if let Some(user) = tenancy.users.get_mut(user) {
                 user.grants.insert(id, *role);
             }
         }
+
         if let Some(mut approvers) = saved.approvers.clone() {
             approvers.retain(|approver| tenancy.users.contains_key(approver));
             tenancy.approvers.insert(Some(id), approvers);
         }
+
         let Some(rules) = saved.rules.clone() else { return Ok(()) };
         SetDataRules { project: id, rules, moves_data: true }.apply(self)
     }
@@ -158,6 +166,7 @@ impl Change<'_> {
     fn recreate_image(&mut self, create: &CreateImage, settings: &ImageSettings) -> Verdict {
         self.state.may_store(create.project, create.content.size_bytes)?;
         self.add_image(create.id, create.project, &create.name, create.visibility)?;
+
         let compute = &mut self.state.compute;
         if let Some(image) = compute.images.get_mut(&create.id) {
             (image.content, image.pending) = (create.content.clone(), None);
@@ -174,16 +183,20 @@ impl Change<'_> {
         let project = create.project.ok_or(Rejection::NotFound { subject: Subject::Resource(key) })?;
         restored::forget_lost_networks(self.state, project, &mut spec);
         self.fill_in_home(project, &mut spec)?;
+
         let spec = restored::from_backup(self.state, key, project, spec)?;
         let made_for = made_for.filter(|vm| self.state.compute.vms.contains_key(vm));
         self.create_resource(CreateResource { spec: spec.clone(), ..create.clone() }, made_for)?;
+
         let mut created = Resource::clone(&*self.state.known_resource(key)?);
         restored::keep_addresses(&mut created.spec, spec);
         self.replace_resource(created);
+
         if key.kind == Kind::Database {
             // A database with a generation and no members counts as lost, so it waits to be restored.
             self.database(key.id, |status| status.generation = 1);
         }
+
         Ok(())
     }
 
@@ -208,10 +221,12 @@ impl Change<'_> {
             spec.has_blank_disk = true;
             spec.hardware.firmware = Some(control.firmware);
         }
+
         if spec.hardware.cd_drive.image().is_some_and(is_gone) {
             spec.hardware.cd_drive = CdDrive::Empty;
             spec.hardware.boot = BootDevice::Disk;
         }
+
         // A root volume counts against the quota separately, so subtract its size from the VM's resources.
         let root = Resources {
             disk_mib: control.root.map_or(0, |_| spec.resources.disk_mib),
@@ -219,12 +234,14 @@ impl Change<'_> {
         };
         create_vm::may_exist(self.state, &VmSpec { resources: spec.resources.minus(root), ..spec.clone() })?;
         create_vm::insert(self, id, &spec);
+
         if let Some(usage) = self.state.derived.usage.get_mut(&project) {
             usage.resources = usage.resources.minus(root);
         }
         if spec.hardware.has_tpm {
             self.reset_store(id, StoreKind::Tpm);
         }
+
         self.state.compute.nesting.extend(control.has_nesting.then_some(Subject::Vm(id)));
         self.event(Subject::Vm(id), Some(project), EventKind::VmCreated { name: spec.name });
         Ok(())
@@ -245,6 +262,7 @@ impl Change<'_> {
             if !is_new {
                 self.reattach(create.spec.project, key, |spec| attached_to(id, spec));
             }
+
             let disk = self
                 .state
                 .spec_of::<Volume>(key.id)
@@ -261,13 +279,16 @@ impl Change<'_> {
                 derived::settle_replicas(self.state, key.id);
             }
         }
+
         if self.state.root_of(id) != control.root {
             return Err(message::root_disk_taken(&create.spec.name).invalid("vm"));
         }
+
         for key in owned {
             let Ok(part) = self.state.known_resource(*key) else { continue };
             self.replace_resource(Resource { made_for: Some(id), ..Resource::clone(&part) });
         }
+
         // Set `has_lost_port` if the VM has no port; otherwise it would get a new one in the project's default network.
         let has_no_port = self.state.ports_of(id).next().is_none();
         if let Some(own) = self.state.compute.vms.get_mut(&id).map(|vm| &mut vm.control) {
@@ -276,6 +297,7 @@ impl Change<'_> {
             own.has_lost_port = has_no_port;
             (own.is_locked, own.shutdown_timeout_s) = (control.is_locked, control.shutdown_timeout_s);
         }
+
         Ok(())
     }
 

@@ -98,6 +98,7 @@ fn nothing_depends_on(state: &State, node: &Node) -> Verdict {
             format!("image {}, whose only copy it holds", image.name)
         }
     };
+
     let by = match state.trash_on(node.id).count() {
         0 => by,
         count => format!("{by}; the trash has {count} of its copies and members (scpctl trash list -A)"),

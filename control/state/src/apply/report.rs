@@ -39,6 +39,7 @@ impl Effect for ReportBatch {
             reports.into_iter().for_each(|report| take(change, self.node, report));
             return Ok(());
         }
+
         self.reports.iter().for_each(|report| take(change, self.node, report));
         Ok(())
     }
@@ -180,6 +181,7 @@ fn unit_gone(change: &mut Change<'_>, node: NodeId, unit: Unit, epoch: Epoch) {
     if epoch < eviction.epoch {
         return;
     }
+
     change.drop_eviction(node, unit);
     if let Unit::Vm(vm) = unit {
         let project = change.state.compute.vms.get(&vm).map(|vm| vm.spec.project);
@@ -195,9 +197,11 @@ fn vm_shutdown(change: &mut Change<'_>, instance: Instance) {
         RestartPolicy::Always => false,
         RestartPolicy::OnFailure | RestartPolicy::Never => true,
     };
+
     if !respected || vm.spec.power == Power::Stopped {
         return;
     }
+
     let seen = VmStatus {
         phase: VmPhase::Stopped,
         since: change.now(),
@@ -205,6 +209,7 @@ fn vm_shutdown(change: &mut Change<'_>, instance: Instance) {
         message: None,
         failures: 0,
     };
+
     change.set_power(instance.vm, Power::Stopped);
     change.observe(instance.vm, seen);
 }
@@ -220,9 +225,11 @@ fn image_held(change: &mut Change<'_>, node: NodeId, image: ImageId) {
     if known.pending.is_some() || known.replicas.get(&node) == Some(&ReplicaStatus::Held) {
         return;
     }
+
     let project = known.owner();
     let is_restored_root = known.is_built_root() && known.is_lost();
     image_mut(change, image).replicas.insert(node, ReplicaStatus::Held);
+
     if is_restored_root && change.state.level >= Level::FOURTH {
         change.refresh_members(|_| true);
     }
@@ -239,8 +246,10 @@ fn image_gone(change: &mut Change<'_>, node: NodeId, image: ImageId) {
     if status == Some(&ReplicaStatus::Assigned) {
         return;
     }
+
     let project = known.filter(|_| status.is_some()).map(Image::owner);
     change.state.end_holding(Holding::Image(image), node);
+
     let Some(project) = project else { return };
     image_mut(change, image).replicas.remove(&node);
     derived::settle_copy(change.state, image, node);
@@ -257,11 +266,13 @@ fn image_failed(change: &mut Change<'_>, node: NodeId, image: ImageId, message: 
         Some(ReplicaStatus::Failed { message: before, .. }) if *before == message => return,
         Some(ReplicaStatus::Assigned | ReplicaStatus::Held | ReplicaStatus::Failed { .. }) => {}
     }
+
     let project = known.owner();
     let at = change.now();
     let status = ReplicaStatus::Failed { message: message.clone(), at };
     image_mut(change, image).replicas.insert(node, status);
     derived::settle_copy(change.state, image, node);
+
     let kind = EventKind::ImageReplicaFailed { node, message };
     change.event(Subject::Image(image), project, kind);
 }
@@ -271,6 +282,7 @@ fn orphans_found(change: &mut Change<'_>, node: NodeId, orphans: &[Orphan]) {
         name: clipped(&orphan.name, ORPHAN_NAME_BYTES_MAX),
         detail: clipped(&orphan.detail, MESSAGE_BYTES_MAX),
     };
+
     let orphans: Vec<Orphan> = orphans.iter().take(ORPHANS_MAX).map(clip).collect();
     let known = change.state.nodes.get_mut(&node).expect("the batch is of a known node");
     if known.orphans != orphans {

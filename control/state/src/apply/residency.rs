@@ -21,11 +21,13 @@ impl Effect for SetDataRules {
         change.state.known_project(self.project)?;
         rules_are_acceptable(&self.rules)?;
         classes_suffice(change.state, self.project, &self.rules)?;
+
         let before = change.state.residency.projects.get(&self.project).cloned().unwrap_or_default();
         let broken = match before.rules == self.rules {
             true => Vec::new(),
             false => change.state.broken_by(self.project, &self.rules),
         };
+
         let abroad = match before.rules == self.rules {
             true => Vec::new(),
             false => change.state.transfers_broken_by(self.project, &self.rules),
@@ -39,9 +41,11 @@ impl Effect for SetDataRules {
                 return Err(Rejection::DataMisplaced { count: abroad.len() as u64, first });
             }
         };
+
         if residency == before {
             return Ok(());
         }
+
         let is_in_force = residency.next.is_none();
         change.state.residency.projects.insert(self.project, residency);
         let subject = Subject::Project(self.project);
@@ -54,6 +58,7 @@ fn rules_are_acceptable(rules: &DataRules) -> Verdict {
     if rules.classes.is_empty() {
         return Err(invalid("classes", "a project has data of one class at least"));
     }
+
     at_most("clauses of a policy", rules.policy.clauses.len(), CLAUSES_MAX)?;
     match rules.policy.clauses.iter().any(|clause| clause.places.is_empty()) {
         true => Err(invalid("policy", "a clause names one place at least")),
@@ -74,6 +79,7 @@ fn classes_suffice(state: &State, project: ProjectId, rules: &DataRules) -> Verd
             ));
         }
     }
+
     let own = state.residency.data_classes.iter().filter(|(_, class)| !rules.classes.contains(class));
     let mut own = own.filter(|(subject, _)| project_of(state, **subject) == Some(project));
     match own.next() {
@@ -88,15 +94,18 @@ impl Effect for SetDataClass {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let Self { subject, class } = *self;
         let project = project_of(change.state, subject).ok_or(Rejection::NotFound { subject })?;
+
         if change.state.residency.data_classes.get(&subject).copied() == class {
             return Ok(());
         }
+
         let residency = change.state.residency.projects.get(&project).cloned().unwrap_or_default();
         if let Some(class) =
             class.filter(|class| !residency.all().all(|residency| residency.classes.contains(class)))
         {
             return Err(invalid("class", format!("its project has no {class} data")));
         }
+
         if let Subject::Image(image) = subject
             && let Some(origin) = change.state.compute.origins.get(&image)
             && let Some(least) = origin.class.filter(|least| class.is_some_and(|class| class < *least))
@@ -106,26 +115,31 @@ impl Effect for SetDataClass {
                 format!("the image came from {} as {least} data, and stays so", origin.city),
             ));
         }
+
         let now = change.now();
         let before = change.state.residency.data_classes.clone();
         let places = |all: &[Misplaced]| {
             all.iter().map(|misplaced| (misplaced.node, misplaced.holding)).collect::<BTreeSet<_>>()
         };
         let known = change.state.misplaced_by(now).map(|all| places(&all));
+
         match class {
             Some(class) => drop(change.state.residency.data_classes.insert(subject, class)),
             None => drop(change.state.residency.data_classes.remove(&subject)),
         }
+
         let there = change.state.misplaced_by(now).into_iter().zip(known);
         let new = there.map(|(there, known)| {
             let is_new = |misplaced: &Misplaced| !known.contains(&(misplaced.node, misplaced.holding));
             there.into_iter().filter(is_new).collect::<Vec<_>>()
         });
+
         if let Some(new) = new.into_iter().find(|new| !new.is_empty()) {
             let rejection = misplaced(change.state, &new);
             change.state.residency.data_classes = before;
             return Err(rejection);
         }
+
         change.event(subject, Some(project), EventKind::DataClassSet { class });
         Ok(())
     }
@@ -137,6 +151,7 @@ impl Effect for SetLegalBasis {
         if change.state.residency.legal_bases.get(&country).copied() == basis {
             return Ok(());
         }
+
         match basis {
             Some(basis) => drop(change.state.residency.legal_bases.insert(country, basis)),
             None => drop(change.state.residency.legal_bases.remove(&country)),
@@ -203,6 +218,7 @@ impl State {
             .holdings
             .get(&(misplaced.node, misplaced.holding))
             .map(|held| held.name.to_string());
+
         let trash = if self.is_kept_for_trash(misplaced.holding) { " in the trash" } else { "" };
         format!(
             "{} {}{trash} on {node} ({})",

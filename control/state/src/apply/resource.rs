@@ -38,15 +38,18 @@ impl Effect for CreateResource {
                 there.name == self.name && there.project == self.project && asked.as_ref() == Ok(&there.spec);
             return if same { Ok(()) } else { Err(Rejection::IdTaken { subject: Subject::Resource(key) }) };
         }
+
         // Refuse a root volume, because it would change how its VM counts against the quota.
         if matches!(&self.spec, Spec::Volume(volume) if volume.is_root) {
             return Err(invalid("is_root", "the disk that a VM boots from is made with the VM"));
         }
+
         if let Some(project) = self.project
             && super::connect::needs_home(&self.spec)
         {
             return change.create_at_home(self, project);
         }
+
         change.create_resource(self.clone(), None)
     }
 }
@@ -62,14 +65,17 @@ impl Effect for ChangeResource {
                 before.name
             )));
         }
+
         let [from, to] = [&before.spec, &self.spec].map(|spec| device_of(spec).map(|device| device.vm));
         let volumes = Volume::of(&self.spec).zip(Volume::of(&before.spec));
         if from != to || volumes.is_some_and(|(volume, before)| volume.is_reverted_from(before)) {
             from.into_iter().chain(to).try_for_each(|vm| change.state.is_unlocked(vm))?;
         }
+
         // Refuse to detach a volume from a paused guest, which can neither flush its cache nor release the disk.
         let detached = from.filter(|_| from != to && volumes.is_some());
         detached.into_iter().try_for_each(|vm| change.state.is_not_paused(vm))?;
+
         let apply = |change: &mut Change<'_>, spec: Spec| {
             let draft = Draft {
                 id: self.id,
@@ -77,12 +83,15 @@ impl Effect for ChangeResource {
                 project: before.project,
                 before: Some(&before.spec),
             };
+
             let spec = resources::complete(change.state, &draft, spec)?;
             if spec != before.spec {
                 change.respec(key, spec);
             }
+
             Ok(())
         };
+
         if let Some((asked, old)) = volumes.filter(|(asked, old)| asked.is_reverted_from(old))
             && let Some(snapshot) = asked.image.filter(|id| change.state.has_snapshot(self.id, *id))
         {
@@ -92,6 +101,7 @@ impl Effect for ChangeResource {
                 change.begin_revert(&before, snapshot)
             });
         }
+
         let is_share = |spec: &Spec| Volume::of(spec).is_some_and(|volume| volume.share.is_some());
         match before.project.filter(|_| is_share(&self.spec) && !is_share(&before.spec)) {
             None => apply(change, self.spec.clone()),
@@ -120,10 +130,12 @@ impl Effect for SetResourceQuota {
         if kind.about().is_of_city {
             return Err(invalid("kind", format!("{} belongs to the city", kind.word())));
         }
+
         if change.state.quota_of(project, kind) != limit {
             change.state.tenancy.resource_quotas.insert((project, kind), limit);
             change.event(Subject::Project(project), Some(project), EventKind::ProjectQuotaSet);
         }
+
         Ok(())
     }
 }
@@ -245,26 +257,31 @@ impl Change<'_> {
         let class = before
             .and_then(|_| self.state.dependent_image(key.id))
             .and_then(|_| self.state.class_of_copy(key.id));
+
         if let Some((volume, before)) = Volume::of(&spec).zip(before) {
             if volume.is_reverted_from(&before) {
                 self.start_from(key.id, volume.image);
             }
             before.vm.into_iter().chain(volume.vm).for_each(|vm| self.record_disk_slots(vm));
         }
+
         let resource = self.state.resources.get_mut(&key).expect("a resource that changes is known");
         let before = resource.clone();
         let device_before = device_of(&before.spec);
         let resource = Arc::make_mut(resource);
         resource.spec = spec;
+
         if Volume::of(&resource.spec).is_some_and(|volume| volume.vm != resource.made_for) {
             // A volume that was detached is no longer deleted with its VM.
             resource.made_for = None;
         }
         resource.generation += 1;
+
         let index = &mut self.state.derived.resources;
         index.remove(&before);
         index.add(resource).expect("what a changed resource is given was free");
         self.event(Subject::Resource(key), before.project, EventKind::ResourceChanged);
+
         match &before.spec {
             Spec::Volume(volume) => {
                 // Do not let a new image lower the volume's data class, because its snapshots still contain
@@ -288,6 +305,7 @@ impl Change<'_> {
             }
             _ => {}
         }
+
         self.refresh_guests(device_before, self.device(key));
         before.images().for_each(|image| self.release_image(image));
     }
@@ -298,10 +316,12 @@ impl Change<'_> {
         let resource = Arc::make_mut(resource);
         let before = std::mem::replace(&mut resource.name, name.clone());
         resource.generation += 1;
+
         let project = resource.project;
         let scope = NameScope::Resources(key.kind, project);
         self.state.derived.names.remove(&(scope, before));
         self.state.derived.names.insert((scope, name.clone()), Subject::Resource(key));
+
         if key.kind == Kind::Volume {
             let copy = Unit::Replica(key.id);
             let head = Unit::Head(key.id);
@@ -309,6 +329,7 @@ impl Change<'_> {
                 self.state.rename_holding(holding, &name);
             }
         }
+
         self.event(Subject::Resource(key), project, EventKind::ResourceChanged);
     }
 
@@ -322,11 +343,13 @@ impl Change<'_> {
         if before == now {
             return;
         }
+
         let port =
             before.filter(|device| device.size_mib == 0 && self.state.level >= scp_model::Level::THIRD);
         if let Some(vm) = port.and_then(|port| self.state.compute.vms.get_mut(&port.vm)) {
             vm.control.has_lost_port = true;
         }
+
         let vms: BTreeSet<VmId> = before.into_iter().chain(now).map(|device| device.vm).collect();
         for vm in vms {
             let vm = self.state.compute.vms.get_mut(&vm).filter(|vm| {
@@ -341,32 +364,39 @@ impl Change<'_> {
     pub(super) fn drop_resource(&mut self, key: ResourceKey) {
         self.state.note_deletion(Subject::Resource(key));
         self.state.record_last_app(key);
+
         let parts: Vec<ResourceKey> =
             self.state.users_of(key).filter(|user| is_part(user)).map(Resource::key).collect();
         parts.into_iter().for_each(|part| self.drop_resource(part));
+
         match key.kind {
             Kind::Volume => self.end_volume(key.id),
             Kind::Database => self.end_database(key.id),
             Kind::App => self.end_app(key.id),
             _ => {}
         }
+
         self.refresh_guests(self.device(key), None);
         let resource = self.state.resources.remove(&key).expect("a resource that goes is known");
         self.state.derived.resources.remove(&resource);
+
         if let Spec::IscsiExport(export) = &resource.spec {
             self.end_server(export.volume);
         }
         if let Spec::BackupSchedule(before) = &resource.spec {
             self.settle_backups(before, None);
         }
+
         if let Spec::Treaty(treaty) = &resource.spec
             && self.state.level >= scp_model::Level::THIRD
             && let Some(at) = crate::treaty::offered_at(&treaty.document)
         {
             self.state.residency.left_treaties.insert(treaty.city, at);
         }
+
         self.state.residency.data_classes.remove(&Subject::Resource(key));
         resource.images().for_each(|image| self.release_image(image));
+
         if !resource.is_trashed() {
             self.release_name(&resource);
         }
@@ -409,6 +439,7 @@ pub(super) fn contents(state: &State, project: ProjectId) -> Vec<String> {
         (Kind::App, "app"),
         (Kind::LoadBalancer, "load balancer"),
     ];
+
     let left = left.map(|(kind, word)| (state.count_of(project, kind), word));
     let roots =
         state.app_settings().roots.values().filter_map(|root| state.compute.images.get(&root.archive));

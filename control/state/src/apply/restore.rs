@@ -22,6 +22,7 @@ impl Effect for RestoreFromTrash {
         let subject = self.subject;
         let mut entry = change.state.trashed(subject).ok_or(Rejection::NotFound { subject })?.clone();
         let name = self.name.clone().unwrap_or_else(|| entry.trash_name().clone());
+
         let volumes: Vec<Resource> = change.state.trashed_with(&entry).into_iter().cloned().collect();
         let vm = entry.trashed.take().and_then(|trashed| trashed.vm);
         change.whole(|change| match vm {
@@ -127,6 +128,7 @@ impl Change<'_> {
         if vm.disks.is_empty() {
             return Ok(());
         }
+
         let id = vm.id;
         let project = vm.spec.project;
         for mut entry in volumes {
@@ -138,12 +140,14 @@ impl Change<'_> {
             self.restore_resource(Resource { name, made_for: Some(id), trashed: None, ..entry })?;
             self.trash_event(subject, TrashEvent::Restored);
         }
+
         // Also reattach the volumes that were deleted with the VM, but have been restored from the trash separately.
         for disk in vm.disks.iter().filter(|disk| disk.is_deleted_with_vm) {
             self.reattach(project, ResourceKey { kind: Kind::Volume, id: disk.id }, |spec| {
                 attached_to(id, spec)
             });
         }
+
         let restored = self.state.compute.vms.get_mut(&id).expect("the VM was restored");
         restored.control.disk_slots = vm.disks.iter().map(|disk| Some(disk.id)).collect();
         self.close_disk_slots(id);
@@ -163,6 +167,7 @@ impl Change<'_> {
             return;
         }
         let Some(spec) = change(before.spec.clone()) else { return };
+
         let draft =
             Draft { id: key.id, name: &before.name, project: before.project, before: Some(&before.spec) };
         if let Ok(spec) = resources::complete(self.state, &draft, spec) {

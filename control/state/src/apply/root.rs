@@ -15,11 +15,13 @@ impl Change<'_> {
     pub(super) fn root_seen(&mut self, node: NodeId, root: &RootSpec, outcome: &RootOutcome) {
         let in_use = self.state.roots_in_use();
         let now = self.now();
+
         // The application that needed this root file system may have been deleted during the build.
         let is_wanted = in_use.contains(root) || root.packages.is_empty();
         if root.recipe().is_none() || !is_wanted {
             return;
         }
+
         let known = self.state.apps.roots.get(root).cloned().unwrap_or_default();
         let was_missing = self.state.root_archive(root).is_none();
         let failed = |why: &str| {
@@ -27,6 +29,7 @@ impl Change<'_> {
             let failure = RootFailure { count, at: now, why: clipped(why, MESSAGE_BYTES_MAX) };
             BuiltRoot { failure: Some(failure), ..known.clone() }
         };
+
         let current = |revision| BuiltRoot { revision, checked_at: now, failure: None };
         let entry = match outcome {
             RootOutcome::Unchanged => current(known.revision),
@@ -35,6 +38,7 @@ impl Change<'_> {
                 let name = root.name.clone();
                 let visibility = Visibility::Public;
                 let content = content.clone();
+
                 let id = revision.archive;
                 let project = root::OWNER;
                 match self.store_archive(&CreateArchive {
@@ -51,12 +55,14 @@ impl Change<'_> {
             }
         };
         self.state.apps.roots.insert(root.clone(), entry);
+
         // Only the records are removed here; the scheduler deletes their archives.
         let unused =
             self.state.apps.roots.keys().filter(|root| !root.packages.is_empty() && !in_use.contains(root));
         for root in unused.cloned().collect::<Vec<_>>() {
             self.state.apps.roots.remove(&root);
         }
+
         if was_missing && let Some(Software::Engine(engine)) = root.recipe().map(|recipe| recipe.software) {
             self.refresh_members(|database| database.engine == engine);
         }

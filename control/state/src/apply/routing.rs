@@ -25,10 +25,12 @@ impl Effect for ServeShare {
         if status.is_none_or(|status| status.revision != self.basis) {
             return Err(stale("the share has changed meanwhile"));
         }
+
         let node = state.nodes.get(&self.node).ok_or_else(|| stale("the node is gone"))?;
         if let Some(obstacle) = feasibility::obstacle_of_share_server(state, self.volume, node) {
             return Err(unfit(state.title(Unit::Head(self.volume).subject()), node, obstacle));
         }
+
         let status = change.state.storage.volumes.get_mut(&self.volume).expect("the share was found above");
         status.server = Some(self.node);
         change.settle_head(self.volume);
@@ -71,10 +73,12 @@ impl Change<'_> {
         if !before.roots.keys().eq(self.state.app_settings().roots.keys()) {
             self.refresh_members(|_| true);
         }
+
         let Some(acme) = &self.state.app_settings().acme else { return };
         if before.acme.as_ref().is_some_and(|former| former.directory == acme.directory) {
             return;
         }
+
         let ordered = self.state.each::<Certificate>().filter(|(_, certificate)| certificate.is_acme);
         let ordered: Vec<_> =
             ordered.map(|(resource, certificate)| (resource.key(), certificate.clone())).collect();

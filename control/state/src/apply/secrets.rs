@@ -26,6 +26,7 @@ impl Effect for SealSecrets {
         {
             return Err(message::secrets_changed().stale());
         }
+
         let sealed: BTreeMap<Vec<u8>, &String> =
             clear.iter().map(|secret| secret.to_vec()).zip(&self.sealed).collect();
         change.whole(|change| {
@@ -73,5 +74,6 @@ fn replace_in(state: &mut State, holder: &SecretHolder, replace: &mut Replace<'_
             }
         }
     }
+
     Ok(())
 }

@@ -20,11 +20,13 @@ impl Effect for EndSession {
         let user = change.state.tenancy.users.get_mut(&self.user).ok_or(Rejection::NotFound { subject })?;
         user.ended_sessions.insert(self.session, self.expires_at);
         user.ended_sessions.retain(|_, expires_at| now.since_ms(*expires_at) < ENDED_SESSION_MARGIN_MS);
+
         if user.ended_sessions.len() > ENDED_SESSIONS_MAX {
             user.ended_sessions.clear();
             user.tokens_valid_from = now;
             change.event(subject, None, EventKind::UserChanged);
         }
+
         Ok(())
     }
 }
@@ -39,15 +41,18 @@ impl Effect for SetTotp {
         {
             return Err(Rejection::Invalid { field: "secret".into(), why: "has 16 to 64 bytes".into() });
         }
+
         if self.recovery_codes.len() > SecondFactor::RECOVERY_CODES {
             return Err(message::too_many_recovery_codes(SecondFactor::RECOVERY_CODES).limit_reached());
         }
+
         let enabled_at = change.now();
         let is_recorded = change.state.level >= Level::FOURTH;
         let user = change.state.tenancy.users.get_mut(&self.user).ok_or(Rejection::NotFound { subject })?;
         if user.totp == self.secret && user.second_factor.recovery_codes == self.recovery_codes {
             return Ok(());
         }
+
         let used = if user.totp == self.secret { user.second_factor.last_step } else { 0 };
         let last_step = self.step.max(used);
         let recovery_codes = self.recovery_codes.clone();
@@ -56,6 +61,7 @@ impl Effect for SetTotp {
             true => SecondFactor { enabled_at, last_step, recovery_codes, ..SecondFactor::default() },
             false => SecondFactor::default(),
         };
+
         change.event(subject, None, EventKind::UserChanged);
         Ok(())
     }
@@ -68,11 +74,13 @@ impl Effect for UseSecondFactor {
         let user = change.state.tenancy.users.get_mut(&self.user).ok_or(Rejection::NotFound { subject })?;
         let factor = &mut user.second_factor;
         let is_used = self.code != UsedCode::Wrong && !factor.accepts(self.code);
+
         // During the delay that follows too many wrong TOTP codes, right and wrong codes get the same
         // rejection, so concurrent guesses reveal nothing.
         if user.totp.is_none() || is_used || factor.delay_ms(now) > 0 {
             return Err(message::login_code_used().stale());
         }
+
         let wrong_codes = std::mem::take(&mut factor.wrong_codes);
         match self.code {
             UsedCode::Step(step) => factor.last_step = step,
@@ -85,6 +93,7 @@ impl Effect for UseSecondFactor {
                 factor.last_wrong_at = now;
             }
         }
+
         Ok(())
     }
 }

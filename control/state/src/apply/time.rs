@@ -19,8 +19,10 @@ impl Effect for CorrectTime {
         if to >= from {
             return Ok(());
         }
+
         let state = &mut *change.state;
         state.time = to;
+
         let back = |at: &mut Timestamp| *at = (*at).min(to);
         each(&mut state.nodes, |node| {
             node.outage_hold.iter_mut().for_each(|hold| back(&mut hold.since));
@@ -28,11 +30,13 @@ impl Effect for CorrectTime {
                 back(since);
             }
         });
+
         each(&mut state.tenancy.users, |user| back(&mut user.tokens_valid_from));
         each(&mut state.compute.vms, |vm| {
             back(&mut vm.status.since);
             vm.placement.iter_mut().for_each(|placement| back(&mut placement.since));
         });
+
         each(&mut state.evictions, |eviction| back(&mut eviction.since));
         each(&mut state.storage.volumes, |volume| {
             volume.replicas.values_mut().for_each(|replica| back(&mut replica.since));
@@ -41,6 +45,7 @@ impl Effect for CorrectTime {
             back(&mut database.since);
             database.members.values_mut().for_each(|member| back(&mut member.since));
         });
+
         each(&mut state.apps.statuses, |status| {
             let status = Arc::make_mut(status);
             back(&mut status.scaled_at);
@@ -51,15 +56,18 @@ impl Effect for CorrectTime {
             }
         });
         each(&mut state.residency.holdings, |held| back(&mut held.since));
+
         for past in state.residency.past_holdings.iter_mut() {
             back(&mut past.held.since);
             back(&mut past.until);
         }
+
         back(&mut state.residency.holdings_known_from);
         each(&mut state.residency.outside, |copy| {
             back(&mut copy.since);
             copy.end.iter_mut().for_each(|end| back(&mut end.at));
         });
+
         // Move the end of maintenance back with the clock, so that it lasts no longer than requested.
         let ahead_ms = from.since_ms(to);
         state.settings.maintenance_until.iter_mut().for_each(|end| end.0 = end.0.saturating_sub(ahead_ms));
@@ -69,6 +77,7 @@ impl Effect for CorrectTime {
                 token.created_at = to;
             }
         });
+
         let trash: Vec<ResourceKey> = state.trash().map(Resource::key).collect();
         for key in trash {
             let entry = state.resources.get_mut(&key).and_then(|entry| Arc::make_mut(entry).trashed.as_mut());
@@ -77,6 +86,7 @@ impl Effect for CorrectTime {
                 trashed.deleted_at = to;
             }
         }
+
         state.backups.correct_time(to);
         derived::rebuild(state).expect("what was sound stays so, whatever the time");
         change.event(Subject::City, None, EventKind::TimeCorrected { from });

@@ -54,6 +54,7 @@ impl Effect for MoveToTrash {
             }
             _ => return Err(holds_no_data()),
         }
+
         Ok(())
     }
 }
@@ -65,6 +66,7 @@ impl Effect for PurgeFromTrash {
         if self.basis.is_some_and(|basis| basis != entry.generation) {
             return Err(stale("it was restored and deleted again"));
         }
+
         let mut keys = vec![entry.key()];
         if self.reason == PurgeReason::Requested {
             keys.extend(change.state.trashed_with(entry).into_iter().map(Resource::key));
@@ -81,11 +83,13 @@ impl Effect for SetTrashRetention {
         if retention_s > RETENTION_S_MAX {
             return Err(invalid("retention_s", format!("is at most {RETENTION_S_MAX} seconds (365 days)")));
         }
+
         if change.state.trash_retention_s(project) != retention_s {
             let known = change.state.tenancy.projects.get_mut(&project).expect("the project was found above");
             known.trash_retention_s = Some(retention_s);
             change.trash_event(Subject::Project(project), TrashEvent::RetentionSet { retention_s });
         }
+
         Ok(())
     }
 }
@@ -112,9 +116,11 @@ impl Effect for SetProtection {
             }
             _ => return Err(holds_no_data()),
         };
+
         if std::mem::replace(flag, is_protected) != is_protected {
             change.trash_event(subject, TrashEvent::ProtectionSet { is_protected });
         }
+
         Ok(())
     }
 }
@@ -126,11 +132,13 @@ impl Effect for SetDormant {
         if !change.state.is_trashed(Unit::Member(self.database).subject()) {
             return Err(stale("it is not in the trash"));
         }
+
         if !self.is_dormant
             && let Some(why) = change.state.obstacle_to_waking(self.database)
         {
             return Err(stale(why));
         }
+
         change.set_dormant(self.database, self.is_dormant);
         Ok(())
     }
@@ -205,25 +213,32 @@ impl Change<'_> {
         let mut others = self.made_for(id);
         others.retain(|key| key.kind == Kind::Volume && Some(key.id) != root);
         others.into_iter().for_each(|key| self.trash_resource(key, None));
+
         let state = &*self.state;
         let Some((vm, root)) = state.compute.vms.get(&id).zip(root) else { return };
+
         let mut own = self.made_for(id);
         own.retain(|key| key.kind != Kind::Volume && !self.outlives(*key, id));
+
         let parts = own.iter().filter_map(|key| state.resources.get(key));
         let parts =
             parts.map(|part| VmPart { id: part.id, name: part.name.clone(), spec: part.spec.clone() });
+
         let devices = state
             .ports_of(id)
             .map(|(resource, _)| resource)
             .chain(state.volumes_of(id).map(|(resource, _)| resource));
+
         let floating_ips = state.ports_of(id).filter_map(|(port, _)| {
             let floating = *state.derived.resources.floating_of.get(&port.id)?;
             (!own.contains(&ResourceKey { kind: Kind::FloatingIp, id: floating }))
                 .then_some((floating, port.id))
         });
+
         // Eject the CD, so that a VM in the trash does not block the deletion of the CD's image.
         let mut spec = (*vm.spec).clone();
         spec.hardware.cd_drive = spec.hardware.cd_drive.ejected();
+
         let deleted = DeletedVm {
             id,
             spec,
@@ -241,6 +256,7 @@ impl Change<'_> {
     fn trash_resource(&mut self, key: ResourceKey, vm: Option<DeletedVm>) {
         self.state.note_deletion(Subject::Resource(key));
         self.state.record_last_app(key);
+
         let mut entry =
             (**self.state.resources.get(&key).expect("a resource that is deleted is known")).clone();
         let project = entry.project.expect("kinds with a trash belong to projects");
@@ -251,14 +267,17 @@ impl Change<'_> {
         {
             self.purge(oldest, PurgeReason::TooMany);
         }
+
         self.release_name(&entry);
         let deleted_at = self.now();
         let expires_at = deleted_at.plus_ms(self.state.trash_retention_s(project).saturating_mul(1000));
         (entry.made_for, entry.generation) = (None, entry.generation + 1);
+
         if let Spec::Volume(volume) = &mut entry.spec {
             (volume.vm, volume.is_root) = (None, vm.is_some());
         }
         entry.trashed = Some(Box::new(Trashed { deleted_at, expires_at, vm, is_purged: false }));
+
         let subject = entry.trash_subject();
         self.replace_resource(entry);
         self.settle_processes(key);
@@ -282,12 +301,14 @@ impl Change<'_> {
         let before = self.state.takes_of_member(id);
         let now = self.now();
         let status = self.state.storage.databases.get_mut(&id).expect("a database that changes is known");
+
         // Start a new revision even if `is_dormant` does not change, so that a scheduler plan made while the
         // database was in the trash is stale after its restore.
         status.revision = self.index;
         if std::mem::replace(&mut status.is_dormant, is_dormant) == is_dormant {
             return;
         }
+
         status.since = now;
         for member in status.members.values_mut() {
             member.phase = MemberPhase::Starting;
@@ -295,6 +316,7 @@ impl Change<'_> {
             member.message = None;
             member.health = MemberHealth { oom_kills: member.health.oom_kills, ..MemberHealth::default() };
         }
+
         let nodes: Vec<NodeId> = status.members.keys().copied().collect();
         let after = self.state.takes_of_member(id);
         for node in nodes {
@@ -341,6 +363,7 @@ impl Change<'_> {
             trashed.is_purged = true;
             volume.is_root = false;
         }
+
         self.replace_resource(entry);
         before.images().for_each(|image| self.release_image(image));
     }
@@ -348,19 +371,23 @@ impl Change<'_> {
     /// Permanently deletes a trash entry.
     pub(super) fn purge(&mut self, key: ResourceKey, reason: PurgeReason) {
         self.drop_former_contents(key);
+
         // The entry may be gone already: a purged volume is removed with the last user of its snapshot.
         let Some(entry) = self.state.resources.get(&key).cloned() else { return };
         let subject = entry.trash_subject();
         let name = entry.trash_name().clone();
         self.trash_event(subject, TrashEvent::Purged { name, reason });
+
         let is_forced = matches!(reason, PurgeReason::ProjectDeleted | PurgeReason::StorageRemoved);
         match !is_forced && self.state.is_needed_by_snapshot(key) {
             true => self.keep_for_snapshots(&entry),
             false => self.drop_resource(key),
         }
+
         if subject != Subject::Resource(key) {
             self.state.residency.data_classes.remove(&subject);
         }
+
         for subject in [subject, Subject::Resource(key)] {
             self.state.tenancy.forget(subject);
         }

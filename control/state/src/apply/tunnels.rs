@@ -51,6 +51,7 @@ impl Change<'_> {
         let mirror = seen.mirror.as_deref().map(|name| clipped(name, INTERFACE_BYTES_MAX));
         let known = self.state.nodes.get_mut(&node).expect("the batch's node is known");
         known.tunnels = Some(NodeTunnels { key, mirror, ..seen.clone() });
+
         if self.state.tunnel_encryption() == TunnelEncryption::Undecided {
             self.set_tunnel_encryption(if key.is_some() {
                 TunnelEncryption::On
@@ -78,6 +79,7 @@ impl Effect for SetTunnelEncryption {
         {
             return Err(invalid("encrypted", format!("node {} has no WireGuard", node.profile.name)));
         }
+
         change.set_tunnel_encryption(if self.is_on { TunnelEncryption::On } else { TunnelEncryption::Off });
         Ok(())
     }

@@ -28,10 +28,12 @@ impl Effect for CreateUser {
                 && user.grants == self.grants;
             return if same { Ok(()) } else { Err(Rejection::IdTaken { subject }) };
         }
+
         line_within("password_hash", &self.password_hash, PASSWORD_HASH_BYTES_MAX)?;
         at_most("roles of one user", self.grants.len(), GRANTS_MAX)?;
         projects_are_known(change.state, self.grants.keys())?;
         person_fits(change.state, self.id, &self.person)?;
+
         let user = User {
             password_hash: self.password_hash.clone(),
             city_roles: self.city_roles.clone(),
@@ -157,6 +159,7 @@ impl Effect for DeleteUser {
             return Err(Rejection::NotFound { subject });
         };
         admin_remains(change.state, user, None)?;
+
         let name = user.name.clone();
         change.drop_api_tokens_of(self.id);
         change.state.drop_entries_of(&Target::User(self.id));
@@ -184,5 +187,6 @@ fn admin_remains(state: &State, user: &User, after: Option<&User>) -> Verdict {
     if state.admins().any(|admin| admin.external.is_some()) {
         return Err(message::last_local_admin().invalid("user"));
     }
+
     Err(Rejection::Forbidden { why: "the city keeps at least one enabled admin".into() })
 }

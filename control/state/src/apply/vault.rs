@@ -50,6 +50,7 @@ impl Effect for ChangeVault {
             VaultChange::Set(settings) => {
                 treaty.and_then(|_| settings_are_acceptable(settings))?;
                 of_target.map_or(Ok(()), |command| command.apply(change))?;
+
                 let new = || Vault {
                     settings: settings.clone(),
                     added_at: now,
@@ -59,6 +60,7 @@ impl Effect for ChangeVault {
                     last_restore: None,
                     complete_at: None,
                 };
+
                 let vault = change.state.residency.vaults.entry(city.clone()).or_insert_with(new);
                 (vault.settings, vault.backup_request) = (settings.clone(), Some(index));
             }
@@ -78,6 +80,7 @@ impl Effect for ChangeVault {
                 change.state.residency.hosted_vaults.insert(city.clone(), hosted);
             }
         }
+
         change.event(Subject::City, None, EventKind::SettingsChanged);
         Ok(())
     }
@@ -130,6 +133,7 @@ impl Effect for ReportVault {
                 vault.last_restore = Some(bounded(run));
             }
         }
+
         Ok(())
     }
 }
@@ -158,6 +162,7 @@ impl Change<'_> {
         if let Some(why) = subjects.iter().find_map(|subject| state.bars_from_vault(partner, *subject, now)) {
             return Err(Rejection::Forbidden { why });
         }
+
         let listed = state.outside_copies().filter_map(|(number, copy)| match (copy.content, &copy.place) {
             (CopyContent::Object(subject), CopyPlace::Vault { name, until })
                 if name == partner && copy.country == Some(country) =>
@@ -166,6 +171,7 @@ impl Change<'_> {
             }
             _ => None,
         });
+
         let listed: std::collections::BTreeMap<_, _> = listed.collect();
         let place = |until| CopyPlace::Vault { name: partner.clone(), until };
         for subject in subjects {
@@ -178,6 +184,7 @@ impl Change<'_> {
                 None => self.state.record_departure(*subject, place(until), Some(country)),
             }
         }
+
         Ok(())
     }
 
@@ -200,6 +207,7 @@ impl Change<'_> {
             let content = content.clone();
             let firmware = Default::default();
             volume.size_mib = volume.size_mib.max(content.virtual_size_bytes.div_ceil(1 << 20));
+
             CreateImage {
                 id: *image,
                 project,
@@ -214,10 +222,12 @@ impl Change<'_> {
             self.state.inherit_class(*image, id);
             volume.image = Some(*image);
         }
+
         let draft =
             Draft { id, name: &resource.name, project: resource.project, before: Some(&resource.spec) };
         let spec = resources::complete(self.state, &draft, Spec::Volume(volume))?;
         self.respec(key, spec);
+
         let is_flattened =
             self.state.spec_of::<Volume>(id).is_some_and(|volume| volume.flattening != Flattening::Off);
         match volume.image.filter(|_| is_flattened) {
@@ -238,8 +248,10 @@ impl Change<'_> {
         if !status.is_lost() {
             return Err(stale("the database is not lost"));
         }
+
         let mut restored = Database { from: Some(files.source()), ..database.clone() };
         adjust(&mut restored);
+
         let term = status.term;
         let since = self.now();
         self.database(id, |status| {
@@ -257,14 +269,17 @@ impl Change<'_> {
         for id in &images {
             self.state.compute.images.get_mut(id).expect("it was listed above").settings.is_protected = false;
         }
+
         let mut settings = self.state.app_settings().clone();
         settings.roots.retain(|_, root| !images.contains(&root.archive));
+
         if settings != *self.state.app_settings() {
             self.respec(
                 ResourceKey { kind: Kind::AppSettings, id: AppSettings::ID },
                 Spec::AppSettings(settings),
             );
         }
+
         let erasure = ProjectErasure {
             department: name.clone(),
             name,
@@ -278,6 +293,7 @@ impl Change<'_> {
             removed_at: None,
             had_key: false,
         };
+
         self.state.residency.erasures.insert(project, erasure);
         self.drop_all(project, |kind| kind == Kind::BackupSchedule);
         self.advance_erasure(project);
@@ -294,10 +310,12 @@ impl State {
             );
             return Err(invalid("node", why));
         }
+
         let before = self.residency.hosted_vaults.get(city).and_then(|vault| self.nodes.get(&vault.node));
         if let Some(before) = before.filter(|node| node.id != hosted.node) {
             return Err(invalid("node", format!("the vault is on {}, and cannot move", before.profile.name)));
         }
+
         match (EVERY_S_MIN..=KEEP_S_MAX).contains(&hosted.keep_s_max) {
             true => Ok(()),
             false => Err(invalid("max_keep_s", format!("is between {EVERY_S_MIN} seconds and ten years"))),
@@ -317,14 +335,17 @@ impl State {
         let index = state.index;
         let mut change = Change::new(&mut state, index, Actor::Local(node));
         left_out.iter().for_each(|project| change.leave_out(*project));
+
         let inconsistent = |why: String| invalid("backup", why);
         if let Some(project) = left_out.iter().find(|project| state.tenancy.projects.contains_key(*project)) {
             return Err(inconsistent(format!("project {project} cannot be left out")));
         }
+
         let described = state.tenancy.labels.keys().chain(state.tenancy.annotations.keys());
         let gone: Vec<Subject> =
             described.copied().filter(|subject| state.name_of(*subject).is_none()).collect();
         gone.into_iter().for_each(|subject| state.tenancy.forget(subject));
+
         let copies = state.residency.outside.iter().filter(|(_, copy)| {
             copy.project.as_ref().is_none_or(|(project, _)| state.tenancy.projects.contains_key(project))
         });
@@ -333,6 +354,7 @@ impl State {
         state.residency.past_holdings.clear();
         state.residency.erasures.clear();
         state.residency.hosted_vaults.clear();
+
         let vaults = state.residency.vaults.iter().map(|(partner, vault)| {
             (
                 partner.clone(),
@@ -340,12 +362,14 @@ impl State {
             )
         });
         state.residency.vaults = vaults.collect();
+
         let repositories = state.backups.repositories.clone().into_iter();
         state.backups.repositories = repositories
             .filter(|(key, _)| {
                 key.project.is_none_or(|project| state.tenancy.projects.contains_key(&project))
             })
             .collect();
+
         let rules = state.tenancy.approvers.clone().into_iter();
         state.tenancy.approvers = rules
             .filter(|(owner, _)| owner.is_none_or(|owner| state.tenancy.projects.contains_key(&owner)))
@@ -353,6 +377,7 @@ impl State {
         state.tenancy.approvals.clear();
         state.events.clear();
         state.requests = Default::default();
+
         let keys = &mut Arc::make_mut(&mut state.keys).projects;
         keys.retain(|project, _| *project == CITY_KEY || state.tenancy.projects.contains_key(project));
         crate::invariants::check(&state).map_err(inconsistent)?;

@@ -18,12 +18,14 @@ impl Effect for SetVmPower {
         if vm.is_deleting() {
             return Err(wrong_state(vm, "being deleted"));
         }
+
         change.state.is_unlocked(self.vm)?;
         match self.power {
             _ if vm.spec.power == self.power => {}
             Power::Running => change.start_vm(self.vm),
             Power::Stopped => change.set_power(self.vm, Power::Stopped),
         }
+
         Ok(())
     }
 }
@@ -41,9 +43,11 @@ impl Effect for RebootVm {
             | VmPhase::Stopped
             | VmPhase::Crashed => {}
         }
+
         if vm.spec.power == Power::Stopped {
             return Err(wrong_state(vm, "stopped"));
         }
+
         change.state.is_unlocked(self.vm)?;
         change.take_up_size(self.vm);
         change.count_reboot(self.vm, VmTask::Reboot);

@@ -109,6 +109,7 @@ impl Change<'_> {
         self.state.is_unattached(key, port.vm)?;
         port.vm = Some(vm);
         port.groups.extend(group);
+
         let spec = self.state.completed(&resource, Spec::Port(port))?;
         self.respec(key, spec);
         Ok(())
@@ -127,6 +128,7 @@ impl Change<'_> {
             self.end_forwards(id);
             self.respec(key, Spec::Port(Port { vm: None, ..port }));
         }
+
         Ok(())
     }
 
@@ -140,8 +142,10 @@ impl Change<'_> {
         if !spec.has_blank_disk && image != spec.base_image() {
             return Err(invalid("boot_volume", "did not begin as the VM's image"));
         }
+
         let usage = self.state.derived.usage.get_mut(&spec.project).expect("a project has its usage");
         usage.resources.disk_mib -= spec.resources.disk_mib;
+
         let key = ResourceKey { kind: Kind::Volume, id: root.id };
         let resource = self.state.resource_of_project(key, spec.project)?;
         self.replace_resource(Resource {
@@ -158,13 +162,16 @@ impl Change<'_> {
         let resource = self.state.resource_of_project(key, project)?;
         let before = *Volume::of(&resource.spec).expect("it was looked up among the volumes");
         self.state.is_unattached(key, before.vm)?;
+
         let volume = Volume { vm: Some(vm), ..before };
         let spec = self.state.completed(&resource, Spec::Volume(volume))?;
         self.respec(key, spec);
+
         if attached.is_deleted_with_vm {
             let resource = self.state.resource_of_project(key, project)?;
             self.replace_resource(Resource { made_for: Some(vm), ..resource });
         }
+
         Ok(volume)
     }
 }

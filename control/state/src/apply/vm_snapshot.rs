@@ -28,10 +28,12 @@ impl Effect for RecordVmSnapshot {
         if !change.state.vm_snapshot(self.vm, &self.name).is_empty() {
             return Err(Rejection::NameTaken { kind: "snapshot".into(), name: self.name.to_string() });
         }
+
         let sources: BTreeSet<ResourceId> = self.images.values().map(|source| source.id).collect();
         if sources.is_empty() || sources.len() != self.images.len() {
             return Err(invalid("images", "a snapshot has one image for each volume, and at least one"));
         }
+
         self.images.keys().try_for_each(|image| is_free_image(change.state, project, *image))?;
         for (id, source) in &self.images {
             let image = change.state.compute.images.get_mut(id).expect("the image was found above");
@@ -45,6 +47,7 @@ impl Effect for RecordVmSnapshot {
             });
             change.state.inherit_class(*id, source.id);
         }
+
         let taken = EventKind::VmSnapshotTaken { name: self.name.clone() };
         change.event(Subject::Vm(self.vm), Some(project), taken);
         Ok(())
@@ -69,6 +72,7 @@ impl Effect for RevertVm {
         let project = project_of(change.state, self.vm)?;
         let state = change.state.clone();
         state.is_unlocked(self.vm)?;
+
         let vm = state.name_of(Subject::Vm(self.vm)).expect("the VM was found above");
         let name = &self.snapshot;
         let parts = state.vm_snapshot(self.vm, &self.snapshot);
@@ -76,6 +80,7 @@ impl Effect for RevertVm {
             let fault = if parts.is_empty() { "does not exist" } else { "lacks an image that was deleted" };
             return Err(invalid("snapshot", format!("{name} {fault}; see: scpctl vm snapshots {vm}")));
         }
+
         change.whole(|change| {
             let mut reverted = BTreeSet::new();
             for (image, part) in parts {
@@ -87,9 +92,11 @@ impl Effect for RevertVm {
                     change.begin_revert(resource, image.id)?;
                     continue;
                 }
+
                 is_reachable(&state, image)?;
                 let reverts = volume.reverts + u64::from(volume.image == Some(image.id));
                 let spec = Spec::Volume(Volume { image: Some(image.id), reverts, ..*volume });
+
                 let draft = Draft {
                     id: resource.id,
                     name: &resource.name,
@@ -99,6 +106,7 @@ impl Effect for RevertVm {
                 let spec = resources::complete(change.state, &draft, spec)?;
                 change.respec(resource.key(), spec);
             }
+
             change.join_reverts(&reverted);
             change.event(Subject::Vm(self.vm), Some(project), EventKind::VmReverted { name: name.clone() });
             Ok(())

@@ -59,6 +59,7 @@ impl Change<'_> {
     fn add_replica_on(&mut self, id: ResourceId, node: NodeId, disk: Option<DiskId>) {
         let epoch = Epoch(self.index);
         let since = self.now();
+
         let volume = self.state.spec_of::<Volume>(id).expect("a volume that changes is known");
         let takes = derived::takes_of_replica(volume);
         self.status(id, |status| {
@@ -92,11 +93,13 @@ impl Change<'_> {
         let volume = self.state.spec_of::<Volume>(id).expect("a volume that changes is known");
         let takes = derived::takes_of_replica(volume);
         let Some(replica) = self.status(id, |status| status.replicas.remove(&node)) else { return };
+
         self.status(id, |status| status.refused.remove(&node));
         self.status(id, |status| {
             status.snapshots.iter_mut().for_each(|snapshot| snapshot.holders.retain(|holder| *holder != node))
         });
         self.evict(Unit::Replica(id), node, replica.epoch, takes);
+
         if let Some(eviction) = self.state.evictions.get_mut(&(node, Unit::Replica(id))) {
             eviction.disk = replica.disk;
         }
@@ -150,6 +153,7 @@ impl Change<'_> {
                 derived::promise_on(self.state, (node, replica.disk), less.disk_mib, more.disk_mib);
             }
         }
+
         let used = before.base_image().filter(|_| self.state.restored_mib(id).is_none());
         if let Some(image) = used
             && volume.base_image().is_none()
@@ -157,6 +161,7 @@ impl Change<'_> {
             let nodes: Vec<NodeId> = self.state.storage.volumes[&id].replicas.keys().copied().collect();
             nodes.into_iter().for_each(|node| derived::stop_using_image(self.state, image, node));
         }
+
         self.settle_former_image(id, &volume);
         if volume.limits != before.limits {
             // Start a new revision, so that the head receives the new settings.
@@ -193,7 +198,9 @@ impl Change<'_> {
         if head.is_some() && head.map(|head| head.node) == wanted {
             return;
         }
+
         self.end_head(id);
+
         // An eviction on a node that is down blocks no head elsewhere, but that node must stop its old head
         // before it gets a new one.
         let wanted = wanted.filter(|node| !self.state.evictions.contains_key(&(*node, Unit::Head(id))));
@@ -230,12 +237,14 @@ impl Change<'_> {
         let up: BTreeSet<NodeId> = self.state.openable(status).collect();
         // Prefer the replica on the head's own node, which is read without the network.
         let Some(first) = up.get(&node).or_else(|| up.first()).copied() else { return };
+
         let head_selects = self.state.level >= Level::THIRD;
         let keeps = match status.contents {
             _ if head_selects => status.in_sync().collect(),
             Contents::MayDiffer if !scp_mutant::on("replicas-taken-for-equal") => BTreeSet::from([first]),
             Contents::Untouched | Contents::Equal | Contents::MayDiffer => up,
         };
+
         let left: BTreeSet<NodeId> = status.in_sync().filter(|node| !keeps.contains(node)).collect();
         let since = self.now();
         self.status(id, |status| {
@@ -245,12 +254,14 @@ impl Change<'_> {
                 status.opened_as = Some(if is_equal { Contents::Equal } else { status.contents });
                 status.mark = status.required_mark();
             }
+
             status.refused.clear();
             status.head = Some(Placement { node, epoch, since });
             status.epoch = epoch;
             status.contents = Contents::MayDiffer;
         });
         self.set_in_sync(id, &left, false);
+
         derived::seat(self.state, Unit::Head(id), node);
         self.state.begin_holding(Holding::Unit(Unit::Head(id)), node);
         self.volume_event(id, EventKind::VolumeOpened { node, epoch });
@@ -270,6 +281,7 @@ impl Change<'_> {
                 status.refused.remove(&node);
                 true
             });
+
             if is_news {
                 let kind = match is_in_sync {
                     true => EventKind::ReplicaInSync { node },
@@ -294,12 +306,14 @@ impl Change<'_> {
         if !is_head || status.revision != revision && !scp_mutant::on("revision-ignored") {
             return;
         }
+
         let stale =
             status.replicas.iter().filter(|(node, replica)| !replica.is_in_sync && level.contains(node));
         let stale: BTreeSet<NodeId> = stale.map(|(node, _)| *node).collect();
         let in_sync: BTreeSet<NodeId> = status.in_sync().chain(stale.iter().copied()).collect();
         let goes_on = in_sync.difference(lost).any(|node| status.replicas[node].defect.is_none());
         self.set_in_sync(id, &stale, true);
+
         // If all in-sync replicas are lost, the head must wait, because the first replica to return may lack
         // writes that another has.
         if goes_on {
@@ -358,6 +372,7 @@ impl Change<'_> {
         let Some(replica) = status.replicas.get_mut(&node).filter(|replica| replica.epoch == epoch) else {
             return;
         };
+
         let before = std::mem::replace(&mut replica.storage, storage);
         if (before.damaged_blocks > 0) != (storage.damaged_blocks > 0) {
             status.revision = self.index;
@@ -424,9 +439,11 @@ fn place_of_head(state: &State, id: ResourceId, status: &VolumeStatus) -> Option
         let known = state.nodes.get(node);
         known.is_some_and(|node| state.forbids(Holding::Unit(Unit::Head(id)), node, state.time).is_none())
     };
+
     if let Some(fill) = status.fill {
         return fill.node.filter(|node| is_up(node) && may_be_on(node));
     }
+
     if let Some(vm) = state.spec_of::<Volume>(id)?.vm {
         let node = state.compute.vms.get(&vm)?.node();
         // A revert gets no head while the guest is still being removed, because the guest would connect to
@@ -435,9 +452,11 @@ fn place_of_head(state: &State, id: ResourceId, status: &VolumeStatus) -> Option
             return node;
         }
     }
+
     if status.server.is_some() && state.needs_server(id) {
         return status.server;
     }
+
     let head = status.head.map(|head| head.node).filter(|node| is_up(node) && may_be_on(node));
     let mut replicas = status.replicas.iter();
     let needs_resync = |replica: &Replica| !replica.is_in_sync || replica.defect.is_some();
@@ -448,6 +467,7 @@ fn place_of_head(state: &State, id: ResourceId, status: &VolumeStatus) -> Option
         || status.reverting.is_some()
         || state.has_copied_image(id)
         || replicas.any(|(node, replica)| needs_resync(replica) && is_there((node, replica)));
+
     // If a residency policy bars the head from every node with a current replica, the head runs on the node
     // of a new replica, and reads the current ones over the network.
     let others = status.replicas.iter().filter(|replica| state.level >= Level::THIRD && is_there(*replica));

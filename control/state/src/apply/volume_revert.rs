@@ -35,6 +35,7 @@ impl Change<'_> {
         let state = &*self.state;
         let spec = state.spec_of::<Volume>(volume.id).expect("a volume that is reverted is known");
         resources::is_idle(state, volume.id, spec)?;
+
         let status = &state.storage.volumes[&volume.id];
         let snapshot =
             status.snapshot(id).filter(|snapshot| !state.snapshot_sources(status, snapshot).is_empty());
@@ -45,6 +46,7 @@ impl Change<'_> {
             Some(Revert { id, of: Some(volume.id), group: self.index, is_checked, is_blank: false }),
             None,
         );
+
         Ok(())
     }
 
@@ -100,9 +102,11 @@ impl Change<'_> {
     fn set_revert(&mut self, volume: ResourceId, revert: Option<Revert>, fault: Option<RevertFault>) {
         // End the head first, because a head counts as a user of its revert's image.
         self.end_head(volume);
+
         let former = self.state.revert_of(volume);
         self.status(volume, |status| (status.reverting, status.revert_fault) = (revert, fault));
         self.end_server(volume);
+
         let subject = Unit::Replica(volume).subject();
         self.event(subject, self.state.project_of(subject), EventKind::ResourceChanged);
         self.release_sources(former, None);

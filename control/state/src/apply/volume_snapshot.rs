@@ -58,11 +58,13 @@ impl State {
             is_own && snapshot.owner == SnapshotOwner::Unclaimed && !snapshot.holders.is_empty()
         });
         snapshot.ok_or_else(|| message::snapshot_not_taken().stale())?.owner = SnapshotOwner::Image(image);
+
         let spec = *self.spec_of::<Volume>(volume).expect("the volume was found above");
         let vm = spec.vm.filter(|_| spec.is_root).and_then(|vm| self.compute.vms.get(&vm));
         if vm.is_some_and(|vm| self.firmware_of(&vm.spec) == Firmware::Uefi) {
             self.compute.uefi_images.insert(image);
         }
+
         let record = self.compute.images.get_mut(&image).expect("the image was found above");
         record.source = Some(ImageSource { volume, size_mib: spec.size_mib, clone: None });
         record.content.virtual_size_bytes = spec.size_mib << 20;
@@ -73,15 +75,18 @@ impl State {
     pub(super) fn make_standalone(&mut self, id: ImageId) -> Verdict {
         let image = self.known_image(id)?;
         self.can_copy_snapshot(image)?;
+
         if image.is_in_replicas() {
             let growth_bytes = image.content.virtual_size_bytes.saturating_sub(self.counted_mib(image) << 20);
             self.may_store(image.project, growth_bytes)?;
         }
+
         if let Some(source) = image.source
             && let Some(snapshot) = self.snapshot_mut(source.volume, id)
         {
             snapshot.is_leaving = true;
         }
+
         Ok(())
     }
 
@@ -112,6 +117,7 @@ impl State {
                 is_old && self.operations.running.values().all(|operation| operation.work.subject() != app)
             }
         };
+
         snapshots.iter().rev().filter(is_surplus).map(|snapshot| snapshot.id).collect()
     }
 }
@@ -132,6 +138,7 @@ impl Change<'_> {
                 status.snapshots.retain(|snapshot| {
                     snapshot.is_taken || snapshot.owner != owner || owner == SnapshotOwner::Unclaimed
                 });
+
                 let holders = BTreeSet::new();
                 status.snapshots.push(VolumeSnapshot {
                     id,
@@ -178,6 +185,7 @@ impl Change<'_> {
             }
             _ => return,
         }
+
         self.settle_snapshots(volume);
     }
 
@@ -211,10 +219,12 @@ impl Change<'_> {
         let Some(status) = self.state.storage.volumes.get(&volume) else { return };
         let mut surplus = self.state.surplus_snapshots(&status.snapshots);
         surplus.retain(|id| !self.state.is_revert_source(volume, *id));
+
         if !surplus.is_empty() {
             let status = self.state.storage.volumes.get_mut(&volume).expect("the volume was found above");
             status.snapshots.retain(|snapshot| !surplus.contains(&snapshot.id));
         }
+
         let is_purged =
             self.state.resources.get(&key_of(volume)).is_some_and(|resource| resource.is_purged());
         if is_purged && self.state.dependent_image(volume).is_none() {
@@ -243,12 +253,14 @@ impl Change<'_> {
                 .is_protected = false;
             RetireImage { id }.apply(self).expect("the image is not protected");
         }
+
         // Release the deleted images that were retained only as base images of the lost replicas.
         let deleted =
             self.state.compute.images.values().filter(|image| image.is_deleted && !image.is_archive);
         for id in deleted.map(|image| image.id).collect::<Vec<_>>() {
             self.release_image(id);
         }
+
         for volume in self.state.storage.volumes.keys().copied().collect::<Vec<_>>() {
             self.settle_snapshots(volume);
         }

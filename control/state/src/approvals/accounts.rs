@@ -25,6 +25,7 @@ impl State {
             }
             Some(_) | None => Vec::new(),
         };
+
         match command {
             Command::CreateUser(create) => {
                 // Describe the user by name, because the id differs in each attempt and would never match an
@@ -72,6 +73,7 @@ impl State {
             | ChangeLogins::CountFailure { .. }
             | ChangeLogins::ForgetFailures { .. } => return Vec::new(),
         };
+
         let rules = self.tenancy.approvers.keys();
         rules
             .filter_map(|rule| self.coded_need(*rule, Guarded::Grant, Subject::City, vec![what.clone()]))
@@ -82,6 +84,7 @@ impl State {
         let Some(user) = self.tenancy.users.get(&update.id) else { return Vec::new() };
         let subject = Subject::User(user.id);
         let title = self.title(subject);
+
         let was_admin = user.city_roles.contains(&CityRole::Admin);
         let is_admin = update.city_roles.as_ref().map_or(was_admin, |roles| roles.contains(&CityRole::Admin));
         let gains = is_admin && (!was_admin || !user.enabled && update.enabled == Some(true));
@@ -90,6 +93,7 @@ impl State {
         } else {
             None
         };
+
         let raised =
             update.grants.iter().filter(|(project, role)| **role > user.grants.get(project).copied());
         let roles =
@@ -111,6 +115,7 @@ impl State {
             ProjectRole::Member => "member",
             ProjectRole::Manager => "manager",
         };
+
         let what = format!("make {who} a {word} of {}", self.title(Subject::Project(project)));
         let need = self.need(Some(project), Guarded::Grant, subject, what);
         need.filter(|_| self.role_in_project(actor, project) != Some(ProjectRole::Manager))
@@ -124,12 +129,14 @@ impl State {
             .iter()
             .filter(|(_, approvers)| approvers.contains(&user.id))
             .map(|(rule, _)| *rule);
+
         let granted = user.grants.keys().filter_map(|project| Some(self.two_person_rule(Some(*project))?.0));
         let requests = self
             .tenancy
             .approvals
             .values()
             .filter(|approval| approval.requester == Some(user.id) && self.time < approval.expires_at);
+
         let city = user.city_roles.contains(&CityRole::Admin).then_some(None);
         let rules: BTreeSet<_> =
             named.chain(granted).chain(requests.map(|approval| approval.need.rule)).chain(city).collect();

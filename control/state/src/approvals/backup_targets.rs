@@ -42,6 +42,7 @@ impl State {
                 let messages = named.map(|object| {
                     message::forget_backups(object.kind.word(), &object.name, object.subject.id(), name)
                 });
+
                 let project = Some(*project).filter(|project| {
                     self.tenancy.projects.contains_key(project) || self.is_only_in_backups(*project)
                 });
@@ -57,6 +58,7 @@ impl State {
             | TargetChange::EndRecovery
             | TargetChange::ServerReady(_) => None,
         };
+
         let Some((action, messages)) = guarded else { return Vec::new() };
         let rules = self.tenancy.approvers.keys();
         rules.filter_map(|rule| self.coded_need(*rule, action, Subject::City, messages.clone())).collect()
@@ -79,6 +81,7 @@ impl State {
             }
             Some(_) | None => Guarded::LoosenPolicy,
         };
+
         let classes: Vec<&str> = after.classes.iter().map(|class| class.word()).collect();
         let mut messages = vec![message::send_backups(
             classes.join(","),
@@ -87,6 +90,7 @@ impl State {
             after.every_s,
             after.retention,
         )];
+
         messages.extend(after.country.map(message::declare_target_country));
         messages.extend(after.is_paused.then(|| message::stop_backups(name)));
         messages.extend(after.accepts_old_key.then(|| message::accept_old_key(name)));

@@ -143,6 +143,7 @@ fn emptied_backup_report(mut command: Box<ReportTarget>) -> Option<Box<ReportTar
         RepositoryReport::Discovered { sealed_password, .. } => sealed_password.clear(),
         _ => return None,
     }
+
     Some(command)
 }
 
@@ -162,6 +163,7 @@ impl Digester {
             change(&mut value);
             value
         }
+
         Some(match command {
             Command::CreateUser(it) => {
                 Command::CreateUser(changed(it, |it| self.text(&mut it.password_hash)))
@@ -219,6 +221,7 @@ impl Digester {
     fn app(self, app: &mut App) {
         app.template.env.values_mut().for_each(|value| self.text(value));
         app.template.databases.values_mut().for_each(|binding| self.text(&mut binding.password));
+
         let stated = app.template.databases.values_mut().filter_map(|binding| binding.logins.as_mut());
         for all in stated.chain([&mut app.logins]) {
             let redacted = std::mem::take(&mut all.logins).into_iter().map(|mut login| {
@@ -227,6 +230,7 @@ impl Digester {
             });
             all.logins = redacted.collect();
         }
+
         self.commands(&mut app.template.program, &mut app.cron);
         if let Some(publication) = &mut app.publication {
             self.commands(&mut publication.program, &mut publication.cron);
@@ -237,11 +241,13 @@ impl Digester {
         for command in [&mut program.build_command, &mut program.release_command, &mut program.command] {
             self.optional(command);
         }
+
         for service in program.services.values_mut() {
             let commands = service.entrypoint.iter_mut().chain(&mut service.command).flatten();
             commands.chain(&mut service.check.test).for_each(|argument| self.text(argument));
         }
         program.php_settings.values_mut().for_each(|value| self.text(value));
+
         let directories = program.serving.iter_mut().flat_map(|serving| serving.php_directories.values_mut());
         directories.flat_map(BTreeMap::values_mut).for_each(|value| self.text(value));
         cron.values_mut().for_each(|job| self.text(&mut job.command));
@@ -252,6 +258,7 @@ impl Digester {
         settings.wildcard.iter_mut().for_each(|issued| self.text(&mut issued.key));
         settings.mail.iter_mut().for_each(|relay| self.url(&mut relay.url));
         settings.acme.iter_mut().flat_map(|acme| acme.keys_mut()).for_each(|key| self.text(key));
+
         let registries = &mut settings.registries;
         for url in [&mut registries.pypi, &mut registries.npm, &mut registries.composer] {
             url.iter_mut().for_each(|url| self.url(url));

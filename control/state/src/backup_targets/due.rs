@@ -71,6 +71,7 @@ impl Plan<'_> {
             repository.and_then(|repository| repository.objects.get(&item)).cloned().unwrap_or_default();
         let created_at = state.creation_time(item);
         let has_missed = |turn: Timestamp| status.turn < turn && created_at <= turn;
+
         let mut births = backup.objects().map(|object| state.creation_time(object.subject));
         let has_new_object = births.any(|at| status.saved_at < Some(at) && now.since_ms(at) >= SETTLE_MS)
             && !state.is_untouched(item);
@@ -79,12 +80,14 @@ impl Plan<'_> {
                 Some(failure) => failure.may_retry(now),
                 None => has_new_object || status.saved_index < follows || self.lacks_image(backup),
             };
+
         let damaged_at = repository.and_then(|repository| repository.status.damage.as_ref()).map(|it| it.0);
         let rereads = status.saved_at.is_some()
             && (now.since_ms(status.reread_at) >= REREAD_MS || Some(status.reread_at) < damaged_at);
         let mut needed = backup.parts.iter().flat_map(|part| &part.uses).chain([&item]);
         let is_ready = !needed.any(|needed| self.awaits_first_full(*needed));
         let waits_since = status.saved_at.unwrap_or(created_at.max(target.added_at));
+
         ItemStanding {
             item,
             is_pending,
@@ -133,6 +136,7 @@ impl Plan<'_> {
             }
             all.push(standing);
         }
+
         all
     }
 
@@ -206,6 +210,7 @@ impl State {
         if !is_open {
             return None;
         }
+
         let target = self.backups.targets.get(&key.target)?;
         let repository = self.backups.repositories.get(key);
         let has_worker = self.backup_worker(key, now).is_some();
@@ -239,6 +244,7 @@ impl State {
                     .filter(|standing| standing.item == Subject::City),
             ),
         };
+
         standings
             .iter()
             .filter_map(|standing| Some(DueItem { item: standing.item, ticket: standing.ticket? }))
@@ -259,6 +265,7 @@ impl State {
         let saved = self.project_standings(key, now).into_iter();
         let saved =
             saved.filter(|standing| standing.status.saved_at.is_some() && standing.status.failure.is_none());
+
         let shipment = |item: Subject| {
             let Subject::Resource(database) = item else { return None };
             let entries = history.entries(item);
@@ -273,6 +280,7 @@ impl State {
     pub fn backup_tasks_due(&self, key: &RepositoryKey, now: Timestamp) -> Vec<RepositoryTask> {
         let Some(target) = self.backups.targets.get(&key.target) else { return Vec::new() };
         let is_writable = !target.settings.is_paused;
+
         let Some(repository) = self.backups.repositories.get(key) else {
             // A repository normally gets its record when a node claims it for the first backup. While backups
             // are on hold, schedule a listing of its snapshots (`Index`), which claims it instead.
@@ -283,17 +291,20 @@ impl State {
                 .or_else(|| self.old_key_hold(&key.target).filter(|_| may_exist));
             return Vec::from_iter(hold.map(|_| RepositoryTask::Index));
         };
+
         let status = &repository.status;
         let is_due = |task: RepositoryTask, every_ms: u64| {
             let may_retry = |failure: &AttemptFailure| failure.may_retry(now);
             status.done_at.get(&task).is_none_or(|at| now.since_ms(*at) >= every_ms)
                 && status.failures.get(&task).is_none_or(may_retry)
         };
+
         if self.is_obsolete(key, repository, now) {
             let is_unlocked = is_writable && status.locked_until.is_none_or(|until| until <= now);
             let task = Some(RepositoryTask::Remove);
             return Vec::from_iter(task.filter(|task| is_unlocked && is_due(*task, HOUR_MS)));
         }
+
         let has_backups = is_writable && !repository.catalog.is_empty();
         let is_locked = matches!(target.access.protection, TargetProtection::Locked { .. });
         let tasks = [
@@ -306,6 +317,7 @@ impl State {
                 has_backups && repository.expired.is_empty() && self.may_expire(key),
             ),
         ];
+
         tasks
             .into_iter()
             .filter(|(task, every_ms, applies)| *applies && is_due(*task, *every_ms))
@@ -329,6 +341,7 @@ impl State {
             .objects
             .get(&key.owner())
             .is_some_and(|status| status.deleted_at.is_some() || status.is_forgotten);
+
         let is_empty = repository.catalog.is_empty() && repository.expired.is_empty();
         self.residency.erasures.contains_key(&project)
             || repository.status.locked_until.is_some()

@@ -39,6 +39,7 @@ fn retained<'a>(
             own.push(entry);
         }
     }
+
     own.reverse();
     let ranges: Vec<_> = own.iter().map(|entry| (entry.backup.earliest(), entry.backup.at)).collect();
     settings
@@ -58,6 +59,7 @@ fn abandoned(history: &BackupHistory<'_>, now: Timestamp) -> Vec<Digest> {
         repository.objects.get(&item).is_some_and(|object| object.deleted_at.is_some())
             || history.intact(item).last().is_some_and(|newest| newest.backup.at >= entry.backup.at)
     };
+
     let old = repository.status.broken.iter().filter(|it| now.since_ms(*it.1) >= WEEK_MS).map(|it| *it.0);
     old.filter(|id| {
         !repository.expired.contains(id) && repository.catalog.get(id).is_none_or(|entry| is_replaced(entry))
@@ -84,6 +86,7 @@ impl State {
         if !self.may_expire(key) {
             return abandoned(&history, now);
         }
+
         let settings = &target.settings;
         let city = self.backup_history(&RepositoryKey { target: key.target.clone(), project: None });
         let horizon =
@@ -93,6 +96,7 @@ impl State {
             let deleted_at = history.repository.objects.get(&subject).and_then(|object| object.deleted_at);
             deleted_at.is_some_and(is_past) && self.saved_object(subject).is_none()
         };
+
         let mut kept: Vec<&CatalogEntry> = Vec::new();
         for subject in
             history.objects().into_iter().map(|object| object.subject).filter(|subject| !has_ended(*subject))
@@ -104,6 +108,7 @@ impl State {
             if last.is_some_and(|entry| entry.backup.item.subject != subject) {
                 own.retain(|entry| !is_past(entry.backup.at));
             }
+
             for entry in own.into_iter().chain(last) {
                 let points = entry
                     .backup
@@ -111,8 +116,10 @@ impl State {
                     .filter_map(|object| history.point_in(entry, object.subject, entry.backup.at));
                 kept.extend(points.flat_map(|point| point.entries()));
             }
+
             kept.extend(history.point(subject, None).into_iter().flat_map(|entry| entry.entries()));
         }
+
         let with_images = history.intact(key.owner());
         for image in self.images_to_back_up(key.project) {
             kept.extend(
@@ -122,7 +129,9 @@ impl State {
                     .rfind(|entry| entry.backup.images.contains(&image.content.digest)),
             );
         }
+
         let kept: BTreeSet<Digest> = kept.into_iter().map(|entry| entry.snapshot).collect();
+
         // Never expire backups that the original city wrote after this city was rebuilt from it. That city is
         // evidently still running, and expires them itself.
         let own = history.repository.catalog.values().filter(|entry| {

@@ -47,6 +47,7 @@ impl State {
             }
             _ => return None,
         };
+
         Some(SavedObject { subject, kind, name: self.name_of(subject)?.clone(), uses })
     }
 
@@ -84,6 +85,7 @@ impl State {
             Subject::Resource(_) => stores.push(subject),
             _ => {}
         }
+
         stores.sort();
         stores.dedup();
         stores
@@ -100,6 +102,7 @@ impl State {
             .then(|| self.images_to_back_up(project.map(|project| project.id)))
             .into_iter()
             .flatten();
+
         Some(BackupDescription {
             city: self.city.as_ref()?.id,
             project: project.map(|project| (project.id, project.name.clone())),
@@ -140,6 +143,7 @@ impl State {
             stores.iter().any(|store| self.is_placed(*store))
                 && !stores.iter().any(|store| self.awaits_restore(*store))
         });
+
         let own = Some(Subject::Project(project)).filter(|subject| !self.is_unfinished(*subject));
         let mut items: Vec<_> =
             stored.chain(own).filter_map(|subject| self.describe_backup(subject, self.time)).collect();

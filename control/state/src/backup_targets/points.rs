@@ -116,6 +116,7 @@ impl<'a> BackupHistory<'a> {
                     .and_then(|ancestor| ancestor.restored_to);
                 (*entry, to.or(chosen).unwrap_or(end))
             });
+
             let mut candidates: Vec<_> =
                 limited.filter(|(entry, to)| entry.backup.earliest() <= *to).collect();
             candidates.sort_by_key(|(entry, to)| entry.backup.at.min(*to));
@@ -133,6 +134,7 @@ impl<'a> BackupHistory<'a> {
         if newest.object.subject != owner || deleted_at(&owner).is_none() {
             return None;
         }
+
         let services = self.series.iter().filter(|it| *it.0 != owner);
         let ends = services
             .filter_map(|(subject, all)| deleted_at(subject).or(all.last().map(|entry| entry.backup.at)));
@@ -149,6 +151,7 @@ impl<'a> BackupHistory<'a> {
         if !self.is_intact(entry) {
             return None;
         }
+
         let object = object_in(entry, subject)?;
         let mut at = entry.backup.at.min(to);
         let mut used = Vec::new();
@@ -164,6 +167,7 @@ impl<'a> BackupHistory<'a> {
                 used.push(self.companion(*other, at)?);
             }
         }
+
         Some(RestorePoint {
             repository: self.key,
             object,
@@ -190,6 +194,7 @@ impl<'a> BackupHistory<'a> {
         if entry.backup.item.subject == self.key.owner() {
             return Some(entry);
         }
+
         let all = self.intact(self.key.owner());
         let (before, after) = all.split_at(all.partition_point(|entry| entry.backup.at < at));
         let deleted_at = self.repository.objects.get(&subject).and_then(|object| object.deleted_at);
@@ -209,9 +214,11 @@ impl State {
         if is_erased {
             return None;
         }
+
         let (key, repository) = self.backups.repositories.get_key_value(key)?;
         let mut entries: Vec<&CatalogEntry> = repository.catalog.values().map(|entry| &**entry).collect();
         entries.sort_by_key(|entry| (entry.backup.at, entry.backup.data_bytes));
+
         let mut series = BTreeMap::<Subject, Vec<&CatalogEntry>>::new();
         for entry in entries {
             let parts = entry.backup.parts.iter();
@@ -222,6 +229,7 @@ impl State {
                 .chain([&entry.backup.item])
                 .for_each(|part| series.entry(part.subject).or_default().push(entry));
         }
+
         Some(BackupHistory { state: self, key, repository, series })
     }
 
@@ -236,6 +244,7 @@ impl State {
             !self.tenancy.projects.contains_key(&id) && !self.residency.erasures.contains_key(&id)
         };
         let deleted = self.backups.repositories.iter().filter(|(key, _)| key.project.is_some_and(is_deleted));
+
         deleted
             .filter_map(|(_, repository)| {
                 repository.catalog.values().max_by_key(|entry| entry.backup.at)?.backup.project.clone()
@@ -260,6 +269,7 @@ impl State {
                 }
             }
         }
+
         points.sort_by_key(|point| {
             (point.object.subject, point.at, self.backup_worker(point.repository, self.time).is_some())
         });

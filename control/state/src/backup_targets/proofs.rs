@@ -29,9 +29,11 @@ impl State {
         let (mut failed, mut others): (Vec<_>, Vec<_>) =
             all.partition(|candidate| candidate.failed_at.is_some());
         failed.retain(|candidate| candidate.failed_at.is_some_and(|at| now.since_ms(at) >= DAY_MS));
+
         let count = others.len();
         others.retain(|candidate| candidate.proven_at.is_none_or(|at| now.since_ms(at) >= WEEK_MS));
         others.sort_by_key(|candidate| candidate.proven_at);
+
         let proven = count - others.len();
         others.truncate(count.div_ceil(ROTATION_WEEKS).max(SAMPLE_MIN).saturating_sub(proven));
         failed.into_iter().chain(others).map(|candidate| candidate.point).collect()
@@ -57,6 +59,7 @@ impl State {
             {
                 continue;
             }
+
             for subject in
                 services.iter().map(|service| service.subject).filter(|subject| !covered.contains(subject))
             {
@@ -69,6 +72,7 @@ impl State {
                 }));
             }
         }
+
         candidates
     }
 }

@@ -119,19 +119,23 @@ impl<'a> Sources<'a> {
             later: None,
             vanished: None,
         };
+
         if matches!(subject, Subject::Image(_)) {
             // An image never changes, so use its owner's newest backup, whatever restore time was requested.
             let point = self.best(self.keys.first()?.owner(), Some(Timestamp(u64::MAX)))?;
             return Some(chosen(&point, point.entry, None));
         }
+
         let with_files = self.of_application(subject).and_then(|point| {
             let entry = point.entries().into_iter().find(|entry| entry.backup.item.subject == subject)?;
             Some(chosen(&point, entry, Some(point.object.subject)))
         });
+
         let backup =
             with_files.or_else(|| self.best(subject, to).map(|point| chosen(&point, point.entry, None)))?;
         let later = self.points(subject, to).iter().map(|point| point.at).max().filter(|at| *at > backup.at);
         let history = self.histories.iter().find(|history| *history.key == backup.repository)?;
+
         let ancestor = self.state.backups.lineage.ancestor(backup.entry.backup.city);
         let limit = to.or(ancestor.and_then(|ancestor| ancestor.restored_to));
         let unusable = |store: Subject| {
@@ -142,6 +146,7 @@ impl<'a> Sources<'a> {
             let all = broken.map(|entry| entry.backup.at).chain(status.and_then(|status| status.vanished_at));
             all.filter(|at| *at > newest.at && limit.is_none_or(|to| *at <= to)).max()
         };
+
         // Look for unusable backups of all of the application's volumes and databases, because any one of
         // them forces the entire application back to an earlier restore point.
         let vanished =
@@ -177,6 +182,7 @@ impl<'a> Sources<'a> {
         if let Some(key) = self.unlisted(chosen.as_ref().map(|chosen| &chosen.repository)) {
             return RecoverySource::Unlisted(key.clone());
         }
+
         let unwritten = &self.state.backups.lineage.unwritten;
         match (chosen, subject) {
             (Some(backup), _) => RecoverySource::Backup(backup),
@@ -265,6 +271,7 @@ impl State {
                 images.map(|image| (if image.is_archive { 0 } else { 3 }, project, Subject::Image(image.id))),
             );
         }
+
         for store in self.resources_of(Kind::Database).chain(self.resources_of(Kind::Volume)) {
             let key = store.key();
             let subject = Subject::Resource(store.key());
@@ -278,8 +285,10 @@ impl State {
                 lost.push((rank, store.project, subject));
             }
         }
+
         lost.retain(|it| !it.1.is_some_and(|project| self.is_being_erased(project)));
         lost.sort();
+
         let mut sources = BTreeMap::new();
         let mut plan = Vec::new();
         for (_, project, subject) in lost {
@@ -297,6 +306,7 @@ impl State {
             self.restored_mib(key.id).is_some()
                 || self.spec_of::<Database>(key.id).is_some_and(|database| database.restored_at.0 > 0)
         };
+
         let all = self
             .tenancy
             .projects

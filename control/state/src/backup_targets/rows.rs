@@ -26,6 +26,7 @@ impl BackupTables {
             (*self.lineage != CityLineage::default()).then(|| BackupRow::Lineage(self.lineage.clone()));
         let targets =
             self.targets.iter().map(|(name, target)| BackupRow::Target(name.clone(), target.clone()));
+
         let repositories = self.repositories.iter().flat_map(|(key, it)| {
             std::iter::once(BackupRow::Repository(key.clone(), it.status.clone()))
                 .chain(

@@ -27,6 +27,7 @@ pub(super) fn families(state: &State, network: ResourceId) -> Vec<Vec<&Subnet>> 
             None => families.push(vec![(created_at, subnet)]),
         }
     }
+
     families.iter_mut().for_each(|family| family.sort_by_key(|(created_at, _)| *created_at));
     families.into_iter().map(|family| family.into_iter().map(|(_, subnet)| subnet).collect()).collect()
 }
@@ -46,6 +47,7 @@ pub(super) fn address_in(
     if let Some(kept) = former.iter().copied().find(is_usable) {
         return Ok(kept);
     }
+
     let none = BTreeSet::new();
     let mut attempts = family.iter().map(|subnet| next_address(state, subnet, &none));
     let first = attempts.next().expect("a family has a subnet");
@@ -74,6 +76,7 @@ pub(super) fn of_port(
     if asked.options.has_exact_addresses {
         return exact(state, asked, own, &all);
     }
+
     let of_family = |family: &Vec<&Subnet>| {
         let within = |at: &IpAddr| Some((*at, subnet_with(family, *at)?));
         let mut wanted = asked.addresses.iter().filter_map(within);
@@ -87,6 +90,7 @@ pub(super) fn of_port(
             (None, _, None) => address_in(state, family, &BTreeSet::new()),
         }
     };
+
     families(state, asked.network).iter().map(of_family).collect()
 }
 
@@ -102,9 +106,11 @@ fn exact(
         let what = "addresses of one port".into();
         return Err(Rejection::LimitReached { what, limit: ADDRESSES_MAX as u64 });
     }
+
     for new in asked.addresses.difference(own) {
         subnet_with(all, *new).map_or(Ok(()), |subnet| is_free(state, subnet, *new))?;
     }
+
     let mut addresses = asked.addresses.clone();
     for id in &asked.options.allocate_from {
         let subnet = state.spec_of::<Subnet>(*id).filter(|subnet| subnet.network == asked.network);
@@ -126,6 +132,7 @@ pub(super) fn is_free(state: &State, subnet: &Subnet, wanted: IpAddr) -> Result<
     if is_edge {
         return Err(invalid("addresses", format!("{wanted} means all of {}", subnet.range)));
     }
+
     match state.derived.resources.addresses.get(&(subnet.network, wanted)) {
         None => Ok(()),
         Some(key) => {
@@ -145,6 +152,7 @@ fn next_address(state: &State, subnet: &Subnet, taken: &BTreeSet<IpAddr>) -> Res
     let whole = if subnet.options.pools.is_empty() { AddressPool::hosts_of(range) } else { None };
     let pools = whole.iter().chain(&subnet.options.pools);
     let places = pools.filter_map(|pool| Some(range.place_of(pool.first)?..=range.place_of(pool.last)?));
+
     let given = &state.derived.resources.addresses;
     let mut addresses = places.clone().flatten().filter_map(|place| range.nth(place));
     addresses.find(|at| !given.contains_key(&(network, *at)) && !taken.contains(at)).ok_or_else(|| {

@@ -34,18 +34,22 @@ pub(super) fn alert(draft: &Draft<'_>, asked: Alert) -> Result<Alert, Rejection>
     if draft.project.is_some() && asked.relay.is_some() {
         return Err(message::project_alert_has_no_relay().invalid("relay"));
     }
+
     for (field, text) in [("address", Some(&asked.address)), ("relay", asked.relay.as_ref())] {
         let Some(text) = text else { continue };
         if text.len() > ALERT_ADDRESS_BYTES_MAX || control_character(text).is_some() {
             return Err(invalid(field, format!("is one line of at most {ALERT_ADDRESS_BYTES_MAX} bytes")));
         }
     }
+
     if draft.own::<Alert>().is_some_and(|before| before.address != asked.address) {
         return Err(invalid("address", "stays as it was made; add another alert instead"));
     }
+
     let is_long = |text: &str| text.len() > MESSAGE_BYTES_MAX;
     if asked.told.len() > TOLD_MAX || asked.told.iter().any(|(id, told)| is_long(id) || is_long(&told.text)) {
         return Err(invalid("told", format!("has at most {TOLD_MAX} warnings of {MESSAGE_BYTES_MAX} bytes")));
     }
+
     Ok(asked)
 }

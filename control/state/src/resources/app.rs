@@ -40,9 +40,11 @@ pub(super) fn app(state: &State, draft: &Draft<'_>, mut asked: App) -> Result<Ap
         let why = format!("are from 1 to {INSTANCES_MAX}, and the minimum is at most the maximum");
         return Err(invalid("instances", why));
     }
+
     if let Some(persistence) = &mut asked.template.persistence {
         persistence.access = if max > 1 { FileAccess::Network } else { FileAccess::Local };
     }
+
     if before.is_none_or(|before| before.template != asked.template) {
         template(state, draft.project, &asked.template)?;
         persistence(state, draft.id, &asked.template)?;
@@ -50,21 +52,26 @@ pub(super) fn app(state: &State, draft: &Draft<'_>, mut asked: App) -> Result<Ap
             return Err(invalid("template", "too many releases are still draining: try again in a minute"));
         }
     }
+
     cron(state.level, &asked)?;
     let stated = asked.template.databases.values().filter_map(|binding| binding.logins.as_ref());
     if !stated.chain([&asked.logins]).all(Logins::is_within_limit) {
         return Err(message::too_many_database_logins(LOGINS_MAX).limit_reached());
     }
+
     if before.is_none_or(|before| before.publication != asked.publication) {
         asked.publication.iter().try_for_each(|published| publication(state, draft, published))?;
     }
+
     let network = before.and_then(|before| before.network).or(asked.network);
     if asked.network.is_some_and(|asked| Some(asked) != network) {
         return Err(invalid("network", "cannot change: push the package as another application"));
     }
+
     let groups = asked.groups.clone().or_else(|| before.and_then(|before| before.groups.clone()));
     let key = ResourceKey { kind: Kind::App, id: draft.id };
     site::id_is_free(state, key)?;
+
     let site = site::site(state, key, draft, before.map(|before| &before.site), asked.site.clone())?;
     quota_suffices(state, draft.project, takes(&asked).minus(before.map(takes).unwrap_or_default()))?;
     Ok(App { network, groups, site, ..asked })
@@ -109,6 +116,7 @@ pub(super) fn restored(
             None => invalid(word, "that the application used is deleted: push the package again"),
         });
     }
+
     // Deleting the application cancelled a rollout, which the restore starts again. Check that the runtime
     // for that rollout still exists.
     program(state, &app.template.program)?;
@@ -128,6 +136,7 @@ fn publication(state: &State, draft: &Draft<'_>, asked: &Publication) -> Result<
             format!("is one line of at most {DESCRIPTION_CHARS_MAX} characters"),
         ));
     }
+
     let name = state.name_of(Subject::Resource(ResourceKey { kind: Kind::App, id: draft.id }));
     match state.catalog().any(|(other, _)| other.id != draft.id && Some(&other.name) == name) {
         true => Err(invalid("name", "is in the catalog already, from another project: scpctl app catalog")),
@@ -158,12 +167,14 @@ fn template(state: &State, project: Option<ProjectId>, asked: &Template) -> Resu
             ));
         }
     }
+
     template_fits(state.level, asked)?;
     let is_variable = |name: &str| {
         let name = name.split_once('/').filter(|it| asked.program.has_service(it.0)).map_or(name, |it| it.1);
         name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
             && name.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c))
     };
+
     if let Some((name, _)) = asked.env.iter().find(|(name, value)| !is_variable(name) || value.contains('\0'))
     {
         return Err(invalid(
@@ -171,14 +182,17 @@ fn template(state: &State, project: Option<ProjectId>, asked: &Template) -> Resu
             format!("{name:?} is not a variable such as SITE_NAME, or its value has a NUL"),
         ));
     }
+
     program(state, &asked.program)?;
     super::app_service::services(asked)?;
+
     for (engine, binding) in &asked.databases {
         let database = state.spec_of::<Database>(binding.database);
         if database.is_none_or(|database| database.engine != *engine) {
             return Err(invalid("databases", format!("the bound database is not {}", engine.product())));
         }
     }
+
     mounts(state, asked)
 }
 
@@ -193,6 +207,7 @@ pub(crate) fn template_fits(level: Level, template: &Template) -> Result<(), Rej
     if bytes > SEALED_TEMPLATE_BYTES_MAX {
         return Err(message::sealed_settings_too_large(SEALED_TEMPLATE_BYTES_MAX).invalid("env"));
     }
+
     Ok(())
 }
 
@@ -201,6 +216,7 @@ fn program(state: &State, asked: &Program) -> Result<(), Rejection> {
         let is_of_runtime = |recipe: &Recipe| recipe.software == Software::Language(asked.runtime);
         state.level >= Level::FOURTH && Recipe::named(name.as_str()).is_some_and(is_of_runtime)
     };
+
     let is_added = |name: &Name| state.app_settings().roots.contains_key(name);
     if let Some(root) =
         asked.root.iter().chain(&asked.default_root).find(|root| !is_added(root) && !is_built(root))
@@ -210,6 +226,7 @@ fn program(state: &State, asked: &Program) -> Result<(), Rejection> {
         );
         return Err(invalid("runtime", why));
     }
+
     if let Some(name) = asked.packages.iter().find(|name| !root::is_package_name(name)) {
         return Err(message::not_a_package_name(name.escape_debug()).invalid("packages"));
     }
@@ -219,16 +236,20 @@ fn program(state: &State, asked: &Program) -> Result<(), Rejection> {
     if !asked.packages.is_empty() && !asked.root_spec().is_some_and(|spec| is_built(&spec.name)) {
         return Err(message::packages_need_built_runtime().invalid("packages"));
     }
+
     let mut url_paths = asked.static_dirs.keys().filter(|path| *path != "/").chain([&asked.prefix]);
     url_paths
         .try_for_each(|path| check_url_path(path.trim_end_matches('/')))
         .map_err(|why| invalid("prefix", why))?;
+
     let mut directories = asked.static_dirs.values().chain(&asked.writable).chain([&asked.document_root]);
     directories.try_for_each(|path| directory("directories", path))?;
+
     let mut settings = asked.php_settings.iter().flat_map(|(name, value)| [name, value]);
     if settings.any(|text| control_character(text).is_some()) {
         return Err(invalid("php", "settings have one line each"));
     }
+
     match (1..=3600).contains(&asked.health.timeout_s) {
         true => Ok(()),
         false => Err(invalid("health_timeout_s", "is from 1 to 3600")),
@@ -239,6 +260,7 @@ fn mounts(state: &State, asked: &Template) -> Result<(), Rejection> {
     if asked.mounts.len() > MOUNTS_MAX {
         return Err(Rejection::LimitReached { what: "shared directories".into(), limit: MOUNTS_MAX as u64 });
     }
+
     let mut paths = BTreeSet::new();
     for mount in &asked.mounts {
         directory("mounts", &mount.path).and_then(|()| directory("mounts", &mount.directory))?;
@@ -248,10 +270,12 @@ fn mounts(state: &State, asked: &Template) -> Result<(), Rejection> {
         {
             return Err(invalid("mounts", format!("{:?} must be one directory, named once", mount.path)));
         }
+
         if !state.is_share_in_use(mount.share) {
             return Err(invalid("mounts", format!("{} is on a volume that is not a share", mount.path)));
         }
     }
+
     Ok(())
 }
 
@@ -264,6 +288,7 @@ fn persistence(state: &State, app: ResourceId, asked: &Template) -> Result<(), R
     if asked.inherited.len() > MOUNTS_MAX {
         return Err(message::too_many_shared_directories(MOUNTS_MAX).limit_reached());
     }
+
     asked.inherited.iter().try_for_each(|path| directory("inherited_directories", path))?;
     let has_it = |template: &Template| {
         template.persistence.as_ref().is_some_and(|persistence| persistence.share == asked.share)
@@ -286,6 +311,7 @@ fn cron(level: Level, asked: &App) -> Result<(), Rejection> {
     if asked.cron.len() > CRON_JOBS_MAX {
         return Err(Rejection::LimitReached { what: "cron jobs".into(), limit: CRON_JOBS_MAX as u64 });
     }
+
     for job in asked.cron.values() {
         if job.schedule.len() > 200 {
             return Err(invalid("schedule", "has more than 200 bytes"));
@@ -296,5 +322,6 @@ fn cron(level: Level, asked: &App) -> Result<(), Rejection> {
             return Err(invalid("command", format!("has 1 to {COMMAND_BYTES_MAX} bytes")));
         }
     }
+
     Ok(())
 }

@@ -20,12 +20,14 @@ pub(super) fn services(template: &Template) -> Result<(), Rejection> {
     if all.is_empty() {
         return Ok(());
     }
+
     if all.len() > SERVICES_MAX {
         return Err(message::too_many_services(SERVICES_MAX).limit_reached());
     }
     if template.local_share().is_none() {
         return Err(message::services_need_one_instance().invalid(FIELD));
     }
+
     let order = service::start_order(all);
     for (name, service) in all {
         if !order.contains(&name) {
@@ -37,6 +39,7 @@ pub(super) fn services(template: &Template) -> Result<(), Rejection> {
         settings(template, name, service)?;
         mounts(name, service)?;
     }
+
     if program.is_composed() { composed(template) } else { Ok(()) }
 }
 
@@ -50,9 +53,11 @@ fn composed(template: &Template) -> Result<(), Rejection> {
         ("mounts", !template.mounts.is_empty()),
         ("login_file", program.serving.as_ref().is_some_and(|serving| serving.login_file.is_some())),
     ];
+
     if let Some((field, _)) = unsupported.into_iter().find(|it| it.1) {
         return Err(message::not_with_services().invalid(field));
     }
+
     let routed = program.services.values().filter(|service| service.http_port.is_some()).count();
     match routed == usize::from(program.health.kind != HealthKind::Process) {
         true => Ok(()),
@@ -65,34 +70,41 @@ fn settings(template: &Template, name: &Name, it: &Service) -> Result<(), Reject
     if !is_composed && !is_worker(name, it) {
         return Err(message::not_a_worker(name).invalid(FIELD));
     }
+
     let is_reference = |text: &str| {
         text.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '[')
             && text.chars().all(|c| c.is_ascii_alphanumeric() || "._-/:@[]".contains(c))
     };
+
     let is_test = match &it.check.test[..] {
         [] => true,
         [kind] => kind == "NONE",
         [kind, rest @ ..] => kind == "CMD" || kind == "CMD-SHELL" && rest.len() == 1,
     };
+
     let rules = [
         ("image", !is_composed || it.image.as_deref().is_some_and(is_reference)),
         ("healthcheck", is_test),
         ("http_port", it.http_port != Some(0)),
         ("working_dir", it.working_dir.as_deref().is_none_or(is_plain)),
     ];
+
     if let Some((setting, _)) = rules.into_iter().find(|it| !it.1) {
         return Err(message::service_setting_invalid(name, setting).invalid(FIELD));
     }
+
     let ranges = [
         ("memory_mib", it.memory_mib, MEMORY_MIB),
         ("stop_grace_s", it.stop_grace_s.map(u64::from), 0..=u64::from(STOP_GRACE_S_MAX)),
     ];
+
     for (setting, value, range) in ranges {
         if let Some(value) = value.filter(|value| !range.contains(value)) {
             let field = format!("{FIELD}.{name}.{setting}");
             return Err(message::out_of_range(value, range.start(), range.end()).invalid(&field));
         }
     }
+
     let arguments = it.entrypoint.iter().chain(&it.command).flatten().chain(&it.check.test);
     let mut needed = arguments
         .filter(|argument| argument.starts_with(ARGUMENT_PREFIX))
@@ -121,11 +133,13 @@ fn mounts(name: &Name, service: &Service) -> Result<(), Rejection> {
     if service.mounts.len() > MOUNTS_MAX {
         return Err(message::too_many_shared_directories(MOUNTS_MAX).limit_reached());
     }
+
     for (target, mount) in &service.mounts {
         let source = match &mount.source {
             MountSource::Volume { name: path, .. } | MountSource::Package(path) => path.as_str(),
             MountSource::Tmpfs => "",
         };
+
         let top = target.split('/').find(|part| !matches!(*part, "" | "."));
         let is_free = top.is_some_and(|top| !["proc", "sys", "dev"].contains(&top));
         let is_target = is_free && target.starts_with('/') && is_plain(target);
@@ -133,5 +147,6 @@ fn mounts(name: &Name, service: &Service) -> Result<(), Rejection> {
             return Err(message::service_mount_invalid(name, target.escape_debug()).invalid(FIELD));
         }
     }
+
     Ok(())
 }

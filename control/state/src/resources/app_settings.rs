@@ -22,6 +22,7 @@ pub(super) fn settings(
     if draft.id != AppSettings::ID {
         return Err(invalid("id", "a city has one set of settings"));
     }
+
     check_host(&asked.domain).map_err(|why| invalid("domain", why))?;
     let mut hosts = state.derived.resources.hosts.iter().map(|(host, ..)| host);
     if let Some(host) = hosts.find(|host| is_below(host, &asked.domain)) {
@@ -30,15 +31,18 @@ pub(super) fn settings(
             format!("a project uses {host}, and the city assigns all names below its domain"),
         ));
     }
+
     for (port, former) in [(asked.http_port, before.http_port), (asked.https_port, before.https_port)] {
         if port != former && is_port_taken(state, port) || asked.http_port == asked.https_port {
             return Err(invalid("port", format!("{port} is in use")));
         }
     }
+
     asked.wildcard.iter().try_for_each(|issued| issued_fits(state, issued))?;
     if scp_codec::to_payload(&asked).map_or(true, |bytes| bytes.len() > BYTES_MAX) {
         return Err(invalid("settings", format!("have more than {BYTES_MAX} bytes")));
     }
+
     roots(state, &asked)?;
     let address = match asked.address {
         _ if !asked.wants_address => None,
@@ -61,6 +65,7 @@ fn roots(state: &State, asked: &AppSettings) -> Result<(), Rejection> {
             ));
         }
     }
+
     for app in state.apps() {
         let can_be_built =
             |root: &Name| state.level >= Level::FOURTH && Recipe::named(root.as_str()).is_some();
@@ -70,5 +75,6 @@ fn roots(state: &State, asked: &AppSettings) -> Result<(), Rejection> {
             return Err(invalid("runtime", format!("app {} runs on {root}", app.resource.name)));
         }
     }
+
     Ok(())
 }

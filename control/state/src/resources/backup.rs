@@ -29,41 +29,49 @@ pub(super) fn schedule(
     if before.is_some_and(|before| place(before) != place(&asked)) {
         return Err(invalid("folder", "and volume stay as they were; make another schedule instead"));
     }
+
     if asked.at_minute >= asked.every.minutes() {
         return Err(invalid("at_minute", format!("is below {}", asked.every.minutes())));
     }
     if !(1..=KEEP_MAX).contains(&asked.keep) {
         return Err(invalid("keep", format!("{} is not within 1 to {KEEP_MAX}", asked.keep)));
     }
+
     let is_path = asked.folder.starts_with('/') && control_character(&asked.folder).is_none();
     if !is_path || asked.folder.len() > PATH_BYTES_MAX || asked.key.len() > MESSAGE_BYTES_MAX {
         return Err(invalid("folder", format!("is a path of at most {PATH_BYTES_MAX} bytes, from / on")));
     }
+
     let was_wrapped = before.is_some_and(|before| before.wrapped_key.is_some());
     let fits = |wrapped: &Wrapped| asked.key.is_empty() && wrapped.0.len() <= 2 * MESSAGE_BYTES_MAX;
     if !asked.wrapped_key.as_ref().map_or(!was_wrapped, fits) {
         return Err(invalid("key", "is either wrapped or not, and a wrapped one stays so"));
     }
+
     if before.is_none()
         && let Some(volume) = asked.volume
     {
         is_in_project(state, draft, volume)?;
     }
+
     for (volume, known) in &asked.volumes {
         let old = before.and_then(|before| before.volumes.get(volume));
         let why = known.failure.as_ref().map_or("", |failure| &failure.why);
         if why.len() > MESSAGE_BYTES_MAX {
             return Err(invalid("volumes", format!("a reason has at most {MESSAGE_BYTES_MAX} bytes")));
         }
+
         // A volume can be deleted during its first backup. That backup must be recorded, or it would never expire.
         let was_in_project =
             || state.trace_of_volume(*volume).is_some_and(|trace| trace.project == draft.project);
         if old.is_none() && !was_in_project() {
             is_in_project(state, draft, *volume)?;
         }
+
         let last = known.last.filter(|last| old.and_then(|old| old.last) != Some(*last));
         last.into_iter().try_for_each(|last| may_be_on(state, *volume, last.node))?;
     }
+
     Ok(asked)
 }
 
@@ -78,9 +86,11 @@ fn may_be_on(state: &State, volume: ResourceId, node: NodeId) -> Result<(), Reje
     let Some(forbidden) = state.forbids(Holding::VolumeBackup(volume), known, state.time) else {
         return Ok(());
     };
+
     let key = ResourceKey { kind: Kind::Volume, id: volume };
     let name =
         state.resources.get(&key).map_or_else(|| volume.to_string(), |resource| resource.name.to_string());
+
     Err(Rejection::DataForbidden {
         what: format!("a backup of volume {name}"),
         node: known.profile.name.clone(),

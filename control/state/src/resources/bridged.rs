@@ -43,6 +43,7 @@ impl State {
             self.users_of(key).filter_map(|user| self.compute.vms.get(&self.spec_of::<Port>(user.id)?.vm?));
         let listeners =
             self.nodes.values().flat_map(|node| [node.profile.mesh_address, node.profile.api_address]);
+
         // A rehearsal's VMs have their originals' ids and later epochs. The lowest epoch makes the copies yield the LAN.
         let claimed = |epoch: Epoch| if self.backups.lineage.is_rehearsal { Epoch(0) } else { epoch };
         Some(Lan {
@@ -85,6 +86,7 @@ pub(super) fn check_user(state: &State, spec: &Spec) -> Result<(), Rejection> {
     if matches!(spec, Spec::Subnet(_) | Spec::Port(_)) {
         return Ok(());
     }
+
     let is_bridged = |key: &ResourceKey| key.kind == Kind::Network && state.bridged_to(key.id).is_some();
     match spec.uses().into_iter().find(is_bridged).and_then(|key| state.resources.get(&key)) {
         None => Ok(()),
@@ -120,11 +122,13 @@ pub(super) fn check_subnet(state: &State, draft: &Draft<'_>, subnet: &Subnet) ->
         let why = format!("{} does not overlap the external network, {}", subnet.range, external.range);
         return Err(invalid("range", why));
     }
+
     let own = &subnet.options.pools;
     if own.is_empty() {
         let why = "a bridged network needs pools: the addresses of the LAN that the project may use";
         return Err(invalid("pools", why));
     }
+
     let gateways = state.each::<ExternalNetwork>().filter_map(|(_, network)| network.gateway);
     let floating = state.derived.resources.floating.keys().map(|(_, at)| (IpAddr::V4(*at), "a floating IP"));
     let mut taken = server_addresses(state)
@@ -134,11 +138,13 @@ pub(super) fn check_subnet(state: &State, draft: &Draft<'_>, subnet: &Subnet) ->
     if let Some((at, what)) = taken.find(|(at, _)| is_in(own, *at)) {
         return Err(invalid("pools", format!("{at} is {what}; leave it out")));
     }
+
     let overlaps =
         |other: &AddressPool| own.iter().any(|pool| pool.first <= other.last && other.first <= pool.last);
     if let Some((_, other)) = pools(state).iter().find(|(id, other)| *id != draft.id && overlaps(other)) {
         return Err(invalid("pools", format!("{other} is granted to another bridged network")));
     }
+
     let users = state.users_of(ResourceKey { kind: Kind::Network, id: subnet.network });
     for (resource, port) in users.filter_map(|user| Some((user, Port::of(&user.spec)?))) {
         if let Some(at) = addresses(port).find(|at| subnet.range.contains(*at) && !is_in(own, *at)) {
@@ -148,6 +154,7 @@ pub(super) fn check_subnet(state: &State, draft: &Draft<'_>, subnet: &Subnet) ->
             ));
         }
     }
+
     Ok(())
 }
 
@@ -167,10 +174,12 @@ pub(super) fn check_port(state: &State, port: &Port) -> Result<(), Rejection> {
     if port.options.has_no_port_security {
         return Err(invalid("port_security", ALWAYS_SECURED));
     }
+
     let is_plain = |pair: &AddressPair| pair.range.single().is_some() && pair.mac.is_none();
     if !port.options.address_pairs.iter().all(is_plain) {
         return Err(invalid("address_pairs", "on a bridged network, a pair is one address without a MAC"));
     }
+
     match addresses(port).find_map(|at| refusal(state, port.network, at)) {
         None => Ok(()),
         Some(why) => Err(invalid("addresses", why)),
@@ -185,6 +194,7 @@ pub(super) fn refusal(state: &State, network: ResourceId, address: IpAddr) -> Op
     if is_in(&granted, address) {
         return None;
     }
+
     let granted: Vec<_> = granted.iter().map(ToString::to_string).collect();
     Some(format!(
         "{address} is not granted to this network, which has {}; an administrator changes the pools of its subnet",

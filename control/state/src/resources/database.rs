@@ -27,25 +27,30 @@ pub(super) fn database(state: &State, draft: &Draft<'_>, asked: Database) -> Res
     if !(1..=MEMBERS_MAX).contains(&asked.members) {
         return Err(invalid("members", format!("{} is not within 1 to {MEMBERS_MAX}", asked.members)));
     }
+
     let Resources { vcpus, memory_mib, disk_mib } = RESOURCES_MIN;
     if !asked.resources.holds(RESOURCES_MIN) {
         let why = format!("at least {vcpus} vCPU, {memory_mib} MiB of memory and {disk_mib} MiB of disk");
         return Err(invalid("resources", why));
     }
+
     names_fit(&asked)?;
     settings_fit(&asked)?;
     if let Some(version) = asked.version.as_ref().filter(|version| asked.engine.recipe(version).is_none()) {
         return Err(message::unknown_version(asked.engine.product(), version).invalid("version"));
     }
+
     encryption_fits(state, before, asked.encryption)?;
     if let Some(before) = before {
         if before.restored_at != asked.restored_at {
             return Err(message::database_restored_meanwhile().stale());
         }
+
         let secret = match asked.encryption {
             Encryption::Wrapped(_) => Digest([0; 32]),
             Encryption::Off | Encryption::FromCreation | Encryption::Converted => before.secret,
         };
+
         let stays = [
             ("engine", before.engine == asked.engine),
             ("network", asked.network.is_none() || before.network == asked.network),
@@ -56,6 +61,7 @@ pub(super) fn database(state: &State, draft: &Draft<'_>, asked: Database) -> Res
                 (&before.version, &before.former_versions) == (&asked.version, &asked.former_versions),
             ),
         ];
+
         if let Some((field, _)) = stays.into_iter().find(|(_, is_same)| !is_same) {
             return Err(invalid(field, "stays: make another database"));
         }
@@ -64,18 +70,22 @@ pub(super) fn database(state: &State, draft: &Draft<'_>, asked: Database) -> Res
             return Err(invalid("disk_mib", format!("it has {has} MiB; a database can only grow")));
         }
     }
+
     let (network, addresses) = match before {
         Some(before) => (before.network, before.addresses.clone()),
         None => (asked.network, addresses(state, asked.network)?),
     };
+
     let outside = match &asked.outside {
         Some(asked) => Some(outside(state, before.and_then(|before| before.outside.as_ref()), asked)?),
         None => None,
     };
+
     let counted = |database: &Database| state.without_shared_vcpus(takes(database), database.members.into());
     let takes = counted(&asked);
     let took = before.map(counted).unwrap_or_default();
     quota_suffices(state, draft.project, takes.minus(took))?;
+
     if state.level >= Level::THIRD
         && let Some(before) = before
     {
@@ -83,6 +93,7 @@ pub(super) fn database(state: &State, draft: &Draft<'_>, asked: Database) -> Res
             has_room_to_grow(state, draft.id, before.resources, asked.resources)
         })?;
     }
+
     Ok(Database { network, addresses, outside, ..asked })
 }
 
@@ -104,14 +115,18 @@ fn has_room_to_grow(
         if let Some(added) = disk.and_then(|disk| state.storage.disks.get(&(node.id, disk))) {
             (offered.disk_mib, free.disk_mib) = (state.offered_on(added), state.free_on(node, disk));
         }
+
         Some(format!("{} {}", node.profile.name, shortage(now.minus(before), Room { offered, free })?))
     });
+
     let lacks: Vec<String> = lacks.collect();
     let database = state.resources.get(&ResourceKey { kind: Kind::Database, id });
+
     if lacks.is_empty() {
         return Ok(());
     }
     let Some(database) = database else { return Ok(()) };
+
     Err(Rejection::NoRoom {
         what: format!("database {}", database.name),
         why: format!("its members grow where they are, and {}", lacks.join(", and ")),
@@ -152,11 +167,13 @@ fn outside(state: &State, before: Option<&Outside>, asked: &Outside) -> Result<O
     if asked.from.len() > RANGES_MAX {
         return Err(Rejection::LimitReached { what: "ranges".into(), limit: RANGES_MAX as u64 });
     }
+
     let given =
         before.filter(|before| asked.external.is_none_or(|external| Some(external) == before.external));
     if let Some(given) = given {
         return Ok(Outside { external: given.external, address: given.address, ..asked.clone() });
     }
+
     let external = asked.external.map_or_else(|| external_with_room(state), Ok)?;
     let address = free_address(state, external, asked.address)?;
     Ok(Outside { external: Some(external), address: Some(address), ..asked.clone() })
@@ -178,6 +195,7 @@ fn names_fit(asked: &Database) -> Result<(), Rejection> {
             return Err(Rejection::LimitReached { what: field.into(), limit: NAMES_MAX as u64 });
         }
     }
+
     let mut names = asked.users.keys().chain(&asked.schemas);
     if let Some(name) = names.find(|name| scp_model::database::names::is_reserved(name.as_str())) {
         return Err(invalid(
@@ -185,6 +203,7 @@ fn names_fit(asked: &Database) -> Result<(), Rejection> {
             format!("{name} is for the platform or the engine; choose another name"),
         ));
     }
+
     match asked.users.values().any(|verifier| verifier.len() > VERIFIER_BYTES_MAX) {
         true => Err(invalid("users", "a password is checked against too long a text")),
         false => Ok(()),

@@ -27,28 +27,33 @@ pub(super) fn network(
     if !asked.range.is_ipv4() || asked.range.prefix() < 8 {
         return Err(invalid("range", format!("{} is not one of IPv4, from /8 to /32", asked.range)));
     }
+
     if asked.excluded.len() > EXCLUDED_MAX {
         return Err(Rejection::LimitReached { what: "excluded ranges".into(), limit: EXCLUDED_MAX as u64 });
     }
     if let Some(stray) = asked.excluded.iter().find(|range| !asked.range.overlaps(**range)) {
         return Err(invalid("excluded", format!("{stray} is not in {}", asked.range)));
     }
+
     let is_name = |name: &str| {
         let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
         (1..=INTERFACE_BYTES_MAX).contains(&name.len())
             && name.chars().all(plain)
             && !name.starts_with(['-', '.'])
     };
+
     if let Some(name) = asked.interface.as_ref().filter(|name| !is_name(name)) {
         return Err(invalid("interface", format!("{name:?} is not the name of an interface, as eth0 is")));
     }
     if asked.vlan.is_some_and(|vlan| !(1..=4094).contains(&vlan)) {
         return Err(invalid("vlan", "is a number from 1 to 4094"));
     }
+
     let mut others = state.each::<ExternalNetwork>().filter(|(other, _)| other.id != draft.id);
     if let Some((other, _)) = others.find(|(_, other)| other.range.overlaps(asked.range)) {
         return Err(invalid("range", format!("{} overlaps that of {}", asked.range, other.name)));
     }
+
     Ok(asked)
 }
 
@@ -61,6 +66,7 @@ pub(super) fn floating_ip(
     if before.is_some_and(|before| before.external != asked.external) {
         return Err(invalid("external_network", "stays: delete the floating address and make another"));
     }
+
     forward::check(state, draft, &asked)?;
     if let Some(port) = asked.port {
         can_be_reached(state, draft, port)?;
@@ -68,12 +74,14 @@ pub(super) fn floating_ip(
             return Err(invalid("port", "has a floating address already"));
         }
     }
+
     let address = match (before.and_then(|before| before.address), asked.address) {
         (Some(own), None) => own,
         (Some(own), Some(asked)) if own == asked => own,
         (Some(own), Some(_)) => return Err(invalid("address", format!("stays {own}"))),
         (None, wanted) => free_address(state, asked.external, wanted)?,
     };
+
     let port = asked.port.and_then(|port| state.spec_of::<Port>(port));
     let fixed_address =
         asked.fixed_address.filter(|at| port.is_some_and(|port| asked.target(port) == Some(*at)));
@@ -85,6 +93,7 @@ pub(super) fn can_be_reached(state: &State, draft: &Draft<'_>, port: ResourceId)
     let key = ResourceKey { kind: Kind::Port, id: port };
     let known = state.resources.get(&key).filter(|port| port.project == draft.project);
     let known = known.ok_or(Rejection::NotFound { subject: Subject::Resource(key) })?;
+
     if state.derived.instance_ports.contains_key(&port) {
         return Err(invalid("port", "belongs to an instance of an application, which the router serves"));
     }
@@ -94,6 +103,7 @@ pub(super) fn can_be_reached(state: &State, draft: &Draft<'_>, port: ResourceId)
     if Port::of(&known.spec).is_some_and(|port| state.bridged_to(port.network).is_some()) {
         return Err(invalid("port", "is on a bridged network, and is reached at its own address"));
     }
+
     match Port::of(&known.spec).is_some_and(|port| port.addresses.iter().any(IpAddr::is_ipv4)) {
         true => Ok(()),
         false => Err(invalid("port", "has no IPv4 address to lead to")),
@@ -117,6 +127,7 @@ pub(super) fn free_address(
 ) -> Result<Ipv4Addr, Rejection> {
     let network = state.spec_of::<ExternalNetwork>(external).expect("what it uses was found");
     let range = network.range;
+
     // The network and broadcast addresses are unusable, except in a /31 or /32, where every address is a host address.
     let is_edge = |at: IpAddr| range.prefix() < 31 && (at == range.first() || at == range.last());
     let of_server = |at: IpAddr| {
@@ -125,6 +136,7 @@ pub(super) fn free_address(
             .values()
             .any(|node| node.profile.mesh_address.ip() == at || node.profile.api_address.ip() == at)
     };
+
     let granted = bridged::pools(state);
     let why_not = |at: Ipv4Addr| {
         let any = IpAddr::V4(at);
@@ -140,16 +152,19 @@ pub(super) fn free_address(
             () => None,
         }
     };
+
     if let Some(wanted) = wanted {
         return match why_not(wanted) {
             None => Ok(wanted),
             Some(why) => Err(invalid("address", format!("{wanted} {why}"))),
         };
     }
+
     let all = (0..range.size()).filter_map(|place| match range.nth(place) {
         Some(IpAddr::V4(at)) => Some(at),
         Some(IpAddr::V6(_)) | None => None,
     });
+
     let free = all.into_iter().find(|at| why_not(*at).is_none());
     let given = state.derived.resources.floating.keys().filter(|(of, _)| *of == external);
     free.ok_or_else(|| Rejection::LimitReached {

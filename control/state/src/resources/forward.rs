@@ -29,12 +29,14 @@ pub(super) fn check(state: &State, draft: &Draft<'_>, asked: &FloatingIp) -> Res
     if asked.forwards.is_empty() {
         return Ok(());
     }
+
     if asked.port.is_some() {
         let key = ResourceKey { kind: Kind::FloatingIp, id: draft.id };
         let name = state
             .resources
             .get(&key)
             .map_or_else(|| draft.id.to_string(), |resource| resource.name.to_string());
+
         let is_whole = draft.own::<FloatingIp>().is_some_and(|before| before.port.is_some());
         let why = match is_whole {
             true => "leads to one VM with all its ports; to forward single ones, take it from that VM first",
@@ -42,6 +44,7 @@ pub(super) fn check(state: &State, draft: &Draft<'_>, asked: &FloatingIp) -> Res
         };
         return Err(invalid("vm", format!("{name} {why}: scpctl floating-ip detach {name}")));
     }
+
     if asked.forwards.len() > FORWARDS_MAX {
         let what = "forwarded ports of one floating address".into();
         return Err(Rejection::LimitReached { what, limit: FORWARDS_MAX as u64 });
@@ -49,10 +52,12 @@ pub(super) fn check(state: &State, draft: &Draft<'_>, asked: &FloatingIp) -> Res
     if asked.forwards.iter().any(|forward| forward.number == 0 || forward.to_number == 0) {
         return Err(invalid("forward", "ports are numbers from 1 to 65535"));
     }
+
     let own: BTreeSet<_> = asked.forwards.iter().map(|forward| (forward.protocol, forward.number)).collect();
     if own.len() < asked.forwards.len() {
         return Err(invalid("forward", "a port leads to one VM only"));
     }
+
     asked.forwards.iter().try_for_each(|forward| can_be_reached(state, draft, forward.port))?;
     let joined: BTreeSet<_> =
         networks(state, asked).into_iter().map(|network| state.joined_by(network)).collect();
@@ -101,6 +106,7 @@ impl State {
             let floating = self.resources.get(&ResourceKey { kind: Kind::FloatingIp, id: *id })?;
             Some((&**floating, FloatingIp::of(&floating.spec)?))
         });
+
         by.flat_map(move |(resource, floating)| {
             let there = floating.forwards.iter().filter(move |forward| forward.port == port);
             there.map(move |forward| (resource, forward))

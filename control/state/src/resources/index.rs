@@ -149,6 +149,7 @@ impl ResourceIndex {
         for image in resource.images() {
             self.volumes_from.remove(&(image, key.id));
         }
+
         if let Some((trashed, project)) = resource.trashed.as_ref().zip(resource.project) {
             self.trash.remove(&(trashed.expires_at, key));
             self.trash_of.remove(&(project, trashed.deleted_at, key));
@@ -157,6 +158,7 @@ impl ResourceIndex {
             }
             return;
         }
+
         if let Some(project) = resource.project {
             let of = (project, key.kind);
             let count = self.counts.get_mut(&of).expect("what there is was counted");
@@ -164,10 +166,12 @@ impl ResourceIndex {
             if *count == 0 {
                 self.counts.remove(&of);
             }
+
             match self.members.get(&project).map_or(0, |all| all - members_of(&resource.spec)) {
                 0 => self.members.remove(&project),
                 rest => self.members.insert(project, rest),
             };
+
             if let Some(sum) = self.takes.get_mut(&project) {
                 *sum = sum.minus(takes_of(&resource.spec));
                 if *sum == Resources::default() {
@@ -175,12 +179,15 @@ impl ResourceIndex {
                 }
             }
         }
+
         for used in resource.spec.uses() {
             self.users.remove(&(used, key));
         }
+
         if let Some(vm) = resource.made_for {
             self.made_for.remove(&(vm, key));
         }
+
         for host in hosts_of(resource) {
             self.hosts.remove(&host);
         }

@@ -33,6 +33,7 @@ impl State {
         if networks.iter().flat_map(|id| self.subnets_of(*id)).any(|subnet| subnet.range.covers(range)) {
             return None;
         }
+
         let mut private = PRIVATE.iter().filter_map(|text| text.parse::<IpRange>().ok());
         if !private.any(|private| private.covers(range)) {
             let private = PRIVATE.join(", ");
@@ -40,6 +41,7 @@ impl State {
                 "{range} has addresses of the outside; use part of a subnet or of {private}"
             ));
         }
+
         self.range_conflict(range).map(|conflict| format!("{range} overlaps {conflict}"))
     }
 }
@@ -50,6 +52,7 @@ pub(super) fn check_pairs(state: &State, draft: &Draft<'_>, port: &Port) -> Resu
         let what = "address pairs of one port".into();
         return Err(Rejection::LimitReached { what, limit: PAIRS_MAX as u64 });
     }
+
     let before = draft.own::<Port>().map(|before| &before.options.address_pairs);
     let mut new = pairs.iter().filter(|pair| !before.is_some_and(|before| before.contains(pair)));
     new.find_map(|pair| pair_refusal(state, Some(draft.id), port.network, *pair))
@@ -67,10 +70,12 @@ pub(super) fn pair_refusal(
     if pair.mac.is_some_and(|mac| mac == GATEWAY_MAC || mac[0] & 1 == 1 || mac == [0; 6]) {
         return Some("the hardware address is the router's, or not that of one card".into());
     }
+
     let address = pair.range.single();
     let owner = address.and_then(|at| {
         joined.iter().find_map(|network| state.derived.resources.addresses.get(&(*network, at)))
     });
+
     let is_platform = |key: &&ResourceKey| {
         key.kind != Kind::Port || state.router_at(key.id).is_some() || state.is_vip_port(key.id)
     };
@@ -78,6 +83,7 @@ pub(super) fn pair_refusal(
         let kind = owner.spec.kind().word();
         return Some(format!("the platform has {} for {kind} {}", pair.range.first(), owner.name));
     }
+
     // Traffic for a MAC or IPv6 address is delivered by a static table, so only one port may have such an
     // address. An IPv4 address may be shared, because ARP finds its current holder.
     let is_local = address
@@ -85,6 +91,7 @@ pub(super) fn pair_refusal(
     let collides = |other: &AddressPair| {
         (is_local && other.range == pair.range) || (pair.mac.is_some() && other.mac == pair.mac)
     };
+
     let mut others =
         state.users_of(ResourceKey { kind: Kind::Network, id: network }).filter(|user| Some(user.id) != port);
     let holder = others.find(|user| {
@@ -92,6 +99,7 @@ pub(super) fn pair_refusal(
             other.options.address_pairs.iter().any(collides) || (other.vm.is_some() && other.mac == pair.mac)
         })
     });
+
     let held = holder.map(|holder| {
         format!(
             "port {} has this address already, and two ports cannot share it; remove it there first",
@@ -110,6 +118,7 @@ pub(super) fn check_routes(state: &State, draft: &Draft<'_>, router: &Router) ->
             limit: ROUTES_MAX as u64,
         });
     }
+
     let connected = state.connected_subnets(router);
     let before = draft.own::<Router>().map_or(&[][..], |before| &before.options.routes);
     let refusal = |route: &StaticRoute| {
@@ -124,7 +133,9 @@ pub(super) fn check_routes(state: &State, draft: &Draft<'_>, router: &Router) ->
         if routes.iter().filter(|other| other.to == to).count() > 1 {
             return Some(format!("{to} has more than one route"));
         }
+
         if before.contains(route) { None } else { state.outside_reason(&router.networks, to) }
     };
+
     routes.iter().find_map(refusal).map_or(Ok(()), |why| Err(invalid("routes", why)))
 }

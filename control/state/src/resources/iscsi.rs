@@ -25,6 +25,7 @@ pub(super) fn export(state: &State, draft: &Draft<'_>, asked: IscsiExport) -> Re
     if asked.allow.is_empty() || asked.allow.iter().any(|range| !range.is_ipv4()) {
         return Err(invalid("allow", "needs the IPv4 addresses of the initiators, such as 192.0.2.7/32"));
     }
+
     if let Some(before) = draft.own::<IscsiExport>() {
         let is_same = asked.volume == before.volume
             && asked.external.is_none_or(|external| Some(external) == before.external)
@@ -34,6 +35,7 @@ pub(super) fn export(state: &State, draft: &Draft<'_>, asked: IscsiExport) -> Re
             false => Err(invalid("volume", "and address cannot change: create another export")),
         };
     }
+
     is_unused(state, asked.volume)?;
     let external = asked.external.map_or_else(|| external_with_room(state), Ok)?;
     let address = Some(free_address(state, external, asked.address)?);
@@ -44,6 +46,7 @@ pub(super) fn export(state: &State, draft: &Draft<'_>, asked: IscsiExport) -> Re
 fn is_unused(state: &State, id: ResourceId) -> Result<(), Rejection> {
     let key = ResourceKey { kind: Kind::Volume, id };
     let subject = Subject::Resource(key);
+
     let volume = state
         .resources
         .get(&key)
@@ -54,6 +57,7 @@ fn is_unused(state: &State, id: ResourceId) -> Result<(), Rejection> {
     if volume.share.is_some() {
         return Err(invalid("volume", "is a share, which is served by NFS"));
     }
+
     match volume.vm.and_then(|vm| state.compute.vms.get(&vm)) {
         Some(vm) => Err(Rejection::InUse { subject, by: format!("vm {}", vm.spec.name) }),
         None => is_not_exported(state, id),

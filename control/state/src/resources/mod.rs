@@ -67,6 +67,7 @@ pub(crate) fn complete(state: &State, draft: &Draft<'_>, spec: Spec) -> Result<S
             |resource: &&Arc<Resource>| resource.project.is_none() || resource.project == draft.project;
         known.filter(is_usable).ok_or(Rejection::NotFound { subject: Subject::Resource(used) })?;
     }
+
     bridged::check_user(state, &spec)?;
     match spec {
         Spec::ExternalNetwork(asked) => external::network(state, draft, asked).map(Spec::ExternalNetwork),
@@ -131,6 +132,7 @@ pub fn quota_suffices(state: &State, project: Option<ProjectId>, asked: Resource
     let Some(project) = project.and_then(|project| state.tenancy.projects.get(&project)) else {
         return Ok(());
     };
+
     let limit = &project.quota;
     let used = state.charged_usage(project.id).resources;
     let rows = [
@@ -138,6 +140,7 @@ pub fn quota_suffices(state: &State, project: Option<ProjectId>, asked: Resource
         (QuotaResource::MemoryMib, limit.memory_mib, used.memory_mib, asked.memory_mib),
         (QuotaResource::DiskMib, limit.disk_mib, used.disk_mib, asked.disk_mib),
     ];
+
     // Ignore resources that do not grow: their quota may be below the current usage.
     let mut over =
         rows.into_iter().filter(|(_, limit, used, asked)| *asked > 0 && used.saturating_add(*asked) > *limit);

@@ -26,6 +26,7 @@ fn next_number(state: &State) -> Result<NetNumber, Rejection> {
     if last < NetNumber::MAX.0 {
         return Ok(NetNumber(last + 1));
     }
+
     let mut gaps = (1..).zip(given.keys()).filter(|(expected, given)| given.0 != *expected);
     let gap = gaps.next().map(|(expected, _)| NetNumber(expected));
     gap.ok_or(Rejection::LimitReached { what: "networks and routers".into(), limit: NetNumber::MAX.0.into() })
@@ -63,6 +64,7 @@ pub(super) fn router(state: &State, draft: &Draft<'_>, asked: Router) -> Result<
             limit: NETWORKS_MAX as u64,
         });
     }
+
     for (at, network) in asked.networks.iter().enumerate() {
         if let Some((other, _)) = state.router_of(*network).filter(|(other, _)| other.id != draft.id) {
             return Err(invalid("networks", format!("router {} has network {network} already", other.name)));
@@ -70,14 +72,17 @@ pub(super) fn router(state: &State, draft: &Draft<'_>, asked: Router) -> Result<
         let before = || asked.networks.iter().take(at).copied();
         subnets(state, *network).try_for_each(|subnet| no_overlap(state, before(), subnet.range))?;
     }
+
     let before = draft.own::<Router>();
     let parted = before.and_then(|before| forward::parted(state, &before.networks, &asked.networks));
     if let Some(floating) = parted {
         let why = "forwards ports to several networks behind it; end that first: scpctl floating-ip detach";
         return Err(invalid("networks", format!("floating address {0} {why} {0}", floating.name)));
     }
+
     check_interfaces(state, &asked)?;
     inside::check_routes(state, draft, &asked)?;
+
     let number = before.and_then(|router| router.number);
     Ok(Router { number: Some(number.map_or_else(|| next_number(state), Ok)?), ..asked })
 }
@@ -98,6 +103,7 @@ fn check_interfaces(state: &State, router: &Router) -> Result<(), Rejection> {
                 && !state.derived.instance_ports.contains_key(&id)
                 && port.is_some_and(|port| port.addresses.iter().any(|at| subnet.range.contains(*at)))
         };
+
         match port {
             None if subnet.options.has_no_gateway => {
                 return Err(invalid("subnets", format!("{} has no gateway", subnet.range)));
@@ -160,6 +166,7 @@ impl State {
     pub fn without_interface(&self, router: &Router, subnet: ResourceId) -> Router {
         let mut router = self.with_listed_interfaces(router, subnet);
         router.options.interfaces.remove(&subnet);
+
         if let Some(Subnet { network, .. }) = self.spec_of::<Subnet>(subnet)
             && !self.subnets_by_id(*network).any(|(id, _)| router.options.interfaces.contains_key(&id))
         {
@@ -177,6 +184,7 @@ impl State {
         {
             listed.options.interfaces.entry(id).or_default();
         }
+
         listed
     }
 

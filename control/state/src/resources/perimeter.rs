@@ -67,12 +67,14 @@ impl State {
             || self.nodes.values().flat_map(|node| [node.profile.mesh_address, node.profile.api_address]);
         let interfaces =
             self.nodes.values().flat_map(|node| &node.interfaces).map(|interface| interface.address);
+
         let others = || self.nodes.values().filter(|node| node.id != me);
         let uplink = |spec: &ExternalNetwork| {
             let ExternalNetwork { range, excluded: _, gateway, interface, vlan, reaches_servers } =
                 spec.clone();
             Uplink { range, gateway, interface, vlan, reaches_servers }
         };
+
         NodeNetwork {
             members: others().map(|node| node.profile.mesh_address.ip()).collect(),
             encryption: self.tunnel_encryption(),

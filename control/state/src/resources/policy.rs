@@ -56,6 +56,7 @@ impl State {
             }
             rules.extend(rules_by_id(group, RuleDirection::Egress));
         }
+
         (!port.groups.is_empty() && !rules.is_superset(&everything())).then_some(Policy { rules })
     }
 

@@ -27,15 +27,18 @@ pub(super) fn port(state: &State, draft: &Draft<'_>, asked: Port) -> Result<Port
             "belongs to an instance of an application: change the application instead",
         ));
     }
+
     if before.is_some_and(|before| before.network != asked.network) {
         return Err(invalid("network", "stays: delete the port and make another"));
     }
+
     if asked.groups.len() > GROUPS_MAX {
         return Err(Rejection::LimitReached {
             what: "security groups of one port".into(),
             limit: GROUPS_MAX as u64,
         });
     }
+
     if let Some(id) = asked.vm {
         let vm = state
             .compute
@@ -43,6 +46,7 @@ pub(super) fn port(state: &State, draft: &Draft<'_>, asked: Port) -> Result<Port
             .get(&id)
             .filter(|vm| Some(vm.spec.project) == draft.project && !vm.is_deleting());
         vm.ok_or(Rejection::NotFound { subject: Subject::Vm(id) })?;
+
         let others = state.ports_of(id).filter(|(port, _)| port.id != draft.id).count();
         if others >= PORTS_OF_VM_MAX {
             return Err(Rejection::LimitReached {
@@ -51,8 +55,10 @@ pub(super) fn port(state: &State, draft: &Draft<'_>, asked: Port) -> Result<Port
             });
         }
     }
+
     let own = before.map(|before| &before.addresses).cloned().unwrap_or_default();
     let addresses = addresses::of_port(state, &asked, &own)?;
+
     let mac = match (before.and_then(|before| before.mac), asked.mac) {
         (Some(own), _) => own,
         (None, asked_mac) => mac(state, asked.network, draft.id, asked_mac)?,
@@ -69,17 +75,20 @@ fn check_options(state: &State, draft: &Draft<'_>, port: &Port) -> Result<(), Re
         let why = "a port without port security has neither security groups nor address pairs";
         return Err(invalid("port_security", why));
     }
+
     let is_public = state.derived.resources.floating_of.contains_key(&draft.id)
         || state.forwarded_by(draft.id).next().is_some();
     if options.has_exact_addresses && is_public && !port.addresses.iter().any(IpAddr::is_ipv4) {
         return Err(invalid("addresses", "a floating IP leads to the port, so it needs an IPv4 address"));
     }
+
     if let Some(router) = state.router_at(draft.id) {
         let is_moved = draft.own::<Port>().is_some_and(|before| before.addresses != port.addresses);
         if is_moved || port.vm.is_some() || options.is_disabled {
             return Err(invalid("port", format!("is an interface of router {}", router.name)));
         }
     }
+
     vip::check_port(state, draft, port)?;
     bridged::check_port(state, port)?;
     inside::check_pairs(state, draft, port)
@@ -91,6 +100,7 @@ fn mac(state: &State, network: ResourceId, port: ResourceId, asked: Option<Mac>)
         !state.derived.resources.macs.contains_key(&(network, *mac))
             && !bridged::has_mac(state, network, *mac)
     };
+
     if let Some(asked) = asked {
         // Bit 0 of the first byte marks a multicast address.
         if asked[0] & 1 == 1 {
@@ -99,12 +109,14 @@ fn mac(state: &State, network: ResourceId, port: ResourceId, asked: Option<Mac>)
         if asked == GATEWAY_MAC && state.level >= Level::THIRD {
             return Err(invalid("mac", "is the router's"));
         }
+
         return if is_free(&asked) {
             Ok(asked)
         } else {
             Err(invalid("mac", "another port of the network has it"))
         };
     }
+
     let made = (0u32..).map(|attempt| {
         let hash = Sha256::new().chain_update(b"port").chain_update(port.0.as_bytes());
         let hash: [u8; 32] = hash.chain_update(attempt.to_be_bytes()).finalize().into();

@@ -53,6 +53,7 @@ pub(crate) fn entry(
 ) -> Result<Spec, Rejection> {
     let takes = state.without_shared_vcpus(takes_of(&spec), super::index::members_of(&spec));
     quota_suffices(state, Some(project), takes)?;
+
     let database = match spec {
         Spec::Database(database) => database,
         Spec::App(app) => return super::app::restored(state, key, project, app).map(Spec::App),
@@ -62,10 +63,12 @@ pub(crate) fn entry(
         }
         spec => return Ok(spec),
     };
+
     let addresses = match database.network {
         Some(network) => one_of_each_family(state, network, &database.addresses)?,
         None => BTreeSet::new(),
     };
+
     let outside = database.outside.clone().and_then(|outside| {
         let (external, address) = floating_address(state, outside.external?, outside.address)?;
         Some(Outside { external: Some(external), address: Some(address), ..outside })
@@ -91,6 +94,7 @@ pub(crate) fn from_backup(
         }
         _ => {}
     }
+
     entry(state, key, project, part(state, project, spec.clone()).unwrap_or(spec))
 }
 
@@ -128,9 +132,11 @@ pub(crate) fn part(state: &State, project: ProjectId, spec: Spec) -> Option<Spec
             port.options
                 .address_pairs
                 .retain(|pair| pair_refusal(state, None, port.network, *pair).is_none());
+
             if port.options.has_exact_addresses {
                 return Some(Spec::Port(exact_addresses(state, port)));
             }
+
             // A full network needs no handling here, because creating the port then fails with that error.
             let addresses = one_of_each_family(state, port.network, &port.addresses).unwrap_or_default();
             Some(Spec::Port(Port { addresses, ..port }))
@@ -159,6 +165,7 @@ fn exact_addresses(state: &State, mut port: Port) -> Port {
             None => {}
         }
     }
+
     port
 }
 

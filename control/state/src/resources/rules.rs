@@ -44,6 +44,7 @@ pub fn all_rules(id: ResourceId, group: &SecurityGroup) -> Vec<(ResourceId, Grou
     for rule in egress.chain(ingress) {
         all.entry(rule_id(id, &rule)).or_insert(rule);
     }
+
     all.into_iter().collect()
 }
 
@@ -62,6 +63,7 @@ pub fn without_rules(
         restricts_egress: group.restricts_egress || !open_egress().iter().all(stays),
         rules_by_id: Default::default(),
     };
+
     let implied = all_rules(id, &left);
     let is_stored = |(rule_id, rule): &(ResourceId, GroupRule)| {
         !is_removed(*rule_id, rule) && !implied.iter().any(|(implied, _)| implied == rule_id)
@@ -77,19 +79,23 @@ pub(super) fn security_group(asked: SecurityGroup) -> Result<SecurityGroup, Reje
             limit: RULES_MAX as u64,
         });
     }
+
     for rule in asked.rules_by_id.values() {
         if rule.description.chars().count() > DESCRIPTION_CHARS_MAX {
             return Err(invalid("description", format!("has more than {DESCRIPTION_CHARS_MAX} characters")));
         }
+
         if rule.protocol_name.iter().chain(&rule.range_text).any(|text| text.len() > TEXT_BYTES_MAX) {
             return Err(invalid(
                 "rules",
                 format!("a protocol or range has more than {TEXT_BYTES_MAX} bytes"),
             ));
         }
+
         if matches!(rule.peer, Some(Source::Range(range)) if IpFamily::of(range) != rule.family) {
             return Err(invalid("rules", "a range is of another address family than its rule"));
         }
     }
+
     Ok(asked)
 }

@@ -37,10 +37,12 @@ pub(super) fn site(
     if asked.routes.len() > ROUTES_MAX {
         return Err(Rejection::LimitReached { what: "routes".into(), limit: ROUTES_MAX as u64 });
     }
+
     access_fits(state, &asked.access)?;
     let mut new =
         asked.routes.iter().filter(|route| before.is_none_or(|before| !before.routes.contains(route)));
     new.try_for_each(|route| route_is_free(state, key, draft.project, route))?;
+
     let kept = before.and_then(|before| before.subdomain.clone());
     Ok(Site { subdomain: kept.or_else(|| free_subdomain(state, draft.name, draft.project)), ..asked })
 }
@@ -49,16 +51,19 @@ fn access_fits(state: &State, access: &AccessRule) -> Result<(), Rejection> {
     if access.groups.len() > STAFF_GROUPS_MAX || access.networks.len() > STAFF_NETWORKS_MAX {
         return Err(message::too_many_staff_entries(STAFF_GROUPS_MAX, STAFF_NETWORKS_MAX).limit_reached());
     }
+
     let is_name = |name: &String| {
         (1..=GROUP_BYTES_MAX).contains(&name.len()) && !name.contains(|c: char| c.is_control() || c == '|')
     };
     if !access.groups.iter().all(is_name) {
         return Err(message::staff_group_invalid(GROUP_BYTES_MAX).invalid("staff_only"));
     }
+
     // Release 0.3 did not reserve the login page's subdomain, so a site may already have it.
     if !access.groups.is_empty() && state.derived.resources.subdomains.contains_key(LOGIN_LABEL) {
         return Err(message::login_host_taken(LOGIN_LABEL).invalid("staff_only"));
     }
+
     Ok(())
 }
 
@@ -91,6 +96,7 @@ fn free_subdomain(state: &State, name: &Name, project: Option<ProjectId>) -> Opt
         label.truncate(STEM_BYTES_MAX);
         label.trim_end_matches('-').to_owned()
     };
+
     let project = &state.tenancy.projects.get(&project?)?.name;
     let plain = label(name.as_str());
     let with_project = label(&format!("{name}-{project}"));
@@ -107,6 +113,7 @@ fn route_is_free(
 ) -> Result<(), Rejection> {
     check_url_path(&route.path).map_err(|why| invalid("route", why))?;
     host_is_free(state, project, &route.host)?;
+
     let mut others = state.takers_of(&route.host).filter(|(_, other)| other.key() != key);
     match others.find(|(path, _)| *path == Some(route.path.as_str())) {
         Some((_, other)) => {
@@ -131,6 +138,7 @@ fn host_is_free(state: &State, project: Option<ProjectId>, host: &str) -> Result
             format!("the city assigns the names below {domain}: choose another domain"),
         ));
     }
+
     // Refuse these names, because the router's certificate for them would also be valid for a server or a
     // database of the city.
     if !host.contains('.') || is_below(host, "internal") || is_below(host, "db") {
@@ -139,6 +147,7 @@ fn host_is_free(state: &State, project: Option<ProjectId>, host: &str) -> Result
             format!("{host} is reserved for the city's own names: use a name of your domain"),
         ));
     }
+
     match state.takers_of(host).map(|(_, other)| other.project).find(|owner| *owner != project) {
         Some(Some(_)) => Err(invalid("host", format!("{host} belongs to another project"))),
         Some(None) => Err(invalid("host", format!("{host} is the name of the city's console"))),
@@ -158,16 +167,19 @@ pub(super) fn certificate(
         Some(_) if draft.project.is_some() => return Err(invalid("host", "cannot change")),
         Some(_) | None => host_is_free(state, draft.project, &asked.host)?,
     }
+
     if state.certificate_of(&asked.host).is_some_and(|(other, _)| other.id != draft.id) {
         return Err(invalid("host", format!("{} has a certificate already", asked.host)));
     }
     if !asked.is_acme && asked.issued.is_none() {
         return Err(invalid("chain", "is needed, with its key, unless ACME is to issue the certificate"));
     }
+
     let texts = asked.challenge.iter().flat_map(|(token, answer)| [token, answer]);
     if texts.chain(asked.failure.iter().map(|(_, why)| why)).any(|text| text.len() > MESSAGE_BYTES_MAX) {
         return Err(invalid("challenge", format!("has more than {MESSAGE_BYTES_MAX} bytes")));
     }
+
     asked.issued.iter().try_for_each(|issued| issued_fits(state, issued))?;
     Ok(asked)
 }
@@ -197,14 +209,17 @@ pub(super) fn load_balancer(
     if asked.sources.as_ref().is_some_and(|sources| sources.len() > SOURCES_MAX) {
         return Err(message::too_many_sources(SOURCES_MAX).limit_reached());
     }
+
     let is_path =
         |path: &str| path.starts_with('/') && path.len() <= 200 && path.bytes().all(|c| c.is_ascii_graphic());
     if asked.health_path.as_deref().is_some_and(|path| !is_path(path)) {
         return Err(invalid("health_path", "is a path such as /health"));
     }
+
     asked.monitor.iter().try_for_each(monitor_fits)?;
     let key = ResourceKey { kind: Kind::LoadBalancer, id: draft.id };
     id_is_free(state, key)?;
+
     let front = match (draft.own::<LoadBalancer>().map(|before| &before.front), asked.front.clone()) {
         (None, Front::Http(asked)) => Front::Http(site(state, key, draft, None, asked)?),
         (Some(Front::Http(before)), Front::Http(asked)) => {
@@ -233,6 +248,7 @@ pub(super) fn load_balancer(
             return Err(invalid("protocol", "and port cannot change: create another load balancer"));
         }
     };
+
     let balancer = LoadBalancer { front, ..asked };
     vip::check_listener(state, draft.id, &balancer)?;
     Ok(balancer)
@@ -243,11 +259,13 @@ fn private_front(state: &State, front: PrivateFront) -> Result<PrivateFront, Rej
     if let Some(port) = front.vip_port {
         return vip::front(state, port, front);
     }
+
     let address = share_address(
         state,
         Share { network: Some(front.network), address: front.address, is_private: false },
     )?
     .address;
+
     match front.address.filter(|wanted| Some(*wanted) != address) {
         Some(wanted) => {
             Err(invalid("address", format!("{wanted} is in use, or not in the network's subnet")))
@@ -260,18 +278,21 @@ fn monitor_fits(monitor: &Monitor) -> Result<(), Rejection> {
     const SECONDS_MAX: u16 = 3600;
     const CHECKS_MAX: u8 = 10;
     const STATUSES_BYTES_MAX: usize = 64;
+
     if ![monitor.interval_s, monitor.timeout_s].iter().all(|seconds| (1..=SECONDS_MAX).contains(seconds)) {
         return Err(invalid(
             "monitor",
             format!("its interval and timeout are from 1 to {SECONDS_MAX} seconds"),
         ));
     }
+
     if ![monitor.rise, monitor.fall].iter().all(|checks| (1..=CHECKS_MAX).contains(checks)) {
         return Err(invalid("monitor", format!("its numbers of checks in a row are from 1 to {CHECKS_MAX}")));
     }
     if monitor.statuses.len() > STATUSES_BYTES_MAX || monitor.status_ranges().is_none() {
         return Err(invalid("monitor", "its statuses are written as 200, 200,202 or 200-204"));
     }
+
     Ok(())
 }
 

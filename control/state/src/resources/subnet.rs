@@ -54,6 +54,7 @@ pub(super) fn subnet(state: &State, draft: &Draft<'_>, asked: Subnet) -> Result<
                 .map(Some)?
         }
     };
+
     let subnet = Subnet { gateway, ..asked };
     check_options(&subnet)?;
     bridged::check_subnet(state, draft, &subnet)?;
@@ -70,6 +71,7 @@ fn changed_gateway(state: &State, before: &Subnet, asked: &Subnet) -> Result<Opt
     if let Some(user) = user_of(state, before) {
         return Err(invalid("gateway", format!("cannot change while {user} has an address in the subnet")));
     }
+
     is_free(state, before, host_in(before.range, gateway)?).map(|()| moved)
 }
 
@@ -90,15 +92,18 @@ fn check_range(state: &State, asked: &Subnet) -> Result<(), Rejection> {
             if range.is_ipv4() { "from /8 to /29" } else { "a /64, so that guests find their addresses" };
         return Err(invalid("range", format!("{range} does not fit: {fit}")));
     }
+
     if let Some((_, why)) = taken().into_iter().find(|(taken, _)| taken.overlaps(range)) {
         return Err(invalid("range", format!("{range} {why}")));
     }
+
     if state.level >= Level::THIRD
         && let Some(conflict) = state.subnet_conflict(asked)
     {
         let why = "floating IPs would not answer clients from there; choose another range";
         return Err(invalid("range", format!("{range} overlaps {conflict}: {why}")));
     }
+
     let same_family = |subnet: &&Subnet| subnet.range.is_ipv4() == range.is_ipv4();
     if state.level < Level::THIRD
         && let Some(other) = subnets(state, asked.network).find(same_family)
@@ -106,10 +111,12 @@ fn check_range(state: &State, asked: &Subnet) -> Result<(), Rejection> {
         let family = if range.is_ipv4() { "IPv4" } else { "IPv6" };
         return Err(invalid("range", format!("the network has {} of {family} already", other.range)));
     }
+
     if let Some(other) = subnets(state, asked.network).find(|other| other.range.overlaps(range)) {
         let why = format!("{range} overlaps with another subnet of the network, {}", other.range);
         return Err(invalid("range", why));
     }
+
     let router = state.router_of(asked.network);
     let neighbours = router.into_iter().flat_map(|(_, router)| &router.networks);
     no_overlap(state, neighbours.copied().filter(|id| *id != asked.network), range)
@@ -129,12 +136,14 @@ fn check_options(subnet: &Subnet) -> Result<(), Rejection> {
             });
         }
     }
+
     if let Some(server) = options.dns_servers.iter().find(|server| server.is_ipv4() != range.is_ipv4()) {
         return Err(invalid("dns_servers", format!("{server} is of another address family than {range}")));
     }
     if options.routes.iter().any(|route| !(range.is_ipv4() && route.to.is_ipv4() && route.via.is_ipv4())) {
         return Err(invalid("routes", "DHCP delivers host routes for IPv4 only"));
     }
+
     let hosts = AddressPool::hosts_of(*range).expect("a subnet has addresses for hosts");
     let gateway = if options.has_no_gateway { None } else { subnet.gateway };
     for (at, pool) in options.pools.iter().enumerate() {
@@ -150,6 +159,7 @@ fn check_options(subnet: &Subnet) -> Result<(), Rejection> {
         };
         return Err(invalid("pools", format!("{pool} {why}")));
     }
+
     Ok(())
 }
 
@@ -173,6 +183,7 @@ pub(super) fn user_of(state: &State, subnet: &Subnet) -> Option<String> {
         };
         addresses.iter().any(|at| subnet.range.contains(*at))
     };
+
     let mut users = state.users_of(ResourceKey { kind: Kind::Network, id: subnet.network });
     users.find(within).map(|user| format!("{} {}", user.spec.kind().word(), user.name))
 }

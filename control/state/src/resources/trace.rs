@@ -94,6 +94,7 @@ impl State {
                 return Trace::NoWay(NoWay::Unconnected(vm));
             }
         }
+
         match (from, to) {
             (End::Vm(from) | End::Floating(from), End::Vm(to)) => self.trace_inside(from, to, payload),
             (End::Vm(from) | End::Floating(from), End::Floating(to)) => self.trace_detour(from, to, payload),
@@ -166,6 +167,7 @@ impl State {
         if let Some(trace) = self.trace_bridged(from, to, payload) {
             return trace;
         }
+
         let own = self.ports_of(from).find_map(|(_, port)| self.subnet_with(port.network, to));
         let is_inside = own.is_some() || to == METADATA;
         let routed =
@@ -173,6 +175,7 @@ impl State {
         let local = self.ports_of(from).find(|(_, spec)| self.subnet_with(spec.network, to).is_some());
         let sender = local.map(|(port, _)| port).or(routed.map(|(port, _)| port));
         let sender = sender.or(self.way_out(from).map(|(port, _)| port).filter(|_| !is_inside));
+
         // Egress rules do not apply to the router's DHCP and DNS.
         let is_exempt = own.is_some_and(|subnet| subnet.gateway == Some(to))
             && matches!(payload, Payload::Tcp(53) | Payload::Udp(53 | 67 | 547));
@@ -181,6 +184,7 @@ impl State {
         {
             return stopped;
         }
+
         if !is_inside && let Some((_, route)) = routed {
             return Trace::Routed(route);
         }
@@ -190,6 +194,7 @@ impl State {
         }
         let IpAddr::V4(to) = to else { return Trace::NoWay(NoWay::Ipv6) };
         let Some((port, router)) = self.way_out(from) else { return Trace::NoWay(NoWay::Enclosed(from)) };
+
         let node = self.node_of(from);
         // An unplaced VM is evaluated as if it were on any server that could run it.
         let any = || self.nodes.values().max_by_key(|node| node.profile.compute.runs_vms());
@@ -222,6 +227,7 @@ impl State {
                         .is_none_or(Step::accepts),
             )
         };
+
         is_routable(to) && verdict() == Some(true)
     }
 
@@ -267,6 +273,7 @@ impl State {
         if self.is_port_disabled(port) {
             return Some(NoWay::Disabled(id));
         }
+
         let subnets = port.addresses.iter().filter(|own| own.is_ipv4() == other.is_ipv4());
         let subnets: Vec<_> =
             subnets.filter_map(|own| Some((*own, self.subnet_with(port.network, *own)?))).collect();
@@ -280,6 +287,7 @@ impl State {
         if let Some(why) = self.cut_off(id, port, to) {
             return Some(Trace::NoWay(why));
         }
+
         let egress = self.egress_of(port)?;
         let rule = allowed_by(&egress, &self.members_for(&egress.rules), Packet { from: to, payload });
         let node = port.vm.and_then(|vm| self.node_of(vm));
@@ -294,6 +302,7 @@ impl State {
         let database = self.each::<Database>().map(|(_, database)| database).find(is_there);
         let is_own =
             to == METADATA || database.is_some() || subnet.is_some_and(|subnet| subnet.gateway == Some(to));
+
         is_own
             && match payload {
                 Payload::Icmp | Payload::Tcp(53) | Payload::Udp(53 | 67 | 547) => true,
@@ -310,6 +319,7 @@ impl State {
         for (port, spec) in self.ports_of(to) {
             let joined = self.joined_networks(spec.network);
             let senders = self.ports_of(from).filter(|(_, sender)| joined.contains(&sender.network));
+
             // Choose a source address of a family that the receiver also has.
             let mut addresses =
                 senders.flat_map(|(sender, spec)| spec.addresses.iter().map(|at| (sender.id, *at)));
@@ -330,26 +340,32 @@ impl State {
         let Some((port, spec)) = self.public_port(to, payload) else {
             return Trace::NoWay(NoWay::NotPublic(to));
         };
+
         let joined = self.joined_by(spec.network);
         let translated_on = match self.floating_address_of(port.id) {
             Some(_) => self.node_of(to),
             None => self.entrance(joined.id),
         };
+
         let is_joined = self.ports_of(from).any(|(_, sender)| self.joined_by(sender.network) == joined);
         if from != to && is_joined && translated_on == self.node_of(from) {
             return self.trace_inside(from, to, payload);
         }
+
         let bridged = self.bridged_port(from).filter(|_| self.way_out(from).is_none());
         let sender = self.way_out(from).map(|(port, _)| port).or(bridged.map(|(port, _, _)| port));
         let Some(sender) = sender else { return Trace::NoWay(NoWay::Enclosed(from)) };
+
         let forwarded = || {
             self.forwarded_by(port.id)
                 .find_map(|(resource, _)| self.spec_of::<FloatingIp>(resource.id)?.address)
         };
+
         let public = self.floating_address_of(port.id).or_else(forwarded);
         if let Some(stopped) = public.and_then(|to| self.stopped_at(sender.id, to.into(), payload)) {
             return stopped;
         }
+
         let floating = self.floating_address_of(sender.id).or_else(|| forwarded().filter(|_| from == to));
         let server = self.node_of(from).and_then(|node| self.nodes.get(&node)).or(self.nodes.values().next());
         let own = floating.map(IpAddr::V4).or(bridged.map(|(_, _, address)| address));
@@ -377,6 +393,7 @@ impl State {
         {
             return self.judge(port, spec, Packet { from, payload });
         }
+
         match public {
             None => Trace::NoWay(NoWay::NotPublic(to)),
             Some(_) if from.is_ipv6() => Trace::NoWay(NoWay::Ipv6),
@@ -395,11 +412,13 @@ impl State {
         if spec.options.has_no_port_security {
             return Trace::Unfiltered { port: port.id, node };
         }
+
         let of_group = |group: &ResourceId| {
             let policy = Policy { rules: self.rules_of(*group).collect() };
             let groups = self.members_for(&policy.rules);
             Some((*group, *allowed_by(&policy, &groups, packet)?))
         };
+
         match spec.groups.iter().find_map(of_group) {
             Some((group, rule)) => Trace::Allowed { group, rule, node },
             None => Trace::NoRule { port: port.id, node, from: packet.from },

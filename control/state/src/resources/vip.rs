@@ -31,6 +31,7 @@ pub(super) fn front(state: &State, id: ResourceId, front: PrivateFront) -> Resul
         && !state.derived.instance_ports.contains_key(&id)
         && state.router_at(id).is_none()
         && state.forwarded_by(id).next().is_none();
+
     let port =
         Port::of(&resource.spec).filter(|port| is_unused && is_plain(port) && port.network == front.network);
     match port.and_then(|port| port.addresses.first()) {

@@ -32,18 +32,22 @@ pub(super) fn volume(state: &State, draft: &Draft<'_>, asked: Volume) -> Result<
     if !(1..=REPLICAS_MAX).contains(&asked.replicas) {
         return Err(invalid("replicas", format!("{} is not within 1 to {REPLICAS_MAX}", asked.replicas)));
     }
+
     if let Some(before) = before {
         if before.is_root != asked.is_root {
             return Err(invalid("is_root", "stays: make another volume"));
         }
+
         if asked.vm.is_some() || asked.share.is_some() || asked.is_reverted_from(before) {
             super::iscsi::is_not_exported(state, draft.id)?;
         }
+
         if asked.is_reverted_from(before) {
             image_fits(state, draft.project, &asked)?;
             before.vm.into_iter().try_for_each(|vm| is_stopped(state, draft.id, vm))?;
             loses_no_snapshot(state, draft, &asked)?;
         }
+
         if asked.size_mib < before.size_mib {
             return Err(invalid(
                 "size_mib",
@@ -53,20 +57,24 @@ pub(super) fn volume(state: &State, draft: &Draft<'_>, asked: Volume) -> Result<
     } else {
         image_fits(state, draft.project, &asked)?;
     }
+
     match (before.is_some_and(|before| before.is_encrypted), asked.is_encrypted) {
         (true, false) => return Err(invalid("encrypted", "stays: copy the data to another volume")),
         (false, true) => state.can_encrypt()?,
         (true, true) | (false, false) => {}
     }
+
     let old_vm = before.and_then(|before| before.vm);
     if asked.vm != old_vm {
         asked.vm.into_iter().try_for_each(|vm| takes_volumes(state, draft.project, vm))?;
         if before.is_some_and(|before| before.is_root) {
             return Err(invalid("vm", "boots from it; delete the VM instead"));
         }
+
         let has_sata = |vm: &VmId| {
             state.compute.vms.get(vm).is_some_and(|vm| vm.spec.hardware.disk_bus == DiskBus::Sata)
         };
+
         // SATA disks cannot be hot-plugged.
         asked
             .vm
@@ -75,12 +83,15 @@ pub(super) fn volume(state: &State, draft: &Draft<'_>, asked: Volume) -> Result<
             .filter(has_sata)
             .try_for_each(|vm| is_stopped(state, draft.id, vm))?;
     }
+
     if asked.vm != old_vm || asked.image != before.and_then(|before| before.image) {
         may_be_beside_vm(state, draft, &asked)?;
     }
+
     let disk_mib = asked.size_mib - before.map_or(0, |before| before.size_mib);
     quota_suffices(state, draft.project, Resources { disk_mib, ..Resources::default() })?;
     super::beside_trash(state, |state| has_room_to_grow(state, draft.id, disk_mib))?;
+
     let flattening = state.next_flattening(draft.project, draft.id, before, &asked)?;
     let volume = Volume { share: share(state, draft, &asked)?, flattening, ..asked };
     if before.is_some_and(|before| {
@@ -88,6 +99,7 @@ pub(super) fn volume(state: &State, draft: &Draft<'_>, asked: Volume) -> Result<
     }) {
         state.is_not_filling(draft.id)?;
     }
+
     Ok(volume)
 }
 
@@ -103,6 +115,7 @@ fn loses_no_snapshot(state: &State, draft: &Draft<'_>, asked: &Volume) -> Result
     if !is_writable || asked.image.is_none() {
         return Err(message::snapshot_would_be_lost(draft.name, &image.name).invalid("image"));
     }
+
     is_idle(state, draft.id, asked)
 }
 
@@ -134,21 +147,25 @@ fn share(state: &State, draft: &Draft<'_>, asked: &Volume) -> Result<Option<Shar
     let before = draft.own::<Volume>();
     let Some(share) = before.and_then(|before| before.share).or(asked.share) else { return Ok(None) };
     let share = Share { is_private: asked.share.unwrap_or(share).is_private, ..share };
+
     if asked.vm.is_some() {
         return Err(invalid(
             "vm",
             format!("{0} is a share, which VMs mount by NFS: scpctl share show {0}", draft.name),
         ));
     }
+
     if asked.size_mib < SHARE_MIB_MIN {
         return Err(invalid("size_mib", format!("a share has at least {SHARE_MIB_MIN} MiB")));
     }
+
     // Reverting a share requires its applications to be stopped, unless the share is lost, in which case no
     // instance can have it mounted.
     let is_lost = state.storage.volumes.get(&draft.id).is_some_and(|status| status.is_lost());
     if before.is_some_and(|before| asked.is_reverted_from(before) && !is_lost) {
         has_no_running_app(state, draft.id)?;
     }
+
     match before.is_some_and(|before| before.share.is_some()) {
         true => Ok(Some(share)),
         false => share_address(state, share).map(Some),
@@ -182,11 +199,13 @@ fn has_room_to_grow(state: &State, id: ResourceId, growth_mib: u64) -> Result<()
             (free < growth_mib).then(|| format!("the disk of its copy on {name} has {free} MiB left"))
         })
         .collect();
+
     let volume = state.resources.get(&ResourceKey { kind: Kind::Volume, id });
     if lacks.is_empty() {
         return Ok(());
     }
     let Some(volume) = volume else { return Ok(()) };
+
     Err(Rejection::NoRoom {
         what: format!("volume {}", volume.name),
         why: format!("it would grow by {growth_mib} MiB, and {}", lacks.join(", and ")),
@@ -223,6 +242,7 @@ fn may_be_beside_vm(state: &State, draft: &Draft<'_>, asked: &Volume) -> Result<
     }
     let Some((vm, project)) = vm.zip(draft.project) else { return Ok(()) };
     let parts = state.volume_parts(project, draft.id, asked);
+
     let holding = Holding::Unit(Unit::Vm(vm.id));
     let has_it = |node: &&Node| {
         vm.node() == Some(node.id) || state.residency.holdings.contains_key(&(node.id, holding))
@@ -243,6 +263,7 @@ fn may_be_beside_vm(state: &State, draft: &Draft<'_>, asked: &Volume) -> Result<
 fn takes_volumes(state: &State, project: Option<ProjectId>, id: VmId) -> Result<(), Rejection> {
     let vm = state.compute.vms.get(&id).filter(|vm| Some(vm.spec.project) == project && !vm.is_deleting());
     vm.ok_or(Rejection::NotFound { subject: Subject::Vm(id) })?;
+
     match state.volumes_of(id).count() >= VOLUMES_OF_VM_MAX {
         true => {
             Err(Rejection::LimitReached { what: "volumes of one VM".into(), limit: VOLUMES_OF_VM_MAX as u64 })

@@ -12,6 +12,7 @@ pub(super) fn rows(state: &State) -> impl Iterator<Item = RowOf<'_>> {
     let State { index, time, audit_head, overcommit, next_event, settings, .. } = *state;
     let audit = Box::new((*state.audit).clone());
     let head = Head { index, time, audit_head, overcommit, next_event, audit, settings };
+
     let images = state.compute.images.iter().flat_map(|(&id, image)| {
         let replicas = image.replicas.iter();
         let replicas = replicas.map(move |(node, status)| RowOf::ImageReplica(id, *node, status));
@@ -19,6 +20,7 @@ pub(super) fn rows(state: &State) -> impl Iterator<Item = RowOf<'_>> {
         std::iter::once(RowOf::Image(Box::new(alone))).chain(replicas)
     });
     let requests = state.requests.iter().map(|(request, answer)| RowOf::Request(*request, answer));
+
     // Use a list of iterators, not `chain`: for each row, a chain would poll every earlier iterator again.
     let level = (state.level > Level::FIRST).then_some(RowOf::Level(state.level));
     let quotas = state.tenancy.resource_quotas.iter();
@@ -84,6 +86,7 @@ pub(super) fn rows(state: &State) -> impl Iterator<Item = RowOf<'_>> {
         Box::new(requests),
         Box::new(state.events.iter().map(RowOf::Event)),
     ];
+
     tables.into_iter().flatten()
 }
 

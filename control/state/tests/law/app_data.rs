@@ -22,6 +22,7 @@ fn city(level: u16) -> World {
             &format!("update-node a protocol={level}\n update-node b protocol={level}\n raise-level"),
         );
     }
+
     ok(&mut world, &if level < 5 { HR.replace("private", "yes") } else { HR.to_owned() });
     world
 }

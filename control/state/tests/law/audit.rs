@@ -25,6 +25,7 @@ fn a_link_holds_no_totp_secret_and_no_blob() {
         protects: false,
         restores: None,
     };
+
     let entry = Some(Entry::Policy(StoredPolicy { r#type: "text/plain".into(), blob: Blob("x".repeat(20)) }));
     let store = ChangeDirectory { key: EntryKind::Policy.key("1"), version: None, entry };
     for command in [set, Command::Amend(Box::new(amend)), Command::ChangeDirectory(Box::new(store))] {
@@ -50,6 +51,7 @@ fn a_link_holds_no_wrapped_key() {
         sealed: wrapped.clone(),
         former: [(1, wrapped.clone())].into(),
     };
+
     let add = AddProjectKey { node, project: Default::default(), key: ProjectKey { generation: 1, wrapped } };
     for command in
         [Command::DealSecret(Box::new(DealSecret { dealer: node, dealing })), Command::AddProjectKey(add)]

@@ -62,6 +62,7 @@ fn work(world: &mut World) -> Vec<SavedKind> {
             report(world, &key, RepositoryReport::Saved { ticket: Some(due.ticket), entry });
             saved.push(kind);
         }
+
         report(world, &key, RepositoryReport::Maintained { task: RepositoryTask::Index, failure: None });
         let expiring = world.state.expiring_backups(&key, world.now());
         if !expiring.is_empty() {
@@ -92,13 +93,16 @@ fn backups_of_scans(world: &World) -> usize {
 #[test]
 fn an_application_keeps_the_chain_and_the_settings_of_its_files() {
     use SavedKind::{App, City, Database, Project, Share, Volume};
+
     let mut world = city_with_shop();
     let own = RepositoryKey { target: nas(), project: None };
     assert!(world.state.backups_due_in(&own, world.now()).is_empty(), "the city is the last");
     assert_eq!(work(&mut world), [Share, Database, Volume, Project, City]);
     assert!(work(&mut world).is_empty());
+
     must(&mut world, "delete app shop");
     nights(&mut world, 3);
+
     let point = find(&world, App, "shop").expect("a deleted application is found");
     assert_eq!(
         point.entries().iter().map(|it| it.backup.item.kind).collect::<Vec<_>>(),
@@ -114,6 +118,7 @@ fn a_new_package_is_saved_before_the_city_and_its_last_copy_stays_while_it_is_lo
     nights(&mut world, 1);
     must(&mut world, "report a runtimes\n upload v1\n create app shop");
     assert_eq!(work(&mut world), [SavedKind::Project, SavedKind::City]);
+
     let saved = find(&world, SavedKind::Project, "default").expect("it is saved");
     let (key, snapshot) = (saved.repository.clone(), saved.entry.snapshot);
     let beginning = scp_state::NewBeginning { now: world.now(), ..crate::begin_again::beginning() };
@@ -130,9 +135,11 @@ fn retention_starts_at_a_deletion_and_neither_a_pause_nor_damage_shortens_it() {
     must(&mut world, &format!("delete volume scans\n wait ms={}", 400 * DAY_MS));
     nights(&mut world, 3);
     assert_eq!(backups_of_scans(&world), 4);
+
     must(&mut world, "target-damage default why=pack");
     nights(&mut world, 3);
     assert_eq!(backups_of_scans(&world), 4);
+
     must(&mut world, "target-damage default");
     work(&mut world);
     assert_eq!(backups_of_scans(&world), 0);
@@ -142,21 +149,28 @@ fn retention_starts_at_a_deletion_and_neither_a_pause_nor_damage_shortens_it() {
 fn the_backups_of_a_lost_volume_stay_after_its_deletion_until_they_are_forgotten() {
     let mut world = city();
     nights(&mut world, 2);
+
     let access = world.state.backups.targets[&nas()].access.clone();
     world.state.expect_recovery(&nas(), access, None).expect("the target exists");
+
     let beginning = scp_state::NewBeginning { now: world.now(), ..crate::begin_again::beginning() };
     world.state = world.state.begin_again(&beginning).expect("it is rebuilt");
     must(&mut world, &format!("wait ms={}\n target-reach", 40 * DAY_MS));
     assert!(work(&mut world).is_empty(), "the recovery is pending");
+
     must(&mut world, "target-recovered");
     assert_eq!(work(&mut world), [SavedKind::Project, SavedKind::City]);
+
     let scans = volume(&mut world, "scans");
     assert!(world.state.skipped_by_backups(&nas(), world.now()).contains(&scans));
+
     must(&mut world, "delete volume scans");
     nights(&mut world, 8);
+
     let point = find(&world, SavedKind::Volume, "scans").expect("the backup stays");
     assert!(point.settings.is_some_and(|it| it.backup.at.since_ms(point.at) < HOUR_MS));
     assert_eq!(backups_of_scans(&world), 2);
+
     must(&mut world, "target-forget scans");
     assert_eq!(find(&world, SavedKind::Volume, "scans"), Err(Unresolved::NoBackup));
 }
@@ -199,6 +213,7 @@ fn a_recovery_waits_for_the_listing_and_returns_a_database_to_the_instant_of_its
 fn a_broken_backup_is_not_offered_and_is_given_up_a_week_later_if_it_has_a_successor() {
     let mut world = city();
     nights(&mut world, 2);
+
     let newest = find(&world, SavedKind::Volume, "scans").expect("it has backups");
     let (key, broken) = (newest.repository.clone(), newest.entry.snapshot);
     must(&mut world, "target-damage default why=pack");
@@ -206,9 +221,11 @@ fn a_broken_backup_is_not_offered_and_is_given_up_a_week_later_if_it_has_a_succe
     assert!(find(&world, SavedKind::Volume, "scans").is_ok_and(|it| it.entry.snapshot != broken));
     assert!(world.state.expiring_backups(&key, world.now().plus_ms(8 * DAY_MS)).is_empty());
     assert!(work(&mut world).contains(&SavedKind::Volume), "a new backup is due immediately");
+
     nights(&mut world, 6);
     assert_eq!(backups_of_scans(&world), 9);
     nights(&mut world, 1);
+
     let repository = &world.state.backups.repositories[&key];
     assert!(!repository.knows(&broken) && repository.status.broken.is_empty());
     assert_eq!(backups_of_scans(&world), 9);
@@ -219,19 +236,24 @@ fn an_undelete_stays_due_and_holds_expiry_until_the_files_are_revived() {
     let mut world = city();
     nights(&mut world, 1);
     assert!(world.run("target-undelete").contains("does not retain"));
+
     let (command, actor) =
         reported(&world, TargetReport::Protection(TargetProtection::Locked { lock_s: 60 }));
     assert_eq!(world.apply(command, actor).0, Ok(()));
+
     let saved = find(&world, SavedKind::Volume, "scans").expect("it is saved");
     let (key, entry) = (saved.repository.clone(), saved.entry.clone());
     report(&mut world, &key, RepositoryReport::Gone(vec![entry.snapshot]));
     must(&mut world, "target-undelete");
+
     // Report an index task that started before the undelete was requested. It must not count as the
     // maintenance that the undelete needs.
     report(&mut world, &key, RepositoryReport::Maintained { task: RepositoryTask::Index, failure: None });
     assert!(world.state.awaits_maintenance(&key, world.now()) && !world.state.may_expire(&key));
+
     report(&mut world, &key, RepositoryReport::Revived);
     assert!(world.state.awaits_maintenance(&key, world.now()) && !world.state.awaits_revival(&key));
+
     report(&mut world, &key, RepositoryReport::Adopted(vec![entry]));
     assert_eq!(backups_of_scans(&world), 1);
 }
@@ -242,15 +264,19 @@ fn at_level_4_after_a_new_recovery_code_an_old_target_gets_only_one_more_state()
     nights(&mut world, 1);
     must(&mut world, "recovery-key y replaces=x\n deal 2 holders=a code=y");
     assert_eq!(work(&mut world), [SavedKind::City]);
+
     world.run(&format!("wait ms={DAY_MS}"));
     assert!(work(&mut world).is_empty() && find(&world, SavedKind::Volume, "scans").is_ok());
     assert!(world.run("target-run").contains("have stopped"));
     assert_eq!(world.state.deletion_hold(&nas()), None);
+
     must(&mut world, "target-add old-key=yes");
     assert!(work(&mut world).contains(&SavedKind::Volume));
+
     must(&mut world, "recovery-key z replaces=y\n deal 3 holders=a code=z former=2");
     assert!(world.run("target-claim default").contains("have stopped"));
     must(&mut world, "target-remove\n target-add");
+
     for key in world.state.repositories_of(&nas()) {
         assert_eq!(world.state.backup_tasks_due(&key, world.now()), [RepositoryTask::Index]);
     }
@@ -312,6 +338,7 @@ fn a_rotation_changes_only_the_keys_of_later_objects() {
         recovery-key z replaces=y\n deal 4 holders=a code=z former=2\n create volume third encrypted=yes",
     );
     assert!(world.run("deal 5 holders=a code=z former=4").contains("lacks a secret"));
+
     let ids = ["first", "second", "third", "scans"].map(|it| resources::id(&mut world, Kind::Volume, it));
     assert_eq!(ids.map(|it| world.state.keys.rotation_of(it)), [0, 2, 4, 4]);
     assert!(State::from_bytes(&world.state.to_bytes()).expect("it is read") == world.state);
@@ -326,6 +353,7 @@ fn a_rotation_also_marks_the_folder_of_a_deleted_schedule() {
     );
     assert!(!world.state.keys.is_old_folder(folder));
     assert!(State::from_bytes(&world.state.to_bytes()).expect("it is read") == world.state);
+
     must(&mut world, "recovery-key y replaces=x\n deal 2 holders=a code=y");
     assert!(world.state.keys.is_old_folder(folder));
 }

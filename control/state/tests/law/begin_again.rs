@@ -17,6 +17,7 @@ pub fn beginning() -> NewBeginning {
     let country: Country = "PT".parse().expect("a country");
     let name = |text: &str| text.parse().expect("a name");
     let address = "10.0.0.9:1".parse().expect("an address");
+
     let capacity = Resources { vcpus: 64, memory_mib: 1 << 20, disk_mib: 1 << 30 };
     let profile = NodeProfile {
         name: name("a"),
@@ -30,6 +31,7 @@ pub fn beginning() -> NewBeginning {
         reserved: Resources::default(),
         compute: Compute::Kvm,
     };
+
     let city = City {
         id: CityId::from_u128(9),
         name: name("agueda"),
@@ -45,6 +47,7 @@ pub fn beginning() -> NewBeginning {
         providers: Default::default(),
         region: Default::default(),
     };
+
     NewBeginning { city, node: node_id_of(&public_key), public_key, profile, now: Timestamp(1) }
 }
 
@@ -111,6 +114,7 @@ fn applications_keep_their_releases_and_what_was_in_progress_fails() {
         change app shop migrate=yes\n place shop 2 release a",
     );
     assert_eq!(world.state.derived.instance_ports.len(), 2);
+
     let state = world.state.begin_again(&beginning()).expect("it begins again");
     let status = state.apps().next().expect("the application is there").status;
     assert_eq!((status.live, status.next, status.instances.len()), (Some(1), None, 0));
@@ -128,17 +132,20 @@ fn any_project_can_be_left_out_of_the_state_for_a_vault() {
         for script in text.split("\nrun\n").skip(1) {
             world.run(script.split("\n----").next().expect("a split has a first part"));
         }
+
         let state = &world.state;
         let Some(node) =
             state.nodes_up().find(|it| it.profile.protocol == state.level.0 && state.level >= Level::THIRD)
         else {
             continue;
         };
+
         for project in state.tenancy.projects.keys() {
             let sent =
                 state.without_projects(&[*project], node.id).unwrap_or_else(|why| panic!("{path:?}: {why}"));
             let sent = State::from_bytes(&sent.to_bytes()).expect("it is a snapshot like any other");
             let restored = sent.begin_again(&beginning()).expect("it begins again");
+
             let kept = |id: &scp_model::ProjectId| id != project && !state.is_being_erased(*id);
             assert!(
                 state
@@ -148,6 +155,7 @@ fn any_project_can_be_left_out_of_the_state_for_a_vault() {
                     .filter(|it| kept(it))
                     .all(|it| restored.tenancy.projects.contains_key(it))
             );
+
             // The excluded project's id must not appear in the state, except as the owner of an image from
             // which another project's disk was created.
             let has_image = sent.compute.images.values().any(|it| it.project == *project && it.is_deleted);
@@ -165,8 +173,10 @@ fn a_vault_restores_what_is_lost_once_and_in_place() {
         "init protocol=3\n raise-level\n create treaty valladolid questions=backups\n vault-set valladolid
         create-image debian\n create volume scans\n create database shop",
     );
+
     let node = world.state.nodes.values().next().expect("the city has a node").id;
     world.state = world.state.without_projects(&[], node).expect("it begins again");
+
     for object in ["volume scans", "database shop"] {
         let [first, second] = [(); 2].map(|()| world.run(&format!("vault-restored valladolid {object}")));
         assert!(first.starts_with("ok") && second.contains("is not lost"), "{first}{second}");
@@ -184,10 +194,12 @@ fn a_lost_share_is_restored_although_its_application_has_an_instance() {
         report a runtimes\n upload v1\n create volume files share=yes\n create app shop share=files
         place shop 1 web.0 a\n report a instance shop 1 web.0 healthy\n promote shop",
     );
+
     let node = world.state.nodes.values().next().expect("the city has a node").id;
     world.state = world.state.without_projects(&[], node).expect("it begins again");
     world.run("report a runtimes\n place shop 1 web.0 a");
     assert_eq!(world.state.apps().next().expect("the application is there").status.instances.len(), 1);
+
     let restored = world.run("vault-restored valladolid volume files");
     assert!(restored.starts_with("ok"), "{restored}");
 }
@@ -201,10 +213,12 @@ const SHOP: &str = "init protocol=4\n raise-level\n create treaty valladolid que
 fn a_late_rebuild_keeps_all_settings_and_undoes_running_operations() {
     let mut world = crate::support::World::new();
     ok(&mut world, SHOP);
+
     let mut settled = world.state.resources.clone();
     // Leave out the application instance's port, which is deleted together with the instance.
     settled.remove(&world.state.resources_of(Kind::Port).next().expect("the instance has a port").key());
     ok(&mut world, "operation import start\n create database half step-of=import");
+
     let now = world.state.time.plus_ms(40 * 86_400_000);
     let state = world.state.begin_again(&NewBeginning { now, ..beginning() }).expect("it begins again");
     assert_eq!(state.resources, settled);
@@ -276,10 +290,12 @@ fn the_bridged_vm_of_a_rehearsal_yields_the_lan_to_its_original() {
         create-connected web replicas=2 networks=office
         bind web a",
     );
+
     let claim = |state: &State| {
         let lan = state.resources_of(Kind::Network).find_map(|it| state.lan_of(it.id));
         lan.expect("office is bridged").epochs.into_values().next().expect("web is placed").0
     };
+
     let mut rehearsal = world.state.clone();
     rehearsal.expect_rehearsal();
     assert_eq!(claim(&rehearsal), 0);

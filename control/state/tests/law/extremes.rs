@@ -60,6 +60,7 @@ fn cases_of(log: &[(u64, Proposal)]) -> Vec<Case> {
         }
         state.apply(*index, proposal);
     }
+
     cases
 }
 

@@ -33,6 +33,7 @@ fn golden(name: &str, bytes: &[u8]) -> Vec<u8> {
         }
         std::fs::write(&path, bytes).expect("the golden file can be written");
     }
+
     std::fs::read(&path).expect("the golden file is there")
 }
 
@@ -67,6 +68,7 @@ fn snapshot_is_read(version: u16, world: &World) {
     let head =
         scp_codec::Header::parse(&bytes, SNAPSHOT_FRAME_BYTES_MAX).expect("a frame begins with its head");
     assert_eq!(head.version, version);
+
     let state = State::from_bytes(&bytes).expect("it is read");
     assert!(state == world.state);
     assert_eq!(state.to_bytes(), bytes);
@@ -124,6 +126,7 @@ fn log_is_read(name: &str, world: &World) -> Seen {
     let written = frames.collect::<Vec<_>>().concat();
     let bytes = golden(name, &written);
     assert!(written == bytes, "today's types do not write the bytes of {name}");
+
     let (mut rest, mut state, mut seen) = (bytes.as_slice(), State::default(), Seen::default());
     while !rest.is_empty() {
         let payload;
@@ -135,6 +138,7 @@ fn log_is_read(name: &str, world: &World) -> Seen {
         assert!(state.level_needed() <= state.level, "after {:?}", proposal.command);
         seen.note(&proposal.command, &applied.answer.result);
     }
+
     assert!(state == world.state);
     seen
 }
@@ -169,6 +173,7 @@ fn the_log_of_an_upgrade_has_every_command_and_gives_the_same_state() {
 /// A state too large for one snapshot frame: each VM has 64 KiB of user data.
 fn large() -> &'static State {
     static LARGE: std::sync::OnceLock<World> = std::sync::OnceLock::new();
+
     let world = LARGE.get_or_init(|| {
         let mut world = World::unchecked();
         world.run("init\n create-image debian virtual=1");
@@ -184,8 +189,10 @@ fn large() -> &'static State {
 fn a_large_snapshot_is_cut_into_small_frames_and_read_frame_by_frame() {
     let frames: Vec<Vec<u8>> = large().frames().collect();
     assert_eq!(frames.len(), 3, "head and VMs, more VMs, end");
+
     let longest = frames.iter().map(Vec::len).max().unwrap_or_default();
     assert!(longest <= SNAPSHOT_FRAME_BYTES_MAX + scp_codec::HEADER_BYTES, "{longest} bytes");
+
     let mut restore = Restore::default();
     for frame in &frames {
         restore.push(Part::read(frame.clone()).expect("a frame is read")).expect("a frame is taken in");
@@ -201,6 +208,7 @@ fn frames_that_are_missing_doubled_or_out_of_order_are_refused() {
         State::from_bytes(&bytes)
     };
     assert!(read(&[0, 1, 2]).is_ok());
+
     for order in [&[0, 2][..], &[0, 1], &[1, 0, 2], &[0, 1, 1, 2], &[0, 1, 2, 2], &[1, 2], &[2], &[]] {
         assert!(matches!(read(order), Err(SnapshotError::Inconsistent(_))), "{order:?}");
     }
@@ -221,6 +229,7 @@ fn taking_a_snapshot_does_not_disturb_the_state_and_sees_one_moment() {
     let mut frames: Frames<'_> = frozen.frames();
     let first = frames.next().expect("there is a frame");
     world.run("create-department later");
+
     let bytes: Vec<u8> = std::iter::once(first).chain(frames).flatten().collect();
     assert_eq!(State::from_bytes(&bytes).expect("it is read").digest(), digest);
     assert_ne!(world.state.digest(), digest);

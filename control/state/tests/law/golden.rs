@@ -21,8 +21,10 @@ fn stories_are_told_as_written_and_cover_every_command_and_rejection() {
         });
         seen.merge(world.seen);
     });
+
     let without_effect: Vec<_> = COMMANDS.iter().filter(|name| !seen.commands.contains(*name)).collect();
     assert!(without_effect.is_empty(), "no story has these commands take effect: {without_effect:?}");
+
     let never_given: Vec<_> =
         REJECTIONS.iter().filter(|name| !seen.rejections.contains(*name) && !OTHERS.contains(name)).collect();
     assert!(never_given.is_empty(), "no story has these rejections: {never_given:?}");

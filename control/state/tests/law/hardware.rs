@@ -57,6 +57,7 @@ fn only_the_latest_placement_of_a_vm_changes_its_tpm_state() {
     assert_eq!(after(world, "a", first), b"1");
     ok(world, "drain a\n evacuate web");
     assert_eq!(after(world, "a", at_shutdown), b"2");
+
     ok(world, "report a gone web\n bind web b");
     assert_eq!(after(world, "a", late), b"2");
 }
@@ -103,6 +104,7 @@ fn a_tpm_is_restored_only_while_its_guest_is_off_and_a_late_report_does_not_undo
     let (restore, root) = (Command::ControlVm(Box::new(restore)), Actor::Local(world.node("a")));
     ok(world, "update-node a protocol=4\n update-node b protocol=4\n raise-level");
     assert!(world.apply(restore.clone(), root).0.is_err());
+
     ok(world, "stop web\n report a stopped web");
     assert_eq!(world.apply(restore, root).0, Ok(()));
     assert_eq!(after(world, "a", late), b"saved");

@@ -11,19 +11,24 @@ use crate::support::World;
 fn join_tokens_are_bounded_and_spent_ones_make_room() {
     let mut world = World::unchecked();
     world.run("init");
+
     for at in 0..JOIN_TOKENS_MAX {
         let told = world.run(&format!("token t{at} for-ms=86400000"));
         assert!(told.starts_with("ok"), "{told}");
     }
+
     let told = world.run("token more");
     assert!(told.starts_with("rejected: join tokens that can still be used: at most 1000"), "{told}");
+
     // A used token no longer counts towards the limit, but is remembered as used.
     world.run("admit b token=t7");
     assert!(world.run("token more").starts_with("ok"));
     assert!(world.run("admit c token=t7").starts_with("rejected: the join token has been used"));
     assert_eq!(world.state.join_tokens.len(), JOIN_TOKENS_MAX + 1);
+
     // Let all tokens expire. Creating new ones then drops the expired tokens above the limit.
     world.run("wait ms=90000000");
+
     for at in 0..10 {
         assert!(world.run(&format!("token n{at}")).starts_with("ok"));
     }
@@ -71,13 +76,16 @@ fn evidence_names_a_bounded_number_of_observers() {
 fn an_expired_api_token_makes_room_for_a_new_one() {
     let mut world = World::unchecked();
     world.run("init");
+
     for protocol in 2..=4 {
         world.run(&format!("update-node a protocol={protocol}\nraise-level"));
     }
+
     for at in 0..scp_state::limits::API_TOKENS_OF_USER_MAX {
         world.run(&format!("create-api-token t{at} for-ms=10000000"));
     }
     assert!(world.run("create-api-token more").starts_with("rejected: API tokens of one user"));
+
     world.run("wait ms=90000000");
     assert!(world.run("create-api-token more").starts_with("ok"));
 }

@@ -41,6 +41,7 @@ fn line() -> impl Strategy<Value = String> {
     let evidence =
         one_of(&["observers=b:2500,c:2500", "observers=a:2500,b:-,c:2500", "observers=", "observers=d:9000"]);
     let phase = one_of(&["bound", "starting", "running", "stopping", "stopped", "crashed", "deleting"]);
+
     prop_oneof![
         8 => (vm(), project(), size, extra).prop_map(|(v, p, s, x)| format!("create-vm {v} project={p} size={s} {x}")),
         16 => (vm(), node()).prop_map(|(v, n)| format!("bind {v} {n}")),
@@ -133,6 +134,7 @@ impl Owners {
                 }
                 _ => continue,
             };
+
             match event.kind {
                 EventKind::VmBound { node, .. } => {
                     let others = self.0.iter().filter(|(other, _)| *other == vm);
@@ -160,9 +162,11 @@ fn quota_is_kept(before: &State, state: &State) -> Result<(), TestCaseError> {
         else {
             continue;
         };
+
         let (count, sum) = used(state, project);
         let quota = state.tenancy.projects.get(&project).expect("the VM's project is known").quota;
         let limit = Resources { vcpus: quota.vcpus, memory_mib: quota.memory_mib, disk_mib: quota.disk_mib };
+
         let (had_count, had) = used(before, project);
         let most = Resources {
             vcpus: limit.vcpus.max(had.vcpus),
@@ -220,6 +224,7 @@ proptest! {
 #[test]
 fn the_generated_sequences_are_not_mostly_refusals() {
     use proptest::{strategy::ValueTree, test_runner::TestRunner};
+
     let mut runner = TestRunner::deterministic();
     let mut taken = std::collections::BTreeMap::new();
     for _ in 0..16 {
@@ -227,6 +232,7 @@ fn the_generated_sequences_are_not_mostly_refusals() {
         let lines = lines.expect("lines can be drawn").current();
         let mut world = World::new();
         world.run(PRELUDE);
+
         for line in lines.iter().flat_map(|line| line.lines()) {
             let events = world.state.next_event;
             world.run(line);
@@ -234,6 +240,7 @@ fn the_generated_sequences_are_not_mostly_refusals() {
             *taken.entry(verb).or_insert(0) += u32::from(world.state.next_event > events);
         }
     }
+
     for verb in [
         "create-vm",
         "bind",

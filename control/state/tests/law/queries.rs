@@ -61,6 +61,7 @@ fn a_project_sees_its_own_images_before_public_ones_and_nobody_elses() {
     let mut world = world();
     let default = ProjectId::from_u128(world.number("project", "default"));
     let p = ProjectId::from_u128(world.number("project", "p"));
+
     let state = &world.state;
     let named =
         |project, name: &str| state.find_image(project, name).map(|image| world.short(image.id.to_string()));
@@ -69,6 +70,7 @@ fn a_project_sees_its_own_images_before_public_ones_and_nobody_elses() {
     assert_eq!(named(p, "shared").as_deref(), Some("shared"));
     assert_eq!(named(p, "common").as_deref(), Some("rival"), "one's own first");
     assert_eq!(named(default, "common").as_deref(), Some("older"), "one's own first");
+
     let private = state.find_image(default, "debian").expect("it is there").id.to_string();
     assert!(state.find_image(p, &private).is_none(), "not even by its id");
     assert_eq!(state.visible_images(p).count(), 4);
@@ -101,8 +103,10 @@ fn what_is_on_a_node_and_what_it_is_to_remove() {
     let mut world = world();
     let a = node_id_of(&world.key("a"));
     assert_eq!(world.state.vms_on(a).count(), 2);
+
     world.run("delete-vm lone\n drain a\n evacuate web");
     assert_eq!((world.state.vms_on(a).count(), world.state.evictions_on(a).count()), (0, 2));
+
     let web = VmId::from_u128(world.number("vm", "web"));
     assert_eq!(world.state.evictions_of(web).count(), 1);
     assert_eq!(world.state.holdout(web).map(|node| node.id), Some(a));
@@ -122,8 +126,10 @@ fn vms_have_nested_virtualisation_when_their_flavor_had_it_and_for_as_long_as_th
          create-flavor plain name=small
          create-vm plain",
     );
+
     let nests = Subject::Vm(VmId::from_u128(world.number("vm", "nests")));
     assert_eq!(world.state.compute.nesting.iter().copied().collect::<Vec<_>>(), [nests]);
+
     world.run("delete-vm nests");
     assert!(world.state.compute.nesting.is_empty());
 }

@@ -119,6 +119,7 @@ fn rules() -> impl Strategy<Value = String> {
         "personal:home,eea;special:PT,GB",
         "public:US,GB,PT",
     ]);
+
     let things = one_of(&["vm v0", "vm v1", "volume x0", "volume x1", "image own", "database z"]);
     let classes = one_of(&["public", "personal", "special", "-"]);
     prop_oneof![
@@ -149,16 +150,20 @@ fn places(state: &State) -> BTreeSet<StoredItem> {
     for vm in state.compute.vms.values() {
         all.extend(vm.node().map(|node| (node, Thing::Unit(Unit::Vm(vm.id)))));
     }
+
     for (id, status) in &state.storage.volumes {
         all.extend(status.replicas.keys().map(|node| (*node, Thing::Unit(Unit::Replica(*id)))));
         all.extend(status.head.map(|head| (head.node, Thing::Unit(Unit::Head(*id)))));
     }
+
     for (id, status) in &state.storage.databases {
         all.extend(status.members.keys().map(|node| (*node, Thing::Unit(Unit::Member(*id)))));
     }
+
     for image in state.compute.images.values() {
         all.extend(image.replicas.keys().map(|node| (*node, Thing::Image(image.id))));
     }
+
     for (id, backups) in state.each::<BackupSchedule>().flat_map(|(_, schedule)| &schedule.volumes) {
         all.extend(backups.last.map(|last| (last.node, Thing::Backup(*id))));
     }
@@ -191,10 +196,12 @@ fn contents(state: &State, thing: Thing) -> Vec<(ProjectId, Option<DataClass>)> 
 fn vm_contents(state: &State, id: VmId) -> Vec<(ProjectId, Option<DataClass>)> {
     let Some(vm) = state.compute.vms.get(&id) else { return Vec::new() };
     let mut all = vec![(vm.spec.project, state.residency.data_classes.get(&Subject::Vm(id)).copied())];
+
     let volumes = state.resources.values().filter_map(|it| match it.spec {
         Spec::Volume(volume) if volume.vm == Some(id) => Some((it.id, volume.is_root)),
         _ => None,
     });
+
     let volumes: Vec<(ResourceId, bool)> = volumes.collect();
     if !volumes.iter().any(|(_, is_root)| *is_root) {
         all.extend(contents(state, Thing::Image(vm.spec.image)));
@@ -208,6 +215,7 @@ fn volume_contents(state: &State, id: ResourceId) -> Vec<(ProjectId, Option<Data
     let Some(resource) = state.resources.get(&key) else { return Vec::new() };
     let (Spec::Volume(volume), Some(project)) = (&resource.spec, resource.project) else { return Vec::new() };
     let own = state.residency.data_classes.get(&Subject::Resource(key));
+
     let of_vm = volume
         .vm
         .filter(|_| volume.is_root)
@@ -230,6 +238,7 @@ fn forbidden(
         let country = node.profile.country;
         let basis =
             facts.residency.legal_bases.get(&country).copied().unwrap_or_else(|| LegalBasis::of(country));
+
         contents(data, *thing).into_iter().any(|(project, class)| {
             of(data, project).iter().any(|rules| {
                 let class = class.or(rules.classes.last().copied()).expect("a project has a class");
@@ -239,6 +248,7 @@ fn forbidden(
             })
         })
     };
+
     among.iter().filter(is_forbidden).copied().collect()
 }
 
@@ -266,8 +276,10 @@ fn broken(before: &State, after: &State) -> Option<String> {
     if !came.is_empty() {
         return Some(format!("{came:?} came to where rules forbid it"));
     }
+
     let excused = forbidden(before, after, &known, in_force);
     let now = forbidden(after, after, &there, in_force);
+
     // Exempt the old replicas and backups of a reverted volume, because they hold its former contents and not the new ones.
     let is_left = |(node, thing): &StoredItem| {
         let left = |state: &State, unit: Unit| state.evictions.contains_key(&(*node, unit));
@@ -312,19 +324,23 @@ fn play(lines: &[String], is_blind: bool) -> Option<String> {
         if line.trim().starts_with("create ") && has_remains(&world.state, created_id(line)) {
             continue;
         }
+
         let before = world.state.clone();
         let is_rule = line.trim_start().starts_with("data-");
         if is_blind && !is_rule {
             world.state.residency.projects = Default::default();
         }
         world.run(line);
+
         if is_blind && !is_rule {
             world.state.residency.projects = before.residency.projects.clone();
         }
+
         if let Some(why) = broken(&before, &world.state) {
             return Some(format!("{line}: {}", world.short(why)));
         }
     }
+
     None
 }
 
@@ -372,11 +388,14 @@ fn a_first_backup_that_ends_after_the_deletion_of_its_volume_is_listed_and_expir
         delete volume archive
         change backup_schedule nightly keep=1 saved=archive on=a",
     );
+
     let (node, volume) = (world.node("a"), created_id("create volume archive"));
     let state = &world.state;
     assert!(state.spec_of::<Volume>(volume).is_none());
+
     let held = state.holdings_on(node).find(|(it, _)| *it == Holding::VolumeBackup(volume));
     assert_eq!(held.map(|(_, held)| held.name.as_str()), Some("archive"));
+
     let runs_after = |hours: u64| state.schedules_to_run(node, state.time.plus_ms(hours * 3_600_000)).count();
     assert_eq!([runs_after(23), runs_after(25)], [0, 1]);
 }
@@ -389,6 +408,7 @@ fn a_law_that_forgets_its_rules_is_found_out() {
         let lines = prop::collection::vec(line(), 50).new_tree(&mut runner).expect("lines can be drawn");
         play(&lines.current(), true)
     });
+
     let found: Vec<String> = found.collect();
     assert!(
         found.len() >= 5,

@@ -61,6 +61,7 @@ fn a_load_balancer_does_not_get_the_id_and_so_the_logs_of_an_application() {
     let Command::CreateResource(mut front) = command_of(&mut world, "create load_balancer front") else {
         panic!("it creates a resource");
     };
+
     ok(&mut world, "delete load_balancer front\n create app shop");
     front.id = world.state.resources_of(Kind::App).next().expect("the application").id;
     ok(&mut world, "delete app shop");
@@ -88,11 +89,14 @@ fn the_state_can_be_loaded_after_an_undo_has_granted_and_ended_a_head() {
 fn a_failed_import_starts_no_vm_and_leaves_its_ids_to_the_next_import() {
     let mut world = at_level_4();
     ok(&mut world, "operation import1 start\n create-vm guest step-of=import1");
+
     let vm = world.state.compute.vms.values().find(|it| it.spec.name.as_str() == "guest");
     assert!(!world.state.may_bind(vm.expect("it was created")));
+
     let Command::Amend(mut create) = command_of(&mut world, "create volume data step-of=import1") else {
         panic!("it is a step");
     };
+
     ok(&mut world, "operation import1 fail");
     for (name, is_refused) in [("copy", true), ("import2", false)] {
         ok(&mut world, &format!("operation {name} start"));
@@ -100,5 +104,6 @@ fn a_failed_import_starts_no_vm_and_leaves_its_ids_to_the_next_import() {
         create.fence.iter_mut().for_each(|it| (it.operation, it.epoch) = (next.id, next.epoch));
         assert_eq!(is_taken(&mut world, Command::Amend(create.clone())), is_refused, "{name}");
     }
+
     assert!(world.state.name_of(create.subject).is_some());
 }

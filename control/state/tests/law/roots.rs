@@ -58,8 +58,10 @@ fn an_update_fails_when_a_member_refuses_the_root_or_keeps_failing() {
     let mut world = city("report a engines\ncreate database shop members=1\nmember shop a");
     run(&mut world, "report a root postgres15 archive=first\nreport a member shop serving refused=yes");
     assert_eq!(obstacle_after(&world, 0), Some(UpdateObstacle::Refused));
+
     run(&mut world, "report a member shop failing");
     assert_eq!(obstacle_after(&world, 0), None);
+
     world.state.settings.update_requested_at = Some(world.state.time);
     assert_eq!(obstacle_after(&world, 10_000), Some(UpdateObstacle::Restarting));
     assert_eq!(obstacle_after(&world, 200_000), Some(UpdateObstacle::Failing));

@@ -72,15 +72,18 @@ fn a_restored_vm_has_its_replicas_addresses_volumes_and_labels() {
     let mut world = city(WEB);
     ok(&mut world, "create volume data vm=web\n create port second vm=web\n label vm web labels=team:water");
     ok(&mut world, "create floating_ip spare external=public port=second");
+
     let (before, used) = (world.state.clone(), usage(&mut world));
     for _ in 0..2 {
         let volumes = world.state.storage.volumes.clone();
         ok(&mut world, TRASH_WEB);
         assert_eq!((usage(&mut world).vms, usage(&mut world).resources.disk_mib), (0, 1024));
         assert_eq!(world.state.derived.resources.floating.len(), 1, "its own floating IP is free");
+
         ok(&mut world, "restore vm web");
         assert_eq!(specs(&world.state), specs(&before));
         assert_eq!((usage(&mut world), &world.state.tenancy.labels), (used, &before.tenancy.labels));
+
         for (id, was) in &volumes {
             let is = &world.state.storage.volumes[id];
             assert_eq!((&is.replicas, is.mark), (&was.replicas, was.mark));
@@ -97,8 +100,10 @@ fn a_restore_takes_nothing_from_those_who_came_later() {
     refused(&mut world, "restore vm web", "the name web is taken");
     refused(&mut world, "restore vm web name=old", "may have 1 VMs");
     refused(&mut world, "create-connected web name=again replicas=1", "exists already");
+
     let before = specs(&world.state);
     ok(&mut world, "quota default vms:2\n restore vm web name=old");
+
     let after = specs(&world.state);
     assert!(before.iter().filter(|(_, spec)| spec.kind() != Kind::Volume).all(|it| after.contains(it)));
     assert_eq!(
@@ -176,6 +181,7 @@ fn a_volume_without_a_vm_leaves_a_node_that_a_new_policy_forbids() {
         &mut world,
         "trash volume data\n data-rules default move classes=public,personal policy=personal:home",
     );
+
     let answer = ok(&mut world, "copy data a");
     assert!(answer.contains("VolumeOpened { node: NodeId(a)"), "{answer}");
 }
@@ -200,6 +206,7 @@ fn a_protected_disk_protects_its_vm() {
         ["trash vm web", "delete-vm web"].into_iter().for_each(|line| refused(&mut world, line, "protected"));
         ok(&mut world, &format!("unprotect {kind} web"));
     }
+
     ok(&mut world, "trash vm web");
     refused(&mut world, "protect volume web", "being deleted");
 }
@@ -219,9 +226,11 @@ fn a_server_that_is_given_up_takes_only_the_entries_that_it_alone_had() {
 fn a_projects_trash_is_bounded() {
     let mut world = World::unchecked();
     world.run(CITY);
+
     for at in 0..=TRASH_OF_PROJECT_MAX {
         ok(&mut world, &format!("create volume v{at} size=1\n trash volume v{at}"));
     }
+
     let project = project(&mut world);
     let names: Vec<_> = world.state.trash_of(project).map(|it| it.name.as_str()).collect();
     assert_eq!((names.len(), names[0]), (TRASH_OF_PROJECT_MAX, "v1"));
@@ -231,18 +240,21 @@ fn a_projects_trash_is_bounded() {
 fn a_full_trash_refuses_new_objects_and_loses_no_entry() {
     let mut world = World::unchecked();
     world.run(CITY);
+
     for level in 4..=5 {
         ok(
             &mut world,
             &format!("update-node a protocol={level}\n update-node b protocol={level}\n raise-level"),
         );
     }
+
     ok(&mut world, "create volume last size=1");
     for at in 0..TRASH_OF_PROJECT_MAX {
         ok(&mut world, &format!("create volume v{at} size=1\n trash volume v{at}"));
     }
     ok(&mut world, "trash volume last");
     assert_eq!(world.state.trash().count(), TRASH_OF_PROJECT_MAX + 1);
+
     refused(&mut world, "create volume more size=1", "trash");
     ok(&mut world, "restore volume v0\n purge volume last\n create volume more size=1");
 }
@@ -261,6 +273,7 @@ fn line() -> impl Strategy<Value = String> {
         "unprotect",
         "unprotect",
     ]);
+
     let other = one_of(&[
         "create-connected web replicas=2 allow=tcp:22 public=any",
         "create-connected other name=web replicas=1 public=any",

@@ -46,6 +46,7 @@ fn take(world: &mut World, head: Epoch) -> Result<(), Rejection> {
     let node = world.node("a");
     report(world, SnapshotReport::Begin(SnapshotOwner::Unclaimed));
     report(world, SnapshotReport::Taken { head, holders: [node].into() });
+
     let register = RegisterImage {
         id: ImageId::from_u128(world.number("image", "monday")),
         project: ProjectId::from_u128(world.number("project", "default")),
@@ -137,6 +138,7 @@ fn another_image_is_written_over_replicas_with_snapshots() {
     ok(&mut world, "report a running web\n stop web\n report a stopped web\n create-image other");
     revert(&mut world, "other").unwrap();
     assert!(world.state.is_reverting(id));
+
     ok(&mut world, "report a head-gone web\n instant other web reverted");
     assert!(!world.state.is_reverting(id) && world.state.dependent_image(id).is_some());
     assert_eq!(world.state.base_image_of(id), base);
@@ -151,8 +153,10 @@ fn a_deleted_snapshot_stays_until_a_new_volume_has_its_data() {
         &mut world,
         &format!("create volume heir size={size} image=monday\n copy heir b\n delete-image monday"),
     );
+
     let status = &world.state.storage.volumes[&id];
     assert_eq!(world.state.snapshot_copier(status, &status.snapshots[0]), None);
+
     ok(&mut world, "instant monday heir reverted");
     assert!(world.state.storage.volumes[&id].snapshots.is_empty());
 }

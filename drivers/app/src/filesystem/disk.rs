@@ -49,6 +49,7 @@ pub(crate) async fn unmount(at: PathBuf) -> io::Result<()> {
 /// fails writes that ext4 has already accepted: those files later read as zeros.
 pub(crate) fn needs_new_disk(paths: &Paths) -> bool {
     const FREE_BYTES_MIN: u64 = 64 << 20;
+
     let has_problems = || -> Option<bool> {
         let device = rustix::fs::stat(paths.disk()).ok()?.st_dev;
         let major = rustix::fs::major(device);
@@ -59,6 +60,7 @@ pub(crate) fn needs_new_disk(paths: &Paths) -> bool {
         let is_raised = |name| fs::read_to_string(counters.join(name)).is_ok_and(|count| count.trim() != "0");
         Some(is_raised("errors_count") || is_raised("warning_count"))
     };
+
     has_problems() == Some(true)
         && rustix::fs::statvfs(&paths.data)
             .is_ok_and(|stats| stats.f_bavail.saturating_mul(stats.f_frsize) >= FREE_BYTES_MIN)
@@ -81,6 +83,7 @@ pub(super) fn mount_overlay(dirs: [File; 3], at: &Path) -> io::Result<()> {
     // Refer to the directories by descriptor, because a comma or colon in a path would be parsed as a
     // separator in the mount options.
     let [lower, upper, work] = dirs.each_ref().map(|dir| through(dir).display().to_string());
+
     // Without `redirect_dir`, the package's directories could not be renamed.
     // With `index` or `metacopy`, an upper directory would be tied to one node's copy of the lower one.
     let features = "redirect_dir=on,index=off,metacopy=off";

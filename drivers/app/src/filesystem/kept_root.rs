@@ -79,19 +79,23 @@ pub(super) fn mount(spec: &Spec, name: &str, image: &Path, config: Option<&Image
     let share = Tree::without_links(&paths.local_share(), Some(spec.owner()))?;
     let lock = share.make_dirs(format!("{DIRECTORY}/{ROOTS}"))?;
     flock(&lock, FlockOperation::LockExclusive)?;
+
     let roots = Tree::without_links(&through(&lock), None)?;
     let kept = paths.disk().join(format!("kept-{name}"));
     let own = paths.disk().join("own");
     fs::create_dir(&kept)?;
+
     // Try to bind another instance's mount of this overlay. That can fail, because an instance that is
     // stopping may already have unmounted it.
     if !mounts_of_others(spec, name, &lock)?.iter().any(|other| mount_bind(through(other), &kept).is_ok()) {
         let [upper, work] = layers(&roots, name, spec.first_id)?;
         mount_overlay([File::open(image)?, upper, work], &kept)?;
     }
+
     if spec.order.work == Work::Web && spec.member().is_none() {
         let volumes = config.into_iter().flat_map(ImageConfig::volumes);
         let volumes: String = volumes.map(|path| format!("{}\n", path.display())).collect();
+
         // A full share must not prevent a restart.
         let list = format!("{name}/{VOLUMES}");
         if !roots.has(&list) {
@@ -101,17 +105,21 @@ pub(super) fn mount(spec: &Spec, name: &str, image: &Path, config: Option<&Image
             roots.write(CURRENT, name, 0o644)?;
         }
     }
+
     mount_bind(&kept, paths.root())?;
     fs::create_dir(&own)?;
     overlay(&paths, image, &own, spec.first_id)?;
+
     let owner = Some(spec.first_id);
     let own = Tree::without_links(&own, owner)?;
     let root = Tree::without_links(&paths.root(), owner)?;
     own.force_dir("var")?;
     root.force_dir("var")?;
+
     for path in OWN_DIRS {
         mount_bind(through(&own.force_dir(path)?), through(&root.force_dir(path)?))?;
     }
+
     Ok(lock)
 }
 
@@ -126,12 +134,14 @@ fn mounts_of_others(spec: &Spec, name: &str, on_share: &File) -> io::Result<Vec<
         let is_mounted = overlay.metadata().ok().map(|metadata| metadata.dev()) != device(paths.disk());
         (is_mounted && device(paths.local_share()) == share).then_some(overlay)
     };
+
     let mut all = Vec::new();
     for key in keys.filter(|key| key.app == spec.order.key.app) {
         let paths = spec.config.instance(key);
         all.extend(paths.services()?);
         all.push(paths);
     }
+
     Ok(all.into_iter().filter_map(mount).collect())
 }
 
@@ -147,9 +157,11 @@ fn layers(roots: &Tree, name: &str, first_id: u32) -> io::Result<[File; 2]> {
         let (_same, to) = roots.entry(unused)?;
         fs::rename(from, to)?;
     }
+
     let upper = roots.make_dirs(format!("{name}/{UPPER}"))?;
     if upper.metadata()?.uid() == 0 {
         fchown(&upper, Some(first_id), Some(first_id))?;
     }
+
     Ok([upper, roots.make_dirs(format!("{name}/work"))?])
 }

@@ -93,11 +93,13 @@ pub(crate) async fn unpack(spec: &Spec) -> io::Result<Sources> {
     let code =
         code.context(if is_image { "cannot unpack the image" } else { "cannot unpack the package" })?;
     disk::create(spec).await.context("cannot create the instance's disk")?;
+
     let mut added_root = None;
     if !is_image && let Some((digest, archive)) = spec.order.root.zip(spec.inputs.root.as_ref()) {
         let root = unpack_root(&spec.config, digest, archive).await;
         added_root = Some(root.context("cannot unpack the runtime")?);
     }
+
     Ok(Sources { code, added_root })
 }
 
@@ -109,6 +111,7 @@ fn select_code(spec: &Spec, code: PathBuf) -> io::Result<(Content, PathBuf, Opti
     {
         return Ok((Content::OwnedImage, dir, Some(image)));
     }
+
     let content = Content::of_code(&spec.order);
     let image = read_json(&code.join("config.json"))?;
     Ok((if content == Content::Bundle { Content::Package } else { content }, code, image))
@@ -123,6 +126,7 @@ pub(crate) fn prepare(spec: &Spec, sources: Sources) -> io::Result<Filesystem> {
     let root_dir = paths.root();
     let is_image = content != Content::Package;
     fs::create_dir(&root_dir)?;
+
     let kept = if order.work != Work::Stage { kept_root::name(order, image.as_ref()) } else { None };
     let lock = kept.map(|name| kept_root::mount(spec, &name, &code.join("tree"), image.as_ref())).transpose();
     let lock = lock.context("cannot mount the image's files from the share")?;
@@ -131,6 +135,7 @@ pub(crate) fn prepare(spec: &Spec, sources: Sources) -> io::Result<Filesystem> {
     } else if let Some(root) = &added_root {
         overlay(&paths, &root.join("tree"), &root_dir, 0)?;
     }
+
     let root = Tree::rooted(&root_dir, None)?;
     let stated_user = image.as_ref().and_then(|image| image.user.as_deref()).unwrap_or_default();
     let account = (content == Content::OwnedImage).then(|| Account::find(&root, stated_user)).transpose()?;
@@ -138,28 +143,34 @@ pub(crate) fn prepare(spec: &Spec, sources: Sources) -> io::Result<Filesystem> {
         &root_dir,
         Some(spec.first_id + account.as_ref().map_or(USER, |account| account.user.uid)),
     )?;
+
     // An image's root user may change the image's system directories.
     let administrator = account.as_ref().map(|_| spec.first_id);
     let system = Tree::rooted(&root_dir, administrator)?;
     let has_node_root = !is_image && added_root.is_none();
     create_directories(&root, &system, administrator)?;
+
     let binds = if has_node_root { link_node(&paths, &root)? } else { lend_msmtp(&root)? };
     write_etc(spec, &system, image.as_ref())?;
+
     if is_image {
         zone::lend(&spec.order, &system).context("cannot give the image its time zone")?;
     }
     if account.is_none() {
         add_user(spec, &root)?;
     }
+
     let code_dir = match &image {
         Some(image) => format!("/{}", relative(image.working_dir.as_deref().unwrap_or("/"))?.display()),
         None => CODE_DIR.to_owned(),
     };
+
     if is_image {
         own.make_dirs(&code_dir)?;
     } else {
         overlay(&paths, &code.join("tree"), &through(&root.force_dir(CODE_DIR)?), spec.owner())?;
     }
+
     let platform = Tree::without_links(&root_dir.join(relative(PLATFORM_DIR)?), None)?;
     let programs = Tree::rooted(if has_node_root { Path::new("/") } else { &root_dir }, None)?;
     let root_image = added_root.map(|dir| read_json::<ImageConfig>(&dir.join("config.json"))).transpose()?;
@@ -175,11 +186,14 @@ pub(crate) fn prepare(spec: &Spec, sources: Sources) -> io::Result<Filesystem> {
         code_dir,
         programs,
     };
+
     filesystem.platform.write("init", "", 0o755)?;
     filesystem.binds.push(Bind { from: INIT.into(), to: format!("{PLATFORM_DIR}/init") });
+
     for path in &order.program.writable {
         filesystem.make_writable(spec, path).context(format_args!("cannot make {path} writable"))?;
     }
+
     Ok(filesystem)
 }
 
@@ -187,6 +201,7 @@ fn create_directories(root: &Tree, system: &Tree, administrator: Option<u32>) ->
     for path in ["proc", "dev", "sys", "sys/fs", "sys/fs/cgroup", "etc", "var"] {
         system.force_dir(path)?;
     }
+
     for path in ["run", "tmp", "var/tmp"] {
         let dir = system.force_dir(path)?;
         // Init systems check the owner and the mode of an image's /run.
@@ -196,12 +211,15 @@ fn create_directories(root: &Tree, system: &Tree, administrator: Option<u32>) ->
         fchown(&dir, administrator.or(Some(0)), administrator.or(Some(0)))?;
         dir.set_permissions(fs::Permissions::from_mode(0o1777))?;
     }
+
     let (_run, platform) = root.entry(PLATFORM_DIR)?;
     remove_any(&platform)?;
     root.make_dirs(PLATFORM_DIR)?;
+
     if root.list("var/run").is_empty() {
         root.link("var/run", "/run")?;
     }
+
     Ok(())
 }
 
@@ -209,20 +227,24 @@ fn create_directories(root: &Tree, system: &Tree, administrator: Option<u32>) ->
 pub(crate) fn hosts(spec: &Spec) -> String {
     let mut hosts = "127.0.0.1 localhost sandbox\n::1 localhost\n".to_owned();
     hosts += &bridge::hosts(&spec.order);
+
     let relay = bridge::relay_address(&spec.order);
     let is_name =
         |host: &&String| host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
     for host in spec.order.hosts.iter().filter(is_name).filter(|host| *host != "localhost") {
         hosts += &format!("{} {host}\n", relay.unwrap_or(OWN_ADDRESS));
     }
+
     let former = spec.order.databases.values().flat_map(|binding| &binding.former_hosts).filter(is_name);
     for host in former.filter(|host| host.parse::<std::net::IpAddr>().is_err()) {
         hosts += &format!("{} {host}\n", relay.unwrap_or(std::net::Ipv4Addr::LOCALHOST));
     }
+
     // The bridge has these names for the services of a Compose file.
     if relay.is_none() && !spec.order.databases.is_empty() {
         hosts.extend(spec.order.program.database_hosts.iter().map(|host| format!("127.0.0.1 {host}\n")));
     }
+
     // Add the entries of a Compose file's `extra_hosts`.
     let extra = spec
         .order
@@ -234,6 +256,7 @@ pub(crate) fn hosts(spec: &Spec) -> String {
     {
         hosts += &format!("{address} {host}\n");
     }
+
     hosts
 }
 
@@ -248,6 +271,7 @@ fn write_etc(spec: &Spec, root: &Tree, image: Option<&ImageConfig>) -> io::Resul
         resolver.extend(servers.map(|server| format!("nameserver {}\n", server.gateway)));
         resolver.extend((!card.domain.is_empty()).then(|| format!("search {}\n", card.domain)));
     }
+
     let switch = "passwd: files\ngroup: files\nhosts: files dns\n";
     let hostname = format!("{}\n", spec.hostname());
     for (name, text) in
@@ -260,6 +284,7 @@ fn write_etc(spec: &Spec, root: &Tree, image: Option<&ImageConfig>) -> io::Resul
             root.write(path, text, 0o644)?;
         }
     }
+
     Ok(())
 }
 
@@ -272,12 +297,14 @@ fn add_user(spec: &Spec, root: &Tree) -> io::Result<()> {
         ),
         ("etc/group", "root:x:0:\nnogroup:x:65534:\n", format!("user:x:{USER}:")),
     ];
+
     for (path, default, user) in accounts {
         let known = root.read(path).unwrap_or_else(|_| default.to_owned());
         if !known.lines().any(|line| line.split(':').nth(2) == Some(&USER.to_string())) {
             root.write(path, format!("{}\n{user}\n", known.trim_end()), 0o644)?;
         }
     }
+
     Ok(())
 }
 
@@ -301,10 +328,12 @@ impl Filesystem {
         if self.root.file(&path).is_ok() {
             return Err(io::Error::other("it is a file; name its directory"));
         }
+
         let dir = match self.image.is_none() && path.starts_with(relative(CODE_DIR)?) {
             true => Tree::without_links(&root, Some(spec.owner()))?.force_dir(&path)?,
             false => self.own.make_dirs(&path)?,
         };
+
         let real = fs::read_link(through(&dir))?;
         let real = real.strip_prefix(fs::canonicalize(root)?).map_err(io::Error::other)?;
         let bound = self.binds.iter().map(|bind| bind.to.trim_start_matches('/'));
@@ -323,12 +352,14 @@ impl Filesystem {
         if is_temporary(Path::new(path)) {
             return Ok(());
         }
+
         let dir = self.own.dir(self.directory(spec, path)?)?;
         // Keep the directory's owner if the process runs as the root user: it can write there anyway, and may
         // later switch to the user that owns the directory.
         if self.user().uid != 0 {
             self.own.give(&dir);
         }
+
         Ok(())
     }
 
@@ -344,9 +375,11 @@ impl Filesystem {
             let share = spec
                 .share_dir(mount.share)
                 .context(format_args!("cannot mount a share at {}", mount.path))?;
+
             // Open the directory with the share's initial contents now, because mounting the share over it hides its files.
             let seed = self.root.dir(&path)?;
             let keeps_owners = self.account.is_some() && spec.order.local_share() == Some(mount.share);
+
             // Transfer the share's files to the image's user, unless that is the root user, who can write
             // them anyway and may have given files to user 1000 on purpose.
             let has_heir = keeps_owners && ![0, USER].contains(&uid);
@@ -364,6 +397,7 @@ impl Filesystem {
             };
             jobs.push((job, seed));
         }
+
         jobs.sort_by(|a, b| a.0.path.cmp(&b.0.path));
         let mut mounted = Vec::new();
         for (job, _seed) in jobs {
@@ -374,6 +408,7 @@ impl Filesystem {
                 .context(format_args!("cannot mount a share at /{}", path.display()))?;
             mounted.push(path);
         }
+
         Ok(mounted)
     }
 }

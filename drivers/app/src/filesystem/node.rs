@@ -38,17 +38,20 @@ pub(super) fn link_node(paths: &Paths, root: &Tree) -> io::Result<Vec<Bind>> {
     }
     root.link("etc/os-release", "/usr/lib/os-release")?;
     root.link("etc/localtime", "/usr/share/zoneinfo/Etc/UTC")?;
+
     // Make a bind mount of /usr without its submounts, such as a partition for /usr/local. runc cannot leave
     // those out, because it runs in a user namespace.
     let usr = paths.disk().join("usr");
     fs::create_dir(&usr)?;
     mount_bind("/usr", &usr)?;
     mount_change(&usr, MountPropagationFlags::PRIVATE)?;
+
     // Mount an overlay of /usr/sbin, to add the link `sendmail`.
     let sbin = paths.disk().join("sbin");
     fs::create_dir(&sbin)?;
     overlay(paths, Path::new("/usr/sbin"), &sbin, 0)?;
     Tree::rooted(&sbin, None)?.link("sendmail", &format!("{PLATFORM_DIR}/bin/sendmail"))?;
+
     let mut binds = vec![Bind { from: usr, to: "/usr".into() }, Bind { from: sbin, to: "/usr/sbin".into() }];
     for path in NODE_ETC.iter().flat_map(|pattern| matches(Path::new("/etc"), pattern)) {
         if path.is_dir() {
@@ -66,6 +69,7 @@ fn matches(dir: &Path, pattern: &str) -> Vec<PathBuf> {
     if pattern.is_empty() {
         return dir.exists().then(|| dir.to_owned()).into_iter().collect();
     }
+
     let (first, rest) = pattern.split_once('/').unwrap_or((pattern, ""));
     let Some(prefix) = first.strip_suffix('*') else { return matches(&dir.join(first), rest) };
     let names = scp_host::file::names(dir).unwrap_or_default();
@@ -84,13 +88,16 @@ pub(super) fn lend_msmtp(root: &Tree) -> io::Result<Vec<Bind>> {
     let msmtp = Path::new("/usr/bin/msmtp");
     let loader = matches(&libraries, "ld-linux*").pop();
     let Some(loader) = loader.filter(|_| msmtp.exists() && !root.has(msmtp)) else { return Ok(Vec::new()) };
+
     let lent = format!("{PLATFORM_DIR}/node");
     let loader = loader.file_name().unwrap_or_default().display();
     root.make_dirs(format!("{lent}/lib"))?;
     root.write(format!("{lent}/msmtp"), "", 0o755)?;
+
     let script =
         format!("#!/bin/sh\nexec {lent}/lib/{loader} --library-path {lent}/lib {lent}/msmtp \"$@\"\n");
     root.write(format!("{PLATFORM_DIR}/bin/msmtp"), script, 0o755)?;
+
     Ok(vec![
         Bind { from: libraries, to: format!("{lent}/lib") },
         Bind { from: msmtp.into(), to: format!("{lent}/msmtp") },

@@ -35,14 +35,17 @@ pub(crate) fn retain(
         if digest_in(&name).is_some_and(|digest| kept.contains(&digest)) {
             continue;
         }
+
         if is_root(&name) {
             ignore_missing(fs::remove_file(markers.join(format!("{name}.lock"))))?;
         }
+
         // The markers of release 0.4 have no extension.
         ignore_missing(fs::remove_file(markers.join(&name)))?;
         make_private_dir(&config.data.join("trash"))?;
         fs::rename(config.data.join("unpacked").join(&name), config.data.join("trash").join(&name))?;
     }
+
     Ok(())
 }
 
@@ -62,6 +65,7 @@ fn track_tree(shredder: &Shredder, top: &Path) -> io::Result<()> {
             Err(error) if error.kind() == io::ErrorKind::InvalidFilename => None,
             seen => seen?,
         };
+
         match seen {
             Some(seen) if seen.is_dir() => {
                 pending.extend(fs::read_dir(&path)?.flatten().map(|entry| entry.path()));
@@ -70,5 +74,6 @@ fn track_tree(shredder: &Shredder, top: &Path) -> io::Result<()> {
             None => {}
         }
     }
+
     Ok(())
 }

@@ -217,6 +217,7 @@ pub(super) async fn unpacked(
             Content::Image => Job::ApplyLayers,
             Content::OwnedImage => Job::ApplyOwnedLayers,
         };
+
         let settings = apply(transfer(&dir.join("layout"), "tree")).run(config).await?;
         fs::write(dir.join("config.json"), settings)?;
         remove_in_background(dir.join("layout")).await
@@ -263,6 +264,7 @@ pub(crate) fn image_of(bundle: &Path, service: &Service) -> io::Result<Option<(P
 async fn split_bundle(config: &Config, first_id: u32, dir: &Path) -> io::Result<()> {
     let layout = dir.join("layout");
     let mut images = Vec::new();
+
     // Do not follow symlinks, because a tenant can upload the bundle.
     let files = Tree::without_links(&layout, None)?;
     for name in files.list(IMAGES).into_iter().take(SERVICES_MAX) {
@@ -270,6 +272,7 @@ async fn split_bundle(config: &Config, first_id: u32, dir: &Path) -> io::Result<
         files.dir(&path)?;
         images.push(unpack_image(config, first_id, layout.join(&path), dir.join(&path)));
     }
+
     for result in futures::future::join_all(images).await {
         result?;
     }

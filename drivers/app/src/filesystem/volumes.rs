@@ -73,6 +73,7 @@ fn mounts_of(name: &Name, service: &Service, image: &ImageConfig) -> io::Result<
             mounts.insert(target, Mount { source, is_seeded: true, is_read_only: false });
         }
     }
+
     for (target, mount) in &service.mounts {
         let target = relative(target)?;
         let (source, is_seeded) = match &mount.source {
@@ -102,6 +103,7 @@ fn usages(spec: &Spec, bundle: &Path) -> io::Result<Vec<Usage>> {
             all.extend(mount.source.map(|source| Usage { source, seed, writer }));
         }
     }
+
     Ok(all)
 }
 
@@ -111,17 +113,20 @@ pub(crate) async fn create(spec: &Spec, bundle: &Path) -> io::Result<()> {
     let usages = usages(spec, bundle)?;
     let paths = spec.paths();
     let empty = Tree::without_links(&paths.disk(), None)?.make_dirs("empty")?;
+
     let is_empty = |dir: &File| fs::read_dir(through(dir)).is_ok_and(|mut entries| entries.next().is_none());
     let sources: BTreeSet<&PathBuf> = usages.iter().map(|usage| &usage.source).collect();
     for source in sources {
         let seeds =
             usages.iter().filter(|usage| usage.source == *source).filter_map(|usage| usage.seed.as_ref());
         let seed = seeds.min_by_key(|dir| is_empty(dir));
+
         let writers: BTreeSet<(u32, u32)> = usages
             .iter()
             .filter(|usage| usage.source.starts_with(source))
             .filter_map(|usage| usage.writer)
             .collect();
+
         // If only one user writes to the volume, transfer its files to that user. The root user is exempt,
         // because it may have given files to user 1000 on purpose.
         let heir = writers.first().filter(|it| writers.len() == 1 && ![0, USER].contains(&it.0));
@@ -138,6 +143,7 @@ pub(crate) async fn create(spec: &Spec, bundle: &Path) -> io::Result<()> {
         };
         Job::SeedShare(job).run(&spec.config).await.context("cannot prepare the source of a mount")?;
     }
+
     Ok(())
 }
 
@@ -149,6 +155,7 @@ pub(crate) fn mount(spec: &Spec, image: &ImageConfig) -> io::Result<()> {
     let share = Tree::without_links(&paths.local_share(), None)?;
     let root = Tree::rooted(&paths.root(), Some(spec.first_id))?;
     let mut mounts = mounts_of(name, service, image)?;
+
     let mut read_only = Vec::new();
     let all = relative(VOLUMES_DIR)?;
     let source = PathBuf::from(directory_of(VOLUMES_DIR));
@@ -156,19 +163,23 @@ pub(crate) fn mount(spec: &Spec, image: &ImageConfig) -> io::Result<()> {
     if matches!(order.work, Work::Terminal { .. }) && is_free && share.has(&source) {
         mounts.insert(all, Mount { source: Some(source), is_seeded: false, is_read_only: false });
     }
+
     for (target, mount) in mounts {
         let source = mount.source.map(|path| open(&share, &path)).transpose();
         let mounted = source.and_then(|source| attach(spec, &root, source, &target));
         let mounted = mounted.context(format_args!("cannot mount /{}", target.display()))?;
         read_only.extend(mount.is_read_only.then_some(mounted));
     }
+
     if service.is_read_only {
         read_only.push(root.dir("")?);
     }
+
     // Make mounts read-only last, because mount points may have to be created in them.
     for mounted in read_only {
         mount_remount(through(&mounted), MountFlags::BIND | MountFlags::RDONLY | FLAGS, "")?;
     }
+
     Ok(())
 }
 
@@ -192,6 +203,7 @@ fn remove_other_mount_point(root: &Tree, target: &Path, is_file: bool) {
 fn attach(spec: &Spec, root: &Tree, source: Option<File>, target: &Path) -> io::Result<File> {
     let is_file = source.as_ref().map(File::metadata).transpose()?.is_some_and(|metadata| metadata.is_file());
     remove_other_mount_point(root, target, is_file);
+
     if is_file && !root.has(target) {
         let (_dir, entry) = root.entry(target)?;
         match File::create_new(entry) {
@@ -201,11 +213,13 @@ fn attach(spec: &Spec, root: &Tree, source: Option<File>, target: &Path) -> io::
             Err(error) => return Err(error),
         }
     }
+
     let point = if is_file { root.file(target)? } else { root.make_dirs(target)? };
     let real = fs::read_link(through(&point))?;
     if is_reserved(real.strip_prefix(fs::canonicalize(spec.paths().root())?).map_err(io::Error::other)?) {
         return Err(io::Error::other("the platform provides that path; choose another"));
     }
+
     match source {
         Some(source) => mount_bind(through(&source), through(&point))?,
         None => {
@@ -215,6 +229,7 @@ fn attach(spec: &Spec, root: &Tree, source: Option<File>, target: &Path) -> io::
             rustix::mount::mount("tmpfs", through(&point), "tmpfs", FLAGS, options.as_c_str())?;
         }
     }
+
     let mounted = open(root, target)?;
     // Make the mount private, or nested mounts could propagate to other mounts of the same source.
     mount_change(through(&mounted), MountPropagationFlags::PRIVATE)?;

@@ -96,6 +96,7 @@ pub(super) fn extract(reader: impl Read, kind: Kind, budget: &mut Budget) -> io:
         let mut entry = entry?;
         budget.charge(entry.size())?;
         allowed.set(entry.size() + HEADER_BYTES_MAX);
+
         let path = Path::new("/").join(relative(entry.path()?)?);
         let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else { continue };
         match name.to_str().and_then(|name| name.strip_prefix(WHITEOUT)).filter(|_| kind != Kind::Plain) {
@@ -107,10 +108,12 @@ pub(super) fn extract(reader: impl Read, kind: Kind, budget: &mut Budget) -> io:
                 if kind != Kind::Plain {
                     in_layer.extend(path.ancestors().map(Path::to_owned));
                 }
+
                 // Charge the budget for parent directories that have no archive entry, because they take
                 // space too.
                 let missing = parent.ancestors().take_while(|dir| !dir.exists()).count();
                 (0..missing).try_for_each(|_| budget.charge(0))?;
+
                 let created = fs::create_dir_all(parent).and_then(|()| create(&mut entry, &path));
                 created.and_then(|()| {
                     if kind == Kind::OwnedLayer { set_owner(entry.header(), &path) } else { Ok(()) }
@@ -118,9 +121,11 @@ pub(super) fn extract(reader: impl Read, kind: Kind, budget: &mut Budget) -> io:
             }
         }
         .context(path.display())?;
+
         io::copy(&mut entry, &mut io::sink())?;
         allowed.set(HEADER_BYTES_MAX);
     }
+
     Ok(())
 }
 
@@ -154,6 +159,7 @@ fn set_owner(header: &Header, path: &Path) -> io::Result<()> {
         EntryType::Symlink => None,
         _ => return Ok(()),
     };
+
     let [uid, gid] = [header.uid(), header.gid()].map(|id| Some(sandbox_id(id.unwrap_or_default())));
     lchown(path, uid, gid)?;
     kept_bits
@@ -176,6 +182,7 @@ fn remove_earlier(dir: &Path, in_layer: &HashSet<PathBuf>) -> io::Result<()> {
 pub(super) fn pack(transfer: &Transfer) -> io::Result<()> {
     let file = File::create(&transfer.to)?;
     confine(&transfer.from, transfer.owner)?;
+
     let mut archive = Builder::new(zstd::Encoder::new(file, zstd::DEFAULT_COMPRESSION_LEVEL)?);
     let mut budget = Budget::new(transfer.mib_max);
     let mut pending = vec![PathBuf::new()];
@@ -191,6 +198,7 @@ pub(super) fn pack(transfer: &Transfer) -> io::Result<()> {
             }
         }
     }
+
     archive.into_inner()?.finish().map(drop)
 }
 
@@ -201,6 +209,7 @@ fn append(archive: &mut Builder<impl io::Write>, path: &Path, metadata: &fs::Met
     header.set_uid(0);
     header.set_gid(0);
     header.set_size(0);
+
     if metadata.is_symlink() {
         header.set_entry_type(EntryType::Symlink);
         archive.append_link(&mut header, path, fs::read_link(path)?)

@@ -58,10 +58,12 @@ impl ImageConfig {
             self.entrypoint = Some(entrypoint).filter(|words| *words != [""]);
             self.cmd = None;
         }
+
         self.cmd = service.command.or(self.cmd);
         self.user = service.user.or(self.user);
         self.working_dir = service.working_dir.or(self.working_dir);
         self.stop_signal = service.stop_signal.or(self.stop_signal);
+
         let stated = service.check;
         let own = self.healthcheck.unwrap_or_default();
         let time = |ms: u32, own_ns: i64| if ms == 0 { own_ns } else { i64::from(ms) * 1_000_000 };
@@ -145,6 +147,7 @@ fn parts(layout: &Tree) -> io::Result<Parts> {
         let images: Vec<Parts> = parse(layout, "manifest.json")?;
         return images.into_iter().next().ok_or_else(|| io::Error::other("manifest.json lists no image"));
     }
+
     let mut document: Document = parse(layout, "index.json")?;
     for _ in 0..INDEX_DEPTH_MAX {
         if let Some(config) = &document.config {
@@ -153,12 +156,14 @@ fn parts(layout: &Tree) -> io::Result<Parts> {
                 layers: document.layers.iter().map(Descriptor::path).collect(),
             });
         }
+
         let fits = |descriptor: &&Descriptor| {
             descriptor.platform.as_ref().is_none_or(|platform| platform.architecture == architecture())
         };
         let Some(next) = document.manifests.iter().find(fits) else { break };
         document = parse(layout, &next.path())?;
     }
+
     Err(io::Error::other(format!("index.json lists no image for {}", architecture())))
 }
 
@@ -173,6 +178,7 @@ pub(crate) fn describe(layout: &Tree) -> io::Result<(Parts, ImageConfig)> {
     if parts.layers.len() > LAYERS_MAX {
         return Err(io::Error::other(format!("it has more than {LAYERS_MAX} layers")));
     }
+
     Ok((parts, config.unwrap_or_default()))
 }
 
@@ -185,13 +191,16 @@ pub(super) fn apply_layers(transfer: &Transfer, kind: Kind) -> io::Result<String
     let layers = layers?;
     let mut budget = Budget::new(transfer.mib_max);
     let reference = layout.read(REFERENCE_FILE).ok().map(|text| text.trim().to_owned());
+
     let id = Sha256::digest(layout.read(&parts.config)?)
         .iter()
         .take(6)
         .map(|byte| format!("{byte:02x}"))
         .collect();
+
     drop(layout);
     enter(transfer, kind)?;
+
     for layer in layers {
         let mut layer = BufReader::new(layer);
         match layer.fill_buf()? {
@@ -200,5 +209,6 @@ pub(super) fn apply_layers(transfer: &Transfer, kind: Kind) -> io::Result<String
             _ => extract(layer, kind, &mut budget),
         }?;
     }
+
     Ok(serde_json::to_string(&ImageConfig { reference, id: Some(id), ..config })?)
 }

@@ -38,10 +38,12 @@ impl AttachShare {
         let at = File::open(&self.at)?;
         let users = user_namespace(&id_map(self.share.owner, self.first_id))?;
         enter(&servers)?;
+
         let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
         let mount = open_tree(CWD, &self.share.path, flags)?;
         enter(&own)?;
         map_ids(&mount, &users).context("cannot map its user ids, which needs Linux 5.12")?;
+
         let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH | MoveMountFlags::MOVE_MOUNT_T_EMPTY_PATH;
         Ok(move_mount(&mount, "", &at, "", flags)?)
     }
@@ -68,6 +70,7 @@ fn id_map(owner: u32, first_id: u32) -> String {
 pub(super) fn user_namespace(map: &str) -> io::Result<File> {
     let mut command = Command::new("unshare");
     command.args(["--user", "sh", "-c", "echo; read -r _"]).stdin(Stdio::piped()).stdout(Stdio::piped());
+
     let mut child = command.spawn().context("cannot run unshare")?;
     let mut output = child.stdout.take().expect("its output is a pipe");
     let path = |name: &str| format!("/proc/{}/{name}", child.id());
@@ -87,8 +90,10 @@ fn map_ids(mount: &OwnedFd, users: &File) -> io::Result<()> {
         propagation: libc::MS_PRIVATE,
         userns_fd: users.as_raw_fd() as u64,
     };
+
     let mount = mount.as_raw_fd();
     let size = size_of_val(&attributes);
+
     // SAFETY: both descriptors are open, and the kernel only reads the path and `size` bytes of `attributes`.
     let result = unsafe {
         libc::syscall(

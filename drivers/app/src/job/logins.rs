@@ -82,5 +82,6 @@ fn relevant_files() -> BTreeMap<String, String> {
             }
         }
     }
+
     files
 }

@@ -121,6 +121,7 @@ pub(crate) fn main(job: &str) -> io::Result<()> {
         Job::FindUnusedPaths { package, document_root, owner } => confine(&package, owner)
             .and_then(|()| Ok(serde_json::to_string(&unused_paths("/".as_ref(), &document_root))?)),
     };
+
     Ok(serde_json::to_writer(io::stdout(), &result.map_err(|error| error.to_string()))?)
 }
 

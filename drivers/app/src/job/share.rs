@@ -58,11 +58,13 @@ impl MountShare {
             }
             opened => opened,
         }?;
+
         if let Some(heir) = self.heir
             && source.metadata()?.uid() == self.owner
         {
             self.hand_over(&share, &directory, heir).context("cannot give the files to the image's user")?;
         }
+
         Ok(source)
     }
 
@@ -84,21 +86,25 @@ impl MountShare {
             // directory that another instance has created.
             return share.make_dirs(directory).map(drop);
         }
+
         let temporary = directory.with_file_name(format!(".scp-seed-{}", self.epoch));
         let (parent, from) = share.entry(&temporary)?;
         let (_parent, to) = share.entry(directory)?;
         remove_any(&from)?;
         self.copy(&self.seed, share, &temporary)?;
+
         if self.keeps_owners {
             // The share is local, so one `syncfs` covers all of an image's thousands of files.
             rustix::fs::syncfs(&parent)?;
         }
+
         let renamed = match renameat_with(CWD, &from, CWD, &to, RenameFlags::NOREPLACE) {
             // NFS lacks the no-replace flag. A plain rename is safe too: it fails if another instance won,
             // because that directory is not empty.
             Err(Errno::INVAL | Errno::NOSYS | Errno::NOTSUP) => rustix::fs::rename(&from, &to),
             renamed => renamed,
         };
+
         match renamed {
             Ok(()) => sync(&parent),
             Err(Errno::EXIST | Errno::NOTEMPTY) => remove_any(&from),
@@ -126,6 +132,7 @@ impl MountShare {
                 self.finish(&file, &metadata)?;
             }
         }
+
         self.finish(&dir, &fs::metadata(from)?)
     }
 
@@ -153,6 +160,7 @@ impl MountShare {
                 lchown(entry.path(), uid, gid)?;
             }
         }
+
         if dir.metadata()?.uid() == self.owner { fchown(&dir, uid, gid) } else { Ok(()) }
     }
 }

@@ -34,6 +34,7 @@ pub(super) fn uses_javax(war: &Path) -> io::Result<bool> {
             break;
         }
     }
+
     Ok(votes.javax > votes.jakarta)
 }
 
@@ -42,6 +43,7 @@ pub(super) fn extract(war: &Path, dirs: &[PathBuf]) -> io::Result<()> {
     if dirs.is_empty() || war.is_dir() {
         return Ok(());
     }
+
     let mut zip = ZipArchive::new(File::open(war)?)?;
     for index in 0..zip.len() {
         let mut file = zip.by_index(index)?;
@@ -51,6 +53,7 @@ pub(super) fn extract(war: &Path, dirs: &[PathBuf]) -> io::Result<()> {
             io::copy(&mut file, &mut File::create(path)?)?;
         }
     }
+
     Ok(())
 }
 
@@ -81,6 +84,7 @@ impl Votes {
         if self.read_bytes > READ_BYTES_MAX || !extensions.iter().any(|extension| name.ends_with(extension)) {
             return Ok(());
         }
+
         let mut bytes = Vec::new();
         self.read_bytes += file.take(FILE_BYTES_MAX).read_to_end(&mut bytes)? as u64;
         if name.ends_with(".jar") {
@@ -88,12 +92,14 @@ impl Votes {
             let _ = self.count_zip(Cursor::new(bytes), &[".class"]);
             return Ok(());
         }
+
         let text = String::from_utf8_lossy(&bytes);
         let names = |api: &str| {
             ["/servlet", ".servlet", "/ws/rs", "/faces", ".faces"]
                 .iter()
                 .any(|suffix| text.contains(&format!("{api}{suffix}")))
         };
+
         self.javax += u64::from(names("javax"));
         self.jakarta += u64::from(names("jakarta"));
         Ok(())

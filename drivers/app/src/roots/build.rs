@@ -71,6 +71,7 @@ impl Instances {
         let trusted = outbound::trusted_bundle(None);
         options.extend(trusted.as_ref().map(|_| format!("Acquire::https::CaInfo \"/tmp/{CA_FILE}\";")));
         self.make_dirs()?;
+
         let options = options.iter().map(|line| format!("--aptopt={line}"));
         let arguments = options.chain(recipe.mmdebstrap_arguments(&root.packages, mirror)).collect();
         let dir = self.config.data.join("build");
@@ -82,10 +83,12 @@ impl Instances {
 /// Returns apt's proxy options, and the loopback port that they refer to.
 async fn proxy_options(mirror: Option<&str>) -> io::Result<(Vec<String>, Option<Loopback>)> {
     const NAMES: [&str; 2] = ["Acquire::http::Proxy", "Acquire::https::Proxy"];
+
     let Some(proxy) = outbound::setting() else {
         let own = program::run(Command::new("apt-config").args(["dump", "--no-empty"]).args(NAMES)).await?;
         return Ok((own.lines().map(str::to_owned).collect(), None));
     };
+
     let mirror = mirror.and_then(|url| Url::parse(url).ok());
     let domain = mirror.as_ref().and_then(Url::host_str).unwrap_or("debian.org");
     let forwarder = proxy.serves(domain).then(|| Loopback::for_domain(proxy, domain)).transpose()?;
@@ -123,10 +126,12 @@ impl RootBuild {
         let path = self.dir.with_extension("tar.zst");
         let mut file = File::options().read(true).write(true).create(true).truncate(true).open(&path)?;
         fs::remove_file(path)?;
+
         let compressed = spawn_blocking(move || {
             zstd::stream::copy_encode(tar, &mut file, zstd::DEFAULT_COMPRESSION_LEVEL)?;
             file.rewind().map(|()| file)
         });
+
         let built = self.run(options, input.into()).await;
         let file = compressed.await?.context("cannot write the archive")?;
         built.map(|_| file)
@@ -136,25 +141,31 @@ impl RootBuild {
     async fn run(&self, options: &[&str], output: Stdio) -> io::Result<BTreeSet<String>> {
         self.clean().await?;
         fs::create_dir(&self.dir)?;
+
         if let Some(bundle) = &self.trusted {
             replace_public(&self.dir.join(CA_FILE), bundle.as_bytes())?;
         }
         chown(&self.dir, Some(FIRST_ID), Some(FIRST_ID))?;
+
         let mut command = Command::from(priority::background("unshare"));
         command.args(["--mount", "sh", "-c", ENTER, "sh"]).arg(&self.dir).args(options).args(&self.arguments);
+
         let is_proxy = |name: &std::ffi::OsStr| name.to_string_lossy().to_lowercase().ends_with("_proxy");
         command
             .env_clear()
             .env("PATH", "/usr/sbin:/usr/bin")
             .envs(std::env::vars_os().filter(|it| is_proxy(&it.0) && outbound::setting().is_none()));
+
         let child =
             command.stdin(Stdio::piped()).stdout(output).stderr(Stdio::piped()).kill_on_drop(true).spawn();
+
         // Drop `command`, which holds the output pipe open, so that the reader can see the end of the output.
         drop(command);
         let outcome = tokio::select! {
             outcome = follow(child?) => outcome,
             error = self.until_disk_is_low() => Err(error),
         };
+
         let cleaned = self.clean().await;
         outcome.and_then(|packages| cleaned.map(|()| packages))
     }
@@ -192,6 +203,7 @@ async fn follow(mut child: Child) -> io::Result<BTreeSet<String>> {
             errors.push(line.trim_start_matches("E: ").to_owned());
         }
     }
+
     match program::wait(child, program::Limit::PROGRESS).await?.status {
         status if status.success() => Ok(packages),
         status if errors.is_empty() => Err(io::Error::other(format!("mmdebstrap ended with {status}"))),

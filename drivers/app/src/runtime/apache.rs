@@ -34,9 +34,11 @@ pub(super) fn prepare(site: &Site, launch: &mut Launch) -> io::Result<()> {
         let name = &order.program.document_root;
         return Err(io::Error::other(format!("the package has no directory {name} to be its document root")));
     }
+
     let mut text = format!("Define PORT {PORT}\n");
     text.extend(MODULES.split(' ').map(load));
     text += &workers(site)?;
+
     let host = order.hosts.iter().find(|host| !host.contains('*')).map_or("localhost", String::as_str);
     // Include the scheme, so that Apache's own redirects keep it.
     text += &format!("ServerName {}\n", quoted(&format!("https://{host}:443")));
@@ -44,6 +46,7 @@ pub(super) fn prepare(site: &Site, launch: &mut Launch) -> io::Result<()> {
     text += &format!(
         "LimitRequestLine {HEADER_BYTES_MAX}\nLimitRequestFieldSize {HEADER_BYTES_MAX}\nLimitRequestFields {HEADERS_MAX}\n"
     );
+
     if let Some(file) = order.program.serving.as_ref().and_then(|serving| serving.login_file.as_ref()) {
         // This login is required in addition to any access rules of individual directories.
         text += &format!(
@@ -52,12 +55,14 @@ pub(super) fn prepare(site: &Site, launch: &mut Launch) -> io::Result<()> {
             quoted(&format!("{CODE_DIR}{}", url_path(file)?))
         );
     }
+
     text.extend(
         PROXY_HEADERS
             .iter()
             .chain(&USER_HEADERS)
             .map(|name| format!("RequestHeader unset {name} env=SCP_DIRECT\n")),
     );
+
     let (sections, served) = directories(site, &documents)?;
     text += &sections;
     text += &format!(
@@ -69,16 +74,20 @@ pub(super) fn prepare(site: &Site, launch: &mut Launch) -> io::Result<()> {
         }
     );
     launch.server = WebServer::Apache(served);
+
     if order.program.runtime == Runtime::Static && order.persistence.is_some() {
         // An earlier PHP release may have left files with passwords, such as `wp-config.php`.
         text += "<LocationMatch \"(?i)\\.(php|phtml)(/|$)\">\n  Require all denied\n</LocationMatch>\n";
     }
+
     if let Some(identity) = site.tls {
         let path = format!("{PLATFORM_DIR}/tls.pem");
         files.own.write(&path, &identity.pem, 0o400)?;
         text += &format!("{}SSLEngine on\nSSLCertificateFile {path}\n", load("ssl"));
     }
+
     files.platform.write("apache.conf", text, 0o644)?;
+
     // Remove Apache's pid file first, because a crash leaves a stale one.
     let command =
         format!("rm -f /run/apache2.pid; exec /usr/sbin/apache2 -f {PLATFORM_DIR}/apache.conf -DFOREGROUND");
@@ -101,10 +110,12 @@ fn workers(site: &Site) -> io::Result<String> {
             "StartServers 1\nServerLimit 4\nThreadsPerChild 32\nMaxRequestWorkers 128\nMinSpareThreads 4\n";
         return Ok(format!("{}{limits}DirectoryIndex index.html index.htm\n", load("mpm_event")));
     }
+
     let version =
         php::version(&site.files.programs).ok_or_else(|| io::Error::other("its root has no PHP"))?;
     let module = if version.starts_with("7.") { "php7_module" } else { "php_module" };
     let workers = (site.spec.order.memory_mib / WORKER_MIB).clamp(4, 256);
+
     // Keep-alive is off, because an idle connection would tie up a worker process.
     Ok(format!(
         "{}LoadModule {module} {}/libphp{version}.so\n\

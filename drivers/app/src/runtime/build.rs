@@ -79,6 +79,7 @@ pub(super) async fn prepare(site: &Site<'_>, registries: &Registries, launch: &m
             return Err(io::Error::other("an image cannot have a build command; build it into the image"));
         }
     };
+
     let variables = [
         ("PIP_INDEX_URL", &registries.pypi),
         ("npm_config_registry", &registries.npm),
@@ -86,13 +87,16 @@ pub(super) async fn prepare(site: &Site<'_>, registries: &Registries, launch: &m
         ("SCP_START_COMMAND", &program.command),
         ("SCP_BUILD_COMMAND", &program.build_command),
     ];
+
     for (name, value) in variables {
         if let Some(value) = value {
             launch.process.environment.entry(name.into()).or_insert_with(|| value.clone());
         }
     }
+
     let script = format!("{install}\nexec /bin/sh -c \"${{SCP_BUILD_COMMAND:-}}\"");
     launch.process.arguments = vec!["/bin/sh".into(), "-ec".into(), script];
+
     if program.is_composed() {
         launch.process.arguments.push("sh".into());
         launch
@@ -100,5 +104,6 @@ pub(super) async fn prepare(site: &Site<'_>, registries: &Registries, launch: &m
             .arguments
             .extend(program.images().into_iter().flat_map(|image| [image.to_owned(), image_dir(image)]));
     }
+
     Ok(())
 }

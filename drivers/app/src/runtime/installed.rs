@@ -52,6 +52,7 @@ fn installed(runtime: Runtime, node: &Tree) -> Option<String> {
         // Ruby never runs from the node's packages, because it needs a compiler, which servers should not have.
         Runtime::Java | Runtime::Ruby => false,
     };
+
     is_installed.then(String::new)
 }
 
@@ -65,6 +66,7 @@ pub fn runtimes() -> BTreeMap<Runtime, String> {
         let version = package.lines().find_map(|line| line.strip_prefix("Version: "))?;
         Some(version.rsplit(':').next()?.split(['-', '+', '~']).next()?.to_owned())
     };
+
     let found = Runtime::ALL.into_iter().filter_map(|runtime| Some((runtime, installed(runtime, &node)?)));
     found
         .map(|(runtime, series)| (runtime, version(runtime, &series).unwrap_or_else(|| "unknown".into())))
@@ -79,12 +81,14 @@ pub(crate) fn check(spec: &Spec) -> io::Result<()> {
         let why = "this server cannot pull images; as root on each server: apt install --no-install-recommends skopeo";
         return Err(io::Error::other(why));
     }
+
     let has_root = order.root.and(spec.inputs.root.as_ref()).is_some();
     let support =
         || AppSupport { runtimes: runtimes(), suite: Some(scp_host::os::suite()), ..Default::default() };
     if if has_root { Path::new(INIT).exists() } else { support().serves(program) } {
         return Ok(());
     }
+
     Err(io::Error::other(match program.root_spec().filter(|_| !has_root) {
         Some(root) if root.recipe().is_none() => {
             format!("the city has no runtime {root}; an administrator adds it: scpctl app runtime add {root}")

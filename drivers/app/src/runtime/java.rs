@@ -37,6 +37,7 @@ pub(super) async fn prepare(site: &Site<'_>, launch: &mut Launch) -> io::Result<
     let options = environment.entry("JAVA_OPTS".into()).or_default();
     // Put the defaults first, so that the application's options override them: the JVM uses the last value of a repeated option.
     *options = format!("-Xmx{heap_mib}m -XX:+ExitOnOutOfMemoryError -Djava.awt.headless=true {options}");
+
     let has = |name: &str| site.files.root.has(format!("{CODE_DIR}/{name}"));
     if !has("app.war") && has("app.jar") {
         // Spring Boot reads both variables. Quarkus and Micronaut read `PORT` if they are configured to.
@@ -46,18 +47,22 @@ pub(super) async fn prepare(site: &Site<'_>, launch: &mut Launch) -> io::Result<
         launch.process.arguments = shell("SERVER_PORT=$PORT exec java $JAVA_OPTS -jar app.jar");
         return Ok(Server::OwnServer);
     }
+
     if !has("app.war") && !has("WEB-INF") {
         return Err(io::Error::other(
             "the package has neither a WAR nor a JAR; push one, or give a start command",
         ));
     }
+
     configure_tomcat(site)?;
     let war = if has("app.war") { "app.war" } else { "." };
     environment.insert("CATALINA_BASE".into(), BASE.into());
+
     let deploy = match site.spec.order.persistence {
         Some(_) => deploy_persistent(site, war).await?,
         None => deploy(site, war).await?,
     };
+
     launch.process.arguments =
         shell(&format!("{deploy}CATALINA_OPTS=\"-Dscp.port=$PORT $CATALINA_OPTS\" exec {CATALINA} run"));
     launch.ready_path = Some(READY_PATH);
@@ -74,27 +79,33 @@ pub(super) async fn build_script(site: &Site<'_>, launch: &mut Launch) -> io::Re
         return Ok("");
     }
     let Some((_, war)) = war else { return Ok("") };
+
     if uses_javax(site, war, Vec::new()).await? {
         let tool = migration_tool(&site.files.programs);
         let tool = tool.ok_or_else(|| io::Error::other("the runtime lacks tomcat-jakartaee-migration"))?;
         launch.process.environment.insert("SCP_MIGRATION_TOOL".into(), tool);
     }
+
     Ok(include_str!("tomcat/build.sh"))
 }
 
 fn configure_tomcat(site: &Site) -> io::Result<()> {
     let own = &site.files.own;
+
     // Make Tomcat save its HTTP sessions in the home directory when it stops, so that the next instance loads them.
     let manager = format!("  <Manager pathname=\"{HOME_DIR}/{SESSIONS}/tomcat.ser\" />\n</Context>");
     let end = if site.spec.order.local_share().is_some() { &manager } else { "</Context>" };
     let context =
         include_str!("tomcat/context.xml").replace("READY_PATH", READY_PATH).replace("</Context>", end);
+
     for dir in ["conf", "lib", "logs", "temp", "work", "webapps", "webapps-javaee"] {
         own.make_dirs(format!("{BASE}/{dir}"))?;
     }
+
     let web = include_str!("tomcat/web.xml").replace("</web-app>", &(mime_mappings() + "</web-app>"));
     let serving = site.spec.order.program.serving.clone().unwrap_or_default();
     own.write(format!("{BASE}/conf/Catalina/localhost/rewrite.config"), private::tomcat(&serving), 0o644)?;
+
     let files = [
         ("server.xml", include_str!("tomcat/server.xml")),
         ("context.xml", &context),
@@ -102,9 +113,11 @@ fn configure_tomcat(site: &Site) -> io::Result<()> {
         ("catalina.properties", include_str!("tomcat/catalina.properties")),
         ("logging.properties", include_str!("tomcat/logging.properties")),
     ];
+
     for (name, text) in files {
         own.write(format!("{BASE}/conf/{name}"), text, 0o644)?;
     }
+
     migration_tool(&site.files.programs)
         .map_or(Ok(()), |tool| own.link(format!("{BASE}/lib/migration.jar"), &tool))
 }
@@ -132,7 +145,9 @@ async fn deploy_persistent(site: &Site<'_>, war: &str) -> io::Result<String> {
              command, or push with --instances and --shared",
         ));
     }
+
     site.files.own.link(format!("{BASE}/webapps/{}", context_name(site)), CODE_DIR)?;
+
     // Put Tomcat's base and working directory in the persistent home directory. Applications write files
     // there, which must be neither served nor lost.
     let links = ["conf", "lib", "temp", "webapps", "work"].map(|name| format!("{BASE}/{name}")).join(" ");
@@ -165,6 +180,7 @@ async fn deploy(site: &Site<'_>, war: &str) -> io::Result<String> {
     let mut shared = in_package.map(|mount| relative(&mount.path)).collect::<io::Result<Vec<_>>>()?;
     shared.sort();
     shared.dedup_by(|inner, outer| inner.starts_with(outer));
+
     let uses_javax = uses_javax(site, war, shared.clone()).await?;
     let context = context_name(site);
     if !shared.is_empty() && (uses_javax || war != ".") {
@@ -174,11 +190,13 @@ async fn deploy(site: &Site<'_>, war: &str) -> io::Result<String> {
         let arguments = shlex::try_join(arguments.iter().map(String::as_str)).map_err(io::Error::other)?;
         return Ok(format!("{PLATFORM_DIR}/expand-war {arguments} && "));
     }
+
     // Tomcat converts what is in this directory from `javax` to `jakarta` when it starts.
     let dir = if uses_javax { "webapps-javaee" } else { "webapps" };
     match war {
         "." => own.link(format!("{BASE}/{dir}/{context}"), CODE_DIR)?,
         _ => own.link(format!("{BASE}/{dir}/{context}.war"), &format!("{CODE_DIR}/{war}"))?,
     }
+
     Ok(String::new())
 }

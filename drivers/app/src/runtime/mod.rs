@@ -113,12 +113,14 @@ pub(crate) async fn prepare(spec: &Spec, files: &Filesystem, tls: Option<&Identi
     let prefix = url_path(&program.prefix)?;
     let site =
         Site { spec, files, tls, static_dirs: static_dirs(program, &prefix, &files.code_dir)?, prefix };
+
     let process = Process {
         arguments: Vec::new(),
         environment: environment(&site)?,
         directory: files.code_dir.clone(),
         user: files.user(),
     };
+
     let mut launch = Launch {
         process,
         port: PORT,
@@ -128,9 +130,11 @@ pub(crate) async fn prepare(spec: &Spec, files: &Filesystem, tls: Option<&Identi
         ready_path: None,
         server: WebServer::Own,
     };
+
     if program.runtime == Runtime::Php {
         php::configure(&site, &mut launch)?;
     }
+
     match &spec.order.work {
         Work::Web => match spec.order.own_service() {
             Some(own) => service(&site, own, &mut launch)?,
@@ -140,12 +144,14 @@ pub(crate) async fn prepare(spec: &Spec, files: &Filesystem, tls: Option<&Identi
         Work::Task { command } | Work::Terminal { command } => launch.process.arguments = shell(command),
         Work::Stage => {}
     }
+
     if !matches!(spec.order.work, Work::Build(_)) || !program.is_pulled() {
         launch.process.environment.retain(|name, _| !pull::VARIABLES.contains(&name.as_str()));
     }
     if !program.is_composed() {
         launch.process.environment.insert("PORT".into(), launch.port.to_string());
     }
+
     Ok(launch)
 }
 
@@ -158,6 +164,7 @@ fn static_dirs(program: &Program, prefix: &str, code_dir: &str) -> io::Result<Ve
         let dir = format!("/{}", relative(std::path::Path::new(code_dir).join(dir))?.display());
         dirs.push(StaticDir { url: if has_prefix { url } else { format!("{prefix}{url}") }, dir });
     }
+
     dirs.sort_by_key(|dir| std::cmp::Reverse(dir.url.len()));
     Ok(dirs)
 }
@@ -172,13 +179,16 @@ fn environment(site: &Site) -> io::Result<BTreeMap<String, String>> {
     defaults.extend(site.files.root_env.iter().filter_map(|pair| pair.split_once('=')));
     defaults.extend(order.env.get(scp_model::region::TIME_ZONE_VARIABLE).map(|zone| ("TZ", zone.as_str())));
     defaults.extend([("HOME", site.spec.home()), ("USER", "user")]);
+
     let trust = ["SSL_CERT_FILE", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE", "NODE_EXTRA_CA_CERTS", "PIP_CERT"];
     defaults.extend(trust.map(|name| (name, CA_BUNDLE)));
     // With GnuTLS, libldap ignores `SSL_CERT_FILE`.
     defaults.push(("LDAPTLS_CACERT", CA_BUNDLE));
+
     if matches!(order.work, Work::Terminal { .. }) {
         defaults.push(("TERM", "xterm"));
     }
+
     match order.program.runtime {
         Runtime::Python => {
             let workers = if order.memory_mib >= 256 { "2" } else { "1" };
@@ -197,14 +207,18 @@ fn environment(site: &Site) -> io::Result<BTreeMap<String, String>> {
         }
         Runtime::Static | Runtime::Php | Runtime::Java | Runtime::Oci => {}
     }
+
     let of_account = site.files.account.iter().flat_map(|account| &account.variables);
     defaults.extend(of_account.map(|(name, value)| (*name, value.as_str())));
+
     let of_image = site.files.image.iter().flat_map(|image| image.env.iter().flatten());
     defaults.extend(of_image.filter_map(|pair| pair.split_once('=')));
+
     let mut environment: BTreeMap<_, _> =
         defaults.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
     environment.extend(variables(&order.env, order.service.as_ref()));
     raise_header_limits(order.program.runtime, &mut environment);
+
     let first = match order.program.runtime {
         Runtime::Python => {
             // A package without dependencies has no virtual environment, so link the system's Python.
@@ -214,6 +228,7 @@ fn environment(site: &Site) -> io::Result<BTreeMap<String, String>> {
         Runtime::Node => format!("{}/node_modules/.bin:", site.files.code_dir),
         Runtime::Static | Runtime::Php | Runtime::Java | Runtime::Oci | Runtime::Ruby => String::new(),
     };
+
     let path: &mut String = environment.entry("PATH".into()).or_default();
     *path = format!("{first}{path}:{PLATFORM_DIR}/bin");
     Ok(environment)
@@ -233,6 +248,7 @@ fn raise_header_limits(runtime: Runtime, environment: &mut BTreeMap<String, Stri
         }
         Runtime::Static | Runtime::Php | Runtime::Java | Runtime::Oci | Runtime::Ruby => return,
     };
+
     let own = environment.remove(name).map(|own| format!(" {own}")).unwrap_or_default();
     environment.insert(name.into(), options + &own);
 }
@@ -266,6 +282,7 @@ async fn web(site: &Site<'_>, launch: &mut Launch) -> io::Result<()> {
             shell(command)
         }
     };
+
     let exposed =
         site.files.image.as_ref().and_then(|image| exposed_port(image, program)).filter(|port| *port != PORT);
     let is_needed =
@@ -275,14 +292,17 @@ async fn web(site: &Site<'_>, launch: &mut Launch) -> io::Result<()> {
         launch.front =
             Some(Front { prefix: site.prefix.clone(), strips_prefix, static_dirs: site.static_dirs.clone() });
     }
+
     let may_be_http = |port: &u16| ![PORT, launch.port].contains(port) && !OTHER_SERVICES.contains(port);
     let side_ports =
         site.files.image.iter().flat_map(|image| image.tcp_ports()).filter(may_be_http).collect();
     launch.side_ports = side_ports;
+
     if matches!(program.runtime, Runtime::Python | Runtime::Oci) && serves_http(program, launch.port) {
         // The peer is the visitor, from whom gunicorn and uvicorn would not accept `X-Forwarded-Proto`.
         launch.process.environment.entry("FORWARDED_ALLOW_IPS".into()).or_insert("*".into());
     }
+
     if program.runtime == Runtime::Python {
         let environment = &mut launch.process.environment;
         environment.entry("UVICORN_PORT".into()).or_insert(launch.port.to_string());
@@ -290,6 +310,7 @@ async fn web(site: &Site<'_>, launch: &mut Launch) -> io::Result<()> {
             environment.remove("SCRIPT_NAME");
         }
     }
+
     Ok(())
 }
 
@@ -301,12 +322,14 @@ fn service(site: &Site, service: &Service, launch: &mut Launch) -> io::Result<()
         Some(image) => entry_point(Some(image))?,
         None => service.command.clone().unwrap_or_default(),
     });
+
     if let Some(port) = service.http_port {
         let prefix = site.prefix.clone();
         let static_dirs = site.static_dirs.clone();
         launch.port = port;
         launch.front = Some(Front { prefix, strips_prefix: true, static_dirs });
     }
+
     Ok(())
 }
 

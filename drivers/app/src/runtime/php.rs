@@ -44,18 +44,21 @@ pub(super) fn configure(site: &Site, launch: &mut Launch) -> io::Result<()> {
         ("curl.cainfo", CA_BUNDLE),
     ];
     let mut settings = BTreeMap::from(defaults);
+
     // PHP ignores `TZ`. An application without a region keeps UTC, even if it sets that variable.
     let own_zone = order.env.get("TZ").filter(|zone| is_zone_name(zone));
     let zone = order.env.get(TIME_ZONE_VARIABLE).map(|zone| own_zone.unwrap_or(zone));
     settings.extend(zone.map(|zone| ("date.timezone", zone.as_str())));
     settings.extend(order.env.get(LOCALE_VARIABLE).map(|locale| ("intl.default_locale", locale.as_str())));
     settings.extend(order.program.php_settings.iter().map(|(name, value)| (&**name, &**value)));
+
     let for_web = format!("{PLATFORM_DIR}/php/web.php");
     if settings.contains_key(WEB_PREPEND) {
         let script = format!("<?php if (PHP_SAPI !== 'cli') require get_cfg_var('{WEB_PREPEND}');");
         site.files.platform.write("php/web.php", script, 0o644)?;
         settings.entry("auto_prepend_file").or_insert(&for_web);
     }
+
     let prepended = format!("{PLATFORM_DIR}/php/compatibility.php");
     let mut text = String::new();
     if version(&site.files.programs).is_some_and(|version| version.starts_with("7.")) {
@@ -64,10 +67,12 @@ pub(super) fn configure(site: &Site, launch: &mut Launch) -> io::Result<()> {
             settings.insert("scp.auto_prepend_file", own);
         }
     }
+
     for (name, value) in settings {
         text += &format!("{name} = {}\n", ini_value(value));
     }
     site.files.platform.write("php/scp.ini", text, 0o644)?;
+
     // Append the platform's directory to PHP's ini search path. An empty first entry stands for Debian's
     // default directory, whose files load the extensions.
     let directories = launch.process.environment.entry("PHP_INI_SCAN_DIR".into()).or_default();

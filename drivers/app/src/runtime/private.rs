@@ -27,6 +27,7 @@ impl Patterns {
             "" => Some(escape(path)).filter(|_| !path.starts_with('/')),
             _ => Some(escape(path.strip_prefix(directory)?.strip_prefix('/')?)),
         };
+
         let login = serving.login_file.as_ref().and_then(below);
         let unless_login = login.as_ref().map(|login| format!("(?!{login}$)")).unwrap_or_default();
         let allowance = |allowed: &String| {
@@ -38,6 +39,7 @@ impl Patterns {
             };
             Some(format!("{unless_login}{pattern}"))
         };
+
         let allowed = serving.allowed.iter().filter_map(allowance).collect();
         let private = serving.denied.iter().filter_map(below).chain(login).chain([name_pattern()]).collect();
         Self { private, allowed }
@@ -55,6 +57,7 @@ pub(super) fn apache(serving: &Serving, served: &str, directory: &str) -> String
             .map(|it| if is_plain(it) { char::from(it).to_string() } else { format!(r"\x{it:02x}") })
             .collect()
     }
+
     let Patterns { private, allowed } = Patterns::new(serving, in_package(directory), escape);
     let test = |pattern: &String| format!("%{{REQUEST_FILENAME}} =~ m#(?s)^{}/{pattern}$#", escape(served));
     let is_private = private.iter().map(test).collect::<Vec<_>>().join(" || ");
@@ -70,6 +73,7 @@ pub(super) fn tomcat(serving: &Serving) -> String {
             .map(|c| if is_plain(c) { c.to_string() } else { format!(r"\x{{{:x}}}", u32::from(c)) })
             .collect()
     }
+
     let Patterns { private, allowed } = Patterns::new(serving, "", escape);
     let mut text = format!("RewriteCond %{{SERVLET_PATH}} ^/(?:{})$\n", private.join("|"));
     text.extend(allowed.iter().map(|it| format!("RewriteCond %{{SERVLET_PATH}} !^/{it}$\n")));

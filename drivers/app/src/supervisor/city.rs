@@ -36,13 +36,16 @@ pub(super) fn follow(instance: &Arc<Instance>, files: &Filesystem) -> io::Result
         files.platform.write(IMAGE_BUNDLE, bundle, 0o644)?;
     }
     files.root.link(SYSTEM_BUNDLE, CA_BUNDLE)?;
+
     if instance.spec.order.program.runtime == Runtime::Java {
         files.root.link("/etc/ssl/certs/java/cacerts", &format!("{PLATFORM_DIR}/cacerts"))?;
     }
+
     let platform = Tree::without_links(&instance.paths.root().join(relative(PLATFORM_DIR)?), None)?;
     let file = instance.spec.config.city();
     let version = move || fs::metadata(&file).ok().map(|file| (file.ino(), file.mtime(), file.mtime_nsec()));
     let mut written = version();
+
     let instance = instance.clone();
     write(&instance, &platform)?;
     tokio::spawn(async move {
@@ -55,6 +58,7 @@ pub(super) fn follow(instance: &Arc<Instance>, files: &Filesystem) -> io::Result
             }
         }
     });
+
     Ok(())
 }
 
@@ -68,6 +72,7 @@ fn write(instance: &Instance, platform: &Tree) -> io::Result<()> {
         platform.write("cacerts", java_key_store(&bundle), 0o644)?;
     }
     platform.write("ca-certificates.crt", bundle, 0o644)?;
+
     // msmtp uses this sender for a mail without a From header.
     let sender = city.mail.map_or_else(|| format!("{}@localhost", order.name), |relay| relay.sender);
     let sender = shlex::try_quote(&sender).map_err(io::Error::other)?;
@@ -80,6 +85,7 @@ fn java_key_store(bundle: &str) -> Vec<u8> {
     const MAGIC: u32 = 0xFEED_FEED;
     const VERSION: u32 = 2;
     const TRUSTED_CERTIFICATE: u32 = 2;
+
     let text = |text: &str| [&(text.len() as u16).to_be_bytes(), text.as_bytes()].concat();
     let certificates: Vec<_> = CertificateDer::pem_slice_iter(bundle.as_bytes()).flatten().collect();
     let mut store = [MAGIC, VERSION, certificates.len() as u32].map(u32::to_be_bytes).concat();
@@ -92,6 +98,7 @@ fn java_key_store(bundle: &str) -> Vec<u8> {
         store.extend((certificate.len() as u32).to_be_bytes());
         store.extend(certificate.iter());
     }
+
     let password: Vec<u8> = "changeit".encode_utf16().flat_map(u16::to_be_bytes).collect();
     let checksum =
         Sha1::new().chain_update(password).chain_update("Mighty Aphrodite").chain_update(&store).finalize();

@@ -50,6 +50,7 @@ pub(super) fn listen(instance: &Arc<Instance>, image: Option<&ImageConfig>) -> i
         let forwarded = timeout(ANSWER_WITHIN, forward_stream(own.clone(), client));
         async move { forwarded.await.unwrap_or(Ok(())) }
     });
+
     Ok(())
 }
 
@@ -77,6 +78,7 @@ async fn forward(instance: &Instance, query: &[u8]) -> io::Result<Vec<u8>> {
     let socket = instance.network.bind_udp((Ipv4Addr::UNSPECIFIED, 0).into())?;
     socket.connect(address).await?;
     socket.send(query).await?;
+
     let length = timeout(ANSWER_WITHIN, socket.recv(&mut answer)).await??;
     answer.truncate(length);
     Ok(answer)
@@ -114,6 +116,7 @@ pub(super) fn question(query: &[u8]) -> Option<(String, usize)> {
         labels.push(String::from_utf8_lossy(query.get(at + 1..=at + length)?));
         at += 1 + length;
     }
+
     let end = at + 1 + IPV4_QUESTION.len();
     (end <= query.len()).then(|| (labels.join("."), end))
 }
@@ -130,12 +133,14 @@ pub(super) fn reply(query: &[u8], address: Option<Ipv4Addr>) -> Vec<u8> {
     reply[2] = 0x80 | (query[2] & 0x01);
     reply[3] = 0x80 | if address.is_some() { NO_ERROR } else { SERVER_FAILURE };
     reply[6..HEADER_BYTES].fill(0);
+
     if query.ends_with(&IPV4_QUESTION)
         && let Some(address) = address
     {
         reply[7] = 1;
         reply.extend(IPV4_RECORD.into_iter().chain(address.octets()));
     }
+
     reply
 }
 
@@ -147,10 +152,12 @@ mod tests {
     fn a_service_has_an_ipv4_address_and_no_other_records() {
         let mut query = b"id\x01\0\0\x01\0\0\0\0\0\0\x03PHP\0\0\x01\0\x01".to_vec();
         assert!((0..query.len()).all(|length| question(&query[..length]).is_none()));
+
         let (name, end) = question(&query).unwrap();
         let address = find("::1 localhost\n172.17.255.2 php\n", &name);
         let answer = reply(&query[..end], address);
         assert!(answer.starts_with(b"id\x81\x80\0\x01\0\x01") && answer.ends_with(&[4, 172, 17, 255, 2]));
+
         query[end - 3] = 28;
         assert!(reply(&query, address).starts_with(b"id\x81\x80\0\x01\0\0"));
     }

@@ -33,9 +33,11 @@ pub(super) async fn check(instance: &Arc<Instance>, files: &Filesystem) -> io::R
     let Some((persistence, image)) = order.persistence.as_ref().zip(files.image.as_ref()) else {
         return Ok(());
     };
+
     let named = order.mounts.iter().map(|mount| &mount.path).chain(&order.program.writable);
     let kept: Vec<PathBuf> =
         named.map(|path| Path::new(&files.code_dir).join(path)).chain(image.volumes()).collect();
+
     let dir = instance.spec.share_dir(persistence.share)?;
     let next = kept_root::name(order, Some(image));
     let Some(Hidden { id, kept, document, volume, has_run_before }) =
@@ -43,6 +45,7 @@ pub(super) async fn check(instance: &Arc<Instance>, files: &Filesystem) -> io::R
     else {
         return Ok(());
     };
+
     let name = &order.name;
     if let Some(volume) = volume {
         let loss = format!("without the files in {volume}, which is no volume of the new image");
@@ -54,6 +57,7 @@ pub(super) async fn check(instance: &Arc<Instance>, files: &Filesystem) -> io::R
         }
         instance.log.note(&format!("warning: this release starts {loss}. To get them back: {keep}"));
     }
+
     if let Some(document) = document.filter(|_| order.merge == Some(Conflicts::Refuse)) {
         let dir = document.parent().filter(|dir| dir.parent().is_some()).unwrap_or(Path::new("/DIRECTORY"));
         return Err(io::Error::other(format!(
@@ -63,6 +67,7 @@ pub(super) async fn check(instance: &Arc<Instance>, files: &Filesystem) -> io::R
             dir.display()
         )));
     }
+
     let listed =
         persistent::run(instance, files, Operation::ListRoot { id: id.clone(), omitted: kept }).await?;
     let mut paths: Vec<String> =
@@ -70,6 +75,7 @@ pub(super) async fn check(instance: &Arc<Instance>, files: &Filesystem) -> io::R
     if paths.is_empty() {
         return Ok(());
     }
+
     let more = paths.split_off(paths.len().min(PATHS_NAMED_MAX)).len();
     paths.extend((more > 0).then(|| format!("{more} more")));
     instance.log.note(&format!(
@@ -77,6 +83,7 @@ pub(super) async fn check(instance: &Arc<Instance>, files: &Filesystem) -> io::R
          They return with a rollback. To copy them: scpctl app files get {name} {EARLIER_DIR}/{id}",
         paths.join(", ")
     ));
+
     Ok(())
 }
 
@@ -85,10 +92,12 @@ pub(super) async fn check(instance: &Arc<Instance>, files: &Filesystem) -> io::R
 pub(super) async fn warn_service(instance: &Instance, files: &Filesystem) -> io::Result<()> {
     let order = &instance.spec.order;
     let dir = instance.paths.local_share();
+
     if order.waits_for_services {
         return Ok(());
     }
     let Some(service) = instance.spec.member() else { return Ok(()) };
+
     let own = kept_root::name(order, files.image.as_ref());
     let prefix = kept_root::prefix(order);
     let search = move || {
@@ -100,6 +109,7 @@ pub(super) async fn warn_service(instance: &Instance, files: &Filesystem) -> io:
             Some((id, all.into_values().next()?))
         })
     };
+
     if let Some((id, document)) = spawn_blocking(search).await? {
         instance.log.note(&format!(
             "warning: this image starts without /{}, which an earlier one has written outside its volumes. To list such \
@@ -108,6 +118,7 @@ pub(super) async fn warn_service(instance: &Instance, files: &Filesystem) -> io:
             order.name
         ));
     }
+
     Ok(())
 }
 
@@ -131,14 +142,17 @@ fn find(share: &Path, next: Option<String>, mut kept: Vec<PathBuf>) -> io::Resul
         return Ok(None);
     }
     let Ok(dir) = tree.dir(kept_root::upper(&id)) else { return Ok(None) };
+
     let on_share = |path: &Path| format!("{DIRECTORY}/{PATHS}{}", path.display());
     let volumes = found(tree.read(format!("{DIRECTORY}/{ROOTS}/{id}/{VOLUMES}")))?.unwrap_or_default();
     let is_dropped =
         |path: &Path| !kept.iter().any(|dir| path.starts_with(dir)) && !tree.list(on_share(path)).is_empty();
     let volume = volumes.lines().find(|path| is_dropped(Path::new(path))).map(str::to_owned);
+
     // Count only directories that already exist on the share. A new one would be filled from the next image,
     // without the files written so far.
     kept.retain(|path| tree.has(on_share(path)) || tree.has(directory_of(&path.to_string_lossy())));
+
     let is_kept = |path: &Path| kept.iter().any(|dir| Path::new("/").join(path).starts_with(dir));
     let document = documents(&Tree::without_links(&through(&dir), None)?, is_kept).into_values().next();
     let has_run_before = next.is_some_and(|next| tree.has(kept_root::upper(&next)));
@@ -156,6 +170,7 @@ pub(super) async fn mounts(instance: &Instance, files: &Filesystem) -> io::Resul
     let order = &instance.spec.order;
     let own = if order.work != Work::Web { kept_root::name(order, files.image.as_ref()) } else { None };
     let Some((own, share)) = own.zip(order.local_share()) else { return Ok(Vec::new()) };
+
     let dir = instance.spec.share_dir(share)?;
     let prefix = kept_root::prefix(order);
     let list = move || {
@@ -164,6 +179,7 @@ pub(super) async fn mounts(instance: &Instance, files: &Filesystem) -> io::Resul
         ids.retain(|id| *id != own && id.starts_with(&prefix) && tree.dir(kept_root::upper(id)).is_ok());
         io::Result::Ok(ids)
     };
+
     let mount =
         |id: String| Mount { path: format!("{EARLIER_DIR}/{id}"), share, directory: kept_root::upper(&id) };
     Ok(spawn_blocking(list).await??.into_iter().map(mount).collect())

@@ -228,6 +228,7 @@ impl Server {
                 }
             }
         });
+
         Listening { accepting, is_closing }
     }
 
@@ -237,12 +238,14 @@ impl Server {
         let has_written = !matches!(*method, Method::GET | Method::HEAD)
             || response.headers().contains_key(header::SET_COOKIE);
         self.syncer.iter().for_each(|syncer| syncer.sync_soon());
+
         if has_written && let Some(syncer) = self.syncer.clone() {
             syncer.sync().await?;
             if !response.body().is_end_stream() {
                 return Ok(response.map(|body| synced_at_end(body, syncer)));
             }
         }
+
         Ok(response.map(|body| body.map_err(io::Error::other).boxed_unsync()))
     }
 }
@@ -281,6 +284,7 @@ impl Connection {
         let this = Arc::new(self);
         let mut builder = hyper::server::conn::http1::Builder::new();
         builder.timer(TokioTimer::new()).max_buf_size(BUFFER_BYTES_MAX).max_headers(HEADERS_MAX);
+
         // If the process does not respond, the connection is closed, as it would be without this server.
         let service = service_fn(move |request| this.clone().handle(request));
         let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service).with_upgrades());
@@ -351,16 +355,19 @@ impl Connection {
             request.headers().contains_key(header::UPGRADE).then(|| hyper::upgrade::on(&mut request));
         let source = visitors::source(request.headers(), self.server.instance.network.address);
         let source = if self.server.expects_proxy { None } else { source };
+
         let mut upstream = self.upstream.lock().await;
         if let Some(open) = upstream.as_mut()
             && (open.source != source || open.sender.ready().await.is_err())
         {
             *upstream = None;
         }
+
         let Upstream { sender, .. } = match upstream.as_mut() {
             Some(open) => open,
             None => upstream.insert(Upstream { sender: self.connect(source).await?, source }),
         };
+
         let mut response = sender.send_request(request).await.map_err(io::Error::other)?;
         if response.status() == StatusCode::SWITCHING_PROTOCOLS
             && let Some(client) = client
@@ -396,6 +403,7 @@ impl Connection {
             None if self.is_from_router => DISPOSABLE_PATIENCE,
             None => Duration::ZERO,
         };
+
         loop {
             let connected = match source {
                 Some(source) => {
@@ -406,6 +414,7 @@ impl Connection {
                 }
                 None => instance.network.connect(self.server.port).await,
             };
+
             match connected {
                 Ok(early)
                     if self.is_from_router

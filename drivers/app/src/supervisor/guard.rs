@@ -63,6 +63,7 @@ pub(super) async fn closed_paths(instance: &Instance, files: &Filesystem) -> io:
     if !program.closed_paths.is_empty() || !has_package || spec.order.own_service().is_some() {
         return Ok(program.closed_paths.clone());
     }
+
     let document_root = program.document_root.clone();
     let find = Job::FindUnusedPaths { package: files.package.clone(), document_root, owner: spec.owner() };
     Ok(serde_json::from_str(
@@ -134,6 +135,7 @@ impl Guard {
         if is_public_format(&name) || self.serving.allows(in_package(&name)) {
             return false;
         }
+
         match self.is_private(path).await {
             Ok(is_private) => is_private,
             Err(error) if [io::ErrorKind::NotFound, io::ErrorKind::IsADirectory].contains(&error.kind()) => {
@@ -192,6 +194,7 @@ impl Guard {
         if let Some(known) = self.verdicts.lock().await.get(version) {
             return Ok(*known);
         }
+
         let spec = &self.instance.spec;
         let file = format!("/proc/{}/fd/{}", std::process::id(), file.as_raw_fd()).into();
         let inspect = Job::InspectArchive { file, name: name.to_owned(), owner: spec.owner() };
@@ -215,6 +218,7 @@ pub(super) fn normalised(path: &str) -> String {
             name => segments.push(name),
         }
     }
+
     let is_directory = !segments.is_empty() && ["/", "/.", "/.."].iter().any(|end| path.ends_with(end));
     format!("/{}{}", segments.join("/"), if is_directory { "/" } else { "" })
 }

@@ -60,12 +60,14 @@ pub(super) async fn check(instance: &Instance, prepared: &Prepared, depth: Depth
         tokio::time::sleep(PROCESS_SETTLES_AFTER).await;
         return Verdict::Good;
     }
+
     if let Some(check) = prepared.entry_point.as_ref().and_then(|entry_point| entry_point.check.as_ref()) {
         if instance.network.connect(prepared.launch.port).await.is_err() {
             return not_listening(prepared);
         }
         return check.run(&prepared.launch.process).await;
     }
+
     // Check the process's own port, because the front server would accept the connection even if the process
     // is down.
     if (program.health.kind == HealthKind::Port || prepared.launch.front.is_some())
@@ -73,6 +75,7 @@ pub(super) async fn check(instance: &Instance, prepared: &Prepared, depth: Depth
     {
         return not_listening(prepared);
     }
+
     let prefix = url_path(&program.prefix).unwrap_or_default();
     if let Some(path) = prepared.launch.ready_path {
         match get(instance, prepared, &trail(instance, &format!("{prefix}{path}"))).await {
@@ -81,23 +84,27 @@ pub(super) async fn check(instance: &Instance, prepared: &Prepared, depth: Depth
             Err(verdict) => return verdict,
         }
     }
+
     let path = match &program.health.kind {
         HealthKind::Port | HealthKind::Process => return Verdict::Good,
         HealthKind::Automatic => format!("{prefix}/"),
         HealthKind::Http { path } if path.starts_with(&format!("{prefix}/")) => path.clone(),
         HealthKind::Http { path } => format!("{prefix}/{}", path.trim_start_matches('/')),
     };
+
     let mut trail = trail(instance, &path);
     loop {
         let answer = match get(instance, prepared, &trail).await {
             Ok(answer) => answer,
             Err(verdict) => return verdict,
         };
+
         let location = answer.headers.get(header::LOCATION).and_then(|location| location.to_str().ok());
         let Some(location) = location.filter(|_| answer.status.is_redirection() && depth == Depth::Redirects)
         else {
             return check_answer(instance, &trail, &answer);
         };
+
         let cookies =
             answer.headers.get_all(header::SET_COOKIE).iter().filter_map(|value| value.to_str().ok());
         match trail.turn(location, cookies) {
@@ -116,6 +123,7 @@ fn trail(instance: &Instance, path: &str) -> Trail {
     let routes: Vec<Route> = order.hosts.iter().map(route).collect();
     let host = routes.first().map_or("localhost".into(), |route| route.host.clone());
     let mut trail = Trail::new(&host, path, routes);
+
     // The site's settings are unknown here, so a redirect to plain HTTP may be right.
     trail.allows_http = true;
     trail
@@ -149,10 +157,12 @@ fn not_listening(prepared: &Prepared) -> Verdict {
             && !crate::neighbours::SIDE_LISTENERS.contains(port)
             && ![PORT, FRONT_PORT, crate::neighbours::NEIGHBOUR_PORT, prepared.launch.port].contains(port)
     });
+
     let instead = others
         .first()
         .map(|port| format!(", but at port {port}; make it listen on 0.0.0.0:$PORT"))
         .unwrap_or_default();
+
     let port = prepared.launch.port;
     Verdict::Silent(format!("the process does not listen at port {port} (the variable PORT){instead}"))
 }
@@ -174,12 +184,14 @@ async fn request(stream: impl AsyncRead + AsyncWrite + Unpin, trail: &Trail) -> 
         .into_iter()
         .fold(Request::get(&trail.target), |request, (name, value)| request.header(name, value));
     let request = request.body(Empty::<Bytes>::new()).map_err(io::Error::other)?;
+
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
     let answer = async {
         let response = sender.send_request(request).await.map_err(io::Error::other)?;
         let (head, mut body) = response.into_parts();
         let mut is_empty = true;
+
         // Read all of an ordinary page, so that the server logs no broken connection, but not all of an
         // endless stream.
         let mut patience = Duration::MAX;
@@ -188,13 +200,16 @@ async fn request(stream: impl AsyncRead + AsyncWrite + Unpin, trail: &Trail) -> 
             is_empty &= frame.data_ref().is_none_or(|data| data.trim_ascii().is_empty());
             patience = if is_empty { patience } else { NEXT_FRAME_WITHIN };
         }
+
         Ok(Answer { status: head.status, headers: head.headers, is_empty })
     };
+
     let drive = async {
         // Errors of the connection surface through the response.
         let _ = connection.await;
         std::future::pending().await
     };
+
     tokio::select! {
         answer = answer => answer,
         never = drive => never,

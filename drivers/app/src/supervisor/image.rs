@@ -48,6 +48,7 @@ pub(super) fn check_volumes(instance: &Instance, files: &Filesystem) -> io::Resu
     let order = &instance.spec.order;
     let name = &instance.spec.order.name;
     let Some(image) = &files.image else { return Ok(()) };
+
     let absolute = |path: &String| Path::new(&files.code_dir).join(path);
     let writable: Vec<PathBuf> = order.program.writable.iter().map(absolute).collect();
     let named: Vec<PathBuf> =
@@ -69,6 +70,7 @@ pub(super) fn check_volumes(instance: &Instance, files: &Filesystem) -> io::Resu
         }),
         Some(FileAccess::Local) => None,
     };
+
     match refusal {
         Some(why) if files.account.is_some() => return Err(io::Error::other(why)),
         // Only warn: applications that release 0.3 deployed must keep starting.
@@ -77,6 +79,7 @@ pub(super) fn check_volumes(instance: &Instance, files: &Filesystem) -> io::Resu
         }
         Some(_) | None => {}
     }
+
     Ok(())
 }
 
@@ -94,8 +97,10 @@ impl EntryPoint {
         if files.account.is_none() || order.work != Work::Web {
             return None;
         }
+
         let image = files.image.as_ref()?;
         image.reference.iter().for_each(|reference| instance.log.note(&format!("image {reference}")));
+
         let stated = image.stop_signal.as_deref().filter(|signal| !signal.is_empty()).unwrap_or("TERM");
         let word = stated.to_uppercase();
         let word = word.trim_start_matches("SIG");
@@ -104,12 +109,14 @@ impl EntryPoint {
         if found.is_none() {
             instance.log.note(&format!("warning: STOPSIGNAL {stated} is not supported, so SIGTERM is used"));
         }
+
         let is_unrouted = order.own_service().is_some_and(|service| service.http_port.is_none());
         let check = if is_unrouted || order.program.health.kind == HealthKind::Automatic {
             image.healthcheck.as_ref()
         } else {
             None
         };
+
         Some(Self {
             ports: image.tcp_ports(),
             stop_signal: found.map_or(Signal::TERM, |it| it.1),
@@ -165,6 +172,7 @@ impl Check {
             [kind, command] if kind == "CMD-SHELL" => vec!["/bin/sh".into(), "-c".into(), command.clone()],
             _ => return None,
         };
+
         let time = |ns: i64| (ns > 0).then(|| Duration::from_nanos(ns as u64).min(TIME_MAX));
         let interval = time(stated.interval).unwrap_or(CHECK_DEFAULT);
         let retries =
@@ -194,6 +202,7 @@ impl Check {
             Some((at, Some(_))) => sleep(RETRY_AFTER.saturating_sub(at.elapsed())).await,
             Some((_, None)) | None => {}
         }
+
         let process = Process { arguments: self.arguments.clone(), ..main.clone() };
         // Use a task that is never cancelled: an unreaped process keeps the sandbox from ending.
         let result = tokio::spawn(execute(self.instance.clone(), process, self.timeout)).await;
@@ -204,6 +213,7 @@ impl Check {
         {
             self.instance.log.note(why);
         }
+
         self.last.set(Some((Instant::now(), why.clone())));
         why.map_or(Verdict::Good, Verdict::Silent)
     }
@@ -221,16 +231,19 @@ async fn execute(instance: Arc<Instance>, process: Process, limit: Duration) -> 
         let _ = tokio::io::copy(&mut reader, &mut tokio::io::sink()).await;
         std::future::pending().await
     };
+
     let status = tokio::select! {
         biased;
         never = read => never,
         status = timeout(limit, status) => status,
     };
+
     let Ok(status) = status else {
         // Kill the check's whole process group; runc made `pid` its leader. Ignore the error, because it may already have exited.
         let _ = kill_process_group(pid, Signal::KILL);
         return Err(io::Error::other(format!("it did not end within {:.1} s", limit.as_secs_f64())));
     };
+
     let output = String::from_utf8_lossy(&output).replace(char::is_control, " ");
     match status?.and_then(|status| status.exit_status()) {
         Some(0) => Ok(()),

@@ -32,6 +32,7 @@ impl Meter {
     pub(super) fn record(&mut self, cpu_time: Duration, elapsed: Duration, vcpus: u64) {
         let share = (cpu_time.as_secs_f64() / (elapsed.as_secs_f64() * vcpus.max(1) as f64)).min(1.0);
         self.average += (share - self.average) * (1.0 - (-elapsed.as_secs_f64() / SMOOTHING_S).exp());
+
         let low = if self.load == Load::Low { LOW_UNTIL } else { LOW_BELOW };
         let high = if self.load == Load::High { HIGH_UNTIL } else { HIGH_ABOVE };
         self.load = match self.average {

@@ -41,6 +41,7 @@ pub(super) fn listen(instance: &Arc<Instance>) -> io::Result<()> {
             Session::new(instance.clone(), mails.clone(), stream).run()
         });
     }
+
     Ok(())
 }
 
@@ -80,6 +81,7 @@ impl<Q: Queue, S: AsyncRead + AsyncWrite + Unpin> Session<Q, S> {
             if matches!(&*verb, "EHLO" | "HELO" | "MAIL" | "RSET") {
                 self.recipients.clear();
             }
+
             let reply = match &*verb {
                 "EHLO" => format!(
                     "250-localhost\r\n250-8BITMIME\r\n250-AUTH PLAIN LOGIN\r\n250 SIZE {MAIL_BYTES_MAX}"
@@ -109,6 +111,7 @@ impl<Q: Queue, S: AsyncRead + AsyncWrite + Unpin> Session<Q, S> {
             self.reply("500 5.5.2 the line is too long").await?;
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
+
         while line.pop_if(|byte| *byte == b'\r').is_some() {}
         Ok(line)
     }
@@ -122,10 +125,12 @@ impl<Q: Queue, S: AsyncRead + AsyncWrite + Unpin> Session<Q, S> {
             "LOGIN" => &["334 VXNlcm5hbWU6", "334 UGFzc3dvcmQ6"],
             _ => return Ok("504 5.5.4 unknown mechanism"),
         };
+
         for prompt in &prompts[usize::from(!initial.is_empty())..] {
             self.reply(prompt).await?;
             self.line(COMMAND_BYTES_MAX).await?;
         }
+
         Ok("235 2.7.0 OK")
     }
 
@@ -150,12 +155,14 @@ impl<Q: Queue, S: AsyncRead + AsyncWrite + Unpin> Session<Q, S> {
     async fn receive(&mut self) -> io::Result<String> {
         let _permit = self.mails.clone().acquire_owned().await.map_err(io::Error::other)?;
         self.reply("354 end with a line that is a single dot").await?;
+
         let mut mail = Vec::new();
         loop {
             let line = self.line(MAIL_BYTES_MAX).await?;
             if line == b"." {
                 break;
             }
+
             if mail.len() <= MAIL_BYTES_MAX {
                 // Do not pass on a lone CR: some relays treat it as a line ending, and could end the mail there.
                 let text = line.strip_prefix(b".").unwrap_or(&line).iter();
@@ -163,10 +170,12 @@ impl<Q: Queue, S: AsyncRead + AsyncWrite + Unpin> Session<Q, S> {
                 mail.extend(b"\r\n");
             }
         }
+
         let recipients = std::mem::take(&mut self.recipients);
         let Err(Refusal { code, why }) = self.queue.enqueue(&recipients, mail).await else {
             return Ok("250 2.0.0 queued".into());
         };
+
         let why = why.replace(['\r', '\n'], " ");
         self.queue.note(&format!("a mail was not sent: {why}"));
         Ok(format!("{code} {why}"))

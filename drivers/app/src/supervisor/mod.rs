@@ -102,10 +102,12 @@ pub(crate) fn main(file: &Path) -> io::Result<()> {
     let mut spec: Spec =
         read_json(file)?.ok_or_else(|| io::Error::other(format!("{} does not exist", file.display())))?;
     umask(rustix::fs::Mode::from_raw_mode(0o022));
+
     if spec.member().is_some() {
         set_parent_process_death_signal(Some(Signal::KILL))?;
         scp_host::process::note(std::process::id(), &spec.paths().pid())?;
     }
+
     // A supervisor of services must not be a subreaper: it would inherit the processes of a killed child, and
     // their sandbox could not end.
     if !spec.is_group() {
@@ -113,9 +115,11 @@ pub(crate) fn main(file: &Path) -> io::Result<()> {
         // process's exit status.
         set_child_subreaper(Some(getpid()))?;
     }
+
     service::reveal_arguments(&mut spec.order);
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
+
     let network = Network::open(&spec.order)?;
     let paths = spec.paths();
     let log = Log::new(&spec);
@@ -123,6 +127,7 @@ pub(crate) fn main(file: &Path) -> io::Result<()> {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_all().max_blocking_threads(BLOCKING_THREADS_MAX).build()?;
     let result = runtime.block_on(supervise(&instance));
+
     // Do not wait for the runtime's threads, because one may be blocked on a share.
     runtime.shutdown_background();
     result
@@ -134,6 +139,7 @@ async fn supervise(instance: &Arc<Instance>) -> io::Result<()> {
     if instance.spec.is_group() {
         return group::supervise(instance, &mut terminate).await;
     }
+
     if instance.spec.order.work == Work::Stage {
         tokio::select! {
             staged = stage(instance) => {
@@ -143,10 +149,12 @@ async fn supervise(instance: &Arc<Instance>) -> io::Result<()> {
         }
         return filesystem::release(&instance.paths).await;
     }
+
     let prepared = tokio::select! {
         prepared = prepare(instance) => prepared,
         _ = terminate.recv() => return Ok(()),
     };
+
     let mut ended = match &prepared {
         Err(error) => Some(failed(error.to_string())),
         Ok(prepared) => tokio::select! {
@@ -164,6 +172,7 @@ async fn supervise(instance: &Arc<Instance>) -> io::Result<()> {
             }
         },
     };
+
     if let Ok(prepared) = &prepared {
         prepared.sandbox.kill_processes().await;
         if let Some(syncer) = &prepared.syncer
@@ -172,8 +181,10 @@ async fn supervise(instance: &Arc<Instance>) -> io::Result<()> {
             ended = ended.map(|_| failed(error.to_string()));
         }
     }
+
     // Drop `prepared`, because its open directory would keep the share's file system mounted.
     drop(prepared);
+
     // Without a final state, the instance counts as absent and the driver cleans it up. Otherwise record that
     // state, and free the instance's memory and disk.
     let Some(ended) = ended else { return Ok(()) };
@@ -218,8 +229,10 @@ async fn stage(instance: &Arc<Instance>) -> io::Result<()> {
 async fn prepare(instance: &Arc<Instance>) -> io::Result<Prepared> {
     let spec = &instance.spec;
     runtime::installed::check(spec)?;
+
     let (files, syncer) = prepare_files(instance).await?;
     persistent::merge(instance, &files).await?;
+
     let mut shares = persistent::mount(instance, &files).await?;
     let tls = spec.order.program.has_inner_tls.then(Identity::new).transpose()?;
     let mut launch = runtime::prepare(spec, &files, tls.as_ref()).await?;
@@ -227,11 +240,13 @@ async fn prepare(instance: &Arc<Instance>) -> io::Result<Prepared> {
     city::follow(instance, &files)?;
     relay::listen(instance, &files).context("cannot listen in the sandbox")?;
     dns::listen(instance, files.image.as_ref()).context("cannot listen for DNS in the sandbox")?;
+
     let service_image = if spec.order.program.is_composed() { files.image.clone() } else { None };
     // Listen for SMTP, unless the service's image exposes that port because it is a mail server itself.
     if !service_image.as_ref().is_some_and(|image| image.tcp_ports().contains(&mail::PORT)) {
         mail::listen(instance).context("cannot listen for mail in the sandbox")?;
     }
+
     // Mount no shares for a build, whose result must contain only the package's own files.
     if !matches!(spec.order.work, Work::Build(_)) {
         let mounts = [
@@ -242,16 +257,19 @@ async fn prepare(instance: &Arc<Instance>) -> io::Result<Prepared> {
         .concat();
         shares.extend(files.mount_shares(spec, &mounts).await?);
     }
+
     runtime::mount_below_prefix(&spec.order.program, &files)?;
     if let Some(image) = service_image {
         earlier_roots::warn_service(instance, &files).await?;
         let own = instance.clone();
         spawn_blocking(move || filesystem::volumes::mount(&own.spec, &image)).await??;
     }
+
     let closed = guard::closed_paths(instance, &files).await?;
     let entry_point = image::EntryPoint::of(instance, &files);
     let first = entry_point.as_ref().map(|_| &launch.process);
     let sandbox = Sandbox::create(instance, files.binds, first).await.context("cannot create the sandbox")?;
+
     if spec.order.card.is_some() {
         network::wait_for_carrier(spec.order.key).await?;
     }
@@ -291,10 +309,12 @@ async fn build(instance: &Instance, prepared: &Prepared) -> io::Result<InstanceR
     let Some(exit) = scp_host::program::while_computing(cpu_time, limit, running.exit()).await else {
         return Err(io::Error::other(format!("the build made no progress for {} s", limit.as_secs())));
     };
+
     if exit.code != 0 && spec.order.program.is_pulled() {
         let why = runtime::build::pull_failure(&prepared.sandbox.root());
         return Ok(InstanceRun::Failed { why, exit_code: Some(exit.code) });
     }
+
     if exit.code == 0 {
         prepared.sandbox.kill_processes().await;
         let from = instance.paths.root().join(relative(CODE_DIR)?);
@@ -308,6 +328,7 @@ async fn build(instance: &Instance, prepared: &Prepared) -> io::Result<InstanceR
         };
         pack.await.context("cannot pack the build's result")?;
     }
+
     Ok(outcome(&exit, "the build"))
 }
 
@@ -326,17 +347,20 @@ async fn broken(instance: &Instance, prepared: &Prepared) -> String {
             }
         }
     };
+
     let lost_writes = async {
         while !filesystem::needs_new_disk(&instance.paths) {
             sleep(SHARE_CHECK_INTERVAL).await;
         }
         "the instance's disk has lost writes, for example because the server's disk was full".into()
     };
+
     let failed_sync = async {
         let Some(syncer) = &prepared.syncer else { return std::future::pending().await };
         let Err(error) = syncer.run().await;
         error.to_string()
     };
+
     tokio::select! {
         why = failed_sync => why,
         why = lost_writes, if instance.spec.order.work == Work::Web => why,
@@ -367,11 +391,13 @@ impl Instance {
         } else {
             self.log.note("exited with status 0");
         }
+
         if self.spec.runs_once() {
             // Ignore errors: the file then still records the start, so the task does not run again, and the
             // state reported below holds the outcome until a reboot.
             let _ = replace(&self.paths.outcome(), &serde_json::to_vec(&ended)?);
         }
+
         self.report(&ended)
     }
 }

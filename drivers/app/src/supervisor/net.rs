@@ -102,6 +102,7 @@ impl Network {
         socket.set_reuseaddr(true)?;
         // Accepted connections inherit this option.
         socket.set_nodelay(true)?;
+
         if address.is_ipv6() && address.ip().is_unspecified() {
             rustix::net::sockopt::set_ipv6_v6only(&socket, false)?;
         }
@@ -150,6 +151,7 @@ pub(super) fn serve<L: Listener, F: Future<Output = io::Result<()>> + Send + 'st
                 tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
             };
+
             let connection = handle(stream);
             let serving = async move {
                 // Ignore the error: it closes the connection, and the peer cannot be told more.
@@ -174,6 +176,7 @@ pub(super) fn ports(process: Pid, state: TcpState) -> Vec<u16> {
     let read = |table| {
         fs::read_to_string(format!("/proc/{}/net/{table}", process.as_raw_nonzero())).unwrap_or_default()
     };
+
     let port = |line: &str| {
         let fields: Vec<&str> = line.split_whitespace().take(4).collect();
         let is_wanted = u8::from_str_radix(fields.get(3)?, 16) == Ok(state as u8);

@@ -48,6 +48,7 @@ pub(super) async fn attach(instance: &Instance) -> io::Result<Option<Arc<Syncer>
         return Ok(None);
     };
     fs::create_dir(&at)?;
+
     loop {
         if let Some(server) = process::find(&share.server)
             && register(instance, share).is_ok()
@@ -56,6 +57,7 @@ pub(super) async fn attach(instance: &Instance) -> io::Result<Option<Arc<Syncer>
             let pid = server.as_raw_nonzero().get();
             let job = AttachShare { share: share.clone(), server: pid, at: at.clone(), first_id };
             let attached = Job::AttachShare(job).run(&instance.spec.config).await;
+
             // Check that the share's server is still the same process. If it exited meanwhile, it may have
             // missed this process's registration to be stopped with it.
             if process::find(&share.server) == Some(server) {
@@ -81,6 +83,7 @@ pub(super) async fn merge(instance: &Instance, files: &Filesystem) -> io::Result
         return Ok(());
     }
     let Some(conflicts) = order.merge else { return Ok(()) };
+
     let label = format!("release-{}-{}", order.release, order.key.epoch.0);
     let release = Release { code: order.code.to_string(), conflicts, label };
     let operation =
@@ -98,6 +101,7 @@ pub(super) async fn merge(instance: &Instance, files: &Filesystem) -> io::Result
         }
         Err(error) => return Err(error).context("cannot merge the package into the application's files"),
     };
+
     report.notes.iter().take(NOTES_MAX).for_each(|note| instance.log.note(note));
     report.refusal.map_or(Ok(()), |why| Err(io::Error::other(why)))
 }
@@ -116,33 +120,40 @@ pub(super) async fn run(instance: &Instance, files: &Filesystem, operation: Oper
 pub(super) async fn mount(instance: &Instance, files: &Filesystem) -> io::Result<Vec<PathBuf>> {
     let spec = &instance.spec;
     let Some(persistence) = &spec.order.persistence else { return Ok(Vec::new()) };
+
     if matches!(&spec.order.work, Work::Terminal { command } if command.contains(CHANGES_FILE)) {
         let changes =
             run(instance, files, Operation::ListChanges).await.context("cannot list the changes")?;
         files.root.write(CHANGES_FILE, changes, 0o644)?;
     }
+
     if spec.order.program.is_composed() {
         return Ok(Vec::new());
     }
+
     let mount = |path: &str| {
         // A container image has no package, so the path that usually holds the package is stored like any other persistent path.
         let is_plain = files.account.is_some() || files.image.is_some() && path != HOME_DIR;
         let directory = if is_plain { format!("{DIRECTORY}/{PATHS}{path}") } else { directory_of(path) };
         Mount { path: path.into(), share: persistence.share, directory }
     };
+
     // Mount no home directory for an image with its own user: the image may have files at that path.
     let mut mounts = Vec::from_iter(files.account.is_none().then(|| mount(HOME_DIR)));
     mounts.extend(files.image.is_none().then(|| mount(CODE_DIR)));
+
     let volumes = files.image.iter().flat_map(|image| image.volumes());
     let mut others = std::collections::BTreeSet::new();
     for path in spec.order.program.writable.iter().map(PathBuf::from).chain(volumes) {
         others.insert(Path::new("/").join(relative(Path::new(&files.code_dir).join(path))?));
     }
+
     for path in others.iter().filter(|path| !is_temporary(path)) {
         if !mounts.iter().any(|mount| path.starts_with(&mount.path)) {
             mounts.push(mount(&path.to_string_lossy()));
         }
     }
+
     files.mount_shares(spec, &mounts).await
 }
 
@@ -156,11 +167,13 @@ pub(super) async fn inherited(instance: &Instance) -> io::Result<Vec<Mount>> {
         let is_there = |path: &String| !Path::new(path).starts_with(DIRECTORY) && tree.dir(path).is_ok();
         io::Result::Ok(inherited.into_iter().filter(is_there).collect::<Vec<_>>())
     };
+
     let mut paths = spawn_blocking(find).await??;
     paths.retain(|path| order.mounts.iter().all(|mount| mount.path != *path));
     paths
         .iter()
         .for_each(|path| instance.log.note(&format!("{path} has the files that the share already had")));
+
     let mount = |path: String| Mount { directory: path.trim_start_matches('/').into(), path, share };
     Ok(paths.into_iter().map(mount).collect())
 }
@@ -193,6 +206,7 @@ impl Syncer {
             spawn_blocking(move || has_failed.fetch_or(rustix::fs::syncfs(&dir).is_err(), SeqCst)).await?;
             *finished = number;
         }
+
         match self.has_failed.load(SeqCst) {
             true => Err(io::Error::other("the share's file system has lost writes")),
             false => Ok(()),

@@ -55,16 +55,19 @@ pub(super) fn listen(instance: &Arc<Instance>, files: &Filesystem) -> io::Result
     let config = &instance.spec.config;
     let order = &instance.spec.order;
     let shared = bridge::relay_address(order);
+
     // A service's supervisor opens no relays, because the instance's supervisor provides them for all
     // services at a shared address.
     if shared.is_some() && instance.spec.member().is_some() {
         return Ok(());
     }
+
     let target = |name, socket: &PathBuf, greeting| {
         let instance = instance.clone();
         let socket = socket.clone();
         Arc::new(Target { instance, name, socket, greeting, is_down: AtomicBool::new(false) })
     };
+
     for (engine, binding) in &order.databases {
         // Omit the former hosts: the list can be long, and the proxy does not need it.
         let binding = &Binding { former_hosts: Vec::new(), ..binding.clone() };
@@ -75,6 +78,7 @@ pub(super) fn listen(instance: &Arc<Instance>, files: &Filesystem) -> io::Result
             proxy.serve(instance.network.listen((address, port).into())?);
             continue;
         }
+
         instance.network.listen_at_localhost(port)?.into_iter().for_each(|listener| proxy.serve(listener));
         for path in sockets {
             let (_dir, path) = files.root.entry(path)?;
@@ -83,6 +87,7 @@ pub(super) fn listen(instance: &Arc<Instance>, files: &Filesystem) -> io::Result
             fs::set_permissions(path, fs::Permissions::from_mode(0o777))?;
         }
     }
+
     // An image binds its ports on all addresses, so the relays must leave those ports free.
     let exposed =
         files.image.as_ref().filter(|_| shared.is_none()).map(|image| image.tcp_ports()).unwrap_or_default();
@@ -95,6 +100,7 @@ pub(super) fn listen(instance: &Arc<Instance>, files: &Filesystem) -> io::Result
             router.serve(instance.network.listen((shared.unwrap_or(OWN_ADDRESS), port).into())?);
         }
     }
+
     Ok(())
 }
 

@@ -113,6 +113,7 @@ impl Sandbox {
             network: network::sandbox_path(order),
             first_process: vec![format!("{PLATFORM_DIR}/init"), "-P".into()],
         };
+
         let (first, capture) = match entry_point {
             None => (paths.sandboxes.create(&custom).await?, None),
             Some(process) => {
@@ -120,6 +121,7 @@ impl Sandbox {
                 (paths.sandboxes.create_for(&custom, process, output).await?, Some(capture))
             }
         };
+
         let root = Tree::rooted(Path::new(&format!("/proc/{}/root", first.as_raw_nonzero())), None)?;
         Ok(Self {
             instance: instance.clone(),
@@ -177,6 +179,7 @@ impl Sandbox {
             self.is_spent.notify_one();
             return std::future::pending().await;
         }
+
         let paths = &self.instance.paths;
         let status = reap(self.first)?;
         paths.sandboxes.start_first(&paths.sandbox).await.context("cannot start the process")?;
@@ -237,10 +240,12 @@ impl Sandbox {
                 self.signal_first(Signal::KILL);
                 self.first_ended().await;
             }
+
             while !self.processes().is_empty() {
                 self.signal_all(Signal::KILL);
                 sleep(POLL_INTERVAL).await;
             }
+
             if let Some(capture) = self.capture.take() {
                 let _ = capture.await;
             }

@@ -49,6 +49,7 @@ async fn run(instance: &Instance, prepared: &Prepared) -> io::Result<InstanceRun
         instance.report(&InstanceRun::Starting)?;
         return web::serve(instance, prepared).await;
     }
+
     instance.log.note(&format!("starting release {}", instance.spec.order.release));
     let mut running = prepared.sandbox.start(&prepared.launch.process).await?;
     instance.report(&InstanceRun::Starting)?;
@@ -86,6 +87,7 @@ async fn watch(instance: &Instance, prepared: &Prepared) -> Infallible {
         report(instance, None);
         return std::future::pending().await;
     }
+
     let silence = instance.spec.config.limits.silence;
     let (interval, tolerance) =
         own.map_or((silence / CHECKS_IN_SILENCE, silence / 3), |check| (check.interval, check.fails_after));
@@ -101,6 +103,7 @@ async fn watch(instance: &Instance, prepared: &Prepared) -> Infallible {
             () = pass(instance, prepared, is_enough, depth, &mut why) => false,
             () = patience::used_up(prepared.sandbox.group(), limit) => true,
         };
+
         if is_late {
             report(instance, Some(&why));
             while timeout(silence.max(limit), pass(instance, prepared, is_enough, depth, &mut why))
@@ -108,6 +111,7 @@ async fn watch(instance: &Instance, prepared: &Prepared) -> Infallible {
                 .is_err()
             {}
         }
+
         if std::mem::take(&mut is_first) || is_late {
             report(instance, None);
         }
@@ -163,6 +167,7 @@ async fn check(instance: &Instance, prepared: &Prepared, depth: Depth) -> Verdic
     if prepared.front.is_some() && instance.network.connect(port).await.is_err() {
         return Verdict::Silent(format!("the process does not listen at 0.0.0.0:{port}"));
     }
+
     match prepared.entry_point.as_ref().and_then(|entry_point| entry_point.check.as_ref()) {
         Some(check) => check.run(&prepared.launch.process).await,
         None => health::check(instance, prepared, depth).await,

@@ -99,6 +99,7 @@ mod tests {
             (b"AMQP\0\0\x09\x01", Some(Protocol::Other)),
             (b"get key\r\n", Some(Protocol::Other)),
         ];
+
         for (start, expected) in cases {
             assert_eq!(recognise(start), expected, "{}", start.escape_ascii());
         }

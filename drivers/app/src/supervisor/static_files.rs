@@ -89,6 +89,7 @@ impl StaticFiles {
         if ![Method::GET, Method::HEAD].contains(method) {
             return None;
         }
+
         let name = file_name(rest)?;
         let is_denied = self.serving.denies(in_package(dir), &name.to_string_lossy());
         let path = Path::new(dir).join(&name);
@@ -98,12 +99,15 @@ impl StaticFiles {
         let own_path = path.clone();
         let (file, metadata) =
             spawn_blocking(move || open_as(&owner, &root, &dir, &own_path)).await.ok()?.ok()?;
+
         if is_denied || self.guard.denies_file(&path).await {
             return Some(empty(StatusCode::FORBIDDEN));
         }
+
         let kind = mime_guess::from_path(&path).first_raw().unwrap_or("application/octet-stream");
         let length = metadata.len();
         let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
+
         let tag = format!("\"{length:x}-{:x}-{:x}\"", metadata.mtime(), metadata.mtime_nsec());
         let mut response = Response::builder()
             .header(header::ETAG, &tag)
@@ -112,12 +116,14 @@ impl StaticFiles {
         if text(header::IF_NONE_MATCH).is_some_and(|tags| tags.contains(&tag)) {
             return response.status(StatusCode::NOT_MODIFIED).body(empty(StatusCode::OK).into_body()).ok();
         }
+
         let is_current = text(header::IF_RANGE).is_none_or(|known| known == tag);
         let range = text(header::RANGE).filter(|_| is_current).and_then(|range| parse_range(range, length));
         if let Some(Range { start, end }) = range {
             let span = format!("bytes {start}-{}/{length}", end - 1);
             response = response.status(StatusCode::PARTIAL_CONTENT).header(header::CONTENT_RANGE, span);
         }
+
         let range = range.unwrap_or(0..length);
         let response = response
             .header(header::CONTENT_TYPE, kind)
@@ -144,6 +150,7 @@ fn open_as(reader: &Reader, root: &Tree, dir: &str, path: &Path) -> io::Result<(
         let inside = |id: u32| id.checked_sub(first_id).filter(|id| *id < IDS).unwrap_or(0);
         user = User { uid: inside(dir.uid()), gid: inside(dir.gid()), groups: Vec::new() };
     }
+
     let groups: Vec<Gid> = user.groups.iter().map(|id| Gid::from_raw(first_id + id)).collect();
     let opened = (|| {
         set_thread_groups(&groups)?;
@@ -153,6 +160,7 @@ fn open_as(reader: &Reader, root: &Tree, dir: &str, path: &Path) -> io::Result<(
         let metadata = file.metadata()?;
         Ok((OpenFile(Some(file)), metadata))
     })();
+
     set_thread_res_uid(None, Uid::ROOT, None)?;
     set_thread_res_gid(None, Gid::ROOT, None)?;
     opened
@@ -182,5 +190,6 @@ fn body(file: OpenFile, range: Range<u64>) -> Body {
             Ok(Some((Frame::data(chunk), start + length..range.end)))
         }
     });
+
     StreamBody::new(chunks).boxed_unsync()
 }

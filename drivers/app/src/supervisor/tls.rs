@@ -31,8 +31,10 @@ impl Identity {
         let server =
             ServerConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions()?;
         let server = server.with_no_client_auth().with_single_cert(vec![certificate.clone()], key.into())?;
+
         let mut roots = RootCertStore::empty();
         roots.add(certificate)?;
+
         let client = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
         let client = client.with_root_certificates(roots).with_no_client_auth();
         let pem = made.cert.pem() + &made.signing_key.serialize_pem();

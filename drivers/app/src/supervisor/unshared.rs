@@ -45,9 +45,11 @@ pub(super) fn documents(upper: &Tree, is_shared: impl Fn(&Path) -> bool) -> BTre
             } else if !name.starts_with('.') && !DISPOSABLE.contains(&&*lower_case) && !is_shared(&path) {
                 queue.push_back(path);
             }
+
             seen += 1;
         }
     }
+
     found
 }
 
@@ -64,6 +66,7 @@ pub(super) async fn watch(instance: &Instance) -> Infallible {
     if order.program.runtime == Runtime::Oci || order.persistence.is_some() {
         return std::future::pending().await;
     }
+
     let upper = instance.paths.written_to_package();
     let mut reported = BTreeSet::new();
     loop {
@@ -94,6 +97,7 @@ mod tests {
             fs::write(dir.path().join(name), "x").unwrap();
         }
         std::os::unix::fs::symlink("images", dir.path().join("link")).unwrap();
+
         let found = documents(&Tree::without_links(dir.path(), None).unwrap(), |_| false);
         assert_eq!(found, [("images".to_owned(), PathBuf::from("images/a/ab/Plan.PDF"))].into());
     }

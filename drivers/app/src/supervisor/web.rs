@@ -51,6 +51,7 @@ pub(super) async fn serve(instance: &Instance, prepared: &Prepared) -> io::Resul
     let sandbox = &prepared.sandbox;
     let process = &prepared.launch.process;
     instance.log.note(&format!("starting release {}", instance.spec.order.release));
+
     let watch = Watch { instance, prepared, is_healthy: Cell::new(false), meter: Meter::new().into() };
     let mut backoff = first_backoff(instance);
     let running = loop {
@@ -63,11 +64,14 @@ pub(super) async fn serve(instance: &Instance, prepared: &Prepared) -> io::Resul
                 (why + &memory.unwrap_or_default(), None)
             }
         };
+
         if !instance.spec.order.waits_for_services {
             return Ok(InstanceRun::Failed { why, exit_code });
         }
+
         watch.end_and_pause(&why, &mut backoff).await;
     };
+
     watch.healthy();
     let never = tokio::select! {
         never = watch.keep_running(running) => never,
@@ -104,12 +108,14 @@ async fn become_healthy(instance: &Instance, prepared: &Prepared) -> Result<(), 
     let allowed = if is_worker { limit.max(STABLE_AFTER) } else { limit };
     let mut deadline = pin!(patience::used_up(prepared.sandbox.group(), allowed));
     let is_patient = instance.spec.order.program.health.timeout_s > HealthCheck::default().timeout_s;
+
     let mut last = String::new();
     let mut broken = 0;
     let cause = loop {
         let asked_at = Instant::now();
         let verdict = before(&mut deadline, health::check(instance, prepared, Depth::Redirects)).await;
         broken = if matches!(verdict, Ok(Verdict::Broken(_))) { broken + 1 } else { 0 };
+
         let (why, pause) = match verdict {
             Ok(Verdict::Good) => return Ok(()),
             Ok(Verdict::Broken(why)) if broken >= BROKEN_CHECKS_MAX && !is_patient => {
@@ -127,11 +133,13 @@ async fn become_healthy(instance: &Instance, prepared: &Prepared) -> Result<(), 
             Err(()) if !last.is_empty() && asked_at.elapsed() < limit / 2 => break last,
             Err(()) => break "the process accepts connections, but does not respond".into(),
         };
+
         last = why;
         if before(&mut deadline, sleep(pause)).await.is_err() {
             break last;
         }
     };
+
     Err(format!("it was not healthy within {} s: {cause}", limit.as_secs()))
 }
 
@@ -170,6 +178,7 @@ impl<'a> Watch<'a> {
         if !self.instance.spec.order.waits_for_services {
             return Err(why);
         }
+
         self.unhealthy(&why);
         loop {
             match timeout(
@@ -193,6 +202,7 @@ impl<'a> Watch<'a> {
         self.instance.log.note(&format!("restarting in {:.2} s", backoff.as_secs_f64()));
         sleep(*backoff).await;
         *backoff = BACKOFF.after(Some(*backoff));
+
         if let (Some(_), Ok(text)) = (&self.prepared.entry_point, serde_json::to_vec(backoff)) {
             // Ignore errors: if the disk is full, the next restart delay is merely shorter.
             let _ = fs::write(self.instance.paths.backoff(), text);
@@ -211,6 +221,7 @@ impl<'a> Watch<'a> {
                 },
                 Err(error) => io::Error::to_string(&error),
             };
+
             if start.elapsed() > STABLE_AFTER {
                 backoff = BACKOFF.first;
             }
@@ -230,6 +241,7 @@ impl<'a> Watch<'a> {
                 sleep(interval).await;
                 deadline = Instant::now() + silence;
             }
+
             let mut answer = pin!(self.answer());
             let answer = match timeout(silence / 3, &mut answer).await {
                 Ok(answer) => answer,
@@ -239,6 +251,7 @@ impl<'a> Watch<'a> {
                         self.unhealthy(&why);
                         self.instance.log.note(&format!("health check: {why}"));
                     }
+
                     let rest = patience::used_up(self.prepared.sandbox.group(), deadline - Instant::now());
                     let Ok(answer) = before(rest, answer).await else {
                         return self.silent_for(silence);
@@ -246,11 +259,13 @@ impl<'a> Watch<'a> {
                     answer
                 }
             };
+
             if answer != complaint
                 && let Some(why) = answer.as_ref()
             {
                 self.instance.log.note(&format!("health check: {why}"));
             }
+
             complaint = answer;
             self.healthy();
         }
@@ -260,6 +275,7 @@ impl<'a> Watch<'a> {
         if self.prepared.entry_point.as_ref().is_some_and(|entry_point| entry_point.check.is_some()) {
             return format!("the image's HEALTHCHECK has not succeeded for {} s", time.as_secs());
         }
+
         let hint = match self.instance.spec.order.program.health.kind {
             HealthKind::Automatic => {
                 " to a request for its first page; if that page is only slow, push with --health-check PATH"
@@ -297,6 +313,7 @@ impl<'a> Watch<'a> {
                 now.0 - before.0,
                 self.instance.spec.order.vcpus,
             );
+
             if self.is_healthy.get() && self.meter.borrow().load() != load {
                 self.report(&InstanceRun::Healthy(self.meter.borrow().load()));
             }
@@ -312,6 +329,7 @@ impl<'a> Watch<'a> {
 pub(super) async fn stop(instance: &Instance, prepared: &Prepared) {
     let sandbox = &prepared.sandbox;
     let drain = instance.spec.config.limits.drain;
+
     // Give a persistent instance only half the drain time, because the router holds new requests until the
     // next instance starts, and can do so only briefly.
     let is_persistent = instance.spec.order.persistence.is_some();
@@ -319,17 +337,20 @@ pub(super) async fn stop(instance: &Instance, prepared: &Prepared) {
     if let Some(front) = &prepared.front {
         let _ = timeout_at(deadline, front.close()).await;
     }
+
     if let Some(service) = instance.spec.order.own_service()
         && instance.spec.member().is_some()
     {
         return super::service::stop(service, prepared).await;
     }
+
     // Timeouts below are ignored, because the caller kills any remaining processes.
     if let Some(signal) = prepared.launch.graceful_signal {
         sandbox.signal_main(signal);
         let _ = timeout_at(deadline, sandbox.wait_until_empty()).await;
         return;
     }
+
     // Most programs exit immediately on SIGTERM, so first wait for the router to close its connections, which
     // it does when their requests have ended.
     let is_web = instance.spec.order.work == Work::Web;
@@ -340,11 +361,13 @@ pub(super) async fn stop(instance: &Instance, prepared: &Prepared) {
     {
         sleep(SILENT_INTERVAL).await;
     }
+
     if let Some(entry_point) = &prepared.entry_point {
         let _ = timeout_at(deadline.max(Instant::now() + EXIT_WITHIN.min(drain)), entry_point.stop(sandbox))
             .await;
         return;
     }
+
     sandbox.signal_all(Signal::TERM);
     let _ = timeout(EXIT_WITHIN.min(drain), sandbox.wait_until_empty()).await;
 }

@@ -25,17 +25,21 @@ pub fn tar(entries: &[(EntryType, &str, &str)]) -> Vec<u8> {
     for (kind, path, text) in entries {
         let mut header = Header::new_gnu();
         let content = if kind.is_file() { text.as_bytes() } else { b"" };
+
         // Write the path directly into the header, because the tar builder rejects the unusual paths that these tests need.
         header.as_old_mut().name[..path.len()].copy_from_slice(path.as_bytes());
+
         if !kind.is_file() {
             header.set_link_name_literal(text).unwrap();
         }
+
         header.set_entry_type(*kind);
         header.set_mode(0o6777);
         header.set_size(content.len() as u64);
         header.set_cksum();
         archive.append(&header, content).unwrap();
     }
+
     archive.into_inner().unwrap()
 }
 
@@ -45,9 +49,11 @@ fn is_empty(dir: &Path) -> bool {
 
 async fn an_archive_stays_in_its_directory_and_has_no_devices_or_setuid() {
     use EntryType::{Char, Fifo, Link, Regular, Symlink};
+
     let node = Node::with(Limits { unpacked_mib: 1, ..Limits::default() });
     let outside = node.new_dir();
     sh(&outside, "chmod 777 .");
+
     let (target, large) = (outside.to_str().unwrap(), "x".repeat(2 << 20));
     let odd = [
         (Regular, "tool", ""),
@@ -56,8 +62,10 @@ async fn an_archive_stays_in_its_directory_and_has_no_devices_or_setuid() {
         (Link, "hard", "tool"),
         (Symlink, "soft", "tool"),
     ];
+
     let listed = node.output(&node.app_of_tar(Runtime::Static, &tar(&odd)), "stat -c '%n %A' *").await;
     assert_eq!(listed, "hard -rwxr-xr-x\nsoft lrwxrwxrwx\ntool -rwxr-xr-x");
+
     let refused = [
         (tar(&[(Regular, "../up", "")]), "contains `..`"),
         (tar(&[(Symlink, "out", target), (Regular, "out/file", "")]), "/out/file"),
@@ -66,6 +74,7 @@ async fn an_archive_stays_in_its_directory_and_has_no_devices_or_setuid() {
         (tar(&[(Regular, "cut", &large[..5000])])[..2000].to_vec(), "ends within this file"),
         (vec![7; 2000], "cannot unpack the package"),
     ];
+
     for (archive, cause) in refused {
         let why = node.failure(&node.app_of_tar(Runtime::Static, &archive)).await;
         assert!(why.contains(cause), "{why}");
@@ -123,14 +132,18 @@ async fn a_share_that_does_not_answer_blocks_neither_the_driver_nor_a_removal() 
     // The FUSE session is never run, so every access to the share blocks.
     let _session = fuser::Session::new(EmptyShare, &dir, &[fuser::MountOption::AllowOther]).unwrap();
     node.ensure(&app).await;
+
     let jobs = format!("pgrep -P {} -f MountShare || true", node.supervisor(&app).as_raw_nonzero());
     until("the job", async || (!sh(node.dir.path(), &jobs).is_empty()).then_some(())).await;
+
     let heartbeat = || fs::read(node.run_dir(&app).join("heartbeat")).unwrap();
     let before = heartbeat();
     until("a heartbeat", async || (heartbeat() != before).then_some(())).await;
     assert_eq!(node.state(&app), Some(InstanceRun::Starting));
+
     node.driver.remove(app.order.key).await.unwrap();
     assert_eq!(node.state(&app), None);
+
     rustix::mount::unmount(&dir, rustix::mount::UnmountFlags::FORCE | rustix::mount::UnmountFlags::DETACH)
         .unwrap();
 }
@@ -143,6 +156,7 @@ async fn an_instance_whose_share_has_died_becomes_absent() {
     node.start(&app).await;
     rustix::mount::unmount(&dir, rustix::mount::UnmountFlags::FORCE | rustix::mount::UnmountFlags::DETACH)
         .unwrap();
+
     until("the instance to be absent", async || node.state(&app).is_none().then_some(())).await;
     assert!(node.log(&app).contains("mount of the share at /app/uploads has ended"));
     node.start(&app).await;

@@ -33,6 +33,7 @@ const IMAGE: &str = "images.example/register:1";
 
 fn add<'a>(app: &'a mut App, name: &str, script: &str) -> &'a mut Service {
     app.order.env.insert(format!("{name}/SCP_ARGUMENT_0"), script.into());
+
     let service = Service {
         image: (app.order.program.runtime == Runtime::Oci).then(|| IMAGE.into()),
         command: Some(["/bin/sh", "-ec", "SCP_ARGUMENT_0"].map(String::from).into()),
@@ -53,6 +54,7 @@ fn bundle(node: &Node) -> (App, PathBuf) {
     let outside = node.files(&[("secret", "of the server")]);
     let (image, outside) = (image.display(), outside.display());
     sh(&dir, &format!("mkdir .scp-images; mv {image} .scp-images/{name}; ln -s {outside} link"));
+
     let mut app = node.app_of(Runtime::Oci, &dir);
     (app.order.program.honours_image, app.order.merge) = (true, Some(Conflicts::Refuse));
     let share = make_persistent(node, &mut app);
@@ -68,8 +70,10 @@ async fn a_service_sees_the_visitor_unless_it_names_its_proxies() {
         add(&mut app, "web", script).http_port = Some(80);
         app.order.env.insert(variable.into(), "172.16.0.0/12".into());
         node.start(&app).await;
+
         let seen = app.get("/cgi-bin/peer").await;
         assert!(seen.contains(peer), "{seen}");
+
         node.driver.remove(app.order.key).await.unwrap();
         sh(node.dir.path(), "umount -l run/share");
     }
@@ -146,6 +150,7 @@ async fn a_mount_changes_between_a_directory_and_a_file() {
         assert_eq!(app.get("/").await, format!("{page}\n 200"));
         node.driver.remove(app.order.key).await.unwrap();
     }
+
     sh(node.dir.path(), "umount -l run/share");
 }
 
@@ -169,9 +174,11 @@ async fn a_worker_shares_the_files_and_its_failure_degrades_the_instance() {
         "worker",
         "mkfifo orders; printf sent >mail.txt; echo waiting; read -r code <orders; exit $code",
     );
+
     node.start(&app).await;
     node.logged(&app, "waiting").await;
     sh(&share, "echo 3 >persistent/app/orders");
+
     let degraded =
         InstanceRun::Degraded("service worker has failed: the process exited with status 3".into());
     until("the report", async || node.state(&app).filter(|run| *run == degraded)).await;

@@ -43,6 +43,7 @@ pub fn image_files(node: &Node, config: Value) -> PathBuf {
         ("root/etc/group", "root:x:0:\nclerk:x:998:\nstaff:x:50:clerk\n"),
         ("root/srv/index.html", "register"),
     ]);
+
     let script = r#"cd root; ldd /bin/busybox | grep -o '/[^ ]*' | xargs cp -L --parents -t . /bin/busybox
         for name in $(busybox --list | grep -vx busybox); do ln -s busybox bin/$name; done
         cp /bin/busybox id; chmod 4755 id; ln -s index.html srv/link
@@ -70,6 +71,7 @@ pub fn make_persistent(node: &Node, app: &mut App) -> PathBuf {
     let script = "truncate -s 16M disk; mke2fs -qt ext4 disk; mkdir users ../run/share
         mount -o loop,nosuid disk ../run/share; chown 65534:65534 ../run/share";
     sh(&dir, script);
+
     scp_host::process::note(std::process::id(), &dir.join("pid")).unwrap();
     app.inputs.local_share = Some(LocalShare {
         server: dir.join("pid"),
@@ -77,6 +79,7 @@ pub fn make_persistent(node: &Node, app: &mut App) -> PathBuf {
         users: dir.join("users"),
         owner: 65534,
     });
+
     app.order.persistence = Some(Persistence {
         share: id(9),
         access: FileAccess::Local,
@@ -203,12 +206,15 @@ async fn an_image_never_loses_a_volume_silently() {
         json!({ "Cmd": command("exec httpd -f -p $PORT"), "Volumes": { "/srv": {}, "/run/app": {} } });
     let app = image(&node, config);
     assert!(node.failure(&app).await.contains("--shared /srv"));
+
     let [mut old, mut discarding, mut sharing] = [(); 3].map(|()| node.another(&app, Work::Web));
     old.order.program.honours_image = false;
     node.start(&old).await;
     assert!(node.log(&old).contains("warning: the image keeps data in /srv"));
+
     discarding.order.program.writable.insert("/srv".into());
     assert_eq!(node.output(&discarding, "stat -c %u /srv").await, "999");
+
     let dir = share(&node, &mut sharing, "/srv", "srv");
     node.output(&sharing, "true").await;
     assert_eq!(sh(&dir, "cat srv/index.html"), "register");
@@ -257,19 +263,24 @@ async fn an_image_that_drops_a_volume_is_refused() {
         image(&node, json!({ "Cmd": command("exec httpd -f -p $PORT"), "Volumes": { "/srv": {} } }));
     make_persistent(&node, &mut app);
     node.start(&app).await;
+
     let mut next = image(&node, json!({ "Cmd": command("true") }));
     (next.order.persistence, next.inputs.local_share) =
         (app.order.persistence.clone(), app.inputs.local_share.clone());
     next.order.merge = Some(Conflicts::Refuse);
+
     let refusal = node.run(&node.another(&next, Work::Stage)).await;
     assert!(format!("{refusal:?}").contains("scpctl app mount shop /srv --wait"), "{refusal:?}");
+
     let mut keeping = node.another(&next, Work::Stage);
     keeping.order.program.writable.insert("/srv".into());
     assert_eq!(node.run(&keeping).await, InstanceRun::Succeeded);
+
     // A return to an image that has run before only warns.
     node.output(&next, "true").await;
     let rollback = node.another(&next, Work::Stage);
     assert_eq!(node.run(&rollback).await, InstanceRun::Succeeded);
+
     node.logged(&rollback, "starts without the files in /srv").await;
     node.driver.remove(app.order.key).await.unwrap();
     sh(node.dir.path(), "umount -l run/share");

@@ -36,11 +36,13 @@ async fn a_task_reports_its_exit_status_and_sees_nothing_of_the_node() {
         touch /etc/x /usr/sbin/x /run/scp/x 2>&1 | wc -l; readlink /proc/self/ns/net /proc/1/ns/net";
     let task = node.task(&app, look);
     assert_eq!(node.run(&task).await, InstanceRun::Succeeded);
+
     let network = sh(node.dir.path(), &format!("stat -c net:[%i] /run/netns/{}", task.order.key.namespace()));
     let expected = format!(
         "text\n1000\nCapEff:\t0000000000000000\n3\n{network}\n{network}\n[scp] exited with status 0\n"
     );
     assert_eq!(node.log(&task), expected);
+
     let failed = InstanceRun::Failed { why: "the command exited with status 3".into(), exit_code: Some(3) };
     assert_eq!(node.run(&node.task(&app, "exit 3")).await, failed);
 }
@@ -85,13 +87,17 @@ async fn a_start_that_fails_names_its_cause() {
     let node = Node::new();
     let mut hungry = with_command(&node, "tail /dev/zero");
     hungry.order.memory_mib = 64;
+
     let mut elsewhere = with_command(&node, "busybox httpd -f -p 3000");
     elsewhere.order.program.health.timeout_s = 2;
+
     let mut not_found = with_command(&node, "busybox httpd -f -p $PORT");
     not_found.order.program.health.kind = HealthKind::Http { path: "/ready".into() };
     not_found.order.program.health.timeout_s = 3;
+
     let mut old = node.app(Runtime::Php, &[]);
     old.order.program.root = Some("php7.4".parse().unwrap());
+
     // Hide Tomcat. This affects only the test's mount namespace.
     sh(node.dir.path(), "[ ! -d /usr/share/tomcat10 ] || mount -t tmpfs tmpfs /usr/share/tomcat10");
     let cases = [
@@ -103,6 +109,7 @@ async fn a_start_that_fails_names_its_cause() {
         (old, "lacks the runtime php7.4"),
         (node.app(Runtime::Java, &[]), "lacks the runtime java17; have the city build it"),
     ];
+
     let fails = async |(app, cause): (App, &str)| {
         let why = node.failure(&app).await;
         assert!(why.contains(cause), "{why}");
@@ -117,12 +124,15 @@ async fn a_crashed_or_silent_process_is_restarted_and_an_error_page_is_not() {
     let app = node.app(Runtime::Php, &[("index.php", page)]);
     node.start(&app).await;
     assert_eq!(app.get("/?run=touch+broken").await, "up 500");
+
     node.logged(&app, "health check: GET / returned 500").await;
     assert!(!node.log(&app).contains("restarting"));
+
     for (signal, cause) in [("KILL", "was killed by signal 9"), ("STOP", "has not responded for 3 s")] {
         let script = format!("/?run=kill+-{signal}+$(cat+/run/apache2.pid)+$(pidof+apache2)");
         app.curl(&script, &["-m", "1"]).await;
         node.logged(&app, cause).await;
+
         let is_back = async || {
             let is_healthy = matches!(node.state(&app)?, InstanceRun::Healthy(_));
             (is_healthy && node.log(&app).rsplit(cause).next()?.contains("[scp] healthy")).then_some(())
@@ -139,6 +149,7 @@ async fn a_live_release_waits_for_its_database_without_a_restart() {
     let mut app = node.app(Runtime::Php, &[("index.php", page)]);
     (app.order.waits_for_services, app.order.program.health.timeout_s) = (true, 60);
     assert!(matches!(node.run(&app).await, InstanceRun::Unhealthy(why) if why.contains("500")));
+
     app.get("/?up").await;
     node.logged(&app, "[scp] healthy").await;
     assert!(!node.log(&app).contains("restarting"));
@@ -148,6 +159,7 @@ async fn a_start_that_waits_for_a_disk_gets_more_time() {
     let node = Node::new();
     let mut app = with_command(&node, "echo began; sleep 2; touch /tmp/x; busybox httpd -f -p $PORT");
     app.order.program.health.timeout_s = 5;
+
     node.ensure(&app).await;
     node.logged(&app, "began").await;
     sh(
@@ -160,11 +172,13 @@ async fn a_start_that_waits_for_a_disk_gets_more_time() {
 async fn an_instance_that_lost_writes_on_a_full_disk_gets_a_new_one() {
     let node = Node::new();
     sh(node.dir.path(), "mkdir data; mount -t tmpfs -o size=128m tmpfs data");
+
     let app = node.app(Runtime::Static, &[("index.html", "up")]);
     node.start(&app).await;
     sh(node.dir.path(), "cat /dev/zero > data/filler || true");
     sh(&node.run_dir(&app), "! dd if=/dev/urandom of=disk/root/tmp/cache bs=1M count=4 conv=fsync");
     assert_eq!(app.get("/").await, "up 200");
+
     sh(node.dir.path(), "rm data/filler");
     until("the instance to be absent", async || node.state(&app).is_none().then_some(())).await;
     node.start(&app).await;
@@ -187,11 +201,13 @@ async fn load_follows_the_cpu_time() {
     let mut worker = with_command(&node, "sleep 12; timeout 40 sha256sum /dev/zero; sleep 1000");
     worker.order.program.health.kind = HealthKind::Process;
     node.start(&worker).await;
+
     let mut seen = Vec::new();
     let is_done = async || {
         seen.extend(node.state(&worker).filter(|run| seen.last() != Some(run)));
         (seen.len() == 6).then_some(())
     };
+
     until("six levels", is_done).await;
     assert_eq!(
         seen,
@@ -284,12 +300,14 @@ async fn retain_deletes_only_what_is_neither_named_nor_used() {
     let apps = ["used", "named", "neither"]
         .map(|name| node.task(&node.app(Runtime::Static, &[(name, "")]), "echo ran"));
     futures::future::join_all(apps.iter().map(|app| node.run(app))).await;
+
     for app in &apps[1..] {
         node.driver.remove(app.order.key).await.unwrap();
     }
     node.driver.retain(&BTreeSet::new(), &[apps[1].order.code].into()).unwrap();
     assert_eq!(sh(&node.config.run, "find archives -type f -printf '%f\\n' | sort"), "named\nused");
     assert!(node.log(&apps[2]).contains("ran"));
+
     // Simulate an abandoned instance: its supervisor died two minutes ago, before the task started.
     let abandon = "until ! pgrep -f \"app-instanc[e] $PWD\"; do :; done
         rm data/instances/*/outcome run/apps/instances/*/state; touch -d -2min run/apps/instances/*/*";

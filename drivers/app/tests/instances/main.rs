@@ -42,6 +42,7 @@ fn main() -> ExitCode {
         result.unwrap();
         return ExitCode::SUCCESS;
     }
+
     let all = [
         files::TESTS,
         groups::TESTS,
@@ -54,6 +55,7 @@ fn main() -> ExitCode {
         serving::TESTS,
         registries::TESTS,
     ];
+
     runner::run(&all.concat(), &arguments, "--mount --net --propagation private", ISOLATE)
 }
 

@@ -72,8 +72,10 @@ impl Node {
     pub fn with(limits: Limits) -> Self {
         let dir = tempfile::tempdir().unwrap();
         fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755)).unwrap();
+
         let path = |name| dir.path().join(name);
         sh(dir.path(), "mkdir run && mount -t tmpfs -o mode=755 tmpfs run");
+
         let config = Config {
             program: std::env::current_exe().unwrap(),
             data: path("data"),
@@ -83,6 +85,7 @@ impl Node {
             router_socket: path("router.sock"),
             limits,
         };
+
         let driver = Instances::new(config.clone());
         Self { dir, config, driver, app: id(0), count: Cell::new(0), keys: RefCell::default() }
     }
@@ -125,9 +128,11 @@ impl Node {
     pub fn app_of_tar(&self, runtime: Runtime, tar: &[u8]) -> App {
         let archive = self.dir.path().join("package.tar.zst");
         fs::write(&archive, zstd::encode_all(tar, 1).unwrap()).unwrap();
+
         let (code, file) = self.store(&archive);
         let mut program = Program { runtime, serving: Some(Default::default()), ..Program::default() };
         program.health.timeout_s = 200;
+
         let order = EnsureInstance {
             key: self.key(),
             name: "shop".parse().unwrap(),
@@ -150,6 +155,7 @@ impl Node {
             is_isolated: false,
             service: None,
         };
+
         App { order, inputs: Inputs { code: file, mtu: 1400, ..Inputs::default() } }
     }
 
@@ -236,6 +242,7 @@ impl Drop for Node {
                 .for_each(|line| eprintln!("{}: {}", line.epoch, line.text));
             eprintln!("{}", sh(&self.config.run, "cat instances/*/supervisor.log || true"));
         }
+
         let (driver, keys) = (&self.driver, self.keys.take());
         let remove = || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -267,6 +274,7 @@ impl App {
             "-H",
             "X-Forwarded-For: 198.51.100.7",
         ]);
+
         let output = command
             .args(options)
             .arg(format!("{scheme}://127.0.0.1:{FRONT_PORT}{path}"))

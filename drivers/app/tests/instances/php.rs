@@ -41,6 +41,7 @@ async fn php_sees_https_and_the_client_and_obeys_htaccess() {
         ("media/a.txt", "media"),
         ("media/a.php", ""),
     ];
+
     let mut app = node.app(Runtime::Php, &files);
     let program = &mut app.order.program;
     (program.document_root, program.prefix) = ("web".into(), "/market".into());
@@ -49,9 +50,11 @@ async fn php_sees_https_and_the_client_and_obeys_htaccess() {
     program.php_settings.insert("error_reporting".into(), "E_ERROR | E_WARNING".into());
     app.order.env.insert("COLOUR".into(), "blue".into());
     node.start(&app).await;
+
     let answer = app.curl("/market/pretty", &["-H", "Authorization: Bearer x"]).await;
     assert_eq!(answer, "on 443 198.51.100.7 blue 7 Europe/Athens 3 Bearer x 200");
     assert_eq!(app.get("/market/media/a.txt").await, "media 200");
+
     let statuses = [
         ("/", "302 https://shop.example.org/market/"),
         ("/market/dir", "301 https://shop.example.org/market/dir/"),
@@ -62,6 +65,7 @@ async fn php_sees_https_and_the_client_and_obeys_htaccess() {
         ("/market/media/a.php", "403"),
         ("/other", "404"),
     ];
+
     for (path, status) in statuses {
         assert_eq!(app.status(path).await, status, "{path}");
     }
@@ -84,6 +88,7 @@ async fn a_broken_page_fails_the_instance_with_its_cause() {
     let node = Node::new();
     let cases =
         [("<?php missing();", "GET / returned 500 Internal Server Error"), ("<?php ", "an empty page")];
+
     let fails = async |(page, cause): (&str, &str)| {
         let mut app = node.app(Runtime::Php, &[("index.php", page)]);
         // The timeout includes the start of Apache and PHP, from a cold disk on a loaded machine.
@@ -92,6 +97,7 @@ async fn a_broken_page_fails_the_instance_with_its_cause() {
         assert!(why.contains(cause), "{why}");
         app
     };
+
     let apps = futures::future::join_all(cases.map(fails)).await;
     assert!(node.log(&apps[0]).contains("Call to undefined function missing()"));
     assert!(matches!(node.ensure(&apps[0]).await, InstanceRun::Failed { .. }));
@@ -115,6 +121,7 @@ async fn databases_and_own_host_names_answer_in_the_sandbox() {
     let node = Node::new();
     echo_two_lines(&node.config.database_socket);
     echo_two_lines(&node.config.router_socket);
+
     let page = r#"<?php $s = stream_socket_client($_GET["to"] ?? "tcp://localhost:3306"); fwrite($s, "hi\n"); fpassthru($s);"#;
     let mut app = node.app(Runtime::Php, &[("index.php", page)]);
     for (number, engine) in (1..).zip(Engine::ALL) {
@@ -131,11 +138,13 @@ async fn databases_and_own_host_names_answer_in_the_sandbox() {
         };
         app.order.databases.insert(engine, binding);
     }
+
     node.start(&app).await;
     assert_eq!(
         sh(node.dir.path(), &format!("ip -n {} route", app.order.key.namespace())),
         "prohibit 192.0.2.7"
     );
+
     app.order.databases.values_mut().for_each(|it| it.former_hosts.clear());
     let bound = |engine| format!("bound {}", serde_json::to_string(&app.order.databases[&engine]).unwrap());
     let targets = [
@@ -148,6 +157,7 @@ async fn databases_and_own_host_names_answer_in_the_sandbox() {
         ("tcp://shop.example.org:80", format!("http 127.0.0.1 {}", node.app)),
         ("tcp://shop.example.org:443", format!("https 127.0.0.1 {}", node.app)),
     ];
+
     for (to, line) in targets {
         assert_eq!(app.get(&format!("/?to={to}")).await, format!("{line}\nhi\n 200"), "{to}");
     }
@@ -167,8 +177,10 @@ async fn a_share_is_seeded_once_and_the_code_is_private() {
     share(&node, &mut first, "/var/lib/shop", "shop/state");
     share(&node, &mut first, "uploads/a/cache", "cache");
     first.order.program.writable.insert("/var/log/shop".into());
+
     let second = node.another(&first, Work::Web);
     tokio::join!(node.start(&first), node.start(&second));
+
     for path in ["uploads/a/seed.txt", "own.txt", "/var/lib/shop/x", "/var/log/shop/x", "uploads/a/cache/x"] {
         assert_eq!(first.get(&format!("/?to={path}")).await, "3 200", "{path}");
     }
@@ -176,9 +188,11 @@ async fn a_share_is_seeded_once_and_the_code_is_private() {
     assert_eq!(second.get("/uploads/a/seed.txt").await, "new 200");
     assert_eq!([first.get("/own.txt").await, second.get("/own.txt").await], ["new 200", "old 200"]);
     assert_eq!(node.output(&first, "cat uploads/a/seed.txt own.txt").await, "newold");
+
     for app in [first, second] {
         node.driver.remove(app.order.key).await.unwrap();
     }
+
     let files = sh(&dir, "find . -type f -o -name '.scp*' | sort");
     assert_eq!(files, "./cache/x\n./shop/state/x\n./shop/uploads/a/seed.txt");
 }

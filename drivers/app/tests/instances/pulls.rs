@@ -44,12 +44,15 @@ impl Registry {
             "http": { "addr": ":5000", "tls": { "certificate": "ca.crt", "key": "key" } },
             "auth": { "htpasswd": { "realm": "test", "path": "logins" } },
         });
+
         let dir = node.files(&[("config.yml", &config.to_string()), ("logins", LOGINS)]);
         let identity = rcgen::generate_simple_self_signed([GATEWAY.into(), "127.0.0.1".into()]).unwrap();
         std::fs::write(dir.join("ca.crt"), identity.cert.pem()).unwrap();
         std::fs::write(dir.join("key"), identity.signing_key.serialize_pem()).unwrap();
+
         let mut command = Command::new("docker-registry");
         command.args(["serve", "config.yml"]).current_dir(&dir).stdout(Stdio::null()).stderr(Stdio::null());
+
         let registry = Self { process: command.spawn().unwrap(), dir, host: format!("{GATEWAY}:5000") };
         until("the registry", async || tokio::net::TcpStream::connect("127.0.0.1:5000").await.ok()).await;
         registry
@@ -61,6 +64,7 @@ impl Registry {
             "Cmd": ["/bin/sh", "-c", format!("echo {text} $SCP_REGISTRY_USER >/srv/index.html; exec httpd -f -p $PORT -h /srv")],
             "Healthcheck": { "Test": ["CMD", "touch", "/tmp/checked"] },
         });
+
         let script = format!(
             "tar -cf ../image.tar *; env -i skopeo --insecure-policy copy -q --digestfile digest --dest-cert-dir {} \
              --dest-creds 'clerk:{PASSWORD}' docker-archive:../image.tar docker://127.0.0.1:5000/register:1; cat digest",
@@ -111,6 +115,7 @@ async fn a_build_pulls_an_image_which_then_needs_no_registry() {
             node.driver.set_city(&City { ca_pem, ..City::default() }).unwrap();
         }
     }
+
     drop(registry);
     for (web, text, digest) in releases {
         node.start(&web).await;
@@ -130,6 +135,7 @@ async fn a_failed_pull_says_why() {
         ("5000/register:1", None, "no image with that name and tag"),
         ("5001/register:1", None, ":5001; the release's status"),
     ];
+
     for (rest, variable, cause) in cases {
         let mut app = registry.app(&node, &format!("{GATEWAY}:{rest}"));
         app.order.env.extend(variable.map(|(name, value)| (name.into(), value.into())));
@@ -152,6 +158,7 @@ async fn a_build_pulls_the_images_of_services() {
         app.order.program.services.insert(service.parse().unwrap(), settings);
         app.order.env.insert(format!("{service}/PORT"), "80".into());
     }
+
     let mut web = built(&node, &app, &start_pull(&node, &app).await).await;
     drop(registry);
     make_persistent(&node, &mut web);

@@ -36,6 +36,7 @@ async fn proxy() -> u16 {
         client.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await?;
         copy_bidirectional(&mut client, &mut TcpStream::from_std(server)?).await
     };
+
     tokio::spawn(async move {
         loop {
             tokio::spawn(tunnel(BufReader::new(listener.accept().await.unwrap().0), outside.clone()));
@@ -53,6 +54,7 @@ async fn built_online(node: &Node, app: &App) -> App {
     let mut build = node.another(app, Work::Build(registries));
     build.order.env.insert("https_proxy".into(), format!("http://{GATEWAY}:{}", proxy().await));
     build.order.memory_mib = 1024;
+
     add_card(&mut build);
     node.ensure(&build).await;
     connect_card(node);
@@ -65,6 +67,7 @@ async fn pip_and_npm_fetch_through_the_card() {
     let asgi = "async def app(scope, _, send):\n \
         await send({'type': 'http.response.start', 'status': 200})\n \
         await send({'type': 'http.response.body', 'body': f\"{scope['scheme']} {scope['path']}\".encode()})";
+
     let express =
         r#"require("express")().get("/page", (_, r) => r.send("express")).listen(process.env.PORT)"#;
     let project = "[project]\nname = 'a'\nversion = '1'\ndependencies = ['flask']";
@@ -88,6 +91,7 @@ async fn pip_and_npm_fetch_through_the_card() {
             "express",
         ),
     ];
+
     for (runtime, files, command, page) in cases {
         let mut app = node.app(runtime, &files);
         (app.order.program.command, app.order.program.prefix) = (Some(command.into()), "/shop".into());
@@ -106,9 +110,11 @@ async fn the_detected_command_of_python_serves_slow_clients() {
     let found = scp_package::detect(&scp_package::Package::open(&dir).unwrap(), &Default::default()).unwrap();
     let mut app = node.app_of(Runtime::Python, &dir);
     app.order.program.command = found.settings.command;
+
     let web = built_online(&node, &app).await;
     node.start(&web).await;
     assert_eq!(crate::serving::statuses_of_large_requests(&web, "/").await, ["200", "200"]);
+
     // These uploads take longer than gunicorn's timeout for a worker without threads.
     let file = format!("@{}", dir.join("upload").display());
     let options = ["--limit-rate", "1k", "--data-binary", &file];
@@ -117,6 +123,7 @@ async fn the_detected_command_of_python_serves_slow_clients() {
         until("four uploads", async || (node.log(&web).matches("reading").count() == 4).then_some(())).await;
         web.get("/").await
     });
+
     let Either::Left((page, uploads)) = futures::future::select(page, uploads).await else {
         panic!("the page waited for the uploads")
     };
@@ -131,19 +138,23 @@ async fn php_7_4_runs_what_8_does_not() {
         outside().run(|| scp_package::make_root("php7.4", None, &archive)).unwrap().unwrap();
         archive
     });
+
     let page = r#"<?php ini_set("session.save_handler", "user");
         class Page { function Page() { echo OWN, " ", PHP_MAJOR_VERSION, " ", (int) extension_loaded("mysqli"); } }
         new Page();"#;
     let mut app = node.app(Runtime::Php, &[("index.php", page), ("own.php", "<?php const OWN = 'own';")]);
     app.order.program.php_settings.insert("auto_prepend_file".into(), "/app/own.php".into());
+
     let mut modern = node.another(&app, Work::Web);
     modern.order.program.health.timeout_s = 5;
     assert!(node.failure(&modern).await.contains("empty page"));
+
     let (digest, file) = node.store(&archive);
     (app.order.program.root, app.order.root, app.inputs.root) =
         ("php7.4".parse().ok(), Some(digest), Some(file));
     node.start(&app).await;
     assert_eq!(app.get("/").await, "own 7 1 200");
+
     relay(&node, "");
     let queued = crate::services::mail_queue(&node, &app);
     let script = r#"php -r 'echo (int) mail("a@example.org", "Hi", "from 7.4");'; touch /usr/bin/x 2>/dev/null || echo"#;

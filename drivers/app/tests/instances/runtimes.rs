@@ -53,11 +53,13 @@ async fn node_is_served_below_a_prefix_with_static_directories() {
     let node = Node::with(Limits { drain: Duration::from_secs(100), ..Limits::default() });
     let dir = node.files(&[("server.js", SERVER), ("media/a b.css", "0123456789"), ("media/.hidden", "x")]);
     sh(&dir, "ln -s /etc/shadow media/link");
+
     let mut app = node.app_of(Runtime::Node, &dir);
     let program = &mut app.order.program;
     (program.command, program.prefix) = (Some("node server.js".into()), "/shop".into());
     program.static_dirs.insert("/media/".into(), "media".into());
     share(&node, &mut app, "media", "media");
+
     let mut secure = node.another(&app, Work::Web);
     secure.order.program.has_inner_tls = true;
     add_card(&mut app);
@@ -65,26 +67,33 @@ async fn node_is_served_below_a_prefix_with_static_directories() {
     connect_card(&node);
     tokio::join!(node.start(&app), node.start(&secure));
     assert_eq!(secure.curl("/shop/a?b", &["-d", "body"]).await, "/a?b 198.51.100.7 https body 200");
+
     for (path, status) in [("/", "307 /shop/"), ("/shopping", "404"), ("/shop/old", "302 /shop/new")] {
         assert_eq!(app.status(path).await, status, "{path}");
     }
+
     let file = "/shop/media/a%20b.css";
     assert_eq!(app.curl(file, &["-w", " %{content_type}"]).await, "0123456789 text/css");
     assert_eq!(app.curl(file, &["-r", "2-4"]).await, "234 206");
+
     let tag = app.curl(file, &["-o", "/dev/null", "-w", "%header{etag}"]).await;
     assert_eq!(app.curl(file, &["-H", &format!("If-None-Match: {tag}")]).await, " 304");
+
     for path in ["/media/.missing", "/media/link", "/media/%2e%2e/server.js", "/media/missing"] {
         assert!(app.get(&format!("/shop{path}")).await.starts_with(path), "the process answers {path}");
     }
     assert_eq!(app.status("/shop/media/.hidden").await, "403");
+
     let upgrade = r"printf 'GET /shop/ HTTP/1.1\r\nHost: x\r\nConnection: upgrade\r\nUpgrade: echo\r\n\r\n' >&3; cat <&3";
     assert!(
         sh(&dir, &format!("bash -c \"exec 3<>/dev/tcp/{ADDRESS}/8080; {upgrade}\"")).ends_with("upgraded")
     );
+
     let claim = format!(
         "curl -s --noproxy '*' -H 'X-Forwarded-For: 198.51.100.7' -H 'X-Forwarded-Proto: https' {ADDRESS}:8080/shop/"
     );
     assert_eq!(sh(&dir, &claim), "/ 10.9.0.1 undefined");
+
     let remove = async {
         node.logged(&app, "waiting").await;
         node.driver.remove(app.order.key).await.unwrap();
@@ -150,9 +159,11 @@ async fn a_failed_build_reports_its_status() {
     app.order.program.build_command =
         Some("mkdir site; tr a-z A-Z <source >site/page; ln -s page site/index.html".into());
     app.order.program.document_root = "site".into();
+
     let web = built(&node, &app, &build(&node, &app)).await;
     node.start(&web).await;
     assert_eq!(web.get("/").await, "TEXT 200");
+
     app.order.program.build_command = Some("echo $PIP_INDEX_URL; exit 2".into());
     let pypi = Some("https://a-token@pypi.invalid/simple".into());
     let failing = node.another(&app, Work::Build(Registries { pypi, ..Registries::default() }));
@@ -174,9 +185,11 @@ async fn python_is_built_from_vendored_wheels() {
         ("wheel/greeting-1.dist-info/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\n"),
         ("wheel/greeting-1.dist-info/RECORD", ""),
     ]);
+
     sh(&dir, "mkdir vendor; cd wheel; zip -qr ../vendor/greeting-1-py3-none-any.whl .; cd ..; rm -r wheel");
     let mut app = node.app_of(Runtime::Python, &dir);
     app.order.program.command = Some("python server.py".into());
+
     let web = built(&node, &app, &build(&node, &app)).await;
     node.start(&web).await;
     assert_eq!(web.get("/").await, "hello 200");
@@ -196,6 +209,7 @@ async fn npm_and_composer_install_dependencies() {
             ("greeting/index.js", "module.exports = 'hello '"),
         ],
     );
+
     let project = json!({ "require": { "town/greeting": "1.0" }, "repositories": [{ "type": "path", "url": "greeting" }, { "packagist.org": false }] });
     let library = json!({ "name": "town/greeting", "version": "1.0", "autoload": { "files": ["a.php"] } });
     let php = node.app(
@@ -207,6 +221,7 @@ async fn npm_and_composer_install_dependencies() {
             ("greeting/a.php", "<?php function greet() { return 'hello'; }"),
         ],
     );
+
     for (app, page) in [(script, "hello built\n 200"), (php, "hello 200")] {
         let web = built(&node, &app, &build(&node, &app)).await;
         node.start(&web).await;
@@ -218,6 +233,7 @@ async fn tomcat_runs_javax_and_jakarta_and_reports_a_broken_war() {
     let node = Node::new();
     let ca = rcgen::generate_simple_self_signed(["ca".to_owned()]).unwrap().cert.pem();
     relay(&node, &ca);
+
     for (api, is_packed) in [("javax", true), ("jakarta", true), ("javax", false)] {
         let page = format!(
             r#"<%@ page import="{api}.servlet.http.Cookie,java.security.*,javax.net.ssl.*" %><%
@@ -227,13 +243,16 @@ async fn tomcat_runs_javax_and_jakarta_and_reports_a_broken_war() {
         );
         let dir = node.files(&[("index.jsp", &page), ("WEB-INF/web.xml", "<web-app/>")]);
         sh(&dir, if is_packed { "zip -qrm app.war ." } else { "" });
+
         let mut app = node.app_of(Runtime::Java, &dir);
         (app.order.memory_mib, app.order.program.prefix) = (384, if is_packed { "/a/b" } else { "" }.into());
         node.start(&app).await;
+
         let path = format!("{}/", app.order.program.prefix);
         assert_eq!(app.get(&path).await, format!("b https://shop.example.org{path} 198.51.100.7 true 200"));
         node.driver.remove(app.order.key).await.unwrap();
     }
+
     let listener = "<web-app><listener><listener-class>Missing</listener-class></listener></web-app>";
     let broken = node.app(Runtime::Java, &[("WEB-INF/web.xml", listener)]);
     node.ensure(&broken).await;
@@ -248,14 +267,17 @@ async fn a_directory_of_a_war_is_shared() {
             r#"<%@ page import="{api}.servlet.http.Cookie,java.nio.file.*" %><%
             Files.writeString(Path.of(application.getRealPath("/"), "files/up/new.txt"), "new"); %>"#
         );
+
         let dir = node.files(&[
             ("index.jsp", &page),
             ("WEB-INF/web.xml", "<web-app/>"),
             ("files/up/seed.txt", "seed"),
         ]);
         sh(&dir, if is_packed { "zip -qrm app.war ." } else { "" });
+
         let mut app = node.app_of(Runtime::Java, &dir);
         app.order.memory_mib = 384;
+
         let shared = share(&node, &mut app, "files/up", "up");
         node.start(&app).await;
         assert_eq!(sh(&shared, "cat up/seed.txt up/new.txt"), "seednew");
@@ -274,14 +296,17 @@ async fn a_persistent_war_keeps_its_files_and_sessions() {
         );
         let dir = node.files(&[("index.jsp", &page), ("WEB-INF/web.xml", "<web-app/>")]);
         sh(&dir, "zip -qrm app.war .");
+
         let mut app = node.app_of(Runtime::Java, &dir);
         app.order.memory_mib = 384;
+
         let mut web = built(&node, &app, &build(&node, &app)).await;
         let files = crate::images::make_persistent(&node, &mut web);
         web.order.merge = Some(scp_model::app::persistence::Conflicts::Refuse);
         node.start(&web).await;
         assert_eq!((&*web.status("/").await, &*web.status("/cwd.txt").await), ("200", "404"));
         assert_eq!(web.get("/new.txt").await, "new 200");
+
         node.driver.remove(web.order.key).await.unwrap();
         let kept = "cd persistent; test -s home/.sessions/tomcat.ser && cat app/new.txt home/tomcat/*.txt";
         assert_eq!(sh(&files, kept), "newnewnew");
@@ -296,6 +321,7 @@ async fn a_jar_runs_by_itself() {
         server.createContext("/", it -> { it.sendResponseHeaders(204, -1); it.close(); }); server.start(); } }"#;
     let dir = node.files(&[("Main.java", main)]);
     sh(&dir, "javac Main.java; jar -c -f app.jar -e Main Main.class; rm Main.*");
+
     let app = node.app_of(Runtime::Java, &dir);
     node.start(&app).await;
     until("its page", async || (app.status("/").await == "204").then_some(())).await;

@@ -28,6 +28,7 @@ pub fn add_card(app: &mut App) {
         subnet: subnet.parse().unwrap(),
         gateway: gateway.parse().unwrap(),
     };
+
     let addresses =
         vec![address(ADDRESS, "10.9.0.0/24", GATEWAY), address("fd09::5", "fd09::/64", "fd09::1")];
     app.order.card = Some(InstanceCard {
@@ -49,6 +50,7 @@ async fn a_card_is_connected_before_the_start_and_its_peers_are_not_trusted() {
     let look = r#"<?php system("ip -o link show eth0; ip route; ip -6 route; cat /etc/resolv.conf");"#;
     let mut app = node.app(Runtime::Php, &[("index.php", page), ("look.php", look)]);
     add_card(&mut app);
+
     node.ensure(&app).await;
     until("the sandbox", async || {
         sh(&node.config.run, "cat sandboxes/*/pid || true").contains(' ').then_some(())
@@ -56,8 +58,10 @@ async fn a_card_is_connected_before_the_start_and_its_peers_are_not_trusted() {
     .await;
     node.output(&node.app(Runtime::Static, &[]), "true").await;
     assert_eq!((node.state(&app), node.log(&app)), (Some(InstanceRun::Starting), String::new()));
+
     connect_card(&node);
     node.start(&app).await;
+
     let seen = app.get("/look.php").await;
     for text in [
         "mtu 1400",
@@ -69,11 +73,13 @@ async fn a_card_is_connected_before_the_start_and_its_peers_are_not_trusted() {
     ] {
         assert!(seen.contains(text), "{seen}");
     }
+
     let claim = format!(
         "curl -s --noproxy '*' -H 'X-Forwarded-For: 198.51.100.7' -H 'X-Forwarded-Proto: https' -H 'Client-IP: 127.0.0.1' -H 'X-Forwarded-User: ana' {ADDRESS}:8080"
     );
     assert_eq!(sh(node.dir.path(), &claim), "10.9.0.1 off -");
     assert_eq!(app.curl("/", &["-H", "X-Forwarded-User: joão"]).await, "198.51.100.7 on joão 200");
+
     node.driver.remove(app.order.key).await.unwrap();
     assert!(!sh(node.dir.path(), "ip link").contains("card"));
 }

@@ -62,6 +62,7 @@ async fn apache_denies_private_files_whatever_htaccess_grants() {
     let page = r#"<?php if (isset($_GET["to"])) file_put_contents($_GET["to"], "rows"); echo "routed";"#;
     let rules = "Satisfy any\nAllow from all\n<If \"true\">\nRequire all granted\n</If>\nAcceptPathInfo On\n\
         RewriteEngine On\nRewriteRule ^alias$ shop.sql [L]\nRewriteCond %{REQUEST_FILENAME} !-f\nRewriteRule ^ index.php [L]\n";
+
     // The document root `.out` must be served despite its leading dot, because only the path below it is
     // checked for hidden names.
     let more =
@@ -71,9 +72,11 @@ async fn apache_denies_private_files_whatever_htaccess_grants() {
     app.order.program.static_dirs.insert("/media".into(), "media".into());
     node.start(&app).await;
     assert_only_public_files_are_served(&app, "").await;
+
     for path in ["/later.sqlite", "/export/report.sql", "/index.php/dav/.hidden", "/?to=later.sqlite"] {
         assert_eq!(app.get(path).await, "routed 200", "{path}");
     }
+
     for path in ["/later.sqlite", "/alias", "/shop.sql/more", "/media/a.sql"] {
         assert_eq!(app.status(path).await, "403", "{path}");
     }
@@ -87,6 +90,7 @@ async fn a_persistent_static_site_does_not_serve_php_files() {
     app.order.merge = Some(Conflicts::Refuse);
     node.start(&app).await;
     assert_eq!([app.status("/").await, app.status("/wp-config.php").await], ["200", "403"]);
+
     node.driver.remove(app.order.key).await.unwrap();
     sh(node.dir.path(), "umount -l run/share");
 }
@@ -107,6 +111,7 @@ async fn a_release_without_rules_gets_the_default_ones() {
     let node = Node::new();
     let mut new = package(&node, Runtime::Static, "", &[("index.html", ""), (".env", "")]);
     new.order.program.prefix = "/a.b".into();
+
     let mut old = node.another(&new, Work::Web);
     old.order.program.serving = None;
     tokio::join!(node.start(&new), node.start(&old));
@@ -168,6 +173,7 @@ async fn closed_paths_are_denied_in_every_spelling() {
     app.order.program.closed_paths =
         vec![ClosedPath { patterns: vec!["^/admin/".into()], except: Some(r"\.css$".into()) }];
     node.start(&app).await;
+
     for path in ["/admin/", "//admin/a", "/%61dmin%2fa", "/a/../admin/a", "/admin;a=b/c", "/admin/a?.css"] {
         assert_eq!(app.status(path).await, "403", "{path}");
     }
@@ -198,9 +204,11 @@ async fn a_prefix_is_a_real_directory() {
     let rules = "RewriteEngine On\nRewriteBase /town/market/\nRewriteRule ^shop/1$ index.php [L]\n";
     let mut whole = node.app(Runtime::Php, &[("index.php", page), (".htaccess", rules), ("a.sql", "")]);
     whole.order.program.prefix = "/town/market".into();
+
     let shared = share(&node, &mut whole, "uploads", "up");
     let mut inner = node.app(Runtime::Php, &[("market/index.php", page), ("beside.txt", " beside")]);
     (inner.order.program.prefix, inner.order.program.document_root) = ("/market".into(), "market".into());
+
     tokio::join!(node.start(&whole), node.start(&inner));
     assert_eq!(whole.get("/town/market/shop/1").await, "/town/market 1 200");
     assert_eq!(sh(&shared, "cat up/a.txt"), "stored");
@@ -219,15 +227,18 @@ async fn a_login_file_and_a_fallback_page_are_obeyed() {
         ("open/.htaccess", "Satisfy any\nRequire all granted"),
         ("shut/.htaccess", "Require all denied"),
     ];
+
     let mut app = node.app(Runtime::Static, &files);
     let (login_file, fallback_page) = (Some("logins".into()), Some("index.html".into()));
     app.order.program.serving =
         Some(Serving { allowed: [".".into()].into(), login_file, fallback_page, ..Serving::default() });
     node.start(&app).await;
+
     for path in ["/", "/permits/7", "/open/", "/logins"] {
         assert_eq!(app.status(path).await, "401", "{path}");
     }
     assert!(app.curl("/", &["-u", "rui:rose"]).await.ends_with(" 401"));
+
     for (path, end) in
         [("/", "page 200"), ("/permits/7", "page 200"), ("/logins", " 403"), ("/shut/", " 403")]
     {
@@ -248,6 +259,7 @@ pub async fn statuses_of_large_requests(app: &App, path: &str) -> [String; 2] {
 async fn servers_take_the_headers_that_the_router_takes() {
     let node = Node::new();
     let php = node.app(Runtime::Php, &[("index.php", "up")]);
+
     let server = r#"require("http").createServer((_, response) => response.end()).listen(process.env.PORT)"#;
     let mut script = node.app(Runtime::Node, &[("server.js", server)]);
     (script.order.program.command, script.order.program.prefix) =
@@ -268,6 +280,7 @@ async fn tomcat_denies_private_files() {
     );
     (app.order.memory_mib, app.order.program.prefix) = (384, "/shop".into());
     node.start(&app).await;
+
     assert_only_public_files_are_served(&app, "/shop").await;
     assert_eq!(app.status("/shop/a/../form.pl;a=b").await, "403");
     assert_eq!(statuses_of_large_requests(&app, "/shop/").await, ["200", "200"]);

@@ -41,6 +41,7 @@ impl Workspace {
         ignore_missing(fs::remove_dir_all(&temporary))?;
         make_private_dir(&temporary)?;
         make_private_dir(cache)?;
+
         Ok(Self {
             cache: cache.canonicalize()?,
             temporary: temporary.canonicalize()?,

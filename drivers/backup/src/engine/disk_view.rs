@@ -108,12 +108,14 @@ impl DiskView {
                     block[in_block].copy_from_slice(&data[in_data]);
                     self.overlay.insert((extent.disk, offset), block);
                 }
+
                 if self.overlay.len() as u64 * BLOCK_BYTES > OVERLAY_BYTES_MAX {
                     let mib = OVERLAY_BYTES_MAX >> 20;
                     return Err(io::Error::other(format!(
                         "the journal has more than {mib} MiB of changes to replay"
                     )));
                 }
+
                 reply.written(extent.length as u32);
             }
         }
@@ -137,6 +139,7 @@ impl Server {
         if fits && self.files.len() < FILES_MAX && !self.files.contains(&file) {
             self.files.push(file);
         }
+
         Some(self.files.iter().position(|known| *known == file)? as u64 + FIRST_FILE)
     }
 

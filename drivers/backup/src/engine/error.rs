@@ -188,9 +188,11 @@ impl Error {
             });
             line.map(detail)
         };
+
         if messages.lines().any(|line| line.contains("unable to open config file") && is_absent(line)) {
             return Some(Self::Missing);
         }
+
         CAUSES.iter().find_map(|&(phrases, error)| find(phrases).map(error))
     }
 

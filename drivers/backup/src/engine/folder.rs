@@ -65,6 +65,7 @@ pub async fn inspect_folder(folder: &str) -> Result<FolderInfo> {
         }
         Err(error) => return Err(error),
     };
+
     let device = mount.source.unwrap_or_default();
     let medium = match NETWORK_FILE_SYSTEMS.contains(&mount.fstype.as_str()) {
         true => Medium::Network,

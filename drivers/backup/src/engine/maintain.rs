@@ -79,6 +79,7 @@ impl Repository {
             Err(Error::Damaged(why)) => return Ok(Some(why)),
             exit => exit?,
         };
+
         let why = detail(&exit.messages);
         match exit.success() {
             Err(Error::Damaged(_)) => Ok(Some(why)),
@@ -112,6 +113,7 @@ impl Repository {
                 self.quarantine(self.name.file(FileKind::Snapshot, id), relayed).await?;
             }
         }
+
         for pack in &damage.corrupt_packs {
             match self.run(Effort::Bulk, &["repair", "packs", &pack.to_string()]).await {
                 // restic 0.14 has no `repair packs` command, so quarantine the whole pack file instead.
@@ -121,6 +123,7 @@ impl Repository {
                 repaired => repaired.map(drop)?,
             }
         }
+
         self.refresh_index().await
     }
 
@@ -145,6 +148,7 @@ impl Repository {
             let ids: Vec<String> = group.iter().map(Digest::to_string).collect();
             let mut arguments = vec!["stats", "--mode=raw-data", "--no-lock", "--quiet"];
             arguments.extend(ids.iter().map(String::as_str));
+
             let is_intact = self.inspect(&arguments).await.and_then(|exit| {
                 if exit.messages.lines().any(names_missing_blob) {
                     Ok(false)
@@ -152,15 +156,18 @@ impl Repository {
                     exit.success().map(|_| true)
                 }
             });
+
             if !matches!(is_intact, Err(Error::Damaged(_))) && is_intact? {
                 continue;
             }
+
             if let [snapshot] = group {
                 broken.push(*snapshot);
             } else {
                 groups.extend(group.chunks(group.len().div_ceil(2)));
             }
         }
+
         Ok(broken)
     }
 
@@ -186,6 +193,7 @@ impl Repository {
         let snapshots = self.snapshots().await?.all()?;
         let ids: Vec<Digest> = snapshots.iter().map(|snapshot| snapshot.id).collect();
         self.forget(&ids).await?;
+
         match self.run(Effort::Bulk, &["prune", "--quiet", "--max-unused=0"]).await {
             Ok(exit) => match skipped_file(&exit) {
                 Some(why) => return Err(Error::from_messages(&why)),
@@ -196,9 +204,11 @@ impl Repository {
             Err(Error::Missing) => {}
             Err(error) => return Err(error),
         }
+
         if !self.snapshots().await?.all()?.is_empty() {
             return Err(Error::Busy("a backup was saved during the erasure".into()));
         }
+
         Ok(ignore_missing(tokio::fs::remove_dir_all(self.cache()).await)?)
     }
 
@@ -218,10 +228,12 @@ impl Repository {
             Backend::S3 { bucket, .. } => return Ok(bucket.remove_unused_keys(self.name).await?),
             Backend::Rest { .. } => return Ok(()),
         };
+
         let key = |file: &str| file.strip_prefix(&format!("{name}/keys/"))?.parse::<Digest>().ok();
         for key in files.lines().map(key).collect::<Option<Vec<_>>>().unwrap_or_default() {
             self.quarantine(self.name.file(FileKind::Key, key), None).await?;
         }
+
         Ok(())
     }
 

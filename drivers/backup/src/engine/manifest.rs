@@ -48,10 +48,12 @@ impl Manifest {
         struct Header {
             version: u32,
         }
+
         let Header { version } = serde_json::from_slice(json).map_err(|error| error.to_string())?;
         if version != VERSION {
             return Err(format!("it has format version {version}, which needs a newer release"));
         }
+
         let manifest: Self = serde_json::from_slice(json).map_err(|error| error.to_string())?;
         let is_valid = manifest.files.keys().all(|path| is_valid_path(path))
             && manifest.volumes.values().all(|map| map.is_valid());

@@ -98,6 +98,7 @@ impl Mount {
         if !is_mounted.map_err(|_| process.give_up())?? {
             return Err(Error::from_messages(&process.finish().await?.messages));
         }
+
         let snapshots = format!("/proc/{pid}/root{}/mount/ids", process.directory().display()).into();
         Ok(Self { process: Mutex::new(process), pid, snapshots })
     }
@@ -163,6 +164,7 @@ impl Reader {
         if let Ok(value) = mount.run(snapshot, first).await? {
             return Ok(value);
         }
+
         // Retry with a new restic process. If the repository itself is gone, its start fails with that error.
         let mount = self.replace(mount).await?;
         mount.run(snapshot, work).await?.map_err(|error| {
@@ -259,6 +261,7 @@ impl Backup {
                 buffer[(at - offset) as usize..][..bytes.len()].copy_from_slice(&bytes);
             }
         }
+
         Ok(buffer.into())
     }
 
@@ -316,6 +319,7 @@ impl Piece {
         if found != self.file_bytes {
             return Err(io::Error::other(format!("it has {found} bytes instead of {}", self.file_bytes)));
         }
+
         let mut buffer = vec![0; (self.range.end - self.range.start) as usize];
         file.read_exact_at(&mut buffer, self.range.start)?;
         Ok(buffer.into())

@@ -126,6 +126,7 @@ impl Repository {
             Backend::Folder(_) => &["setpriv", "--pdeathsig", "KILL", "sh", "-c", PIN_FOLDER, "sh"],
             Backend::Sftp(_) | Backend::S3 { .. } | Backend::Rest { .. } => &[],
         };
+
         let mut command = restic::command(priority, &[pin, wrapper].concat(), &self.password);
         self.target.access.configure(&mut command, &self.path);
         command.envs(self.key_hint.iter().map(|key| ("RESTIC_KEY_HINT", key)));
@@ -139,6 +140,7 @@ impl Repository {
             Effort::Quick | Effort::Metadata => Priority::Normal,
             Effort::Bulk => Priority::Background,
         };
+
         let mut process = Process::start(self.command(priority, &[], arguments), &self.target.access)?;
         match effort {
             Effort::Quick => {
@@ -163,6 +165,7 @@ impl Repository {
                 why
             }
         };
+
         drop(process);
         self.id(Intent::Read).await?;
         Err(Error::Damaged(why))
@@ -226,6 +229,7 @@ impl Repository {
         let locks = &self.target.access.workspace.initializing;
         let lock = locks.lock().await.entry(self.target.id()).or_default().clone();
         let _only = lock.lock().await;
+
         match self.id(Intent::Read).await {
             Err(Error::Missing) => {
                 self.explain_absence().await?;
@@ -253,6 +257,7 @@ impl Repository {
             }
             exit => exit?,
         };
+
         let mut snapshots = parse::<Option<Vec<Snapshot>>>(&exit.output)?.unwrap_or_default();
         snapshots.sort_by_key(|snapshot| (snapshot.time, snapshot.id));
         Ok(Listing { snapshots, unreadable: skipped_file(&exit) })

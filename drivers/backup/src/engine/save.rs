@@ -55,10 +55,12 @@ impl Repository {
         {
             return Err(Error::Invalid(format!("{tag:?} cannot be the tag of a snapshot")));
         }
+
         let tree =
             Arc::new(spawn_blocking(move || tree.with_manifest_file()).await.map_err(io::Error::from)??);
         let before = options.read_bytes.load(Ordering::Relaxed);
         let mut exit = self.back_up(&tree, options, options.parent).await?;
+
         let mut doubtful = None;
         let mut added_bytes = 0;
         if exit.code == Some(EXIT_WITH_WARNINGS) {
@@ -69,10 +71,12 @@ impl Repository {
             added_bytes = added;
             exit = self.back_up(&tree, options, doubtful).await?;
         }
+
         let (snapshot, added) = self.summary(&exit.success()?).await?;
         if let Err(error) = self.forget(doubtful.as_slice()).await {
             tracing::warn!(%error, repository = %self.path, "a superseded snapshot was not forgotten");
         }
+
         for (volume, map) in &tree.manifest().volumes {
             let path = self.map_path(*volume);
             let map = map.clone();
@@ -98,6 +102,7 @@ impl Repository {
             if matches!(exit.code, Some(0 | EXIT_WITH_WARNINGS)) {
                 return Ok(exit);
             }
+
             let lacks_parent = exit.messages.contains("no matching ID found")
                 || exit.messages.contains("failed to load snapshot");
             match Error::from_messages(&exit.messages) {
@@ -128,11 +133,13 @@ impl Repository {
                 "the server cannot mount a FUSE file system ({error}). Load the module: modprobe fuse"
             ))
         })?;
+
         let arguments = ["backup", ".", "--json", "--quiet", "--host=scp", "--ignore-inode"];
         let mut command = self.command(Priority::Background, ENTER, &arguments);
         command.arg(parent.map_or_else(|| "--force".to_owned(), |parent| format!("--parent={parent}")));
         command.args(options.tags.iter().map(|tag| format!("--tag={tag}"))).stdin(mount);
         restic::set_time(&mut command, options.time)?;
+
         // Declare the process after the FUSE view, so that it is dropped first. restic is then killed before
         // its reads fail, even if this future is cancelled.
         let mut process = Process::start(command, &self.target.access)?;
@@ -150,6 +157,7 @@ impl Repository {
         if let Some(id) = snapshot_id.parse::<Digest>().ok().or_else(|| self.cached_snapshot(&snapshot_id)) {
             return Ok((id, data_added));
         }
+
         let listed = self.snapshots().await?.snapshots;
         Ok((
             only_match(listed.into_iter().map(|snapshot| snapshot.id), &snapshot_id).ok_or_else(unknown)?,

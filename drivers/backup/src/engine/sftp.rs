@@ -59,6 +59,7 @@ impl Sftp {
         if host_keys.is_empty() || host_keys.iter().any(|key| fingerprint(key).is_none()) {
             return Err(Error::Invalid("an SFTP target needs pinned host keys, each as TYPE BASE64".into()));
         }
+
         let known: Vec<String> = host_keys.iter().map(|key| format!("target {key}")).collect();
         let known = MemoryFile::new(&known.join("\n"))?;
         let (methods, identity, answer, secret) = match credentials {
@@ -74,6 +75,7 @@ impl Sftp {
                 return Err(Error::Invalid("an SFTP target needs a password or a private key".into()));
             }
         };
+
         let tunnel = tunnel_to(host, port)?;
         let (address, tcp_port) = tunnel.as_ref().map_or((host, port), |tunnel| ("127.0.0.1", tunnel.port));
         let config = MemoryFile::new(&format!(
@@ -147,12 +149,14 @@ pub async fn fetch_host_keys(host: &str, port: u16) -> Result<Vec<String>> {
     let (address, tcp_port) = tunnel.as_ref().map_or((host, port), |tunnel| ("127.0.0.1", tunnel.port));
     let mut scan = Command::new("ssh-keyscan");
     scan.args(["-T", "20", "-p", &tcp_port.to_string(), "-t", "ed25519,ecdsa,rsa", "--", address]);
+
     let output = program::output(scan.kill_on_drop(true), SCAN_LIMIT).await;
     let output = output.map_err(|error| Error::of_tool(PACKAGE, error))?;
     let text = String::from_utf8_lossy(&output.stdout);
     let keys = text.lines().filter_map(|line| Some(line.split_once(' ')?.1.to_owned()));
     let mut keys: Vec<String> = keys.filter(|key| fingerprint(key).is_some()).collect();
     keys.sort();
+
     match keys.is_empty() {
         true if tunnel.is_some() => Err(Error::Unreachable(format!(
             "no SSH server was found through the outbound proxy. See why: scpctl proxy test sftp://{host}:{port}"

@@ -57,9 +57,11 @@ impl Target {
         if let Backend::Folder(path) = &*access.backend {
             folder::inspect_folder(path).await?;
         }
+
         let unknown = Self::new(access, Digest::default());
         let city = unknown.city(city_password);
         let recovery = unknown.recovery();
+
         // The `recovery` repository marks a target as initialized. It is created last, so an interrupted call can be repeated.
         let id = match recovery.id(Intent::Read).await {
             Err(Error::Missing) => None,
@@ -69,13 +71,16 @@ impl Target {
             Some(_) => city.id(Intent::Read).await.map(drop),
             None => city.create_if_missing().await,
         };
+
         match opened {
             Err(Error::WrongPassword | Error::Missing) => return Err(Error::OtherCity),
             opened => opened?,
         }
+
         if let Some(id) = id {
             return Ok(Self { id, ..unknown });
         }
+
         recovery.create_if_missing().await?;
         Self::discover(unknown.access).await
     }
@@ -123,6 +128,7 @@ impl Target {
             Err(Error::Busy(_)) => self.confirm(Intent::Read).await?,
             confirmed => confirmed?,
         }
+
         let probe = match &*self.access.backend {
             Backend::Folder(path) => {
                 let info = folder::inspect_folder(path).await?;
@@ -131,6 +137,7 @@ impl Target {
             Backend::Sftp(sftp) => Probe { free_bytes: sftp.free_bytes().await, folder: None },
             Backend::S3 { .. } | Backend::Rest { .. } => Probe::default(),
         };
+
         match probe.free_bytes {
             Some(free) if free < FREE_BYTES_MIN => Err(Error::Full(format!("{} MiB are free", free >> 20))),
             _ => Ok(probe),
@@ -151,6 +158,7 @@ impl Target {
     pub async fn list_sealed(&self) -> Result<Vec<SealedBlob>> {
         let listing = self.recovery().snapshots().await?;
         let snapshots = if listing.snapshots.is_empty() { listing.all()? } else { listing.snapshots };
+
         let blob = |snapshot: &Snapshot| {
             let sealed = BASE64.decode(snapshot.tag("sealed")?.as_bytes()).ok()?;
             let directory = snapshot.tag("directory").and_then(KeyDirectory::parse);

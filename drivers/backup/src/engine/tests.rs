@@ -44,6 +44,7 @@ fn sample(version: u8) -> Tree {
         segments: segments.into(),
         regions: vec![Part { index: 0, digest: u64::MAX }],
     };
+
     let mut tree = Tree::new(json!({ "name": "web" }));
     tree.add_volume(VOLUME, map.clone(), Arc::new(Disk(map))).unwrap();
     tree.add_bytes("firmware/vars", vec![version]).unwrap();
@@ -234,6 +235,7 @@ fn text_that_ssh_would_interpret_is_refused() {
     let keys =
         ["ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIBeZQioCLeypj5Z6ETr1Or20e/r+FBIc+/qGMNuzsCkH".to_owned()];
     assert_eq!(fingerprint(&keys[0]).unwrap(), "SHA256:x6jH+urEKz8gTCNifFUidupP9LvonRymYHCegJ6Osx0");
+
     let password = TargetCredentials::Password("secret".into());
     let accepts =
         |user: &str, host: &str, path: &str| sftp::Sftp::new(user, host, 22, path, &keys, &password).is_ok();

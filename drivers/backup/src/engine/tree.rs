@@ -115,6 +115,7 @@ impl Tree {
                 "the segments of volume {id} are unordered or beyond its end"
             )));
         }
+
         let map = Arc::new(map);
         self.insert(&format!("volumes/{id}"), Node::Volume { id, map: map.clone(), source })?;
         self.manifest.volumes.insert(id, map);
@@ -132,8 +133,10 @@ impl Tree {
         if !is_valid_path(path) {
             return Err(invalid());
         }
+
         let mut at = 0;
         let existing = self.nodes.len();
+
         for name in path.split('/') {
             let next = self.nodes.len();
             let Node::Directory(children) = &mut self.nodes[at] else { return Err(invalid()) };
@@ -142,9 +145,11 @@ impl Tree {
                 self.nodes.push(Node::Directory(BTreeMap::new()));
             }
         }
+
         if at < existing {
             return Err(invalid());
         }
+
         self.nodes[at] = node;
         Ok(())
     }

@@ -86,9 +86,11 @@ pub(super) fn mount_detached(
     for (key, value) in [("fd", fd.as_str()), ("rootmode", "40000"), ("user_id", "0"), ("group_id", "0")] {
         fsconfig_set_string(&context, key, value)?;
     }
+
     options.iter().try_for_each(|option| fsconfig_set_flag(&context, *option))?;
     fsconfig_create(&context)?;
     let mount = fsmount(&context, FsMountFlags::FSMOUNT_CLOEXEC, flags)?;
+
     // The thread's result is not checked, because a failed FUSE session causes errors in the program that reads the mount.
     std::thread::Builder::new()
         .name("backup-view".into())
@@ -165,6 +167,7 @@ impl OpenFile {
             let Some(read) = self.reads.recv().await else { return Ok(()) };
             self.first = Some(read);
         }
+
         let mut position = 0;
         let mut piece = next_piece(contents, 0).await?;
         loop {
@@ -172,15 +175,18 @@ impl OpenFile {
                 None => self.reads.recv().await,
                 first => first,
             };
+
             let Some(read) = read else { return Ok(()) };
             if read.offset != position {
                 self.first = Some(read);
                 return Err(io::Error::other("restic did not read it sequentially"));
             }
+
             let length = read.length.min(piece.len());
             read_bytes.fetch_add(length as u64, Ordering::Relaxed);
             read.reply.data(&piece.split_to(length));
             position += length as u64;
+
             if length > 0 && piece.is_empty() {
                 piece = next_piece(contents, position).await?;
             }

@@ -110,6 +110,7 @@ impl Storage for PartnerStorage {
     async fn read(&self, file: RepositoryFile, range: Range<u64>) -> Result<Option<Contents>> {
         let Some((size, first)) = self.clone().read_part(file, range.clone()).await? else { return Ok(None) };
         let storage = self.clone();
+
         let end = range.end.min(size);
         let offsets = (range.start..end).step_by(CHUNK_BYTES).skip(1);
         let reads =
@@ -125,6 +126,7 @@ impl Storage for PartnerStorage {
         if self.view != View::Current {
             return read_only(file);
         }
+
         let mut offset = 0;
         let mut buffer = Vec::<u8>::new();
         let mut staging = FuturesUnordered::new();
@@ -132,6 +134,7 @@ impl Storage for PartnerStorage {
             while buffer.len() + chunk.len() > CHUNK_BYTES {
                 let fitting = chunk.split_to(CHUNK_BYTES - buffer.len());
                 buffer.extend_from_slice(&fitting);
+
                 let bytes = std::mem::replace(&mut buffer, Vec::with_capacity(CHUNK_BYTES)).into();
                 staging.push(spawn(self.clone().change(RepositoryRequest::Stage(FilePart {
                     file,
@@ -139,6 +142,7 @@ impl Storage for PartnerStorage {
                     bytes,
                 }))));
                 offset += PART_BYTES;
+
                 if staging.len() == IN_FLIGHT_PER_FILE
                     && let Some(staged) = staging.next().await
                 {
@@ -147,9 +151,11 @@ impl Storage for PartnerStorage {
             }
             buffer.extend_from_slice(&chunk);
         }
+
         while let Some(staged) = staging.next().await {
             staged.map_err(failed)??;
         }
+
         self.clone().change(RepositoryRequest::Commit(FilePart { file, offset, bytes: buffer.into() })).await
     }
 

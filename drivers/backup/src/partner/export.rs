@@ -43,6 +43,7 @@ pub fn unpack(
             limit = Some(limit.map_or(to, |limit| limit.min(to)));
             continue;
         }
+
         let file = RepositoryFile::parse(&name);
         let file =
             file.filter(|file| file.repository.project().is_none() && entry.header().entry_type().is_file());
@@ -50,12 +51,14 @@ pub fn unpack(
         if !repositories.contains(&file.repository) {
             repositories.push(file.repository);
         }
+
         if let Some(as_of) = as_of
             && file.kind != FileKind::Config
             && entry.header().mtime()? > as_of.0 / 1000
         {
             continue;
         }
+
         let path = folder.join(file.to_string());
         fs::create_dir_all(path.parent().unwrap_or(folder))?;
         if io::copy(&mut entry, &mut File::create_new(&path)?)? != entry.size() {

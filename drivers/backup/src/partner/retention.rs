@@ -44,10 +44,12 @@ impl Retention {
         let mut earlier = self.earlier;
         earlier.push((self.lock_s, limits.now));
         earlier.retain(|(seconds, _)| *seconds > lock_s);
+
         if earlier.len() > EARLIER_PERIODS_MAX {
             earlier.truncate(EARLIER_PERIODS_MAX);
             earlier[EARLIER_PERIODS_MAX - 1].1 = limits.now;
         }
+
         Self { lock_s, earlier, keep_s_max: limits.keep_s_max }
     }
 
@@ -120,10 +122,12 @@ impl Expiry<'_> {
             let path = dir.join(STAGED).join(name);
             self.when_older(&path, STAGED_S, |used| remove(&path, used))?;
         }
+
         // Reverse alphabetical order removes snapshots before indexes, and indexes before the packs that they
         // refer to.
         let mut markers = names(&dir.join(HIDDEN))?;
         markers.sort_unstable();
+
         for name in markers.iter().rev() {
             let marker = dir.join(HIDDEN).join(name);
             let file = dir.join(name.replace('-', "/"));
@@ -134,6 +138,7 @@ impl Expiry<'_> {
                 remove(&marker, used)
             })?;
         }
+
         Ok(())
     }
 

@@ -136,6 +136,7 @@ impl<'a> HostedTarget<'a> {
                 .collect(),
             FileKind::Key | FileKind::Lock | FileKind::Snapshot | FileKind::Index => vec![dir],
         };
+
         for dir in dirs {
             let listed = names(&dir)?.into_iter().filter_map(|name| name.parse::<Digest>().ok());
             page.extend(listed.filter(|name| Some(*name) > after));
@@ -143,8 +144,10 @@ impl<'a> HostedTarget<'a> {
                 break;
             }
         }
+
         page.sort_unstable();
         page.truncate(PAGE_FILES);
+
         let files = page.iter().filter_map(|name| self.entry(repository.file(kind, *name), view).transpose());
         Ok(RepositoryReply::Page {
             files: files.collect::<io::Result<_>>()?,
@@ -163,6 +166,7 @@ impl<'a> HostedTarget<'a> {
         let Some((opened, FileEntry { size, .. })) = opened.zip(self.entry(file, view)?) else {
             return Ok(RepositoryReply::Missing);
         };
+
         // Record a use of the repository when its config is read, which restic does whenever it opens one.
         // Only log a failure, because a disk that has become read-only must still serve restores.
         if file.kind == FileKind::Config
@@ -170,6 +174,7 @@ impl<'a> HostedTarget<'a> {
         {
             tracing::warn!(%error, city = %self.city, "the use of a hosted repository cannot be recorded");
         }
+
         let mut bytes = vec![0u8; length.min(size.saturating_sub(offset)).min(CHUNK_BYTES as u64) as usize];
         opened.read_exact_at(&mut bytes, offset)?;
         Ok(RepositoryReply::Part { size, bytes: bytes.into() })
@@ -187,6 +192,7 @@ impl<'a> HostedTarget<'a> {
                 self.limits.keep_s_max, self.city
             )));
         }
+
         let before = Retention::load(&self.root)?;
         let retention = before.clone().unwrap_or_default().with_lock_period(seconds, self.limits);
         if before.as_ref() != Some(&retention) {
@@ -196,6 +202,7 @@ impl<'a> HostedTarget<'a> {
             replace(&path, &serde_json::to_vec(&retention)?)?;
             *used = used.saturating_sub(replaced) + size_of_tree(&path)?;
         }
+
         Ok(())
     }
 
@@ -207,9 +214,11 @@ impl<'a> HostedTarget<'a> {
                 "a part has at most {CHUNK_BYTES} bytes, and a file {FILE_BYTES_MAX}"
             )));
         }
+
         if !self.root.join(RETENTION).try_exists()? {
             return Err(refused("the vault has no lock period yet"));
         }
+
         // Refuse to create a repository over a deleted one that is still retained: the new key would make the
         // old one unreadable.
         if self.path_in(HIDDEN, file.repository.config()).try_exists()? {
@@ -218,6 +227,7 @@ impl<'a> HostedTarget<'a> {
                 file.repository
             )));
         }
+
         let path = self.path_in(STAGED, file);
         let before = size_of_tree(&path)?;
         if !self.is_exempt(file, end)? {
@@ -226,6 +236,7 @@ impl<'a> HostedTarget<'a> {
             let counted = if is_over && self.is_needed_to_prune(file, added)? { 0 } else { *used + added };
             self.store.admit(self.city, self.limits, counted, added, &self.root)?;
         }
+
         let staged = self.open(&path, used)?;
         self.record_use(file.repository, used)?;
         staged.write_all_at(&part.bytes, part.offset)?;
@@ -240,6 +251,7 @@ impl<'a> HostedTarget<'a> {
         if file.kind != FileKind::Lock || end > BLOCK_BYTES {
             return Ok(false);
         }
+
         let dir = self.dir(file.repository);
         let locks = FileKind::Lock.path();
         let staged = names(&dir.join(STAGED))?.iter().filter(|name| name.starts_with(locks)).count();
@@ -252,11 +264,13 @@ impl<'a> HostedTarget<'a> {
         if file.kind != FileKind::Index || !self.path(file.repository.config()).try_exists()? {
             return Ok(false);
         }
+
         let size = |area: &str| size_of_tree(&self.dir(file.repository).join(area));
         let mut staged = 0;
         for name in names(&self.dir(file.repository).join(STAGED))? {
             staged += if name.starts_with(file.kind.path()) { size(&format!("{STAGED}/{name}"))? } else { 0 };
         }
+
         let allowed = size(FileKind::Pack.path())? / PACK_BYTES_PER_INDEX_BYTE + CHUNK_BYTES as u64;
         Ok(size(file.kind.path())? + staged + added <= allowed)
     }
@@ -266,6 +280,7 @@ impl<'a> HostedTarget<'a> {
         let path = self.path(part.file);
         let dir = path.parent().unwrap_or(&self.root);
         let staged_path = self.path_in(STAGED, file);
+
         let is_config = file.kind == FileKind::Config;
         let expected = if is_config { Digest(Sha256::digest(&part.bytes).into()) } else { file.name };
         match found(digest_of(&path))? {
@@ -286,13 +301,16 @@ impl<'a> HostedTarget<'a> {
                 fs::rename(&staged_path, &path)?;
             }
         }
+
         // Sync the directory, because a file written before a crash may be visible without being durable.
         sync_dir(dir)?;
+
         let marker = self.path_in(HIDDEN, file);
         if marker.try_exists()? {
             remove(&marker, used)?;
             sync_dir(&self.dir(file.repository).join(HIDDEN))?;
         }
+
         Ok(())
     }
 
@@ -302,12 +320,14 @@ impl<'a> HostedTarget<'a> {
         if self.entry(file, View::Current)?.is_none() {
             return Ok(());
         }
+
         // A key without a config opens nothing, and would make the history of the next repository unreadable.
         let is_unused = file.kind == FileKind::Key && !self.path(file.repository.config()).try_exists()?;
         if file.kind == FileKind::Lock || is_unused {
             remove(&self.path(file), used)?;
             return sync_dir(&self.dir(file.repository).join(file.kind.path()));
         }
+
         self.record_use(file.repository, used)?;
         set_modified(&self.open(&self.path_in(HIDDEN, file), used)?, self.limits.now)?;
         sync_dir(&self.dir(file.repository).join(HIDDEN))
@@ -318,6 +338,7 @@ impl<'a> HostedTarget<'a> {
         if !dir.try_exists()? {
             return Ok(());
         }
+
         // Alphabetical order restores packs before the indexes that refer to them, and indexes before
         // snapshots.
         let mut markers = names(&dir)?;

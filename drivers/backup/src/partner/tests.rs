@@ -61,6 +61,7 @@ impl Host {
         let dir = tempfile::tempdir().unwrap();
         let mut store = Store::new(dir.path().join("vaults"));
         store.free_bytes_min = 0;
+
         let limits = Mutex::new(Limits { quota_bytes: 64 << 20, keep_s_max: 1000, now: Timestamp(0) });
         let host = Arc::new(Self { store, city: Name::new("agueda").unwrap(), limits, _dir: dir });
         let storage = PartnerStorage::new(host.clone(), View::Current);
@@ -152,12 +153,15 @@ async fn the_key_of_an_interrupted_init_leaves_the_history() {
 async fn only_a_damaged_file_is_replaced() {
     let (host, storage) = Host::start().await;
     assert!(put(&storage, pack("a"), "b").await.is_err());
+
     put(&storage, pack("a"), "a").await.unwrap();
     fs::write(host.path(pack("a")), "damaged").unwrap();
+
     for contents in ["a", "b"] {
         put(&storage, pack("a"), contents).await.unwrap();
         assert_eq!(fs::read(host.path(pack("a"))).unwrap(), b"a");
     }
+
     put(&storage, City.config(), "first").await.unwrap();
     storage.delete(City.config()).await.unwrap();
     assert!(put(&storage, City.config(), "second").await.is_err());
@@ -171,16 +175,20 @@ async fn the_lock_period_of_a_stored_file_only_grows() {
     put(&storage, Recovery.config(), "config").await.unwrap();
     put(&storage, pack("old"), "old").await.unwrap();
     assert!(storage.set_lock_period(1001).await.is_err());
+
     for seconds in [200, 10] {
         storage.set_lock_period(seconds).await.unwrap();
     }
     host.advance_to(50);
+
     for contents in ["old", "new"] {
         put(&storage, pack(contents), contents).await.unwrap();
         storage.delete(pack(contents)).await.unwrap();
     }
+
     let earlier = PartnerStorage::new(host.clone(), View::History { to: Some(Timestamp(49_000)) });
     assert_eq!(packs(&earlier).await.len(), 1);
+
     let files = [pack("new"), pack("old"), Recovery.config()];
     for (seconds, removed) in [(59, 0), (60, 1), (249, 1), (250, 2), (1049, 2), (1050, 3)] {
         host.advance_to(seconds);
@@ -215,9 +223,11 @@ fn only_a_complete_export_with_regular_files_is_unpacked() {
             header.set_cksum();
             export.append(&header, &b"a"[..]).unwrap();
         }
+
         let (export, folder) = (export.into_inner().unwrap(), tempfile::tempdir().unwrap());
         unpack(&export[..EXPORT_HEADER.len() + length], folder.path(), None).is_ok()
     };
+
     let (name, regular) = (pack("a").to_string(), tar::EntryType::Regular);
     assert_eq!([4096, 2560, 2048].map(|length| unpacks(&name, regular, length)), [true, false, false]);
     assert!(!unpacks(&name, tar::EntryType::Symlink, 4096));
@@ -231,12 +241,14 @@ fn an_export_is_unpacked_without_the_files_that_arrived_after_a_time() {
     let mut limit = tar::Header::new_ustar();
     limit.set_size(0);
     export.append_data(&mut limit, "as-of-60001", std::io::empty()).unwrap();
+
     for (file, arrival_s) in files {
         let mut header = tar::Header::new_ustar();
         header.set_size(1);
         header.set_mtime(arrival_s);
         export.append_data(&mut header, file.to_string(), &b"a"[..]).unwrap();
     }
+
     let (export, folder) = (export.into_inner().unwrap(), tempfile::tempdir().unwrap());
     let (as_of, whole) = (Some(Timestamp(50_000)), tempfile::tempdir().unwrap());
     assert_eq!(unpack(&export[..], whole.path(), None).unwrap(), Some(Timestamp(60_001)));

@@ -76,6 +76,7 @@ impl Reader {
                 Some(attempt) => attempt,
                 None => self.dump.start().await?,
             };
+
             let read =
                 self.dump.repository.progress.watch(attempt.child.id(), attempt.read_from(self.delivered));
             if let Some(piece) = read.await.map_err(io::Error::other)?? {
@@ -83,16 +84,19 @@ impl Reader {
                 self.attempt = Some(attempt);
                 return Ok(Some(piece));
             }
+
             let output = program::wait(attempt.child, Limit::PROGRESS).await?;
             if output.status.success() {
                 return Ok(None);
             }
+
             let index = self.dump.repository.progress.watch(None, self.dump.index()).await;
             // A missing index file shows that a prune has run, because only a prune removes them.
             let was_pruned = !attempt.index.is_subset(&index.map_err(io::Error::other)?);
             if !was_pruned || self.restarts == RESTARTS_MAX {
                 return Err(io::Error::other(last_words(&String::from_utf8_lossy(&output.stderr))));
             }
+
             self.restarts += 1;
         }
     }
@@ -107,6 +111,7 @@ impl Attempt {
             self.position +=
                 tokio::io::copy(&mut (&mut *output).take(skipped), &mut tokio::io::sink()).await?;
         }
+
         let mut piece = BytesMut::with_capacity(PIECE_BYTES);
         while piece.len() < PIECE_BYTES && output.read_buf(&mut piece).await? > 0 {}
         self.position += piece.len() as u64;

@@ -123,8 +123,10 @@ async fn an_unfinished_backup_of_release_0_3_does_not_count() {
     let (dir, repository) = opened().await;
     save_image(&repository, 5, UNFINISHED, b"a part").await;
     assert_eq!(repository.list().await.expect("lists"), []);
+
     let left = repository.forget(SCHEDULE, ResourceId::from_u128(5), Every::Day, 7, None).await;
     assert_eq!(left.expect("forgets"), 0);
+
     let folder = dir.path().to_str().expect("a path in UTF-8");
     let wrong = open(folder, "another passphrase", KEY).await.expect_err("is refused");
     assert!(wrong.to_string().contains("does not open them"), "{wrong}");
@@ -168,12 +170,15 @@ async fn the_restore_of_an_image_continues_when_a_prune_moves_its_data() {
     // restic's chunks have at most 8 MiB, so the reader has not loaded the last one when it delivers the first piece.
     save_image(&repository, 6, "complete", &data).await;
     save_image(&repository, 5, "complete", &data[..10 << 20]).await;
+
     let (packs, mut all) = (packs(&repository), repository.list().await.expect("lists"));
     all.sort_by_key(|it| it.size_bytes);
+
     let mut contents = repository.read(&workspace(dir.path()), &all[0]);
     let first = contents.next().await.expect("a first piece").expect("reads");
     repository.run(&["forget", &all[1].id.to_string()]).await.expect("forgets");
     repository.run(&["prune", "--max-unused", "0"]).await.expect("prunes");
+
     // Replace the pruned packs with files of zeros to save time: restic retries a missing file for most of a
     // minute, but rejects a corrupt one immediately.
     for pack in packs.iter().filter(|pack| !pack.exists()) {
@@ -188,9 +193,11 @@ async fn a_command_in_a_folder_that_hangs_ends() {
     let keys = dir.path().join(NAME).join("keys");
     fs::create_dir_all(&keys).expect("a directory");
     fs::write(keys.with_file_name("config"), "x").expect("a file");
+
     // Opening a FIFO blocks, as on a hung NAS.
     let fifo = std::process::Command::new("mkfifo").arg(keys.join("0".repeat(64))).status();
     assert!(fifo.expect("mkfifo runs").success());
+
     let repository = Repository::new(dir.path().to_str().expect("a path in UTF-8"), KEY).await;
     let error = repository.list().await.expect_err("the folder hangs");
     assert!(error.to_string().contains("no progress for 5 minutes"), "{error}");

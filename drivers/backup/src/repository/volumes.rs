@@ -49,9 +49,11 @@ impl Repository {
         let Err(error) = Box::pin(read_back(&engine, saved.snapshot, volume.volume)).await else {
             return Ok(saved.added_bytes);
         };
+
         if let Err(error) = engine.forget(&[saved.snapshot]).await {
             tracing::warn!(%error, snapshot = %saved.snapshot, "an unreadable backup was not forgotten");
         }
+
         Err(failed(format!(
             "the backup cannot be read back; if the folder is damaged, schedule backups to a new one: {error}"
         )))
@@ -73,6 +75,7 @@ impl Repository {
                 .into_stream()
                 .boxed());
         }
+
         with_holes(&Box::pin(engine.open(saved.id)).await?, &saved)
     }
 }
@@ -110,6 +113,7 @@ fn tags(schedule: ResourceId, saved: &SavedVolume) -> Vec<String> {
         format!("bytes:{size_bytes}"),
         if *boots { "boots" } else { "data" }.to_owned(),
     ];
+
     if let Some(set) = set {
         tags.extend([
             format!("vm:{}", set.vm),
@@ -117,9 +121,11 @@ fn tags(schedule: ResourceId, saved: &SavedVolume) -> Vec<String> {
             consistency_tag(set.consistency).to_owned(),
         ]);
     }
+
     if let Some(last_app) = &saved.last_app {
         let json = serde_json::to_vec(last_app).expect("an access rule is plain data");
         tags.push(format!("{APP_TAG}{}", BASE64URL_NOPAD.encode(&json)));
     }
+
     tags
 }

@@ -118,6 +118,7 @@ impl Relay {
                 changes.changed().await.expect("the relay owns a sender");
             }
         };
+
         tokio::select! {
             output = work => Ok(output),
             error = refused => Err(error),
@@ -148,8 +149,10 @@ async fn serve(stream: TcpStream, handler: Handler) {
         let handler = handler.clone();
         async move { Ok::<_, Infallible>(handler.respond(request).await) }
     });
+
     let mut server = http1::Builder::new();
     server.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT).max_buf_size(CONNECTION_BUFFER_BYTES);
+
     if let Err(error) = server.serve_connection(TokioIo::new(stream), service).await {
         tracing::debug!(%error, "a connection to the backup relay failed");
     }

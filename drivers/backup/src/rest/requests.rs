@@ -68,6 +68,7 @@ impl Handler {
         if login.is_none_or(|value| Sha256::digest(value.as_bytes())[..] != self.authorization[..]) {
             return (StatusCode::UNAUTHORIZED, [(header::CONNECTION, "close")]).into_response();
         }
+
         let cancelled =
             |error: axum::Error| VaultError::Unreachable(format!("restic cancelled an upload: {error}"));
         let mut body: Chunks = Body::new(body).into_data_stream().map_err(cancelled).fuse().boxed();
@@ -75,9 +76,11 @@ impl Handler {
             Ok(response) => return response,
             Err(error) => error,
         };
+
         // Drain the upload first, or restic would see a broken connection instead of the status code.
         while let Some(Ok(_)) = body.next().await {}
         self.record(&error);
+
         match error {
             VaultError::Unreachable(_) => StatusCode::SERVICE_UNAVAILABLE.into_response(),
             VaultError::Failed(_) => StatusCode::FORBIDDEN.into_response(),
@@ -135,10 +138,12 @@ impl Handler {
                 return Ok(());
             }
         }
+
         let keys: Vec<_> = self.storage.list(repository, FileKind::Key).try_collect().await?;
         for key in keys {
             self.storage.delete(repository.file(FileKind::Key, key.name)).await?;
         }
+
         Ok(())
     }
 
@@ -157,6 +162,7 @@ impl Handler {
             let before = std::mem::replace(&mut separator, ",");
             Bytes::from(format!(r#"{before}{{"name":"{}","size":{}}}"#, file.name, file.size))
         });
+
         let array =
             stream::iter([Ok(Bytes::from("["))]).chain(items).chain(stream::iter([Ok(Bytes::from("]"))]));
         Ok(([(header::CONTENT_TYPE, LISTING_TYPE)], self.body(array.boxed(), None)).into_response())
@@ -170,10 +176,12 @@ impl Handler {
         let Some(Range { start, end }) = range else {
             return Ok(StatusCode::RANGE_NOT_SATISFIABLE.into_response());
         };
+
         let permit = self.admit(file).await;
         let Some(Contents { size, chunks }) = self.storage.read(file, start..end).await? else {
             return Ok(StatusCode::NOT_FOUND.into_response());
         };
+
         let end = end.min(size);
         let body = self.body(chunks, permit);
         let length = (header::CONTENT_LENGTH, end.saturating_sub(start).to_string());

@@ -20,6 +20,7 @@ impl Restic {
     pub async fn output(&self, arguments: &str, input: &[u8]) -> Output {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), input).unwrap();
+
         let mut restic = Command::new("restic");
         restic.arg("--no-cache").args(arguments.split(' ')).stdin(Stdio::from(file.reopen().unwrap()));
         restic.env_clear().env("PATH", std::env::var_os("PATH").unwrap());

@@ -37,11 +37,13 @@ pub fn command(priority: Priority, wrapper: &[&str], password: &str) -> Command 
         Priority::Background => scp_host::priority::background("setsid"),
     });
     command.args(wrapper).args(["setpriv", "--pdeathsig", "KILL", "restic"]);
+
     for (name, _) in std::env::vars_os() {
         if IGNORED_VARIABLES.iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
             command.env_remove(name);
         }
     }
+
     command.env("RESTIC_PASSWORD", password).env("LC_ALL", "C").kill_on_drop(true);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     command

@@ -98,6 +98,7 @@ impl Bucket {
         else {
             return Err(failed("an S3 target needs a bucket, an access key and a secret key"));
         };
+
         let prefix = if prefix.is_empty() { String::new() } else { format!("{prefix}/") };
         let is_plain = bucket.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte));
         if !is_plain
@@ -107,12 +108,14 @@ impl Bucket {
         {
             return Err(failed(format!("{bucket}/{prefix} is not a valid bucket and prefix")));
         }
+
         let address = Url::parse(endpoint)
             .ok()
             .and_then(|url| rusty_s3::Bucket::new(url, UrlStyle::Path, bucket.clone(), region.clone()).ok());
         let address = address.ok_or_else(|| failed(format!("{endpoint} is not an HTTP or HTTPS address")))?;
         let http =
             scp_host::outbound::http_client(authority.as_deref()).map_err(failed)?.redirect(Policy::none());
+
         Ok(Self {
             http: http
                 .connect_timeout(CONNECT_TIMEOUT)
@@ -150,10 +153,12 @@ impl Bucket {
         if status.is_success() {
             return Ok(Some(response));
         }
+
         let ErrorResponse { code, message } = xml::<ErrorResponse>(response).await.unwrap_or_default();
         if expected.contains(&code.as_str()) {
             return Ok(None);
         }
+
         let cause = format!("{status} {code} {message}");
         let cause: String = cause.chars().filter(|c| !c.is_control()).take(MESSAGE_CHARACTERS_MAX).collect();
         let text = format!(
@@ -162,11 +167,13 @@ impl Bucket {
             self.address.name(),
             cause.trim_end()
         );
+
         if status == StatusCode::TOO_MANY_REQUESTS
             || status.is_server_error() && status != StatusCode::NOT_IMPLEMENTED
         {
             return Err(VaultError::Unreachable(text));
         }
+
         Err(failed(format!("{text}. {}", remedy(&code))))
     }
 
@@ -177,6 +184,7 @@ impl Bucket {
         let key = self.credentials.key();
         let secret = self.credentials.secret();
         let region = self.address.region();
+
         let now = OffsetDateTime::now_utc();
         let method = request.method;
         let url =
@@ -185,6 +193,7 @@ impl Bucket {
         if method == Method::Put {
             signed = signed.header(header::CONTENT_LENGTH, request.body.len()).body(request.body.clone());
         }
+
         Ok(headers.fold(signed, |signed, (name, value)| signed.header(name, value)))
     }
 }

@@ -98,9 +98,11 @@ impl Pager {
             Scope::Current => Request::new(Method::Get, "ListBucket").query("list-type", "2"),
             Scope::AllVersions => Request::new(Method::Get, "ListBucketVersions").query("versions", ""),
         };
+
         for (name, value) in &cursor {
             request = request.query(name, value);
         }
+
         let request = request.query("prefix", &self.prefix).query("max-keys", PAGE_ENTRIES);
         let page: Page = xml(self.bucket.send(request).await?).await?;
         for version in page.contents.into_iter().chain(page.version) {
@@ -108,11 +110,13 @@ impl Pager {
                 object.versions.push(version);
             }
         }
+
         for marker in page.delete_marker {
             if let Some(object) = self.object(&marker.key) {
                 object.markers.push(marker);
             }
         }
+
         let mut complete = std::mem::take(&mut self.objects);
         if page.is_truncated {
             let next = [
@@ -120,6 +124,7 @@ impl Pager {
                 ("key-marker", page.next_key_marker),
                 ("version-id-marker", page.next_version_id_marker),
             ];
+
             let next: Vec<_> = next
                 .into_iter()
                 .filter_map(|(name, value)| Some((name, value.filter(|value| !value.is_empty())?)))
@@ -127,9 +132,11 @@ impl Pager {
             if next.is_empty() || next == cursor {
                 return Err(failed("the S3 server truncated a listing without naming its next page"));
             }
+
             self.cursor = Some(next);
             self.objects.extend(complete.pop_last());
         }
+
         Ok(Some(complete.into_values().collect()))
     }
 

@@ -48,6 +48,7 @@ impl Bucket {
     pub async fn protect(&self, keep_s: u64, previous: Protection) -> Result<Protection> {
         let status = self.status().await?;
         status.require_lock()?;
+
         let kept_until = status.now.plus_ms(keep_s.saturating_mul(1000));
         let extended = kept_until.plus_ms(LOCK_EXTRA_S * 1000);
         let is_due = previous.until.since_ms(kept_until) < EXTEND_BELOW_S * 1000
@@ -56,6 +57,7 @@ impl Bucket {
             true => (Scope::AllVersions, Timestamp(0), extended),
             false => (Scope::Current, previous.listed_at, previous.until.min(extended)),
         };
+
         let objects = self.objects("", scope);
         objects.try_for_each_concurrent(REQUESTS_IN_FLIGHT, |object| self.lock(object, since, until)).await?;
         Ok(Protection { listed_at: status.now, until })
@@ -67,13 +69,16 @@ impl Bucket {
         if is_locked || object.file.kind == FileKind::Lock || object.deleted_at().is_some() {
             return Ok(());
         }
+
         let date = OffsetDateTime::from_unix_timestamp((until.0 / 1000) as i64).map_err(failed)?;
         let body = format!(
             "<Retention xmlns=\"{XML_NAMESPACE}\"><Mode>{COMPLIANCE}</Mode><RetainUntilDate>{}</RetainUntilDate></Retention>",
             date.format(&Rfc3339).map_err(failed)?
         );
+
         let request =
             Request::new(Method::Put, "PutObjectRetention").object(object.file, &original.version_id);
+
         // These codes mean that restic has deleted the object since the listing.
         let deleted = ["NoSuchKey", "MethodNotAllowed"];
         let result = self.send_unless(request.query("retention", "").body(body), &deleted).await.map(drop);
@@ -85,6 +90,7 @@ impl Bucket {
         {
             return Ok(());
         }
+
         result
     }
 
@@ -103,6 +109,7 @@ impl Bucket {
         let default_s = status.default_retention.map_or(0, |retention| retention.seconds());
         let wait_s = default_s.max(keep_s.saturating_add(LOCK_EXTRA_S));
         let mut remaining = self.remove_deleted(repository, FileKind::Lock, status.now, default_s).await?;
+
         // Remove a file before those that it refers to, so that the history stays valid after an
         // interruption.
         for kind in [FileKind::Snapshot, FileKind::Index, FileKind::Pack, FileKind::Key, FileKind::Config] {
@@ -125,6 +132,7 @@ impl Bucket {
         while let Some(remains) = removals.try_next().await? {
             remaining += u64::from(remains);
         }
+
         Ok(remaining)
     }
 
@@ -134,6 +142,7 @@ impl Bucket {
         if now.since_ms(deleted_at) / 1000 < wait_s {
             return Ok(true);
         }
+
         // Remove the versions from newest to oldest, and the delete markers last, so that an interruption
         // does not make the object reappear.
         for version in object.versions.iter().chain(&object.markers) {
@@ -148,6 +157,7 @@ impl Bucket {
                 };
             }
         }
+
         Ok(false)
     }
 

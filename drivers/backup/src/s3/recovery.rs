@@ -46,11 +46,13 @@ impl Bucket {
             }
             keys.push(object);
         }
+
         for key in &keys {
             for version in &key.versions {
                 self.delete_version(key.file, version).await?;
             }
         }
+
         Ok(())
     }
 
@@ -75,10 +77,12 @@ impl Bucket {
                 return Err(VaultError::Unreachable(format!("the S3 server failed to copy {}", object.file)));
             }
         }
+
         // Remove the newest marker last, so that an interruption does not make the deletion look older.
         for marker in object.markers.iter().rev() {
             self.delete_version(object.file, marker).await?;
         }
+
         Ok(())
     }
 
@@ -134,11 +138,13 @@ impl Storage for History {
         if start >= end {
             return Ok(Some(Contents { size, chunks: stream::empty().boxed() }));
         }
+
         let request = get(file, version).header("range", &format!("bytes={start}-{}", end - 1));
         let response = self.bucket.send(request).await?;
         if response.content_length().is_some_and(|length| length != end - start) {
             return Err(failed(format!("the S3 server returned the wrong range of {file}")));
         }
+
         Ok(Some(Contents { size, chunks: response.bytes_stream().map_err(transport_error).boxed() }))
     }
 

@@ -70,12 +70,14 @@ impl BucketStatus {
                  and object lock, or name a bucket that does not exist: it is then created with both",
             ));
         }
+
         if self.default_retention.as_ref().is_some_and(|retention| retention.mode != COMPLIANCE) {
             return Err(failed(
                 "the bucket's default retention has the mode GOVERNANCE, which privileged users can bypass. Remove the default \
                  retention, or change its mode to COMPLIANCE",
             ));
         }
+
         Ok(())
     }
 }
@@ -88,12 +90,14 @@ impl Bucket {
         let now = date(&response)
             .ok_or_else(|| failed("the S3 server's response has no date. Check the endpoint"))?;
         let versioning: Versioning = xml(response).await?;
+
         let request = Request::new(Method::Get, "GetBucketObjectLockConfiguration").query("object-lock", "");
         let absent = ["ObjectLockConfigurationNotFoundError", "NotImplemented"];
         let lock: LockConfiguration = match self.send_unless(request, &absent).await? {
             Some(response) => xml(response).await?,
             None => LockConfiguration::default(),
         };
+
         Ok(Some(BucketStatus {
             is_versioned: versioning.status == ENABLED,
             has_object_lock: lock.object_lock_enabled == ENABLED,
@@ -107,6 +111,7 @@ impl Bucket {
         if let Some(status) = self.inspect().await? {
             return Ok(status);
         }
+
         let mut request =
             Request::new(Method::Put, "CreateBucket").header("x-amz-bucket-object-lock-enabled", "true");
         // Omit the region if it is the default, because AWS rejects that name here.
@@ -117,6 +122,7 @@ impl Bucket {
                 quick_xml::escape::escape(self.address.region())
             ));
         }
+
         self.send_unless(request, &["BucketAlreadyOwnedByYou"]).await?;
         self.status().await
     }

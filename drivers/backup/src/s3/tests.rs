@@ -28,6 +28,7 @@ fn connect(endpoint: &str, bucket: &str, secret_key: &str) -> Bucket {
         prefix: "town".into(),
         authority: None,
     };
+
     let credentials = TargetCredentials::S3 { access_key: ACCESS_KEY.into(), secret_key: secret_key.into() };
     Bucket::new(&location, &credentials).unwrap()
 }
@@ -38,6 +39,7 @@ async fn start_minio(dir: &Path) -> (Child, String) {
     minio.args(["server", "--quiet", "--address", &address]).arg(dir.join("data"));
     minio.env_clear().env("HOME", dir).env("MINIO_BROWSER", "off").env("MINIO_UPDATE", "off");
     minio.env("MINIO_ROOT_USER", ACCESS_KEY).env("MINIO_ROOT_PASSWORD", SECRET_KEY);
+
     let (minio, endpoint) = (minio.kill_on_drop(true).spawn().unwrap(), format!("http://{address}"));
     let bucket = connect(&endpoint, "backups", SECRET_KEY);
     let started = async { while bucket.inspect().await.is_err() {} };
@@ -56,12 +58,14 @@ async fn vandalise(bucket: &Bucket) {
         for version in versions.iter().filter(|_| file.kind != FileKind::Index) {
             is_locked |= bucket.delete_version(file, version).await.is_err();
         }
+
         if is_locked && matches!(file.kind, FileKind::Config | FileKind::Pack) {
             bucket
                 .send(Request::new(Method::Put, "PutObject").object(file, "").body("junk".into()))
                 .await
                 .unwrap();
         }
+
         bucket.send(Request::new(Method::Delete, "DeleteObject").object(file, "")).await.unwrap();
     }
 }

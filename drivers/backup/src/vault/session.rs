@@ -68,6 +68,7 @@ impl Session {
         for number in 0..record.pieces {
             sealed.extend_from_slice(&self.get(record.piece(number)).await?);
         }
+
         blocking(move || {
             io::Result::Ok(serde_json::from_slice(&crypto::open(&key, &record_name(record.at), &sealed)?)?)
         })

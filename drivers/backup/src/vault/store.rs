@@ -103,10 +103,12 @@ impl Store {
                 limits.quota_bytes >> 20
             )));
         }
+
         let disk = rustix::fs::statvfs(dir)?;
         if (disk.f_bavail * disk.f_frsize).saturating_sub(added) < self.free_bytes_min {
             return Err(refused("the disk of the server with the vault is full"));
         }
+
         Ok(())
     }
 
@@ -123,6 +125,7 @@ impl Store {
             Err(error) if error.raw_os_error().is_some() => all.remove(city),
             Ok(_) | Err(_) => all.insert(city.clone(), used),
         };
+
         result
     }
 
@@ -149,6 +152,7 @@ impl Store {
                 }
             }
         }
+
         let oldest = generations.iter().map(|(until, _)| *until).min();
         Ok(Listing {
             used_bytes: self.count(&mut self.used(), city)?,
@@ -184,11 +188,13 @@ fn read(path: &Path) -> io::Result<Option<Bytes>> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         read => Bytes::from(read?),
     };
+
     let checksum = bytes.split_off(bytes.len().saturating_sub(CHECKSUM_BYTES));
     if checksum[..] != Sha256::digest(&bytes)[..] {
         tracing::warn!(path = %path.display(), "a file in a partner's vault is damaged");
         return Ok(None);
     }
+
     Ok(Some(bytes))
 }
 
@@ -297,6 +303,7 @@ mod tests {
     fn a_damaged_piece_is_not_returned() {
         let rig = Rig::new();
         rig.put(&RECORD.piece(0), b"first");
+
         let path = rig.store.path(&rig.city, &RECORD.piece(0)).expect("a name");
         let whole = fs::read(&path).expect("readable");
         for damaged in [[b"F", &whole[1..]].concat(), whole[..10].to_vec(), Vec::new()] {
@@ -332,14 +339,17 @@ mod tests {
     fn backups_are_selected_by_the_time_at_which_they_arrived() {
         let rig = Rig::new();
         rig.put(&RECORD.piece(0), b"first");
+
         let dated_back = Record { at: Timestamp(1), ..RECORD };
         rig.commit(RECORD, 1000);
         rig.commit(dated_back, 3000);
+
         let newest = |to| {
             let listing = rig.store.list(&rig.city, LIMITS, to).expect("readable");
             assert_eq!(listing.used_bytes, size_of_tree(&rig.store.root.join("agueda")).expect("readable"));
             listing.newest.iter().map(|it| (it.record, it.count)).collect::<Vec<_>>()
         };
+
         assert_eq!(newest(None), [(dated_back, 2)]);
         assert_eq!(newest(Some(Timestamp(2000))), [(RECORD, 1)]);
         assert_eq!(newest(Some(Timestamp(999))), []);

@@ -78,11 +78,13 @@ impl Keeping {
             let error = self.archive(&mut start).await.err();
             let has_failed = error.is_some();
             let pause = if has_failed { RETRY_AFTER } else { INTERVAL };
+
             let error = error.map(|error| {
                 tracing::warn!(database = %self.site.database, %error, "logs were not archived");
                 format!("its log is not archived: {error}")
             });
             self.report.send_modify(|report| report.archive_error = error);
+
             tokio::select! {
                 _ = timeout(pause, self.archive_now.notified()) => {}
                 () = until_backlog(&*self.engine), if !has_failed => {}
@@ -98,15 +100,18 @@ impl Keeping {
         let started_at = now();
         let ClosedLogs { logs, end } = self.engine.close_logs().await?;
         let _uploading = self.uploads.lock().await;
+
         let holders = self.holders().await?;
         let mut catalog = union(&holders).within(self.site.period);
         for log in catalog.unarchived(&logs, *start.get_or_insert(end)) {
             catalog.names.insert(store_log(&self.vaults, &self.site, &holders, log).await?);
         }
+
         let checkpoint = name("done", started_at, end) + CHECKPOINT;
         Self::put_everywhere(&holders, |place| self.put_name(place, &checkpoint)).await?;
         catalog.names.insert(checkpoint);
         self.engine.retain_logs_after(end).await?;
+
         // Also report the servers that are barred from holding the backups, until their copies are removed.
         let barred = self.vaults.barred(id).await?;
         let full = catalog.newest_full();
@@ -118,6 +123,7 @@ impl Keeping {
             size_mib: rounded_mib(self.vaults.size_bytes(id, &holders).await),
             holders: holders.iter().chain(&barred).map(|kept| kept.place.node).collect(),
         };
+
         self.report.send_modify(|report| report.backup = backup);
         self.archived.send_replace(Some(Arc::new(Archived { catalog, end })));
         Ok(started_at)

@@ -172,6 +172,7 @@ impl Catalog {
                 Some(_) | None => ranges.push((from, to)),
             }
         }
+
         ranges
     }
 
@@ -250,6 +251,7 @@ impl Catalog {
         if start > reach {
             return Err(plan.otherwise);
         }
+
         // MariaDB dates a transaction by its statement's start, so checkpoints after `at` can still precede it.
         let end = plan.complete_at.unwrap_or(reach).max(start);
         Ok(Plan { logs: self.logs_between(number_of(plan.full), end), ..plan })
@@ -266,6 +268,7 @@ impl Catalog {
         let reach = self.reach(full);
         let last = self.complete_until(full);
         let checkpoints = self.checkpoints().map(|name| (time_of(name), number_of(name)));
+
         // Count each full backup as an approximate checkpoint, because release 0.2 wrote no other
         // checkpoints.
         let rough = |full: &str| (Timestamp(time_of(full).0.saturating_sub(CLOCKS_MS)), number_of(full));
@@ -275,6 +278,7 @@ impl Catalog {
             Some(to) => proofs.iter().filter(|(at, _)| *at >= to).min().map(|(_, number)| *number),
             None => proofs.iter().max().map(|(_, number)| *number),
         };
+
         let limit = complete_at.filter(|_| to.is_some()).unwrap_or(reach);
         let has_gap = !beyond.is_empty() || self.ranges().last().is_some_and(|(_, end)| *end > reach);
         let otherwise = match has_gap {
@@ -397,15 +401,18 @@ pub(super) mod tests {
         assert_eq!(planned(&all, Some(10)), Err(Refusal::TooEarly { first: minute(11) }));
         assert_eq!(planned(&all, Some(12)), Ok((vec![5, 8], Some(8))));
         assert_eq!(planned(&all, Some(19)), Ok((vec![5, 8, 9], Some(9))), "it was idle then");
+
         for to in [21, 39, 41] {
             assert_eq!(
                 planned(&all, Some(to)),
                 Err(Refusal::Gap { last: minute(20), resumes: Some(minute(42)) })
             );
         }
+
         assert_eq!(planned(&all, Some(43)), Ok((vec![20, 22], Some(22))));
         assert_eq!(planned(&all, Some(51)), Err(Refusal::PastEnd { last: minute(50) }));
         assert_eq!(planned(&all, None), Ok((vec![20, 22], Some(22))));
+
         let unhealed = catalog(&[before, after_gap]);
         assert_eq!([unhealed.has_open_gap(20), all.has_open_gap(22)], [true, false]);
         assert_eq!(planned(&unhealed, None), Err(Refusal::Gap { last: minute(20), resumes: None }));
@@ -481,6 +488,7 @@ pub(super) mod tests {
         let old = [full(1, 5), log(3, 5, 8), checkpoint(4, 8)].concat();
         let all =
             catalog(&[old, log(6, 8, 9), checkpoint(6, 9), full(7, 9), log(9, 9, 11), checkpoint(9, 11)]);
+
         let former = Period { since: Timestamp(0), until: Some(minute(4)) };
         let current = Period { since: minute(4).plus_ms(1), until: None };
         assert_eq!(planned(&all.clone().within(former), None), Ok((vec![5, 8], Some(8))));
@@ -488,6 +496,7 @@ pub(super) mod tests {
             planned(&all.clone().within(current), Some(6)),
             Err(Refusal::TooEarly { first: minute(8) })
         );
+
         assert_eq!(
             all.expired(minute(10), current, &KeptMoments::new())
                 .into_iter()

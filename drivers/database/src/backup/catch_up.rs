@@ -20,10 +20,12 @@ pub(crate) async fn catch_up(
     let dir = site.data.join("restore");
     fs::create_dir_all(&dir)?;
     open_to_all(&dir)?;
+
     let mut count = 0;
     while count < logs.len() && fetch(vaults, site, &servers, &logs[count], &dir).await? {
         count += 1;
     }
+
     let installed = match count {
         0 => Err(io::Error::other("no server that is up has archived it")),
         _ => engine.install_logs(&logs[..count]).await,

@@ -82,6 +82,7 @@ impl Chain {
         let mut span = spans(&catalog, "").pop().ok_or(OutOfRange { nearest: None })?;
         let ChainRange { from, until, .. } = span.range;
         let moment = to.unwrap_or(until);
+
         let lacks_end = to.is_none() && matches!(catalog.plan(None), Err(Refusal::Gap { .. }));
         let proof = if moment >= from && !lacks_end {
             span.checkpoints().find(|checkpoint| time_of(checkpoint) >= moment)
@@ -90,6 +91,7 @@ impl Chain {
         };
         let proof = proof.ok_or(OutOfRange { nearest: Some(moment.clamp(from, until)) })?;
         (span.range.until, span.range.position) = (time_of(proof), number_of(proof));
+
         let needed = span.catalog();
         Ok(files.iter().filter(|file| needed.names.contains(&file.name)).cloned().collect())
     }
@@ -165,6 +167,7 @@ pub(super) fn to_send(
         spec.periods().into_iter().map(|(version, period)| (version, all.clone().within(period))).collect();
     let mut found: Vec<Span<'_>> =
         periods.iter().flat_map(|(version, period)| spans(period, version)).collect();
+
     let continues = |range: ChainRange| {
         sent.is_some_and(|sent| {
             range.started_at == sent.started_at
@@ -172,10 +175,12 @@ pub(super) fn to_send(
                 && range.until >= sent.until
         })
     };
+
     found.retain(|span| {
         let is_later = sent.is_none_or(|sent| span.range.started_at > sent.started_at);
         span.range.started_at >= spec.restored_at && (is_later || continues(span.range))
     });
+
     let newest = found.last()?.range;
     let covering = |moment: Timestamp| found.iter().rposition(|span| span.range.from <= moment).unwrap_or(0);
     let mut index = if continues(found[0].range) { 0 } else { covering(sent.map_or(at, |sent| sent.until)) };
@@ -185,6 +190,7 @@ pub(super) fn to_send(
         if sent != Some(span.range) {
             chains.push(span.chain(&size));
         }
+
         index = if span.range.until < newest.from {
             // A gap in the log or an upgrade has ended this chain.
             covering(span.range.until) + 1
@@ -244,14 +250,17 @@ mod tests {
     fn a_gap_an_upgrade_and_a_restore_each_start_a_chain() {
         let gap = [run(10, 0), run(30, 2), run(50, 9), run(70, 11)];
         assert_eq!(after_first(&gap, &spec(), 1), Some(vec![[10, 39], [50, 79]]));
+
         let parts = [run(10, 0), checkpoint(25, 2), run(30, 2)];
         let former_versions = vec![FormerVersion { version: "15".into(), until: minute(25) }];
         let upgraded = Database { version: Some("17".into()), former_versions, ..spec() };
         assert_eq!(after_first(&parts, &upgraded, 1), Some(vec![[10, 25], [30, 39]]));
+
         let chains = to_send(&catalog(&parts), &upgraded, None, minute(20), |_| 1).unwrap();
         let news: Vec<_> =
             chains.iter().map(|it| (it.version.as_str(), it.has_new_log(first().range))).collect();
         assert_eq!(news, [("15", false), ("17", true)]);
+
         let restored = Database { restored_at: minute(28), ..spec() };
         assert_eq!(after_first(&parts, &restored, 1), Some(vec![[30, 39]]));
     }
@@ -271,12 +280,14 @@ mod tests {
             assert!(fetched.plan(to.map(minute)).unwrap().complete_at.is_some());
             Ok(fetched.with_content().count() - 1)
         };
+
         let mut files = first().files;
         assert_eq!(
             [Some(11), Some(15), Some(16), None].map(|to| logs(&files, to)),
             [Ok(1), Ok(1), Ok(2), Ok(2)]
         );
         assert_eq!([10, 20].map(|to| logs(&files, Some(to))), [Err(Some(minute(11))), Err(Some(minute(19)))]);
+
         files.retain(|it| it.name != log(19, 1, 2)[0]);
         assert_eq!(logs(&files, None), Err(Some(minute(15))));
         assert_eq!(logs(&[], None), Err(None));

@@ -112,20 +112,24 @@ impl BackupFolders {
         if !spill_marker(&self.vault).exists() {
             return Ok(None);
         }
+
         let system = space(&self.vault)?;
         if system.spare_bytes().saturating_sub(bytes) > system.size_bytes / 4 && self.on_added().is_empty() {
             return Ok(None);
         }
+
         let staying = self.disk_ids().into_iter().filter(|disk| !leaving_marker(&self.vault, *disk).exists());
         let present = staying.filter(|disk| self.copies(*disk).is_dir());
         let best = present.filter_map(|disk| Some((space(&self.copies(disk)).ok()?.free_bytes, disk))).max();
         let Some((_, disk)) = best.filter(|(free, _)| *free > system.free_bytes) else { return Ok(None) };
         let dir = self.copies(disk).join(self.name_on_added());
+
         // Do not create the parents, which exist only while the disk is mounted.
         match fs::DirBuilder::new().mode(0o700).create(&dir) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
             created => created.and_then(|()| sync_dir(&self.copies(disk)))?,
         }
+
         if !self.marker(disk).exists() {
             make_private_dir(&self.vault)?;
             write_private(self.marker(disk), "")?;
@@ -142,18 +146,21 @@ impl BackupFolders {
             let all = unless_lost(names(&dir))?.unwrap_or_default();
             io::Result::Ok(all.into_iter().filter(|name| !name.ends_with(HALF)).collect::<Vec<_>>())
         };
+
         let files = complete()?;
         for name in &files {
             let from = dir.join(name);
             let Some(bytes) = unless_lost(fs::metadata(&from))?.map(|metadata| metadata.len()) else {
                 continue;
             };
+
             let to = self.choose_by(bytes, space)?.unwrap_or_else(|| self.on_system());
             if space(&to)?.spare_bytes() < bytes {
                 return Err(io::Error::other(
                     "no other disk of the server has room. Add one: scpctl storage add NODE DEVICE",
                 ));
             }
+
             make_dir(&self.on_system())?;
             let half = to.join(format!("{name}.moved{HALF}"));
             let copied = fs::copy(&from, &half).and_then(|_| fs::File::open(&half)?.sync_all());
@@ -165,18 +172,22 @@ impl BackupFolders {
                     None => continue,
                 }
             }
+
             sync_dir(&to)?;
             unless_lost(fs::remove_file(&from))?;
         }
+
         // Delete partial uploads, so that an upload in progress fails instead of being acknowledged on this
         // disk.
         let uploads = unless_lost(names(&dir))?.unwrap_or_default();
         for name in uploads.iter().filter(|name| name.ends_with(HALF)) {
             unless_lost(fs::remove_file(dir.join(name)))?;
         }
+
         if complete()?.iter().any(|name| !files.contains(name)) {
             return Err(io::Error::other("a backup was stored there meanwhile"));
         }
+
         ignore_missing(fs::remove_file(self.marker(disk)))
     }
 
@@ -232,6 +243,7 @@ fn unless_lost<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 pub(crate) fn evacuate(vault: &Path, disk: DiskId) -> io::Result<()> {
     make_private_dir(vault)?;
     write_private(leaving_marker(vault, disk), "")?;
+
     let markers = names(vault)?;
     let suffix = format!(".{disk}");
     let mut databases =
@@ -240,6 +252,7 @@ pub(crate) fn evacuate(vault: &Path, disk: DiskId) -> io::Result<()> {
         let folders = BackupFolders::new(vault, id);
         folders.evacuate(disk, |path| folders.room(path))
     });
+
     // On failure, unmark the disk as leaving, because the administrator may decide to keep it.
     moved.inspect_err(|_| drop(fs::remove_file(leaving_marker(vault, disk))))
 }
@@ -253,6 +266,7 @@ mod tests {
         let (data, disk) = (tempfile::tempdir().unwrap(), DiskId::from_u128(1));
         let folders = BackupFolders::new(&data.path().join("backups"), "shop");
         fs::create_dir_all(folders.copies(disk)).unwrap();
+
         let system_gib = |gib: u64| {
             move |path: &Path| -> io::Result<Room> {
                 let free_gib = if path.ends_with("copies") { 900 } else { gib };
@@ -260,11 +274,13 @@ mod tests {
             }
         };
         BackupFolders::allow_added_disks(&folders.vault).unwrap();
+
         let dir = folders.choose_by(0, system_gib(1)).unwrap().unwrap();
         fs::write(dir.join("log-1"), "rows").unwrap();
         fs::write(leaving_marker(&folders.vault, disk), "").unwrap();
         assert!(folders.evacuate(disk, system_gib(1)).is_err());
         assert_eq!(folders.find("log-1"), [dir.join("log-1")]);
+
         folders.evacuate(disk, system_gib(20)).unwrap();
         assert_eq!(fs::read(folders.on_system().join("log-1")).unwrap(), b"rows");
         assert!(folders.on_added().is_empty());

@@ -128,6 +128,7 @@ impl Keeper {
     ) -> io::Result<Timestamp> {
         let keeping = Keeping::new(engine, kind, site, vaults, wanted);
         keeping.archive(&mut None).await?;
+
         // Archive a second time, so that a checkpoint is the newest file. Each run dates its log files later
         // than its checkpoint, and the second run has no log files.
         let until = keeping.archive(&mut None).await?;

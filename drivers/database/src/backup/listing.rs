@@ -73,6 +73,7 @@ impl ArchiveListing {
                 }
             }
         }
+
         self.catalog.names = self.files.keys().filter(|name| !name.ends_with(HALF)).cloned().collect();
     }
 
@@ -96,16 +97,19 @@ impl ArchiveListing {
                 reached.1 = reached.1.max(self.catalog.last_log_at());
                 self.vaults.request_archive(self.database).await;
             }
+
             if reached != furthest {
                 furthest = reached;
                 progressed_at = Instant::now();
             } else if progressed_at.elapsed() > ARCHIVE_STALLED_AFTER {
                 return Err(self.behind(spec));
             }
+
             sleep(POLL.pause(polls / 4)).await;
             polls += 1;
             self.refresh().await;
         }
+
         Ok(())
     }
 
@@ -152,6 +156,7 @@ impl ArchiveListing {
         if catalog::is_empty(file) {
             return stream::empty().boxed();
         }
+
         let (to, mut chunks) = mpsc::channel(CHUNKS_AHEAD);
         let vaults = self.vaults.clone();
         let keys = self.secrets.backups;
@@ -180,6 +185,7 @@ impl Download {
                 Err(error) => error.to_string(),
             };
         }
+
         let error = io::Error::other(format!(
             "its backup file {} cannot be read: {why}. To make a new full backup: scpctl db backup {} --wait",
             self.file, self.database
@@ -196,6 +202,7 @@ impl Download {
             drop(writer);
             opened
         };
+
         let forwarded = async {
             let mut end = 0_u64;
             loop {
@@ -204,6 +211,7 @@ impl Download {
                 if length == 0 {
                     return io::Result::Ok(end);
                 }
+
                 let skipped = (*offset).saturating_sub(end);
                 end += length as u64;
                 if end > *offset {
@@ -213,6 +221,7 @@ impl Download {
                 }
             }
         };
+
         tokio::try_join!(opened, forwarded).map(|((), bytes)| bytes)
     }
 }

@@ -52,6 +52,7 @@ fn transfers<'a>(holders: &'a [Kept], others: &'a [Kept], expired: &BTreeSet<&st
             transfers.extend(wanted.map(|name| Transfer { name, from: source.place, to: holder.place }));
         }
     }
+
     transfers.sort_by_key(|transfer| std::cmp::Reverse(time_of(transfer.name)));
     transfers
 }
@@ -62,6 +63,7 @@ impl Keeping {
         let mut survey = Survey::default();
         let mut failures = 0_u32;
         archived.mark_changed();
+
         loop {
             match timeout(EXPIRY_EVERY, archived.changed()).await {
                 Ok(Ok(())) => {}
@@ -73,13 +75,16 @@ impl Keeping {
                     continue;
                 }
             }
+
             let Some(end) = archived.borrow_and_update().as_ref().map(|it| it.end) else { continue };
             let error = self.maintain(end, &mut survey).await.err().map(|error| error.to_string());
             self.report.send_modify(|report| report.maintenance_error.clone_from(&error));
+
             let Some(error) = error else {
                 failures = 0;
                 continue;
             };
+
             tracing::warn!(database = %self.site.database, error, "backups need attention");
             failures += 1;
             sleep(RETRY.pause(failures.saturating_sub(QUICK_RETRIES))).await;
@@ -96,10 +101,12 @@ impl Keeping {
         if union(&holders).within(self.site.period).has_open_gap(end) {
             closed = self.full(&holders).await;
         }
+
         // Continue after a sync error: a server that rejects files must not prevent a full backup on the
         // other server.
         let mut synced = self.sync(survey).await;
         closed.map_err(|error| context("a full backup failed", error))?;
+
         let holders = self.holders().await?;
         let catalog = union(&holders).within(self.site.period);
         let full_after = self.wanted.borrow().full_after;
@@ -108,14 +115,17 @@ impl Keeping {
                 || now().since_ms(time_of(full)) >= FULL_EVERY_MS
                 || catalog.has_open_gap(end)
         });
+
         if is_due {
             self.full(&holders).await.map_err(|error| context("a full backup failed", error))?;
             synced = self.sync(survey).await;
         }
+
         // Write the marker for test restores only if the primary can commit, because without a replica the write would block.
         if (is_due || is_marker_due(&catalog)) && self.engine.is_ready_for_commits().await? {
             self.mark().await.map_err(|error| context("no marker for test restores was written", error))?;
         }
+
         synced.map_err(|error| context("some files are on one server only", error))
     }
 
@@ -126,6 +136,7 @@ impl Keeping {
         let uploading = self.uploads.lock().await;
         let holders = self.holders().await?;
         drop(uploading);
+
         let nodes: BTreeSet<NodeId> = holders.iter().map(|holder| holder.place.node).collect();
         let barred = self.vaults.barred(id).await?;
         let mut others = barred.clone();
@@ -138,6 +149,7 @@ impl Keeping {
                 |kept: &Kept| holders.iter().chain(&barred).any(|holder| holder.place == kept.place);
             others.extend(self.vaults.found(id).await.into_iter().filter(|kept| !is_listed(kept)));
         }
+
         let catalog = union(holders.iter().chain(&others));
         let expired = catalog.expired(now(), self.site.period, &self.wanted.borrow().kept_moments);
         let mut outcome = Ok(());
@@ -150,6 +162,7 @@ impl Keeping {
                 outcome = Err(error);
             }
         }
+
         // Remove files even if a copy failed, because the cause may be a full disk.
         for kept in holders.iter().chain(&others) {
             let is_evicted = outcome.is_ok() && barred.iter().any(|vault| vault.place == kept.place);
@@ -157,6 +170,7 @@ impl Keeping {
                 self.vaults.remove(kept.place, id, name).await?;
             }
         }
+
         outcome?;
         if is_survey_due {
             *survey = Survey { at: now(), holders: nodes };
@@ -165,6 +179,7 @@ impl Keeping {
             tracing::info!(database = %id, "backups were moved to where they may be");
             self.archive_now.notify_one();
         }
+
         Ok(())
     }
 
@@ -186,6 +201,7 @@ impl Keeping {
             let Err(error) = &outcome else { break };
             tracing::warn!(database = %self.site.database, node = %holder.place.node, %error, "a full backup failed");
         }
+
         outcome
     }
 
@@ -194,6 +210,7 @@ impl Keeping {
         let started_at = now();
         let full = name("full", started_at, self.engine.close_logs().await?.end);
         let (mut near, far) = UnixStream::pair()?;
+
         let engine = self.engine.clone();
         let made = tokio::spawn(async move { engine.full(whole(far.into_std()?)?).await });
         let ended = async { made.await.map_err(io::Error::other)? };
@@ -208,8 +225,10 @@ impl Keeping {
     /// too late finds a different value.
     async fn mark(&self) -> io::Result<()> {
         const OVERWRITTEN: u32 = 1;
+
         let value = rand::random_range(OVERWRITTEN + 1..i32::MAX.cast_unsigned());
         self.engine.write_marker(value).await?;
+
         // Round up to a whole second, because MariaDB restores only to whole seconds.
         let moment = Timestamp((now().0 / 1000 + 1) * 1000);
         sleep(Duration::from_millis(moment.since_ms(now()) + 10)).await;
@@ -237,10 +256,12 @@ mod tests {
             place: NodeAddress { node: NodeId(node), address: Ipv4Addr::LOCALHOST.into() },
             names: names.iter().map(|name| (*name).to_owned()).collect(),
         };
+
         let holders = [kept(1, &["full-9-9"]), kept(2, &["full-1-1", "full-2-2", "log-3-3-a"])];
         let former = [kept(3, &["log-3-3-a", "log-4-4-b"])];
         let all = transfers(&holders, &former, &["full-1-1"].into());
         let all: Vec<_> = all.iter().map(|it| (it.name, it.from.node.0, it.to.node.0)).collect();
+
         let expected = [
             ("full-9-9", 1, 2),
             ("log-4-4-b", 3, 1),

@@ -44,11 +44,13 @@ impl Keeping {
 
     async fn rehearse(&self, rehearsal: Rehearsal) -> io::Result<()> {
         crate::conversion::check_space(&self.site)?;
+
         // Archive first, because the rehearsal must include a table that was created a moment ago.
         let requested_at = now();
         let mut report = self.report.subscribe();
         self.report.send_modify(|report| report.archive_error = None);
         self.archive_now.notify_one();
+
         let has_ended = |report: &super::keep::Report| {
             report.backup.until >= requested_at || report.archive_error.is_some()
         };
@@ -57,6 +59,7 @@ impl Keeping {
         if let Some(why) = error.unwrap_or_else(|_| Some("its backups do not reach the present".into())) {
             return Err(io::Error::other(why));
         }
+
         let vaults = super::Vaults { is_paced: false, ..self.vaults.clone() };
         let engine = self.kind;
         let site = self.site.clone();

@@ -107,6 +107,7 @@ impl Vaults {
             self.ask(place, id, &[request]).await?.read_to_string(&mut text).await
         })
         .await??;
+
         // The empty line at the end marks the list as complete.
         let list =
             text.strip_suffix("\n\n").or_else(|| text.strip_suffix('\n').filter(|rest| rest.is_empty()));
@@ -125,6 +126,7 @@ impl Vaults {
             tracing::warn!(node = %place.node, %error, "a server's backups are not seen");
             BTreeSet::new()
         });
+
         let files = lines.iter().filter_map(|line| {
             let (name, bytes) = line.split_once(' ')?;
             Some((name.to_owned(), bytes.parse::<u64>().ok()?))
@@ -179,6 +181,7 @@ impl Vaults {
                 Err(error) => trouble = Some(error),
             }
         }
+
         match (kept.is_empty(), trouble) {
             (true, trouble) => Err(trouble.unwrap_or_else(|| io::Error::other("no server is up"))),
             (false, _) => Ok(kept),
@@ -206,6 +209,7 @@ impl Vaults {
                 Err(error) => tracing::warn!(node = %place.node, %error, "a server's backups are not seen"),
             }
         }
+
         found
     }
 
@@ -226,6 +230,7 @@ impl Vaults {
         let mut others = self.nodes.borrow().up.clone();
         let index =
             others.iter().position(|other| other.node == node).ok_or(io::ErrorKind::HostUnreachable)?;
+
         // List the files of the node in question first, so that a file that is being uploaded has time to
         // reach the other backup server.
         let own = timeout(HINTED_WITHIN, self.list(others.remove(index), id)).await??;
@@ -342,6 +347,7 @@ async fn is_kept(mut by: Box<dyn Stream>, sent: io::Result<()>) -> io::Result<()
     let is_closed = |error: &io::Error| {
         matches!(error.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset)
     };
+
     let mut answer = String::new();
     let answered = match sent {
         Ok(()) => by.read_to_string(&mut answer).await.map(drop),

@@ -56,10 +56,12 @@ pub(crate) async fn restore(
             "the last backup files from before the conversion are on no server that is up",
         ));
     }
+
     let aside = from.aside.map(|at| catalog.aside_at(at)).unwrap_or_default();
     if from.aside.is_some() && aside.is_empty() {
         return Err(io::Error::other("what was set aside then is on no server that is up"));
     }
+
     // Remember a failed attempt: the member retries every second, and the same log files would end too early
     // again.
     let note = logs.with_extension("refused");
@@ -67,17 +69,21 @@ pub(crate) async fn restore(
     if fs::read_to_string(&note).is_ok_and(|failed| failed == attempt) {
         return Err(refused(from, &catalog, otherwise));
     }
+
     // Stop any running engine: if `scpd` restarted during a restore, that attempt's engine still runs, and
     // would answer in place of the new one.
     engine.stop().await?;
+
     let _ = fs::remove_dir_all(logs);
     sources.unpack(full, engine).await.map_err(|error| with_remedy(from, error))?;
     fs::create_dir(logs)?;
+
     // Fetch the logs with diverged transactions last, so that they overwrite archived logs of the same name,
     // of which a later primary may have archived only the beginning.
     for name in archived.iter().chain(&aside) {
         sources.fetch(name, logs).await.map_err(|error| with_remedy(from, error))?;
     }
+
     let aside = aside.into_iter().map(|name| file_of(name).to_owned()).collect();
     match engine.recover(&Recovery { to: from.to, complete_at, aside, password: password.to_owned() }).await {
         Ok(()) => fs::remove_dir_all(logs),
@@ -156,6 +162,7 @@ fn explain(to: Option<Timestamp>, catalog: &Catalog, why: Refusal) -> Result<(St
             (format!("have a gap from {}{end}", text(last)), nearest)
         }
     };
+
     Ok((format!("the backups on the servers that are up {why}"), text(nearest)))
 }
 
@@ -171,6 +178,7 @@ fn with_remedy(from: &Restore, error: io::Error) -> io::Error {
     if !error.to_string().contains("No space left on device") {
         return error;
     }
+
     io::Error::other(format!(
         "its disk is too small for the backup and its logs. Delete this database, and restore again with a larger --storage: \
          scpctl db restore {} --as NAME --storage 100GiB",
@@ -200,6 +208,7 @@ impl Sources<'_> {
                 is_damaged &= outcome.as_ref().is_err_and(|error| error.to_string() == DAMAGED);
             }
         }
+
         let of = self.from.of;
         outcome.map_err(|error| match is_damaged && error.to_string() == DAMAGED {
             true => io::Error::other(format!(
@@ -228,6 +237,7 @@ impl Sources<'_> {
                 drop(near);
                 opened
             };
+
             match tokio::join!(engine.unpack(far), opened) {
                 // A broken pipe only means that the engine stopped reading, so return the engine's error.
                 (Err(cause), Err(error)) if error.kind() == io::ErrorKind::BrokenPipe => Err(cause),
@@ -269,6 +279,7 @@ mod tests {
             name("done", Timestamp(2000), 1000),
             name("done", Timestamp(5000), 7) + CHECKPOINT,
         ];
+
         let catalog = Catalog { names: names.into() };
         let outcome = |at_least| {
             let from = latest(at_least);
@@ -276,6 +287,7 @@ mod tests {
         };
         assert_eq!([outcome(Timestamp(0)), outcome(Timestamp(5000))], [Ok(()), Ok(())]);
         assert_eq!(outcome(now()).unwrap_err(), RESTORE_AWAITS_LOG);
+
         let refusal = outcome(Timestamp(5001)).unwrap_err();
         assert!(refusal.starts_with(REFUSED) && refusal.ends_with("--to 1970-01-01T00:00:05Z"), "{refusal}");
     }

@@ -47,6 +47,7 @@ pub(super) fn is_truncated(path: &Path) -> io::Result<bool> {
     if size < last + LENGTH_BYTES {
         return Ok(true);
     }
+
     file.read_exact_at(&mut length, last)?;
     let ends_here = |(bytes, is_last)| is_last && last + LENGTH_BYTES + bytes as u64 == size;
     Ok(!piece(u32::from_be_bytes(length)).is_ok_and(ends_here))
@@ -69,10 +70,12 @@ pub async fn seal(
     let nonce: [u8; NONCE_BYTES] = rand::random();
     let mut sealer = Encryptor::new(&key(secret), &nonce);
     to.write_all(&nonce).await?;
+
     let mut now = Vec::new();
     let mut next = Vec::new();
     let mut total = 0;
     fill(from, &mut now).await?;
+
     loop {
         fill(from, &mut next).await?;
         total += now.len() as u64;
@@ -84,6 +87,7 @@ pub async fn seal(
             to.flush().await?;
             return Ok(total);
         }
+
         let sealed = sealer.encrypt_next(name, &now).ok_or_else(broken)?;
         to.write_u32(u32::try_from(sealed.len()).map_err(io::Error::other)?).await?;
         to.write_all(&sealed).await?;
@@ -110,6 +114,7 @@ pub(crate) async fn open_with_any(
 ) -> io::Result<()> {
     let mut nonce = [0; NONCE_BYTES];
     from.read_exact(&mut nonce).await?;
+
     let mut openers: Vec<_> = secrets.iter().map(|secret| Decryptor::new(&key(secret), &nonce)).collect();
     loop {
         let (bytes, is_last) = piece(from.read_u32().await?)?;
@@ -120,6 +125,7 @@ pub(crate) async fn open_with_any(
             to.write_all(&opened.ok_or_else(broken)?).await?;
             return to.flush().await;
         }
+
         let opened = (0..openers.len()).find_map(|at| Some((at, openers[at].decrypt_next(name, &sealed)?)));
         let (at, opened) = opened.ok_or_else(broken)?;
         openers = vec![openers.swap_remove(at)];
@@ -149,8 +155,10 @@ mod tests {
             let mut opened = Vec::new();
             open(&secret, "full-1", &mut &*sealed, &mut opened).await.unwrap();
             assert_eq!(opened, text);
+
             let mut changed = sealed.clone();
             *changed.last_mut().unwrap() ^= 1;
+
             let wrong = [
                 open(&secret, "full-2", &mut &*sealed, &mut Vec::new()).await,
                 open(&Digest([2; 32]), "full-1", &mut &*sealed, &mut Vec::new()).await,

@@ -67,6 +67,7 @@ impl Retention {
     async fn release_archived(&mut self) -> io::Result<()> {
         // Start retaining log first, so that it is retained even if no backup server answers.
         self.engine.retain_logs_after(self.released).await?;
+
         let holders = self.vaults.kept(self.site.database, &self.members).await?;
         let catalog = union(&holders).within(self.site.period);
         let mut end = catalog.last_checkpoint();
@@ -78,6 +79,7 @@ impl Retention {
             }
             end = end.min(closed.end);
         }
+
         self.released = end;
         self.engine.retain_logs_after(end).await
     }

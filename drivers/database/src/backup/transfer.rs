@@ -73,6 +73,7 @@ impl FetchedBackup {
             let interrupted = stored.keys().filter(|name| name.ends_with(vault::HALF));
             interrupted.flat_map(|name| folders.find(name)).try_for_each(fs::remove_file)?;
             files.retain(|file| stored.get(&file.name) != Some(&file.bytes));
+
             // The encryption adds less than a thousandth, and each file takes whole blocks.
             let needed: u64 = files.iter().map(|file| file.bytes + file.bytes / 1000 + 4096).sum();
             let spare =
@@ -86,8 +87,10 @@ impl FetchedBackup {
                 );
                 return Err(io::Error::new(io::ErrorKind::StorageFull, why));
             }
+
             Ok(files)
         });
+
         prepared.await?
     }
 
@@ -103,6 +106,7 @@ impl FetchedBackup {
         if from.limit() == 1 {
             return Ok(());
         }
+
         self.vaults.remove(self.here(), self.files, &file.name).await?;
         Err(io::Error::other(format!(
             "the backup file {} does not have the expected {} bytes",

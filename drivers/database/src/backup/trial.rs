@@ -59,6 +59,7 @@ fn choose(catalog: &Catalog, requested_after: Timestamp, now: Timestamp) -> Opti
     let checked_at = catalog.checked_at();
     let requested =
         catalog.fulls().find(|(full, _)| requested_after.0 > 0 && time_of(full) >= requested_after);
+
     // After a backup that a user requested, test a time after the newest full backup, because the user wants
     // to know that this backup can be restored.
     let earliest = match requested {
@@ -66,6 +67,7 @@ fn choose(catalog: &Catalog, requested_after: Timestamp, now: Timestamp) -> Opti
         _ if now.since_ms(checked_at) > EVERY_MS && now.since_ms(first) > SETTLED_AFTER_MS => first,
         _ => return None,
     };
+
     let is_restorable =
         |marker: &&str| time_of(marker) >= earliest && catalog.plan(Some(time_of(marker))).is_ok();
     catalog.markers().filter(is_restorable).choose(&mut rand::rng())
@@ -74,27 +76,32 @@ fn choose(catalog: &Catalog, requested_after: Timestamp, now: Timestamp) -> Opti
 impl Keeping {
     pub(super) async fn run_trials(&self) {
         let mut archived = self.archived.subscribe();
+
         // The full backup that was the newest when a test restore failed.
         let mut failed_with = None;
         let mut verification = Verification::default();
         while archived.changed().await.is_ok() {
             let Some(current) = archived.borrow_and_update().clone() else { continue };
             self.verify_failed(&current.catalog, &mut verification).await;
+
             let newest = current.catalog.newest_full().map(time_of);
             let started_at = now();
             let requested_after = self.wanted.borrow().full_after;
             let marker = choose(&current.catalog, requested_after, started_at);
+
             if failed_with == newest {
                 continue;
             }
             let Some(marker) = marker else { continue };
             self.verify_all(&current.catalog, &mut verification).await;
+
             let trial = Trial {
                 vaults: self.vaults.clone(),
                 engine: self.kind,
                 site: self.site.clone(),
                 purpose: Purpose::Check { moment: time_of(marker), marker: number_of(marker) },
             };
+
             // Run the test restore as its own task, so that it cleans up whatever happens to the member.
             let error = match tokio::spawn(trial.run()).await.map_err(io::Error::other).and_then(|it| it) {
                 Ok(()) => {
@@ -144,11 +151,13 @@ impl Trial {
     pub(super) async fn run(self) -> io::Result<()> {
         let _turn = self.vaults.trials.lock().await;
         self.clean().await?;
+
         let used = used_bytes(&self.site)?;
         let folders = BackupFolders::new(&self.vaults.vault, NAME);
         let dir = folders.choose(used)?.unwrap_or_else(|| self.vaults.vault.clone());
         self.check_capacity(folders.room(&dir)?.spare_bytes(), used)?;
         ignore_missing(fs::remove_file(self.site.run.join(LOG)))?;
+
         let within = WITHIN_MIN + Duration::from_secs(self.site.resources.disk_mib);
         let tried = tokio::select! {
             tried = timeout(within, self.restore_and_check(&dir)) => {
@@ -165,6 +174,7 @@ impl Trial {
         if spare_bytes < used {
             return Err(postponed("the primary's server has too little free disk space for a second copy"));
         }
+
         let memory = fs::read_to_string("/proc/meminfo")?;
         let available = memory.lines().find_map(|line| line.strip_prefix("MemAvailable:"));
         let available_kib = available.and_then(|text| text.split_whitespace().next()?.parse::<u64>().ok());
@@ -181,15 +191,19 @@ impl Trial {
     async fn restore_and_check(&self, dir: &Path) -> io::Result<()> {
         let Self { vaults, site, .. } = self;
         make_dir(&vaults.vault)?;
+
         let data = self.data();
         let owner = FIRST_ID + USER;
+
         // Add space for the log to apply, beside the data.
         let image = dir.join(IMAGE);
         let size_mib = site.resources.disk_mib * 3 / 2;
+
         // A random encryption key suffices, because the test restore's disk is never read after this process exits.
         let key = site.secrets.borrow().disk.is_some().then(|| VolumeKey::from_bytes(rand::random()));
         storage::ensure(&storage::Disk { image: &image, size_mib, at: &data, owner, key: key.as_ref() })
             .await?;
+
         let sandbox = Sandbox {
             root: site.programs.root.clone(),
             name: sandbox_name(site.me),
@@ -199,6 +213,7 @@ impl Trial {
             data: data.clone(),
         };
         site.sandboxes.ensure(&sandbox).await?;
+
         let logs = data.join("restore");
         let password = site.password();
         let to = if let Purpose::Check { moment, .. } = self.purpose { Some(moment) } else { None };
@@ -208,12 +223,14 @@ impl Trial {
         let secret = site.secret;
         let at_least = Timestamp(0);
         let from = Restore { of, secret, to, aside: None, encryption, period, at_least };
+
         let pid = site.run.join("trial.pid");
         let log = site.run.join(LOG);
         let site = Site { name: sandbox.name.clone(), data, owner, pid, log, ..site.clone() }
             .with_default_settings();
         let engine = engine_of(self.engine, site.clone());
         restore(vaults, &from, site.backup_keys(), &*engine, &password, &logs).await?;
+
         match &self.purpose {
             Purpose::Rehearsal(rehearsal) => {
                 convert(self.engine, &site, &sandbox, &rehearsal.target, rehearsal.locale.as_deref()).await
@@ -236,10 +253,12 @@ async fn remove_disk(sandboxes: &Sandboxes, me: NodeId, run: &Path, vault: &Path
     sandboxes.remove(NAME).await?;
     sandboxes.remove(&sandbox_name(me)).await?;
     storage::release(&run.join(NAME)).await?;
+
     let folders = BackupFolders::new(vault, NAME);
     if !folders.on_added().is_empty() {
         folders.remove()?;
     }
+
     ignore_missing(fs::remove_file(vault.join(IMAGE)))
 }
 
@@ -257,6 +276,7 @@ pub(crate) async fn remove_remains(
     {
         remove_disk(sandboxes, me, run, &vaults.vault).await?;
     }
+
     // Delete the log files that release 0.3 wrote to the disk.
     ignore_missing(fs::remove_file(vaults.vault.join("trial.log")))?;
     ignore_missing(fs::remove_file(run.join(LOG))).map(|()| true)
@@ -285,9 +305,11 @@ mod tests {
             (0..200).filter_map(|_| choose(catalog, hour(requested), hour(241))).map(number_of).collect()
         };
         assert_eq!(chosen(&catalog, 0), [202, 210, 226].into());
+
         catalog.names.insert(name("good", hour(220), 0));
         assert_eq!(chosen(&catalog, 0), [].into());
         assert_eq!(chosen(&catalog, 201), [226].into());
+
         catalog.names.insert(name("good", hour(227), 0));
         assert_eq!(chosen(&catalog, 201), [].into());
     }

@@ -65,12 +65,14 @@ fn start(vault: &Path, id: ResourceId, request: &str) -> io::Result<DuplexStream
         ["put", name] => {
             // If the file exists (it may be damaged), replace it on the same disk.
             let stored = folders.find(checked(name)?).pop();
+
             // Call `prepare` even on a full disk, because it also removes obsolete files, which may free space.
             prepare(vault, id)?;
             let path = match stored {
                 Some(path) => path,
                 None => folders.choose(0)?.unwrap_or_else(|| folders.on_system()).join(name),
             };
+
             let dir = path.with_file_name("");
             has_room(&folders, &dir)?;
             tokio::spawn(async move {
@@ -89,6 +91,7 @@ fn start(vault: &Path, id: ResourceId, request: &str) -> io::Result<DuplexStream
         ["remove", name] => folders.find(checked(name)?).into_iter().try_for_each(fs::remove_file)?,
         _ => return Err(io::Error::other("nobody understands what it wants of a backup")),
     }
+
     Ok(near)
 }
 
@@ -97,6 +100,7 @@ fn start(vault: &Path, id: ResourceId, request: &str) -> io::Result<DuplexStream
 fn prepare(vault: &Path, id: ResourceId) -> io::Result<()> {
     static SWEPT_IN_HOUR: AtomicU64 = AtomicU64::new(0);
     keep_alive(vault, [&id]);
+
     let hour = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() / 3600;
     if SWEPT_IN_HOUR.swap(hour, Ordering::Relaxed) != hour {
         let vault = vault.to_owned();
@@ -142,6 +146,7 @@ fn names(dir: &Path) -> Vec<String> {
         if !name.starts_with("full-") && rand::random_range(0..count) >= CHECKED_FILES {
             return true;
         }
+
         let path = dir.join(name);
         let is_truncated = is_truncated(&path).unwrap_or(false);
         if is_truncated {
@@ -176,6 +181,7 @@ async fn take(path: &Path, from: DuplexStream, has_room: impl Fn() -> io::Result
     let mut half = path.as_os_str().to_owned();
     // Add a random suffix, because two members may upload a file of the same name concurrently.
     half.push(format!(".{:08x}{HALF}", rand::random::<u32>()));
+
     let half = PathBuf::from(half);
     let mut from = BufReader::new(from);
     let mut to = BufWriter::new(
@@ -185,11 +191,13 @@ async fn take(path: &Path, from: DuplexStream, has_room: impl Fn() -> io::Result
         let mut bytes = vec![0; NONCE_BYTES];
         from.read_exact(&mut bytes).await?;
         to.write_all(&bytes).await?;
+
         let mut unchecked = 0;
         loop {
             let length = from.read_u32().await?;
             let (count, is_last) = piece(length)?;
             unchecked += count;
+
             if unchecked > CHECK_EVERY_BYTES {
                 unchecked = 0;
                 has_room()?;
@@ -198,16 +206,19 @@ async fn take(path: &Path, from: DuplexStream, has_room: impl Fn() -> io::Result
             from.read_exact(&mut bytes).await?;
             to.write_u32(length).await?;
             to.write_all(&bytes).await?;
+
             if is_last {
                 to.flush().await?;
                 return to.get_ref().sync_all().await;
             }
         }
     };
+
     if let Err(error) = taken.await {
         let _ = tokio::fs::remove_file(&half).await;
         return Err(error);
     }
+
     // Use a blocking thread, so that a slow disk cannot stall the replication gateway's only thread, which
     // also grants leases to primaries.
     let path = path.to_owned();
@@ -241,6 +252,7 @@ fn forget_old(vault: &Path) {
         if age(&folders.on_system()) > KEPT_FOR {
             let _ = folders.remove();
         }
+
         let is_abandoned =
             |file: &PathBuf| file.to_string_lossy().ends_with(HALF) && age(file) > BROKE_OFF_AFTER;
         folders
@@ -268,6 +280,7 @@ mod tests {
                 fs::File::open(path).unwrap().set_modified(SystemTime::now() - KEPT_FOR * 2).unwrap();
             }
         }
+
         keep_alive(vault.path(), [&existing]);
         forget_old(vault.path());
         assert!(kept.exists() && !gone.exists());
@@ -284,6 +297,7 @@ mod tests {
             }
             io::Result::Ok(())
         });
+
         let taken = take(&dir.path().join("full-1"), far, || Err(io::ErrorKind::StorageFull.into())).await;
         assert_eq!(taken.unwrap_err().kind(), io::ErrorKind::StorageFull);
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
@@ -309,24 +323,30 @@ mod tests {
             (dir.path().join("vault"), ResourceId::from_u128(1), scp_model::Digest([3; 32]));
         let mut stream = open(&vault, id, &["put", "full-1"]).await.unwrap();
         seal(&secret, "full-1", &mut &b"all"[..], &mut stream, async { Ok(()) }).await.unwrap();
+
         let mut answer = String::new();
         stream.read_to_string(&mut answer).await.unwrap();
         assert_eq!(answer, "kept\n");
+
         // An interrupted upload is not listed.
         let mut stream = open(&vault, id, &["put", "full-2"]).await.unwrap();
         stream.write_all(&[0; 30]).await.unwrap();
         drop(stream);
+
         let mut list = String::new();
         open(&vault, id, &["list"]).await.unwrap().read_to_string(&mut list).await.unwrap();
         assert_eq!(list, "full-1\n\n");
+
         let mut opened = Vec::new();
         let mut kept = open(&vault, id, &["get", "full-1"]).await.unwrap();
         unseal(&secret, "full-1", &mut kept, &mut opened).await.unwrap();
         assert_eq!(opened, b"all");
         assert!(open(&vault, id, &["get", "full-../../etc/passwd"]).await.is_err());
+
         let stored = vault.join(id.to_string());
         fs::write(stored.join("full-3"), &fs::read(stored.join("full-1")).unwrap()[..30]).unwrap();
         assert_eq!(names(&stored), ["full-1"], "a truncated file is not listed");
+
         open(&vault, id, &["remove", "full-1"]).await.unwrap();
         assert!(open(&vault, id, &["get", "full-1"]).await.is_err());
     }

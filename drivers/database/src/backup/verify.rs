@@ -45,6 +45,7 @@ impl Keeping {
             let names = state.failed.keys().cloned().collect();
             self.verify(&holders, names, state).await;
         }
+
         self.report_verification(state);
     }
 
@@ -56,6 +57,7 @@ impl Keeping {
                 state.failed.insert(name, error.to_string());
             }
         }
+
         state.tried_at = now();
         self.report_verification(state);
     }
@@ -83,12 +85,14 @@ impl Keeping {
                 Err(error) => damaged.push((holder.place, error)),
             }
         }
+
         for (place, error) in damaged {
             let from =
                 intact.ok_or_else(|| io::Error::other(format!("no holder has an intact copy ({error})")))?;
             self.vaults.repeat(id, name, from, place).await?;
             tracing::warn!(database = %id, node = %place.node, name, %error, "a damaged backup file was replaced");
         }
+
         Ok(())
     }
 }

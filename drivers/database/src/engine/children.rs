@@ -16,6 +16,7 @@ pub(super) async fn kill(parent: Pid) {
     for child in &children {
         let _ = kill_process(*child, Signal::KILL);
     }
+
     // Check `cwd`, because an exiting process releases its working directory only after its memory and its
     // files.
     let is_alive = |child: &Pid| fs::read_link(format!("/proc/{}/cwd", child.as_raw_nonzero())).is_ok();
@@ -37,6 +38,7 @@ mod tests {
     async fn a_stopped_child_does_not_outlive_its_engine() {
         let mut shell = Command::new("sh");
         shell.args(["-c", "sleep 60 & kill -STOP $!; echo $!; wait"]).stdout(Stdio::piped());
+
         let (mut parent, mut child) = (shell.spawn().expect("sh runs"), String::new());
         BufReader::new(parent.stdout.take().expect("a pipe")).read_line(&mut child).expect("it prints");
         kill(Pid::from_child(&parent)).await;

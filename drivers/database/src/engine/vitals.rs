@@ -113,6 +113,7 @@ async fn has_idle_interval(mut sample: impl FnMut() -> Option<Sample>) -> bool {
         }
         before = now;
     }
+
     false
 }
 
@@ -193,6 +194,7 @@ mod tests {
         for phase in 0..5 {
             assert!(is_idle_with(|it, at| it.requests.completed = (at + phase) / 5).await, "{phase}");
         }
+
         assert!(!is_idle_with(|it, at| it.requests.completed = at).await);
         assert!(!is_idle_with(|it, _| it.requests.in_flight = 1).await);
         assert!(!is_idle_with(|it, _| it.is_runnable = true).await);

@@ -109,10 +109,12 @@ impl Monitor {
         }) {
             return Ok(monitor);
         }
+
         let counter = spawn_blocking(move || Variable::find(process, COUNTER_SYMBOL)).await?;
         if let Err(error) = &counter {
             tracing::warn!(dir = %dir.display(), %error, "MariaDB's memory cannot be read, so each answer costs a query");
         }
+
         let (password, pid) = access.split_once('\n').unwrap_or_default();
         let way = Way::Reserved { sandbox_pid: pid.into(), socket: dir.join("data/run/my.sock") };
         let monitor = Arc::new(Self {
@@ -124,6 +126,7 @@ impl Monitor {
             confirmed: AtomicU64::new(0),
             asking: tokio::sync::Mutex::default(),
         });
+
         let mut monitors = monitors();
         monitors.retain(|dir, _| dir.join(ACCESS_FILE).exists());
         monitors.insert(dir.into(), monitor.clone());
@@ -139,6 +142,7 @@ impl Monitor {
         }
         let Some(counter) = self.counter.as_ref() else { return Ok(None) };
         let count = counter.value()?;
+
         if started_at.elapsed() > SLOW_READ {
             *offloaded_until = Instant::now() + OFFLOADED_FOR;
         }
@@ -169,6 +173,7 @@ impl Monitor {
         if self.confirmed.load(Ordering::Relaxed) == count {
             return Ok(());
         }
+
         // Use a new connection, because the engine closes an idle one after some hours.
         let client = self.client.separate();
         let end = client.one("SELECT @@gtid_binlog_pos AS at").await?;
@@ -178,6 +183,7 @@ impl Monitor {
                 WHERE timeline = {timeline} AND position >= {offset}
                 AND BINARY CONCAT('{CONFIRMS}', node) IN (SELECT BINARY User FROM mysql.global_priv)) AS confirmed"
         );
+
         while column(&client.one(&confirmed).await?, "confirmed") != "1" {
             sleep(POLL_INTERVAL).await;
         }
@@ -231,6 +237,7 @@ impl AsyncRead for Guarded {
                     {
                         break;
                     }
+
                     self.held = Bytes::copy_from_slice(&to.filled()[start..]);
                     to.set_filled(start);
                     self.state = State::Verifying(Box::pin(self.monitor.clone().verify(self.count)));

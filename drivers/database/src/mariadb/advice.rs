@@ -51,6 +51,7 @@ impl Advisor {
                 if writes.replace(now) != Some(now) {
                     checks = 0;
                 }
+
                 if checks < CHECKS_AFTER_WRITE {
                     checks += 1;
                     match check(&client).await {
@@ -58,9 +59,11 @@ impl Advisor {
                         Err(error) => tracing::debug!(%error, "a schema was not checked"),
                     }
                 }
+
                 sleep(PAUSE_MIN.max(started.elapsed() * PAUSE_FACTOR)).await;
             }
         });
+
         Self { advice, task: task.abort_handle() }
     }
 
@@ -77,6 +80,7 @@ async fn check(client: &Client) -> io::Result<Option<String>> {
              WHERE TABLE_SCHEMA {TENANTS} AND NON_UNIQUE = 0)
          ORDER BY db, name LIMIT 1"
     );
+
     if let Some(table) = client.ask(&[keyless]).await?.first() {
         let table = format!("{}.{}", quoted_name(column(table, "db")), quoted_name(column(table, "name")));
         return Ok(Some(format!(
@@ -84,10 +88,12 @@ async fn check(client: &Client) -> io::Result<Option<String>> {
              that applications do not see: ALTER TABLE {table} ADD row_id BIGINT AUTO_INCREMENT PRIMARY KEY INVISIBLE"
         )));
     }
+
     let latin1 = format!(
         "SELECT SCHEMA_NAME AS db FROM information_schema.SCHEMATA
          WHERE SCHEMA_NAME {TENANTS} AND DEFAULT_CHARACTER_SET_NAME = 'latin1' ORDER BY db LIMIT 1"
     );
+
     Ok(client.ask(&[latin1]).await?.first().map(|schema| {
         let schema = quoted_name(column(schema, "db"));
         format!(

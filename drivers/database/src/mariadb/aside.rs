@@ -32,6 +32,7 @@ impl MariaDb {
             false => kept.and_then(|text| text.parse().ok()).map(Identity),
         };
         let Some(me) = signer else { return Ok(None) };
+
         let known = self.primary.one("SELECT @@gtid_binlog_state AS state").await?;
         let own = format!("0-{}-", me.0);
         let fork: Option<u64> =
@@ -41,6 +42,7 @@ impl MariaDb {
             // far behind, because a primary that was cloned does not know the ids from before that.
             return Ok(None);
         }
+
         let fork = fork.unwrap_or_default();
         let files = self.binlogs.list().await?;
         let ends = files.iter().skip(1).map(|file| file.before).chain([u64::MAX]);
@@ -48,12 +50,14 @@ impl MariaDb {
         let files: Vec<(String, (u64, u64))> =
             files.map(|(file, end)| (file.name(), (file.before, end))).collect();
         let paths: Vec<String> = files.iter().map(|(name, _)| format!("{DATA}/{name}")).collect();
+
         // The binlog's end may be torn, which is no reason to discard the rest.
         let count = format!(
             "TZ=UTC mariadb-binlog --no-defaults --base64-output=decode-rows {} 2> /dev/null | awk -v me={} -v fork={fork} '{COUNT}'",
             paths.join(" "),
             me.0
         );
+
         let said = self.site.sandboxes.run(&self.site.name, &["sh", "-c", &count], &[]).await?;
         let said: Vec<&str> = said.lines().collect();
         let [count, last, first] = said[..] else {
@@ -62,6 +66,7 @@ impl MariaDb {
         if count == "0" {
             return Ok(None);
         }
+
         let last = if last.is_empty() { format!("{}_{fork}", me.0) } else { last.to_owned() };
         let log = |(file, (from, to)): (String, (u64, u64))| Log {
             name: format!("{from:020}_{to:020}_{last}"),
@@ -69,12 +74,14 @@ impl MariaDb {
             to,
             path: self.data().join(file),
         };
+
         let transactions = count.parse().map_err(io::Error::other)?;
         Ok(Some(LeftOver { at: moment(first)?, transactions, logs: files.into_iter().map(log).collect() }))
     }
 
     pub(super) async fn busy_with(&self) -> io::Result<Activity> {
         const ACTIVITY: &str = "SELECT @@max_connections AS most; SHOW PROCESSLIST; SHOW SLAVE STATUS";
+
         let mut rows = self.here.ask(&[ACTIVITY.into()]).await?;
         let is_tenant = |user: &str| {
             !["", "scp", "system user", "event_scheduler"].contains(&user) && !user.starts_with("scp_")
@@ -82,6 +89,7 @@ impl MariaDb {
         let connections = rows.iter().filter(|row| is_tenant(column(row, "User"))).count() as u64;
         let connections_max =
             rows.first().and_then(|row| column(row, "most").parse().ok()).unwrap_or_default();
+
         let replica = rows.pop().filter(|row| row.contains_key("Master_User")).map(super::Replica::from);
         let behind_ms = replica.and_then(|replica| replica.behind_ms.max(self.applier().stuck_ms()));
         Ok(Activity { connections, connections_max, behind_ms, ..Activity::default() })
@@ -111,12 +119,14 @@ mod tests {
             event(time, &format!("GTID {id} trans"))
                 + &event(time, &format!("Table_map: {table} mapped to number 20"))
         };
+
         let log = [
             row("10:00:00", "0-7-41", "`shop`.`orders`"),
             row("10:00:01", "0-7-42", "`mysql`.`scp_pulse`"),
             row("10:00:02", "0-7-43", "`shop`.`orders`"),
             event("10:00:03", "GTID 0-7-44 ddl"),
         ];
+
         assert_eq!(counted(&log.concat(), 7, 41), "2\n7_41\n20261220 10:00:02\n");
         assert_eq!(counted(&log.concat(), 7, 44), "0\n7_44\n\n");
         assert_eq!(counted(&log.concat(), 8, 0), "0\n7_44\n\n");

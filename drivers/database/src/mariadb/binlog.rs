@@ -63,11 +63,13 @@ fn number<const BYTES: usize>(bytes: &[u8], at: usize) -> Option<u64> {
 pub(super) fn before(file: &Path) -> io::Result<u64> {
     let mut bytes = Vec::new();
     File::open(file)?.take(BEGINNING_BYTES_MAX).read_to_end(&mut bytes)?;
+
     let list = || {
         let mut at = MAGIC_BYTES;
         while *bytes.get(at + KIND_AT)? != GTID_LIST {
             at += usize::try_from(number::<4>(&bytes, at + LENGTH_AT)?).ok()?.max(HEADER_BYTES);
         }
+
         let body = at + HEADER_BYTES;
         let count = number::<4>(&bytes, body)? & 0x0fff_ffff;
         let numbers = (0..count).map_while(|entry| {
@@ -76,6 +78,7 @@ pub(super) fn before(file: &Path) -> io::Result<u64> {
         });
         Some(numbers.max().unwrap_or_default())
     };
+
     list().ok_or_else(|| io::Error::other(format!("{} is not a binlog", file.display())))
 }
 
@@ -104,6 +107,7 @@ impl Scanner {
         let size = file.metadata()?.len();
         let mut reader = BufReader::new(file);
         reader.seek_relative(MAGIC_BYTES as i64)?;
+
         let mut offset = MAGIC_BYTES as u64;
         let mut header = [0; HEADER_BYTES];
         let mut body = Vec::new();
@@ -113,11 +117,13 @@ impl Scanner {
             let body_bytes = length.checked_sub(HEADER_BYTES as u64).filter(|_| offset + length <= size);
             let Some(body_bytes) = body_bytes else { break };
             body.clear();
+
             if [GTID, QUERY].contains(&header[KIND_AT]) && body_bytes <= BODY_BYTES_MAX {
                 reader.by_ref().take(body_bytes).read_to_end(&mut body)?;
             } else {
                 reader.seek_relative(body_bytes.cast_signed())?;
             }
+
             match header[KIND_AT] {
                 GTID => {
                     self.is_standalone = body.get(FLAGS_AT).is_some_and(|flags| flags & STANDALONE != 0);
@@ -133,8 +139,10 @@ impl Scanner {
                 }
                 _ => {}
             }
+
             offset += length;
         }
+
         Ok(())
     }
 }
@@ -203,6 +211,7 @@ pub(super) mod tests {
         let (dir, second) = (tempfile::tempdir().unwrap(), second.concat());
         let files = vec![dir.path().join("1"), dir.path().join("2")];
         fs::write(&files[0], first.concat()).unwrap();
+
         for length in 0..=second.len() {
             fs::write(&files[1], &second[..length]).unwrap();
             let found = transactions(files.clone()).await.unwrap();

@@ -83,6 +83,7 @@ impl Listing {
             (open.bytes, open.modified) = stamp(&dir.join(open.name()))?;
             return Ok(self);
         }
+
         // Read the last file again, because it was still open at the previous listing.
         self.files.pop();
         let describe = |number: u64| {
@@ -119,6 +120,7 @@ fn excess(files: &[Binlog], archived: u64, limits: Limits, now: SystemTime) -> u
         }
         (total, count) = (total - cost(file), count + 1);
     }
+
     count
 }
 
@@ -168,6 +170,7 @@ impl Binlogs {
             let _index = self.index_lock.lock().await;
             self.client.separate().ask(&[format!("PURGE BINARY LOGS TO '{}'", files[count].name())]).await?;
         }
+
         Ok(())
     }
 
@@ -194,6 +197,7 @@ impl Binlogs {
                 .append(true)
                 .open(self.dir.join(name(SKIPPED_NUMBERS.end - 1)))?;
         }
+
         Ok(())
     }
 }
@@ -213,6 +217,7 @@ mod tests {
             listing = listing.refreshed(dir.path()).unwrap();
             fs::write(dir.path().join(name(number - 1)), "unreadable").unwrap();
         }
+
         assert_eq!(listing.files.iter().map(|file| file.before).collect::<Vec<_>>(), [1, 4, 9, 14]);
         assert_eq!(config::logs(dir.path(), "binlog").last().unwrap().0, "binlog.1000001");
     }
@@ -226,6 +231,7 @@ mod tests {
         assert_eq!(excess(&files, u64::MAX, limits, now), 5_000 - FILES_MAX);
         assert_eq!(excess(&files, u64::MAX, limits, now + AGE_MAX * 2), 4_999);
         assert_eq!(excess(&files, 70, limits, now + AGE_MAX * 2), 70);
+
         let small = Limits { bytes: 0, unarchived_bytes: 4_000 * BYTES_PER_INODE };
         assert_eq!(excess(&files, 0, small, now), 1_000);
     }

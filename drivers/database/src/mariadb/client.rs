@@ -133,6 +133,7 @@ impl Client {
             // afterwards.
             Namespace::of_process(sandbox)?.run(|| Conn::new(options))
         };
+
         let at_socket = |path: &PathBuf| Conn::new(options.clone().socket(path.to_str()));
         let made = match &self.way {
             Way::Socket(path) => at_socket(path),
@@ -156,9 +157,11 @@ impl Client {
             tokio::task::spawn_blocking(move || client.ask_now(&session, &mut connection, &statements))
                 .await?
         };
+
         let Some(vitals) = self.vitals.as_ref().filter(|_| !self.is_patient.load(Ordering::Relaxed)) else {
             return answer.await;
         };
+
         vitals.while_working(STATEMENT_TIMEOUT, answer).await.unwrap_or_else(|| {
             if !session.is_abandoned.swap(true, Ordering::Relaxed) {
                 *current() = Arc::default();
@@ -177,11 +180,13 @@ impl Client {
             Some(known) => known,
             None => self.connect()?,
         };
+
         let mut rows = Vec::new();
         for statement in statements {
             if session.is_abandoned.load(Ordering::Relaxed) {
                 return Err(io::Error::other(SILENT));
             }
+
             rows = match all_rows(&mut known, statement) {
                 Ok(rows) => rows,
                 Err(error) => {
@@ -194,6 +199,7 @@ impl Client {
                 }
             };
         }
+
         *connection = Some(known);
         Ok(rows.into_iter().map(line).collect())
     }

@@ -43,12 +43,14 @@ pub(super) fn write(site: &Site) -> io::Result<()> {
     let conf = site.data.join("conf");
     make_dir(&conf)?;
     open_to_all(&conf)?;
+
     for dir in ["run", "tmp"].map(|dir| site.data.join(dir)) {
         if !dir.exists() {
             make_dir(&dir)?;
         }
         site.own(&dir)?;
     }
+
     let memory = site.resources.memory_mib;
     let disk = site.resources.disk_mib;
     let character_set = match Defaults::of(site) {
@@ -112,6 +114,7 @@ pub(super) fn write(site: &Site) -> io::Result<()> {
         ("rpl_semi_sync_master_timeout", "4000000000".into()),
         ("rpl_semi_sync_slave_kill_conn_timeout", "1".into()),
     ];
+
     let mut text = String::from("[mariadbd]\n");
     text.extend(settings.iter().map(|(name, value)| format!("{name} = {value}\n")));
     write_settings(conf.join("my.cnf"), text)
@@ -140,6 +143,7 @@ pub(super) fn logs(dir: &Path, of: &str) -> Vec<(String, u64)> {
             is_numbered.then_some((name, entry.metadata().ok()?.len()))
         })
         .collect();
+
     // Sort by length first, because file numbers can grow beyond six digits.
     files.sort_by(|(a, _), (b, _)| (a.len(), a).cmp(&(b.len(), b)));
     files

@@ -23,12 +23,14 @@ impl MariaDb {
     pub(super) async fn run_mariadb_upgrade(&self) -> io::Result<()> {
         self.here.lift_timeouts();
         self.launch(&[]).await?;
+
         // Filter the output: `mariadb-upgrade` lists every table that it checks, mixed with its errors and
         // the tables that it cannot repair.
         let upgrade = format!(
             "said=$(mariadb-upgrade --no-defaults --skip-ssl --socket={SOCKET} --user={ADMIN} --force --silent 2>&1) && exit
              echo \"$said\" | tr '\\n' ' ' | tail -c 450 >&2; exit 1"
         );
+
         self.site.shell(&upgrade, Stdio::null(), Stdio::null()).await?;
         self.verify_tables().await?;
         self.verify_stored_programs().await?;
@@ -41,6 +43,7 @@ impl MariaDb {
             "SELECT TABLE_SCHEMA AS db, TABLE_NAME AS name FROM information_schema.TABLES
              WHERE TABLE_TYPE <> 'VIEW' AND TABLE_SCHEMA NOT IN {SYSTEM_SCHEMAS}"
         );
+
         for table in self.here.ask(&[tables]).await?.iter().map(qualified_name) {
             let report = self.here.ask(&[format!("CHECK TABLE {table} FOR UPGRADE")]).await?;
             if let Some(error) =
@@ -55,6 +58,7 @@ impl MariaDb {
                 )));
             }
         }
+
         Ok(())
     }
 
@@ -69,11 +73,13 @@ impl MariaDb {
             format!("SELECT type AS kind, db, name FROM mysql.proc WHERE db NOT IN {SYSTEM_SCHEMAS}"),
             "SELECT 'EVENT' AS kind, db, name FROM mysql.event".into(),
         ];
+
         let mut programs = Vec::new();
         let mut broken = Vec::new();
         for list in lists {
             programs.extend(self.here.ask(&[list]).await?);
         }
+
         for program in programs {
             let kind = column(&program, "kind");
             let name = qualified_name(&program);
@@ -84,9 +90,11 @@ impl MariaDb {
             };
             broken.extend((!is_readable).then(|| format!("{} {name}", kind.to_lowercase())));
         }
+
         if broken.is_empty() {
             return Ok(());
         }
+
         broken.truncate(NAMED_MAX);
         Err(io::Error::other(format!(
             "the new version cannot read {}. The usual cause is a name that has become a reserved word, such as vector: \

@@ -33,6 +33,7 @@ impl Copies {
         let first = first.ok_or_else(|| io::Error::other("the sandbox does not run"))?;
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, COPY_PORT));
         let listener = tokio::net::TcpListener::from_std(listen(&Namespace::of_process(first)?, address)?)?;
+
         let database = site.database;
         let task = tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
@@ -73,10 +74,12 @@ pub(super) async fn unpack(site: &Site, from: Stdio, before: &str) -> io::Result
     fs::create_dir(&new)?;
     site.own(&new)?;
     site.shell(&format!("{before} mbstream --extract --directory=/data/new"), from, Stdio::null()).await?;
+
     // The info file is written last, so a copy without it is incomplete.
     if info_file(&new, "info").is_none() {
         return Err(io::Error::other("the copy broke off"));
     }
+
     let memory = format!("--use-memory={}M", site.resources.memory_mib / 4);
     let prepare = ["mariabackup", "--no-defaults", "--prepare", "--target-dir=/data/new", &memory];
     site.sandboxes.run(&site.name, &prepare, &[]).await?;

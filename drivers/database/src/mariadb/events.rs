@@ -51,17 +51,20 @@ impl MariaDb {
         if Defaults::of(&self.site) == Defaults::Legacy {
             return Ok(());
         }
+
         let paused = format!(
             "SELECT db, name, definer, {} FROM mysql.event
              WHERE status = 'SLAVESIDE_DISABLED' AND {KEY} IN (SELECT id FROM {ENABLED})",
             PRESERVED.join(", ")
         );
+
         for event in self.here.ask(&[paused]).await? {
             // One broken event must not hold up a failover.
             if let Err(error) = self.here.ask(&enable(&event)).await {
                 tracing::error!(database = %self.site.database, %error, "an event stays disabled on the new primary");
             }
         }
+
         Ok(())
     }
 
@@ -71,12 +74,14 @@ impl MariaDb {
         if Defaults::of(&self.site) == Defaults::Legacy {
             return Ok(true);
         }
+
         let enabled = format!("SELECT {KEY} AS id FROM mysql.event WHERE status = 'ENABLED'");
         let status = format!(
             "SELECT @@event_scheduler AS scheduler,
                 EXISTS ({enabled} EXCEPT SELECT id FROM {ENABLED}) OR
                 EXISTS (SELECT id FROM {ENABLED} EXCEPT {enabled}) AS differs"
         );
+
         let status = self.here.one(&status).await?;
         let is_stalled = self.has_waiting_commits();
         let is_enabled = events::are_enabled(&self.site.settings.borrow());
@@ -84,6 +89,7 @@ impl MariaDb {
         if column(&status, "scheduler") != wanted {
             self.run(&[&format!("SET GLOBAL event_scheduler = {wanted}")]).await?;
         }
+
         let mut listing = lock(&self.event_listing);
         let is_idle = listing.as_ref().is_none_or(JoinHandle::is_finished);
         if column(&status, "differs") == "1" && is_idle && !is_stalled {
@@ -99,6 +105,7 @@ impl MariaDb {
                 }
             }));
         }
+
         Ok(!is_stalled && column(&status, "differs") == "0")
     }
 }

@@ -16,10 +16,12 @@ impl MariaDb {
     pub(super) async fn commit_probe(&self, socket: &Path) -> io::Result<()> {
         let client = Client::new(Way::Socket(socket.into()), self.site.password()).replicated().patient();
         let started_at = tokio::time::Instant::now();
+
         // Check explicitly, because the platform's own user can write even when the engine is read-only.
         if column(&client.one("SELECT @@read_only AS refuses").await?, "refuses") != "0" {
             return Err(io::Error::other("MariaDB is read-only"));
         }
+
         let statements = [
             // Time out if this probe is queued behind an earlier probe that waits for a replica.
             "SET innodb_lock_wait_timeout = 3".to_owned(),
@@ -29,6 +31,7 @@ impl MariaDb {
         let written = client.ask(&statements).await?;
         self.polled().commit_time = started_at.elapsed();
         self.probes.fetch_add(1, Ordering::Relaxed);
+
         // Record that only probes were written, so that the backup does not close a binlog just for them.
         let number = written.first().map_or(0, |line| last(column(line, "at")).1.offset);
         let follows_idle = |idle_until: u64| (idle_until + 1 == number).then_some(number);
@@ -57,6 +60,7 @@ impl MariaDb {
         if !self.is_any_commit_waiting().await? {
             return Ok(0);
         }
+
         let waiting = format!(
             "SELECT COUNT(*) AS waiting FROM information_schema.PROCESSLIST
              WHERE (State LIKE '{WAITS_FOR_REPLICA}%' OR State = 'Commit') AND User <> '{ADMIN}' AND TIME_MS > 1000"

@@ -68,16 +68,20 @@ impl MariaDb {
                  WHERE State LIKE '{WAITS_FOR_REPLICA}%' AND TIME_MS >= {}",
                 since.elapsed().as_millis()
             );
+
             if column(&self.here.one(&waiting).await?, "waiting") == "0" {
                 return Ok(());
             }
+
             if since.elapsed() > ACKNOWLEDGED_WITHIN
                 || since.elapsed() > CONNECTED_WITHIN && !self.is_ready_for_commits().await?
             {
                 return Err(io::Error::other("transactions wait for a replica"));
             }
+
             sleep(LOOK_EVERY + since.elapsed() / 10).await;
         }
+
         Ok(())
     }
 
@@ -88,8 +92,10 @@ impl MariaDb {
         if part(log, 1).is_some_and(|end| end < applied.offset) {
             return Ok(false);
         }
+
         let unpack = format!("zstd -dqf /data/restore/{log} -o /data/tmp/binlog");
         self.site.shell(&unpack, Stdio::null(), Stdio::null()).await?;
+
         let files = vec![self.site.data.join("tmp/binlog")];
         let mut pending = binlog::transactions(files.clone()).await?;
         if pending
@@ -101,15 +107,18 @@ impl MariaDb {
                 applied.offset
             )));
         }
+
         pending.retain(|transaction| transaction.number > applied.offset);
         if pending.first().is_some_and(|next| next.number != applied.offset + 1) {
             return Err(ended_early());
         }
+
         let excluded = pending.iter().position(|transaction| stop.excludes(transaction));
         if let Some(index) = excluded {
             fs::File::options().write(true).open(&files[0])?.set_len(pending[index].offset)?;
             pending.truncate(index);
         }
+
         self.apply(&files, &pending).await?;
         fs::remove_file(&files[0])?;
         fs::remove_file(self.site.data.join("restore").join(log))?;
@@ -158,6 +167,7 @@ impl BackupSource for MariaDb {
             }
             self.idle_until.store(applied, Ordering::Relaxed);
         }
+
         self.await_acknowledgements().await?;
         let logs = files.windows(2).filter(|pair| pair[0].before < pair[1].before).map(|pair| {
             let from = pair[0].before;
@@ -193,12 +203,15 @@ impl BackupSource for MariaDb {
         self.here.lift_timeouts();
         // Skip syncs: an interrupted restore starts over, and the final shutdown flushes everything.
         self.launch(&["--sync-binlog=0", "--innodb-flush-log-at-trx-commit=2"]).await?;
+
         // Mark all binlogs as archived so that they can be purged: no backup needs those that the replay writes.
         self.binlogs.archived.store(u64::MAX, Ordering::Relaxed);
+
         let mut logs: Vec<String> = fs::read_dir(self.site.data.join("restore"))?
             .filter_map(|entry| entry.ok()?.file_name().into_string().ok())
             .collect();
         logs.sort();
+
         let (diverged, logs): (Vec<String>, Vec<String>) =
             logs.into_iter().partition(|log| how.aside.iter().any(|aside| log.starts_with(aside)));
         if let Some(fork) = diverged.first().and_then(|name| part(name, 3)) {
@@ -213,6 +226,7 @@ impl BackupSource for MariaDb {
                 }
             }
         }
+
         self.know_confirmers(&[]).await?;
         let password = format!("SET PASSWORD FOR '{ADMIN}'@'%' = PASSWORD({})", quoted(&how.password));
         self.run(&["RESET SLAVE ALL", &password]).await?;
@@ -226,6 +240,7 @@ impl BackupSource for MariaDb {
             "mariadb-check --no-defaults --skip-ssl --socket={SOCKET} --user={ADMIN} --all-databases --check --silent | {FAIL_AT_DAMAGE}"
         );
         self.site.shell(&check, Stdio::null(), Stdio::null()).await?;
+
         let read = format!("SELECT FLOOR(UNIX_TIMESTAMP(at)) AS value FROM {PULSE} WHERE id = {MARKER_ROW}");
         let marker = self.here.ask(&[read]).await?.first().and_then(|row| column(row, "value").parse().ok());
         self.stop().await?;

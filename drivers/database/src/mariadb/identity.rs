@@ -68,6 +68,7 @@ mod tests {
         let first = Identity::after(Identity(0)).unwrap();
         let second = Identity::after(first).unwrap();
         assert!(!second.is_replica() && Identity::replica().is_replica());
+
         let at = |signed: Identity, number: u64| last(&format!("0-{}-{number}", signed.0));
         assert_eq!(at(first, 105), (first, Position { timeline: 1, offset: 105 }));
         assert!(at(second, 101).1 > at(first, 105).1);

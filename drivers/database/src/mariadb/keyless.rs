@@ -63,11 +63,13 @@ impl Remedy {
         // Disable retries, or a parallel applier would retry the killed transaction. The next start of the
         // applier resets this.
         client.ask(&["SET GLOBAL slave_transaction_retries = 0".into()]).await?;
+
         // Ignore errors, because killing one applier thread may already have ended the others.
         for kill in self.kills {
             let _ = client.ask(&[kill]).await;
         }
         client.ask(&[stop.into()]).await?;
+
         for index in self.indexes {
             match alter_locally(&client, &index).await {
                 Ok(()) => {
@@ -78,6 +80,7 @@ impl Remedy {
                 }
             }
         }
+
         Ok(())
     }
 }
@@ -125,6 +128,7 @@ impl MariaDb {
                 && applier.checked_at.is_none_or(|at| at.elapsed() >= CHECK_INTERVAL);
             (applier.indexing.take().is_some(), applied.offset < applier.indexed_until, is_check_due)
         };
+
         if is_indexed {
             // Start the applier only while the receiver runs, or MariaDB would delete the relay logs.
             if !self.replica().await?.is_some_and(|replica| replica.receives) {
@@ -133,6 +137,7 @@ impl MariaDb {
             self.run(&["SET GLOBAL slave_transaction_retries = DEFAULT", "START SLAVE SQL_THREAD"]).await?;
             return Ok(true);
         }
+
         if replica.applies && is_check_due {
             let remedy = self.find_scan().await?;
             let mut applier = self.applier();
@@ -144,9 +149,11 @@ impl MariaDb {
                 return Ok(true);
             }
         }
+
         if replica.applies && !needs_indexes {
             self.drop_leftover_indexes().await;
         }
+
         Ok(replica.applies)
     }
 
@@ -179,6 +186,7 @@ impl MariaDb {
         let mut attempts: BTreeMap<String, u32> = serde_json::from_slice(&noted).unwrap_or_default();
         let mut kills = Vec::new();
         let mut indexes = Vec::new();
+
         // Ignore errors, because the engine may be slow to answer during a large transaction.
         for applier in self.here.ask(&[SCANNING.into()]).await.unwrap_or_default() {
             kills.push(format!("KILL {}", column(&applier, "ID")));
@@ -194,9 +202,11 @@ impl MariaDb {
                 }
             }
         }
+
         if indexes.is_empty() {
             return Ok(None);
         }
+
         write_settings(self.indexed_tables_file(), serde_json::to_string(&attempts)?)?;
         Ok(Some(Remedy { database: self.site.database, kills, indexes }))
     }
@@ -208,12 +218,14 @@ impl MariaDb {
             sleep(CHECK_INTERVAL).await;
         }
         *self.applier() = Applier::default();
+
         let building = [format!(
             "SELECT 1 FROM information_schema.PROCESSLIST WHERE USER = '{ADMIN}' AND INFO LIKE 'ALTER TABLE %{INDEX}%'"
         )];
         while self.indexed_tables_file().exists() && !self.here.ask(&building).await?.is_empty() {
             sleep(CHECK_INTERVAL).await;
         }
+
         Ok(())
     }
 
@@ -254,11 +266,13 @@ async fn drop_all(client: &Client) -> io::Result<()> {
         "SELECT DISTINCT TABLE_SCHEMA, TABLE_NAME FROM information_schema.STATISTICS WHERE INDEX_NAME = {}",
         quoted(INDEX)
     );
+
     for line in client.ask(&[find]).await? {
         let table = qualified(column(&line, "TABLE_SCHEMA"), column(&line, "TABLE_NAME"));
         alter_locally(client, &format!("ALTER TABLE {table} WAIT 1 DROP INDEX {}", quoted_name(INDEX)))
             .await?;
     }
+
     Ok(())
 }
 
@@ -282,6 +296,7 @@ async fn keyless_in_use(client: &Client, schema: &str) -> io::Result<Vec<(String
              ORDER BY ORDINAL_POSITION",
             quoted(INDEX)
         );
+
         found.extend(
             index_parts(&client.ask(&[columns]).await?).map(|parts| (qualified(schema, table), parts)),
         );
@@ -295,6 +310,7 @@ fn index_parts(columns: &[Line]) -> Option<String> {
     if columns.iter().any(|line| column(line, "COLUMN_KEY") == "PRI") {
         return None;
     }
+
     let part = |line: &Line| {
         let name = quoted_name(column(line, "COLUMN_NAME"));
         let kind = column(line, "DATA_TYPE");
@@ -307,6 +323,7 @@ fn index_parts(columns: &[Line]) -> Option<String> {
             None => Some(name),
         }
     };
+
     let parts: Vec<String> = columns.iter().filter_map(part).take(COLUMNS_MAX).collect();
     (!parts.is_empty()).then(|| parts.join(", "))
 }
@@ -335,6 +352,7 @@ mod tests {
             described("place", "multipoint", "", ""),
             described("code", "char", "2", ""),
         ];
+
         assert_eq!(index_parts(&columns).as_deref(), Some("`a``b`, `page`(90), `kind`, `code`(2)"));
         columns.push(described("id", "int", "", "PRI"));
         assert_eq!(index_parts(&columns), None);

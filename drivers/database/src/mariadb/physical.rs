@@ -49,6 +49,7 @@ impl PhysicalBackups {
         let _turn = self.turn.lock().await;
         let (output, output_inside) = UnixStream::pair()?;
         let (lifeline, lifeline_inside) = UnixStream::pair()?;
+
         let script = killed_when_stdin_closes(&self.command().await);
         let stdin = whole(lifeline_inside.into_std()?)?;
         let stdout = whole(output_inside.into_std()?)?;
@@ -60,6 +61,7 @@ impl PhysicalBackups {
             // is then about to exit by itself.
             (copied.is_ok().then_some(lifeline), copied)
         };
+
         match tokio::join!(copied, self.site.shell(&script, stdin, stdout)) {
             ((_, Ok(())), ended) => ended,
             ((_, Err(error)), Ok(())) => Err(error),
@@ -75,6 +77,7 @@ impl PhysicalBackups {
             }
             Some(_) | None => format!("--socket={SOCKET}"),
         };
+
         format!(
             "mariabackup --no-defaults --backup --stream=mbstream {server} --datadir={DATA} --user={ADMIN} \
              --target-dir=/data/tmp --skip-ssl --skip-ssl-verify-server-cert"
@@ -105,10 +108,12 @@ async fn copy_unless_stalled(
         while read.is_err() && periods < SLOW_PERIODS_MAX && is_slow() {
             (read, periods) = (timeout(STALLED_AFTER, from.read(&mut buffer)).await, periods + 1);
         }
+
         let length = read.map_err(|_| stalled("mariabackup wrote nothing"))??;
         if length == 0 {
             return Ok(());
         }
+
         let mut rest = &buffer[..length];
         while !rest.is_empty() {
             let written = timeout(STALLED_AFTER, to.write_buf(&mut rest)).await;
@@ -143,6 +148,7 @@ mod tests {
             bash.args(["-c", &killed_when_stdin_closes(command)]).stdin(Stdio::piped());
             bash.spawn().expect("bash starts")
         };
+
         let mut failing = start("sh -c 'exit 3'");
         let _open = failing.stdin.take();
         assert_eq!(failing.wait().await.expect("it ends").code(), Some(3));

@@ -52,14 +52,17 @@ impl MariaDb {
 
     pub(super) async fn poll(&self) -> io::Result<Seen> {
         const STATUS: &str = "SELECT @@gtid_binlog_pos AS at, @@server_id AS me, @@read_only AS is_read_only; SHOW SLAVE STATUS";
+
         // Finish setting up a copied member, in case its start was interrupted.
         self.begin_copy().await?;
+
         let mut rows = self.here.ask(&[STATUS.into()]).await?.into_iter();
         let line = rows.next().unwrap_or_default();
         let (_, applied) = last(column(&line, "at"));
         let me = Identity(column(&line, "me").parse().map_err(io::Error::other)?);
         self.polled().is_read_only = column(&line, "is_read_only") == "1";
         self.start_purge(applied);
+
         match me.is_replica() {
             true => self.poll_replica(rows.next().map(Replica::from), applied).await,
             false => self.poll_primary(me, applied).await,
@@ -86,6 +89,7 @@ impl MariaDb {
             Some(replica) if replica.receives => self.tend_applier(replica, applied).await?,
             _ => false,
         };
+
         let position = self.received(replica.as_ref()).await?.max(applied);
         // Ignore errors, so that the position is returned even when the primary is gone.
         if is_following
@@ -95,16 +99,19 @@ impl MariaDb {
         {
             self.join(answer.is_asked).await?;
         }
+
         Ok(Seen { is_replica: true, is_following, position, ..Seen::default() })
     }
 
     async fn poll_primary(&self, me: Identity, position: Position) -> io::Result<Seen> {
         self.drop_leftover_indexes().await;
         ack_guard::enable(&self.site)?;
+
         if !self.copies().as_ref().is_some_and(Copies::are_given) {
             let copies = Copies::give(&self.site, self.backups.clone())?;
             *self.copies() = Some(copies);
         }
+
         // Count only positions on this timeline, because a replica's last transaction from an earlier primary
         // may be one that this primary lacks.
         let query = format!(
@@ -113,9 +120,11 @@ impl MariaDb {
             me.timeline(),
             (FOLLOWED_WITHIN + self.slack()).as_micros()
         );
+
         let (followers, sessions): (Vec<Line>, Vec<Line>) =
             self.here.ask(&[query]).await?.into_iter().partition(|line| line.contains_key("node"));
         self.tend_sessions(&sessions, &followers).await?;
+
         let has_waiting_commits = self.has_waiting_commits();
         if has_waiting_commits || self.polled().events_checked_at != Some(position) {
             // Only log errors, because a tenant's broken scheduled events are no reason to replace a primary.
@@ -125,6 +134,7 @@ impl MariaDb {
             });
             self.polled().events_checked_at = is_in_order.then_some(position);
         }
+
         self.advisor().get_or_insert_with(|| Advisor::start(self.here.separate(), self.probes.clone()));
         let follower =
             |line: &Line| Some((column(line, "node").parse().ok()?, column(line, "position").parse().ok()?));
@@ -137,14 +147,17 @@ impl MariaDb {
             Some(Asked::AnyOf(nodes)) => nodes.into_iter().map(confirmer).collect(),
             Some(Asked::Nobody) | None => Vec::new(),
         };
+
         let is_dismissed = |user: &str| user.starts_with(CONFIRMS) && !names.iter().any(|name| name == user);
         if sessions.iter().any(|session| is_dismissed(column(session, "User"))) {
             self.dismiss(&names).await?;
         }
+
         if !sessions.iter().any(|session| column(session, "State").starts_with(WAITS_FOR_REPLICA)) {
             self.forget_waits();
             return Ok(());
         }
+
         self.end_obstacles().await?;
         let written = self.look_at_waits().await?;
         self.release(written, &names, followers).await

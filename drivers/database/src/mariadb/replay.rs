@@ -54,12 +54,14 @@ impl MariaDb {
             }
             _ => return Ok(known),
         };
+
         let files = config::logs(&dir, "relay");
         let scanned = || lock(&self.scanned);
         if scanned().files != files {
             let all = binlog::transactions(relay_logs(&dir)).await?;
             *scanned() = Scanned { files, end: all.last().map(Transaction::position).unwrap_or_default() };
         }
+
         Ok(scanned().end.max(known))
     }
 
@@ -71,10 +73,12 @@ impl MariaDb {
             if !staged.exists() {
                 self.stage(&staged)?;
             }
+
             let files = relay_logs(&staged);
             let mut pending = binlog::transactions(files.clone()).await?;
             pending.retain(|transaction| transaction.number > applied.offset);
             self.apply(&files, &pending).await?;
+
             // Check that everything received was applied. Crash recovery logs a DDL statement under a replica's server
             // id, which has no timeline, so compare only the transaction number in that case.
             let (signer, applied) = self.applied().await?;
@@ -82,6 +86,7 @@ impl MariaDb {
                 return Err(io::Error::other("its relay log lacks transactions that it had received"));
             }
         }
+
         self.drop_replay_indexes().await;
         ignore_missing(fs::remove_dir_all(&staged))
     }
@@ -92,12 +97,15 @@ impl MariaDb {
     pub(super) fn reset_replication_files(&self) -> io::Result<()> {
         let data = self.data();
         let staged = staging(&self.site);
+
         if !data.join("master.info").exists() {
             return Ok(());
         }
+
         if !staged.exists() {
             self.stage(&staged)?;
         }
+
         let others = ["relay.index", "relay-log.info", "master.info"].map(|name| data.join(name));
         relay_logs(&data).into_iter().chain(others).filter(|file| file.exists()).try_for_each(fs::remove_file)
     }
@@ -106,6 +114,7 @@ impl MariaDb {
         let partial = staged.with_extension("partial");
         ignore_missing(fs::remove_dir_all(&partial))?;
         make_dir(&partial)?;
+
         for (name, _) in config::logs(&self.data(), "relay") {
             fs::hard_link(self.data().join(&name), partial.join(name))?;
         }
@@ -130,6 +139,7 @@ impl MariaDb {
             }
         };
         let applied = applied.await;
+
         // Drop the temporary replay indexes after an error too, because they can make a later `ALTER TABLE` fail.
         self.drop_replay_indexes().await;
         applied
@@ -141,8 +151,10 @@ impl MariaDb {
             let missing = format!("the log lacks transactions {} to {}", applied + 1, first.number - 1);
             return Err(io::Error::other(missing));
         }
+
         self.run(&["STOP SLAVE", "RESET SLAVE ALL"]).await?;
         self.install_as_relay_logs(&files[first.file..])?;
+
         self.run(&[
             // Replay on one thread, which needs the least memory, in case the engine's last run died from
             // lack of memory.
@@ -163,6 +175,7 @@ impl MariaDb {
         // Remove old relay logs first, because an interrupted attempt may have left files that the engine
         // does not know.
         relay_logs(&self.data()).into_iter().try_for_each(fs::remove_file)?;
+
         let mut index = String::new();
         for (file, number) in files.iter().zip(1..) {
             fs::hard_link(file, self.data().join(format!("relay.{number:06}")))?;
@@ -187,6 +200,7 @@ impl MariaDb {
                 _ => sleep(LOOK_EVERY * 5).await,
             }
         }
+
         Ok(())
     }
 }

@@ -85,12 +85,14 @@ impl MariaDb {
         if self.replica().await?.is_some_and(|replica| replica.receives) {
             self.run(&["STOP SLAVE IO_THREAD"]).await?;
         }
+
         if let Some(replica) = self.replica().await? {
             if replica.applies {
                 self.wait_until_applied(self.received(Some(&replica)).await?).await?;
             }
             self.run(&["STOP SLAVE"]).await?;
         }
+
         let received = self.received(self.replica().await?.as_ref()).await?;
         self.apply_relay_logs(received).await
     }
@@ -111,6 +113,7 @@ impl MariaDb {
             }
             sleep(LOOK_EVERY).await;
         }
+
         Ok(())
     }
 
@@ -125,6 +128,7 @@ impl MariaDb {
             "{report} SELECT User FROM mysql.global_priv WHERE Host = '%' AND User = {user};
              SHOW GLOBAL STATUS LIKE 'Rpl_semi_sync_master_wait_sessions'"
         );
+
         let rows = self.primary.ask(&[query]).await?;
         Ok(Answer {
             is_asked: rows.iter().any(|row| row.contains_key("User")),
@@ -146,6 +150,7 @@ impl MariaDb {
         let unchanged = stall.take().filter(|stall| stall.read_to == replica.read_to);
         let since = unchanged.map_or_else(Instant::now, |stall| stall.since);
         *stall = answer.is_waiting.then(|| Stall { since, read_to: replica.read_to.clone() });
+
         // Commits do not count as stalled while this replica's disk is busy, because the acknowledgement may
         // just be waiting for a sync.
         let is_stalled = answer.is_waiting
@@ -189,6 +194,7 @@ impl MariaDb {
             "START SLAVE",
         ])
         .await?;
+
         *lock(&self.joined) = Some(Instant::now());
         Ok(())
     }

@@ -53,6 +53,7 @@ impl MariaDb {
                 COUNT(IF(User = '{ADMIN}' AND Info LIKE 'REPLACE INTO {PULSE} VALUES (FLOOR%', 1, NULL)) < {PULSES_MAX} AS may_pulse
              FROM information_schema.PROCESSLIST"
         );
+
         let sessions = self.here.one(&waiting).await?;
         let is_waiting = column(&sessions, "waiting") != "0";
         let (_, written) = self.applied().await?;
@@ -61,6 +62,7 @@ impl MariaDb {
             waits.since = None;
             return Ok(None);
         }
+
         if column(&sessions, "may_pulse") == "1" && waits.pulse.as_ref().is_none_or(JoinHandle::is_finished) {
             let client = self.here.replicated();
             waits.pulse = Some(tokio::spawn(async move {
@@ -69,6 +71,7 @@ impl MariaDb {
                     client.ask(&[format!("REPLACE INTO {PULSE} VALUES (FLOOR(RAND() * 100), NOW(3))")]).await;
             }));
         }
+
         let same = waits.since.filter(|(_, at)| *at == written);
         waits.since = Some(same.unwrap_or((Instant::now(), written)));
         Ok(Some(written))
@@ -93,18 +96,22 @@ impl MariaDb {
             asked.contains(&format!("{CONFIRMS}{}", column(line, "node")))
                 && column(line, "position").parse().is_ok_and(|position: u64| position >= written.offset)
         };
+
         if !followers.iter().any(has_all) {
             return Ok(());
         }
+
         let (since, _) = {
             let received = &mut lock(&self.waits).received;
             *received.insert(received.filter(|(_, at)| *at == written).unwrap_or((Instant::now(), written)))
         };
+
         // Give the replica some more time, because it reports a transaction before its final sync, and
         // acknowledges it only afterwards.
         if since.elapsed() <= STUCK_AFTER + self.slack() {
             return Ok(());
         }
+
         tracing::warn!(database = %self.site.database, "clients that wait for a replica are cut off: it has everything");
         self.end_sessions(&format!("State LIKE '{WAITS_FOR_REPLICA}%'")).await
     }

@@ -15,6 +15,7 @@ impl MariaDb {
     pub(super) async fn set_globals(&self) -> io::Result<()> {
         let chosen = self.site.valid_settings(Engine::Mysql);
         let mut outcome = Ok(());
+
         // Leave the event scheduler to the next poll, because only a primary may run it.
         self.polled().events_checked_at = None;
         for setting in settings::all(Engine::Mysql).iter().filter(|setting| setting.name != events::SETTING) {
@@ -29,6 +30,7 @@ impl MariaDb {
                     _ => "DEFAULT".into(),
                 },
             };
+
             match self.run(&[&format!("SET GLOBAL {} = {value}", setting.name)]).await {
                 // Give up if the engine does not respond, because each remaining setting would time out too.
                 Err(error) if self.here.one("SELECT 1").await.is_err() => return Err(error),

@@ -20,6 +20,7 @@ impl MariaDb {
         if !self.site.is_running() {
             return Ok(());
         }
+
         // Stop writes, unless the shutdown has already begun in an earlier call that a role change
         // interrupted. The engine then answers no queries.
         if !self.is_shutting_down.load(Ordering::Relaxed) && self.end_writes().await.is_ok() {
@@ -27,9 +28,11 @@ impl MariaDb {
             let is_accepted = self.run(&["SHUTDOWN WAIT FOR ALL SLAVES"]).await.is_ok();
             self.is_shutting_down.store(is_accepted, Ordering::Relaxed);
         }
+
         if self.is_shutting_down.load(Ordering::Relaxed) && self.has_shut_down().await {
             return Ok(());
         }
+
         self.site.end(&[]).await
     }
 
@@ -56,6 +59,7 @@ impl MariaDb {
                 self.end_sessions(r"User NOT IN ('scp', 'system user') AND User NOT LIKE 'scp\_%'").await?;
                 continue;
             }
+
             sleep(self.slack()).await;
             if self.applied().await? == before {
                 return self

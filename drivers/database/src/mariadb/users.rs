@@ -114,6 +114,7 @@ fn removals(known: &[(&str, &str)], asked: &EnsureMember) -> Vec<String> {
             .push(format!("ALTER USER {name}@'%' IDENTIFIED VIA mysql_native_password USING 'invalid'"));
         statements.push(format!("KILL USER {name}"));
     }
+
     statements
 }
 
@@ -139,15 +140,18 @@ pub(super) async fn settle(client: &Client, asked: &EnsureMember, commits: Commi
     let collation = asked.locale.as_deref().and_then(locale::mariadb_collation);
     let collate = collation.map(|name| format!(" CHARACTER SET utf8mb4 COLLATE {name}")).unwrap_or_default();
     changes.extend(new.map(|schema| format!("CREATE DATABASE {}{collate}", quoted_name(schema.as_str()))));
+
     let known = format!(
         "SELECT CONCAT(User, ' ', Priv) AS name FROM mysql.global_priv
          WHERE Host = '%' AND User <> '{ADMIN}' AND User NOT LIKE '{CONFIRMS}%'"
     );
+
     let known = names(client, &known).await?;
     let known: Vec<(&str, &str)> = known.iter().filter_map(|it| it.split_once(' ')).collect();
     let granted = names(client, "SELECT CONCAT(User, ' ', Db) AS name FROM mysql.db").await?;
     let read_routines =
         names(client, "SELECT User AS name FROM mysql.tables_priv WHERE Table_name = 'proc'").await?;
+
     let restricted = format!("SELECT User AS name FROM mysql.roles_mapping WHERE Role = '{RESTRICTED}'");
     let restricted = names(client, &restricted).await?;
     for (user, stored) in users {
@@ -160,24 +164,30 @@ pub(super) async fn settle(client: &Client, asked: &EnsureMember, commits: Commi
             Some(_) => changes.push(format!("ALTER {account} WITH MAX_USER_CONNECTIONS 0 ACCOUNT UNLOCK")),
             None => changes.push(format!("CREATE {account}")),
         }
+
         if restricted.contains(user.as_str()) {
             continue;
         }
+
         if !granted.contains(&format!("{user} mysql")) {
             for_dumps.push(format!("GRANT EXECUTE ON mysql.* TO {name}@'%'"));
         }
+
         // Without this grant, a user cannot dump routines that another user defined.
         if !read_routines.contains(user.as_str()) {
             changes.push(format!("GRANT SELECT ON mysql.proc TO {name}@'%'"));
         }
+
         for schema in schemas.iter().map(|schema| pattern(schema.as_str())) {
             if !granted.contains(&format!("{user} {schema}")) {
                 changes.push(format!("GRANT ALL ON {}.* TO {name}@'%'", quoted_name(&schema)));
             }
         }
     }
+
     changes.extend(removals(&known, asked));
     changes.extend(password_resets(client).await?);
+
     // What only dumps need must not delay the promotion of a database from release 0.4, whose replicas connect afterwards.
     if commits == Commits::Complete || !changes.is_empty() {
         changes.extend(for_dumps);
@@ -185,6 +195,7 @@ pub(super) async fn settle(client: &Client, asked: &EnsureMember, commits: Commi
     if !changes.is_empty() {
         client.replicated().ask(&changes).await?;
     }
+
     match extensions.first() {
         Some(extension) => Err(io::Error::other(format!(
             "MariaDB has no extensions. Do without: scpctl db extension {} {extension} --remove",
@@ -201,6 +212,7 @@ impl MariaDb {
         let known = format!("SELECT User AS name FROM mysql.user WHERE User LIKE '{CONFIRMS}%'");
         let known = names(&self.here, &known).await?;
         let password = quoted(&self.site.password());
+
         let gone = known.iter().filter(|name| !asked.contains(name));
         let mut changes: Vec<String> = gone.map(|name| format!("DROP USER {}@'%'", quoted(name))).collect();
         for name in asked.iter().filter(|name| !known.contains(*name)) {
@@ -208,6 +220,7 @@ impl MariaDb {
             changes.push(format!("CREATE USER {name}@'%' IDENTIFIED BY {password}"));
             changes.push(format!("GRANT REPLICATION SLAVE ON *.* TO {name}@'%'"));
         }
+
         self.here.ask(&changes).await.map(drop)
     }
 }

@@ -32,6 +32,7 @@ impl Variable {
         if !header.starts_with(ELF_64_LITTLE_ENDIAN) {
             return Err(missing());
         }
+
         let symbol = exported(&program, &header, name)?.ok_or_else(missing)?;
         // The program is loaded at a random address, which its entry point reveals.
         let vector = fs::read(path("auxv"))?;
@@ -58,6 +59,7 @@ fn exported(program: &fs::File, header: &[u8], name: &str) -> io::Result<Option<
         return Ok(None);
     };
     let Some(names) = sections.get(number(&symbols[40..44]) as usize) else { return Ok(None) };
+
     let symbols = contents(symbols)?;
     let names = contents(names)?;
     let name = format!("{name}\0");

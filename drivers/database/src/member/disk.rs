@@ -69,6 +69,7 @@ impl Member {
         if !self.disk.has_lost_writes && health::check(&at).is_ok() {
             return Ok(());
         }
+
         tracing::warn!(database = %self.place.database, "a member's file system has failed, and is mounted again");
         self.disk.has_lost_writes = true;
         self.place.admit("write", false)?;
@@ -77,6 +78,7 @@ impl Member {
         self.standby = None;
         self.watchdog = None;
         self.outage = None;
+
         self.place.sandboxes.remove(&self.place.sandbox()).await?;
         self.sequence.finish_writing().await;
         health::detach(&at).await?;
@@ -87,6 +89,7 @@ impl Member {
     pub(super) async fn prepare_disk(&mut self, order: &EnsureMember) -> io::Result<()> {
         let secrets = Secrets::of(&self.place.keys, order).map_err(io::Error::other)?;
         self.disk.secrets.send_replace(secrets.clone());
+
         let image = self.place.image();
         let at = self.place.paths.mounted(order.database);
         let size_mib = order.resources.disk_mib;
@@ -95,11 +98,13 @@ impl Member {
         self.disk.mounted = storage::ensure(&disk).await?;
         self.disk.is_conversion_due = self.is_conversion_due(order, &disk);
         self.disk.is_growth_due = self.disk.mounted.needs_remount && !self.disk.has_failed(order);
+
         let converts = self.disk.is_conversion_due && order.may_restart;
         let is_stopped = process::find(&self.place.running().join("engine.pid")).is_none();
         if !is_stopped || !converts && !self.disk.is_growth_due {
             return Ok(());
         }
+
         // Stop everything that writes to the disk before it is copied. If the copy missed a write of the
         // member's sequence number, its data would count as stale.
         self.keeper = None;
@@ -107,6 +112,7 @@ impl Member {
         self.sequence.finish_writing().await;
         self.place.sandboxes.remove(&self.place.sandbox()).await?;
         self.disk.error = None;
+
         if !converts {
             storage::release(&at).await?;
         } else if let Err(error) = encrypted::convert(&disk).await {
@@ -115,13 +121,16 @@ impl Member {
         } else {
             tracing::info!(database = %order.database, "a member's disk is encrypted");
         }
+
         self.disk.is_conversion_due = false;
         self.disk.is_growth_due = false;
         self.disk.mounted = storage::ensure(&disk).await?;
+
         if self.disk.mounted.needs_remount {
             self.disk.failed = Some((order.generation, Instant::now()));
             self.disk.error = Some("its disk has not grown, because another process has it mounted".into());
         }
+
         Ok(())
     }
 
@@ -131,9 +140,11 @@ impl Member {
             Role::Primary { .. } => order.peers.is_empty(),
             Role::Halted | Role::Dormant => false,
         };
+
         if disk.key.is_none() || self.disk.mounted.is_encrypted || !may_pause || self.disk.has_failed(order) {
             return false;
         }
+
         encrypted::has_room_to_convert(disk.image, disk.at)
             .inspect_err(|error| self.disk.report(order, error))
             .is_ok()

@@ -36,6 +36,7 @@ pub(super) fn report(
     said.send_modify(|fact| {
         (fact.generation, fact.revision, fact.run) = (order.generation, order.revision, run)
     });
+
     if is_new && order.role != Role::Dormant {
         // If the queue is full, drop the event, because the driver's next observation reports the same status.
         let _ = facts.try_send(Fact::Member(said.borrow().clone()));
@@ -53,6 +54,7 @@ pub(super) async fn stop(place: &MemberHome, member: Option<Member>) -> bool {
             let _ = engine.stop().await;
         }
     }
+
     let released = release(place).await;
     if let Err(error) = &released {
         tracing::warn!(database = %place.database, %error, "a member of a database could not be stopped");

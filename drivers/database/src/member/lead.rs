@@ -35,14 +35,18 @@ impl Member {
         let Seen { position, followers, has_waiting_commits, .. } = seen;
         self.pace.observe(position);
         self.sequence.advance(position, self.witnesses(order));
+
         let look = Look { now: self.now(), position: position.offset, followers };
         let has_followers = !look.followers.is_empty() || wanted.others.is_empty();
         let all_follow = wanted.others.iter().all(|node| look.followers.contains_key(node));
+
         if has_waiting_commits || !look.followers.keys().eq(wanted.confirmed) {
             self.pace.disturb();
         }
+
         let has_new_program = self.has_new_program();
         let is_update_due = has_new_program && wanted.others.is_empty() && self.place.is_turn_to_restart();
+
         if wanted.others.is_empty()
             || !((has_new_program || self.has_new_root) && all_follow || engine.needs_renewal())
         {
@@ -51,6 +55,7 @@ impl Member {
         } else {
             self.request_switchover(engine);
         }
+
         if self.is_to_restart(order, has_followers) || is_update_due || self.is_restart_due(order) {
             tracing::info!(database = %self.place.database, is_update_due, "its primary is restarted");
             // A failure is harmless: this step only shortens the shutdown.
@@ -59,14 +64,17 @@ impl Member {
             engine.stop().await?;
             return Ok(MemberRun::Starting);
         }
+
         let followers = self.followers(engine);
         if let Some(asked) = followers.ask(wanted, &look) {
             engine.ask(if scp_mutant::on("replicas-not-awaited") { &Asked::Nobody } else { &asked }).await?;
             followers.told(asked, look.now);
         }
+
         let News { level, lost } = followers.news(wanted, &look);
         let said_at = followers.said_at();
         self.keep(|note| note.said_at = said_at.unwrap_or(note.said_at))?;
+
         if !order.is_restoring && !self.place.running().join("write").exists() {
             self.open_to_clients(engine).await?;
         }
@@ -74,8 +82,10 @@ impl Member {
             engine.checkpoint().await?;
             self.place.admit("follow", true)?;
         }
+
         self.keep(|note| note.timeline = note.timeline.max(position.timeline))?;
         self.probe(engine, &look);
+
         let (backup, late) = self.back_up(order).await;
         let late = late.map(|why| format!("its backup needs attention: {why}"));
         let updated = (has_new_program && !all_follow).then(|| {
@@ -83,6 +93,7 @@ impl Member {
         });
         let unsettled =
             self.warning.clone().or_else(|| self.tuning.error.clone().or(self.disk.error.clone()));
+
         let unlogged = engine.unlogged_table(order);
         self.has_unlogged_tables = unlogged.is_some();
         let warning = self.watch_disk(engine, order).await?.or(unsettled).or(unlogged).or(late).or(updated);
@@ -100,8 +111,10 @@ impl Member {
         {
             return;
         }
+
         let engine = self.shared_engine();
         self.flushing.get_or_insert_with(|| tokio::spawn(async move { drop(engine.prepare_stop().await) }));
+
         if self.flushing.take_if(|task| task.is_finished()).is_some() {
             tracing::info!(database = %self.place.database, "its primary is restarted by a switchover");
             self.is_outdated = true;
@@ -114,6 +127,7 @@ impl Member {
             Some(Asked::Nobody) | None => false,
         };
         self.place.probe.lacks_replica.store(lacks_replica, Ordering::Relaxed);
+
         if lacks_replica || !self.pace.is_steady() {
             self.monitor.hurry();
         }
@@ -170,6 +184,7 @@ impl Member {
             Keeper::begin(engine, order.engine, site, self.place.vaults.clone(), wanted.clone())
         });
         keeper.want(wanted);
+
         let is_rehearsing = |id| {
             order
                 .upgrade

@@ -70,8 +70,10 @@ impl Monitor {
             let mut health = health.unwrap_or_default();
             let has_failed = health.write_error.is_some();
             self.failing_since = has_failed.then(|| self.failing_since.unwrap_or(began));
+
             let is_lasting = self.failing_since.is_some_and(|at| at.elapsed() >= FAILURE_REPORTED_AFTER);
             health.write_error.take_if(|_| !is_lasting);
+
             // Ignore small changes of the replication lag, because each reported change is a Raft entry, and
             // stays in the audit log.
             if health.lag_s > 0 && health.lag_s.abs_diff(self.health.lag_s) <= (health.lag_s / 8).max(1) {
@@ -81,6 +83,7 @@ impl Monitor {
             self.health = health;
             self.sampling = None;
         }
+
         if self.next_at.is_none_or(|at| at <= Instant::now()) {
             self.sampling = Some((Instant::now(), tokio::spawn(sample)));
         }

@@ -77,6 +77,7 @@ impl Pace {
                 if since.elapsed() < HURRIED_FOR { HURRIED } else { WAITING }
             }
         };
+
         self.disturb();
         pause
     }
@@ -93,6 +94,7 @@ impl ExitWatch {
             let process = process::find(pid).and_then(|pid| pidfd_open(pid, PidfdFlags::empty()).ok());
             self.0 = process.and_then(|process| Receiver::from_owned_fd_unchecked(process).ok());
         }
+
         match &self.0 {
             Some(process) => drop(process.readable().await),
             None => std::future::pending().await,
@@ -113,10 +115,12 @@ mod tests {
         let (run, role) = (MemberRun::Following(position), Role::Replica { of: NodeId(1), is_needed: true });
         pace.observe(position);
         assert_eq!(pace.pause_after(&run, &role, Level::FOURTH), BUSY);
+
         tokio::time::advance(STEADY_AFTER).await;
         assert_eq!(pace.pause_after(&run, &role, Level::FOURTH), IDLE);
         assert_eq!(pace.pause_after(&run, &role, Level::THIRD), IDLE_BESIDE_0_3);
         assert!(pace.begin_inspection() && !pace.begin_inspection());
+
         pace.observe(Position { offset: 1, ..position });
         assert_eq!(pace.pause_after(&run, &role, Level::FOURTH), BUSY);
         assert_eq!(pace.pause_after(&MemberRun::Starting, &role, Level::FOURTH), HURRIED);

@@ -38,6 +38,7 @@ impl Member {
             self.awaits_root_since = None;
             return Ok(programs);
         }
+
         self.awaits_root_since.get_or_insert_with(Instant::now);
         let why = format!(
             "its server does not have {} {version} yet. See the build: scpctl app runtime list",

@@ -77,15 +77,18 @@ impl Outage {
             self.progress = (offset, Instant::now());
             self.primary_seen_at = None;
         }
+
         if self.progress.1.elapsed() < patience && (self.supplied.is_some() || !engine.needs_removed_log()) {
             return false;
         }
+
         if self.primary_seen_at.is_none_or(|at| at.elapsed() > LAST_CHANCE * 2) {
             self.primary_seen_at = engine.reach().await.ok().map(|()| Instant::now());
             if self.primary_seen_at.is_none() {
                 self.progress.1 = Instant::now();
             }
         }
+
         self.primary_seen_at.is_some_and(|at| at.elapsed() >= LAST_CHANCE)
     }
 }
@@ -104,6 +107,7 @@ impl Member {
         self.log_end = None;
         self.place.admit("write", false)?;
         self.place.admit("follow", false)?;
+
         if !self.note().is_made {
             self.copy(engine, order, "it has no data").await?;
         } else if self.has_former_data(order) {
@@ -113,15 +117,18 @@ impl Member {
         } else if self.is_stale {
             self.copy(engine, order, "its data is older than what it had acknowledged").await?;
         }
+
         if self.note().was_primary {
             self.rewind(engine, order).await?;
         }
         if !engine.is_running() {
             self.start(engine, order, Mode::Replica { follows: true }).await?;
         }
+
         let disconnected = self.outage.as_ref().map(|outage| outage.since.elapsed());
         let shared = self.shared_engine();
         self.monitor.poll_replica(shared, disconnected.unwrap_or_default());
+
         let seen = match engine.look().await {
             Err(_) if engine.lacks_log() => Seen { is_replica: true, ..Seen::default() },
             // Restart the engine here, because `scpctl db restart` must also work on an engine that accepts
@@ -132,19 +139,23 @@ impl Member {
             }
             seen => seen?,
         };
+
         if !seen.is_replica {
             self.keep(|note| note.was_primary = true)?;
             return Ok(MemberRun::Starting);
         }
+
         self.pace.observe(seen.position);
         self.sequence.advance(seen.position, self.witnesses(order));
         self.tune(engine, order).await;
         if seen.is_following {
             return self.follow(engine, order, &seen).await;
         }
+
         // Stop the replica's archiving task, because the member may have diverged, and then its log must not be archived.
         self.standby = None;
         self.supply_archived_logs(engine).await;
+
         let outage = self.outage.get_or_insert_with(Outage::new);
         outage.connected_since = None;
         if outage.is_final(engine, if is_needed { GIVEN_UP_AFTER } else { DIVERGED_AFTER }).await {
@@ -152,9 +163,11 @@ impl Member {
             self.copy(engine, order, "it cannot follow the primary").await?;
             return Ok(MemberRun::Starting);
         }
+
         let started_at = Instant::now();
         let followed = engine.follow(true).await;
         outage.discount(started_at.elapsed());
+
         match followed {
             Err(error) if !engine.lacks_log() => Err(error),
             Ok(()) | Err(_) => Ok(MemberRun::Starting),
@@ -169,6 +182,7 @@ impl Member {
         if outage.supplied.as_ref() == logs.first() || outage.fetch_at > Instant::now() {
             return;
         }
+
         let database = site.database;
         let log = logs.first().cloned();
         let started_at = Instant::now();
@@ -201,9 +215,11 @@ impl Member {
         {
             return Ok(MemberRun::Starting);
         }
+
         self.outage = None;
         self.keep(|note| note.is_unverified = false)?;
         self.retain_unarchived_log(order);
+
         let is_asked = self.note().restarts < order.restarts || self.is_restart_due(order);
         let is_replaced = self.has_new_program() || engine.needs_renewal();
         self.is_outdated = is_replaced || self.has_new_root;
@@ -214,6 +230,7 @@ impl Member {
             engine.stop().await?;
             return Ok(MemberRun::Starting);
         }
+
         Ok(MemberRun::Following(self.position(seen)))
     }
 
@@ -236,12 +253,15 @@ impl Member {
         self.set_aside(engine).await?;
         self.keep(|note| note.is_rewinding = order.engine == database::Engine::Postgres)?;
         self.is_making = true;
+
         let rewound = engine.rewind().await;
         self.is_making = false;
         self.sync_disk().await?;
+
         if let Err(error) = rewound {
             self.copy(engine, order, &format!("it cannot be rewound: {error}")).await?;
         }
+
         self.keep(|note| (note.was_primary, note.is_rewinding) = (false, false))
     }
 
@@ -257,6 +277,7 @@ impl Member {
             if is_last {
                 engine.reach().await?;
             }
+
             let left = vitals.while_working(SHUTDOWN_TIMEOUT, engine.left_over()).await;
             let left = left.unwrap_or_else(|| Err(io::Error::other("the primary does not answer")));
             let keys = site.backup_keys();
@@ -265,6 +286,7 @@ impl Member {
                 Ok(None) => Ok(()),
                 Err(error) => Err(error),
             };
+
             match saved {
                 Ok(()) => return Ok(()),
                 Err(error) if is_last => {
@@ -275,6 +297,7 @@ impl Member {
                     tracing::warn!(%database, %error, "what only a former primary has is not set aside yet");
                 }
             }
+
             tokio::time::sleep(PAUSE).await;
         }
     }
@@ -298,9 +321,11 @@ impl Member {
             engine.reach().await?;
             tracing::warn!(database = %self.place.database, reason, "a member is copied from the primary again");
         }
+
         if scp_mutant::on("copy-begins-late") {
             tokio::time::sleep(DIVERGED_AFTER * 2).await;
         }
+
         let is_converted = self.has_former_data(order);
         self.standby = None;
         self.keep(|note| {
@@ -310,6 +335,7 @@ impl Member {
         engine.stop().await?;
         self.sync_disk().await?;
         self.is_making = true;
+
         if let Err(error) = engine.copy().await {
             let is_early = engine.reach().await.is_err();
             return Err(if is_early {
@@ -318,6 +344,7 @@ impl Member {
                 error
             });
         }
+
         self.is_making = false;
         self.sequence.reset().await?;
         self.sync_disk().await?;
@@ -333,6 +360,7 @@ impl Member {
     pub(super) async fn halt(&mut self, engine: &dyn Engine, order: &EnsureMember) -> io::Result<MemberRun> {
         self.close_to_clients().await?;
         self.require_data(order)?;
+
         if engine.is_running() {
             match engine.look().await {
                 Ok(seen) if seen.is_replica => {}
@@ -353,14 +381,17 @@ impl Member {
                 Err(error) => return Err(error),
             }
         }
+
         if let Some(position) = self.log_end {
             let halted = MemberRun::Halted(self.position(&Seen { position, ..Seen::default() }));
             return Ok(if self.place.lease().is_granted() { MemberRun::Starting } else { halted });
         }
+
         if !engine.is_running() {
             self.start(engine, order, Mode::Replica { follows: false }).await?;
         }
         engine.follow(false).await?;
+
         let seen = engine.look().await?;
         if seen.is_following || !seen.is_replica || self.place.lease().is_granted() {
             return Ok(MemberRun::Starting);
@@ -368,7 +399,9 @@ impl Member {
         if !self.has_read_log && !engine.replay().await?.has_read_all {
             return Ok(MemberRun::Starting);
         }
+
         self.has_read_log = true;
+
         // Read the log position again, to include what was in flight when replication stopped.
         let seen = engine.look().await?;
         Ok(MemberRun::Halted(self.position(&seen)))

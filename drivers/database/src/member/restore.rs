@@ -29,15 +29,18 @@ impl Member {
                 Err(error) if order.is_restoring => error.to_string(),
                 outcome => return outcome,
             };
+
             // Remove the advice to delete the database, because the failed operation undoes the restore itself.
             let cause = error.replace(". Delete this database, and ", RESTORE_REMEDY);
             if cause.starts_with(RESTORE_REFUSED) || cause == RESTORE_AWAITS_LOG {
                 return Err(io::Error::other(cause));
             }
+
             // Do not retry an error that the user must fix, such as a disk that is too small.
             let Some(delay_s) = delays.next().filter(|_| !cause.contains(RESTORE_REMEDY)) else {
                 return Err(io::Error::other(format!("{RESTORE_REFUSED}: {cause}")));
             };
+
             tracing::warn!(database = %order.database, %cause, "a restore has failed, and is repeated");
             tokio::time::sleep(Duration::from_secs(delay_s)).await;
         }

@@ -38,6 +38,7 @@ pub(super) async fn run(
                 // The shutdown can be slow, and a restore meanwhile must not find the member serving.
                 tells.said.send_modify(|fact| fact.run = MemberRun::Starting);
             }
+
             let is_stopped = dormant::stop(&place, member.take()).await && order.role == Role::Dormant;
             dormant::report(&order, run, &tells.said, &tells.facts);
             tokio::select! {
@@ -46,10 +47,12 @@ pub(super) async fn run(
             }
             continue;
         }
+
         let member = member.get_or_insert_with(|| Member::new(place.clone()));
         if !Arc::ptr_eq(&previous, &order) {
             member.pace.disturb();
         }
+
         // Watch for role changes on a clone of the receiver. A new desired state with the same role then
         // stays unread in `orders`, and cuts the next pause short.
         let mut roles = orders.clone();
@@ -60,6 +63,7 @@ pub(super) async fn run(
                 None
             }
         };
+
         tells.engine.send_replace(member.engine.clone());
         let run = match turn {
             None => continue,
@@ -68,10 +72,12 @@ pub(super) async fn run(
             Some(Ok(_)) if is_disk_hung.load(Ordering::Relaxed) => MemberRun::Failing(DISK_HANGS.into()),
             Some(turn) => turn.unwrap_or_else(|error| MemberRun::Failing(error.to_string())),
         };
+
         let holds_clients = member.held_since.is_some() && matches!(run, MemberRun::Serving { .. });
         let pause =
             if holds_clients { HURRIED } else { member.pace.pause_after(&run, &order.role, order.level) };
         report(member, &order, run, &tells);
+
         tokio::select! {
             changed = orders.changed() => if changed.is_err() { return },
             () = exit.exited(&engine_pid) => member.pace.disturb(),
@@ -87,10 +93,12 @@ fn report(member: &Member, order: &EnsureMember, run: MemberRun, Tells { facts, 
     {
         tracing::warn!(%database, %error, "a member of a database fails");
     }
+
     let sequence = member.sequence.reported();
     let health = member.health();
     let fact = MemberFact { database, epoch, generation, revision, run, sequence, health };
     let is_new = said.send_replace(fact.clone()) != fact;
+
     // Always repeat the report of a halted member: a failover waits for it, and the agent may since have
     // received an older answer to an op.
     if (is_new || matches!(fact.run, MemberRun::Halted(_))) && facts.try_send(Fact::Member(fact)).is_err() {

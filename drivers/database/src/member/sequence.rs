@@ -105,6 +105,7 @@ impl Sequence {
             }
             self.proof.update_report();
         }
+
         if self.proof.begin_raise(position) {
             let raised = raise(self.file.clone(), self.proof.durable());
             self.writing = Some(tokio::spawn(async move {
@@ -157,11 +158,14 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut sequence = Sequence::new(dir.path());
         assert!(!sequence.is_stale(0).unwrap(), "a member of an earlier release has no number");
+
         sequence.reset().await.unwrap();
         let copy = fs::read(&sequence.file).unwrap();
         sequence.reset().await.unwrap();
+
         let (mut restarted, stored) = (Sequence::new(dir.path()), sequence.proof.durable());
         assert!(!restarted.is_stale(stored).unwrap());
+
         for older in [&copy[..], &[]] {
             fs::write(&sequence.file, older).unwrap();
             assert!(restarted.is_stale(stored).unwrap());

@@ -38,8 +38,10 @@ impl Member {
             };
             self.sequence.recall(&witnesses, is_up).await?;
         }
+
         self.has_recalled = true;
         self.is_stale = self.sequence.is_stale(order.sequence)? && self.note().is_made;
+
         // Always remove the administrator's override file, so that it applies only once, and only to data that is stale now.
         let is_accepted = fs::remove_file(self.place.dir().join(ACCEPT_STALE)).is_ok();
         if self.is_stale && is_accepted {
@@ -50,6 +52,7 @@ impl Member {
             self.close_to_clients().await?;
             engine.stop().await?;
         }
+
         Ok(())
     }
 
@@ -63,6 +66,7 @@ impl Member {
         if !self.note().is_unverified {
             return Ok(());
         }
+
         let is_over = match &order.role {
             // A primary is verified once the members' logs were compared, or if it has no confirmed replica.
             // The comparison needs a Raft quorum, so without one the primary stays halted.
@@ -76,6 +80,7 @@ impl Member {
                 false
             }
         };
+
         let is_unverified = !is_over && self.require_data(order).is_ok();
         self.keep(|note| note.is_unverified = is_unverified)
     }
@@ -93,6 +98,7 @@ impl Member {
         if !self.note().is_made || self.note().is_rewinding || self.has_former_data(order) {
             return Err(io::Error::other("its data is missing or incomplete, so it cannot be the primary"));
         }
+
         if self.is_stale {
             return Err(io::Error::other(format!(
                 "its data is older than what it had acknowledged (was the server restored?), so it cannot be the primary. \
@@ -100,6 +106,7 @@ impl Member {
                 self.place.dir().join(ACCEPT_STALE).display()
             )));
         }
+
         Ok(())
     }
 }

@@ -44,6 +44,7 @@ impl MemberThread {
         let facts = tells.facts.clone();
         let said = tells.said.clone();
         let member = spawn(super::run::run(place, orders, tells, is_disk_hung.clone()))?;
+
         let disk_watch = tokio::spawn(health::watch_for_hang(at, move |is_hung| {
             is_disk_hung.store(is_hung, Ordering::Relaxed);
             if is_hung {

@@ -42,10 +42,12 @@ impl Member {
             return;
         }
         let Some(pid) = self.site.as_ref().and_then(|site| process::find(&site.pid)) else { return };
+
         let checked = self.tuning.checked.filter(|it| (it.0, it.1) == (pid, order.generation));
         if checked.is_some_and(|(.., at)| at.elapsed() < CHECK_INTERVAL) {
             return;
         }
+
         if checked.is_none() || self.tuning.error.is_some() {
             let sandbox = self.sandbox(order, self.current_site().programs.root);
             self.tuning.has_other_limits = self.place.sandboxes.has_other_limits(&sandbox);
@@ -53,20 +55,24 @@ impl Member {
                 format!("a setting is not applied: {error}. See them: scpctl db settings {}", order.name())
             });
         }
+
         let needs_restart = engine.needs_restart().await;
         // A primary with replicas does not restart for a new root file system; it uses a switchover instead.
         let has_new_root =
             self.has_new_root && (order.peers.is_empty() || !matches!(order.role, Role::Primary { .. }));
+
         let tuning = &mut self.tuning;
         let needed_restart = tuning.needs_restart;
         tuning.needs_restart = tuning.has_other_limits
             || has_new_root
             || self.disk.needs_restart()
             || *needs_restart.as_ref().unwrap_or(&needed_restart);
+
         if needed_restart && !tuning.needs_restart {
             tracing::info!(database = %order.database, "a member has restarted with its new settings");
         }
         tuning.is_certain = needs_restart.is_ok();
+
         if tuning.error.is_none() && tuning.is_certain {
             tuning.configured = order.generation;
         }

@@ -51,9 +51,11 @@ impl Member {
         } else if conversion.is_some() && !is_primary {
             self.keep(|note| (note.conversion, note.is_made) = (None, false))?;
         }
+
         if self.note().is_made && !self.note().version.is_empty() {
             return Ok(());
         }
+
         self.keep(|note| (note.version, note.period_since) = (order.version.clone(), order.period_since))
     }
 
@@ -92,6 +94,7 @@ impl Member {
                         Err(error) => UpgradeOutcome::Failed(format!("the conversion failed: {error}")),
                     },
                 };
+
                 self.upgrade_report = Some(UpgradeReport { id: upgrade.id, outcome });
                 Ok(true)
             }
@@ -154,6 +157,7 @@ impl Member {
         let programs = self.find_programs(order, &order.version).await?;
         self.is_making = true;
         self.watchdog = None;
+
         let period = Period { since: order.period_since, until: Some(archived_until) };
         self.restore_in_place(order, programs, period).await?;
         self.sync_disk().await?;
@@ -173,17 +177,20 @@ impl Member {
         let sandbox = self.sandbox(order, programs.root.clone());
         self.place.sandboxes.remove(&sandbox.name).await?;
         self.place.sandboxes.ensure(&sandbox).await?;
+
         let site = Site { programs, ..self.current_site() }.with_default_settings();
         let of = order.database;
         let secret = site.secret;
         let encryption = Encryption::default();
         let from = Restore { of, secret, to: None, aside: None, encryption, period, at_least: Timestamp(0) };
+
         let logs = site.data.join("restore");
         let password = site.password();
         let keys = site.backup_keys();
         let vaults = backup::Vaults { is_paced: false, ..self.place.vaults.clone() };
         let restored =
             backup::restore(&vaults, &from, keys, &*engine_of(order.engine, site), &password, &logs).await;
+
         // Strip the usual advice, which is meant for a new database: deleting this database would delete its
         // backups.
         restored.map_err(|error| match error.to_string().split_once(" Delete this database") {

@@ -89,10 +89,12 @@ async fn inspect(engine: &dyn Engine, site: &Site, kind: database::Engine) -> Op
         // postmaster hangs.
         database::Engine::Postgres => false,
     };
+
     // A thread that waits for a processor or the disk is slow, and a new engine would be no faster.
     if is_well || matches!(thread_state(pid.as_raw_nonzero()), Some('R' | 'D')) {
         return None;
     }
+
     if is_listening(pid, kind).await { Progress::of(pid) } else { None }
 }
 
@@ -118,6 +120,7 @@ impl Pauses {
         let read = |name: &str| fs::read_to_string(format!("/proc/{id}/task/{id}/{name}")).ok();
         let stat = read("stat")?;
         let status = read("status")?;
+
         // The fields are numbered as in proc(5). Time in the kernel is left out, because it includes memory reclaim.
         let field = |number: usize| stat.rsplit_once(") ")?.1.split(' ').nth(number - 3)?.parse::<u64>().ok();
         let sleeps = status.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"))?;
@@ -167,6 +170,7 @@ async fn until_hung<T: PartialEq, F: Future<Output = Option<T>>>(
     let mut checks = 0;
     let mut ticks = interval(period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
     while checks < HUNG_AFTER_CHECKS {
         ticks.tick().await;
         let progress = inspect().await;
@@ -204,9 +208,11 @@ mod tests {
                     sleep(Duration::from_millis(20)).await;
                 }
             };
+
             // Let the shell finish starting first, because its page faults would count as progress.
             computes().await;
             assert_eq!(Pauses::if_spinning(pid, computes()).await.is_some(), is_spinning, "{script}");
+
             rustix::process::kill_process(pid, rustix::process::Signal::STOP).unwrap();
             assert_eq!(Pauses::if_spinning(pid, ready(())).await, None, "it gets no processor time");
         }

@@ -66,11 +66,13 @@ pub(crate) fn guard(dir: &Path, port: u16, engine: Box<dyn Stream>) -> io::Resul
     let Some(path) = found(fs::read_link(dir.join(LOG_LINK)))? else { return Ok(engine) };
     let mut logs = lock(&LOGS);
     logs.retain(|_, log| log.strong_count() > 0);
+
     let log = match logs.get(&path).and_then(Weak::upgrade) {
         Some(log) => log,
         None => Arc::new(Mutex::new(Log::open(&path)?)),
     };
     logs.insert(path, Arc::downgrade(&log));
+
     // Clear any stale entry, because an earlier connection may have used the same port.
     lock(&log).cancelled()?.remove(&port);
     let losses = lock(&log).losses;
@@ -109,6 +111,7 @@ impl Log {
             self.losses += 1;
             return Err(io::Error::other("the disk of the engine's log is full"));
         }
+
         let length = seen.len();
         if length < self.offset {
             if let Ok(rotated) = fs::File::open(&self.rotated) {
@@ -116,6 +119,7 @@ impl Log {
             }
             self.offset = 0;
         }
+
         if length > self.offset {
             let end = scan(&self.file, self.offset, &mut self.cancelled)?;
             if self.file.metadata()?.len() < self.offset {
@@ -125,6 +129,7 @@ impl Log {
             self.losses += u64::from(after_hole(&self.file, self.offset) > self.offset);
             self.offset = end;
         }
+
         Ok(&mut self.cancelled)
     }
 }
@@ -134,6 +139,7 @@ impl Log {
 fn scan(mut file: &fs::File, mut offset: u64, ports: &mut BTreeSet<u16>) -> io::Result<u64> {
     offset = after_hole(file, offset);
     file.seek(SeekFrom::Start(offset))?;
+
     let mut lines = BufReader::new(file);
     let mut line = Vec::new();
     loop {
@@ -178,11 +184,13 @@ impl Guarded {
         if log.losses != self.losses {
             return Err(io::Error::other("the engine's log has lost lines"));
         }
+
         // If the response itself contains the warning about the cancelled wait, let it through: the proxy
         // then ends the session and tells the client why.
         if is_cancelled && !answer.windows(WARNING_FIELD.len()).any(|bytes| bytes == WARNING_FIELD) {
             return Err(io::Error::other("a commit's wait for a replica was cancelled"));
         }
+
         Ok(())
     }
 }
@@ -237,9 +245,11 @@ mod tests {
             format!("12:00 UTC 127.0.0.1({port}) WARNING:  canceling wait for synchronous replication\n")
         };
         write!(engine, "{}", line(1)).unwrap();
+
         let mut log = Log::open(&path).unwrap();
         write!(engine, "{}\n{}", "x".repeat(200_000), &line(2)[..30]).unwrap();
         assert!(log.cancelled().unwrap().is_empty());
+
         write!(engine, "{}{}", &line(2)[30..], line(3)).unwrap();
         fs::copy(&path, &log.rotated).unwrap();
         engine.set_len(0).unwrap();
@@ -261,6 +271,7 @@ mod tests {
                 while file.write_all(&[b'x'; 4096]).is_ok() {}
             };
             fs::write(&path, "").and_then(|()| engine_log::maintain(&path)).unwrap();
+
             let mut session = session(&path);
             fill(&root.join("other"));
             session.check(b"").unwrap();
@@ -277,6 +288,7 @@ mod tests {
         let (behind, mut idle) = (session(&path), session(&path));
         idle.check(&[READY, b"I"].concat()).unwrap();
         engine.write_all(&vec![b'x'; 17 << 20]).unwrap();
+
         let current = session(&path);
         engine.write_all(b"last\n").and_then(|()| engine_log::maintain(&path)).unwrap();
         assert_eq!(crate::engine::read_end(&path, 5).unwrap(), b"last\n");

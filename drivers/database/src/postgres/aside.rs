@@ -30,6 +30,7 @@ impl Postgres {
         const HISTORY: &str =
             "SELECT pg_read_file(format('pg_wal/%s.history', lpad(upper(to_hex(timeline_id)), 8, '0')),
             0, 1000000, true) FROM pg_control_checkpoint()";
+
         let psql = self.program("psql");
         let port = UPSTREAM_PORT.to_string();
         let words =
@@ -47,14 +48,17 @@ impl Postgres {
         let mut files: Vec<(String, u64)> =
             names.filter_map(|name| Some((name.clone(), number(&name)?))).collect();
         files.sort();
+
         let timeline = files.last().and_then(|(name, _)| u32::from_str_radix(&name[..8], 16).ok());
         let Some(timeline) = timeline else { return Ok(None) };
         let Some(left_at) = self.left_at(timeline).await? else { return Ok(None) };
+
         // `pg_waldump` reports reaching the end of the WAL as a failure, so a failure is expected here.
         let dump = format!(
             "{} --path=/data/pg/pg_wal --timeline={timeline} --start={left_at} 2> /dev/null",
             self.program("pg_waldump")
         );
+
         let count = format!("TZ=UTC {dump} | awk '{COUNT}'; {dump} | tail -n 1 | sed '{PLACE}'");
         let said = self.site.sandboxes.run(&self.site.name, &["sh", "-c", &count], &[]).await?;
         let said: Vec<&str> = said.lines().collect();
@@ -62,6 +66,7 @@ impl Postgres {
         let (Some(first), Some(last), true) = (file_of(&left_at), file_of(last), count != "0") else {
             return Ok(None);
         };
+
         let own = format!("{timeline:08X}");
         let is_beyond = |(name, at): &(String, u64)| name.starts_with(&own) && (first..=last).contains(at);
         let log = |(name, at): (String, u64)| Log { path: dir.join(&name), name, from: at, to: at + 1 };
@@ -78,6 +83,7 @@ impl Postgres {
                 CASE WHEN NOT pg_is_in_recovery() THEN NULL
                     WHEN pg_last_wal_receive_lsn() = pg_last_wal_replay_lsn() THEN 0
                     ELSE (extract(epoch FROM clock_timestamp() - pg_last_xact_replay_timestamp()) * 1000)::bigint END";
+
         let rows = self.query(ACTIVITY).await?;
         let mut numbers = rows.iter().flatten().map(|number| number.parse().ok());
         let mut next = || numbers.next().flatten();

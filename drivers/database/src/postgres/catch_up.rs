@@ -30,6 +30,7 @@ impl Postgres {
     pub(super) fn missing_segments(&self) -> Option<Vec<String>> {
         let log = String::from_utf8_lossy(&read_end(&self.site.log, 1 << 10).ok()?).into_owned();
         let first = number(log.rsplit_once(" has already been removed")?.0.rsplit(' ').next()?)?;
+
         // Find the primary's timeline in the local history files, which a standby fetches before it requests WAL.
         let dir = self.data().join("pg_wal");
         let timelines = fs::read_dir(&dir).ok()?.flatten().filter_map(|entry| {
@@ -39,6 +40,7 @@ impl Postgres {
             Some(newest) => (newest, fs::read_to_string(dir.join(format!("{newest:08X}.history"))).ok()?),
             None => (1, String::new()),
         };
+
         let count = (self.site.resources.disk_mib / 256).clamp(SEGMENTS_MIN, SEGMENTS_MAX);
         let name = |position: u64| {
             format!(
@@ -59,6 +61,7 @@ impl Postgres {
         {
             self.checkpoint().await?;
         }
+
         let script = format!(
             "cd /data && for it in {}; do zstd -dqf restore/$it.zst -o segment && chmod 600 segment && sync segment &&
              mv segment pg/pg_wal/$it || exit; done; sync pg/pg_wal",

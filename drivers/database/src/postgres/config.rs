@@ -16,19 +16,23 @@ impl Postgres {
         let dir = self.conf();
         make_dir(&dir)?;
         open_to_all(&dir)?;
+
         let run = self.site.data.join("run");
         if !run.exists() {
             make_dir(&run)?;
         }
+
         self.site.own(&run)?;
         self.write_main_config(mode != Mode::Primary)?;
         write_settings(dir.join("pg_ident.conf"), "")?;
         fs::File::options().create(true).append(true).open(dir.join("guard.conf"))?;
         self.write_login_rules()?;
+
         let follows = mode == Mode::Replica { follows: true };
         // Start with an empty set of synchronous replicas. If this member is promoted, it then acknowledges
         // no commit until it is told which replicas must confirm commits.
         self.write_role(follows, &Asked::AnyOf(BTreeSet::new()))?;
+
         let mark = self.data().join("standby.signal");
         match mode {
             Mode::Replica { .. } => {
@@ -92,6 +96,7 @@ impl Postgres {
             ("include_if_exists", "/data/conf/role.conf".into()),
             ("include_if_exists", "/data/conf/guard.conf".into()),
         ];
+
         // Put the owner's settings last, because the last line for a name wins.
         let all = settings.into_iter().chain(self.owners_settings(is_standby));
         let text: String = all.map(|(name, value)| format!("{name} = '{value}'\n")).collect();
@@ -116,6 +121,7 @@ impl Postgres {
             ),
             false => String::new(),
         };
+
         let names = match asked {
             Asked::Nobody => String::new(),
             Asked::AnyOf(nodes) if nodes.is_empty() => "ANY 1 (\"nobody\")".into(),
@@ -124,6 +130,7 @@ impl Postgres {
                 format!("ANY 1 ({})", nodes.join(", "))
             }
         };
+
         let text = format!("primary_conninfo = '{upstream}'\nsynchronous_standby_names = '{names}'\n");
         write_settings(self.conf().join("role.conf"), text)
     }

@@ -55,6 +55,7 @@ impl Postgres {
         for name in self.query("SELECT datname FROM pg_database WHERE datallowconn").await?.concat() {
             let client = self.connect(&name).await?;
             column(&client, OWN_PATH).await?;
+
             let tables = column(&client, EVALUATING_TABLES).await?.join(", ");
             if !tables.is_empty() {
                 return Err(io::Error::other(format!(
@@ -64,6 +65,7 @@ impl Postgres {
                 )));
             }
         }
+
         self.shut_down().await;
         Ok(())
     }
@@ -72,6 +74,7 @@ impl Postgres {
     /// the old ones, so it needs little space.
     pub(super) async fn run_pg_upgrade(&self, from: &str, locale: Option<&str>) -> io::Result<()> {
         self.initdb(locale).await?;
+
         // Allow many locks, because dumping and restoring the schema locks every table.
         let buffers_mib = self.site.resources.memory_mib / 4;
         let options = format!("-c shared_buffers={buffers_mib}MB -c max_locks_per_transaction=1024");
@@ -84,6 +87,7 @@ impl Postgres {
             self.program("pg_upgrade"),
             programs(from).display()
         );
+
         self.site.shell(&script, Stdio::null(), Stdio::null()).await?;
         fs::remove_dir_all(self.data())?;
         fs::rename(self.site.data.join("new"), self.data())
@@ -97,6 +101,7 @@ impl Postgres {
             let completed = self.complete_database(&client).await;
             completed.map_err(|error| io::Error::other(format!("in database {name}: {error}")))?;
         }
+
         self.shut_down().await;
         Ok(())
     }
@@ -109,12 +114,15 @@ impl Postgres {
                 io::Error::other(format!("extension {extension} cannot be updated: {error}"))
             })?;
         }
+
         for index in column(client, COLLATED_INDEXES).await? {
             column(client, &format!("REINDEX INDEX {index}")).await?;
         }
+
         for statement in column(client, REFRESHES).await? {
             column(client, &statement).await?;
         }
+
         column(client, "ANALYZE").await.map(drop)
     }
 
@@ -123,6 +131,7 @@ impl Postgres {
             "SELECT nspname FROM pg_extension JOIN pg_namespace n ON n.oid = extnamespace WHERE extname = {}",
             escape_literal(extension)
         );
+
         let schema = column(client, &schema).await?.concat();
         script_guard::check_objects(
             client,
@@ -132,6 +141,7 @@ impl Postgres {
             script_guard::Step::Update,
         )
         .await?;
+
         column(client, &format!("ALTER EXTENSION {} UPDATE", escape_identifier(extension))).await.map(drop)
     }
 }

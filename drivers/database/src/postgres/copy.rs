@@ -22,6 +22,7 @@ impl Postgres {
         let first = self.site.sandboxes.find(&self.site.name);
         let first = first.ok_or_else(|| io::Error::other("the sandbox does not run"))?;
         let listener = listen(&Namespace::of_process(first)?, (Ipv4Addr::LOCALHOST, 0).into())?;
+
         let backup = self.program("pg_basebackup");
         let port = listener.local_addr()?.port().to_string();
         let words = [
@@ -40,10 +41,12 @@ impl Postgres {
             // The caller syncs the file system once, instead of a thousand files one by one.
             "--no-sync",
         ];
+
         tokio::select! {
             copied = self.at_upstream(&words) => drop(copied?),
             failed = self.relay(TcpListener::from_std(listener)?) => return failed,
         }
+
         fs::rename(self.site.data.join("new"), self.data())
     }
 
@@ -53,6 +56,7 @@ impl Postgres {
         loop {
             let (mut client, _) = listener.accept().await?;
             client.set_nodelay(true)?;
+
             let (from, to) =
                 proxy::open(&self.site.run, self.site.database, ConnectionKind::Follow).await?.into_split();
             connections.spawn(async move {

@@ -14,6 +14,7 @@ impl Postgres {
         if order.extensions.is_empty() {
             return Ok(());
         }
+
         let client = self.connect(database.as_str()).await?;
         let installed = column(&client, "SELECT extname FROM pg_catalog.pg_extension").await?;
         let mut outcome = Ok(());
@@ -31,9 +32,11 @@ impl Postgres {
             } else {
                 extensions::refusal(extension)
             };
+
             let remove = format!("scpctl db extension {} {extension} --remove", order.name());
             outcome = outcome.and(Err(io::Error::other(format!("{problem}, or do without: {remove}"))));
         }
+
         outcome
     }
 }
@@ -43,10 +46,13 @@ async fn install(client: &Client, scripts: &Path, extension: &str) -> io::Result
     let begin = "BEGIN ISOLATION LEVEL READ COMMITTED; SELECT pg_catalog.current_schema()";
     let schema = column(client, begin).await?.pop().unwrap_or_else(|| "public".into());
     column(client, "SET LOCAL search_path = pg_catalog, pg_temp").await?;
+
     let refused = |error| io::Error::other(format!("extension {extension} is not installed: {error}"));
     script_guard::protect(client, scripts, extension, &schema).await.map_err(refused)?;
+
     let [name, schema] = [extension, &schema].map(escape_identifier);
     let create = format!("CREATE EXTENSION IF NOT EXISTS {name} SCHEMA {schema} CASCADE; COMMIT");
+
     let failed = |error| {
         io::Error::other(format!(
             "{error}. Install its package on each of its servers, or for PostGIS have the city build the engine: scpctl app runtime update"

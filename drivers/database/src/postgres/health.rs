@@ -22,6 +22,7 @@ impl Postgres {
             "SELECT datname FROM pg_database WHERE greatest(age(datfrozenxid), mxid_age(datminmxid)) > {XID_AGE_MAX}
              ORDER BY oid DESC LIMIT 1"
         );
+
         let advice = self.query(&old).await?.concat().pop().map(|name| {
             format!(
                 "{name} is halfway to transaction ID wraparound, which stops writes. An old transaction or temporary table \
@@ -29,6 +30,7 @@ impl Postgres {
                 self.site.database
             )
         });
+
         self.advice.send_replace(advice);
         Ok(())
     }
@@ -36,6 +38,7 @@ impl Postgres {
     pub(super) async fn commit_probe(&self, socket: &Path) -> io::Result<()> {
         let client = self.connect_to(socket, "postgres").await?;
         let id = column(&client, PROBE).await?.concat().parse::<u64>().ok();
+
         // If the probe is the only transaction since the last WAL switch, count it as already backed up. Otherwise
         // probes would make the backup close a WAL segment, and an idle database would write 16 MiB a minute.
         let idle_snapshot = |next_id: u64| format!("{next_id}:{next_id}:");
@@ -43,6 +46,7 @@ impl Postgres {
         if let Some(id) = id.filter(|id| *saved == idle_snapshot(*id)) {
             *saved = idle_snapshot(id + 1);
         }
+
         Ok(())
     }
 

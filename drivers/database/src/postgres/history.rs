@@ -43,10 +43,12 @@ impl BackupSource for Postgres {
             self.switch_wal().await?;
             self.check_wraparound().await?;
         }
+
         let position = self.query(&format!("SELECT {POSITION} - '0/0'")).await?.concat().concat();
         let now = position.parse::<u64>().map_err(io::Error::other)? / SEGMENT_BYTES;
         let dir = self.data().join("pg_wal");
         let names = fs::read_dir(&dir)?.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
+
         let log = |name: String| {
             let path = dir.join(&name);
             if let Some(timeline) = name.strip_suffix(".history") {
@@ -55,6 +57,7 @@ impl BackupSource for Postgres {
             let from = number(&name).filter(|from| *from < now)?;
             Some(Log { name, from, to: from + 1, path })
         };
+
         let mut logs: Vec<Log> = names.filter_map(log).collect();
         logs.sort_by(|a, b| (a.from, &a.name).cmp(&(b.from, &b.name)));
         Ok(ClosedLogs { logs, end: now })
@@ -69,6 +72,7 @@ impl BackupSource for Postgres {
             self.query("SELECT pg_reload_conf()").await.map(drop)
         };
         self.slots_bounded.get_or_try_init(store_bound).await?;
+
         let start = format!("'0/0'::pg_lsn + {}", number * SEGMENT_BYTES);
         // Recreate a replication slot that has exceeded `max_slot_wal_keep_size`, because such a slot retains no WAL.
         let retain = format!(
@@ -105,11 +109,13 @@ impl BackupSource for Postgres {
             "SELECT pg_create_physical_replication_slot('scp_full_' || pg_backend_pid(), true, true) WHERE {SLOTS_ARE_BOUNDED}"
         );
         session.batch_execute(&retain).await.map_err(|error| failed(&error))?;
+
         let backup = format!(
             "{} --host=/data/run --username={ADMIN} --no-password --format=tar --wal-method=fetch --checkpoint=fast \
              --dbname=options=--wal_sender_timeout=0 --pgdata=-",
             self.program("pg_basebackup")
         );
+
         let (from, output) = UnixStream::pair()?;
         let (mut into, input) = UnixStream::pair()?;
         let read = self.site.shell(&backup, Stdio::null(), whole(output.into_std()?)?);
@@ -140,6 +146,7 @@ impl BackupSource for Postgres {
             }
             replayed => replayed.map(|()| how.to.is_none() && aside.is_none())?,
         };
+
         if has_applied_all {
             let end = self.query("SELECT pg_last_wal_replay_lsn() - '0/0'").await?.concat().concat();
             let end: u64 = end.parse().map_err(io::Error::other)?;
@@ -148,6 +155,7 @@ impl BackupSource for Postgres {
                 return Err(ended_early());
             }
         }
+
         let name = escape_identifier(ADMIN);
         let password = escape_literal(&how.password);
         self.query(&format!("ALTER ROLE {name} PASSWORD {password}")).await?;
@@ -159,11 +167,13 @@ impl BackupSource for Postgres {
         let sums = format!("{} --check --pgdata=/data/pg", self.program("pg_checksums"));
         self.site.shell(&sums, Stdio::null(), Stdio::null()).await?;
         self.start(Mode::Primary).await?;
+
         let tables = format!(
             "PGOPTIONS=--synchronous_commit=local {} --all --install-missing --host=/data/run --username={ADMIN} --no-password",
             self.program("pg_amcheck")
         );
         self.site.shell(&tables, Stdio::null(), Stdio::null()).await?;
+
         let marker = self.query("SELECT value FROM scp_restore_marker").await?.concat().concat();
         self.stop().await?;
         Ok(marker.parse().ok())
@@ -199,10 +209,12 @@ impl Postgres {
             let at = at.format(&Rfc3339).ok()?.replace('Z', "+00");
             Some(format!("recovery_target_time = '{at}'\n"))
         });
+
         let until = match until {
             Some(until) => until.ok_or_else(|| io::Error::other("there is no such time"))?,
             None => String::new(),
         };
+
         // Name the target timeline, or recovery would follow those of later primaries.
         let timeline = timeline.map(|number| format!("recovery_target_timeline = '{number}'\n"));
         let until = until + &timeline.unwrap_or_default();
@@ -212,9 +224,11 @@ impl Postgres {
              recovery_target_action = 'promote'\nhot_standby = off\n{until}"
         );
         fs::write(self.data().join("postgresql.auto.conf"), settings)?;
+
         let signal = self.data().join("recovery.signal");
         fs::write(&signal, "")?;
         self.site.own(&signal)?;
+
         // Ignore a start timeout, which occurs when the disk is idle: a restore continues as long as the
         // engine is running.
         if let Err(error) = self.start(Mode::Primary).await
@@ -222,12 +236,14 @@ impl Postgres {
         {
             return Err(error);
         }
+
         while !self.query("SELECT pg_is_in_recovery()").await.is_ok_and(|rows| rows == [["f"]]) {
             if !self.is_running() {
                 return Err(self.last_words());
             }
             sleep(SLOW_START_POLL).await;
         }
+
         Ok(())
     }
 }

@@ -78,6 +78,7 @@ pub(super) async fn protect(
     if column(client, &untrusted).await?.is_empty() {
         return Ok(());
     }
+
     // Check before locking, because a refused installation is retried until the tenant acts, and must not
     // take the locks each time.
     check_objects(client, scripts, extension, schema, Step::Install).await?;
@@ -99,6 +100,7 @@ async fn wait_for_writers(client: &Client) -> io::Result<()> {
         let current = column(client, WRITERS).await?;
         open.retain(|id| current.contains(id));
     }
+
     Ok(())
 }
 
@@ -125,8 +127,10 @@ pub(super) async fn check_objects(
             "its updates would rewrite the function {function} as the superuser. Rename that function"
         )));
     }
+
     let needed = with_needed(extension);
     let scripts = scripts.to_owned();
+
     let objects = format!(
         "{needed} SELECT object.name FROM ({OBJECTS}) object (name, namespace, owner, runs_code)
         JOIN pg_roles ON pg_roles.oid = owner AND NOT rolsuper JOIN pg_namespace n ON n.oid = namespace
@@ -134,23 +138,28 @@ pub(super) async fn check_objects(
             OR n.oid IN (SELECT extnamespace FROM pg_extension JOIN needed ON extname = needed.name))",
         escape_literal(schema)
     );
+
     let names: BTreeSet<String> = column(client, &objects).await?.into_iter().collect();
     if names.is_empty() {
         return Ok(());
     }
+
     let composable = column(client, &format!("{objects} AND runs_code")).await?;
+
     // An update can run any of the extension's scripts, so check them all. An empty version does that,
     // because a version without its own script selects all scripts.
     let version = match step {
         Step::Install => "version",
         Step::Update => "''",
     };
+
     let versions = column(client, &format!("{needed} SELECT name || '--' || {version} FROM needed")).await?;
     let used = tokio::task::spawn_blocking(move || used_by_scripts(&scripts, &names, &composable, &versions));
     let used: Vec<String> = used.await.map_err(io::Error::other)??.into_iter().collect();
     if used.is_empty() {
         return Ok(());
     }
+
     Err(io::Error::other(format!(
         "its script runs as the superuser, and could use these functions, operators, types or tables of the database's users: {}. \
          Move them to another schema until the script has run",

@@ -32,6 +32,7 @@ impl Postgres {
             let mut bytes = [0; 4];
             file.read_exact_at(&mut bytes, offset).ok().map(|()| u32::from_ne_bytes(bytes))
         };
+
         number(offset)
             .filter(|_| {
                 number(CONTROL_VERSION_OFFSET).is_some_and(|version| CONTROL_VERSIONS.contains(&version))
@@ -71,6 +72,7 @@ impl Postgres {
         self.write_main_config(self.data().join("standby.signal").exists())?;
         self.write_login_rules()?;
         self.query("SELECT pg_reload_conf()").await?;
+
         let settings = self.site.valid_settings(Engine::Postgres);
         match settings.iter().find(|(setting, value)| self.is_missing_zone(setting.name, value)) {
             Some((_, zone)) => {

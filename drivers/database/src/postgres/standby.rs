@@ -19,6 +19,7 @@ impl Postgres {
             SELECT coalesce(pg_last_wal_replay_lsn(), '0/0') - '0/0'::pg_lsn,
                 pg_last_wal_receive_lsn() IS NOT NULL OR EXISTS (SELECT FROM pg_stat_activity
                     WHERE backend_type = 'startup' AND wait_event = 'RecoveryRetrieveRetryInterval')";
+
         match &self.query(PROGRESS).await?.concat()[..] {
             [offset, has_read_all] => Ok(Replay {
                 offset: offset.parse().map_err(io::Error::other)?,
@@ -38,6 +39,7 @@ impl Postgres {
             }
             sleep(LOOK_EVERY).await;
         }
+
         Ok(())
     }
 

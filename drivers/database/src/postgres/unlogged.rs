@@ -134,6 +134,7 @@ impl Converter {
                 first.get_or_insert(Pending { table: table.to_owned(), obstacle });
             }
         }
+
         Ok(first)
     }
 

@@ -48,10 +48,12 @@ impl Postgres {
             names.filter_map(|name| number(&name).and_then(|_| u32::from_str_radix(&name[..8], 16).ok()));
         let timeline = timelines.max().ok_or_else(|| io::Error::other("it has no WAL"))?;
         let control = self.run_in_english(&format!("{} /data/pg", self.program("pg_controldata"))).await?;
+
         // The last restartpoint can be on an earlier timeline. The history's last line has the start of the newest one.
         let history = if timeline > 1 { self.history_of(timeline).await? } else { String::new() };
         let switched = history.lines().filter_map(|line| lsn(line.split('\t').nth(1)?)).max().unwrap_or(0);
         let start = control_value(&control, "Latest checkpoint's REDO location")?.max(switched);
+
         // `pg_waldump` reports reaching the end of the WAL as a failure.
         let dump = format!(
             "{} --stats --path=/data/pg/pg_wal --timeline={timeline} --start={:X}/{:X} 2>&1 || true",
@@ -76,6 +78,7 @@ impl Postgres {
         let pid = process::find(&self.site.pid).ok_or_else(|| self.last_words())?;
         self.site.sandboxes.run(&self.site.name, &["touch", "/data/pg/promote"], &[]).await?;
         kill_process(pid, Signal::USR1)?;
+
         let opened = async {
             while self.query("SELECT 1").await.is_err() {
                 sleep(SLOW_START_POLL).await;
@@ -99,6 +102,7 @@ mod tests {
             );
             consistent_end(statistics, &control).ok()
         };
+
         assert_eq!(end("1/29C8", "0/0"), Some(0x1_0000_29C8));
         assert_eq!([end("1/29D0", "0/0"), end("0/0", "0/2000028")], [None, None]);
         assert!(consistent_end("pg_waldump: error: could not find a valid record", "").is_err());

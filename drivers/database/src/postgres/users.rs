@@ -46,6 +46,7 @@ fn changes(user: &str, stored: &str, known: &mut BTreeMap<String, Role>) -> Stri
     let password = escape_literal(present);
     let before = known.remove(user);
     let group = before.as_ref().map_or(OWNERS, |role| &role.group);
+
     let changes = match &before {
         Some(before) if before.verifier == present && !before.is_limited => String::new(),
         Some(_) => {
@@ -56,14 +57,17 @@ fn changes(user: &str, stored: &str, known: &mut BTreeMap<String, Role>) -> Stri
             "CREATE ROLE {name} LOGIN PASSWORD {password} IN ROLE {OWNERS}; ALTER ROLE {name} SET role = '{OWNERS}';"
         ),
     };
+
     // After a cancelled password rotation, keep the role that holds the old password, because that password
     // is the current one again and clients use the role.
     let kept = known.get(&second).is_some_and(|role| role.verifier == present).then_some(present);
     let Some(former) = verifiers.next().or(kept) else { return changes };
+
     let verb = if known.remove(&second).is_some() { "ALTER" } else { "CREATE" };
     let second = escape_identifier(&second);
     let password = escape_literal(former);
     let [from, to] = [&name, &second].map(|role| format!("{}::regrole", escape_literal(role)));
+
     // Policies may compare a row with `current_user`.
     let acts_as = if group == RESTRICTED {
         format!("ALTER ROLE {second} SET role = {}", escape_literal(user))
@@ -89,6 +93,7 @@ impl Postgres {
         if self.query(&format!("SELECT 1 FROM pg_roles WHERE rolname = '{RESTRICTED}'")).await?.is_empty() {
             self.query(&format!("CREATE ROLE {RESTRICTED} NOLOGIN")).await?;
         }
+
         let known = format!(
             "SELECT member.rolname, coalesce(member.rolpassword, ''), groups.rolname,
                 NOT member.rolcanlogin OR member.rolconnlimit >= 0 OR member.rolvaliduntil < 'infinity'
@@ -97,6 +102,7 @@ impl Postgres {
              JOIN pg_authid groups ON groups.oid = roleid AND groups.rolname IN ('{OWNERS}', '{RESTRICTED}')
              WHERE member.rolname <> '{ADMIN}'"
         );
+
         let rows = self.query(&known).await?.into_iter();
         let roles = rows.filter_map(|row| <[String; 4]>::try_from(row).ok());
         let mut known: BTreeMap<String, Role> = roles
@@ -104,15 +110,18 @@ impl Postgres {
                 (name.clone(), Role { name, verifier, group, is_limited: limited == "t" })
             })
             .collect();
+
         for (user, stored) in users {
             self.query(&changes(user.as_str(), stored, &mut known)).await?;
         }
+
         Ok(known.into_values().filter(|role| !role.is_lasting() || !role.verifier.is_empty()).collect())
     }
 
     pub(super) async fn remove_user(&self, role: &Role) -> io::Result<()> {
         let literal = escape_literal(&role.name);
         let name = escape_identifier(&role.name);
+
         // Applications still log in under a restricted role's name.
         let login = if role.is_lasting() { "LOGIN" } else { "NOLOGIN" };
         self.query(&format!("ALTER ROLE {name} {login} PASSWORD NULL")).await?;
@@ -120,6 +129,7 @@ impl Postgres {
             "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = {literal}"
         ))
         .await?;
+
         if role.is_lasting() { Ok(()) } else { self.drop_role(&role.name).await }
     }
 
@@ -131,6 +141,7 @@ impl Postgres {
                 OR oid IN (SELECT dbid FROM pg_shdepend WHERE refobjid = {}::regrole)",
             escape_literal(&name)
         );
+
         // Set the transaction mode, role and lock timeout explicitly, because tenants can change these
         // defaults for their databases. Without a timeout, their locks would stall the member.
         let release = format!(
@@ -146,6 +157,7 @@ impl Postgres {
                 ))
             })?;
         }
+
         self.query(&format!("DROP ROLE {name}")).await.map(drop)
     }
 }

@@ -26,6 +26,7 @@ pub async fn conversation(bytes: &[u8]) -> bool {
     let Some((mode, bytes)) = bytes.split_first() else { return false };
     let way =
         Way { run: "/nonexistent".into(), identity: "/nonexistent".into(), me: NodeId(1), gate_port: 0 };
+
     let route = Route {
         database: ResourceId::from_u128(1),
         wanted: ConnectionKind::Write,
@@ -35,6 +36,7 @@ pub async fn conversation(bytes: &[u8]) -> bool {
         binding: None,
         dialled: None,
     };
+
     let turns: Vec<&[u8]> = bytes.split(|byte| *byte == TURN).collect();
     let side =
         |first: usize| saying(&turns.iter().skip(first).step_by(2).copied().collect::<Vec<_>>().concat());
@@ -45,6 +47,7 @@ pub async fn conversation(bytes: &[u8]) -> bool {
         leads: Leads::ToPrimary(place, Epoch(1)),
         kind: route.wanted,
     };
+
     match mode % 4 {
         0 => is_complete(postgres::log_in(&mut ends, &route).await),
         1 => is_complete(mysql::log_in(&mut ends, &route).await),
@@ -69,13 +72,16 @@ async fn relay<P: Protocol>(mut session: P, mut ends: Ends, turns: &[&[u8]]) -> 
             0 => session.request(message, to),
             _ => session.answer(message, to),
         });
+
         if passed.is_err() {
             return false;
         }
     }
+
     ends.engine = saying(last);
     if session.is_idle() {
         drop(session.save(&mut ends).await);
     }
+
     true
 }

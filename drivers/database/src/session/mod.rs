@@ -87,6 +87,7 @@ pub(crate) async fn serve(route: &Route, client: Box<dyn Stream>) -> io::Result<
             }
         }
     };
+
     let served = served.await;
     drop(ends.engine);
     let _ = timeout(CLOSED_WITHIN, ends.client.close()).await;
@@ -117,6 +118,7 @@ impl Ends {
                 ended = self.relay(&mut session, |_| false) => ended?,
                 () = route.handover(leads) => {}
             }
+
             if let Err(error) = self.move_on(&mut session, route).await {
                 if !self.client.has_ended {
                     tracing::warn!(database = %route.database, %error, "a session did not move, and is closed");
@@ -189,15 +191,18 @@ impl Ends {
             if is_stopping && client.is_sent() {
                 return Ok(());
             }
+
             client.pass(P::size, &mut engine.output, |message, to| session.request(message, to))?;
             if client.is_closed || engine.has_ended && client.is_sent() {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
+
             // The client has finished sending. Close only the direction towards the engine, because the
             // client may still be waiting for responses.
             if client.has_ended && engine.is_sent() && !engine.is_closed {
                 engine.close().await?;
             }
+
             poll_fn(|context| {
                 let mut went_on = client.poll_send(context) | engine.poll_send(context);
                 // Return before reading more. Otherwise a fast client's next request would be forwarded

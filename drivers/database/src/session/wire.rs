@@ -128,16 +128,19 @@ impl Wire {
         if self.is_sent() {
             return false;
         }
+
         let stream = Pin::new(&mut self.stream);
         if self.output.is_empty() {
             self.is_flushed = stream.poll_flush(context).is_ready();
             return self.is_flushed;
         }
+
         match stream.poll_write(context, &self.output) {
             Poll::Pending => return false,
             Poll::Ready(Ok(0) | Err(_)) => (self.output, self.is_closed) = (BytesMut::new(), true),
             Poll::Ready(Ok(written)) => self.output.advance(written),
         }
+
         self.is_flushed = false;
         true
     }

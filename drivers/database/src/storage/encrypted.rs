@@ -71,6 +71,7 @@ async fn mount(image: &Path, at: &Path, key: &VolumeKey, owner: u32) -> io::Resu
     let data = root.join("data");
     [at, root.as_path()].into_iter().try_for_each(make_dir)?;
     tool("flock", &[image, "mount", "-t", "ext4", "-o", &options, image, text(&root)?]).await?;
+
     let bound = async {
         if !data.exists() {
             fs::create_dir(&data)?;
@@ -80,6 +81,7 @@ async fn mount(image: &Path, at: &Path, key: &VolumeKey, owner: u32) -> io::Resu
         scp_host::file::make_private_dir(&data)?;
         tool("flock", &[image, "mount", "--bind", text(&data)?, text(at)?]).await
     };
+
     let bound = bound.await;
     unmount(&root).await?;
     bound.map(drop)
@@ -96,6 +98,7 @@ pub(super) async fn ensure(disk: &Disk<'_>) -> io::Result<Mounted> {
         // Wait for any tool that an earlier attempt left running, because it may be about to mount the image.
         tool("flock", &[text(image)?, "true"]).await?;
     }
+
     if !is_mounted(at) {
         let key = key.ok_or_else(|| io::Error::other("its disk is encrypted, and the database is not"))?;
         unmount(&root_of(at)).await?;
@@ -113,6 +116,7 @@ pub(super) async fn ensure(disk: &Disk<'_>) -> io::Result<Mounted> {
             }
         }
     }
+
     Ok(Mounted { is_encrypted: true, needs_remount: growing.exists() })
 }
 
@@ -144,6 +148,7 @@ async fn detach(image: &Path, at: &Path) -> io::Result<bool> {
         }
         sleep(DETACH_POLL_INTERVAL).await;
     }
+
     Ok(false)
 }
 
@@ -189,9 +194,11 @@ async fn copy_and_replace(disk: &Disk<'_>) -> io::Result<()> {
     file.set_len(disk.size_mib << 20)?;
     make(&image).await?;
     mount(&image, &at, key, disk.owner).await?;
+
     let mut copy = Command::from(scp_host::priority::background("cp"));
     copy.args(["--archive", "--no-target-directory"]).arg(disk.at).arg(&at).kill_on_drop(true);
     output_of("cp", &program::output(&mut copy, Limit::PROGRESS).await?)?;
+
     // Sync explicitly, because an unmount does not report write errors.
     tool("sync", &["--file-system", text(&at)?]).await?;
     unmount(&at).await?;
@@ -216,17 +223,21 @@ mod tests {
     /// Runs the test again in a mount namespace of its own: the namespaces of other tests would keep its mounts alive.
     fn has_run_in_own_namespace() -> bool {
         const INSIDE: &str = "SCP_OWN_MOUNTS";
+
         if std::env::var_os(INSIDE).is_some() {
             return false;
         }
+
         let mut again = std::process::Command::new("unshare");
         again
             .arg("--mount")
             .arg(std::env::current_exe().unwrap())
             .arg("a_converted_disk_keeps")
             .env(INSIDE, "1");
+
         let printed = String::from_utf8(again.output().unwrap().stdout).unwrap();
         assert!(printed.contains("ok. 1 passed"), "{printed}");
+
         true
     }
 

@@ -66,10 +66,12 @@ pub(crate) fn check(at: &Path) -> io::Result<()> {
         let flags = flags | OFlags::WRONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         rustix::fs::open(at.join("write-check"), flags, Mode::WUSR)
     };
+
     let opened = match open(OFlags::empty()) {
         Err(Errno::NOENT) if super::is_mounted(at) => open(OFlags::CREATE),
         opened => opened,
     };
+
     match opened {
         Err(error @ (Errno::ROFS | Errno::IO)) => Err(error.into()),
         Ok(_) | Err(_) => Ok(()),
@@ -98,6 +100,7 @@ pub(crate) async fn detach(at: &Path) -> io::Result<()> {
 pub(super) fn require_space(dir: &Path) -> io::Result<()> {
     let disk = rustix::fs::statvfs(dir)?;
     let suffices = |blocks: u64| blocks * disk.f_frsize >= FREE_BYTES_MIN;
+
     // Try to allocate the space, because nothing else shows how much of the file system's reserve root may
     // use.
     let allocate = || {
@@ -107,6 +110,7 @@ pub(super) fn require_space(dir: &Path) -> io::Result<()> {
     if suffices(disk.f_bavail) || suffices(disk.f_bfree) && allocate() != Err(Errno::NOSPC) {
         return Ok(());
     }
+
     let message = format!("its server's disk is full; it starts when {} MiB are free", FREE_BYTES_MIN >> 20);
     Err(io::Error::new(io::ErrorKind::StorageFull, message))
 }

@@ -54,6 +54,7 @@ async fn exchange(proxy: &OutboundProxy, head: &str) -> io::Result<(TcpStream, u
         let mut stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await??;
         stream.set_nodelay(true)?;
         stream.write_all(request.as_bytes()).await?;
+
         let head = timeout(HEAD_TIMEOUT, read_head(&mut stream)).await??;
         let status = String::from_utf8_lossy(&head)
             .split_whitespace()
@@ -61,6 +62,7 @@ async fn exchange(proxy: &OutboundProxy, head: &str) -> io::Result<(TcpStream, u
             .and_then(|word| word.parse::<u16>().ok());
         io::Result::Ok((stream, status.ok_or_else(|| io::Error::other("its response is not HTTP"))?, head))
     };
+
     exchanged.await.map_err(|error| io::Error::other(format!("cannot use the proxy {}: {error}", proxy.url)))
 }
 
@@ -157,6 +159,7 @@ impl Request {
             client.write_all(b"HTTP/1.1 200 Connection established\r\n\r\n").await?;
             return copy_bidirectional(client, &mut tunnel).await.map(drop);
         }
+
         let head = format!(
             "{method} http://{host}:{port}{path} HTTP/1.1\r\nHost: {host}:{port}\r\nConnection: close\r\n{headers}"
         );
@@ -166,8 +169,10 @@ impl Request {
             Err(error) => return refuse(client, 502, &error.to_string()).await,
         };
         client.write_all(&head).await?;
+
         let (mut input, mut output) = split(client);
         let mut discarded = sink();
+
         // The client's own time-out ends a download that has stalled.
         tokio::select! {
             copied = copy(&mut response, &mut output) => copied.map(drop),
@@ -196,6 +201,7 @@ impl Loopback {
     fn open(proxy: OutboundProxy, host: String, tunnel_port: Option<u16>) -> io::Result<Self> {
         let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
         listener.set_nonblocking(true)?;
+
         let port = listener.local_addr()?.port();
         let listener = TcpListener::from_std(listener)?;
         let mut task = JoinSet::new();
@@ -210,6 +216,7 @@ impl Loopback {
                 while connections.try_join_next().is_some() {}
             }
         });
+
         Ok(Self { port, _task: task })
     }
 }
@@ -225,6 +232,7 @@ async fn serve(
         let mut tunnel = connect(&proxy, &host, port).await?;
         return copy_bidirectional(&mut client, &mut tunnel).await.map(drop);
     }
+
     let request = Request::read(&mut client).await?;
     match request.host == host || covers(&host, &request.host) {
         true => request.forward(&mut client, &proxy).await,
@@ -251,6 +259,7 @@ mod tests {
                 stream.write_all(response.as_bytes()).await.unwrap();
             }
         });
+
         let proxy = OutboundProxy { url, login: Some("a:b".into()), ..OutboundProxy::default() };
         let forwarder = Loopback::for_domain(proxy, "mirror.test").unwrap();
         for (request, expected) in [

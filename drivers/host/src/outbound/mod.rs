@@ -40,6 +40,7 @@ fn setting_or(name: &str) -> Option<OutboundProxy> {
     let variable = |name: &str| {
         [name.to_owned(), name.to_uppercase()].iter().flat_map(std::env::var).find(|value| !value.is_empty())
     };
+
     setting().or_else(|| {
         let text = variable(name).or_else(|| variable("all_proxy"))?;
         let url = proxy_variable(&text)?;
@@ -93,6 +94,7 @@ pub fn http_client(authority: Option<&str>) -> io::Result<ClientBuilder> {
         .proxy(Proxy::custom(|url| proxy_for(url).map(|proxy| url_with_login(&proxy))))
         .connect_timeout(CONNECT_TIMEOUT)
         .user_agent(concat!("scpd/", env!("CARGO_PKG_VERSION")));
+
     let of_proxy = proxy().and_then(|proxy| proxy.authority).unwrap_or_default();
     let bundle = format!("{}\n{of_proxy}", authority.unwrap_or_default());
     let trusted = Certificate::from_pem_bundle(bundle.as_bytes())

@@ -41,6 +41,7 @@ impl Reserves {
         let text = fs::read_to_string(data_dir.join(FILE)).ok()?;
         let mut lines = text.lines();
         let size_bytes = lines.next()?.parse().ok()?;
+
         let raised = lines.filter_map(|line| {
             let (id, bytes) = line.split_once(' ')?;
             Some((id.parse().ok()?, bytes.parse().ok()?))

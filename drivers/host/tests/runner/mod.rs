@@ -21,11 +21,13 @@ pub fn run(tests: &[Test], arguments: &[String], namespaces: &str, script: &str)
         (tests.iter().find(|test| test.name == name).unwrap().run)();
         return ExitCode::SUCCESS;
     }
+
     let passes = |test: &Test| {
         let mut command = Command::new("unshare");
         command.args(namespaces.split(' ')).args(["sh", "-c", script]);
         command.arg(std::env::current_exe().unwrap()).env(INSIDE, test.name).status().unwrap().success()
     };
+
     let has = |flag: &str| arguments.iter().any(|it| it == flag);
     let filters: Vec<&String> =
         arguments.iter().filter(|it| !it.starts_with('-') && *it != "terse").collect();
@@ -33,6 +35,7 @@ pub fn run(tests: &[Test], arguments: &[String], namespaces: &str, script: &str)
     let named = tests
         .iter()
         .filter(|test| filters.is_empty() || filters.iter().any(|filter| fits(test.name, filter)));
+
     let (mut passed, mut failed) = (0, 0);
     for test in named.filter(|test| test.is_nightly || !has("--ignored")) {
         if has("--list") {
@@ -47,8 +50,10 @@ pub fn run(tests: &[Test], arguments: &[String], namespaces: &str, script: &str)
             failed += 1;
         }
     }
+
     if !has("--list") {
         println!("test result: {passed} passed; {failed} failed");
     }
+
     if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

@@ -86,6 +86,7 @@ impl NodeSide {
         let is_own = |address: &Ipv4Addr| self.own.as_ref().is_some_and(|own| own.address == *address);
         let claimed = self.claims.answered();
         let movable = claimed.filter(|(address, _)| is_own(address) || self.services.contains_key(address));
+
         movable
             .filter_map(|(address, ordered)| {
                 Some(Movable { address, device: ordered.device.clone(), listener: ordered.listener()? })

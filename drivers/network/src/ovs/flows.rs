@@ -26,11 +26,13 @@ pub(super) fn admit(members: &BTreeSet<IpAddr>) -> Vec<String> {
         let source = field("src", *member);
         format!("add table=0,priority=2,in_port={VXLAN_PORT},{source}={member},actions=goto_table:1")
     }));
+
     // Add this flow even without members: its absence shows that Open vSwitch has restarted.
     flows.push(format!("add table=0,priority=1,in_port={VXLAN_PORT},actions=drop"));
     if !members.is_empty() {
         flows.push("add table=0,priority=0,actions=goto_table:2".into());
     }
+
     flows
 }
 
@@ -56,6 +58,7 @@ pub(super) fn send(id: u32, port: &str, mac: &str, nodes: &[IpAddr]) -> String {
     if nodes.is_empty() {
         return format!("delete_strict {matching}");
     }
+
     let output = |node: &IpAddr| format!(",set_field:{node}->{},output:{VXLAN_PORT}", field("dst", *node));
     let outputs: String = nodes.iter().map(output).collect();
     format!("add cookie={id},{matching},actions=set_field:{id}->tun_id{outputs}")
@@ -81,6 +84,7 @@ pub(super) fn parse(listing: &str, port: &str) -> Seen {
             seen.local =
                 value("tun_dst").or_else(|| value("tun_ipv6_dst")).and_then(|text| text.parse().ok());
         }
+
         if value("table") == Some("2") && value("in_port") == Some(port) {
             let node = |action: &str| action.strip_prefix("set_field:")?.split_once("->")?.0.parse().ok();
             let mac = value("dl_dst").unwrap_or(FLOOD);

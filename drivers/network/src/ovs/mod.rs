@@ -164,6 +164,7 @@ fn check_mirror(name: &str) -> Result<(), NetworkError> {
             || row.master().is_some_and(|master| master != "ovs-system")
             || rows.iter().any(|other| other.vlan().is_some_and(|(_, on)| on == name))
     };
+
     let why = match rows.iter().find(|row| row.name() == name && names::is_interface(name)) {
         None => "the server has no such interface",
         Some(row) if is_used(row) => "it has an address or a VLAN, or is part of a bridge or a bond",
@@ -194,6 +195,7 @@ impl Ovs {
         if let Some(known) = self.back_end.get() {
             return Ok(*known);
         }
+
         check_running()?;
         let rows = seen::links().unwrap_or_default();
         let device = rows.iter().find(|row| row.addresses().any(|(address, _)| address == self.local));
@@ -223,15 +225,18 @@ impl Ovs {
         if !is_userspace && !seen::devices()?.keys().any(|name| names::ovs_port_of(name).is_some()) {
             close_early_datapath()?;
         }
+
         let has_port = || {
             let found = vsctl(&format!("--if-exists get interface {VXLAN} ofport"))?;
             Ok::<_, NetworkError>(found.trim() == number.to_string())
         };
+
         if !has_port()? {
             // Delete the port so that it is recreated, because Open vSwitch does not retry a port that
             // failed.
             vsctl(&format!("--if-exists del-port {VXLAN}"))?;
         }
+
         // Match the kernel's devices, which drop packets without a checksum over IPv6.
         let options = format!(
             r#"key=flow,remote_ip=flow,local_ip="{local}",dst_port="{TUNNEL_PORT}",df_default="false",csum="true""#
@@ -242,12 +247,15 @@ impl Ovs {
              --may-exist add-port {BRIDGE} {VXLAN} -- set interface {VXLAN} type=vxlan ofport_request={number} \
              options={{{options}}}"
         ))?;
+
         let is_blocked = is_userspace && underlay.encryption == TunnelEncryption::On;
         let monitored = self.remove_stale_ports().and_then(|()| self.monitor());
+
         // Change the flows after the mirror: Open vSwitch 3.1 applies a mirror to running connections only
         // when flows change.
         change_flows(&flows::admit(&if is_blocked { BTreeSet::new() } else { underlay.members.clone() }))?;
         monitored?;
+
         match has_port()? {
             true => Ok(()),
             false => Err(NetworkError::Tool {
@@ -272,6 +280,7 @@ impl Ovs {
                 None => drop(tools::run("ovs-vsctl", &[TIMEOUT, "--", "del-port", BRIDGE, port], "")?),
             }
         }
+
         Ok(())
     }
 
@@ -285,6 +294,7 @@ impl Ovs {
             ));
         }
         vsctl(&commands.join(" -- "))?;
+
         let Some(interface) = &self.options.mirror else { return Ok(()) };
         check_mirror(interface)?;
         vsctl(&format!("--may-exist add-port {BRIDGE} {interface}"))?;
@@ -292,6 +302,7 @@ impl Ovs {
             "--id=@port get port {interface} -- --id=@mirror create mirror name=scp select_all=true output_port=@port -- \
              set bridge {BRIDGE} mirrors=@mirror"
         ))?;
+
         tools::batch("ip", &[format!("link set dev {interface} up")])
     }
 }
@@ -305,9 +316,11 @@ impl TunnelLayer for Ovs {
         let outage = check_running().err();
         *lock(&self.outage) = outage;
         self.check_outage()?;
+
         let mut prepared = lock(&self.prepared);
         let last = prepared.take().map(|(last, listed)| (listed != listing(), last, listed));
         let is_touched = last.as_ref().is_some_and(|(is_touched, _, _)| *is_touched);
+
         let listed = match last {
             Some((false, last, listed)) if last == *underlay => listed,
             Some(_) | None => self.set_up(underlay).map(|()| listing())?,
@@ -328,27 +341,33 @@ impl TunnelLayer for Ovs {
         if tunnels.is_empty() {
             return Ok(());
         }
+
         self.check_outage()?;
         // Remove old ports first, because a link that another program deleted leaves its port behind.
         remove_ports(&tunnels.values().map(|tunnel| tunnel.id).collect::<Vec<_>>())?;
+
         let devices = seen::devices()?;
         for (link, Tunnel { router, id, local }) in tunnels {
             let namespace = names::namespace(*router);
             let port = names::ovs_port(*id);
             let stale = devices.contains_key(&port).then(|| format!("link del dev {port}"));
+
             let new = [
                 format!("link add {port} type veth peer name {link} netns {namespace}"),
                 format!("link set dev {port} arp off addrgenmode none up"),
             ];
             tools::batch("ip", &stale.into_iter().chain(new).collect::<Vec<_>>())?;
             tools::run("ip", &["-n", &namespace, "link", "set", "dev", link, "alias", &port], "")?;
+
             if self.is_userspace()? {
                 tools::run("ip", &["netns", "exec", &namespace, "ethtool", "-K", link, "tx", "off"], "")?;
             }
             vsctl(&format!("add-port {BRIDGE} {port}"))?;
+
             // Add this flow last. Without it the link is not observed as a tunnel, and is replaced.
             change_flows(&[flows::receive(*id, &port, *local)])?;
         }
+
         Ok(())
     }
 
@@ -368,10 +387,12 @@ impl TunnelLayer for Ovs {
         if changed.is_empty() {
             return Ok(());
         }
+
         self.check_outage()?;
         for (remote, node) in wanted {
             changed.get_mut(remote).into_iter().for_each(|nodes| nodes.push(*node));
         }
+
         let ends = ends()?;
         let change = |(Remote { link, mac }, nodes): (&Remote, Vec<IpAddr>)| {
             let gone = || NetworkError::Tool { program: "ip".into(), why: format!("link {link} is gone") };
@@ -387,15 +408,18 @@ impl TunnelLayer for Ovs {
         for (row, id) in ends()? {
             self.check_outage()?;
             let seen = flows::parse(&list_flows(&flows::of_tunnel(id))?, &names::ovs_port(id));
+
             let is_other_end_down = row.has_flag("UP") && !row.has_flag("LOWER_UP");
             if is_other_end_down {
                 continue;
             }
             let Some(local) = seen.local else { continue };
             tunnels.insert(row.name().into(), Tunnel { router, id, local });
+
             let remote = |(mac, node)| (Remote { link: row.name().into(), mac }, node);
             destinations.extend(seen.destinations.into_iter().map(remote));
         }
+
         Ok((tunnels, destinations))
     }
 }

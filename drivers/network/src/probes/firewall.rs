@@ -70,6 +70,7 @@ impl Firewall {
             self.probe_locally(round, shared);
             self.blocked = self.verdicts();
         }
+
         self.rounds = self.rounds.wrapping_add(1);
         self.blocked.clone()
     }
@@ -80,11 +81,13 @@ impl Firewall {
             self.receiver =
                 UdpSocket::bind((own, PROBE_PORT)).ok().filter(|socket| socket.set_nonblocking(true).is_ok());
         }
+
         let Some(receiver) = &self.receiver else { return };
         for peer in expected {
             let Silence { small, full_size } = self.silences.entry(*peer).or_default();
             (*small, *full_size) = (small.saturating_add(1), full_size.saturating_add(1));
         }
+
         while let Ok((length, from)) = receiver.recv_from(&mut [0; 64]) {
             match self.silences.get_mut(&from.ip()) {
                 Some(silence) if length > size_of_val(&TUNNEL_PROBE) => silence.full_size = 0,
@@ -105,6 +108,7 @@ impl Firewall {
             let (forwarded, resolved) = shared.namespace(*router)?.run(probes).ok()?;
             Some((forwarded == Some(false), resolved == Some(false) && resolves() == Some(true)))
         });
+
         let (forwarding, resolver) = lost.unwrap_or_default();
         self.forwarding_failures = if forwarding { self.forwarding_failures.saturating_add(1) } else { 0 };
         self.resolver_failures = if resolver { self.resolver_failures.saturating_add(1) } else { 0 };
@@ -118,12 +122,14 @@ impl Firewall {
         if self.resolver_failures >= FAILURES_MIN {
             blocked.extend(foreign_chain("input").map(|chain| Blocked::Resolver { chain }));
         }
+
         if let Some((from, silence)) =
             self.silences.iter().find(|(_, silence)| silence.full_size >= SILENT_ROUNDS_MIN)
         {
             let is_size_limited = silence.small < SILENT_ROUNDS_MIN;
             blocked.push(Blocked::Tunnel { from: *from, is_size_limited, chain: foreign_chain("input") });
         }
+
         blocked
     }
 }
@@ -142,6 +148,7 @@ fn neighbours(round: &ProbeRound, own: IpAddr) -> (BTreeSet<IpAddr>, BTreeSet<Ip
             successors.extend(ring.range(own..).next().or(ring.first()));
         }
     }
+
     (predecessors, successors)
 }
 
@@ -161,6 +168,7 @@ fn is_forwarded(router: NetNumber) -> io::Result<bool> {
     let receiver = UdpSocket::bind((to, PROBE_PORT))?;
     receiver.set_read_timeout(Some(ARRIVES_WITHIN))?;
     let [node_mac, router_mac] = [End::Node, End::Router].map(|end| names::transit_mac(router, end));
+
     // As the source, use the transit link's next address, which is unused.
     let packet = empty_datagram(Ipv4Addr::from(u32::from(to) + 1), to);
     let frame: [&[u8]; 4] = [&node_mac, &router_mac, &[8, 0], &packet];
@@ -192,6 +200,7 @@ fn foreign_chain(hook: &str) -> Option<String> {
             chain["prio"].as_i64().is_some_and(|prio| prio < 0),
         )
     });
+
     let name = chain
         .map(|chain| ["family", "table", "name"].map(|key| chain[key].as_str().unwrap_or("?")).join(" "));
     if chain.is_some_and(|chain| chain["policy"] == "drop") { name } else { legacy_chain(hook).or(name) }

@@ -56,11 +56,13 @@ impl Uplinks {
             *self = Self::default();
             return Ok(vec![None; order.uplinks.len()]);
         }
+
         if self.watch.as_ref().is_none_or(|watch| watch.news().links) {
             let watch = self.watch.take().or_else(|| Watch::begin().ok());
             self.rows = seen::links()?;
             self.watch = watch;
         }
+
         self.histories.retain(|range, _| order.uplinks.iter().any(|uplink| uplink.range == *range));
         let mut verdicts = Vec::new();
         for (uplink, device) in order.uplinks.iter().zip(Found::of(order, &self.rows, own).devices) {
@@ -80,6 +82,7 @@ impl Uplinks {
             };
             verdicts.push(history.record(outcome));
         }
+
         Ok(verdicts)
     }
 }
@@ -87,12 +90,14 @@ impl Uplinks {
 fn probe_gateway(uplink: &Uplink, row: &LinkRow, speaker: Speaker) -> UplinkState {
     let is_foreign = |gateway: &Ipv4Addr| row.addresses().all(|(address, _)| address != *gateway);
     let Some(gateway) = uplink.gateway.filter(is_foreign) else { return UplinkState::Working };
+
     // Send ARP from an address in the gateway's subnet, or else from none. Routers ignore a sender from
     // another subnet, but answer one without an address (RFC 5227).
     let in_subnet = row.addresses().find_map(|(address, prefix)| match address {
         IpAddr::V4(own) if IpRange::around(address, prefix).ok()?.contains(gateway.into()) => Some(own),
         IpAddr::V4(_) | IpAddr::V6(_) => None,
     });
+
     let speaker = Speaker { address: in_subnet.unwrap_or(Ipv4Addr::UNSPECIFIED), ..speaker };
     match (0..2).any(|_| arp::is_answered(speaker, gateway).unwrap_or(false)) {
         true => UplinkState::Working,
@@ -116,18 +121,22 @@ impl History {
             let held = lock(held);
             held.keys().copied().filter(|address| uplink.range.contains((*address).into())).collect()
         };
+
         let changes = fs::read_to_string(format!("/sys/class/net/{}/carrier_changes", row.name()));
         if let Some(changes) = changes.ok().filter(|changes| *changes != self.carrier_changes) {
             self.carrier_changes = changes;
             self.ages.clear();
         }
+
         let older = |address| (address, self.ages.get(&address).map_or(1, |age| age.saturating_add(1)));
         self.ages = held_now().into_iter().map(older).collect();
+
         let due = self.ages.iter().filter(|(_, age)| ANNOUNCE_ROUNDS.contains(age));
         let due: BTreeSet<Ipv4Addr> = due.map(|(address, _)| *address).collect();
         if due.is_empty() {
             return Ok(());
         }
+
         // Probe first, because an announcement would take an address back from a node to which it has just
         // moved.
         let contested = arp::ask(speaker, &due)?.into_keys().collect();

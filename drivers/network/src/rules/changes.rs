@@ -26,11 +26,13 @@ fn router() -> impl Strategy<Value = Router> {
     let policy = proptest::collection::btree_set(rule, 0..3).prop_map(|rules| Policy { rules });
     let members = proptest::collection::btree_set(1u8..5, 0..3);
     let groups = proptest::collection::btree_map(0u128..3, members, 0..3);
+
     let ports = proptest::collection::btree_set(1u16..3, 0..3);
     let entrance = proptest::option::of(ports.prop_map(|ports| Entrance {
         node: [10, 77, 0, 12].into(),
         ports: ports.into_iter().map(|port| (ForwardProtocol::Tcp, [10, 0, 0, 5].into(), port)).collect(),
     }));
+
     (proptest::collection::vec(policy, 2), groups, 0usize..3, any::<bool>(), entrance).prop_map(
         |(policies, groups, floating, has_way_out, entrance)| {
             let mut router = shop();
@@ -40,6 +42,7 @@ fn router() -> impl Strategy<Value = Router> {
             second.addresses = vec![[10, 0, 0, 9].into()];
             segment.here.push(second);
             router.floating.truncate(floating);
+
             let address = |last: u8| [10, 0, 0, last].into();
             let groups = groups.into_iter().map(|(group, members)| {
                 (ResourceId::from_u128(group), members.into_iter().map(address).collect::<BTreeSet<_>>())
@@ -59,9 +62,11 @@ fn listed(scripts: &[&str]) -> Vec<String> {
         std::fs::write(&path, script).expect("is written");
         command.push_str(&format!("nft -f {}; ", path.display()));
     }
+
     command.push_str("nft -s list ruleset");
     let listed =
         tools::run("unshare", &["--net", "sh", "-c", &command], "").expect("the rules are understood");
+
     // Compare the parts separately: they are listed in creation order, which is irrelevant.
     let mut parts = vec![String::new()];
     for line in listed.lines() {
@@ -74,6 +79,7 @@ fn listed(scripts: &[&str]) -> Vec<String> {
         }
         parts.iter_mut().next_back().expect("there is a first").push_str(line.trim_end_matches('}'));
     }
+
     parts.sort();
     parts
 }

@@ -48,6 +48,7 @@ impl Kept {
                 Since::Touched => true,
                 Since::Unknown => self.has_changed()?,
             };
+
         let changes = self.loaded.take().filter(|_| !is_touched).map(|loaded| wanted.changes(&loaded));
         if changes.as_ref().is_none_or(|changes| !changes.is_empty()) {
             self.listing = None;
@@ -58,6 +59,7 @@ impl Kept {
                 self.listing = Some(self.listed()?);
             }
         }
+
         self.loaded = Some(wanted.clone());
         Ok(is_touched)
     }
@@ -79,6 +81,7 @@ impl Kept {
             }
             None => {}
         }
+
         let others = match self.scope {
             Scope::All => "flush ruleset\n",
             Scope::Table => "",
@@ -99,6 +102,7 @@ impl Kept {
             Scope::All => &["-s", "list", "ruleset"],
             Scope::Table => &["-s", "list", "table", "inet", "scp"],
         };
+
         match tools::run("nft", words, "") {
             Err(NetworkError::Tool { why, .. }) if why.contains("No such file or directory") => {
                 Ok(String::new())

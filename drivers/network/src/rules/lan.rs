@@ -31,6 +31,7 @@ pub(super) fn foreign_dhcp_rule(router: &Router) -> Option<String> {
 pub(super) fn add(bridge: &mut Table, inet: &mut Table, router: &Router, lan: &Lan) {
     let macs = enabled_ports(router).map(|port| (names::mac(port.mac), String::new()));
     bridge.set("local_macs", "type ether_addr").extend(macs);
+
     let from = format!("iifname \"{LAN}\"");
     let to = format!("oifname \"{LAN}\"");
     let mut arriving = vec![
@@ -48,12 +49,14 @@ pub(super) fn add(bridge: &mut Table, inet: &mut Table, router: &Router, lan: &L
         format!("{from} arp saddr ip {METADATA} drop"),
         format!("{from} meta mark set {FROM_LAN_MARK}"),
     ];
+
     let mut leaving =
         vec![format!("{to} ether type != {{ ip, arp }} drop"), format!("{to} arp daddr ip {METADATA} drop")];
     if !uses_foreign_dhcp(router) {
         arriving.push(format!("{from} udp sport 67 drop"));
         leaving.push(format!("{to} udp dport 67 drop"));
     }
+
     for (name, hook, rules) in [
         ("lan_prerouting", "type filter hook prerouting priority -310; policy accept;", arriving),
         ("lan_forward", "type filter hook forward priority -200; policy accept;", leaving),
@@ -62,6 +65,7 @@ pub(super) fn add(bridge: &mut Table, inet: &mut Table, router: &Router, lan: &L
     ] {
         bridge.chain(name, Chain::hooked(hook, rules));
     }
+
     close_servers(inet, lan);
 }
 
@@ -69,13 +73,16 @@ pub(super) fn add(bridge: &mut Table, inet: &mut Table, router: &Router, lan: &L
 fn close_servers(inet: &mut Table, lan: &Lan) {
     inet.set("servers", "type ipv4_addr")
         .extend(lan.servers.iter().map(|at| (at.to_string(), String::new())));
+
     let ports = lan.platform_ports.iter().map(|port| (port.to_string(), String::new()));
     inet.set("platform_ports", "type inet_service").extend(ports);
+
     let mut rules = lines(
         "ct state related accept
          ct direction reply accept
          meta l4proto { tcp, udp } th dport @platform_ports drop",
     );
+
     if !lan.reaches_servers {
         let allowed = lan.allowed.iter().filter(|allowance| allowance.to.is_ipv4());
         rules.extend(allowed.filter_map(|allowance| {
@@ -83,6 +90,7 @@ fn close_servers(inet: &mut Table, lan: &Lan) {
         }));
         rules.push("drop".into());
     }
+
     inet.chain("to_server", Chain::new(rules));
     let hook = "type filter hook forward priority filter - 10; policy accept;";
     inet.chain("lan_forward", Chain::hooked(hook, lines("ip daddr @servers jump to_server")));

@@ -86,9 +86,11 @@ impl Ruleset {
         for (name, table) in &self.0 {
             // Create the table first, because deleting a missing one fails.
             write!(text, "table {name} {{}}\ndelete table {name}\ntable {name} {{\n").expect(WRITES);
+
             for (name, set) in &table.sets {
                 writeln!(text, "  {} {name} {{ {}; }}", set.word, set.of).expect(WRITES);
             }
+
             for (name, chain) in &table.chains {
                 writeln!(text, "  chain {name} {{").expect(WRITES);
                 for line in chain.hook.iter().copied().chain(chain.rules.iter().map(String::as_str)) {
@@ -96,7 +98,9 @@ impl Ruleset {
                 }
                 text.push_str("  }\n");
             }
+
             text.push_str("}\n");
+
             // Add the elements after the chains that they jump to.
             for (set, elements) in table.sets.iter().filter(|(_, set)| !set.elements.is_empty()) {
                 let elements = braces(elements.elements.iter());
@@ -128,6 +132,7 @@ impl Table {
         let mut say = |line: String| writeln!(text, "{line}").expect(WRITES);
         let new_sets = self.sets.iter().filter(|(name, _)| !old.sets.contains_key(*name));
         new_sets.for_each(|(name, set)| say(format!("add {} {table} {name} {{ {}; }}", set.word, set.of)));
+
         let changed = self.chains.iter().filter(|(name, chain)| old.chains.get(*name) != Some(chain));
         for (name, chain) in changed.clone() {
             match old.chains.contains_key(name) {
@@ -138,9 +143,11 @@ impl Table {
                 }
             }
         }
+
         for (name, chain) in changed {
             chain.rules.iter().for_each(|rule| say(format!("add rule {table} {name} {rule}")));
         }
+
         let none = Entries::new();
         let before = |name: &String| old.sets.get(name).map_or(&none, |set| &set.elements);
         for (name, set) in &self.sets {
@@ -151,15 +158,18 @@ impl Table {
                 let keys = gone.map(|(key, _)| (key, &NOTHING));
                 say(format!("delete element {table} {name} {}", braces(keys)));
             }
+
             let mut added = new.iter().filter(|(key, rest)| old.get(*key) != Some(rest)).peekable();
             if added.peek().is_some() {
                 say(format!("add element {table} {name} {}", braces(added)));
             }
         }
+
         for name in old.chains.keys().filter(|name| !self.chains.contains_key(*name)) {
             say(format!("flush chain {table} {name}"));
             say(format!("delete chain {table} {name}"));
         }
+
         for (name, set) in old.sets.iter().filter(|(name, _)| !self.sets.contains_key(*name)) {
             say(format!("delete {} {table} {name}", set.word));
         }

@@ -113,8 +113,10 @@ fn elements(keys: impl IntoIterator<Item: ToString>) -> Entries {
 fn add_own(table: &mut Table, own: Option<&OwnFloating>) {
     table.set("own", "type ipv4_addr").extend(elements(own.map(|own| own.address)));
     table.set("own_ports", "type inet_service").extend(elements(own.iter().flat_map(|own| &own.ports)));
+
     let hook = "type filter hook prerouting priority mangle; policy accept;";
     table.chain("arrival", Chain::hooked(hook, vec!["iifname != \"lo\" ip daddr @own jump to_own".into()]));
+
     let rules = [
         "tcp dport @platform_ports drop",
         "tcp dport @own_ports accept",
@@ -137,6 +139,7 @@ fn add_tenants(table: &mut Table, tenants: &BTreeMap<ProjectId, Tenant>) {
             .filter_map(|rule| Some(format!("ip daddr {} {}accept", rule.to, protocol(rule.protocol, true)?)))
             .collect()
     };
+
     let maps: [(&str, TenantRules); 3] = [("inbound", limit), ("outbound", limit), ("allowed", allowed)];
     for (map, rules) in maps {
         let mut links = Entries::new();
@@ -171,6 +174,7 @@ fn input_rules(tunnel: &str) -> Vec<String> {
         format!("{tunnel} accept"),
         format!("udp dport {TUNNEL_PORT} drop"),
     ];
+
     // Only routers and the resolver's health check may use the resolver, even if other routes reach it.
     rules.extend(["udp", "tcp"].map(|protocol| {
         format!("iifname != \"lo\" ip daddr {TRANSIT} {protocol} dport {RESOLVER_PORT} drop")
@@ -193,6 +197,7 @@ fn from_guests() -> Vec<String> {
     rules.extend(
         ["udp", "tcp"].map(|protocol| format!("ip daddr {TRANSIT} {protocol} dport {RESOLVER_PORT} accept")),
     );
+
     // Accept traffic to the server's own floating IP. The chain `to_own` has already dropped packets to ports
     // that are not configured.
     rules.push("ip daddr @own accept".into());
@@ -212,6 +217,7 @@ fn forward_rules(opened: &BTreeSet<String>) -> Vec<String> {
         "ct state new oifname vmap @inbound".to_owned(),
         format!("iifname \"{TRANSIT_PREFIX}*\" jump to_outside"),
     ];
+
     rules.extend(opened.iter().map(|name| {
         format!("iifname \"{name}\" oifname != \"{name}\" oifname != \"{TRANSIT_PREFIX}*\" drop")
     }));

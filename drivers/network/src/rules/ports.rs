@@ -107,8 +107,10 @@ pub(super) fn add_egress(bridge: &mut Table, inet: &mut Table, router: &Router) 
         rules.extend(policy_rules(policy, &router.groups, Peer::Destination));
         chains.push((mark, jump_to(inet, "out", rules)));
     }
+
     bridge.map("egress_mark", "type ifname : mark").extend(marks);
     inet.map("from_port", "type mark : verdict").extend(chains);
+
     let hook = "type filter hook prerouting priority mangle - 10; policy accept;";
     inet.chain("egress", Chain::hooked(hook, lines("meta mark vmap @from_port")));
 }
@@ -118,12 +120,14 @@ pub(super) fn add_pairs(bridge: &mut Table, inet: &mut Table, router: &Router) {
         router.segments.values().flat_map(|segment| &segment.services).map(|service| service.address);
     let platform: Vec<IpAddr> = gateways(router).chain(services).collect();
     add_addresses(bridge, "platform", platform.iter().copied());
+
     let mut from = Vec::new();
     let mut to = Vec::new();
     for port in local_ports(router).filter(|port| !port.filter.pairs.is_empty()) {
         from.push((tap(port), jump_to(bridge, "from_pairs", from_pairs(port, &platform))));
         to.push((tap(port), jump_to(bridge, "to_pairs", to_pairs(port, router))));
     }
+
     let mut replies = Vec::new();
     let mut own = Vec::new();
     if !to.is_empty() {
@@ -132,6 +136,7 @@ pub(super) fn add_pairs(bridge: &mut Table, inet: &mut Table, router: &Router) {
         replies.extend(["ct state related", "ct direction reply"].map(|reply| format!("{reply} {pass}")));
         own.push(pass);
     }
+
     bridge.map("from_paired", "type ifname : verdict").extend(from);
     bridge.map("to_paired", "type ifname : verdict").extend(to);
     inet.chain(
@@ -151,16 +156,19 @@ fn from_pairs(port: &LocalPort, platform: &[IpAddr]) -> Vec<String> {
         format!("ip daddr {METADATA} return"),
     ];
     rules.extend(lines("ip saddr @platform4 drop\narp saddr ip @platform4 drop\nip6 saddr @platform6 drop"));
+
     let advertised = "icmpv6 type nd-neighbor-advert @th,64,128";
     let number = |address: IpAddr| match address {
         IpAddr::V4(_) => None,
         IpAddr::V6(address) => Some(format!("{:#034x}", u128::from(address))),
     };
     rules.extend(platform.iter().filter_map(|at| Some(format!("{advertised} {} drop", number(*at)?))));
+
     let sender = |mac: Mac| match port.filter.has_any_mac {
         true => format!("!= {}", names::mac(GATEWAY_MAC)),
         false => names::mac(mac),
     };
+
     let pairs = || port.filter.pairs.iter().map(|(range, mac)| (*range, sender(*mac)));
     for (range, mac) in pairs() {
         rules.push(match number(range.first()).zip(number(range.last())) {
@@ -170,6 +178,7 @@ fn from_pairs(port: &LocalPort, platform: &[IpAddr]) -> Vec<String> {
             None => format!("ether saddr {mac} arp saddr ether {mac} arp saddr ip {range} accept"),
         });
     }
+
     rules.push("icmpv6 type nd-neighbor-advert return".into());
     rules.extend(
         pairs().map(|(range, mac)| format!("ether saddr {mac} {} saddr {range} accept", family(range))),
@@ -191,10 +200,12 @@ fn to_pairs(port: &LocalPort, router: &Router) -> Vec<String> {
             false => format!("{word} daddr != {{ {} }} drop", own.join(", ")),
         });
     }
+
     rules.push(format!("meta mark {PASS_MARK} accept"));
     // Accept later fragments, which have no port numbers. The router has already reassembled the packet once,
     // and filtering its first fragment decides whether it arrives.
     rules.extend(lines("ip frag-off & 0x1fff != 0 accept\nfrag frag-off != 0 accept"));
+
     let policy = router.policies.get(port.policy).cloned().unwrap_or_default();
     rules.extend(policy_rules(&policy, &router.groups, Peer::SourceOfFrame));
     rules
@@ -207,6 +218,7 @@ pub(super) fn add_listeners(bridge: &mut Table, router: &Router) {
     let listens = |port: &&LocalPort| {
         router.lan.is_some() || port.filter.pairs.iter().any(|(range, _)| is_shared(range))
     };
+
     let mut listeners = Vec::new();
     for port in local_ports(router).filter(listens) {
         let mut rules = vec!["ether type != ip return".to_owned()];
@@ -220,10 +232,12 @@ pub(super) fn add_listeners(bridge: &mut Table, router: &Router) {
         } else {
             rules.push("ip daddr != 224.0.0.18 return".into());
         }
+
         let policy = router.policies.get(port.policy).cloned().unwrap_or_default();
         rules.extend(policy_rules(&policy, &router.groups, Peer::SourceOfFrame));
         listeners.push((tap(port), jump_to(bridge, "to_listener", rules)));
     }
+
     if !listeners.is_empty() {
         router.groups.iter().for_each(|(group, members)| add_group(bridge, *group, members));
     }
@@ -238,6 +252,7 @@ pub(super) fn unrouted_rules(router: &Router) -> Vec<String> {
         // No subnet is routed, so drop all routed traffic, including that of address pairs and static routes.
         return routed.map(|routed| format!("{routed} drop")).into();
     }
+
     let mut rules = Vec::new();
     for range in subnets.filter(|subnet| !subnet.is_routed).map(|subnet| subnet.range) {
         rules.push(format!("{} {} saddr {range} drop", routed[1], family(range)));

@@ -45,13 +45,16 @@ pub(crate) fn rules(router: &Router, mtu: u32) -> Ruleset {
     ports::add_egress(&mut bridge, &mut inet, router);
     ports::add_pairs(&mut bridge, &mut inet, router);
     ports::add_listeners(&mut bridge, router);
+
     match &router.lan {
         Some(bridged) => lan::add(&mut bridge, &mut inet, router, bridged),
         None => clamp_segments(&mut inet, mtu),
     }
+
     if !router.shared.is_empty() {
         shared::add(&mut bridge, router);
     }
+
     Ruleset([("bridge scp", bridge), ("inet scp", inet)].into())
 }
 
@@ -65,6 +68,7 @@ fn clamp_segments(inet: &mut Table, mtu: u32) {
     });
     let hook = "type filter hook prerouting priority mangle + 10; policy accept;";
     inet.chain("clamp", Chain::hooked(hook, rules.to_vec()));
+
     let hook = "type filter hook output priority mangle + 10; policy accept;";
     inet.chain("clamp_own", Chain::hooked(hook, rules.into()));
 }
@@ -90,14 +94,17 @@ fn guard(ports: &[&LocalPort]) -> Table {
     ] {
         table.set(name, of);
     }
+
     let mut add = |set: &str, element: String| {
         let set = table.sets.get_mut(set).expect("all sets were made above");
         set.elements.insert(element, String::new());
     };
+
     for port in ports {
         let tap = format!("\"{}\"", names::tap(port.id));
         let mac = names::mac(port.mac);
         add("port_mac", format!("{tap} . {mac}"));
+
         for address in addresses(port) {
             match address {
                 IpAddr::V4(address) => {
@@ -112,10 +119,12 @@ fn guard(ports: &[&LocalPort]) -> Table {
             }
         }
     }
+
     // Run before br_netfilter and anything else that inspects a frame.
     let from = "type filter hook prerouting priority -300; policy accept;";
     table.chain("prerouting", Chain::hooked(from, lines("iifname \"p-*\" jump from_guest")));
     table.chain("from_guest", Chain::new(lines(FROM_GUEST)));
+
     let to = "type filter hook postrouting priority 0; policy accept;";
     table.chain("postrouting", Chain::hooked(to, lines("oifname \"p-*\" jump to_guest")));
     table.chain("to_guest", Chain::new(lines(TO_GUEST)));
@@ -163,6 +172,7 @@ fn filter(router: &Router, ports: &[&LocalPort]) -> Table {
     }
     table.map("to_port4", "type ipv4_addr : verdict");
     table.map("to_port6", "type ipv6_addr : verdict");
+
     for port in ports {
         let policy = router.policies.get(port.policy).cloned().unwrap_or_default();
         let rules = policy_rules(&policy, &router.groups, Peer::Source);
@@ -174,12 +184,14 @@ fn filter(router: &Router, ports: &[&LocalPort]) -> Table {
         }
         table.chain(&chain, Chain::new(rules));
     }
+
     let subnets = router.segments.values().flat_map(|segment| &segment.subnets);
     let inside = subnets.map(|subnet| subnet.range).chain(router.inner_ranges.iter().copied());
     let inside = ports::outermost(inside.filter(|range| range.is_ipv4()));
     let inside = inside.into_iter().map(|range| (range.to_string(), String::new()));
     table.set("inside", "type ipv4_addr; flags interval").extend(inside);
     translate(&mut table, &router.floating);
+
     let arrival = "type filter hook prerouting priority mangle; policy accept;";
     let arrived = match &router.entrance {
         Some(entrance) => answer_through(&mut table, entrance),
@@ -190,14 +202,17 @@ fn filter(router: &Router, ports: &[&LocalPort]) -> Table {
         None => vec![format!("{FROM_ENTRANCE} drop")],
     };
     table.chain("entrance", Chain::hooked(arrival, arrived));
+
     let forward = "type filter hook forward priority filter; policy accept;";
     table.chain("forward", Chain::hooked(forward, forward_rules(router)));
+
     let input = "type filter hook input priority filter; policy drop;";
     let mut asked = lines(INPUT);
     asked.push(format!("iifname \"br*\" ip daddr {METADATA} tcp dport 80 accept"));
     asked.push(format!(
         "iifname \"{OUTSIDE}\" ip saddr {TRANSIT} ip daddr {TRANSIT} udp dport {PROBE_PORT} accept"
     ));
+
     let services = router.segments.values().flat_map(|segment| &segment.services);
     asked.extend(services.flat_map(service_rules));
     table.chain("input", Chain::hooked(input, asked));
@@ -208,6 +223,7 @@ fn service_rules(service: &Service) -> impl Iterator<Item = String> {
     let Service { address, first_port, last_port, outside } = service;
     let family = if address.is_ipv4() { "ip" } else { "ip6" };
     let meant = format!("{family} daddr {address} tcp dport {first_port}-{last_port} accept");
+
     // Require destination NAT for external clients, because they always arrive through a floating IP.
     let ranges = outside.iter().filter(|range| range.is_ipv4() == address.is_ipv4());
     let admitted = ranges
@@ -225,14 +241,17 @@ fn forward_rules(router: &Router) -> Vec<String> {
     rules.extend(ports::unrouted_rules(router));
     rules.extend(lan::foreign_dhcp_rule(router));
     rules.extend(lines(FORWARD));
+
     // Accept the remaining traffic to floating IPs. It is forwarded to a port on another node, which applies the ingress rules.
     rules.push(format!("iifname \"{OUTSIDE}\" ct status dnat accept"));
     // The remaining traffic matches no port on any node. It may only go to the outside, so drop it if it came from there.
     rules.push(format!("iifname \"{OUTSIDE}\" drop"));
     rules.push(format!("ip daddr {TRANSIT} drop"));
+
     if !router.has_way_out {
         rules.push(format!("oifname \"{OUTSIDE}\" ip saddr != @ways_out drop"));
     }
+
     rules
 }
 
@@ -307,6 +326,7 @@ pub(super) fn policy_rules(
         let is_ipv4 = family == IpFamily::V4;
         (is_ipv4, format!("{} @{}", peer.field(family), group_set(group, is_ipv4)))
     };
+
     let allowed = policy.rules.iter().flat_map(|rule| {
         let peers = match rule.from {
             Source::Range(range) => vec![(range.is_ipv4(), peer.in_range(range))],
@@ -328,6 +348,7 @@ pub(super) fn protocol(protocol: Protocol, is_ipv4: bool) -> Option<String> {
         Ordering::Equal => Some(format!("{name} dport {first} ")),
         Ordering::Greater => None,
     };
+
     match protocol {
         Protocol::Any => Some(String::new()),
         Protocol::Tcp { first, last } => ports("tcp", first, last),
@@ -356,6 +377,7 @@ fn answer_through(table: &mut Table, entrance: &Entrance) -> Vec<String> {
     for (set, _) in ANSWERS {
         table.set(set, "type ipv4_addr . inet_service");
     }
+
     for (protocol, address, port) in &entrance.ports {
         let set = match protocol {
             ForwardProtocol::Tcp => "answers_tcp",
@@ -364,6 +386,7 @@ fn answer_through(table: &mut Table, entrance: &Entrance) -> Vec<String> {
         let set = table.sets.get_mut(set).expect("both sets were made above");
         set.elements.insert(format!("{address} . {port}"), String::new());
     }
+
     let mark = format!("ct mark set {ENTRANCE_MARK}");
     let mut rules = vec![format!("{FROM_ENTRANCE} ct direction original {mark}")];
     rules.extend(ANSWERS.map(|(set, port)| {
@@ -390,9 +413,11 @@ fn translate(table: &mut Table, floating: &[Floating]) {
     table.set("ways_out", "type ipv4_addr");
     table.set("own", "type ipv4_addr . ipv4_addr");
     table.map("own_out", "type ipv4_addr . ipv4_addr : ipv4_addr");
+
     for (map, _) in INTO.into_iter().chain(BACK) {
         table.map(map, "type ipv4_addr . inet_service : ipv4_addr . inet_service");
     }
+
     let mut add = |map: &str, key: String, to: String| {
         table.sets.get_mut(map).expect("all maps were made above").elements.insert(key, to);
     };
@@ -410,10 +435,12 @@ fn translate(table: &mut Table, floating: &[Floating]) {
                         ForwardProtocol::Tcp => ("in_tcp", "out_tcp"),
                         ForwardProtocol::Udp => ("in_udp", "out_udp"),
                     };
+
                     let outside = format!("{address} . {}", forward.port);
                     let inside = format!("{} . {}", forward.to, forward.to_port);
                     add(into, outside.clone(), inside.clone());
                     add(back, inside, outside);
+
                     let own = format!("{} . {address}", forward.to);
                     add("own", own.clone(), String::new());
                     add("own_out", own, address.to_string());
@@ -421,13 +448,16 @@ fn translate(table: &mut Table, floating: &[Floating]) {
             }
         }
     }
+
     let mut into = lines("ip saddr . ip daddr @own accept\ndnat ip to ip daddr map @in");
     into.extend(INTO.map(|(map, port)| format!("dnat ip to ip daddr . {port} map @{map}")));
     table
         .chain("prerouting", Chain::hooked("type nat hook prerouting priority dstnat; policy accept;", into));
+
     let mut back = lines("snat ip to ip saddr map @out\nsnat ip to ip saddr . ip daddr map @own_out");
     back.extend(BACK.map(|(map, port)| format!("snat ip to ip saddr . {port} map @{map}")));
     back.push("masquerade".into());
+
     let back = back.into_iter().map(|rule| format!("oifname \"{OUTSIDE}\" {rule}"));
     let hook = "type nat hook postrouting priority srcnat; policy accept;";
     table.chain("postrouting", Chain::hooked(hook, back.collect()));

@@ -25,6 +25,7 @@ pub(super) fn add(bridge: &mut Table, router: &Router) {
     bridge
         .set("shared", "type ipv4_addr")
         .extend(router.shared.iter().map(|at| (at.to_string(), String::new())));
+
     let gateway = names::mac(GATEWAY_MAC);
     let reply = "arp operation reply arp saddr ip @shared";
     let replies = vec![
@@ -33,9 +34,11 @@ pub(super) fn add(bridge: &mut Table, router: &Router) {
             "iifname \"vx*\" {reply} arp daddr ether {gateway} ether daddr set {gateway} meta pkttype set host"
         ),
     ];
+
     let hook = "type filter hook prerouting priority -290; policy accept;";
     bridge.chain("shared_replies", Chain::hooked(hook, replies));
     bridge.chain("to_all_nodes", Chain::new(lines(TO_ALL_NODES)));
+
     let hook = "type filter hook postrouting priority -10; policy accept;";
     bridge
         .chain("flooding", Chain::hooked(hook, vec![format!("oifname \"vx*\" {TO_ALL} jump to_all_nodes")]));

@@ -96,6 +96,7 @@ impl Lab {
         ip(&format!("-n {network} link set {link} master br0 up"));
         guest.ip(&format!("address add {address} dev eth0"));
         guest.ip("link set eth0 up");
+
         // Wait until the bridge port forwards. The kernel enables it in the background, and a lost ARP
         // request is repeated only after a second.
         let switch = self.switch();
@@ -222,6 +223,7 @@ impl Node {
             .on_thread_start(move || enter(&network, &mounts).expect("root may enter"))
             .build()
             .expect("a runtime starts");
+
         let address: IpAddr = address.parse().expect("servers have addresses");
         let config = Config {
             dir: PathBuf::from("/var/lib/scp/network"),
@@ -366,6 +368,7 @@ impl Guest {
         let script = dir.path().join("told");
         std::fs::write(&script, "#!/bin/sh\n[ \"$1\" = bound ] && env\nexit 0\n").expect("is written");
         std::fs::set_permissions(&script, PermissionsExt::from_mode(0o755)).expect("can be run");
+
         let ask = format!(
             "busybox udhcpc -i eth0 -f -q -n -t 3 -T 1 -O mtu -O staticroutes -s {}",
             script.display()
@@ -380,6 +383,7 @@ impl Guest {
             let address: IpAddr = address.parse().expect("an address");
             guest.inside(|| UdpSocket::bind((address, 0)).expect("the guest has the address"))
         };
+
         let (from, to) = (socket(self, own), socket(other, address));
         to.set_read_timeout(Some(ANSWER_WITHIN)).expect("a limit above zero");
         from.send_to(b"a", to.local_addr().expect("is bound")).expect("leaves the guest");
@@ -423,6 +427,7 @@ impl Pings {
     pub fn begin(guest: &Guest, to: &str) -> Self {
         // Resolve ARP first. Pings that wait for it are answered in one burst, which can overflow the small buffer of `ping`.
         until(&format!("{to} answers {}", guest.name), || guest.pings(to));
+
         let mut command = guest.command(&format!("busybox ping -i 0.02 {to}"));
         let mut child = command.stdout(Stdio::piped()).spawn().expect("busybox is installed");
         let (heard, said) =

@@ -24,6 +24,7 @@ impl Lab {
         ] {
             self.on_server(node, command);
         }
+
         if is_userspace() {
             self.move_address_to_bridge(node);
         }
@@ -36,6 +37,7 @@ impl Lab {
             node,
             "ovs-vsctl add-br br-phy -- set bridge br-phy datapath_type=netdev -- add-port br-phy eth0",
         );
+
         for words in [
             "address flush dev eth0",
             "link set eth0 arp off",
@@ -44,6 +46,7 @@ impl Lab {
         ] {
             self.ip(node, words);
         }
+
         // Turn off offloading at the switch, so that frames have checksums and fit the MTU, as on a real cable.
         self.switch().says(&format!("ethtool -K n{} tx off", node + 1));
         self.greet_servers(node);
@@ -67,6 +70,7 @@ impl Lab {
     pub fn crash_ovs(&self, node: usize) {
         let pid = self.on_server(node, "cat /run/openvswitch/ovs-vswitchd.pid");
         self.on_server(node, &format!("kill -9 {}", pid.trim()));
+
         // Retry the start, because the killed daemon holds the lock on its pid file until its last thread exits.
         let server = &self.servers.servers[node];
         until("ovs-vswitchd starts again", || {

@@ -184,6 +184,7 @@ impl Tenants {
                 || self.service.is_some()
                 || self.ports.iter().any(|port| port.node == node && self.network(port).router == router)
         };
+
         let routers: BTreeSet<u32> = self.networks.iter().map(|network| network.router).collect();
         let routers = routers.iter().copied().filter(|router| is_here(*router));
         let tenant = |router: u32| Tenant {
@@ -191,6 +192,7 @@ impl Tenants {
             allowed: self.allowed.get(&router).cloned().unwrap_or_default(),
             connections_max: self.connections_max.unwrap_or(CONNECTIONS_MAX),
         };
+
         let others = servers.iter().enumerate().filter(|(place, _)| *place != node);
         NodeNetwork {
             tenants: routers
@@ -245,6 +247,7 @@ impl Tenants {
         let policy = |port: &Port| Policy { rules: port.rules.iter().copied().collect() };
         let policies: BTreeSet<Policy> = ports.iter().map(|port| policy(port)).collect();
         let policies: Vec<_> = policies.into_iter().collect();
+
         let mut segments: BTreeMap<NetNumber, Segment> = BTreeMap::new();
         for network in self.networks.iter().filter(|network| network.router == number) {
             let subnet = |is_ipv4| Subnet {
@@ -257,6 +260,7 @@ impl Tenants {
             segment.subnets.retain(|it| it.range.is_ipv4() || !self.bridged.contains(&number));
             segments.insert(NetNumber(network.number), segment);
         }
+
         for port in &ports {
             let segment = segments.get_mut(&NetNumber(port.network)).expect("ports are in networks");
             let addresses = self.all_addresses(port);
@@ -266,6 +270,7 @@ impl Tenants {
                 segment.elsewhere.extend(self.paired(port, node));
                 continue;
             }
+
             segment.here.push(LocalPort {
                 id: port.id(),
                 vm: (!port.is_instance).then(|| VmId::from_u128(port.id().0.as_u128())),
@@ -276,10 +281,12 @@ impl Tenants {
                 filter: port.filter.clone(),
             });
         }
+
         let name = |port: &&Port| DnsName {
             name: Name::new(port.name).expect("a name"),
             addresses: self.all_addresses(port),
         };
+
         Router {
             segments,
             has_way_out: !self.closed.contains(&number),

@@ -86,14 +86,18 @@ fn tunnels_between_ipv6_servers_are_encrypted_too() {
         lab.ip(node, &format!("address add {address}/64 dev eth0 nodad"));
         lab.nodes[node].move_to(address.parse().expect("an address"));
     }
+
     lab.start_ovs(0);
     lab.select_ovs(0, Some(OvsOptions::default()));
     apply(&lab, &tenants, Off);
+
     let guests = lab.guests(&tenants);
     let (a, b) = (&guests["a"], &guests["b"]);
     assert!(is_readable(&lab, a, b));
+
     apply(&lab, &tenants, On);
     assert!(!is_readable(&lab, a, b));
+
     transfer(a, b, "10.0.0.12");
     until("DHCP announces the new MTU", || a.dhcp().contains(&"mtu=1350".to_owned()));
 }

@@ -56,6 +56,7 @@ impl<'a> End<'a> {
         let tunnels = Tunnels::from([(LINK.into(), Tunnel { router: ROUTER, id, local: node.address })]);
         let (layer, ordered) = (self.layer.clone(), tunnels.clone());
         node.run(move |_| async move { layer.create(&ordered).expect("the link is created") });
+
         let ip = |words: String| self.lab.in_router(self.node, ROUTER.0, &format!("ip {words}"));
         ip(format!("link set dev {LINK} address {} up", mac(self.node)));
         ip(format!("address add 10.9.0.{}/24 dev {LINK}", self.node + 1));

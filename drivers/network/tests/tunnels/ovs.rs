@@ -55,12 +55,14 @@ fn a_round_waits_only_once_for_a_hung_ovs() {
     let (lab, tenants, guests) = start();
     let pid = lab.on_server(0, "cat /run/openvswitch/ovs-vswitchd.pid");
     lab.on_server(0, &format!("kill -STOP {}", pid.trim()));
+
     let started = scp_servers::now();
     let outcome = apply_order(&lab, 0, order(&lab, 0, &tenants, Off));
     let waited = started.elapsed();
     lab.on_server(0, &format!("kill -CONT {}", pid.trim()));
     assert!(outcome.expect_err("it hangs").contains("lacks an Open vSwitch that runs and answers"));
     assert!(waited < Duration::from_secs(30), "{waited:?}");
+
     apply(&lab, &tenants, Off);
     until("traffic passes again", || works(&guests));
 }
@@ -92,6 +94,7 @@ fn ovs_accepts_vxlan_from_members_only() {
     ] {
         stranger.ip(words);
     }
+
     assert!(!delivers(&stranger, &guests["a"], "10.0.0.11"));
     let mut joined = order(&lab, 0, &tenants, Off);
     joined.members.insert([10, 77, 0, 99].into());

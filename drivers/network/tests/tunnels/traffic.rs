@@ -76,6 +76,7 @@ pub fn capture(at: &Guest, work: impl FnOnce()) -> Vec<u8> {
     rustix::net::sockopt::set_socket_recv_buffer_size_force(&packets, 64 << 20).expect("root may");
     work();
     packets.set_read_timeout(Some(Duration::from_millis(100))).expect("above zero");
+
     let (mut frames, mut frame) = (Vec::new(), vec![0; 1 << 16]);
     while let Ok(length) = packets.recv(&mut frame) {
         frames.extend(&frame[..length]);

@@ -33,6 +33,7 @@ impl<'a> Record<'a> {
             }
             zone = parent;
         }
+
         Err(io::Error::other(format!(
             "the DNS server {} has no zone for {host}; --acme-dns-server must name the zone's primary server",
             server.host
@@ -48,12 +49,14 @@ impl<'a> Record<'a> {
                 "the DNS server accepted {name} but does not serve it; check that name for a CNAME, a delegation or another view"
             )));
         }
+
         let started_at = Instant::now();
         for secondary in self.on_primary(&self.zone, "NS").await? {
             let addresses = self.on_primary(&secondary, "A").await?;
             if addresses.contains(&self.server.host) || secondary.trim_end_matches('.') == self.server.host {
                 continue;
             }
+
             loop {
                 match query(addresses.first().unwrap_or(&secondary), DNS_PORT, name, "TXT")
                     .await
@@ -73,6 +76,7 @@ impl<'a> Record<'a> {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
+
         Ok(())
     }
 
@@ -90,16 +94,20 @@ impl<'a> Record<'a> {
             "server {host} {port}\nkey {} {}\nzone {}\ncheck-names no\n{changes}\nsend\n",
             key.id, key.secret, self.zone
         );
+
         let mut command = Command::new("nsupdate");
         command.args(["-v", "-t", "15"]).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
+
         let mut child = command.kill_on_drop(true).spawn().map_err(explain_missing)?;
         if let Some(mut input) = child.stdin.take() {
             input.write_all(script.as_bytes()).await?;
         }
+
         let output = program::wait(child, PROGRAM_LIMIT).await?;
         if output.status.success() {
             return Ok(());
         }
+
         // Mask the secret, because nsupdate quotes a key that it cannot use.
         let message = String::from_utf8_lossy(&output.stderr).replace(&key.secret, "***");
         let advice = match () {
@@ -108,6 +116,7 @@ impl<'a> Record<'a> {
             () if message.contains("REFUSED") => "allow the key to update TXT records of that name",
             () => "check --acme-dns-server, which every server must reach by TCP",
         };
+
         let cause = message.lines().last().unwrap_or_default().trim_start_matches("; ");
         Err(io::Error::other(format!("cannot update {} at {host}: {cause}; {advice}", self.name)))
     }
@@ -120,12 +129,14 @@ async fn query(server: &str, port: u16, name: &str, kind: &str) -> io::Result<Op
     command.args(["-r", "+noall", "+comments", "+answer", "+norecurse", "+time=3", "+tries=2", "-p"]);
     command.arg(port.to_string()).arg(format!("@{server}")).args(["-q", name, "-t", kind]);
     command.env("IDN_DISABLE", "1").kill_on_drop(true);
+
     let output = program::output(&mut command, PROGRAM_LIMIT).await.map_err(explain_missing)?;
     if !output.status.success() {
         return Err(io::Error::other(format!(
             "the DNS server {server} does not answer at UDP port {port}; check --acme-dns-server and the firewall"
         )));
     }
+
     let text = String::from_utf8_lossy(&output.stdout);
     let values = text.lines().filter_map(|line| match line.split_whitespace().collect::<Vec<_>>()[..] {
         [owner, _, "IN", found, value, ..] if found == kind && owner.eq_ignore_ascii_case(name) => {

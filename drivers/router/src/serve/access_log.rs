@@ -161,6 +161,7 @@ fn append(dir: &Path, lines: &mut &[u8]) -> io::Result<()> {
             fs::rename(&path, dir.join("router.log.1"))?;
         }
     }
+
     Ok(())
 }
 

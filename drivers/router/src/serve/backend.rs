@@ -146,6 +146,7 @@ impl Backend {
             socket.set_nodelay(true)?;
             Ok(Box::new(socket.connect(self.address).await?))
         };
+
         let result = timeout(patience, self.while_member(connect)).await;
         result.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
     }
@@ -154,6 +155,7 @@ impl Backend {
         let mut condition = lock(&self.condition);
         // Reset the counter, so that earlier failed checks do not count towards the recovery.
         condition.contradictions = 0;
+
         let before = std::mem::replace(&mut condition.health, Health::Unhealthy);
         drop(condition);
         if before != Health::Unhealthy && !self.removed.is_cancelled() {

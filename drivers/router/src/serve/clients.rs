@@ -76,6 +76,7 @@ impl Clients {
             counts.refused += 1;
             return None;
         }
+
         counts.total += 1;
         counts.by_client.insert(client, of_client + 1);
         Some(Permit { clients: self.clone(), client, client_max, project: Mutex::default() })

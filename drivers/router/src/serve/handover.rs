@@ -63,9 +63,11 @@ pub(super) async fn inherit(server: &Arc<Server>) -> Option<Predecessor> {
         }
         server.configure(json).await
     };
+
     if let Err(error) = timeout(TAKEOVER_TIMEOUT, receive).await.unwrap_or_else(|late| Err(late.into())) {
         tracing::warn!(%error, "cannot take over from the previous router; its ports are bound again");
     }
+
     Some(Predecessor(stream))
 }
 
@@ -76,8 +78,10 @@ pub(super) async fn hand_over(server: &Arc<Server>, mut stream: UnixStream) -> i
         endpoint: endpoint.clone(),
         namespace_id: bound.namespace_id,
     };
+
     control::write_message(&mut stream, &server.table().json).await?;
     control::send(&mut stream, &bound.iter().map(offer).collect::<Vec<_>>()).await?;
+
     for (_, bound) in bound {
         send_descriptor(&stream, bound.socket.as_fd()).await?;
     }
@@ -91,6 +95,7 @@ pub(super) async fn hand_over(server: &Arc<Server>, mut stream: UnixStream) -> i
 pub(super) async fn drain(server: &Arc<Server>) {
     server.retired.cancelled().await;
     server.connections.close();
+
     let follow = async {
         loop {
             if let Err(error) = follow(server).await {
@@ -99,11 +104,13 @@ pub(super) async fn drain(server: &Arc<Server>) {
             sleep(RECONNECT_DELAY).await;
         }
     };
+
     let drained = async {
         // Wait a moment, because connections may still be queued at the replaced Unix socket.
         sleep(RECONNECT_DELAY).await;
         server.connections.wait().await;
     };
+
     tokio::select! {
         _ = timeout(server.settings.limits.drain_time, drained) => {}
         () = follow => {}
@@ -126,6 +133,7 @@ pub(super) async fn publish(server: &Server, mut stream: UnixStream) -> io::Resu
             control::write_message(&mut stream, &table.json).await?;
         }
         drop(table);
+
         tokio::select! {
             _ = tables.changed() => {}
             _ = stream.read_u8() => return Ok(()),

@@ -36,6 +36,7 @@ pub(super) async fn run(server: &Arc<Server>) {
             if std::mem::take(&mut usage.is_used) || pool.backends().any(|backend| backend.active() > 0) {
                 usage.used_at = Some(now);
             }
+
             let checked_at = usage.checked_at;
             let is_in_use = usage.used_at.is_some_and(|at| now - at < IN_USE);
             drop(usage);
@@ -49,6 +50,7 @@ pub(super) async fn run(server: &Arc<Server>) {
                 unused.push((checked_at, pool));
             }
         }
+
         unused.sort_unstable_by_key(|(checked_at, _)| *checked_at);
         unused.iter().take(UNUSED_PER_TICK).for_each(|(_, pool)| check_pool(server, pool, now));
     }
@@ -56,6 +58,7 @@ pub(super) async fn run(server: &Arc<Server>) {
 
 fn check_pool(server: &Arc<Server>, pool: &Arc<Pool>, now: Instant) {
     lock(&pool.usage).checked_at = Some(now);
+
     // A migrating guest pauses. It must not count as unhealthy afterwards, when the next member migrates.
     let is_checked = |member: &&Member| !member.is_draining && !pool.migrating.contains(&member.backend.id);
     for member in pool.members.iter().filter(is_checked) {
@@ -76,8 +79,10 @@ async fn check_backend(server: Arc<Server>, pool: Arc<Pool>, backend: Arc<Backen
     if let Some(monitor) = &pool.monitor {
         return count(&backend, monitor, result);
     }
+
     let mut condition = lock(&backend.condition);
     condition.is_being_checked = false;
+
     let was_slow = std::mem::replace(&mut condition.was_slow, matches!(result, Ok(Outcome::Slow)));
     let error = match result {
         Ok(Outcome::Passed) => return condition.health = Health::Healthy,
@@ -87,6 +92,7 @@ async fn check_backend(server: Arc<Server>, pool: Arc<Pool>, backend: Arc<Backen
         Ok(Outcome::Slow) => io::Error::other("two health checks got no response in time"),
         Err(error) => error,
     };
+
     drop(condition);
     backend.fail(&error);
 }
@@ -99,14 +105,17 @@ fn count(backend: &Backend, monitor: &Monitor, result: io::Result<Outcome>) {
         Ok(Outcome::Slow) => Some(io::Error::other("the health check got no response in time")),
         Err(error) => Some(error),
     };
+
     let (found, needed) =
         if error.is_none() { (Health::Healthy, monitor.rise) } else { (Health::Unhealthy, monitor.fall) };
     let mut condition = lock(&backend.condition);
     condition.is_being_checked = false;
     condition.contradictions = if condition.health == found { 0 } else { condition.contradictions + 1 };
+
     if condition.contradictions < needed && condition.health != Health::default() {
         return;
     }
+
     condition.contradictions = 0;
     let Some(error) = error else { return condition.health = Health::Healthy };
     drop(condition);
@@ -124,10 +133,12 @@ async fn probe(server: &Server, pool: &Pool, backend: &Arc<Backend>) -> io::Resu
     let (Check::Responds { host, path } | Check::Succeeds { host, path }) = &pool.check else {
         return Ok(Outcome::Passed);
     };
+
     let is_stalled = lock(&backend.condition).awaited_since.is_some_and(|at| at.elapsed() >= INTERVAL);
     if matches!(pool.check, Check::Responds { .. }) && !is_stalled {
         return Ok(Outcome::Passed);
     }
+
     let request = Request::get(if path.is_empty() { "/" } else { path })
         .header(header::HOST, if host.is_empty() { backend.address.to_string() } else { host.clone() })
         .header(header::USER_AGENT, "scp-router-health-check")
@@ -139,11 +150,14 @@ async fn probe(server: &Server, pool: &Pool, backend: &Arc<Backend>) -> io::Resu
         let mut sender = upstream::handshake(server, backend, stream, pool.has_inner_tls, false).await?;
         sender.send_request(request).await.map_err(io::Error::other)
     };
+
     let Ok(response) = timeout(limit.unwrap_or(RESPONSE_TIMEOUT), exchange).await else {
         return Ok(Outcome::Slow);
     };
+
     let status = response?.status();
     lock(&backend.condition).awaited_since = None;
+
     let is_expected = match pool.monitor.as_ref().and_then(Monitor::status_ranges) {
         Some(ranges) => ranges.iter().any(|range| range.contains(&status.as_u16())),
         None => status.is_success() || status.is_redirection(),
@@ -151,5 +165,6 @@ async fn probe(server: &Server, pool: &Pool, backend: &Arc<Backend>) -> io::Resu
     if matches!(pool.check, Check::Succeeds { .. }) && !is_expected {
         return Err(io::Error::other(format!("the health check got the status {status}")));
     }
+
     Ok(Outcome::Passed)
 }

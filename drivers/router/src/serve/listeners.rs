@@ -104,6 +104,7 @@ impl Listeners {
                 };
             }
         }
+
         let is_stale = |(endpoint, listener): &(&Endpoint, &Listener)| {
             wanted.get(endpoint) != Some(&listener.bound.namespace_id)
         };
@@ -114,17 +115,21 @@ impl Listeners {
                 let _ = task.await;
             }
         }
+
         let mut inherited = std::mem::take(&mut self.inherited);
         inherited.retain(|endpoint, bound| wanted.get(endpoint) == Some(&bound.namespace_id));
         self.problems.clear();
+
         for (endpoint, namespace_id) in wanted {
             if self.open.contains_key(endpoint) {
                 continue;
             }
+
             let socket = match inherited.remove(endpoint) {
                 Some(bound) => Ok(bound.socket),
                 None => bind(server, endpoint).await.map(Arc::new),
             };
+
             match socket {
                 Ok(socket) => {
                     let task = tokio::spawn(accept(server.clone(), endpoint.clone(), socket.clone()));
@@ -145,6 +150,7 @@ fn describe(endpoint: &Endpoint, error: &io::Error) -> String {
     if error.kind() != io::ErrorKind::AddrInUse {
         return format!("the router cannot listen on {endpoint}: {error}");
     }
+
     let namespace = endpoint.namespace.as_ref().map(|name| format!(" -N {name}")).unwrap_or_default();
     let port = endpoint.address.port();
     format!(
@@ -155,6 +161,7 @@ fn describe(endpoint: &Endpoint, error: &io::Error) -> String {
 async fn bind(server: &Server, endpoint: &Endpoint) -> io::Result<TcpListener> {
     let socket = server.sockets.create(endpoint.namespace.as_deref(), endpoint.address).await?;
     socket.set_reuseaddr(true)?;
+
     // Allow binding an address that is not local yet, because a floating IP is bound before it moves here.
     if endpoint.address.is_ipv4() {
         sockopt::set_ip_freebind(&socket, true)?;
@@ -163,6 +170,7 @@ async fn bind(server: &Server, endpoint: &Endpoint) -> io::Result<TcpListener> {
         // Listen on IPv6 only, because IPv4 has its own socket, which a router of release 0.3 hands over.
         sockopt::set_ipv6_v6only(&socket, true)?;
     }
+
     // Accepted sockets inherit these options. Keepalive probes detect a client that has vanished.
     socket.set_nodelay(true)?;
     socket.set_keepalive(true)?;
@@ -178,8 +186,10 @@ async fn accept(server: Arc<Server>, endpoint: Endpoint, socket: Arc<TcpListener
             sleep(ACCEPT_RETRY_DELAY).await;
             continue;
         };
+
         let address = from.ip().to_canonical();
         let runtime = server.workers.choose();
+
         // Enter the chosen worker's runtime, so that the stream is registered there and its task runs there.
         let _entered = runtime.enter();
         let Ok(stream) = stream.into_std().and_then(TcpStream::from_std) else { continue };

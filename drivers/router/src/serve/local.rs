@@ -32,6 +32,7 @@ pub(super) async fn accept(server: &Arc<Server>, listener: UnixListener) {
             sleep(ACCEPT_RETRY_DELAY).await;
             continue;
         };
+
         let served = serve(server.clone(), stream);
         tokio::spawn(async {
             if let Err(error) = served.await {

@@ -82,6 +82,7 @@ pub(crate) async fn run(settings: Settings) -> io::Result<()> {
     if let Some(predecessor) = predecessor {
         predecessor.retire().await;
     }
+
     // Run these loops in the main task, so that a panic in any of them ends the process, which is then
     // restarted.
     tokio::select! {
@@ -91,6 +92,7 @@ pub(crate) async fn run(settings: Settings) -> io::Result<()> {
         () = server.log.run() => {}
         () = handover::drain(&server) => {}
     }
+
     let _ = timeout(Duration::from_secs(1), server.log.flush()).await;
     Ok(())
 }
@@ -123,6 +125,7 @@ impl Server {
         let mut listeners = self.listeners.lock().await;
         let server = self.clone();
         let old = self.table();
+
         // Use a blocking thread, because parsing many keys takes a while.
         let build = tokio::task::spawn_blocking(move || Table::build(json, &old, &server.settings));
         let table = Arc::new(build.await??);

@@ -87,6 +87,7 @@ impl Pool {
                 .then(|| format!("{STICKY_COOKIE_PREFIX}{}", &digest(name.as_bytes())[..8])),
             usage: before.map(|pool| pool.usage.clone()).unwrap_or_default(),
         };
+
         let is_same = |before: &Self| {
             before.check == pool.check
                 && before.backends().map(Arc::as_ptr).eq(pool.backends().map(Arc::as_ptr))
@@ -94,6 +95,7 @@ impl Pool {
         if !before.is_some_and(is_same) {
             lock(&pool.usage).checked_at = None;
         }
+
         pool
     }
 
@@ -110,11 +112,13 @@ impl Pool {
             usage.turn = usage.turn.wrapping_add(1);
             usage.turn
         };
+
         let candidates = || {
             let serving =
                 self.members.iter().filter(|member| !member.is_draining).map(|member| &member.backend);
             serving.filter(|backend| !tried.iter().any(|other| Arc::ptr_eq(other, backend)))
         };
+
         let is_usable = |backend: &&Arc<Backend>| backend.health() != Health::Unhealthy;
         let usable = candidates().filter(is_usable).count();
         let eligible = || candidates().filter(|backend| usable == 0 || is_usable(backend));
@@ -124,6 +128,7 @@ impl Pool {
         let backend = rotated.min_by_key(|backend| {
             (self.migrating.contains(&backend.id), sticky != Some(&backend.cookie), load(backend))
         });
+
         // Fall back to any candidate, because another thread may have marked all eligible backends as unhealthy meanwhile.
         let backend = backend.or_else(|| candidates().next())?;
         let is_last = usable == 1 || candidates().count() == 1;

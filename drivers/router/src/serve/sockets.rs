@@ -39,6 +39,7 @@ impl Sockets {
                 Err(rustix::io::Errno::INVAL) => return Err(io::ErrorKind::NotFound.into()),
                 entered => entered?,
             }
+
             let socket = create();
             // Return to our own namespace. Staying in the other one would keep it and its devices alive after its deletion.
             enter(home)?;

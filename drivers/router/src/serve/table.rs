@@ -68,20 +68,24 @@ impl Table {
         table.certificates =
             Certificates::build(&routing.certificates, &old.certificates, &mut table.problems);
         table.challenges = routing.challenges;
+
         for (name, pool) in routing.pools {
             table.add_pool(name, pool, old, settings);
         }
         (table.login_host, table.trusted_proxies) = (routing.login_host, routing.trusted_proxies);
         table.disabled_accounts = routing.disabled_accounts;
+
         let mut restricted_pools = BTreeMap::new();
         for routing::RestrictedSite { owner, pool, access } in routing.restricted {
             table.restricted.insert(owner, Arc::new(access));
             restricted_pools.insert(owner, pool);
         }
+
         for route in routing.routes {
             let routing::HttpRoute { host, path, pool, allows_http, owner } = route;
             let access = table.restricted.get(&owner).cloned();
             let pool = restricted_pools.get(&owner).unwrap_or(&pool);
+
             // Forbid plain HTTP for a site that requires a login, because its session cookie needs HTTPS.
             let allows_http = allows_http && access.as_ref().is_none_or(|access| access.groups.is_empty());
             let path = path.trim_end_matches('/').to_owned();
@@ -90,6 +94,7 @@ impl Table {
             let at = routes.partition_point(|other| other.path.len() >= path.len());
             routes.insert(at, Arc::new(Route { host, path, pool, allows_http, owner, access }));
         }
+
         Ok(table)
     }
 
@@ -125,20 +130,24 @@ impl Table {
             let everywhere = address.filter(|address| address.ip() == Ipv4Addr::UNSPECIFIED);
             everywhere.map(|address| SocketAddr::from((Ipv6Addr::UNSPECIFIED, address.port())))
         };
+
         let web = [
             (routing.http, Scheme::Http),
             (routing.https, Scheme::Https),
             (in_ipv6(routing.http), Scheme::Http),
             (in_ipv6(routing.https), Scheme::Https),
         ];
+
         let web = web.into_iter().filter_map(|(address, scheme)| {
             Some((Endpoint { namespace: None, address: address? }, Service::Web(scheme)))
         });
+
         let tcp = routing.listeners.iter().cloned().map(
             |routing::TcpRoute { namespace, address, pool, sources }| {
                 (Endpoint { namespace, address }, Service::Pool { name: pool, sources })
             },
         );
+
         for (endpoint, service) in web.chain(tcp) {
             if *self.services.entry(endpoint.clone()).or_insert_with(|| service.clone()) != service {
                 self.problems.push(format!("{endpoint} is configured twice; only its first use is served"));
@@ -159,6 +168,7 @@ impl Table {
             let backend = known.unwrap_or_else(|| Backend::new(&wanted, peer));
             members.push(Member { backend, is_draining: wanted.is_draining });
         }
+
         let pool = Pool::new(&name, &spec, members, before);
         self.pools.insert(name, Arc::new(pool));
     }

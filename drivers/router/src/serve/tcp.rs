@@ -82,6 +82,7 @@ pub(super) async fn open_pool(server: &Server, name: &str, patience: Duration) -
                 continue;
             };
             reason = format!("{} does not answer", lease.id);
+
             match lease.connect(&server.sockets, connect_timeout).await {
                 Ok(stream) => {
                     lock(&pool.usage).stats.tcp_connections += 1;
@@ -89,9 +90,11 @@ pub(super) async fn open_pool(server: &Server, name: &str, patience: Duration) -
                 }
                 Err(error) => reason = format!("{}: {error}", lease.id),
             }
+
             tried.push(lease.clone());
         }
     };
+
     let opened = timeout(patience, search).await;
     opened.map_err(|_| io::Error::other(format!("no backend of the pool {name} is available: {reason}")))
 }
@@ -119,11 +122,13 @@ impl Opened {
                 Ok(()) | Err(Failed::Write(_)) => Ok(()),
             }
         };
+
         let download = async {
             let result = copy(from_backend, to_client, &has_moved).await;
             result.map_err(|(Failed::Read(error) | Failed::Write(error))| error)
         };
         let both = async { tokio::try_join!(upload, download).map(drop) };
+
         tokio::select! {
             result = self.lease.while_member(both) => result,
             () = until_idle(&has_moved, idle_time) => Err(io::ErrorKind::TimedOut.into()),
@@ -163,5 +168,6 @@ async fn copy(
             buffer.reserve_exact(BUFFER_BYTES);
         }
     }
+
     to.shutdown().await.map_err(Failed::Write)
 }

@@ -40,12 +40,14 @@ impl Certificates {
                     continue;
                 }
             };
+
             for host in hosts {
                 new.by_host.entry(host.to_ascii_lowercase()).or_insert_with(|| certified.clone());
                 if host.parse::<IpAddr>().is_ok() {
                     new.for_addresses.get_or_insert_with(|| certified.clone());
                 }
             }
+
             new.parsed.insert(id, certified);
         }
         new

@@ -88,12 +88,14 @@ impl Peer {
             let is_open = |link: &Option<Link>| link.as_ref().is_some_and(|link| !link.ended.is_cancelled());
             let link = links.wait_for(is_open).await.map_err(io::Error::other)?.clone();
             let Some(Link { sender, ended }) = link else { continue };
+
             let request = Request::post(format!("http://router/{backend}")).body(());
             let request = request.map_err(io::Error::other)?;
             let exchange = async {
                 let (response, send) = sender.ready().await?.send_request(request, false)?;
                 Ok::<_, h2::Error>((response.await?, send))
             };
+
             match exchange.await {
                 Ok((response, send)) if response.status() == StatusCode::OK => {
                     return Ok(Channel { send, receive: response.into_body(), unread: Bytes::new() });
@@ -137,6 +139,7 @@ impl Dialer {
         stream.write_all(format!("{TUNNEL}\n").as_bytes()).await?;
         stream.flush().await?;
         gateway::answer(&mut stream).await?;
+
         let handshake = h2::client::Builder::new()
             .initial_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
@@ -146,6 +149,7 @@ impl Dialer {
         let (sender, mut connection) = handshake.await.map_err(io::Error::other)?;
         let pings = connection.ping_pong().ok_or_else(|| io::Error::other("the tunnel cannot be pinged"))?;
         let ended = CancellationToken::new();
+
         let is_unreachable = self.is_unreachable.clone();
         let guard = ended.clone().drop_guard();
         tokio::spawn(async move {
@@ -155,6 +159,7 @@ impl Dialer {
                 () = ping(pings, &is_unreachable) => {}
             }
         });
+
         Ok(Link { sender, ended })
     }
 }
@@ -169,7 +174,9 @@ async fn ping(mut pings: PingPong, is_unreachable: &AtomicBool) {
             is_unreachable.store(true, Relaxed);
             answer = timeout(PING_TIMEOUT, pong).await;
         }
+
         let Ok(Ok(_)) = answer else { return };
+
         // Clear the flag after each pong: an earlier tunnel that is still draining may have set it.
         is_unreachable.store(false, Relaxed);
     }
@@ -249,8 +256,10 @@ impl AsyncRead for Channel {
                 None => break,
             }
         }
+
         let length = self.unread.len().min(to.remaining());
         to.put_slice(&self.unread.split_to(length));
+
         // This fails only on a stream that has ended.
         let _ = self.receive.flow_control().release_capacity(length);
         Poll::Ready(Ok(()))
@@ -262,10 +271,12 @@ impl AsyncWrite for Channel {
         if bytes.is_empty() {
             return Poll::Ready(Ok(0));
         }
+
         self.send.reserve_capacity(bytes.len());
         while self.send.capacity() == 0 {
             ready!(self.send.poll_capacity(cx)).ok_or(io::ErrorKind::BrokenPipe)?.map_err(broken)?;
         }
+
         let length = self.send.capacity().min(bytes.len());
         self.send.send_data(Bytes::copy_from_slice(&bytes[..length]), false).map_err(broken)?;
         Poll::Ready(Ok(length))

@@ -38,6 +38,7 @@ impl Workers {
                 }
             }
         }
+
         runtimes.iter().min_by_key(|runtime| tasks(runtime)).expect("the main thread is a worker").clone()
     }
 

@@ -61,6 +61,7 @@ async fn a_held_request_waits_for_the_next_backend_and_is_sent_once() {
     let mut routing = routing([rig.near.backend("a")]);
     (pool(&mut routing).holds_requests, pool(&mut routing).backends[0].is_draining) = (true, true);
     rig.apply(&routing).await;
+
     let restart = async {
         until("the request to arrive", async || rig.near.router.stats().await.unwrap().connections > 0).await;
         pool(&mut routing).backends = vec![rig.near.backend("absent")];
@@ -69,6 +70,7 @@ async fn a_held_request_waits_for_the_next_backend_and_is_sent_once() {
         pool(&mut routing).backends = vec![rig.near.backend("b")];
         rig.apply(&routing).await;
     };
+
     assert_eq!(tokio::join!(post("/", "order"), restart).0.status, 200);
     assert_eq!((post("/crash", "order").await.status, b.seen("POST /crash")), (502, 1));
     assert_eq!((a.seen("POST /"), b.seen("POST /")), (0, 1));
@@ -80,6 +82,7 @@ async fn a_connection_on_which_a_client_has_logged_in_serves_that_client_alone()
     let _origins = ["a", "b"].map(Origin::start);
     let routing = routing(["a", "b"].map(|it| rig.near.backend(it)));
     rig.apply(&routing).await;
+
     for (number, login) in
         ["Negotiate YW5h", "ntlm YW5h", "Kerberos YW5h", "Unheard-Of"].into_iter().enumerate()
     {
@@ -89,6 +92,7 @@ async fn a_connection_on_which_a_client_has_logged_in_serves_that_client_alone()
             Client::http2(&routing.certificates[0].chain).await
         };
         ana.send(request("GET", "/").header("authorization", login), full("")).await;
+
         for method in ["GET", "POST", "GET", "POST"] {
             assert!(!get("/").await.text.contains("connection-login"), "{login}");
             let own = ana.send(request(method, "/"), full("")).await;
@@ -139,9 +143,11 @@ async fn health_checks_remove_and_restore_a_backend_but_never_the_last() {
     rig.apply(&routing).await;
     wait_for_health(&rig, "b", Health::Unhealthy).await;
     assert_eq!(backends_of_some_requests().await, ["a".to_owned()].into());
+
     a.state.is_sick.store(true, SeqCst);
     wait_for_health(&rig, "a", Health::Unhealthy).await;
     assert_eq!(backends_of_some_requests().await.len(), 2);
+
     pool(&mut routing).check = Check::Responds { host: HOST.into(), path: "/health".into() };
     rig.apply(&routing).await;
     wait_for_health(&rig, "b", Health::Healthy).await;
@@ -154,6 +160,7 @@ async fn a_backend_that_accepts_requests_and_answers_none_is_removed_until_it_an
     let mut routing = routing([rig.near.backend("a")]);
     pool(&mut routing).check = Check::Responds { host: HOST.into(), path: "/hold".into() };
     rig.apply(&routing).await;
+
     let meanwhile = async {
         a.wait_for("GET /hold").await;
         pool(&mut routing).backends.push(rig.near.backend("b"));
@@ -162,6 +169,7 @@ async fn a_backend_that_accepts_requests_and_answers_none_is_removed_until_it_an
         assert_eq!(backends_of_some_requests().await, ["b".to_owned()].into());
         a.state.release.add_permits(100);
     };
+
     tokio::join!(get("/hold"), meanwhile);
     wait_for_health(&rig, "a", Health::Healthy).await;
     assert_eq!(b.seen("GET /hold"), 0, "a backend that answers its clients is not sent checks");
@@ -200,15 +208,18 @@ async fn a_thousand_unused_pools_cause_few_checks() {
     let [unused, used] = ["unused", "used"].map(Origin::start);
     let mut routing = routing([rig.near.backend("used")]);
     pool(&mut routing).check = Check::Succeeds { host: HOST.into(), path: "/health".into() };
+
     for number in 0..1000 {
         let pool = Pool { backends: vec![rig.near.backend("unused")], ..Pool::default() };
         routing.pools.insert(format!("pool-{number}"), pool);
     }
+
     let started = Instant::now();
     rig.apply(&routing).await;
     get("/").await.backend();
     until("the used pool has been checked twice", async || used.seen("GET /health") >= 2).await;
     until("an unused pool has been checked", async || unused.state.connections.load(SeqCst) > 0).await;
+
     let checks = unused.state.connections.load(SeqCst) as f64;
     assert!(checks <= 8.0 * started.elapsed().as_secs_f64(), "{checks}");
 }
@@ -217,9 +228,11 @@ async fn a_thousand_unused_pools_cause_few_checks() {
 async fn a_rollout_under_load_fails_no_request() {
     let rig = Rig::new();
     rig.far.start_gateway().await;
+
     let mut origin = Origin::start("v0");
     let mut routing = routing([rig.near.backend("v0")]);
     rig.apply_to_both(&routing).await;
+
     let (is_over, answered) = (Cell::new(false), Cell::new(0));
     let load = async |mut client: Client| {
         while !is_over.get() {
@@ -228,6 +241,7 @@ async fn a_rollout_under_load_fails_no_request() {
             answered.set(answered.get() + 1);
         }
     };
+
     let root = routing.certificates[0].chain.clone();
     let rollout = async {
         for (name, node) in [("v1", &rig.far), ("v2", &rig.far), ("v3", &rig.near), ("v4", &rig.near)] {
@@ -235,17 +249,20 @@ async fn a_rollout_under_load_fails_no_request() {
             let backends = &mut pool(&mut routing).backends;
             backends[0].is_draining = true;
             backends.push(node.backend(name));
+
             let old = backends[0].id.clone();
             rig.apply_to_both(&routing).await;
             until("the old one is idle", async || rig.near.stats().await.backends[&old].active == 0).await;
             pool(&mut routing).backends.remove(0);
             rig.apply_to_both(&routing).await;
             std::mem::replace(&mut origin, next).stop().await;
+
             let before = answered.get();
             until("requests are answered", async || answered.get() > before + 20).await;
         }
         is_over.set(true);
     };
+
     let clients = (Client::plain().await, Client::https(&root).await, Client::http2(&root).await);
     tokio::join!(load(clients.0), load(clients.1), load(clients.2), rollout);
 }
@@ -274,10 +291,12 @@ async fn what_is_in_flight_ends_when_its_backend_leaves_the_pool() {
 async fn a_dead_server_delays_requests_briefly_and_is_used_again_when_it_returns() {
     let rig = Rig::new();
     rig.far.start_gateway().await;
+
     let _origins = ["near", "far"].map(Origin::start);
     rig.apply_to_both(&routing([rig.near.backend("near"), rig.far.backend("far")])).await;
     until("both are used", async || backends_of_some_requests().await.len() == 2).await;
     silence_far_node();
+
     // Some requests get an idle connection to the dead server, and some try to open one.
     let started = Instant::now();
     let mut requests = tokio::task::JoinSet::new();
@@ -286,9 +305,11 @@ async fn a_dead_server_delays_requests_briefly_and_is_used_again_when_it_returns
         requests.spawn(post("/collect", "order"));
     }
     assert!(requests.join_all().await.iter().all(|reply| reply.backend() == "near"));
+
     eprintln!("the slowest request took {:?}", started.elapsed());
     assert!(started.elapsed() < Duration::from_secs(6));
     assert_eq!(rig.near.stats().await.backends["far"].health, Health::Unhealthy);
+
     sh("nft delete table inet t");
     until("both are used again", async || backends_of_some_requests().await.len() == 2).await;
 }
@@ -297,6 +318,7 @@ async fn a_dead_server_delays_requests_briefly_and_is_used_again_when_it_returns
 async fn a_backend_can_refuse_an_upload_before_it_has_arrived() {
     let rig = Rig::new();
     rig.far.start_gateway().await;
+
     let _origin = Origin::start("a");
     for node in [&rig.near, &rig.far] {
         rig.apply_to_both(&routing([node.backend("a")])).await;

@@ -30,6 +30,7 @@ fn issue(dir: &Path, names: &str) -> impl Fn(&str) -> String + use<> {
         done",
         dir.display()
     ));
+
     let dir = dir.to_owned();
     move |script| sh(&format!("cd {}; {script}", dir.display()))
 }
@@ -43,12 +44,14 @@ fn uploaded_certificates_are_read_in_their_usual_forms_and_mistakes_are_explaine
     assert_eq!(info.hosts, [HOST, "*.example.org", "10.0.0.1"]);
     assert_eq!((info.issuer.as_str(), info.not_after.0 - info.not_before.0), ("CN=Town", 10 * 86_400_000));
     assert_eq!(info.chain, format!("{leaf}{ca}"));
+
     let windows = |text: &str| format!("\u{feff}{}", text.replace('\n', " \r\n  "));
     let bundle = run("openssl pkcs12 -export -in rsa.pem -inkey rsa.key -certfile ca.pem -passout pass: | \
                       openssl pkcs12 -nodes -passin pass:");
     assert_eq!(inspect(&bundle, &bundle).unwrap(), info);
     assert_eq!(inspect(&format!("{}{leaf}{leaf}", ca.trim()), &key).unwrap(), info);
     assert_eq!(inspect(&windows(&info.chain), &windows(&key)).unwrap(), info);
+
     inspect(&run("cat ec.pem"), &run("cat ec.key")).unwrap();
     for (chain, key, reason) in [
         (&*leaf, run("cat ec.key"), "does not belong"),
@@ -73,6 +76,7 @@ async fn start_pebble(dir: &Path) -> (Directory, [Child; 2]) {
         "certificate": "ec.pem", "privateKey": "ec.key", "httpPort": 8080, "tlsPort": 8443,
     }});
     fs::write(dir.join("pebble.json"), config.to_string()).unwrap();
+
     let start = |line: &str| {
         let mut command = Command::new("env");
         command
@@ -84,14 +88,17 @@ async fn start_pebble(dir: &Path) -> (Directory, [Child; 2]) {
             .spawn()
             .unwrap()
     };
+
     let children = [
         "pebble-challtestsrv -dns01=127.0.0.1:8053 -management=127.0.0.1:8055 -http01= -https01= -tlsalpn01= -defaultIPv6=",
         "PEBBLE_VA_NOSLEEP=1 PEBBLE_WFE_NONCEREJECT=60 PEBBLE_AUTHZREUSE=100 pebble -config pebble.json -dnsserver 127.0.0.1:8053",
     ]
     .map(start);
+
     for address in ["127.0.0.1:14000", "127.0.0.1:15000", "127.0.0.1:8053"] {
         until("pebble listens", async || TcpStream::connect(address).await.is_ok()).await;
     }
+
     let (url, contact) = ("https://127.0.0.1:14000/dir".into(), Some("it@example.org".into()));
     (Directory { url, contact, root: Some(run("cat rsa.pem ca.pem")), external_account: None }, children)
 }

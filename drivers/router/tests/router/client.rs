@@ -161,8 +161,10 @@ pub async fn websocket<S: Stream>(mut stream: S) -> S {
         "GET /socket HTTP/1.1\r\nHost: {HOST}\r\nConnection: keep-alive, Upgrade\r\nUpgrade: WebSocket\r\n\r\n"
     );
     stream.write_all(head.as_bytes()).await.unwrap();
+
     let response = read_through(&mut stream, "\r\n\r\n").await;
     assert!(response.starts_with("HTTP/1.1 101") && response.contains("upgrade: websocket"), "{response}");
+
     assert_echoes(&mut stream).await;
     stream
 }

@@ -14,6 +14,7 @@ async fn large_headers_are_refused() {
     let _origin = Origin::start("a");
     let routing = routing([rig.near.backend("a")]);
     rig.apply(&routing).await;
+
     for mut client in [Client::plain().await, Client::http2(&routing.certificates[0].chain).await] {
         for (bytes, status) in [(60_000, 200), (70_000, 431)] {
             let large = request("GET", "/").header("cookie", "a".repeat(bytes));
@@ -32,10 +33,12 @@ async fn slow_clients_and_silent_backends_are_cut_off_but_slow_progress_is_not()
         stream_idle_time: time,
         ..Limits::default()
     };
+
     let rig = Rig::with_limits(limits);
     let _origin = Origin::start("a");
     let routing = routing([rig.near.backend("a")]);
     rig.apply(&routing).await;
+
     let head = format!("HTTP/1.1\r\nHost: {HOST}\r\n");
     let silent = async |address| assert_eq!(rest(tcp(address).await).await, "");
     let trickle = async |first: &str| {
@@ -43,10 +46,12 @@ async fn slow_clients_and_silent_backends_are_cut_off_but_slow_progress_is_not()
         stream.write_all(format!("{first}GET / {head}X: ").as_bytes()).await.unwrap();
         until("it is closed", async || stream.write_all(b"x").await.is_err()).await;
     };
+
     let answered = async |text: String, status: &str| {
         let response = raw(&text).await;
         assert!(response.starts_with(&format!("HTTP/1.1 {status}")), "{response}");
     };
+
     let slow_upload = async {
         let (sender, body) = piped();
         tokio::spawn(async move {
@@ -57,17 +62,20 @@ async fn slow_clients_and_silent_backends_are_cut_off_but_slow_progress_is_not()
         });
         assert_eq!(Client::plain().await.send(request("POST", "/collect"), body).await.text.len(), 20);
     };
+
     let stalled_response = async {
         let mut client = Client::plain().await;
         let response = client.start(request("GET", "/endless").body(full("")).unwrap()).await.unwrap();
         assert!(soon(response.collect()).await.is_err());
     };
+
     let idle_http2 = async {
         let Client::Http2(sender) = Client::http2(&routing.certificates[0].chain).await else {
             unreachable!()
         };
         until("it is closed", async || sender.is_closed()).await;
     };
+
     let complete = format!("GET / {head}\r\n");
     tokio::join!(
         silent(HTTP),
@@ -82,6 +90,7 @@ async fn slow_clients_and_silent_backends_are_cut_off_but_slow_progress_is_not()
         stalled_response,
         idle_http2,
     );
+
     until("nothing is left", async || rig.near.router.stats().await.unwrap().connections == 0).await;
     assert_eq!(rig.near.stats().await.backends["a"].active, 0);
 }
@@ -90,21 +99,25 @@ async fn slow_clients_and_silent_backends_are_cut_off_but_slow_progress_is_not()
 async fn connections_are_limited_for_each_client_and_in_all() {
     let rig = Rig::with_limits(Limits { connections: 5, connections_per_client: 2, ..Limits::default() });
     rig.apply(&routing([])).await;
+
     let connect = async |address: &str| {
         let mut stream = UnixStream::connect(scp_router::socket(&rig.near.config.run)).await.unwrap();
         stream.write_all(format!("http {address}\n").as_bytes()).await.unwrap();
         let mut client = Client::over(stream).await;
         client.start(request("GET", "/").body(full("")).unwrap()).await.is_ok().then_some(client)
     };
+
     let mut held = Vec::new();
     let attempts =
         ["10.0.0.1", "10.0.0.1", "10.0.0.1", "fd00::1", "fd00::2", "fd00::3", "10.0.0.2", "10.0.0.3"];
     for address in attempts {
         held.push(connect(address).await);
     }
+
     let admitted: Vec<_> = held.iter().map(Option::is_some).collect();
     assert_eq!(admitted, [true, true, false, true, true, false, true, false]);
     assert_eq!(rig.near.router.stats().await.unwrap().refused_connections, 3);
+
     held.remove(0);
     until("there is room again", async || connect("10.0.0.1").await.is_some()).await;
 }
@@ -115,11 +128,13 @@ async fn the_http2_connection_that_is_idle_longest_is_closed_and_a_busy_one_is_n
     let origin = Origin::start("a");
     let routing = routing([rig.near.backend("a")]);
     rig.apply(&routing).await;
+
     let connect = async || {
         let mut client = Client::http2(&routing.certificates[0].chain).await;
         assert_eq!(client.get("/").await.backend(), "a");
         client
     };
+
     let is_closed = |client: &Client| matches!(client, Client::Http2(sender) if sender.is_closed());
     let mut busy = connect().await;
     let others = async {
@@ -131,6 +146,7 @@ async fn the_http2_connection_that_is_idle_longest_is_closed_and_a_busy_one_is_n
         assert!(!is_closed(&used) && !is_closed(&newest));
         origin.state.release.add_permits(1);
     };
+
     assert_eq!(tokio::join!(busy.get("/hold"), others).0.text, "released");
     assert_eq!(busy.get("/").await.backend(), "a");
 }
@@ -141,6 +157,7 @@ async fn concurrent_http2_requests_count_as_connections() {
     let origin = Origin::start("a");
     let routing = routing([rig.near.backend("a")]);
     rig.apply(&routing).await;
+
     let Client::Http2(sender) = Client::http2(&routing.certificates[0].chain).await else { unreachable!() };
     let status = async |path: &str| Client::Http2(sender.clone()).get(path).await.status;
     let further = async {
@@ -157,6 +174,7 @@ async fn a_slow_client_occupies_no_backend() {
     let rig = Rig::new();
     let origin = Origin::start("a");
     rig.apply(&routing([rig.near.backend("a")])).await;
+
     // The body is far larger than the buffers of a Unix socket.
     let body: String = (0..450_000).map(|number| format!("{number} ")).collect();
     let mut stream = UnixStream::connect(scp_router::socket(&rig.near.config.run)).await.unwrap();
@@ -164,6 +182,7 @@ async fn a_slow_client_occupies_no_backend() {
         format!("POST /collect HTTP/1.0\r\nHost: {HOST}\r\nContent-Length: {}\r\n\r\n", body.len() + 1);
     soon(stream.write_all(format!("http 10.0.0.1\n{head}{body}").as_bytes())).await.unwrap();
     assert_eq!(rig.near.stats().await.backends["a"].active, 0);
+
     stream.write_all(b".").await.unwrap();
     origin.wait_for("complete").await;
     until("the backend is free", async || rig.near.stats().await.backends["a"].active == 0).await;
@@ -175,13 +194,16 @@ async fn further_threads_start_with_the_load() {
     let rig = Rig::new();
     let _origin = Origin::start("a");
     rig.apply(&routing([rig.near.backend("a")])).await;
+
     let names = format!("cat /proc/{}/task/*/comm || true", rig.near.pid().unwrap().as_raw_nonzero());
     let has_worker = || sh(&names).lines().any(|name| name == "worker");
     assert!(!has_worker());
+
     let mut clients = Vec::new();
     for _ in 0..80 {
         clients.push(Client::plain().await);
     }
+
     for client in &mut clients {
         assert_eq!(client.get("/").await.backend(), "a");
     }

@@ -20,12 +20,15 @@ async fn requests_are_counted_and_logged_without_their_query() {
     rig.apply(&routing).await;
     post("/collect?password=secret", "12345").await.backend();
     assert_eq!(get("/crash").await.status, 502);
+
     let abandoned = tokio::spawn(get("/hold"));
     origin.wait_for("GET /hold").await;
     assert_eq!(rig.near.stats().await.backends["a"].active, 1);
     abandoned.abort();
+
     let log = rig.near.config.logs.join(OWNER.to_string()).join("router.log");
     until("three lines are written", async || lines(&log).len() == 3).await;
+
     let logged = lines(&log);
     for (line, start) in logged.iter().zip([
         "POST shop.example.org /collect 200 bytes=5 duration=",
@@ -38,8 +41,10 @@ async fn requests_are_counted_and_logged_without_their_query() {
         );
         assert_eq!(line.source, "router");
     }
+
     routing.challenges.insert("a".into(), "change".into());
     rig.apply(&routing).await;
+
     let stats = rig.near.stats().await;
     assert_eq!((stats.requests, stats.latency.iter().sum::<u64>()), ([0, 1, 0, 1, 1], 3));
 }

@@ -44,6 +44,7 @@ pub fn full(bytes: impl Into<Bytes>) -> Body {
 /// A body of unknown length, which ends when the sender is dropped.
 pub fn piped() -> (mpsc::Sender<io::Result<Bytes>>, Body) {
     struct Piped(mpsc::Receiver<io::Result<Bytes>>);
+
     impl hyper::body::Body for Piped {
         type Data = Bytes;
         type Error = io::Error;
@@ -54,6 +55,7 @@ pub fn piped() -> (mpsc::Sender<io::Result<Bytes>>, Body) {
             self.0.poll_recv(cx).map_ok(Frame::data)
         }
     }
+
     let (sender, receiver) = mpsc::channel(4);
     (sender, Piped(receiver).boxed())
 }
@@ -126,6 +128,7 @@ impl Origin {
                         Some(tls) => Box::new(tls.accept(stream).await.ok()?),
                         None => Box::new(stream),
                     };
+
                     let (served, login) = (AtomicUsize::new(0), std::sync::OnceLock::new());
                     let service = service_fn(|mut it: Request<Incoming>| {
                         // Remember who has logged in on the connection, as a Windows server does.
@@ -133,11 +136,13 @@ impl Origin {
                         it.headers_mut().extend(login.get().map(|value| (LOGIN, value.clone())));
                         respond(state.clone(), it, served.fetch_add(1, SeqCst))
                     });
+
                     let builder = hyper::server::conn::http1::Builder::new();
                     builder.serve_connection(TokioIo::new(stream), service).with_upgrades().await.ok()
                 });
             }
         });
+
         Self { state, task: AbortOnDropHandle::new(task) }
     }
 
@@ -163,6 +168,7 @@ async fn respond(
 ) -> io::Result<Response<Body>> {
     let (method, path) = (request.method().clone(), request.uri().path().to_owned());
     state.requests.lock().unwrap().push(format!("{method} {path}"));
+
     let response = Response::builder().header("backend", state.name);
     let response = match path.as_str() {
         "/echo" => response.body(request.into_body().map_err(io::Error::other).boxed()),
@@ -205,5 +211,6 @@ async fn respond(
             response.body(full(format!("{method} {}\n{}", request.uri(), headers.collect::<String>())))
         }
     };
+
     Ok(response.unwrap())
 }

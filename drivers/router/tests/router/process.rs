@@ -43,6 +43,7 @@ async fn a_dead_or_hung_process_is_replaced() {
     let _origin = Origin::start("a");
     let routing = routing([rig.near.backend("a")]);
     rig.apply(&routing).await;
+
     for signal in [Signal::KILL, Signal::STOP] {
         let old = rig.near.pid().unwrap();
         kill_process(old, signal).unwrap();
@@ -83,10 +84,12 @@ async fn clients_are_told_to_reconnect_once() {
     let _origin = Origin::start("near");
     let routing = routing([rig.near.backend("near")]);
     rig.apply_to_both(&routing).await;
+
     let mut kept = Client::plain().await;
     kept.get("/").await.backend();
     rig.near.router.finish_connections().await;
     rig.apply_to_both(&routing).await;
+
     let pid = rig.near.pid();
     assert_eq!(kept.get("/").await.header("connection"), "close");
     rig.apply_to_both(&routing).await;
@@ -149,8 +152,10 @@ async fn the_old_process_continues_if_the_new_program_does_not_start() {
     let rig = Rig::new();
     let _origins = ["a", "b"].map(Origin::start);
     rig.apply(&routing([rig.near.backend("a")])).await;
+
     let old = rig.near.pid();
     rig.install("/bin/false");
+
     let error = rig.near.try_apply(&routing([rig.near.backend("b")])).await.unwrap_err().to_string();
     assert!(error.contains("still runs the previous program"), "{error}");
     assert_eq!((rig.near.pid(), get("/").await.backend().as_str()), (old, "b"));

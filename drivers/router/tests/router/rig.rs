@@ -89,14 +89,17 @@ impl Rig {
         sh(&format!(
             "mount --make-rprivate /; mkdir -p {NAMES}; mount -t tmpfs none {NAMES}; ip link set lo up"
         ));
+
         let dir = tempfile::tempdir().unwrap();
         let program = dir.path().join("program");
         std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_scp-router"), &program).unwrap();
+
         let now = Timestamp(UNIX_EPOCH.elapsed().unwrap().as_millis().try_into().unwrap());
         let authority = Authority::create(CityId::from_u128(1), &"test".parse().unwrap(), now).unwrap();
         let [near, far] = [1, 2].map(|number| {
             let (name, address) = (format!("n{number}"), Ipv4Addr::new(127, 0, 0, number).into());
             fs::create_dir(dir.path().join(&name)).unwrap();
+
             let [run, logs, identity] = ["run", "logs", "identity"].map(|it| dir.path().join(&name).join(it));
             let directory = IdentityDirectory::open(&identity).unwrap();
             let key = directory.load_or_create_key().unwrap();
@@ -107,6 +110,7 @@ impl Rig {
             };
             let certificate = authority.issue(&subject, now).unwrap();
             directory.store(&Identity::new(key, &certificate, authority.certificate_pem()).unwrap()).unwrap();
+
             let (me, program) = (subject.node(), program.clone());
             let config = Config { program, run, logs, identity, me, gate_port: GATE_PORT };
             Node {
@@ -115,6 +119,7 @@ impl Rig {
                 place: NodeAddress { node: me, address },
             }
         });
+
         Self { dir, near, far }
     }
 
@@ -174,6 +179,7 @@ impl Node {
             let (_, mut stream) = gateway::accept(&config.identity, stream).await?;
             let line = gateway::read_request(&mut stream).await?;
             assert!(scp_router::is_peer_request(&line));
+
             match scp_router::open_for_peer(&config.run, &line).await {
                 Ok(opened) => {
                     gateway::reply(&mut stream, &Ok(())).await?;
@@ -182,6 +188,7 @@ impl Node {
                 Err(error) => gateway::reply(&mut stream, &Err(error)).await,
             }
         };
+
         let config = self.config.clone();
         tokio::spawn(async move {
             loop {

@@ -30,6 +30,7 @@ fn start_scpd(rig: &Rig) -> Arc<AtomicBool> {
     let listener = scp_router::staff::listen(&rig.near.config.run).unwrap();
     let has_left = Arc::<AtomicBool>::default();
     let flag = has_left.clone();
+
     let groups = ["clerks".to_owned(), "choir".to_owned()].into();
     let person = Person { subject: "town  account".into(), user: "joao".into(), groups, ..Person::default() };
     let login = Login { person, expires_at: Timestamp(u64::MAX), has_code: false };
@@ -38,10 +39,12 @@ fn start_scpd(rig: &Rig) -> Arc<AtomicBool> {
         loop {
             let mut stream = listener.accept().await.unwrap().0;
             let Ok(request) = scp_router::staff::receive(&mut stream).await else { continue };
+
             let admit = |is_right: bool| match is_right && !has_left.load(SeqCst) {
                 true => staff::Reply::Login(login.clone()),
                 false => staff::Reply::Refused(Refusal::Denied),
             };
+
             let reply = match request {
                 Request::Methods => staff::Reply::Methods(Methods {
                     has_password: true,
@@ -65,6 +68,7 @@ fn start_scpd(rig: &Rig) -> Arc<AtomicBool> {
             let _ = scp_router::staff::reply(&mut stream, &reply).await;
         }
     });
+
     flag
 }
 
@@ -72,6 +76,7 @@ fn sites(rig: &Rig) -> Routing {
     let mut routing =
         Routing { routes: Vec::new(), login_host: Some(LOGIN.into()), ..routing([rig.near.backend("a")]) };
     routing.trusted_proxies.push("127.0.0.1".parse().unwrap());
+
     for (id, host, path, group) in
         [(1, HOST, "", "clerks"), (2, WIKI, "/w", "clerks"), (3, PAYROLL, "", "payroll")]
     {
@@ -96,6 +101,7 @@ impl Browser {
         for ((_, name), value) in self.cookies.iter().filter(|(key, _)| key.0 == host) {
             request = request.header("cookie", format!("{name}={value}"));
         }
+
         request
             .header("x-forwarded-user", "forged")
             .header("remote_user", "forged")
@@ -114,10 +120,12 @@ impl Browser {
                 assert!(name.len() + value.len() <= 4096, "a browser drops {name}");
                 self.cookies.insert((host.into(), name.into()), value.into());
             }
+
             self.history.push(url);
             if reply.status != 303 {
                 return reply;
             }
+
             (url, form) = (reply.header("location").parse().unwrap(), "");
         }
         panic!("a redirect loop: {:?}", self.history)
@@ -177,17 +185,21 @@ async fn a_ticket_is_valid_for_one_browser_and_a_session_for_one_site() {
     let rig = Rig::new();
     let _servers = (Origin::start("a"), start_scpd(&rig));
     rig.apply(&sites(&rig)).await;
+
     let (mut clerk, mut other) = (Browser::default(), Browser::default());
     clerk.open(HOST, "/").await;
     assert_eq!(clerk.submit("provider=entra").await.backend(), "a");
+
     other.open(HOST, "/").await;
     let ticket = clerk.history.iter().find(|url| url.path() == "/.scp/login").unwrap();
     assert!(is_form(&other.go(ticket.clone(), "").await));
+
     for ((host, name), start) in &clerk.cookies {
         let rest = clerk.cookies.get(&(host.clone(), format!("{name}-2"))).map_or("", String::as_str);
         other.cookies.insert((WIKI.into(), format!("__Host-scp-staff-{:032x}", 2)), format!("{start}{rest}"));
         assert!(is_form(&other.open(WIKI, "/w").await));
     }
+
     assert_eq!(clerk.open(LOGIN, "/?host=elsewhere.example&to=/").await.status, 400);
     clerk.open(HOST, "/.scp/logout").await;
     assert!(is_form(&clerk.open(HOST, "/").await));

@@ -27,15 +27,18 @@ pub fn listener(namespace: Option<&str>) -> TcpRoute {
 async fn a_listener_passes_bytes_and_half_closes_to_local_and_remote_backends() {
     let rig = Rig::new();
     rig.far.start_gateway().await;
+
     let _echo = echo("a");
     for node in [&rig.near, &rig.far] {
         let mut routing = routing([node.backend("a")]);
         routing.listeners.push(listener(None));
         rig.apply_to_both(&routing).await;
+
         // A client that does not read must not stall the tunnel for the next one.
         let mut stalled = tcp(BALANCER).await;
         let stalled =
             tokio::spawn(async move { tokio::io::copy(&mut tokio::io::repeat(0), &mut stalled).await });
+
         let sent: Vec<u8> = (0..1_000_000_u32).flat_map(u32::to_le_bytes).collect();
         let (mut from, mut to) = tcp(BALANCER).await.into_split();
         let mut received = Vec::new();
@@ -44,6 +47,7 @@ async fn a_listener_passes_bytes_and_half_closes_to_local_and_remote_backends() 
         assert!(received[0] == b'a' && received[1..] == sent);
         stalled.abort();
     }
+
     assert_eq!(rig.near.stats().await.tcp_connections, 4);
 }
 
@@ -93,6 +97,7 @@ async fn a_listener_follows_its_namespace() {
     let mut routing = routing([rig.near.backend("a")]);
     routing.listeners.push(listener(Some("tenant")));
     rig.apply(&routing).await;
+
     for _ in 0..2 {
         add_namespace("tenant");
         let connect = async || {
@@ -103,6 +108,7 @@ async fn a_listener_follows_its_namespace() {
         read_through(&mut connect().await.unwrap(), "a").await;
         sh("ip netns delete tenant");
     }
+
     assert!(TcpStream::connect(BALANCER).await.is_err());
 }
 
@@ -138,15 +144,19 @@ async fn a_client_of_a_pool_waits_for_a_backend_and_is_closed_when_it_leaves() {
 async fn other_nodes_reach_only_the_backends_of_this_node() {
     let rig = Rig::new();
     rig.far.start_gateway().await;
+
     let _echoes = ["a", "b"].map(echo);
     rig.apply_to_both(&routing([rig.near.backend("a"), rig.far.backend("b")])).await;
+
     let (far, address) = (rig.far.place, (rig.far.place.address, GATE_PORT).into());
     let mut stream = gateway::reach(&rig.near.config.identity, far.node, address).await.unwrap();
     stream.write_all(b"backend b\n").await.unwrap();
     gateway::answer(&mut stream).await.unwrap();
     read_through(&mut stream, "b").await;
+
     let run = &rig.far.config.run;
     assert_eq!(open_backend(run, "a").await.unwrap_err().to_string(), "there is no backend a on this server");
+
     for line in ["router takeover", "watch", "pool shop", "backend b\nwatch"] {
         assert!(open_for_peer(run, line).await.is_err(), "{line}");
     }

@@ -21,22 +21,27 @@ async fn the_longest_route_of_the_host_wins_and_others_get_error_pages() {
         routing.pools.insert(name.into(), Pool { backends, ..Pool::default() });
         routing.routes.push(route(HOST, &format!("/{name}"), name));
     }
+
     rig.apply(&routing).await;
     for (path, backend) in [("/", "a"), ("/b", "b"), ("/b/c?d=%20", "b"), ("/bc", "a")] {
         let reply = get_with(path, "host", "Shop.Example.org.:8080").await;
         assert_eq!(reply.backend(), backend);
         assert!(reply.text.starts_with(&format!("GET {path}\n")), "{}", reply.text);
     }
+
     assert_eq!((get("/empty").await.status, get("/gone").await.status), (503, 502));
     let unknown = get_with("/", "host", "<script>").await;
     assert!(unknown.status == 404 && unknown.text.contains("&#60;script&#62;"), "{unknown:?}");
     assert_eq!(get_with("/", "host", &format!("{HOST}:1@other")).await.status, 400);
+
     for hosts in ["", "Host: a\r\nHost: b\r\n"] {
         let response = raw(&format!("GET / HTTP/1.1\r\n{hosts}Connection: close\r\n\r\n")).await;
         assert!(response.starts_with("HTTP/1.1 400"), "{response}");
     }
+
     let old = raw(&format!("GET http://{HOST}/b HTTP/1.0\r\nHost: other\r\n\r\n")).await;
     assert!(old.starts_with("HTTP/1.0 200") && old.contains(&format!("GET /b\nhost: {HOST}\n")), "{old}");
+
     let mut http2 = Client::http2(&routing.certificates[0].chain).await;
     assert_eq!(http2.send(request("HEAD", "/empty"), full("")).await.status, 503);
 }
@@ -48,6 +53,7 @@ async fn http_is_redirected_except_for_challenges() {
     routing.routes[0].allows_http = false;
     routing.challenges.insert("token".into(), "token.proof".into());
     rig.apply(&routing).await;
+
     let reply = get_with("/a?b", "host", &format!("{HOST}:8080")).await;
     assert_eq!((reply.status, reply.header("location")), (301, &*format!("https://{HOST}:8443/a?b")));
     assert_eq!(post("/", "form").await.status, 308);
@@ -55,6 +61,7 @@ async fn http_is_redirected_except_for_challenges() {
         get_with("/.well-known/acme-challenge/token", "host", "new.example").await.text,
         "token.proof"
     );
+
     routing.https = Some("127.0.0.1:443".parse().unwrap());
     rig.apply(&routing).await;
     assert_eq!(get("/").await.header("location"), format!("https://{HOST}/"));
@@ -110,6 +117,7 @@ async fn an_application_neither_receives_nor_sets_the_consoles_cookie() {
     let _origin = Origin::start("a");
     let routing = routing([rig.near.backend("a")]);
     rig.apply(&routing).await;
+
     let mut client = Client::http2(&routing.certificates[0].chain).await;
     for (sent, received) in [
         (&["a=1; __Host-scp-session=secret; b=2"][..], Some("a=1; b=2")),
@@ -131,6 +139,7 @@ async fn an_application_that_calls_as_loopback_reaches_only_its_own_hosts() {
     routing.routes.push(route("own.example.org", "", POOL));
     routing.routes.push(HttpRoute { owner: caller, ..route("own.example.org", "/archive", POOL) });
     rig.apply(&routing).await;
+
     for (host, status) in [("own.example.org", 200), (HOST, 404)] {
         let mut local = UnixStream::connect(scp_router::socket(&rig.near.config.run)).await.unwrap();
         local.write_all(format!("http 127.0.0.1 {caller}\n").as_bytes()).await.unwrap();
@@ -167,11 +176,13 @@ async fn the_certificate_is_chosen_by_name_then_by_wildcard() {
 async fn bodies_and_websockets_stream_to_local_and_remote_backends() {
     let rig = Rig::new();
     rig.far.start_gateway().await;
+
     let _origins = [Origin::start("plain"), Origin::start_with_tls("tls")];
     for (node, name) in [(&rig.near, "plain"), (&rig.far, "plain"), (&rig.far, "tls")] {
         let mut routing = routing([node.backend(name)]);
         pool(&mut routing).has_inner_tls = name == "tls";
         rig.apply_to_both(&routing).await;
+
         let root = &routing.certificates[0].chain;
         for mut client in [Client::https(root).await, Client::http2(root).await] {
             // Each piece of the body is echoed before the next is sent.
@@ -183,6 +194,7 @@ async fn bodies_and_websockets_stream_to_local_and_remote_backends() {
             }
             drop(sender);
             assert!(soon(echo.collect()).await.unwrap().to_bytes().is_empty());
+
             let large: String = (0..300_000).map(|number| format!("{number} ")).collect();
             assert!(client.send(request("PUT", "/collect"), full(large.clone())).await.text == large);
         }
@@ -196,11 +208,13 @@ async fn an_abandoned_upload_does_not_look_complete() {
     let origin = Origin::start("a");
     let routing = routing([rig.near.backend("a")]);
     rig.apply(&routing).await;
+
     for (round, mut client) in
         (1..).zip([Client::plain().await, Client::http2(&routing.certificates[0].chain).await])
     {
         let (sender, body) = piped();
         sender.send(Ok("half".into())).await.unwrap();
+
         let abandon = async {
             until("the upload has started", async || origin.seen("POST /collect") == round).await;
             sender.send(Err(std::io::Error::other("abandoned"))).await.unwrap();
@@ -210,6 +224,7 @@ async fn an_abandoned_upload_does_not_look_complete() {
         );
         until("the backend sees the failure", async || origin.seen("truncated") == round).await;
     }
+
     assert_eq!(origin.seen("complete"), 0);
 }
 
@@ -250,6 +265,7 @@ async fn a_slow_reader_gets_the_end_of_a_response_that_the_backend_has_finished(
     let rig = Rig::new();
     let _origin = Origin::start("a");
     rig.apply(&routing([rig.near.backend("a")])).await;
+
     // The lengths are near the socket buffer's size, so that some responses end in the router's own buffer.
     let fetch = async |length: usize| {
         let mut stream = UnixStream::connect(scp_router::socket(&rig.near.config.run)).await.unwrap();

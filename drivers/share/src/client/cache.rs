@@ -61,10 +61,12 @@ impl Cache {
         if uid == 0 {
             return Duration::ZERO;
         }
+
         let mut users = lock(&self.users);
         if users.last.replace(uid).is_some_and(|last| last != uid) {
             users.changed = Some(Instant::now());
         }
+
         let is_alone = users.changed.is_none_or(|at| at.elapsed() >= SEVERAL_USERS_TIME);
         if is_alone && version(attributes).is_some() { CACHE_TIME } else { Duration::ZERO }
     }
@@ -74,6 +76,7 @@ impl Cache {
     pub async fn invalidate(&self, inode: u64, stale: Stale, size: Option<u64>) {
         let Some(kernel) = self.kernel.get().cloned() else { return };
         let sizes = self.sizes.lock().await;
+
         // Ignore errors: an invalidation fails if the kernel has already forgotten the file.
         match stale {
             Stale::Attributes => drop(kernel.inval_inode(inode, -1, 0)),

@@ -129,6 +129,7 @@ async fn admit(share: &Share, caller: Caller, inode: u64, flags: i32) -> Result<
         libc::O_WRONLY => libc::W_OK,
         _ => libc::R_OK | libc::W_OK,
     };
+
     let attributes = share.revalidate(inode).await?;
     let version = cache::version(&attributes);
     let is_unchanged = version.is_some() && share.inodes().version(inode) == version;
@@ -139,6 +140,7 @@ async fn admit(share: &Share, caller: Caller, inode: u64, flags: i32) -> Result<
         share.cache.invalidate(inode, stale, Some(attributes.size)).await;
         share.inodes().set_version(inode, version);
     }
+
     permit(&attributes, mask).map(|()| is_unchanged)
 }
 
@@ -221,6 +223,7 @@ impl Filesystem for Mount {
             }),
             ..sattr3::default()
         };
+
         spawn!(self, request, reply, |share, caller| share.set_attributes(inode, change).await, |found| {
             answer_attributes(&share, caller, inode, &found, reply)
         });
@@ -353,6 +356,7 @@ impl Filesystem for Mount {
         if !self.share.inodes().is_locked_or_written(inode) {
             return reply.ok();
         }
+
         let close = move |share: Arc<Share>| async move {
             let committed = share.close(inode, descriptor).await;
             share.release_locks(inode, |owner, _| owner == closer).await;

@@ -39,6 +39,7 @@ pub fn run(config: Config) -> io::Result<()> {
     let kernel = share.cache.kernel.clone();
     let keeper = share.clone();
     runtime.spawn(async move { keeper.locks.keep().await });
+
     // Mount without `default_permissions`: every caller counts as the owner.
     config.daemon.serve(
         crate::fuse::open_device()?,
@@ -80,16 +81,20 @@ impl Shares {
             }
             tracing::warn!(%volume, "replacing a share's client, which hangs");
         }
+
         self.end_client(volume).await?;
         scp_host::file::make_dir(&self.client_dir(volume))?;
         fs::create_dir_all(&daemon.mount_point)?;
+
         // Only root may enter, because anyone who can reach a mount owns its files. Sandboxes get bind mounts
         // instead.
         fs::set_permissions(self.config.run.join(MOUNTS), fs::Permissions::from_mode(0o700))?;
+
         let config =
             Config { volume, router_socket: self.config.router_socket.clone(), daemon: daemon.clone() };
         daemon.process().start(&own_command(&self.config.program, COMMAND, &config)?)?;
         daemon.wait_until_mounted().await?;
+
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_micros();
         scp_host::file::replace(&self.client_dir(volume).join("generation"), now.to_string().as_bytes())?;
         Ok(daemon.mount_point)

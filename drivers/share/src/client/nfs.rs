@@ -147,6 +147,7 @@ impl Nfs {
             }
             Err(_) => connection.close(),
         }
+
         sleep(RETRY_INTERVAL).await;
         None
     }
@@ -194,6 +195,7 @@ impl Nfs {
         if let Some(connection) = current.as_ref().filter(|connection| !connection.is_closed()) {
             return connection.clone();
         }
+
         lock(&self.unsettled).extend(current.take().filter(|closed| !closed.is_settled()));
         let connection = until_success(|| self.connect("")).await;
         self.connections_made.fetch_add(1, Ordering::Relaxed);
@@ -223,6 +225,7 @@ async fn until_success<T, F: Future<Output = io::Result<T>>>(attempt: impl Fn() 
             Err(error) if is_first => tracing::warn!(%error, "waiting for the share's server"),
             Err(_) => {}
         }
+
         is_first = false;
         sleep(RETRY_INTERVAL).await;
     }

@@ -222,6 +222,7 @@ impl Share {
                 Err(Errno::EXIST) if answer.was_repeated || flags & libc::O_EXCL == 0 => {}
                 Err(error) => return Err(error),
             }
+
             match self.open_existing(name, flags).await {
                 // Try again: another node has removed the file, or it was lost with a server that had not
                 // confirmed it.
@@ -241,10 +242,12 @@ impl Share {
         if entry.attributes.type_ != ftype3::NF3REG || (flags & libc::O_EXCL != 0 && !is_empty) {
             return Err(Errno::EXIST);
         }
+
         if flags & libc::O_TRUNC != 0 && !is_empty {
             let empty = sattr3 { size: Nfs3Option::Some(0), ..sattr3::default() };
             entry.attributes = self.set_attributes_of(entry.handle.clone(), empty).await?;
         }
+
         // Commit the file, because a server shows a new file before it is durable.
         let commit = nfs3::COMMIT3args { file: entry.handle.clone(), offset: 0, count: 0 };
         call!(self, NFSPROC3_COMMIT, commit => COMMIT3resok).result?;
@@ -269,6 +272,7 @@ impl Share {
             libc::S_IFSOCK => nfs3::mknoddata3::NF3SOCK(with_mode(mode)),
             _ => return Err(Errno::PERM),
         };
+
         let arguments = nfs3::MKNOD3args { where_: self.place(name).await?, what };
         call!(self, NFSPROC3_MKNOD, arguments => MKNOD3resok).result?;
         self.lookup(name).await
@@ -280,6 +284,7 @@ impl Share {
         let arguments = nfs3::SYMLINK3args { where_: self.place(name).await?, symlink };
         let made = call!(self, NFSPROC3_SYMLINK, arguments => SYMLINK3resok).unless_repeated(Errno::EXIST)?;
         let entry = self.lookup(name).await?;
+
         // After a retry, check that the entry is our symlink, because another client may have created the name.
         let is_own = made.is_some()
             || (entry.attributes.type_ == ftype3::NF3LNK
@@ -313,10 +318,12 @@ impl Share {
         if !self.inodes().needs_hiding(entry.inode) {
             return Ok(());
         }
+
         // Put the hidden name in the share's root directory, where it does not prevent the removal of any directory.
         let name = format!(".nfs{:016x}{:08x}", entry.inode, crate::random()).into_bytes();
         let hidden = self.place(&Name { parent: FUSE_ROOT_ID, name }).await?;
         self.link_at(entry.handle, copy(&hidden)).await?;
+
         let unused = self.inodes().hide(entry.inode, hidden);
         match unused {
             Some(unused) => self.remove_at(unused).await,
@@ -374,6 +381,7 @@ impl Share {
         if has_open_files && let Ok(replaced) = self.lookup(to).await {
             let _ = self.keep_if_open(replaced).await;
         }
+
         let inode = self.lookup(from).await?.inode;
         let arguments = nfs3::RENAME3args { from: self.place(from).await?, to: self.place(to).await? };
         match self.vacate(from, inode, NFS_PROGRAM::NFSPROC3_RENAME, &arguments).await? {
@@ -421,6 +429,7 @@ impl Share {
                 return Ok(count);
             }
         }
+
         let file = self.handle(inode).await?;
         let count = bytes.len() as u32;
         let stable = nfs3::stable_how::FILE_SYNC;
@@ -438,6 +447,7 @@ impl Share {
                 attempted_at = Some(offset);
                 self.write_at(inode, offset, bytes).await
             };
+
             tokio::select! {
                 biased;
                 () = lock.lost() => {}
@@ -463,6 +473,7 @@ impl Share {
             dircount: LISTING_BYTES,
             maxcount: LISTING_BYTES,
         };
+
         let listing = call!(self, NFSPROC3_READDIRPLUS, arguments => READDIRPLUS3resok).result?;
         let listed = |entry: nfs3::entryplus3<'_>| Listed {
             inode: match &entry.name_handle {

@@ -69,6 +69,7 @@ fn update(mount_point: &Path, inode: u64, mut current: Option<u64>) -> io::Resul
         }
         current = Some(size(AtFlags::STATX_FORCE_SYNC)?);
     }
+
     Ok(())
 }
 

@@ -75,6 +75,7 @@ impl Share {
         let descriptor = write.descriptor;
         let length = write.bytes.len();
         let is_urgent = is_urgent || !self.may_buffer(length).await;
+
         // Use a temporary buffer if the file is not open, because the kernel may write back a memory-mapped
         // page after the last `close`.
         let shared = self.inodes().open_file(inode).map(|file| file.buffer.clone()).unwrap_or_default();
@@ -87,8 +88,10 @@ impl Share {
         {
             buffer = self.empty(inode, buffer).await;
         }
+
         buffer.errors.remove(&descriptor).map_or(Ok(()), Err)?;
         self.budget.buffered.fetch_add(length, Relaxed);
+
         match &mut buffer.pending {
             Some(pending) => pending.bytes.extend(write.bytes),
             None => {
@@ -101,9 +104,11 @@ impl Share {
                 });
             }
         }
+
         if is_urgent {
             buffer = self.empty(inode, buffer).await;
         }
+
         buffer.errors.remove(&descriptor).map_or(Ok(()), Err)
     }
 
@@ -150,6 +155,7 @@ impl Share {
             let available = self.usage().await.map_or(0, |usage| usage.abytes);
             *free = Some((Instant::now(), available.saturating_sub(buffered)));
         }
+
         let Some((_, bytes)) = &mut *free else { return false };
         *bytes = bytes.saturating_sub(length as u64);
         *bytes >= FREE_BYTES_MIN && self.budget.buffered.load(Relaxed) < TOTAL_BYTES_MAX

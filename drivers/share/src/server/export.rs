@@ -79,11 +79,13 @@ pub fn run(Config { program, volume, files, size, user }: Config) -> io::Result<
             "rootmode=100000,allow_other,default_permissions",
         ),
     };
+
     let (jobs, queue) = mpsc::channel::<Job>();
     let device = crate::fuse::open_device()?;
     let guard = crate::own_command(&program, GUARD_COMMAND, &files)?;
     let log = files.export().process().log();
     process::start_holding(&guard, &files.guard(), &log, Some(device.try_clone()?))?;
+
     let disk = Arc::<Disk>::default();
     let queue = Arc::new(Mutex::new(queue));
     for _ in 0..if user == User::Ext4 { WORKERS } else { 1 } {
@@ -93,6 +95,7 @@ pub fn run(Config { program, volume, files, size, user }: Config) -> io::Result<
             std::iter::from_fn(|| lock(&queue).recv().ok()).for_each(|job| job(&disk))
         });
     }
+
     files.export().serve(device, Export { size, jobs, user, owner }, options, &OnceLock::new())
 }
 
@@ -167,6 +170,7 @@ impl Disk {
             *lock(&self.superblock) = Some(superblock);
             return Ok(());
         }
+
         self.write_superblock();
         let (start, bytes) = self.fill_sectors(offset, bytes)?;
         self.retry(|head| head.write(start, &bytes));
@@ -190,6 +194,7 @@ impl Disk {
         if sectors == range {
             return Ok((offset, bytes));
         }
+
         let mut whole = self.read(sectors.clone())?;
         whole[(offset - sectors.start) as usize..][..bytes.len()].copy_from_slice(&bytes);
         Ok((sectors.start, whole))
@@ -283,6 +288,7 @@ impl Filesystem for Export {
         if range.is_empty() {
             return reply.data(&[]);
         }
+
         self.queue(move |disk| match disk.read(range) {
             Ok(bytes) => reply.data(&bytes),
             Err(_) => reply.error(libc::EIO),
@@ -304,6 +310,7 @@ impl Filesystem for Export {
         if offset as u64 + data.len() as u64 > self.size {
             return reply.error(libc::ENOSPC);
         }
+
         let bytes = data.to_vec();
         let length = data.len() as u32;
         let user = self.user;
@@ -335,6 +342,7 @@ impl Filesystem for Export {
         if self.user != User::Ext4 || !is_zeroing || range.end > self.size || whole_sectors(&range) != range {
             return reply.error(libc::EOPNOTSUPP);
         }
+
         self.queue(move |disk| {
             disk.zero(range);
             reply.ok();

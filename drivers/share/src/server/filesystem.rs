@@ -57,6 +57,7 @@ pub fn mount(disk: &Path, scratch: &Path, at: &Path, names: Names) -> io::Result
     if read(&file, 0..FORMATTING.len() as u64)? == FORMATTING || is_blank(&file)? {
         format(&file, scratch)?;
     }
+
     let damaged = |error: io::Error| match error.kind() {
         // Return a timeout unchanged, because it says nothing about the volume's contents.
         io::ErrorKind::TimedOut => error,
@@ -64,6 +65,7 @@ pub fn mount(disk: &Path, scratch: &Path, at: &Path, names: Names) -> io::Result
             "the share's file system is damaged, and was not formatted again ({error}). Restore a snapshot or a backup of it"
         )),
     };
+
     tool(Command::new("dumpe2fs").arg("-h").arg(disk)).map_err(damaged)?;
     if Superblock::read(&file)?.has_errors() {
         check(disk, &["-f", "-p"]).map_err(damaged)?;
@@ -71,15 +73,19 @@ pub fn mount(disk: &Path, scratch: &Path, at: &Path, names: Names) -> io::Result
     if Superblock::read(&file)?.blocks() * BLOCK_BYTES + GROWTH_BYTES_MIN <= file.metadata()?.len() {
         grow(disk)?;
     }
+
     let options = format!("{MOUNT_OPTIONS}{}", if names == Names::Synchronous { ",dirsync" } else { "" });
     tool(Command::new("mount").args(["-t", "ext4", "-o", &options]).arg(disk).arg(at))?;
+
     if names == Names::Marked {
         super::local::mark_synchronous(at)?;
     }
+
     // Without direct I/O, older kernels write one page at a time.
     if let Err(error) = tool(Command::new("losetup").arg("--direct-io=on").arg(device(at)?)) {
         tracing::warn!(%error, "the share's loop device has no direct I/O");
     }
+
     Ok(())
 }
 
@@ -87,6 +93,7 @@ pub fn mount(disk: &Path, scratch: &Path, at: &Path, names: Names) -> io::Result
 pub fn make_clients_dir(mounted: &Path) -> io::Result<PathBuf> {
     let dir = mounted.join(CLIENTS);
     fs::create_dir_all(&dir)?;
+
     // Do not follow symlinks, because a restored file system may have one there.
     let opened =
         rustix::fs::open(&dir, OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?;
@@ -94,6 +101,7 @@ pub fn make_clients_dir(mounted: &Path) -> io::Result<PathBuf> {
     if !flags.contains(IFlags::DIRSYNC) {
         rustix::fs::ioctl_setflags(&opened, flags | IFlags::DIRSYNC)?;
     }
+
     Ok(dir)
 }
 
@@ -137,6 +145,7 @@ fn is_blank(file: &File) -> io::Result<bool> {
     let start = if size < GROUP_BYTES + 8 * MIB { size } else { 8 * MIB };
     let groups = [3_u64, 5, 7].into_iter().flat_map(|base| (0..12).map(move |power| base.pow(power)));
     let backups = groups.map(|group| group * GROUP_BYTES).filter(|offset| *offset < size);
+
     // Read the first block separately, because on a formatted volume it already shows that the volume is not blank.
     let ranges = std::iter::once(0..BLOCK_BYTES).chain(megabytes(0..start));
     let zeros = vec![0; MIB as usize];
@@ -145,6 +154,7 @@ fn is_blank(file: &File) -> io::Result<bool> {
             return Ok(false);
         }
     }
+
     Ok(true)
 }
 

@@ -90,10 +90,12 @@ fn check_installed() -> io::Result<()> {
 fn make_root(root: &Path, files: &Files) -> io::Result<()> {
     scp_host::file::make_dir(root)?;
     mount("tmpfs", root, "tmpfs", MountFlags::NOSUID, c"mode=755")?;
+
     for dir in ["dev", "proc", "run/rpcbind", "share", "state", "tmp", RECOVERY_ROOT] {
         fs::create_dir_all(root.join(dir))?;
     }
     symlink("/run", root.join("var/run"))?;
+
     for name in ["usr", "etc", "bin", "sbin", "lib", "lib64"] {
         let outside = Path::new("/").join(name);
         let inside = root.join(name);
@@ -105,6 +107,7 @@ fn make_root(root: &Path, files: &Files) -> io::Result<()> {
             mount_remount(&inside, MountFlags::BIND | MountFlags::RDONLY, "")?;
         }
     }
+
     ["/dev/null", "/dev/urandom"].iter().try_for_each(|device| bind(Path::new(device), root))?;
     mount(
         "proc",
@@ -113,6 +116,7 @@ fn make_root(root: &Path, files: &Files) -> io::Result<()> {
         MountFlags::RDONLY | MountFlags::NOSUID | MountFlags::NODEV,
         None,
     )?;
+
     Ok(mount_bind(&files.0, root.join("state"))?)
 }
 
@@ -126,6 +130,7 @@ fn bind(device: &Path, root: &Path) -> io::Result<()> {
 fn start_rpcbind(files: &Files) -> io::Result<()> {
     let rpcbind = Supervised::at(files.rpcbind());
     rpcbind.start(Command::new("rpcbind").arg("-f"))?;
+
     for _ in 0..RPCBIND_TIMEOUT.as_millis() / POLL_INTERVAL.as_millis() {
         if std::os::unix::net::UnixStream::connect("/run/rpcbind.sock").is_ok() {
             return Ok(());
@@ -135,6 +140,7 @@ fn start_rpcbind(files: &Files) -> io::Result<()> {
         }
         std::thread::park_timeout(POLL_INTERVAL);
     }
+
     Err(io::Error::other(format!("rpcbind does not start: {}", rpcbind.last_log_line())))
 }
 

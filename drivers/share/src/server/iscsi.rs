@@ -88,15 +88,18 @@ impl IscsiTargets {
     pub async fn serve(&self, target: &IscsiTarget) -> io::Result<()> {
         let Server { volume, epoch, .. } = target.head;
         let mut state = self.states.lock(volume).await;
+
         // Reuse a recent result, because the watchdog counts probes and relies on their interval.
         let is_recent = |last: &&Outcome| last.epoch == epoch && last.at.elapsed() < PROBE_INTERVAL;
         if let Some(last) = state.last.as_ref().filter(is_recent) {
             return last.result.clone().map_err(io::Error::other);
         }
+
         let files = self.files(volume);
         let at = Instant::now();
         let result = self.reconcile(target, &files, &mut state.watchdog).await;
         crate::bound_logs(&files.0);
+
         // Do not cache the result until the target has started, because a head that was just placed on this
         // node may be about to listen.
         let is_final = files.record().is_some_and(|record| record.epoch == epoch);
@@ -136,6 +139,7 @@ impl IscsiTargets {
             if record.epoch > target.head.epoch {
                 return Err(io::Error::other(format!("it is served at the later epoch {}", record.epoch.0)));
             }
+
             let answer = probe(target).await;
             let export = files.export();
             let is_hung = watchdog.is_hung(&files.tgtd(), answer.is_ok())
@@ -153,6 +157,7 @@ impl IscsiTargets {
             };
             tracing::warn!(volume = %target.head.volume, reason, "replacing an iSCSI target");
         }
+
         match &target.password {
             Ok(password) => {
                 files.stop(Duration::ZERO).await?;
@@ -207,15 +212,19 @@ impl IscsiTargets {
             command.arg(format!("--net=/proc/{}/ns/net", tgtd.as_raw_nonzero()));
             command
         };
+
         let add_address = format!("address add {address}/32 dev lo");
         ip(format!("-n {} {add_address}", target_namespace(volume))).await?;
+
         for words in ["link set lo up".to_owned(), add_address] {
             tokio::task::spawn_blocking(move || tool(beside_tgtd().arg("ip").args(words.split(' '))))
                 .await??;
         }
+
         let inner = own_command(&self.program, portal::COMMAND, &portal::Config { volume, address, user })?;
         let daemon = Supervised::at(files.portal());
         daemon.start(beside_tgtd().arg(&self.program).args(inner.get_args()))?;
+
         let deadline = Instant::now() + PORTAL_START_TIMEOUT;
         while let Err(error) = probe(target).await {
             if Instant::now() > deadline || daemon.pid().is_none() {
@@ -226,6 +235,7 @@ impl IscsiTargets {
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+
         Ok(())
     }
 }
@@ -248,20 +258,24 @@ async fn probe(target: &IscsiTarget) -> io::Result<()> {
     const LOGIN: [u8; 2] = [0x43, 0x87];
     const LOGIN_RESPONSE: u8 = 0x23;
     const KEYS: &[u8] = b"InitiatorName=iqn.2026-01.internal.scp:probe\0SessionType=Discovery\0";
+
     let mut request = vec![0; portal::HEADER_BYTES];
     request[..2].copy_from_slice(&LOGIN);
     request[4..8].copy_from_slice(&(KEYS.len() as u32).to_be_bytes());
     request.extend(KEYS);
     request.resize(request.len().next_multiple_of(4), 0);
+
     let connect =
         || std::net::TcpStream::connect_timeout(&(target.address, ISCSI_PORT).into(), POLL_INTERVAL);
     let stream = Namespace::open(&target_namespace(target.head.volume))?.run(connect)??;
     stream.set_nonblocking(true)?;
+
     let mut stream = tokio::net::TcpStream::from_std(stream)?;
     let answer = async {
         stream.write_all(&request).await?;
         stream.read_u8().await
     };
+
     match timeout(PROBE_INTERVAL, answer).await?? {
         LOGIN_RESPONSE => Ok(()),
         opcode => Err(io::Error::other(format!("tgtd answered a login with opcode {opcode:#x}"))),

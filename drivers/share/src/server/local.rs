@@ -48,6 +48,7 @@ impl Shares {
         if !files.device().exists() {
             return Ok(());
         }
+
         // Sync in a child process: a thread that waits for a hung volume would keep `scpd` from exiting.
         let mut sync = tokio::process::Command::new("sync");
         sync.arg("--file-system").arg(format!("/proc/{}/root/share", server.as_raw_nonzero()));
@@ -76,12 +77,15 @@ impl Files {
         if local_use == LocalUse::None {
             return Ok(());
         }
+
         for file in self.user_files().into_iter().filter(|file| process::find(file).is_none()) {
             ignore_missing(fs::remove_file(file))?;
         }
+
         if process::find(&self.local()).is_some() {
             return Ok(());
         }
+
         scp_host::file::make_dir(&self.users())?;
         scp_host::file::replace(&self.local(), &fs::read(self.ganesha())?)
     }
@@ -95,6 +99,7 @@ impl Files {
             // Ignore the error: the process may already have exited.
             let _ = kill_process(pid, Signal::TERM);
         }
+
         let ended = async {
             for file in &users {
                 let _ = process::wait_for_end(file).await;
@@ -115,10 +120,12 @@ pub(super) fn mark_synchronous(mounted: &Path) -> io::Result<()> {
     if flags.contains(rustix::fs::IFlags::DIRSYNC) {
         return Ok(());
     }
+
     if own.symlink_metadata().is_err() {
         fs::create_dir(&own)?;
         std::os::unix::fs::chown(&own, Some(OWNER), Some(OWNER))?;
     }
+
     let mut find = Command::new("find");
     find.current_dir(&top).args([".", "-mindepth", "1", "-path", &format!("./{DIRECTORY}"), "-prune", "-o"]);
     tool(find.args(["-type", "d", "-exec", "chattr", "+D", "{}", "+"]))?;

@@ -143,10 +143,12 @@ impl Files {
         if !self.0.exists() {
             return Ok(());
         }
+
         self.stop(unmount_timeout).await?;
         if Path::new(NAMES).join(namespace).exists() {
             ip(format!("netns delete {namespace}")).await?;
         }
+
         fs::remove_dir_all(&self.0)
     }
 
@@ -169,12 +171,14 @@ impl Files {
         self.dismiss_users(unmount_timeout).await?;
         // Kill the server first, so that it cannot pass the errors of an aborted export on to clients.
         self.kill_servers();
+
         let unmounted = async || {
             process::wait_for_end(&self.ganesha()).await?;
             process::wait_for_end(&self.tgtd()).await?;
             process::wait_for_end(&self.portal()).await?;
             process::kill(&self.rpcbind()).await
         };
+
         // Acknowledged writes are in the journal, so the unmount need not succeed.
         let _ = timeout(unmount_timeout, unmounted()).await;
         self.export().end().await?;
@@ -231,6 +235,7 @@ impl Shares {
         let began = Instant::now();
         let files = self.server_files(server.volume);
         let &Server { epoch, size_mib, local_use, .. } = server;
+
         // A closed probe connection reveals immediately that ganesha, the export or the head has ended.
         let has_ended = state.probe.take_if(|probe| probe.connection.is_closed()).is_some();
         let is_valid = |last: &&Outcome| {
@@ -239,9 +244,11 @@ impl Shares {
         if !has_ended && let Some(last) = state.last.as_ref().filter(is_valid) {
             return last.result.clone().map_err(io::Error::other);
         }
+
         let result = self.reconcile(server, &mut state).await.and_then(|()| files.admit_users(local_use));
         let result = result.map_err(|error| error.to_string());
         crate::bound_logs(&files.0);
+
         let is_settled = !state.watchdog.suspects(&files.export().pid_file())
             && files.record().is_some_and(|record| record.size >= size_mib << 20);
         let until = match result {
@@ -249,6 +256,7 @@ impl Shares {
             Err(_) if files.problem().exists() => Instant::now() + RESTART_DELAY,
             Ok(()) | Err(_) => began + PROBE_INTERVAL,
         };
+
         state.last = Some(Outcome { epoch, size_mib, local_use, until, result: result.clone() });
         result.map_err(io::Error::other)
     }
@@ -295,6 +303,7 @@ impl Shares {
                     record.epoch.0
                 )));
             }
+
             let socket = fs::metadata(&server.head_socket).map(|socket| socket.ino());
             if record.epoch != server.epoch || socket.is_ok_and(|inode| inode != record.socket_inode) {
                 files.stop(Duration::ZERO).await?;
@@ -310,19 +319,23 @@ impl Shares {
                     return verdict(&files, answer);
                 };
                 tracing::warn!(volume = %server.volume, reason, "replacing a share's server");
+
                 // Report a startup error that occurred after the starting call had returned, because no earlier call has seen it.
                 if answer.is_err() && files.problem().exists() {
                     let problem = verdict(&files, answer);
                     return files.stop(UNMOUNT_TIMEOUT).await.and(problem);
                 }
+
                 if answer.is_ok() {
                     files.dismiss_users(USERS_PATIENCE).await?;
                 }
                 files.stop(UNMOUNT_TIMEOUT).await?;
             }
         }
+
         state.probe = None;
         self.start(server, &files).await?;
+
         let deadline = Instant::now() + START_WAIT;
         loop {
             let answer = self.ping(server.volume, state).await;
@@ -371,6 +384,7 @@ impl Shares {
         if !self.server_files(volume).device().exists() {
             return Err(io::Error::other("its file system is not mounted yet"));
         }
+
         let probe = match kept.take().filter(|probe| !probe.connection.is_closed()) {
             Some(probe) => probe,
             None => {
@@ -378,9 +392,11 @@ impl Shares {
                 Probe { connection: connect(volume, NFS_PORT).await?, root }
             }
         };
+
         let arguments = FSSTAT3args { fsroot: probe.root.clone() };
         let answer: FSSTAT3res = probe.connection.nfs(NFS_PROGRAM::NFSPROC3_FSSTAT, &arguments).await?;
         *kept = Some(probe);
+
         match answer {
             Nfs3Result::Ok(stats) => Ok(Usage {
                 used_bytes: stats.tbytes.saturating_sub(stats.abytes),
@@ -425,6 +441,7 @@ fn verdict(files: &Files, answer: io::Result<()>) -> io::Result<()> {
     if let Ok(problem) = fs::read_to_string(files.problem()) {
         return Err(io::Error::other(problem));
     }
+
     let ganesha = Supervised::at(files.ganesha());
     answer.map_err(|error| match ganesha.pid() {
         Some(_) => io::Error::other(format!("the share's server does not answer yet: {error}")),

@@ -49,9 +49,11 @@ impl Head {
         if !read_array::<18>(&mut stream)?.starts_with(GREETING) {
             return Err(io::Error::other("the head does not speak NBD"));
         }
+
         let [flags, option, length] =
             [CLIENT_FLAGS, OPTION_EXPORT_NAME, EXPORT.len() as u32].map(u32::to_be_bytes);
         stream.write_all(&[&flags, &GREETING[8..], &option, &length, EXPORT].concat())?;
+
         let size = u64::from_be_bytes(read_array(&mut stream)?);
         let _flags: [u8; 2] = read_array(&mut stream)?;
         stream.set_read_timeout(None)?;
@@ -86,10 +88,12 @@ impl Head {
         let [magic, kind, length] = [REQUEST_MAGIC, kind as u32, length as u32].map(u32::to_be_bytes);
         self.stream
             .write_all(&[&magic[..], &kind, &[0; 8], &offset.to_be_bytes(), &length, payload].concat())?;
+
         let reply: [u8; 16] = read_array(&mut self.stream)?;
         if reply[..4] != REPLY_MAGIC.to_be_bytes() {
             return Err(io::Error::other("the head sent no NBD reply"));
         }
+
         match u32::from_be_bytes([reply[4], reply[5], reply[6], reply[7]]) {
             0 => Ok(()),
             error => Err(io::Error::other(Refused(error))),

@@ -48,6 +48,7 @@ pub fn run(&Config { volume, address, user }: &Config) -> io::Result<()> {
     let listener = Namespace::open(&target_namespace(volume))?.run(listen)??;
     listener.set_nonblocking(true)?;
     super::tgtd::become_user(user)?;
+
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
         let listener = TcpListener::from_std(listener)?;
         loop {
@@ -64,6 +65,7 @@ async fn relay(mut initiator: TcpStream, address: Ipv4Addr) -> io::Result<()> {
     let mut target = TcpStream::connect((address, ISCSI_PORT)).await?;
     initiator.set_nodelay(true)?;
     target.set_nodelay(true)?;
+
     let (requests, mut to_initiator) = initiator.split();
     let (responses, to_target) = target.split();
     let mut responses = BufReader::with_capacity(BUFFER_BYTES, responses);

@@ -68,6 +68,7 @@ impl Setup {
             "setpriv --reuid={user} --regid={user} --clear-groups --no-new-privs --bounding-set=-all \
              tgtd --foreground --nr_iothreads 1 --iscsi portal=0.0.0.0:{ISCSI_PORT},nop_interval=10,nop_count=6"
         );
+
         let socket = format!("TGT_IPC_SOCKET={}/s", self.control.display());
         let first = ["env", "-i", "PATH=/usr/sbin:/usr/bin:/sbin:/bin", &socket];
         first.into_iter().chain(rest.split(' ')).map(str::to_owned).collect()
@@ -78,6 +79,7 @@ impl Setup {
         command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true);
         let mut child = command.spawn()?;
         child.stdin.take().expect("its input is a pipe").write_all(password.as_bytes()).await?;
+
         let output = scp_host::program::wait(child, Limit::Deadline(START_TIMEOUT)).await?;
         match output.status.success() {
             true => Ok(()),
@@ -89,6 +91,7 @@ impl Setup {
         let length = HEADER_BYTES + parameters.len() + 1;
         let target: i32 = if (object, operation) == (Object::Account, Operation::New) { -1 } else { 1 };
         let lun = if object == Object::LogicalUnit { u64::from(EXPORTED_LUN) } else { u64::MAX };
+
         let mut request = vec![0; length];
         let mut put = |at: usize, bytes: &[u8]| request[at..][..bytes.len()].copy_from_slice(bytes);
         put(0, &(object as u32).to_ne_bytes());
@@ -98,10 +101,12 @@ impl Setup {
         put(76, &target.to_ne_bytes());
         put(88, &lun.to_ne_bytes());
         put(HEADER_BYTES, parameters.as_bytes());
+
         let mut stream = self.connect()?;
         stream.write_all(&request)?;
         let mut response = [0; 8];
         stream.read_exact(&mut response)?;
+
         match u32::from_ne_bytes(*response.first_chunk().expect("a response begins with its error")) {
             0 => Ok(()),
             error => Err(io::Error::other(format!("{operation:?} {object:?} failed with error {error}"))),
@@ -117,6 +122,7 @@ impl Setup {
                 Err(_) => std::thread::park_timeout(POLL_INTERVAL),
             }
         }
+
         UnixStream::connect(&socket)
     }
 }
@@ -141,7 +147,9 @@ pub fn run(setup: &Setup) -> io::Result<()> {
     if password.is_empty() {
         return Err(io::Error::other("no password was given"));
     }
+
     become_user(setup.user)?;
+
     // Derive the disk's identifiers from the volume, so that initiators recognise it after a failover.
     let id = setup.volume.0.simple();
     let identity = format!("vendor_id=SCP,product_id=VOLUME,scsi_id={id},scsi_sn={id}");
@@ -155,6 +163,7 @@ pub fn run(setup: &Setup) -> io::Result<()> {
         // enforces the allowed address ranges.
         (Object::Target, Operation::Bind, "initiator-address=ALL".to_owned()),
     ];
+
     steps
         .iter()
         .try_for_each(|(object, operation, parameters)| setup.request(*object, *operation, parameters))

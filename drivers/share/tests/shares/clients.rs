@@ -44,11 +44,13 @@ pub fn every_user_owns_the_files(rig: &mut Rig) {
     let dir = rig.mount(0, server.volume);
     // Use a bind mount, as a sandbox does, so that paths do not pass through the driver's directories.
     shell(&dir, "mkdir uploads /run/bound; mount --bind uploads /run/bound; mkdir -m 777 /run/home");
+
     for user in [101_000, 201_000] {
         let mut command = Command::new("sh");
         command.args(["-ec", HABITS, "/run/bound"]).env("PATH", "/usr/bin:/bin").current_dir("/");
         assert!(command.uid(user).gid(user).status().unwrap().success());
     }
+
     assert!(!Command::new("test").arg("-r").arg(&dir).uid(101_000).status().unwrap().success());
     assert_eq!(fs::read_to_string(dir.join("uploads/common")).unwrap(), "101000\n201000\n");
 }
@@ -106,9 +108,11 @@ pub fn two_nodes_see_the_same_files(rig: &mut Rig) {
 
 pub fn appends_of_two_nodes_are_all_kept_through_a_takeover(rig: &mut Rig) {
     const LINES: usize = 300;
+
     let server = rig.share(32);
     let logs = [0, 1].map(|node| rig.mount(node, server.volume).join("log"));
     fs::write(&logs[0], "").unwrap();
+
     let lines = |node: usize| (0..LINES).map(move |number| format!("{node} {number}\n"));
     let writers = [0, 1].map(|node| {
         let path = logs[node].clone();
@@ -119,14 +123,18 @@ pub fn appends_of_two_nodes_are_all_kept_through_a_takeover(rig: &mut Rig) {
                 .for_each(|line| log.write_all(line.as_bytes()).and_then(|()| log.sync_all()).unwrap());
         })
     });
+
     wait_until("some lines are written", || fs::metadata(&logs[0]).unwrap().len() > 300);
     rig.signal_head(&server, Signal::KILL);
     rig.stop(0, server.volume);
+
     let server = rig.head(server.volume, 32);
     rig.serve(1, &server);
+
     for writer in writers {
         writer.join().unwrap();
     }
+
     let text = fs::read_to_string(&logs[1]).unwrap();
     for node in [0, 1] {
         let own = text.split_inclusive('\n').filter(|line| line.starts_with(&format!("{node} ")));
@@ -193,8 +201,10 @@ pub fn a_delayed_call_overtakes_no_later_one(rig: &mut Rig) {
             wait_until("it is delivered", || calls() > before);
         });
     };
+
     delayed(NFS_PROGRAM::NFSPROC3_WRITE, "printf old >file; printf new >file", &|| ());
     assert_eq!(fs::read_to_string(there.join("file")).unwrap(), "new");
+
     let create = || drop(File::create_new(there.join("lock")).unwrap());
     delayed(NFS_PROGRAM::NFSPROC3_CREATE, "if (set -C; : >lock); then false; fi", &create);
     delayed(NFS_PROGRAM::NFSPROC3_MKDIR, "if mkdir dir; then false; fi", &|| {
@@ -210,10 +220,12 @@ pub fn a_caller_without_a_server_can_be_freed(rig: &mut Rig) {
         wait_until("it waits for the share", || fs::read_to_string(&place).unwrap().contains("request"));
         child
     };
+
     let (mut killed, mut freed) = (waiting("one"), waiting("other"));
     killed.kill().unwrap();
     wait_until("the killed one ends", || killed.try_wait().unwrap().is_some());
     assert!(freed.try_wait().unwrap().is_none());
+
     rig.runtime.block_on(rig.nodes[0].unmount(volume(1))).unwrap();
     assert!(!freed.wait().unwrap().success());
     assert_eq!(rig.nodes[0].generation(volume(1)), None);

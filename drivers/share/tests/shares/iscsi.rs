@@ -35,6 +35,7 @@ fn serve(rig: &Rig, targets: &IscsiTargets, head: &Server) {
 fn start_router() {
     shell("/run".as_ref(), "ip link set lo up");
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, ISCSI_PORT)).unwrap();
+
     let pass = |mut from: TcpStream, mut to: TcpStream| {
         let _ = io::copy(&mut from, &mut to);
         to.shutdown(Shutdown::Both)
@@ -47,6 +48,7 @@ fn start_router() {
                 connected = namespace.run(|| TcpStream::connect((ADDRESS, ISCSI_PORT))).unwrap().ok();
                 connected.is_some()
             });
+
             let target = connected.unwrap();
             let (from, to) = (target.try_clone().unwrap(), client.try_clone().unwrap());
             std::thread::spawn(move || pass(from, to));
@@ -111,12 +113,15 @@ fn counting_head(server: &Server) -> Server {
     let listener = net::UnixListener::bind(&head_socket).unwrap();
     let relay = |mut client: &net::UnixStream, mut head: net::UnixStream| -> io::Result<()> {
         const HANDSHAKE_BYTES: u64 = 24;
+
         let (mut from, mut to) = (head.try_clone()?, client.try_clone()?);
         std::thread::spawn(move || io::copy(&mut from, &mut to));
         io::copy(&mut client.take(HANDSHAKE_BYTES), &mut head)?;
+
         loop {
             let mut request = [0; 28];
             client.read_exact(&mut request)?;
+
             let mut length = 0;
             if request[7] == 1 {
                 WRITES.fetch_add(1, SeqCst);
@@ -127,16 +132,19 @@ fn counting_head(server: &Server) -> Server {
             } else if request[7] == 3 {
                 FLUSHED.store(WRITES.load(SeqCst), SeqCst);
             }
+
             head.write_all(&request)?;
             io::copy(&mut client.take(length.into()), &mut head)?;
         }
     };
+
     std::thread::spawn(move || {
         for client in listener.incoming().flatten() {
             let head = net::UnixStream::connect(&head).unwrap();
             std::thread::spawn(move || relay(&client, head));
         }
     });
+
     Server { head_socket, ..server.clone() }
 }
 
@@ -181,15 +189,18 @@ pub fn zeroing_a_range_takes_few_requests(rig: &mut Rig) {
     let (targets, head) = (targets(), counting_head(&rig.head(volume(1), 8)));
     serve(rig, &targets, &head);
     start_router();
+
     let mut initiator = Initiator::log_in();
     // Write data in which any 48 bytes look like the header of a WRITE SAME, which the portal must not take for a command.
     initiator.run("write -P 0x41 0 4M");
+
     let before = WRITES.load(SeqCst);
     initiator.run("write -z 1M 2M");
     let writes = WRITES.load(SeqCst);
     assert!(writes - before <= 32, "{} writes", writes - before);
     assert!(ZEROINGS.load(SeqCst) > 0);
     assert_eq!(FLUSHED.load(SeqCst), writes);
+
     let expected = [0x41, 0, 0, 0x41].map(|byte| vec![byte; 1 << 20]).concat();
     assert!(fs::read(image(volume(1))).unwrap().starts_with(&expected));
     rig.runtime.block_on(targets.stop_serving(volume(1))).unwrap();
@@ -199,10 +210,13 @@ pub fn a_damaged_block_fails_only_its_own_reads(rig: &mut Rig) {
     let (targets, head) = (targets(), damaged_head(&rig.head(volume(1), 8), 4 << 20));
     serve(rig, &targets, &head);
     start_router();
+
     let mut initiator = Initiator::log_in();
     initiator.send("read 4M 4k");
+
     let outcome = initiator.outcome();
     assert!(outcome.contains("read failed: Input/output error"), "{outcome}");
+
     for command in ["read 4100k 4k", "write -P 9 4M 4k", "read -P 9 4M 4k"] {
         initiator.run(command);
     }
@@ -231,6 +245,7 @@ pub fn an_initiator_writes_through_a_new_head_and_a_new_target(rig: &mut Rig) {
         let file = format!("iscsi/{}/{name}", volume(1));
         let has_ended = || process::find(format!("/run/{file}.pid").as_ref()).is_none();
         kill_process(pid(&file), Signal::KILL).unwrap();
+
         wait_until("the process has ended", has_ended);
         initiator.send(write);
         wait_until("the process is replaced", || {

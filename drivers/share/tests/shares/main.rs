@@ -80,6 +80,7 @@ fn main() -> ExitCode {
     if power::play(&arguments) {
         return ExitCode::SUCCESS;
     }
+
     let namespaces = "--mount --net --pid --kill-child --mount-proc";
     runner::run(&[TESTS, NIGHTLY].concat(), &arguments, namespaces, ISOLATE)
 }

@@ -30,6 +30,7 @@ fn write_to_a_frozen_head() {
     let program = std::env::current_exe().unwrap();
     rig.nodes[0] =
         Shares::new(Config { program, run: "/run/scp/shares".into(), router_socket: ROUTER.into() });
+
     let server = rig.share(32);
     let dir = rig.mount(0, server.volume);
     fs::write(dir.join("first"), "written").unwrap();
@@ -43,9 +44,11 @@ fn server_with_a_share() -> (Servers, File) {
     let mut servers = Servers::build(&Options { count: 1, libvirt: false }).unwrap();
     let server = servers.get("n1").unwrap();
     server.start().unwrap();
+
     let mut node = server.command(std::env::current_exe().unwrap()).unwrap();
     server.spawn("node", node.arg(NODE)).unwrap();
     wait_until("the share is in use", || server.path("/run/ready").unwrap().exists());
+
     let device =
         fs::read_to_string(server.path(&format!("/run/scp/shares/server-{}/device", volume(1))).unwrap());
     let backing = File::open(device.unwrap().replace("/dev/", "/sys/block/") + "/loop/backing_file").unwrap();

@@ -95,6 +95,7 @@ async fn route(mut client: UnixStream) -> io::Result<()> {
     server.set_nonblocking(true)?;
     server.set_nodelay(true)?;
     gateway::reply(&mut client, &Ok(())).await?;
+
     let server = TcpStream::from_std(server)?;
     if port == NFS_PORT {
         relay_calls(client, server).await
@@ -117,10 +118,12 @@ async fn relay_calls(mut client: UnixStream, mut server: TcpStream) -> io::Resul
             let mark = calls.read_u32().await?;
             let mut call = vec![0; (mark & (u32::MAX >> 1)) as usize];
             calls.read_exact(&mut call).await?;
+
             let procedure = u32::from_be_bytes(call[20..24].try_into().unwrap());
             if DELAYED.compare_exchange(procedure, 0, SeqCst, SeqCst).is_ok() {
                 HANG_UP.notified().await;
             }
+
             to_server.write_all(&[&mark.to_be_bytes()[..], &call].concat()).await?;
             CALLS.fetch_add(1, SeqCst);
             if UNANSWERED.compare_exchange(procedure, 0, SeqCst, SeqCst).is_ok() {
@@ -128,6 +131,7 @@ async fn relay_calls(mut client: UnixStream, mut server: TcpStream) -> io::Resul
             }
         }
     };
+
     tokio::select! {
         sent = send => sent?,
         copied = tokio::io::copy(&mut replies, &mut to_client) => return copied.map(drop),
@@ -141,12 +145,14 @@ pub fn failing_head(server: &Server, mut writes: usize) -> Server {
     let (head, head_socket) =
         (server.head_socket.clone(), PathBuf::from(format!("/run/failing-{writes}.sock")));
     let listener = net::UnixListener::bind(&head_socket).unwrap();
+
     // The relay returns `Ok` at the first write that it withholds.
     let mut relay = move |mut client: &net::UnixStream| -> io::Result<()> {
         let mut head = net::UnixStream::connect(&head)?;
         let (mut from, mut to) = (head.try_clone()?, client.try_clone()?);
         std::thread::spawn(move || io::copy(&mut from, &mut to));
         const HANDSHAKE_BYTES: u64 = 24;
+
         io::copy(&mut client.take(HANDSHAKE_BYTES), &mut head)?;
         loop {
             let mut request = [0; 28];
@@ -159,11 +165,13 @@ pub fn failing_head(server: &Server, mut writes: usize) -> Server {
             io::copy(&mut client.take(length.into()), &mut head)?;
         }
     };
+
     std::thread::spawn(move || {
         let client = listener.incoming().flatten().find(|client| relay(client).is_ok()).unwrap();
         drop(listener);
         client.shutdown(std::net::Shutdown::Both)
     });
+
     Server { head_socket, ..server.clone() }
 }
 
@@ -173,15 +181,18 @@ pub fn damaged_head(server: &Server, offset: u64) -> Server {
     const HANDSHAKE_BYTES: u64 = 24;
     /// The magic number of a reply, and `EIO`.
     const IO_ERROR: [u8; 8] = [0x67, 0x44, 0x66, 0x98, 0, 0, 0, 5];
+
     let (head, head_socket) = (server.head_socket.clone(), PathBuf::from("/run/damaged.sock"));
     let listener = net::UnixListener::bind(&head_socket).unwrap();
     let relay = move |mut client: &net::UnixStream, mut head: net::UnixStream| -> io::Result<()> {
         let (mut from, mut to) = (head.try_clone()?, client.try_clone()?);
         std::thread::spawn(move || io::copy(&mut from, &mut to));
         io::copy(&mut client.take(HANDSHAKE_BYTES), &mut head)?;
+
         loop {
             let mut request = [0; 28];
             client.read_exact(&mut request)?;
+
             let start = u64::from_be_bytes(request[16..24].try_into().unwrap());
             let length = u64::from(u32::from_be_bytes(*request.last_chunk().unwrap()));
             if (start..start + length).contains(&offset) && !IS_REPAIRED.load(SeqCst) {
@@ -191,16 +202,19 @@ pub fn damaged_head(server: &Server, offset: u64) -> Server {
                 }
                 IS_REPAIRED.store(true, SeqCst);
             }
+
             head.write_all(&request)?;
             io::copy(&mut client.take(if request[7] == 1 { length } else { 0 }), &mut head)?;
         }
     };
+
     std::thread::spawn(move || {
         for client in listener.incoming().flatten() {
             let head = net::UnixStream::connect(&head).unwrap();
             std::thread::spawn(move || relay(&client, head));
         }
     });
+
     Server { head_socket, ..server.clone() }
 }
 
@@ -213,6 +227,7 @@ impl Rig {
                 tokio::spawn(route(client));
             }
         });
+
         Self { runtime, nodes: [node(0), node(1)], heads: Vec::new() }
     }
 
@@ -220,8 +235,10 @@ impl Rig {
     pub fn head(&mut self, volume: ResourceId, size_mib: u64) -> Server {
         let file = fs::File::options().create(true).append(true).open(image(volume)).unwrap();
         file.set_len(size_mib << 20).unwrap();
+
         let head_socket = PathBuf::from(format!("/run/{volume}.sock"));
         let _ = fs::remove_file(&head_socket);
+
         let mut command = Command::new("qemu-nbd");
         command
             .args(["--persistent", "--shared=16", "--discard=unmap", "--export-name=disk", "--socket"])
@@ -231,6 +248,7 @@ impl Rig {
             .arg(format!("driver=file,locking=off,discard=unmap,filename={}", image(volume).display()));
         self.heads.push(command.spawn().unwrap());
         wait_until("the head listens", || net::UnixStream::connect(&head_socket).is_ok());
+
         Server {
             volume,
             epoch: Epoch(self.heads.len() as u64),
@@ -251,6 +269,7 @@ impl Rig {
                 tokio::spawn(async move { gateway::pass_to_other(client, head.await?).await });
             }
         });
+
         Server { head_socket, ..server.clone() }
     }
 
@@ -289,6 +308,7 @@ impl Drop for Rig {
         if std::thread::panicking() {
             let _ = Command::new("sh").args(["-c", "tail -n 20 /run/n?/*-*/*.log"]).status();
         }
+
         for node in &self.nodes {
             for volume in node.mounted() {
                 self.runtime.block_on(node.unmount(volume)).unwrap();

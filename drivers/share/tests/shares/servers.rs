@@ -33,6 +33,7 @@ impl Writer {
             rig::separate_files();
             // The writer uses no exclusive creation, because that may fail during a failover.
             fs::create_dir_all(&dir).unwrap();
+
             let mut log = File::options().create(true).append(true).open(dir.join("log")).unwrap();
             for number in (0..).take_while(|_| !stopped.load(SeqCst)) {
                 let aside = dir.join("aside");
@@ -44,6 +45,7 @@ impl Writer {
                 counter.fetch_add(1, SeqCst);
             }
         });
+
         Self { done, stop, thread }
     }
 
@@ -55,6 +57,7 @@ impl Writer {
     fn verify(self, dir: &Path) {
         self.stop.store(true, SeqCst);
         self.thread.join().unwrap();
+
         let count = self.done.load(SeqCst);
         for number in 0..count {
             assert!(
@@ -62,6 +65,7 @@ impl Writer {
                 "file {number}"
             );
         }
+
         let log: String = (0..count).map(|number| format!("{number}\n")).collect();
         assert_eq!(fs::read_to_string(dir.join("log")).unwrap(), log);
         assert_eq!(fs::read_dir(dir).unwrap().count(), count + 1);
@@ -81,6 +85,7 @@ pub fn a_takeover_is_a_pause_and_loses_nothing(rig: &mut Rig) {
         let device = loop_device(from, &server);
         rig.signal_head(&server, Signal::KILL);
         rig.stop(from, server.volume);
+
         // Occupy the freed loop device, so that the next server gets a different one, as it would on another node.
         let other =
             format!("truncate -s 4M {to}.img; mke2fs -q {to}.img; mkdir {to}; mount -o loop {to}.img {to}");
@@ -89,6 +94,7 @@ pub fn a_takeover_is_a_pause_and_loses_nothing(rig: &mut Rig) {
         rig.serve(to, &server);
         eprintln!("from {device} to {}", loop_device(to, &server));
     }
+
     for (name, writer) in writers {
         writer.wait_for_progress();
         writer.verify(&there.join(name));
@@ -154,6 +160,7 @@ pub fn a_growth_survives_a_crash_at_any_write(rig: &mut Rig) {
     let dir = rig.mount(0, small.volume);
     fs::write(dir.join("file"), content(3, 1 << 20)).unwrap();
     rig.stop(0, small.volume);
+
     let before = fs::read(image(small.volume)).unwrap();
     for writes in 0.. {
         fs::write(image(small.volume), &before).unwrap();
@@ -164,9 +171,11 @@ pub fn a_growth_survives_a_crash_at_any_write(rig: &mut Rig) {
         rig.serve(0, &grown);
         assert!(rig.nodes[0].usage(small.volume).unwrap().total_bytes > 250 << 20);
         assert!(fs::read(dir.join("file")).unwrap() == content(3, 1 << 20));
+
         rig.stop(0, small.volume);
         let check = Command::new("e2fsck").arg("-fn").arg(image(small.volume)).output().unwrap();
         assert!(check.status.success(), "after {writes} writes: {check:?}");
+
         if has_finished {
             return assert!(writes > 5);
         }
@@ -219,13 +228,16 @@ pub fn a_copy_of_a_share_is_served_beside_it(rig: &mut Rig) {
     rig.signal_head(&original, Signal::STOP);
     fs::copy(image(original.volume), image(volume(2))).unwrap();
     rig.signal_head(&original, Signal::CONT);
+
     let copy = rig.head(volume(2), 32);
     rig.serve(0, &copy);
+
     let second = rig.mount(0, copy.volume);
     fs::write(first.join("file"), "after").unwrap();
     fs::write(second.join("other"), "").unwrap();
     assert_eq!(fs::read(second.join("file")).unwrap(), b"before");
     assert!(!first.join("other").exists());
+
     // The later server does not hold the earlier one's mounts.
     let mounts =
         format!("/proc/{}/mounts", pid(&format!("n0/server-{}/ganesha", copy.volume)).as_raw_nonzero());
@@ -238,6 +250,7 @@ pub fn an_export_that_ends_acknowledges_nothing(rig: &mut Rig) {
     // The first `mkdir` makes ext4 cache all blocks that the second needs.
     fs::create_dir(dir.join("first")).unwrap();
     rig.signal_head(&old, Signal::STOP);
+
     let mut caller = Command::new("mkdir").arg(dir.join("second")).spawn().unwrap();
     let [ganesha, export] =
         ["ganesha", "export"].map(|name| pid(&format!("n0/server-{}/{name}", old.volume)));
@@ -247,9 +260,11 @@ pub fn an_export_that_ends_acknowledges_nothing(rig: &mut Rig) {
             .flatten()
             .any(|it| fs::read_to_string(it.path().join("stat")).is_ok_and(|it| it.contains(") D ")))
     };
+
     wait_until("the server waits for its journal", threads_wait);
     kill_process(export, Signal::KILL).unwrap();
     wait_until("it waits no more", || !threads_wait());
+
     let new = rig.head(old.volume, 32);
     rig.serve(0, &new);
     assert!(caller.wait().unwrap().success());

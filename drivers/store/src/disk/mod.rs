@@ -88,6 +88,7 @@ impl FileDisk {
         {
             let result;
             (operation, result) = ring.run(self.file.clone(), operation).await;
+
             match result {
                 Ok(bytes) if bytes >= required_bytes(&operation, length) => {
                     return Ok(into_buffer(operation));
@@ -99,6 +100,7 @@ impl FileDisk {
                 Err(error) => return Err(error),
             }
         }
+
         let grown = if let Operation::Grow { length } = operation { length } else { 0 };
         let file = self.file.clone();
         let done = tokio::task::spawn_blocking(move || execute_blocking(&file, operation, length));
@@ -168,6 +170,7 @@ fn execute_blocking(file: &File, mut operation: Operation, length: u64) -> io::R
         Operation::Sync => file.sync_data()?,
         Operation::Grow { length: wanted } => file.set_len(length.max(*wanted))?,
     }
+
     Ok(into_buffer(operation))
 }
 

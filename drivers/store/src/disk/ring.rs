@@ -56,6 +56,7 @@ impl Ring {
         if !uring.params().is_feature_rw_cur_pos() {
             return Err(io::ErrorKind::Unsupported.into());
         }
+
         // SAFETY: `uring` keeps its descriptor open during this statement.
         #[allow(unsafe_code, reason = "the ring offers only a raw descriptor")]
         let descriptor = unsafe { BorrowedFd::borrow_raw(uring.as_raw_fd()) }.try_clone_to_owned()?;
@@ -90,9 +91,11 @@ impl Driver {
                 // Ignore the error: entries that were not submitted stay in the queue for the next attempt.
                 let _ = self.uring().submit();
             }
+
             if self.complete() > 0 {
                 continue;
             }
+
             let has_unsubmitted = !self.uring().submission().is_empty();
             tokio::select! {
                 () = ring.queued.notified() => {}
@@ -133,6 +136,7 @@ impl Drop for Driver {
     /// they have completed.
     fn drop(&mut self) {
         let Some(mut uring) = self.uring.take().filter(|_| !self.in_flight.is_empty()) else { return };
+
         // Leak the jobs if no thread can be started, because the kernel may still use their buffers.
         let mut in_flight = ManuallyDrop::new(std::mem::take(&mut self.in_flight));
         let _ = std::thread::Builder::new().spawn(move || {

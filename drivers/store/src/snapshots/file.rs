@@ -100,6 +100,7 @@ impl SnapshotFile {
         let file = Self::new(live.snapshot_file, directory.open(live.snapshot_file).await?);
         // Sync first, because the previous process may have ended between a write and its sync.
         file.disk.run(Operation::Sync).await?;
+
         let header = file.read_header().await?;
         let pages = header[1] as usize;
         let commits = header[2];
@@ -109,8 +110,10 @@ impl SnapshotFile {
                 "the replica's file or the snapshots' file was replaced with an earlier copy",
             ));
         }
+
         file.commits.set(commits);
         store.snapshot_commits.set(commits);
+
         for first in (0..pages).step_by(GROUP_PAGES) {
             let bytes = read(&*file.disk, page_offset(first), GROUP_PAGES.min(pages - first) * BLOCK).await?;
             for (sector, position) in bytes.chunks_exact(SECTOR).zip((page_offset(first)..).step_by(SECTOR)) {
@@ -121,6 +124,7 @@ impl SnapshotFile {
                 }
             }
         }
+
         Ok(file)
     }
 
@@ -147,6 +151,7 @@ impl SnapshotFile {
             let numbers: Vec<u64> = records.iter().flat_map(|record| record.encode()).collect();
             seal(sector, position ^ self.number, &numbers);
         }
+
         Operation::Write { offset, buffer }
     }
 
@@ -173,11 +178,13 @@ impl SnapshotFile {
     pub(super) async fn commit(&self, store: &Store) -> io::Result<()> {
         let request = self.requested.get() + 1;
         self.requested.set(request);
+
         let _committing = self.committing.lock().await;
         self.ensure_valid()?;
         if self.served.get() >= request {
             return Ok(());
         }
+
         self.commit_locked(store).await.inspect_err(|error| self.fail(store, error))
     }
 
@@ -187,12 +194,15 @@ impl SnapshotFile {
         if self.read_header().await.is_ok_and(|header| header[2] != self.commits.get()) {
             return Err(damage("another program has changed the snapshots' file"));
         }
+
         let requested = self.requested.get();
         let commits = self.commits.get() + 1;
         let writes = self.take_writes(commits, store.header().generation);
+
         if self.has_unsynced_data.take() {
             self.sync().await?;
         }
+
         self.run_all(writes).await?;
         self.sync().await?;
         self.ensure_valid()?;
@@ -209,6 +219,7 @@ impl SnapshotFile {
         let changed = std::mem::take(&mut table.changed_pages);
         let pages = table.records.len() / PAGE_RECORDS;
         seal(&mut buffer[..SECTOR], self.number, &[MAGIC, pages as u64, commits, generation]);
+
         let mut writes = vec![Operation::Write { offset: 0, buffer }];
         for page in changed {
             writes.push(self.encode_page(page, &table.records[page * PAGE_RECORDS..]));
@@ -232,9 +243,11 @@ impl SnapshotFile {
         if !self.table.borrow().free.is_empty() {
             return Ok(());
         }
+
         let first = self.table.borrow().records.len() / PAGE_RECORDS;
         let end = first + first.clamp(1, GROWTH_PAGES_MAX);
         self.disk.run(Operation::Grow { length: slot_offset(end * PAGE_RECORDS) }).await?;
+
         self.run_all(
             (first..end).map(|page| self.encode_page(page, &[Record::Free; PAGE_RECORDS])).collect(),
         )
@@ -252,6 +265,7 @@ impl SnapshotFile {
             let mut buffer = Buffer::zeroed(CHUNK);
             let cipher = store.cipher();
             buffer[..data.len()].copy_from_slice(data);
+
             for (block, bytes) in (first_block(version.chunk)..).zip(buffer.chunks_exact_mut(BLOCK)) {
                 if let Some(cipher) = cipher.as_ref()
                     && !is_zero(bytes)
@@ -259,14 +273,17 @@ impl SnapshotFile {
                     cipher.encrypt(block, bytes);
                 }
             }
+
             version.checksum = Entry::of(&buffer).0;
             if version.digest == 0 {
                 version.digest = digest_of(&buffer);
             }
+
             let written = self.disk.run(Operation::Write { offset: slot_offset(slot), buffer }).await;
             written.inspect_err(|_| self.table.borrow_mut().activate(slot, Record::Free))?;
             self.has_unsynced_data.set(true);
         }
+
         self.table.borrow_mut().set_version(slot, version);
         Ok(())
     }
@@ -279,12 +296,14 @@ impl SnapshotFile {
         if version.checksum == 0 {
             return if version.digest == UNKNOWN_DIGEST { Err(lost()) } else { Ok(Buffer::zeroed(CHUNK)) };
         }
+
         // Read twice, because the fault may have occurred in transit from the disk.
         for _ in 0..2 {
             let mut buffer = match read(&*self.disk, slot_offset(slot), CHUNK).await {
                 Err(error) if is_unreadable(&error) || is_permanent(&error) => continue,
                 result => result?,
             };
+
             if Entry::of(&buffer).0 == version.checksum {
                 if version.digest == UNKNOWN_DIGEST {
                     self.set_digest(slot, version, digest_of(&buffer));
@@ -296,6 +315,7 @@ impl SnapshotFile {
                 return Ok(buffer);
             }
         }
+
         // Check that the disk works before marking the chunk as lost, because an absent disk fails every read
         // without losing anything.
         store.verify_header().await?;
@@ -333,6 +353,7 @@ impl SnapshotFile {
             // could rely on a saved version that was never committed.
             self.save_locked(store, part, change).await.inspect_err(|error| self.fail(store, error))?;
         }
+
         Ok(())
     }
 
@@ -343,6 +364,7 @@ impl SnapshotFile {
         if unsaved.is_empty() {
             return Ok(());
         }
+
         let digests = store.chunk_digests(part.clone()).await?;
         let mut saves = Vec::new();
         for chunk in unsaved {
@@ -353,9 +375,11 @@ impl SnapshotFile {
                 );
             }
         }
+
         if saves.is_empty() {
             return Ok(());
         }
+
         join_all(saves).await.into_iter().collect::<io::Result<()>>()?;
         self.commit(store).await
     }
@@ -390,6 +414,7 @@ impl SnapshotFile {
             self.commit(store).await?;
             self.table.borrow_mut().free.extend(batch);
         }
+
         Ok(())
     }
 
@@ -399,6 +424,7 @@ impl SnapshotFile {
         if page * PAGE_RECORDS >= self.table.borrow().records.len() {
             return Ok(None);
         }
+
         let mut bytes = 0;
         for slot in page * PAGE_RECORDS..(page + 1) * PAGE_RECORDS {
             let version = self.table.borrow().version_in(slot);
@@ -407,6 +433,7 @@ impl SnapshotFile {
                 bytes += CHUNK_BYTES;
             }
         }
+
         self.table.borrow_mut().changed_pages.insert(page);
         self.commit(store).await.map(|()| Some(bytes))
     }

@@ -112,6 +112,7 @@ impl Replica {
                 store.checkpoint().await?;
                 opened = SnapshotFile::open(&store, &*directory).await;
             }
+
             match opened {
                 Ok(file) => snapshots.file = RefCell::new(Some(Rc::new(file))),
                 Err(error) if !is_permanent(&error) && !is_unreadable(&error) => return Err(error),
@@ -121,6 +122,7 @@ impl Replica {
                 }
             }
         }
+
         snapshots.directory = Some(directory);
         Ok(Self::with(store, snapshots))
     }
@@ -213,9 +215,11 @@ impl Replica {
                         .find_snapshot(point.spec.id)
                         .is_some_and(|snapshot| snapshot.serial == point.serial)
             });
+
         if kept.is_empty() {
             return self.discard(&file, None).await;
         }
+
         if !removed.is_empty() {
             removed.iter().for_each(|(slot, _)| file.table.borrow_mut().stage(*slot, Record::Free));
             // Until the commit, writes still save chunks for the dropped snapshots.
@@ -226,6 +230,7 @@ impl Replica {
                 file.table.borrow_mut().activate(slot, Record::Free);
             }
         }
+
         drop(listing);
         file.reclaim(self.store()).await
     }
@@ -250,6 +255,7 @@ impl Replica {
         if let Some(file) = self.usable_file().await? {
             return Ok(file);
         }
+
         let number = self.store().header().generation;
         let file = Rc::new(SnapshotFile::new(number, self.directory()?.create(number).await?));
         self.store().set_snapshot_file(number).await?;
@@ -265,9 +271,11 @@ impl Replica {
         let slot = file.allocate(store).await?;
         let is_verified = store.unverified_regions(0, 1).await?.is_empty();
         let _no_writes = self.writes.write().await;
+
         // The snapshot shares the store's blocks, so these and their checksums must be durable.
         store.clean().await?;
         store.checkpoint().await?;
+
         let serials = file.table.borrow().serials.clone();
         let serial = if origin == Origin::Taken { serials.end } else { serials.start - 2 };
         file.table
@@ -309,11 +317,13 @@ impl Replica {
         file.has_ended.set(true);
         let _discarding = self.durable.discarding.lock().await;
         self.store().ensure_usable()?;
+
         if self.store().header().snapshot_file == file.number {
             self.store().set_snapshot_file(0).await?;
             self.directory()?.remove(file.number, failure).await;
             self.durable.file.take();
         }
+
         Ok(())
     }
 }

@@ -180,11 +180,13 @@ impl Table {
             }
             is_read
         });
+
         for slot in &garbage {
             if let Some(version) = self.version_in(*slot) {
                 *self.counts.entry(version.serial).or_default() -= u64::from(version.checksum != 0);
             }
         }
+
         garbage.sort_unstable();
         garbage
     }
@@ -194,6 +196,7 @@ impl Table {
         let chunks: u64 = self.counts.range(point.serial..next).map(|(_, count)| *count).sum();
         let is_lost =
             |chunk: &u64| self.find(*chunk, point.serial).is_some_and(|it| it.1.digest == UNKNOWN_DIGEST);
+
         SnapshotInfo {
             spec: point.spec,
             is_complete: point.is_complete,

@@ -40,6 +40,7 @@ impl DurableSnapshot {
         let _lock = self.file.locks.lock(chunks(&range), Mode::Shared).await;
         let parts = join_all(split(range, CHUNK_BYTES).map(|part| self.read_part(store, part))).await;
         self.ensure_exists()?;
+
         let mut buffer = Buffer::zeroed(bytes);
         let mut at = 0;
         for part in parts {
@@ -47,6 +48,7 @@ impl DurableSnapshot {
             buffer[at..at + part.len()].copy_from_slice(&part);
             at += part.len();
         }
+
         Ok(buffer)
     }
 
@@ -70,6 +72,7 @@ impl DurableSnapshot {
                 *digest = version.digest;
             }
         }
+
         self.ensure_exists().map(|()| digests)
     }
 
@@ -84,6 +87,7 @@ impl DurableSnapshot {
             // the segment instead of skipping it.
             *digest = RandomState::new().hash_one(region);
         }
+
         Ok(digests.chunks((count as usize).div_ceil(REGION_SEGMENTS)).map(combine).collect())
     }
 
@@ -96,6 +100,7 @@ impl DurableSnapshot {
     pub async fn put(&self, store: &Store, chunk: u64, data: &[u8]) -> io::Result<()> {
         let range = self.range(chunk.saturating_mul(CHUNK_BYTES), data.len())?;
         let _lock = self.file.locks.lock(chunk..chunk + 1, Mode::Exclusive).await;
+
         let first = self.file.table.borrow().points.values().next().map(|(_, point)| *point);
         let is_allowed = first.is_some_and(|first| first.serial == self.serial && !first.is_complete)
             && range.end == (range.start + CHUNK_BYTES).min(self.spec.size_bytes)
@@ -103,10 +108,12 @@ impl DurableSnapshot {
         if !is_allowed {
             return Err(io::Error::other("the snapshot is not receiving this chunk"));
         }
+
         let is_lost = self.file.find(chunk, self.serial).is_some_and(|it| it.1.digest == UNKNOWN_DIGEST);
         if !is_lost && self.read_part(store, range).await.is_ok_and(|present| present[..] == *data) {
             return self.ensure_exists();
         }
+
         self.file.add(store, Version { chunk, serial: self.serial, checksum: 0, digest: 0 }, data).await
     }
 }

@@ -58,12 +58,14 @@ impl Store {
                 None => extents.push(Extent { bytes: length, source }),
             }
         };
+
         for part in self.by_region(self.blocks(&bytes)?) {
             let index = part.start / self.header().region_blocks();
             if self.summary(index) == Summary::EMPTY && !self.is_in_image(part.start) {
                 push(part, Source::Hole);
                 continue;
             }
+
             for (block, entry) in part.clone().zip(self.region(index).await?.get(&part)) {
                 let source = match entry.accepted() {
                     Entry::UNWRITTEN if self.is_in_image(block) => Source::Image,
@@ -93,10 +95,12 @@ impl Store {
         if index >= self.header().regions() {
             return Ok(0);
         }
+
         let summary = self.summary(index);
         if !summary.is_dirty() && !summary.has_damage() {
             return Ok(summary.checksum());
         }
+
         let region = self.region(index).await?;
         let entries: Vec<Entry> = region.entries.borrow().iter().map(|entry| entry.intact()).collect();
         let is_lost = region.stored.get() == Stored::Lost;
@@ -111,6 +115,7 @@ impl Store {
         if index >= self.header().regions() {
             return Ok(split(0..blocks, part_blocks).map(|_| 0).collect());
         }
+
         let region = self.region(index).await?;
         let digest = |(part, entries): (u64, &[Entry])| match entries.contains(&Entry::UNWRITTEN) {
             true => Entry::digest(entries) ^ self.image_salt(index * blocks + part * part_blocks),
@@ -124,6 +129,7 @@ impl Store {
     pub async fn chunk_digests(&self, chunks: Range<u64>) -> io::Result<Vec<u64>> {
         const BLOCKS: u64 = CHUNK_BYTES / BLOCK_BYTES;
         self.ensure_usable()?;
+
         let header = self.header();
         let mut digests = Vec::new();
         for first in chunks.map(|chunk| chunk.saturating_mul(BLOCKS)) {
@@ -136,9 +142,11 @@ impl Store {
                 digests.push(0);
                 continue;
             }
+
             let numbers = self.entries(first * BLOCK_BYTES, (blocks.end - first) as usize).await?;
             digests.push(chunk_digest(&numbers));
         }
+
         Ok(digests)
     }
 
@@ -150,14 +158,17 @@ impl Store {
         let mut digests = [0; REGION_SEGMENTS];
         let first = index.saturating_mul(header.region_blocks());
         let count = header.region_blocks();
+
         if index >= header.regions() || self.summary(index) == Summary::EMPTY && !self.is_in_image(first) {
             return Ok(digests);
         }
+
         let region = self.region(index).await?;
         let segments = split(first..first + count, count.div_ceil(REGION_SEGMENTS as u64));
         for (digest, blocks) in digests.iter_mut().zip(segments) {
             *digest = self.segment_digest(&region.get(&blocks), blocks).await?;
         }
+
         Ok(digests)
     }
 
@@ -165,6 +176,7 @@ impl Store {
         if entries.iter().any(|entry| entry.is_lost()) {
             return Err(damage("the checksum of a block is lost"));
         }
+
         let unwritten = entries.iter().position(|entry| entry.accepted() == Entry::UNWRITTEN);
         let salt = unwritten.map_or(0, |at| self.image_salt(blocks.start + at as u64));
         let is_zero = match &self.image {

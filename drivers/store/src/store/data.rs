@@ -20,6 +20,7 @@ impl Store {
     pub async fn read(&self, offset: u64, bytes: usize) -> io::Result<Buffer> {
         let blocks = self.blocks(&(offset..offset.saturating_add(bytes as u64)))?;
         let _lock = self.block_locks.lock(blocks.clone(), Mode::Shared).await;
+
         // Check only after locking, because the lock's previous holder may have stopped the store. It does so
         // if it accepts a block left in doubt by a crash but cannot persist that. Such a block must not be
         // read, since another replica's version could still replace it.
@@ -28,6 +29,7 @@ impl Store {
         for part in self.by_region(blocks) {
             parts.push(self.read_blocks(part).await?);
         }
+
         let skipped = offset as usize % BLOCK;
         Ok(match &mut parts[..] {
             [only] if only.len() == bytes => std::mem::take(only),
@@ -44,6 +46,7 @@ impl Store {
         if let Some(block) = bad.first() {
             return Err(damage(format!("the block at offset {} is damaged", block * BLOCK_BYTES)));
         }
+
         let entries = region.get(&blocks);
         let mut first = blocks.start;
         for run in entries.chunk_by(|one, other| one == other && !one.is_data()) {
@@ -56,8 +59,10 @@ impl Store {
                 }
                 _ => bytes.fill(0),
             }
+
             first += run.len() as u64;
         }
+
         Ok(buffer)
     }
 
@@ -73,6 +78,7 @@ impl Store {
             true => self.read_stored(self.position(blocks.start), bytes_of(blocks)).await?.buffer,
             false => Buffer::zeroed(bytes_of(blocks)),
         };
+
         let mut bad = Vec::new();
         let mut findings = Vec::new();
         for ((block, entry), bytes) in blocks.clone().zip(entries).zip(buffer.chunks_exact_mut(BLOCK)) {
@@ -83,16 +89,19 @@ impl Store {
                 bytes.copy_from_slice(&self.read_stored(self.position(block), BLOCK).await?.buffer);
                 is_intact = Entry::of(bytes) == entry.intact();
             }
+
             bad.extend((!is_intact).then_some(block));
             if is_intact == entry.is_damaged() {
                 findings.push((block, if is_intact { entry.intact() } else { entry.damaged() }));
             }
         }
+
         if !findings.is_empty() {
             let writer = self.entry_writer(region).await?;
             findings.into_iter().for_each(|(block, entry)| writer.set(block, &[entry]));
             self.flush().await?;
         }
+
         Ok((buffer, bad))
     }
 
@@ -102,6 +111,7 @@ impl Store {
         let bytes = offset..offset.saturating_add(data.len() as u64);
         let blocks = self.blocks(&bytes)?;
         let _lock = self.block_locks.lock(blocks.clone(), Mode::Exclusive).await;
+
         let (data, lost) = if data.len() == bytes_of(&blocks) {
             (data, Vec::new())
         } else {
@@ -110,10 +120,12 @@ impl Store {
         if self.by_region(blocks.clone()).count() == 1 {
             return self.write_blocks(blocks, data, &lost).await;
         }
+
         for part in self.by_region(blocks.clone()) {
             let data = Buffer::from(&data[bytes_of(&(blocks.start..part.start))..][..bytes_of(&part)]);
             self.write_blocks(part, data, &lost).await?;
         }
+
         Ok(())
     }
 
@@ -126,6 +138,7 @@ impl Store {
         let edges = [bytes.start, bytes.end].into_iter().filter(|edge| !edge.is_multiple_of(BLOCK_BYTES));
         let mut edges: Vec<u64> = edges.map(|edge| edge / BLOCK_BYTES).collect();
         edges.dedup();
+
         for block in edges {
             match self.read_blocks(block..block + 1).await {
                 Ok(present) => padded[bytes_of(&(blocks.start..block))..][..BLOCK].copy_from_slice(&present),
@@ -135,6 +148,7 @@ impl Store {
                 Err(error) => return Err(error),
             }
         }
+
         padded[bytes.start as usize % BLOCK..][..data.len()].copy_from_slice(data);
         Ok((padded, lost))
     }
@@ -153,6 +167,7 @@ impl Store {
             }
             if lost.contains(&block) { Entry::LOST } else { self.entry_of(block, bytes) }
         };
+
         let entries: Vec<Entry> = blocks.clone().zip(data.chunks_exact_mut(BLOCK)).map(encode).collect();
         let region = self.region_of(blocks.start).await?;
         let writer = self.writer(&region, &blocks).await?;
@@ -161,6 +176,7 @@ impl Store {
             Ok(()) => self.commit(&writer, &region, &blocks, &entries).await?,
             Err(_) => self.after_failed_write(&writer, &region, blocks).await,
         }
+
         written
     }
 
@@ -179,11 +195,13 @@ impl Store {
         if self.settles_durably.get() && before.iter().any(|entry| entry.is_unverified()) {
             return self.flush_settled().await;
         }
+
         // If the write replaced a damaged block, flush immediately. Otherwise crash recovery would keep the
         // old entry, which says that the block is damaged.
         if before.into_iter().any(Entry::is_damaged) {
             return self.flush().await;
         }
+
         match self.journal.as_ref().filter(|_| covers_image).map(|journal| journal.record(blocks)) {
             Some(Err(_)) => self.flush().await,
             Some(Ok(())) | None => Ok(()),
@@ -219,9 +237,11 @@ impl Store {
         for edge in [bytes.start..start, end..bytes.end].into_iter().filter(|edge| !edge.is_empty()) {
             self.write(edge.start, Buffer::zeroed((edge.end - edge.start) as usize)).await?;
         }
+
         for part in self.by_region(start / BLOCK_BYTES..end / BLOCK_BYTES) {
             self.zero_blocks(part).await?;
         }
+
         Ok(())
     }
 
@@ -232,6 +252,7 @@ impl Store {
         if region.get(&blocks) == entries {
             return Ok(());
         }
+
         let writer = self.writer(&region, &blocks).await?;
         let offset = self.position(blocks.start);
         let bytes = bytes_of(&blocks);
@@ -241,10 +262,12 @@ impl Store {
             }
             punched => punched.map(drop),
         };
+
         match punched {
             Ok(()) => self.commit(&writer, &region, &blocks, &entries).await?,
             Err(_) => self.after_failed_write(&writer, &region, blocks).await,
         }
+
         punched
     }
 }

@@ -53,6 +53,7 @@ impl Store {
                 self.apply_journal(&file, length - HEADER_BYTES).await?;
             }
         }
+
         file.set_len(0)?;
         file.write_all_at(&header.generation.to_le_bytes(), 0)?;
         self.journal = Some(Journal { file, is_empty: Cell::new(true) });
@@ -71,6 +72,7 @@ impl Store {
             if !listed.contains(&1) {
                 continue;
             }
+
             let offset = header.entries_offset(region);
             let mut entries = self.read_entries(region).await?;
             for (entry, is_listed) in entries.iter_mut().zip(listed) {
@@ -80,6 +82,7 @@ impl Store {
             }
             self.write_at(offset, Entry::encode(&entries)).await?;
         }
+
         self.sync().await
     }
 }

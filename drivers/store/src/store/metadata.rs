@@ -30,6 +30,7 @@ impl Store {
                 table.push(summary.unwrap_or(if is_used { Summary::DIRTY } else { Summary::EMPTY }));
             }
         }
+
         self.table.replace(table);
         self.repair_table(bad).await
     }
@@ -56,6 +57,7 @@ impl Store {
             Ok(_) => return Err(self.fail("another program has changed the file".into())),
             Err(error) => error,
         };
+
         // Repair the header only if the region table is still readable. Otherwise the failure is larger than one bad sector.
         let table = read(&*self.disk, table_offset(0), BLOCK).await;
         let has_table = table.is_ok_and(|page| Summary::decode_page(&page, 0).iter().any(Option::is_some));
@@ -63,6 +65,7 @@ impl Store {
         if !is_bad_sector || self.write_at(0, self.header().encode()).await.is_err() {
             return Err(self.fail(format!("the header cannot be read: {error}")));
         }
+
         self.count_repairs(1);
         self.sync().await
     }
@@ -76,6 +79,7 @@ impl Store {
                 self.repair_table([page].into()).await?;
             }
         }
+
         Ok(())
     }
 
@@ -86,6 +90,7 @@ impl Store {
         if self.summary(region.index).is_dirty() || region.stored.get() == Stored::Lost {
             return Ok(());
         }
+
         let offset = self.header().entries_offset(region.index);
         let entries = Entry::encode(&region.entries.borrow());
         let stored = self.read_stored(offset, entries.len()).await?;
@@ -94,6 +99,7 @@ impl Store {
             self.sync().await?;
             self.count_repairs(1);
         }
+
         region.stored.set(Stored::Intact);
         Ok(())
     }
@@ -111,12 +117,14 @@ impl Store {
         let mut found = vec![Entry::ZERO; (blocks.end - blocks.start) as usize];
         self.recompute_region(index, &mut found).await?;
         found.resize(stored.len(), Entry::UNWRITTEN);
+
         let is_unwritten: [fn(Entry, Entry) -> bool; 4] = [
             |stored, _| stored == Entry::UNWRITTEN,
             |stored, found| found == Entry::ZERO && stored != Entry::ZERO,
             |stored, found| found == Entry::ZERO && stored == Entry::UNWRITTEN,
             |_, _| false,
         ];
+
         let mut attempts = is_unwritten.into_iter().map(|is_unwritten| -> Vec<Entry> {
             let pairs = stored.iter().zip(&found);
             pairs

@@ -103,6 +103,7 @@ impl Store {
     pub async fn create(disk: &dyn Disk, header: Header) -> io::Result<()> {
         header.validate()?;
         disk.run(Operation::Grow { length: header.file_bytes() }).await?;
+
         let table = vec![Summary::EMPTY; header.table_pages() * TABLE_PAGE_REGIONS];
         for page in 0..header.table_pages() {
             let buffer = Summary::encode_page(&table, page);
@@ -122,6 +123,7 @@ impl Store {
         disk.run(Operation::Sync).await?;
         let header = Header::decode(&read(&*disk, 0, BLOCK).await?)?;
         header.validate()?;
+
         if disk.length() < header.file_bytes() {
             return Err(damage("the file is truncated"));
         }
@@ -131,6 +133,7 @@ impl Store {
         if image.as_ref().map_or(0, |image| image.length()) != header.image_bytes {
             return Err(io::Error::other("the image does not have the length that it had at the start"));
         }
+
         let store = Self {
             disk,
             image,
@@ -158,13 +161,16 @@ impl Store {
             failure: RefCell::default(),
         };
         store.load_table().await?;
+
         let regions = |is: fn(Summary) -> bool| -> BTreeSet<u64> {
             (0..header.regions()).filter(|region| is(store.summary(*region))).collect()
         };
         store.unrecovered.replace(regions(Summary::is_dirty));
+
         for region in regions(Summary::has_damage) {
             store.region(region).await?;
         }
+
         Ok(store)
     }
 
@@ -225,6 +231,7 @@ impl Store {
     async fn flush_locked(&self) -> io::Result<()> {
         let changes = self.changes.get();
         let urgent = self.urgent.take();
+
         // Copy the entries before the sync, because an entry must not become durable before its block.
         let pages: Vec<_> = urgent.iter().map(|(region, page)| self.encode_page(*region, *page)).collect();
         self.sync().await?;
@@ -235,10 +242,12 @@ impl Store {
             }
             self.sync().await?;
         }
+
         self.flushed.set(changes);
         if self.urgent.borrow().is_empty() {
             self.journal.iter().for_each(Journal::clear);
         }
+
         Ok(())
     }
 
@@ -266,6 +275,7 @@ impl Store {
                 }
             }
         }
+
         pages
     }
 
@@ -301,12 +311,14 @@ impl Store {
 
     async fn write_header(&self, header: Header) -> io::Result<()> {
         self.verify_header_locked().await?;
+
         let header = Header {
             generation: header.generation + 1,
             repaired_blocks: self.repaired_blocks(),
             snapshot_commits: self.snapshot_commits.get(),
             ..header
         };
+
         let written = self.write_at(0, header.encode()).await;
         written.map_err(|error| self.fail(format!("the header cannot be written: {error}")))?;
         self.sync().await?;
@@ -319,9 +331,11 @@ impl Store {
         let _metadata = self.metadata.lock().await;
         let before = self.header();
         let after = Header { size_bytes, ..self.header() };
+
         if size_bytes <= before.size_bytes {
             return Ok(());
         }
+
         after.validate()?;
         self.disk.run(Operation::Grow { length: after.file_bytes() }).await?;
         self.table.borrow_mut().resize(after.table_pages() * TABLE_PAGE_REGIONS, Summary::EMPTY);

@@ -92,11 +92,13 @@ impl Writer<'_> {
             let at = (block - region.first_block) as usize;
             let before = std::mem::replace(&mut known[at], *entry);
             region.changed_pages.borrow_mut()[at / PAGE_ENTRIES] |= before != *entry;
+
             let covers_image = before == Entry::UNWRITTEN && store.is_in_image(block);
             let settles = before.is_unverified() && store.settles_durably.get();
             if before != *entry && (covers_image || settles || before.is_damaged() || entry.is_damaged()) {
                 store.urgent.borrow_mut().insert((region.index, at / PAGE_ENTRIES));
             }
+
             if before.is_damaged() != entry.is_damaged() {
                 let mut damaged = store.damaged.borrow_mut();
                 let count = damaged.entry(region.index).or_default();
@@ -143,15 +145,18 @@ impl Store {
         if let Some(region) = self.cached(index) {
             return Ok(region);
         }
+
         let _loading = self.region_locks.lock(index..index + 1, Mode::Exclusive).await;
         if let Some(region) = self.cached(index) {
             return Ok(region);
         }
+
         let (entries, stored) = self.load(index).await?;
         match entries.iter().filter(|entry| entry.is_damaged()).count() {
             0 => self.damaged.borrow_mut().remove(&index),
             count => self.damaged.borrow_mut().insert(index, count as u64),
         };
+
         let was_dirty = self.unrecovered.borrow_mut().remove(&index);
         let region = Rc::new(Region {
             index,
@@ -167,11 +172,13 @@ impl Store {
             used_at: Cell::new(self.ticks.get()),
             written_at: Cell::new(self.ticks.get()),
         });
+
         self.regions.borrow_mut().insert(index, region.clone());
         if self.regions.borrow().len() > CACHED_MAX {
             let mut excess = CACHED_MAX / 16;
             self.evict(|_| excess.checked_sub(1).map(|left| excess = left).is_some());
         }
+
         Ok(region)
     }
 
@@ -194,6 +201,7 @@ impl Store {
                 .take(PAGE_ENTRIES)
                 .for_each(|entry| *entry = Entry::LOST);
         }
+
         Ok(entries)
     }
 
@@ -204,6 +212,7 @@ impl Store {
         if summary == Summary::EMPTY {
             return Ok((vec![Entry::UNWRITTEN; count], Stored::Intact));
         }
+
         let mut entries = self.read_entries(index).await?;
         if summary.is_dirty() {
             let stored = entries.clone();
@@ -214,12 +223,14 @@ impl Store {
             self.resolve_differences(index, &mut entries, &stored).await?;
             return Ok((entries, Stored::Intact));
         }
+
         if Summary::of(&entries).checksum() == summary.checksum() {
             return Ok((entries, Stored::Intact));
         }
         if let Some(entries) = self.rebuild_entries(index, &entries).await? {
             return Ok((entries, Stored::Recomputed));
         }
+
         // The entries cannot be rebuilt, so flag the region as damaged. Do not overwrite them on disk before
         // the region's next write, because a later read may return them intact.
         if !summary.has_damage() {
@@ -228,6 +239,7 @@ impl Store {
             self.write_table([table_page(index)].into()).await?;
             self.sync().await?;
         }
+
         let blocks = self.blocks_of(index);
         let mut entries = vec![Entry::LOST; (blocks.end - blocks.start) as usize];
         entries.resize(count, Entry::UNWRITTEN);
@@ -280,6 +292,7 @@ impl Store {
                 if stored.unreadable.contains(&at) { Entry::LOST } else { self.entry_of(block, bytes) };
             *entry = if entry.is_unverified() { found.unverified() } else { found };
         }
+
         Ok(())
     }
 
@@ -289,9 +302,11 @@ impl Store {
             Err(error) if is_unreadable(&error) => {}
             result => return result.map(|buffer| Pages { buffer, unreadable: Vec::new() }),
         }
+
         // Read the header as a test. If that fails too, the whole disk has failed, and no single block should
         // be marked as damaged.
         read(&*self.disk, 0, BLOCK).await?;
+
         let mut pages = Pages { buffer: crate::Buffer::zeroed(bytes), unreadable: Vec::new() };
         for at in 0..bytes / BLOCK {
             match read(&*self.disk, offset + (at * BLOCK) as u64, BLOCK).await {
@@ -323,6 +338,7 @@ impl Store {
             wanted.entry(region.index).and_modify(|all| *all = all.union(needed)).or_insert(needed);
         };
         region.writers.set(region.writers.get() + 1);
+
         let writer = Writer { store: self, region };
         if !region.marked.get().covers(needed) {
             want();
@@ -345,6 +361,7 @@ impl Store {
             dirty.truncate(DIRTY_MAX / 16);
             self.clean_locked(dirty).await?;
         }
+
         let needed = self.wanted.take();
         let wanted: Vec<Rc<Region>> = needed.keys().filter_map(|index| self.cached(*index)).collect();
         // Repair damaged entries on disk first, because recovery trusts the stored entries of a dirty region.
@@ -353,6 +370,7 @@ impl Store {
         if !broken.is_empty() {
             self.write_entries(&broken).await?;
         }
+
         let is_busy = self.markings.replace(self.markings.get().saturating_add(1)) >= PART_MARKINGS_MAX;
         for region in &wanted {
             let before = self.summary(region.index);
@@ -363,6 +381,7 @@ impl Store {
             let needed = if is_busy { Summary::DIRTY } else { needed[&region.index] };
             self.set_summary(region.index, before.union(needed));
         }
+
         self.write_table(wanted.iter().map(|region| table_page(region.index)).collect()).await?;
         self.sync().await?;
         wanted.iter().for_each(|region| region.marked.set(self.summary(region.index)));
@@ -376,10 +395,12 @@ impl Store {
             .map(|region| (header.entries_offset(region.index), Entry::encode(&region.entries.borrow())));
         self.write_all(writes.collect()).await?;
         self.sync().await?;
+
         for region in regions {
             region.stored.set(Stored::Intact);
             region.changed_pages.borrow_mut().fill(false);
         }
+
         Ok(())
     }
 
@@ -394,6 +415,7 @@ impl Store {
         if regions.is_empty() {
             return Ok(());
         }
+
         regions.iter().for_each(|region| region.marked.set(Summary::EMPTY));
         self.flush_locked().await?;
         self.write_entries(&regions).await?;
@@ -411,6 +433,7 @@ impl Store {
         self.ticks.set(now);
         self.markings.set(0);
         self.recover(1).await?;
+
         let metadata = self.metadata.lock().await;
         let is_quiet = |region: &Rc<Region>| region.written_at.get() + QUIET_TICKS <= now;
         let (mut due, mut busy): (Vec<_>, Vec<_>) = self.idle_dirty_regions().into_iter().partition(is_quiet);
@@ -418,6 +441,7 @@ impl Store {
             let is_whole = self.summary(region.index) == Summary::DIRTY;
             region.dirty_since.get() + if is_whole { DIRTY_TICKS_MAX } else { QUIET_TICKS } <= now
         });
+
         busy.sort_by_key(|region| region.dirty_since.get());
         due.extend(busy.into_iter().take(RENEWED_MAX));
         self.clean_locked(due).await?;
@@ -442,16 +466,20 @@ impl Store {
                 self.verify(&region, self.blocks_of_part(region.index, part)).await?;
             }
         }
+
         // Skip regions that sequential writes only passed through, because they are cleaned soon anyway.
         whole.retain(|region| region.dirty_since.get() + QUIET_TICKS < region.written_at.get());
         whole.retain(|region| region.verified_at.get().is_none_or(|at| at + VERIFY_TICKS <= now));
+
         let Some(region) = whole.into_iter().min_by_key(|region| region.verified_at.get()) else {
             return Ok(());
         };
         region.verified_at.set(Some(now));
+
         for blocks in split(self.blocks_of(region.index), SCAN_BLOCKS) {
             self.verify(&region, blocks).await?;
         }
+
         Ok(())
     }
 

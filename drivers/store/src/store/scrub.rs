@@ -26,20 +26,24 @@ impl Store {
         if offset == 0 {
             self.scrub_header_and_table().await?;
         }
+
         let header = self.header();
         let mut regions = offset / header.region_bytes..header.regions();
         let Some(index) = regions.find(|region| self.summary(*region) != Summary::EMPTY) else {
             return Ok((header.size_bytes, 0));
         };
+
         let region = self.region(index).await?;
         let blocks = self.blocks_of(index);
         if offset <= blocks.start * BLOCK_BYTES {
             self.scrub_entries(&region).await?;
         }
+
         let mut parts = split(blocks.start.max(offset / BLOCK_BYTES)..blocks.end, SCAN_BLOCKS);
         let Some(part) = parts.find(|part| region.get(part).into_iter().any(Entry::is_data)) else {
             return Ok((blocks.end * BLOCK_BYTES, 0));
         };
+
         self.verify(&region, part.clone()).await?;
         Ok((part.end * BLOCK_BYTES, bytes_of(&part) as u64))
     }
@@ -64,6 +68,7 @@ impl Store {
                 break;
             }
         }
+
         found.truncate(count_max);
         Ok(found)
     }
@@ -105,6 +110,7 @@ impl Store {
         if region.get(&block)[0].intact() != expected {
             self.entry_writer(&region).await?.set(block.start, &[expected.damaged()]);
         }
+
         Ok(())
     }
 }

@@ -58,6 +58,7 @@ impl Store {
             if found.len() == count_max {
                 break;
             }
+
             let summary = self.summary(index);
             if (summary.is_dirty() || summary.has_damage())
                 && self
@@ -70,6 +71,7 @@ impl Store {
                 found.push(index * header.region_bytes);
             }
         }
+
         Ok(found)
     }
 
@@ -86,6 +88,7 @@ impl Store {
                 entries.push(if is_image { Entry::IMAGE } else { entry }.0);
             }
         }
+
         entries.resize(count, Entry::LOST.0);
         Ok(entries)
     }
@@ -96,12 +99,14 @@ impl Store {
         if data.len() != BLOCK || !offset.is_multiple_of(BLOCK_BYTES) {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "only a whole block can be replaced"));
         }
+
         let block = self.blocks(&(offset..offset.saturating_add(BLOCK_BYTES)))?;
         // Hold the lock through the flush, so that nothing reads a version that a power cut could undo.
         let _lock = self.block_locks.lock(block.clone(), Mode::Exclusive).await;
         if !self.region_of(block.start).await?.get(&block)[0].is_replaceable() {
             return Ok(());
         }
+
         self.write_blocks(block, data, &[]).await?;
         self.flush().await
     }
@@ -121,6 +126,7 @@ impl Store {
                 }
             }
         }
+
         Ok(())
     }
 }

@@ -18,6 +18,7 @@ impl Store {
         if witnesses == self.header().witnesses {
             return self.ensure_usable();
         }
+
         let has_witnesses = witnesses != NO_WITNESSES;
         if has_witnesses {
             self.recover(usize::MAX).await?;
@@ -25,11 +26,13 @@ impl Store {
                 return Ok(());
             }
         }
+
         let _metadata = self.metadata.lock().await;
         if has_witnesses {
             self.settles_durably.set(true);
             self.write_dirty_entries().await?;
         }
+
         self.write_header(Header { witnesses, ..self.header() }).await?;
         self.settles_durably.set(has_witnesses);
         Ok(())
@@ -47,6 +50,7 @@ impl Store {
             .filter(|region| self.summary(region.index).is_dirty())
             .map(|region| (header.entries_offset(region.index), Entry::encode(&region.entries.borrow())))
             .collect();
+
         self.flush_locked().await?;
         self.write_all(writes).await?;
         self.sync().await
@@ -73,15 +77,18 @@ impl Store {
             *entry = if self.had_witnesses { entry.accepted() } else { entry.unverified() };
             has_settled |= self.had_witnesses && stored.is_unverified();
         }
+
         if !self.had_witnesses {
             entries
                 .iter_mut()
                 .filter(|entry| entry.is_lost())
                 .for_each(|entry| *entry = Entry::LOST_AT_CRASH);
         }
+
         if !has_settled {
             return Ok(());
         }
+
         // Store the new entries now, or a later write of the old contents would match the stored entry again.
         // The blocks were synced when the file was opened.
         self.write_at(self.header().entries_offset(region), Entry::encode(entries)).await?;

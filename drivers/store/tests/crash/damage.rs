@@ -41,6 +41,7 @@ fn no_flipped_bit_and_no_zeroed_sector_is_ever_read_as_data() {
             } else {
                 disk.flip(offset + at)
             }
+
             let store = match ENCRYPTED.open(disk).await {
                 Ok(store) => store,
                 Err(error) => {
@@ -48,6 +49,7 @@ fn no_flipped_bit_and_no_zeroed_sector_is_ever_read_as_data() {
                     continue;
                 }
             };
+
             let damaged = scrub(&store).await;
             for (block, expected) in (0..).zip(expected.chunks(8)) {
                 match store.read(block * BLOCK, BLOCK as usize).await {
@@ -66,6 +68,7 @@ fn one_bad_sector_of_metadata_loses_nothing_and_is_repaired() {
         |disk, offset| disk.corrupt(offset, |bytes| bytes.fill(0)),
         |disk, offset| disk.unreadable.borrow_mut().extend([offset / SECTOR as u64]),
     ];
+
     let pages = [0, BLOCK, SMALL.header().entries_offset(0), SMALL.header().entries_offset(3)];
     let offsets = pages.into_iter().flat_map(|page| (page..page + BLOCK).step_by(SECTOR));
     for (offset, damage) in offsets.flat_map(|offset| damages.map(|damage| (offset, damage))) {
@@ -80,12 +83,15 @@ fn one_bad_sector_of_metadata_loses_nothing_and_is_repaired() {
                 // Make a region dirty, so that its stored entries are outdated.
                 store.write(9 * BLOCK, filled(3, BLOCK)).await.unwrap();
                 store.flush().await.unwrap();
+
                 let expected = sectors(&store.read(0, SMALL.size as usize).await.unwrap());
                 damage(&disk, offset);
+
                 if restarts {
                     store = shape.open(disk.clone()).await.unwrap();
                 }
                 assert!(scrub(&store).await.is_empty() && disk.unreadable.borrow().is_empty(), "{offset}");
+
                 let store = shape.open(disk.after_power_cut(0)).await.unwrap();
                 assert_eq!((scrub(&store).await, store.repaired_blocks()), (vec![], 0), "{offset}");
                 assert_eq!(sectors(&store.read(0, SMALL.size as usize).await.unwrap()), expected, "{offset}");
@@ -103,17 +109,21 @@ fn damage_stays_known_through_power_cuts_until_the_block_is_overwritten() {
         disk.flip(store.header().data_offset(3 * BLOCK + 7));
         disk.unreadable.borrow_mut().insert(store.header().data_offset(24 * BLOCK) / SECTOR as u64);
         assert_eq!(scrub(&store).await, [3, 24]);
+
         for seed in 0..8 {
             let store = SMALL.open(disk.after_power_cut(seed)).await.unwrap();
             assert!(is_damage(&store.read(2 * BLOCK, 2 * BLOCK as usize).await.unwrap_err()));
         }
         store.write(3 * BLOCK, filled(4, 512)).await.unwrap();
         assert!(is_damage(&store.read(3 * BLOCK, SECTOR).await.unwrap_err()), "the rest is unknown");
+
         store.clean().await.unwrap();
         assert_eq!(SMALL.open(disk.after_power_cut(0)).await.unwrap().damaged_blocks(), 2);
+
         store.write(3 * BLOCK, filled(1, BLOCK)).await.unwrap();
         store.write(24 * BLOCK, filled(2, BLOCK)).await.unwrap();
         store.checkpoint().await.unwrap();
+
         let store = SMALL.open(disk.after_power_cut(0)).await.unwrap();
         assert_eq!((scrub(&store).await, store.repaired_blocks()), (vec![], 2));
     });
@@ -126,15 +136,18 @@ fn a_crash_does_not_hide_damage_in_a_region_that_is_always_written_to() {
         let (disk, store) = shape.create(1).await;
         // Make the whole region dirty. Further writes keep it from ever becoming idle.
         store.write(0, filled(1, 64 * BLOCK)).await.unwrap();
+
         for tick in 0..90 {
             store.tick().await.unwrap();
             store.write((100 + tick / 3 * 4) * BLOCK, filled(2, BLOCK)).await.unwrap();
         }
         store.write(5 * BLOCK, filled(3, BLOCK)).await.unwrap();
         store.flush().await.unwrap();
+
         for block in [3, 8, 180] {
             disk.flip(store.header().data_offset(block * BLOCK));
         }
+
         let store = shape.open(disk.after_power_cut(0)).await.unwrap();
         assert_eq!(scrub(&store).await, [3, 8, 180]);
         assert_eq!(store.read(5 * BLOCK, 1).await.unwrap()[0], 3);
@@ -177,13 +190,17 @@ fn a_damaged_checksum_is_recomputed_and_lost_entries_are_not_trusted_after_a_cra
         let (disk, store) = written(SMALL).await;
         let entries = store.header().entries_offset(0);
         disk.flip(entries + 2 * 8 + 3);
+
         let store = SMALL.open(disk.clone()).await.unwrap();
         assert!(scrub(&store).await.is_empty());
+
         store.clean().await.unwrap();
         disk.corrupt(entries, |bytes| bytes.fill(0));
+
         let store = SMALL.open(disk.clone()).await.unwrap();
         assert_eq!(scrub(&store).await.len(), 8);
         assert_eq!(SMALL.open(disk.after_power_cut(0)).await.unwrap().damaged_blocks(), 8);
+
         disk.observer.replace(Some(Box::new(|disk| {
             let store = run(SMALL.open(disk.after_power_cut(disk.operations()))).unwrap();
             assert!(

@@ -169,10 +169,12 @@ impl SimDisk {
         if self.unreadable.borrow().range(sectors.clone()).next().is_some() {
             return Err(io::Error::from_raw_os_error(5));
         }
+
         self.read_bytes.set(self.read_bytes.get() + buffer.len() as u64);
         for (number, bytes) in self.visible.borrow().sectors.range(sectors.clone()) {
             buffer[(number - sectors.start) as usize * SECTOR..][..SECTOR].copy_from_slice(bytes);
         }
+
         Ok(())
     }
 
@@ -184,6 +186,7 @@ impl SimDisk {
             _ => BTreeSet::new(),
         };
         self.delay().await;
+
         let (fails, is_read) = (self.fails_at.get() == Some(id), matches!(operation, Operation::Read { .. }));
         let is_done = || !fails || self.random.below(2) == 0;
         let mut result = Buffer::default();
@@ -216,6 +219,7 @@ impl SimDisk {
             }
             Operation::Grow { length } => self.change(id, Change::Length(length)),
         }
+
         if !is_read {
             self.observe();
         }

@@ -66,14 +66,17 @@ fn the_journal_keeps_unflushed_writes_over_the_image_when_only_the_process_crash
         store.flush().await.unwrap();
         store.write(BLOCK, filled(2, BLOCK)).await.unwrap();
         store.zero(9 * BLOCK..10 * BLOCK).await.unwrap();
+
         let found = async |store: Store| {
             let sectors = sectors(&store.read(0, 10 * BLOCK as usize).await.unwrap());
             [0, 1, 2, 9].map(|block| sectors[block * 8])
         };
+
         let mut store = ENCRYPTED.open(disk.clone()).await.unwrap();
         assert_eq!(found(ENCRYPTED.open(disk.clone()).await.unwrap()).await, [1, IMAGE, IMAGE, IMAGE]);
         store.use_journal(journal).await.unwrap();
         assert_eq!(found(store).await, [1, 2, IMAGE, 0]);
+
         let after_power_cut = ENCRYPTED.open(disk.after_power_cut(1)).await.unwrap();
         assert_eq!(found(after_power_cut).await, [1, 2, IMAGE, 0]);
     });
@@ -85,10 +88,12 @@ fn the_format_is_that_of_version_1() {
     let header = Header::new(1 << 30, 0, None);
     let offsets = [header.entries_offset(1), header.data_offset(0), header.data_offset(512 * MIB)];
     assert_eq!(offsets, [64 * MIB + 32 * 1024, 65 * MIB, 578 * MIB]);
+
     crate::run(async {
         let (disk, store) = ENCRYPTED.create(1).await;
         store.write(BLOCK, filled(1, BLOCK)).await.unwrap();
         store.clean().await.unwrap();
+
         // The checksums that end the header and the table's first sector cover everything else.
         let checksums = [0, BLOCK].map(|offset| {
             let mut last = 0;

@@ -65,6 +65,7 @@ impl Model {
         if header.size_bytes < self.size.get() || header.generation < self.generation.get() {
             return Err(format!("the header is outdated: {header:?}"));
         }
+
         let found = store.read(0, header.size_bytes as usize).await.map_err(|error| error.to_string())?;
         let found = sectors(&found);
         for (sector, (byte, versions)) in found.iter().zip(self.versions.borrow().iter()).enumerate() {
@@ -89,6 +90,7 @@ async fn check_power_cut(shape: Shape, model: &Model, disk: &SimDisk, seed: u64)
         })));
         store.clean().await.expect("the disk works");
     }
+
     Ok(())
 }
 
@@ -100,6 +102,7 @@ async fn access(store: &Store, model: &Model, random: &Random) {
     if model.busy.borrow().iter().any(|other| other.start < range.end && range.start < other.end) {
         return;
     }
+
     model.busy.borrow_mut().push(range.clone());
     let (offset, bytes) = (first * SECTOR as u64, (range.len() * SECTOR) as u64);
     let kind = random.below(10);
@@ -111,10 +114,12 @@ async fn access(store: &Store, model: &Model, random: &Random) {
     } else {
         let byte = if kind < 5 { 0 } else { 1 + random.below(200) as u8 };
         model.versions.borrow_mut()[range.clone()].iter_mut().for_each(|it| it.push((byte, u64::MAX)));
+
         let result = match kind {
             2 | 3 => store.zero(offset..offset + bytes).await,
             _ => store.write(offset, filled(byte, bytes)).await,
         };
+
         if result.is_ok() {
             let now = model.now();
             for versions in &mut model.versions.borrow_mut()[range.clone()] {
@@ -122,6 +127,7 @@ async fn access(store: &Store, model: &Model, random: &Random) {
             }
         }
     }
+
     model.busy.borrow_mut().retain(|other| *other != range);
 }
 
@@ -169,15 +175,18 @@ fn workload(shape: Shape, seed: u64, prepare: impl FnOnce(&SimDisk)) -> (u64, Ve
             );
         }
     };
+
     disk.observer.replace(Some(Box::new(cut.clone())));
     prepare(&disk);
     run(join_all((0..CLIENTS).map(|it| client(shape, &store, &model, Random::new(seed * CLIENTS + it)))));
+
     let began = model.now();
     if run(store.flush()).is_ok() {
         model.flushed(began);
     }
     cut(&disk);
     assert_eq!(store.damaged_blocks(), 0);
+
     outcome.take()
 }
 
@@ -195,6 +204,7 @@ fn a_power_cut_at_any_disk_operation_loses_no_flushed_write() {
         assert_eq!(broken.first(), None);
         cuts += count;
     }
+
     println!("{cuts} power cuts");
     assert!(cuts > 1000);
 }
@@ -267,16 +277,20 @@ fn a_crash_rereads_only_dirty_regions_and_their_number_is_bounded() {
                 (first..first + 30).map(|block| store.write(block * BLOCK, filled(byte(block), BLOCK)));
             assert!(join_all(writes).await.iter().all(Result::is_ok));
         }
+
         store.flush().await.unwrap();
         let recovered = shape.open(disk.after_power_cut(1)).await.unwrap();
         assert!((1..=1536 + 30).contains(&recovered.recover(0).await.unwrap()));
+
         for block in 0..3000 {
             assert_eq!(recovered.read(block * BLOCK, 1).await.unwrap()[0], byte(block));
         }
+
         for _ in 0..10 {
             store.tick().await.unwrap();
         }
         store.write(0, filled(1, BLOCK)).await.unwrap();
+
         let disk = disk.after_power_cut(1);
         let recovered = shape.open(disk.clone()).await.unwrap();
         let before = disk.read_bytes.get();
@@ -299,15 +313,18 @@ fn flushes_that_arrive_together_share_a_sync() {
 #[test]
 fn a_snapshot_shows_one_moment_and_tracking_finds_every_change() {
     const CHUNK: u64 = scp_store::CHUNK_BYTES;
+
     let shape = Shape { size: 8 * CHUNK, region: 2 * CHUNK, ..ENCRYPTED };
     for seed in 0..20 {
         run(async {
             let (replica, random) = (Replica::new(shape.create(seed).await.1), Random::new(seed));
             replica.write(3 * BLOCK, filled(b'x', 3 * CHUNK)).await.unwrap();
+
             let before = sectors(&replica.store().read(0, shape.size as usize).await.unwrap());
             let scratch = SimDisk::new(seed);
             replica.freeze(scratch.clone()).await.unwrap();
             replica.next_round();
+
             let snapshot = replica.snapshot().unwrap();
             let step = async |_| {
                 let (offset, bytes) = (random.below(790) * 512, (1 + random.below(100)) * 512);
@@ -320,12 +337,14 @@ fn a_snapshot_shows_one_moment_and_tracking_finds_every_change() {
                     }
                 }
             };
+
             join_all((0..12).map(step)).await;
             assert_eq!(
                 sectors(&snapshot.read(replica.store(), 0, shape.size as usize).await.unwrap()),
                 before
             );
             assert!(!scratch.contains(&[b'x'; 16]), "saved chunks are encrypted");
+
             replica.next_round();
             let after = sectors(&replica.store().read(0, shape.size as usize).await.unwrap());
             let mut changed = (0..after.len()).filter(|at| after[*at] != before[*at]);
@@ -357,6 +376,7 @@ fn the_digests_of_a_snapshot_stay_while_the_store_changes() {
             snapshot.segment_digests(store, region).await.unwrap(),
         )
     }
+
     // A segment has two blocks. The image ends in the tenth segment.
     let shape = Shape { size: 30 * BLOCK, ..ENCRYPTED };
     for seed in 0..20 {

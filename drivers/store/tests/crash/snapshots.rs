@@ -103,6 +103,7 @@ impl Server {
     async fn check(&self, replica: &Replica) {
         let model = self.model.borrow().clone();
         assert!(replica.snapshots().iter().all(|it| model.contains_key(&it.spec.id)), "a removal is durable");
+
         for (id, (expected, is_required)) in model {
             match replica.find_snapshot(id) {
                 Some(_) => assert_eq!(contents(replica, id).await.unwrap(), expected, "snapshot {id}"),
@@ -177,19 +178,23 @@ fn snapshots_survive_a_power_cut_at_every_step_of_take_write_receive_and_remove(
         run(async {
             let (server, replica) = Server::new(seed).await;
             server.is_observed.set(true);
+
             for id in [1, 2] {
                 server.take(&replica, id).await;
                 server.write(&replica).await;
             }
+
             join(server.receive(&replica, 3), server.write(&replica)).await;
             replica.store().grow(5 * CHUNK).await.unwrap();
             server.take(&replica, 4).await;
             assert!(!server.file().contains(&[b'x'; 16]), "saved chunks are encrypted");
+
             for id in removals {
                 join(server.remove(&replica, id), server.write(&replica)).await;
                 server.check(&replica).await;
             }
             assert_eq!(replica.store().header().snapshot_file, 0);
+
             join(server.receive(&replica, 5), server.write(&replica)).await;
             server.write(&replica).await;
             server.check(&replica).await;
@@ -206,12 +211,15 @@ fn a_full_disk_discards_snapshots_durably_and_the_write_succeeds() {
             let (server, replica) = Server::new(1).await;
             server.take(&replica, 1).await;
             server.model.borrow_mut().get_mut(&1).unwrap().1 = false;
+
             if failing.is_none() {
                 replica.write(0, filled(1, 2 * BLOCK)).await.unwrap();
             }
+
             let disk = if failing.is_some() { server.file() } else { server.live.clone() };
             disk.fails_at.set(Some(disk.operations() + failing.unwrap_or(0)));
             server.is_observed.set(true);
+
             let written = join_all([0, BLOCK].map(|offset| replica.write(offset, filled(2, BLOCK)))).await;
             assert!(written.iter().all(Result::is_ok), "{failing:?}");
             assert!(replica.snapshots().is_empty() && server.after_power_cut().await.snapshots().is_empty());
@@ -242,6 +250,7 @@ fn a_transient_error_fails_a_read_a_write_or_the_start_and_keeps_the_snapshots()
         let (server, replica) = Server::new(1).await;
         server.take(&replica, 1).await;
         replica.write(0, filled(1, BLOCK)).await.unwrap();
+
         for is_damaged in [true, false] {
             server
                 .file()
@@ -250,12 +259,15 @@ fn a_transient_error_fails_a_read_a_write_or_the_start_and_keeps_the_snapshots()
             replica.scrub_snapshots(0).await.unwrap();
             assert_eq!(replica.snapshots()[0].is_damaged, is_damaged);
         }
+
         server.is_starved.set(true);
         assert!(contents(&replica, 1).await.is_err());
+
         for _ in 0..2 {
             assert!(replica.write(CHUNK, filled(2, BLOCK)).await.is_err());
         }
         assert!(!replica.snapshots()[0].is_damaged);
+
         let store = SHAPE.open(server.live.clone()).await.unwrap();
         assert!(Replica::open(store, Box::new(Directory(server.clone()))).await.is_err());
         server.check_power_cut().await;
@@ -267,12 +279,15 @@ fn an_earlier_copy_of_either_file_or_a_zeroed_record_discards_the_snapshots() {
     run(async {
         let (server, replica) = Server::new(1).await;
         server.take(&replica, 1).await;
+
         let copies = || (server.live.after_power_cut(0), server.file().after_power_cut(0));
         let earlier = copies();
         replica.write(0, filled(1, BLOCK)).await.unwrap();
         server.take(&replica, 2).await;
+
         let zeroed = copies();
         zeroed.1.corrupt(RECORDS + 512, |sector| sector.fill(0));
+
         for (live, file) in [(earlier.0, copies().1), (copies().0, earlier.1), zeroed] {
             assert!(Server::open(live, file, 0).await.1.snapshots().is_empty());
         }
@@ -315,12 +330,15 @@ fn only_the_first_write_to_a_chunk_syncs_and_the_file_grows() {
         let (server, replica) = Server::new(1).await;
         replica.store().grow(128 * CHUNK).await.unwrap();
         server.take(&replica, 1).await;
+
         let before = server.file().syncs.get();
         replica.zero(3 * CHUNK..128 * CHUNK).await.unwrap();
+
         for byte in [1, 2] {
             replica.write(0, filled(byte, 3 * CHUNK)).await.unwrap();
         }
         assert_eq!(server.file().syncs.get() - before, 2);
+
         let written = join_all((3..128).map(|chunk| replica.write(chunk * CHUNK, filled(3, BLOCK)))).await;
         assert!(written.iter().all(Result::is_ok));
         assert!(server.file().syncs.get() - before < 30, "concurrent writes share syncs");

@@ -28,6 +28,7 @@ async fn settle(store: &Store, witness: &Store) {
             store.replace(offset, block).await.unwrap();
         }
     }
+
     store.accept(0..BLOCKS * BLOCK).await.unwrap();
     assert!(store.unverified_regions(0, 1).await.unwrap().is_empty());
 }
@@ -52,6 +53,7 @@ async fn cut(shape: Shape, disks: &[Rc<SimDisk>; 2], versions: Versions, seed: u
     let witness = Rc::new(shape.open(other).await.unwrap());
     let source = shape.open(disk.clone()).await.unwrap();
     let was_wrong = !wrong_blocks(&source, &versions).await.is_empty();
+
     if seed.is_multiple_of(4) {
         // Cut the power again at every operation of the recovery and of `settle`.
         let (witness, versions) = (witness.clone(), versions.clone());
@@ -62,8 +64,10 @@ async fn cut(shape: Shape, disks: &[Rc<SimDisk>; 2], versions: Versions, seed: u
         })));
         source.clean().await.unwrap();
     }
+
     settle(&source, &witness).await;
     assert_eq!(wrong_blocks(&source, &versions).await, [0; 0], "seed {seed}");
+
     was_wrong
 }
 
@@ -140,6 +144,7 @@ fn a_replacement_undoes_neither_a_write_nor_an_acceptance() {
         let digests = (store.region_digest(0).await.unwrap(), store.digests(0, BLOCK).await.unwrap());
         store.accept(0..1).await.unwrap();
         assert_eq!((store.region_digest(0).await.unwrap(), store.digests(0, BLOCK).await.unwrap()), digests);
+
         store.write(BLOCK, filled(2, BLOCK)).await.unwrap();
         for (block, expected) in [(0, 1), (1, 2), (2, 9)] {
             store.replace(block * BLOCK, filled(9, BLOCK)).await.unwrap();
@@ -201,6 +206,7 @@ async fn absence(shape: Shape) -> u64 {
             if source.header().witnesses != RECORD {
                 continue;
             }
+
             run(settle(&source, &witness));
             for (block, promised) in (0..).zip(promised.borrow().iter()) {
                 let found = run(contents(&source, block));
@@ -279,13 +285,16 @@ fn a_block_that_recovery_cannot_read_is_replaceable_until_a_part_of_it_is_writte
         let (disk, witness) = after_first_cut(shape).await;
         let sectors = [9, 10].map(|block| witness.header().data_offset(block * BLOCK) / SECTOR as u64);
         disk.unreadable.borrow_mut().extend(sectors);
+
         let store = shape.open(disk.clone()).await.unwrap();
         store.record_witnesses(RECORD).await.unwrap();
         store.accept(0..BLOCKS * BLOCK).await.unwrap();
         store.write(10 * BLOCK, filled(2, 512)).await.unwrap();
+
         let store = shape.open(disk.after_power_cut(0)).await.unwrap();
         assert_eq!(lost_at_crash(0, &store.entries(0, BLOCKS as usize).await.unwrap()), [9 * BLOCK]);
         assert!(store.checksum(9 * BLOCK).await.is_err(), "a head of 0.3 would damage the witness's block");
+
         store.checksum(9 * BLOCK + Store::OR_LOST).await.unwrap();
         for block in [9, 10] {
             store.replace(block * BLOCK, filled(1, BLOCK)).await.unwrap();

@@ -14,20 +14,24 @@ pub(super) fn model(xml: &mut Xml, order: &EnsureVm, accelerator: Accelerator) -
         }
         Some(GuestCpu::Host(_)) | None => None,
     };
+
     let mode: &[(&str, &str)] = match (accelerator, common) {
         (_, Some(_)) => &[("mode", "custom"), ("match", "exact"), ("check", "none")],
         (Accelerator::Kvm, None) => &[("mode", "host-passthrough"), ("check", "none"), ("migratable", "on")],
         (Accelerator::Tcg, None) => &[("mode", "maximum"), ("check", "none")],
     };
+
     let cores = order.resources.vcpus.to_string();
     node(xml, "cpu", mode, |xml| {
         if let Some((name, _)) = common {
             text(xml, "model", &[("fallback", "forbid")], name)?;
         }
         leaf(xml, "topology", &[("sockets", "1"), ("dies", "1"), ("cores", &cores), ("threads", "1")])?;
+
         for name in common.into_iter().flat_map(|(_, features)| features) {
             leaf(xml, "feature", &[("policy", "require"), ("name", name)])?;
         }
+
         let is_hidden = accelerator == Accelerator::Kvm && !order.nested_virtualisation;
         let hidden = if is_hidden { ["vmx", "svm"].as_slice() } else { &[] };
         hidden.iter().try_for_each(|name| leaf(xml, "feature", &[("policy", "disable"), ("name", name)]))

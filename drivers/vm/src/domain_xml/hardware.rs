@@ -23,15 +23,18 @@ pub(super) fn os(xml: &mut Xml, order: &EnsureVm, variables_in_memory: &Path) ->
         Firmware::Bios => &[],
         Firmware::Uefi => &[("firmware", "efi")],
     };
+
     let boot: &[&str] = match hardware.boot {
         BootDevice::Disk if hardware.cd_drive == CdDrive::Absent => &["hd"],
         BootDevice::Disk => &["hd", "cdrom"],
         BootDevice::Cdrom => &["cdrom", "hd"],
     };
+
     let machine = match &order.devices.cpu {
         Some(GuestCpu::Pinned { machine, .. }) => machine.name(),
         Some(GuestCpu::Host(_) | GuestCpu::Model { .. }) | None => "q35".into(),
     };
+
     node(xml, "os", firmware, |xml| {
         text(xml, "type", &[("arch", "x86_64"), ("machine", &machine)], "hvm")?;
         if hardware.has_secure_boot {
@@ -45,11 +48,14 @@ pub(super) fn os(xml: &mut Xml, order: &EnsureVm, variables_in_memory: &Path) ->
                 leaf(xml, "feature", &[("enabled", "no"), ("name", "secure-boot")])
             })?;
         }
+
         if order.devices.variables_key.is_some() {
             text(xml, "nvram", &[], &path_text(variables_in_memory))?;
         }
+
         boot.iter().try_for_each(|device| leaf(xml, "boot", &[("dev", device)]))
     })?;
+
     node(xml, "features", &[], |xml| {
         leaf(xml, "acpi", &[])?;
         leaf(xml, "apic", &[])?;
@@ -87,9 +93,11 @@ pub(super) fn devices(xml: &mut Xml, order: &EnsureVm, cd: Option<&Path>) -> io:
     if order.devices.hardware.cd_drive != CdDrive::Absent {
         cd_drive(xml, cd)?;
     }
+
     if !order.devices.hardware.has_tpm {
         return Ok(());
     }
+
     let backend = [("type", "emulator"), ("version", "2.0")];
     node(xml, "tpm", &[("model", "tpm-crb")], |xml| match order.devices.tpm_key {
         Some(_) => node(xml, "backend", &backend, |xml| {

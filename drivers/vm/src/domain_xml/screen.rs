@@ -18,10 +18,12 @@ pub(super) fn devices(xml: &mut Xml) -> io::Result<()> {
         leaf(xml, "address", &at("0x11"))
     })?;
     leaf(xml, "input", &[("type", "tablet"), ("bus", "usb")])?;
+
     // A viewer that asks for exclusive access does not disconnect the others.
     node(xml, "graphics", &[("type", "vnc"), ("sharePolicy", "ignore")], |xml| {
         leaf(xml, "listen", &[("type", "socket")])
     })?;
+
     node(xml, "video", &[], |xml| {
         leaf(xml, "model", &[("type", "vga")])?;
         leaf(xml, "address", &at("0x12"))

@@ -174,6 +174,7 @@ impl Disk {
         if !blocking::run(Command::new("losetup").arg("--associated").arg(&self.image))?.trim().is_empty() {
             return Ok(());
         }
+
         // Any repair is safe, because each file is verified by its digest or by checksums.
         let checked = blocking::output(self.tool("e2fsck").arg("-y").arg(&self.image), Limit::PROGRESS)?;
         match checked.status.code().is_some_and(|code| code < UNCORRECTED) {
@@ -207,8 +208,10 @@ impl Disk {
         self.shredder().remove(&half)?;
         fs::hard_link(file, &half)?;
         self.shredder().rename(&half, target)?;
+
         // A rename between two names of one file leaves both.
         ignore_missing(fs::remove_file(&half))?;
+
         // This also writes the metadata to its final place, while the server's disk is known to have space.
         fscrypt::flush(&self.at)
     }

@@ -161,6 +161,7 @@ impl EncryptedFiles {
             unfinished: Mutex::default(),
             read_only: Mutex::default(),
         });
+
         let mut known = lock(&KNOWN);
         known.retain(|files| files.strong_count() > 0);
         known.push(Arc::downgrade(&files));
@@ -198,6 +199,7 @@ impl EncryptedFiles {
                 outcome = outcome.and(disk.unmount());
             }
         }
+
         for disk in self.disks()?.iter().filter(|disk| !disk.is_open()) {
             make_dir(&self.run)?;
             outcome = outcome.and(disk.open(&self.keys));
@@ -304,6 +306,7 @@ impl EncryptedFiles {
                 disk.shredder().remove(&path)?;
             }
         }
+
         for name in names(&disk.files_dir())? {
             let decoded: Vec<u8> = percent_decode_str(&name).collect();
             let usual_path = self.top.join(OsStr::from_bytes(&decoded));
@@ -314,6 +317,7 @@ impl EncryptedFiles {
                 disk.shredder().remove(&disk.files_dir().join(name))?;
             }
         }
+
         Ok(())
     }
 }

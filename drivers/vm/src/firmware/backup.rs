@@ -55,6 +55,7 @@ pub fn from_files(files: &FirmwareFiles, key: KeyName, keys: &Keyring) -> io::Re
         let contents = StoreContents(Arc::new(zstd::bulk::compress(bytes, zstd::DEFAULT_COMPRESSION_LEVEL)?));
         io::Result::Ok(FirmwareStore { contents, ..FirmwareStore::default() })
     };
+
     let mut stores = FirmwareStores::default();
     let mut passphrase = None;
     for (name, bytes) in files {
@@ -65,6 +66,7 @@ pub fn from_files(files: &FirmwareFiles, key: KeyName, keys: &Keyring) -> io::Re
             _ => return Err(io::Error::other(format!("the backup's firmware file {name} is damaged"))),
         }
     }
+
     stores.variables.lacks_2023_cas = lacks_2023_cas(&stores.variables.contents);
     stores.tpm.is_encrypted = passphrase.is_some();
     stores.tpm.passphrase = passphrase;
@@ -84,11 +86,13 @@ mod tests {
         let (keys, mut stores) = (Keyring::for_tests(), FirmwareStores::default());
         stores.tpm.contents = StoreContents(Arc::new(zstd::bulk::compress(b"state", 3).unwrap()));
         stores.tpm.is_encrypted = true;
+
         let mut files = to_files(&stores, original, &keys).unwrap();
         let restored = from_files(&files, copy, &keys).unwrap();
         let passphrase = keys.passphrase_of_store(copy, &restored.tpm).unwrap();
         assert_eq!(passphrase.to_vec(), keys.tpm_passphrase(original).unwrap().to_vec());
         assert_eq!(to_files(&restored, copy, &keys).unwrap(), files);
+
         files.values_mut().for_each(|bytes| bytes.truncate(1));
         assert!(from_files(&files, copy, &keys).is_err());
     }

@@ -303,6 +303,7 @@ mod tests {
         let observed = late.observe().await;
         assert!(matches!(observed, Err(DriverError::Retryable { .. })), "{observed:?}");
         assert_eq!(scene.attempts(), 1);
+
         scene.installed.store(true, Ordering::SeqCst);
         assert_eq!(late.observe().await, Ok(vec![]));
         assert_eq!(*compute.borrow(), Compute::Tcg);
@@ -316,6 +317,7 @@ mod tests {
         assert!(late.events().is_none());
         scene.installed.store(true, Ordering::SeqCst);
         compute.changed().await.expect("it is looked for");
+
         let vm = VmId::from_u128(1);
         let order = crate::suite::minimal_vm(vm, Epoch(1), ImageId::from_u128(1));
         late.carry_out(&Op::EnsureVm(Box::new(order))).await.expect("it starts");

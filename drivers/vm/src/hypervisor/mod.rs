@@ -167,6 +167,7 @@ async fn connect(
         (Err(_), Held::Vms) => Compute::Tcg,
         (Err(reason), Held::NoVms) => return Err(reason.clone()),
     };
+
     let connected = crate::libvirt::Libvirt::connect(config, &compute).await;
     let driver = connected.map_err(|error| error.to_string())?;
     Ok((Arc::new(driver), probed.unwrap_or_else(|reason| Compute::None { reason })))
@@ -265,6 +266,7 @@ mod tests {
         let Compute::None { reason } = compute else { panic!("there is no libvirt, but {compute:?}") };
         assert!(!reason.is_empty());
         assert_eq!(driver.observe().await, Ok(vec![]));
+
         let vm = VmId::from_u128(1);
         let removed = driver.carry_out(&Op::RemoveVm { vm, epoch: Epoch(1) }).await;
         assert!(

@@ -48,11 +48,13 @@ pub fn firmware(disk: &[u8]) -> Result<Firmware, String> {
     if let Some((_, _, name)) = FILE_SYSTEMS.iter().find(|(at, mark, _)| stands(*at, mark)) {
         return Err(format!("it is {name} alone, without a boot loader"));
     }
+
     let entries = disk.get(ENTRIES_AT..).unwrap_or_default();
     let has_efi_partition = match stands(512, b"EFI PART") {
         true => entries.chunks(ENTRY_BYTES).any(|entry| entry.starts_with(EFI_PARTITION)),
         false => has_table && TYPES_AT.iter().any(|at| disk.get(*at) == Some(&EFI_TYPE)),
     };
+
     match has_efi_partition {
         true => Ok(Firmware::Uefi),
         false => Err("it has no boot loader in its first sector, and no partition for UEFI".into()),
@@ -69,6 +71,7 @@ impl Images {
             let storage = if base.is_symlink() { Storage::Encrypted } else { Storage::Plain };
             Ok(Some((base, content.format, store.temporary(storage, BEGINNING_BYTES as u64)?)))
         });
+
         let (path, format, temporary) = found.await.ok()??;
         let beginning = match format {
             ImageFormat::Raw => path,
@@ -107,9 +110,11 @@ mod tests {
         for marks in [vec![code, table], vec![code, table, gpt, efi]] {
             assert_eq!(firmware(&disk(&marks)), Ok(Firmware::Bios), "{marks:?}");
         }
+
         for marks in [vec![table, gpt, efi], vec![table, (466, [EFI_TYPE].as_slice())]] {
             assert_eq!(firmware(&disk(&marks)), Ok(Firmware::Uefi), "{marks:?}");
         }
+
         for (marks, expected) in [
             (vec![table, gpt], "no partition for UEFI"),
             (vec![(0x438, b"\x53\xef".as_slice())], "ext4"),
@@ -120,6 +125,7 @@ mod tests {
             let told = firmware(&disk(&marks)).expect_err("nothing starts it");
             assert!(told.contains(expected), "{told}");
         }
+
         assert!(firmware(b"").is_err());
     }
 }

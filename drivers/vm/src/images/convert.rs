@@ -83,6 +83,7 @@ impl Converter {
                 tracing::warn!(%error, "an interrupted conversion was not removed");
             }
         }
+
         Ok(Self { sandboxes, dir, started: AtomicU32::new(0), percents: Mutex::default() })
     }
 
@@ -106,23 +107,27 @@ impl Converter {
             let why = format!("this server cannot convert a {}: {missing} is not installed", source.name());
             return Err(Refusal::new("image_format_unsupported", why).into());
         }
+
         let job = self.job(source);
         let create = move || match job.create_files() {
             Ok(()) => Ok(job),
             Err(error) => Err(job.failed(&error)),
         };
+
         let job = tokio::task::spawn_blocking(create).await.expect("creating files does not panic")?;
         let mut outgrown = Box::pin(outgrows(job.sandbox.data.clone(), arrival.clone()));
         let source_bytes = tokio::select! {
             received = job.receive(body) => received?,
             error = &mut outgrown => return Err(job.failed(&error)),
         };
+
         let percent = Arc::new(AtomicU8::new(0));
         {
             let mut percents = lock(&self.percents);
             percents.retain(|_, percent| percent.strong_count() > 0);
             percents.insert(image, Arc::downgrade(&percent));
         }
+
         let limit = TIME_BASE + Duration::from_secs(source_bytes >> 20);
         tokio::select! {
             done = job.run(source_bytes, percent.clone()) => done?,
@@ -130,6 +135,7 @@ impl Converter {
             () = job.hangs() => return Err(interrupted(&format!("did nothing for {} s", IDLE_MAX.as_secs()))),
             () = tokio::time::sleep(limit) => return Err(interrupted(&format!("did not end in {} s", limit.as_secs()))),
         }
+
         let target = job.finish().await.map_err(|error| job.failed(&error))?;
         let total = target.metadata().await.map_err(|error| job.failed(&error))?.len();
         Ok((read(target, total, percent.clone()), percent))
@@ -148,6 +154,7 @@ impl Converter {
 /// Counts the files of a conversion's disk, and returns when they no longer fit into their project's room.
 async fn outgrows(disk: PathBuf, arrival: Arc<Arrival>) -> io::Error {
     const INTERVAL: Duration = Duration::from_millis(200);
+
     let mut counted_bytes = 0;
     loop {
         tokio::time::sleep(INTERVAL).await;
@@ -157,6 +164,7 @@ async fn outgrows(disk: PathBuf, arrival: Arc<Arrival>) -> io::Error {
             let used_bytes = fscrypt::used_bytes(&disk)?.max(counted_bytes);
             arrival.grow(used_bytes - counted_bytes).map(|()| used_bytes)
         };
+
         match tokio::task::spawn_blocking(count).await.expect("measuring a disk does not panic") {
             Ok(used_bytes) => counted_bytes = used_bytes,
             Err(error) => return error,
@@ -176,6 +184,7 @@ fn interrupted(what: &str) -> TakeError {
 async fn remove(sandboxes: &Sandboxes, name: &str, dir: &Path) -> io::Result<()> {
     sandboxes.remove(name).await?;
     let dir = dir.to_owned();
+
     // Release 0.4 left its files in a plain directory, and a crash can leave the disk's image.
     let unmount = move || match fscrypt::unmount(&dir) {
         Err(error) if error.kind() == io::ErrorKind::NotADirectory => fs::remove_file(&dir),
@@ -246,13 +255,16 @@ impl Job {
             chown(path, None, Some(self.sandbox.first_id + USER))?;
             fs::set_permissions(path, Permissions::from_mode(mode))
         };
+
         let free_bytes = fscrypt::free_bytes(dir.parent().expect("a conversion is in a directory"))?;
         fscrypt::mount_temporary(&dir.with_extension("img"), dir, free_bytes.min(2 * IMAGE_BYTES_MAX) >> 20)?;
         grant(dir, 0o751)?;
+
         for (name, mode) in [(SOURCE, 0o640), (TARGET, 0o660)] {
             File::create_new(dir.join(name))?;
             grant(&dir.join(name), mode)?;
         }
+
         Ok(())
     }
 
@@ -260,6 +272,7 @@ impl Job {
         let file = tokio::fs::File::create(self.sandbox.data.join(SOURCE)).await;
         let mut file =
             tokio::io::BufWriter::with_capacity(BUFFER_BYTES, file.map_err(|error| self.failed(&error))?);
+
         let mut body = std::pin::pin!(body);
         let mut received = 0;
         while let Some(bytes) = body.next().await {
@@ -270,6 +283,7 @@ impl Job {
             }
             file.write_all(&bytes).await.map_err(|error| self.failed(&error))?;
         }
+
         file.flush().await.map_err(|error| self.failed(&error))?;
         file.get_ref().sync_data().await.map_err(|error| self.failed(&error))?;
         Ok(received)
@@ -278,6 +292,7 @@ impl Job {
     async fn run(&self, source_bytes: u64, percent: Arc<AtomicU8>) -> Result<(), TakeError> {
         let started = self.sandboxes.ensure(&self.sandbox).await;
         started.map_err(|error| TakeError::Failed(DriverError::retryable("starting a sandbox", error)))?;
+
         let options = match self.source {
             Source::Vmdk => "driver=vmdk",
             // Use the stated size: for most creator programs QEMU would compute it from the geometry, and
@@ -286,8 +301,10 @@ impl Job {
             Source::Vhdx => "driver=vhdx",
             Source::Vdi => "driver=vdi",
         };
+
         let source = format!("{options},file.driver=file,file.filename={SOURCE}");
         self.check_info(&source).await?;
+
         // Check for truncation first, because `convert` reads data missing from the end of a VMDK or VDI as
         // zeros.
         let map = ["qemu-img", "map", "--output=json", "--image-opts", &source];
@@ -298,9 +315,11 @@ impl Job {
                 .and_then(|extent| Some(extent.offset?.saturating_add(extent.length)));
             *end = stored.unwrap_or(0).max(*end);
         });
+
         if end.await.map_err(|error| self.refused(&error))? > source_bytes {
             return Err(self.source.truncated().into());
         }
+
         self.write_target(&source, percent).await
     }
 
@@ -329,6 +348,7 @@ impl Job {
         if info.backing_filename.is_some() {
             return Err(self.source.has_parent().into());
         }
+
         if !(1..=VIRTUAL_BYTES_MAX).contains(&info.virtual_size) {
             let size = info.virtual_size;
             let most = VIRTUAL_BYTES_MAX >> 40;
@@ -336,6 +356,7 @@ impl Job {
                 format!("the image claims a disk of {size} bytes; it must be above 0 and at most {most} TiB");
             return Err(Refusal::new("image_virtual_size", why).into());
         }
+
         Ok(())
     }
 
@@ -355,6 +376,7 @@ impl Job {
                 percent.store(done.min(100) / 2, Ordering::Relaxed);
             }
         });
+
         let Err(error) = converted.await else { return Ok(()) };
         let reports = |text: &str| error.to_string().contains(text);
         Err(match reports("File too large") {
@@ -382,6 +404,7 @@ impl Job {
             }
             Ok(state)
         });
+
         self.sandboxes.pass(&self.sandbox.name, command, &[], Stdio::null(), pipe.into()).await?;
         reading.await.map_err(io::Error::other)?
     }
@@ -413,6 +436,7 @@ impl Job {
                 ),
             ),
         };
+
         refusal.into()
     }
 

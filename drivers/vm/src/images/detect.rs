@@ -90,16 +90,19 @@ pub fn detect(head: &[u8]) -> Detected {
     if let Some(mark) = MARKS.iter().find(|mark| stands(mark.at, mark.bytes)) {
         return Detected::Foreign(mark.foreign);
     }
+
     if is_markup(head) {
         return Detected::Foreign(Foreign { name: "a web page (HTML or XML)", remedy: WEB_PAGE });
     }
     if head.starts_with(&super::qcow2::MAGIC) {
         return Detected::Qcow2;
     }
+
     // The first volume descriptor of ISO 9660 or of UDF, in sector 16.
     if stands(0x8001, b"CD001") || stands(0x8001, b"BEA01") {
         return Detected::Iso;
     }
+
     Detected::Raw
 }
 
@@ -159,6 +162,7 @@ mod tests {
                 "{page}"
             );
         }
+
         for disk in [b"<\0\0\0".as_slice(), b"<", b"\n\n\0", b"\xeb\x63\x90\0"] {
             assert_eq!(detect(disk), Detected::Raw);
         }

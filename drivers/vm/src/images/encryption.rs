@@ -87,6 +87,7 @@ impl Images {
             let arrived = tokio::time::timeout(KEY_WITHIN, arrival()).await;
             arrived.map_err(|_| DriverError::retryable(doing, Locked))?;
         }
+
         // A disk that cannot be opened fails only its own images. The node's service reports why.
         let _ = tokio::task::spawn_blocking(move || files.open()).await;
         Ok(())
@@ -95,10 +96,12 @@ impl Images {
     /// Waits briefly if an image is encrypted and this server has not unlocked it since its reboot.
     pub async fn until_readable(&self, digest: Digest) -> Result<(), DriverError> {
         const DOING: &str = "opening an encrypted image";
+
         let base = self.store.base_path(digest);
         if encrypted::is_locked(&base) {
             self.unlock(DOING).await?;
         }
+
         match encrypted::is_locked(&base) {
             true => Err(DriverError::retryable(DOING, "its disk is not mounted. See why: scpctl status")),
             false => Ok(()),
@@ -116,6 +119,7 @@ impl Images {
                 Ok(plain.map(|(image, _)| image).collect::<Vec<_>>())
             })
             .await?;
+
         plain.retain(|image| self.storage_of(*image) == Storage::Encrypted);
         Ok(plain)
     }

@@ -110,29 +110,35 @@ impl Images {
         if content.size_bytes == 0 || content.size_bytes > IMAGE_BYTES_MAX {
             return Err(DriverError::terminal(doing, "the order's size is out of range"));
         }
+
         let image = order.image;
         let known = content.clone();
         let held = self.on_disk(&doing, move |store| {
             let recorded = store.record(Kind::Held, image)?.is_some_and(|held| held == *known);
             Ok(recorded && store.has_base(&known))
         });
+
         if held.await? {
             return Ok(vec![Fact::ImageHeld { image }]);
         }
+
         let storage = self.prepare_storage(&doing, image).await?;
         let wanted = content.clone();
         self.on_disk(&doing, move |store| store.write_record(Kind::Wanted, image, &wanted)).await?;
+
         let pins = Arc::new(Pins::new(&self.store));
         let sources = Sources::new(&order.sources);
         let chunks = self.manifest(&doing, &content, &sources).await?;
         let arrival = self.disk.arrival(image);
         let fetched = self.chunks(&doing, order, &chunks, &sources, &pins, storage).await;
+
         // A part of an image is charged to nobody, so it must not stay on a disk that is short of space.
         if let Err(DriverError::DiskFull { .. }) = &fetched {
             drop(pins);
             self.give_up(&doing, image, chunks).await?;
             return fetched.map(|()| Vec::new());
         }
+
         fetched?;
         self.on_disk(&doing, move |store| {
             let temporary = store.assemble(&content, &chunks, storage, |_| ())?;
@@ -141,6 +147,7 @@ impl Images {
             store.remove_record(Kind::Wanted, image)
         })
         .await?;
+
         drop(arrival);
         self.fetches().remove(&image);
         Ok(vec![Fact::ImageHeld { image }])
@@ -168,6 +175,7 @@ impl Images {
             storage: Storage::Plain,
         };
         self.fetch(doing, wanted, sources).await?;
+
         let read = self.on_disk(doing, move |store| {
             let manifest = store.read(wanted.digest, wanted.bytes)?.unwrap_or_default();
             if digest_of(&manifest) != wanted.digest {
@@ -176,6 +184,7 @@ impl Images {
             }
             Ok(manifest_digests(&manifest))
         });
+
         let damaged = "the manifest was damaged on disk and has been removed";
         read.await?.ok_or_else(|| DriverError::retryable(doing, damaged))
     }
@@ -192,6 +201,7 @@ impl Images {
         let size = order.content.size_bytes;
         let counters = Arc::new(Counters { chunks: chunks.len() as u64, bytes: size, ..Counters::default() });
         self.fetches().insert(order.image, counters.clone());
+
         let wanted = |(turn, digest): (usize, &Digest)| ChunkRequest {
             digest: *digest,
             bytes: chunk_bytes(turn, size),
@@ -199,6 +209,7 @@ impl Images {
             storage,
         };
         let wanted: Vec<ChunkRequest> = chunks.iter().enumerate().map(wanted).collect();
+
         // After a failure no new transfer starts, and those in progress are finished and kept.
         let failure = OnceLock::new();
         let arrival = self.disk.arrival(order.image);
@@ -211,14 +222,17 @@ impl Images {
                     if failure.get().is_some() {
                         return;
                     }
+
                     // Pin the chunks on a blocking thread, because pinning takes a lock that garbage
                     // collection holds while it deletes files.
                     let pins = pins.clone();
                     let _ = tokio::task::spawn_blocking(move || pins.add(wanted.digest)).await;
+
                     let stored = async {
                         self.fetch(doing, wanted, sources).await?;
                         self.on_disk(doing, move |store| store.charge(wanted.digest, &arrival)).await
                     };
+
                     match stored.await {
                         Ok(()) => counters.count(wanted.bytes),
                         // Only the first error is reported.
@@ -227,6 +241,7 @@ impl Images {
                 }
             })
             .await;
+
         failure.into_inner().map_or(Ok(()), Err)
     }
 
@@ -236,6 +251,7 @@ impl Images {
         if here.await? {
             return Ok(());
         }
+
         let transfer = self.transfers.acquire().await.expect("the semaphore is never closed");
         let mut refusals = Vec::new();
         for node in sources.order(wanted.turn) {
@@ -254,6 +270,7 @@ impl Images {
                 }
             }
         }
+
         let why = if refusals.is_empty() { "no node holds it".into() } else { refusals.join("; ") };
         Err(DriverError::retryable(doing, format!("chunk {} is not to be had ({why})", wanted.digest)))
     }
@@ -271,6 +288,7 @@ impl Images {
         if found != wanted.digest || bytes.len() as u64 != wanted.bytes {
             return Err(format!("it sent {} bytes of {found} instead", bytes.len()));
         }
+
         Ok(bytes)
     }
 

@@ -37,6 +37,7 @@ impl Source {
         if head.len() < 2 * SECTOR_BYTES {
             return Err(self.truncated());
         }
+
         match self {
             Self::Vmdk => check_vmdk(head),
             Self::Vhd if field(head, 60).map(u32::from_be_bytes) != Some(VHD_DYNAMIC) => {
@@ -58,6 +59,7 @@ impl Source {
             }
             Self::Vdi => "merge it with `VBoxManage clonemedium FILE WHOLE.vdi`",
         };
+
         let why =
             format!("this {} holds only the changes to a parent disk in another file: {merge}", self.name());
         Refusal::new("image_backing_file", why)
@@ -88,10 +90,12 @@ fn check_vmdk(head: &[u8]) -> Result<(), Refusal> {
         let mut pairs = text.lines().filter_map(|line| line.split_once('='));
         pairs.find(|pair| pair.0.trim() == key).map(|pair| pair.1.trim().trim_matches('"'))
     };
+
     let has_parent = value("parentCID").is_some_and(|id| !id.eq_ignore_ascii_case("ffffffff"));
     if has_parent || value("parentFileNameHint").is_some() {
         return Err(Source::Vmdk.has_parent());
     }
+
     // Require a capacity: without one, QEMU treats the file as a descriptor and opens the extents that it
     // lists.
     match value("createType") {
@@ -110,11 +114,13 @@ pub fn vhd_footer_bytes(tail: &[u8], file_bytes: u64) -> Result<usize, Refusal> 
     else {
         return Ok(0);
     };
+
     let is_fixed = field(footer, 60).map(u32::from_be_bytes) == Some(VHD_FIXED);
     let disk_bytes = field(footer, 48).map_or(0, u64::from_be_bytes);
     if is_fixed && file_bytes.checked_sub(SECTOR_BYTES as u64) == Some(disk_bytes) {
         return Ok(SECTOR_BYTES);
     }
+
     let why = "the file ends like a VHD, but its footer describes another disk. Copy or export it again";
     Err(Refusal::new("image_corrupt", why))
 }

@@ -118,10 +118,12 @@ impl Images {
             store.collect(&store.chunks()?)?;
             Ok((store, index))
         });
+
         let (store, index) = opened
             .await
             .expect("opening the image store does not panic")
             .map_err(|error| disk_error("opening the image store", &at, &error))?;
+
         Ok(Self {
             disk: SystemDisk::new(store.dir().to_owned()),
             store: Arc::new(store),
@@ -202,11 +204,13 @@ impl Images {
             store.encrypted.get().map_or(Ok(()), |files| files.collect())
         })
         .await?;
+
         let sweep = async {
             for shredder in self.shredders() {
                 let _ = shredder.sweep_detached(self.sweep.clone().lock_owned().await).await;
             }
         };
+
         // Ignore a failure or timeout here: the shredder's periodic sweep tries again, and reports errors.
         let _ = tokio::time::timeout(OVERWRITE_WAIT, sweep).await;
         Ok(vec![Fact::ImageGone { image }])

@@ -66,21 +66,26 @@ pub fn parse(head: &[u8], file_bytes: u64) -> Result<Qcow2, Refusal> {
     if !head.starts_with(&MAGIC) {
         return Err(Refusal::header("its magic is missing"));
     }
+
     let fields = Fields(head);
     let version = fields.u32(4)?;
     if !(2..=3).contains(&version) {
         return Err(Refusal::header(format!("version {version} is unknown; 2 and 3 are taken in")));
     }
+
     let cluster_bits = fields.u32(20)?;
     if !(9..=21).contains(&cluster_bits) {
         return Err(Refusal::header(format!("clusters of 2^{cluster_bits} bytes are out of range")));
     }
+
     let cluster_bytes = 1u64 << cluster_bits;
     references(&fields)?;
+
     let header_bytes = match version {
         2 => V2_HEADER_BYTES,
         _ => version_3(&fields, cluster_bits)?,
     };
+
     let virtual_bytes = virtual_size(&fields, version, cluster_bytes)?;
     tables(&fields, cluster_bytes, file_bytes)?;
     extensions(&fields, header_bytes, cluster_bytes)?;
@@ -96,9 +101,11 @@ fn references(fields: &Fields<'_>) -> Result<(), Refusal> {
              flatten it: `qemu-img convert -O qcow2 FILE IMAGE.qcow2`",
         ));
     }
+
     if fields.u32(32)? != 0 {
         return Err(encrypted());
     }
+
     if fields.u32(60)? != 0 {
         return Err(Refusal::new(
             "image_snapshots",
@@ -106,6 +113,7 @@ fn references(fields: &Fields<'_>) -> Result<(), Refusal> {
              leave them out: `qemu-img convert -O qcow2 FILE IMAGE.qcow2`",
         ));
     }
+
     Ok(())
 }
 
@@ -130,12 +138,14 @@ fn version_3(fields: &Fields<'_>, cluster_bits: u32) -> Result<usize, Refusal> {
     if incompatible & INCOMPATIBLE_EXTERNAL_DATA != 0 {
         return Err(external_data());
     }
+
     if incompatible & (INCOMPATIBLE_DIRTY | INCOMPATIBLE_CORRUPT) != 0 {
         return Err(Refusal::new(
             "image_dirty",
             "the image was not closed properly or is marked as corrupt; fix it: `qemu-img check -r all FILE`",
         ));
     }
+
     let known = INCOMPATIBLE_COMPRESSION | INCOMPATIBLE_EXTENDED_L2;
     if incompatible & !known != 0 {
         return Err(Refusal::new(
@@ -143,16 +153,19 @@ fn version_3(fields: &Fields<'_>, cluster_bits: u32) -> Result<usize, Refusal> {
             format!("the image needs features that are unknown here (bits {:#x})", incompatible & !known),
         ));
     }
+
     if incompatible & INCOMPATIBLE_EXTENDED_L2 != 0 && cluster_bits < 14 {
         return Err(Refusal::header("extended L2 entries need clusters of 16 KiB or more"));
     }
     if fields.u32(96)? > 6 {
         return Err(Refusal::header("its refcounts are wider than 64 bits"));
     }
+
     let header_bytes = fields.u32(100)? as usize;
     if header_bytes < V3_HEADER_BYTES || !header_bytes.is_multiple_of(8) || header_bytes > 1 << cluster_bits {
         return Err(Refusal::header(format!("a header of {header_bytes} bytes is out of range")));
     }
+
     let compression =
         if header_bytes > V3_HEADER_BYTES { fields.0.get(V3_HEADER_BYTES).copied() } else { Some(0) };
     let announced = incompatible & INCOMPATIBLE_COMPRESSION != 0;
@@ -175,10 +188,12 @@ fn virtual_size(fields: &Fields<'_>, version: u32, cluster_bytes: u64) -> Result
             ),
         ));
     }
+
     let entry_bytes = match version {
         3 if fields.u64(72)? & INCOMPATIBLE_EXTENDED_L2 != 0 => 16,
         _ => 8,
     };
+
     let bytes_per_l1_entry = cluster_bytes * (cluster_bytes / entry_bytes);
     let needed = size.div_ceil(bytes_per_l1_entry);
     let l1_entries = u64::from(fields.u32(36)?);
@@ -187,6 +202,7 @@ fn virtual_size(fields: &Fields<'_>, version: u32, cluster_bytes: u64) -> Result
             "its first-level table has {l1_entries} entries where {needed} are needed"
         )));
     }
+
     Ok(size)
 }
 
@@ -197,9 +213,11 @@ fn tables(fields: &Fields<'_>, cluster_bytes: u64, file_bytes: u64) -> Result<()
             && offset.is_multiple_of(cluster_bytes)
             && offset.checked_add(bytes).is_some_and(|end| end <= file_bytes)
     };
+
     if !inside(fields.u64(40)?, u64::from(fields.u32(36)?) * 8) {
         return Err(Refusal::header("its first-level table lies outside the file (was it cut short?)"));
     }
+
     let refcount_bytes = u64::from(fields.u32(56)?) * cluster_bytes;
     if refcount_bytes == 0 || refcount_bytes > REFCOUNT_TABLE_BYTES_MAX {
         return Err(Refusal::header("its refcount table has an impossible size"));
@@ -207,6 +225,7 @@ fn tables(fields: &Fields<'_>, cluster_bytes: u64, file_bytes: u64) -> Result<()
     if !inside(fields.u64(48)?, refcount_bytes) {
         return Err(Refusal::header("its refcount table lies outside the file (was it cut short?)"));
     }
+
     Ok(())
 }
 
@@ -224,6 +243,7 @@ fn extensions(fields: &Fields<'_>, begin: usize, cluster_bytes: u64) -> Result<(
                 Err(Refusal::header("an extension leaves the first cluster"))
             };
         }
+
         let kind = fields.u32(at)?;
         let length = fields.u32(at + 4)? as usize;
         match kind {
@@ -237,6 +257,7 @@ fn extensions(fields: &Fields<'_>, begin: usize, cluster_bytes: u64) -> Result<(
             EXTENSION_ENCRYPTION => return Err(encrypted()),
             _ => {}
         }
+
         if length > end - at - 8 {
             return Err(Refusal::header(format!(
                 "extension {kind:#x} claims {length} bytes and leaves the cluster"
@@ -267,10 +288,12 @@ mod tests {
         put(40, &(3u64 << 16).to_be_bytes());
         put(48, &(1u64 << 16).to_be_bytes());
         put(56, &1u32.to_be_bytes());
+
         if version == 3 {
             put(96, &4u32.to_be_bytes());
             put(100, &112u32.to_be_bytes());
         }
+
         head
     }
 
@@ -316,12 +339,15 @@ mod tests {
         for size in [0, 511, VIRTUAL_BYTES_MAX + 512, u64::MAX] {
             assert_eq!(refused(set(24, size.to_be_bytes())), "image_virtual_size");
         }
+
         for (at, value) in [(4, 1), (4, 4), (20, 8), (20, 22), (20, u32::MAX), (36, 1), (36, u32::MAX)] {
             assert_eq!(refused(set(at, value.to_be_bytes())), "image_header_invalid", "{value} at {at}");
         }
+
         for (at, value) in [(56, 0), (56, u32::MAX), (96, 7), (100, 96), (100, 105), (100, u32::MAX)] {
             assert_eq!(refused(set(at, value.to_be_bytes())), "image_header_invalid", "{value} at {at}");
         }
+
         for offset in [0, 1 << 15, 4 << 16, u64::MAX - 0xffff] {
             assert_eq!(refused(set(40, offset.to_be_bytes())), "image_header_invalid");
             assert_eq!(refused(set(48, offset.to_be_bytes())), "image_header_invalid");

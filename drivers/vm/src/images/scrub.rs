@@ -115,6 +115,7 @@ fn rebuild_base(store: &Store, digest: Digest) -> io::Result<()> {
     let mut chunks = store.chunks_of(&content)?;
     // Drop the last digest, which is the manifest's.
     chunks.pop();
+
     let base = store.base_path(digest);
     let is_encrypted = base.is_symlink() || chunks.iter().all(|chunk| store.chunk_path(*chunk).is_symlink());
     let storage = if is_encrypted { Storage::Encrypted } else { Storage::Plain };
@@ -122,6 +123,7 @@ fn rebuild_base(store: &Store, digest: Digest) -> io::Result<()> {
     if fs::metadata(&base).is_ok_and(|file| file.len() == content.size_bytes) {
         return overwrite_differences(&File::open(intact.path())?, &base);
     }
+
     // Replace the file. A replica notices that its base has the wrong length, and links the new file.
     store.place_base(intact, digest)
 }
@@ -140,6 +142,7 @@ pub fn overwrite_differences(intact: &File, damaged: &Path) -> io::Result<()> {
             damaged.write_all_at(&right[..bytes], offset)?;
         }
     }
+
     damaged.sync_data()
 }
 
@@ -156,7 +159,9 @@ fn scrub(store: &Store, index: &Index) -> io::Result<ScrubReport> {
         if index.is_sound(digest) {
             continue;
         }
+
         report.chunks_checked += 1;
+
         // A chunk that was removed meanwhile needs no check. An unreadable one counts as damaged.
         let sound = match fs::read(store.chunk_path(digest)).inspect(|bytes| pace(bytes)) {
             Ok(bytes) => digest_of(&bytes) == digest,
@@ -166,6 +171,7 @@ fn scrub(store: &Store, index: &Index) -> io::Result<ScrubReport> {
                 false
             }
         };
+
         if sound {
             index.note_sound(digest);
         } else {
@@ -174,6 +180,7 @@ fn scrub(store: &Store, index: &Index) -> io::Result<ScrubReport> {
             report.chunks_damaged.push(digest);
         }
     }
+
     demote_damaged(store, &mut report)?;
     index.begin_anew();
     scp_host::file::create_private(&store.dir().join(LAST_SCRUB))?;
@@ -188,6 +195,7 @@ fn demote_damaged(store: &Store, report: &mut ScrubReport) -> io::Result<()> {
         if encrypted::is_locked(&base) {
             continue;
         }
+
         let was_sound = Store::digest_file(&base, pace).is_ok_and(|digest| digest == content.digest);
         let base_is_sound = was_sound || rebuild_base(store, content.digest).is_ok();
         if !was_sound {
@@ -196,6 +204,7 @@ fn demote_damaged(store: &Store, report: &mut ScrubReport) -> io::Result<()> {
         if !base_is_sound {
             store.shredder.remove(&base)?;
         }
+
         let chunks = store.chunks_of(&content)?;
         let chunks_are_sound = chunks.len() as u64 == content.chunk_count() + 1
             && chunks.iter().all(|digest| !damaged.contains(digest));
@@ -206,5 +215,6 @@ fn demote_damaged(store: &Store, report: &mut ScrubReport) -> io::Result<()> {
             report.images_damaged.push(image);
         }
     }
+
     Ok(())
 }

@@ -41,6 +41,7 @@ pub async fn second_opinion(path: &Path, virtual_bytes: u64) -> Result<Result<()
         return Ok(Err(refusal));
     }
     let Some(check) = qemu_img(&["check", "-f", "qcow2"], path).await? else { return Ok(Ok(())) };
+
     // Exit code 0 means intact, and 3 means leaked clusters, which only waste space.
     Ok(match check.status.code() {
         Some(0 | 3) => Ok(()),
@@ -68,18 +69,21 @@ fn judge_info(output: &std::process::Output, virtual_bytes: u64) -> Result<(), R
     if !output.status.success() {
         return Err(Refusal::header(format!("qemu-img cannot open it: {}", tail(output))));
     }
+
     let info: Info = serde_json::from_slice(&output.stdout).map_err(|error| {
         Refusal::header(format!("qemu-img describes it in a way not understood: {error}"))
     })?;
     if info.backing_filename.is_some() || info.full_backing_filename.is_some() {
         return Err(Refusal::new("image_backing_file", "qemu-img finds a backing file in the image"));
     }
+
     if info.format != "qcow2" || info.virtual_size != virtual_bytes {
         return Err(Refusal::header(format!(
             "qemu-img reads a {} disk of {} bytes where the header says {virtual_bytes}",
             info.format, info.virtual_size
         )));
     }
+
     Ok(())
 }
 
@@ -98,6 +102,7 @@ async fn qemu_img(arguments: &[&str], path: &Path) -> Result<Option<std::process
     if !installed("qemu-img") {
         return Ok(None);
     }
+
     let mut command = limited(0);
     command.args(arguments).arg(path);
     program::output(&mut command, Limit::Deadline(WALL_CLOCK_MAX)).await.map(Some).map_err(

@@ -142,6 +142,7 @@ impl Temporary {
         if let Some(encrypted) = &self.encrypted {
             encrypted.require_space((self.unsynced_bytes + bytes.len()) as u64)?;
         }
+
         for block in bytes.chunks(HOLE_BYTES) {
             if is_zero(block) {
                 self.file.seek_relative(block.len() as i64)?;
@@ -150,10 +151,12 @@ impl Temporary {
                 self.unsynced_bytes += block.len();
             }
         }
+
         if self.unsynced_bytes >= UNSYNCED_BYTES_MAX {
             self.file.sync_data()?;
             self.unsynced_bytes = 0;
         }
+
         let end = self.file.stream_position()?;
         // Extend the file, because trailing zeros were skipped and are not in it yet.
         if bytes.ends_with(&[0]) { self.file.set_len(end) } else { Ok(()) }
@@ -171,6 +174,7 @@ impl Temporary {
             self.shredder.track(to)?;
             return encrypted.place(to);
         }
+
         self.file.sync_all()?;
         self.shredder.rename(&self.path, to)?;
         self.placed = true;
@@ -245,26 +249,32 @@ impl Store {
             ("index", 0o700),
             ("shredder", 0o700),
         ];
+
         for (name, mode) in directories {
             fs::create_dir_all(dir.join(name))?;
             fs::set_permissions(dir.join(name), fs::Permissions::from_mode(mode))?;
         }
+
         // QEMU runs as its own user and must be able to open the base files, but not to list the directory.
         fs::set_permissions(&dir, fs::Permissions::from_mode(0o711))?;
+
         let shredder = Shredder(dir.join("shredder"));
         for entry in found(fs::read_dir(dir.join("tmp")))?.into_iter().flatten() {
             shredder.track(&entry?.path())?;
         }
         ignore_missing(fs::remove_dir_all(dir.join("tmp")))?;
         fs::DirBuilder::new().mode(0o700).create(dir.join("tmp"))?;
+
         for base in fs::read_dir(dir.join("base"))? {
             let base = base?.path();
             if !base.is_symlink() {
                 share_with_qemu(&base)?;
             }
         }
+
         sync_parent(&dir.join("chunks"))?;
         sync_parent(&dir)?;
+
         Ok(Self {
             dir,
             shredder,
@@ -347,12 +357,14 @@ impl Store {
         {
             return Ok(());
         }
+
         self.make_room();
         let shard = path.parent().expect("a chunk's path has its shard as parent");
         if !shard.exists() {
             fs::create_dir_all(shard)?;
             sync_parent(shard)?;
         }
+
         let mut temporary = self.temporary(storage, bytes.len() as u64)?;
         temporary.append(bytes)?;
         temporary.place(&path)
@@ -374,6 +386,7 @@ impl Store {
             let why = format!("{digest} has {bytes} bytes, {bytes_max} were asked for");
             return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
         }
+
         let mut content = Vec::with_capacity(bytes as usize);
         file.take(bytes_max).read_to_end(&mut content)?;
         Ok(Some(content))
@@ -415,18 +428,22 @@ impl Store {
                 self.shredder.remove(&self.chunk_path(*digest))?;
                 return Err(damaged(format!("chunk {digest} was damaged on disk and has been removed")));
             }
+
             whole.update(&bytes);
             self.keep(*digest, &bytes, storage)?;
             self.make_room();
             temporary.append(&bytes)?;
+
             if !is_zero(&bytes) {
                 pace(bytes.len() as u64);
             }
         }
+
         let digest = Digest(whole.finalize().into());
         if digest != content.digest {
             return Err(damaged(format!("the chunks make {digest}, not {}", content.digest)));
         }
+
         Ok(temporary)
     }
 
@@ -530,11 +547,13 @@ impl Store {
         for digest in candidates.iter().filter(|digest| !spoken_for(digest)) {
             self.shredder.remove(&self.chunk_path(*digest))?;
         }
+
         let held: BTreeSet<PathBuf> =
             self.records(Kind::Held)?.values().map(|content| self.base_path(content.digest)).collect();
         for path in bases.iter().map(fs::DirEntry::path).filter(|path| !held.contains(path)) {
             self.shredder.remove(&path)?;
         }
+
         Ok(())
     }
 }

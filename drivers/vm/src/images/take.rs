@@ -79,8 +79,10 @@ impl Intake {
             // The size is not known yet, but all other format errors can be detected already.
             self.format(u64::MAX)?;
         }
+
         self.whole.update(chunk);
         self.size_bytes += chunk.len() as u64;
+
         let digest = digest_of(chunk);
         pins.add(digest);
         self.store.keep(digest, chunk, self.storage).map_err(|error| self.failed(&error))?;
@@ -120,6 +122,7 @@ impl Intake {
         if self.size_bytes == 0 {
             return Err(Refusal::new("image_empty", "the file is empty").into());
         }
+
         let (format, virtual_size_bytes) = self.format(self.size_bytes)?;
         let manifest: Vec<u8> = self.chunks.iter().flat_map(|digest| digest.0).collect();
         let content = ImageContent {
@@ -129,6 +132,7 @@ impl Intake {
             digest: Digest(std::mem::take(&mut self.whole).finalize().into()),
             manifest: digest_of(&manifest),
         };
+
         pins.add(content.manifest);
         self.store.keep(content.manifest, &manifest, Storage::Plain).map_err(|error| self.failed(&error))?;
         Ok(content)
@@ -174,10 +178,12 @@ fn format_of(head: &[u8], file_bytes: u64) -> Result<(ImageFormat, u64), Refusal
 /// Rejects a raw disk whose partitions extend beyond its end.
 fn cut_short(head: &[u8], file_bytes: u64) -> Option<Refusal> {
     const TABLE: std::ops::Range<usize> = 446..510;
+
     let is_partitioned = head.get(510..512) == Some(&[0x55, 0xaa]);
     if !is_partitioned {
         return None;
     }
+
     let table = head.get(TABLE)?;
     let sectors = |entry: &[u8]| {
         let number =
@@ -187,6 +193,7 @@ fn cut_short(head: &[u8], file_bytes: u64) -> Option<Refusal> {
         let is_entry = matches!(entry[0], 0 | 0x80) && !matches!(entry[4], 0 | 0xee);
         if is_entry { number(8) + number(12) } else { 0 }
     };
+
     let gpt = head.get(512..1024).filter(|header| header.starts_with(b"EFI PART"));
     // The backup GPT header is in the disk's last sector, so its position gives the disk's size.
     let of_gpt = gpt
@@ -195,6 +202,7 @@ fn cut_short(head: &[u8], file_bytes: u64) -> Option<Refusal> {
     let all = table.chunks(16).all(|entry| matches!(entry[0], 0 | 0x80));
     let needed = if all { table.chunks(16).map(sectors).max().unwrap_or(0).max(of_gpt) } else { of_gpt };
     let needed = needed.saturating_mul(512);
+
     (needed > file_bytes).then(|| {
         let why = format!(
             "the disk is cut short: its partitions need {needed} bytes, and the file has {file_bytes}. Download it \
@@ -225,6 +233,7 @@ impl Drop for Leftovers {
         if self.chunks.is_empty() {
             return;
         }
+
         let store = self.store.clone();
         let chunks = std::mem::take(&mut self.chunks);
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
@@ -255,12 +264,14 @@ impl Images {
             rest = bytes.map_err(TakeError::Broken)?;
             head.extend_from_slice(&rest.split_to(rest.len().min(foreign::HEAD_BYTES - head.len())));
         }
+
         let head = Bytes::from(head);
         let body = stream::iter([Ok(head.clone()), Ok(rest)]).chain(body);
         let Detected::Convertible(source) = detect::detect(&head) else {
             return self.take_as(TakenAs::File, image, body).await;
         };
         source.check(&head)?;
+
         let unable = || Refusal::new("image_format_unsupported", "this server converts no disks");
         let converter = self.converter.as_ref().ok_or_else(unable)?;
         let arrival = self.disk.arrival(image);
@@ -304,6 +315,7 @@ impl Images {
         S: Stream<Item = std::io::Result<Bytes>> + Send,
     {
         let mut body = std::pin::pin!(body);
+
         // Use one buffer for all chunks: the allocator retains freed memory for some seconds.
         let mut buffer = Vec::with_capacity(CHUNK_BYTES as usize);
         let mut received = 0u64;
@@ -313,6 +325,7 @@ impl Images {
             if received > IMAGE_BYTES_MAX {
                 return Err(Refusal::too_large().into());
             }
+
             while !bytes.is_empty() {
                 // Store a full chunk only once more data follows, because the last chunk may end with a VHD
                 // footer that must be cut off.
@@ -323,10 +336,12 @@ impl Images {
                 buffer.extend_from_slice(&bytes.split_to(room.min(bytes.len())));
             }
         }
+
         buffer.truncate(buffer.len() - intake.footer_bytes(&buffer)?);
         if !buffer.is_empty() {
             intake = absorb(intake, buffer, leftovers).await?.0;
         }
+
         let pins = leftovers.pins.clone();
         let finished = blocking(move || intake.finish(&pins).map(|content| (content, intake.chunks)));
         let (content, chunks) = finished.await?;
@@ -347,6 +362,7 @@ impl Images {
             let why = format!("image {image} is here already with other contents; use a new id");
             return Err(Refusal::new("image_id_taken", why).into());
         }
+
         let whole = content.clone();
         let assembled = self.on_disk(DOING, move |store| store.assemble(&whole, &chunks, storage, |_| ()));
         let temporary = assembled.await.map_err(TakeError::Failed)?;
@@ -356,6 +372,7 @@ impl Images {
                 .await
                 .map_err(TakeError::Failed)??,
         }
+
         self.on_disk(DOING, move |store| {
             // Write the record first, because a base file without a record may be garbage-collected.
             store.write_record(Kind::Held, image, &content)?;

@@ -356,11 +356,13 @@ mod tests {
         assert_eq!(off(sys::VIR_DOMAIN_SHUTOFF_SHUTDOWN), State::Off(Off::InOrder));
         assert_eq!(off(sys::VIR_DOMAIN_SHUTOFF_FAILED), State::Off(Off::StartFailed));
         assert_eq!(off(sys::VIR_DOMAIN_SHUTOFF_DESTROYED), State::Off(Off::Forced));
+
         for reason in
             [sys::VIR_DOMAIN_SHUTOFF_UNKNOWN, sys::VIR_DOMAIN_SHUTOFF_CRASHED, sys::VIR_DOMAIN_SHUTOFF_DAEMON]
         {
             assert_eq!(off(reason), State::Off(Off::Otherwise));
         }
+
         let paused = |reason| state_of(sys::VIR_DOMAIN_PAUSED, reason as i32);
         assert_eq!(paused(sys::VIR_DOMAIN_PAUSED_IOERROR), State::Paused);
         assert_eq!(paused(sys::VIR_DOMAIN_PAUSED_CRASHED), State::Dead);

@@ -30,12 +30,14 @@ pub(super) fn start_loop() -> Result<(), String> {
     STARTED
         .get_or_init(|| {
             virt::error::clear_error_callback();
+
             // SAFETY: takes no arguments; called once, before any connection is opened.
             #[allow(unsafe_code)]
             let registered = unsafe { sys::virEventRegisterDefaultImpl() };
             if registered < 0 {
                 return Err(Error::last_error().to_string());
             }
+
             let run = || {
                 loop {
                     // SAFETY: takes no arguments; this thread is the only one that runs the loop.
@@ -46,6 +48,7 @@ pub(super) fn start_loop() -> Result<(), String> {
                     }
                 }
             };
+
             let spawned = std::thread::Builder::new().name("libvirt-events".into()).spawn(run);
             spawned.map(drop).map_err(|error| error.to_string())
         })
@@ -62,6 +65,7 @@ pub(super) fn register(connect: &Connect, wakes: &mpsc::Sender<Wake>) -> Result<
     let opaque = || Box::into_raw(Box::new(wakes.clone())).cast::<c_void>();
     let domain_opaque = opaque();
     let typed: sys::virConnectDomainEventCallback = Some(lifecycle);
+
     // SAFETY: libvirt calls a callback of this id with the signature of `lifecycle`; its interface
     // stores all of them as one generic type and wants exactly this cast (VIR_DOMAIN_EVENT_CALLBACK).
     #[allow(unsafe_code)]
@@ -80,6 +84,7 @@ pub(super) fn register(connect: &Connect, wakes: &mpsc::Sender<Wake>) -> Result<
             Some(free),
         )
     };
+
     if lifecycle < 0 {
         let error = Error::last_error();
         // SAFETY: the registration failed, so libvirt did not take ownership of the pointer.
@@ -89,6 +94,7 @@ pub(super) fn register(connect: &Connect, wakes: &mpsc::Sender<Wake>) -> Result<
         }
         return Err(error);
     }
+
     let close_opaque = opaque();
     // SAFETY: as above.
     #[allow(unsafe_code)]
@@ -105,6 +111,7 @@ pub(super) fn register(connect: &Connect, wakes: &mpsc::Sender<Wake>) -> Result<
         deregister(connect, &Registration { lifecycle });
         return Err(error);
     }
+
     Ok(Registration { lifecycle })
 }
 

@@ -60,6 +60,7 @@ impl Files {
         for dir in [&self.vms, &self.run] {
             make_dir(dir).map_err(failed)?;
         }
+
         let reachable = self.vms.canonicalize().map_err(failed)?;
         for above in reachable.ancestors() {
             let mode = fs::metadata(above).map_err(failed)?.permissions().mode();
@@ -69,6 +70,7 @@ impl Files {
                 return Err(DriverError::terminal(doing, why));
             }
         }
+
         self.close_disks().map_err(failed)?;
         cache_of(&self.vms).map_err(failed)
     }
@@ -132,6 +134,7 @@ impl Files {
             io::ErrorKind::NotFound => DriverError::retryable(&doing, "its image is not on this node yet"),
             _ => disk_error(&doing, &error),
         })?;
+
         let overlay = self.overlay(order.vm, order.epoch);
         match &order.root {
             Root::Local(disk) if !overlay.exists() => self.make_overlay(&doing, disk, &overlay).await,
@@ -144,18 +147,22 @@ impl Files {
         let dir = self.dir(order.vm, order.epoch);
         make_dir(&self.vm_dir(order.vm))?;
         make_dir(&dir)?;
+
         if let Root::Local(disk) = &order.root {
             link_base(&self.bases.join(format!("{}.img", disk.digest)), &self.base(order.vm, order.epoch))?;
         }
         self.link_cd(order)?;
         self.stores(order.vm, order.epoch).restore(&order.devices)?;
+
         let path = self.seed(order.vm, order.epoch);
         if order.seed.user_data.is_empty() {
             return replace(&path, seed);
         }
+
         let memory = self.seed_in_memory(order.vm, order.epoch);
         let link = path.with_extension("link");
         replace(&memory, seed)?;
+
         let _ = fs::remove_file(&link);
         std::os::unix::fs::symlink(memory, &link)?;
         fs::rename(link, path)
@@ -194,11 +201,13 @@ impl Files {
             ImageFormat::Raw | ImageFormat::Iso => "raw",
             ImageFormat::Qcow2 => "qcow2",
         };
+
         let made = ["create", "-q", "-f", "qcow2", "-F", format, "-b", "base.img"];
         if let Err(error) = qemu_img(doing, &made, &half, disk.size_bytes).await {
             let _ = fs::remove_file(&half);
             return Err(error);
         }
+
         let overlay = overlay.to_owned();
         let placed = tokio::task::spawn_blocking(move || {
             close_to_others(&half)?;
@@ -221,6 +230,7 @@ impl Files {
             let _ = fs::remove_file(self.seed_in_memory(vm, old));
             fs::remove_dir_all(self.dir(vm, old))?;
         }
+
         match fs::remove_dir(self.vm_dir(vm)) {
             Ok(()) => {
                 let _ = fs::remove_file(self.console_socket(vm));
@@ -269,6 +279,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let overlay = dir.path().join("overlay.qcow2");
         qemu_img("making a disk", &["create", "-q", "-f", "qcow2"], &overlay, 8 << 20).await.expect("a disk");
+
         let size = |size_bytes| RootDisk {
             image: ImageId::from_u128(1),
             format: ImageFormat::Raw,

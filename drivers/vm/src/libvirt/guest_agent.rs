@@ -120,14 +120,17 @@ impl Agent<'_> {
 
     fn freeze(&self, marker: &Path) -> io::Result<()> {
         virt::error::clear_error_callback();
+
         // A guest without an agent is left alone, and so is one that somebody else has frozen.
         let Some(instance) = self.instance().ok().flatten() else { return Ok(()) };
         if !self.is_thawed() {
             return Ok(());
         }
+
         let _lock = lock(scp_host::file::create_private(marker)?, marker)?;
         let count = self.request("guest-fsfreeze-freeze", FREEZE_MAX).and_then(|count| count.as_u64());
         let was_released = count.is_some_and(|count| count > 0) && print(FROZEN) && wait_for_release();
+
         // Thaw after a failed freeze too: the freeze may still finish in the guest.
         let thawed = self.thaw(Some(instance));
         let removed = fs::remove_file(marker);
@@ -142,6 +145,7 @@ impl Agent<'_> {
     fn thaw(&self, instance: Option<u32>) -> Option<u64> {
         let thaw = || self.request("guest-fsfreeze-thaw", AGENT_TIMEOUT).and_then(|count| count.as_u64());
         let first = thaw();
+
         let instance = instance.or_else(|| self.instance().ok().flatten());
         let has_ended =
             || self.instance().is_ok_and(|now| now.is_none() || instance.is_some() && now != instance);
@@ -149,6 +153,7 @@ impl Agent<'_> {
             #[allow(clippy::disallowed_methods, reason = "this process has no async runtime")]
             thread::sleep(RETRY_PAUSE);
         }
+
         first
     }
 }

@@ -92,9 +92,11 @@ impl Shared {
         if slot.as_ref().is_some_and(Session::is_alive) {
             return Ok(());
         }
+
         *slot = None;
         // If this connection to libvirtd is dead, so are the idle ones, even if they still look alive.
         lock(&self.idle).clear();
+
         let mut session = Session::open(&self.uri)?;
         session.registration = Some(events::register(&session.connect, &self.wakes)?);
         *slot = Some(session);
@@ -107,6 +109,7 @@ impl Link {
     pub(super) fn start(uri: String, wakes: mpsc::Sender<Wake>) -> Result<Self, DriverError> {
         let doing = "connecting to libvirt";
         events::start_loop().map_err(|why| DriverError::retryable(doing, why))?;
+
         let (jobs, queue) = mpsc::channel::<Job>(JOBS_MAX);
         let queue = Arc::new(Mutex::new(queue));
         let shared = Arc::new(Shared { uri, wakes, events: Mutex::default(), idle: Mutex::default() });
@@ -122,11 +125,13 @@ impl Link {
                     }
                 }
             };
+
             std::thread::Builder::new()
                 .name(format!("libvirt-{number}"))
                 .spawn(work)
                 .map_err(|error| DriverError::retryable(doing, error))?;
         }
+
         Ok(Self { jobs })
     }
 
@@ -142,6 +147,7 @@ impl Link {
             let result = shared.with_connection(work);
             let _ = answer.send(result);
         });
+
         let failed = |why: &str| DriverError::retryable(doing, why);
         let called = async {
             let gone = "the libvirt threads have ended";

@@ -82,6 +82,7 @@ impl Libvirt {
         if !matches!(op, MigrationOp::Send(_)) {
             facts.extend(self.told(&format!("migrating VM {vm}"), vm).await?);
         }
+
         Ok(facts)
     }
 
@@ -99,15 +100,18 @@ impl Libvirt {
         if Directory::of(epoch).is_published() {
             return Ok(MigrationRun::Receiving);
         }
+
         if let Some((record, _)) = self.find_own(&doing, vm).await?.filter(|(record, _)| record.epoch < epoch)
         {
             self.take_away(&doing, vm, record.epoch).await?;
         }
         self.prepare(&doing, order, order.reboots).await?;
+
         let root = match &order.root {
             Root::Volume(disk) => Some(*disk),
             Root::Local(_) => None,
         };
+
         let socket = self.config.uri.split(['?', '&']).find_map(|part| part.strip_prefix("socket="));
         let offer = Offer {
             from,
@@ -116,6 +120,7 @@ impl Libvirt {
             places: self.places(vm, epoch),
             disks: root.into_iter().chain(order.volumes.iter().copied()).collect(),
         };
+
         Directory::of(epoch).publish(&offer).map_err(|error| disk_error(&doing, &error))?;
         self.connect_when_started(vm, epoch);
         Ok(MigrationRun::Receiving)
@@ -171,6 +176,7 @@ impl Libvirt {
         let vm = order.vm;
         let epoch = order.epoch;
         let doing = format!("sending VM {}", order.vm);
+
         let known = self
             .senders
             .lock()
@@ -180,23 +186,28 @@ impl Libvirt {
         if let Some(run) = known {
             return Ok(run);
         }
+
         self.senders.abort(vm).await;
         let marker = self.files.dir(vm, order.instance).join("sent-in");
         if fs::read_to_string(&marker).is_ok_and(|text| text == epoch.0.to_string()) {
             Directory::of(epoch).remove();
             return Ok(MigrationRun::Failed("scpd was restarted".into()));
         }
+
         let found = self.find_own(&doing, vm).await?;
         if !found.is_some_and(|(record, state)| record.epoch == order.instance && state.has_a_guest()) {
             return Ok(MigrationRun::Failed("the guest is not running".into()));
         }
+
         let _nothing_freezes = self.freezing.write().await;
         if guest_agent::is_frozen(&self.config, vm) {
             return Err(DriverError::retryable(doing, "its file systems are frozen for a snapshot"));
         }
+
         // The marker is not synced, because a power cut also ends the guest.
         scp_host::file::write_private(&marker, epoch.0.to_string())
             .map_err(|error| disk_error(&doing, &error))?;
+
         let identity = self.config.dir.with_file_name("identity");
         let sender = Sender {
             order,
@@ -206,6 +217,7 @@ impl Libvirt {
             places: self.places(vm, order.instance),
             connections: self.config.connections.clone(),
         };
+
         let (abort, aborted) = oneshot::channel();
         let (outcome, run) = watch::channel(MigrationRun::Sending);
         self.senders.lock().insert(vm, Sending { epoch, run, _abort: abort });
@@ -216,6 +228,7 @@ impl Libvirt {
             outcome.send_replace(run.clone());
             let _ = facts.send(fact(vm, epoch, run)).await;
         });
+
         Ok(MigrationRun::Sending)
     }
 }

@@ -104,6 +104,7 @@ impl Libvirt {
                 return Err(DriverError::terminal(doing, compute.why_not().unwrap_or_default()));
             }
         };
+
         let files = Files::new(&config);
         let prepared = files.clone();
         let cache = tokio::task::spawn_blocking(move || prepared.prepare_server()).await;
@@ -111,6 +112,7 @@ impl Libvirt {
         let (wakes, woken) = mpsc::channel(EVENTS_MAX);
         let link = Arc::new(Link::start(config.uri.clone(), wakes)?);
         link.run(doing, |connect| connect.get_hyp_version()).await?;
+
         let (facts, events) = mpsc::channel(EVENTS_MAX);
         tokio::spawn(tell(Arc::downgrade(&link), woken, facts.clone()));
         Ok(Self {
@@ -169,6 +171,7 @@ impl Libvirt {
                 facts.push(Fact::Orphan(Orphan { name: format!("files of {}", domain_name(vm)), detail }));
             }
         }
+
         Ok(facts)
     }
 }
@@ -187,6 +190,7 @@ async fn tell(link: Weak<Link>, mut woken: mpsc::Receiver<Wake>, facts: mpsc::Se
             },
             Wake::Closed => look_again(&link, doing).await,
         };
+
         match told {
             // Ignore a full or closed queue: the next observation reports these facts too.
             Ok(told) => told.into_iter().for_each(|fact| drop(facts.try_send(fact))),
@@ -207,6 +211,7 @@ async fn look_again(link: &Weak<Link>, doing: &str) -> Result<Vec<Fact>, DriverE
             }
             Err(error) => tracing::debug!(%error, "libvirt is not back yet"),
         }
+
         drop(link);
         tokio::time::sleep(RECONNECT_PAUSE).await;
     }
@@ -219,6 +224,7 @@ impl Driver for Libvirt {
         if let (OpSubject::Unit(Unit::Vm(vm)), false) = (op.subject(), is_send) {
             self.senders.abort(vm).await;
         }
+
         match op {
             Op::Migrate(op) => {
                 let _turn = self.turn(op.key().0).await;
@@ -259,9 +265,11 @@ impl Driver for Libvirt {
     async fn observe(&self) -> Result<Vec<Fact>, DriverError> {
         let doing = "looking at the VMs";
         guest_agent::thaw_abandoned(&self.config);
+
         let mut facts = self.link.run(doing, domain::facts).await?;
         facts.extend(self.leftovers(doing).await?);
         facts.extend(self.senders.facts());
+
         let accelerator = self.server.accelerator;
         let read = || self.link.run(doing, move |connect| processor::read(connect, accelerator));
         // Without the processor fact, guests still run but cannot migrate live.

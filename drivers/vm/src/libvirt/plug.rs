@@ -79,6 +79,7 @@ impl Part {
             }
             _ => {}
         }
+
         Ok(())
     }
 }
@@ -124,16 +125,19 @@ impl Libvirt {
         let disks: Vec<VolumeDisk> = root.into_iter().chain(order.volumes.iter().copied()).collect();
         let cards: BTreeSet<String> = order.cards.iter().map(|card| mac_text(card.mac)).collect();
         self.unplug(doing, order, &disks, &cards).await?;
+
         let has = self.devices(doing, order).await?;
         let hardware = order.devices.hardware;
         let cd = self.files.cd(order);
         self.files.prepare_cd(doing, order).await?;
+
         // Only the CD can be changed in a running guest. The drive itself is added or removed at the next start.
         if has.has_cd_drive && has.cd != cd {
             let vm = order.vm;
             let drive = cd_device(cd.as_deref());
             self.link.run(doing, move |connect| domain::change_cd(connect, vm, &drive)).await?;
         }
+
         for disk in &disks {
             match has.volumes.get(&disk.volume) {
                 Some(there) => self.grow(doing, order, there, disk.size_mib << 20).await?,
@@ -147,6 +151,7 @@ impl Libvirt {
                 }
             }
         }
+
         let connections = &self.config.connections;
         let taps = connections.taps(order.vm).await?;
         for card in order.cards.iter().filter(|card| !has.cards.contains_key(&mac_text(card.mac))) {
@@ -157,6 +162,7 @@ impl Libvirt {
             self.attach(doing, order, device).await?;
             connections.connect(order.vm).await?;
         }
+
         Ok(())
     }
 
@@ -183,13 +189,16 @@ impl Libvirt {
                 .chain(cards.map(|(mac, tap)| card_device(mac, tap, order.devices.hardware.nic_model, None)))
                 .collect()
         };
+
         let surplus_now = surplus(&self.devices(doing, order).await?);
         if surplus_now.is_empty() {
             return Ok(());
         }
+
         for device in surplus_now {
             self.link.run(doing, move |connect| domain::detach(connect, vm, &device)).await?;
         }
+
         match surplus(&self.devices(doing, order).await?).is_empty() {
             true => Ok(()),
             false => {
@@ -215,16 +224,19 @@ impl Libvirt {
         if self.link.run(doing, move |connect| domain::disk_bytes(connect, vm, &of)).await? >= bytes {
             return Ok(());
         }
+
         // Pause the guest, so that its disk connection ends with no requests in flight, and it notices
         // nothing.
         self.link.run(doing, move |connect| domain::suspend(connect, vm)).await?;
         tokio::time::sleep(AT_REST).await;
         self.link.run(doing, move |connect| domain::resume(connect, vm)).await?;
+
         let grow = || {
             let target = target.clone();
             let alias = alias.clone();
             self.link.run(doing, move |connect| domain::grow(connect, vm, &target, &alias, bytes))
         };
+
         for _ in 0..GROW_RETRIES {
             match grow().await {
                 Err(error) if error.to_string().contains("Cannot grow NBD") => {
@@ -233,6 +245,7 @@ impl Libvirt {
                 result => return result,
             }
         }
+
         grow().await
     }
 }
@@ -256,6 +269,7 @@ mod tests {
         let disk = volume_device(Path::new("/run/scp/volumes"), volume, "vdc");
         let disk = disk.replace("</disk>", "<alias name='virtio-disk2'/></disk>");
         let card = card_device("52:54:00:01:02:03", "p-1", Default::default(), Some(1450));
+
         let local = "<disk type='file'><source file='/x'/><target dev='vda'/></disk>";
         let found =
             devices(&format!("<domain><devices>{local}{disk}{card}</devices></domain>")).expect("it is XML");

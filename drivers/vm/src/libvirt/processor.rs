@@ -23,8 +23,10 @@ pub(super) fn read(connect: &Connect, accelerator: Accelerator) -> Result<Proces
     let kind = if is_emulated { "qemu" } else { "kvm" };
     let capabilities = connect.get_domain_capabilities(None, Some("x86_64"), Some("q35"), Some(kind), 0)?;
     let host = parse(&capabilities);
+
     // libvirt resolves the machine type `q35` to its newest version.
     let machine = capabilities.split_once("<machine>").and_then(|(_, rest)| rest.split('<').next());
+
     // libvirt lists only how the host's CPU differs from the closest named model, so expand that model to get all features.
     let closest = format!("<cpu><arch>x86_64</arch><model>{}</model></cpu>", host.model);
     let implied = connect.baseline_cpu(&[&closest], sys::VIR_CONNECT_BASELINE_CPU_EXPAND_FEATURES);
@@ -32,6 +34,7 @@ pub(super) fn read(connect: &Connect, accelerator: Accelerator) -> Result<Proces
     let features = implied
         .union(&host.required)
         .filter(|feature| !host.disabled.contains(*feature) && is_portable(feature));
+
     Ok(Processor {
         is_emulated,
         features: features.cloned().collect(),
@@ -63,6 +66,7 @@ fn parse(xml: &str) -> Described {
             Ok(Event::Eof) | Err(_) => return found,
             Ok(_) => continue,
         };
+
         let value = |name: &str| Some(element.try_get_attribute(name).ok()??.value.into_owned());
         if element.name().as_ref() == "feature" {
             let is_required = value("policy").as_deref() == Some("require");
@@ -91,6 +95,7 @@ mod tests {
             <mode name='custom'><model usable='yes'>qemu64</model><model usable='no'>Nehalem</model></mode></cpu>
             <devices><model>vga</model></devices></domainCapabilities>",
         );
+
         let one = |name: &str| BTreeSet::from([name.to_owned()]);
         let (model, usable_models) = ("EPYC".into(), one("qemu64"));
         assert_eq!(found, Described { model, usable_models, required: one("ssbd"), disabled: one("sha-ni") });

@@ -97,6 +97,7 @@ impl Sender {
         let offer = timeout(SILENCE_MAX, self.peer.offer()).await;
         let offer = offer.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
         let offer = offer.map_err(|error| format!("the destination is not reached: {error}"))?;
+
         let listeners = dir
             .create()
             .and_then(|()| Ok((relay::listen(&dir.libvirt())?, relay::listen(&dir.stream(self.order.vm))?)));
@@ -105,6 +106,7 @@ impl Sender {
         let process = qemu_process(self.order.vm);
         let (destination, mut migrated) = self.start(dir, offer)?;
         let sent = AtomicU64::new(0);
+
         let (copied, are_copied) = oneshot::channel();
         let copy_connections = async {
             let connections = self.connections.tracked(self.order.vm).await;
@@ -113,12 +115,14 @@ impl Sender {
             }
             let _ = copied.send(());
         };
+
         let relays = async {
             let stream = self.peer.relay_stream(stream, &sent, copy_connections);
             let ended = tokio::join!(self.peer.relay_libvirt(libvirt), stream);
             tracing::debug!(?ended, "the relays of a migration have ended");
             std::future::pending().await
         };
+
         let is_sent = async {
             let outcome = tokio::select! {
                 outcome = &mut migrated => outcome.unwrap_or_else(|_| Err("libvirt's client has ended".into())),
@@ -129,12 +133,14 @@ impl Sender {
             }
             outcome
         };
+
         let why = tokio::select! {
             outcome = is_sent => return outcome,
             why = stall(&sent, self.order.memory_mib, self.accelerator) => why,
             () = abort => "it was cancelled",
             never = relays => never,
         };
+
         // The relays are cut now, but libvirt may have got its last answer just before, so wait for its
         // result.
         match timeout(CUT_WITHIN, migrated).await {
@@ -154,6 +160,7 @@ impl Sender {
         let (done, migrated) = oneshot::channel();
         let order = self.order;
         let uri = self.uri.clone();
+
         let places = self.places.clone();
         let dir = dir.clone();
         let migrate = move || -> Result<(), Error> {
@@ -161,6 +168,7 @@ impl Sender {
             let uri = format!("qemu+unix:///system?socket={}", dir.libvirt().display());
             let destination = Arc::new(Connection(Connect::open(Some(&uri))?));
             let _ = connected.send(Arc::downgrade(&destination));
+
             let domain = Domain::lookup_by_uuid(&source.0, order.vm.0)?;
             let xml = domain.get_xml_desc(sys::VIR_DOMAIN_XML_MIGRATABLE)?;
             let parameters = MigrateParameters {
@@ -169,12 +177,14 @@ impl Sender {
                 ..MigrateParameters::default()
             };
             domain.migrate_set_max_downtime(DOWNTIME_MS, 0)?;
+
             let flags = sys::VIR_MIGRATE_LIVE
                 | sys::VIR_MIGRATE_PAUSED
                 | sys::VIR_MIGRATE_AUTO_CONVERGE
                 | sys::VIR_MIGRATE_ABORT_ON_ERROR;
             domain.migrate3(&destination.0, parameters, flags).map(drop)
         };
+
         let work = move || drop(done.send(migrate().map_err(|error| explain(&error))));
         let spawned = std::thread::Builder::new().name("libvirt-migrate".into()).spawn(work);
         spawned.map(|_| (destination, migrated)).map_err(|error| error.to_string())
@@ -195,6 +205,7 @@ async fn stall(sent: &AtomicU64, memory_mib: u64, accelerator: Accelerator) -> &
         Accelerator::Kvm => SILENCE_MAX,
         Accelerator::Tcg => SILENCE_MAX + Duration::from_millis(memory_mib * EMULATED_SILENCE_MS_PER_MIB),
     };
+
     let mut before = 0;
     let mut deadline = Instant::now() + START_WITHIN;
     loop {
@@ -203,6 +214,7 @@ async fn stall(sent: &AtomicU64, memory_mib: u64, accelerator: Accelerator) -> &
         if now > (memory_mib << 20).saturating_mul(PASSES_MAX) {
             return "the guest changes its memory faster than it can be sent";
         }
+
         if now != before {
             before = now;
             deadline = Instant::now() + silence_max;
@@ -234,10 +246,12 @@ async fn has_arrived(vm: VmId, process: Option<String>, destination: oneshot::Re
         while !has_ended() {
             sleep(POLL).await;
         }
+
         let state = tokio::task::spawn_blocking(move || {
             let destination = destination.upgrade()?;
             Domain::lookup_by_uuid(&destination.0, vm.0).and_then(|domain| domain.get_state()).ok()
         });
+
         let finished = (sys::VIR_DOMAIN_PAUSED, sys::VIR_DOMAIN_PAUSED_USER as i32);
         if matches!(state.await, Ok(Some(state)) if state == finished) {
             return;
@@ -272,6 +286,7 @@ fn arrival_xml(xml: &str, epochs: (Epoch, Epoch), own: &Places, offer: &Offer) -
         let cylinders = (disk.size_mib * 2048 / (16 * 63)).clamp(2, 16_383);
         xml = xml.replace(&serial, &format!("<geometry cyls='{cylinders}' heads='16' secs='63'/>{serial}"));
     }
+
     xml
 }
 
@@ -288,6 +303,7 @@ mod tests {
             volumes: format!("/run/{dir}").into(),
             console: format!("/console/{dir}.sock").into(),
         };
+
         let domain = |dir: &str, epoch: u64, geometry: &str| {
             format!(
                 "<scp:vm epoch=\"{epoch}\" migrated=\"yes\"/><source file='/{dir}/vm/{epoch}/seed.img'/>\n\
@@ -295,6 +311,7 @@ mod tests {
                  {geometry}<serial>00000000000000000000</serial>"
             )
         };
+
         let disks = vec![VolumeDisk { volume: ResourceId::from_u128(1), size_mib: 256 }];
         let offer = Offer {
             from: NodeId(1),
@@ -303,6 +320,7 @@ mod tests {
             places: places("b", 9),
             disks,
         };
+
         let sent = domain("a", 4, "<geometry cyls='2' heads='16' secs='63'/>\n");
         let arrived = arrival_xml(&sent, (Epoch(4), Epoch(9)), &places("a", 4), &offer);
         assert_eq!(arrived, domain("b", 9, "<geometry cyls='520' heads='16' secs='63'/>"));

@@ -62,6 +62,7 @@ impl Libvirt {
     pub(super) async fn ensure(&self, order: &EnsureVm) -> Result<Vec<Fact>, DriverError> {
         let doing = format!("starting VM {}", order.vm);
         self.refuse_newer_files(&doing, order.vm, order.epoch).await?;
+
         match self.find_own(&doing, order.vm).await? {
             None => self.start(&doing, order, order.reboots).await?,
             Some((record, _)) if record.epoch > order.epoch => {
@@ -85,6 +86,7 @@ impl Libvirt {
                             (false, _) => Ok(()),
                         }
                     };
+
                     self.connect_arrival(order, resume).await?;
                     if !order.is_paused {
                         self.adopt(&doing, order, record).await?;
@@ -104,9 +106,11 @@ impl Libvirt {
                 State::Off(_) => self.start(&doing, order, order.reboots.max(record.reboots)).await?,
             },
         }
+
         if order.is_paused {
             self.pause(&doing, order).await?;
         }
+
         self.told(&doing, order.vm).await
     }
 
@@ -144,12 +148,14 @@ impl Libvirt {
             definition: definition_digest(order),
             ..record
         };
+
         if noted.definition != record.definition {
             self.plug(doing, order).await?;
             // Update the definition for the next start.
             let taps = self.config.connections.taps(order.vm).await?;
             self.define(doing, order, &noted, &taps).await?;
         }
+
         if noted == record { Ok(()) } else { self.write(doing, noted).await }
     }
 
@@ -208,6 +214,7 @@ impl Libvirt {
             let why = "this server has no firmware for UEFI; install it there: apt install ovmf";
             return Err(DriverError::retryable(doing, why));
         }
+
         if order.devices.hardware.has_tpm && !Path::new(SWTPM_SETUP).exists() {
             let why = "this server cannot emulate a TPM; install the emulator there: apt install swtpm-tools";
             return Err(DriverError::retryable(doing, why));
@@ -215,10 +222,12 @@ impl Libvirt {
         if let Some(card) = order.cards.iter().find(|card| taps.iter().all(|tap| tap.port != card.port)) {
             return Err(DriverError::retryable(doing, format!("port {} is not there yet", card.port)));
         }
+
         let base = self.files.base(order.vm, order.epoch);
         let overlay = self.files.overlay(order.vm, order.epoch);
         let seed = self.files.seed(order.vm, order.epoch);
         let log = self.files.console_log(order.vm, order.epoch);
+
         let socket = self.files.console_socket(order.vm);
         let cd = self.files.cd(order);
         let paths = Paths {
@@ -231,6 +240,7 @@ impl Libvirt {
             console_log: &log,
             taps,
         };
+
         let xml = domain_xml::build(order, record, paths, self.server);
         self.link.run(doing, move |connect| domain::define(connect, &xml)).await
     }
@@ -247,6 +257,7 @@ impl Libvirt {
                 .run(doing, move |connect| domain::start(connect, &running, Start::Running))
                 .await;
         }
+
         self.link.run(doing, move |connect| domain::start(connect, &running, Start::Paused)).await?;
         connections.connect(vm).await?;
         self.link.run(doing, move |connect| domain::resume(connect, vm)).await
@@ -266,6 +277,7 @@ impl Libvirt {
         if record.epoch > epoch {
             return Err(fenced(doing, epoch, record));
         }
+
         Directory::of(epoch).remove();
         let generation = record.generation.max(generation);
         let noted = Record { generation, power: Power::Stopped, ..record };
@@ -275,6 +287,7 @@ impl Libvirt {
         if state.is_active() {
             self.bring_down(&doing, vm, Duration::from_millis(grace_ms), reaction).await?;
         }
+
         self.told(&doing, vm).await
     }
 
@@ -292,6 +305,7 @@ impl Libvirt {
         if record.epoch > epoch {
             return Err(fenced(doing, epoch, record));
         }
+
         let generation = record.generation.max(generation);
         if record.reboots >= reboots {
             let noted = Record { generation, ..record };
@@ -300,6 +314,7 @@ impl Libvirt {
             }
             return self.told(&doing, vm).await;
         }
+
         let power = if state.is_active() { Power::Rebooting } else { record.power };
         let noted = Record { generation, reboots, power, ..record };
         // A guest that is off needs no reboot, because its next start is a fresh boot anyway.
@@ -307,10 +322,12 @@ impl Libvirt {
             self.write(&doing, noted).await?;
             return self.told(&doing, vm).await;
         }
+
         // Count the reboot only when the guest is off, so that an interrupted one is repeated.
         self.write(&doing, Record { power, ..record }).await?;
         self.bring_down(&doing, vm, Duration::from_millis(grace_ms), None).await?;
         self.write(&doing, noted).await?;
+
         let off = self.told(&doing, vm).await?;
         self.settle_variables(&doing, vm, epoch).await?;
         self.run(&doing, noted).await?;

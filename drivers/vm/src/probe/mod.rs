@@ -78,10 +78,12 @@ pub async fn compute(config: &HypervisorConfig) -> Result<Compute, String> {
             "{QEMU} or qemu-img is not installed: `apt-get install qemu-system-x86 qemu-utils libvirt-daemon-system`"
         ));
     }
+
     let accelerator = match config.accelerator {
         Some(ordered) => ordered,
         None => probe(&config.dir).await?,
     };
+
     Ok(match accelerator {
         Accelerator::Kvm => Compute::Kvm,
         Accelerator::Tcg => Compute::Tcg,
@@ -97,18 +99,21 @@ async fn probe(dir: &Path) -> Result<Accelerator, String> {
     let failed_before = previous
         .as_ref()
         .is_some_and(|previous| previous.kvm_device && previous.accelerator == Accelerator::Tcg);
+
     let known = previous.filter(|previous| {
         (&previous.kernel, &previous.qemu, previous.kvm_device) == (&kernel, &qemu, kvm_device)
     });
     if known.as_ref().is_some_and(|previous| previous.accelerator == Accelerator::Kvm) {
         return Ok(Accelerator::Kvm);
     }
+
     let disk = guest_disk(dir).map_err(|error| format!("{}: {error}", dir.display()))?;
     let kvm = match kvm_device {
         true if failed_before => run_guest(&disk, Accelerator::Kvm, KVM_DEADLINE).await,
         true => try_kvm(&disk).await,
         false => Err("there is no /dev/kvm; is virtualisation switched on in the firmware?".into()),
     };
+
     let judged = match kvm {
         Ok(()) => Ok((Accelerator::Kvm, None)),
         Err(why) if known.is_some() => Ok((Accelerator::Tcg, Some(why))),
@@ -116,15 +121,18 @@ async fn probe(dir: &Path) -> Result<Accelerator, String> {
             run_guest(&disk, Accelerator::Tcg, TCG_DEADLINE).await.map(|()| (Accelerator::Tcg, Some(why)))
         }
     };
+
     let _ = fs::remove_file(&disk);
     let (accelerator, why) = judged.map_err(|why| format!("QEMU runs no guest: {why}"))?;
     if let Some(why) = &why {
         tracing::warn!(%why, "kvm does not work on this server: VMs are emulated, which is slow");
     }
+
     let found = Remembered { kernel, qemu, kvm_device, accelerator, why };
     if let Err(error) = remember(&memory, &found) {
         tracing::warn!(%error, "the probe's answer is not remembered and will be asked for again");
     }
+
     Ok(accelerator)
 }
 
@@ -146,6 +154,7 @@ async fn run_guest(disk: &Path, accelerator: Accelerator, deadline: Duration) ->
         Accelerator::Kvm => ("kvm", "host"),
         Accelerator::Tcg => ("tcg", "max"),
     };
+
     let drive = format!("file={},format=raw,if=virtio,readonly=on", disk.display());
     let mut command = Command::new(QEMU);
     command
@@ -155,6 +164,7 @@ async fn run_guest(disk: &Path, accelerator: Accelerator, deadline: Duration) ->
         .env_clear()
         .env("PATH", SEARCH_PATH)
         .kill_on_drop(true);
+
     let output =
         program::output(&mut command, Limit::Deadline(deadline)).await.map_err(|error| {
             match error.kind() {
@@ -256,6 +266,7 @@ fn used_bytes(dir: &Path, counted: &mut BTreeSet<(u64, u64)>) -> io::Result<u64>
             bytes = bytes.saturating_add(metadata.blocks().saturating_mul(512));
         }
     }
+
     Ok(bytes)
 }
 
@@ -286,12 +297,14 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let path = |name: &str| dir.path().join(name);
         let source = concat!(env!("CARGO_MANIFEST_DIR"), "/src/probe/guest.s");
+
         let run = |program: &str, arguments: &[&str], output: &Path, input: &Path| {
             let mut command = std::process::Command::new(program);
             let ran = command.args(arguments).arg("-o").arg(output).arg(input).status().expect("binutils");
             assert!(ran.success(), "{program}");
         };
         run("as", &["--64"], &path("guest.o"), Path::new(source));
+
         let flat = ["-m", "elf_x86_64", "-Ttext", "0x7c00", "--oformat", "binary"];
         run("ld", &flat, &path("guest.bin"), &path("guest.o"));
         assert_eq!(fs::read(path("guest.bin")).expect("was just linked"), GUEST);
@@ -302,20 +315,25 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let first = compute(&config(dir.path(), None)).await.expect("QEMU is installed");
         assert!(first.runs_vms());
+
         let memory = dir.path().join("probe.json");
         let known = recall(&memory).expect("it is remembered");
         assert_eq!(known.why.is_none(), first == Compute::Kvm, "{known:?}");
+
         // A failure of kvm is probed again, without the longer try.
         let why = Some("an earlier failure".to_owned());
         remember(&memory, &Remembered { accelerator: Accelerator::Tcg, why, ..known.clone() })
             .expect("writes");
+
         let probed = tokio::time::timeout(KVM_DEADLINE * 4, compute(&config(dir.path(), None))).await;
         assert_eq!(probed, Ok(Ok(first.clone())));
         assert_eq!(recall(&memory).map(|it| it.why == Some("an earlier failure".into())), Some(false));
+
         // A success is not probed again.
         let other = Accelerator::Kvm;
         remember(&memory, &Remembered { accelerator: other, ..known.clone() }).expect("writes");
         assert_eq!(compute(&config(dir.path(), None)).await, Ok(Compute::Kvm));
+
         // The cached result does not apply to another kernel, and the probe leaves no files behind.
         let outdated = Remembered { kernel: "another".into(), accelerator: other, ..known };
         remember(&memory, &outdated).expect("writes");
@@ -345,8 +363,10 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let before = resources(dir.path()).expect("this is a server");
         assert!(before.vcpus > 0 && before.memory_mib > 0 && before.disk_mib > 0);
+
         fs::write(dir.path().join("ours"), vec![1; 8 << 20]).expect("writes");
         fs::hard_link(dir.path().join("ours"), dir.path().join("link")).expect("links");
+
         let ours = used_bytes(dir.path(), &mut BTreeSet::new()).expect("reads");
         assert!((8 << 20..9 << 20).contains(&ours), "{ours}");
         assert_eq!(memory_total_kib("MemTotal:       24576 kB\nMemFree: 1 kB\n"), Some(24576));

@@ -23,11 +23,14 @@ impl Daemons {
             fs::create_dir_all(&own).expect("makes a directory");
             run("mount", &["--bind", own.to_str().expect("UTF-8"), dir]);
         }
+
         fs::create_dir_all("/etc/libvirt/qemu").expect("makes a directory");
         kvm_as_udev_has_it();
+
         let config = "auth_unix_rw = \"none\"\nunix_sock_rw_perms = \"0700\"\n";
         fs::write("/etc/libvirt/libvirtd.conf", config).expect("writes");
         run("ip", &["link", "set", "lo", "up"]);
+
         let virtlogd = daemon("virtlogd", "/run/libvirt/virtlogd-sock");
         Self { virtlogd, libvirtd: libvirtd() }
     }
@@ -94,6 +97,7 @@ fn daemon(program: &str, socket: &str) -> Child {
         .stderr(log)
         .spawn()
         .unwrap_or_else(|error| panic!("{program}: {error}"));
+
     until(&format!("{program} listens"), || std::os::unix::net::UnixStream::connect(socket).is_ok());
     child
 }
@@ -103,12 +107,16 @@ pub fn guest_disk(dir: &Path, obedient: bool) -> PathBuf {
     let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/daemons/guest.s");
     let path = |name: &str| dir.join(name).to_str().expect("UTF-8").to_owned();
     run("as", &["--32", source, "-o", &path("guest.o")]);
+
     let flat = ["-m", "elf_i386", "-Ttext", "0x7c00", "--oformat", "binary", "-o"];
     run("ld", &[&flat[..], &[&path("guest.bin"), &path("guest.o")]].concat());
+
     let mut sector = fs::read(path("guest.bin")).expect("was just linked");
     assert_eq!(sector.len(), 512);
+
     sector[509] = u8::from(obedient);
     sector.resize(1 << 20, 0);
+
     let disk = dir.join(format!("guest-{obedient}.img"));
     fs::write(&disk, sector).expect("writes");
     disk
@@ -118,10 +126,12 @@ pub fn guest_disk(dir: &Path, obedient: bool) -> PathBuf {
 pub fn uefi_disk(dir: &Path) -> PathBuf {
     const PARTITION_AT: u32 = 64;
     const SECTORS: u32 = 8192;
+
     let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/daemons/uefi.s");
     let path = |name: &str| dir.join(name).to_str().expect("UTF-8").to_owned();
     run("as", &["--64", source, "-o", &path("uefi.o")]);
     run("objcopy", &["-O", "binary", &path("uefi.o"), &path("uefi.efi")]);
+
     let disk = dir.join("uefi.img");
     let mut bytes = vec![0; 512 * SECTORS as usize];
     bytes[510..512].copy_from_slice(&[0x55, 0xaa]);
@@ -129,6 +139,7 @@ pub fn uefi_disk(dir: &Path) -> PathBuf {
     bytes[454..458].copy_from_slice(&PARTITION_AT.to_le_bytes());
     bytes[458..462].copy_from_slice(&(SECTORS - PARTITION_AT).to_le_bytes());
     fs::write(&disk, bytes).expect("writes");
+
     let partition = format!("{}@@{}", path("uefi.img"), 512 * PARTITION_AT);
     let (sectors, program) = ((SECTORS - PARTITION_AT).to_string(), path("uefi.efi"));
     run("mformat", &["-i", &partition, "-T", &sectors, "-h", "16", "-s", "63", "::"]);

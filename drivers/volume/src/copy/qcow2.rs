@@ -40,18 +40,22 @@ impl Copies {
             ignore_missing(fs::rename(overlay, &taken))?;
             sync_dir(place)?;
         }
+
         let is_taken = taken.exists();
         let half = if is_taken { taken } else { place.join("half.qcow2") };
         let mut command = Command::new("qemu-img");
         command.args([if is_taken { "rebase" } else { "create" }, "-q", "-f", "qcow2"]);
+
         if let Some((format, _)) = &order.base {
             // Do not open the base image (`-u`), because its path differs when the replica's file is on another disk.
             command.args(["-u", "-F", format_word(*format), "-b"]).arg(dir.join(BASE));
         }
         command.arg(&half);
+
         if !is_taken {
             command.arg(format!("{}M", order.size_mib));
         }
+
         blocking::run(&mut command).map(|_| half)
     }
 
@@ -59,6 +63,7 @@ impl Copies {
         let monitor = self.paths.copy_monitor(order.volume);
         let socket = self.paths.copy_socket(order.volume);
         let daemon = Supervised::at(self.paths.copy_pid(order.volume));
+
         let unguarded = |error: &io::Error| tracing::warn!(%error, "writes of other programs to a replica will not be noticed");
         let tripwire = tripwire::set(&dir.join(DISK)).inspect_err(unguarded).ok();
         let mut command = Command::new("qemu-storage-daemon");
@@ -70,11 +75,13 @@ impl Copies {
             .arg("--nbd-server")
             .arg(format!("addr.type=unix,addr.path={}", socket.display()));
         daemon.start_holding(&command, tripwire)?;
+
         // Wait for the NBD socket too, because it starts listening later than the QMP monitor.
         tokio::time::timeout(UP_WITHIN, daemon.until_listening(LOOK_EVERY, &socket))
             .await
             .map_err(|_| io::Error::other("qemu-storage-daemon does not come up"))?
             .map_err(|error| io::Error::other(format!("qemu-storage-daemon: {error}")))?;
+
         // Only root needs access, because heads run as root.
         fs::set_permissions(&socket, fs::Permissions::from_mode(0o600))
     }
@@ -92,6 +99,7 @@ fn blockdev(order: &EnsureReplica, dir: &Path, [own, of_base]: [DiskCache; 2]) -
             "discard": "unmap", "read-only": is_read_only,
         })
     };
+
     let backing = order.base.map(
         |(format, _)| json!({ "driver": format_word(format), "read-only": true, "file": file(BASE, of_base, true) }),
     );

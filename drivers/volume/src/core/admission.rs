@@ -108,6 +108,7 @@ impl Core {
         let proofs = selection.admitted.iter().filter_map(|node| self.replicas.get(node)?.evidence.offer);
         let admitted = proofs.max_by_key(|proof| proof.mark);
         self.marking.has_selected |= admitted.is_some();
+
         let mut ready = Vec::new();
         for (node, Replica { role, evidence, .. }) in &mut self.replicas {
             if let Role::Copying { comparison, .. } = role {
@@ -135,6 +136,7 @@ impl Core {
             evidence.is_refused =
                 admitted.is_none() && (evidence.is_refused || selection.refused.contains(node));
         }
+
         for node in ready {
             let evidence = &mut self.replicas.get_mut(&node).expect("it was just listed").evidence;
             let proof = evidence.offer.take().expect("only an offer is admitted");
@@ -153,6 +155,7 @@ impl Core {
             let evidence = &replica.evidence;
             evidence.is_superseded || evidence.offer.is_some_and(|proof| !proof.is_valid(evidence.mark))
         };
+
         if self.replicas.values().filter(|replica| replica.role == Role::InSync).all(has_failed) {
             self.replicas.values_mut().for_each(|replica| replica.evidence.is_superseded = false);
             self.marking.has_selected &= self.is_ready;
@@ -169,6 +172,7 @@ impl Core {
             };
             Candidate { expected: replica.evidence.mark, presence }
         };
+
         let in_sync = self
             .replicas
             .iter()
@@ -187,6 +191,7 @@ impl Core {
     pub fn tick(&mut self) {
         self.marking.ticks = self.marking.ticks.saturating_add(1);
         self.admit();
+
         // Disconnect refused replicas, so that they reconnect and are checked again: an administrator may
         // have run `volume accept` since.
         for (node, Replica { evidence, .. }) in &mut self.replicas {
@@ -194,6 +199,7 @@ impl Core {
                 self.actions.push(Action::Disconnect { node: *node });
             }
         }
+
         if self.is_ready && self.marking.is_due && !self.has_own_flush() {
             self.ask(Command::Flush, Origin::Own);
         }

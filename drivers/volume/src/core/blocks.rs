@@ -54,6 +54,7 @@ impl Blocks {
         while end < first + most && self.take(end) {
             end += 1;
         }
+
         Some(Range { from: first * BLOCK_BYTES, to: end * BLOCK_BYTES })
     }
 
@@ -78,12 +79,14 @@ mod tests {
             blocks.insert(Range { from, to });
         }
         assert_eq!(blocks.bytes(), 4 * BLOCK_BYTES);
+
         let mut taken = Vec::new();
         while let Some(range) = blocks.take_first(BLOCK_BYTES) {
             taken.push(range.from / BLOCK_BYTES);
         }
         assert_eq!(taken, [0, 1, 70, 71]);
         assert!(blocks.is_empty());
+
         blocks.insert(Range { from: 0, to: 10 * BLOCK_BYTES });
         assert_eq!(blocks.take_first(u64::MAX), Some(Range { from: 0, to: 10 * BLOCK_BYTES }));
     }

@@ -34,6 +34,7 @@ impl Core {
             return;
         }
         let Some(with) = self.source() else { return };
+
         for (node, replica) in &mut self.replicas {
             if let Role::Copying { comparison, .. } = &mut replica.role
                 && replica.is_connected
@@ -60,6 +61,7 @@ impl Core {
             }
             None => *comparison = Comparison::Due,
         }
+
         self.seal(node);
     }
 
@@ -68,6 +70,7 @@ impl Core {
         // Also compare the replicas that could not be compared before.
         self.compare_all();
         let Some(source) = self.source() else { return 0 };
+
         let mut begun = 0;
         let targets: Vec<NodeId> = self.replicas.keys().copied().collect();
         for target in targets {
@@ -80,6 +83,7 @@ impl Core {
             }
             self.copy_single_blocks(target);
         }
+
         begun
     }
 
@@ -103,6 +107,7 @@ impl Core {
             self.still_missing(target, range);
             return None;
         }
+
         Some(range)
     }
 
@@ -137,11 +142,13 @@ impl Core {
                 false => self.tell(target, ticket, Command::Write(range)),
             };
         }
+
         if let Some(replica) = self.replicas.get_mut(&target) {
             replica.unflushed.insert(range);
             // A copy to an in-sync replica is a block repair. Schedule a mark (numbered flush) to make it durable.
             self.marking.is_due |= replica.role == Role::InSync;
         }
+
         self.end_copy(ticket);
         self.seal(target);
     }
@@ -150,6 +157,7 @@ impl Core {
         let copy = self.copies.get(&ticket).expect("the copy was found before").clone();
         self.still_missing(copy.target, copy.range);
         self.end_copy(ticket);
+
         // Disconnect the replica that failed, unless it is the only readable source. In that case, just retry the copy later.
         if node == copy.target || self.replicas.values().filter(|replica| replica.is_readable()).count() > 1 {
             self.actions.push(Action::Disconnect { node });
@@ -185,6 +193,7 @@ impl Core {
             Role::Copying { missing, comparison } => missing.is_empty() && *comparison == Comparison::Done,
             Role::InSync | Role::Sealing => false,
         };
+
         if has_all
             && replica.single_blocks.is_empty()
             && !is_copied_to

@@ -165,6 +165,7 @@ impl From<&EnsureHead> for Order {
         let copied = order.replicas.iter().map(|(node, replica)| {
             (*node, Copied { epoch: replica.epoch, is_in_sync: replica.is_in_sync, is_away: replica.is_away })
         });
+
         Self {
             epoch: order.epoch,
             required: order.required,
@@ -250,6 +251,7 @@ impl Core {
         let of = |is: fn(&Replica) -> bool| -> BTreeSet<NodeId> {
             self.replicas.iter().filter(|(_, replica)| is(replica)).map(|(node, _)| *node).collect()
         };
+
         HeadSync {
             revision: self.revision,
             is_ready: self.is_ready,
@@ -270,11 +272,13 @@ impl Core {
         if order.revision <= self.revision {
             return;
         }
+
         if self.revision == 0 {
             (self.marking.last.epoch, self.marking.opened_as) = (order.epoch, Some(order.opened_as));
             self.marking.continue_from(order.required);
         }
         self.revision = order.revision;
+
         let is_same = |node: &NodeId, replica: &Replica| {
             order.replicas.get(node).is_some_and(|copied| copied.epoch == replica.epoch)
         };
@@ -289,6 +293,7 @@ impl Core {
             self.replicas.remove(&node);
             self.requests.values_mut().for_each(|request| request.forget(node));
         }
+
         for (node, copied) in &order.replicas {
             let is_demoted = match self.replicas.get_mut(node) {
                 Some(replica) => {
@@ -301,10 +306,12 @@ impl Core {
                     false
                 }
             };
+
             if is_demoted && !scp_mutant::on("demotion-ignored") {
                 self.demote(*node);
             }
         }
+
         self.admit();
         self.open();
         // Reroute reads, because a read of damaged data may be waiting for a replica that is now stale.
@@ -335,12 +342,14 @@ impl Core {
         let Some(replica) = self.replicas.get_mut(&node) else { return };
         replica.is_connected = true;
         replica.was_connected = true;
+
         match replica.role {
             Role::InSync | Role::Sealing => self.replay(node),
             // Treat the replica as lacking all unflushed writes, because it will not get those that are
             // already in flight to the other replicas.
             Role::Copying { .. } => self.demote(node),
         }
+
         self.open();
         self.reroute();
         self.review();
@@ -353,17 +362,20 @@ impl Core {
         if !std::mem::replace(&mut replica.is_connected, false) {
             return;
         }
+
         for ticket in std::mem::take(&mut replica.owed) {
             self.replays.remove(&ticket);
         }
         replica.todo = VecDeque::new();
         replica.sent = Vec::new();
         replica.again = Vec::new();
+
         match &replica.role {
             Role::InSync => {}
             // The replica has not been reported as in sync yet, so the head can demote it without waiting for the city.
             Role::Sealing | Role::Copying { .. } => self.demote(node),
         }
+
         self.drop_copies(node);
         self.drop_seals(node);
         self.requests.values_mut().for_each(|request| request.forget(node));
@@ -376,6 +388,7 @@ impl Core {
         let Some(replica) = self.replicas.get_mut(&node) else { return };
         let Some(at) = replica.sent.iter().position(|sent| *sent == ticket) else { return };
         replica.sent.swap_remove(at);
+
         if result.is_ok() && self.replays.remove(&ticket).is_some() {
             replica.owed.remove(&ticket);
             if replica.owed.is_empty() {
@@ -384,6 +397,7 @@ impl Core {
             self.pump(node);
             return self.advance();
         }
+
         match (self.copies.contains_key(&ticket), result) {
             (true, Ok(())) => self.copied(ticket),
             (true, Err(DAMAGED)) if self.copies[&ticket].source == Some(node) => {
@@ -394,6 +408,7 @@ impl Core {
             (false, Err(DAMAGED)) if self.is_read(ticket) => self.read_elsewhere(node, ticket),
             (false, Err(errno)) => self.failed(node, ticket, errno),
         }
+
         self.pump(node);
         self.advance();
     }

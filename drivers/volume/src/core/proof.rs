@@ -90,6 +90,7 @@ pub fn select(candidates: &BTreeMap<NodeId, Candidate>, me: NodeId, opening: Opt
             Presence::Admitted | Presence::Awaited | Presence::Away => None,
         })
     };
+
     let offered: BTreeSet<NodeId> = offers().map(|(node, ..)| node).collect();
     let valid = || offers().filter(|(_, proof, expected)| proof.is_valid(*expected));
     let admit = |admitted: BTreeSet<NodeId>, of: &BTreeSet<NodeId>| Selection {
@@ -97,13 +98,16 @@ pub fn select(candidates: &BTreeMap<NodeId, Candidate>, me: NodeId, opening: Opt
         admitted,
         refused: BTreeSet::new(),
     };
+
     if opening.is_none() && (has(Presence::Admitted) || valid().next().is_some()) {
         return admit(valid().map(|(node, ..)| node).collect(), &offered);
     }
+
     let eligible = offers().filter(|(_, proof, expected)| proof.is_eligible(*expected));
     let best = eligible.max_by_key(|(node, proof, expected)| {
         (proof.trust == Trust::Running, proof.mark, proof.is_valid(*expected), *node == me)
     });
+
     // The local replica is worth a moment's wait: it is read without the network.
     let awaits_own = candidates.get(&me).is_some_and(|own| own.presence == Presence::Awaited);
     let is_certain = opening == Some(Contents::Untouched)
@@ -111,6 +115,7 @@ pub fn select(candidates: &BTreeMap<NodeId, Candidate>, me: NodeId, opening: Opt
     if opening.is_some() && has(Presence::Awaited) && !is_certain && !scp_mutant::on("peers-not-awaited") {
         return Selection::default();
     }
+
     let has_absent_peer = offered.len() < candidates.len() && !scp_mutant::on("restored-replica-trusted");
     let best = best.filter(|(_, proof, _)| proof.trust != Trust::Modified || !has_absent_peer);
     let Some((node, best, expected)) = best else {
@@ -119,6 +124,7 @@ pub fn select(candidates: &BTreeMap<NodeId, Candidate>, me: NodeId, opening: Opt
     if opening == Some(Contents::MayDiffer) || !best.is_valid(expected) {
         return admit([node].into(), &candidates.keys().copied().collect());
     }
+
     admit(
         valid().filter(|(_, proof, _)| proof.is_valid(best.mark)).map(|(node, ..)| node).collect(),
         &offered,

@@ -52,6 +52,7 @@ impl Core {
             if source.is_none() && replica.role == Role::InSync {
                 replica.single_blocks.clear();
             }
+
             let Some(source) = source else { return };
             let Some(offset) = replica.single_blocks.pop_front() else { return };
             if self.is_held_up(Command::Write(block_at(offset)), self.waiting.len()) {
@@ -71,6 +72,7 @@ impl Core {
     pub(super) fn source_is_damaged(&mut self, source: NodeId, ticket: Ticket) {
         let copy = self.copies.get_mut(&ticket).expect("the copy was found before");
         copy.excluded.push(source);
+
         let Copy { range, target, excluded, is_checksum_only, .. } = copy.clone();
         let next = if is_checksum_only { None } else { self.source_except(&excluded) };
         let is_resync = matches!(self.replicas[&target].role, Role::Copying { .. });

@@ -58,6 +58,7 @@ impl Replica {
             true => Role::InSync,
             false => Role::Copying { missing: Blocks::default(), comparison: Comparison::Due },
         };
+
         Self {
             epoch: copied.epoch,
             is_connected: false,
@@ -101,6 +102,7 @@ impl Core {
         let Some(replica) = self.replicas.get_mut(&node) else { return };
         lacks.extend(&std::mem::take(&mut replica.unflushed));
         replica.single_blocks.drain(..).for_each(|offset| lacks.insert(super::repair::block_at(offset)));
+
         let mut known = Comparison::Done;
         if let Role::Copying { missing, comparison } = &replica.role {
             lacks.extend(missing);
@@ -109,8 +111,10 @@ impl Core {
         if std::mem::take(&mut replica.evidence.needs_comparison) {
             known = Comparison::Due;
         }
+
         replica.evidence.is_superseded = false;
         replica.evidence.is_refused = false;
+
         if scp_mutant::on("missing-forgotten") {
             lacks = Blocks::default();
         }
@@ -124,6 +128,7 @@ impl Core {
         if scp_mutant::on("replay-missing") {
             return;
         }
+
         let mut covered: Vec<Range> = Vec::new();
         let mut parts: Vec<(Ticket, Command)> = Vec::new();
         let mut again = Vec::new();
@@ -137,10 +142,12 @@ impl Core {
                 covered.push(range);
                 again.push(*ticket);
             }
+
             if !matches!(request.command, Command::Read(_)) {
                 request.done_by.retain(|by| *by != node);
             }
         }
+
         for (of, command) in parts {
             let ticket = self.next_ticket();
             self.replays.insert(ticket, (of, command));
@@ -148,8 +155,10 @@ impl Core {
             replica.todo.push_back(ticket);
             replica.owed.insert(ticket);
         }
+
         let replica = self.replicas.get_mut(&node).expect("who comes back is known");
         replica.again = again;
+
         if replica.owed.is_empty() {
             self.replayed(node);
         }
@@ -173,6 +182,7 @@ impl Core {
                 Some((of, command)) => Some((*of, *command)),
                 None => Some((*ticket, self.requests.get(ticket)?.command)),
             };
+
             // Skip a write that was flushed and forgotten while it was queued. Only a replica that is being
             // resynced can still lack it.
             let Some((of, command)) = known(&ticket).filter(|(of, _)| self.requests.contains_key(of)) else {
@@ -181,25 +191,30 @@ impl Core {
                 self.replays.remove(&ticket);
                 continue;
             };
+
             let range = command.changes().expect("only writes are sent in their order");
             let mut sent = replica.sent.iter().filter_map(|sent| known(sent)?.1.range());
             if replica.sent.len() >= SENT_MAX || sent.any(|sent| sent.overlaps(range)) {
                 return;
             }
+
             replica.todo.pop_front();
             replica.sent.push(ticket);
             self.actions.push(Action::Send { node, ticket, of, command });
         }
+
         let is_ready = replica.is_connected && replica.owed.is_empty() && Self::is_needed(replica);
         if !is_ready || self.flushes.is_empty() {
             return;
         }
+
         // While the replica was stale, writes were acknowledged without it. A flush must wait for those that
         // it is still executing, or it could overtake them.
         let is_late = |request: &Request| request.is_answered && request.is_open_at(node);
         if replica.role == Role::Sealing && self.requests.values().any(is_late) {
             return;
         }
+
         for ticket in &self.flushes {
             let request = &self.requests[ticket];
             let is_due = request.is_for(node) && !request.done_by.contains(&node);

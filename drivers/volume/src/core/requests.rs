@@ -102,10 +102,12 @@ impl Core {
         let mark = (origin != Origin::Guest).then(|| self.marking.next());
         self.marking.is_due &= origin != Origin::Own;
         self.requests.insert(ticket, Request::new(command, origin, mark));
+
         match self.is_held_up(command, self.waiting.len()) {
             true => self.waiting.push_back(ticket),
             false => self.begin(ticket),
         }
+
         ticket
     }
 
@@ -121,6 +123,7 @@ impl Core {
             let changes = command.changes().is_some() || other.changes().is_some();
             changes && other.range().is_some_and(|other| other.overlaps(range))
         };
+
         let waiting = self.waiting.iter().take(waiting_before).filter_map(|ticket| self.requests.get(ticket));
         self.busy.iter().any(|(_, other)| is_in_the_way(*other))
             || waiting.into_iter().any(|request| is_in_the_way(request.command))
@@ -144,16 +147,19 @@ impl Core {
     fn begin(&mut self, ticket: Ticket) {
         let request = self.requests.get_mut(&ticket).expect("what begins is known");
         request.is_begun = true;
+
         let command = request.command;
         if command.range().is_some() && !scp_mutant::on("overlaps-allowed") {
             self.busy.push((ticket, command));
         }
+
         match command {
             Command::Read(_) => self.route(ticket),
             Command::Write(range) | Command::Zero(range) => {
                 if let Command::Write(range) = command {
                     self.unflushed_bytes += range.bytes();
                 }
+
                 for (node, replica) in &mut self.replicas {
                     match (&mut replica.role, replica.is_connected) {
                         (Role::Copying { missing, .. }, false) => missing.insert(range),
@@ -161,11 +167,13 @@ impl Core {
                         (Role::InSync, true) => {}
                         (Role::Sealing | Role::Copying { .. }, true) => replica.unflushed.insert(range),
                     }
+
                     if replica.is_connected {
                         replica.todo.push_back(ticket);
                         request.open.push(*node);
                     }
                 }
+
                 self.pump_all();
             }
             Command::Flush => {
@@ -175,6 +183,7 @@ impl Core {
                 self.pump_all();
             }
         }
+
         let has_too_much = self.unflushed_bytes > UNFLUSHED_BYTES_MAX;
         if has_too_much && !self.has_own_flush() {
             self.ask(Command::Flush, Origin::Own);
@@ -216,6 +225,7 @@ impl Core {
             }
             return;
         };
+
         let request = self.requests.get_mut(&ticket).expect("what is sent is known");
         request.open.push(node);
         self.replicas.get_mut(&node).expect("the source is known").sent.push(ticket);
@@ -229,6 +239,7 @@ impl Core {
             return self.finish(ticket, Err(IO_ERROR));
         };
         *request = Request::new(Command::Zero(range), request.origin, None);
+
         // Queue the read ahead of the writes that have waited for it.
         self.busy.retain(|(busy, _)| *busy != ticket);
         self.waiting.push_front(ticket);
@@ -258,11 +269,13 @@ impl Core {
     pub(super) fn done(&mut self, node: NodeId, ticket: Ticket) {
         let Some(request) = self.requests.get_mut(&ticket) else { return };
         request.forget(node);
+
         if let Some((mark, Replica { evidence, .. })) = request.mark.zip(self.replicas.get_mut(&node))
             && evidence.stores_marks
         {
             evidence.mark = evidence.mark.max(mark);
         }
+
         if !request.done_by.contains(&node) {
             request.done_by.push(node);
         }
@@ -285,6 +298,7 @@ impl Core {
                     true => !request.done_by.is_empty(),
                     false => needed.all(|node| request.done_by.contains(node)),
                 };
+
                 if !request.is_answered && is_done {
                     request.is_answered = true;
                     self.marking.is_due = true;
@@ -292,6 +306,7 @@ impl Core {
                     request.moment = self.moment;
                     self.actions.push(Action::Answer { ticket, result: Ok(()) });
                 }
+
                 if request.is_answered && request.open.is_empty() {
                     self.busy.retain(|(busy, _)| *busy != ticket);
                     if request.is_flushed {
@@ -306,6 +321,7 @@ impl Core {
                     }
                     Origin::Seal(node) => request.done_by.contains(&node),
                 };
+
                 if is_done {
                     let origin = request.origin;
                     let began = request.moment;
@@ -322,6 +338,7 @@ impl Core {
                         }
                         Origin::Seal(node) => self.sealed(node),
                     }
+
                     self.finish(ticket, Ok(()));
                 }
             }
@@ -358,6 +375,7 @@ impl Core {
             Command::Flush => drop(self.flushes.remove(&ticket)),
             Command::Read(_) | Command::Zero(_) => {}
         }
+
         self.busy.retain(|(busy, _)| *busy != ticket);
         self.actions.push(Action::Forget { ticket });
     }
@@ -370,6 +388,7 @@ impl Core {
             self.actions.push(Action::Disconnect { node });
             return self.lost(node);
         };
+
         let is_needed = self.replicas.get(&node).is_some_and(Self::is_needed);
         let has_others =
             self.replicas.iter().any(|(other, replica)| *other != node && replica.role == Role::InSync);
@@ -377,6 +396,7 @@ impl Core {
             self.actions.push(Action::Disconnect { node });
             return self.lost(node);
         }
+
         // Other replicas that got the request may have executed it, so they are resynced again.
         let others =
             self.replicas.iter().filter(|(other, replica)| **other != node && replica.sent.contains(&ticket));
@@ -385,6 +405,7 @@ impl Core {
             self.actions.push(Action::Disconnect { node: other });
             self.lost(other);
         }
+
         if let Some(range) = self.requests.get(&ticket).and_then(|request| request.command.changes()) {
             for replica in self.replicas.values_mut() {
                 if let Role::Copying { missing, .. } = &mut replica.role {
@@ -392,6 +413,7 @@ impl Core {
                 }
             }
         }
+
         self.finish(ticket, Err(errno));
     }
 }

@@ -70,12 +70,14 @@ impl Core {
                 || is_in_sync && replica.evidence.is_witness
                 || self.is_recorded_witness(node, other)
         };
+
         let mut all: Vec<_> = self
             .replicas
             .iter()
             .filter(|(other, replica)| **other != node && is_witness(**other, replica))
             .collect();
         all.sort_by_key(|(_, replica)| replica.role != Role::InSync);
+
         let connected = all.iter().filter(|(_, replica)| replica.is_connected && replica.owed.is_empty());
         let connected: Vec<NodeId> = connected.map(|(node, _)| **node).collect();
         Witnesses { are_all: connected.len() == all.len(), connected }
@@ -100,6 +102,7 @@ impl Core {
         let is_leaving = |replica: &Replica| {
             !replica.is_connected && (replica.evidence.is_superseded || replica.evidence.is_away)
         };
+
         self.replicas.get(&node).is_some_and(Replica::is_readable)
             && self
                 .replicas
@@ -114,6 +117,7 @@ impl Core {
         if !self.continues_alone(node) {
             return None;
         }
+
         let condition = if self.requirement.has_surviving_guest { MUST_KEEP_RUNNING } else { MAY_RESTART };
         let stale =
             self.replicas.iter().filter(|(other, replica)| **other != node && replica.evidence.is_witness);
@@ -122,6 +126,7 @@ impl Core {
             let Mark { epoch, flush } = mark.max(replica.evidence.mark);
             *place = [witness.0, epoch.0, flush, condition];
         }
+
         (record != NO_WITNESSES).then_some(record)
     }
 
@@ -162,17 +167,20 @@ impl Core {
         let is_running = proof.trust == Trust::Running;
         let is_trusted = is_running || proof.trust == Trust::Restarted;
         replica.evidence.admitted = Some(proof);
+
         if replica.role != Role::InSync {
             replica.evidence.is_witness &=
                 proof.is_valid(replica.evidence.mark) && self.requirement.is_met_by(proof);
             return;
         }
+
         if !is_trusted {
             replica.evidence.recorded_witnesses.clear();
         }
         if !is_running {
             self.dismiss_stale_witnesses();
         }
+
         if !is_trusted {
             self.requirement.mark = None;
         } else if !self.is_ready {

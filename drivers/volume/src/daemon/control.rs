@@ -69,6 +69,7 @@ pub(crate) async fn send(socket: &Path, request: &Request) -> io::Result<Option<
         let line = line.ok_or_else(|| io::Error::other("the replica's process has ended"))?;
         serde_json::from_str::<Result<Option<Opening>, String>>(&line)?.map_err(io::Error::other)
     };
+
     let answered = scp_host::patience::timeout(ANSWERED_WITHIN, exchange).await;
     answered.map_err(|_| io::Error::other("the replica's process does not answer"))?
 }
@@ -121,6 +122,7 @@ impl Daemon {
         if keeps_copy || awaits_head && matches!(request, Request::Freeze { .. }) {
             self.ensure_settled(Duration::ZERO).await?;
         }
+
         match request {
             Request::AwaitSettled(within) if awaits_head => self.ensure_settled(within).await?,
             Request::AwaitSettled(_) => {}
@@ -161,6 +163,7 @@ impl Daemon {
                 self.wanted_arrived.notify_one();
             }
         }
+
         Ok(None)
     }
 }

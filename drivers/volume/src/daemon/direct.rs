@@ -47,6 +47,7 @@ pub(super) fn listen(daemon: Rc<Daemon>) -> Connector {
             let (outgoing, outcomes) = mpsc::unbounded_channel();
             // Ignore a failed send. If the head has stopped waiting, the request queue is dropped, which ends the session.
             drop(client.send(Direct { size: offer.size, requests, outcomes }));
+
             let session = Session { offer, is_structured: false, context: None };
             let connection = Rc::new(Connection { daemon: daemon.clone(), session });
             spawn_local(async move {

@@ -74,6 +74,7 @@ impl Image {
             is_rejected: Cell::new(false),
             repaired_blocks: Cell::new(0),
         };
+
         image.open_checksums();
         Ok(image)
     }
@@ -83,12 +84,14 @@ impl Image {
         if !self.path.is_symlink() || fs::metadata(&self.path)?.dev() == self.device.get() {
             return Ok(());
         }
+
         let opened = fs::File::open(&self.path)?;
         let found = opened.metadata()?;
         if found.len() == self.file.length() {
             self.file.0.replace(Rc::new(FileDisk::new(opened, &self.engine)?));
             self.device.set(found.dev());
         }
+
         Ok(())
     }
 
@@ -103,6 +106,7 @@ impl Image {
                 return;
             }
         };
+
         self.is_rejected.set(checksums.length() == 0);
         if checksums.length() > 0 {
             self.disk.use_checksums(Rc::new(checksums));
@@ -127,6 +131,7 @@ impl Image {
         if self.need().is_some() {
             self.open_checksums();
         }
+
         for offset in self.disk.damage() {
             if store.read(offset, BLOCK_BYTES as usize).await.is_err() {
                 return;
@@ -141,6 +146,7 @@ impl Image {
     pub(super) async fn check(&self, store: &Store, status: &Path) -> io::Result<()> {
         let verdict = status.with_file_name(VERDICT);
         ignore_missing(fs::remove_file(&verdict))?;
+
         while self.need() == Some(ImageNeed::Checksums) {
             if let Some(is_intact) = crate::stamp::read::<bool>(&verdict)? {
                 self.is_rejected.set(!is_intact);
@@ -149,12 +155,14 @@ impl Image {
             tokio::time::sleep(POLL_INTERVAL).await;
             self.open_checksums();
         }
+
         let size = self.disk.length().min(store.header().size_bytes);
         for mut offset in (0..size).step_by(PIECE_BYTES as usize) {
             let piece = offset..size.min(offset + PIECE_BYTES);
             if self.disk.is_hole(piece.clone()).await {
                 continue;
             }
+
             for Extent { bytes, source } in store.extents(piece).await? {
                 if source == Source::Image {
                     match store.read(offset, bytes as usize).await {
@@ -165,6 +173,7 @@ impl Image {
                 offset += bytes;
             }
         }
+
         Ok(())
     }
 }

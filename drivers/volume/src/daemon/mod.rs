@@ -121,6 +121,7 @@ fn listen(socket: &Path) -> io::Result<UnixListener> {
 pub(crate) async fn run(config: Config) -> io::Result<()> {
     scp_host::keys::forbid_core_dumps();
     config.scrub_lock.parent().map(scp_host::background::join).transpose()?;
+
     let control = listen(&config.control)?;
     let first = scp_host::patience::timeout(OPENED_WITHIN, control::accept_open(&control)).await;
     let (key, mut opener) = first.map_err(|_| io::Error::other("nobody has opened the replica"))??;
@@ -161,6 +162,7 @@ pub(crate) async fn lock(file: &fs::File) -> io::Result<()> {
             }
         }
     };
+
     let locked = scp_host::patience::timeout(OPENED_WITHIN, locked).await;
     locked.map_err(|_| io::Error::other("the previous process is still writing to the file"))?
 }
@@ -187,12 +189,15 @@ impl Daemon {
         let bytes = key.as_deref().map(<&[u8; 64]>::try_from).transpose();
         let bytes = bytes.map_err(|_| io::Error::other("the key does not have 64 bytes"))?;
         let cipher = bytes.map(|bytes| Rc::new(Cipher::new(bytes)));
+
         let engine = Engine::io_uring().unwrap_or_else(|error| {
             tracing::info!(%error, "io_uring is not available; threads are used instead");
             Engine::threads()
         });
+
         let file = fs::File::options().read(true).write(true).open(&config.file)?;
         lock(&file).await?;
+
         let image = config.image.as_deref().map(|path| image::Image::open(path, &engine)).transpose()?;
         let base = image.as_ref().map(|image| image.disk.clone() as Rc<dyn Disk>);
         let mut store =
@@ -202,11 +207,13 @@ impl Daemon {
             options.read(true).write(true).create(true).truncate(false).mode(0o600);
             store.use_journal(options.open(&config.journal)?).await?;
         }
+
         if config.is_modified {
             // The file may have been restored, so clear its list of witnesses (replicas that may correct its
             // unverified blocks). They may have received writes that this file has lost.
             store.record_witnesses(NO_WITNESSES).await?;
         }
+
         let place = place::dir_of_file(config.file.parent().ok_or(io::ErrorKind::InvalidInput)?);
         let replica = Replica::open(store, Box::new(Directory { place, engine: engine.clone() })).await?;
         Ok(Self {
@@ -242,16 +249,20 @@ impl Daemon {
         if head.is_some_and(|head| head < self.newest_head.get()) {
             return Err(io::Error::other("a newer head has been served"));
         }
+
         self.newest_head.set(head.unwrap_or(self.newest_head.get()));
         self.head.set(None);
+
         if !scp_mutant::on("old-head-served") {
             self.cuts.send_modify(|cuts| *cuts += 1);
         }
+
         let cut = *self.cuts.borrow();
         self.in_flight.subscribe().wait_for(|count| *count == 0).await.map(drop).map_err(io::Error::other)?;
         if *self.cuts.borrow() != cut {
             return Err(io::Error::other("a later request has named another head"));
         }
+
         self.head.set(head);
         Ok(())
     }
@@ -262,11 +273,13 @@ impl Daemon {
         if self.head.get() != Some(head) || serves_snapshot || self.replica.is_tracking() {
             return Err(io::Error::other("the replica serves another head, a snapshot or a conversion"));
         }
+
         self.serve(None).await?;
         let stored = async { self.store().clean_all().await.and(self.store().checkpoint().await) };
         if let Err(error) = stored.await {
             return self.serve(Some(head)).await.and(Err(error));
         }
+
         self.is_ending.set(true);
         Ok(Opening { config: self.config.clone(), key: self.key.clone() })
     }

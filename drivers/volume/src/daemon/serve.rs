@@ -101,6 +101,7 @@ impl Daemon {
                 is_writable: false,
             });
         }
+
         if let Some(id) = name.strip_prefix(protocol::EXPORT) {
             let snapshot = self.replica.find_snapshot(id.parse().ok()?)?;
             return Some(Offer {
@@ -109,9 +110,11 @@ impl Daemon {
                 is_writable: false,
             });
         }
+
         if name == convert::EXPORT {
             return Some(Offer { export: Export::Conversion, size, is_writable: false });
         }
+
         let name = name.strip_suffix(COMPARED).filter(|_| !self.config.is_modified).unwrap_or(name);
         let export = Export::Head(*self.cuts.borrow());
         (name == export_of(self.head.get()?)).then_some(Offer { export, size, is_writable: true })
@@ -122,12 +125,14 @@ async fn serve(mut stream: UnixStream, daemon: Rc<Daemon>) -> io::Result<()> {
     let Some(session) = exports::negotiate(&mut stream, |name| daemon.offer(name)).await? else {
         return Ok(());
     };
+
     crate::nbd::enlarge_buffer(&stream);
     let connection = Rc::new(Connection { daemon, session });
     let (from, to) = stream.split();
     let (sender, answers) = mpsc::unbounded_channel();
     let transfer =
         async { tokio::try_join!(read_requests(from, &connection, sender), write_answers(to, answers)) };
+
     tokio::select! {
         biased;
         () = connection.until_cut() => Ok(()),
@@ -146,6 +151,7 @@ async fn read_requests(
         let permit = permits.clone().acquire_owned().await.map_err(io::Error::other)?;
         let mut header = [0; 28];
         from.read_exact(&mut header).await?;
+
         let request = Request::from_bytes(&header)?;
         let payload = match request.kind {
             Kind::Disconnect => return Ok(()),
@@ -155,6 +161,7 @@ async fn read_requests(
             kind if kind.has_payload() => Buffer::read_from(&mut from, request.bytes as usize).await?,
             _ => Buffer::default(),
         };
+
         let answers = answers.clone();
         connection.start(request, payload, move |connection, mut result| {
             if request.kind == Kind::BlockStatus && header[5] & ONE_EXTENT != 0 {
@@ -181,6 +188,7 @@ async fn write_answers(
         }
         to.flush().await?;
     }
+
     Ok(())
 }
 
@@ -214,15 +222,18 @@ impl Connection {
         if self.is_cut(*self.daemon.cuts.borrow()) {
             return Err(io::ErrorKind::ConnectionAborted.into());
         }
+
         let is_counted = matches!(self.session.offer.export, Export::Head(_)) && !request.kind.is_query();
         let connection = self.clone();
         let weight = usize::from(is_counted);
         self.daemon.used.notify_one();
+
         // Notify no one, because waiters care only about the count returning to zero.
         self.daemon.in_flight.send_if_modified(|count| {
             *count += weight;
             false
         });
+
         spawn_local(async move {
             let result = connection.execute(request, payload).await;
             if matches!(connection.session.offer.export, Export::Head(_)) {
@@ -234,6 +245,7 @@ impl Connection {
             });
             answer(&connection, result);
         });
+
         Ok(())
     }
 
@@ -245,6 +257,7 @@ impl Connection {
         let range = from..from.saturating_add(bytes.into());
         let count = bytes / 8;
         let nothing = |()| Buffer::default();
+
         // Refuse access to unverified blocks (left in doubt by a crash) only if the client is a head, because
         // only a head can resolve them with the other replicas.
         for needed in kind.needs(range.clone()).filter(|_| matches!(offer.export, Export::Head(_))) {
@@ -252,6 +265,7 @@ impl Connection {
                 return Err(io::Error::other(Unverified));
             }
         }
+
         match (kind, &offer.export) {
             (Kind::Read, _) if bytes > REQUEST_BYTES_MAX => Err(io::ErrorKind::InvalidInput.into()),
             (Kind::Read, Export::Snapshot(_) | Export::Durable { .. }) => {
@@ -331,6 +345,7 @@ impl Connection {
                 Export::Head(_) | Export::Conversion => store.region_digest(region).await?,
             });
         }
+
         Ok(numbers(digests))
     }
 
@@ -385,10 +400,12 @@ impl Connection {
                         (true, Source::Image) => 2,
                         (false, Source::Hole | Source::Zeroed) => 3,
                     };
+
                     let extents = self.daemon.store().extents(from..to).await?;
                     extents.into_iter().map(|Extent { bytes, source }| (bytes, flags(source))).collect()
                 }
             };
+
         let extents = numbers(extents.into_iter().map(|(bytes, flags)| bytes << 32 | flags));
         Ok(Buffer::from(&[&[0; 4][..], &extents[..]].concat()[..]))
     }
@@ -400,6 +417,7 @@ impl Connection {
             let error = result.as_ref().err().copied().unwrap_or(0);
             return (Reply { error, handle }.to_bytes().into(), result.unwrap_or_default());
         }
+
         let (kind, start, body) = match result {
             Err(errno) => (IS_ERROR | 1, [&errno.to_be_bytes()[..], &[0, 0]].concat(), Buffer::default()),
             Ok(status) if kind == Kind::BlockStatus => (BLOCK_STATUS, Vec::new(), status),

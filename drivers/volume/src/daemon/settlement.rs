@@ -53,10 +53,12 @@ impl Daemon {
         if self.store().recover(0).await? > 0 {
             return Ok(None);
         }
+
         recovered_at.set(recovered_at.get().or_else(|| Some(Instant::now())));
         if is_complete.get() || last_at.get().is_some_and(|at| at.elapsed() >= QUIET_AFTER) {
             return Ok(Some(true));
         }
+
         is_complete.set(self.store().unverified_regions(0, 1).await?.is_empty());
         Ok(Some(is_complete.get()))
     }
@@ -71,6 +73,7 @@ impl Daemon {
             }
             sleep(POLL_INTERVAL).await;
         }
+
         Ok(())
     }
 }

@@ -30,6 +30,7 @@ pub(crate) struct Wanted {
 pub(super) async fn run(daemon: Rc<Daemon>) {
     // Free the space of any snapshots that the previous process had not finished removing.
     daemon.remove_unwanted().await;
+
     let mut failures = 0;
     let mut retry_at = Instant::now();
     let mut attempted = Vec::<WantedSnapshot>::new();
@@ -38,16 +39,19 @@ pub(super) async fn run(daemon: Rc<Daemon>) {
         if daemon.replica.snapshots().iter().any(|snapshot| !daemon.wants(snapshot.spec)) {
             daemon.remove_unwanted().await;
         }
+
         let Some(wanted) = daemon.wanted.borrow().clone() else { continue };
         if wanted.snapshots == attempted && Instant::now() < retry_at {
             continue;
         }
+
         if daemon.receive_missing(&wanted).await {
             failures = 0;
         } else {
             retry_at = Instant::now() + RETRY.pause(failures);
             failures += 1;
         }
+
         attempted = wanted.snapshots;
     }
 }
@@ -82,6 +86,7 @@ impl Daemon {
                 self.remove_unwanted().await;
             }
         }
+
         has_succeeded
     }
 

@@ -32,17 +32,20 @@ pub(super) async fn run(daemon: &Rc<Daemon>) -> io::Result<()> {
     let recovering = daemon.clone();
     // Recover the dirty regions in the background. Errors are ignored, because each tick retries the recovery.
     tokio::task::spawn_local(async move { while let Ok(1..) = recovering.store().recover(1).await {} });
+
     let mut changed_at = None;
     let mut logged = String::new();
     loop {
         if !daemon.store().is_idle() || timeout(IDLE_TICK, daemon.used.notified()).await.is_ok() {
             sleep(TICK).await;
         }
+
         let least = daemon.store().header().file_bytes();
         let file = daemon.file.metadata()?;
         if file.nlink() == 0 || file.len() < least {
             return Err(io::Error::other("the replica's file was deleted or truncated"));
         }
+
         // Verify the header only if the file has changed, so that an idle disk is not woken.
         let time = Some((file.ctime(), file.ctime_nsec()));
         if std::mem::replace(&mut changed_at, time) != time {
@@ -51,12 +54,14 @@ pub(super) async fn run(daemon: &Rc<Daemon>) -> io::Result<()> {
         if let Some(image) = &daemon.image {
             image.refresh(daemon.store()).await;
         }
+
         if let Err(error) = daemon.store().tick().await.and(daemon.publish().await)
             && error.to_string() != logged
         {
             logged = error.to_string();
             tracing::warn!(%error, "the replica's checksums or status cannot be stored; this is tried again");
         }
+
         daemon.store().ensure_usable()?;
         if let Some(why) = daemon.failure.take() {
             return Err(io::Error::other(why));
@@ -82,6 +87,7 @@ impl Daemon {
             converted_percent: 0,
             is_unsettled,
         };
+
         let file = ReplicaFile { storage, check: header.scrub.requested, is_converting: false };
         let snapshots = self.replica.snapshots();
         let complete = snapshots.iter().filter(|snapshot| snapshot.is_complete);
@@ -93,6 +99,7 @@ impl Daemon {
         if self.published.borrow().as_ref() == Some(&status) {
             return Ok(());
         }
+
         crate::stamp::write_volatile(&self.config.status, &status)?;
         self.published.replace(Some(status));
         Ok(())
@@ -111,6 +118,7 @@ pub(super) async fn scrub(daemon: Rc<Daemon>) {
             let _ = timeout(SCRUB_STEP, daemon.check_requested.notified()).await;
             Ok(())
         };
+
         if let Err(error) = result {
             tracing::warn!(%error, "the scrub has failed; it is tried again");
             sleep(SCRUB_STEP).await;
@@ -130,23 +138,28 @@ async fn pass(daemon: &Daemon, began: Scrub, share: Option<f64>) -> io::Result<(
     let store = daemon.store();
     let mut offset = began.offset;
     let mut stored_at = Instant::now();
+
     let save = async |progress: Scrub| {
         store
             .update_scrub(|scrub| *scrub = if scrub.requested == began.requested { progress } else { *scrub })
             .await
     };
+
     // Evict the replica's stamp (its metadata file) from the page cache, so that `scpd` rereads it from the
     // disk and repairs any damage.
     let file = daemon.config.file.clone();
     tokio::task::spawn_blocking(move || file.parent().map(crate::stamp::drop_cached)).await?;
+
     while offset < store.header().size_bytes {
         if store.header().scrub.requested != began.requested {
             return Ok(());
         }
+
         let started = Instant::now();
         let (next, bytes) = store.scrub(offset).await?;
         offset = next;
         background::spend(bytes).await;
+
         if let Some((share, rate)) = share.zip(background::bytes_per_s()) {
             tokio::time::sleep_until(started + Duration::from_secs_f64(bytes as f64 / (share * rate as f64)))
                 .await;
@@ -156,12 +169,14 @@ async fn pass(daemon: &Daemon, began: Scrub, share: Option<f64>) -> io::Result<(
             save(Scrub { offset, ..began }).await?;
         }
     }
+
     // The weekly pass skips the image, which `scpd` scrubs once for all its clones.
     if share.is_none()
         && let Some(image) = daemon.image.as_ref()
     {
         image.check(store, &daemon.config.status).await?;
     }
+
     let mut step = 0;
     while let Some(bytes) = daemon.replica.scrub_snapshots(step).await? {
         background::spend(bytes).await;

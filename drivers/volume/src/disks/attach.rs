@@ -40,11 +40,14 @@ impl Disks {
                             "{lun} {what}. It is not overwritten: give each server an empty LUN of its own"
                         ));
                     }
+
                     if device.in_use.is_none() && !may_overwrite {
                         require_blank(lun, device.path.clone()).await?;
                     }
+
                     self.adopt(&device, disk, known, Some(Login { lun: lun.clone(), is_own })).await
                 };
+
                 let added = added.await;
                 if added.is_err() {
                     prepared.undo(lun).await;
@@ -56,6 +59,7 @@ impl Disks {
 
     async fn connect(&self, lun: &Lun) -> Result<scp_model::disk::Device, String> {
         let path = lun::connect(lun.clone()).await?;
+
         // Mount any previously added disk on this LUN that was missing, for example because its password had
         // changed.
         let is_on_lun = |disk: &DiskId| self.note(*disk).login.is_some_and(|login| login.lun == *lun);
@@ -64,6 +68,7 @@ impl Disks {
                 tracing::warn!(%disk, %lun, error, "the LUN does not have the disk that it had before");
             }
         }
+
         self.device(&path.to_string_lossy()).await
     }
 
@@ -80,6 +85,7 @@ impl Disks {
         let fault =
             format!("it is missing: the SAN at {} does not offer it, or refuses the login", lun.portal);
         let Ok(outcome) = timeout(LOOK_WITHIN, login).await else { return Err(fault) };
+
         logins.remove(&disk);
         outcome.map_err(|error| error.to_string())?.map(drop).map_err(|error| {
             tracing::warn!(%disk, error, "a LUN is missing");

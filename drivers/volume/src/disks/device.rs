@@ -64,6 +64,7 @@ pub async fn devices(paths: &Paths) -> Result<Vec<Device>, String> {
                 use_by_signature(&block.name, &said)?
             }
         };
+
         devices.push(Device {
             path: block.name.clone(),
             name: lasting_name(Path::new(&block.name)),
@@ -72,6 +73,7 @@ pub async fn devices(paths: &Paths) -> Result<Vec<Device>, String> {
             in_use,
         });
     }
+
     Ok(devices)
 }
 
@@ -86,6 +88,7 @@ fn blocks_in(said: &str) -> Result<Vec<Block>, String> {
             }
         }
     }
+
     let told: Blocks = serde_json::from_str(said).map_err(|error| format!("lsblk: {error}"))?;
     let mut all = Vec::new();
     gather(told.blockdevices, &mut all);
@@ -114,6 +117,7 @@ impl Block {
         if mounted.iter().any(is_system) {
             return Some(DeviceUse::Other { what: "is the system disk".into(), empty_with: None });
         }
+
         let disks = paths.disks();
         let own = mounted.iter().find_map(|at| Path::new(at).strip_prefix(&disks).ok());
         if let Some(id) = own.and_then(|own| own.iter().next()?.to_str()?.parse::<DiskId>().ok()) {
@@ -126,6 +130,7 @@ impl Block {
                 empty_with: None,
             }));
         }
+
         let other =
             |what: String, empty_with: String| Some(DeviceUse::Other { what, empty_with: Some(empty_with) });
         if let Some(at) = mounted.first() {
@@ -134,6 +139,7 @@ impl Block {
                 at => other(format!("is mounted at {at}"), format!("umount {at} && wipefs --all {path}")),
             };
         }
+
         if let Some(child) = self.children.first() {
             return match child.kind.as_str() {
                 "part" => {
@@ -150,6 +156,7 @@ impl Block {
                 kind => other(format!("is used by {} ({kind})", child.name), format!("wipefs --all {path}")),
             };
         }
+
         let is_small = self.size >> 20 < SIZE_MIB_MIN;
         let what = match (self.ro, is_small) {
             (true, _) => "cannot be written to".to_owned(),
@@ -173,6 +180,7 @@ fn use_by_signature(path: &str, said: &str) -> Result<Option<DeviceUse>, String>
         said => serde_json::from_str(said).map_err(|error| format!("wipefs: {error}"))?,
     };
     let Some(Signature { kind, label }) = told.signatures.first() else { return Ok(None) };
+
     let wipe = format!("wipefs --all {path}");
     let (what, empty_with) = match kind.as_str() {
         "LVM2_member" => ("belongs to LVM".into(), empty_lvm(path)),
@@ -186,6 +194,7 @@ fn use_by_signature(path: &str, said: &str) -> Result<Option<DeviceUse>, String>
             (format!("has something on it: {kind}{name}"), wipe)
         }
     };
+
     Ok(Some(DeviceUse::Other { what, empty_with: Some(empty_with) }))
 }
 
@@ -201,11 +210,13 @@ fn logical_volume(path: &Path) -> Option<String> {
     let device = std::fs::canonicalize(path).ok()?;
     let uuid =
         std::fs::read_to_string(Path::new("/sys/block").join(device.file_name()?).join("dm/uuid")).ok()?;
+
     // Skip LVM's internal volumes, whose UUID has a suffix, as in `LVM-ID-tpool`. Checking for the
     // `/dev/GROUP/VOLUME` link is not enough, because an empty thin pool has one too.
     if uuid.strip_prefix("LVM-")?.contains('-') {
         return None;
     }
+
     name_in_lvm(path).filter(|link| std::fs::canonicalize(link).is_ok_and(|to| to == device))
 }
 
@@ -215,10 +226,12 @@ pub(super) fn lasting_name(path: &Path) -> String {
     if let Some(name) = logical_volume(path) {
         return name;
     }
+
     let entries = std::fs::read_dir(BY_ID).into_iter().flatten().flatten();
     let leads_there =
         |link: &std::fs::DirEntry| std::fs::canonicalize(link.path()).is_ok_and(|to| to == path);
     let names = entries.filter(leads_there).filter_map(|link| link.file_name().into_string().ok());
+
     // Rank purely numeric names last, because such a number is not printed on the disk.
     let is_number = |name: &String| {
         ["wwn-", "nvme-eui.", "nvme-nvme.", "dm-", "md-"].iter().any(|prefix| name.starts_with(prefix))

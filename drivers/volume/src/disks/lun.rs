@@ -66,11 +66,13 @@ pub(super) async fn prepare(lun: &Lun, chap: Option<&Chap>) -> Result<Prepared, 
     let lacks_record = files().is_empty();
     let is_new = lacks_record && session(Path::new(CLASSES), lun).is_none();
     let mut prepared = Prepared { is_new, was_attached: unit_of(lun).is_some(), former: Vec::new() };
+
     if lacks_record {
         iscsiadm(lun, &["--op", "new"]).await?;
         let settings = SETTINGS.iter().flat_map(|(name, value)| ["--name", *name, "--value", *value]);
         iscsiadm(lun, &["--op", "update"].into_iter().chain(settings).collect::<Vec<_>>()).await?;
     }
+
     let Some(chap) = chap else { return Ok(prepared) };
     for file in files() {
         let former = fs::read_to_string(&file).map_err(|error| format!("{}: {error}", file.display()))?;
@@ -78,6 +80,7 @@ pub(super) async fn prepare(lun: &Lun, chap: Option<&Chap>) -> Result<Prepared, 
             .map_err(|error| format!("{}: {error}", file.display()))?;
         prepared.former.push((file, former));
     }
+
     Ok(prepared)
 }
 
@@ -90,6 +93,7 @@ impl Prepared {
                 tracing::warn!(%lun, %error, "cannot restore a node record of open-iscsi");
             }
         }
+
         if !self.was_attached {
             detach(lun).await;
         }
@@ -138,9 +142,11 @@ pub(super) async fn connect(lun: Lun) -> Result<PathBuf, String> {
             )
         })?;
     }
+
     let session = session(classes, &lun).ok_or_else(|| format!("the kernel has no session with {lun}"))?;
     let host = session.parent().map(name).unwrap_or_default();
     write_attribute(classes.join("scsi_host").join(host).join("scan"), format!("- - {}", lun.number)).await?;
+
     for _ in 0..DEVICE_POLLS_MAX {
         let unit = unit_of(&lun);
         let device = unit.as_deref().and_then(block_device).filter(|device| device.exists());
@@ -149,6 +155,7 @@ pub(super) async fn connect(lun: Lun) -> Result<PathBuf, String> {
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+
     Err(format!("the target has no disk at LUN {} for this server: {lun}", lun.number))
 }
 
@@ -159,6 +166,7 @@ pub(super) async fn disconnect(login: &Login, others: &[Login]) {
     if !login.is_own {
         return;
     }
+
     detach(lun).await;
     let is_other_disk =
         |unit: PathBuf| unit_number(&unit) != Some(lun.number) && block_device(&unit).is_some();
@@ -249,6 +257,7 @@ pub(super) fn is_blank(device: &Path) -> io::Result<bool> {
             return Ok(false);
         }
     }
+
     Ok(true)
 }
 
@@ -266,12 +275,15 @@ mod tests {
         let (nodes, lun) = (dir.path().join("nodes"), lun());
         let target = nodes.join(&lun.target);
         fs::create_dir_all(target.join("192.0.2.9,3260,1")).unwrap();
+
         let record = "node.session.auth.authmethod = None\nnode.session.auth.password_in = theirs\n";
         for file in ["192.0.2.9,3260,1/default", "192.0.2.9,32600", "192.0.2.90,3260"] {
             fs::write(target.join(file), record).unwrap();
         }
+
         let files = record_files(&nodes, &lun);
         assert_eq!(files, [target.join("192.0.2.9,3260,1/default")]);
+
         let chap = |password: &str| Chap { user: "n1".into(), password: password.into() };
         write_record(&files[0], &with_chap(&with_chap(record, &chap("old")), &chap("a=#b"))).unwrap();
         assert_eq!(

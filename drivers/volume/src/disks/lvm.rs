@@ -20,6 +20,7 @@ pub(super) async fn ensure(group: &str, size_mib: u64) -> Result<String, String>
     let options =
         ["--noheadings", "--units", "b", "--nosuffix", "--separator", " ", "--options", columns, group];
     let listed = run("lvs", &options).await?;
+
     let volume = format!("{group}/{NAME}");
     let size = format!("{size_mib}m");
     let arguments: (&str, &[&str]) = match step(&listed, size_mib).map_err(|why| format!("{volume} {why}"))? {
@@ -39,9 +40,11 @@ fn step(listed: &str, size_mib: u64) -> Result<Step, String> {
     let Some(row) = rows.find(|row| row.first() == Some(&NAME)) else { return Ok(Step::Create) };
     let number = |column: usize| row.get(column).and_then(|text| text.parse::<u64>().ok());
     let (size, extent) = number(1).zip(number(2)).ok_or("has a size that lvs does not print")?;
+
     if !row.get(3).is_some_and(|tags| tags.split(',').any(|tag| tag == TAG)) {
         return Err("exists, and the platform did not create it. Rename it, or add it by its path".into());
     }
+
     // LVM rounds up to whole extents.
     match size_mib.saturating_mul(1 << 20) {
         wanted if wanted > size => Ok(Step::Grow),

@@ -148,6 +148,7 @@ impl Disks {
             let Note { name, size_mib, .. } = self.note(disk);
             all.push((disk, DiskSeen { name, size_mib, fault }));
         }
+
         let away = all.iter().filter(|(_, seen)| seen.fault.is_some()).map(|(disk, _)| *disk).collect();
         *lock(&self.away) = away;
         all
@@ -161,20 +162,24 @@ impl Disks {
                 let is_missing = self.away().contains(&disk) && !self.is_mounted(disk);
                 return if is_missing { Err("it is missing".into()) } else { Ok(()) };
             };
+
             if !self.is_mounted(disk) {
                 self.reconnect(disk).await?;
                 self.mount(disk).await?;
             }
         }
+
         let Err(why) = self.check(disk).await else {
             return self.clear(disk).map_err(|error| error.to_string());
         };
+
         place::end_users(&self.paths, disk).await;
         let at = self.mountpoint(disk);
         // The next check remounts the disk if possible.
         if let Err(error) = run("umount", &["--lazy", &at.to_string_lossy()]).await {
             tracing::warn!(%disk, error, "a disk that failed stays mounted");
         }
+
         Err(why)
     }
 
@@ -203,15 +208,18 @@ impl Disks {
         let device = device.trim();
         let at = self.mountpoint(disk);
         make_dir(&at).map_err(|error| error.to_string())?;
+
         // With `_netdev`, systemd unmounts the disk before it stops the network.
         let network = if self.note(disk).login.is_some() { ",_netdev" } else { "" };
         let flags = format!("nodev,nosuid,noexec,noatime{network}");
         let options = ["-t", "xfs", "-o", &flags, device, &at.to_string_lossy()];
         let mounted = run("mount", &options).await;
         mounted.map_err(|why| format!("{why}; if it is damaged, on its server: xfs_repair {device}"))?;
+
         if !self.is_mounted(disk) {
             return Err("it was mounted, and is not there".into());
         }
+
         self.settle(disk, Path::new(device)).map_err(|error| error.to_string())
     }
 
@@ -230,15 +238,18 @@ impl Disks {
     fn settle(&self, disk: DiskId, device: &Path) -> io::Result<()> {
         let copies = copies_dir(&self.dir, disk);
         scp_host::file::make_durable_dir(&copies)?;
+
         let own = self.dir.join(disk.to_string());
         let room = rustix::fs::statvfs(&copies)?;
         let size_mib = (room.f_blocks.saturating_mul(room.f_frsize) >> 20) * (100 - KEPT_PERCENT) / 100;
+
         let login = self.note(disk).login;
         let name = login.as_ref().map_or_else(|| device::lasting_name(device), |login| login.lun.to_string());
         let note = Note { name, size_mib, login };
         if note != self.note(disk) {
             replace(&own.join("disk.json"), &serde_json::to_vec(&note)?)?;
         }
+
         Ok(())
     }
 
@@ -250,6 +261,7 @@ impl Disks {
             tokio::task::spawn_blocking(move || told.send(Some(written(&file))));
             Check { begun: Instant::now(), outcome }
         };
+
         let checks = || lock(&self.checks);
         let mut check = checks().entry(disk).or_insert_with(begin).clone();
         let outcome = timeout(LOOK_WITHIN, check.outcome.wait_for(Option::is_some)).await;
@@ -305,6 +317,7 @@ impl Disks {
                 disk
             }
         };
+
         let Note { name, size_mib, .. } = self.note(disk);
         Ok((disk, DiskSeen { name, size_mib, fault: None }))
     }
@@ -336,6 +349,7 @@ impl Disks {
             replace(&self.dir.join(disk.to_string()).join("disk.json"), &serde_json::to_vec(&note)?)
         };
         noted().map_err(|error| error.to_string())?;
+
         // Never force: `mkfs.xfs` itself refuses a device that is in use, or has anything on it.
         let uuid = format!("uuid={disk}");
         // Do not discard the old contents, which takes minutes on some disks.
@@ -344,9 +358,11 @@ impl Disks {
             Ok(_) => self.mount(disk).await,
             Err(why) => Err(why),
         };
+
         if mounted.is_err() {
             let _ = self.forget(disk);
         }
+
         mounted
     }
 
@@ -359,17 +375,21 @@ impl Disks {
         if let Ok(device) = run("findfs", &[&format!("UUID={disk}")]).await {
             run("wipefs", &["--all", device.trim()]).await?;
         }
+
         let login = self.note(disk).login;
         self.forget(disk).map_err(|error| error.to_string())?;
+
         if let Some(task) = self.logging_in.lock().await.remove(&disk) {
             task.abort();
         }
+
         // Stay connected if another added disk has the same LUN number, as happens when the SAN has replaced
         // the LUN and the new one was added.
         let others = self.logins();
         if let Some(login) = login.filter(|login| others.iter().all(|other| other.lun != login.lun)) {
             lun::disconnect(&login, &others).await;
         }
+
         Ok(())
     }
 
@@ -377,6 +397,7 @@ impl Disks {
     fn forget(&self, disk: DiskId) -> io::Result<()> {
         let own = self.dir.join(disk.to_string());
         ignore_missing(fs::remove_dir(own.join("mount")))?;
+
         for left in fs::read_dir(own.join("left")).into_iter().flatten().flatten() {
             fs::remove_file(left.path())?;
         }
@@ -398,11 +419,13 @@ fn refusal(path: &str, what: &str, empty_with: Option<String>) -> String {
 /// Checks that a file can be written. A full disk counts as working.
 fn written(file: &Path) -> Result<(), String> {
     use std::io::Write;
+
     let write = || {
         let mut file = fs::File::options().write(true).create(true).truncate(false).open(file)?;
         file.write_all(b"alive\n")?;
         file.sync_all()
     };
+
     match write() {
         Err(error) if error.kind() != io::ErrorKind::StorageFull => Err(format!("it fails: {error}")),
         Ok(()) | Err(_) => Ok(()),

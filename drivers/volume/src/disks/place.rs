@@ -42,6 +42,7 @@ pub(crate) fn prepare(
     if !copies.is_dir() {
         return Err(io::Error::other(format!("disk {disk} is missing: scpctl storage list")));
     }
+
     // Do not create the parents: they exist when the disk is mounted.
     let dir = copies.join(name(volume, epoch));
     match fs::create_dir(&dir) {
@@ -56,6 +57,7 @@ pub(crate) fn link(place: &Path, dir: &Path) -> io::Result<()> {
     if place == dir {
         return Ok(());
     }
+
     sync_dir(place.parent().expect("a copy is in a directory of its disk"))?;
     let half = dir.join("half.link");
     let file = file_in(place);
@@ -76,14 +78,17 @@ pub(crate) fn locate(
     if file_in(&dir).exists() {
         return Ok(());
     }
+
     [&paths.data, &paths.volume(volume), &dir]
         .into_iter()
         .try_for_each(|dir| scp_host::file::make_durable_dir(dir))?;
+
     let place = prepare(paths, volume, epoch, disk)?;
     if file_in(&place).exists() {
         link(&place, &dir)?;
         sync_dir(&dir)?;
     }
+
     Ok(())
 }
 
@@ -116,6 +121,7 @@ pub(crate) fn remove(paths: &Paths, volume: ResourceId, epoch: Epoch) -> io::Res
             Err(_) => leave_behind(&disks, disk, &name)?,
         }
     }
+
     fs::remove_dir_all(dir)
 }
 

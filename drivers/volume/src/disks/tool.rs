@@ -20,14 +20,17 @@ pub(super) async fn run(program: &str, arguments: &[&str]) -> Result<String, Str
     command.env("BLKID_FILE", "/dev/null");
     // Suppress LVM's warning about open descriptors, which would hide the cause of a failure.
     command.env("LVM_SUPPRESS_FD_WARNINGS", "1");
+
     let output =
         program::output(command.kill_on_drop(true), LIMIT).await.map_err(|error| match error.kind() {
             ErrorKind::TimedOut => format!("{program} does not end: the disk may not answer"),
             _ => format!("{program}: {error}"),
         })?;
+
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
+
     let said = [output.stderr, output.stdout].concat();
     let said = String::from_utf8_lossy(&said);
     let is_cause =

@@ -78,6 +78,7 @@ impl Volumes {
             sizes.push(client::open_structured(&mut stream, EXPORT).await?);
             replicas.0.push(Pipeline::start(stream, 1));
         }
+
         let size = sizes.into_iter().min().unwrap_or(0);
         let mut offset = offset - offset % PIECE_BYTES;
         let mut differing = Vec::new();
@@ -93,6 +94,7 @@ impl Volumes {
                 count => offset = (region + count) * REGION_BYTES,
             }
         }
+
         Ok((differing, (offset < size).then_some(offset)))
     }
 
@@ -118,13 +120,16 @@ impl Volumes {
         for block in replicas.differing(offset, PIECE_BYTES).await? {
             suspects.extend(replicas.differing(block, BLOCK_BYTES).await?);
         }
+
         if suspects.is_empty() || self.last_head(volume).is_none_or(|head| head.ended.is_some()) {
             return Ok(suspects);
         }
+
         let held = Held::begin(&self.paths().head_socket(volume)).await?;
         if !held.lost.is_empty() {
             return Err(io::Error::other("its head has lost a replica"));
         }
+
         let differing = replicas.differing(offset, PIECE_BYTES).await?;
         held.release().await.map(|()| differing)
     }

@@ -33,14 +33,17 @@ impl Volumes {
         let volumes = volumes_in(&self.paths().run).unwrap_or_default().into_iter();
         let processes = volumes.flat_map(|volume| [Process::Head(volume), Process::StorageDaemon(volume)]);
         let mut due: Vec<Process> = processes.chain([Process::Gateway]).collect();
+
         // Subtract half an interval, so that a call that comes slightly early does not postpone the next probe of all processes.
         if !watchdog.start_round(HEALTHY_PROBE_INTERVAL - PROBE_INTERVAL / 2) {
             due.retain(|process| watchdog.suspects(&self.pid_file(*process)));
         }
+
         let probes = due.into_iter().map(async |process| {
             let is_running = process::find(&self.pid_file(process)).is_some();
             (process, is_running && matches!(timeout(PROBE_INTERVAL, self.ping(process)).await, Ok(Ok(()))))
         });
+
         for (it, has_answered) in join_all(probes).await {
             if Supervised::at(self.pid_file(it)).kill_if_hung(watchdog, has_answered) {
                 tracing::warn!(process = ?it, "a volume process does not answer; it is killed and replaced");

@@ -65,6 +65,7 @@ impl Volumes {
             Some(Ended::InOrder) => " closed",
             Some(Ended::ByForce) => " killed",
         };
+
         let paths = self.paths().clone();
         let write = move || {
             make_durable_dir(&paths.data)?;
@@ -82,10 +83,12 @@ impl Volumes {
         if !matches!(LastHead::find(self.paths(), volume)?, Found::Damaged) || is_new() {
             return Ok(());
         }
+
         let epoch = match process::find(&self.head_pid(volume)) {
             Some(_) => orders::ask(&self.paths().head_socket(volume)).await?.epoch,
             None => order.epoch,
         };
+
         tracing::warn!(%volume, "the record of a volume's head is damaged, and is rebuilt");
         self.note_head(volume, LastHead { epoch, ended: None }).await
     }

@@ -34,10 +34,12 @@ impl Volumes {
         for (volume, replicas) in volumes {
             takes.push(self.take_in_all(tag, *volume, replicas));
         }
+
         let Ok(taken) = timeout(HOLD_MAX, join_all(takes)).await else {
             let why = format!("a replica has not taken the snapshot within {} s", HOLD_MAX.as_secs());
             return Err(io::Error::new(io::ErrorKind::TimedOut, why));
         };
+
         taken.into_iter().collect()
     }
 
@@ -52,11 +54,13 @@ impl Volumes {
                 "volume {volume} has no current replica that is reachable"
             )));
         }
+
         let mut takes = Vec::new();
         let mut holders = Vec::new();
         for peer in replicas {
             takes.push(self.take_in(tag, volume, *peer));
         }
+
         for (taken, (node, _)) in join_all(takes).await.into_iter().zip(replicas) {
             match taken {
                 Ok(()) => holders.push(*node),
@@ -66,6 +70,7 @@ impl Volumes {
                 }
             }
         }
+
         if holders.is_empty() { Err(unsupported()) } else { Ok(holders) }
     }
 
@@ -92,6 +97,7 @@ impl Volumes {
         for snapshot in &mut snapshots {
             snapshot.sources.retain(|source| source.0 != self.config.me);
         }
+
         let identity = self.config.identity.clone();
         let gate_port = self.config.gate.port();
         let wanted = Wanted { volume, as_of, snapshots, identity, gate_port };

@@ -31,6 +31,7 @@ impl Volumes {
         if self.waiting_head(order.volume).is_some_and(|head| head.epoch == order.epoch) {
             return Ok(());
         }
+
         process::kill(&self.head_pid(order.volume)).await?;
         self.ensure_gate().await?;
         scp_host::file::make_dir(&self.paths().running(order.volume))?;

@@ -87,6 +87,7 @@ pub(super) fn serve(
     let _ = fs::remove_file(socket);
     let listener = UnixListener::bind(socket)?;
     fs::set_permissions(socket, fs::Permissions::from_mode(0o600))?;
+
     if let Some((user, group)) = copy::user() {
         chown(socket, Some(user), Some(group))?;
     }
@@ -105,6 +106,7 @@ pub(super) fn serve(
             });
         }
     });
+
     Ok(())
 }
 
@@ -117,9 +119,11 @@ async fn speak(
     if !server::greet(&mut stream, EXPORT, size).await? {
         return Ok(());
     }
+
     crate::nbd::enlarge_buffer(&stream);
     let (from, to) = stream.into_split();
     let (sender, answers) = mpsc::unbounded_channel();
+
     let room = Arc::new(Semaphore::new(ASKED_MAX));
     let answers_given = Answers { sender, room: room.clone() };
     tokio::select! {
@@ -136,6 +140,7 @@ async fn grown_and_at_rest(mut size: watch::Receiver<u64>, room: &Semaphore) {
     if size.changed().await.is_err() {
         std::future::pending::<()>().await;
     }
+
     let mut since = Instant::now();
     while since.elapsed() < AT_REST {
         tokio::time::sleep(LOOK_EVERY).await;
@@ -152,6 +157,7 @@ async fn ask(
     answers: Answers,
 ) -> io::Result<()> {
     let mut from = BufReader::with_capacity(BUFFER_BYTES, from);
+
     // Large trims run in pieces, and are cancelled when this connection ends. Otherwise a late piece could
     // erase what the next connection has written.
     let mut trims = JoinSet::new();
@@ -159,12 +165,15 @@ async fn ask(
     loop {
         let mut head = [0; 28];
         from.read_exact(&mut head).await?;
+
         let Request { kind, handle, from: begin, bytes } = Request::from_bytes(&head)?;
         if kind == Kind::Write && bytes > REQUEST_BYTES_MAX {
             return Err(io::Error::other("a write is too long"));
         }
+
         let written = read_payload(&mut from, if kind == Kind::Write { bytes } else { 0 }).await?;
         answers.room.acquire().await.map_err(io::Error::other)?.forget();
+
         let range = Range { from: begin, to: begin.saturating_add(bytes.into()) };
         let is_inside = range.from < range.to && range.to <= size;
         let command = match kind {
@@ -186,6 +195,7 @@ async fn ask(
             | Kind::Accept
             | Kind::RecordWitnesses => None,
         };
+
         match command {
             Some(Command::Zero(range)) if u64::from(bytes) > SMALL_ZERO_BYTES => {
                 limits::wait(0).await;
@@ -198,11 +208,13 @@ async fn ask(
                 } else if kind == Kind::Write {
                     traffic::WRITES.count(bytes.into());
                 }
+
                 match command {
                     Command::Read(_) | Command::Write(_) => limits::wait(bytes).await,
                     Command::Zero(_) => limits::wait(0).await,
                     Command::Flush => {}
                 }
+
                 let asked = Event::Asked { command, bytes: written, answers: answers.clone(), handle };
                 events.send(asked).map_err(io::Error::other)?;
             }
@@ -233,6 +245,7 @@ async fn zero_in_pieces(
         }
         from = to;
     }
+
     guest.give(handle, Ok(Bytes::new()));
 }
 
@@ -245,6 +258,7 @@ async fn read_payload(from: impl AsyncRead + Unpin, bytes: u32) -> io::Result<By
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
     }
+
     Ok(payload.into())
 }
 
@@ -262,5 +276,6 @@ async fn answer(
         }
         to.flush().await?;
     }
+
     Ok(())
 }

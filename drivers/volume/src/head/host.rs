@@ -60,6 +60,7 @@ pub(super) async fn run(config: &Config, mut said: watch::Receiver<Said>, local:
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
     };
+
     let pid = paths.copy_pid(config.volume);
     let host = async {
         process::wait_for_end(&pid).await?;
@@ -70,11 +71,13 @@ pub(super) async fn run(config: &Config, mut said: watch::Receiver<Said>, local:
         tracing::info!("the local replica is in this process");
         hosted.run().await
     };
+
     // Dropping the set ends all tasks of the replica.
     let ended = LocalSet::new().run_until(host).await;
     if let Err(error) = ended {
         tracing::warn!(%error, "the local replica has failed");
     }
+
     // Remove the replica's pid file, or the watchdog would kill this process as a hung replica. This cannot
     // race, because no other process writes the file while it names a running process.
     if is_this_process(&pid) {
@@ -88,17 +91,22 @@ async fn request(paths: &Paths, config: &Config) -> io::Result<Option<(Turn, Ope
     if !native::is_serving(paths, volume) || !copy::admits(paths, volume, (config.me, config.epoch)) {
         return Ok(None);
     }
+
     let turn = Turn::take(paths, volume).await?;
+
     // Wait while an earlier switch of the replica's process is incomplete, that is, until the head has
     // reconnected.
     if paths.switching(volume).exists() {
         return Ok(None);
     }
+
     scp_host::keys::forbid_core_dumps();
     scp_host::file::write_private(paths.switching(volume), "")?;
+
     let opening = control::send(&paths.copy_control(volume), &Request::HandOver(config.epoch)).await;
     if opening.is_err() {
         fs::remove_file(paths.switching(volume))?;
     }
+
     Ok(opening?.map(|opening| (turn, opening)))
 }

@@ -33,6 +33,7 @@ impl Throttle {
             start = start.max(now + (before - now).saturating_sub(BURST));
             *paid_at = Some(before + Duration::from_secs_f64(cost / f64::from(limit)));
         }
+
         start
     }
 }

@@ -84,6 +84,7 @@ impl Sent {
         let kind = self.kind;
         let range = self.range;
         let bytes = self.bytes.clone();
+
         let length = u32::try_from(range.bytes()).map_err(io::Error::other)?;
         let has_data = matches!(kind, Kind::Read | Kind::Checksum | Kind::Entries);
         let expected = if has_data { length as usize } else { 0 };
@@ -146,28 +147,34 @@ impl Link {
                     if events.send(connected).is_err() {
                         return;
                     }
+
                     tracing::info!(node = %self.node, ?proof, "connected to a copy");
                     let ended = self.speak(connection, sent, &in_flight, &events).await;
                     if ended.as_ref().is_err_and(|error| error.kind() != io::ErrorKind::TimedOut) {
                         switched = self.await_switch().await;
                     }
+
                     if switched.is_some() {
                         continue;
                     }
                     if events.send(Event::Lost { node: self.node }).is_err() {
                         return;
                     }
+
                     ended.map_or_else(|error| error.to_string(), |()| "it is not needed any more".into())
                 }
                 Err(error) => error.to_string(),
             };
+
             if events.is_closed() {
                 return;
             }
+
             if why != told {
                 tracing::warn!(node = %self.node, %why, "not connected to a copy");
                 told = why;
             }
+
             let pause = if in_flight.lock().is_full { FULL_PAUSE } else { PAUSE };
             tokio::time::sleep(pause).await;
         }
@@ -186,6 +193,7 @@ impl Link {
             gate::answer(&mut stream).await
         };
         timeout(ALIVE_WITHIN, is_announced).await.ok()?.ok()?;
+
         let reopened = async {
             loop {
                 match self.open_in_time().await {
@@ -229,6 +237,7 @@ impl Link {
             let size = client::open(&mut data, &export).await?;
             ((Data::Socket(data), size), Some(ping))
         };
+
         // Request the proof (the replica's report of what data it holds) last. If the storage daemon is
         // replaced in between, the data connection breaks, so it is never used with another daemon's proof.
         let mut marks = self.gateway().await?;
@@ -247,6 +256,7 @@ impl Link {
             let size = direct.size;
             return Ok((Data::Direct(direct), size));
         }
+
         let mut data = UnixStream::connect(self.paths.copy_socket(self.volume)).await?;
         nbd::enlarge_buffer(&data);
         let size = client::open(&mut data, export).await?;
@@ -286,6 +296,7 @@ impl Link {
         if self.node == self.me {
             return Ok(Box::new(UnixStream::connect(self.paths.copy_socket(self.volume)).await?));
         }
+
         let mut stream = self.secret().await?;
         stream.write_all(format!("look {} {}\n", self.volume, self.epoch.0).as_bytes()).await?;
         stream.flush().await?;
@@ -317,6 +328,7 @@ impl Link {
             {
                 return flushed.send((ticket, mark)).map_err(io::Error::other);
             }
+
             let node = self.node;
             // Ignore send errors: a head that has ended has also dropped its sender, which ends this
             // connection.
@@ -327,8 +339,10 @@ impl Link {
                 }
                 Some(_) | None => drop(events.send(Event::Answered { node, ticket, result })),
             }
+
             Ok(())
         };
+
         let transfer = async {
             match data {
                 Data::Direct(direct) => pass_directly(direct, sent, in_flight, complete).await,
@@ -341,6 +355,7 @@ impl Link {
                 }
             }
         };
+
         tokio::select! {
             ended = transfer => ended,
             ended = self.store_marks(marks, in_flight, events, to_mark) => ended,
@@ -421,8 +436,10 @@ async fn write(
             }
             next = sent.try_recv().ok();
         }
+
         to.flush().await?;
     }
+
     let _ = to.write_all(&Request { kind: Kind::Disconnect, handle: 0, from: 0, bytes: 0 }.to_bytes()).await;
     to.flush().await
 }

@@ -205,12 +205,14 @@ async fn serve(config: Config, said: watch::Sender<Said>, local: host::Local) ->
     let (events, mut happened) = mpsc::unbounded_channel();
     let paths = config.paths();
     orders::serve(&paths.head_socket(config.volume), events.clone(), said.subscribe())?;
+
     let volume = config.volume;
     let (size, sized) = watch::channel(config.size_mib << 20);
     let mut core = Core::new(config.me);
     if config.is_successor {
         core.expect_surviving_guest();
     }
+
     let mut head = Head {
         core,
         early: config.is_waiting.then(Vec::new),
@@ -233,6 +235,7 @@ async fn serve(config: Config, said: watch::Sender<Said>, local: host::Local) ->
         closing: None,
         hold: None,
     };
+
     let mut together = Vec::new();
     let mut is_served = false;
     let mut resync = resync::Pacer::new();
@@ -242,24 +245,29 @@ async fn serve(config: Config, said: watch::Sender<Said>, local: host::Local) ->
             is_served = true;
             guest::serve(&paths.guest_socket(volume), sized.clone(), events.clone())?;
         }
+
         tokio::select! {
             count = happened.recv_many(&mut together, TOGETHER_MAX) => if count == 0 { return Ok(()) },
             () = tokio::time::sleep(resync::POLL_INTERVAL), if head.core.has_work() => {}
             () = tokio::time::sleep_until(ticked_at + TICK_INTERVAL), if head.needs_tick() => {}
         }
+
         for event in together.drain(..) {
             if head.take(event) {
                 return Ok(());
             }
         }
+
         resync.advance(&mut head.core);
         if ticked_at.elapsed() >= TICK_INTERVAL {
             ticked_at = Instant::now();
             head.core.tick();
         }
+
         if head.act() || head.release_early() {
             return Ok(());
         }
+
         head.sweep();
         head.grow();
         head.tell();
@@ -335,6 +343,7 @@ impl Head {
         if order.epoch != self.config.epoch {
             return;
         }
+
         let gone: Vec<NodeId> =
             self.links.keys().copied().filter(|node| !order.replicas.contains_key(node)).collect();
         for node in gone {
@@ -344,12 +353,14 @@ impl Head {
             self.senders.remove(&node);
             self.core.lost(node);
         }
+
         self.core.order(&Order::from(order));
         for (node, replica) in &order.replicas {
             let address = link::gate_address(replica.address, self.config.gate_port);
             if self.links.get(node).is_some_and(|(link, _)| link.address == address) {
                 continue;
             }
+
             let link = Link {
                 node: *node,
                 me: self.config.me,
@@ -360,6 +371,7 @@ impl Head {
                 local: self.local.clone(),
                 identity: self.config.identity.clone(),
             };
+
             let task = tokio::spawn(link.clone().keep(self.events.clone())).abort_handle();
             if let Some((_, before)) = self.links.insert(*node, (link, task)) {
                 before.abort();
@@ -367,7 +379,9 @@ impl Head {
                 self.core.lost(*node);
             }
         }
+
         limits::set(order.limits);
+
         // Dropping the set ends its tasks.
         let damaged = order.damaged.iter().filter_map(|node| self.links.get(node));
         self.damage_listers =
@@ -393,15 +407,18 @@ impl Head {
                 Action::Disconnect { node } => drop(self.senders.remove(&node)),
             }
         }
+
         if let Some(Closing { flush: flush @ None, .. }) = &mut self.closing
             && self.asked.is_empty()
         {
             *flush = Some(self.core.close());
             return self.act();
         }
+
         if self.flush_for_hold() {
             return self.act();
         }
+
         is_over
     }
 
@@ -414,6 +431,7 @@ impl Head {
             }
             _ => Bytes::new(),
         };
+
         if let Some((sender, _)) = self.senders.get(&node) {
             // Ignore a failed send: the link to the replica has just broken, and reports that itself.
             let _ = sender.send(Sent::new(ticket, command, bytes, self.core.mark_of(ticket)));
@@ -435,11 +453,14 @@ impl Head {
             }
             return true;
         }
+
         if let Some(hold) = &mut self.hold {
             hold.answered(ticket, result);
         }
+
         let Some(Asked { command, answers, handle, .. }) = self.asked.remove(&ticket) else { return false };
         self.refusals.record(command, result);
+
         // Only reads return data; written data is not sent back.
         let read = self.kept.get(&ticket).filter(|kept| kept.from.is_none());
         let bytes = read.map(|kept| kept.bytes.clone());
@@ -450,6 +471,7 @@ impl Head {
     fn compare(&self, node: NodeId, with: NodeId) {
         let of = |node: NodeId| self.links.get(&node).map(|(link, _)| link.clone());
         let Some((one, other)) = of(node).zip(of(with)) else { return };
+
         let events = self.events.clone();
         let settlement = self.settlement(with);
         tokio::spawn(async move {
@@ -459,6 +481,7 @@ impl Head {
                 settlement.ok_or(io::ErrorKind::NotConnected)?.sweep(&other).await?;
                 link::compare(one, other).await
             };
+
             let compared = compared.await;
             if let Err(error) = &compared {
                 tracing::warn!(%node, %error, "a copy cannot be compared; it is tried again");
@@ -474,6 +497,7 @@ impl Head {
         else {
             return;
         };
+
         let wanted = order.size_mib << 20;
         let in_sync = order.replicas.iter().filter(|(_, replica)| replica.is_in_sync);
         let all_there = in_sync.map(|(node, _)| node).all(|node| self.senders.contains_key(node));
@@ -492,10 +516,12 @@ impl Head {
         let missing_mib: u64 = self.core.missing_bytes() >> 20;
         sync.size_mib = *self.size.borrow() >> 20;
         self.delay_opening(&mut sync);
+
         let (mark, since) = self.reported;
         if sync.mark > mark && (sync.mark.epoch > mark.epoch || since.elapsed() >= REPORT_INTERVAL) {
             self.reported = (sync.mark, Instant::now());
         }
+
         sync.mark = self.reported.0;
         self.said.send_if_modified(|said| {
             let is_news = said.sync != sync || said.missing_mib != missing_mib;

@@ -77,6 +77,7 @@ pub(super) fn serve(
             tokio::spawn(async move { drop(obey(stream, connection, &events, said).await) });
         }
     });
+
     Ok(())
 }
 
@@ -110,6 +111,7 @@ async fn obey(
                     to.write_all(format!("{now}\n").as_bytes()).await?;
                     lines.next_line().await
                 };
+
                 let released = timeout(HOLD_MAX, until_released).await;
                 let _ = events.send(Event::Release(connection));
                 released??;
@@ -126,9 +128,11 @@ async fn obey(
                 closed.await.map_err(io::Error::other)?;
             }
         }
+
         let now = serde_json::to_string(&*said.borrow_and_update())?;
         to.write_all(format!("{now}\n").as_bytes()).await?;
     }
+
     Ok(())
 }
 
@@ -195,6 +199,7 @@ pub async fn close(socket: &Path) -> io::Result<()> {
             ensure_connected(socket).await?;
         }
     };
+
     tokio::select! {
         biased;
         closed = tell::<Said>(socket, &Told::Close, CLOSED_WITHIN) => closed.map(drop),
@@ -236,6 +241,7 @@ async fn request(lines: &mut Lines<BufReader<UnixStream>>, told: &Told, refused:
         lines.get_mut().write_all(request.as_bytes()).await?;
         lines.next_line().await
     };
+
     match timeout(HOLD_MAX, answer).await {
         Ok(Ok(Some(line))) => Ok(serde_json::from_str(&line)?),
         Ok(Ok(None) | Err(_)) => Err(io::Error::other(refused)),

@@ -98,6 +98,7 @@ impl InFlight {
             if self.lock().is_stuck(age, patience::is_overloaded) {
                 return Err(io::Error::other(format!("it owes an answer for {} s", age.as_secs())));
             }
+
             if let Some(ping) =
                 ping.as_mut().filter(|_| age >= PING_AFTER && !scp_mutant::on("silent-server-awaited"))
             {
@@ -111,6 +112,7 @@ impl InFlight {
                     slowest_at = Instant::now();
                 }
             }
+
             sleep(POLL_INTERVAL).await;
         }
     }
@@ -121,6 +123,7 @@ impl InFlight {
             stream.flush().await?;
             stream.read_u8().await.map(drop)
         };
+
         // Excuse a late ping if responses still arrive, because a congested link may drop the ping.
         let is_excused =
             || self.lock().answered_at.is_some_and(|at| at.elapsed() < limit) || patience::is_overloaded();
@@ -144,6 +147,7 @@ mod tests {
         }
         requests.record(2, None);
         assert!(requests.is_stuck(age, || false) && !requests.is_stuck(age, || true));
+
         requests.record(3, None);
         assert!(!requests.is_stuck(age, || false) && requests.is_stuck(2 * REQUEST_AGE_MAX, || false));
     }

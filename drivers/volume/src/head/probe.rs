@@ -63,10 +63,12 @@ impl Head {
         if let Some((_, errno, _)) = self.refusals.write.filter(|(.., at)| at.elapsed() < REFUSAL_LASTS) {
             return drop(done.send(Err(failed(errno))));
         }
+
         // Earlier probes count as waiting requests too, so that probes do not pile up.
         if !self.core.sync().is_ready || self.asked.values().any(|asked| asked.since.elapsed() >= WAIT_MAX) {
             return drop(done.send(Err(waiting)));
         }
+
         let (answers, mut replies) = Answers::channel();
         let commands = [Command::Read(Range { from: 0, to: scp_store::BLOCK_BYTES }), Command::Flush];
         for command in commands {
@@ -77,6 +79,7 @@ impl Head {
                 handle: 0,
             });
         }
+
         let answered = async move {
             for _ in commands {
                 match replies.recv().await.ok_or(Fault::Waiting)?.0.error {
@@ -86,6 +89,7 @@ impl Head {
             }
             Ok(())
         };
+
         tokio::spawn(async move {
             done.send(tokio::time::timeout(WAIT_MAX, answered).await.unwrap_or(Err(waiting)))
         });

@@ -34,10 +34,12 @@ impl Pacer {
             self.slot = None;
             return;
         }
+
         let now = Instant::now();
         if self.slot.take_if(|(_, since)| now >= *since + TURN).is_some() {
             self.paused_until = self.paused_until.max(now + 2 * POLL_INTERVAL);
         }
+
         if self.slot.is_none() && now >= self.paused_until {
             self.slot =
                 (core.missing_bytes() > 0).then(background::try_slot).flatten().map(|slot| (slot, now));
@@ -48,6 +50,7 @@ impl Pacer {
                 self.paused_until = now + POLL_INTERVAL;
             }
         }
+
         while now >= self.paused_until
             && let bytes @ 1.. = core.copy(PIECE_BYTES)
         {

@@ -74,6 +74,7 @@ impl Connection {
     async fn call(&self, kind: Kind, from: u64, length: u64, bytes: Bytes) -> Result<Bytes, Failure> {
         /// Start these request ids at 2^63, so that they never collide with those that the core assigns.
         static NEXT: AtomicU64 = AtomicU64::new(1 << 63);
+
         let ticket = NEXT.fetch_add(1, Ordering::Relaxed);
         let (caller, answer) = oneshot::channel();
         let range = Range { from, to: from + length };
@@ -138,9 +139,11 @@ impl Settlement {
                 );
             }
         }
+
         for offset in scp_store::lost_at_crash(range.from, &own) {
             self.restore(offset).await?;
         }
+
         self.replica.call(Kind::Accept, range.from, range.bytes(), Bytes::new()).await.map(drop)
     }
 
@@ -190,11 +193,13 @@ impl Settlement {
             let flushed = self.replica.call(Kind::Flush, 0, 0, Bytes::new()).await;
             return flushed.map(drop).map_err(io::Error::other);
         };
+
         let mut offset = 0;
         while let Some(from) = lister.next_unverified_region(offset).await? {
             offset = from + REGION_BYTES;
             self.settle(Range { from, to: offset }).await.map_err(io::Error::other)?;
         }
+
         self.record(NO_WITNESSES).await
     }
 
@@ -261,6 +266,7 @@ impl Head {
             if !is_due && (self.recorded.contains(&node) || self.core.witness_record(node).is_none()) {
                 continue;
             }
+
             let link = self.links.get(&node).map(|(link, _)| link.clone());
             let Some((link, settlement)) = link.zip(self.settlement(node)) else { continue };
             if is_due {
@@ -291,6 +297,7 @@ impl Head {
             self.recorded.remove(&node);
             return;
         };
+
         self.core.require_comparisons();
         self.spawn_step(settlement.replica.clone(), async move {
             settlement.record(witnesses).await?;

@@ -96,15 +96,18 @@ impl Conversions {
         if self.entries().get(&volume).is_some_and(|entry| entry.target == target) {
             return;
         }
+
         self.cancel(volume);
         let is_over = Arc::new(AtomicBool::new(false));
         let percent = Arc::new(AtomicU8::new(0));
+
         let conversion = Conversion {
             copies: copies.clone(),
             order: order.clone(),
             is_over: is_over.clone(),
             percent: percent.clone(),
         };
+
         let turn = self.turn.clone();
         // Each attempt runs on its own thread, because a store cannot move between threads. A waiting
         // conversion needs no thread.
@@ -118,6 +121,7 @@ impl Conversions {
                     drop(done.send(block_on(attempt.run())));
                     drop(turn);
                 });
+
                 match result.await.unwrap_or_else(|error| Err(io::Error::other(error))) {
                     Ok(()) => tracing::info!(%volume, format = ?target.1, "a replica was converted"),
                     Err(_) if conversion.ensure_wanted().is_err() => {}
@@ -176,6 +180,7 @@ impl Conversion {
             // Ignore errors, because the replica's process may have exited.
             let _ = stop_tracking(&self.copies.paths, self.order.volume).await;
         }
+
         result
     }
 
@@ -183,33 +188,41 @@ impl Conversion {
         let paths = &self.copies.paths;
         let volume = self.order.volume;
         let place = place::dir_of_file(&self.dir());
+
         // Unpack the base image before taking the replica's lock, because unpacking can take minutes.
         image::raw(paths, &self.order)?;
+
         let image_times = flatten::image_times(&self.dir());
         let turn = self.lock().await?;
         self.files().finish_switch()?;
         ensure_space(&place, fs::metadata(file_in(&place))?.blocks() * 512)?;
         stop_tracking(paths, volume).await?;
+
         let mut source = Source::new(paths, volume)?;
         source.next_round().await?;
+
         let mut target = self.order.clone();
         if target.storage.flattens {
             target.base = None;
             source.first_round = map::Selection::Data;
         }
+
         let store = self.copies.create_store(&target, &place, source.connect().await?.1).await?;
         drop(turn);
         let replica = Replica::open(store, Box::new(Directory { place, engine: Engine::threads() })).await?;
         self.copy(&source, &replica).await?;
         self.read_back(replica.store()).await?;
+
         if target.storage.flattens {
             flatten::verify_copied(paths, &self.order, image_times)?;
         }
+
         for _ in 0..ROUNDS_MAX {
             self.copy_snapshots(&replica).await?;
             let turn = self.lock().await?;
             source.next_round().await?;
             drop(turn);
+
             if self.copy(&source, &replica).await? <= LAST_ROUND_BYTES {
                 match self.lock_unless_frozen().await? {
                     Some(_) if !self.missing_snapshots(&replica).is_empty() => {}
@@ -218,6 +231,7 @@ impl Conversion {
                 }
             }
         }
+
         Err(io::Error::other(
             "the guest writes faster than the replica is copied, or a snapshot is being read",
         ))
@@ -240,6 +254,7 @@ impl Conversion {
             let received = transfer::receive(replica, tag, &source, &may_continue).await;
             received.map_err(|error| io::Error::other(format!("a snapshot cannot be copied: {error}")))?;
         }
+
         Ok(())
     }
 
@@ -250,10 +265,12 @@ impl Conversion {
         let bytes = blocks.bytes();
         let place = place::dir_of_file(&self.dir());
         replica.store().grow(size).await?;
+
         let mut copied = 0_u64;
         while let Some(range) = blocks.take_first(PIECE_BYTES) {
             self.ensure_wanted()?;
             ensure_space(&place, PIECE_BYTES)?;
+
             let data = map::read(&mut stream, range.from, range.bytes()).await?;
             let are_zero: Vec<bool> = data.chunks(BLOCK_BYTES as usize).map(is_zero).collect();
             let mut offset = range.from;
@@ -267,16 +284,19 @@ impl Conversion {
                 }
                 offset = end;
             }
+
             if source.is_in_first_round() {
                 copied += range.bytes();
                 let percent = copied * 100 / bytes / STEP_PERCENT * STEP_PERCENT;
                 self.percent.store(u8::try_from(percent).unwrap_or(100), Ordering::SeqCst);
             }
+
             // Throttle only the initial full copy. Later rounds copy the guest's new writes, and must outpace them.
             if source.is_in_first_round() && are_zero.contains(&false) {
                 background::spend(range.bytes()).await;
             }
         }
+
         replica.store().clean().await?;
         Ok(bytes)
     }
@@ -289,6 +309,7 @@ impl Conversion {
             offset = next;
             background::spend(bytes).await;
         }
+
         match store.damaged_blocks() + store.repaired_blocks() {
             0 => Ok(()),
             _ => Err(io::Error::other("the disk does not return what was written to it")),
@@ -301,11 +322,13 @@ impl Conversion {
         let volume = self.order.volume;
         let files = self.files();
         source.verify()?;
+
         // Refuse a file that may have been restored from a backup. The converted file gets a fresh stamp
         // (metadata file), which would erase the signs of the restore.
         if !matches!(files.proof()?.trust, Trust::Running | Trust::Restarted) {
             return Err(io::Error::other("no head has confirmed the replica since its files were modified"));
         }
+
         let head = copy::served(paths, volume);
         let last_round = async {
             scp_host::file::write_private(paths.switching(volume), "")?;
@@ -317,12 +340,15 @@ impl Conversion {
             }
             files.prepare_switch()
         };
+
         if let Err(error) = last_round.await {
             return copy::serve(paths, volume, head).await.and(Err(error));
         }
+
         drop(replica);
         end_daemon(paths, volume).await?;
         files.switch()?;
+
         // The conversion is complete. If a step below fails, the agent's next `EnsureReplica` repeats it.
         self.is_over.store(true, Ordering::SeqCst);
         self.copies.start(&self.order, &self.dir()).await?;

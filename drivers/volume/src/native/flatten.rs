@@ -25,6 +25,7 @@ pub(super) fn image_times(dir: &Path) -> ImageTimes {
 /// get valid checksums. An unpacked copy is repaired for the next attempt. This blocks while it reads.
 pub(super) fn verify_copied(paths: &Paths, order: &EnsureReplica, before: ImageTimes) -> io::Result<()> {
     let Some((_, digest)) = order.base else { return Ok(()) };
+
     let dir = paths.copy(order.volume, order.epoch);
     let base = dir.join(BASE);
     let unpacked = dir.join(image::UNPACKED);
@@ -32,6 +33,7 @@ pub(super) fn verify_copied(paths: &Paths, order: &EnsureReplica, before: ImageT
     if unpacked.try_exists()? {
         image::repair_unpacked(paths, &base, digest, &unpacked)?;
     }
+
     match image_times(&dir) == before {
         true => Ok(()),
         false => Err(io::Error::other("the image under the replica was damaged, and has been repaired")),
@@ -58,6 +60,7 @@ pub(super) fn has_digest(file: &Path, digest: scp_model::Digest) -> io::Result<b
             scp_host::background::spend_blocking(count as u64);
         }
     }
+
     Ok(hash.finalize()[..] == digest.0)
 }
 
@@ -78,15 +81,18 @@ pub(crate) fn unlink_unused_image(paths: &Paths, dir: &Path) -> io::Result<bool>
     if image_bytes(dir) != Some(0) {
         return Ok(false);
     }
+
     // Remove the image's recorded length before the image, because a missing image counts as a defect while that record exists.
     if found(fs::remove_file(dir.join(BASE_LENGTH)))?.is_some() {
         sync_dir(dir)?;
     }
     ignore_missing(fs::remove_file(dir.join(BASE)))?;
+
     for name in [image::UNPACKED, CHECKSUMS] {
         if found(fs::remove_file(dir.join(name)))?.is_some() {
             image::remove_unused(paths)?;
         }
     }
+
     Ok(true)
 }

@@ -39,27 +39,32 @@ pub(super) fn raw(paths: &Paths, order: &EnsureReplica) -> io::Result<Option<Pat
     let dir = paths.copy(order.volume, order.epoch);
     let base = dir.join(BASE);
     let own = dir.join(UNPACKED);
+
     let digest = match order.base {
         None => return Ok(None),
         Some((ImageFormat::Raw | ImageFormat::Iso, _)) => return Ok(Some(base)),
         Some((ImageFormat::Qcow2, digest)) => digest,
     };
+
     // Round down, because qemu-img ignores a trailing partial sector.
     let size = qcow2_size(&base)? / 512 * 512;
     let is_complete = |file: &Path| fs::metadata(file).is_ok_and(|file| file.len() == size);
     if is_complete(&own) {
         return Ok(Some(own));
     }
+
     let _turn = lock(&UNPACKING);
     // Include the inode in the name, because an image that was fetched again after damage has a new inode.
     let shared = shared_dir(paths).join(format!("{digest}-{}.raw", fs::metadata(&base)?.ino()));
     ignore_missing(fs::remove_file(&own))?;
+
     if !is_complete(&shared) || link_base(&shared, &own).is_err() {
         unpack(paths, &base, &own)?;
         make_dir(&shared_dir(paths))?;
         ignore_missing(fs::remove_file(&shared))?;
         link_base(&own, &shared)?;
     }
+
     sync_dir(&dir)?;
     Ok(Some(own))
 }
@@ -77,10 +82,13 @@ pub(crate) fn open_raw(
     if format != ImageFormat::Qcow2 {
         return fs::File::open(image);
     }
+
     let _turn = lock(&UNPACKING);
     make_dir(&shared_dir(paths))?;
+
     let raw = shared_dir(paths).join("temporary.raw");
     unpack(paths, image, &raw)?;
+
     let file = fs::File::open(&raw)?;
     ignore_missing(fs::remove_file(raw))?;
     Ok(file)
@@ -168,6 +176,7 @@ pub fn encrypt_unpacked(paths: &Paths) -> io::Result<()> {
             replaced.insert(plain.ino(), own);
         }
     }
+
     // An image that is being unpacked looks unused.
     UNPACKING.try_lock().map_or(Ok(()), |_turn| remove_unused(paths))
 }

@@ -67,6 +67,7 @@ pub fn maintain_image(
     if !is_clone() || need == ImageNeed::Checksums && link(paths, &dir, digest) {
         return Ok(());
     }
+
     let repaired = if need == ImageNeed::Repair { repair(paths, bases, &dir, digest) } else { Ok(()) };
     match repaired.and_then(|()| write(paths, bases, &dir, digest)) {
         Err(error) if is_clone() => {
@@ -94,6 +95,7 @@ fn write(paths: &Paths, bases: &Path, dir: &Path, digest: Digest) -> io::Result<
             false => Err(io::Error::other("the image was repaired while its checksums were computed")),
         }
     })?;
+
     make_dir(&shared_dir(paths))?;
     ignore_missing(fs::remove_file(&shared))?;
     fs::hard_link(own, shared)
@@ -103,6 +105,7 @@ fn repair(paths: &Paths, bases: &Path, dir: &Path, digest: Digest) -> io::Result
     let base = dir.join(BASE);
     let unpacked = dir.join(UNPACKED);
     let stored = bases.join(format!("{digest}.img"));
+
     // Drop the image from the page cache first. Replicas use direct I/O, so cached pages could hide the damage that they see.
     fadvise(fs::File::open(dir.join(raw_name(dir)))?, 0, None, Advice::DontNeed)?;
     if !has_digest(&base, digest).unwrap_or(false) {
@@ -114,5 +117,6 @@ fn repair(paths: &Paths, bases: &Path, dir: &Path, digest: Digest) -> io::Result
         }
         scp_drivers::images::overwrite_differences(&fs::File::open(stored)?, &base)?;
     }
+
     if unpacked.try_exists()? { repair_unpacked(paths, &base, digest, &unpacked) } else { Ok(()) }
 }

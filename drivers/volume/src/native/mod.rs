@@ -164,13 +164,16 @@ impl Copies {
             Some(image) => Some(Rc::new(FileDisk::new(fs::File::open(image)?, &engine)?) as Rc<dyn Disk>),
             None => None,
         };
+
         let path = place.join(UNFINISHED);
         ignore_missing(fs::remove_file(&path))?;
+
         let file = fs::File::options().read(true).write(true).create_new(true).mode(0o600).open(path)?;
         let disk = Rc::new(FileDisk::new(file, &engine)?);
         let mut header =
             Header::new(size_bytes, image.as_ref().map_or(0, |image| image.length()), cipher.as_deref());
         header.scrub.ended_at = now_s();
+
         // Start at a random generation, so that this file cannot be mistaken for another file that the replica has had.
         header.generation = RandomState::new().hash_one(size_bytes) >> 1;
         Store::create(&*disk, header).await?;
@@ -184,11 +187,13 @@ impl Copies {
         let file = paths.copy(volume, order.epoch).join(FILE);
         let header = header_of(&file)?;
         let key = self.native.key(order, format_of(&header))?;
+
         // Extend a truncated file, which gets this far only if an administrator has accepted it. Its missing
         // blocks then fail their checksums.
         if fs::metadata(&file)?.len() < header.file_bytes() {
             fs::File::options().write(true).open(&file)?.set_len(header.file_bytes())?;
         }
+
         let base = if header.image_bytes > 0 { order.base } else { None };
         let own_paths = paths.clone();
         let own_order = EnsureReplica { base, ..order.clone() };
@@ -203,14 +208,18 @@ impl Copies {
             scrub_lock: paths.run.join("scrub.lock"),
             is_modified: matches!(files.proof()?.trust, Trust::Modified | Trust::Accepted),
         };
+
         if let Some((_, digest)) = base {
             image_checksums::link(paths, &paths.copy(volume, order.epoch), digest);
         }
+
         let dir = place::dir_of_file(&paths.copy(volume, order.epoch));
         let is_trusted = files.trusts_snapshots(&snapshots::files::path(&dir, header.snapshot_file))?;
         snapshots::files::remove_except(&dir, if is_trusted { header.snapshot_file } else { 0 })?;
+
         let replica = Supervised::at(paths.copy_pid(volume));
         replica.start(Command::new(&self.native.program).arg(STORE).arg(serde_json::to_string(&config)?))?;
+
         let listens = replica.until_listening(POLL_INTERVAL, &config.control);
         // If the daemon does not start listening, the request below fails.
         let _ = scp_host::patience::timeout(UP_WITHIN, listens).await;
@@ -218,6 +227,7 @@ impl Copies {
         if opened.is_err() {
             replica.kill().await?;
         }
+
         opened.map_err(|error| io::Error::other(format!("the replica cannot be opened: {error}")))
     }
 
@@ -227,13 +237,16 @@ impl Copies {
         if status.is_some_and(|status| status.check < order.storage.check) {
             request(&self.paths, order.volume, Request::Check(order.storage.check)).await?;
         }
+
         let mut file = status.map(|status| status.storage).unwrap_or_default();
         file.format.get_or_insert(ReplicaFormat::Qcow2);
+
         if order.storage.converts && order.storage.is_unmet_by(file) {
             self.native.conversions.start(self, order);
         } else {
             self.native.conversions.cancel(order.volume);
         }
+
         Ok(())
     }
 }

@@ -62,10 +62,12 @@ impl<'a> Source<'a> {
         if is_serving(self.paths, self.volume) {
             return request(self.paths, self.volume, Request::NextRound).await;
         }
+
         let mut monitor = Monitor::open(&self.paths.copy_monitor(self.volume)).await?;
         let named = |round: u64| json!({ "node": NODE, "name": bitmap(round) });
         end_exports(&mut monitor, EXPORT).await?;
         monitor.order("block-dirty-bitmap-add", named(round)).await?;
+
         let ended = round.checked_sub(1);
         if let Some(ended) = ended {
             monitor.order("block-dirty-bitmap-disable", named(ended)).await?;
@@ -73,6 +75,7 @@ impl<'a> Source<'a> {
         if let Some(copied) = round.checked_sub(2) {
             monitor.order("block-dirty-bitmap-remove", named(copied)).await?;
         }
+
         let export = json!({
             "type": "nbd", "id": EXPORT, "node-name": NODE, "name": EXPORT, "writable": false, "allocation-depth": true,
             "bitmaps": ended.map(bitmap).into_iter().collect::<Vec<_>>(),
@@ -102,8 +105,10 @@ pub(super) async fn stop_tracking(paths: &Paths, volume: ResourceId) -> io::Resu
     if is_serving(paths, volume) {
         return request(paths, volume, Request::StopTracking).await;
     }
+
     let mut monitor = Monitor::open(&paths.copy_monitor(volume)).await?;
     end_exports(&mut monitor, EXPORT).await?;
+
     let nodes = monitor.order("query-named-block-nodes", json!({ "flat": true })).await?;
     let own = nodes.as_array().into_iter().flatten().filter(|node| node["node-name"] == NODE);
     let names: Vec<_> = own
@@ -114,5 +119,6 @@ pub(super) async fn stop_tracking(paths: &Paths, volume: ResourceId) -> io::Resu
     for name in names {
         monitor.order("block-dirty-bitmap-remove", json!({ "node": NODE, "name": name })).await?;
     }
+
     Ok(())
 }

@@ -43,6 +43,7 @@ impl Status {
         if now.damaged_blocks > 0 && !is_known {
             tracing::warn!(%volume, blocks = now.damaged_blocks, ?offsets, "a replica has damaged blocks");
         }
+
         let repaired_before =
             before.map_or(now.repaired_blocks, |before| before.file.storage.repaired_blocks);
         if now.repaired_blocks > repaired_before {

@@ -42,10 +42,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Checksums<S> {
     async fn request(&mut self, kind: Kind, from: u64, count: u32) -> io::Result<Vec<u64>> {
         self.stream.write_all(&Request { kind, handle: 0, from, bytes: count * 8 }.to_bytes()).await?;
         self.stream.flush().await?;
+
         let Reply { error, .. } = Reply::read(&mut self.stream).await?;
         if error != 0 {
             return Err(io::Error::from_raw_os_error(error.cast_signed()));
         }
+
         let mut bytes = vec![0; count as usize * 8];
         self.stream.read_exact(&mut bytes).await?;
         Ok(numbers(&bytes))
@@ -97,6 +99,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Checksums<S> {
                 }
             }
         }
+
         Ok(blocks)
     }
 }

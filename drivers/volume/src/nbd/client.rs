@@ -21,17 +21,20 @@ async fn read_reply(from: &mut (impl AsyncRead + Unpin)) -> io::Result<OptionRep
     if from.read_u64().await? != OPTION_REPLY_MAGIC {
         return Err(invalid("what came is no answer to an NBD option"));
     }
+
     let _option = from.read_u32().await?;
     let kind = from.read_u32().await?;
     let length = from.read_u32().await?;
     if length > OPTION_BYTES_MAX {
         return Err(invalid("the answer to an NBD option is too long"));
     }
+
     let mut data = vec![0; length as usize];
     from.read_exact(&mut data).await?;
     if kind & option::IS_ERROR != 0 {
         return Err(io::Error::new(REFUSED, format!("refused: {}", String::from_utf8_lossy(&data))));
     }
+
     Ok(OptionReply { kind, data })
 }
 
@@ -62,6 +65,7 @@ pub async fn go(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), export: &str
     // Send the length-prefixed name, and no information requests.
     let length = u32::try_from(export.len()).map_err(io::Error::other)?.to_be_bytes();
     write_option(stream, option::GO, &[&length[..], export.as_bytes(), &[0, 0]].concat()).await?;
+
     let mut size = None;
     loop {
         let reply = read_reply(stream).await?;
@@ -99,12 +103,14 @@ pub async fn open_with_context(
     greet(stream).await?;
     write_option(stream, option::STRUCTURED_REPLY, &[]).await?;
     read_reply(stream).await?;
+
     let text = |text: &str| -> io::Result<Vec<u8>> {
         let length = u32::try_from(text.len()).map_err(io::Error::other)?.to_be_bytes();
         Ok([&length[..], text.as_bytes()].concat())
     };
     let wanted = [text(export)?, 1u32.to_be_bytes().to_vec(), text(context)?].concat();
     write_option(stream, option::SET_META_CONTEXT, &wanted).await?;
+
     let mut id = None;
     loop {
         let reply = read_reply(stream).await?;
@@ -114,6 +120,7 @@ pub async fn open_with_context(
             _ => {}
         }
     }
+
     let id = id.ok_or_else(|| invalid(format!("the copy does not tell {context}")))?;
     Ok((go(stream, export).await?, id))
 }

@@ -69,6 +69,7 @@ pub async fn negotiate<T>(
         [&SERVER_MAGIC.to_be_bytes()[..], &OPTION_MAGIC.to_be_bytes(), &HANDSHAKE_FLAGS.to_be_bytes()];
     stream.write_all(&greeting.concat()).await?;
     stream.read_u32().await?;
+
     let mut is_structured = false;
     let mut context = None;
     loop {
@@ -78,8 +79,10 @@ pub async fn negotiate<T>(
         if magic != OPTION_MAGIC || length > OPTION_BYTES_MAX {
             return Err(invalid("the client sent no valid NBD option"));
         }
+
         let mut data = vec![0; length as usize];
         stream.read_exact(&mut data).await?;
+
         match requested {
             option::ABORT => return reply(stream, requested, option::ACK, &[]).await.map(|()| None),
             option::STRUCTURED_REPLY => is_structured = true,
@@ -96,11 +99,13 @@ pub async fn negotiate<T>(
                     reply(stream, requested, option::UNKNOWN, b"there is no such export").await?;
                     continue;
                 };
+
                 let flags = if offer.is_writable { EXPORT_FLAGS } else { READ_ONLY_FLAGS };
                 describe(stream, requested, offer.size, flags).await?;
                 if requested == option::GO {
                     return Ok(Some(Session { offer, is_structured, context }));
                 }
+
                 continue;
             }
             _ => {
@@ -108,6 +113,7 @@ pub async fn negotiate<T>(
                 continue;
             }
         }
+
         reply(stream, requested, option::ACK, &[]).await?;
     }
 }

@@ -87,11 +87,13 @@ pub async fn blocks(
     let (size, context) = client::open_with_context(stream, export, selection.context()).await?;
     ask(stream, Request { kind: Kind::Flush, handle: 0, from: 0, bytes: 0 }).await?;
     while !chunk(stream).await?.is_last {}
+
     let mut blocks = Blocks::default();
     let mut from = 0;
     while from < size {
         let bytes = u32::try_from((size - from).min(ASKED_BYTES)).expect("it is at most a GiB");
         ask(stream, Request { kind: Kind::BlockStatus, handle: 0, from, bytes }).await?;
+
         let began = from;
         loop {
             let chunk = chunk(stream).await?;
@@ -107,14 +109,17 @@ pub async fn blocks(
                     from = to;
                 }
             }
+
             if chunk.is_last {
                 break;
             }
         }
+
         if from == began {
             return Err(invalid("the copy tells nothing of its blocks"));
         }
     }
+
     // Disconnect gracefully, or the replica would log an error.
     ask(stream, Request { kind: Kind::Disconnect, handle: 0, from: 0, bytes: 0 }).await?;
     Ok(blocks)
@@ -128,6 +133,7 @@ pub async fn read(
 ) -> io::Result<Bytes> {
     let length = u32::try_from(bytes).map_err(io::Error::other)?;
     ask(stream, Request { kind: Kind::Read, handle: 0, from, bytes: length }).await?;
+
     let mut assembly = Assembly::new(from, length);
     loop {
         let chunk = chunk(stream).await?;
@@ -155,11 +161,13 @@ impl Assembly {
         let (DATA | HOLE, Some((offset, data))) = (chunk.kind, chunk.data.split_first_chunk()) else {
             return Ok(());
         };
+
         let at = usize::try_from(u64::from_be_bytes(*offset).wrapping_sub(self.from)).unwrap_or(usize::MAX);
         let length = match (chunk.kind, data.first_chunk()) {
             (HOLE, Some(length)) => u32::from_be_bytes(*length) as usize,
             _ => data.len(),
         };
+
         let place = at.checked_add(length).and_then(|to| self.bytes.get_mut(at..to));
         let place = place.ok_or_else(|| invalid("the copy sends what nobody asked for"))?;
         if chunk.kind == DATA {
@@ -208,9 +216,11 @@ pub(super) async fn chunk(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<C
             error => Err(io::Error::from_raw_os_error(i32::try_from(error).unwrap_or(i32::MAX))),
         };
     }
+
     if magic != STRUCTURED_MAGIC {
         return Err(invalid("what came is no NBD reply"));
     }
+
     let flags = stream.read_u16().await?;
     let kind = stream.read_u16().await?;
     let handle = stream.read_u64().await?;
@@ -218,16 +228,19 @@ pub(super) async fn chunk(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<C
     if length > CHUNK_BYTES_MAX {
         return Err(invalid("an NBD reply is too long"));
     }
+
     let mut data = vec![0; length as usize];
     stream.read_exact(&mut data).await?;
     if kind & IS_ERROR != 0 && data.starts_with(&DAMAGED.to_be_bytes()) {
         return Err(io::Error::other(MISMATCH));
     }
+
     if kind & IS_ERROR != 0 {
         return Err(io::Error::other(format!(
             "the copy failed: {}",
             String::from_utf8_lossy(data.get(6..).unwrap_or_default())
         )));
     }
+
     Ok(Chunk { handle, is_last: flags & IS_LAST != 0, kind, data })
 }

@@ -161,6 +161,7 @@ impl Request {
         if number(0..4) != u64::from(REQUEST_MAGIC) {
             return Err(invalid("what came is no NBD request"));
         }
+
         let kind = match number(6..8) {
             0 => Kind::Read,
             1 => Kind::Write,
@@ -185,6 +186,7 @@ impl Request {
             0x530e => Kind::FreeBytes,
             other => return Err(invalid(format!("the NBD request {other} was not offered"))),
         };
+
         let bytes = u32::try_from(number(24..28)).expect("four bytes are a number of 32 bits");
         Ok(Self { kind, handle: number(8..16), from: number(16..24), bytes })
     }

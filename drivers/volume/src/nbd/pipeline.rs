@@ -61,12 +61,15 @@ impl Pipeline {
             self.calls.send(Call { request, payload, reply }).await.ok()?;
             replied.await.ok()
         };
+
         if let Ok(Some(data)) = patience::timeout(REPLY_TIMEOUT, exchange).await {
             return Ok(data);
         }
+
         let silence = format!("a request had no reply for {} s", REPLY_TIMEOUT.as_secs());
         let failure = self.failure.get_or_init(|| io::Error::new(io::ErrorKind::TimedOut, silence));
         self.task.abort();
+
         Err(match failure.kind() {
             io::ErrorKind::UnexpectedEof | io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset => {
                 io::Error::new(io::ErrorKind::ConnectionAborted, "the volume's process closed the connection")
@@ -91,6 +94,7 @@ async fn run(stream: impl Stream, mut queue: mpsc::Receiver<Call>, failure: Arc<
         ended = send(to, &mut queue, &sent) => ended,
         ended = receive(BufReader::new(from), &sent) => ended,
     };
+
     if let Err(error) = ended {
         let _ = failure.set(error);
     }
@@ -111,6 +115,7 @@ async fn send(
         to.write_all(&payload).await?;
         to.flush().await?;
     }
+
     Ok(())
 }
 
@@ -126,12 +131,14 @@ async fn receive(mut from: impl AsyncRead + Unpin, sent: &Mutex<HashMap<u64, Sen
             }
             (call.request, std::mem::take(&mut call.assembly).finish()?)
         };
+
         // For the platform's own query commands, the result follows the simple reply's header as 64-bit numbers.
         if request.kind.is_query() {
             let mut numbers = vec![0_u8; request.bytes as usize];
             from.read_exact(&mut numbers).await?;
             data = numbers.into();
         }
+
         if let Some(call) = lock(sent).remove(&chunk.handle) {
             // The caller may have been cancelled.
             let _ = call.reply.send(data);

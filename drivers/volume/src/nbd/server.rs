@@ -27,18 +27,22 @@ pub async fn greet(
     stream.write_u64(OPTION_MAGIC).await?;
     stream.write_u16(HANDSHAKE_FLAGS).await?;
     stream.flush().await?;
+
     let has_zeroes = stream.read_u32().await? & 0b10 == 0;
     loop {
         if stream.read_u64().await? != OPTION_MAGIC {
             return Err(invalid("what came is no NBD option"));
         }
+
         let asked = stream.read_u32().await?;
         let length = stream.read_u32().await?;
         if length > OPTION_BYTES_MAX {
             return Err(invalid("an NBD option is too long"));
         }
+
         let mut data = vec![0; length as usize];
         stream.read_exact(&mut data).await?;
+
         match asked {
             option::EXPORT_NAME => {
                 if data != export.as_bytes() {

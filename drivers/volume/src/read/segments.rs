@@ -23,6 +23,7 @@ impl Lineage {
         if digest == 0 {
             return 0;
         }
+
         let mut hash = Sha256::new();
         hash.update(self.volume.0.as_bytes());
         hash.update(self.base.unwrap_or_default().0);

@@ -52,6 +52,7 @@ impl SnapshotDirectory for Directory {
                 .open(path(&place, number))?;
             sync_dir(&place)
         };
+
         Box::pin(async move {
             spawn_blocking(create).await??;
             self.open(number).await
@@ -74,6 +75,7 @@ impl SnapshotDirectory for Directory {
         if let Some(failure) = failure {
             tracing::warn!(%failure, "the replica has discarded its snapshots");
         }
+
         // If this fails, the file is removed when the replica's next process starts.
         let removed = spawn_blocking(move || {
             let _ = fs::File::options().write(true).truncate(true).open(&path);

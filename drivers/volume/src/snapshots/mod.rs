@@ -82,12 +82,14 @@ pub struct Destination {
 pub(crate) fn held(mut snapshots: Vec<SnapshotInfo>) -> Vec<HeldSnapshot> {
     snapshots.sort_by_key(|snapshot| (snapshot.spec.id, !snapshot.is_complete));
     snapshots.dedup_by_key(|snapshot| snapshot.spec.id);
+
     let describe = |snapshot: SnapshotInfo| {
         let state = match (snapshot.is_complete, snapshot.is_damaged) {
             (false, _) => SnapshotState::Receiving,
             (true, true) => SnapshotState::Damaged,
             (true, false) => SnapshotState::Complete,
         };
+
         HeldSnapshot {
             id: snapshot.spec.id,
             state,
@@ -95,6 +97,7 @@ pub(crate) fn held(mut snapshots: Vec<SnapshotInfo>) -> Vec<HeldSnapshot> {
             saved_bytes: snapshot.saved_bytes,
         }
     };
+
     snapshots.into_iter().map(describe).collect()
 }
 

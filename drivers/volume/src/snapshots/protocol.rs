@@ -50,10 +50,12 @@ impl Call {
         };
         stream.write_all(request.as_bytes()).await?;
         stream.flush().await?;
+
         // Read unbuffered, because NBD data may follow.
         let mut reader = BufReader::with_capacity(1, stream.take(ANSWER_BYTES_MAX));
         let mut line = String::new();
         patience::timeout(REPLY_TIMEOUT, reader.read_line(&mut line)).await??;
+
         match line.split_once([' ', '\n']) {
             Some(("done", _)) => Ok(()),
             Some(("unsupported" | "ok" | "no", _)) => Err(unsupported()),
@@ -68,11 +70,13 @@ impl Call {
             Self::Take(volume, tag) => take(paths, volume, tag).await.map(|()| None),
             Self::Read(volume) => connect(paths, volume).await.map(Some),
         };
+
         let line = match &result {
             Ok(_) => "done\n".to_owned(),
             Err(error) if error.kind() == io::ErrorKind::Unsupported => "unsupported\n".to_owned(),
             Err(error) => format!("failed {}\n", error.to_string().replace('\n', " ")),
         };
+
         stream.write_all(line.as_bytes()).await?;
         stream.flush().await?;
         if let Ok(Some(replica)) = result { pass(stream, replica).await } else { Ok(()) }

@@ -50,6 +50,7 @@ async fn differences(source: &FrozenVolume, first: u64, present: &[u64]) -> io::
         if wanted == *present && wanted != UNKNOWN_DIGEST {
             continue;
         }
+
         let is_zero = wanted == 0;
         match runs.last_mut() {
             Some(run)
@@ -62,6 +63,7 @@ async fn differences(source: &FrozenVolume, first: u64, present: &[u64]) -> io::
             _ => runs.push(Run { chunks: chunk..chunk + 1, is_zero }),
         }
     }
+
     Ok(runs)
 }
 
@@ -76,6 +78,7 @@ pub(crate) async fn receive(
     let store = replica.store();
     let size_bytes = source.size_bytes();
     may_continue()?;
+
     let snapshot = replica.begin_receive(SnapshotSpec { id: tag.id, index: tag.index, size_bytes }).await?;
     for batch in batches(size_bytes) {
         let present = snapshot.chunk_digests(store, batch.clone()).await?;
@@ -87,6 +90,7 @@ pub(crate) async fn receive(
             results.into_iter().collect::<io::Result<()>>()?;
         }
     }
+
     replica.finish_receive(&snapshot).await
 }
 
@@ -112,6 +116,7 @@ pub(crate) async fn write_snapshot(paths: &Paths, to: Destination, source: &Froz
     if segments.iter().map(|segment| segment.length).sum::<u64>() > to.free_bytes {
         ensure_fits(data_bytes(source, &segments).await?, to.free_bytes)?;
     }
+
     let mut end = 0;
     for Segment { offset, length, .. } in segments {
         let data = source.read(offset, length).await?;
@@ -123,9 +128,11 @@ pub(crate) async fn write_snapshot(paths: &Paths, to: Destination, source: &Froz
         }
         end = offset + length;
     }
+
     if !to.is_blank {
         writer.zero(end..writer.size_bytes()).await?;
     }
+
     writer.flush().await
 }
 
@@ -137,20 +144,24 @@ async fn data_bytes(source: &FrozenVolume, segments: &[Segment]) -> io::Result<u
         let digests = source.digests(Kind::SnapshotChunks, first, count).await?;
         chunks += digests.iter().filter(|digest| **digest != 0).count() as u64;
     }
+
     Ok(chunks * CHUNK_BYTES)
 }
 
 pub(crate) async fn write_file(paths: &Paths, to: Destination, mut raw: tokio::fs::File) -> io::Result<()> {
     const PIECE_BYTES: u64 = RUN_CHUNKS_MAX * CHUNK_BYTES;
+
     let file = raw.metadata().await?;
     let length = file.len();
     ensure_fits(length.min(file.blocks() * 512), to.free_bytes)?;
+
     let mut writer = open_for(paths, to.volume, to.head, length).await?;
     for offset in (0..length).step_by(PIECE_BYTES as usize) {
         let mut data = vec![0_u8; PIECE_BYTES.min(length - offset) as usize];
         raw.read_exact(&mut data).await?;
         writer.overwrite(offset, &Bytes::from(data)).await?;
     }
+
     writer.zero(length..writer.size_bytes()).await?;
     writer.flush().await
 }
@@ -166,6 +177,7 @@ pub(crate) async fn plan_revert(
     let size_bytes = writer.size_bytes();
     writer.flush().await?;
     ensure_current(paths, revert).await?;
+
     let mut runs = Vec::new();
     for batch in batches(size_bytes) {
         let present =
@@ -173,6 +185,7 @@ pub(crate) async fn plan_revert(
         runs.extend(differences(source, batch.start, &present).await?);
         progress(0);
     }
+
     ensure_space(source, &runs).await?;
     Ok((writer, runs))
 }
@@ -193,6 +206,7 @@ pub(crate) async fn revert(
         written += data.len() as u64;
         progress(size_bytes.min(run.chunks.end * CHUNK_BYTES));
     }
+
     writer.flush().await?;
     ensure_current(paths, revert).await.map(|()| written)
 }
@@ -220,6 +234,7 @@ fn ensure_fits(needed: u64, free: u64) -> io::Result<()> {
     if needed <= free {
         return Ok(());
     }
+
     let needed = needed.div_ceil(1 << 20);
     let free = free >> 20;
     let why = format!(

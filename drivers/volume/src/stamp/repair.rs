@@ -39,6 +39,7 @@ impl ReplicaFiles {
         {
             return Ok(());
         }
+
         let Some(file) = found(fs::metadata(&disk))? else { return Ok(()) };
         let opened =
             read::<Opened>(&self.running.join("opened"))?.filter(|opened| opened.inode == file.ino());
@@ -46,9 +47,11 @@ impl ReplicaFiles {
             && opened
                 .as_ref()
                 .is_some_and(|opened| matches!(opened.proof.trust, Trust::Running | Trust::Restarted));
+
         let mark =
             opened.map_or(required.unwrap_or_default().max(Mark::UNMARKED), |opened| opened.proof.mark);
         tracing::warn!(path = %path.display(), "a replica's stamp is damaged, and is rebuilt");
+
         // Write a new file, because overwriting part of an unreadable block fails.
         let doubtful = Stamp { is_doubtful: true, ..Stamp::of(&disk, mark)? };
         scp_host::file::replace(&path, &doubtful.encode()?)?;
@@ -87,17 +90,20 @@ impl ReplicaFiles {
             return Ok(());
         };
         let Some(stamp) = read_stamp(&self.stamp_path())? else { return Ok(()) };
+
         if !self.has_damaged_header() {
             if Header::verify(&file).is_ok_and(|header| header.has_overwritten_table(&file)) {
                 overwrite(&self.stamp_path(), &Stamp { is_doubtful: true, ..stamp })?;
             }
             return Ok(());
         }
+
         let is_complete = file.metadata()?.len() >= stamp.length;
         if !is_complete {
             return Ok(());
         }
         let Some((remains, generation)) = Remains::of(&file).zip(stamp.generation) else { return Ok(()) };
+
         let key = match stamp.key {
             Some(key) => Some(key),
             None => cipher()?.map_or(Some(0), |cipher| {
@@ -107,10 +113,12 @@ impl ReplicaFiles {
             }),
         };
         let Some(key) = key else { return Ok(()) };
+
         let image =
             [native::UNPACKED, BASE].into_iter().find_map(|name| fs::metadata(self.dir.join(name)).ok());
         let image_bytes = stamp.image_bytes.or(image.map(|image| image.len())).or(self.base_length()?);
         tracing::warn!(path = %path.display(), "a replica's header is damaged, and is rebuilt");
+
         // Without its old header, the file could be outdated. Flag it as doubtful, so that any intact replica is preferred.
         overwrite(&self.stamp_path(), &Stamp { is_doubtful: true, ..stamp })?;
         remains.write_header(image_bytes.unwrap_or(0), key, generation + GENERATION_LEAD)

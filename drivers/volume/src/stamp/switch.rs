@@ -50,6 +50,7 @@ impl ReplicaFiles {
                 ignore_missing(fs::remove_file(old))?;
             }
         }
+
         // Remove `stamp.next` durably. If it reappeared after a crash, it would set the stored flush number
         // back, or match a later file with the same inode.
         if found(fs::remove_file(place.join(NEXT)))?.is_some() {
@@ -58,6 +59,7 @@ impl ReplicaFiles {
         if let Ok(header) = header_of(&place.join(UNFINISHED)) {
             ignore_missing(fs::remove_file(snapshots::files::path(&place, header.snapshot_file)))?;
         }
+
         ignore_missing(fs::remove_file(place.join(UNFINISHED)))
     }
 }

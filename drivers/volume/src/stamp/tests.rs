@@ -34,11 +34,13 @@ impl Server {
             files,
             dir,
         };
+
         server.shell("mkdir run");
         assert_eq!(
             server.start(Some(Mark::EMPTY)).await,
             Ok(Proof { mark: Mark::EMPTY, trust: Trust::Restarted })
         );
+
         server.qemu_io("write -P 1 0 1M");
         server.files.store(mark(1)).expect("a mark");
         server.shell("cp -a data backup");
@@ -69,6 +71,7 @@ impl Server {
             storage: Default::default(),
         };
         self.copies.ensure(&order).await.expect("no I/O error");
+
         let fact = self.copies.facts(VOLUME, &[].into()).expect("facts")[0];
         assert_eq!(fact.is_running, fact.defect.is_none());
         fact.defect.map_or_else(|| Ok(self.files.proof().expect("a proof")), Err)
@@ -116,17 +119,21 @@ async fn a_damaged_replica_is_not_served_in_sync_and_starts_empty_once_stale() {
 async fn a_restored_replica_is_recognized_until_an_administrator_accepts_it() {
     let server = Server::new().await;
     assert_eq!(server.start(Some(mark(2))).await, Ok(Proof { mark: mark(2), trust: Trust::Restarted }));
+
     // Restore while the daemon runs, as when only scpd is stopped for the restore.
     server.shell("rm -r data; cp -a backup data");
     assert_eq!(server.start(Some(mark(1))).await, Ok(Proof { mark: mark(1), trust: Trust::Modified }));
+
     server.stop().await;
     assert_eq!(server.start(Some(mark(2))).await, Err(Defect::Outdated));
     assert_eq!(
         server.start_with(Some(mark(2)), Some(9)).await,
         Ok(Proof { mark: mark(1), trust: Trust::Accepted })
     );
+
     server.files.store(mark(3)).expect("a mark");
     assert_eq!(server.files.proof().expect("a proof"), Proof { mark: mark(3), trust: Trust::Running });
+
     server.stop().await;
     // The acceptance does not cover later damage.
     server.shell("rm -r data; cp -a backup data");
@@ -155,10 +162,12 @@ async fn a_file_that_was_changed_in_place_under_its_daemon_is_not_served_again()
         server.files.store(mark(3)).expect("readers are no damage");
         server.shell(damage);
         assert!(server.files.store(mark(4)).is_err(), "{damage}");
+
         // The defect is still reported after the daemon has stopped, as it would be after a power cut.
         server.stop().await;
         assert_eq!(server.start(Some(mark(3))).await, Err(Defect::Overwritten), "{damage}");
         assert_eq!(server.start_with(Some(mark(3)), Some(9)).await.map(|it| it.trust), Ok(Trust::Accepted));
+
         server.files.store(mark(5)).expect("a mark");
         server.stop().await;
         assert_eq!(server.start(Some(mark(5))).await.map(|it| it.mark), Ok(mark(5)));

@@ -125,10 +125,12 @@ async fn a_replica_starts_as_its_image_and_a_repeated_order_changes_nothing(serv
 async fn only_the_newest_head_is_served(server: &Server) {
     server.ensure(order(3, 5)).await.expect("a replica");
     assert!(server.as_head(5, "write -P 1 0 4k"));
+
     server.ensure(order(3, 6)).await.expect("the next head");
     assert!(!server.as_head(5, "write -P 2 0 4k"));
     assert!(is_fenced(server.ensure(order(3, 5)).await));
     assert!(server.store().reset(VOLUME, head(5)).await.is_err());
+
     server.store().reset(VOLUME, head(6)).await.expect("the head connects again");
     assert!(server.as_head(6, "read -P 1 0 4k"));
 }
@@ -175,6 +177,7 @@ async fn a_truncated_image_is_never_read(server: &Server) {
         .open(&image)
         .and_then(|file| file.set_len(4096))
         .expect("it is truncated");
+
     // With a truncated image, the replica is not served, whether it is in sync or stale. A stale one is
     // discarded, and cannot be recreated until the image is fetched again.
     for required in [idle.required, None] {
@@ -191,8 +194,10 @@ async fn trimmed_blocks_are_resynced_only_where_the_other_replica_has_data(serve
         let socket = server.paths.copy_socket(VOLUME);
         Allocation::read(|| UnixStream::connect(&socket), &export_of(Epoch(5))).await.expect("an allocation")
     };
+
     server.ensure(order(3, 5)).await.expect("a replica");
     assert!(server.as_head(5, "write -P 1 6M 1M"));
+
     let stale = allocation().await;
     assert!(server.as_head(5, "write -z -u 0 8M") && server.as_head(5, "write -P 2 3M 1M"));
     let mut differences = allocation().await.differences(&stale);
@@ -204,8 +209,10 @@ async fn trimmed_blocks_are_resynced_only_where_the_other_replica_has_data(serve
 async fn check(format: ReplicaFormat, law: impl AsyncFnOnce(&Server)) {
     let server = Server::new(format);
     law(&server).await;
+
     let facts = server.store().facts(VOLUME, &BTreeSet::new()).expect("facts");
     assert!(facts.iter().all(|fact| fact.is_running != fact.defect.is_some()), "{facts:?}");
+
     for _ in 0..2 {
         server.store().remove(VOLUME, Epoch(9)).await.expect("a removal can be repeated");
     }

@@ -32,6 +32,7 @@ pub fn nodes(dir: &Path, program: &Path) -> Result<[Node; 2], Box<dyn Error>> {
         let (name, address) = (format!("n{number}"), IpAddr::from([127, 0, 0, number]));
         let dir = dir.join(&name);
         fs::create_dir(&dir)?;
+
         let directory = IdentityDirectory::open(dir.join("identity"))?;
         let key = directory.load_or_create_key()?;
         let subject = Subject { public_key: key.public_key(), name: name.parse()?, addresses: vec![address] };
@@ -40,6 +41,7 @@ pub fn nodes(dir: &Path, program: &Path) -> Result<[Node; 2], Box<dyn Error>> {
             &authority.issue(&subject, now)?,
             authority.certificate_pem(),
         )?)?;
+
         let config = Config {
             paths: Paths { data: dir.join("volumes"), run: dir.join("run") },
             bases: dir.join("bases"),
@@ -51,6 +53,7 @@ pub fn nodes(dir: &Path, program: &Path) -> Result<[Node; 2], Box<dyn Error>> {
         };
         Ok(Node { driver: Volumes::new(config.clone()), config })
     };
+
     Ok([node(1)?, node(2)?])
 }
 

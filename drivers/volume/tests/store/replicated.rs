@@ -56,6 +56,7 @@ impl Mirror {
                 HeadReplica { epoch: EPOCH, address: config.gate.ip(), is_in_sync: true, is_away: false },
             )
         });
+
         let head = EnsureHead {
             volume: VOLUME,
             epoch: EPOCH,
@@ -67,6 +68,7 @@ impl Mirror {
             damaged: Default::default(),
             limits: IoLimits::default(),
         };
+
         let mut mirror = Self { nodes, head, _home: home };
         for node in 0..2 {
             mirror.order_replica(node, StorageOrder { format, ..StorageOrder::default() }).await;
@@ -158,6 +160,7 @@ impl Mirror {
     async fn write_and_cut_power(&self) {
         self.hosted().await;
         assert!(self.guest(&["write -P 1 0 1M"]));
+
         for node in 0..2 {
             let file = fs::File::open(self.path(node)).expect("a replica");
             let at = scp_store::Header::read(&file).expect("a header").entries_offset(0);
@@ -165,9 +168,11 @@ impl Mirror {
                 |mut entry: [u8; 8]| file.read_exact_at(&mut entry, at).is_ok() && entry != [0; 8];
             eventually(async || is_stored([0; 8])).await;
         }
+
         for Node { config, .. } in &self.nodes {
             process::kill(&config.paths.copy_pid(VOLUME)).await.expect("it ends");
         }
+
         // A restart empties /run.
         fs::remove_file(self.nodes[0].config.paths.head_socket(VOLUME)).expect("the head had a socket");
     }
@@ -182,10 +187,13 @@ impl Mirror {
                 self.order_replica(node, StorageOrder::default()).await;
             }
         }
+
         self.order_head(|_| ()).await;
         eventually(async || self.sync().await.lost.len() == 1).await;
+
         let stale = usize::from(self.sync().await.lost.contains(&self.nodes[1].config.me));
         assert!(up.contains(&1) || self.has_recorded_witnesses(), "a second crash would lose the witness");
+
         self.set_in_sync(stale, false).await;
         eventually(async || self.nodes[0].config.paths.guest_socket(VOLUME).exists()).await;
         stale
@@ -260,18 +268,23 @@ async fn a_flipped_bit_never_reaches_the_guest_and_is_repaired_from_the_other_re
 async fn only_blocks_that_no_replica_can_have_intact_are_zeroed() {
     let mut mirror = Mirror::new(ReplicaFormat::Encrypted).await;
     mirror.hosted().await;
+
     let driver = mirror.nodes[0].driver.clone();
     assert!(mirror.guest(&["write -P 1 0 1M"]));
+
     for (node, offset) in [(0, 0), (1, 4096), (0, 8192), (1, 8192)] {
         mirror.flip(node, offset);
     }
     assert_eq!(mirror.check(1).await, [2, 2]);
+
     // A third replica, which is unreachable.
     let absent =
         HeadReplica { is_in_sync: false, is_away: true, ..mirror.head.replicas[&mirror.nodes[1].config.me] };
     mirror.order_head(|head| head.replicas.extend([(NodeId(u64::MAX), absent)])).await;
+
     let error = driver.zero_damaged_blocks(VOLUME).await.expect_err("it may have the block");
     assert!(error.to_string().contains("not in sync") && !mirror.guest(&["read 8k 4k"]), "{error}");
+
     mirror.order_head(|head| head.replicas.retain(|_, replica| replica.is_in_sync)).await;
     assert_eq!(driver.zero_damaged_blocks(VOLUME).await.expect("it is zeroed"), [8192]);
     assert!(mirror.guest(&["read -P 1 0 4k", "read -P 1 4k 4k", "read -P 0 8k 4k", "read -P 1 12k 4k"]));
@@ -283,16 +296,19 @@ async fn a_resync_from_a_damaged_replica_keeps_intact_blocks_and_never_revives_o
     let mut mirror = Mirror::new(ReplicaFormat::Plain).await;
     mirror.hosted().await;
     assert!(mirror.guest(&["write -P 1 0 1M"]));
+
     let other = mirror.nodes[1].config.me;
     let mut replica = None;
     mirror.order_head(|head| replica = head.replicas.remove(&other)).await;
     // The second replica misses these writes. All four blocks are in one unit of a resync.
     assert!(mirror.guest(&["write -P 2 4k 8k"]));
+
     mirror.flip(0, 0);
     mirror.flip(0, 4096);
     // A write to a part of a damaged block leaves it without a checksum.
     mirror.flip(0, 14_000);
     assert!(mirror.guest(&["write -P 3 12k 512"]));
+
     let replica = HeadReplica { is_in_sync: false, ..replica.expect("it had one") };
     mirror.order_head(|head| head.replicas.extend([(other, replica)])).await;
     eventually(async || mirror.sync().await.level.contains(&other)).await;
@@ -300,8 +316,10 @@ async fn a_resync_from_a_damaged_replica_keeps_intact_blocks_and_never_revives_o
     assert!(mirror.guest(&["read -P 1 0 4k", "read -P 2 8k 4k"]) && !mirror.guest(&["read 4k 4k"]));
     assert!(!mirror.guest(&["read 12k 4k"]));
     assert_eq!(mirror.check(1).await, [3, 2]);
+
     mirror.repair().await;
     eventually(async || mirror.file(0).await.storage.damaged_blocks == 2).await;
+
     let zeroed = mirror.nodes[0].driver.zero_damaged_blocks(VOLUME).await;
     assert_eq!(zeroed.expect("both replicas are in sync"), [4096, 12_288]);
 }
@@ -310,9 +328,11 @@ async fn a_resync_from_a_damaged_replica_keeps_intact_blocks_and_never_revives_o
 async fn damage_in_what_was_dirty_at_a_power_cut_is_replaced_and_not_resynced() {
     let mut mirror = Mirror::new(ReplicaFormat::Encrypted).await;
     mirror.write_and_cut_power().await;
+
     for (node, offset) in [(0, 100), (1, 5000), (0, 700_000), (1, 800_000)] {
         mirror.flip(node, offset);
     }
+
     let stale = mirror.open_after_crash(&[0, 1]).await;
     assert!(mirror.guest(&["write -P 1 1k 512", "read -P 1 0 8k"]));
     mirror.reads_after_resync(stale, &["read -P 1 0 1M"]).await;
@@ -324,9 +344,11 @@ async fn a_replica_that_returns_late_from_a_power_cut_corrects_damage_and_undoes
     mirror.write_and_cut_power().await;
     [100, 5000, 9000].into_iter().for_each(|offset| mirror.flip(0, offset));
     assert_eq!(mirror.open_after_crash(&[0]).await, 1);
+
     // The guest reads the flipped bit in the third block while the intact replica is down. Once read, that value must not change.
     let seen = "read -P 0 -s 808 -l 1 8k 4k";
     assert!(mirror.guest(&["write -P 2 4k 4k", "write -P 3 12k 4k", seen]));
+
     mirror.order_replica(1, StorageOrder::default()).await;
     let reads = ["read -P 1 0 4k", "read -P 2 4k 4k", seen, "read -P 3 12k 4k", "read -P 1 16k 1008k"];
     mirror.reads_after_resync(1, &reads).await;
@@ -337,9 +359,11 @@ async fn a_snapshot_waits_for_the_repair_of_a_damaged_block() {
     let mut mirror = Mirror::new(ReplicaFormat::Encrypted).await;
     mirror.hosted().await;
     assert!(mirror.guest(&["write -P 1 0 1M"]));
+
     mirror.flip(0, 5000);
     let (driver, config) = (mirror.nodes[0].driver.clone(), mirror.nodes[0].config.clone());
     let (_, contents) = driver.read(VOLUME, (config.me, config.gate.ip())).await.expect("a snapshot");
+
     let repair = async {
         eventually(async || mirror.file(0).await.storage.damaged_blocks == 1).await;
         assert!(mirror.guest(&["write -P 2 512k 4k"]));
@@ -353,6 +377,7 @@ async fn a_snapshot_waits_for_the_repair_of_a_damaged_block() {
 async fn replicas_are_converted_and_encrypted_while_the_guest_writes() {
     let mut mirror = Mirror::new(ReplicaFormat::Qcow2).await;
     assert!(mirror.guest(&["write -P 77 0 3M", "write -z -u 1M 1M"]));
+
     let (own, socket) = (mirror.nodes[0].config.me, mirror.nodes[0].config.paths.head_socket(VOLUME));
     // Collect reports on another thread, so that none is missed while the guest blocks this one.
     let reports = tokio::task::spawn_blocking(move || {
@@ -362,6 +387,7 @@ async fn replicas_are_converted_and_encrypted_while_the_guest_writes() {
         drop(runtime.block_on(follow));
         was_lost
     });
+
     let mut reads = vec!["read -P 77 0 1M".to_owned(), "read -P 0 1M 1M".into(), "read -P 77 2M 1M".into()];
     let has_plaintext = |path: PathBuf| {
         let (file, mut bytes) = (fs::File::open(path).expect("a replica"), [0; 64]);
@@ -369,6 +395,7 @@ async fn replicas_are_converted_and_encrypted_while_the_guest_writes() {
             .expect("data");
         bytes == [77; 64]
     };
+
     for (node, format) in
         [(0, ReplicaFormat::Plain), (1, ReplicaFormat::Encrypted), (0, ReplicaFormat::Encrypted)]
     {
@@ -376,21 +403,26 @@ async fn replicas_are_converted_and_encrypted_while_the_guest_writes() {
         loop {
             // Yield so that the conversion's task can start, because the guest's commands block this thread.
             tokio::task::yield_now().await;
+
             let file = mirror.file(node).await;
             if file.storage.format == Some(format) && !file.is_converting {
                 break;
             }
+
             assert!(reads.len() < 5000, "the conversion does not end");
             let place = format!("-P {} {} 512", 1 + reads.len() % 250, (4 << 20) + reads.len() * 7680);
             assert!(mirror.guest(&[format!("write {place}")]));
             reads.push(format!("read {place}"));
         }
+
         assert_eq!(has_plaintext(mirror.path(node)), format == ReplicaFormat::Plain);
         assert!(!mirror.path(node).with_extension("qcow2").exists());
     }
+
     assert!(mirror.guest(&reads));
     mirror.order_head(|head| head.replicas.retain(|node, _| *node != own)).await;
     assert!(mirror.guest(&reads), "the second replica has everything too");
+
     drop(mirror);
     assert!(!reports.await.expect("the head has ended"), "a replica in conversion stays in sync");
 }
@@ -441,15 +473,18 @@ async fn a_head_continues_when_the_replica_in_its_process_fails_or_is_removed() 
         let paths = mirror.nodes[0].config.paths.clone();
         mirror.hosted().await;
         assert!(mirror.guest(&["write -P 1 0 1M"]));
+
         if fails {
             fs::remove_file(mirror.path(0)).expect("the file is deleted");
         } else {
             let remove = Op::RemoveUnit { unit: Unit::Replica(VOLUME), epoch: EPOCH };
             mirror.nodes[0].driver.carry_out(&remove).await.expect("the replica is removed");
         }
+
         eventually(async || process::find(&paths.copy_pid(VOLUME)).is_none()).await;
         mirror.set_in_sync(0, false).await;
         assert!(mirror.guest(&["read -P 1 0 1M", "write -P 2 0 4k"]));
+
         mirror
             .order_replica(0, StorageOrder { format: ReplicaFormat::Plain, ..StorageOrder::default() })
             .await;

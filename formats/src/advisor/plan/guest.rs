@@ -51,6 +51,7 @@ fn packages(analysis: &Analysis) -> Vec<&str> {
         Some(Runtime::Ruby) => "ruby-bundler ruby-dev puma build-essential",
         Some(Runtime::Oci) | None => "",
     };
+
     let has_postgis =
         analysis.database.as_ref().is_some_and(|database| database.extensions.contains("postgis"));
     let database = match local_engine(analysis) {
@@ -59,6 +60,7 @@ fn packages(analysis: &Analysis) -> Vec<&str> {
         Some(Engine::Postgres) => "postgresql unzip",
         None => "",
     };
+
     let own = ["cron qemu-guest-agent zstd", language, database].into_iter().flat_map(str::split_whitespace);
     own.chain(analysis.packages.iter().map(String::as_str)).collect()
 }
@@ -108,6 +110,7 @@ fn as_application(command: &str) -> String {
 fn server(analysis: &Analysis) -> (String, Vec<(&'static str, String)>) {
     let settings = &analysis.settings;
     let variables = "[Service]\nEnvironmentFile=/etc/app.env\n".to_owned();
+
     let mut script = match runtime(analysis) {
         Some(Runtime::Php) => {
             as_application("[ ! -e composer.json ] || [ -e vendor ] || composer install --no-dev")
@@ -121,6 +124,7 @@ fn server(analysis: &Analysis) -> (String, Vec<(&'static str, String)>) {
         }
         _ => String::new(),
     };
+
     script.extend(
         [&settings.build, &settings.release]
             .into_iter()
@@ -128,6 +132,7 @@ fn server(analysis: &Analysis) -> (String, Vec<(&'static str, String)>) {
             .filter(|command| !command.is_empty())
             .map(|command| as_application(command)),
     );
+
     let service = |command: &str| {
         let command = serde_json::Value::from(command.replace('%', "%%").replace('$', "$$"));
         format!(
@@ -135,6 +140,7 @@ fn server(analysis: &Analysis) -> (String, Vec<(&'static str, String)>) {
              Restart=always\nRestartSec=5\n[Install]\nWantedBy=multi-user.target\n"
         )
     };
+
     let start = "systemctl daemon-reload\nsystemctl enable app\nsystemctl restart app\n";
     let files = match (runtime(analysis), settings.command.as_deref().filter(|command| !command.is_empty())) {
         (Some(Runtime::Php | Runtime::Static), _) => {
@@ -165,6 +171,7 @@ fn server(analysis: &Analysis) -> (String, Vec<(&'static str, String)>) {
             Vec::new()
         }
     };
+
     (script, files)
 }
 
@@ -177,6 +184,7 @@ fn apache(analysis: &Analysis) -> String {
     let alias =
         prefix.map(|prefix| format!("    Alias \"{}\" \"{root}\"\n", text(prefix))).unwrap_or_default();
     let private = name_pattern();
+
     format!(
         "<VirtualHost *:80>\n    DocumentRoot \"{root}\"\n{alias}    SetEnvIf X-Forwarded-Proto https HTTPS=on\n    \
          <Directory \"{root}\">\n        Options FollowSymLinks\n        AllowOverride All\n        Require all granted\n    \
@@ -195,6 +203,7 @@ pub(super) fn cloud_init(analysis: &Analysis) -> String {
         files.push(("/usr/local/sbin/load-database", local_database::program(&analysis.name, engine)));
         load = format!("load-database \"${{2:-}}\"\ncp {LOGIN_FILE} \"$incoming/database.env\"\n");
     }
+
     let mut install = format!("{INSTALL_HEAD}{missing}{UNPACK}{start}{load}{INSTALL}{script}");
     if let Some(jobs) = settings.cron.as_ref().filter(|jobs| !jobs.is_empty()) {
         let line = |job: &crate::CronJob| {
@@ -206,20 +215,24 @@ pub(super) fn cloud_init(analysis: &Analysis) -> String {
                 as_application(&job.command).replace('%', "\\%")
             )
         };
+
         let head = "# run-application runs each job as www-data. Remove it from a job that needs root.\n";
         files.push(("/etc/app.cron", head.to_owned() + &jobs.iter().map(line).collect::<String>()));
         install += "# Only the first VM runs the jobs.\nif [[ $1 == *-1 ]]; then install -m 644 /etc/app.cron /etc/cron.d/app; fi\n";
     }
+
     let run = format!(
         "#!/bin/bash\nset -a\n. /etc/app.env\nHOME={HOME} PORT=8080 PATH={HOME}/.venv/bin:/usr/local/bin:/usr/bin:/bin\n\
          cd {HOME}\nexec setpriv --reuid www-data --regid www-data --init-groups sh -c \"$1\"\n"
     );
+
     let variables = settings.env.iter().map(|(name, value)| format!("{name}={}\n", quoted(value)));
     files.extend([
         ("/etc/app-settings.env", variables.collect()),
         ("/usr/local/sbin/run-application", run),
         ("/usr/local/sbin/install-application", install + "sync\n"),
     ]);
+
     cloud_config(analysis, files)
 }
 
@@ -233,17 +246,20 @@ fn cloud_config(analysis: &Analysis, files: Vec<(&str, String)>) -> String {
                 .chain(['\n']),
         );
     }
+
     // Write the values as JSON, which is valid YAML and takes care of quoting.
     yaml += &format!(
         "package_update: true\npackages: {}\nwrite_files:\n",
         serde_json::Value::from(packages(analysis))
     );
+
     for (path, content) in files {
         let mode = match path {
             _ if path.contains("/sbin/") => "0755",
             "/etc/app-settings.env" => "0600",
             _ => "0644",
         };
+
         yaml += &format!("  - path: {path}\n    permissions: \"{mode}\"\n    content: |\n");
         yaml.extend(
             content
@@ -252,5 +268,6 @@ fn cloud_config(analysis: &Analysis, files: Vec<(&str, String)>) -> String {
                 .map(|line| format!("      {line}\n")),
         );
     }
+
     yaml
 }

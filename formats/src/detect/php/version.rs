@@ -88,6 +88,7 @@ impl Evidence {
         self.files += 1;
         self.files_for_8 += usize::from(KNOWS_8.is_match(text));
         self.has_newer_driver |= NEWER_DRIVER.is_match(text);
+
         // Look for a suspect pattern first, because separating code from comments is more expensive.
         let repeats_name = || {
             let classes: Vec<String> =
@@ -98,6 +99,7 @@ impl Evidence {
             };
             !classes.is_empty() && FUNCTION.find_iter(text).any(|function| names(function.as_str()))
         };
+
         if REMOVED.is_match(text) || SYNTAX.is_match(text) || (!NAMESPACE.is_match(text) && repeats_name()) {
             let source = Source::new(file, Syntax::Php, text.to_owned());
             self.add_constructors(&source);
@@ -116,6 +118,7 @@ impl Evidence {
         if NAMESPACE.is_match(&source.code) {
             return;
         }
+
         for class in CLASS.captures_iter(&source.code) {
             let body = source.rest_of_block(class.get_match().end());
             let methods: Vec<_> = FUNCTION.captures_iter(&source.code[body.clone()]).collect();
@@ -162,6 +165,7 @@ impl Evidence {
             (8, "an offset in braces, as in $text{0}, is a syntax error in PHP 8"),
             (8, "PHP 8 refuses __autoload()"),
         ];
+
         for (group, (removed_in, description)) in (1..).zip(kinds) {
             if let Some(found) = SYNTAX.captures_iter(&source.code).find_map(|found| found.get(group)) {
                 self.push(source, found.start(), removed_in, description.to_owned());
@@ -173,6 +177,7 @@ impl Evidence {
         if self.constructs.iter().any(|construct| !construct.function.is_empty()) {
             self.add_polyfills(index);
         }
+
         // Ignore calls to an old database driver if the code also supports a newer one: it uses whichever
         // exists.
         let is_old_driver = |construct: &Construct| {
@@ -182,12 +187,14 @@ impl Evidence {
             !(self.defined.contains(&construct.function)
                 || (self.has_newer_driver && is_old_driver(construct)))
         });
+
         let files_with = |version: u8| {
             let constructs = self.constructs.iter().filter(|construct| construct.removed_in == version);
             constructs.map(|construct| &construct.file).collect::<BTreeSet<_>>().len()
         };
         let is_for_5 = files_with(7) * FILES_FOR_EACH_LEFTOVER > self.files
             || self.constructs.iter().any(|construct| construct.function.starts_with("mysql_"));
+
         let names_8 = constraint
             .is_some_and(|constraint| !constraint::admits(constraint, OLD) || MAJOR_8.is_match(constraint));
         let need = match constraint {
@@ -203,6 +210,7 @@ impl Evidence {
             _ if files_with(8) > self.files_for_8 => Need::Php74,
             _ => Need::Current,
         };
+
         Versions { need, constraint: constraint.map(str::to_owned), constructs: self.constructs }
     }
 
@@ -212,6 +220,7 @@ impl Evidence {
             path::extension(file) == "php"
                 && ["polyfill", "shim", "compat"].iter().any(|word| file.contains(word))
         };
+
         for file in index.below("vendor").filter(is_polyfill) {
             let source = Source::read(index, file, Syntax::Php);
             let calls =
@@ -233,6 +242,7 @@ fn is_guarded(source: &Source<'_>, offset: usize, function: &str) -> bool {
         string.split('_').next() == Some(extension)
             && ["function_exists", "is_callable", "extension_loaded"].iter().any(|name| test.contains(name))
     };
+
     source.is_fallback(offset)
         || source.strings_from(0).any(tests)
         || VERSION_TEST.is_match(before(&source.code, offset, GUARD_BYTES))

@@ -63,20 +63,24 @@ pub(super) fn inspect(
         read(index, base, &file, 0, &mut settings);
     }
     command(index, base, &settings, found);
+
     let manage_command = |task: &str| format!("python {} {task} --noinput", quoted(manage));
     found.settings.release = Some(manage_command("migrate"));
     found.note(Topic::Release, manage, "each release runs `migrate` first");
+
     // Run `collectstatic` only if `STATIC_ROOT` is set, because it fails otherwise.
     if let Some(root) = settings.get("STATIC_ROOT") {
         found.settings.build = Some(manage_command("collectstatic"));
         found.note_at(Topic::Build, &root.file, root.line, "the build runs `collectstatic`");
     }
     serve(&settings, "STATIC", found);
+
     match media_view(index, &settings) {
         Some(file) => found.note(Topic::Static, file, "its own view answers for the files of MEDIA_ROOT"),
         None => serve(&settings, "MEDIA", found),
     }
     warn(index, &settings, found);
+
     let media = settings.get("MEDIA_ROOT")?;
     let file = media.file.clone();
     let evidence = "it is Django's MEDIA_ROOT".to_owned();
@@ -104,6 +108,7 @@ fn read(index: &Index<'_>, base: &str, file: &str, depth: usize, settings: &mut 
             }
         }
     }
+
     for (line, assignment) in
         (1..).zip(text.lines()).filter_map(|(line, text)| Some((line, ASSIGNMENT.captures(text)?)))
     {
@@ -121,10 +126,12 @@ fn evaluate(expression: &str, file: &str, settings: &Assignments) -> Option<Stri
     if !is_complete || expression.contains(['{', '%']) {
         return None;
     }
+
     let code = LITERAL.replace_all(expression, "");
     if ["env", "config(", " if "].iter().any(|word| code.contains(word)) {
         return None;
     }
+
     let literals: Vec<String> =
         LITERAL.captures_iter(expression).map(|literal| literal[1].to_owned()).collect();
     let mut start = match ANCHOR.find(&code).map(|anchor| anchor.as_str()) {
@@ -135,10 +142,12 @@ fn evaluate(expression: &str, file: &str, settings: &Assignments) -> Option<Stri
         }
         None => return None,
     };
+
     for up in UP.captures_iter(&code) {
         let extra: usize = up.get(1).and_then(|index| index.as_str().parse().ok()).unwrap_or_default();
         start += &"/..".repeat(extra + 1);
     }
+
     let inside = path::normalise(&format!("./{start}/{}", literals.join("/"))).ok()?;
     Some(if start.starts_with('/') && !start.starts_with("/..") { format!("/{inside}") } else { inside })
 }
@@ -153,11 +162,13 @@ fn command(index: &Index<'_>, base: &str, settings: &Assignments, found: &mut De
         let (module, object) = literal(setting)?.rsplit_once('.')?;
         Some((module_file(index, base, module)?, format!("{module}:{object}")))
     });
+
     let by_file = || {
         let file = index.own_named("wsgi.py").into_iter().find(|file| path::is_within(file, base))?;
         let module = file[base.len()..].trim_start_matches('/').trim_end_matches(".py").replace('/', ".");
         Some((file.to_owned(), format!("{module}:application")))
     };
+
     if let Some((file, target)) = named.or_else(by_file) {
         let command = gunicorn(index, base, &target);
         found.note(Topic::Command, &file, format!("the command is `{command}`"));
@@ -187,6 +198,7 @@ fn media_view<'a>(index: &'a Index<'_>, settings: &Assignments) -> Option<&'a st
 /// Serves static files or media from a directory, because Django itself serves neither in production.
 fn serve(settings: &Assignments, family: &str, found: &mut Detection) {
     let Some(url) = settings.get(&format!("{family}_URL")) else { return };
+
     let root = settings.get(&format!("{family}_ROOT")).and_then(|root| root.path.as_deref());
     let directory = root.and_then(|root| config::shared_directory(root).ok());
     match (literal(url).map(config::prefix), directory) {
@@ -215,7 +227,9 @@ fn warn(index: &Index<'_>, settings: &Assignments, found: &mut Detection) {
         let reason = "ALLOWED_HOSTS is empty, so Django answers every request with 400. Add the application's host names";
         found.note_at(Topic::Warning, &hosts.file, hosts.line, reason);
     }
+
     let Some(databases) = settings.get("DATABASES") else { return };
+
     let mut texts =
         settings.values().map(|setting| &setting.file).collect::<std::collections::BTreeSet<_>>().into_iter();
     let reads_url = texts.any(|file| index.text(file).to_lowercase().contains("database_url"));

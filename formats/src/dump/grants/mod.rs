@@ -158,6 +158,7 @@ fn is_like(name: &str, pattern: &str) -> bool {
             _ => regex::escape(&character.to_string()),
         };
     }
+
     regex::Regex::new(&(expression + "$")).is_ok_and(|expression| expression.is_match(name))
 }
 

@@ -67,6 +67,7 @@ fn changes(statement: &Statement, on: usize, current: Option<&str>) -> Vec<Chang
         let open = part.clone().find(|at| statement.is(*at, "("));
         let words: Vec<String> =
             (part.start..open.unwrap_or(part.end)).map(|at| statement.name(at)).collect();
+
         let objects = match (open, &object) {
             (None, _) => vec![object.clone()],
             (Some(open), Object::Table(table)) => {
@@ -75,6 +76,7 @@ fn changes(statement: &Statement, on: usize, current: Option<&str>) -> Vec<Chang
             }
             (Some(_), _) => Vec::new(),
         };
+
         for object in objects {
             let privileges = object.privileges(&words.join(" "));
             changes.push(Change { database: database.clone(), object, privileges, is_granted });

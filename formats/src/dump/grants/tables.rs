@@ -76,6 +76,7 @@ fn lists(text: &[u8], syntax: Syntax) -> Vec<Vec<String>> {
         if depth == 1 && (bytes == b"," || bytes == b")") {
             items.push(item.take().unwrap_or_default());
         }
+
         if depth == 1 && bytes == b")" {
             lists.push(std::mem::take(&mut items));
         }
@@ -84,6 +85,7 @@ fn lists(text: &[u8], syntax: Syntax) -> Vec<Vec<String>> {
         }
         depth += i32::from(bytes == b"(") - i32::from(bytes == b")");
     }
+
     lists
 }
 

@@ -191,12 +191,14 @@ impl Queue {
             } else {
                 spell.since = None;
             }
+
             if is_sent {
                 spell.unsent_ms = 0;
                 if situation.may_conceal(&key.0) {
                     spell.last_at = now;
                 }
             }
+
             is_sent || now.since_ms(spell.last_at) <= FORGOTTEN * delay_ms
         });
         self.note_causes(situation);
@@ -330,6 +332,7 @@ impl Queue {
             spell.since.is_some_and(|since| self.has_waited(since, delays))
                 || spell.unsent_ms >= INTERMITTENT * delays * self.delay_ms
         };
+
         let class = Class::of(warning);
         let stands_alone = match class {
             Class::Outage | Class::DrainedServer | Class::Other => true,
@@ -347,6 +350,7 @@ impl Queue {
             let seen = self.spell(&warning.id, stage_of(warning)).and_then(|spell| spell.since);
             warning.since.map(|time| time.0).or(seen).unwrap_or(self.now)
         };
+
         let record = |warning: &Warning| {
             // A warning that has led an earlier notice keeps its own end.
             let leads =
@@ -358,6 +362,7 @@ impl Queue {
                 ..Told::new(cut(&warning.message).to_owned(), since(warning))
             }
         };
+
         Batch {
             event: NoticeEvent::Begun,
             severity: lead.severity,
@@ -409,6 +414,7 @@ fn end(mut members: Vec<(&String, &Told)>) -> Batch {
         text: record.text.clone(),
         remedy: None,
     });
+
     Batch {
         event: NoticeEvent::Ended,
         severity: Severity::Warning,

@@ -48,6 +48,7 @@ impl Reader {
             self.queue.observe(&situation, &self.told, Timestamp((START_S + self.at_s) * 1000));
             let eased = self.queue.eased(&self.told);
             apply(&mut self.told, &eased);
+
             for batch in self.queue.due(&situation, &self.told) {
                 let kind = match (batch.event, batch.severity) {
                     (NoticeEvent::Begun, Severity::Critical) => "critical",
@@ -59,6 +60,7 @@ impl Reader {
                 self.queue.note_sent(&batch.changes);
                 apply(&mut self.told, &batch.changes);
             }
+
             self.at_s += POLL_S;
         }
         notices
@@ -102,6 +104,7 @@ fn a_dead_server_is_one_notice_and_its_return_another() {
         reader.during(20, &["!app_unavailable:shop", "!database_unavailable:orders", server, replicas]),
         ["20 critical node_down:n2 database_unavailable:orders app_unavailable:shop volume_under_replicated"]
     );
+
     assert_eq!(reader.during(3600, &[server, replicas, "no_spare_room"]), NOTHING);
     assert_eq!(
         reader.during(300, &[replicas]),
@@ -117,6 +120,7 @@ fn a_service_that_fails_again_while_a_server_is_still_down_is_sent_again() {
     let shop = "!app_unavailable:shop";
     assert_eq!(reader.during(30, &[server, shop]).len(), 1);
     assert_eq!(reader.during(7170, &[server]), NOTHING);
+
     reader.queue = Queue::new(20_000);
     assert_eq!(reader.during(100, &[server, shop]), ["7220 critical app_unavailable:shop"]);
     assert_eq!(reader.during(100, &[server]), ["7315 over app_unavailable:shop"]);
@@ -170,6 +174,7 @@ fn a_flapping_service_sends_few_notices_and_another_cause_is_still_sent() {
         notices.extend(reader.during(60, &[&format!("!app_unavailable:shop={round} requests failed")]));
         notices.extend(reader.during(60, &[]));
     }
+
     // Once the first notices are an hour old, the service may be reported as over once more.
     assert!((3..=7).contains(&notices.len()), "{notices:?}");
     assert_eq!(

@@ -141,6 +141,7 @@ impl FileReader {
                 opened.push((volume.id, backup.clone()));
             }
         }
+
         Ok((Volumes { connection: open.connection, opened, progress }, disks))
     }
 }
@@ -185,6 +186,7 @@ async fn run_job(
 ) -> Result<FileRecord> {
     let (view, mount) = DiskView::mount(order.disks.iter().map(|disk| disk.size_bytes).collect())?;
     order.send(mount, &mut job).await?;
+
     let stalled = async { while timeout(STALL_MAX, progress.notified()).await.is_ok() {} };
     tokio::select! {
         error = view.serve(source) => Err(error.into()),

@@ -69,6 +69,7 @@ impl Fixture {
             disks.push(Disk { volume: SHARE, name: name.into(), size_bytes: image.len() as u64 });
             images.disks.push(image.into());
         }
+
         let (shares, partition) = (self.shares.clone(), self.partition);
         let order = Order {
             kind: "vm".into(),
@@ -79,8 +80,10 @@ impl Fixture {
             path: path.into(),
             is_listing: false,
         };
+
         let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
         ours.set_nonblocking(true)?;
+
         let served = tokio::task::spawn_blocking(move || job::serve(&theirs));
         let (frames, mut queued) = mpsc::channel(1000);
         let last = run_job(UnixStream::from_std(ours)?, &order, &images, &Notify::new(), &frames).await;

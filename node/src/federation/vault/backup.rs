@@ -29,6 +29,7 @@ impl Run {
     pub(super) async fn back_up(&mut self, vault: &Vault) -> Result<(), VaultError> {
         // List the vault first, to fail early if there is no treaty or vault, or the partner does not answer.
         self.link.list(Some(Timestamp(0))).await?;
+
         let before = self.state();
         let partner = self.link.partner.clone();
         match before.target_in(&partner) {
@@ -40,6 +41,7 @@ impl Run {
             }
             Some((name, _)) => self.change_target(name.clone(), TargetChange::Run).await?,
         }
+
         let (name, items) = self.await_run().await?;
         for ItemStanding { item, status, .. } in items {
             match status.failure {
@@ -48,6 +50,7 @@ impl Run {
                 None => self.count(item, Ok(()))?,
             }
         }
+
         let state = self.state();
         for lost in state.skipped_by_backups(&name, self.now()) {
             // Do not report lost images. Vault backups from release 0.3 contain no images, so a city restored
@@ -59,6 +62,7 @@ impl Run {
                 self.count(lost, Err(failed(why)))?;
             }
         }
+
         for key in state.repositories_of(&name) {
             self.result.bytes += added_bytes(&before, &state, &key);
             if state.has_new_damage(&key) {
@@ -68,6 +72,7 @@ impl Run {
                 )?;
             }
         }
+
         Ok(())
     }
 
@@ -93,12 +98,14 @@ impl Run {
                 .map_err(failed)?,
             retention: vault.settings.applied_to(&TargetSettings::default()).retention,
         };
+
         // This loop ends, because the test of the target's location has a time limit.
         let found = loop {
             if let Some(outcome) = self.backups.test(&test).await {
                 break outcome.map_err(failed)?;
             }
         };
+
         let state = self.state();
         let vault = state.residency.vaults.get(partner).ok_or_else(|| failed("the vault was removed"))?;
         let base = TargetSettings {
@@ -106,6 +113,7 @@ impl Run {
             at_minute: minute_of_week(vault.complete_at.unwrap_or(vault.added_at)),
             ..TargetSettings::default()
         };
+
         let access = TargetAccess {
             location: found.location,
             credentials: test.credentials,
@@ -113,10 +121,12 @@ impl Run {
             protection: found.protection,
             rotation: found.rotation,
         };
+
         let name = match state.backups.targets.contains_key(partner) {
             true => Name::new(format!("vault-{partner}")).map_err(failed)?,
             false => partner.clone(),
         };
+
         let settings = vault.settings.applied_to(&base);
         let tested_by = Some(self.proposer().me());
         self.change_target(name, TargetChange::Add(TargetSetup { access, settings, tested_by })).await
@@ -135,6 +145,7 @@ impl Run {
             if let Some(hold) = state.run_hold(name, now) {
                 return Err(failed(hold.english()));
             }
+
             let turn = *first_turn.get_or_insert(target.turn(now));
             let items = state.backup_standings(name, now);
             let open: Vec<&ItemStanding> =
@@ -142,6 +153,7 @@ impl Run {
             if open.is_empty() {
                 return Ok((name.clone(), items));
             }
+
             if open.iter().any(|standing| standing.has_worker) {
                 reached_at = Instant::now();
             } else if reached_at.elapsed() > REACHED_WITHIN {
@@ -152,6 +164,7 @@ impl Run {
                     }),
                 ));
             }
+
             sleep(POLL_INTERVAL).await;
         }
     }

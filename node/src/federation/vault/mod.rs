@@ -99,6 +99,7 @@ impl Vaults {
         let request =
             scp_codec::decode(VERSION, body, MESSAGE_BYTES_MAX).map_err(|error| error.to_string())?;
         self.proposer.raft.linearizable().await.map_err(|error| format!("{NO_QUORUM}: {error}"))?;
+
         let state = self.proposer.published.state();
         let known = state.resources.get(&ResourceKey { kind: Kind::Treaty, id: treaty });
         let city = known.ok_or("it has left the treaty")?.name.clone();
@@ -109,6 +110,7 @@ impl Vaults {
         if hosted.node == self.proposer.me() {
             return self.use_hosted(city, request).await;
         }
+
         let reply =
             wire::call(&*self.proposer.transport, hosted.node, UseHostedVault { city, request }, SLOW).await;
         reply.map_err(|error| format!("{HOST_UNREACHABLE}: {error}"))?
@@ -120,10 +122,12 @@ impl Vaults {
         let me = self.proposer.me();
         let hosted = state.residency.hosted_vaults.get(&city).filter(|vault| vault.node == me);
         let hosted = hosted.ok_or("the vault is not on this server")?;
+
         let country = state.nodes.get(&me).map(|node| node.profile.country);
         if request.adds_data() && country != state.city.as_ref().map(|city| city.country) {
             return Err("the server with the vault is no longer in the country that the treaty names".into());
         }
+
         let now = self.proposer.clock.now();
         let limits = Limits { quota_bytes: hosted.quota_bytes, keep_s_max: hosted.keep_s_max, now };
         let store = self.store.clone();
@@ -137,6 +141,7 @@ impl Vaults {
         let treaty =
             state.vault_treaty(partner, self.proposer.clock.now()).map_err(VaultError::Unreachable)?.0.id;
         let question = CityQuestion { treaty, path: PATH.into(), headers: HeaderMap::new() };
+
         let body = scp_codec::encode(VERSION, request).map_err(failed)?;
         let exchange = async {
             let answer = self.cities.post(question, body.into()).await.map_err(|error| error.to_string())?;
@@ -146,11 +151,13 @@ impl Vaults {
                     answer.status()
                 ));
             }
+
             let body = to_bytes(answer.into_body(), MESSAGE_BYTES_MAX).await;
             let body = body.map_err(|error| format!("the answer of {partner} broke off: {error}"))?;
             let reply = scp_codec::decode::<Result<VaultReply, String>>(VERSION, &body, MESSAGE_BYTES_MAX);
             reply.map_err(|error| format!("the answer of {partner} cannot be read: {error}"))
         };
+
         let reply = tokio::time::timeout(REQUEST_TIMEOUT, exchange).await;
         let reply = reply.unwrap_or_else(|_| Err(format!("{partner} does not answer in time")));
         reply.map_err(VaultError::Unreachable)?.map_err(|why| {
@@ -172,6 +179,7 @@ impl VaultExpiry {
         if elapsed_ms < TARGET_EXPIRY_INTERVAL_MS || proposer.raft.linearizable().await.is_err() {
             return Ok(());
         }
+
         let store = store.clone();
         let state = proposer.published.state();
         let now = proposer.clock.now();
@@ -186,12 +194,14 @@ impl VaultExpiry {
     async fn expire_generations(&self) -> anyhow::Result<()> {
         let store = self.0.store.clone();
         let now = self.0.proposer.clock.now();
+
         // List the expired backups, but remove them only with a quorum: an isolated server may have a wrong clock.
         let listed = store.clone();
         let expired = tokio::task::spawn_blocking(move || listed.expired(now)).await??;
         if expired.is_empty() || self.0.proposer.raft.linearizable().await.is_err() {
             return Ok(());
         }
+
         let now = self.0.proposer.clock.now();
         let removed = tokio::task::spawn_blocking(move || store.remove_expired(now)).await?;
         removed.context("expired backups of a partner city cannot be removed")

@@ -64,10 +64,12 @@ fn fits_restored_state(state: &State, backup: &StoredBackup) -> Result<(), Vault
         EventKind::CityBegunAgain { backup_of } => Some((backup_of, event.time)),
         _ => None,
     });
+
     let Some((backup_of, restored_at)) = restored else { return Ok(()) };
     if backup.stored_at.since_ms(backup_of) <= CLOCKS_MS || backup.stored_at > restored_at {
         return Ok(());
     }
+
     Err(failed(format!(
         "its newest backup, of {}, is later than this city's restored state, of {}. Pass the --to of the export, or --to now \
          for the newest",
@@ -114,10 +116,12 @@ impl Run {
             stored.iter().map(|stored| (stored.record.object, *stored)).collect();
         let state = self.state();
         let choice = RecoveryChoice { to, from: None };
+
         // Restore databases first, so that they can replay their logs while the volumes are fetched.
         let mut lost: Vec<&Resource> = state.each::<Database>().map(|(resource, _)| resource).collect();
         lost.extend(state.each::<Volume>().map(|(resource, _)| resource));
         lost.retain(|database| is_lost(&state, database.id));
+
         let recovered = self.recover(&choice).await;
         let plan = self.state().recovery_plan(&choice);
         for resource in lost {
@@ -126,25 +130,31 @@ impl Run {
                 && plan
                     .iter()
                     .any(|lost| lost.subject == subject && !matches!(lost.source, RecoverySource::Missing));
+
             let restored = async {
                 if !is_lost(&self.state(), resource.id) {
                     return Ok(());
                 }
+
                 // If a backup target has the resource, do not fall back to the vault's backups from release
                 // 0.3, which are always older.
                 if is_in_target {
                     return Err(failed("the recovery has not restored it. See why: scpctl restore city"));
                 }
+
                 let missing = || failed("the vault has no backup of it from that time or before");
                 let backup = stored.get(&resource.id).ok_or_else(missing)?;
                 if to.is_none() {
                     fits_restored_state(&state, backup)?;
                 }
+
                 self.restore_one(resource, backup.record).await
             };
+
             let restored = restored.await;
             self.count(subject, restored)?;
         }
+
         recovered.unwrap_or(Ok(()))
     }
 
@@ -159,6 +169,7 @@ impl Run {
             if !has_backup && state.backups.lineage.recovery.is_none() {
                 return None;
             }
+
             return Some(
                 self.operate(
                     OperationKind::CityRecovery,
@@ -169,6 +180,7 @@ impl Run {
                 .await,
             );
         };
+
         let Work::Workflow(work) = &running.work else { return None };
         let chosen =
             serde_json::from_str::<RecoveryChoice>(&work.parameters).ok().and_then(|choice| choice.to);
@@ -181,6 +193,7 @@ impl Run {
             );
             return Some(Err(failed(why)));
         }
+
         Some(self.await_operation(running.id).await)
     }
 
@@ -195,6 +208,7 @@ impl Run {
     ) -> Result<(), VaultError> {
         let state = self.state();
         let runner = self.proposer().me();
+
         let work = Work::Workflow(Workflow {
             kind,
             project: None,
@@ -206,9 +220,11 @@ impl Run {
             wait_s: 0,
             target: None,
         });
+
         if let Some(running) = state.operations.rival_of(&work) {
             return self.await_operation(running.id).await;
         }
+
         let id = OperationId(uuid::Uuid::now_v7());
         let start = ChangeOperation { id, subject, change: OperationChange::Start { work, runner } };
         self.commit(Actor::Local(runner), Command::ChangeOperation(Box::new(start))).await?;
@@ -231,6 +247,7 @@ impl Run {
                 }
                 Some(_) | None => None,
             };
+
             let why = problem.map_or_else(
                 || "the operation has not succeeded".to_owned(),
                 |problem| problem.reason.unwrap_or(problem.detail),
@@ -259,6 +276,7 @@ impl Run {
         let data_bytes = disk.map_or(0, |disk| (disk.chunks.iter().flatten().count() * CHUNK_BYTES) as u64);
         let id = resource.id;
         let size_mib = size_bytes.div_ceil(1 << 20);
+
         // Grow the volume if it was enlarged after the city's state was backed up.
         if let Some(volume) = Volume::of(&resource.spec).filter(|volume| volume.size_mib < size_mib) {
             let change = ChangeResource {
@@ -269,6 +287,7 @@ impl Run {
             self.commit(Actor::Leader(self.proposer().me()), Command::ChangeResource(Box::new(change)))
                 .await?;
         }
+
         let parameters =
             json!(VaultVolume { partner: self.link.partner.clone(), record, size_bytes, data_bytes });
         let subject = Subject::Resource(resource.key());
@@ -295,6 +314,7 @@ impl Run {
                 resource.name
             )));
         }
+
         let fetched = databases.fetch_backup(key_name(resource), spec, fetched_id(resource.id));
         let fetched = fetched.map_err(failed)?;
         let cause = Cause::default();
@@ -307,15 +327,18 @@ impl Run {
                 break;
             }
         }
+
         if outcome.is_ok() {
             // If the proposal's outcome is unknown, `?` returns without discarding the fetched files, because
             // the database may have started from them.
             let report = VaultReport::DatabaseRestored { database: resource.id, secret: fetched.secret };
             outcome = self.propose(report).await?.map_err(failed);
         }
+
         if outcome.is_err() {
             fetched.discard().map_err(failed)?;
         }
+
         outcome
     }
 }

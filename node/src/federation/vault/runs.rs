@@ -72,6 +72,7 @@ impl Service for VaultRuns {
     async fn reconcile(&mut self) -> anyhow::Result<()> {
         self.runs.retain(|_, task| !task.is_finished());
         self.checks.retain(|_, task| !task.is_finished());
+
         let proposer = &self.backups.proposer;
         let state = proposer.published.state();
         let now = proposer.clock.now();
@@ -80,6 +81,7 @@ impl Service for VaultRuns {
         if is_unused || state.backups.lineage.is_rehearsal || state.vault_runner(now) != Some(proposer.me()) {
             return Ok(());
         }
+
         for (partner, vault) in &state.residency.vaults {
             if self.runs.contains_key(partner) {
                 continue;
@@ -91,15 +93,18 @@ impl Service for VaultRuns {
                 self.runs.insert(partner.clone(), AbortOnDropHandle::new(task));
             }
         }
+
         let expired = state.outside_copies().filter_map(|(_, copy)| match &copy.place {
             CopyPlace::Vault { name, until } if *until <= now => Some(name),
             _ => None,
         });
+
         for partner in expired.collect::<BTreeSet<_>>() {
             let check =
                 || AbortOnDropHandle::new(tokio::spawn(Run::new(&self.backups, partner).confirm_removal()));
             self.checks.entry(partner.clone()).or_insert_with(check);
         }
+
         Ok(())
     }
 
@@ -183,9 +188,11 @@ impl Run {
     async fn execute_and_report(&mut self) -> Result<(), VaultError> {
         // Catch up first, because a node that has just started may still be replaying the log.
         self.proposer().raft.linearizable().await.map_err(failed)?;
+
         let Some(vault) = self.state().residency.vaults.get(&self.link.partner).cloned() else {
             return Ok(());
         };
+
         self.result.started_at = self.now();
         let state = self.state();
         let partner = &self.link.partner;
@@ -198,10 +205,12 @@ impl Run {
             Some(request) => self.restore(request.to).boxed().await,
             None => self.back_up(&vault).boxed().await,
         };
+
         if let Err(error) = ended {
             self.result.failed += 1;
             self.result.failures.insert(0, VaultFailure { subject: None, why: error.to_string() });
         }
+
         let bytes = self.result.bytes + self.link.bytes.load(Ordering::Relaxed);
         let run = VaultRun { ended_at: self.now(), bytes, ..self.result.clone() };
         self.report(match vault.restore_request {
@@ -269,6 +278,7 @@ impl Run {
                 "it may not pass through the server that runs the backups: {forbidden}"
             )));
         }
+
         let name = key_name(state.resources.get(&key).ok_or_else(|| failed("it is deleted"))?);
         // This call waits until the project's key is available.
         self.backups.await_key(Some(name.project)).await.map_err(failed)?;

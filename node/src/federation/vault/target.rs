@@ -48,6 +48,7 @@ impl Partner for TargetLink {
         if let Some(why) = disclosed.iter().find_map(|subject| (self.forbids)(&state, *subject, now)) {
             return Err(failed(why));
         }
+
         // Recognise the partner's errors by their text, because the released protocol has no error codes for them.
         self.vaults.ask(&self.partner, &request).await.map_err(|error| match error {
             VaultError::Failed(why) if why.contains(UNKNOWN_REQUEST) => failed(format!(

@@ -51,10 +51,12 @@ impl Storage for ClusterAccess {
             }
             is_intact
         };
+
         let here = self.engines.images.read_chunk(piece, bytes_max).await.map_err(internal)?;
         if let Some(bytes) = here.filter(|bytes| is_intact(self.me(), bytes)) {
             return Ok(bytes);
         }
+
         let ask = wire::pack(&WantChunk { digest: piece, bytes_max }).map_err(internal)?;
         let mut failure =
             ClusterError::NotFound { why: format!("no server has all of image {}", image.name) };
@@ -65,6 +67,7 @@ impl Storage for ClusterAccess {
                 Err(error) => failure = unreachable(node, error),
             }
         }
+
         Err(failure)
     }
 

@@ -37,6 +37,7 @@ pub(super) async fn backup(
             remedy: "To take what this server has: scpctl backup city FILE --stale".into(),
         })?;
     }
+
     let state = member.proposer.published.state();
     let bytes = backup::encrypted(&state, asked.passphrase).await.map_err(LifeError::from)?;
     Ok(([(header::CONTENT_TYPE, "application/octet-stream")], bytes))
@@ -51,17 +52,21 @@ pub(super) async fn begin_again(
     let asked: LocalBeginAgain = serde_json::from_slice(&body[..line])
         .map_err(|error| LifeError::Invalid { field: "first line", why: error.to_string() })?;
     let names = names(asked.node_name.clone(), asked.zone.clone())?;
+
     let read = async {
         let file = out_of_vault(body.slice((line + 1).min(body.len())..), &asked).await?;
         backup::read(file, asked.passphrase.clone()).await
     };
+
     let read = read.await;
     let (about, mut state) =
         read.map_err(|bad| LifeError::Backup { why: bad.to_string(), remedy: remedy(&bad) })?;
     state.keys = keys::of_backup(&daemon, &state.keys, &asked)?;
+
     if query.as_deref() == Some(REQUIRE_ENCRYPTION) {
         daemon.require_encryption().await?;
     }
+
     let beginning = daemon.clone();
     let member = to_its_end(async move { beginning.begin_again(state, names).await }).await?;
     let city = initialised(&daemon, &member).await?;
@@ -74,6 +79,7 @@ async fn out_of_vault(file: Bytes, asked: &LocalBeginAgain) -> Result<Bytes, Bad
     if !file.starts_with(VAULT_BACKUP.as_bytes()) {
         return Ok(file);
     }
+
     let code = asked.recovery_code.as_deref().and_then(|text| text.parse::<RecoveryCode>().ok());
     let seed = code.ok_or(BadBackup::RecoveryCode)?.seed();
     let opened =
@@ -103,6 +109,7 @@ pub(super) fn lost(state: &scp_state::State) -> Vec<LocalLost> {
             .unwrap_or_default(),
     };
     let vms = state.compute.vms.values().map(|vm| lost("vm", &vm.spec.name, Some(vm.spec.project)));
+
     // A VM's root volume is lost with the VM, and is not listed separately.
     let volumes = state.each::<Volume>().filter(|(_, volume)| !volume.is_root);
     let volumes = volumes.map(|(volume, _)| lost("volume", &volume.name, volume.project));

@@ -35,29 +35,35 @@ pub(super) async fn rebuild(
     let mut body = StreamReader::new(body.into_data_stream().map_err(io::Error::other).boxed());
     let mut line = Vec::new();
     valid("first line", (&mut body).take(REQUEST_BYTES_MAX).read_until(b'\n', &mut line).await)?;
+
     let request: LocalRebuild = valid("first line", serde_json::from_slice(&line))?;
     let names = names(request.node_name.clone(), request.zone.clone())?;
     let alone = daemon.ready_for_a_city(&names).await?;
+
     let found = Box::pin(rebuild_state::read(&daemon, &request, Box::pin(body))).await;
     let FoundState { mut state, target, snapshot, audit, mut warnings } =
         found.map_err(|error| LifeError::Backup {
             why: format!("{error:#}"),
             remedy: "Nothing was changed. Remove the cause, and repeat the command".into(),
         })?;
+
     let code = LocalBeginAgain { recovery_code: Some(request.recovery_code), ..LocalBeginAgain::default() };
     state.keys = keys::of_backup(&daemon, &state.keys, &code)?;
     drop(alone);
+
     let backup_of = Time(state.time).to_string();
     let partner = match &state.backups.targets[&target].access.location {
         TargetLocation::Partner { city } => Some(city.to_string()),
         TargetLocation::Folder { .. } | TargetLocation::Sftp { .. } | TargetLocation::S3 { .. } => None,
     };
+
     let begin = async move {
         daemon.rebuild_step.send_replace("Starting the city".into());
         let member = daemon.begin_again(state, names).await?;
         if let Err(error) = audit.install(&member).await {
             warnings.push(format!("the audit log is incomplete, and remains in the backup: {error:#}"));
         }
+
         let city = initialised(&daemon, &member).await?;
         let begun = LocalBegunAgain { city, backup_of, lost: lost(&member.proposer.published.state()) };
         Ok::<_, LifeError>(LocalRebuilt {
@@ -68,5 +74,6 @@ pub(super) async fn rebuild(
             warnings,
         })
     };
+
     Ok(Json(to_its_end(begin).await?))
 }

@@ -106,15 +106,18 @@ pub(super) async fn enable(State(daemon): State<Arc<Daemon>>) -> Result<Json<Loc
         let screen = setup_actions::console(&daemon, CERTIFICATE_TIMEOUT).await;
         return Ok(Json(screen.map_err(LifeError::from)?));
     }
+
     let mut current = daemon.setup.lock().await;
     if let Some(valid) = current.as_ref().filter(|current| !is_void(&current.entered_city)) {
         return Ok(Json(valid.screen.clone()));
     }
+
     if let Some(void) = current.take() {
         void.stop.cancel();
         // Wait for the old listener's task to release the port. Its result does not matter.
         let _ = void.task.await;
     }
+
     let listener = listen(daemon.clone(), entered_city).await.map_err(LifeError::from)?;
     let screen = listener.screen.clone();
     *current = Some(listener);
@@ -131,12 +134,14 @@ async fn listen(daemon: Arc<Daemon>, entered_city: watch::Receiver<()>) -> Resul
     let address =
         SocketAddr::new(api.ip(), port.context("the setup needs the port after --api-port of scpd")?);
     let listener = TcpListener::bind(address).await.with_context(|| format!("cannot listen on {address}"))?;
+
     let own = rcgen::generate_simple_self_signed(vec![api.ip().to_string()])?;
     let key = PrivateKeyDer::Pkcs8(own.signing_key.serialize_der().into());
     let tls = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
         .with_safe_default_protocol_versions()?
         .with_no_client_auth()
         .with_single_cert(vec![own.cert.der().clone()], key)?;
+
     let code = BASE32_NOPAD.encode(&rand::random::<[u8; CODE_BYTES]>());
     let screen = LocalSetup {
         url: format!("https://{address}/"),
@@ -145,6 +150,7 @@ async fn listen(daemon: Arc<Daemon>, entered_city: watch::Receiver<()>) -> Resul
         city: None,
         ca_certificate: None,
     };
+
     let page = daemon.config.console.map(|bundle| bundle.setup_routes()).unwrap_or_default();
     let session = Arc::new(Session {
         daemon,
@@ -152,6 +158,7 @@ async fn listen(daemon: Arc<Daemon>, entered_city: watch::Receiver<()>) -> Resul
         entered_city: entered_city.clone(),
         attempt: watch::Sender::new(None),
     });
+
     let routes: Router = Router::new()
         .route("/setup/offer", post(offer))
         .route("/setup/start", post(start))
@@ -201,6 +208,7 @@ async fn offer(State(session): State<Arc<Session>>, headers: HeaderMap) -> Resul
     let disks = setup_actions::unused_disks(&session.daemon).await;
     let name =
         session.daemon.config.names.name.clone().or_else(|| host_name().ok()).map(|name| name.to_string());
+
     // Generate a new recovery code for each response, so that someone else who has seen the setup code cannot
     // fetch the recovery code that the city will use.
     let recovery_code = RecoveryCode::generate().reveal();
@@ -216,9 +224,11 @@ async fn start(
     if session.attempt_of(ticket).is_some() {
         return Ok(StatusCode::ACCEPTED);
     }
+
     session.authenticate(&headers)?;
     let body = timeout(REQUEST_TIMEOUT, to_bytes(body, REQUEST_BYTES_MAX)).await;
     let body = body.map_err(|_| StatusCode::REQUEST_TIMEOUT)?.map_err(|_| StatusCode::PAYLOAD_TOO_LARGE)?;
+
     let is_started = session.attempt.send_if_modified(|attempt| {
         // Check again: another setup attempt may have succeeded while the request body was read, and its
         // outcome must not be overwritten.
@@ -229,9 +239,11 @@ async fn start(
         }
         is_free
     });
+
     if !is_started {
         return session.attempt_of(ticket).map(|_| StatusCode::ACCEPTED).ok_or(StatusCode::CONFLICT);
     }
+
     session.daemon.rebuild_step.send_replace(String::new());
     tokio::spawn(async move {
         // Run the setup in a nested task, so that a panic is reported as a failed attempt.
@@ -239,12 +251,14 @@ async fn start(
             Ok(result) => result,
             Err(_) => Err(Failure::from(LifeError::Failed(anyhow!("the setup has crashed")))),
         };
+
         let outcome = match result {
             Ok(done) => json!({ "done": done }),
             Err(failure) => json!({ "problem": failure.problem().1, "has_city": session.daemon.has_city() }),
         };
         session.attempt.send_replace(Some(Attempt { ticket, outcome: Some(outcome) }));
     });
+
     Ok(StatusCode::ACCEPTED)
 }
 

@@ -87,6 +87,7 @@ pub(super) async fn run(daemon: Arc<Daemon>, body: Bytes) -> Result<Done, Failur
             LifeError::Invalid { field: "disks", why: format!("{name} is not an unused disk") }.into()
         );
     }
+
     let client = Client::unix(&daemon.config.socket).map_err(|error| LifeError::Failed(error.into()))?;
     let client = client.with_slow_answers().with_deadline(STEP_TIMEOUT);
     let mut done = enter_city(daemon.clone(), &client, request.action).boxed().await?;
@@ -100,6 +101,7 @@ pub(super) async fn run(daemon: Arc<Daemon>, body: Bytes) -> Result<Done, Failur
             has_disks = false;
         }
     }
+
     if daemon
         .member()
         .is_some_and(|member| member.proposer.published.state().backups.lineage.recovery.is_some())
@@ -108,6 +110,7 @@ pub(super) async fn run(daemon: Arc<Daemon>, body: Bytes) -> Result<Done, Failur
             true => client.report_ready().await.map_err(|error| error.to_string()),
             false => Err("a disk is missing".to_owned()),
         };
+
         match readiness {
             Ok(readiness) => done.recovery = Some(readiness),
             Err(why) => done
@@ -115,10 +118,12 @@ pub(super) async fn run(daemon: Arc<Daemon>, body: Bytes) -> Result<Done, Failur
                 .push(format!("The recovery has not started ({why}). Start it: scpctl restore city")),
         }
     }
+
     match console(&daemon, STEP_TIMEOUT).await {
         Ok(screen) => done.console = Some(screen),
         Err(error) => done.warnings.push(error.to_string()),
     }
+
     Ok(done)
 }
 
@@ -127,16 +132,19 @@ async fn enter_city(daemon: Arc<Daemon>, client: &Client, action: Action) -> Res
         Action::Create { city, recovery_code } => {
             let code: RecoveryCode = valid("recovery_code", recovery_code.parse())?;
             valid("admin_password", city.admin_password.as_ref().ok_or("is required"))?;
+
             let query = RawQuery(Some(REQUIRE_ENCRYPTION.to_owned()));
             let country = city.country.clone();
             let mut done = Done::of_founder(init(State(daemon), query, Json(city)).boxed().await?.0);
             done.recovery_code = Some(code.reveal());
+
             let enabled = timeout(STEP_TIMEOUT, enable_encryption(client, &code)).await;
             if let Err(error) = enabled.unwrap_or_else(|elapsed| Err(elapsed.into())) {
                 done.warnings.push(format!(
                     "Encryption may not be enabled ({error}). Keep the recovery code, and check: scpctl encryption show"
                 ));
             }
+
             done.warnings.extend(client.configure_new_city(&country).await.err());
             Ok(done)
         }
@@ -163,9 +171,11 @@ async fn enable_encryption(client: &Client, code: &RecoveryCode) -> Result<()> {
         }
         sleep(POLL_INTERVAL).await;
     }
+
     while client.get_encryption().await?.recovery_key.as_ref() != Some(&request.recovery_key) {
         sleep(POLL_INTERVAL).await;
     }
+
     Ok(())
 }
 
@@ -175,6 +185,7 @@ async fn add_disk(client: &Client, node: &str, device: &str) -> Result<()> {
             sleep(POLL_INTERVAL).await;
         }
     };
+
     timeout(STEP_TIMEOUT, is_up).await.context("the city counts this server as down")?;
     client.add_disk(node, &v1::DiskAdd { device: device.to_owned(), ..Default::default() }).await?;
     Ok(())
@@ -191,6 +202,7 @@ pub(super) async fn console(daemon: &Daemon, limit: Duration) -> Result<LocalSet
             sleep(POLL_INTERVAL).await;
         }
     };
+
     let screen = timeout(limit, ready).await.ok();
     screen.context("this server is in a city, but its console is not ready. See why: scpctl status")
 }
@@ -200,6 +212,7 @@ fn current_console(daemon: &Daemon) -> Option<LocalSetup> {
     let state = member.proposer.published.state();
     let city = state.city.as_ref()?;
     let chain = member.issuer.directory.load_https().ok()??.chain();
+
     Some(LocalSetup {
         url: format!("https://{}/", daemon.config.api_address),
         fingerprint: scp_mesh::certificate::fingerprint(&chain[0]).to_string(),

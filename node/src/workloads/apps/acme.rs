@@ -117,6 +117,7 @@ impl AcmeOrders {
             root: acme.root.clone(),
             external_account: None,
         };
+
         if let Some(credentials) = &acme.account {
             let state = self.0.published.state();
             let key = scp_model::secret::key_of(None);
@@ -125,9 +126,11 @@ impl AcmeOrders {
                 opened => return Ok(Account::restore(&directory, &opened?).await?),
             }
         }
+
         if let Some(key) = &acme.external_account {
             directory.external_account = Some(self.opened(key).await?);
         }
+
         let account = Account::create(&directory).await?;
         let stored = |settings: &AppSettings| {
             // Store the new account unless the settings that define it have changed meanwhile. Unrelated changes must
@@ -141,6 +144,7 @@ impl AcmeOrders {
             current.account = Some(account.credentials().to_owned());
             Some(Spec::AppSettings(settings))
         };
+
         self.change(AppSettings::ID, stored).await?;
         Ok(account)
     }
@@ -186,6 +190,7 @@ impl AcmeOrders {
             "{host} is not assigned to this project; an administrator assigns it: scpctl app settings set --acme-name {host}=PROJECT"
         );
         ensure!(is_assigned || owner.is_none() && acme.external_account.is_none(), refusal);
+
         let account = self.account(acme).await?;
         if !is_assigned || acme.dns.is_none() {
             let order = account.order(host).await?;
@@ -195,10 +200,12 @@ impl AcmeOrders {
             ensure!(!may_borrow_proof || is_renewal(&self.0.published.state(), id), refusal);
             return self.by_http(order, id, host).await;
         }
+
         let error = match self.by_dns(acme, &account, host).await {
             Ok(issued) => return Ok(issued),
             Err(error) => error,
         };
+
         // Fall back to HTTP-01: the name may be outside the DNS server's zones, or the key may not be allowed
         // to change it.
         let second = async { self.by_http(account.order(host).await?, id, host).await };
@@ -209,6 +216,7 @@ impl AcmeOrders {
         let host = format!("*.{domain}");
         let outcome = async { self.by_dns(acme, &self.account(acme).await?, &host).await }.await;
         let now = self.0.clock.now();
+
         // Record the result, unless a user has changed the request meanwhile.
         let record = |before: &AppSettings| {
             let mut settings = Some(before.clone()).filter(|it| it.domain == domain)?;
@@ -222,8 +230,10 @@ impl AcmeOrders {
                 Ok(issued) => (*order, settings.wildcard) = (WildcardOrder::default(), Some(issued)),
                 Err(error) => order.failure = Some((now, clipped(&format!("{error:#}")))),
             }
+
             Some(Spec::AppSettings(settings))
         };
+
         self.change(AppSettings::ID, record)
             .await
             .with_context(|| format!("the certificate of {host} is not stored"))
@@ -249,11 +259,13 @@ impl Service for AcmeOrders {
         } else {
             None
         };
+
         let Some(acme) = acme else { return Ok(()) };
         if next_wildcard_order(state.app_settings()).is_some_and(|at| at <= self.0.clock.now()) {
             return Box::pin(self.order_wildcard(acme, &state.app_settings().domain)).await;
         }
         let Some((id, project, host)) = due(&state, self.0.clock.now()) else { return Ok(()) };
+
         let outcome = Box::pin(self.obtain(acme, id, project, &host)).await;
         let now = self.0.clock.now();
         let record = |certificate: &mut Certificate| {
@@ -264,6 +276,7 @@ impl Service for AcmeOrders {
                 Err(error) => certificate.failure = Some((now, clipped(&format!("{error:#}")))),
             }
         };
+
         self.change_certificate(id, &host, record)
             .await
             .with_context(|| format!("the certificate of {host} is not stored"))
@@ -288,6 +301,7 @@ mod tests {
             not_before: minute(0),
             not_after: minute(9000),
         };
+
         for (issued, failed_at, next) in [
             (None, None, 0),
             (None, Some(1), 16),

@@ -95,15 +95,18 @@ fn destination(
     let port = request.port;
     let from = &state.app_settings().registries;
     let checked: &[Ipv4Addr] = if addresses.is_empty() { &[ANYWHERE] } else { addresses };
+
     // Only IPv4 leaves a project's network.
     if host.starts_with('[') || !checked.iter().all(|address| state.lets_out(build, *address, port)) {
         return Err(format!("the project's network rules forbid connections to {host}:{port}"));
     }
+
     let mut mirrors =
         [&from.pypi, &from.npm, &from.composer].into_iter().flatten().flat_map(|url| Url::parse(url));
     if proxy.resolves_for_builds(host) || mirrors.any(|mirror| mirror.host_str() == Some(host)) {
         return Ok(host.to_owned());
     }
+
     addresses.first().map(Ipv4Addr::to_string).ok_or_else(|| {
         format!("the server cannot resolve {host}; an administrator can add it to the build domains: scpctl proxy set --help")
     })

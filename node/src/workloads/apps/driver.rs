@@ -35,6 +35,7 @@ impl Applications {
         for digest in self.instances.archives_to_unpack(order)? {
             self.images.verify_base(digest).await.map_err(io::Error::other)?;
         }
+
         let port = order.card.as_ref().map(|card| card.port);
         let mut inputs = Inputs {
             code: file(order.code),
@@ -47,6 +48,7 @@ impl Applications {
             link: port.map(scp_network::tap),
             mtu: self.networks.as_ref().map_or(0, |networks| networks.mtu()),
         };
+
         let shares = order
             .mounts
             .iter()
@@ -61,15 +63,18 @@ impl Applications {
             }
             inputs.shares.insert(share, dir);
         }
+
         // Wait for the port first. An interface whose port is not yet in the network configuration would be
         // deleted as stray.
         if let Some(port) = port {
             self.networks_with(port).await?;
         }
+
         let snapshots = scp_host::lock(&self.snapshots).upgrade();
         if let Some(snapshots) = snapshots {
             Box::pin(snapshots.before_merge(order.key)).await?;
         }
+
         let fact = self.instances.ensure(order, &inputs).await?;
         if fact.run == InstanceRun::Starting
             && let Some(port) = port
@@ -109,8 +114,10 @@ impl Applications {
         while !events.is_closed() {
             let is_busy = known.values().any(|(run, _)| *run == InstanceRun::Starting);
             tokio::time::sleep(if is_busy { POLL_INTERVAL } else { POLL_INTERVAL_AT_REST }).await;
+
             let Ok(facts) = self.instance_facts().await else { continue };
             self.copy_early(facts.iter().map(|fact| fact.key).collect(), &mut early_copies);
+
             let mut before = std::mem::take(&mut known);
             let mut news = Vec::new();
             for InstanceFact { key, run } in facts {
@@ -122,6 +129,7 @@ impl Applications {
                 news.extend(is_due.then(|| Fact::Instance(InstanceFact { key, run: run.clone() })));
                 known.insert(key, (run, repeat_at));
             }
+
             news.extend(before.into_keys().map(|key| Fact::UnitGone { unit: Unit::Instance(key) }));
             let former = std::mem::replace(&mut support, self.support());
             news.extend((former != support).then(|| Fact::AppSupport(support.clone())));
@@ -185,12 +193,14 @@ impl Driver for VolumesAndShares {
             let stopped = self.0.shares.stop_serving(*volume).await;
             stopped.map_err(|error| DriverError::retryable("stopping the share's server", error))?;
         }
+
         if let Op::RemoveUnit { unit: Unit::Head(volume), epoch } = op
             && self.0.iscsi.served().iter().any(|(served, since)| served == volume && since <= epoch)
         {
             let stopped = self.0.iscsi.stop_serving(*volume).await;
             stopped.map_err(|error| DriverError::retryable("stopping the iSCSI target", error))?;
         }
+
         if let Op::EnsureReplica(order) = op
             && let Some((_, digest)) = order.base
         {
@@ -199,6 +209,7 @@ impl Driver for VolumesAndShares {
                 self.0.images.verify_before_use(digest).await?;
             }
         }
+
         self.0.volumes.carry_out(op).await
     }
 

@@ -147,6 +147,7 @@ mod tests {
     #[test]
     fn only_the_disks_of_a_project_that_writes_much_stop_on_a_server_without_room() {
         const GIB: u64 = 1 << 30;
+
         let space =
             |free_gib| Space { size_bytes: 160 * GIB, free_bytes: free_gib * GIB, promised_bytes: 50 * GIB };
         assert!(!must_stop(space(150), 40 * GIB));

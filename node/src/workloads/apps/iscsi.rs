@@ -62,9 +62,11 @@ impl IscsiProcesses {
     fn target(&self, state: &State, id: ResourceId, export: &IscsiExport) -> Option<IscsiTarget> {
         let volume = export.volume;
         let epoch = state.grant(Unit::Head(volume), self.me)?;
+
         if state.server_of(volume) != Some(self.me) {
             return None;
         }
+
         let size_mib = state.spec_of::<Volume>(volume)?.size_mib;
         let head_socket = self.apps.volumes.paths().guest_socket(volume);
         let head = Server { volume, epoch, size_mib, head_socket, local_use: scp_share::LocalUse::None };
@@ -80,6 +82,7 @@ impl IscsiProcesses {
         let is_wanted = |volume: ResourceId| wanted.iter().any(|(_, target)| target.head.volume == volume);
         let left = targets.served().into_iter().filter(|(volume, _)| !is_wanted(*volume));
         let stopped = join_all(left.map(|(volume, _)| targets.stop_serving(volume)).collect::<Vec<_>>());
+
         let served = join_all(wanted.iter().map(|(_, target)| targets.serve(target)).collect::<Vec<_>>());
         let (stopped, served) = tokio::join!(stopped, served);
         for ((_, target), outcome) in wanted.iter().zip(&served) {
@@ -89,9 +92,11 @@ impl IscsiProcesses {
                 scp_host::lock(&self.apps.unserved).record_failure(target.head.volume);
             }
         }
+
         for ((name, _), outcome) in wanted.iter().zip(served) {
             outcome.with_context(|| format!("iSCSI export {name} is not served"))?;
         }
+
         stopped.into_iter().collect::<Result<(), _>>().context("a former iSCSI target does not end")
     }
 }
@@ -113,6 +118,7 @@ impl Service for IscsiProcesses {
         if self.known.is_none() || self.has_failed || !freshness::is_caught_up(&self.fresh) {
             return tokio::time::sleep(ROUND_INTERVAL).await;
         }
+
         let mut applied = self.published.applied();
         let is_same = || {
             self.known

@@ -57,12 +57,14 @@ impl DatabaseLogins {
         let finished: BTreeMap<_, _>;
         (finished, self.updates) =
             mem::take(&mut self.updates).into_iter().partition(|(_, update)| update.is_finished());
+
         for (app, update) in finished {
             if let Some(unrecorded) = update.await? {
                 self.reports.entry(app).or_default().merge(unrecorded);
                 self.searched.retain(|key| key.app != app);
             }
         }
+
         Ok(())
     }
 }
@@ -113,6 +115,7 @@ impl Service for DatabaseLogins {
         else {
             return sleep(patience).await;
         };
+
         for (app, seen) in reports {
             self.reports.entry(app).or_default().merge(seen);
         }

@@ -138,6 +138,7 @@ impl Service for MailQueues {
         if !freshness::is_caught_up(&self.fresh) {
             return Ok(());
         }
+
         let state = self.proposer.published.state();
         let me = self.proposer.me();
         let mut apps = BTreeSet::from_iter(self.apps.with_spool(Spool::apps).await?);
@@ -146,6 +147,7 @@ impl Service for MailQueues {
                 state.apps().filter(|app| app.status.instances.values().any(|instance| instance.node == me));
             apps.extend(here.map(|app| app.resource.id));
         }
+
         for id in apps {
             let project = state
                 .resources
@@ -159,6 +161,7 @@ impl Service for MailQueues {
                     .context("cannot erase a mail queue")?;
                 continue;
             };
+
             let key = self.key(&state, KeyName { project, resource: id }).await;
             if let Some(key) = key.filter(|key| self.keys.get(&id) != Some(key)) {
                 self.apps
@@ -168,6 +171,7 @@ impl Service for MailQueues {
                 self.keys.insert(id, key);
             }
         }
+
         Ok(())
     }
 
@@ -199,6 +203,7 @@ impl MailDelivery {
                 break;
             }
         }
+
         session.close().await;
         Ok(())
     }
@@ -224,6 +229,7 @@ impl MailDelivery {
                 return Ok(());
             }
         };
+
         let recipients = std::mem::take(&mut mail.recipients);
         let mut deferred_with = None;
         for (recipient, refusal) in session.send(&recipients, &mail.message).await? {
@@ -237,6 +243,7 @@ impl MailDelivery {
             mail.recipients.push(recipient);
             deferred_with = Some(refusal.code);
         }
+
         let has_progress = mail.recipients.len() < recipients.len();
         if has_progress && let Some(failure) = lock(&self.apps.mail_failures).mails.get_mut(&id) {
             failure.count = 1;
@@ -244,6 +251,7 @@ impl MailDelivery {
         if let Some(code) = deferred_with {
             self.defer(id, &format!("the relay replies with {code}; the application's log has the reason"));
         }
+
         if mail.recipients == recipients { Ok(()) } else { self.store(id, mail).await }
     }
 
@@ -256,6 +264,7 @@ impl MailDelivery {
         let mut failures = lock(&self.apps.mail_failures);
         let queued = all.iter().copied().collect::<BTreeSet<_>>();
         failures.mails.retain(|id, _| queued.contains(id));
+
         let is_relay_due = failures.relay.as_ref().is_none_or(Failure::is_due);
         let is_due = |id: &MailId| is_relay_due && failures.mails.get(id).is_none_or(Failure::is_due);
         let mut due: Vec<MailId> = all.iter().copied().filter(is_due).collect();
@@ -286,17 +295,21 @@ impl Service for MailDelivery {
             self.relay = relay;
             *lock(&self.apps.mail_failures) = Failures::default();
         }
+
         let due = self.due(&all);
         if !due.is_empty() {
             let why = Box::pin(self.deliver_all(due)).await.err().map(|error| format!("{error:#}"));
             let mut failures = lock(&self.apps.mail_failures);
             failures.relay = why.map(|why| Failure::after(failures.relay.as_ref(), &why, RELAY_PAUSE_MAX));
         }
+
         if let Some(failure) = &lock(&self.apps.mail_failures).relay {
             bail!("{}", failure.why);
         }
+
         let minutes = STUCK_AFTER.as_secs() / 60;
         ensure!(all.iter().all(|id| age(*id) < STUCK_AFTER), "a mail has waited for over {minutes} minutes");
+
         Ok(())
     }
 

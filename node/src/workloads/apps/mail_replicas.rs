@@ -114,14 +114,17 @@ impl MailReplicas {
         self.holders.retain(|id, (node, bytes)| {
             queue.get(id) == Some(&*bytes) && peers.contains(node) && may_hold(state, *node, id.app)
         });
+
         let zone = |node: NodeId| state.nodes.get(&node).map(|node| &node.profile.zone);
         peers
             .sort_by_key(|peer| (self.failed_at.contains_key(peer), zone(*peer) == zone(self.proposer.me())));
+
         let is_due = |id: &MailId| {
             !self.holders.contains_key(id) && peers.iter().any(|peer| may_hold(state, *peer, id.app))
         };
         let due: Vec<MailId> =
             queue.keys().rev().copied().filter(is_due).take(self.waiting.len() + BACKLOG_MAX).collect();
+
         let mut failure = None;
         for id in due.iter().copied() {
             while let Some(at) = peers.iter().position(|peer| may_hold(state, *peer, id.app)) {
@@ -130,6 +133,7 @@ impl MailReplicas {
                 failure = Some(error.context("queued mail has no replica"));
             }
         }
+
         failure.filter(|_| due.iter().any(|id| !self.holders.contains_key(id))).map_or(Ok(()), Err)
     }
 
@@ -139,12 +143,14 @@ impl MailReplicas {
             found(self.apps.with_spool(move |spool| spool.read_encrypted(id)).await)?.unwrap_or_default();
         let total = file.len() as u64;
         self.retained.remove(&node);
+
         for (at, part) in file.chunks(PART_BYTES).enumerate() {
             let offset = (at * PART_BYTES) as u64;
             let part = Bytes::copy_from_slice(part);
             wire::call(&*self.proposer.transport, node, StoreMail { id, offset, total, part }, CALL_TIMEOUT)
                 .await?;
         }
+
         self.holders.insert(id, (node, total));
         Ok(())
     }
@@ -153,6 +159,7 @@ impl MailReplicas {
     async fn prune(&mut self, state: &State, queue: &Queue) {
         let peers = self.peers(state);
         self.retained.retain(|node, _| peers.contains(node));
+
         for node in peers {
             let is_wanted = |id: &MailId| {
                 self.holders.get(id).is_none_or(|it| it.0 == node) && may_hold(state, node, id.app)
@@ -161,12 +168,14 @@ impl MailReplicas {
             if self.retained.get(&node) == Some(&ids) || self.failed_at.contains_key(&node) {
                 continue;
             }
+
             self.retained.remove(&node);
             let request = RetainMail { ids: ids.clone() };
             let Ok(held) = wire::call(&*self.proposer.transport, node, request, CALL_TIMEOUT).await else {
                 self.failed_at.insert(node, Instant::now());
                 continue;
             };
+
             self.holders.retain(|id, it| it.0 != node || held.contains(id));
             self.retained.insert(node, ids);
         }
@@ -177,6 +186,7 @@ impl MailReplicas {
         let since = |node: NodeId| self.down_since.get(&node).copied().unwrap_or_else(Instant::now);
         self.down_since =
             state.nodes.values().filter(|node| !node.is_up()).map(|node| (node.id, since(node.id))).collect();
+
         for replica in self.apps.with_spool(Spool::replicas).await? {
             let stays_down =
                 self.down_since.get(&replica.origin).is_some_and(|at| at.elapsed() > TAKEOVER_AFTER);
@@ -184,6 +194,7 @@ impl MailReplicas {
                 self.apps.with_spool(move |spool| spool.adopt(replica)).await?;
             }
         }
+
         Ok(())
     }
 }
@@ -209,19 +220,23 @@ impl Service for MailReplicas {
             self.listener = Some(self.apps.instances.spool().listen().context("cannot listen for new mail")?);
         }
         self.failed_at.retain(|_, at| at.elapsed() < AVOIDED_FOR);
+
         let queue = self.apps.with_spool(read_queue).await.context("cannot read the queue")?;
         let replicated = self.replicate(&state, &queue).await;
         self.waiting.clear();
         self.prune(&state, &queue).await;
+
         if freshness::is_caught_up(&self.fresh) {
             self.take_over(&state).await.context("cannot take over a lost server's mail")?;
         }
+
         replicated
     }
 
     async fn wait(&mut self) {
         self.waiting.clear();
         let Some(listener) = &self.listener else { return sleep(INTERVAL).await };
+
         let mut patience = INTERVAL;
         while let Ok(accepted) = timeout(patience, listener.accept()).await {
             let Ok((stream, _)) = accepted else { return sleep(INTERVAL).await };

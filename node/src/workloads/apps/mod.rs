@@ -114,6 +114,7 @@ impl Applications {
         let volumes_run = std::path::absolute(&volumes.paths().run)?;
         let run = |name: &str| volumes_run.with_file_name(name);
         let logs = data.join("app-logs");
+
         let router_socket = scp_router::socket(&run("router"));
         let databases = scp_database::Paths { data: data.join("databases"), run: run("databases") };
         let instances = Instances::new(scp_app::Config {
@@ -125,6 +126,7 @@ impl Applications {
             router_socket: router_socket.clone(),
             limits: scp_app::Limits::default(),
         });
+
         let shares =
             Shares::new(scp_share::Config { program: program.clone(), run: run("shares"), router_socket });
         let iscsi = IscsiTargets::new(program.clone(), run("iscsi"));
@@ -133,6 +135,7 @@ impl Applications {
         let router =
             Router::new(scp_router::Config { program, run: run("router"), logs, identity, me, gate_port });
         let support = Mutex::new(find_support());
+
         Ok(Self {
             instances,
             shares,
@@ -171,6 +174,7 @@ impl Applications {
             certificate.follow(),
         ));
         core.start_service(certificate);
+
         let disk_growth = growth::DiskGrowth::new(self.clone(), proposer.published.clone());
         core.start_service(disk_growth.warning());
         core.start_service(disk_growth);
@@ -179,11 +183,13 @@ impl Applications {
             proposer,
             fresh.clone(),
         )));
+
         core.start_service(core.power.pausing(iscsi::IscsiProcesses::new(
             self.clone(),
             proposer,
             fresh.clone(),
         )));
+
         core.start_service(roots::RootBuilder {
             apps: self.clone(),
             proposer: proposer.clone(),
@@ -194,6 +200,7 @@ impl Applications {
             proposer: proposer.clone(),
             tried_at: Default::default(),
         });
+
         core.start_service(roots::RootLinks {
             apps: self.clone(),
             proposer: proposer.clone(),
@@ -205,6 +212,7 @@ impl Applications {
             fresh: fresh.clone(),
             keys: Default::default(),
         });
+
         core.start_service(mail::MailDelivery {
             apps: self.clone(),
             proposer: proposer.clone(),
@@ -275,17 +283,20 @@ impl Applications {
             let is_narrow = filter.source.is_some() || filter.release.is_some() || filter.epoch.is_some();
             let all =
                 apps.instances.logs(owner, filter.since_us, if is_narrow { LINES_SEARCHED } else { wanted });
+
             let mut bytes = 0;
             let fits = |line: &LogLine| {
                 bytes += line.text.len() + line.source.len() + size_of::<LogLine>();
                 bytes <= LOG_BYTES_MAX
             };
+
             let newest =
                 all.into_iter().rev().filter(|line| filter.matches(line)).take(wanted).take_while(fits);
             let mut lines: Vec<LogLine> = newest.collect();
             lines.reverse();
             lines
         });
+
         read.await.expect("reading a log does not panic")
     }
 
@@ -331,6 +342,7 @@ fn find_support() -> AppSupport {
         ["/usr/bin", "/usr/sbin", "/sbin"].iter().any(|dir| Path::new(dir).join(program).exists())
     };
     let runtimes = if has("runc") { scp_app::runtimes() } else { Default::default() };
+
     AppSupport {
         builds_roots: runtimes.contains_key(&scp_model::app::Runtime::Oci) && scp_app::can_build_roots(),
         suite: Some(scp_host::os::suite()),

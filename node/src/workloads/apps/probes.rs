@@ -42,6 +42,7 @@ impl Applications {
         let networks = self.networks.as_ref().context("the server of its address has no tenant networks")?;
         let checked = networks.check_address(Some(external), address).map_err(anyhow::Error::msg);
         checked.with_context(|| format!("its address {address} is unreachable"))?;
+
         // If this node could not apply its network configuration, report the outcome as unknown, not as a
         // failure: the error may concern an unrelated virtual router.
         let unknown = |why| {

@@ -59,6 +59,7 @@ impl RootBuilder {
         if known.is_some_and(|known| known.versions == versions) && state.root_archive(root).is_some() {
             return Ok(RootOutcome::Unchanged);
         }
+
         tracing::info!(%root, "building a runtime from Debian's packages");
         let bytes = ReaderStream::with_capacity(tokio::fs::File::from_std(build.build().await?), 1 << 20);
         let archive = ImageId(uuid::Uuid::now_v7());
@@ -77,12 +78,14 @@ impl Service for RootBuilder {
         if self.next_due().as_ref() != Some(&root) {
             return Ok(());
         }
+
         let built = tokio::time::timeout(BUILD_WITHIN, self.build(&root)).await;
         let outcome =
             built.unwrap_or_else(|_| Err(io::Error::other("it took too long"))).unwrap_or_else(|error| {
                 tracing::warn!(%root, %error, "a runtime cannot be built");
                 RootOutcome::Failed(error.to_string())
             });
+
         let node = self.proposer.me();
         let batch = Command::Report(ReportBatch { node, reports: vec![Report::Root { root, outcome }] });
         Ok(self.proposer.command(Actor::Node(node), batch).await?.result?)
@@ -109,11 +112,13 @@ impl RootLinks {
         let Some(image) = image.filter(|image| image.holders().any(|node| node == self.proposer.me())) else {
             return Ok(None);
         };
+
         let apps = &self.apps;
         let digest = image.content.digest;
         if let Some(tree) = apps.instances.unpacked_root(digest) {
             return Ok(Some(tree));
         }
+
         apps.images.verify_base(digest).await?;
         Ok(Some(apps.instances.unpack_root(digest, &apps.archive_file(digest)).await?))
     }
@@ -128,9 +133,11 @@ impl Service for RootLinks {
         if self.settled.as_ref().is_some_and(|settled| state.has_machines_of(settled)) {
             return Ok(());
         }
+
         let links = self.apps.databases.roots();
         let in_use = state.roots_in_use();
         let needed = needed_packages(&state, self.proposer.me(), &in_use);
+
         let path = self.apps.databases.data.with_file_name(NEEDED_PACKAGES);
         let mut outcome = Ok(());
         if fs::read_to_string(&path).unwrap_or_default() != needed {
@@ -138,6 +145,7 @@ impl Service for RootLinks {
                 tokio::task::spawn_blocking(move || scp_host::file::replace(&path, needed.as_bytes()));
             outcome = written.await?.context("cannot record the packages that apt has to keep");
         }
+
         for root in &in_use {
             let linked = self.unpack(&state, root).await.and_then(|tree| match tree {
                 Some(tree) if root.packages.is_empty() => {
@@ -147,6 +155,7 @@ impl Service for RootLinks {
             });
             outcome = outcome.and(linked.with_context(|| format!("cannot unpack the runtime {root}")));
         }
+
         let is_wanted = |name: &str| {
             in_use.iter().any(|root| root.name.as_str() == name && state.root_archive(root).is_some())
         };
@@ -155,6 +164,7 @@ impl Service for RootLinks {
                 fs::remove_file(entry.path())?;
             }
         }
+
         self.settled = outcome.is_ok().then_some(state);
         outcome
     }
@@ -187,9 +197,11 @@ fn lacks_engine(recipe: &Recipe, tree: &Path) -> bool {
 fn link(links: &Path, name: &str, tree: &Path) -> io::Result<()> {
     let path = links.join(name);
     let new = links.join(".new");
+
     if fs::read_link(&path).is_ok_and(|target| target == tree) {
         return Ok(());
     }
+
     scp_host::file::make_dir(links)?;
     let _ = fs::remove_file(&new);
     symlink(tree, &new)?;
@@ -229,8 +241,10 @@ fn needed_packages(state: &State, me: NodeId, in_use: &BTreeSet<RootSpec>) -> St
         }
         Unit::Vm(_) | Unit::Replica(_) | Unit::Head(_) => None,
     });
+
     let unbuilt =
         in_use.iter().filter(|root| state.root_archive(root).is_none()).filter_map(RootSpec::recipe);
+
     let line = |recipe: &Recipe| {
         let package = root::packages(recipe.software, recipe.version).into_iter().next().unwrap_or_default();
         format!("{package} {} {}\n", recipe.version, recipe.name())

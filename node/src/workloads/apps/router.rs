@@ -94,6 +94,7 @@ async fn open_keys(state: &State, keyring: &Keyring, certificates: &mut Vec<Host
             opened => opened?,
         };
     }
+
     certificates.retain(|certificate| !certificate.key.is_empty());
     Ok(())
 }
@@ -109,6 +110,7 @@ impl Service for RouterConfiguration {
             if std::mem::replace(&mut self.holds_address, holds_address) && !holds_address {
                 self.apps.router.finish_connections().await;
             }
+
             let is_known = self.order.as_ref().is_some_and(|(known, _)| is_same(known, &state));
             if !is_known || self.certificate.has_changed().unwrap_or(false) {
                 let mut order = routing(&state, self.me);
@@ -120,11 +122,13 @@ impl Service for RouterConfiguration {
                 self.order = Some((state, order));
             }
         }
+
         let Some((state, order)) = &self.order else { return Ok(()) };
         let applied = self.apps.router.apply(order).await;
         if applied.is_ok() {
             *scp_host::lock(&self.apps.routed) = Some(state.clone());
         }
+
         let gate = if order.pools.is_empty() { Ok(()) } else { self.apps.volumes.ensure_gate().await };
         applied.and(gate).context("applications are not reached through this server")
     }
@@ -133,6 +137,7 @@ impl Service for RouterConfiguration {
         let Some((known, _)) = self.order.as_ref().filter(|_| freshness::is_caught_up(&self.fresh)) else {
             return tokio::time::sleep(CERTIFY_INTERVAL).await;
         };
+
         let changed = async {
             while is_same(known, &self.published.state()) && self.applied.changed().await.is_ok() {}
         };
@@ -212,15 +217,18 @@ impl Service for RouterCertificates {
     async fn reconcile(&mut self) -> Result<()> {
         let state = self.proposer.published.state();
         let now = self.proposer.clock.now();
+
         if state.resources_of(Kind::AppSettings).next().is_none() {
             return Ok(());
         }
+
         let names = certified_names(&state);
         let is_due = |name: &&String| {
             self.identities
                 .get(*name)
                 .is_none_or(|identity| identity.is_due(now) || is_replaced(&state, &identity.authority_pem()))
         };
+
         let due: Vec<&String> = names.iter().filter(is_due).take(CERTIFIED_A_ROUND_MAX).collect();
         let mut issued = Vec::new();
         let mut outcome = Ok(());
@@ -233,6 +241,7 @@ impl Service for RouterCertificates {
                 }
             }
         }
+
         // Drop unwanted certificates only after new ones were issued: a node that cannot get certificates may
         // also have an outdated state.
         if !issued.is_empty() {

@@ -56,11 +56,14 @@ impl ShareProcesses {
         let heads = state.units_on(self.me).filter_map(|unit| {
             let Unit::Head(volume) = unit else { return None };
             let spec = state.spec_of::<Volume>(volume)?;
+
             if !state.is_share_in_use(volume) {
                 return None;
             }
+
             state.storage.volumes.get(&volume).filter(|status| status.server == Some(self.me))?;
             let head_socket = self.apps.volumes.paths().guest_socket(volume);
+
             let local_use = match (local.contains_key(&volume), mounted.contains(&volume)) {
                 (false, _) => LocalUse::None,
                 (true, true) => LocalUse::Also,
@@ -69,6 +72,7 @@ impl ShareProcesses {
             let epoch = state.grant(unit, self.me)?;
             Some(Server { volume, epoch, size_mib: spec.size_mib, head_socket, local_use })
         });
+
         heads.collect()
     }
 
@@ -99,10 +103,12 @@ impl ShareProcesses {
                 scp_host::lock(&self.apps.unserved).record_failure(server.volume);
             }
         }
+
         for (server, outcome) in wanted.iter().zip(served) {
             let name = state.name_of(Unit::Head(server.volume).subject()).map(ToString::to_string);
             outcome.with_context(|| format!("share {} is not served", name.unwrap_or_default()))?;
         }
+
         stopped.into_iter().collect::<Result<(), _>>().context("a share's former server does not end")
     }
 
@@ -111,6 +117,7 @@ impl ShareProcesses {
         let mounted = self.apps.shares.mounted();
         used.extend(self.apps.leased_shares());
         self.unused_since.retain(|volume, _| mounted.contains(volume) && !used.contains(volume));
+
         let mut outcome = Ok(());
         for volume in mounted {
             let done = match used.contains(&volume) {
@@ -125,6 +132,7 @@ impl ShareProcesses {
             };
             outcome = outcome.and(done);
         }
+
         outcome.context("a share's mount does not work")
     }
 }
@@ -155,6 +163,7 @@ impl Service for ShareProcesses {
         let Some(known) = self.known.as_ref().filter(|_| !self.has_failed) else {
             return tokio::time::sleep(ROUND_INTERVAL).await;
         };
+
         let mut applied = self.published.applied();
         let is_same = || {
             let state = self.published.state();
@@ -162,6 +171,7 @@ impl Service for ShareProcesses {
         };
         let changed = async { while is_same() && applied.changed().await.is_ok() {} };
         let _ = tokio::time::timeout(PROBE_INTERVAL, changed).await;
+
         if !freshness::is_caught_up(&self.fresh) {
             tokio::time::sleep(ROUND_INTERVAL).await;
         }

@@ -28,6 +28,7 @@ fn wanted(state: &State, me: NodeId) -> Vec<(ResourceId, Digest)> {
         if !release.template.program.is_composed() {
             return None;
         }
+
         let share = release.template.local_share()?;
         let archive = state.compute.images.get(&release.code?)?;
         let is_wanted = state.storage.volumes.get(&share)?.replicas.contains_key(&me)
@@ -55,6 +56,7 @@ impl Service for StandbyImages {
                 return unpacked.with_context(|| format!("cannot unpack the images of app {app}"));
             }
         }
+
         Ok(())
     }
 

@@ -68,6 +68,7 @@ impl Upkeep {
                 self.published.clone(),
             ));
         }
+
         let authorities = self.ca_pem.iter().chain(proxy.iter().flat_map(|proxy| &proxy.authority));
         let ca_pem = authorities.map(String::as_str).collect::<Vec<_>>().join("\n");
         let mail = state.app_settings().mail.clone();
@@ -109,6 +110,7 @@ impl Service for Upkeep {
         if !freshness::is_caught_up(&self.fresh) {
             return Ok(());
         }
+
         let state = self.published.state();
         if self.ca_pem.as_ref().is_none_or(|pem| crate::identity::issuer::is_replaced(&state, pem)) {
             self.ca_pem = self.issuer.directory.load_https()?.map(|https| https.authority_pem());
@@ -116,12 +118,15 @@ impl Service for Upkeep {
         if state.resources_of(Kind::AppSettings).next().is_some() {
             self.publish_settings(&state).context("instances get no settings")?;
         }
+
         if self.cleaned_at.is_some_and(|at| at.elapsed() < CLEAN_INTERVAL) {
             return Ok(());
         }
+
         if self.cleaned_at.replace(Instant::now()).is_none() {
             self.connect_starting(&state).await?;
         }
+
         // Remove logs from a node where their project's policy forbids them, because logs are project data too.
         let owners = state
             .log_owners()
@@ -129,6 +134,7 @@ impl Service for Upkeep {
         let owners = owners.map(|owner| owner.id).collect();
         let archives = self.kept_archives(&state);
         let apps = self.apps.clone();
+
         let packages_changed_at = packages_changed_at();
         let has_new_packages =
             std::mem::replace(&mut self.packages_changed_at, packages_changed_at) != packages_changed_at;

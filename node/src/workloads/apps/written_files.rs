@@ -59,6 +59,7 @@ impl Applications {
                     apps.instances.copy_into(key, &shares).await
                 });
             }
+
             copies.insert(key, mounts.clone());
         }
     }

@@ -44,9 +44,11 @@ impl Service for NetworkProbes {
         let is_current = freshness::is_caught_up(&self.fresh);
         let probed = self.networks.driver.probe(ProbeRound { order, is_current, peers }).await?;
         self.networks.blocked.send_replace(probed.blocked);
+
         if is_current {
             self.report_uplinks(&uplinks, &probed.uplinks);
         }
+
         Ok(())
     }
 
@@ -64,6 +66,7 @@ impl NetworkProbes {
                 uplinks.iter().position(|uplink| uplink.range == external.range).and_then(|at| verdicts[at]);
             Some((resource.id, verdict.or(node.uplinks.get(&resource.id).copied())?))
         });
+
         let found: BTreeMap<_, _> = found.collect();
         if state.level >= Level::FOURTH && found != node.uplinks {
             report(&self.proposer, Report::Uplinks(found));
@@ -82,6 +85,7 @@ fn tunnel_peers(state: &State, me: NodeId) -> BTreeSet<IpAddr> {
     if state.level < Level::FOURTH || state.nodes.get(&me).filter(takes_part).is_none() {
         return BTreeSet::new();
     }
+
     state.nodes_up().filter(takes_part).map(|node| node.profile.mesh_address.ip()).collect()
 }
 
@@ -100,6 +104,7 @@ impl TenantNetworks {
             let me = state.nodes.values().find(|node| node.profile.mesh_address.ip() == self.own_address)?;
             state.uplink_fault(me.id, external.or(state.app_settings().address.map(|it| it.0))?)
         });
+
         match fault {
             Some(_) => Err("the uplink of its server is down".into()),
             None if self.driver.holds(address) => Ok(()),

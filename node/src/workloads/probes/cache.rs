@@ -149,9 +149,11 @@ mod tests {
         let hang = async |recency| cache.outcome(&TARGET, recency, pending()).await;
         cache.outcome(&TARGET, Recency::Seconds, ready(Outcome::Passed)).await;
         assert_eq!(hang(Recency::Seconds).await, Outcome::Passed);
+
         sleep(VALID_FOR).await;
         assert_eq!(hang(Recency::Minute).await, Outcome::Passed);
         assert!(matches!(hang(Recency::Seconds).await, Outcome::Unknown(_)));
+
         for _ in 0..10 {
             sleep(DOWN_AFTER).await;
             assert!(matches!(hang(Recency::Minute).await, Outcome::Failed(_)));
@@ -169,8 +171,10 @@ mod tests {
             Outcome::Passed
         };
         assert!(matches!(cache.outcome(&TARGET, Recency::Seconds, slow).await, Outcome::Unknown(_)));
+
         tokio::time::sleep_until(started_at + DOWN_AFTER).await;
         assert_eq!(cache.outcome(&TARGET, Recency::Seconds, pending()).await, Outcome::Passed);
+
         tokio::time::sleep_until(started_at + SLOW_SUCCESS_VALID_UNTIL).await;
         assert!(matches!(cache.outcome(&TARGET, Recency::Seconds, pending()).await, Outcome::Unknown(_)));
     }

@@ -32,6 +32,7 @@ pub(super) async fn place(folder: &str, repository: Digest) -> io::Result<Folder
             is_outside(&mounts, &path) || path.canonicalize().is_ok_and(|real| is_outside(&mounts, &real)),
         )
     });
+
     Ok(if is_outside.await?? {
         FolderPlace::Outside
     } else if look_here(folder).await.flatten() == Some(repository) {
@@ -49,6 +50,7 @@ fn is_outside(mounts: &str, path: &Path) -> bool {
         let kind = fields.next()?;
         path.starts_with(&point).then_some((point.len(), source, kind))
     });
+
     // Pick the deepest mount point above the folder. If it has several mounts, `max_by_key` returns the last,
     // which is the visible one.
     let Some((length, source, kind)) = above.max_by_key(|(length, ..)| *length) else { return false };
@@ -80,6 +82,7 @@ mod tests {
         for folder in ["/mnt/nas", "/mnt/nas/city", "/mnt/town hall/city"] {
             assert!(is_outside(mounts, Path::new(folder)), "{folder}");
         }
+
         for folder in ["/var/lib/scp/backups", "/mnt/nas2", "/mnt/nas/local/city"] {
             assert!(!is_outside(mounts, Path::new(folder)), "{folder}");
         }

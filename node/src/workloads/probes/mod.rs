@@ -108,6 +108,7 @@ async fn run(
             return Ok(Outcome::Folder(folder::place(&path, repository).await?));
         }
     }
+
     Ok(Outcome::Passed)
 }
 
@@ -117,6 +118,7 @@ async fn halted_guests(engines: &Engines, mut vms: BTreeSet<VmId>) -> Outcome {
         // The outcome is unknown, because guests keep running while libvirt is down.
         Err(error) => return Outcome::Unknown(error.to_string()),
     };
+
     for fact in facts {
         // Count a held guest as running: it is only paused briefly, for a snapshot or a migration.
         if let Fact::Vm(guest) = fact
@@ -125,5 +127,6 @@ async fn halted_guests(engines: &Engines, mut vms: BTreeSet<VmId>) -> Outcome {
             vms.remove(&guest.vm);
         }
     }
+
     Outcome::HaltedGuests(vms)
 }

@@ -73,6 +73,7 @@ mod tests {
             issuer: "a private CA".into(),
             chain: String::new(),
         };
+
         for (host, now_ms, expected) in [
             ("town.example", 999_000, Outcome::Passed),
             ("shop.apps.example", 2_000_000, Outcome::Passed),

@@ -91,6 +91,7 @@ impl Shutdown {
         if self.order.borrow().is_none() && system_state().await.is_none_or(|state| state == "offline") {
             return Err("this server cannot be powered off, because systemd does not run on it".into());
         }
+
         self.order.send_if_modified(|order| {
             let is_earlier = match *order {
                 None => true,
@@ -131,6 +132,7 @@ impl Shutdown {
                 self.order.send_replace(None);
                 self.stage.send_replace(Stage::Running);
             };
+
             tokio::select! {
                 biased;
                 _ = orders.changed() => {}
@@ -150,16 +152,19 @@ impl Shutdown {
         let start = Instant::now();
         let after = |part| start + (deadline - start).mul_f64(part);
         self.enter(Stage::Guests);
+
         let guests = async {
             tokio::join!(node.stop_guests(after(GUESTS_PART)), node.stop_instances());
             self.enter(Stage::GuestsStopped);
         };
+
         let others = wait_for_others(&node.proposer, Stage::GuestsStopped, deadline);
         within(after(BEFORE_STORAGE_PART), async { tokio::join!(guests, others) }).await;
         self.enter(Stage::Storage);
         within(deadline, node.stop_storage()).await;
         self.enter(Stage::Stopped);
         within(deadline, wait_for_others(&node.proposer, Stage::Stopped, deadline)).await;
+
         // Wait a little, so that the other nodes can still read our final stage.
         sleep_until(deadline.min(Instant::now() + 2 * POLL_INTERVAL)).await;
         if let Err(why) = systemctl("poweroff").await {
@@ -224,6 +229,7 @@ async fn wait_for(proposer: &Proposer, node: NodeId, wanted: Stage, deadline: In
         }
         sleep(POLL_INTERVAL).await;
     }
+
     tracing::warn!(%node, "the shutdown continues without a node");
 }
 

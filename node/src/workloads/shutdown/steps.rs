@@ -57,6 +57,7 @@ impl Node {
                 }
                 _ => None,
             };
+
             if let Ok(facts) = self.engines.hypervisor.observe().await {
                 let stops: Vec<Op> = facts.into_iter().filter_map(stop).collect();
                 if stops.is_empty() && pass > 0 {
@@ -64,6 +65,7 @@ impl Node {
                 }
                 self.execute(stops).await;
             }
+
             sleep(POLL_INTERVAL).await;
         }
     }
@@ -87,6 +89,7 @@ impl Node {
                 sleep(POLL_INTERVAL).await;
             }
         };
+
         if timeout(TASKS_WITHIN, all_ended).await.is_err() {
             tracing::warn!("the shutdown interrupts tasks of applications");
         }
@@ -114,6 +117,7 @@ impl Node {
             Unit::Vm(_) | Unit::Replica(_) | Unit::Member(_) | Unit::Instance(_) => None,
         };
         let heads = state.units_on(me).filter_map(close).collect();
+
         let databases = async {
             if let Some(databases) = &self.engines.databases
                 && let Err(error) = databases.stop_all().await
@@ -121,6 +125,7 @@ impl Node {
                 tracing::warn!(%error, "a step of the shutdown failed");
             }
         };
+
         let mounts = async {
             if let Some(apps) = &self.engines.apps {
                 apps.unmount_shares().await;

@@ -83,6 +83,7 @@ impl Snapshots {
         if state.level < Level::FOURTH || self.engines.volumes.is_none() {
             return Ok(None);
         }
+
         for &id in volumes {
             let has_data =
                 |contents| state.is_reverting(id) || state.is_written(id) && contents != Contents::Untouched;
@@ -94,10 +95,12 @@ impl Snapshots {
                 let why = format!("it has {SNAPSHOTS_MAX} snapshots; delete one of them: scpctl image list");
                 return Err(ClusterError::refused(about(&state, id, why).to_string()));
             }
+
             if let Some(server) = share_server(&state, id) {
                 sync(&self.proposer, &self.engines, server, id, SYNC_TIMEOUT).await?;
             }
         }
+
         let has_guest = vm
             .and_then(|vm| state.compute.vms.get(&vm))
             .is_some_and(|vm| vm.status.phase == VmPhase::Running);
@@ -110,6 +113,7 @@ impl Snapshots {
                 Err(_) => sleep(RETRY_INTERVAL).await,
             }
         };
+
         Err(ClusterError::refused(match vm.and_then(|vm| state.name_of(Subject::Vm(vm))) {
             Some(name) => {
                 format!("the disks of VM {name} cannot be taken at one instant: {why}; see: scpctl status")
@@ -127,6 +131,7 @@ impl Snapshots {
             .and_then(|status| Some(state.snapshot_sources(status, status.snapshot(id)?)))
             .unwrap_or_default();
         holders.sort_by_key(|node| *node != self.proposer.me());
+
         let mut failure = ClusterError::NotFound { why: "no server that is up has the snapshot".into() };
         for from in peers(&state, &holders) {
             match volumes.read_snapshot(lineage(&state, volume), id.0.as_u128(), from).await {
@@ -159,6 +164,7 @@ impl Snapshots {
             // Ignore a failure: the snapshot then expires by itself.
             let _ = self.report(for_each(&order.volumes, id, &SnapshotReport::Discard)).await;
         }
+
         match outcome {
             Err(error) if error.kind() == io::ErrorKind::Unsupported => Ok(None),
             outcome => outcome.map(Some),
@@ -170,11 +176,13 @@ impl Snapshots {
         if let Some(volume) = order.volumes.iter().find(|volume| !state.has_snapshot(**volume, id)) {
             return Err(about(&state, *volume, "it is being reverted, restored or deleted"));
         }
+
         // Freeze the guest before holding writes, because freezing makes it flush its own writes.
         let guest = match order.vm {
             Some(vm) => self.engines.hypervisor.freeze(vm).await,
             None => None,
         };
+
         let at = self.proposer.clock.now();
         let reports = self.take_held(&order.volumes, id, index).await;
         let was_frozen = match guest {
@@ -182,6 +190,7 @@ impl Snapshots {
             None => false,
         };
         self.report(reports?).await?;
+
         let now = self.proposer.published.state();
         for volume in &order.volumes {
             if now
@@ -194,6 +203,7 @@ impl Snapshots {
                 return Err(about(&now, *volume, "its head was replaced meanwhile"));
             }
         }
+
         let vm = order.vm.and_then(|vm| state.compute.vms.get(&vm));
         let consistency = match (was_frozen, vm.is_some_and(|vm| vm.status.phase == VmPhase::Stopped)) {
             (true, _) => SnapshotConsistency::FileSystem,
@@ -212,6 +222,7 @@ impl Snapshots {
         let holders = driver(&self.engines)?
             .take_snapshot(SnapshotTag { id: id.0.as_u128(), index }, &replicas)
             .await?;
+
         let mut reports = Vec::new();
         for ((&volume, (held, hold)), holders) in volumes.iter().zip(holds).zip(holders) {
             if let Some(hold) = hold {
@@ -230,6 +241,7 @@ impl Snapshots {
         if state.openable(status).all(|node| !status.is_current(node)) {
             return Err(about(&state, volume, "no server with an in-sync replica is up"));
         }
+
         if status.head.is_none() && state.holdout(Unit::Head(volume)).is_none() {
             // After a head was lost the replicas may differ, so snapshot only the first. The others copy the
             // snapshot from it.
@@ -238,6 +250,7 @@ impl Snapshots {
                 state.openable(status).filter(|node| status.is_current(*node)).take(count).collect();
             return Ok((HeldVolume { head: status.epoch, sources }, None));
         }
+
         let socket = driver(&self.engines)?.paths().head_socket(volume);
         let hold = Held::begin(&socket).await.map_err(|error| about(&state, volume, error))?;
         let held = held_volume(&self.proposer.published.state(), self.proposer.me(), volume, &hold);
@@ -269,6 +282,7 @@ impl Snapshots {
             // write in the snapshot's second.
             sleep(Duration::from_millis(1000 - self.proposer.clock.now().0 % 1000)).await;
         }
+
         Ok(())
     }
 }
@@ -280,6 +294,7 @@ fn due_before_merge(state: &State, key: InstanceKey) -> Option<(ResourceId, Snap
     let instance = status.instances.get(&key.epoch)?;
     let old = &status.releases.get(&live)?.template;
     let new = &status.releases.get(&next)?.template;
+
     let share = old.persistence.as_ref()?.share;
     let owner = SnapshotOwner::Release { app: key.app, live, next };
     let is_due = instance.release == next

@@ -71,9 +71,11 @@ impl Snapshots {
         let Some(revert) = status.reverting.filter(|revert| revert.is_checked == is_checked) else {
             return Ok(());
         };
+
         if revert.of.is_none() && status.revert_fault == Some(RevertFault::NoSpace) {
             tokio::time::sleep(IMAGE_SPACE_PAUSE).await;
         }
+
         let (node, free_bytes) = fullest(&state, status, live).unwrap_or((self.proposer.me(), u64::MAX));
         let to = Destination { volume, head, is_blank: revert.is_blank, free_bytes };
         let mut outcome = self.execute(&state, to, revert).await;
@@ -85,6 +87,7 @@ impl Snapshots {
                 outcome = self.execute(&state, Destination { free_bytes, ..to }, revert).await;
             }
         }
+
         let fault = match outcome.as_ref().err().map(io::Error::kind) {
             None => None,
             Some(io::ErrorKind::StorageFull) => Some(RevertFault::NoSpace),
@@ -93,6 +96,7 @@ impl Snapshots {
             }
             Some(_) => return outcome,
         };
+
         let report = match fault {
             None if is_checked => SnapshotReport::Reverted { head },
             None => SnapshotReport::RevertChecked { head },
@@ -102,6 +106,7 @@ impl Snapshots {
                 SnapshotReport::RevertFailed { head, fault }
             }
         };
+
         self.report(for_each(&[volume], revert.id, &report)).await?;
         outcome
     }
@@ -123,10 +128,12 @@ impl Snapshots {
             let source = self.open(volume, revert.id).await.map_err(failed)?;
             return driver.write_snapshot(to, &source).await;
         }
+
         let status = &state.storage.volumes[&volume];
         let mut sources = state.revert_sources(revert);
         sources.retain(|node| status.is_current(*node));
         sources.sort_by_key(|node| *node == self.proposer.me());
+
         let from =
             peers(state, &sources).pop().ok_or_else(|| failed("no replica in sync has the snapshot"))?;
         let order = snapshots::Revert {
@@ -136,6 +143,7 @@ impl Snapshots {
             revision: status.revision,
             from,
         };
+
         if revert.is_checked {
             driver.revert(order, &|_| ()).await.map(drop)
         } else {

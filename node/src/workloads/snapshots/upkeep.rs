@@ -68,6 +68,7 @@ impl SnapshotUpkeep {
         if let Some(apps) = &engines.apps {
             *scp_host::lock(&apps.snapshots) = Arc::downgrade(&snapshots);
         }
+
         Self {
             snapshots,
             fresh,
@@ -85,17 +86,22 @@ impl Service for SnapshotUpkeep {
     async fn reconcile(&mut self) -> Result<()> {
         let state = self.snapshots.proposer.published.state();
         let me = self.snapshots.proposer.me();
+
         if state.level < Level::FOURTH || !freshness::is_caught_up(&self.fresh) {
             return Ok(());
         }
+
         let due = tasks_due(&state, me);
         self.tasks.retain(|task, _| due.contains(task));
+
         for task in due {
             self.tasks.entry(task).or_insert_with(|| start(self.snapshots.clone(), self.live.clone(), task));
         }
+
         if Instant::now() >= self.replicas_due {
             self.replicas_due = Instant::now() + REPLICAS_INTERVAL;
             self.replicas_error = None;
+
             let units: Vec<Unit> = state.units_on(me).collect();
             for unit in units {
                 if let Unit::Replica(volume) = unit
@@ -105,6 +111,7 @@ impl Service for SnapshotUpkeep {
                 }
             }
         }
+
         let error = self.tasks.values().find_map(|task| task.error.borrow().clone());
         error.or_else(|| self.replicas_error.clone()).map_or(Ok(()), |error| Err(anyhow!(error)))
     }
@@ -124,6 +131,7 @@ fn tasks_due(state: &State, me: NodeId) -> Vec<Task> {
         {
             due.push(Task::Revert(revert::Step { volume, head: head.epoch, is_checked: it.is_checked }));
         }
+
         let copied =
             status.snapshots.iter().filter(|snapshot| state.snapshot_copier(status, snapshot) == Some(me));
         due.extend(
@@ -150,6 +158,7 @@ fn start(snapshots: Arc<Snapshots>, live: LiveNodes, task: Task) -> Running {
                     (copied.with_context(|| format!("cannot copy snapshot {image}")), COPY_RETRY)
                 }
             };
+
             let Err(error) = outcome else { return };
             errors.send_replace(Some(format!("{error:#}")));
             sleep(retry.pause(failures)).await;
@@ -168,6 +177,7 @@ fn is_obsolete_failure(snapshots: &[VolumeSnapshot], index: usize) -> bool {
         let SnapshotOwner::Release { app: owner, live: release, .. } = snapshot.owner else { return None };
         (owner == app).then_some(release)
     };
+
     let hides_older =
         snapshots[..index].iter().any(|snapshot| snapshot.is_taken && release_of(snapshot) == Some(live));
     !snapshots[index].is_taken
@@ -184,6 +194,7 @@ impl Snapshots {
         let Some((replica, held)) = status.replicas.get(&me).zip(driver.snapshots(volume)) else {
             return Ok(());
         };
+
         let mut wanted = Vec::new();
         let mut reports = Vec::new();
         for (index, snapshot) in status.snapshots.iter().enumerate() {
@@ -193,16 +204,19 @@ impl Snapshots {
             // the snapshot's data.
             sources.retain(|node| *node != me && status.is_current(me));
             wanted.push(WantedSnapshot { id: id.0.as_u128(), sources: peers(state, &sources) });
+
             let complete = held
                 .iter()
                 .find(|snapshot| snapshot.id == id.0.as_u128() && snapshot.state == SnapshotState::Complete);
             let is_held = complete.is_some();
+
             if let Some(saved_mib) = complete.map(|snapshot| snapshot.saved_bytes.div_ceil(1 << 20))
                 && snapshot.holders.first() == Some(&me)
                 && saved_mib.abs_diff(snapshot.saved_mib) > snapshot.saved_mib / 8
             {
                 reports.push(Report::Snapshot { volume, id, report: SnapshotReport::Sized { saved_mib } });
             }
+
             let is_obsolete = snapshot.has_expired(self.proposer.clock.now())
                 || is_obsolete_failure(&status.snapshots, index);
             if is_obsolete && !state.is_revert_source(volume, id) {
@@ -212,6 +226,7 @@ impl Snapshots {
                 reports.push(Report::Snapshot { volume, id, report });
             }
         }
+
         // Defer an error from reporting, so that the replica's snapshots are updated in any case.
         let reported = if reports.is_empty() { Ok(()) } else { self.report(reports).await.map(drop) };
         if !wanted.is_empty() || !held.is_empty() {
@@ -224,6 +239,7 @@ impl Snapshots {
         let frozen = self.open(volume, id).await?;
         let me = self.proposer.me();
         let content = self.engines.images.take_disk(image, frozen.into_contents().1).await?;
+
         let firmware = self.engines.images.firmware(image).await.and_then(|it| it.ok()).unwrap_or_default();
         let fill = FillImage {
             id: image,
@@ -257,6 +273,7 @@ mod tests {
             is_leaving: false,
             saved_mib: 0,
         });
+
         let obsolete: Vec<_> = (0..5).filter(|index| is_obsolete_failure(&snapshots, *index)).collect();
         assert_eq!(obsolete, [1, 3]);
     }

@@ -75,6 +75,7 @@ impl DiskAccounts {
                     state.units_on(self.me).filter(|unit| state.project_of(unit.subject()) != Some(project));
                 others.filter_map(|unit| self.unwritten_bytes(&state, unit)).sum::<u64>()
             };
+
             let held = Held { files_bytes, backups_and_mail_bytes };
             if let Some(bytes) = raised_reserve_bytes(size_bytes, held, promised_to_others) {
                 let own = owners.iter().filter(|(_, owner)| **owner == project);

@@ -13,11 +13,13 @@ impl VolumeBackups {
             Ok(repository) => repository.erase(project).await,
             Err(why) => Err(FolderError::Failed(why)),
         };
+
         if let Err(FolderError::Failed(why)) = &erased {
             let volumes: Vec<ResourceId> = schedule.volumes.keys().copied().collect();
             self.note_failure(id, &volumes, failure(self.proposer.clock.now(), why)).await;
         }
         erased?;
+
         let confirm = Command::ConfirmFolderErasure(ConfirmFolderErasure { schedule: id, node: self.me() });
         let answer = self.proposer.command(Actor::Node(self.me()), confirm).await;
         let answer = answer.map_err(|error| FolderError::Failed(error.to_string()))?;

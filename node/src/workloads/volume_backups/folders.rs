@@ -67,6 +67,7 @@ async fn here(state: &State, keyring: &Keyring, schedule: ResourceId) -> Result<
     if look_here(&schedule.folder).await.flatten() != Some(schedule.repository) {
         return Err(not_here());
     }
+
     let key = keys::of_schedule(keyring, resource, schedule);
     let key = key.map_err(|error| Refusal::new(RefusalKind::Failed, error.to_string()))?;
     Ok(Repository::new(&schedule.folder, &key).await)
@@ -96,6 +97,7 @@ impl Sender {
             }
             duplex.shutdown().await
         };
+
         if let Err(error) = sent.await {
             tracing::warn!(%error, "a backup was not sent to its end");
         }
@@ -140,13 +142,16 @@ pub async fn open(
         let (repository, key) = find_and_prepare(proposer, &Keyring::default(), order).await?;
         return Ok(OpenedFolder { repository, key, wrapped_key: None });
     };
+
     let name = order.schedule;
     let keyring = custody.keyring();
     encryption::await_project_key(proposer, &custody, name.project).await;
+
     let wrap = |key: &str| {
         let wrapped = keyring.wrap(name, key.as_bytes());
         wrapped.map_err(|locked| ClusterError::refused(keys::Unavailable::from(locked).to_string()))
     };
+
     // Test that the project's key is available, so that a server without the city's secret fails before it writes to the folder.
     wrap("")?;
     let (repository, key) = find_and_prepare(proposer, &keyring, order).await?;
@@ -169,9 +174,11 @@ async fn find_and_prepare(
             false => (*node, ask(proposer, *node, request, LOOK_TIMEOUT).await.ok().flatten()),
         }
     });
+
     let seen = join_all(looks).await.into_iter().filter_map(|(node, looked)| Some((node, looked?)));
     let mut seen: Vec<(NodeId, Option<Digest>)> = seen.collect();
     let ban = |node: NodeId| order.barred.iter().find(|(barred, _)| *barred == node).map(|(_, why)| why);
+
     // If any server's folder has backups, ignore empty folders of the same name on other servers.
     let has_backups = seen.iter().any(|(_, found)| found.is_some());
     seen.retain(|(_, found)| found.is_some() || !has_backups);
@@ -180,6 +187,7 @@ async fn find_and_prepare(
             "{why}; mount the disk at {folder} on a server where they may be, and repeat it"
         )));
     }
+
     seen.retain(|(node, _)| ban(*node).is_none());
     let state = proposer.published.state();
     let known = seen.iter().find_map(|(_, found)| {
@@ -189,22 +197,27 @@ async fn find_and_prepare(
             Some((schedule.repository, keys::of_schedule(keyring, resource, schedule).ok()?))
         })
     });
+
     if let Some(known) = known {
         return Ok(known);
     }
+
     let with_backups = seen.iter().find(|(_, found)| found.is_some());
     let (node, _) = *with_backups.or(seen.first()).ok_or_else(|| {
         refused(format!(
             "no server has the folder {folder}; mount the disk there on one of them, and repeat it"
         ))
     })?;
+
     let passphrase = order.passphrase.ok_or_else(|| {
         refused(format!(
             "{folder} takes its first backups: they need a passphrase, which opens them without the city"
         ))
     })?;
+
     let city = proposer.published.state().city.as_ref().map(|city| city.id);
     let city = city.ok_or_else(|| refused("there is no city yet".into()))?;
+
     // Derive a different key after each key rotation, because the old recovery code may still decrypt the key
     // that was derived from this passphrase before.
     let secret = match state.keys.rotation() {
@@ -240,6 +253,7 @@ pub async fn list(
             Err(_) => {}
         }
     }
+
     Err(failure)
 }
 
@@ -262,6 +276,7 @@ pub async fn read(
     if let Ok(local) = send(backups, schedule, backup.clone()).await {
         return Ok((length, local.contents));
     }
+
     for node in servers(proposer, &state).into_iter().skip(1) {
         let opening = wire::pack(&Opening::Backup { schedule, backup: Box::new(backup.clone()) });
         let opening = opening.map_err(|refusal| ClusterError::Internal { why: refusal.why })?;
@@ -269,6 +284,7 @@ pub async fn read(
             return Ok((length, received(duplex, length, backup.name)));
         }
     }
+
     Err(unseen(&state, schedule))
 }
 
@@ -280,11 +296,13 @@ fn received(mut duplex: Duplex, length: u64, volume: Name) -> ByteStream {
         }
         Ok(ReaderStream::with_capacity(duplex, 1 << 20))
     };
+
     let pieces = futures::stream::once(contents).try_flatten();
     let counted = pieces.scan(0, move |count, piece: io::Result<bytes::Bytes>| {
         *count += piece.as_ref().map_or(0, |piece| piece.len() as u64);
         std::future::ready(Some(piece.map(|piece| (*count, piece))))
     });
+
     // Append an end marker, to detect a stream that ends before the announced length.
     let ended = futures::stream::once(async { Ok((u64::MAX, bytes::Bytes::new())) });
     let mut total = 0;

@@ -86,6 +86,7 @@ impl Service for BackupRuns {
         while let Some(ended) = self.runs.try_join_next() {
             self.running.remove(&ended.expect("nothing panics in a run"));
         }
+
         for (repository, schedules) in self.backups.startable(&self.running) {
             self.running.insert(repository);
             let backups = self.backups.clone();
@@ -96,6 +97,7 @@ impl Service for BackupRuns {
                 repository
             });
         }
+
         Ok(())
     }
 
@@ -119,6 +121,7 @@ impl VolumeBackups {
         if state.backups.lineage.is_rehearsal {
             return BTreeMap::new();
         }
+
         let now = self.proposer.clock.now();
         let all = state
             .schedules_to_run(self.me(), now)
@@ -127,6 +130,7 @@ impl VolumeBackups {
         for (resource, schedule) in all {
             by_repository.entry(schedule.repository).or_default().push(resource.id);
         }
+
         by_repository
     }
 
@@ -154,20 +158,24 @@ impl VolumeBackups {
         else {
             return;
         };
+
         // Give a server that can read volumes, and that the residency rules allow, the chance to run the backup first.
         // If there is none, this run reports why the backup fails.
         if self.node.engines.volumes.is_none() || self.is_forbidden_here(&resource, &schedule) {
             tokio::time::sleep(2 * INTERVAL).await;
         }
+
         // If this server lacks the city's secret, another server with access to the folder may have it.
         let is_locked =
             matches!(keys::of_schedule(&self.keys, &resource, &schedule), Err(keys::Unavailable::Locked(_)));
+
         let found = Progress::default().watch(None, repository::look(&schedule.folder)).await;
         if let Err(error) = &found
             && !self.is_used_elsewhere(schedule.repository)
         {
             self.fail_due(id, &error.to_string()).await;
         }
+
         let is_here = found.ok().flatten().flatten() == Some(schedule.repository);
         if !is_here || is_locked || self.is_used_elsewhere(schedule.repository) {
             // If the schedule still names this node as running it, from before a restart, clear that. It
@@ -177,10 +185,12 @@ impl VolumeBackups {
             }
             return;
         }
+
         let run = BackupRun { node: self.me(), since: self.proposer.clock.now() };
         if !self.note(id, |schedule| schedule.run = Some(run)).await {
             return;
         }
+
         let is_erased =
             resource.project.is_some_and(|project| self.proposer.published.state().is_being_erased(project));
         let ended = if is_erased { self.erase(id).await } else { self.save_all(id).await };
@@ -203,6 +213,7 @@ impl VolumeBackups {
     async fn save_all(&self, id: ResourceId) -> Result<(), FolderError> {
         let state = self.proposer.published.state();
         let Some((resource, schedule)) = find(&state, id) else { return Ok(()) };
+
         let now = self.proposer.clock.now();
         let repository = match self.open(resource, schedule).await {
             Ok(repository) => repository,
@@ -211,11 +222,13 @@ impl VolumeBackups {
                 return Err(FolderError::Failed(why));
             }
         };
+
         let mut by_vm = BTreeMap::<Option<VmId>, Vec<Due>>::new();
         for DueBackup { resource, volume } in state.backups_due(resource, schedule, now) {
             let due = to_save(&state, resource, volume, now).map(|volume| Due { volume, captured: None });
             by_vm.entry(volume.vm).or_default().extend(due);
         }
+
         for (vm, mut group) in by_vm {
             if let Some(vm) = vm.filter(|_| state.level >= Level::THIRD) {
                 self.capture(vm, &mut group).await;
@@ -224,6 +237,7 @@ impl VolumeBackups {
                 self.save_and_note(&state, &repository, id, due).await?;
             }
         }
+
         let tidied = self.tidy(id, schedule, &repository).await;
         if let Err(FolderError::Failed(why)) = &tidied {
             let state = self.proposer.published.state();
@@ -255,6 +269,7 @@ impl VolumeBackups {
         if volumes.is_empty() {
             return;
         }
+
         let noted = |schedule: &mut BackupSchedule| {
             for volume in volumes {
                 of(schedule, *volume).failure = Some(failure.clone());
@@ -311,6 +326,7 @@ impl VolumeBackups {
                 self.note(id, noted).await;
             }
         }
+
         Ok(())
     }
 
@@ -328,6 +344,7 @@ impl VolumeBackups {
         if let Some(forbidden) = forbidden {
             return Err(FolderError::Failed(format!("it may not be on this server: {forbidden}")));
         }
+
         let (at, frozen) = match due.captured {
             Some(frozen) => (due.volume.at, frozen),
             None => {
@@ -335,6 +352,7 @@ impl VolumeBackups {
                 captured.map(|captured| (captured.at, captured.frozen)).map_err(failed)?
             }
         };
+
         let size_bytes = frozen.size_bytes();
         let workspace = self.node.workspace().await.map_err(failed)?;
         let volume = SavedVolume { at, size_bytes, ..due.volume };
@@ -342,6 +360,7 @@ impl VolumeBackups {
         let map = map_of(&repository.engine(workspace), parent, id, &frozen).await.map_err(failed)?;
         let mut tree = Tree::new(serde_json::Value::Null);
         tree.add_volume(id, map, Arc::new(Source(frozen)))?;
+
         let added_bytes = repository.save(workspace, schedule, &volume, tree, parent).boxed().await?;
         Ok(VolumeBackup { at, node: self.me(), size_bytes, added_bytes })
     }
@@ -365,6 +384,7 @@ impl VolumeBackups {
                 self.note(id, |schedule| drop(schedule.volumes.remove(&volume))).await;
             }
         }
+
         repository.prune().await
     }
 
@@ -379,11 +399,13 @@ impl VolumeBackups {
                 BackupSchedule::of(&known.spec).expect("it was looked for among its kind").clone();
             let before = schedule.run;
             change(&mut schedule);
+
             // Detect that another node claimed the run first.
             let is_claim = schedule.run.is_some() && schedule.run != before;
             if is_claim && before.is_some_and(|run| run.node != self.me() && is_up(&state, run.node)) {
                 return false;
             }
+
             let spec = Spec::BackupSchedule(schedule);
             let change = ChangeResource { id, basis: known.generation, spec };
             let command = Command::ChangeResource(Box::new(change));

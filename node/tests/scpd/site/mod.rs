@@ -153,6 +153,7 @@ impl Site {
             join(&server, &servers[0]).await;
             servers.push(server);
         }
+
         voting(&servers[0], if nodes >= 3 { 3 } else { 1 }).await;
         servers
     }
@@ -208,6 +209,7 @@ pub async fn token_for(server: &Server, validity_ms: u64) -> JoinToken {
         secret: JoinSecret(rand::random()),
         authority: Digest(cluster.join_hint().ca_fingerprint),
     };
+
     let command = Command::CreateJoinToken(CreateJoinToken {
         id: token.id,
         secret_digest: token.secret_digest(),

@@ -57,6 +57,7 @@ pub async fn trusts(
     let mut roots = RootCertStore::empty();
     let authority = CertificateDer::from_pem_slice(authority.as_bytes()).expect("PEM");
     roots.add(authority).expect("an authority");
+
     let config = ClientConfig::builder_with_details(Arc::new(program.provider()), Arc::new(Time(clock)));
     let config = config.with_safe_default_protocol_versions().expect("ring knows them");
     let config = config.with_root_certificates(roots).with_no_client_auth();

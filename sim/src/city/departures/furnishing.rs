@@ -194,10 +194,12 @@ impl Furniture {
             power: Power::Running,
             reboots: 0,
         };
+
         let disk = match *rng.pick(&[0, 1, 2, 2]) {
             0 => VmDisk::Ephemeral,
             replicas => VmDisk::Volume { replicas },
         };
+
         let attachments = Some(VmAttachments { network: VmNetwork::default(), disk });
         let id = VmId::from_u128(1000 + number as u128);
         self.commands.push(Command::CreateVm(Box::new(CreateVm {

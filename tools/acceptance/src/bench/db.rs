@@ -64,6 +64,7 @@ fn turns(city: &mut City) -> Result<Vec<Value>> {
     let (_, witness) = guest_beside(city, ours.primary)?;
     ours.query(city, witness, "CREATE TABLE numbers (n bigint)")?;
     ours.wait_whole(city, witness)?;
+
     let (mut of_ours, mut of_patroni) = (Vec::new(), Vec::new());
     for turn in 1..=TURNS {
         let lost = ours.primary;
@@ -74,6 +75,7 @@ fn turns(city: &mut City) -> Result<Vec<Value>> {
             progress!("turn {turn} of {TURNS}: {:.1} s with Patroni", of_patroni[turn - 1]);
         }
     }
+
     let ours = median(of_ours);
     let mut measures = vec![
         json!({ "bench": "db", "name": "failover_s", "value": ours, "unit": "s", "goal": GOAL_S, "met": ours <= GOAL_S }),
@@ -86,6 +88,7 @@ fn turns(city: &mut City) -> Result<Vec<Value>> {
             json!({ "bench": "db", "name": "failover", "value": ratio, "unit": "times patroni", "goal": GOAL, "met": ratio <= GOAL }),
         ]);
     }
+
     Ok(measures)
 }
 

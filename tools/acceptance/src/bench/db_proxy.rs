@@ -45,6 +45,7 @@ fn loads() -> [Load; 2] {
             login.map(|it| format!("--{driver}-{it}")).join(" ")
         )
     };
+
     let pgbench = |rest: &str| format!("pgbench -h $HOST -p $PORT -U $NAME {rest} $NAME");
     let connect = "--time=2 ./connect.lua run";
     [
@@ -74,13 +75,16 @@ pub(super) fn measure(city: &City) -> Result<Vec<Value>> {
         let mut shop = Shop::create(city, load.engine)?;
         let (_, witness) = guest_beside(city, shop.primary)?;
         shop.wait_whole(city, witness)?;
+
         let engine =
             process_on(city, shop.primary, load.process).context("the primary's engine is not seen")?;
         let ways = Ways { city, shop: &shop, witness, engine: engine.to_string() };
         output(&mut ways.direct(&load.prepare)?)?;
+
         let (rates, logins) = (ways.rates(&load.run)?, ways.rates(&load.connect)?);
         let (rate, time) = (rates.proxy / rates.direct, logins.direct / logins.proxy);
         progress!("{}: {rate:.2} of the direct rate, {time:.2} times the time to connect", load.engine);
+
         let (tool, connect) = (load.tool, format!("connect_{}", load.engine));
         let measure = |name: String, value: f64, unit| json!({ "bench": "db", "name": name, "value": value, "unit": unit });
         measures.extend([
@@ -93,6 +97,7 @@ pub(super) fn measure(city: &City) -> Result<Vec<Value>> {
         ]);
         city.scpctl(witness, &["db", "delete", &shop.name, "--yes"])?;
     }
+
     Ok(measures)
 }
 

@@ -59,6 +59,7 @@ pub fn measure() -> Result<Vec<Value>> {
         if let Some(goal) = goal {
             (measure["goal"], measure["met"]) = (json!(goal), json!(mean <= goal));
         }
+
         measure
     };
     let kinds: Ticks = after.iter().flat_map(Clone::clone).collect();
@@ -74,6 +75,7 @@ fn push_shops(city: &mut City) -> Result<()> {
     demo::found_quietly(city)?;
     create_public_network(city)?;
     demo::app::pack(city, "shop", |page| page)?;
+
     for number in 1..=SHOPS {
         let name = format!("shop-{number}");
         city.scpctl(
@@ -82,6 +84,7 @@ fn push_shops(city: &mut City) -> Result<()> {
         )?;
         progress!("{number} of {SHOPS} shops run");
     }
+
     Ok(())
 }
 
@@ -106,6 +109,7 @@ fn times_of(pid: u32) -> Option<(String, f64, f64)> {
         ("scpd", Some(subcommand)) if !subcommand.starts_with('-') => format!("scpd {subcommand}"),
         (program, _) => program.to_owned(),
     };
+
     // utime, stime, cutime and cstime are fields 14 to 17. The second field, in parentheses, may contain spaces.
     let mut fields = stat.rsplit_once(") ")?.1.split(' ').skip(11);
     let mut next = || fields.next()?.parse::<f64>().ok();

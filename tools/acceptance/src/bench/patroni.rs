@@ -29,6 +29,7 @@ impl Patroni {
             server.start()?;
             addresses.insert(name, server.address.clone());
         }
+
         let it = Self { addresses };
         for name in SERVERS {
             it.start_on(city, name)?;
@@ -42,6 +43,7 @@ impl Patroni {
         let share = city.share();
         fs::write(share.join(format!("{name}.yml")), self.config(name)).context("Patroni's file")?;
         fs::write(share.join("haproxy.cfg"), self.haproxy()).context("HAProxy's file")?;
+
         let own = &self.addresses[name];
         let peers: Vec<String> =
             self.addresses.iter().map(|(name, address)| format!("{name}=http://{address}:2380")).collect();
@@ -51,17 +53,20 @@ impl Patroni {
              --listen-client-urls http://{own}:2379 --advertise-client-urls http://{own}:2379",
             peers.join(",")
         );
+
         let patroni = format!(
             "mkdir -p {DATA}/pg && chown postgres {DATA}/pg && chmod 700 {DATA}/pg && \
              export PATH=$(printf %s: /usr/lib/postgresql/*/bin)$PATH && \
              exec setpriv --reuid postgres --regid postgres --init-groups patroni {name}.yml"
         );
+
         for (program, line) in
             [("etcd", etcd.as_str()), ("patroni", &patroni), ("haproxy", "exec haproxy -db -f haproxy.cfg")]
         {
             let mut command = city.command(name, &["sh", "-c", line])?;
             city.servers.get(name)?.spawn(program, &mut command)?;
         }
+
         Ok(())
     }
 
@@ -150,6 +155,7 @@ listen primary
         let words = ["sh", "writer.sh", "postgres", "127.0.0.1", PORT, "postgres"];
         let mut command = city.command(witness, &words)?;
         command.env("PGPASSWORD", PASSWORD);
+
         let writer = Writer::run(city, command, "postgres")?;
         let took = time_to_next_row(&writer, || city.power_off(primary))?;
         writer.end()?;

@@ -40,6 +40,7 @@ fn needed(debs: &[PathBuf]) -> Result<Vec<String>> {
             needed.extend(names.map(str::to_owned));
         }
     }
+
     needed.retain(|name| !name.starts_with(ON_THE_DAY) && !name.starts_with("scp"));
     needed.sort();
     needed.dedup();
@@ -57,6 +58,7 @@ fn remove_earlier() -> Result<()> {
             run(Command::new("rm").args(["-r", "--one-file-system"]).arg(&dir))?;
         }
     }
+
     Ok(())
 }
 
@@ -65,18 +67,23 @@ pub fn machine(debs: &[PathBuf]) -> Result<Machine> {
     let needed = needed(debs)?.join(",");
     let mut hasher = DefaultHasher::new();
     (include_str!("disk.rs"), &needed).hash(&mut hasher);
+
     let dir = guest::cache_dir()?.join(format!("{NAMED}{:016x}", hasher.finish()));
     let machine =
         Machine { disk: dir.join("disk"), kernel: dir.join("vmlinuz"), initrd: dir.join("initrd.img") };
     if machine.disk.exists() {
         return Ok(machine);
     }
+
     remove_earlier()?;
     progress!("building a disk with Debian 12, in {}", dir.display());
+
     let root = dir.join("root");
     fs::create_dir_all(&root).with_context(|| format!("{} cannot be made", root.display()))?;
+
     let copied: Vec<String> =
         debs.iter().map(|deb| format!("--customize-hook=copy-in {} /root", deb.display())).collect();
+
     // Use a private mount namespace. Otherwise an interrupted build would leave mounts that lead out of the build directory.
     let mut install = Command::new("unshare");
     install.args([
@@ -87,6 +94,7 @@ pub fn machine(debs: &[PathBuf]) -> Result<Machine> {
         "--skip=cleanup/apt",
         "--format=directory",
     ]);
+
     install.args([format!("--include={BASE},{BENEATH}"), format!("--include={needed}")]).args(copied);
     install.args([
         // Remove mmdebstrap's apt settings, so that recommended packages are installed as on a normal server.
@@ -99,9 +107,11 @@ pub fn machine(debs: &[PathBuf]) -> Result<Machine> {
         "bookworm",
     ]);
     run(install.arg(&root))?;
+
     for (link, to) in [("vmlinuz", &machine.kernel), ("initrd.img", &machine.initrd)] {
         fs::copy(root.join(link), to).with_context(|| format!("Debian has no {link}"))?;
     }
+
     let unfinished = dir.join("unfinished");
     run(Command::new("mke2fs").args(["-q", "-t", "ext4", "-d"]).args([&root, &unfinished]).arg(DISK))?;
     fs::rename(&unfinished, &machine.disk).context("the disk cannot be put in place")?;

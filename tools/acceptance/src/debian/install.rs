@@ -22,17 +22,21 @@ pub fn packages(server: &mut Server) -> Result<()> {
 pub fn init_with_options(server: &mut Server) -> Result<()> {
     const INIT: &str = "scpctl init --city trial --country PT";
     const OPTIONS: [&str; 3] = ["--data-dir ./x", "--config x.toml", "--listen 192.0.2.99"];
+
     server.type_in("ip address add 192.0.2.99/24 dev eth0 && echo 'zone = \"attic\"' > x.toml")?;
     // Stop `scpd`, so that the first option is tested with a daemon that `init` starts through systemd.
     server.type_in("systemctl stop scpd")?;
+
     for option in OPTIONS {
         let refusal = server.refuses(&format!("{INIT} {option}"), "scpd runs already")?;
         let remedy = refusal.lines().find_map(|line| line.split_once("repeat this command: "));
         server.type_in(remedy.with_context(|| format!("no command is named: {refusal}"))?.1)?;
     }
+
     server.shows(&format!("{INIT} {}", OPTIONS.join(" ")), "scpctl join 192.0.2.99")?;
     server.shows("scpctl node list", "attic")?;
     server.type_in("test -d /root/x/raft && test ! -e /x")?;
+
     server
         .type_in("systemctl stop scpd && rm -r x /etc/default/scpd && ip address del 192.0.2.99/24 dev eth0")
         .map(drop)
@@ -47,6 +51,7 @@ pub fn release_with_a_city(server: &mut Server) -> Result<()> {
     server.init("agueda", "PT", &[])?;
     server.type_in("scpctl image add /mnt/guest.qcow2 --name guest --public --wait")?;
     server.type_in("scpctl image add /mnt/tiny.img --name tiny --public --wait")?;
+
     // Use a small flavor, because the emulated servers are small.
     server.type_in("scpctl flavor create mini --vcpus 1 --memory 256MiB --disk 1GiB")?;
     server
@@ -57,6 +62,7 @@ pub fn release_with_a_city(server: &mut Server) -> Result<()> {
 /// Installs the current packages over the old release. Checks that the flags stay and the VM keeps running.
 pub fn upgrade(server: &mut Server) -> Result<()> {
     const GUEST: &str = "pgrep --full 'qemu-system.*guest='";
+
     let process = server.type_in(GUEST)?;
     server.type_in(&format!("scpctl node cordon {}", server.name))?;
     server.shows(&format!("{APT} install --no-install-recommends /mnt/*.deb"), "installed by hand")?;

@@ -53,12 +53,15 @@ pub fn steps(servers: &mut [Server; 2]) -> Result<()> {
         install(n1)?;
         second.join().expect("typing at a server does not panic")
     })?;
+
     n1.init("agueda", "PT", &[])?;
     n1.type_in("scpctl image add /mnt/guest.qcow2 --name guest --wait")?;
     city::join(n1, n2)?;
+
     for name in ["n1", "n2"] {
         n1.until(&format!("scpctl node show {name} | grep -w kvm"))?;
     }
+
     create_guests(n1)?;
     run_under_kvm(n1)?;
     migrate(n1, n2)?;
@@ -79,12 +82,14 @@ fn create_guests(n1: &mut Server) -> Result<()> {
     n1.type_in("scpctl flavor create mini --vcpus 1 --memory 256MiB --disk 1GiB")?;
     n1.type_in("scpctl flavor create micro --vcpus 1 --memory 64MiB --disk 1GiB")?;
     n1.type_in(&format!("scpctl share create documents --size 64MiB --wait --timeout {WITHIN_S}"))?;
+
     let address = n1.type_in("scpctl share show documents | grep -o '[0-9.]*:/ ' | cut -d : -f 1")?;
     n1.type_in(&format!("sed s/ADDRESS/{}/g /mnt/writer > writer", address.trim()))?;
     n1.type_in("scpctl node cordon n2")?;
     n1.type_in(&format!(
         "scpctl vm create desk --image tiny --flavor micro --clock local --wait --timeout {WITHIN_S}"
     ))?;
+
     city::has_started(n1, "desk", 1)?;
     n1.type_in(&format!(
         "scpctl vm create office --image guest --flavor mini --user-data writer --wait --timeout {WITHIN_S}"
@@ -96,12 +101,14 @@ fn create_guests(n1: &mut Server) -> Result<()> {
 fn run_under_kvm(server: &mut Server) -> Result<()> {
     server.until(&format!("scpctl vm log office | grep '{WRITER_IS_WELL}'"))?;
     server.type_in("virsh list --name | xargs -n 1 virsh dumpxml > guests.xml")?;
+
     let expected =
         [("<domain type=.kvm.", 2), ("<cpu mode=.custom.", 2), ("machine=.pc-q35-[0-9]", 2), ("<hyperv", 1)];
     for (pattern, count) in expected {
         server
             .type_in(&format!("test $(grep --count '{pattern}' guests.xml) = {count} || ! cat guests.xml"))?;
     }
+
     let labels = "virsh list --name | xargs -n 1 virsh dominfo";
     server.shows(&format!("{labels} | grep --count 'Security label: *libvirt-.*enforcing'"), "2").map(drop)
 }
@@ -129,5 +136,6 @@ fn migrate_vm(vm: &str, from: &mut Server, to: &mut Server) -> Result<()> {
         ensure!(said.contains(&format!("{} is down", to.name)), "`{command}` failed:\n{said}");
         from.until(&format!("scpctl node list | grep '^{} .* up '", to.name))?;
     }
+
     from.type_in(&command).map(drop)
 }

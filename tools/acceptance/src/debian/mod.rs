@@ -89,15 +89,18 @@ fn bring_release(files: &Path) -> Result<()> {
     let release = released::binaries(released::FIRST)?;
     run(Command::new("install").arg("--strip").args([&release.scpd, &release.scpctl]).arg(files))?;
     fs::copy(guest::image()?, files.join("guest.qcow2")).context("the image cannot be copied")?;
+
     let unit = released::read(released::FIRST, "node/scpd.service")?;
     let written = [
         ("scpd.service", unit.into()),
         ("count-starts", counter::USER_DATA.into()),
         ("tiny.img", counter::tiny_image()),
     ];
+
     for (name, bytes) in written {
         fs::write(files.join(name), bytes).with_context(|| format!("{name} cannot be written"))?;
     }
+
     Ok(())
 }
 
@@ -109,9 +112,11 @@ fn day(servers: &mut [Server; 2]) -> Result<()> {
         install::upgrade(n1)?;
         second.join().expect("typing at a server does not panic")
     })?;
+
     city::vm_of_the_release_keeps_its_disk(n1)?;
     city::join(n1, n2)?;
     city::add_logical_volume(n1, n2)?;
+
     city::restart_node(n1, n2)?;
     city::create_vm(n1, n2)?;
     city::reboot(n1, n2)?;

@@ -38,24 +38,31 @@ pub fn boot_two(machine: &Machine, processors: [&str; 2], brought: &Path, dir: &
     File::create(&spare)
         .and_then(|file| file.set_len(SPARE_BYTES))
         .context("the spare disk cannot be made")?;
+
     let boot = |number: u8, listens: &str| -> Result<Server> {
         let (name, address) = (format!("n{number}"), format!("192.0.2.{number}"));
         let mut qemu = Command::new("qemu-system-x86_64");
         qemu.args(["-accel", "tcg", "-cpu", processors[usize::from(number) - 1], "-m", "3072"]);
         qemu.args(["-display", "none", "-serial", "stdio"]);
         qemu.arg("-kernel").arg(&machine.kernel).arg("-initrd").arg(&machine.initrd);
+
         let network = format!("ip={address}::192.0.2.254:255.255.255.0::eth0:off");
         qemu.arg("-append").arg(format!("{KERNEL_WORDS} {network} systemd.hostname={name}"));
+
         let socket = format!("server={listens},addr.type=unix,addr.path={}", cable.display());
         qemu.arg("-netdev").arg(format!("stream,id=cable,{socket}"));
         qemu.arg("-device").arg(format!("virtio-net-pci,netdev=cable,mac=52:54:00:00:00:{number:02x}"));
+
         for disk in [&machine.disk, brought, &spare] {
             qemu.arg("-drive").arg(format!("file={},if=virtio,format=raw,snapshot=on", disk.display()));
         }
+
         Ok(Server { name, address, console: Console::open(&mut qemu)?, has_failed: false })
     };
+
     let first = boot(1, "on")?;
     wait_until(LOOK_EVERY, || cable.exists().then_some(())).context("QEMU does not start")?;
+
     let mut servers = [first, boot(2, "off")?];
     for server in &mut servers {
         server.console.be_patient(PATIENCE);
@@ -86,12 +93,15 @@ impl Server {
         if std::env::var_os("SCP_DEBIAN_HOLD").is_none() {
             bail!(failure);
         }
+
         progress!("{failure}\nType commands for {}. An empty line goes on with the day.", self.name);
         self.has_failed = true;
+
         for line in std::io::stdin().lines().map_while(Result::ok).take_while(|line| !line.is_empty()) {
             let (code, said) = self.run(&line)?;
             progress!("{said}\nexit code {code}");
         }
+
         Ok(said.to_owned())
     }
 

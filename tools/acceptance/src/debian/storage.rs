@@ -27,6 +27,7 @@ pub fn steps(servers: &mut [Server; 2]) -> Result<()> {
     n1.until("test -S /run/scp/scpd.sock")?;
     n1.init("agueda", "PT", &[])?;
     set_up_san(n2, n1)?;
+
     add_lun(n1, n2)?;
     export_volume(n1, n2)?;
     create_and_grow_logical_volume(n1)?;
@@ -41,11 +42,13 @@ fn set_up_san(san: &mut Server, client: &Server) -> Result<()> {
     san.type_in("truncate --size 10G /srv/lun1 /srv/lun2 /srv/lun3 && mkswap /srv/lun2")?;
     san.type_in("echo minutes | dd of=/srv/lun3 conv=notrunc && systemctl start tgt")?;
     san.type_in(&format!("{TGTADM} --mode target --op new --tid 1 --targetname {SAN_TARGET}"))?;
+
     for lun in 1..=3 {
         san.type_in(&offer(lun))?;
     }
     san.type_in(&format!("{TGTADM} --mode account --op new --user n1 --password of-the-test-san"))?;
     san.type_in(&format!("{TGTADM} --mode account --op bind --tid 1 --user n1"))?;
+
     san.type_in(&format!("{TGTADM} --mode target --op bind --tid 1 --initiator-address {}", client.address))
         .map(drop)
 }
@@ -68,6 +71,7 @@ fn add_lun(n1: &mut Server, san: &mut Server) -> Result<()> {
     n1.refuses(&add(3, "right"), "--overwrite")?;
     n1.type_in("! iscsiadm --mode session && ! iscsiadm --mode node")?;
     n1.type_in(&add(1, "right"))?;
+
     // This attempt with a wrong CHAP password must not overwrite the stored password, which the next boot needs.
     n1.refuses(&add(3, "wrong"), "--overwrite")?;
     n1.until(&format!("findmnt {LUN} && ! ls /dev/disk/by-path/*-lun-[23]"))?;
@@ -86,19 +90,23 @@ fn export_volume(n1: &mut Server, host: &mut Server) -> Result<()> {
         "scpctl volume create ledger --size 16MiB --replicas 1 --wait --timeout {WITHIN_S}"
     ))?;
     n1.until(&format!("scpctl volume export-iscsi ledger --allow {}/32", host.address))?;
+
     let credentials = n1.until("scpctl iscsi-export credentials ledger")?;
     let discover = format!("iscsiadm --mode discovery --type sendtargets --portal {PORTAL}");
     host.until(&format!("{discover} | grep {PORTAL}:3260"))?;
     host.shows("! iscsiadm --mode node --login", "authorization failure")?;
+
     let field = |name: &str| {
         let value = credentials.lines().find_map(|line| line.trim().strip_prefix(name));
         value.map(str::trim).with_context(|| format!("the export has no {name}"))
     };
+
     for (key, value) in
         [("authmethod", "CHAP"), ("username", field("user")?), ("password", field("password")?)]
     {
         host.type_in(&format!("echo 'node.session.auth.{key} = {value}' >> /etc/iscsi/iscsid.conf"))?;
     }
+
     host.type_in(&format!("{discover} --login"))?;
     host.until(&format!("test -b {EXPORTED}"))?;
     host.type_in(&format!("echo council-minutes | dd of={EXPORTED} conv=fsync"))?;
@@ -107,6 +115,7 @@ fn export_volume(n1: &mut Server, host: &mut Server) -> Result<()> {
 
 fn create_and_grow_logical_volume(n1: &mut Server) -> Result<()> {
     const ADD: &str = "scpctl storage add n1 --yes --lvm";
+
     n1.type_in("vgcreate spare /dev/vdc")?;
     n1.refuses(&format!("{ADD} absent --size 10GiB"), "\"absent\" not found")?;
     n1.refuses(&format!("{ADD} spare --size 100GiB"), "insufficient free space")?;
@@ -124,6 +133,7 @@ fn reboot(n1: &mut Server, host: &mut Server) -> Result<()> {
     n1.type_in(&format!("systemd-run {network} true"))?;
     // Print the kernel's log on the console, because the journal misses the end of the shutdown.
     n1.type_in("dmesg --console-level info")?;
+
     let shutdown = n1.console.restart()?;
     for delay in ["(tgtd)", "session recovery timed out"] {
         ensure!(!shutdown.contains(delay), "the shutdown waited for iSCSI:\n{shutdown}");
@@ -154,6 +164,7 @@ fn remove_disks(n1: &mut Server, n2: &mut Server) -> Result<()> {
     n1.until("rm -f ledger.raw && scpctl volume export ledger ledger.raw")?;
     n1.shows("head -n 1 ledger.raw", "council-minutes")?;
     n1.until("scpctl volume delete ledger --purge --yes")?;
+
     for disk in [&url(n2, 1), LOGICAL_VOLUME] {
         n1.until(&format!("scpctl storage remove n1 {disk} --wait --timeout {WITHIN_S}"))?;
     }

@@ -38,17 +38,21 @@ fn directory_with(suite: &str, further_packages: &[&'static str]) -> Result<Path
     let included = format!("--include={},{TOOLS}", names.join(","));
     let mut hasher = DefaultHasher::new();
     (include_str!("system.rs"), &included).hash(&mut hasher);
+
     let all = guest::cache_dir()?.join(format!("system-{suite}"));
     let dir = all.join(format!("{:016x}", hasher.finish()));
     if dir.exists() {
         return Ok(dir);
     }
+
     progress!("installing Debian {suite} in {}", dir.display());
     if all.exists() {
         fs::remove_dir_all(&all).context("an earlier system cannot be removed")?;
     }
+
     let (unfinished, mirror) = (all.join("unfinished"), scp_servers::mirror::URL);
     fs::create_dir_all(&unfinished).context("the system's directory cannot be created")?;
+
     let mut install = Command::new("unshare");
     install.args([
         "--mount",
@@ -58,12 +62,14 @@ fn directory_with(suite: &str, further_packages: &[&'static str]) -> Result<Path
         "--format=directory",
         &included,
     ]);
+
     install.args(["--dpkgopt=force-unsafe-io", "--dpkgopt=path-exclude=/usr/share/doc/*"]);
     install.arg(format!(
         "--customize-hook=cd \"$1\" && printf 'deb {mirror} {suite} main\\ndeb {mirror}-security {suite}-security main\\n' \
          >etc/apt/sources.list && echo '127.0.0.1 localhost' >etc/hosts"
     ));
     run(install.arg(suite).arg(&unfinished))?;
+
     let policy = "printf '#!/bin/sh\\nexit 101\\n' >usr/sbin/policy-rc.d && chmod +x usr/sbin/policy-rc.d";
     run(Command::new("sh").current_dir(&unfinished).args(["-c", policy]))?;
     fs::rename(&unfinished, &dir).context("the system cannot be put in place")?;

@@ -57,11 +57,14 @@ pub fn open(city: &City) -> Result<Value> {
     if let Ok(text) = fs::read_to_string(&saved) {
         return serde_json::from_str(&text).with_context(|| format!("{} is damaged", saved.display()));
     }
+
     let mut random = [0; 8];
     fs::File::open("/dev/urandom")?.read_exact(&mut random)?;
+
     let password = format!("{:016x}", u64::from_le_bytes(random));
     city.write("demo.password", &password)?;
     city.scpctl("n1", &["user", "create", USER, "--city", "admin", "--password-file", "demo.password"])?;
+
     let client = city.servers.outsider("console", CLIENT)?;
     let port = forward::start(city, &client, forward::listen([0])?, &addresses(city, 8443))?;
     let login = json!({ "url": format!("https://localhost:{port}/"), "user": USER, "password": password });
@@ -78,6 +81,7 @@ pub fn open_applications(city: &City) -> Result<()> {
         "n1",
         &["app", "settings", "set", "--domain", "apps.localhost", "--https-port", &port.to_string()],
     )?;
+
     let client = city.servers.outsider("applications", VISITOR)?;
     forward::start(city, &client, listener, &addresses(city, port)).map(drop)
 }
@@ -117,16 +121,19 @@ pub fn play(city: &mut City, options: args::Demo) -> Result<()> {
     // web/test/services.sh needs an SSH server.
     packages::unpack("openssh-server", &city.share().join("openssh"))?;
     std::os::unix::fs::symlink(crate::openstack::install_minio()?, city.bin().join("minio"))?;
+
     // When the manual's screenshots are regenerated, hide the warning that VMs are emulated, which appears on
     // machines without KVM.
     if env::var_os("REWRITE").is_some() {
         SERVERS.iter().try_for_each(|server| city.set_flags(server, "--accelerator tcg"))?;
     }
     prepare(city)?;
+
     let mut figures = Figures::new(GOALS);
     let report = drive(city, "demo")?;
     figures.values = report.figures;
     figures.print(options);
+
     if options.keep {
         invite(&open(city)?);
     }
@@ -165,13 +172,16 @@ fn drive(city: &mut City, mode: &str) -> Result<Report> {
     let mut settings = open(city)?;
     settings["screenshots"] = json!(screenshots.to_string_lossy());
     settings["share"] = json!(city.share().to_string_lossy());
+
     let script_mode = if mode == "kept" { "demo" } else { mode };
     settings["mode"] = json!(script_mode);
     settings["kept"] = json!(mode == "kept");
     settings["tasks"] = json!(env::var(SELECTION).ok());
+
     let mut command = Command::new("node");
     let file = if mode == "import" { "test/import.mjs" } else { "test/run.mjs" };
     command.arg(file).current_dir(sources).env("SCP_CONSOLE", settings.to_string());
+
     let mut script =
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().context("node cannot be started")?;
     let mut replies = script.stdin.take().expect("its input is a pipe");
@@ -186,6 +196,7 @@ fn drive(city: &mut City, mode: &str) -> Result<Report> {
             .map_or_else(|error| json!({ "error": format!("{error:#}") }), |text| json!({ "output": text }));
         writeln!(replies, "{reply}").context("the script has ended")?;
     }
+
     let status = script.wait().context("the script does not end")?;
     progress!("the screenshots are in {}", screenshots.display());
     let verdict = status.success().then_some(()).context("the console's test failed");

@@ -45,6 +45,7 @@ fn scenes(city: &mut City, timeline: &mut Timeline, figures: &mut Figures) -> Re
     begin(city, MANCHESTER, "manchester", "GB")?;
     timeline.reached("two cities of two servers each");
     agree(city)?;
+
     timeline.reached("a treaty, signed by both");
     ask(city, figures)?;
     timeline.reached("one query, answered by both cities");
@@ -52,6 +53,7 @@ fn scenes(city: &mut City, timeline: &mut Timeline, figures: &mut Figures) -> Re
     timeline.reached("personal data was refused by its policy, and allowed by another one");
     sign(city, figures)?;
     timeline.reached("where the data is: signed in one city, checked in the other");
+
     cut(city, figures)?;
     timeline.reached("the link was cut and restored");
     suspend(city, figures)?;
@@ -97,13 +99,16 @@ fn copy_an_image(city: &City, figures: &mut Figures) -> Result<()> {
     ] {
         city.scpctl("n1", words)?;
     }
+
     // The copy keeps its data class, so the receiving project must allow that class.
     city.scpctl("n3", &["project", "policy", "default", "--class", "public,internal,personal"])?;
+
     let pull = || city.scpctl("n4", &["image", "pull", "agueda:register"]);
     let refused = pull().err().map(|error| error.to_string()).unwrap_or_default();
     progress!("manchester receives: {}", refused.lines().next().unwrap_or("nothing"));
     figures.set("refused_by_policy", refused.contains("clause 1"));
     city.scpctl("n1", &["project", "policy", "citizens", "--clause", "personal:eea,adequacy"])?;
+
     // Retry, because the other server applies the change a moment later.
     let pulled = wait_until(SOON, || pull().ok());
     pulled.context("the image is not copied though its policy allows it").map(drop)
@@ -115,10 +120,12 @@ fn sign(city: &City, figures: &mut Figures) -> Result<()> {
     let authority = city.scpctl("n1", &["context", "show", "--ca"])?;
     let share = city.share();
     fs::write(share.join("agueda.pem"), authority).context("the certificate cannot be written")?;
+
     let text = fs::read_to_string(share.join("where.txt")).context("nothing was signed")?;
     let changed = text.replacen("\"PT\"", "\"GB\"", 1);
     ensure!(changed != text, "the signed text names no country");
     fs::write(share.join("changed.txt"), changed).context("the changed text cannot be written")?;
+
     let holds = |file: &str| city.scpctl("n3", &["verify", file, "--ca", "agueda.pem"]).is_ok();
     figures.set("where_verified", holds("where.txt") && !holds("changed.txt"));
     Ok(())
@@ -134,12 +141,15 @@ fn cut(city: &mut City, figures: &mut Figures) -> Result<()> {
         others.join(", ")
     );
     filter(city, &rules)?;
+
     let silent = wait_until(SOON, || city.scpctl("n1", &["--city", "manchester", "status"]).err());
     let silent = silent.context("manchester answers though the link is cut")?.to_string();
     ensure!(silent.contains("manchester"), "the silent city is not named: {silent}");
+
     let writes = |server: &&str| city.scpctl(server, &["department", "create", "meanwhile"]).is_ok();
     figures.set("writable_while_cut", ["n1", "n3"].iter().filter(|server| writes(server)).count());
     filter(city, "delete table inet cut")?;
+
     let back = city.scpctl_soon("n1", &["--city", "manchester", "status"]);
     back.context("manchester does not answer after the link was restored").map(drop)
 }
@@ -161,6 +171,7 @@ fn suspend(city: &City, figures: &mut Figures) -> Result<()> {
 fn tamper(city: &City, figures: &mut Figures) -> Result<()> {
     let verify = || city.scpctl("n2", &["audit", "verify"]);
     verify().context("the audit log is said to be changed, and was not")?;
+
     let file = largest(&city.servers.run.dir.join("n2/var/lib/scp/audit"))?;
     let mut bytes = fs::read(&file).with_context(|| format!("{} cannot be read", file.display()))?;
     let middle = bytes.len() / 2;

@@ -78,6 +78,7 @@ impl Shop {
         let list =
             city.command(server, &["ip", "netns", "list"])?.output().context("ip cannot be started")?;
         let list = String::from_utf8_lossy(&list.stdout).into_owned();
+
         // The server has one router for each network, so find this database's.
         let is_ours = |router: &&str| {
             let asked = city.command(server, &["ip", "netns", "exec", router, "ip", "-oneline", "address"]);
@@ -89,6 +90,7 @@ impl Shop {
         let find = || routers.clone().filter(|it| it.starts_with("scp-router")).find(is_ours);
         let router =
             wait_until(SOON, find).with_context(|| format!("{} is not on {server}", self.address))?;
+
         // Bring loopback up, because the database's address is local to the router.
         let up = ["sh", "-c", "ip link set lo up; exec \"$@\"", "sh"];
         let mut command =
@@ -149,6 +151,7 @@ impl Writer {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error.into()),
             Ok(()) | Err(_) => {}
         }
+
         let rows = fs::File::create(&told).context("the client's list cannot be made")?;
         let child = command.stdout(rows).stderr(Stdio::null()).process_group(0).spawn();
         let child = child.context("the client cannot be started")?;
@@ -165,6 +168,7 @@ impl Writer {
         let reached = wait_until(limit, || {
             (rows(&self.told).iter().filter(|row| **row > from).count() >= count).then(now)
         });
+
         reached.with_context(|| {
             format!(
                 "the client committed {} rows, and should have committed {count} more",
@@ -213,22 +217,28 @@ pub(super) fn lose_primary(
     let at =
         timeline.reached(format!("{engine}: a database with three members, its primary on {}", shop.primary));
     timeline.measure(&figure(engine, "create_s"), seconds(at - begun));
+
     let (guest, witness) = guest_beside(city, shop.primary)?;
     greet(city, &shop, &guest)?;
     timeline.reached(format!("{engine}: VM {guest} reaches it by its name"));
     shop.query(city, witness, "CREATE TABLE numbers (n bigint)")?;
+
     let writer = Writer::start(city, &shop, witness)?;
     writer.until(0, ROWS, WRITTEN_WITHIN)?;
+
     let next_run = writer.next_run();
     let killed_at =
         timeline.reached(format!("{engine}: {ROWS} rows; kill -9 for everything on {}", shop.primary));
     city.power_off(shop.primary)?;
+
     let back = writer.until(next_run, 1, WRITTEN_WITHIN);
     timeline.measure(&figure(engine, "acked_rows"), rows(&writer.told).len() as u64);
+
     let back = back?;
     timeline.measure(&figure(engine, "failover_s"), seconds(back - killed_at));
     timeline.reached_at(back, format!("{engine}: the first row after that is committed"));
     writer.until(next_run, ROWS, WRITTEN_WITHIN)?;
+
     let told = writer.end()?;
     audit(city, &shop, witness, &told)?.record(timeline, engine);
     timeline.reached(format!("{engine}: {} rows were committed", told.len()));
@@ -243,12 +253,14 @@ fn play_engine(city: &mut City, timeline: &mut Timeline, engine: &'static str) -
     city.scpctl(witness, &["db", "restart", &shop.name, "--wait"])?;
     audit(city, &shop, witness, &told)?.record(timeline, engine);
     timeline.reached(format!("{engine}: its engines were restarted, and it has the same rows"));
+
     if engine == "postgres" {
         greet_from_outside(city, &shop, witness)?;
         timeline.reached(format!("{engine}: it is reached from outside, until it is private again"));
         serve_without_scpd(city, &shop, witness)?;
         timeline.reached(format!("{engine}: it takes writes while scpd runs on no server"));
     }
+
     timeline.measure(&figure(engine, "unrestored_rows"), undo_mistake(city, &shop, witness, told)?);
     timeline.reached(format!("{engine}: a dropped table is back after point-in-time recovery"));
     city.scpctl(witness, &["db", "delete", &shop.name, "--yes", "--purge"])?;
@@ -276,6 +288,7 @@ fn greet_from_outside(city: &City, shop: &Shop, server: &str) -> Result<()> {
         pause(Duration::from_millis(200));
         Ok(client.output().context("psql cannot be started")?.status.success())
     };
+
     let becomes = |wanted: bool| wait_for(SOON, || is_reached().is_ok_and(|it| it == wanted));
     becomes(true).with_context(|| format!("{address} does not lead to {}", shop.name))?;
     city.scpctl(server, &["db", "private", &shop.name])?;
@@ -287,11 +300,13 @@ fn greet_from_outside(city: &City, shop: &Shop, server: &str) -> Result<()> {
 fn undo_mistake(city: &City, shop: &Shop, witness: &'static str, told: Vec<u64>) -> Result<u64> {
     // Wait, because a restore's resolution is one second.
     pause(Duration::from_secs(1));
+
     let before = std::process::Command::new("date").args(["--utc", "+%Y-%m-%dT%H:%M:%SZ"]).output();
     let before = String::from_utf8_lossy(&before.context("date cannot be started")?.stdout).trim().to_owned();
     pause(Duration::from_secs(1));
     shop.query(city, witness, "DROP TABLE numbers")?;
     city.scpctl(witness, &["db", "backup", &shop.name, "--wait"])?;
+
     let new = format!("{}-before", shop.name);
     let restore = ["db", "restore", &shop.name, "--to", &before, "--as", &new, "--wait"];
     let restored = Shop::known(city, shop.engine, &shop.inner, &city.ask(witness, &restore)?)?;
@@ -319,6 +334,7 @@ fn greet(city: &City, shop: &Shop, guest: &str) -> Result<()> {
             (format!("{encrypt} | nc {}.db {} | head -c 1", shop.name, shop.port), "S")
         }
     };
+
     let said = wait_until(SOON, || ssh(city, guest, &ask).ok().filter(|said| said.contains(answer)));
     said.map(drop).with_context(|| format!("VM {guest} does not reach {}.db", shop.name))
 }

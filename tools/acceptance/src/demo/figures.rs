@@ -114,6 +114,7 @@ impl Figures {
                 value if value.is_f64() => format!("{:.2}", value.as_f64().unwrap_or_default()),
                 value => value.to_string(),
             };
+
             let (mark, goal) = match (goal, goal.is_met(&self.values[name])) {
                 (Goal::Any, _) => ("", String::new()),
                 (Goal::Target(_), true) => ("ok", format!("goal: {goal}")),
@@ -122,6 +123,7 @@ impl Figures {
             };
             text.push_str(&format!("  {mark:<4}  {name:<26} {value:>8}  {goal}\n"));
         }
+
         text
     }
 
@@ -165,6 +167,7 @@ mod tests {
             (&[("a", Goal::AtMost(5.0))], json!(5), json!(5.1), "a is 5.1, above 5"),
             (&[("a", Goal::True)], json!(true), json!(false), "a is false, and the promise is true"),
         ];
+
         for (goals, good, bad, message) in cases {
             let mut figures = Figures::new(goals);
             assert_eq!(figures.values, json!({ "a": null }));

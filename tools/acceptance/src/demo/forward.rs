@@ -77,6 +77,7 @@ pub fn run(to: &[SocketAddr]) -> Result<()> {
             let server = to.iter().find_map(|to| TcpStream::connect_timeout(to, CONNECT_WITHIN).ok());
             let server = server.ok_or(io::ErrorKind::ConnectionRefused)?;
             client.set_nodelay(true).and(server.set_nodelay(true))?;
+
             let copy = |mut from: &TcpStream, mut to: &TcpStream| {
                 io::copy(&mut from, &mut to).and(to.shutdown(Shutdown::Write))
             };
@@ -86,5 +87,6 @@ pub fn run(to: &[SocketAddr]) -> Result<()> {
             })
         });
     }
+
     Ok(())
 }

@@ -56,9 +56,11 @@ fn play(city: &mut City, extent: Extent) -> Result<()> {
     let timeline = &mut Timeline::begin();
     super::found(city, timeline)?;
     super::supply(city, timeline)?;
+
     // Slow the writer down: at full speed it would occupy a processor, and run out of space.
     let ledger = Ledger::create(city, &RECORDER.replace("at=$((at + 1))", "sleep 0.1; at=$((at + 1))"))?;
     ledger.records.wait_for(1)?;
+
     let mut test = Test { city, ledger, round: 0, kills: 0, pattern: 0, in_snapshot: 0 };
     match extent {
         Extent::Sample => test.play_round(|operation| (PARTS[operation % PARTS.len()], operation % 3))?,
@@ -68,6 +70,7 @@ fn play(city: &mut City, extent: Extent) -> Result<()> {
             }
         }
     }
+
     let acknowledged = test.ledger.records.acknowledged();
     for copy in retry(|| test.read_copies("ledger", AREA))? {
         let damage = acknowledged.compare(&copy);
@@ -75,6 +78,7 @@ fn play(city: &mut City, extent: Extent) -> Result<()> {
     }
     ensure!(acknowledged.runs.len() == 1, "the guest was restarted");
     ensure!(test.kills > 0, "no step was seen in the logs");
+
     progress!(
         "{} kills in {} rounds; none of {} records is lost",
         test.kills,
@@ -117,14 +121,17 @@ impl Test<'_> {
         (self.round, self.pattern) = (self.round + 1, 0);
         self.volume("create otherN --size 8MiB")?;
         pause(QUIET * 2);
+
         for (index, operation) in OPERATIONS.into_iter().enumerate() {
             let (part, step) = victim(index);
             let played = self.interrupt(operation, part, step).and_then(|()| self.verify(operation));
             played.with_context(|| format!("volume {operation}, with {part:?} killed at step {step}"))?;
         }
+
         self.volume("detach dataN")?;
         self.volume("delete dataN --purge")?;
         self.city.scpctl("n1", &["image", "delete", &format!("snapshot{}", self.round)])?;
+
         retry(|| {
             let servers = self.city.servers.servers.iter();
             let copies =
@@ -154,17 +161,20 @@ impl Test<'_> {
             }
             pause(Duration::from_millis(1));
         }
+
         if let Some(server) = steps.on.get(step) {
             let server = if part == Part::Head { self.ledger.home } else { server };
             self.kill(server, part)?;
             progress!("volume {operation}: {part:?} on {server} killed at step {step}");
         }
+
         // A snapshot reads through the killed processes, so it may fail with an error. In that case, repeat the command.
         if !typed.wait()?.success() {
             ensure!(operation.starts_with("snapshot"), "the command failed");
             let name = format!("snapshot{}", self.round);
             retry(|| self.city.scpctl("n1", &["image", "show", &name]).or_else(|_| self.volume(operation)))?;
         }
+
         Ok(())
     }
 
@@ -181,19 +191,23 @@ impl Test<'_> {
     fn verify(&mut self, operation: &str) -> Result<()> {
         self.ledger.records.wait_for(2)?;
         retry(|| self.whole("ledger"))?;
+
         match operation.split(' ').next() {
             Some("snapshot") => self.in_snapshot = self.pattern,
             Some("revert") => self.pattern = self.in_snapshot,
             _ => {}
         }
+
         let (id, volume) = retry(|| self.whole("dataN"))?;
         if volume["vm"].is_null() {
             return Ok(());
         }
+
         for copy in retry(|| self.read_copies("dataN", (0, PATTERN_BYTES)))? {
             ensure!(copy == vec![self.pattern; PATTERN_BYTES as usize], "a copy lacks what was written");
         }
         self.pattern += 1;
+
         let head = format!("nbd+unix:///disk?socket=/run/scp/volumes/{id}/guest.sock");
         let write = format!("write -P {} 0 {PATTERN_BYTES}", self.pattern);
         let words = ["timeout", "30", "qemu-io", "-f", "raw", "-c", &write, &head];
@@ -246,6 +260,7 @@ impl Steps {
                 text.lines().filter(|line| line.contains("carrying out") || line.contains("carried out"));
             self.on.extend(steps.map(|_| *server));
         }
+
         Ok(self.on.len() > before)
     }
 }

@@ -176,15 +176,18 @@ fn with_timeline(
         city.print_logs();
     }
     eprint!("{}", timeline.show());
+
     if options.json && told.is_ok() {
         println!("{:#}", timeline.json());
     }
+
     if options.keep {
         if told.is_ok() { keep_and_invite(city, options.part)? } else { keep(city)? }
     } else {
         city.servers.end()?;
         progress!("everything is cleaned up");
     }
+
     told?;
     timeline.figures.excuse_missing();
     verdict(&timeline.figures.broken())
@@ -204,6 +207,7 @@ fn keep_and_invite(city: City, part: Part) -> Result<()> {
 fn tour(city: &mut City, timeline: &mut Timeline) -> Result<()> {
     found(city, timeline)?;
     supply(city, timeline)?;
+
     let mut shop = app::Shop::open(city, timeline)?;
     let mut vm = String::new();
     shop.gather(city, timeline, |timeline| create(city, timeline).map(|id| vm = id))?;
@@ -217,6 +221,7 @@ fn tour(city: &mut City, timeline: &mut Timeline) -> Result<()> {
 fn play(city: &mut City, timeline: &mut Timeline) -> Result<()> {
     found(city, timeline)?;
     supply(city, timeline)?;
+
     let vm = create(city, timeline)?;
     look_inside(city, timeline)?;
     compare_lists(city, timeline)?;
@@ -231,9 +236,11 @@ pub fn found(city: &mut City, timeline: &mut Timeline) -> Result<()> {
     let begun = now();
     city.start_all()?;
     timeline.reached("three servers are on, each with libvirtd and scpd");
+
     let made = city.init("n1", "agueda", "PT")?;
     timeline.reached("scpctl init: a city of one node");
     let word = |name: &str| made[name].as_str().with_context(|| format!("init returned no {name}"));
+
     // The servers join concurrently.
     std::thread::scope(|scope| {
         let third = scope.spawn(|| city.join("n1", &["n3"]));
@@ -241,6 +248,7 @@ pub fn found(city: &mut City, timeline: &mut Timeline) -> Result<()> {
         third.join().expect("a join does not panic")
     })?;
     timeline.reached("scpctl join, on two servers concurrently");
+
     let status = city.wait_until_ready(3)?;
     let at = timeline.reached(format!("ready: {}", status["sentence"].as_str().unwrap_or_default()));
     timeline.measure("ready_s", seconds(at - begun));
@@ -262,6 +270,7 @@ pub fn begin_quietly(city: &mut City) -> Result<()> {
     for server in SERVERS {
         city.start(server)?;
     }
+
     city.init("n1", "agueda", "PT")?;
     city.join("n1", &SERVERS[1..])?;
     city.wait_until_ready(3)?;
@@ -273,6 +282,7 @@ pub fn begin_quietly(city: &mut City) -> Result<()> {
 pub fn supply(city: &City, timeline: &mut Timeline) -> Result<()> {
     city.scpctl("n1", &["image", "add", "guest.qcow2", "--name", "guest", "--public", "--wait"])?;
     city.scpctl("n1", &["keypair", "create", "me", "--generate", "me.key"])?;
+
     // Wait until every node has the image, so that after a failure the VM can start anywhere without delay.
     let held =
         city.ask_until("n1", &["image", "show", "guest"], |it| it["replicas_held"].as_u64() >= Some(3));
@@ -288,6 +298,7 @@ fn create(city: &City, timeline: &mut Timeline) -> Result<String> {
     let vm = city.ask("n2", &words)?;
     let at = timeline.reached(format!("VM web runs on {}", node_of(&vm)));
     timeline.measure("vm_active_s", seconds(at - begun));
+
     let id = vm["id"].as_str().context("vm create returned no id")?.to_string();
     let runs_on = city.servers_of(&scp_servers::vm_processes()?, &id);
     if runs_on != [node_of(&vm)] {
@@ -317,9 +328,11 @@ fn compare_lists(city: &City, timeline: &mut Timeline) -> Result<()> {
     for server in &city.servers.servers {
         lists.push(city.ask("n1", &["vm", "list", "--node", &server.address])?);
     }
+
     if lists.iter().any(|list| list != &lists[0]) || lists[0].as_array().map(Vec::len) != Some(1) {
         bail!("the nodes answer differently: {lists:?}");
     }
+
     timeline.reached("all three nodes give the same list of VMs");
     Ok(())
 }
@@ -378,13 +391,16 @@ fn bring_back(
     let on_at = timeline.reached(format!("{lost} is switched on again, with the disks it had"));
     city.start(lost)?;
     city.wait_for_node(witness, lost, "up")?;
+
     let back = timeline.reached(format!("{lost} is back in the city"));
     timeline.measure("node_back_s", seconds(back - on_at));
     pause(WATCH_AFTER);
+
     let vm = city.ask(lost, &["vm", "show", "web"])?;
     if node_of(&vm) == lost || vm["phase"] != "running" {
         bail!("{lost} reports that the VM is {} on {}", vm["phase"], node_of(&vm));
     }
+
     timeline.reached(format!("{lost} reports that web is running on {}", node_of(&vm)));
     Ok(())
 }
@@ -404,6 +420,7 @@ fn keep(city: City) -> Result<()> {
         run.id,
         share.display()
     );
+
     Ok(())
 }
 
@@ -461,6 +478,7 @@ pub fn story(commands: &[String]) -> Result<()> {
     if commands.is_empty() {
         bail!("README.md has no block that begins with ```sh story");
     }
+
     for line in commands {
         progress!("$ {line}");
         let mut command = city.command("n1", &["bash", "-c", line])?;
@@ -470,5 +488,6 @@ pub fn story(commands: &[String]) -> Result<()> {
             eprintln!("    {line}");
         }
     }
+
     Ok(())
 }

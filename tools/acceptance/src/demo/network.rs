@@ -120,6 +120,7 @@ fn talk(city: &City, timeline: &mut Timeline, scene: &Scene) -> Result<()> {
             .with_context(|| format!("a client outside does not reach {name} at {address}"))?;
         timeline.reached(format!("a client outside reaches {name} at its floating IP {}", guest.floating));
     }
+
     let login = ["vm", "ssh", "-i", "me.key", "root@front", "ping", "-c", "3", "db"];
     let said = city.scpctl_soon("n3", &login);
     let said = said.context("front does not reach db by its name")?;
@@ -128,6 +129,7 @@ fn talk(city: &City, timeline: &mut Timeline, scene: &Scene) -> Result<()> {
         "db should be {}, but front says: {said}",
         scene.db.inside
     );
+
     let (front, db) = (scene.front.node, scene.db.node);
     timeline.reached(format!("front on {front} reaches db on {db} by its name"));
     log_in(city, scene, scene.front.floating, 22, "front")?;
@@ -141,6 +143,7 @@ fn log_in(city: &City, scene: &Scene, address: IpAddr, port: u16, name: &str) ->
         ["-o", "StrictHostKeyChecking=no", "-o", "UserKnownHostsFile=/dev/null", "-o", "LogLevel=ERROR"];
     let mut ssh = scene.client.command("ssh");
     ssh.args(options).arg("-i").arg(city.share().join("me.key")).args(["-p", &port.to_string()]);
+
     let said = scp_servers::output(ssh.arg(format!("root@{address}")).arg("hostname"))?;
     match said.trim() == name {
         true => Ok(()),
@@ -162,6 +165,7 @@ fn share_an_address(city: &City, timeline: &mut Timeline, scene: &Scene) -> Resu
             .with_context(|| format!("a client outside does not reach {name} at {target}"))?;
         log_in(city, scene, address, port, name)?;
     }
+
     timeline.reached(format!("one address, {address}, leads to front at one port and to db at another"));
     Ok(())
 }
@@ -173,6 +177,7 @@ fn spy(city: &City, timeline: &mut Timeline, scene: &Scene) -> Result<()> {
     let allowed =
         [format!("{} 22", scene.front.floating), "169.254.169.254 80".into(), "10.200.0.1 53".into()];
     let guests = [scene.front.inside, scene.db.inside].map(|address| address.to_string());
+
     // Skip the probing VM's own address, which can equal a target's because both projects use the same range.
     let guests = guests.iter().filter(|address| *address != own).map(|address| format!("{address} 22"));
     let servers =
@@ -180,6 +185,7 @@ fn spy(city: &City, timeline: &mut Timeline, scene: &Scene) -> Result<()> {
             ["22", "7600", "8443", "16509"].map(|port| format!("{} {port}", server.address))
         });
     let forbidden: Vec<String> = guests.chain([format!("{} 22", scene.db.floating)]).chain(servers).collect();
+
     let reached = |targets: &[String]| -> Result<Vec<String>> {
         let tries: Vec<_> = targets
             .iter()
@@ -190,9 +196,11 @@ fn spy(city: &City, timeline: &mut Timeline, scene: &Scene) -> Result<()> {
         let said = city.scpctl_soon("n2", &login).context("nobody can log in at spy")?;
         Ok(said.lines().map(str::to_owned).collect())
     };
+
     let probes = reached(&allowed)?;
     timeline.measure("probes_allowed", probes.len());
     timeline.reached(format!("spy reaches what it may: {} of {}", probes.len(), allowed.len()));
+
     let leaks = reached(&forbidden)?;
     timeline.measure("tenant_leaks", leaks.len());
     timeline.reached(match leaks.is_empty() {
@@ -240,28 +248,34 @@ fn longest_gap(opened: &[Instant], end: Instant) -> Duration {
 fn lose_a_server(city: &mut City, timeline: &mut Timeline, scene: &Scene) -> Result<()> {
     let front = SocketAddr::new(scene.front.floating, 22);
     let outside = scene.client.path();
+
     // Anti-affinity with `db` leaves only the third server for `front`.
     let third = SERVERS.into_iter().find(|it| ![scene.front.node, scene.db.node].contains(it));
     let third = third.context("there is no third server")?;
     let router = city.servers.get(third)?.path("/run/netns")?.join(shared_router(city, scene)?);
     let others = ReachWatch::of(outside.clone(), SocketAddr::new(scene.db.floating, 22));
     pause(Duration::from_secs(1));
+
     let killed_at =
         timeline.reached(format!("kill -9 for everything on {}, front's server", scene.front.node));
     city.power_off(scene.front.node)?;
+
     // Start new probes, so that a connection to the dead server is not mistaken for one to the new server.
     let within = ReachWatch::of(router, SocketAddr::new(scene.front.inside, 22));
     let reached = ReachWatch::of(outside, front);
     let up = wait_until(BOOT_WITHIN, || within.first_after(killed_at))
         .context("front does not come back elsewhere")?;
     timeline.reached_at(up, format!("front is up on {third}: its router there reaches it"));
+
     let at = wait_until(REACHED_WITHIN, || reached.first_after(killed_at));
     let gap = at.unwrap_or_else(now).saturating_duration_since(up);
     timeline.measure("floating_ip_gap_s", seconds(gap));
+
     match at {
         Some(at) => drop(timeline.reached_at(at, format!("the client reaches it again at {front}"))),
         None => drop(timeline.reached(format!("the client does not reach it again at {front}"))),
     }
+
     let end = now();
     let opened = others.end();
     timeline.measure("others_outage_s", seconds(longest_gap(&opened, end)));

@@ -44,6 +44,7 @@ pub fn check(names: &[String]) -> Result<()> {
             known.join(", ")
         );
     }
+
     packages::install(&[Step::Build, Step::Servers])?;
     let binaries = cargo::build_binaries_with(&["--features", "scp-daemon/mutations"])?;
     let mut unchanged = Vec::new();
@@ -53,11 +54,13 @@ pub fn check(names: &[String]) -> Result<()> {
         progress!("=== {figure} with {bug}");
         let mut city = guest::city(&binaries, &Options::default())?;
         city.seed_bug(bug)?;
+
         let mut timeline = Timeline::begin();
         if let Err(error) = measure(&mut city, figure, &mut timeline) {
             progress!("the demo stops here: {error:#}");
         }
         city.servers.end()?;
+
         match timeline.figures.missed(figure) {
             Some(value) => println!("{figure:<22} {value:>8}  with {bug}"),
             None => {
@@ -66,6 +69,7 @@ pub fn check(names: &[String]) -> Result<()> {
             }
         }
     }
+
     ensure!(unchanged.is_empty(), "these do not show their seeded bug: {}", unchanged.join(", "));
     Ok(())
 }
@@ -75,13 +79,16 @@ fn measure(city: &mut City, figure: &str, timeline: &mut Timeline) -> Result<()>
     if figure.starts_with("app_") {
         return super::app::alone(city, timeline);
     }
+
     super::found(city, timeline)?;
     super::supply(city, timeline)?;
+
     let engine = match figure.split('_').next() {
         Some("pg") => "postgres",
         Some("mysql") => "mysql",
         _ => return volume::lose_servers(city, timeline),
     };
+
     database::create_guests(city)?;
     database::lose_primary(city, timeline, engine).map(drop)
 }

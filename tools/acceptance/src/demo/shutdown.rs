@@ -26,11 +26,14 @@ pub fn alone(city: &mut City, timeline: &mut Timeline) -> Result<()> {
     replace_systemctl(city)?;
     supply(city, timeline)?;
     city.write("agent.sh", AGENT_ONLY)?;
+
     let create = "vm create web --image guest --flavor tiny --restart never --user-data agent.sh --wait";
     city.scpctl("n1", &create.split(' ').collect::<Vec<_>>())?;
+
     let shop = Shop::open(city, timeline)?;
     let has_agent = || city.scpctl("n1", &["vm", "log", "web"]).ok()?.contains("agent-only").then_some(());
     wait_until(SOON, has_agent).context("the guest's agent does not start")?;
+
     let before = home_of(city, "web")?;
     for _ in 0..2 {
         timeline.reached("scpctl shutdown --yes");
@@ -39,6 +42,7 @@ pub fn alone(city: &mut City, timeline: &mut Timeline) -> Result<()> {
         come_back(city, timeline, &shop)?;
         ensure!(home_of(city, "web")? == before, "the VM has moved from {before}");
     }
+
     timeline.reached("n2 and n3 shut down by themselves");
     for server in &SERVERS[1..] {
         fs::write(city.servers.get(server)?.path("/run/system-state")?, "stopping")?;
@@ -46,12 +50,14 @@ pub fn alone(city: &mut City, timeline: &mut Timeline) -> Result<()> {
         ensure_clean(city, server)?;
         city.power_off(server)?;
     }
+
     timeline.reached("scpctl shutdown --yes, without a quorum");
     let refusal = city
         .scpctl("n1", &["shutdown", "--yes", "--deadline", "30"])
         .err()
         .context("dead servers confirmed")?;
     ensure!(refusal.to_string().contains("did not confirm"), "{refusal}");
+
     await_order(city, "n1")?;
     city.power_off("n1")?;
     come_back(city, timeline, &shop)
@@ -76,12 +82,14 @@ fn power_off(city: &mut City, servers: &[&str]) -> Result<()> {
 fn ensure_clean(city: &mut City, server: &str) -> Result<()> {
     let guests = scp_servers::output(&mut city.command(server, &["virsh", "list", "--name"])?)?;
     ensure!(guests.trim().is_empty(), "{server} still runs {guests}");
+
     let log = city.log(server);
     let (_, log) =
         log.rsplit_once("stage=Guests\n").with_context(|| format!("{server} has stopped nothing"))?;
     let troubles = ["a step of the shutdown", "is switched off", "not closed in order"];
     let trouble = log.lines().find(|line| troubles.iter().any(|it| line.contains(it)));
     ensure!(trouble.is_none(), "{server}: {trouble:?}");
+
     Ok(())
 }
 

@@ -150,11 +150,13 @@ mod tests {
         timeline.measure("declared_dead_s", 3.5);
         timeline.measure("double_runs", 0);
         assert!(timeline.figures.broken().iter().all(|it| it.ends_with("not measured")));
+
         let shown = timeline.show();
         assert!(shown.find("sunrise") < shown.find("sunset"), "{shown}");
         assert!(shown.contains("     2.50  sunset\n"), "{shown}");
         assert!(shown.contains("slow  declared_dead_s                3.50"), "{shown}");
         assert!(shown.contains("ok    double_runs                       0"), "{shown}");
+
         let json = timeline.json();
         for name in ["ready_s", "vm_active_s", "declared_dead_s", "vm_restarted_s", "double_runs"] {
             assert!(json.get(name).is_some(), "{name}");

@@ -56,8 +56,10 @@ pub(super) fn lose_servers(city: &mut City, timeline: &mut Timeline) -> Result<(
     let Ledger { id, home, records } = Ledger::create(city, RECORDER)?;
     timeline.reached(format!("VM ledger runs on {home}, and writes numbered records to its disk"));
     records.wait_for(RECORDS[0])?;
+
     let copy = lose_a_copy(city, timeline, &records, home);
     timeline.measure("volume_acked_records", records.count());
+
     let copy = copy?;
     records.wait_for(RECORDS[1])?;
     timeline.reached(format!("the guest is at record {} with both replicas", records.count()));
@@ -81,6 +83,7 @@ fn lose_a_copy(
         timeline.reached(format!("kill -9 for everything on {copy}, which has the other replica"));
     city.power_off(copy)?;
     records.wait_for(100)?;
+
     let gap = records.acknowledged().longest_pause(killed_at).context("no record was written")?;
     timeline.measure("replica_pause_s", seconds(gap));
     timeline.reached(format!("the guest continues after {:.2} s, with one replica", gap.as_secs_f64()));
@@ -101,17 +104,20 @@ fn second_disk(city: &City, timeline: &mut Timeline, home: &str) -> Result<()> {
     guest("echo lost > /dev/vdc && sync")?;
     volume(&["detach", "extra"])?;
     volume(&["revert", "extra", "friday"])?;
+
     // Write and revert again, to test a revert to the snapshot on which the volume is already based.
     volume(&["attach", "extra", "ledger"])?;
     guest("echo lost > /dev/vdc && sync")?;
     volume(&["detach", "extra"])?;
     volume(&["revert", "extra", "friday"])?;
     volume(&["attach", "extra", "ledger"])?;
+
     let found = guest("head -n 1 /dev/vdc; cat /sys/block/vdc/size")?;
     ensure!(
         found.split_whitespace().collect::<Vec<_>>() == ["kept", "131072"],
         "the second disk is not what it was in its snapshot, with 64 MiB: {found:?}"
     );
+
     volume(&["detach", "extra"])?;
     timeline.reached("a second disk came, grew, and is what it was in its snapshot; the guest kept running");
     backups(city, timeline, home)
@@ -122,12 +128,14 @@ fn backups(city: &City, timeline: &mut Timeline, home: &str) -> Result<()> {
     let folder = city.share().join("backups");
     fs::create_dir_all(&folder).context("the folder for backups cannot be made")?;
     city.write("passphrase", "a passphrase for backups\n")?;
+
     let ask = |words: &[&str]| city.ask(home, &[words, &["--wait"]].concat());
     let to = folder.to_str().context("the demo's directory has a strange name")?;
     ask(&["backup", "schedule", "extra", "--to", to, "--passphrase-file", "passphrase"])?;
     city.scpctl(home, &["volume", "delete", "extra", "--purge"])?;
     ask(&["backup", "restore", "extra", "--as", "extra-again"])?;
     ask(&["volume", "attach", "extra-again", "ledger"])?;
+
     let found = wait_for(SOON, || ssh(city, "ledger", "head -n 1 /dev/vdc").is_ok_and(|it| it == "kept"));
     found.context("the second disk did not come back from its backup")?;
     ask(&["volume", "detach", "extra-again"])?;
@@ -145,19 +153,24 @@ fn lose_the_server(
 ) -> Result<()> {
     let processes = ProcessWatch::start(id, city.servers.names());
     wait_for(SOON, || processes.seen().first.len() == 1).context("the VM is not seen to run")?;
+
     let stopped_at = timeline.reached(format!("{home}, the VM's server, is frozen with everything on it"));
     city.servers.get(home)?.set_frozen(true)?;
+
     let elsewhere = wait_until(SOON, || processes.seen().elsewhere(stopped_at, home));
     let (restarted, server) = elsewhere.context("the VM is not started elsewhere")?;
     timeline.reached_at(restarted, format!("the VM's process is on {server}, and has opened its disk"));
+
     let took = seconds(restarted - stopped_at);
     let earlier = timeline.figures.values["vm_restarted_s"].as_f64().unwrap_or(0.0);
     timeline.measure("vm_restarted_s", earlier.max(took));
     processes.end();
+
     let vm = city.ask(witness, &["vm", "show", "ledger"])?;
     if node_of(&vm) == home {
         bail!("the VM should be elsewhere than on {home}");
     }
+
     Ok(())
 }
 
@@ -168,6 +181,7 @@ fn wake(city: &mut City, timeline: &mut Timeline, home: &'static str) -> Result<
     for part in [Part::Copy, Part::Gate, Part::Head] {
         city.servers.get(home)?.wake(part)?;
     }
+
     // Kill scpd, which would stop the old guest immediately. Then only the replicas' fencing prevents its writes.
     city.end_scpd(home, Signal::KILL)?;
     city.servers.get(home)?.set_frozen(false)?;
@@ -176,6 +190,7 @@ fn wake(city: &mut City, timeline: &mut Timeline, home: &'static str) -> Result<
     if city.servers.get(home)?.pids_of(Part::Head)?.is_empty() {
         bail!("the old head has ended, so nobody tried to write");
     }
+
     city.start_scpd(home)?;
     city.wait_for_node(home, home, "up")
 }
@@ -183,6 +198,7 @@ fn wake(city: &mut City, timeline: &mut Timeline, home: &'static str) -> Result<
 /// Compares the disk with the records that were acknowledged to the guests.
 fn audit(city: &mut City, timeline: &mut Timeline, records: &RecordWatch, witness: &str) -> Result<()> {
     let acknowledged = records.acknowledged();
+
     // Bypass the guest, which would answer from its page cache.
     let volume = city.ask(witness, &["volume", "show", "ledger"])?;
     let id = volume["id"].as_str().context("volume show returned no id")?;
@@ -196,6 +212,7 @@ fn audit(city: &mut City, timeline: &mut Timeline, records: &RecordWatch, witnes
         "the disk is compared with {count} records that were acknowledged to {} runs of the guest",
         acknowledged.runs.len()
     ));
+
     Ok(())
 }
 

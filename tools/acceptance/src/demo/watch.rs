@@ -76,6 +76,7 @@ impl ProcessWatch {
                 ours.retain(VmProcess::runs_guest);
                 ours.retain(VmProcess::runs_guest);
             }
+
             let alive = ours
                 .iter()
                 .map(|it| (it.pid, names.get(&it.namespace).cloned().unwrap_or_default()))
@@ -118,6 +119,7 @@ impl EventWatch {
                 }
             }
         });
+
         Ok(Self { _child: KillOnDrop(child), seen })
     }
 
@@ -168,14 +170,18 @@ mod tests {
         let at = |seconds| now() + Duration::from_secs(seconds);
         let looks = [(1, &[1][..]), (2, &[1]), (3, &[]), (4, &[1])];
         looks.iter().for_each(|(second, pids)| seen.add(at(*second), &alive(pids), &mut were_double));
+
         let (restart, lost) = (now() + Duration::from_millis(1500), now() + Duration::from_millis(5500));
         assert_eq!((seen.begun_after(restart), seen.elsewhere(restart, "n1")), (0, None));
         assert!(seen.last_on("n1"));
+
         // The VM restarts on the same server, and then on another.
         seen.add(at(5), &BTreeMap::from([(8, "n1".to_owned())]), &mut were_double);
         assert_eq!((seen.begun_after(restart), seen.elsewhere(restart, "n1")), (1, None));
+
         seen.add(at(9), &alive(&[2]), &mut were_double);
         assert_eq!(seen.begun_after(restart), 2);
+
         let (found, server) = seen.elsewhere(lost, "n1").expect("it is on n2");
         assert!((3.0..4.0).contains(&(found - lost).as_secs_f64()) && server == "n2" && !seen.last_on("n1"));
     }

@@ -33,14 +33,17 @@ fn boot(image: &Path, dir: &Path) -> Result<()> {
         .arg(format!("file={},if=virtio,format=qcow2,snapshot=on", image.display()))
         .arg("-drive")
         .arg(format!("file={},if=virtio,format=raw,readonly=on", seed.display()));
+
     let mut console = Console::open(&mut qemu)?;
     console.log_in()?;
+
     let said = console.run("hostname; cat /root/.ssh/authorized_keys /run/user-data.log")?;
     for wanted in ["checked", "ssh-ed25519 AAAAkey me", "user data ran"] {
         if !said.contains(wanted) {
             bail!("the guest does not know {wanted:?} from its seed; it says: {said}");
         }
     }
+
     let mut monitor = UnixStream::connect(&monitor).context("QEMU's monitor does not answer")?;
     monitor.write_all(b"system_powerdown\n").context("QEMU's monitor does not listen")?;
     console.ends().context("the guest does not obey its power button")
@@ -50,6 +53,7 @@ fn boot(image: &Path, dir: &Path) -> Result<()> {
 fn seed(dir: &Path) -> Result<std::path::PathBuf> {
     let path = dir.join("seed.img");
     run(Command::new("mkfs.fat").args(["-C", "-n", "CIDATA"]).arg(&path).arg("1024"))?;
+
     for (name, text) in [("meta-data", META_DATA), ("user-data", USER_DATA)] {
         let file = dir.join(name);
         fs::write(&file, text).with_context(|| format!("{name} cannot be written"))?;

@@ -34,18 +34,22 @@ LABEL guest
 pub fn build(work: &Path, kernel: &Path, initrd: &Path) -> Result<PathBuf> {
     let raw = work.join("guest.raw");
     write_boot_record(&raw)?;
+
     let offset = u64::from(PARTITION_FIRST_SECTOR) * SECTOR_BYTES;
     run(Command::new("mkfs.fat")
         .args(["-n", "SCPGUEST", "--offset", &PARTITION_FIRST_SECTOR.to_string()])
         .arg(&raw)
         .arg((u64::from(PARTITION_SECTORS) / 2).to_string()))?;
+
     let config = work.join("syslinux.cfg");
     fs::write(&config, SYSLINUX_CONFIG).context("the boot loader's configuration cannot be written")?;
+
     let partition = format!("{}@@{offset}", raw.display());
     for (file, name) in [(kernel, "::vmlinuz"), (initrd, "::initrd"), (&config, "::syslinux.cfg")] {
         run(Command::new("mcopy").args(["-i", &partition]).arg(file).arg(name))?;
     }
     run(Command::new("syslinux").args(["--offset", &offset.to_string(), "--install"]).arg(&raw))?;
+
     let qcow2 = work.join("guest.qcow2");
     run(Command::new("qemu-img").args(["convert", "-c", "-O", "qcow2"]).arg(&raw).arg(&qcow2))?;
     Ok(qcow2)
@@ -55,6 +59,7 @@ pub fn build(work: &Path, kernel: &Path, initrd: &Path) -> Result<PathBuf> {
 fn write_boot_record(raw: &Path) -> Result<()> {
     let mut record = fs::read("/usr/lib/syslinux/mbr/mbr.bin").context("syslinux' boot record is missing")?;
     record.resize(SECTOR_BYTES as usize, 0);
+
     let entry = &mut record[446..462];
     // 0x80 marks the partition as bootable, and type 0x0e is FAT16 with LBA. The CHS addresses have their
     // maximum value, which means that the LBA fields apply.
@@ -62,6 +67,7 @@ fn write_boot_record(raw: &Path) -> Result<()> {
     entry[8..12].copy_from_slice(&PARTITION_FIRST_SECTOR.to_le_bytes());
     entry[12..16].copy_from_slice(&PARTITION_SECTORS.to_le_bytes());
     record[510..].copy_from_slice(&[0x55, 0xaa]);
+
     let file = fs::File::create(raw).context("the disk cannot be written")?;
     file.set_len(DISK_BYTES).context("the disk cannot be given its size")?;
     file.write_all_at(&record, 0).context("the boot record cannot be written")

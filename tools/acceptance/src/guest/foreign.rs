@@ -39,11 +39,13 @@ fn build(work: &Path) -> Result<PathBuf> {
     let (root, initrd) = (work.join("root"), work.join("initrd"));
     initramfs::fill(&root, &kernel, &MODULES, INIT)?;
     initramfs::pack(&root, &initrd)?;
+
     let qcow2 = disk::build(work, &kernel.image, &initrd)?;
     let (descriptor, vmdk) = ("registry.ovf", "registry-disk1.vmdk");
     let convert = ["convert", "-f", "qcow2", "-O", "vmdk", "-o", "subformat=streamOptimized"];
     run(Command::new("qemu-img").args(convert).arg(qcow2).arg(work.join(vmdk)))?;
     fs::write(work.join(descriptor), DESCRIPTOR)?;
+
     run(Command::new("tar").current_dir(work).args([
         "--format=ustar",
         "-cf",
@@ -51,5 +53,6 @@ fn build(work: &Path) -> Result<PathBuf> {
         descriptor,
         vmdk,
     ]))?;
+
     Ok(work.join("registry.ova"))
 }

@@ -65,15 +65,18 @@ pub fn kernel(package: &str, into: &Path) -> Result<Kernel> {
     let name = depends.lines().find_map(|line| line.trim().strip_prefix("Depends: "));
     let name = name.with_context(|| format!("Debian's package lists know no {package}"))?;
     packages::unpack(name, into)?;
+
     let version = name.trim_start_matches("linux-image-").to_string();
     let image = into.join(format!("boot/vmlinuz-{version}"));
     if !image.exists() {
         bail!("package {name} has no {}", image.display());
     }
+
     let modules = into.join("lib/modules").join(&version);
     if !modules.exists() {
         unpack_merged_modules(into)?;
     }
+
     Ok(Kernel { image, modules, version })
 }
 
@@ -100,6 +103,7 @@ pub fn fill(root: &Path, kernel: &Kernel, modules: &[&str], init: &str) -> Resul
     {
         fs::create_dir_all(root.join(dir)).with_context(|| format!("{dir} cannot be made"))?;
     }
+
     install_busybox(root)?;
     install_modules(root, kernel, modules)?;
     file(&root.join("init"), init, 0o755)?;
@@ -164,6 +168,7 @@ fn install_with_libraries(root: &Path, program: &Path, in_guest: &Path) -> Resul
         fs::create_dir_all(to.parent().expect("it lies below root")).context("a directory cannot be made")?;
         fs::copy(from, &to).with_context(|| format!("{} cannot be copied", from.display()))?;
     }
+
     Ok(())
 }
 
@@ -171,9 +176,11 @@ fn install_with_libraries(root: &Path, program: &Path, in_guest: &Path) -> Resul
 fn install_modules(root: &Path, kernel: &Kernel, modules: &[&str]) -> Result<()> {
     let base = kernel.modules.ancestors().nth(3).expect("it ends in lib/modules/VERSION");
     run(Command::new("depmod").arg("-b").arg(base).arg(&kernel.version))?;
+
     let index =
         fs::read_to_string(kernel.modules.join("modules.dep")).context("depmod wrote no modules.dep")?;
     let built_in = fs::read_to_string(kernel.modules.join("modules.builtin")).unwrap_or_default();
+
     let to = root.join("lib/modules").join(&kernel.version);
     let mut loaded = String::new();
     for name in modules {
@@ -181,12 +188,14 @@ fn install_modules(root: &Path, kernel: &Kernel, modules: &[&str]) -> Result<()>
         if built_in.lines().any(|line| line.ends_with(&file)) {
             continue;
         }
+
         // Skip a module that this kernel lacks. The list also covers kernels with other configurations.
         let Some(line) =
             index.lines().find(|line| line.split(':').next().is_some_and(|path| path.ends_with(&file)))
         else {
             continue;
         };
+
         for path in line.split([':', ' ']).filter(|path| !path.is_empty()) {
             let target = to.join(path);
             fs::create_dir_all(target.parent().expect("it lies below lib"))
@@ -194,10 +203,12 @@ fn install_modules(root: &Path, kernel: &Kernel, modules: &[&str]) -> Result<()>
             fs::copy(kernel.modules.join(path), &target)
                 .with_context(|| format!("{path} cannot be copied"))?;
         }
+
         if !ON_DEMAND.contains(name) {
             loaded.extend([name, "\n"]);
         }
     }
+
     for name in ["modules.order", "modules.builtin"] {
         fs::copy(kernel.modules.join(name), to.join(name))
             .with_context(|| format!("{name} cannot be copied"))?;
@@ -215,10 +226,12 @@ pub fn pack(root: &Path, initrd: &Path) -> Result<()> {
     if !packed.status.success() || packed.stdout.is_empty() {
         bail!("the initramfs cannot be packed: {}", String::from_utf8_lossy(&packed.stderr).trim());
     }
+
     let out = fs::File::create(initrd).context("the initramfs cannot be written")?;
     let mut zstd =
         Command::new("zstd").args(["-q", "-19", "-c"]).stdin(Stdio::piped()).stdout(out).spawn()?;
     zstd.stdin.take().expect("stdin was asked to be a pipe").write_all(&packed.stdout)?;
+
     match zstd.wait()?.success() {
         true => Ok(()),
         false => bail!("zstd could not compress the initramfs"),

@@ -67,6 +67,7 @@ fn add_uefi_loader(dir: &Path, raw: &Path) -> Result<()> {
         packages::unpack(package, dir)?;
         fs::copy(dir.join(file), boot.join(name)).with_context(|| format!("{package} has no {file}"))?;
     }
+
     fs::write(debian.join("grub.cfg"), format!("linux /vmlinuz {OPTIONS}\ninitrd /initrd\nboot\n"))?;
     let partition = format!("{}@@1M", raw.display());
     run(Command::new("mcopy").args(["-s", "-i", &partition]).arg(dir.join("EFI")).arg("::"))

@@ -72,6 +72,7 @@ fn cached(name: &str, build: fn(&Path) -> Result<PathBuf>) -> Result<PathBuf> {
     if path.exists() {
         return Ok(path);
     }
+
     packages::install(&[Step::Guest])?;
     progress!("building the guest image from Debian packages (once)");
     in_scratch_dir("building", |work| {

@@ -34,18 +34,22 @@ fn with_client(city: &mut City, python: &Path) -> Result<()> {
     city.set_flags("n1", "--accelerator none")?;
     city.start("n1")?;
     city.init("n1", "tavira", "PT")?;
+
     // Retry, because API tokens are unavailable until the new city has raised its format level.
     let token =
         city.scpctl_soon("n1", &["token", "create", "generated", "--user", "admin", "--project", "default"])?;
     city.write("city.pem", city.scpctl("n1", &["context", "show", "--ca"])?)?;
     city.write("check.py", CHECK)?;
+
     let (server, dir) = (city.server("n1")?, city.share());
     let mut check = server.command(python)?;
     check.arg(dir.join("check.py")).arg(format!("https://{}:8443", server.address)).arg(dir);
+
     let said = output(check.env("SCP_TOKEN", token.trim()))?;
     said.lines().for_each(|line| progress!("{line}"));
     if !said.contains("the generated client") {
         bail!("the check ended without having used a client");
     }
+
     Ok(())
 }

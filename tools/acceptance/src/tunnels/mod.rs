@@ -46,6 +46,7 @@ fn program(test: &str, programs: &Path) -> Result<PathBuf> {
     if programs.join(test).is_file() {
         return Ok(programs.join(test));
     }
+
     let words = ["test", "--locked", "--workspace", "--no-run", "--message-format", "json", "--test", test];
     let messages = scp_servers::output(&mut cargo(&words))?;
     let mut messages = messages.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
@@ -59,6 +60,7 @@ fn job() -> Result<String> {
     cargo::use_programs_of_tests();
     let scpd = cargo::build_binaries()?.scpd;
     let programs = scpd.parent().context("scpd is in no directory")?;
+
     // Sleep first, because the network driver does not use Open vSwitch in the first ten seconds after a boot.
     let mut job = format!(
         "modprobe -a openvswitch wireguard\nsleep 10\nexport SCP_BINARIES='{}'\n",
@@ -68,6 +70,7 @@ fn job() -> Result<String> {
         let program = program(test, programs)?;
         job.push_str(&format!("'{}' --test-threads=1 --color=never {arguments}\n", program.display()));
     }
+
     Ok(job)
 }
 
@@ -77,6 +80,7 @@ fn run_guest(dir: &Path) -> Result<()> {
     initramfs::fill(&root, &kernel, &MODULES, include_str!("init.sh"))?;
     initramfs::pack(&root, &initrd)?;
     fs::write(&script, job()?).context("the guest's job cannot be written")?;
+
     let modules = dir.join("kernel/lib/modules");
     let parameters = "console=ttyS0 quiet loglevel=1 mitigations=off panic=-1";
     let mut qemu = Command::new("timeout");
@@ -92,10 +96,12 @@ fn run_guest(dir: &Path) -> Result<()> {
         "-m",
         "3072",
     ]);
+
     qemu.args(["-nodefaults", "-display", "none", "-serial", "stdio", "-no-reboot"]);
     qemu.args(["-virtfs", "local,path=/,mount_tag=host,security_model=none,readonly=on,multidevs=remap"]);
     qemu.arg("-kernel").arg(&kernel.image).arg("-initrd").arg(&initrd);
     qemu.arg("-append").arg(format!("{parameters} modules={} job={}", modules.display(), script.display()));
+
     let mut child =
         qemu.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().context("QEMU cannot be started")?;
     let console = BufReader::new(child.stdout.take().expect("stdout is a pipe"));
@@ -105,7 +111,9 @@ fn run_guest(dir: &Path) -> Result<()> {
         progress!("{}", line.trim_end());
         passed += usize::from(line.starts_with("test result: ok.") && !line.contains(" 0 passed"));
     }
+
     child.wait().context("QEMU cannot be waited for")?;
     ensure!(passed == TESTS.len(), "a test failed in the guest: see above");
+
     Ok(())
 }

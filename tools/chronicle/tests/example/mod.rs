@@ -35,6 +35,7 @@ pub fn run() -> Record {
         end: 31 * S,
         ..Record::default()
     };
+
     agreement(&mut record);
     faults(&mut record);
     machines(&mut record);
@@ -48,14 +49,17 @@ fn agreement(record: &mut Record) {
         record.push(200 * MS, stands(node, Role::Follower, 0));
     }
     record.push(400 * MS, stands(1, Role::Candidate, 1));
+
     for (node, role) in [(0, Role::Follower), (1, Role::Leader), (2, Role::Follower)] {
         record.push(450 * MS, stands(node, role, 1));
     }
+
     record.push(2 * S, What::Phase { text: "the city is founded; faults begin".into() });
     record.push(9 * S, stands(2, Role::Candidate, 2));
     record.push(9_100 * MS, stands(2, Role::Leader, 2));
     record.push(9_120 * MS, stands(0, Role::Follower, 2));
     record.push(14_500 * MS, stands(1, Role::Follower, 2));
+
     for step in 0..60 {
         for node in 0..3 {
             let is_off = node == 1 && (14..29).contains(&step);
@@ -70,6 +74,7 @@ fn faults(record: &mut Record) {
     record.push(7 * S, began(Fault::Crash, 1, "its process is killed"));
     record.push(14 * S, What::FaultEnded { fault: Fault::Crash, node: 1 });
     record.push(14 * S, What::Said { node: Some(1), text: "starts".into() });
+
     for (at, fault, text) in [
         (3, Fault::Slow, "its link to n2 takes 210 ms"),
         (4, Fault::Lossy, "its link to n3 loses 20 %"),
@@ -81,6 +86,7 @@ fn faults(record: &mut Record) {
         record.push(at * S, began(fault, 0, text));
         record.push((at + 4) * S, What::FaultEnded { fault, node: 0 });
     }
+
     let pause = What::FaultBegan {
         fault: Fault::Pause,
         node: 2,
@@ -88,10 +94,12 @@ fn faults(record: &mut Record) {
         text: "stands still for 2000 ms".into(),
     };
     record.push(22 * S, pause);
+
     for node in [0, 2] {
         record.push(25 * S, began(Fault::Partition, node, "partition n2 | n1,n3"));
         record.push(28 * S, What::FaultEnded { fault: Fault::Partition, node });
     }
+
     record.push(28 * S, What::Said { node: None, text: "healed".into() });
     record.push(26 * S, began(Fault::OneWay, 1, "nothing from it reaches n1"));
     record.push(29 * S, began(Fault::Power, 2, "loses power"));
@@ -105,6 +113,7 @@ fn machines(record: &mut Record) {
         record.push(3 * S, What::Granted { node, vm: vm(number), epoch });
         record.push(3_300 * MS, What::Started { node, vm: vm(number), epoch });
     }
+
     // The VMs of n2 move when it is declared down, but one of them also keeps running there.
     record.push(10 * S, What::Said { node: None, text: "bb00 is declared down".into() });
     for number in [1, 3] {
@@ -113,6 +122,7 @@ fn machines(record: &mut Record) {
         record.push(10 * S, What::Granted { node: 0, vm: vm(number), epoch });
         record.push(10_600 * MS, What::Started { node: 0, vm: vm(number), epoch });
     }
+
     record.push(14_700 * MS, What::Stopped { node: 1, vm: vm(3), epoch: 13 });
 }
 

@@ -98,6 +98,7 @@ static OPENSTACK_TENANT: LazyLock<Tenant> = LazyLock::new(|| {
             tenant.values.extend(id.and_then(Value::as_str).map(|id| (name.to_owned(), id.to_owned())));
             tenant.complete_backups();
         }
+
         tenant.state = tenant.city.cluster.snapshot();
         tenant
     })
@@ -180,6 +181,7 @@ fn input(row: &str) -> Vec<u8> {
         true => "authorization: Bearer $TOKEN",
         false => "x-auth-token: $KEYSTONE",
     };
+
     let media = match method {
         "PATCH" if target.starts_with("/image") => "openstack-images-v2.1-json-patch",
         _ if body.starts_with("some ") => "octet-stream",
@@ -203,12 +205,14 @@ fn v1_seeds() -> Seeds {
         "DELETE /v1/vms/web\ncookie: $COOKIE\nx-csrf-token: t\nsec-fetch-site: same-origin\n\n",
         "GET /v1/vms/none\nauthorization: Bearer $TOKEN\nx-scp-messages: coded\nidempotency-key: k\n\n",
     ]);
+
     for row in v1_rows() {
         let row = row.trim_start_matches('+');
         all.push(input(row));
         // The city has the object that a row creates, so another one needs another name.
         all.push(input(&row.replacen(r#""name":""#, r#""name":"new-"#, 1)));
     }
+
     all.dedup();
     all
 }

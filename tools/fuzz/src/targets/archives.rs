@@ -85,6 +85,7 @@ fn image(bytes: &[u8]) -> bool {
             fs::create_dir_all(path.parent().unwrap_or(dir.path())).and_then(|()| fs::write(&path, content)),
         );
     }
+
     scp_app::fuzz::image_layout(dir.path())
 }
 

@@ -141,6 +141,7 @@ fn binlogs() -> Seeds {
         [&[0, 0, 0, 0, kind, 1, 0, 0, 0][..], &length.to_le_bytes(), &[0; 6], body].concat()
     };
     let list = [&[1, 0, 0, 0][..], &[1; 16]].concat();
+
     vec![
         [b"\xfebin".to_vec(), event(163, &list), event(162, &[2; 19]), event(2, b"shop\0COMMITcrc.")]
             .concat(),

@@ -65,6 +65,7 @@ fn image_seeds() -> Seeds {
         (99, &[4]),
         (103, &[112]),
     ];
+
     let mut all = vec![
         header(1536, &qcow2),
         header(1024, &[(0, b"KDMV"), (12, &[1]), (28, &[1]), (512, VMDK_DESCRIPTOR.as_bytes())]),

@@ -61,6 +61,7 @@ impl FileSet {
             // A name that tar cannot hold is left out.
             drop(archive.append_data(&mut header, name, &content[..]));
         }
+
         archive.into_inner().expect("memory can be written")
     }
 
@@ -102,6 +103,7 @@ impl FileSet {
             let word = words.get(at).map_or("", |word| word.strip_suffix(';').unwrap_or(word));
             word.replace("\\n", "\n").replace("\\\\", "\\")
         };
+
         let file = |at: usize| match words[at].as_str() {
             "site" => Some(("index.php".to_owned(), "<?php".to_owned())),
             "put" => Some((argument(at + 1).strip_prefix("p/")?.to_owned(), argument(at + 2))),

@@ -77,6 +77,7 @@ fn stated_logins(bytes: &[u8]) -> bool {
             input.files.insert(file, text);
         }
     }
+
     !logins::find(&input).stated.logins.is_empty()
 }
 

@@ -88,6 +88,7 @@ fn treaty_seeds() -> Seeds {
         };
         treaty::offer(terms, "Council", &from.signer())
     };
+
     let signed = treaty::accept(&offer(&OURS, &other), Some("Council"), &other.signer());
     vec![offer(&other, &OURS).into_bytes(), signed.expect("the offer is valid").treaty.document.into_bytes()]
 }
@@ -117,9 +118,11 @@ fn vault_seeds() -> Seeds {
             RepositoryRequest::List { repository, kind, view: View::History { to: Some(NOW) }, after: None },
             RepositoryRequest::Revive(repository),
         ];
+
         let requests = requests.into_iter().map(VaultRequest::Repository);
         payload(&Vec::from_iter(requests.chain([VaultRequest::List { to: None }])))
     };
+
     [FileKind::Config, FileKind::Lock, FileKind::Index, FileKind::Pack].map(life).into()
 }
 

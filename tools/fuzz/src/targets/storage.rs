@@ -39,6 +39,7 @@ fn nbd_replies() -> Seeds {
         [words(&[0x668e_33ef, 1 << 16 | kind, 0, 0, 4 * data.len() as u32]), words(data)].concat()
     };
     let go = [option(7, 3, b"\0\0\0\0\0\0\0\x10\0\0\0\x01"), option(7, 1, b"")].concat();
+
     let context = [option(8, 1, b""), option(10, 4, &words(&[1])), option(10, 1, b"")].concat();
     let simple = words(&[0x6744_6698, 0, 0, 0]);
     vec![

@@ -96,14 +96,17 @@ async fn damage_and_read(bytes: &[u8]) -> io::Result<()> {
     let disk = SimDisk::new(1);
     let header = Header { region_bytes: 4 * BLOCK_BYTES, ..Header::new(BLOCKS * BLOCK_BYTES, 0, None) };
     Store::create(&*disk, header).await.expect("the disk works");
+
     let store = Store::open(disk.clone(), None, None).await.expect("a new store opens");
     for block in 0..BLOCKS {
         let mut data = Buffer::zeroed(BLOCK_BYTES as usize);
         data.fill(block as u8 + 1);
         store.write(block * BLOCK_BYTES, data).await.expect("the disk works");
     }
+
     store.flush().await.and(store.clean_all().await).expect("the disk works");
     drop(store);
+
     let sectors = disk.sectors();
     let mut is_metadata_intact = true;
     for change in bytes.chunks_exact(4) {
@@ -112,6 +115,7 @@ async fn damage_and_read(bytes: &[u8]) -> io::Result<()> {
         is_metadata_intact &= offset >= header.data_offset(0);
         disk.corrupt(offset, |sector| sector[at] ^= change[3]);
     }
+
     let store = Store::open(disk, None, None).await?;
     for block in 0..BLOCKS {
         let range = block * BLOCK_BYTES..(block + 1) * BLOCK_BYTES;
@@ -124,6 +128,7 @@ async fn damage_and_read(bytes: &[u8]) -> io::Result<()> {
             "block {block} has other bytes"
         );
     }
+
     store.scrub(0).await?;
     store.extents(0..BLOCKS * BLOCK_BYTES).await.map(drop)
 }

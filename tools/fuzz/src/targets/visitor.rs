@@ -105,12 +105,14 @@ fn routing() -> Routing {
         allows_http: false,
         owner,
     };
+
     let range = |text: &str| text.parse().expect("it is a range");
     let access = AccessRule {
         groups: ["clerks".into()].into(),
         networks: [range("10.0.0.0/8")].into(),
         ..Default::default()
     };
+
     Routing {
         routes: vec![
             route("shop.test", "", ResourceId::from_u128(1)),

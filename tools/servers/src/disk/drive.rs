@@ -112,6 +112,7 @@ impl Filesystem for Drive {
         if std::mem::take(&mut self.has_committed) || delay().is_zero() {
             return reply.ok();
         }
+
         // Wait on another thread, so that `getattr` is still served: every `mount -o loop` on the host
         // queries the backing files of all loop devices.
         std::thread::spawn(move || {

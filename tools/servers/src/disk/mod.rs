@@ -73,6 +73,7 @@ impl Server {
         let mounted =
             self.command("sh")?.args(["-c", MOUNT_DRIVE]).stdin(connection.try_clone()?).status()?;
         ensure!(mounted.success(), "the drive of {} cannot be mounted", self.name);
+
         let drive = Command::new("nsenter")
             .arg(format!("--net=/run/netns/{}", self.switch()))
             .args(["nice", "-n", "-20"])
@@ -134,6 +135,7 @@ impl Server {
                 Err(error) => return Err(error).context("the disk cannot be filled"),
             }
         }
+
         Ok(())
     }
 

@@ -30,6 +30,7 @@ pub fn nightly(options: &Chaos, since: Option<&str>) -> Result<()> {
     if let Some(name) = options.names.iter().find(|name| !known.contains(name)) {
         bail!("{name:?} is no nightly step or scenario. See: cargo xtask nightly --list");
     }
+
     let mut due = if options.names.is_empty() { known } else { options.names.clone() };
     let results = Results::of_workspace();
     if let Some(commit) = since {
@@ -37,6 +38,7 @@ pub fn nightly(options: &Chaos, since: Option<&str>) -> Result<()> {
         due.retain(|name| !passed.contains(name));
         progress!("{} have not passed since {commit}: {}", due.len(), due.join(" "));
     }
+
     // Every step tests the same binaries, whichever steps are selected.
     cargo::use_programs_of_tests();
     let mut failed = Vec::new();
@@ -47,11 +49,13 @@ pub fn nightly(options: &Chaos, since: Option<&str>) -> Result<()> {
             Ok(commit) => results.record(&name, &commit, started.elapsed(), &outcome)?,
             Err(reason) => progress!("the result of {name} is not recorded: {reason:#}"),
         }
+
         if let Err(error) = outcome {
             progress!("{name} has failed: {error:#}");
             failed.push(name);
         }
     }
+
     ensure!(failed.is_empty(), "to repeat the failed steps, run: cargo xtask nightly {}", failed.join(" "));
     Ok(())
 }
@@ -98,6 +102,7 @@ pub fn list() -> Result<()> {
     for (name, about) in chaos::scenarios(SCENARIOS)? {
         println!("{name}: {about}");
     }
+
     println!(
         "{LARGE}: Each engine with 2 GB, or SCP_LARGE_MIB, under load: failovers, backups, restores, export and import.\n"
     );

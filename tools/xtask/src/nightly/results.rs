@@ -48,9 +48,11 @@ impl Results {
     pub fn record(&self, step: &str, commit: &str, took: Duration, outcome: &Result<()>) -> Result<()> {
         let lock = File::open(&self.root).context("the checkout cannot be opened")?;
         flock(&lock, FlockOperation::LockExclusive).context("the checkout cannot be locked")?;
+
         let mut rows = self.read()?;
         let minutes = took.as_secs().div_ceil(60);
         rows.insert(step.to_owned(), Row { has_passed: outcome.is_ok(), commit: commit.to_owned(), minutes });
+
         let lines: String = rows.iter().map(|(step, row)| line(step, row)).collect();
         fs::write(self.root.join(FILE), format!("{HEADER}{lines}"))
             .with_context(|| format!("{FILE} cannot be written"))

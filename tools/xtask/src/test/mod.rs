@@ -47,6 +47,7 @@ fn run(steps: &[&TestStep]) -> Result<()> {
         // Shut down any cities that an interrupted test run has left running.
         demo::end_all()?;
     }
+
     let (first, later): (Vec<&TestStep>, Vec<_>) = steps.iter().partition(|step| ALONE.contains(&step.0));
     let (beside, rest): (Vec<&TestStep>, Vec<_>) =
         later.into_iter().partition(|step| BESIDE.contains(&step.0));
@@ -58,13 +59,17 @@ fn run(steps: &[&TestStep]) -> Result<()> {
         outcomes.extend(other.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
     });
     outcomes.extend(run_in_order(&last));
+
     let mut counts = Counts::default();
     outcomes.iter().for_each(|outcome| counts.add(outcome.counts));
+
     if has_cities {
         demo::end_all()?;
     }
+
     let times: String = outcomes.iter().map(|it| time_line(it.seconds, it.step)).collect();
     progress!("the slowest tests:\n{}the steps:\n{times}", slowest());
+
     let failed: Vec<String> = outcomes.into_iter().filter_map(|outcome| outcome.error).collect();
     println!("{} passed, {} failed", counts.passed, counts.failed);
     match failed.is_empty() {
@@ -86,6 +91,7 @@ fn run_in_order(steps: &[&TestStep]) -> Vec<Outcome> {
         progress::name_step(name);
         progress!("=== {name}");
         ARE_LINTS_DUE.store(steps.get(index + 1).is_some_and(|next| next.0 == "lints"), Relaxed);
+
         let begun = now();
         let (counts, error) = match step() {
             Ok(counts) => {
@@ -100,6 +106,7 @@ fn run_in_order(steps: &[&TestStep]) -> Vec<Outcome> {
         };
         outcomes.push(Outcome { step: name, seconds: begun.elapsed().as_secs_f64(), counts, error });
     }
+
     progress::name_step("");
     outcomes
 }

@@ -115,17 +115,21 @@ pub fn run_counted(command: &mut Command) -> Result<Counts> {
         .stderr(errors)
         .spawn()
         .context("cargo cannot be started")?;
+
     // Drop the command's copies of the pipe's write end, or the reader would never see EOF.
     command.stdout(Stdio::null()).stderr(Stdio::null());
+
     let (mut counts, mut bad, mut is_in_failure) = (Counts::default(), Vec::<Failure>::new(), false);
     for line in BufReader::new(reader).split(b'\n') {
         let line =
             String::from_utf8_lossy(&line.context("the test runner's words cannot be read")?).into_owned();
         eprintln!("{line}");
+
         if let Some((seconds, name, has_passed)) = time_of(&line) {
             if ARE_LINTS_DUE.swap(false, Relaxed) {
                 verify::lints::start_when_idle();
             }
+
             // Ignore the repetition of a failed test in the final summary.
             is_in_failure = !has_passed && !bad.iter().any(|it| it.name == name);
             if has_passed {
@@ -140,10 +144,12 @@ pub fn run_counted(command: &mut Command) -> Result<Counts> {
                 output.push(line.clone());
             }
         }
+
         if let Some(found) = Counts::of_summary(&line) {
             counts.add(found);
         }
     }
+
     match child.wait().context("the test runner does not end")?.success() {
         true => Ok(counts),
         false => Err(Failed(Counts { failed: counts.failed.max(1), ..counts }, bad).into()),
@@ -187,6 +193,7 @@ mod tests {
             "FAIL [ 1.0s] (1/2) a",
             "end",
         ];
+
         let error =
             run_counted(Command::new("sh").args(["-c", "printf '%s\\n' \"$@\"; exit 1", "sh"]).args(lines));
         assert_eq!(error.expect_err("it failed").to_string(), "1 tests failed\na\nwhy");
@@ -200,6 +207,7 @@ mod tests {
             error.downcast_ref::<Failed>().map(|failed| failed.0),
             Some(Counts { passed: 3, failed: 2 })
         );
+
         let counts =
             run_counted(Command::new("sh").args(["-c", "echo 'test result: ok. 1 passed; 0 failed'"]));
         assert_eq!(counts.expect("it passed"), ONE_PASSED);

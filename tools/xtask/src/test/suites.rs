@@ -29,6 +29,7 @@ pub fn quick() -> Result<Counts> {
         let mut command = cargo(&["test", "--locked", "--lib", "--tests", "--no-fail-fast"]);
         return run_counted(command.args(crates.map(|name| format!("--package={name}"))));
     }
+
     // The whole workspace is selected, so that the step `tests` needs no second compilation.
     let mut command =
         cargo(&["nextest", "run", "--locked", "--workspace", "--no-fail-fast", "--color", "never"]);
@@ -38,6 +39,7 @@ pub fn quick() -> Result<Counts> {
 pub fn tests() -> Result<Counts> {
     let guest = guest::image()?;
     cargo::use_programs_of_tests();
+
     let has_nextest = has_nextest();
     let mut command = match has_nextest {
         true => cargo(&["nextest", "run", "--locked", "--workspace", "--no-fail-fast", "--color", "never"]),
@@ -46,6 +48,7 @@ pub fn tests() -> Result<Counts> {
     if has_nextest && std::thread::available_parallelism().is_ok_and(|cores| cores.get() == 2) {
         command.args(["--profile", "two-cores"]);
     }
+
     skip_kernel_tests(&mut command);
     run_counted(command.env("SCP_GUEST_IMAGE", guest))
 }
@@ -109,10 +112,12 @@ pub fn on_debian_13() -> Result<Counts> {
 fn all_tables() -> Result<Command> {
     cargo::use_programs_of_tests();
     cargo::build_binaries()?;
+
     let mut command = match has_nextest() {
         true => cargo(&["nextest", "run", "--profile", "slow-tables", "--no-fail-fast", "--color", "never"]),
         false => cargo(&["test"]),
     };
+
     skip_kernel_tests(command.args(["--locked", "--workspace", "--test", "inputs"]));
     command.env("SCP_INSTALLER", guest::installer::iso()?);
     command.env("SCP_FOREIGN_OVA", guest::foreign::ova()?);

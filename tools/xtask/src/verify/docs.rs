@@ -23,6 +23,7 @@ pub fn decisions_are_numbered_and_whole(tree: &Tree) -> Findings {
         let missing = SECTIONS.iter().filter(|section| !file.text.lines().any(|line| line == **section));
         findings.extend(missing.map(|section| format!("{path}:1: has no {section:?}")));
     }
+
     findings
 }
 
@@ -48,6 +49,7 @@ pub fn links_lead_somewhere(tree: &Tree) -> Findings {
             }
         }
     }
+
     let is_reached = |path: &str| reached.iter().any(|target| target == path || is_folder_of(target, path));
     let documents = tree.markdown().map(|(path, _)| path).filter(|path| path.starts_with("docs/"));
     findings.extend(
@@ -65,6 +67,7 @@ fn is_folder_of(folder: &str, path: &str) -> bool {
 fn resolve(from: &str, link: &str) -> String {
     let mut parts: Vec<_> = from.split('/').collect();
     parts.pop();
+
     for part in link.split('/') {
         match part {
             "." | "" => {}
@@ -81,6 +84,7 @@ pub fn invariants_name_their_tests(tree: &Tree) -> Findings {
     let Some(file) = tree.files.get("docs/guarantees.md") else {
         return vec!["docs/guarantees.md:1: is missing".into()];
     };
+
     // An invariant may be longer than a line: it ends with its paragraph or list item.
     let paragraphs = file.text.split("\n\n").flat_map(|paragraph| paragraph.split("\n- "));
     for paragraph in paragraphs.filter(|paragraph| paragraph.contains("Invariant:")) {
@@ -94,6 +98,7 @@ pub fn invariants_name_their_tests(tree: &Tree) -> Findings {
         let missing = named.iter().filter(|name| !exists(name));
         findings.extend(missing.map(|name| format!("docs/guarantees.md: there is no test {name}: {first}")));
     }
+
     findings
 }
 
@@ -159,6 +164,7 @@ mod tests {
             ("docs/more/x.md", ""),
             ("docs/lonely.md", "[self](lonely.md)"),
         ]);
+
         assert_eq!(
             links_lead_somewhere(&tree),
             ["README.md:1: docs/none.md leads nowhere", "docs/lonely.md:1: no document links here",]

@@ -22,6 +22,7 @@ pub fn sources_are_clean(tree: &Tree) -> Findings {
         Ok(python) => python.to_string_lossy().into_owned(),
         Err(error) => return vec![format!("{REQUIREMENTS}:1: {error:#}")],
     };
+
     // With a cache, mypy needs a second instead of ten.
     let mypy_cache = format!("--cache-dir={python}-mypy");
     let checkers: [(&str, &[&str]); 5] = [
@@ -31,6 +32,7 @@ pub fn sources_are_clean(tree: &Tree) -> Findings {
         (".py", &[&python, "-m", "ruff", "check", "--no-cache", "--extend-select=B,I,S,UP"]),
         (".py", &[&python, "-m", "mypy", "--strict", &mypy_cache]),
     ];
+
     let mut findings = Findings::new();
     for path in tree.files.keys().chain(&tree.others) {
         if !DIRECTORIES.iter().chain(&UNTYPED).any(|dir| path.starts_with(dir)) || path.contains(VENDORED) {

@@ -201,6 +201,7 @@ fn seeded_bugs(package: &Value) -> Findings {
         let sim = dependency["name"].as_str() == Some("scp-sim") && features;
         mutant || sim
     };
+
     let turns_on = |(feature, parts): (&String, &Value)| {
         let parts = parts.as_array().map(Vec::as_slice).unwrap_or_default();
         let seeded = parts.iter().filter_map(Value::as_str).any(|part| {
@@ -211,6 +212,7 @@ fn seeded_bugs(package: &Value) -> Findings {
         });
         seeded && !(["scp-sim", "scp-daemon"].contains(&name) && feature == "mutations")
     };
+
     let features = package["features"].as_object();
     let by_feature = features.into_iter().flatten().any(turns_on);
     if dependencies.iter().any(|dependency| asks(&dependency)) || by_feature {
@@ -218,6 +220,7 @@ fn seeded_bugs(package: &Value) -> Findings {
             "{name} turns seeded bugs on; only the features `mutations` of scp-sim and scp-daemon may"
         )];
     }
+
     Findings::new()
 }
 
@@ -228,10 +231,12 @@ fn wrong_dependencies(package: &Value) -> Findings {
             "{name}: a crate without a place in the layers; give it one in tools/xtask/src/verify/layers.rs"
         )];
     };
+
     let dependencies = package["dependencies"].as_array().map(Vec::as_slice).unwrap_or_default();
     // Dev-dependencies may point to higher layers; shipped ones may not.
     let shipped = dependencies.iter().filter(|dependency| dependency["kind"].as_str() != Some("dev"));
     let names = shipped.filter_map(|dependency| dependency["name"].as_str());
+
     let is_wrong = |used: &&str| match used.starts_with("scp-") {
         true => !ours.contains(used),
         false => PURE.contains(&name) && !PURE_MAY_USE.contains(used),
@@ -271,9 +276,11 @@ mod tests {
         let asking = json!({"packages": [{"name": "scp-state", "dependencies":
             [{"name": "scp-mutant", "kind": null, "features": ["seeded"]}]}]});
         assert_eq!(directions(&asking).len(), 1);
+
         let by_default = json!({"packages": [{"name": "scp-sim", "dependencies": [],
             "features": {"default": ["mutations"], "mutations": ["scp-mutant/seeded"]}}]});
         assert_eq!(directions(&by_default).len(), 1);
+
         let by_name = json!({"packages": [{"name": "scp-sim", "dependencies": [],
             "features": {"mutations": ["scp-mutant/seeded"]}}]});
         assert_eq!(directions(&by_name), Findings::new());

@@ -26,6 +26,7 @@ pub fn start_when_idle() {
     let (clippy, mut command) = (clippy(), Command::new("setsid"));
     command.args(["--wait", "sh", "-c", WHEN_IDLE, "sh"]).arg(clippy.get_program()).args(clippy.get_args());
     command.current_dir(cargo::root()).stdin(Stdio::null());
+
     for (name, _) in clippy.get_envs() {
         command.env_remove(name);
     }
@@ -38,6 +39,7 @@ pub fn check() -> Result<()> {
     let Some(started) = STARTED.lock().unwrap_or_else(PoisonError::into_inner).take() else {
         return cargo::run(&mut clippy()).context("some lints are fixed by `cargo xtask fix`");
     };
+
     let output = started.join().expect("it only waits").context("clippy cannot be started")?;
     std::io::stderr().write_all(&output.stderr)?;
     ensure!(
@@ -45,5 +47,6 @@ pub fn check() -> Result<()> {
         "clippy failed ({}); some lints are fixed by `cargo xtask fix`",
         output.status
     );
+
     Ok(())
 }

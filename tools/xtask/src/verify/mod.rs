@@ -65,6 +65,7 @@ pub fn sources() -> Result<()> {
     for warning in tidy::files_that_grow(&tree) {
         progress!("warning: {warning}");
     }
+
     let metadata = cargo::metadata()?;
     // The console's checks take almost as long as all others, so they get the second core.
     let console = std::thread::spawn(|| web::run("check"));
@@ -72,15 +73,19 @@ pub fn sources() -> Result<()> {
         report(name, &check(&tree), &mut failed);
     }
     report("layers", &layers::directions(&metadata), &mut failed);
+
     let unit = cargo::read(unit::PATH).and_then(|unit| unit::complaints(&unit));
     report("unit file", &unit.unwrap_or_else(|error| vec![format!("{error:#}")]), &mut failed);
+
     let format = cargo::run(&mut cargo(&["fmt", "--all", "--check"]));
     report("format", &problem(format, "fix it with `cargo xtask fix`"), &mut failed);
+
     let console = console.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
     report("console", &problem(console, "some are fixed by `cargo xtask fix`"), &mut failed);
     if !failed.is_empty() {
         bail!("verify failed: {}", failed.join(", "));
     }
+
     Ok(())
 }
 
@@ -93,6 +98,7 @@ fn report(name: &'static str, findings: &[String], failed: &mut Vec<&'static str
         progress!("verified: {name}");
         return;
     }
+
     progress!("NOT as it should be: {name}");
     for finding in findings {
         eprintln!("    {finding}");

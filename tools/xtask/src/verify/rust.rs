@@ -22,6 +22,7 @@ pub fn code_of(text: &str) -> String {
         }
         previous = c;
     }
+
     out
 }
 
@@ -48,9 +49,11 @@ fn block_comment(rest: &mut Peekable<Chars<'_>>, out: &mut String) {
             }
             _ => before = c,
         }
+
         if c == '\n' {
             out.push('\n');
         }
+
         if depth == 0 {
             break;
         }
@@ -75,9 +78,11 @@ fn raw(rest: &mut Peekable<Chars<'_>>, out: &mut String) {
     while rest.next_if_eq(&'#').is_some() {
         hashes += 1;
     }
+
     if rest.next_if_eq(&'"').is_none() {
         return;
     }
+
     out.push('"');
     let mut seen = None;
     for c in rest.by_ref() {
@@ -86,13 +91,16 @@ fn raw(rest: &mut Peekable<Chars<'_>>, out: &mut String) {
             ('#', Some(count)) => Some(count + 1),
             _ => None,
         };
+
         if c == '\n' {
             out.push('\n');
         }
+
         if seen == Some(hashes) {
             break;
         }
     }
+
     out.push('"');
 }
 
@@ -104,13 +112,16 @@ fn character(rest: &mut Peekable<Chars<'_>>, out: &mut String) {
         Some(_) => ahead.next() == Some('\''),
         None => false,
     };
+
     if !literal {
         out.push('\'');
         return;
     }
+
     if rest.next() == Some('\\') {
         rest.next();
     }
+
     for c in rest.by_ref() {
         if c == '\'' {
             break;

@@ -50,6 +50,7 @@ fn functions(file: &File) -> Vec<(usize, String, usize)> {
             found.push((at + 1, name.to_string(), body_length(&body, indent + INDENT)));
         }
     }
+
     found
 }
 
@@ -116,6 +117,7 @@ fn has_tuple_pattern(code: &str) -> bool {
         }
         previous = c;
     }
+
     false
 }
 
@@ -188,6 +190,7 @@ pub fn no_registry_is_named(tree: &Tree) -> Findings {
             }
         }
     }
+
     findings
 }
 
@@ -232,10 +235,12 @@ fn is_reached(tree: &Tree, path: &str) -> bool {
     let Some((dir, file)) = path.rsplit_once('/') else { return false };
     let folder = dir.rsplit('/').next().unwrap_or_default();
     let is_root = matches!(file, "lib.rs" | "main.rs" | "build.rs");
+
     // Cargo compiles each of these files as a crate root.
     if is_root || (file != "mod.rs" && ["tests", "benches", "examples", "bin"].contains(&folder)) {
         return true;
     }
+
     // Crates of one top-level folder can share a test module through `#[path]`.
     let relative = format!("../{}\"]", path.split_once('/').map_or(path, |(_, rest)| rest));
     if dir.contains("/tests/") {
@@ -244,16 +249,19 @@ fn is_reached(tree: &Tree, path: &str) -> bool {
             return true;
         }
     }
+
     let (name, parent) = match file.strip_suffix(".rs") {
         Some("mod") => (folder, dir.rsplit_once('/').map_or("", |(parent, _)| parent)),
         Some(name) => (name, dir),
         None => return false,
     };
+
     let declares = |file: &File| {
         let declaration = format!("mod {name};");
         file.code.lines().any(|line| line.trim_end().ends_with(&declaration))
             || file.text.contains(&format!("path = \"{}\"", path.rsplit('/').next().unwrap_or_default()))
     };
+
     let is_beside = |other: &str| {
         let in_parent = other.strip_prefix(parent).and_then(|rest| rest.strip_prefix('/'));
         let is_module_of_parent = other == format!("{parent}.rs");
@@ -357,6 +365,7 @@ mod tests {
             ("a/tests/h/mod.rs", ""),
             ("a/tests/i/mod.rs", ""),
         ]);
+
         let dead: Vec<_> = every_file_is_reached(&tree);
         let paths: Vec<_> = dead.iter().filter_map(|finding| finding.split(':').next()).collect();
         assert_eq!(paths, ["a/src/c/e.rs", "a/src/f.rs", "a/tests/i/mod.rs"]);

@@ -18,15 +18,19 @@ pub fn complaints(unit: &str) -> Result<Findings> {
     if !unit.lines().any(|line| line.starts_with(&format!("ExecStart={PROGRAM}"))) {
         return Ok(vec![format!("{PATH}:1: does not start {PROGRAM}")]);
     }
+
     let dir = std::env::temp_dir().join(format!("scp-unit-{}-{}", std::process::id(), unit.len()));
     fs::create_dir_all(&dir).with_context(|| format!("{} cannot be made", dir.display()))?;
+
     let path = dir.join(NAME);
     fs::write(&path, unit.replace(PROGRAM, STAND_IN)).context("the unit cannot be copied")?;
+
     let mut command = Command::new("systemd-analyze");
     // Skip the manual page, which is not installed, and the host's other units.
     command.args(["verify", "--man=no", "--recursive-errors=no"]).arg(&path);
     let output = command.output().context("systemd-analyze cannot be started");
     fs::remove_dir_all(&dir).context("the copy of the unit cannot be removed")?;
+
     let output = output?;
     let said = String::from_utf8_lossy(&output.stderr).into_owned();
     let about_it = said.lines().filter(|line| line.contains(NAME));
@@ -34,6 +38,7 @@ pub fn complaints(unit: &str) -> Result<Findings> {
     if findings.is_empty() && !output.status.success() {
         findings.push(format!("{PATH}:1: systemd-analyze ended with {}: {}", output.status, said.trim()));
     }
+
     Ok(findings)
 }
 
@@ -46,10 +51,12 @@ mod tests {
         let good = format!("[Service]\nExecStart={PROGRAM}\nRestart=always\n");
         let complaints = |unit: &str| complaints(unit).expect("systemd-analyze is installed");
         assert_eq!(complaints(&good), Findings::new());
+
         for bad in [good.replace("always", "allways"), good.replace("Restart", "Restrat")] {
             let said = complaints(&bad);
             assert!(matches!(&said[..], [one] if one.starts_with("node/scpd.service:3: ")), "{said:?}");
         }
+
         assert_eq!(
             complaints(&good.replace(PROGRAM, "/usr/local/bin/scpd")).len(),
             1,

@@ -33,6 +33,7 @@ pub fn words_are_standard(tree: &Tree) -> Findings {
             );
         }
     }
+
     findings
 }
 
@@ -60,6 +61,7 @@ mod tests {
             ("docs/a.md", "The replica is\nmade level.\n"),
             ("docs/decisions/0001-a.md", "anew"),
         ]);
+
         let places: Vec<_> =
             words_are_standard(&tree).iter().map(|it| it.split(": ").next().map(str::to_owned)).collect();
         assert_eq!(places, ["a/src/lib.rs:2", "a/src/lib.rs:3", "docs/a.md:2"].map(|it| Some(it.to_owned())));

@@ -75,6 +75,7 @@ impl Adapter<'_> {
             Purpose::Copy(_) | Purpose::Return => old.to_owned(),
             Purpose::Proof => format!("proof-{:08x}-{old}", self.operation.0.as_u128() as u32),
         };
+
         // Fall back to the id if the new name would be too long.
         let name = Name::new(text).or_else(|_| Name::new(self.present(record.subject).id()));
         name.map_err(|error| Problem::invalid_field("as", error.to_string()))
@@ -90,13 +91,16 @@ impl Adapter<'_> {
             }
             SavedSpec::Project(_) | SavedSpec::Keypair(_) | SavedSpec::Image(_) => return Ok(()),
         };
+
         used.retain(|used| {
             matches!(used.kind, Kind::Volume | Kind::Database)
                 || used.kind == Kind::Network && self.is_proof()
         });
+
         let Some(shared) = used.into_iter().find(|used| self.id(used.kind, used.id) == used.id) else {
             return Ok(());
         };
+
         Err(Problem::new(Code::NotFound, format!("{} cannot be copied", title(record)))
             .reason(format!(
                 "it uses {} {}, which the backups of that time lack",
@@ -110,9 +114,11 @@ impl Adapter<'_> {
         self.check_separation(record)?;
         record.name = self.name_of_copy(record)?;
         record.is_protected = false;
+
         // Drop the copy's labels unless a whole project is restored, because load balancers and scripts
         // select by label and would pick up the copy.
         record.labels.retain(|_, _| self.request.is_of_project());
+
         let name = &record.name;
         let subject = record.subject;
         match &mut record.spec {
@@ -131,6 +137,7 @@ impl Adapter<'_> {
                     .iter_mut()
                     .filter(|_| self.shares_networks())
                     .for_each(|share| share.address = None);
+
                 if self.is_proof() {
                     // Make the test VM own the disk, so that the disk is deleted with the VM. The operation's
                     // cleanup alone is not enough, because a running VM is deleted only after that cleanup.
@@ -156,6 +163,7 @@ impl Adapter<'_> {
             },
             SavedSpec::Resource(_) => {}
         }
+
         Ok(())
     }
 
@@ -164,8 +172,10 @@ impl Adapter<'_> {
         if self.run.call.state.level < Level::FIFTH {
             return;
         }
+
         let is_alone = subject == self.request.object.subject;
         database.pause_events(if is_alone { events::WHEN_BOUND } else { events::OFF });
+
         if !events::are_enabled(&database.settings) {
             self.say(format!(
                 "Database {name} runs no events. To start them: scpctl db set {name} event_scheduler=ON"
@@ -184,6 +194,7 @@ impl Adapter<'_> {
     fn copy_vm(&self, name: &Name, spec: &mut VmSpec) {
         (spec.name, spec.mac) = (name.clone(), self.other_mac(spec.mac));
         spec.power = if self.is_proof() { Power::Running } else { Power::Stopped };
+
         if !self.request.is_of_project() {
             spec.affinity = None;
             spec.anti_affinity = None;
@@ -234,6 +245,7 @@ impl Adapter<'_> {
                 all.extend(outside.as_ref().and_then(|outside| outside.address).map(IpAddr::V4));
             }
         }
+
         all
     }
 
@@ -258,12 +270,14 @@ impl Adapter<'_> {
         let omits_default_route =
             self.is_proof() || app.site.omits_default_route && app.site.routes.is_empty();
         app.site = Site { omits_default_route, ..copy_site(&app.site) };
+
         for (job, cron_job) in take(&mut app.cron) {
             self.say(format!(
                 "App {name} does not get the cron job {job} ({}): scpctl app cron add --help",
                 cron_job.schedule
             ));
         }
+
         if self.is_proof() {
             app.scale = Scale { min: 1, max: 1 };
             app.power = Power::Running;
@@ -273,6 +287,7 @@ impl Adapter<'_> {
         } else {
             self.disable_workers(name, app);
         }
+
         let originals = self.addresses_of_databases();
         if !originals.is_empty() && app.template.databases.is_empty() && app.power == Power::Running {
             app.power = Power::Stopped;
@@ -285,6 +300,7 @@ impl Adapter<'_> {
         {
             self.say(format!("App {name} reaches its databases at localhost. The addresses of the original databases are blocked."));
         }
+
         let project = self.loaded.records.get(&Subject::Project(self.request.project));
         for binding in app.template.databases.values_mut() {
             binding.former_hosts.retain(|host| host.parse::<IpAddr>().is_err());
@@ -303,12 +319,14 @@ impl Adapter<'_> {
         let subject = record.subject;
         let title = title(record);
         let source = self.loaded.sources.get(&subject).map(|it| &it.0.backup);
+
         if state.project_of(subject) == Some(self.request.project) {
             record.class = state.residency.data_classes.get(&subject).copied();
         }
         if self.request.purpose == Purpose::Return && state.trashed(subject).is_some() {
             self.say(format!("The trash has {title} as it was at its deletion: scpctl trash list"));
         }
+
         if let SavedSpec::Resource(spec) = &record.spec
             && spec.site().is_some_and(|site| site.access.is_public())
             && state.name_of(subject).is_none()
@@ -317,9 +335,11 @@ impl Adapter<'_> {
                 "warning: {title} is public, as in its backup. If it became staff-only later, set --staff-group or --staff-network again"
             ));
         }
+
         if let Some(annotations) = &mut record.annotations {
             annotations.display_name.take_if(|display_name| display_name.stands_for != record.name);
         }
+
         match (&mut record.spec, subject) {
             // If the id of the VM or its root disk changes, cloud-init treats the VM as new. Clear the
             // first-boot settings, so that they are not applied again.
@@ -354,6 +374,7 @@ impl Adapter<'_> {
             }
             _ => {}
         }
+
         Ok(())
     }
 
@@ -388,6 +409,7 @@ impl Adapter<'_> {
         record.subject = self.present(saved);
         record.made_for = record.made_for.map(|vm| self.vm(vm));
         record.code = record.code.map(|code| self.image(code));
+
         match &mut record.spec {
             SavedSpec::Project(_) | SavedSpec::Keypair(_) | SavedSpec::Image(_) => {}
             SavedSpec::Vm { spec, control } => {
@@ -401,6 +423,7 @@ impl Adapter<'_> {
             }
             SavedSpec::Resource(spec) => self.replace_ids_in(spec),
         }
+
         // Give the rules new ids too, because OpenStack's API finds a rule by its id alone.
         if let (SavedSpec::Resource(Spec::SecurityGroup(group)), true) =
             (&mut record.spec, record.subject != saved)
@@ -443,6 +466,7 @@ impl Adapter<'_> {
             Spec::App(app) => {
                 app.network = app.network.map(network);
                 app.groups = app.groups.as_ref().map(|all| self.ids(Kind::SecurityGroup, all));
+
                 let template = &mut app.template;
                 template.package = self.image(template.package);
                 template
@@ -485,6 +509,7 @@ impl Adapter<'_> {
             Source::Group(id) => Source::Group(self.id(Kind::SecurityGroup, id)),
             Source::GroupIn(id, family) => Source::GroupIn(self.id(Kind::SecurityGroup, id), family),
         };
+
         group.rules =
             group.rules.iter().map(|rule| Rule { from: peer(rule.from), protocol: rule.protocol }).collect();
         group.rules_by_id.values_mut().for_each(|rule| rule.peer = rule.peer.map(peer));

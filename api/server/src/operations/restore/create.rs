@@ -71,6 +71,7 @@ fn inherit_policies(run: &Run, selection: &Selection, saved: &mut SavedProject) 
         SavedSpec::Resource(Spec::Volume(volume)) => volume.image,
         _ => None,
     });
+
     let unlinked: Vec<Subject> =
         images.filter(|id| state.usable_image(*id, project).is_err()).map(Subject::Image).collect();
     let own = saved.rules.clone().unwrap_or_default();
@@ -123,8 +124,10 @@ fn addresses(spec: &Spec) -> Vec<String> {
         Spec::FloatingIp(it) => (None, it.address),
         _ => (None, None),
     };
+
     let mut all: Vec<String> = inner.into_iter().flatten().map(ToString::to_string).collect();
     all.extend(other.map(|it| it.to_string()));
+
     if let Some(site) = spec.site() {
         all.extend(site.routes.iter().map(ToString::to_string).chain(site.subdomain.clone()));
     }
@@ -168,6 +171,7 @@ impl Creation {
                 return Err(Problem { detail, ..problem });
             }
         }
+
         for record in selection.new.iter().chain(&selection.existing) {
             if let Some(change) = creation.late_change(record, selection)
                 && let Err(problem) =
@@ -176,6 +180,7 @@ impl Creation {
                 note(run, format!("warning: {} is incomplete: {}", title(record), problem.detail));
             }
         }
+
         for record in &selection.new {
             for missing in creation.missing(record) {
                 note(
@@ -184,6 +189,7 @@ impl Creation {
                 );
             }
         }
+
         Ok(creation)
     }
 
@@ -203,6 +209,7 @@ impl Creation {
     fn add(&mut self, amend: Amend) -> Result<(), Problem> {
         let name = amend.command.as_ref().and_then(|command| Asked::of(&self.trial.state, command));
         name.as_ref().map_or(Ok(()), |name| name.is_free_in_any_case(&self.trial.state))?;
+
         let actor = self.trial.actor();
         let command = Command::Amend(Box::new(amend));
         let applied = Arc::make_mut(&mut self.trial.state).rehearse(actor, &command);
@@ -223,10 +230,12 @@ impl Creation {
         // because it equals its image.
         let fills = matches!((original, loaded.sources.get(&original)),
             (Subject::Resource(key), Some((source, _))) if source.backup.volumes().contains_key(&key.id));
+
         let (mut command, mut details) = self.command(record, selection)?;
         if let RestoredDetails::Project(saved) = &mut details {
             inherit_policies(run, selection, saved);
         }
+
         if let Command::CreateResource(create) = &mut command {
             match &mut create.spec {
                 Spec::Network(it) => it.may_be_made(&self.trial)?,
@@ -237,6 +246,7 @@ impl Creation {
                     let project = selection.project;
                     let image = volume.image.take_if(|id| call.state.usable_image(*id, project).is_err());
                     self.copied.extend(image.map(Subject::Image));
+
                     // Skip the policy check for a test restore, which another project's data policy must not block.
                     if let Some(id) = image
                         && !run.record().is_some_and(|record| record.work.is(OperationKind::BackupProof))
@@ -247,6 +257,7 @@ impl Creation {
                 _ => {}
             }
         }
+
         let last_app = last_app(run, record, selection, loaded);
         self.add(Amend {
             labels: record.labels.iter().map(|(key, value)| (key.clone(), Some(value.clone()))).collect(),
@@ -325,6 +336,7 @@ impl Creation {
         let (Subject::Resource(key), SavedSpec::Resource(saved)) = (record.subject, &record.spec) else {
             return None;
         };
+
         let state = &self.trial.state;
         let present = self.trial.state.resources.get(&key)?;
         let is_new = |kind, id| {
@@ -343,6 +355,7 @@ impl Creation {
             }
             _ => return None,
         };
+
         (spec != present.spec).then_some(ChangeResource { id: key.id, basis: present.generation, spec })
     }
 

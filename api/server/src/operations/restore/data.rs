@@ -135,11 +135,13 @@ pub fn check_space(call: &Call, id: ResourceId, saved: VolumeSize) -> Result<(),
         let why = format!("volume {name} has {size_mib} MiB, and had {saved_mib} MiB in its backup");
         return Err(Problem::new(Code::WrongState, why).remedy("Restore it under another name, with --as."));
     }
+
     let live = call.cluster().live_nodes();
     let measured = |node: NodeId, disk: Option<DiskId>| match disk {
         Some(disk) => live.get(&node)?.disks_mib_free.get(&LiveNode::short(disk)).copied(),
         None => live.get(&node)?.disk_mib_free,
     };
+
     let checked = call.state.check_space_for_fill(id, name, size_mib, saved.data_bytes, measured);
     checked.map_err(|why| {
         Problem::new(Code::NoRoom, why.to_string()).remedy("Free space, or add a disk: scpctl storage list")
@@ -210,11 +212,14 @@ impl VolumeFill<'_> {
             if !volume_lacks_data(&run.call.state, self.id) {
                 return Ok(());
             }
+
             let cursor = run.call.state.fill_of(self.id).map_or(0, |fill| fill.cursor);
             (furthest, heads) = if cursor > furthest { (cursor, 1) } else { (furthest, heads + 1) };
+
             if cursor == 0 {
                 check_space(&run.call, self.id, self.size)?;
             }
+
             match self.write(run).await {
                 Err(problem) if problem.code == Code::Stale.text() && heads < HEADS_MAX => {}
                 outcome => outcome?,
@@ -227,6 +232,7 @@ impl VolumeFill<'_> {
         let source = self.source;
         let data_bytes = self.size.data_bytes;
         self.step(run, FillStep::Begin { source, data_bytes }).await?;
+
         let (head, cursor) = self.await_head(run).await?;
         let mut sink = restores(&run.call)?.write_volume(self.id, head).await.map_err(unwritable)?;
         let (mut done_bytes, mut extents) = (self.read)(cursor).map_err(unreadable)?;
@@ -241,6 +247,7 @@ impl VolumeFill<'_> {
                 advanced_at = Instant::now();
             }
         }
+
         sink.flush().await.map_err(unwritable)?;
         self.step(run, FillStep::Finish { head }).await
     }
@@ -257,10 +264,12 @@ impl VolumeFill<'_> {
             {
                 return Ok((head.epoch, fill.cursor));
             }
+
             if Instant::now() > deadline {
                 return Err(Problem::new(Code::NoRoom, format!("no server has taken volume {name}"))
                     .remedy("Check the servers and their disks: scpctl storage list"));
             }
+
             sleep(DEBOUNCE).await;
             run.call.renew(Consistency::Stale).await?;
         }
@@ -286,9 +295,11 @@ pub async fn fill_vm(
             run.commit(Command::ControlVm(Box::new(ControlVm { vm, action }))).await?;
         }
     }
+
     for (saved, id) in disks {
         fill_volume(run, source, *saved, *id).await?;
     }
+
     Ok(())
 }
 
@@ -303,6 +314,7 @@ pub async fn fill_database(
     let done_bytes = run.live.borrow().progress.done_bytes + source.entry.backup.data_bytes;
     // Start over, because the files of an earlier attempt may be on a node that is now lost.
     abandon_own(run, id).await?;
+
     let outcome = start_database(run, source, id, at).await;
     if outcome.is_err() {
         abandon_own(run, id).await?;
@@ -329,6 +341,7 @@ async fn start_database(
         let files = source.backup.fetch_database(key, Some(at.min(saved.at)), &counted).await;
         restore_in_place(run, id, &original, files.map_err(unreadable)?).await?;
     }
+
     await_start(run, id).await
 }
 

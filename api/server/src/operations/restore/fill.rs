@@ -82,8 +82,10 @@ impl Fills {
         let mut fills = Vec::new();
         may_be_here(trial, selection)?;
         warn_of_omitted(run, request, loaded);
+
         let mut lost = lost_parts(state, selection.root);
         lost.retain(|part| state.restorer_of(*part).is_none_or(|restorer| restorer.id == operation));
+
         // Include every recreated VM, because its firmware state must be restored even if its disks still exist.
         lost.extend(
             selection
@@ -94,6 +96,7 @@ impl Fills {
         );
         lost.sort();
         lost.dedup();
+
         for subject in lost {
             let fill = match subject {
                 Subject::Image(id) => {
@@ -105,6 +108,7 @@ impl Fills {
                 }
                 _ => of_service(trial, subject, selection.original(subject), loaded)?,
             };
+
             let why = format!("the backups of that time in {} lack {}", request.target, state.title(subject));
             match fill {
                 Some(fill) => fills.push(fill),
@@ -118,11 +122,13 @@ impl Fills {
                 }
             }
         }
+
         // Check the total space only in the first attempt, because the replicas of an earlier attempt may
         // still reserve space.
         if run.record().is_some_and(|record| record.attempts == 1) {
             check_total(trial, &fills)?;
         }
+
         Ok(Self(fills))
     }
 
@@ -164,6 +170,7 @@ impl Fills {
                 }
             }
         }
+
         run.live.send_modify(|live| live.progress = Default::default());
         Ok(self.0.iter().map(|fill| fill.subject).collect())
     }
@@ -177,6 +184,7 @@ fn warn_of_omitted(run: &Run, request: &Request, loaded: &Loaded) {
     omitted.retain(|object| {
         !loaded.records.contains_key(&object.subject) && state.saved_object(object.subject).is_none()
     });
+
     if request.is_of_project()
         && request.purpose == Purpose::Return
         && let Some(first) = omitted.first()
@@ -225,6 +233,7 @@ fn of_service(
         }
         _ => return Ok(None),
     };
+
     Ok(Some(Fill { subject, destination, source, data_bytes }))
 }
 
@@ -237,17 +246,20 @@ fn check_total(trial: &Call, fills: &[Fill]) -> Result<(), Problem> {
         Destination::Database(id, _) => Some(state.spec_of::<Database>(id)?.resources.disk_mib),
         Destination::Firmware(_) | Destination::Image(_) => None,
     });
+
     let unreserved: u64 = state.nodes_up().map(|node| state.free(node).disk_mib).sum();
     let measured = state.nodes_up().map(|node| {
         let seen = live.get(&node.id)?;
         Some(seen.disk_mib_free? + seen.disks_mib_free.values().sum::<u64>())
     });
+
     let data_mib = fills.iter().map(|fill| fill.data_bytes).sum::<u64>().div_ceil(1 << 20);
     let totals =
         [(sizes.sum::<u64>(), unreserved), (data_mib, measured.sum::<Option<u64>>().unwrap_or(u64::MAX))];
     let Some((needs, free)) = totals.into_iter().find(|it| fills.len() > 1 && it.0 > it.1) else {
         return Ok(());
     };
+
     let why = format!("the restore needs {needs} MiB of disk, and all servers have {free} MiB free");
     Err(Problem::new(Code::NoRoom, why).remedy("Free space, or add a disk: scpctl storage list"))
 }
@@ -260,6 +272,7 @@ fn check_member(trial: &Call, subject: Subject, id: ResourceId) -> Result<(), Pr
     if is_placed || state.nodes_up().any(|node| state.free(node).holds(needs)) {
         return Ok(());
     }
+
     let Resources { memory_mib, disk_mib, .. } = needs;
     let title = state.title(subject);
     let why = format!("no server has {memory_mib} MiB of memory and {disk_mib} MiB of disk free for {title}");

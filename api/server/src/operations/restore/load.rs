@@ -41,11 +41,13 @@ async fn settings(source: &Source) -> Result<SavedSettings, Problem> {
     struct Header {
         version: u32,
     }
+
     let mut file = source.backup.file(SETTINGS_FILE).map_err(unreadable)?;
     let mut json = Vec::<u8>::new();
     while let Some(bytes) = file.try_next().await.map_err(unreadable)? {
         json.extend_from_slice(&bytes);
     }
+
     // Omit the parser's message, because it could quote a secret.
     let malformed = |error: serde_json::Error| {
         invalid(format!("{SETTINGS_FILE} is invalid at column {}", error.column()))
@@ -54,6 +56,7 @@ async fn settings(source: &Source) -> Result<SavedSettings, Problem> {
     if version != SETTINGS_VERSION {
         return Err(invalid(format!("{SETTINGS_FILE} has version {version}, which needs a newer release")));
     }
+
     serde_json::from_slice(&json).map_err(malformed)
 }
 
@@ -82,6 +85,7 @@ impl Loaded {
                 loaded.add(state, request, point).await?;
             }
         }
+
         loaded.add(state, request, &request.point).await?;
         for point in &request.services {
             let is_part =
@@ -90,6 +94,7 @@ impl Loaded {
                 loaded.add(state, request, point).await?;
             }
         }
+
         // Use the project's latest known settings, so that restoring an older backup does not bring back
         // revoked roles or weaker rules.
         let owner = Subject::Project(request.project);
@@ -99,6 +104,7 @@ impl Loaded {
                 call.made(entries(state, request).into_iter().max_by_key(|entry| entry.backup.at))?;
             let objects = settings(&loaded.repository.open(&newest).await?).await?.objects;
             project = objects.into_iter().find(|object| object.subject == owner);
+
             let last = state
                 .backups
                 .of_project(request.project)
@@ -113,6 +119,7 @@ impl Loaded {
                 }
             }
         }
+
         loaded.records.extend(project.map(|project| (owner, project)));
         loaded.restrict_sites(state, request).await;
         loaded.restrict_data(state, request).await;
@@ -131,6 +138,7 @@ impl Loaded {
             else {
                 continue;
             };
+
             let last = match state.resources.get(&key) {
                 Some(resource) => (resource.project == Some(request.project)).then(|| resource.spec.clone()),
                 None => match newest_record(&self.repository, state, request, record.subject).await {
@@ -138,6 +146,7 @@ impl Loaded {
                     _ => None,
                 },
             };
+
             if let Some(last) = last.as_ref().and_then(Spec::site).filter(|site| !site.access.is_public()) {
                 site.access = last.access.clone();
             }
@@ -170,10 +179,12 @@ impl Loaded {
                 entry.ok_or_else(|| invalid(format!("snapshot {text} has left the target meanwhile")))?;
             sources.push(self.repository.open(entry).await?);
         }
+
         let objects = settings(&sources[0]).await?.around(&[point.subject], |_| true).objects;
         if !objects.iter().any(|object| object.subject == point.subject) {
             return Err(invalid(format!("it lacks the settings of {}", point.subject)));
         }
+
         let is_of_service = !matches!(point.subject, Subject::Project(_));
         for record in objects {
             let subject = record.subject;
@@ -192,6 +203,7 @@ impl Loaded {
                 }
             }
         }
+
         Ok(())
     }
 

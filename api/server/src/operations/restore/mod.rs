@@ -99,6 +99,7 @@ impl Request {
             let is_intact = state.saved_object(files).is_some() && !fill::lacks_data(state, files);
             app.object.kind == SavedKind::App && purpose == Purpose::Return && is_intact
         };
+
         let history = state.backup_history(point.repository);
         let subjects: Vec<Subject> = match point.object.kind {
             SavedKind::Project => {
@@ -107,10 +108,12 @@ impl Request {
             _ if keeps_files(point) => point.object.uses.clone(),
             _ => Vec::new(),
         };
+
         let others = subjects.into_iter().filter(|subject| *subject != point.object.subject);
         let mut services: Vec<_> =
             others.filter_map(|subject| history.as_ref()?.point(subject, to)).collect();
         services.sort_by_key(|point| (keeps_files(point), point.object.kind));
+
         Self {
             target: point.repository.target.clone(),
             project: point.repository.project.expect("only the repositories of projects have restore points"),
@@ -146,6 +149,7 @@ impl Request {
                 )
             }
         };
+
         work.project.take_if(|_| self.is_of_project() && self.purpose != Purpose::Return);
         Workflow { lock: Some(lock), target: Some(self.target.clone()), ..work }
     }
@@ -168,6 +172,7 @@ pub(super) async fn execute(run: &mut Run, work: &Workflow, request: Request) ->
         }
         Purpose::Return | Purpose::Copy(_) => outcome?,
     };
+
     let state = &run.call.state;
     let instants: Option<(Timestamp, Timestamp)> =
         run.record().and_then(|record| serde_json::from_str(record.checkpoints.get(INSTANTS)?).ok());
@@ -193,13 +198,16 @@ async fn steps(run: &mut Run, request: &Request) -> Result<Subject, Problem> {
         return Err(Problem::new(Code::WrongState, "the project was erased meanwhile")
             .remedy("See what has backups: scpctl backup list --all-projects"));
     }
+
     let has_created_project = run.record().is_some_and(|record| record.created.contains(&owner));
     if !is_proof && state.name_of(owner).is_some() && !has_created_project {
         run.call.look(Access::Content, owner).await?;
     }
     waiting(run, Some(format!("the backups in {}", request.target)));
+
     let loaded = Loaded::read(&run.call, request).await?;
     data::renew(run).await?;
+
     let selection = Selection::new(run, request, &loaded)?;
     let mut changed = vec![selection.root];
     if run.record().is_some_and(|record| !record.is_published) {
@@ -218,18 +226,22 @@ async fn steps(run: &mut Run, request: &Request) -> Result<Subject, Problem> {
             .reason("a restore never overwrites data")
             .remedy(format!("Restore a copy: scpctl restore project {name} --as {name}-restored")));
         }
+
         waiting(run, None);
         if run.record().is_some_and(|record| !record.checkpoints.contains_key(INSTANTS)) {
             let value = json!(fills.instants()).to_string();
             run.update(OperationUpdate::Checkpoint { name: INSTANTS.into(), value }).await?;
         }
+
         copied.extend((request.project != selection.project).then_some(owner));
         create::commit(run, commands, if is_proof { Vec::new() } else { copied }, selection.project).await?;
         changed.extend(fills.execute(run).await?);
+
         if !is_proof {
             run.update(OperationUpdate::Publish).await?;
         }
     }
+
     let data_bytes = loaded.data_bytes();
     // Dropping the opened backups stops restic.
     drop(loaded);

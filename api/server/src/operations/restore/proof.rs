@@ -25,26 +25,32 @@ pub(super) async fn record(
     if !is_last && outcome.as_ref().is_err_and(data::is_temporary) {
         return outcome;
     }
+
     // Commit an empty progress update, which fails if the operation was cancelled. The result report below
     // has no such check, and would record a cancellation as a failed backup.
     run.update(OperationUpdate::Progress(Default::default())).await?;
+
     let outcome = outcome.map_err(|error| match error.code == Code::NoRoom.text() {
         true => Problem { detail: format!("the city has no room for the test: {}", error.detail), ..error },
         false => error,
     });
+
     let failure = outcome.as_ref().err().map(|error| match &error.reason {
         Some(reason) => format!("{}: {reason}", error.detail),
         None => error.detail.clone(),
     });
+
     let state = &run.call.state;
     let cluster = run.call.cluster();
     let mut objects = vec![request.object.subject];
+
     // Record a success for the application's shares and databases too, but a failure only for the
     // application, so that it raises one warning.
     if failure.is_none() && request.object.kind == SavedKind::App {
         objects.extend(items(state, request));
     }
     let report = RepositoryReport::Proved { objects, duration_ms, failure };
+
     let report = ReportTarget {
         node: cluster.node(),
         target: request.target.clone(),

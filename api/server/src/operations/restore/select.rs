@@ -52,6 +52,7 @@ impl Selection {
         let root = request.object.subject;
         let selector = Selector { state, operation, request };
         let mut ids = BTreeMap::new();
+
         let mut new = Vec::new();
         let mut existing = Vec::new();
         for record in selector.needed(loaded) {
@@ -63,10 +64,12 @@ impl Selection {
                 None => new.push(record),
             }
         }
+
         let is_in_place = !request.is_of_project() && ids.contains_key(&root);
         new.retain(|record| !is_in_place && selector.is_wanted(record));
         leave_out_unsaved(run, loaded, &mut new);
         selector.assign_ids(&new, &mut ids);
+
         for record in existing
             .iter()
             .filter(|record| record.is_service() && record.subject != root && !request.is_of_project())
@@ -75,8 +78,10 @@ impl Selection {
                 note(run, format!("warning: {} exists, and keeps its present data", title(record)));
             }
         }
+
         existing.retain(|record| selector.is_wanted(record));
         new.sort_by_key(rank);
+
         let adapter = Adapter { run, request, loaded, ids: &ids, operation: operation.id };
         for record in &mut new {
             if !selector.is_shared(record) {
@@ -84,6 +89,7 @@ impl Selection {
             }
             adapter.prepare(record)?;
         }
+
         new.iter_mut().chain(&mut existing).for_each(|record| adapter.replace_ids(record));
         let root = *run.call.made(ids.get(&root))?;
         let project = adapter.project();
@@ -122,6 +128,7 @@ fn leave_out_unsaved(run: &Run, loaded: &Loaded, new: &mut Vec<SavedRecord>) {
         }
         is_saved
     });
+
     let subjects: BTreeSet<Subject> = new.iter().map(|record| record.subject).collect();
     new.retain(|record| record.made_for.is_none_or(|vm| subjects.contains(&Subject::Vm(vm))));
 }
@@ -135,6 +142,7 @@ impl Selector<'_> {
                 record.made_for.take_if(|vm| Subject::Vm(*vm) != root);
             }
         }
+
         let settings = SavedSettings { version: SETTINGS_VERSION, objects };
         settings.around(&[root], |record| record.is_service() || self.existing(record).is_none()).objects
     }
@@ -172,6 +180,7 @@ impl Selector<'_> {
                 if state.compute.images.get(&id).is_some_and(|it| saved.is_archive || !it.is_deleted)),
             _ => true,
         };
+
         let scope = match &record.spec {
             _ if record.made_for.is_some() || record.is_service() && !self.request.is_of_project() => None,
             SavedSpec::Project(_) => None,
@@ -180,6 +189,7 @@ impl Selector<'_> {
             SavedSpec::Vm { .. } => Some(NameScope::Vms(project)),
             SavedSpec::Resource(it) => Some(NameScope::Resources(it.kind(), Some(project))),
         };
+
         let itself = (is_present && state.project_of(subject) == Some(project)).then_some(subject);
         let found = itself.or_else(|| state.named(scope?, record.name.as_str()));
         found.filter(|subject| self.is_shared(record) && !self.operation.created.contains(subject))
@@ -218,6 +228,7 @@ impl Selector<'_> {
             }
             _ => old,
         };
+
         // The object's old id also counts as taken if the VM that owns it is in the trash, because a trashed
         // VM retains the ids of its resources.
         let is_taken = record

@@ -51,6 +51,7 @@ pub(super) async fn all(
     subjects.sort();
     subjects.dedup();
     data::renew(run).await?;
+
     for subject in subjects {
         match subject {
             Subject::Resource(ResourceKey { kind: Kind::Database, .. }) => {
@@ -73,6 +74,7 @@ pub(super) async fn all(
             _ => {}
         }
     }
+
     waiting(run, None);
     Ok(())
 }
@@ -99,9 +101,11 @@ async fn await_service(
                 waiting(run, Some(format!("{title}: {why}")))
             }
         }
+
         sleep(POLL_INTERVAL).await;
         data::renew(run).await?;
     };
+
     let detail = format!("the data is restored, but {title} was not seen to work: {why}");
     Err(Problem::new(code, detail).remedy(match request.purpose {
         Purpose::Proof => "Examine a copy, which --as creates: scpctl restore --help",
@@ -117,9 +121,11 @@ async fn obstacle(run: &Run, purpose: &Purpose, subject: Subject) -> Option<Obst
     let state = &*run.call.state;
     let cluster = run.call.cluster();
     let is_proof = *purpose == Purpose::Proof;
+
     if state.saved_object(subject).is_none() {
         return Some(Obstacle::Failed("it was deleted meanwhile".into()));
     }
+
     let service = match subject {
         Subject::Vm(id) => {
             let vm = state.compute.vms.get(&id).filter(|vm| is_proof || vm.spec.power == Power::Running)?;
@@ -144,9 +150,11 @@ async fn obstacle(run: &Run, purpose: &Purpose, subject: Subject) -> Option<Obst
         Subject::Resource(key) => plan::resource(state, key, cluster.now())?,
         _ => return None,
     };
+
     let checked = Prober::new(cluster, state, Recency::Now).check(vec![service]).await.pop()?;
     // A share that reports its usage is mounted, even if it is full.
     let is_mounted = checked.usage.is_some();
+
     // A database that refuses its clients, as a read-only one does, is restored as it was.
     let is_refusing = checked.verdict.cause.as_ref().is_some_and(is_refusal);
     let works = checked.result.answers || is_mounted || is_refusing;
@@ -182,6 +190,7 @@ async fn boot_obstacle(run: &Run, vm: VmId, node: NodeId) -> Option<Obstacle> {
         .err()
         .is_none_or(|error| error.to_string().contains("Connection refused"));
     let stats = cluster.call(node, GetVmStats { vm }, QUICK).await.unwrap_or_default();
+
     // If the guest does not answer, count it as booted only if it has both sent packets and written to disk.
     // Either alone is not enough: firmware can request an address, and a boot loader can write.
     let sign = if answers {
@@ -197,6 +206,7 @@ async fn boot_obstacle(run: &Run, vm: VmId, node: NodeId) -> Option<Obstacle> {
         }
         "its guest agent answers"
     };
+
     note(run, format!("The VM has booted: {sign}."));
     None
 }

@@ -59,23 +59,27 @@ pub(crate) async fn as_snapshot(
         let is_uefi = saved.boots && firmware(run, schedule, saved.clone()).await? == Some(Firmware::Uefi);
         let name = format!("restoring-{:08x}", id.0.as_u128() & 0xffff_ffff);
         into_new_volume(run, schedule, saved, NewVolume { id, name, project: image.project }).await?;
+
         // Wait until the volume head that wrote the restored data has stopped, because a snapshot is refused until then.
         let deadline = Instant::now() + HEAD_WITHIN;
         while run.call.state.holdout(Unit::Head(id)).is_some() && Instant::now() < deadline {
             sleep(DEBOUNCE).await;
             renew(run).await?;
         }
+
         let taken = run.call.cluster().take_snapshot(None, &[id], SnapshotOwner::Unclaimed).await?;
         let taken = taken.ok_or_else(|| {
             Problem::new(Code::WrongState, "the replicas of the restored disk cannot hold a snapshot")
                 .remedy("Repeat the restore with --volumes.")
         })?;
+
         let mut claim = image.claim(id, taken.id);
         if let Command::RegisterImage(register) = &mut claim {
             register.changes.extend(is_uefi.then_some(ImageChange::Uefi));
         }
         run.commit(claim).await?;
     }
+
     Ok(Command::DeleteResource(DeleteResource { key: ResourceKey { kind: Kind::Volume, id } }))
 }
 
@@ -109,19 +113,23 @@ pub(crate) async fn into_new_volume(
             size_mib: Some(saved.size_bytes.div_ceil(1 << 20)),
             ..v1::VolumeCreate::default()
         };
+
         let client = host::client(run, run.step().filling())?;
         client.create_resource::<v1::Volume>(&create).await.map_err(scp_workflow::Error::from)?;
         renew(run).await?;
     }
+
     // Check that this operation really created the volume. The client chooses the id, and a creation request
     // that matches an existing volume succeeds as if it were a retry.
     if !has_created(run, Unit::Replica(id).subject()) {
         return Err(Rejection::IdTaken { subject: Unit::Replica(id).subject() }.into());
     }
+
     inherit_access_rule(run, &saved, id, project).await?;
     let cluster = run.call.server.shared.cluster.clone();
     let source = saved.id;
     let mut size = VolumeSize { size_bytes: saved.size_bytes, data_bytes: 0 };
+
     let read = move |cursor: u64| {
         let cluster = cluster.clone();
         let saved = saved.clone();
@@ -131,6 +139,7 @@ pub(crate) async fn into_new_volume(
         };
         io::Result::Ok((0_u64, open.boxed().try_flatten_stream().boxed()))
     };
+
     if run.call.state.fill_of(id).is_some_and(|fill| fill.cursor == 0) {
         check_space(&run.call, id, size)?;
         // The backup folder's listing does not say how much of the volume holds data. Measure that only if
@@ -143,6 +152,7 @@ pub(crate) async fn into_new_volume(
             }
         }
     }
+
     fill_from(run, id, source, size, &read).await
 }
 
@@ -188,10 +198,12 @@ fn without_zeros(bytes: ByteStream, cursor: u64, length: u64) -> Extents {
             if read != length.saturating_sub(offset).min(BLOCK_BYTES) {
                 return Err(io::Error::other(format!("it does not have the {length} bytes that were saved")));
             }
+
             // Yield, because reading the zeros of a hole never waits, and would starve other tasks.
             tokio::task::yield_now().await;
             Ok((read > 0).then(|| ((offset, Bytes::from(block)), (reader, offset + read))))
         });
+
     let wanted = blocks.try_filter(move |(offset, block): &(u64, Bytes)| {
         let has_data = block[0] != 0 || !block.starts_with(&block[1..]);
         ready(has_data && offset + block.len() as u64 > cursor)

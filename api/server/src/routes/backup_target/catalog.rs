@@ -29,6 +29,7 @@ pub(crate) fn projects(call: &Call, wanted: Option<&str>) -> Result<BTreeMap<Pro
         call.allowed(Action::ResourceRead, Scope::Project(*id))
             && wanted.is_none_or(|wanted| wanted == name.as_str() || wanted == id.to_string())
     });
+
     let present = match wanted.map(|text| call.find_project(text)) {
         None => call.projects(Action::ResourceRead),
         Some(Ok(project)) => {
@@ -38,6 +39,7 @@ pub(crate) fn projects(call: &Call, wanted: Option<&str>) -> Result<BTreeMap<Pro
         Some(Err(problem)) if all.is_empty() => return Err(problem),
         Some(Err(_)) => Vec::new(),
     };
+
     all.extend(
         present.into_iter().filter_map(|id| Some((id, call.state.name_of(Subject::Project(id))?.clone()))),
     );
@@ -120,19 +122,23 @@ fn forgetting(call: &Call, body: &v1::BackupsForget) -> Result<Vec<(Name, Target
     let from = body.from.as_deref().map(|text| find(call, text)).transpose()?;
     let within = if kind != SavedKind::Project { body.project.as_deref() } else { None };
     let projects: Vec<ProjectId> = projects(call, within)?.into_keys().collect();
+
     // Search explicitly up to the current time. Otherwise a rebuilt city would not find backups that are
     // newer than the point it was restored to.
     let to = Some(call.cluster().now());
+
     // Search a copy of the state in which no backup is marked as broken. The search skips broken backups, but
     // they must remain deletable.
     let mut state = State::clone(&call.state);
     for key in call.state.backups.repositories.keys() {
         state.backups.repositories.entry(key.clone()).or_default().status.broken.clear();
     }
+
     let point = point_in(
         &state,
         &RestoreQuery { kind, name: &body.name, projects: &projects, to, from: from.as_ref() },
     )?;
+
     let mut objects = vec![point.object.subject];
     if kind == SavedKind::App {
         let stores = point.object.uses.iter().copied().chain([point.entry.backup.item.subject]);
@@ -140,12 +146,14 @@ fn forgetting(call: &Call, body: &v1::BackupsForget) -> Result<Vec<(Name, Target
             matches!(subject, Subject::Resource(_)) && call.state.saved_object(*subject).is_none()
         }));
     }
+
     let project = point.repository.project.expect("only the repositories of projects were searched");
     let mut histories = call.state.backup_histories(project);
     histories.retain(|history| {
         from.as_ref().is_none_or(|from| history.key.target == *from)
             && !history.entries(objects[0]).is_empty()
     });
+
     let changes = histories.iter().map(|history| {
         let entries = history.repository.catalog.values();
         let count = entries

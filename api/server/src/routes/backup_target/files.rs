@@ -34,6 +34,7 @@ pub(crate) async fn read_backup_files(call: Call, Params(query): Params<v1::Back
     let point = find_point(&call, &query)?;
     let project = point.repository.project.expect("only the repositories of projects were searched");
     call.may(Action::ResourceManage, Scope::Project(project))?;
+
     // Refuse a deleted project: the access could be neither audited nor checked against the project's rules.
     if !call.state.tenancy.projects.contains_key(&project) {
         return Err(Problem::new(
@@ -42,6 +43,7 @@ pub(crate) async fn read_backup_files(call: Call, Params(query): Params<v1::Back
         )
         .remedy(format!("Restore it first: scpctl restore project {project}")));
     }
+
     let request = FilesRequest {
         repository: point.repository.clone(),
         object: point.object.clone(),
@@ -50,9 +52,11 @@ pub(crate) async fn read_backup_files(call: Call, Params(query): Params<v1::Back
         path: query.path.clone(),
         is_listing: query.list,
     };
+
     for subject in audited(&call, project, &request.volumes) {
         call.look(if query.list { Access::Content } else { Access::Export }, subject).await?;
     }
+
     let present = call.state.saved_object(point.object.subject);
     let origin = v1::FilesOrigin {
         kind: point.object.kind.word().into(),
@@ -62,6 +66,7 @@ pub(crate) async fn read_backup_files(call: Call, Params(query): Params<v1::Back
         at: v1::Time(point.at),
         target: point.repository.target.to_string(),
     };
+
     let frames = open(&call, request).await?;
     let first: io::Result<Bytes> = Ok(Frame::from(v1::FileRecord::Backup(origin)).encode().into());
     Ok(call.byte_stream(Box::pin(stream::iter([first]).chain(frames))))
@@ -72,9 +77,11 @@ fn find_point<'a>(call: &'a Call, query: &v1::BackupFilesQuery) -> Result<Restor
     if let [only] = projects[..] {
         call.may(Action::ResourceManage, Scope::Project(only))?;
     }
+
     let from = query.from.as_deref().map(|text| find(call, text)).transpose()?;
     let name = query.name.as_str();
     let to = query.to.map(|time| time.0);
+
     let mut points = Vec::new();
     let mut missing = None;
     for kind in [SavedKind::App, SavedKind::Share, SavedKind::Vm, SavedKind::Volume] {
@@ -88,6 +95,7 @@ fn find_point<'a>(call: &'a Call, query: &v1::BackupFilesQuery) -> Result<Restor
             Err(Unresolved::Ambiguous(_)) => return restore_point(call, &query),
         }
     }
+
     if points.len() > 1 {
         let ids: Vec<_> = points
             .iter()
@@ -99,6 +107,7 @@ fn find_point<'a>(call: &'a Call, query: &v1::BackupFilesQuery) -> Result<Restor
         )
         .remedy(format!("Use one of their ids: {}", ids.join("; "))));
     }
+
     let unknown = Problem::new(
         Code::NotFound,
         format!("there is no backup of an application, share, VM or volume {}", shown(name)),
@@ -115,12 +124,14 @@ fn volumes(
 ) -> Result<Vec<VolumeInBackup>, Problem> {
     let kind = point.object.kind;
     let name = &point.object.name;
+
     if matches!(kind, SavedKind::App | SavedKind::Share)
         && (query.disk.is_some() || query.partition.is_some())
     {
         let field = if query.disk.is_some() { "disk" } else { "partition" };
         return Err(Problem::invalid_field(field, "applies only to VMs and their volumes"));
     }
+
     let mut volumes = Vec::new();
     for entry in [point.entry].iter().chain(&point.used) {
         for object in entry.backup.objects() {
@@ -131,11 +142,13 @@ fn volumes(
             }
         }
     }
+
     if volumes.is_empty() {
         return Err(Problem::new(Code::NotFound, format!("the backup of {name} has no share or volume"))
             .remedy("Restore a copy of it instead: scpctl restore --help"));
     }
     let Some(disk) = query.disk.as_deref() else { return Ok(volumes) };
+
     let names: Vec<_> = volumes.iter().map(|volume| volume.name.to_string()).collect();
     volumes.retain(|volume| {
         let present = call.state.name_of(subject_of(volume));
@@ -143,12 +156,14 @@ fn volumes(
             || volume.name.as_str() == disk
             || present.is_some_and(|name| name.as_str() == disk)
     });
+
     if volumes.is_empty() {
         return Err(Problem::invalid_field(
             "disk",
             format!("is not in the backup, which has {}", names.join(", ")),
         ));
     }
+
     Ok(volumes)
 }
 
@@ -171,17 +186,20 @@ async fn open(call: &Call, request: FilesRequest) -> Result<ByteStream, Problem>
     let worker = call.state.backup_worker(key, now);
     let mut nodes: Vec<_> = call.state.backup_nodes(key, now).iter().map(|node| node.id).collect();
     nodes.sort_by_key(|node| Some(*node) != worker);
+
     let mut problem =
         Problem::new(Code::NodeUnreachable, format!("no permitted server reaches the target {}", key.target))
             .remedy(format!(
                 "Choose another target with --from, or see why: scpctl backup target show {}",
                 key.target
             ));
+
     for node in nodes {
         match call.cluster().read_backup_files(node, request.clone()).await {
             Err(error @ ClusterError::NodeUnreachable { .. }) => problem = error.into(),
             opened => return Ok(opened?),
         }
     }
+
     Err(problem)
 }

@@ -84,6 +84,7 @@ pub(crate) async fn show_backup_target(call: Call, Path(name): Path<String>) -> 
             ));
         }
     }
+
     for progress in join_all(requests).await.into_iter().flatten().flatten() {
         let item = view::title(&call.state, progress.item, call.names());
         target.run.progress.push(v1::BackupItemProgress {
@@ -92,6 +93,7 @@ pub(crate) async fn show_backup_target(call: Call, Path(name): Path<String>) -> 
             total_bytes: progress.total_bytes,
         });
     }
+
     call.ok(&target)
 }
 
@@ -144,16 +146,19 @@ pub(crate) async fn remove_backup_target(
     if let Some(answer) = call.repeated() {
         return answer.and_then(|()| call.no_content());
     }
+
     let name = find(&call, &name)?;
     let v1::BackupTarget { deleting, removal_losses: mut losses, .. } = shown(&call, &name)?;
     if deleting > 0 {
         losses.push("backups that are still being deleted stay in the target".into());
     }
+
     if !query.force && !losses.is_empty() {
         return Err(Problem::new(Code::InUse, format!("the backup target {name} is still needed"))
             .reason(format!("after its removal, {}", losses.join("; ")))
             .remedy(format!("To accept that: scpctl backup target remove {name} --force")));
     }
+
     call.commit(command(&name, TargetChange::Remove)).await?;
     call.no_content()
 }

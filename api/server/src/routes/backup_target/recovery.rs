@@ -27,10 +27,12 @@ use crate::{
 pub(crate) async fn start_recovery(mut call: Call, Body(body): Body<v1::RecoveryStart>) -> Answer {
     call.may(Action::BackupManage, Scope::City)?;
     let from = body.from.as_deref().map(|target| find(&call, target)).transpose()?;
+
     if call.state.backups.targets.is_empty() {
         return Err(Problem::new(Code::WrongState, "the city has no backup target to restore from")
             .remedy("Add the one that has its backups: scpctl backup target add NAME URL"));
     }
+
     let operation = start(&mut call, RecoveryChoice { to: body.to.map(|time| time.0), from }).await?;
     call.answer(StatusCode::ACCEPTED, &operation)
 }
@@ -44,6 +46,7 @@ pub(crate) async fn report_ready(mut call: Call) -> Answer {
     call.may(Action::BackupManage, Scope::City)?;
     let operation = call.state.running_recovery().map(|recovery| view::operation(&call, recovery));
     let mut readiness = v1::RecoveryReadiness { servers_awaited: None, operation };
+
     // Start the recovery automatically only once. After a cancellation, a user must restart it explicitly.
     let has_started = call.state.operations.all().any(|it| it.work.is(OperationKind::CityRecovery));
     let pending = if has_started { None } else { call.state.backups.lineage.recovery.clone() };
@@ -57,6 +60,7 @@ pub(crate) async fn report_ready(mut call: Call) -> Answer {
             count => readiness.servers_awaited = Some(count as u64),
         }
     }
+
     call.ok(&readiness)
 }
 
@@ -67,17 +71,21 @@ async fn start(call: &mut Call, choice: RecoveryChoice) -> Result<v1::Operation,
         ..CityRecoverySteps::work(call, Subject::City, name)
     };
     let refusal = CityRecoverySteps::start(call, work, &choice).await.err();
+
     if let Some(own) = call.state.operations.get(workflow::id(call)) {
         return Ok(view::operation(call, own));
     }
+
     if call.state.running_recovery().is_none() {
         // Reload the state, because another server may just have started the recovery.
         call.renew(Consistency::Linearizable).await?;
     }
+
     let running = match (call.state.running_recovery(), refusal) {
         (None, Some(refusal)) => return Err(refusal),
         (running, _) => call.made(running)?,
     };
+
     if let Work::Workflow(work) = &running.work
         && choice != RecoveryChoice::default()
         && choice != workflow::open::<RecoveryChoice>(call.cluster(), None, &work.parameters)?
@@ -88,5 +96,6 @@ async fn start(call: &mut Call, choice: RecoveryChoice) -> Result<v1::Operation,
                 running.id
             )));
     }
+
     Ok(view::operation(call, running))
 }

@@ -68,6 +68,7 @@ async fn start(mut call: Call, body: v1::BackupRestore, purpose: Purpose) -> Ans
             started?;
         }
     }
+
     call.answer(
         StatusCode::ACCEPTED,
         &view::operation::operation(&call, call.made(call.state.operations.get(id))?),
@@ -138,6 +139,7 @@ fn admit(call: &Call, body: &v1::BackupRestore, purpose: Purpose) -> Admitted {
     if projects.is_empty() {
         call.may(Action::ResourceManage, others.first().copied().map_or(Scope::City, Scope::Project))?;
     }
+
     let from = body.from.as_deref().map(|text| find(call, text)).transpose()?;
     let to = body.to.map(|time| time.0);
     let query = RestoreQuery { kind, name: &body.name, projects: &projects, to, from: from.as_ref() };
@@ -145,6 +147,7 @@ fn admit(call: &Call, body: &v1::BackupRestore, purpose: Purpose) -> Admitted {
     let request = Request::new(&call.state, &point, to, purpose.clone());
     let work = request.work(call);
     authorize(call, &work)?;
+
     match purpose {
         Purpose::Return => {
             overwrites_nothing(call, &point, body)?;
@@ -156,6 +159,7 @@ fn admit(call: &Call, body: &v1::BackupRestore, purpose: Purpose) -> Admitted {
         }
         Purpose::Copy(_) | Purpose::Proof => {}
     }
+
     let work = Work::Workflow(work);
     let target = &point.repository.target;
     if !call.state.nodes_up().any(|node| call.state.may_run(&work, node)) {
@@ -167,6 +171,7 @@ fn admit(call: &Call, body: &v1::BackupRestore, purpose: Purpose) -> Admitted {
             "Choose another target with --from, or see why: scpctl backup target show {target}"
         )));
     }
+
     Ok((request, point.repository.owner()))
 }
 
@@ -195,6 +200,7 @@ fn overwrites_nothing(
     let is_intact =
         |subject: &Subject| state.saved_object(*subject).is_some() && lost_parts(state, *subject).is_empty();
     let mut replaced = vec![object.subject];
+
     // Restoring a deleted application or VM to a given time would also overwrite its surviving volumes and
     // databases, so check those too. If no time is given, they are reused unchanged.
     if body.to.is_some() && state.saved_object(object.subject).is_none() {
@@ -206,13 +212,16 @@ fn overwrites_nothing(
             _ => {}
         }
     }
+
     replaced.retain(|subject| !matches!(subject, Subject::Project(_)));
     let Some(intact) = replaced.into_iter().find(is_intact) else { return Ok(()) };
+
     let options = [
         ("--to", body.to.map(|time| time.to_string())),
         ("--from", body.from.clone()),
         ("--project", body.project.clone()),
     ];
+
     let options: String =
         options.into_iter().filter_map(|(flag, value)| Some(format!(" {flag} {}", value?))).collect();
     let command = ["scpctl restore", object.kind.word(), body.name.as_str()].join(" ");

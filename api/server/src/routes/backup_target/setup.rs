@@ -56,6 +56,7 @@ pub(super) async fn set_up(mut call: Call, name: Name, body: v1::BackupTargetSet
         return Err(Problem::new(Code::WrongState, message::target_needs_recovery_code().english())
             .remedy("Create one: scpctl encryption enable"));
     }
+
     let id = body
         .test_id
         .as_deref()
@@ -63,6 +64,7 @@ pub(super) async fn set_up(mut call: Call, name: Name, body: v1::BackupTargetSet
         .transpose()
         .map_err(|error| invalid("test_id", error))?;
     let id = id.unwrap_or(RequestId(call.made_id()));
+
     let before = call.state.backups.targets.get(&name).cloned();
     let mut setup = draft(&call, &body, before.as_ref()).await?;
     let known_url = before.as_ref().map(|target| target.access.location.url());
@@ -72,21 +74,26 @@ pub(super) async fn set_up(mut call: Call, name: Name, body: v1::BackupTargetSet
                 "Choose another name. If it has moved: scpctl backup target set {name} --url URL"
             )));
     }
+
     call.state.accepts_target(&name, &setup)?;
     let planned = command(&name, intent.change(setup.clone()));
     if let Err(need) = call.state.approvals_of(call.actor(), &planned, call.cluster().now()) {
         return Err(call.unapproved(*need).await);
     }
+
     let mut result = v1::BackupTargetResult { test_id: id.to_string(), target: None, password: None };
+
     // Test an object-locked target again if its retention changes, because the S3 lock period depends on the retention.
     let changes_lock = before.as_ref().is_some_and(|target| {
         matches!(target.access.protection, TargetProtection::Locked { .. })
             && target.settings.retention != setup.settings.retention
     });
+
     if changes_lock || body.address != v1::BackupTargetAddress::default() {
         let Some((node, found)) = test(&call, id, &setup).await? else {
             return call.answer(StatusCode::ACCEPTED, &result);
         };
+
         let identity = found
             .identity
             .ok_or_else(|| invalid("url", "has no backups, and a paused target is only read"))?;
@@ -96,13 +103,16 @@ pub(super) async fn set_up(mut call: Call, name: Name, body: v1::BackupTargetSet
         setup.access = TargetAccess { location, identity, protection, rotation, ..setup.access };
         setup.tested_by = Some(node);
     }
+
     let is_new = before.is_none() && call.repeated().is_none();
     call.commit(command(&name, intent.change(setup))).await?;
     result.target = Some(shown(&call, &name)?);
+
     if is_new {
         // Ignore a failure: the target exists now, and its password can be fetched by a separate route.
         result.password = password(&call, &name).await.ok();
     }
+
     call.ok(&result)
 }
 
@@ -115,6 +125,7 @@ async fn draft(
     let known = before.map(|target| &target.access);
     let location = body.address.location(known.map(|access| &access.location))?;
     let settings = settings(call, body, &location, before)?;
+
     let stored = known.filter(|access| {
         discriminant(&access.location) == discriminant(&location) && !body.address.has_credentials()
     });
@@ -126,6 +137,7 @@ async fn draft(
             call.cluster().seal_secret(secret::key_of(None), json).await?
         }
     };
+
     let identity = known.map(|access| access.identity.clone()).unwrap_or_default();
     let protection = known.map_or(TargetProtection::Deletable, |access| access.protection.clone());
     let rotation = known.map_or(0, |access| access.rotation);
@@ -149,6 +161,7 @@ fn settings(
         None => Ok(base.classes),
     };
     let is_unmoved = before.is_some_and(|target| target.access.location.url() == location.url());
+
     Ok(TargetSettings {
         country: match body.country.as_deref() {
             None if is_unmoved => base.country,
@@ -169,6 +182,7 @@ fn country(call: &Call, text: Option<&str>, location: &TargetLocation) -> Result
     if let Some(meant) = given.and_then(|country| state.misnomer(country)) {
         return Err(invalid("country", meant));
     }
+
     if let TargetLocation::Partner { city } = location {
         let (city, _) = crate::routes::vault::partner(call, city.as_str())?;
         let agreed = state.treaty_with(&city).map(|(_, treaty)| treaty.country);
@@ -178,6 +192,7 @@ fn country(call: &Call, text: Option<&str>, location: &TargetLocation) -> Result
             Err(invalid("country", "is set by the treaty"))
         };
     }
+
     let country = given.or(state.city.as_ref().map(|city| city.country).filter(|_| location.is_on_site()));
     if country.is_none() && state.residency.projects.keys().any(|project| state.has_policy(*project)) {
         return Err(invalid(
@@ -204,12 +219,14 @@ async fn test(
         credentials,
         retention: setup.settings.retention,
     };
+
     // Try the nodes in a fixed order, so that concurrent requests choose the same node and two servers do not
     // initialize the same location.
     let nodes: Vec<NodeId> = call.state.nodes_up().map(|node| node.id).collect();
     // Test a folder on all servers together, because the same path can be a different folder on each.
     let rounds: Vec<&[NodeId]> =
         if is_folder { vec![&nodes[..]] } else { nodes.chunks(1).take(LOGINS_MAX).collect() };
+
     let mut usable = Vec::<(NodeId, TargetFindings)>::new();
     let mut failures = Vec::new();
     for round in rounds {
@@ -227,18 +244,22 @@ async fn test(
                 Some(Err(why)) => failures.push((node, why)),
             }
         }
+
         if !usable.is_empty() {
             break;
         }
     }
+
     usable.sort_by_key(|(node, tested)| {
         let is_local = matches!(tested.protection, TargetProtection::OwnDisk { .. });
         (tested.identity.is_none(), is_local, is_local && *node != call.cluster().node())
     });
+
     let (node, found) = usable.into_iter().next().ok_or_else(|| unusable(call, &test.location, failures))?;
     if setup.settings.is_paused {
         return Ok(Some((node, found)));
     }
+
     (test.step, test.location) = (TargetTestStep::Prepare, found.location);
     let prepared = poll(call, node, test.clone()).await.transpose();
     Ok(prepared.map_err(|why| unusable(call, &test.location, vec![(node, why)]))?.map(|it| (node, it)))

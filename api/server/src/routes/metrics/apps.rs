@@ -25,6 +25,7 @@ pub(super) fn register(registry: &mut Registry, state: &State, traffic: &[PoolTr
         });
         healthy.get_or_create(&labels).set(serving.count() as u64);
     }
+
     for resource in state.resources_of(Kind::Certificate) {
         if let Some(issued) =
             Certificate::of(&resource.spec).and_then(|certificate| certificate.issued.as_ref())
@@ -34,6 +35,7 @@ pub(super) fn register(registry: &mut Registry, state: &State, traffic: &[PoolTr
                 .set(issued.not_after.0 / 1000);
         }
     }
+
     let [requests, waited] = [(); 2].map(|()| Family::<Labels, Counter>::default());
     for pool in traffic {
         for (class, count) in (1..).zip(pool.requests) {
@@ -43,6 +45,7 @@ pub(super) fn register(registry: &mut Registry, state: &State, traffic: &[PoolTr
         }
         waited.get_or_create(&vec![("pool", pool.name.clone())]).inc_by(pool.latency_sum_us);
     }
+
     registry.register("app_instances_wanted", "Web instances that an application should have", wanted);
     registry.register("app_instances_healthy", "Healthy web instances of the live release", healthy);
     registry.register(
@@ -50,6 +53,7 @@ pub(super) fn register(registry: &mut Registry, state: &State, traffic: &[PoolTr
         "When a host name's certificate expires",
         expiry,
     );
+
     registry.register("router_requests", "HTTP requests that this node's router has answered", requests);
     registry.register(
         "router_latency_microseconds",

@@ -18,6 +18,7 @@ pub(super) fn register(registry: &mut Registry, state: &State) {
             kills.get_or_create(&labels).set(member.health.oom_kills);
         }
     }
+
     registry.register("database_writable", "Whether writes to a database commit", writable);
     registry.register("database_replication_lag_seconds", "How far a replica is behind its primary", lag);
     registry.register(
@@ -25,6 +26,7 @@ pub(super) fn register(registry: &mut Registry, state: &State) {
         "Commits that have waited for a replica for over a second",
         waiting,
     );
+
     registry.register(
         "database_oom_kills",
         "Processes of a member that were killed for lack of memory",

@@ -19,6 +19,7 @@ pub(super) fn register(registry: &mut Registry, node: &str, readings: &[(Object,
         if matches!(object, Object::Node(_)) {
             labels.remove(0);
         }
+
         for (measure, value) in measures(object.kind()).iter().zip(reading) {
             let Some((help, value)) = measure.help.zip(*value) else { continue };
             let metric = (format!("{kind}_{}", measure.name), help);
@@ -28,9 +29,11 @@ pub(super) fn register(registry: &mut Registry, node: &str, readings: &[(Object,
             };
         }
     }
+
     for ((name, help), family) in gauges {
         registry.register(name, help, family);
     }
+
     for ((name, help), family) in counters {
         registry.register(name, help, family);
     }

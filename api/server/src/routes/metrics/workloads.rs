@@ -24,10 +24,12 @@ pub(super) fn register(registry: &mut Registry, services: &[Checked]) {
             counts.get_or_create(&vec![("kind", label.clone()), ("state", state.into())]).set(count);
         }
     }
+
     for checked in services.iter().filter(|checked| checked.verdict.state < ServiceState::Unchecked) {
         let labels = vec![("service", checked.service.id.clone()), ("cause", checked.result.cause.clone())];
         failing.get_or_create(&labels).set(1);
     }
+
     for (id, usage) in services.iter().filter_map(|checked| Some((&checked.service.id, checked.usage?))) {
         let labels = vec![("share", id.clone())];
         used_bytes.get_or_create(&labels).set(usage.used_bytes);
@@ -35,6 +37,7 @@ pub(super) fn register(registry: &mut Registry, services: &[Checked]) {
         used_inodes.get_or_create(&labels).set(usage.used_inodes);
         inodes.get_or_create(&labels).set(usage.total_inodes);
     }
+
     registry.register(
         "workloads",
         "Applications, databases, shares, VMs and load balancers, by their verdicts",

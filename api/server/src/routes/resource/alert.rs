@@ -67,11 +67,13 @@ impl Made for Alert {
         if let (Some(alert::Destination::Hook(_)), Some(_)) = (&address, &relay) {
             invalid.add("relay", "is for mail; a webhook is called directly");
         }
+
         if look.project.is_some()
             && matches!(&address, Some(alert::Destination::Hook(url)) if url.scheme() != "https")
         {
             invalid.add("address", message::project_webhook_needs_tls().english());
         }
+
         let address = match address? {
             alert::Destination::Mail(mail) => format!("mailto:{mail}"),
             alert::Destination::Hook(url) => url.to_string(),

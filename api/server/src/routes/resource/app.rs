@@ -65,8 +65,10 @@ impl Served for App {
         change_template(look, &mut app.template, body, invalid);
         change_persistence(look, &mut app.template, body, invalid);
         region::change(look.state, &mut app.template, body, invalid);
+
         let is_converted = self.template.persistence.is_none() && app.template.persistence.is_some();
         let scale = if is_converted { Scale { min: 1, max: 1 } } else { self.scale };
+
         // If the request gives only the minimum or only the maximum, adjust the other so that `min <= max`.
         let min = body.min_instances.unwrap_or(scale.min.min(body.max_instances.unwrap_or(u8::MAX)));
         app.scale = Scale { min, max: body.max_instances.unwrap_or(scale.max.max(min)) };
@@ -78,16 +80,19 @@ impl Served for App {
         change_access(look.state, &mut app.site, body.staff_only.as_ref(), invalid);
         app.site.omits_default_route =
             body.default_route.map_or(self.site.omits_default_route, |has_default_route| !has_default_route);
+
         if let Some(groups) = &body.security_groups {
             let found = groups
                 .iter()
                 .map(|text| invalid.take("security_groups", look.find(Kind::SecurityGroup, text)));
             app.groups = Some(found.flatten().collect());
         }
+
         for name in &body.remove_cron {
             let job = Name::new(name).ok().and_then(|name| app.cron.remove(&name));
             invalid.check(job.is_some(), "remove_cron", format!("there is no job {name}"));
         }
+
         let zone = region::zone_of_new_jobs(look.state, &app.template.region, body);
         for (name, job) in &body.cron {
             invalid.take("time_zone", check_time_zone(look.state, &job.schedule));
@@ -95,9 +100,11 @@ impl Served for App {
             let schedule = region::schedule(&job.schedule, self.cron.get(&name), zone.as_deref());
             app.cron.insert(name, CronJob { schedule, command: job.command.clone() });
         }
+
         if let Some(id) = look.changed {
             logins::change(look.state.app(id)?, &mut app, body, invalid);
         }
+
         Some(Spec::App(app))
     }
 }
@@ -112,12 +119,14 @@ impl Made for App {
             None => None,
             Some(text) => Some(invalid.take("network", look.find(Kind::Network, text))?),
         };
+
         invalid.check(
             body.settings.package.is_some(),
             "package",
             "is needed: upload one to /v1/packages/{id}",
         );
         invalid.check(body.settings.program.is_some(), "program", "is needed, with its runtime at least");
+
         let template =
             Template { region: look.state.region(), ..Template::new(ImageId::default(), MEMORY_MIB) };
         Self { network, ..Self::new(template) }.changed(look, &body.settings, invalid)
@@ -137,16 +146,19 @@ fn check_time_zone(state: &State, schedule: &str) -> Result<(), String> {
 fn change_template(look: &Look<'_>, template: &mut Template, body: &v1::AppChange, invalid: &mut Invalid) {
     let old_package = template.package;
     let honoured_image = template.program.honours_image;
+
     if let Some(package) =
         body.package.as_deref().and_then(|id| invalid.take("package", id.parse::<ImageId>()))
     {
         template.origin.take_if(|_| template.package != package);
         template.package = package;
     }
+
     if let Some(origin) = &body.origin {
         let verified = catalog::verified_origin(look.state, origin, template.package);
         template.origin = invalid.take("origin", verified).map(Box::new);
     }
+
     if let Some(program) =
         body.program.as_ref().and_then(|program| invalid.take("program", Program::try_from(program)))
     {
@@ -159,12 +171,15 @@ fn change_template(look: &Look<'_>, template: &mut Template, body: &v1::AppChang
             None if keeps_default => before.default_root,
             None => default_root(look.state, program.runtime),
         };
+
         let Program { serving, stated, packages, services, .. } = before;
         template.program = Program { serving, stated, default_root, packages, ..program };
         services::inherit(template, &services);
     }
+
     services::resize(template, body, invalid);
     change_root(&mut template.program, body, invalid);
+
     // Enable `honours_image` only for a new package, so that a container image deployed by release 0.3 keeps
     // running as the same user until then.
     let is_new = template.package != old_package && look.state.level >= Level::FOURTH;
@@ -173,6 +188,7 @@ fn change_template(look: &Look<'_>, template: &mut Template, body: &v1::AppChang
     let is_new = is_new || template.program.is_pulled() || template.program.is_composed();
     template.program.honours_image = template.program.runtime == Runtime::Oci && (honoured_image || is_new);
     change_serving(look.state, &mut template.program, body, invalid);
+
     for (name, value) in &body.env {
         invalid.check(name != "PORT" || value.is_none(), "env", "the platform sets PORT");
         match value {
@@ -180,6 +196,7 @@ fn change_template(look: &Look<'_>, template: &mut Template, body: &v1::AppChang
             None => template.env.remove(name),
         };
     }
+
     let env_bytes: usize =
         body.env.iter().map(|(name, value)| name.len() + value.as_ref().map_or(0, String::len)).sum();
     let too_long = scp_model::message::too_long(env_bytes, TEMPLATE_BYTES_MAX).english();
@@ -187,6 +204,7 @@ fn change_template(look: &Look<'_>, template: &mut Template, body: &v1::AppChang
     template.memory_mib = body.memory_mib.unwrap_or(template.memory_mib);
     template.vcpus = body.vcpus.unwrap_or(template.vcpus);
     template.restarts += u64::from(body.restart);
+
     for text in &body.unbind {
         let Some(id) = invalid.take("unbind", look.find(Kind::Database, text)) else { continue };
         invalid.check(
@@ -196,9 +214,11 @@ fn change_template(look: &Look<'_>, template: &mut Template, body: &v1::AppChang
         );
         template.databases.retain(|_, binding| binding.database != id);
     }
+
     for asked in &body.bind {
         bind(look, template, asked, invalid);
     }
+
     if let Some(mounts) = &body.mounts {
         let mount = |mount: &v1::AppMount| {
             let share = invalid.take("mounts", look.find(Kind::Volume, &mount.share))?;
@@ -227,6 +247,7 @@ fn change_root(program: &mut Program, body: &v1::AppChange, invalid: &mut Invali
     {
         program.default_root = Some(name);
     }
+
     if let Some(packages) = &body.packages {
         program.packages = packages.iter().cloned().collect();
     }
@@ -246,16 +267,19 @@ fn change_persistence(look: &Look<'_>, template: &mut Template, body: &v1::AppCh
                 template.persistence.take().filter(|persistence| persistence.share == share).or(Some(new));
         }
     }
+
     let stated = body
         .conflicts
         .as_deref()
         .map(|conflicts| Conflicts::from_word(conflicts).ok_or("is refuse, package or keep"));
     let stated = stated.and_then(|conflicts| invalid.take("conflicts", conflicts));
+
     // A conflict policy applies to one package, so reset it for each new package or rollback.
     let is_due = stated.is_some() || body.package.is_some() || body.rollback.is_some();
     if is_due && let Some(persistence) = template.persistence.as_mut() {
         persistence.conflicts = stated.unwrap_or_default();
     }
+
     // A WAR needs a build to unpack it. Otherwise Tomcat would put its files outside the share.
     let program = &mut template.program;
     program.needs_build |=
@@ -271,6 +295,7 @@ fn change_serving(state: &State, program: &mut Program, body: &v1::AppChange, in
     if state.level < Level::FOURTH && serving.as_ref().is_none_or(|serving| serving.login_file.is_none()) {
         return;
     }
+
     program.serving = serving.or(program.serving.take());
     if let Some(stated) = &body.stated {
         program.stated.clone_from(stated);
@@ -289,30 +314,35 @@ fn bind(look: &Look<'_>, template: &mut Template, asked: &v1::AppBind, invalid: 
             });
         invalid.take(field, name)
     };
+
     let user = existing(
         "bind.user",
         asked.user.as_deref(),
         before.map(|binding| &binding.user),
         database.users.keys().collect(),
     );
+
     let schema = existing(
         "bind.schema",
         asked.schema.as_deref(),
         before.map(|binding| &binding.schema),
         database.schemas.iter().collect(),
     );
+
     let password = asked.password.clone().or_else(|| before.map(|binding| binding.password.clone()));
     let scheme = asked
         .scheme
         .clone()
         .or_else(|| before.and_then(|binding| binding.scheme.clone()))
         .filter(|binding| !binding.is_empty());
+
     let is_scheme = |text: &String| text.chars().all(|c| c.is_ascii_alphanumeric() || "+-.:".contains(c));
     invalid.check(
         scheme.iter().all(is_scheme),
         "bind.scheme",
         "is a URL scheme such as postgres or mysql+pymysql",
     );
+
     let logins = logins::of_binding(look.state, asked, before, template.databases.get(&database.engine));
     let binding = Binding {
         database: id,
@@ -324,6 +354,7 @@ fn bind(look: &Look<'_>, template: &mut Template, asked: &v1::AppBind, invalid: 
         scheme,
         former_hosts: before.map(|binding| binding.former_hosts.clone()).unwrap_or_default(),
     };
+
     template.databases.insert(database.engine, binding);
     Some(())
 }
@@ -345,6 +376,7 @@ pub(super) fn change_access(
     {
         site.access = rule;
     }
+
     if let Some(networks) = networks {
         site.access.networks = ranges("staff_only.networks", networks, invalid);
     }
@@ -365,6 +397,7 @@ pub(super) fn change_site(
             format!("{route} is not one of its own routes"),
         );
     }
+
     site.routes.extend(add.iter().filter_map(|text| invalid.take("add_routes", text.parse::<Route>())));
     site.allows_http = allow_http.unwrap_or(site.allows_http);
 }

@@ -64,6 +64,7 @@ impl Served for BackupSchedule {
         let mut volumes: Vec<ResourceId> = covered.chain(self.volumes.keys().copied()).collect();
         volumes.sort();
         volumes.dedup();
+
         v1::BackupSchedule {
             volume: self.volume.map(|id| reference(state, Kind::Volume, id)),
             all_disks: self.has_all_disks,
@@ -94,6 +95,7 @@ impl Served for BackupSchedule {
         {
             return Ok(());
         }
+
         let why =
             "deleting a backup schedule, or making its backups rarer or shorter-lived, is up to the city";
         call.may(Action::CityResourceManage, Scope::City).map_err(|problem| problem.reason(why))
@@ -130,11 +132,13 @@ pub(super) async fn create(mut call: Call, Body(body): Body<v1::BackupScheduleCr
     let project = call.project_for(Action::ResourceManage, body.project.as_deref());
     let project = invalid.take("project", project.map_err(Unusable::from)).map(|project| project.id);
     call.may(Action::CityResourceManage, Scope::City)?;
+
     // Check the project's permission too, because whoever chooses the folder and passphrase can read the
     // backups.
     project.map_or(Ok(()), |project| call.may(Action::ResourceManage, Scope::Project(project)))?;
     let id = invalid.id(body.id.as_deref(), ResourceId(call.made_id()));
     let name = invalid.name("name", &body.name);
+
     let look = Look::new(&call.state, project);
     let volume = body.volume.as_deref().map(|text| invalid.take("volume", look.find(Kind::Volume, text)));
     invalid.check(
@@ -142,12 +146,14 @@ pub(super) async fn create(mut call: Call, Body(body): Body<v1::BackupScheduleCr
         "all_disks",
         "needs a volume; a project's schedule has them all",
     );
+
     // Validate before anything is written to the folder.
     invalid.check(body.folder.starts_with('/'), "folder", "is the whole path, from / on");
     if let Some(passphrase) = &body.passphrase {
         invalid.take("passphrase", v1::password_is_acceptable(passphrase));
     }
     invalid.finish()?;
+
     let id = valid(id);
     let project = valid(project);
     let key = ResourceKey { kind: Kind::BackupSchedule, id };
@@ -157,6 +163,7 @@ pub(super) async fn create(mut call: Call, Body(body): Body<v1::BackupScheduleCr
         }
         return call.ok(&shown_as::<BackupSchedule>(&call.state, there));
     }
+
     let schedule = KeyName { project, resource: id };
     let every = every(body.every);
     let spec = BackupSchedule {
@@ -174,6 +181,7 @@ pub(super) async fn create(mut call: Call, Body(body): Body<v1::BackupScheduleCr
         volumes: Default::default(),
         has_all_disks: body.all_disks,
     };
+
     let barred = barred(&call.state, project, &spec);
     let order = OpenFolder { folder: body.folder, passphrase: body.passphrase, schedule, barred };
     let OpenedFolder { repository, key: secret, wrapped_key } =
@@ -181,6 +189,7 @@ pub(super) async fn create(mut call: Call, Body(body): Body<v1::BackupScheduleCr
     let spec = Spec::BackupSchedule(BackupSchedule { repository, key: secret, wrapped_key, ..spec });
     let create = CreateResource { id, name: valid(name), project: Some(project), spec };
     call.commit(Command::CreateResource(Box::new(create))).await?;
+
     let made = call.state.resources.get(&key);
     call.created(&shown_as::<BackupSchedule>(&call.state, call.made(made)?))
 }
@@ -212,10 +221,12 @@ pub(crate) async fn run_backups(
     let key = found.key();
     let basis = found.generation;
     call.may(Action::ResourceManage, scope(found.project))?;
+
     if let Some(answer) = call.repeated() {
         answer?;
         return shown_again::<BackupSchedule>(&call, key);
     }
+
     let schedule = BackupSchedule::of(&found.spec).expect("it was looked for among its kind");
     let asked_at = Some(call.state.time.max(call.cluster().now()));
     let spec = Spec::BackupSchedule(BackupSchedule { asked_at, ..schedule.clone() });
@@ -260,20 +271,24 @@ pub(crate) async fn restore_scheduled_backup(
     let project = call.made(schedule.project)?;
     call.may(Action::ResourceManage, Scope::Project(project))?;
     call.needs_level(Level::FOURTH)?;
+
     let backup =
         body.backup.parse().map_err(|_| Problem::invalid_field("backup", "is not the id of a backup"))?;
     let new = Name::new(body.name).map_err(|error| Problem::invalid_field("name", error.to_string()))?;
     call.may_read(Access::Content, Subject::Resource(key)).await?;
+
     let id = workflow::id(&call);
     let lock = Some(format!("restore {project} volume {new}"));
     let work = Workflow { lock, ..VolumeRestoreSteps::work(&call, Subject::Project(project), new) };
     let reference = BackupReference { schedule: key.id, backup };
     let started = VolumeRestoreSteps::start(&mut call, work, &reference).await;
+
     // Return the error only if no operation was created. An operation that failed immediately reports the
     // error in its own record.
     if call.state.operations.get(id).is_none() {
         started?;
     }
+
     call.answer(
         StatusCode::ACCEPTED,
         &view::operation::operation(&call, call.made(call.state.operations.get(id))?),

@@ -60,6 +60,7 @@ pub(super) async fn inspected(
     let request = unreadable.take("chain", formats::as_pem(files.clone()).await);
     let request = unreadable.finish().map(|()| valid(request))?;
     let found = call.cluster().call(call.cluster().node(), request, QUICK).await?;
+
     let wildcard = host.split_once('.').map(|(_, parent)| format!("*.{parent}"));
     let checked = found.and_then(|(issued, hosts)| match () {
         () if !hosts.iter().any(|covered| covered == host || Some(covered) == wildcard.as_ref()) => {
@@ -70,6 +71,7 @@ pub(super) async fn inspected(
         }
         () => Ok(issued),
     });
+
     let mut invalid = Invalid::default();
     let is_about_key =
         |why: &String| ["the private key", "the key file"].iter().any(|start| why.starts_with(start));
@@ -91,6 +93,7 @@ pub(super) async fn replacement(
         None => before.and_then(|before| before.issued.clone()),
     };
     let is_acme = files.is_none();
+
     // Keep a certificate that is not due for renewal, because CAs limit the number of duplicates.
     let is_due = issued.as_ref().is_some_and(|issued| issued.renewal_at() <= call.cluster().now());
     let is_interim = is_acme && before.is_some_and(|before| !before.is_acme || before.is_interim || is_due);
@@ -105,16 +108,20 @@ pub(super) async fn set(mut call: Call, Body(body): Body<Labelled<v1::Certificat
     let project = call.project_for(Action::ResourceManage, body.project.as_deref()).map_err(Unusable::from);
     let project = invalid.take("project", project).map(|project| project.id);
     project.map_or(Ok(()), |project| call.may(Action::ResourceManage, Scope::Project(project)))?;
+
     let id = invalid.id(body.id.as_deref(), ResourceId(call.made_id()));
     invalid.take("name", check_host(&host));
+
     let has_acme = body.files.is_some() || call.state.app_settings().acme.is_some();
     invalid.check(has_acme, "files", NEEDS_FILES);
     call.labels = labels::changes(&labels, &mut invalid);
     invalid.finish()?;
+
     let before = call.state.certificate_of(&host).filter(|(resource, _)| resource.project == project);
     let spec = Spec::Certificate(
         replacement(&call, &host, body.files.as_ref(), before.map(|(_, certificate)| certificate)).await?,
     );
+
     let id = before.map_or(valid(id), |(resource, _)| resource.id);
     let name =
         Name::new(host.as_str()).or_else(|_| Name::new(format!("host-{id}"))).expect("an id fits a name");
@@ -124,10 +131,12 @@ pub(super) async fn set(mut call: Call, Body(body): Body<Labelled<v1::Certificat
         }
         None => Command::CreateResource(Box::new(CreateResource { id, name, project, spec })),
     };
+
     if call.repeated().is_none_or(|answer| answer.is_err()) {
         may_take_hosts(&call, &command)?;
         call.commit(command).await?;
     }
+
     let key = ResourceKey { kind: Kind::Certificate, id };
     let made = call.made(call.state.resources.get(&key))?;
     call.created_one(Subject::Resource(key), &shown_as::<Certificate>(&call.state, made))

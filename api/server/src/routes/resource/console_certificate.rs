@@ -55,6 +55,7 @@ pub(crate) async fn set_console_certificate(
     invalid.take("host", check_host(&host));
     invalid.check(body.files.is_some() || call.state.app_settings().acme.is_some(), "files", NEEDS_FILES);
     invalid.finish()?;
+
     let before = call.state.console_certificate();
     let of_host = before.map(|(_, certificate)| certificate).filter(|certificate| certificate.host == host);
     let spec = Spec::Certificate(replacement(&call, &host, body.files.as_ref(), of_host).await?);
@@ -70,6 +71,7 @@ pub(crate) async fn set_console_certificate(
             Command::CreateResource(Box::new(CreateResource { id, name, project: None, spec }))
         }
     };
+
     call.commit(command).await?;
     shown(&call)
 }

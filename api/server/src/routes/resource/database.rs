@@ -81,6 +81,7 @@ fn installed(state: &State, engine: Engine) -> Result<Engine, String> {
         Engine::Postgres => "postgresql",
         Engine::Mysql => "mariadb-server-core mariadb-backup mariadb-client",
     };
+
     Err(format!(
         "no server has {}. On each that is to have databases: apt-get install runc golang-github-containers-common \
          xfsprogs zstd {packages}. It is found within a minute",
@@ -113,12 +114,14 @@ fn outside(
         None => None,
         Some(text) => Some(invalid.take("public.external_network", look.find(Kind::ExternalNetwork, text))?),
     };
+
     let from = if asked.allow.is_empty() {
         let kept = before.map(|before| before.from.clone());
         invalid.take("public.allow", kept.ok_or_else(|| message::sources_needed().english()))?
     } else {
         ranges(&asked.allow, "public.allow", invalid)?
     };
+
     let by_default = before.map_or(look.state.level >= Level::FIFTH, |before| before.requires_tls);
     Some(Outside { external, address: None, from, requires_tls: asked.requires_tls.unwrap_or(by_default) })
 }
@@ -142,12 +145,14 @@ fn obstacle(state: &State, id: ResourceId, database: &Database, status: &Databas
     if status.members.len() >= usize::from(database.members) {
         return None;
     }
+
     let others = state.nodes.values().filter(|node| !status.members.contains_key(&node.id));
     let obstacles = others.map(|node| {
         let room = Room { offered: state.offered(node), free: state.free(node) };
         let obstacle = feasibility::obstacle_of_member(state, id, database, status, node, room)?;
         Some(format!("{} {obstacle}", node.profile.name))
     });
+
     // If any node has no obstacle, a member will be placed there shortly.
     let obstacles = obstacles.collect::<Option<Vec<_>>>()?;
     Some(match obstacles.is_empty() {
@@ -184,6 +189,7 @@ impl Served for Database {
             version: former.version.clone(),
             until: former.until.into(),
         };
+
         let awaited = upgrade::awaited(state, self, &status);
         v1::Database {
             engine: self.engine.word().into(),
@@ -302,6 +308,7 @@ impl Made for Database {
             return Ok(());
         };
         from.at_least = restore::at_least(&call.state, id, from, call.cluster().now());
+
         let request = CheckRestore { of: from.of, period: from.period, to: from.to };
         // If this check gets no reply, the new database's primary decides whether the restore is possible.
         let obstacle = call.cluster().call(call.cluster().node(), request, QUICK).await.ok().flatten();
@@ -312,24 +319,29 @@ impl Made for Database {
         let engine = Engine::from_word(&body.engine);
         let engine = engine.ok_or_else(|| format!("{:?} is none; there are postgres and mysql", body.engine));
         let engine = invalid.take("engine", engine.and_then(|engine| installed(look.state, engine)))?;
+
         let network = match body.network.as_deref() {
             None => None,
             Some(text) => Some(invalid.take("network", look.find(Kind::Network, text))?),
         };
+
         let password = invalid.take("password", users::verifier(engine, &body.password, None))?;
         let outside = match &body.public {
             None => None,
             Some(public) => Some(outside(look, public, None, invalid)?),
         };
+
         // An invalid name has already been reported.
         let name = Name::new(body.name.as_str()).ok()?;
         let from = match body.from.as_deref() {
             None => None,
             Some(text) => Some(invalid.take("from", restore::source(look, engine, text, body))?),
         };
+
         // If this is a retry, reuse the existing database's random values, because new ones would differ.
         let id = body.id.as_deref().and_then(|id| id.parse::<ResourceId>().ok());
         let first = id.and_then(|id| look.state.spec_of::<Self>(id));
+
         let (source, from) = from.unzip();
         let restored = source.zip(from.as_ref()).and_then(|(database, from)| {
             database.periods().into_iter().find(|(_, period)| *period == from.period)
@@ -340,12 +352,15 @@ impl Made for Database {
             "version",
             "is that of the backup in a restore",
         );
+
         let sizes = source
             .map_or(Resources { vcpus: 1, memory_mib: 1 << 10, disk_mib: 10 << 10 }, |source| {
                 source.resources
             });
+
         let mut users = source.map(|source| source.users.clone()).unwrap_or_default();
         users.insert(name.clone(), password);
+
         let database = Self {
             engine,
             members: body.members.unwrap_or(3),
@@ -379,6 +394,7 @@ impl Made for Database {
                 false => Encryption::Off,
             },
         };
+
         settings::check_memory(&database, invalid);
         Some(Spec::Database(database))
     }
@@ -399,6 +415,7 @@ pub(crate) async fn connect(
 ) -> Answer {
     let database = call.find_resource(Kind::Database, &name, query.project.as_deref())?;
     call.may(Action::ResourceManage, scope(database.project))?;
+
     let admitted = console::place(&call, upgrade)?;
     let subject = Subject::Resource(database.key());
     let is_import = query.import && call.state.level >= Level::FOURTH;
@@ -435,9 +452,11 @@ pub(crate) async fn log(
     let bytes_max =
         invalid.number("bytes", query.bytes, v1::CONSOLE_LOG_BYTES_DEFAULT, 1..=v1::CONSOLE_LOG_BYTES_MAX);
     invalid.finish()?;
+
     let database = call.find_resource(Kind::Database, &name, query.project.as_deref())?;
     // Require the permission to manage the database, because the log may reveal its contents.
     call.may(Action::ResourceManage, scope(database.project))?;
+
     let primary = call.state.storage.databases.get(&database.id).and_then(|status| status.primary);
     let node = match query.node.as_deref() {
         Some(text) => {
@@ -448,6 +467,7 @@ pub(crate) async fn log(
                 .remedy(format!("Name a server: scpctl db logs {name} --server SERVER"))
         })?,
     };
+
     call.look(Access::DatabaseLog, Subject::Resource(database.key())).await?;
     let bytes = call.cluster().call(node, GetDatabaseLog { database: database.id, bytes_max }, QUICK).await?;
     Ok(console::text(&call, bytes.into()))
@@ -467,10 +487,13 @@ pub(crate) async fn switchover(
     if let Some(answer) = call.repeated() {
         return answer.and_then(|()| call.no_content());
     }
+
     let database = call.find_resource(Kind::Database, &name, query.project.as_deref())?;
     call.may(Action::ResourceManage, scope(database.project))?;
+
     let id = database.id;
     let status = call.state.storage.databases.get(&id);
+
     // Refuse a switchover while a replica is starting: commits may be waiting for that replica, and the
     // switchover would close their sessions.
     let members =
@@ -483,10 +506,12 @@ pub(crate) async fn switchover(
             Problem::new(Code::WrongState, why).remedy(format!("Repeat it: scpctl db switchover {id}"))
         );
     }
+
     if status.is_some_and(DatabaseStatus::has_unlogged_tables) {
         return Err(Problem::new(Code::WrongState, message::primary_has_unlogged_tables().english())
             .remedy(format!("See what their conversion waits for: scpctl db show {id}")));
     }
+
     let basis = status.map_or(0, |status| status.revision);
     call.commit(Command::ReplacePrimary(ReplacePrimary { database: id, is_planned: true, basis })).await?;
     call.no_content()

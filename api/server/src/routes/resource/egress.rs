@@ -43,10 +43,12 @@ pub(crate) async fn change_egress(
     if let Some(answer) = call.repeated() {
         return answer.and_then(|()| shown(&call, project));
     }
+
     let mut invalid = Invalid::default();
     let allow = allowances("allow", &body.allow, &mut invalid);
     let revoke = allowances("revoke", &body.revoke, &mut invalid);
     let before = &call.made(call.state.tenancy.projects.get(&project))?.egress;
+
     // Refuse to revoke a rule that does not exist. A wider rule may still allow the traffic, so success would
     // be misleading.
     for missing in revoke.difference(before) {
@@ -56,6 +58,7 @@ pub(crate) async fn change_egress(
             format!("there is no rule for {protocol} to {to}; see them: scpctl network allowed"),
         );
     }
+
     invalid.finish()?;
     call.commit(Command::ChangeEgress(Box::new(ChangeEgress { project, allow, revoke }))).await?;
     shown(&call, project)

@@ -94,6 +94,7 @@ fn at_port(
         let has_it = spec.is_some_and(|port| port.addresses.contains(&address.into()));
         invalid.check(has_it, "fixed_address", format!("{address} is not an address of the port"));
     }
+
     FloatingIp { port, fixed_address: named.or(floating.fixed_address), ..floating }
 }
 
@@ -145,6 +146,7 @@ fn forwards(
         let there = there.ok_or_else(|| format!("{text} is not forwarded"));
         forwards.remove(&invalid.take("remove", there)?);
     }
+
     for new in &body.forward {
         let (protocol, number) = invalid.take("forward", one_port(&new.port))?;
         let port = invalid.take("forward", port_of(look, &new.vm))?;
@@ -186,9 +188,11 @@ impl Served for FloatingIp {
             None | Some("") => (None, BTreeSet::new()),
             Some(vm) => (Some(invalid.take("vm", port_of(look, vm))?), self.forwards.clone()),
         };
+
         invalid.check(body.vm.is_none() || body.port.is_none(), "port", "give either this or vm");
         let forwards = if body.port.is_some() && !forwards_change { self.forwards.clone() } else { forwards };
         let floating = Self { port, forwards, ..self.clone() };
+
         Some(Spec::FloatingIp(at_port(
             floating,
             look,
@@ -214,6 +218,7 @@ impl Made for FloatingIp {
             }
             (None, Some(_), Some(_)) => Err("is needed: there are several".into()),
         };
+
         let external = invalid.take("external_network", external);
         let address = body.address.as_deref().map(|text| invalid.take("address", text.trim().parse()));
         let port = body.vm.as_deref().map(|vm| invalid.take("vm", port_of(look, vm)));
@@ -221,6 +226,7 @@ impl Made for FloatingIp {
         let port = port.flatten();
         invalid.check(body.vm.is_none() || body.port.is_none(), "port", "give either this or vm");
         let floating = Self { address, port, ..Self::of_network(external?) };
+
         Some(Spec::FloatingIp(at_port(
             floating,
             look,

@@ -37,6 +37,7 @@ pub fn parse_rule(look: &Look<'_>, asked: &v1::GroupRule) -> Result<Vec<GroupRul
         (Protocol::Udp { last, .. }, false) => Protocol::Udp { first: 0, last },
         (protocol, _) => protocol,
     };
+
     let text = asked.peer.as_deref().map(str::trim).filter(|text| !matches!(*text, "" | "any" | "anywhere"));
     let range = text.and_then(loose_range);
     let peer = match (text, range) {
@@ -49,9 +50,11 @@ pub fn parse_rule(look: &Look<'_>, asked: &v1::GroupRule) -> Result<Vec<GroupRul
         }
         (Some(text), None) => Some(Source::Group(look.find(Kind::SecurityGroup, text)?)),
     };
+
     let named = asked.ipv6.map(|is_ipv6| if is_ipv6 { IpFamily::V6 } else { IpFamily::V4 });
     let families = named.or(range.map(IpFamily::of)).map_or(IpFamily::BOTH.into(), |family| vec![family]);
     let direction = if asked.egress { RuleDirection::Egress } else { RuleDirection::Ingress };
+
     let is_unusual =
         |text: &&str| text.contains('/') && range.is_some_and(|range| range.to_string() != *text);
     let rule = |family| GroupRule {
@@ -68,6 +71,7 @@ pub fn rule_view(state: &State, id: ResourceId, rule: &GroupRule) -> v1::GroupRu
         Source::Range(range) => range.to_string(),
         Source::Group(group) | Source::GroupIn(group, _) => reference(state, Kind::SecurityGroup, group).name,
     });
+
     v1::GroupRule {
         id: Some(id.to_string()),
         egress: rule.direction == RuleDirection::Egress,
@@ -99,6 +103,7 @@ pub(super) fn changed(
         invalid.check(rules.iter().any(|rule| has(&group, rule)), "remove_rules", why);
         group = without_rules(id, &group, |_, rule| rules.iter().any(|existing| existing.duplicates(rule)));
     }
+
     for asked in &body.add_rules {
         invalid.check(asked.id.is_none(), "add_rules", "the platform chooses the id of a rule");
         let mut rules = invalid.take("add_rules", parse_rule(look, asked))?;
@@ -110,5 +115,6 @@ pub(super) fn changed(
         );
         group.rules_by_id.extend(rules.into_iter().map(|rule| (rule_id(id, &rule), rule)));
     }
+
     Some(group)
 }

@@ -96,11 +96,14 @@ impl Made for IscsiExport {
             "volume",
             "no server can export it. On each that is to: apt-get install tgt",
         );
+
         let why = "cannot be exported yet: its CHAP password is derived from the city's secret. An administrator creates \
                    that: scpctl encryption enable";
         invalid.check(look.state.keys.is_enabled(), "volume", why);
+
         let volume = invalid.take("volume", look.find(Kind::Volume, &body.volume));
         let allow = ranges(&body.allow, "allow", invalid);
+
         let address = match body.address.as_deref().map(str::parse::<Ipv4Addr>) {
             None => None,
             Some(parsed) => {
@@ -133,8 +136,10 @@ pub(crate) async fn iscsi_credentials(
 ) -> Answer {
     let export = call.find_resource(Kind::IscsiExport, &name, query.project.as_deref())?;
     call.may(Action::ResourceManage, scope(export.project))?;
+
     let volume = IscsiExport::of(&export.spec).expect("it was looked up among the exports").volume;
     call.look(Access::Content, Subject::Resource(ResourceKey { kind: Kind::Volume, id: volume })).await?;
+
     // Prefer this node, which is known to have applied the export's creation.
     let me = call.cluster().node();
     let able = call.state.nodes_up().filter(|node| node.app_support.serves_iscsi);

@@ -44,6 +44,7 @@ impl Served for LoadBalancer {
             Front::Tcp(port) | Front::Private(PrivateFront { port, .. }) => ("tcp", port),
             Front::Closed => ("tcp", None),
         };
+
         let private = self.private_address();
         v1::LoadBalancer {
             protocol: protocol.into(),
@@ -80,6 +81,7 @@ impl Served for LoadBalancer {
         let mut it = self.clone();
         it.member_port = body.member_port.unwrap_or(it.member_port);
         it.members.retain(|vm| look.state.compute.vms.contains_key(vm));
+
         for text in &body.remove_members {
             let Some(vm) = invalid.take("remove_members", look.find_vm(text)) else { continue };
             invalid.check(it.members.remove(&vm), "remove_members", format!("{text} was not added by name"));
@@ -87,15 +89,18 @@ impl Served for LoadBalancer {
         it.members.extend(
             body.add_members.iter().filter_map(|text| invalid.take("add_members", look.find_vm(text))),
         );
+
         if let Some(selector) = &body.selector {
             it.selector = invalid.take("selector", labels(selector))?;
         }
         it.health_path = body.health_path.clone().or(it.health_path).filter(|path| !path.is_empty());
         it.is_sticky = body.sticky.unwrap_or(it.is_sticky);
         it.is_round_robin = body.round_robin.unwrap_or(it.is_round_robin);
+
         if let Some(change) = &body.monitor {
             it.monitor = Some(changed_monitor(it.monitor.unwrap_or_default(), change));
         }
+
         match &mut it.front {
             Front::Http(site) => {
                 invalid.check(body.allow.is_none(), "allow", message::sources_need_tcp().english());
@@ -110,12 +115,14 @@ impl Served for LoadBalancer {
                     "protocol",
                     "a TCP load balancer has neither routes nor sticky sessions",
                 );
+
                 if let Some(allow) = &body.allow {
                     let sources = ranges(allow, "allow", invalid)?;
                     it.sources = (!sources.contains(&IpRange::ALL_IPV4)).then_some(sources);
                 }
             }
         }
+
         Some(Spec::LoadBalancer(it))
     }
 }
@@ -146,6 +153,7 @@ impl Made for LoadBalancer {
             ("tcp", port) => Ok(Front::Tcp(port)),
             _ => Err("is http or tcp"),
         };
+
         let mut front = invalid.take("protocol", front)?;
         if let Some(text) = &body.network {
             invalid.check(body.port.is_some(), "network", "needs the protocol tcp and a port");
@@ -156,12 +164,14 @@ impl Made for LoadBalancer {
                 .and_then(|text| invalid.take("vip_port", look.find(Kind::Port, text)));
             front = Front::Private(PrivateFront { network, address: None, port: body.port, vip_port });
         }
+
         invalid.check(body.vip_port.is_none() || body.network.is_some(), "vip_port", "needs its network");
         invalid.check(
             body.settings.member_port.is_some() || body.protocol != "tcp",
             "member_port",
             "is needed",
         );
+
         let has_sources = body.settings.allow.is_some() || !matches!(front, Front::Tcp(_));
         invalid.check(has_sources, "allow", message::sources_needed().english());
         Self::new(front).changed(look, &body.settings, invalid)
@@ -202,6 +212,7 @@ pub(crate) async fn load_balancer_health(
             v1::MemberHealth { vm: vm_reference(&call.state, vm.id), healthy }
         });
     }
+
     call.ok(&v1::LoadBalancerHealth { members: join_all(asked).await })
 }
 

@@ -66,7 +66,9 @@ pub(super) fn all() -> OpenApiRouter<Server> {
     use scp_model::network::spec::{
         ExternalNetwork, Network, Port, Router as SpecRouter, SecurityGroup, Subnet,
     };
+
     use scp_model::{alert::Alert, backup::BackupSchedule, database::Database, treaty::Treaty};
+
     let router = Router::new()
         .merge(routes_of::<Network>())
         .merge(routes_of::<Subnet>())
@@ -87,6 +89,7 @@ pub(super) fn all() -> OpenApiRouter<Server> {
         )
         .route("/v1/treaties", get(list::<Treaty>).post(treaty::accept))
         .route("/v1/treaties/{name}", patch(change::<Treaty>).get(show::<Treaty>).delete(delete::<Treaty>));
+
     let mut document = utoipa::openapi::OpenApi::default();
     openapi::describe::<Network>(&mut document);
     openapi::describe::<Subnet>(&mut document);
@@ -95,6 +98,7 @@ pub(super) fn all() -> OpenApiRouter<Server> {
     openapi::describe::<Port>(&mut document);
     openapi::describe::<FloatingIp>(&mut document);
     openapi::describe::<ExternalNetwork>(&mut document);
+
     openapi::describe::<Volume>(&mut document);
     openapi::describe::<Database>(&mut document);
     openapi::describe::<Treaty>(&mut document);
@@ -102,6 +106,7 @@ pub(super) fn all() -> OpenApiRouter<Server> {
     openapi::describe::<scp_model::vm_control::ServerGroup>(&mut document);
     openapi::describe::<scp_model::iscsi::IscsiExport>(&mut document);
     openapi::describe::<BackupSchedule>(&mut document);
+
     OpenApiRouter::with_openapi(document)
         .merge(router.into())
         .merge(applications())
@@ -135,15 +140,18 @@ fn applications() -> OpenApiRouter<Server> {
         app::App,
         site::{Certificate, LoadBalancer},
     };
+
     let one = patch(change::<Certificate>).get(show::<Certificate>).delete(delete::<Certificate>);
     let router = routes_of::<App>()
         .merge(routes_of::<LoadBalancer>())
         .route("/v1/certificates", get(list::<Certificate>).post(certificate::set))
         .route("/v1/certificates/{name}", one);
+
     let mut document = utoipa::openapi::OpenApi::default();
     openapi::describe::<App>(&mut document);
     openapi::describe::<LoadBalancer>(&mut document);
     openapi::describe::<Certificate>(&mut document);
+
     OpenApiRouter::with_openapi(document)
         .merge(router.into())
         .routes(routes!(explain::explain_app))
@@ -211,6 +219,7 @@ fn page_of<T: Served>(
         filter.keeps(Subject::Resource(resource.key()), &resource.name, resource.project)
             && call.allowed(actions(T::KIND, resource.project).0, scope(resource.project))
     };
+
     let kept = call.state.resources_of(T::KIND).filter(keep);
     let state = call.state.at(call.cluster().now());
     Ok(filter
@@ -241,6 +250,7 @@ async fn create<T: Made>(
         Kind::Alert => alert::is_for_city(&call, head.project),
         kind => kind.about().is_of_city,
     };
+
     let mut invalid = Invalid::default();
     let project = match (is_of_city, head.project) {
         (true, None) => None,
@@ -253,9 +263,11 @@ async fn create<T: Made>(
             invalid.take("project", project).map(|project| project.id)
         }
     };
+
     if project.is_some() || is_of_city {
         call.may(actions(T::KIND, project).1, scope(project))?;
     }
+
     let id = invalid.id(head.id, ResourceId(call.made_id()));
     let name = invalid.name("name", head.name);
     let look = Look::new(&call.state, project);
@@ -263,15 +275,18 @@ async fn create<T: Made>(
     let labels = labels::changes(&labels, &mut invalid);
     invalid.finish()?;
     call.labels = labels;
+
     let id = valid(id);
     let mut spec = valid(spec);
     T::of(&spec).map_or(Ok(()), |spec| spec.may_be_made(&call))?;
+
     if project.is_some() {
         alert::note_user(&call, &mut spec)?;
     }
     if call.repeated().is_none() {
         T::prepare_creation(&mut spec, id, &call).await?;
     }
+
     let create = CreateResource { id, name: valid(name), project, spec };
     call.protect_new(query);
     if point_in_time::is_needed(&call, &create) {
@@ -284,6 +299,7 @@ async fn create<T: Made>(
         }
         call.commit(command).await?;
     }
+
     let key = ResourceKey { kind: T::KIND, id };
     let made = call.state.resources.get(&key);
     call.created_one(Subject::Resource(key), &shown_as::<T>(&call.state, call.made(made)?))
@@ -300,12 +316,14 @@ async fn change<T: Served>(
     let basis = resource.generation;
     let project = resource.project;
     call.may(actions(T::KIND, project).1, scope(project))?;
+
     let reverted = T::is_revert(&body.rest).then_some(key.id);
     if let Some(answer) = call.repeated() {
         answer?;
         reverts::wait(&mut call, reverted.as_slice()).await?;
         return shown_again::<T>(&call, key);
     }
+
     let Labelled { labels, is_alone, rest: body } = body;
     let mut invalid = Invalid::default();
     let labels = labels::changes(&labels, &mut invalid);
@@ -315,23 +333,28 @@ async fn change<T: Served>(
         call.commit_labels(Subject::Resource(key)).await?;
         return shown_again::<T>(&call, key);
     }
+
     let look = Look { changed: Some(key.id), ..Look::new(&call.state, project) };
     let before = T::of(&resource.spec).expect("it was looked for among its kind");
     let spec = before.changed(&look, &body, &mut invalid);
     invalid.finish()?;
+
     let spec = valid(spec);
     before.may_become(&call, T::of(&spec))?;
     T::of(&spec).map_or(Ok(()), |after| before.is_safe_change(&call.state, resource, after, &body))?;
+
     let volumes = Volume::of(&spec).zip(Volume::of(&resource.spec));
     let replaces_contents = volumes.is_some_and(|(after, before)| after.is_reverted_from(before));
     let change = ChangeResource { id: key.id, basis, spec };
     let command = Command::ChangeResource(Box::new(change));
     may_take_hosts(&call, &command)?;
+
     if replaces_contents {
         share_clients::is_unmounted(&call, resource).await?;
         let replaced = Replaced { vm: None, volumes: &[key.id], purges: T::purges(&body) };
         Box::pin(former_contents::keep(&call, replaced, &command)).await?;
     }
+
     call.labels = labels;
     call.commit(command).await?;
     reverts::wait(&mut call, reverted.as_slice()).await?;
@@ -350,10 +373,12 @@ async fn delete<T: Served>(
     if let Some(answer) = call.repeated() {
         return answer.and_then(|()| call.no_content());
     }
+
     let resource = call.find_resource(T::KIND, &name, query.project.as_deref())?;
     let key = resource.key();
     call.may(actions(T::KIND, resource.project).1, scope(resource.project))?;
     T::of(&resource.spec).map_or(Ok(()), |spec| spec.may_become(&call, None))?;
+
     if T::KIND == Kind::Volume {
         share_clients::is_unmounted(&call, resource).await?;
     }

@@ -134,6 +134,7 @@ impl Served for Router {
                 } else if !router.networks.remove(&network) {
                     invalid.add(field, format!("{name} is not connected to it"));
                 }
+
                 // Drop the per-subnet interfaces: from now on, either all of the network's subnets are
                 // connected, or none.
                 for (subnet, _) in look.state.subnets_by_id(network) {
@@ -141,18 +142,21 @@ impl Served for Router {
                 }
             }
         }
+
         for name in &body.disconnect_subnets {
             let subnet = invalid.take("disconnect_subnets", look.find(Kind::Subnet, name))?;
             let is_connected = look.state.connected_subnets(&router).iter().any(|(id, _)| *id == subnet);
             invalid.check(is_connected, "disconnect_subnets", format!("{name} is not connected to it"));
             router = look.state.without_interface(&router, subnet);
         }
+
         for v1::RouterInterface { subnet, port } in &body.connect_subnets {
             let subnet = invalid.take("connect_subnets", look.find(Kind::Subnet, subnet))?;
             let port =
                 port.as_ref().and_then(|port| invalid.take("connect_subnets", look.find(Kind::Port, port)));
             router = look.state.with_interface(&router, subnet, port);
         }
+
         router.options = settings::router(router.options, look, &body.settings, invalid);
         router.has_way_out = body.way_out.unwrap_or(router.has_way_out);
         Some(Spec::Router(router))

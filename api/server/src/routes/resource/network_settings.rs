@@ -136,9 +136,11 @@ pub(super) fn port(
     set_opposite(&mut options.is_disabled, settings.enabled);
     set_opposite(&mut options.has_no_port_security, settings.port_security);
     replace(&mut options.address_pairs, "address_pairs", settings.address_pairs.as_deref(), pair, invalid);
+
     if let Some(texts) = &settings.fixed_ips {
         options.has_exact_addresses = true;
         port.addresses.clear();
+
         for text in texts {
             match address(text) {
                 Ok(at) => {
@@ -150,6 +152,7 @@ pub(super) fn port(
             }
         }
     }
+
     port
 }
 
@@ -158,6 +161,7 @@ pub(super) fn of_port(port: &Port) -> v1::PortSettings {
         Some(mac) => format!("{}={}", pair.range, mac_text(mac)),
         None => pair.range.to_string(),
     };
+
     v1::PortSettings {
         enabled: Some(!port.options.is_disabled),
         port_security: Some(!port.options.has_no_port_security),

@@ -64,15 +64,18 @@ pub(super) fn describe<T: Served>(document: &mut OpenApi) {
     let path = T::View::PATH;
     let word = T::View::WORD;
     schema::<T::View>(document, T::View::name().into_owned());
+
     let view = schema::<Resource<T::View>>(document, format!("{}Resource", T::View::name()));
     let list = format!("{}List", T::View::name());
     document.components.get_or_insert_default().schemas.insert(list.clone(), page_of(&view));
+
     let create = schema::<T::Create>(document, T::Create::name().into_owned());
     let change = schema::<T::Change>(document, T::Change::name().into_owned());
     for body in [&create, &change] {
         add_labels(document, body);
     }
     schema::<Problem>(document, "Problem".into());
+
     let one =
         |description: &str| ResponseBuilder::new().description(description).content(JSON, of_schema(&view));
     let body = |name: &str| RequestBodyBuilder::new().content(JSON, of_schema(name)).build();
@@ -81,16 +84,19 @@ pub(super) fn describe<T: Served>(document: &mut OpenApi) {
         let parameter = ParameterBuilder::new().name("name").parameter_in(ParameterIn::Path);
         parameter.description(Some("id or name")).build()
     };
+
     let all = format!("/v1/{path}");
     let each = format!("/v1/{path}/{{name}}");
     let mut add = |path: &str, method, operation: OperationBuilder| {
         document.paths.add_path_operation(path, vec![method], operation);
     };
     let query = |parameters: Vec<utoipa::openapi::path::Parameter>| parameters;
+
     let listed = operation(&id("list"), format!("Each {word} that the caller may see."));
     let listed = listed.parameters(Some(query(ListQuery::into_params(|| Some(ParameterIn::Query)))));
     let page = ResponseBuilder::new().description("those of one page").content(JSON, of_schema(&list));
     add(&all, HttpMethod::Get, listed.response("200", page));
+
     let created = operation(&id("create"), format!("A new {word}."));
     let created = created
         .parameters(T::KIND.has_trash().then(|| CreateQuery::into_params(|| Some(ParameterIn::Query))));
@@ -99,6 +105,7 @@ pub(super) fn describe<T: Served>(document: &mut OpenApi) {
         HttpMethod::Post,
         created.request_body(Some(body(&create))).response("201", one("the created object")),
     );
+
     for (method, verb, summary, change) in [
         (HttpMethod::Get, "show", format!("One {word}."), None),
         (
@@ -113,6 +120,7 @@ pub(super) fn describe<T: Served>(document: &mut OpenApi) {
             HttpMethod::Delete => DeleteQuery::into_params(|| Some(ParameterIn::Query)),
             _ => OneQuery::into_params(|| Some(ParameterIn::Query)),
         };
+
         let operation = operation(&id(verb), summary).parameter(name()).parameters(Some(query(parameters)));
         let operation = operation.request_body(change.map(|change| body(change)));
         let done = match method {

@@ -29,6 +29,7 @@ pub(super) fn protocol_text(protocol: Protocol) -> String {
         (first, last) if first == last => format!("{word}:{first}"),
         (first, last) => format!("{word}:{first}-{last}"),
     };
+
     match protocol {
         Protocol::Any => "any".into(),
         Protocol::Icmp => "icmp".into(),
@@ -57,6 +58,7 @@ fn rules_shown(state: &State, rules: &BTreeSet<Rule>) -> Vec<v1::SecurityRule> {
         let of = |range| rules.contains(&Rule { from: Source::Range(range), ..*rule });
         rule.from == Source::Range(v6) && of(v4)
     };
+
     let shown = rules.iter().filter(|rule| !is_twin(rule)).map(|rule| {
         let is_pair = rules.contains(&Rule { from: Source::Range(v6), ..*rule });
         let shown = rule_shown(state, rule);
@@ -159,6 +161,7 @@ impl Served for Port {
             Some("") => None,
             Some(text) => Some(invalid.take("vm", look.find_vm(text))?),
         };
+
         let groups = match &body.security_groups {
             None => self.groups.clone(),
             Some(names) => groups(look, "security_groups", names, invalid)?,
@@ -178,11 +181,13 @@ impl Made for Port {
         let addresses = addresses("addresses", &body.addresses, invalid);
         let groups = groups(look, "security_groups", &body.security_groups, invalid);
         let mac = body.mac.as_deref().map(|text| invalid.take("mac", mac(text)));
+
         let vm = vm.flatten();
         let mac = mac.flatten();
         let mut port = Self { vm, mac, addresses: addresses?, groups: groups?, ..Self::in_network(network?) };
         let has_one_list = body.addresses.is_empty() || body.settings.fixed_ips.is_none();
         invalid.check(has_one_list, "addresses", "give either these or fixed_ips");
+
         let is_open =
             look.state.spec_of::<Network>(port.network).is_some_and(|network| network.has_no_port_security);
         port.options.has_no_port_security = is_open && port.groups.is_empty();

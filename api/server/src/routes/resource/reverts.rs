@@ -27,6 +27,7 @@ pub(crate) async fn wait(call: &mut Call, volumes: &[ResourceId]) -> Result<(), 
         {
             return Ok(());
         }
+
         sleep(POLL_INTERVAL).await;
         call.state = call.cluster().read(Consistency::Stale).await?.state;
     }

@@ -22,6 +22,7 @@ impl Served for ServerGroup {
             GroupPolicy::Affinity => v1::GroupPolicy::Affinity,
             GroupPolicy::AntiAffinity => v1::GroupPolicy::AntiAffinity,
         };
+
         v1::ServerGroup {
             policy,
             members: state.vms_in_group(resource).map(|vm| vm_reference(state, vm.id)).collect(),

@@ -36,17 +36,20 @@ use crate::{
 pub(crate) async fn show(call: Call, Params(query): Params<v1::NetworkTraceQuery>) -> Answer {
     let project = call.project_for(Action::ResourceRead, query.project.as_deref())?.id;
     call.may(Action::ResourceRead, Scope::Project(project))?;
+
     let look = Look::new(&call.state, Some(project));
     let mut invalid = Invalid::default();
     let from = invalid.take("from", end(&look, &query.from));
     let to = invalid.take("to", end(&look, &query.to));
     let payload = invalid.take("packet", payload(&query.packet));
     invalid.finish()?;
+
     let from = valid(from);
     let mut to = valid(to);
     let mut payload = valid(payload);
     let names = (query.from.trim(), query.to.trim());
     let mut packet = query.packet.clone();
+
     let own = floating_at(&call.state, names.1).filter(|(resource, _)| resource.project == Some(project));
     if let Some((floating, spec)) = own.filter(|(_, spec)| !spec.forwards.is_empty()) {
         let is_it =
@@ -58,6 +61,7 @@ pub(crate) async fn show(call: Call, Params(query): Params<v1::NetworkTraceQuery
         (to, payload) = (End::Floating(vm), Payload::forwarded_to(forward.protocol, forward.to_number));
         packet = format!("{}:{}", forward.protocol.word(), forward.to_number);
     }
+
     let trace = call.state.trace(from, to, payload);
     let project = project_reference(&call.state, project).name;
     call.ok(&shown(
@@ -123,6 +127,7 @@ fn shown(state: &State, trace: &Trace, traced: &Traced<'_>) -> v1::NetworkTrace 
         security_group: None,
         node: None,
     };
+
     answer.why = match trace {
         Trace::Perimeter { router, step, node } => {
             answer.is_allowed = step.is_none_or(Step::accepts);
@@ -153,6 +158,7 @@ fn shown(state: &State, trace: &Trace, traced: &Traced<'_>) -> v1::NetworkTrace 
                 true => "default".to_owned(),
                 false => format!("{seen_as}/{}", if seen_as.is_ipv4() { 32 } else { 128 }),
             };
+
             let port = reference(state, Kind::Port, *port).name;
             format!(
                 "no security group of {to} (port {port}) lets {packet} from {from} in; allow it: \

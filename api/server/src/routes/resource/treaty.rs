@@ -88,15 +88,18 @@ pub(crate) async fn offer(call: Call, Body(body): Body<v1::TreatyOffer>) -> Answ
     let controller = invalid.take("controller", controller(&body.controller));
     let data = body.data.as_deref().unwrap_or("internal").trim().parse();
     let data = invalid.take("data", data);
+
     let questions: BTreeSet<Question> = body.questions.iter().copied().map(asked).collect();
     if questions.is_empty() {
         invalid.add("questions", "are needed: status, nodes, images, projects or apps");
     }
+
     let until = invalid.take("until", body.until.trim().parse::<Day>()).map(Day::begins);
     if until.is_some_and(|until| until <= call.cluster().now()) {
         invalid.add("until", "has passed");
     }
     invalid.finish()?;
+
     let terms = TreatyTerms {
         with: valid(with),
         questions,
@@ -104,6 +107,7 @@ pub(crate) async fn offer(call: Call, Body(body): Body<v1::TreatyOffer>) -> Answ
         questions_a_minute: body.questions_a_minute.unwrap_or(QUESTIONS_A_MINUTE).max(1),
         until: valid(until),
     };
+
     let document = call.cluster().offer_treaty(terms, &valid(controller), &call.who()).await?;
     call.ok(&v1::TreatyOffered { document })
 }
@@ -111,6 +115,7 @@ pub(crate) async fn offer(call: Call, Body(body): Body<v1::TreatyOffer>) -> Answ
 /// Validates the name of the data controller (GDPR), which must be one line of printable text.
 pub(crate) fn controller(text: &str) -> Result<String, String> {
     const CHARACTERS_MAX: usize = scp_model::outside::CONTROLLER_CHARACTERS_MAX;
+
     let text = crate::input::text::plain(text).replace('\n', " ");
     match text.chars().count() {
         0 => {
@@ -130,6 +135,7 @@ pub(super) async fn accept(mut call: Call, Body(body): Body<v1::TreatyAccept>) -
     let id = invalid.id(body.id.as_deref(), ResourceId(call.made_id()));
     let named = body.controller.as_deref().map(|text| invalid.take("controller", controller(text)));
     invalid.finish()?;
+
     let who = call.who();
     let signed = call.cluster().sign_treaty(&body.document, named.flatten().as_deref(), &who).await?;
     let key = keep(&mut call, valid(id), signed).await?;
@@ -141,6 +147,7 @@ pub(super) async fn accept(mut call: Call, Body(body): Body<v1::TreatyAccept>) -
 async fn keep(call: &mut Call, id: ResourceId, signed: SignedTreaty) -> Result<ResourceKey, Problem> {
     let SignedTreaty { name, treaty } = signed;
     is_not_outdated(call, &name, &treaty)?;
+
     let is_suspended = call.state.treaty_with(&name).is_some_and(|(_, before)| before.is_suspended);
     let spec = Spec::Treaty(Treaty { is_suspended, ..treaty });
     let known = call.state.treaty_with(&name).map(|(known, _)| (known.key(), known.generation));
@@ -148,6 +155,7 @@ async fn keep(call: &mut Call, id: ResourceId, signed: SignedTreaty) -> Result<R
         call.commit(Command::ChangeResource(Box::new(ChangeResource { id: key.id, basis, spec }))).await?;
         return Ok(key);
     }
+
     let create = CreateResource { id, name, project: None, spec };
     call.commit(Command::CreateResource(Box::new(create))).await?;
     Ok(ResourceKey { kind: Kind::Treaty, id })
@@ -159,6 +167,7 @@ fn is_not_outdated(call: &Call, city: &Name, treaty: &Treaty) -> Result<(), Prob
     /// Tolerated skew between the clocks of two cities. It is limited because an offer dated in the future
     /// would make all later offers look outdated.
     const AHEAD_MS_MAX: u64 = 3_600_000;
+
     let time = |text: &str| text.parse::<v1::Time>().ok().map(|time| time.0);
     let offered = |treaty: &Treaty| time(&offered_at(&treaty.document)?);
     let Some(at) = offered(treaty) else { return Ok(()) };
@@ -167,6 +176,7 @@ fn is_not_outdated(call: &Call, city: &Name, treaty: &Treaty) -> Result<(), Prob
         .treaty_with(city)
         .filter(|(_, known)| known.city == treaty.city)
         .and_then(|(_, known)| offered(known));
+
     let left = call.state.residency.left_treaties.get(&treaty.city).and_then(|text| time(text));
     let why = match () {
         () if present.is_some_and(|present| at < present) => {
@@ -180,6 +190,7 @@ fn is_not_outdated(call: &Call, city: &Name, treaty: &Treaty) -> Result<(), Prob
         }
         () => return Ok(()),
     };
+
     let remedy = format!("Sign a new one: scpctl federate invite {city} --controller TEXT --until DAY");
     Err(Problem::invalid_field("document", why).remedy(remedy))
 }

@@ -51,10 +51,12 @@ impl Served for Volume {
                 converted_percent: Some(replica.storage.converted_percent).filter(|percent| *percent > 0),
             }
         });
+
         let snapshots = status
             .into_iter()
             .flat_map(|status| &status.snapshots)
             .filter(|snapshot| !snapshot.holders.is_empty());
+
         // The image may be gone, because a flattened volume no longer needs it.
         let image = self.image.and_then(|id| state.compute.images.get(&id));
         let flattened =
@@ -104,6 +106,7 @@ impl Served for Volume {
             Some("") => None,
             Some(text) => Some(invalid.take("vm", look.find_vm(text))?),
         };
+
         let image = match body.image.as_deref() {
             None => self.image,
             Some(text) => {
@@ -112,16 +115,20 @@ impl Served for Volume {
                 invalid.take("image", image).map(|image| image.id)
             }
         };
+
         let size_mib = body.size_mib.unwrap_or(self.size_mib);
         let replicas = body.replicas.unwrap_or(self.replicas);
         invalid.check(!body.revert || body.image.is_some(), "revert", "needs the image to revert to");
+
         let reverts = self.reverts + u64::from(body.revert && image == self.image);
         let share = self.share.or(body.share.then(Share::default));
         invalid.check(body.private.is_none() || share.is_some(), "private", "is for shares");
+
         let share =
             share.map(|share| Share { is_private: body.private.unwrap_or(share.is_private), ..share });
         let is_encrypted = self.is_encrypted || body.encrypt;
         let checks = self.checks + u64::from(body.check);
+
         let limits = IoLimits {
             iops: body.iops_limit.unwrap_or(self.limits.iops),
             mib_per_s: body.mib_per_s_limit.unwrap_or(self.limits.mib_per_s),
@@ -131,6 +138,7 @@ impl Served for Volume {
         if body.encrypt && self.flattening == Flattening::Off && self.image.is_some() {
             changed.flattening = Flattening::InProgress;
         }
+
         Some(Spec::Volume(changed))
     }
 
@@ -148,6 +156,7 @@ impl Served for Volume {
         if state.has_snapshot(resource.id, image.id) {
             return Ok(());
         }
+
         let name = &image.name;
         let volume = &resource.name;
         let is_own = |part: &SnapshotPart| {
@@ -156,11 +165,13 @@ impl Served for Volume {
                 || self.image == after.image
                 || replacement.is_some_and(|(other, _)| other.id == resource.id)
         };
+
         let is_foreign = self.image != after.image
             && image.source.is_some_and(|source| {
                 ![resource.id, holder_of(image.id)].contains(&source.volume)
                     && source.clone != Some(resource.id)
             });
+
         if !body.force && image.snapshot.as_ref().map_or(is_foreign, |part| !is_own(part)) {
             let why = format!("{name} is a snapshot of another volume than {volume}");
             let remedy = format!(
@@ -168,11 +179,13 @@ impl Served for Volume {
             );
             return Err(Problem::invalid_field("image", why).remedy(remedy));
         }
+
         if !state.is_image_reachable(image) {
             let why = format!("no server that is up has image {name}");
             let remedy = format!("Bring back one of its servers: scpctl image show {name}");
             return Err(Problem::invalid_field("image", why).remedy(remedy));
         }
+
         Ok(())
     }
 
@@ -223,23 +236,28 @@ impl Made for Volume {
                 Some(invalid.take("image", found.ok_or_else(|| Unusable::missing("image", text)))?)
             }
         };
+
         let vm = match body.vm.as_deref() {
             None => None,
             Some(text) => Some(invalid.take("vm", look.find_vm(text))?),
         };
+
         let network = match body.network.as_deref() {
             None => None,
             Some(text) => Some(invalid.take("network", look.find(Kind::Network, text))?),
         };
         invalid.check(network.is_none() || body.share, "network", "is for shares");
         invalid.check(!body.private || body.share, "private", "is for shares");
+
         let has_server = !body.share || look.state.nodes.values().any(|node| node.app_support.serves_shares);
         let why = "no server can serve one. On each that is to: apt-get install nfs-ganesha nfs-ganesha-vfs rpcbind";
         invalid.check(has_server, "share", why);
+
         let least = image.map(|image| image.content.virtual_size_bytes.div_ceil(1 << 20));
         let size =
             body.size_mib.or(least).ok_or("is needed: without an image nothing says how large it is to be");
         let size_mib = invalid.take("size_mib", size.map_err(str::to_owned))?;
+
         let replicas = body.replicas.unwrap_or(REPLICAS);
         Some(Spec::Volume(Self {
             size_mib,
@@ -274,6 +292,7 @@ pub(crate) async fn content(
 ) -> Answer {
     let volume = call.find_resource(Kind::Volume, &name, query.project.as_deref())?;
     call.may(Action::ResourceManage, scope(volume.project))?;
+
     let snapshot = match (query.snapshot, query.offset) {
         (None, None) => None,
         (None, Some(_)) => return Err(Problem::invalid_field("offset", "needs a snapshot")),
@@ -283,6 +302,7 @@ pub(crate) async fn content(
         }
     };
     call.export(Subject::Resource(volume.key())).await?;
+
     let (length, bytes) = match snapshot {
         Some(id) => {
             let (length, bytes) =
@@ -310,6 +330,7 @@ pub(crate) async fn accept_replica(
     let key = call.find_resource(Kind::Volume, &name, query.project.as_deref())?.key();
     // Require a city-wide permission, because only the city's administrators know whether a failed server will return.
     call.may(Action::ResourceManage, Scope::City)?;
+
     let node = crate::routes::node::find(&call, &body.node)?;
     let replica = call.state.storage.volumes.get(&key.id).and_then(|status| status.replicas.get(&node));
     if replica.is_some_and(|replica| replica.defect == Some(Defect::Corrupt)) {
@@ -318,6 +339,7 @@ pub(crate) async fn accept_replica(
         );
         return Err(ClusterError::refused(why).into());
     }
+
     call.commit(Command::AcceptReplica(AcceptReplica { volume: key.id, node })).await?;
     shown_again::<Volume>(&call, key)
 }
@@ -335,10 +357,12 @@ pub(crate) async fn zero_damaged_blocks(
 ) -> Answer {
     let key = call.find_resource(Kind::Volume, &name, query.project.as_deref())?.key();
     call.may(Action::ResourceManage, Scope::City)?;
+
     let status = call.state.storage.volumes.get(&key.id);
     let Some(status) = status.filter(|status| status.with_damaged_blocks().next().is_some()) else {
         return call.ok(&v1::ZeroedBlocks::default());
     };
+
     let closed = || ClusterError::refused(format!("volume {name} is not open; start a VM that has it"));
     let node = status.head.ok_or_else(closed)?.node;
     call.look(Access::ZeroDamagedBlocks, Subject::Resource(key)).await?;
@@ -361,6 +385,7 @@ pub(crate) async fn compare_replicas(
 ) -> Answer {
     let volume = call.find_resource(Kind::Volume, &name, query.project.as_deref())?;
     call.may(Action::ResourceManage, scope(volume.project))?;
+
     // A volume with one replica has nothing to compare. Run the check for a clone anyway, to find out whether
     // its replica's process is too old to verify the base image.
     let is_clone = call.state.base_image_of(volume.id).is_some();
@@ -368,10 +393,12 @@ pub(crate) async fn compare_replicas(
         call.state.storage.volumes.get(&volume.id).filter(|status| is_clone || status.in_sync().count() > 1);
     let node = status.and_then(|status| status.head.map(|head| head.node).or(status.in_sync().next()));
     let Some((status, node)) = status.zip(node) else { return call.ok(&v1::ReplicaDifferences::default()) };
+
     let skipped = v1::ReplicaDifferences { skipped: true, ..Default::default() };
     if call.state.level < Level::FOURTH {
         return call.ok(&skipped);
     }
+
     let request = CompareReplicas { volume: volume.id, revision: status.revision, offset: body.offset };
     let compared = call.cluster().call(node, request, SLOW).await?;
     let Some((offsets, next_offset)) = compared.map_err(ClusterError::refused)? else {

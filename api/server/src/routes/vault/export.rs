@@ -59,6 +59,7 @@ impl Export {
                     let Some(newest) = entries.iter().map(|entry| entry.stored_at).max() else { break };
                     stored_at = stored_at.max(newest);
                 }
+
                 files.extend(
                     entries
                         .iter()

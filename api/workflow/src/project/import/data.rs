@@ -51,10 +51,12 @@ impl Import<'_> {
         if source.visibility == v1::Visibility::Public || !source.shared_with.is_empty() {
             self.note(format!("image {} is private here", source.name));
         }
+
         let image = self.client.get_image(&self.files.provide(Item::Image(source)).await?, None).await?;
         let Progress::Incomplete(made) = self.progress(Some(image), |image| &image.labels) else {
             return Ok(());
         };
+
         let change = v1::ImageChange {
             protected: Some(source.protected),
             deactivated: Some(source.deactivated),
@@ -63,6 +65,7 @@ impl Import<'_> {
             ..Default::default()
         };
         self.client.change_image(&made.id, &change).await?;
+
         let id = &source.id;
         let name = &source.name;
         let labels = &source.labels;
@@ -93,16 +96,19 @@ impl Import<'_> {
             Progress::Incomplete(it) => it,
             Progress::Complete => return Ok(()),
         };
+
         if made.spec.encryption != EncryptionState::Unencrypted {
             let change = v1::VolumeChange { encrypt: true, ..Default::default() };
             made = client.change_resource::<v1::Volume>(&made.id, None, &change).await?;
         }
+
         let copies_data = made.spec.encryption == EncryptionState::Converting || made.spec.flattened;
         if let Some(base) = made.spec.image.as_ref().filter(|image| copies_data && is_temporary(image))
             && let Some(image) = own_image(client, &self.project.id, &base.name).await?
         {
             client.delete_image(&image.id, None).await?;
         }
+
         wait::volume(self.host, client, &made.id).await?;
         self.finish(source.into(), &made.id).await
     }
@@ -119,6 +125,7 @@ impl Import<'_> {
             network: self.network_of(source.spec.share.as_ref().and_then(|share| share.network.as_ref())),
             ..Default::default()
         };
+
         let Some(made) = self.begin(source, &request).await? else { return Ok(()) };
         self.host.say(format!("Importing share {}.", source.name));
         unpack::fill(&made.id, &self.files.provide(Item::Share(source)).await?, self.host).await?;
@@ -132,13 +139,16 @@ impl Import<'_> {
         if !self.host.has_created(&made.id) {
             return Ok(());
         }
+
         if made.protected {
             self.client.set_protection(v1::Volume::PATH, &made.id, false).await?;
         }
+
         // Fall back to an ordinary deletion, because not every user may bypass the trash.
         if self.client.delete_for_good(v1::Volume::PATH, &made.id).await.is_err() {
             self.client.delete_resource::<v1::Volume>(&made.id, None).await?;
         }
+
         Ok(())
     }
 
@@ -160,9 +170,11 @@ impl Import<'_> {
             locale: it.locale.clone(),
             ..Default::default()
         };
+
         self.note_passwords(source);
         let Some(made) = self.begin(source, &request).await? else { return Ok(()) };
         self.host.say(format!("Importing database {name}."));
+
         // On a single server, use one member. Otherwise commits would wait for a replica for ever.
         let is_alone = client.explain_copies::<v1::Database>(&made.id, None).await?.nodes.len() == 1;
         let first = DatabaseChange {
@@ -171,13 +183,16 @@ impl Import<'_> {
             settings: kept_settings(it, &made.spec),
             ..Default::default()
         };
+
         let inner = it.databases.iter().filter(|database| !made.spec.databases.contains(database));
         let inner =
             inner.map(|database| DatabaseChange { database: Some(database.clone()), ..Default::default() });
+
         let extensions = it
             .extensions
             .iter()
             .map(|extension| DatabaseChange { extension: Some(extension.clone()), ..Default::default() });
+
         let users =
             it.users.iter().filter(|user| !made.spec.users.contains(user)).map(|name| DatabaseChange {
                 user: Some(DatabaseUser { name: name.clone(), password: new_password() }),
@@ -186,6 +201,7 @@ impl Import<'_> {
         for change in [first].into_iter().chain(inner).chain(extensions).chain(users).collect::<Vec<_>>() {
             client.change_resource::<v1::Database>(&made.id, None, &change).await?;
         }
+
         let made = wait::database(self.host, client, &made.id).await?;
         for schema in &it.databases {
             let item = Item::Dump(source, schema);
@@ -195,6 +211,7 @@ impl Import<'_> {
                 self.warn(format!("database {name}: {schema} lacks the setting {setting}"));
             }
         }
+
         self.finish(source.into(), &made.id).await
     }
 

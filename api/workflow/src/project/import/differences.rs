@@ -46,6 +46,7 @@ impl Import<'_> {
     pub(super) async fn differences(&self) -> Result<()> {
         self.compare_data().await?;
         self.compare_addresses().await?;
+
         for now in description::list_vms(self.client, &self.project.id).await? {
             let Some(before) = self.source.vms.iter().find(|vm| vm.name == now.name) else { continue };
             let size = |vm: &v1::Vm| (vm.resources.vcpus, vm.resources.memory_mib);
@@ -53,6 +54,7 @@ impl Import<'_> {
                 self.note(format!("vm {}: it has the flavor {}, of another size", now.name, now.flavor));
             }
         }
+
         Ok(())
     }
 
@@ -60,6 +62,7 @@ impl Import<'_> {
         fn of<T>(all: &[Resource<T>]) -> impl Iterator<Item = (&String, &Option<v1::Annotations>)> {
             all.iter().map(|resource| (&resource.name, &resource.annotations))
         }
+
         let it = self.source;
         let networks = of(&it.networks).chain(of(&it.subnets)).chain(of(&it.routers)).chain(of(&it.ports));
         let others = of(&it.security_groups).chain(of(&it.floating_ips)).chain(of(&it.server_groups));
@@ -67,6 +70,7 @@ impl Import<'_> {
         let all = (networks.chain(others).chain(services))
             .chain(it.vms.iter().map(|vm| (&vm.name, &vm.annotations)))
             .chain(it.images.iter().map(|image| (&image.name, &image.annotations)));
+
         let has_names = |annotations: &v1::Annotations| {
             annotations.display_name.is_some() || !annotations.tags.is_empty()
         };
@@ -88,6 +92,7 @@ impl Import<'_> {
             } else {
                 None
             };
+
             let limit = |volume: &v1::Volume| volume.iops_limit.or(volume.mib_per_s_limit);
             let address = |volume: &v1::Volume| {
                 volume.share.as_ref().and_then(|share| share.address.clone()).unwrap_or_default()
@@ -102,8 +107,10 @@ impl Import<'_> {
                 changed("its address", address(&before.spec), address(&now.spec)),
             ]
         };
+
         self.compare("volume", &self.source.volumes, volume).await?;
         self.compare("share", &self.source.shares, volume).await?;
+
         let database = |before: &Resource<v1::Database>, now: &Resource<v1::Database>| {
             let before = &before.spec;
             let now = &now.spec;
@@ -125,6 +132,7 @@ impl Import<'_> {
             vec![external.map(|it| format!("its external network {it} belongs to the other city"))]
         };
         self.compare("router", &source.routers, router).await?;
+
         let floating = |before: &Resource<v1::FloatingIp>, now: &Resource<v1::FloatingIp>| {
             let is_lost = |forward: &&v1::PortForward| {
                 !now.spec.forwards.iter().any(|there| there.port == forward.port)
@@ -134,6 +142,7 @@ impl Import<'_> {
             lost.chain([changed("its address", &before.spec.address, &now.spec.address)]).collect()
         };
         self.compare("floating IP", &source.floating_ips, floating).await?;
+
         let application = |before: &Resource<v1::App>, now: &Resource<v1::App>| {
             let before = &before.spec;
             let now = &now.spec;
@@ -145,6 +154,7 @@ impl Import<'_> {
             [routes(own, &now.routes, &now.router_addresses), vec![catalog, owners]].concat()
         };
         self.compare("app", &source.apps, application).await?;
+
         let balancer = |before: &Resource<v1::LoadBalancer>, now: &Resource<v1::LoadBalancer>| {
             let before = &before.spec;
             let now = &now.spec;

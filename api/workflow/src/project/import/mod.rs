@@ -127,6 +127,7 @@ impl ProjectImport {
             };
             needed.extend(is_needed.then_some(item));
         }
+
         Ok(needed)
     }
 }
@@ -210,18 +211,23 @@ impl<'a> Import<'a> {
             self.host.publish().await?;
         }
         self.networks().await?;
+
         for share in &source.shares {
             self.share(share).await.map_err(within("share", &share.name))?;
         }
+
         for database in &source.databases {
             self.database(database).await.map_err(within("database", &database.name))?;
         }
+
         for group in &source.security_groups {
             self.rules(group).await.map_err(within("security group", &group.name))?;
         }
+
         for image in &source.images {
             self.image(image).await.map_err(within("image", &image.name))?;
         }
+
         for volume in &source.volumes {
             self.volume(volume).await.map_err(within("volume", &volume.name))?;
         }
@@ -229,6 +235,7 @@ impl<'a> Import<'a> {
         self.note_openstack_names();
         self.differences().await?;
         self.host.publish().await?;
+
         let mut outcome = self.roles().await;
         for app in &source.apps {
             outcome = outcome.and(self.roll_out(app).await.map_err(within("app", &app.name)));
@@ -260,6 +267,7 @@ impl<'a> Import<'a> {
             if present.get(user) >= Some(role) {
                 continue;
             }
+
             let word = format!("{role:?}").to_lowercase();
             if self.request.grant_roles {
                 let granted = self.client.set_grant(user, &self.project.id, *role).await;
@@ -270,6 +278,7 @@ impl<'a> Import<'a> {
                 ));
             }
         }
+
         Ok(())
     }
 
@@ -352,6 +361,7 @@ impl<'a> Import<'a> {
         request["name"] = json!(source.name);
         request["project"] = json!(self.project.id);
         request["labels"] = json!(self.incomplete_label());
+
         let create = |id: String| {
             let mut request = request.clone();
             request["id"] = json!(id);
@@ -392,6 +402,7 @@ impl<'a> Import<'a> {
             let what = format!("the data class of {kind} {}", source.name);
             self.attempt(&what, client.set_data_class(&self.project.id, &set).await)?;
         }
+
         if let Some(annotations) = source
             .annotations
             .filter(|annotations| annotations.description.is_some() || !annotations.metadata.is_empty())
@@ -401,9 +412,11 @@ impl<'a> Import<'a> {
             let change = v1::AnnotationsChange { description: annotations.description.clone(), metadata };
             client.annotate(&kind, id, None, &change).await?;
         }
+
         if source.is_protected {
             client.set_protection(source.collection, id, true).await?;
         }
+
         let mut labels: v1::LabelsSet =
             source.labels.iter().map(|(key, value)| (key.clone(), Some(value.clone()))).collect();
         labels.insert(LABEL.into(), Some(self.mark.into()));

@@ -14,6 +14,7 @@ impl Import<'_> {
     pub(super) async fn networks(&self) -> Result<()> {
         let source = self.source;
         self.host.say("Importing networks and security groups.".into());
+
         for network in &source.networks {
             if network.spec.external_network.is_some() {
                 self.note(format!(
@@ -22,12 +23,14 @@ impl Import<'_> {
                 ));
                 continue;
             }
+
             self.ensure(
                 network,
                 &v1::NetworkCreate { settings: network.spec.settings.clone(), ..Default::default() },
             )
             .await?;
         }
+
         for subnet in source
             .subnets
             .iter()
@@ -43,11 +46,13 @@ impl Import<'_> {
             };
             self.ensure(subnet, &request).await?;
         }
+
         for group in &source.security_groups {
             let request =
                 v1::SecurityGroupCreate { admits_members: group.spec.admits_members, ..Default::default() };
             self.begin(group, &request).await.map_err(within("security group", &group.name))?;
         }
+
         for port in
             source.ports.iter().filter(|port| source.has_network(&port.spec.network)).collect::<Vec<_>>()
         {
@@ -61,9 +66,11 @@ impl Import<'_> {
             };
             self.ensure(port, &request).await?;
         }
+
         for router in &source.routers {
             self.router(router).await.map_err(within("router", &router.name))?;
         }
+
         Ok(())
     }
 
@@ -77,9 +84,11 @@ impl Import<'_> {
             remove_rules: present.iter().filter(|rule| !wanted.contains(rule)).cloned().collect(),
             ..Default::default()
         };
+
         if change != v1::SecurityGroupChange::default() {
             self.client.change_resource::<v1::SecurityGroup>(&made.id, None, &change).await?;
         }
+
         self.finish(source.into(), &made.id).await
     }
 
@@ -96,9 +105,11 @@ impl Import<'_> {
                     .filter(|subnet| subnet.spec.network.id == network.id)
                     .all(|subnet| is_connected(&subnet))
         };
+
         let networks = router.networks.iter().filter(is_whole).map(|network| network.name.clone()).collect();
         let request = v1::RouterCreate { networks, no_way_out: !router.way_out, ..Default::default() };
         let Some(made) = self.begin(source, &request).await? else { return Ok(()) };
+
         let subnets =
             all.subnets.iter().filter(is_connected).filter(|subnet| all.has_network(&subnet.spec.network));
         let missing =
@@ -110,6 +121,7 @@ impl Import<'_> {
             settings: v1::RouterSettings { external_network: None, ..router.settings.clone() },
             ..Default::default()
         };
+
         self.client.change_resource::<v1::Router>(&made.id, None, &change).await?;
         self.finish(source.into(), &made.id).await
     }

@@ -23,6 +23,7 @@ impl Import<'_> {
         for keypair in &source.keypairs {
             self.keypair(keypair).await.map_err(within("keypair", &keypair.name))?;
         }
+
         for group in &source.server_groups {
             let request = v1::ServerGroupCreate {
                 id: None,
@@ -32,18 +33,23 @@ impl Import<'_> {
             };
             self.ensure(group, &request).await?;
         }
+
         for vm in &source.vms {
             self.vm(vm).await.map_err(within("vm", &vm.name))?;
         }
+
         for app in &source.apps {
             self.application(app).await.map_err(within("app", &app.name))?;
         }
+
         for floating_ip in &source.floating_ips {
             self.attempt(&format!("floating IP {}", floating_ip.name), self.floating_ip(floating_ip).await)?;
         }
+
         for balancer in &source.load_balancers {
             self.load_balancer(balancer).await.map_err(within("lb", &balancer.name))?;
         }
+
         Ok(())
     }
 
@@ -65,6 +71,7 @@ impl Import<'_> {
             Progress::Incomplete(it) => it,
             Progress::Complete => return Ok(()),
         };
+
         let id = &source.id;
         let name = &source.name;
         let labels = &source.labels;
@@ -90,6 +97,7 @@ impl Import<'_> {
             return Ok(());
         };
         self.note_vm(source, disks.len());
+
         let there = found(self.client.get_vm(name, Some(&self.project.id)).await)?;
         let made = match self.progress(there, |there| &there.labels) {
             Progress::Missing => {
@@ -104,6 +112,7 @@ impl Import<'_> {
             Progress::Incomplete(it) => it,
             Progress::Complete => return Ok(()),
         };
+
         let id = &source.id;
         let labels = &source.labels;
         let annotations = source.annotations.as_ref();
@@ -127,6 +136,7 @@ impl Import<'_> {
             ),
             (self.keypairs_of(source).count() < source.ssh_keys.len(), "an SSH key is only on its disk"),
         ];
+
         for (_, difference) in differences.into_iter().filter(|it| it.0) {
             self.note(format!("vm {}: {difference}", source.name));
         }
@@ -157,14 +167,17 @@ impl Import<'_> {
             cdrom: cd.map(|image| image.name.clone()),
             boot: Some(it.boot),
         };
+
         let flavor = match found(self.client.get_flavor(&source.flavor).await)? {
             Some(same) if size(&same.resources) == size(&source.resources) => same.id,
             Some(_) | None => fitting_flavor(source.resources, "ask", self.host).await?,
         };
+
         let mut volumes = disks.iter().map(|disk| v1::VmVolume {
             volume: disk.name.clone(),
             delete_with_vm: disk.spec.boots && !source.has_boot_volume,
         });
+
         let ports = self.source.ports_of(source).into_iter();
         Ok(v1::VmCreate {
             name: source.name.clone(),
@@ -202,6 +215,7 @@ impl Import<'_> {
             self.note(format!("app {name} is not imported: one of its databases or shares is missing"));
             return Ok(());
         }
+
         let made = match self.progress_of(source).await? {
             Progress::Missing => {
                 self.host.say(format!("Creating app {name}."));
@@ -216,11 +230,13 @@ impl Import<'_> {
             Progress::Incomplete(made) => made,
             Progress::Complete => return Ok(()),
         };
+
         for route in if it.default_route { own_routes(&it.routes) } else { &it.routes } {
             let change = v1::AppChange { add_routes: vec![route.clone()], ..Default::default() };
             let added = client.change_resource::<v1::App>(&made.id, None, &change).await;
             self.attempt(&format!("the route {route}"), added)?;
         }
+
         Ok(())
     }
 
@@ -239,15 +255,18 @@ impl Import<'_> {
         let it = &source.spec;
         let item = if it.program.needs_build { Item::Built(source) } else { Item::Package(source) };
         let package = self.files.provide(item).await?;
+
         let owner = Owner::new(&source.name, None, self.project_id(), &it.program);
         let mut binds = Vec::new();
         for bound in &it.databases {
             let database =
                 client.get_resource::<v1::Database>(&bound.database.name, Some(&self.project.id)).await?;
+
             // Keep the user's name, on which its grants depend. A user of several applications can have only one password.
             let bindings = self.source.apps.iter().flat_map(|app| &app.spec.databases);
             let uses =
                 bindings.filter(|other| other.database.id == bound.database.id && other.user == bound.user);
+
             let wanted = WantedDatabase {
                 user: (uses.count() == 1).then(|| bound.user.clone()),
                 schema: Some(bound.schema.clone()),
@@ -258,11 +277,13 @@ impl Import<'_> {
                 scheme: bound.scheme.clone(),
                 ..Default::default()
             };
+
             let Binding { change, bind, .. } = owner.binding(&wanted, &database);
             client.change_resource::<v1::Database>(&database.id, None, &change.unwrap_or_default()).await?;
             wait::database(self.host, client, &database.id).await?;
             binds.push(bind);
         }
+
         let variables = self.request.app_variables.get(&source.name).into_iter().flatten();
         let is_stopped =
             self.request.stopped || matches!(it.phase, v1::AppPhase::Stopped | v1::AppPhase::Stopping);
@@ -309,12 +330,14 @@ impl Import<'_> {
         let client = self.client;
         let external =
             found(client.get_resource::<v1::ExternalNetwork>(&it.external_network.name, None).await)?;
+
         let port = it.port.as_ref().map(|port| port.name.clone());
         let request = v1::FloatingIpCreate {
             external_network: external.map(|network| network.id),
             port,
             ..Default::default()
         };
+
         let Some(made) = self.begin(source, &request).await? else { return Ok(()) };
         for forward in it
             .forwards
@@ -328,6 +351,7 @@ impl Import<'_> {
             let changed = client.change_resource::<v1::FloatingIp>(&made.id, None, &change).await;
             self.attempt(&format!("port {} of floating IP {}", forward.port, source.name), changed)?;
         }
+
         self.finish(source.into(), &made.id).await
     }
 
@@ -338,6 +362,7 @@ impl Import<'_> {
                 |vm: &v1::Vm| it.selector.iter().all(|(key, value)| vm.labels.get(key) == Some(value));
             !it.selector.is_empty() && self.source.vms.iter().any(|vm| vm.id == member.id && has_labels(vm))
         };
+
         let members = it.members.iter().filter(|member| self.has_vm(member) && !is_selected(member));
         let everybody = || vec![scp_model::network::IpRange::ALL_IPV4.to_string()];
         let settings = v1::LoadBalancerChange {
@@ -353,11 +378,13 @@ impl Import<'_> {
             monitor: it.monitor.clone(),
             ..Default::default()
         };
+
         let network = self.network_of(it.network.as_ref());
         if network.is_none() && it.network.is_some() {
             self.note(format!("lb {} is not imported: its network is missing", source.name));
             return Ok(());
         }
+
         // A load balancer without a private network listens on the city's shared routers. Keep its exported port only if it is in
         // the range that tenants may choose; other ports need an operator. The port may still be taken in this city.
         let port = it.port.filter(|port| network.is_some() || BALANCER_PORTS.contains(port));
@@ -369,16 +396,19 @@ impl Import<'_> {
             settings,
             ..Default::default()
         };
+
         let mut made = self.begin(source, &request).await;
         if made.is_err() && request.network.is_none() && request.port.take().is_some() {
             made = self.begin(source, &request).await;
         }
+
         let Some(made) = made? else { return Ok(()) };
         for route in own_routes(&it.routes) {
             let change = v1::LoadBalancerChange { add_routes: vec![route.clone()], ..Default::default() };
             let added = self.client.change_resource::<v1::LoadBalancer>(&made.id, None, &change).await;
             self.attempt(&format!("the route {route}"), added)?;
         }
+
         self.finish(source.into(), &made.id).await
     }
 }

@@ -79,9 +79,11 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         description.project.name, said.city.name, said.country, said.exported_by, said.answered_at
     ));
     said.controller.iter().for_each(|controller| app.out.talk(format!("Controller: {controller}")));
+
     if authority.is_none() {
         app.out.talk("warning: its origin is not verified. For that, get that city's CA certificate, and add --ca FILE");
     }
+
     let name = args.new_name.as_ref().map_or_else(|| description.project.name.clone(), ToString::to_string);
     let left_out =
         args.without.iter().map(|omitted| format!("{}: left out with --without", omitted.replace('/', " ")));
@@ -90,6 +92,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         not_exported: description.not_exported.clone(),
         differences: left_out.collect(),
     };
+
     if !args.dry_run {
         let import = Import::prepare(args, &export, &mut report, app).await?;
         if let Err(mut error) = import.all(&mut report.differences).await {
@@ -101,6 +104,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         let differences = count(report.differences.len(), "difference");
         app.out.talk(format!("The project {} is imported, with {differences}.", report.project));
     }
+
     app.out.data(&report, |report| {
         let lacking = report.not_exported.iter().map(|missing| format!("not exported: {}\n", clean(missing)));
         lacking
@@ -129,6 +133,7 @@ impl Import<'_> {
                 share_tar::share_size_mib(self.export.size_bytes(Item::Share(volume)), volume.spec.size_mib),
             )
         };
+
         ProjectImport {
             project: self.project.id.clone(),
             description: self.source.clone(),
@@ -147,6 +152,7 @@ impl Import<'_> {
         self.join_running().await?;
         let request = self.request();
         let imported = if self.args.direct { None } else { self.on_servers(&request).await? };
+
         // If the servers truncated their list of differences, repeat the import's steps locally to get the
         // full list. After a complete import, the steps only recompute the differences.
         let runs_here = imported.as_ref().is_none_or(|report| report.is_truncated);
@@ -156,6 +162,7 @@ impl Import<'_> {
             further.retain(|difference| !differences.contains(difference));
             differences.extend(further);
         }
+
         if self.app.global.wait {
             for vm in description::list_vms(self.client, &self.project.id).await? {
                 if vm.power == v1::Power::Running && self.is_marked(&vm.labels) {
@@ -163,6 +170,7 @@ impl Import<'_> {
                 }
             }
         }
+
         Ok(())
     }
 

@@ -26,11 +26,13 @@ async fn create(args: &Args, export: &Verified, name: &str, app: &App) -> Result
     let source = &export.description;
     let client = app.client().await?;
     let quota = &source.project.quota;
+
     let department = match &args.department {
         Some(given) => Some(given.clone()),
         None => found(client.get_department(&source.project.department.name).await)?
             .map(|department| department.id),
     };
+
     let quota = v1::QuotaSet {
         vms: Some(quota.vms),
         vcpus: Some(quota.vcpus),
@@ -41,6 +43,7 @@ async fn create(args: &Args, export: &Verified, name: &str, app: &App) -> Result
         images: Some(quota.images.max((source.images.len() + source.volumes.len()) as u64)),
         keypairs: Some(quota.keypairs),
     };
+
     let request = v1::ProjectCreate { id: None, name: name.into(), department, quota: Some(quota) };
     let project = client.create_project(&request).await.map_err(|error| match CliError::from(error) {
         error if error.exit == Exit::Denied => error.remedy(format!(
@@ -49,25 +52,30 @@ async fn create(args: &Args, export: &Verified, name: &str, app: &App) -> Result
         error => error,
     })?;
     app.out.talk(format!("Created the project {name}, with the quota and the policy of the export."));
+
     if client.get_data_rules(&project.id).await?.rules != source.data_rules {
         client.set_data_rules(&project.id, &rules_request(&source.data_rules)).await?;
     }
+
     for quota in &source.project.resources {
         if project.resources.iter().any(|own| own.kind == quota.kind && own.limit != quota.limit) {
             client.set_resource_quota(&project.id, &quota.kind, quota.limit).await?;
         }
     }
+
     let labels: v1::LabelsSet =
         source.project.labels.iter().map(|(key, value)| (key.clone(), Some(value.clone()))).collect();
     if !labels.is_empty() {
         client.label::<v1::Project>("projects", &project.id, None, &labels).await?;
     }
+
     if let Some(annotations) = &source.project.annotations {
         let metadata =
             annotations.metadata.iter().map(|(key, value)| (key.clone(), Some(value.clone()))).collect();
         let change = v1::AnnotationsChange { description: annotations.description.clone(), metadata };
         client.annotate("project", &project.id, None, &change).await?;
     }
+
     Ok(project)
 }
 
@@ -81,16 +89,19 @@ impl<'a> Import<'a> {
         let client = app.client().await?;
         let source = &export.description;
         let name = report.project.as_str();
+
         for application in source.apps.iter().filter(|app| app.spec.program.root.is_some()) {
             let checked = check_runtime(&application.spec.program, &client.app_settings().await?);
             checked.map_err(|error| CliError::not_found(error.what).remedy(error.remedy))?;
         }
+
         let qualified =
             args.department.as_ref().map_or_else(|| name.into(), |department| format!("{department}/{name}"));
         let project = match found(client.get_project(&qualified).await)? {
             Some(project) => project,
             None => create(args, export, name, app).await?,
         };
+
         if project.id == source.project.id {
             return Err(CliError::new(
                 Exit::Refused,
@@ -99,9 +110,11 @@ impl<'a> Import<'a> {
             )
             .remedy("import it in another city, or as a copy: add --as PROJECT"));
         }
+
         let here = client
             .get_where(&v1::WhereQuery { project: Some(project.id.clone()), ..Default::default() })
             .await?;
+
         let import = Self {
             args,
             app,
@@ -112,6 +125,7 @@ impl<'a> Import<'a> {
             mark: &export.statement.checksums[..MARK_CHARACTERS],
             is_other_city: here.city.id != export.statement.city.id,
         };
+
         import.check_policy(&here.country, &mut report.differences).await?;
         import.check_names().await?;
         Ok(import)
@@ -125,11 +139,13 @@ impl<'a> Import<'a> {
         let classes = there.classes.iter().filter(|class| !here.classes.contains(class));
         let lacking = classes.chain(there.policy.iter().filter(|clause| !here.policy.contains(clause)));
         let lacking = lacking.map(String::as_str).collect::<Vec<_>>().join(" and ");
+
         let former = &self.export.statement.country;
         let names_home = |clause: &String| clause.contains("home") && here.policy.contains(clause);
         if country != former && there.policy.iter().any(names_home) {
             differences.push(format!("home in the policy meant {former}, and means {country} here"));
         }
+
         if lacking.is_empty() {
             return Ok(());
         }
@@ -137,6 +153,7 @@ impl<'a> Import<'a> {
             differences.push(format!("the policy of {name} lacks {lacking}"));
             return Ok(());
         }
+
         let clauses: String =
             there.policy.iter().map(|clause| format!(" --clause {}", quoted(clause))).collect();
         let classes = quoted(&there.classes.join(","));
@@ -173,6 +190,7 @@ impl<'a> Import<'a> {
             self.taken(&source.load_balancers).await?,
         ]
         .concat();
+
         for it in description::list_vms(client, project).await? {
             if !self.is_marked(&it.labels)
                 && source.vms.iter().any(|vm| vm.name.eq_ignore_ascii_case(&it.name))
@@ -180,6 +198,7 @@ impl<'a> Import<'a> {
                 taken.push(format!("vm {}", it.name));
             }
         }
+
         // Recognise images and keypairs of an earlier import by their contents, because they get the import's
         // label only after their creation.
         for it in description::list_images(client, project).await? {
@@ -188,15 +207,18 @@ impl<'a> Import<'a> {
                 taken.push(format!("image {}", it.name));
             }
         }
+
         for keypair in description::list_keypairs(client, project).await? {
             let same = source.keypairs.iter().find(|key| key.name.eq_ignore_ascii_case(&keypair.name));
             if same.is_some_and(|key| key.fingerprint != keypair.fingerprint) {
                 taken.push(format!("keypair {}", keypair.name));
             }
         }
+
         if taken.is_empty() {
             return Ok(());
         }
+
         let what = format!("the project {} has objects that are not from this export", self.project.name);
         Err(CliError::new(Exit::Refused, "name_taken", what)
             .because(taken.join(", "))

@@ -63,6 +63,7 @@ impl Import<'_> {
         if let Some(earlier) = own_image(self.client, &self.project.id, &name).await? {
             return Ok(earlier.id);
         }
+
         let about =
             v1::ImageUpload { name, project: Some(self.project.id.clone()), firmware, ..Default::default() };
         Ok(image::send(self.app, &[FilePart::whole(&self.export.file(item)?)], &item.path(), &about)
@@ -92,6 +93,7 @@ impl Import<'_> {
             self.app.out.talk("Waiting for the import that is running already.");
             self.wait_for(earlier).await?;
         }
+
         Ok(())
     }
 
@@ -101,6 +103,7 @@ impl Import<'_> {
             self.app.out.talk(format!("This runs on this machine, and ends with scpctl: {why}."));
             Ok(None)
         };
+
         let mut request = plan.clone();
         let items = plan.needed_items(self.app).await?;
         let (disks, mut others): (Vec<_>, Vec<_>) =
@@ -108,18 +111,23 @@ impl Import<'_> {
         if others.len() > FILES_MAX || json!(plan).to_string().len() > REQUEST_BYTES_MAX {
             return decline("the project has too many objects for one operation");
         }
+
         for item in &others {
             request.files.insert(item.path(), files::reference(&self.export.file(*item)?));
         }
+
         if !workflow::runs_on_servers(&mut Request::ProjectImport(request.clone()), self.app).await? {
             return Ok(None);
         }
+
         for item in disks {
             request.disks.insert(item.path(), self.provide(item).await?);
         }
+
         // Upload the largest file first. An unused file expires an hour after its upload ends, so all uploads
         // except the first must fit into that hour.
         others.sort_by_key(|item| Reverse(self.export.size_bytes(*item)));
+
         let mut first_stored_at: Option<Instant> = None;
         for item in others {
             match self.store(item).await {
@@ -130,11 +138,13 @@ impl Import<'_> {
                 return decline(TOO_SLOW);
             }
         }
+
         for id in request.disks.values() {
             if found(self.client.get_image(id, None).await)?.is_none() {
                 return decline(TOO_SLOW);
             }
         }
+
         let started =
             self.client.start_operation(&Request::ProjectImport(request), self.app.global.timeout).await?;
         workflow::result(self.wait_for(started).await?.report.result).map(Some)

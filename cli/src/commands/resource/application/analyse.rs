@@ -53,6 +53,7 @@ pub fn run(args: &Args, app: &App) -> Result<()> {
         ))
         .remedy("name a new directory after --write"));
     }
+
     let may_be_folder = args.folder.unwrap_or(args.package.is_dir() && args.dump.is_none());
     let folder = may_be_folder.then(|| advisor::list_folder(&args.package)).transpose()?;
     let survey = match folder.filter(|folder| folder.is_collection || args.folder.is_some()) {
@@ -71,10 +72,12 @@ pub fn run(args: &Args, app: &App) -> Result<()> {
             Survey::new(vec![analysis], Vec::new())
         }
     };
+
     if let Some(file) = &args.html {
         fs::write(file, advisor::page(&survey)).map_err(|error| CliError::file(file, &error))?;
         app.out.talk(format!("Wrote {}.", file.display()));
     }
+
     Ok(())
 }
 
@@ -84,6 +87,7 @@ fn survey(args: &Args, members: &[Member], app: &App) -> Result<Survey> {
         return Err(CliError::usage("a folder of packages takes no dump")
             .remedy("put each dump beside its package, as NAME.sql or NAME.sql.gz"));
     }
+
     let mut applications = Vec::<Analysis>::new();
     let mut skipped = Vec::new();
     for member in members.iter().filter(|member| Some(&member.package) != args.write.as_ref()) {
@@ -106,6 +110,7 @@ fn survey(args: &Args, members: &[Member], app: &App) -> Result<Survey> {
             }
         }
     }
+
     if applications.is_empty() {
         let error =
             CliError::usage(format!("{} holds no package that can be analysed", args.package.display()));
@@ -114,6 +119,7 @@ fn survey(args: &Args, members: &[Member], app: &App) -> Result<Survey> {
             .fold(error, |error, skipped| error.because(format!("{}: {}", skipped.package, skipped.error)));
         return Err(error.remedy("if the directory is one application, add --folder=false"));
     }
+
     Ok(Survey::new(applications, skipped))
 }
 
@@ -125,9 +131,11 @@ fn analyse(args: &Args, member: &Member, app: &App) -> Result<(Prepared, Analysi
         flags: Settings { compose: args.compose.stated(), ..Settings::default() },
         ..Request::default()
     };
+
     let mut prepared = scp_package::prepare(&request)?.with_compose(None)?;
     prepared.default_name = prepared.default_name.take().or_else(|| member.latin_name());
     prepared.warnings.iter().for_each(|warning| app.out.talk(format!("warning: {warning}")));
+
     let dump = member.dump.as_deref().map(scan).transpose()?;
     let analysis = prepared.analyse(dump.as_ref()).map_err(|error| match error.kind {
         // Remove the advice from a runtime detection error, because it names flags of `app push`, not of this command.
@@ -145,6 +153,7 @@ fn analyse(args: &Args, member: &Member, app: &App) -> Result<(Prepared, Analysi
 fn scan(path: &Path) -> Result<Dump> {
     let (file, _temporary) = files::whole(path)?;
     let name = files::shown(path);
+
     // Passing PostgreSQL works for any dump, because the engine matters only for unpacking `pg_dump` archives.
     let (scanned, killed) = with_limit(Limit::PROGRESS, || {
         dump::unpack(&file, dump::Engine::Postgres, &mut |sql| {
@@ -154,6 +163,7 @@ fn scan(path: &Path) -> Result<Dump> {
     if let Some(error) = killed {
         return Err(CliError::file(path, &error).remedy("check the disk that holds the dump"));
     }
+
     scanned.map_err(|error| match error {
         DumpError::Read(error) if error.raw_os_error().is_some() => CliError::file(path, &error),
         DumpError::Read(error) => CliError::failed(format!("{name} is truncated or damaged: {error}"))
@@ -185,8 +195,10 @@ fn write_plan(
     if dump.is_none() && member.dump.is_some() {
         app.out.talk("warning: deploy.sh imports no dump, because it came from standard input");
     }
+
     let plan = Plan::new(analysis, &absolute(&member.package)?, dump.map(absolute).transpose()?.as_deref());
     fs::create_dir_all(directory).map_err(|error| CliError::file(directory, &error))?;
+
     // Create the files as private, because they may hold the package's secrets.
     let create = |name: &str, fill: &mut dyn FnMut(&mut File) -> io::Result<()>| {
         let path = directory.join(name);
@@ -194,21 +206,26 @@ fn write_plan(
         let file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&path);
         file.and_then(|mut file| fill(&mut file)).map_err(|error| CliError::file(&path, &error))
     };
+
     for planned in &plan.files {
         create(planned.name, &mut |file| file.write_all(planned.text.as_bytes()))?;
     }
+
     for (name, source) in &plan.copies {
         create(name, &mut |file| io::copy(&mut File::open(source)?, file).map(drop))?;
     }
+
     if let Some(name) = plan.package {
         create(name, &mut |file| prepared.write(file).map_err(io::Error::other))?;
     }
+
     if absolute(directory)?.starts_with(absolute(&member.package)?) {
         app.out.talk(format!(
             "warning: {} is inside the package, so a push would deploy it. Move it",
             directory.display()
         ));
     }
+
     let names: Vec<&str> = plan.files.iter().map(|file| file.name).chain(plan.package).collect();
     let script = directory.join("deploy.sh");
     app.out.talk(format!(
@@ -216,5 +233,6 @@ fn write_plan(
         names.join(", "),
         quoted(&script.to_string_lossy())
     ));
+
     Ok(())
 }

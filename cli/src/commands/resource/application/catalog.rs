@@ -118,6 +118,7 @@ fn check_commands(source: &Application, commands: &[&String]) -> Result<()> {
     if !texts.any(|text| has_password(&text)) {
         return Ok(());
     }
+
     let name = &source.name;
     Err(CliError::usage(format!("a command, cron job or PHP setting of {name} seems to hold a password"))
         .because("the catalog shows these, but not the values of variables")
@@ -129,6 +130,7 @@ async fn written_paths(source: &Application, app: &App) -> Result<Vec<String>> {
     if source.spec.persistent_share.is_none() {
         return Ok(Vec::new());
     }
+
     let changes = persistent::changes(source, app).await?;
     Ok(changes
         .into_iter()
@@ -140,6 +142,7 @@ async fn written_paths(source: &Application, app: &App) -> Result<Vec<String>> {
 fn summary(omitted: &[Omitted]) -> Vec<String> {
     let mut by_reason: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     omitted.iter().for_each(|omitted| by_reason.entry(omitted.reason).or_default().push(&omitted.path));
+
     let mut lines = Vec::new();
     for (reason, paths) in by_reason {
         let (named, others) = paths.split_at(paths.len().min(NAMED_MAX));
@@ -169,6 +172,7 @@ fn rows(entries: &[v1::CatalogEntry]) -> String {
             entry.description.clone(),
         ]
     };
+
     table(
         ["NAME", "RELEASE", "RUNTIME", "DATABASE", "SIZE", "PUBLISHED", "DESCRIPTION"],
         entries.iter().map(row),
@@ -179,6 +183,7 @@ fn rows(entries: &[v1::CatalogEntry]) -> String {
 pub async fn list(app: &App) -> Result<()> {
     let client = app.client().await?;
     let mut entries = client.catalog().await?.entries;
+
     let mut treaties = match client.is_for_another_city() {
         true => Vec::new(),
         false => {
@@ -188,6 +193,7 @@ pub async fn list(app: &App) -> Result<()> {
     treaties.retain(|treaty| {
         treaty.spec.phase == v1::TreatyPhase::InForce && treaty.spec.questions.contains(&v1::Question::Apps)
     });
+
     let ask = async |city: &str| client.clone().with_city(city).catalog().await;
     let answers = join_all(treaties.iter().map(|treaty| ask(&treaty.name))).await;
     let mut silent = None;
@@ -211,6 +217,7 @@ pub async fn list(app: &App) -> Result<()> {
             }
         }
     }
+
     app.out.data(&entries, |entries| rows(entries))?;
     silent.map_or(Ok(()), Err)
 }
@@ -226,9 +233,11 @@ fn check_digest(package: &Path, digest: &str) -> Result<()> {
         hash.update(block);
         file.consume(length);
     }
+
     if digest == HEXLOWER.encode(&hash.finalize()) {
         return Ok(());
     }
+
     Err(CliError::failed("the package does not match its entry in the catalog, and nothing was installed")
         .because("it was published again during the download, or it is damaged")
         .remedy("repeat the command; if it fails again, ask the publisher to publish it again"))
@@ -240,24 +249,29 @@ pub async fn install(args: &Install, app: &App) -> Result<()> {
     let (city, name) = args.entry.split_once(':').unwrap_or((&own, &args.entry));
     let source: Client = client.clone().with_city(city);
     let document = source.signed_catalog_entry(name).await?;
+
     // Reading the entry unverified is safe: before anything runs, the server checks its signature against the
     // treaty, and its digest against the package.
     let Some(Said::Origin(entry)) = signed::unverified(&document) else {
         return Err(CliError::failed(format!("{city} sent an entry that this release cannot read"))
             .remedy("compare the versions of both cities: scpctl --all-cities node list"));
     };
+
     app.out.talk(format!(
         "Installing release {} of {city}:{name} ({}).",
         entry.release,
         bytes(entry.size_bytes)
     ));
+
     for path in &entry.program.overlays {
         app.out.talk(format!(
             "warning: its publisher has a local version of {path}, which may not be in the package"
         ));
     }
+
     let package = save(source.catalog_package(name), push::temporary_file()?).await?;
     check_digest(package.path(), &entry.digest)?;
+
     let blueprint = Blueprint {
         staff_only: None,
         name: args.target.new_name.as_ref().map_or_else(|| name.to_owned(), ToString::to_string),
@@ -276,6 +290,7 @@ pub async fn install(args: &Install, app: &App) -> Result<()> {
         vcpus: entry.vcpus,
         origin: (city != own).then(|| v1::AppOriginSet { city: city.to_owned(), document }),
     };
+
     args.target.deploy(blueprint, app.project(), app).await
 }
 

@@ -204,6 +204,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             (name, AppChange { allow_http, default_route, security_groups, staff_only, ..none })
         }
     };
+
     app.out.data(&apply(name, &change, app.global.wait, app).await?, show)
 }
 
@@ -244,6 +245,7 @@ async fn mounted(args: &Mount, app: &App) -> Result<Vec<AppMount>> {
     let path = directory(&args.path).to_owned();
     let mut mounts = found.spec.mounts.clone();
     mounts.retain(|mount| mount.path != path);
+
     match args.share.clone() {
         Some(share) => {
             persistent::check_nothing_is_hidden(&found, &path, app).await?;

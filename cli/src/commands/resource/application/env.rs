@@ -38,12 +38,14 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         let line = |(key, value): (&String, &String)| clean(&format!("{key}={value}\n"));
         return app.out.data(&env, |env| env.env.iter().map(line).collect());
     }
+
     let readers = set.iter().filter(|assignment| !assignment.contains('=')).count()
         + usize::from(from_file.as_deref().is_some_and(files::is_stdin));
     if readers > 1 && !terminal::is_there() {
         return Err(CliError::usage("standard input can give only one value")
             .remedy(format!("give it KEY=VALUE lines instead: scpctl app env {name} --from-file -")));
     }
+
     let mut env = BTreeMap::new();
     if let Some(file) = from_file {
         let parsed =
@@ -54,6 +56,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         parsed.warnings.iter().for_each(|warning| app.out.talk(format!("warning: {warning}")));
         env.extend(parsed.settings.env.into_iter().map(|(key, value)| (key, Some(value))));
     }
+
     for text in set {
         let (key, value) = match text.split_once('=') {
             Some((key, value)) => (key, value.to_owned()),
@@ -61,6 +64,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         };
         env.insert(key.to_owned(), Some(value));
     }
+
     env.extend(unset.iter().map(|key| (key.clone(), None)));
     let change = AppChange { env, ..AppChange::default() };
     app.out.data(&change::apply(name, &change, app.global.wait, app).await?, show)
@@ -70,6 +74,7 @@ fn secret(key: &str, app: &App) -> Result<String> {
     if std::io::IsTerminal::is_terminal(&std::io::stdin()) {
         return terminal::password(&format!("Value of {key}: "), None, app.out);
     }
+
     let text = files::text("-".as_ref(), FILE_BYTES_MAX)?;
     match value_of_file(&text) {
         "" => Err(CliError::usage(format!("standard input has no value for {key}"))

@@ -36,10 +36,12 @@ pub async fn of_service(args: &Args, service: &str, app: &App) -> Result<()> {
             found.spec.databases.iter().map(|database| format!("scpctl db logs {}", database.database.name));
         return Err(error.remedy(format!("see its log: {}", logs.collect::<Vec<_>>().join(", or "))));
     }
+
     let Some(service) = found.spec.services.iter().find(|listed| listed.name == service) else {
         let error = CliError::usage(format!("{} has no service {service}", found.name));
         return Err(error.remedy(format!("see its services: scpctl app show {}", found.name)));
     };
+
     run("apps", args, Some(service.log_source.clone()), app).await
 }
 
@@ -51,6 +53,7 @@ pub async fn run(collection: &'static str, args: &Args, source: Option<String>, 
         warn_of_missing(&log, app);
         return app.out.data(&log, |log| log.lines.iter().map(|line| full(line) + "\n").collect());
     }
+
     let mut tail = Tail::new(collection, &args.name, query);
     let mut is_first = true;
     loop {

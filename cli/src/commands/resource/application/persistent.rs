@@ -114,6 +114,7 @@ pub async fn changes(found: &Application, app: &App) -> Result<Vec<FileChange>> 
         ))
         .remedy(format!("to keep all that it writes: scpctl app mode {} persistent", found.name)));
     }
+
     let mut json = Vec::new();
     let script = format!("cat {CHANGES_FILE}");
     Pipe::open(app, app.client().await?, &found.id, &script).await?.receive(&mut json).await?;
@@ -126,6 +127,7 @@ pub async fn check_nothing_is_hidden(found: &Application, path: &str, app: &App)
     if found.spec.persistent_share.is_none() || found.spec.release.is_none() {
         return Ok(());
     }
+
     let overlaps = |change: &FileChange| {
         let written = Path::new(change.path.trim_end_matches('*'));
         change.files > 0
@@ -133,6 +135,7 @@ pub async fn check_nothing_is_hidden(found: &Application, path: &str, app: &App)
                 || change.path.ends_with('/') && Path::new(path).starts_with(written))
     };
     let Some(written) = changes(found, app).await?.into_iter().find(overlaps) else { return Ok(()) };
+
     let name = &found.name;
     let quoted = quoted(path);
     Err(CliError::usage(format!("the share would hide files that {name} has written: {}", written.path)).remedy(format!(
@@ -159,8 +162,10 @@ async fn get(found: &Application, path: &Path, local: Option<&Path>, app: &App) 
             CliError::usage(format!("{} exists", files::shown(local))).remedy("add a path that does not")
         );
     }
+
     let mut archive = temporary_file()?;
     let member = quoted(&format!("./{name}"));
+
     // Pipe tar's output, because tar refuses to write to a terminal. The script must detect tar's failure
     // without `pipefail`, which some shells lack.
     let script =
@@ -169,6 +174,7 @@ async fn get(found: &Application, path: &Path, local: Option<&Path>, app: &App) 
         quoted(&format!("No such file or directory. To list its files: scpctl app diff {}", found.name));
     let script = format!("[ -d {dir} ] || {{ echo {missing} >&2; exit 1; }}; {script}");
     Pipe::open(app, app.client().await?, &found.id, &script).await?.receive(&mut archive).await?;
+
     let mut unpack = || {
         let scratch = tempfile::tempdir_in(std::path::absolute(local)?.parent().unwrap_or(Path::new("/")))?;
         let root = scratch.path().join("root");
@@ -176,6 +182,7 @@ async fn get(found: &Application, path: &Path, local: Option<&Path>, app: &App) 
         tar::Archive::new(&archive).unpack(&root)?;
         std::fs::rename(if name == "." { root } else { root.join(&name) }, local)
     };
+
     unpack().map_err(|error| CliError::file(local, &error))?;
     app.out.talk(format!("Copied to {}.", files::shown(local)));
     Ok(())
@@ -201,6 +208,7 @@ async fn put(found: &Application, local: &Path, path: &Path, existing: Existing,
         builder.into_inner()?.metadata()
     };
     let size_bytes = pack().map_err(|error| CliError::file(local, &error))?.len();
+
     // Check by file system type that the destination is on a share. In a sandbox, a share is any FUSE mount,
     // or any ext file system other than the sandbox's own disk.
     let target = quoted(&Path::new(".").join(path).to_string_lossy());
@@ -208,20 +216,24 @@ async fn put(found: &Application, local: &Path, path: &Path, existing: Existing,
         r#"at={target}; until [ -e "$at" ]; do at=$(dirname "$at"); done
         case $(stat -f -c %T "$at") in fuse*) ;; ext*) [ "$(stat -L -c %d "$at")" != "$(stat -c %d /tmp)" ] ;; *) false ;; esac"#
     );
+
     let lost = quoted(&format!(
         "that path is on no share, so its files would be lost: scpctl app show {}",
         found.name
     ));
+
     let (keep, hint) = match existing {
         Existing::Refuse => ("-k", "|| { echo 'to replace files that exist, add --force' >&2; false; }"),
         Existing::Replace => ("", ""),
     };
+
     // Give the files to the directory's owner, because an image that starts as root may run its application
     // as another user.
     let give = format!(
         r#"[ "$(id -u)" != 0 ] || find {} -user 0 -exec chown -h "$owner" {{}} +"#,
         quoted(&format!("./{name}"))
     );
+
     let script = format!(
         "{{ {is_lasting}; }} || {{ echo {lost} >&2; exit 1; }}; owner=$(stat -L -c %u:%g \"$at\"); \
          mkdir -p {dir} && cd {dir} || exit; head -c {size_bytes} | tar -xo {keep} -f - {hint} && {{ {give}; }}"
@@ -243,6 +255,7 @@ async fn convert(args: &ModeArgs, app: &App) -> Result<()> {
                  as with any release. Continue?"
             );
             terminal::confirm(&question, args.yes)?;
+
             let owner = scp_workflow::push::share_owner(&found, app).await?;
             let size_mib = args.share_size.unwrap_or(persistent_share_mib(&it.program, 0, 0));
             scp_workflow::push::create_shares(&owner, [owner.own_share()].into(), Some(size_mib), app)
@@ -259,12 +272,14 @@ async fn convert(args: &ModeArgs, app: &App) -> Result<()> {
                     format!("{name} will not see these {}. Continue?", count(written.len(), "change"));
                 terminal::confirm(&question, args.yes)?;
             }
+
             app.out.talk(format!(
                 "The files that {name} has written stay in {DIRECTORY}/ on the share {share}."
             ));
             String::new()
         }
     };
+
     let change = AppChange { persistent_share: Some(share), ..AppChange::default() };
     app.out.data(&change::apply(&args.name, &change, true, app).await?, show)
 }

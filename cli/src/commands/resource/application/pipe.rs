@@ -45,10 +45,12 @@ impl<'a> Pipe<'a> {
              printf {end}; tail -n 10 /tmp/errors; \
              [ $status = 0 ] || {{ exec 3<&0; cat <&3 >/dev/null & sleep 1; }}; exit $status"
         );
+
         let number = client
             .run_task(owner, None, &v1::AppTaskCreate { command, terminal: true, service: None })
             .await?
             .number;
+
         // Retry attaching, because the connection is refused until the node has started the sandbox.
         let attach = || async move {
             match client.task_terminal(owner, None, number).await {
@@ -59,11 +61,13 @@ impl<'a> Pipe<'a> {
                 }
             }
         };
+
         let attached = wait::until(app, "the application", "scpctl status", attach).await;
         if attached.is_err() {
             // Cancel the task. Otherwise it would keep waiting to be placed on a server, and then for a client to attach.
             let _ = client.cancel_task(owner, None, number).await;
         }
+
         let Console { input, output } = attached?.map_err(|task| failure(&task, &[]))?;
         let mut pipe = Self { app, client, owner, number, input, output, pending: Vec::new(), end };
         let mut before = Vec::new();
@@ -71,6 +75,7 @@ impl<'a> Pipe<'a> {
             pipe.pending.splice(..0, before);
             return Err(pipe.finish().await.err().unwrap_or_else(interrupted));
         }
+
         Ok(pipe)
     }
 
@@ -105,6 +110,7 @@ impl<'a> Pipe<'a> {
             self.pending.extend_from_slice(&bytes);
             self.pending.drain(..self.pending.len().saturating_sub(OUTPUT_BYTES_KEPT));
         }
+
         let client = self.client;
         let owner = self.owner;
         let number = self.number;
@@ -150,9 +156,11 @@ async fn copy_until(
             pending.drain(..at + word.len());
             return Ok(true);
         }
+
         let passed = pending.len().saturating_sub(word.len());
         sink.write_all(&pending[..passed]).map_err(unwritable)?;
         pending.drain(..passed);
+
         let Ok(Some(bytes)) = output.receive().await else { return Ok(false) };
         pending.extend_from_slice(&bytes);
     }
@@ -169,6 +177,7 @@ async fn feed(app: &App, path: &Path, input: &mut ConsoleInput) -> Result<()> {
             0 => break,
             length => bar.inc(length as u64),
         }
+
         match timeout(Duration::from_secs(app.global.timeout), input.send(buffer)).await {
             Err(_) => {
                 return Err(CliError::new(
@@ -181,6 +190,7 @@ async fn feed(app: &App, path: &Path, input: &mut ConsoleInput) -> Result<()> {
             Ok(Ok(())) => {}
         }
     }
+
     bar.finish_and_clear();
     Ok(())
 }

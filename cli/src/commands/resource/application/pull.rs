@@ -48,10 +48,12 @@ struct Reference {
 fn reference(text: &str) -> std::result::Result<Reference, &'static str> {
     const FORM: &str =
         "write REGISTRY/NAME:TAG with the registry's host, such as images.example.org/register:1.2";
+
     let has_only =
         |text: &str, marks: &str| text.chars().all(|c| c.is_ascii_alphanumeric() || marks.contains(c));
     let (registry, rest) = text.split_once('/').ok_or(FORM)?;
     let path = rest.split([':', '@']).next().unwrap_or_default();
+
     let is_part = |part: &str| part.starts_with(|c: char| c.is_ascii_alphanumeric());
     let is_host = is_part(registry) && registry.contains(['.', ':']) && has_only(registry, ".-:");
     if !is_host || !has_only(rest, "._-/:@") || !path.split('/').all(is_part) {
@@ -60,6 +62,7 @@ fn reference(text: &str) -> std::result::Result<Reference, &'static str> {
     if path.contains(|c: char| c.is_ascii_uppercase()) {
         return Err("the name of an image is in lower case");
     }
+
     // Drop the tag if there is a digest: skopeo refuses both together, and the digest takes precedence
     // anyway.
     let text = rest.split_once('@').map_or(text.into(), |(_, digest)| format!("{registry}/{path}@{digest}"));
@@ -92,12 +95,14 @@ impl Options {
             }
             env.insert(CA_VARIABLE.into(), pem);
         }
+
         if let Some(user) = &self.registry_user {
             let registry = self.image.as_ref().map(|image| &image.registry).or(self.registry.as_ref());
             let registry = registry.ok_or_else(|| {
                 CliError::usage("the login has no registry")
                     .remedy("add --image, or for a Compose file --registry HOST")
             })?;
+
             let password = match &self.registry_password_file {
                 None => terminal::secret("Password of the registry", "--registry-password-file FILE"),
                 Some(file) => terminal::password("Password of the registry", Some(file), out),
@@ -105,6 +110,7 @@ impl Options {
             env.insert(PASSWORD_VARIABLE.into(), password?);
             env.insert(USER_VARIABLE.into(), format!("{user}@{registry}"));
         }
+
         let Some(image) = &self.image else { return Ok(None) };
         let write = || {
             let dir = tempfile::tempdir()?;
@@ -113,6 +119,7 @@ impl Options {
             fs::create_dir(&package)?;
             fs::write(package.join(REFERENCE_FILE), format!("{}\n", image.text)).map(|()| (dir, package))
         };
+
         let (dir, package) = write().map_err(|error| CliError::file(&std::env::temp_dir(), &error))?;
         request.path = Some(package);
         Ok(Some(dir))
@@ -131,6 +138,7 @@ mod tests {
             "a.example:5000 wiki a.example:5000/town/wiki:V1"
         );
         assert_eq!(read("a.example/wiki:1@sha256:ab").unwrap(), "a.example wiki a.example/wiki@sha256:ab");
+
         for text in [
             "wiki:1",
             "town/wiki",

@@ -193,6 +193,7 @@ impl Args {
             routes: Some(self.route.clone()).filter(|all| !all.is_empty()),
             ..Settings::default()
         };
+
         Request {
             bad_links: scp_package::BadLinks::Refuse,
             path: self.path.clone(),
@@ -219,6 +220,7 @@ impl Args {
             || self.binding.db_user.is_some()
             || self.binding.any_login.is_some()
             || self.binding.scheme.is_some();
+
         let mut stated = settings.databases.clone().unwrap_or_default();
         if has_flags && stated.is_empty() {
             let [bound] = owner.bound else {
@@ -228,6 +230,7 @@ impl Args {
             stated
                 .push(scp_package::Database { name: bound.database.name.parse().ok(), ..Default::default() });
         }
+
         let wanted = owner.databases(&stated).into_iter().enumerate().map(|(at, wanted)| {
             let is_first = at == 0;
             let flags = if is_first { self.binding.clone() } else { BindOptions::default() };
@@ -235,6 +238,7 @@ impl Args {
             let scheme = flags.scheme.or(wanted.scheme);
             let stated = self.database.db_setting.iter().filter(|_| is_first).cloned();
             let db_setting = wanted.settings.into_iter().chain(stated).collect();
+
             let binding = BindOptions {
                 db_name: flags.db_name.or(wanted.schema),
                 db_user: flags.db_user,
@@ -242,6 +246,7 @@ impl Args {
                 scheme,
             };
             let options = DatabaseOptions { db_setting, ..self.database };
+
             PushDatabase {
                 dump: dump.take(),
                 version: wanted.version,
@@ -251,6 +256,7 @@ impl Args {
                 ..services::database(wanted.name, wanted.engine, binding, options)
             }
         });
+
         Ok(wanted.collect())
     }
 }
@@ -260,6 +266,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     let dump = dump.map(|dump| Dump { replace_data: args.replace_data, ..dump });
     let mut request = args.request();
     let _package = args.pull.apply(&mut request, app.out)?;
+
     let prepared = scp_package::prepare(&request)?;
     let name = prepared.stated.name.as_ref().or(prepared.default_name.as_ref()).map(ToString::to_string);
     let name =
@@ -271,8 +278,10 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         return Err(CliError::usage(format!("{name} is in another network, which cannot change"))
             .remedy("leave --network out, or push the package under another name"));
     }
+
     let prepared = prepared.with_compose(before)?;
     args.pull.check(&prepared)?;
+
     let mut plan = Plan::new(&prepared, before)?;
     let city = app.client().await?.app_settings().await;
     // Release 0.4 refuses a request that names the package's users.
@@ -280,27 +289,33 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     let selected = city.map_or(Ok(()), |city| plan.select_version(before, &city));
     describe(&plan, &prepared, &name, app);
     selected.map_err(|error| CliError::not_found(error.what).remedy(error.remedy))?;
+
     let mut owner = Owner::new(&name, existing.as_ref(), app.project(), &plan.program);
     owner.network = owner.network.or(args.network.clone());
+
     let mut databases = args.databases(&plan.settings, &owner, dump)?;
     if checks_logins {
         databases.iter_mut().for_each(|database| database.stated_users.clone_from(&plan.database_users));
     }
+
     check_routes(&owner, plan.settings.routes.as_deref().unwrap_or_default(), app).await?;
     owner.city = check_capacity(&owner, &databases, plan.demand(&name, before), app).await?;
     if plan.is_composed() && before.is_none() && !owner.city.persistent {
         return Err(CliError::failed(NEEDS_PERSISTENCE).remedy("see the servers: scpctl status"));
     }
+
     let plan = settle_files(plan, &owner, before, app);
     let shares = plan.shares(&owner, before);
     let share_size_mib = plan.share_size_mib();
     let package = pack(prepared).await?;
+
     let change = AppChange {
         conflicts: args.merge.conflicts.clone(),
         allow_http: args.allow_http.then_some(true),
         staff_only: args.staff.change(),
         ..plan.into_change(&owner, before)
     };
+
     let take_over = args.namesakes.take_over;
     let push = AppPush { databases, shares, share_size_mib, take_over, ..AppPush::new(owner, change) };
     let pushed = submit(push, package.path(), app).await?;
@@ -320,9 +335,11 @@ fn settle_files(plan: Plan, owner: &Owner<'_>, before: Option<&v1::App>, app: &A
     {
         app.out.talk(format!("  {} is no longer shared; its files stay on {}", gone.path, gone.share));
     }
+
     if !matches!(plan.mode, Mode::NewPersistent { .. }) {
         return plan;
     }
+
     if !owner.city.persistent {
         app.out.talk(format!(
             "warning: the city cannot run persistent applications until all of its servers are upgraded, \
@@ -332,6 +349,7 @@ fn settle_files(plan: Plan, owner: &Owner<'_>, before: Option<&v1::App>, app: &A
         plan.changes.iter().for_each(|line| app.out.talk(format!("warning: {line}")));
         return plan;
     }
+
     app.out.talk(match plan.settings.instances.is_some_and(|instances| instances.max > 1) {
         true => "  persistent: all that it writes is kept on its share, and a release restarts all instances at once",
         false => "  persistent: it runs as one instance, and all that it writes is kept on its share",
@@ -361,6 +379,7 @@ async fn submit_once(push: AppPush, package: &Path, app: &App) -> Result<Applica
         }
         Ok(())
     };
+
     let request = scp_workflow::Request::Push(push);
     let pushed: Pushed = workflow::perform_with(request, about.project.clone(), add_package, app).await?;
     let mut application: Application = app.client().await?.get_resource(&pushed.app, None).await?;
@@ -377,6 +396,7 @@ fn describe(plan: &Plan, prepared: &Prepared, name: &str, app: &App) {
     let size = bytes(package.size_bytes());
     app.out.talk(format!("Pushing {name}: {runtime}, {files}, {size}."));
     prepared.sources.iter().for_each(|file| app.out.talk(format!("  settings from {file}")));
+
     let is_about_instances = |topic| matches!(topic, Topic::Shared | Topic::DisposableWarning);
     let (warnings, findings): (Vec<_>, Vec<_>) = (plan.findings.iter())
         .filter(|finding| plan.mode == Mode::Disposable || !is_about_instances(finding.topic))
@@ -385,6 +405,7 @@ fn describe(plan: &Plan, prepared: &Prepared, name: &str, app: &App) {
         });
     findings.iter().for_each(|finding| app.out.talk(format!("  {finding}")));
     plan.changes.iter().for_each(|line| app.out.talk(format!("  {line}")));
+
     for warning in prepared.warnings.iter().cloned().chain(warnings.iter().map(ToString::to_string)) {
         app.out.talk(format!("warning: {warning}"));
     }
@@ -421,6 +442,7 @@ pub async fn upload(file: &Path, about: &v1::PackageUpload, app: &App) -> Result
     let progress = move |sent, _| moved.set_position(sent);
     let package = client.upload_package(Client::new_image_id(), about, file, progress).await;
     bar.finish_and_clear();
+
     let package = package?;
     app.out.talk(format!("Uploaded {}.", bytes(length)));
     Ok(package)
@@ -434,6 +456,7 @@ pub async fn report(pushed: &Application, app: &App) -> Result<()> {
         (Some(next), _) => format!("Release {next} is being rolled out. See how far: scpctl app show {name}"),
         (None, live) => format!("Release {} of {name} is live.", live.unwrap_or_default()),
     });
+
     let host = it.routes.first().and_then(|route| route.split('/').next());
     if let Some(host) = host {
         app.out.talk(format!("{host} must resolve to {}.", it.router_addresses.join(" or ")));
@@ -444,5 +467,6 @@ pub async fn report(pushed: &Application, app: &App) -> Result<()> {
     } else if !it.default_route {
         app.out.talk(format!("It has no route. To give it one: scpctl app set {name} --default-route"));
     }
+
     app.out.data(pushed, |app| app.spec.url.iter().map(|url| format!("{url}\n")).collect())
 }

@@ -46,16 +46,19 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         Command::Add { name, route, files, allow_http } => {
             let files = files.read()?;
             (change.add_routes, change.allow_http) = (vec![route.clone()], allow_http.then_some(true));
+
             let found = change::apply(name, &change, false, app).await?;
             let host = certificate::host(route);
             let addresses = found.spec.router_addresses.join(" or ");
             app.out.talk(format!("{host} must resolve to {addresses}."));
+
             let set = certificate::provide(&host, found.project.as_ref(), files, app).await?;
             if app.global.wait
                 && let Some(set) = set
             {
                 certificate::issued(&set, app).await?;
             }
+
             found
         }
         Command::Remove { name, route } => {
@@ -66,6 +69,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         }
         Command::List(Named { name }) => find(name, app).await?,
     };
+
     list(&found, app).await
 }
 
@@ -85,6 +89,7 @@ async fn list(found: &Application, app: &App) -> Result<()> {
             .find(|spec| spec.host == certificate::host(route));
         Route { route, certificate }
     });
+
     let row = |route: &Route<'_>| {
         [route.route.into(), route.certificate.map_or("the city's".into(), certificate::summary)]
     };

@@ -95,6 +95,7 @@ pub async fn run(command: &RuntimeCommand, app: &App) -> Result<()> {
         RuntimeCommand::Add { name, file, image, build, end_of_life } => {
             // Check that the city responds before starting minutes of work.
             app.client().await?.app_settings().await?;
+
             let temporary = push::temporary_file()?;
             let archive = match (file, image) {
                 (Some(_), _) if build.mirror.is_some() || !build.package.is_empty() => {
@@ -110,6 +111,7 @@ pub async fn run(command: &RuntimeCommand, app: &App) -> Result<()> {
                 }
             };
             check_engine(name, archive)?;
+
             let about = v1::PackageUpload { name: name.to_string(), project: app.project(), runtime: true };
             let package = push::upload(archive, &about, app).await?.id;
             let is_old = Recipe::named(name.as_str())
@@ -128,6 +130,7 @@ pub async fn run(command: &RuntimeCommand, app: &App) -> Result<()> {
         }
         RuntimeCommand::Remove { name } => change.remove_runtimes.push(name.clone()),
     }
+
     app.out.data(&changed(&change, app).await?.runtimes, |all| show(all))
 }
 
@@ -146,20 +149,24 @@ fn show(all: &[AppRuntime]) -> String {
             }
             (false, None) => "the servers' packages".into(),
         };
+
         let mut nodes = runtime.nodes.clone();
         nodes.sort();
+
         let warning = match (&runtime.failure, runtime.outdated) {
             _ if runtime.end_of_life => "end of life: no security updates".into(),
             (Some(why), _) => format!("its last build failed: {why}"),
             (None, 1..) => format!("services that run an earlier revision: {}", runtime.outdated),
             (None, 0) => String::new(),
         };
+
         let until =
             runtime.supported_until.map(|at| at.to_string().chars().take("YYYY-MM-DD".len()).collect());
         let version =
             runtime.version.clone().unwrap_or_default() + if runtime.default { " (default)" } else { "" };
         [runtime.name.clone(), version, source, nodes.join(", "), until.unwrap_or_default(), warning]
     };
+
     let shown = all
         .iter()
         .filter(|runtime| runtime.added || runtime.supported_until.is_some() || !has_versions(runtime));
@@ -170,6 +177,7 @@ async fn update(app: &App) -> Result<()> {
     let client = app.client().await?.clone().with_consistency(v1::Consistency::Linearizable);
     client.change_settings(&SettingsChange { updates_now: true, ..SettingsChange::default() }).await?;
     app.extend_wait(UPDATE_S);
+
     let failure = wait::until(app, "the update", "scpctl app runtime list; scpctl status", async || {
         let all = client.app_settings().await?.runtimes;
         let named = |is: fn(&AppRuntime) -> bool| {
@@ -182,9 +190,11 @@ async fn update(app: &App) -> Result<()> {
             )
             .filter(|names| !names.is_empty())
         };
+
         let building = named(|runtime| runtime.building).map(|names| format!("building {names}"));
         let restarting = named(|runtime| runtime.outdated > runtime.failed_updates)
             .map(|names| format!("restarting services on {names}"));
+
         let failure = all.iter().find_map(|runtime| match (&runtime.failure, runtime.failed_updates) {
             (Some(why), _) => Some(format!("{} was not built: {why}", runtime.name)),
             (None, 1..) => Some(format!("not all services run with the new {}", runtime.name)),
@@ -192,6 +202,7 @@ async fn update(app: &App) -> Result<()> {
         });
         Ok(building.or(restarting).map_or(Ok(failure), Err))
     });
+
     match failure.await? {
         Some(why) => Err(CliError::failed(why).remedy("see the remedy: scpctl status")),
         None => Ok(()),
@@ -221,6 +232,7 @@ fn pack_image(image: &Path, output: &Path) -> Result<()> {
         CliError::usage(format!("{} is not compressed with zstd, and is no image archive", image.display()))
             .remedy("pack the root file system: tar --zstd -cf root.tar.zst -C DIRECTORY .")
     })?;
+
     let file = std::fs::File::create(output).map_err(|error| CliError::file(output, &error))?;
     Ok(package.write(&[], file)?)
 }
@@ -257,8 +269,10 @@ async fn pull_image(image: &str, output: &Path, app: &App) -> Result<()> {
             skopeo.env("SSL_CERT_FILE", trusted.path());
         }
     }
+
     skopeo.args(["--insecure-policy", "--override-arch=amd64", "--override-os=linux", "copy"]);
     skopeo.arg(format!("docker://{image}")).arg(format!("oci-archive:{}", archive.path().display()));
+
     match skopeo.stdout(std::io::stderr()).spawn().and_then(wait_while_working) {
         Ok(status) if status.success() => pack_image(archive.path(), output),
         Ok(_) => Err(CliError::failed(format!("skopeo could not pull {image}; its messages are above"))),
@@ -290,8 +304,10 @@ async fn build_root(name: &Name, options: &BuildOptions, file: &Path, app: &App)
                 "give its image or its root file system: scpctl app runtime add {name} --file root.tar.zst"
             )));
     };
+
     app.out.talk(format!("Building {name}, which takes some minutes."));
     let file = file.to_owned();
+
     let BuildOptions { mirror, package } = options.clone();
     let proxy = city_proxy(mirror.as_deref().unwrap_or("http://debian.org"), app).await;
     let environment = proxy.as_ref().map(proxy_variables).unwrap_or_default();
@@ -305,6 +321,7 @@ async fn build_root(name: &Name, options: &BuildOptions, file: &Path, app: &App)
             wait_while_working,
         )
     };
+
     let built = tokio::task::spawn_blocking(build).await.expect("building does not panic");
     built.map_err(|error| CliError::failed(error.to_string()))
 }

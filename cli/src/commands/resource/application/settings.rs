@@ -143,6 +143,7 @@ async fn set(args: &Args, app: &App) -> Result<()> {
         registries: args.registry.iter().cloned().collect(),
         ..AppSettingsChange::default()
     };
+
     let mut settings = changed(&change, app).await?;
     if args.acme_wildcard && app.global.wait {
         settings = certificate::wildcard_issued(app).await?;
@@ -176,6 +177,7 @@ fn show(settings: &AppSettings) -> String {
         .wildcard
         .as_ref()
         .map(|wildcard| format!("by {}, until {}", wildcard.issuer, wildcard.expires_at));
+
     let names = settings.acme_names.iter().map(|(name, project)| format!("{name}={}", project.name));
     let holder = settings.address_on.as_ref().map(|node| format!(" (floating, on {})", node.name));
     let registries = settings.registries.iter().map(|(manager, url)| format!("{manager}={url}"));

@@ -71,6 +71,7 @@ impl Shown for v1::App {
         let max = self.max_instances;
         let program = &self.program;
         let range = if min == max { String::new() } else { format!(" ({min} to {max}, by load)") };
+
         let mount = |mount: &v1::AppMount| format!("{} on share {}", mount.path, mount.share);
         let job = |(name, job): (&String, &v1::CronJob)| format!("{name}: {} {}", job.schedule, job.command);
         let mut rows = vec![
@@ -124,6 +125,7 @@ impl Shown for v1::App {
             ("network", name(self.network.as_ref())),
             ("security groups", names(&self.security_groups)),
         ];
+
         rows.retain(|(_, value)| !value.is_empty());
         rows
     }
@@ -136,6 +138,7 @@ impl Shown for v1::App {
             databases.chain(shares.map(|share| format!("scpctl share delete {share}"))).collect();
         commands.sort();
         commands.dedup();
+
         (!commands.is_empty())
             .then(|| format!("Its databases and shares stay. To delete them too: {}", commands.join("; ")))
     }

@@ -143,6 +143,7 @@ async fn cron(command: &Cron, app: &App) -> Result<()> {
             change::apply(name, &change, false, app).await?
         }
     };
+
     let row = |(name, job): (&String, &CronJob)| {
         let last = found.spec.tasks.iter().rfind(|task| task.cron.as_ref() == Some(name));
         let last = last.map(|task| format!("{} {}", task.created_at, task.phase)).unwrap_or_default();
@@ -179,12 +180,14 @@ async fn run_task(args: &Run, app: &App) -> Result<()> {
     let task = client
         .run_task(&owner.id, None, &AppTaskCreate { command, terminal, service: args.service.clone() })
         .await?;
+
     let name = &owner.name;
     let number = task.number;
     if args.detach {
         app.out.talk(format!("Its output: scpctl app logs {name} --source task.{number}"));
         return app.out.data(&task, |task| rows(std::slice::from_ref(task)));
     }
+
     app.out.talk(format!("Starting task {number} of {name}."));
     let running = Running { owner: &owner, number, client: &client, app, is_unavailable: false.into() };
     let ended = tokio::select! {
@@ -195,21 +198,26 @@ async fn run_task(args: &Run, app: &App) -> Result<()> {
             return Err(CliError { status: Some(INTERRUPTED), ..error });
         }
     };
+
     // Cancel a task whose terminal session has ended, because nothing can connect to it again.
     if terminal && !matches!(ended, Ok(Some(_))) {
         client.cancel_task(&owner.id, None, number).await?;
     }
+
     let Some(task) = ended? else { return Ok(()) };
     if !terminal {
         app.out.data(&task, |_| String::new())?;
     }
+
     if task.phase == "succeeded" {
         return Ok(());
     }
+
     let error = task
         .message
         .iter()
         .fold(CliError::failed(format!("task {number} of {name} failed")), CliError::because);
+
     let status = task.exit_code.and_then(|code| u8::try_from(code).ok()).filter(|code| *code != 0);
     Err(CliError { status, ..error })
 }
@@ -249,9 +257,11 @@ impl Running<'_> {
                 }
                 Err(error) => return Err(error),
             }
+
             if Instant::now() >= deadline {
                 return Ok(None);
             }
+
             sleep(POLL).await;
         }
     }
@@ -261,6 +271,7 @@ impl Running<'_> {
         if let Some(task) = self.until(Duration::from_secs(seconds), |task| task.epoch.is_some()).await? {
             return Ok(task);
         }
+
         self.client.cancel_task(&self.owner.id, None, self.number).await?;
         Err(CliError::new(
             Exit::Timeout,
@@ -293,6 +304,7 @@ impl Running<'_> {
             Err(error) if error.exit == Exit::Unavailable => Vec::new(),
             lines => lines?,
         };
+
         for line in &lines {
             match self.app.out.format {
                 // Print the platform's own log lines to stderr, so that a redirected stdout contains only the task's output.
@@ -301,6 +313,7 @@ impl Running<'_> {
                 Format::Json => self.app.out.talk(logs::brief(line)),
             }
         }
+
         Ok(())
     }
 
@@ -317,11 +330,13 @@ impl Running<'_> {
             if error.exit == Exit::Denied || Instant::now() >= deadline {
                 return Err(error);
             }
+
             self.app.out.detail(&error.what);
             if let Some(ended) = self.until(POLL, |_| false).await? {
                 return Ok(Some(ended));
             }
         };
+
         let is_typed = std::io::stdin().is_terminal();
         let mut stdin = tokio::io::stdin();
         match console::attached(terminal.input, terminal.output, &mut stdin, is_typed, self.app.out).await? {

@@ -155,6 +155,7 @@ pub fn settled_release(application: &Application) -> Result<u64> {
         CliError::new(Exit::Refused, "no_live_release", format!("{} {what}", application.name))
             .remedy(format!("scpctl app releases {}", application.name))
     };
+
     match (application.spec.release, application.spec.next_release) {
         (_, Some(next)) => Err(refused(&format!("is still rolling out release {next}"))),
         (None, None) => Err(refused("has no live release")),
@@ -168,6 +169,7 @@ pub async fn download(args: &Download, app: &App) -> Result<()> {
     let path = args.file.clone().unwrap_or_else(|| format!("{}-{release}.tar.zst", source.name).into());
     let folder = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let file = NamedTempFile::new_in(folder).map_err(|error| CliError::file(folder, &error))?;
+
     let query = v1::AppPackageQuery { release: Some(release), ..Default::default() };
     let file = save(app.client().await?.app_package(&source.id, &query), file).await?;
     file.as_file().sync_all().map_err(|error| CliError::file(&path, &error))?;
@@ -180,6 +182,7 @@ pub async fn promote(args: &Promote, app: &App) -> Result<()> {
     let source = find(&args.name, app).await?;
     let release = settled_release(&source)?;
     app.client().await?.get_project(&args.to).await?;
+
     let name = args.target.new_name.as_ref().map_or_else(|| source.name.clone(), ToString::to_string);
     if find_if_any::<v1::App>(app, &name, Some(&args.to)).await?.is_some_and(|app| app.id == source.id) {
         return Err(CliError::usage(format!("{name} is in the project {} already", args.to)).remedy(
@@ -189,6 +192,7 @@ pub async fn promote(args: &Promote, app: &App) -> Result<()> {
             ),
         ));
     }
+
     app.out.talk(format!("Promoting release {release} of {} to the project {}.", source.name, args.to));
     let query = v1::AppPackageQuery { project: None, release: Some(release), built: true };
     let package = save(app.client().await?.app_package(&source.id, &query), push::temporary_file()?).await?;
@@ -196,6 +200,7 @@ pub async fn promote(args: &Promote, app: &App) -> Result<()> {
     for path in &it.program.overlays {
         app.out.talk(format!("warning: {path} was laid over the package, and goes along as it is"));
     }
+
     let database = |database: v1::AppDatabase| v1::CatalogDatabase {
         engine: database.engine,
         schema: database.schema,
@@ -203,6 +208,7 @@ pub async fn promote(args: &Promote, app: &App) -> Result<()> {
         scheme: database.scheme,
     };
     let stated = it.databases.iter().filter(|bound| bound.any_login_stated);
+
     let blueprint = Blueprint {
         stated_any_logins: stated.map(|bound| bound.engine.clone()).collect(),
         name,
@@ -223,6 +229,7 @@ pub async fn promote(args: &Promote, app: &App) -> Result<()> {
         vcpus: it.vcpus,
         origin: it.origin.map(|origin| v1::AppOriginSet { city: origin.city, document: origin.document }),
     };
+
     args.target.deploy(blueprint, Some(args.to.clone()), app).await
 }
 
@@ -241,6 +248,7 @@ impl Target {
             || self.import.is_some()
             || self.db_user.is_some()
             || !self.database.db_setting.is_empty();
+
         let is_needed = |engine: Engine| needed.iter().any(|database| database.engine == engine.word());
         if has_flags && needed.is_empty() || stated.engine.is_some_and(|engine| !is_needed(engine)) {
             let engines: Vec<&str> = needed.iter().map(|database| database.engine.as_str()).collect();
@@ -248,6 +256,7 @@ impl Target {
             return Err(CliError::usage(format!("the release uses {needs}"))
                 .remedy("leave --db out; scpctl app bind adds another database afterwards"));
         }
+
         let flagged =
             stated.engine.map(Engine::word).or(needed.first().map(|database| database.engine.as_str()));
         let mut wanted = Vec::new();
@@ -260,8 +269,10 @@ impl Target {
             if is_bound && !is_flagged {
                 continue;
             }
+
             let named = stated.name.as_ref().filter(|_| is_flagged).map(ToString::to_string);
             let db_setting = if is_flagged { self.database.db_setting.clone() } else { Vec::new() };
+
             // Use the source's logical database name only when creating a database. An existing database may
             // hold its data under another name.
             let db_name = (named.is_none() && !is_bound).then(|| needed.schema.clone());
@@ -276,11 +287,13 @@ impl Target {
                 },
                 DatabaseOptions { db_setting, ..self.database },
             );
+
             let until_logins_found = needed.any_login
                 && !blueprint.stated_any_logins.contains(&needed.engine)
                 && app.client().await?.app_settings().await?.checks_logins;
             wanted.push(PushDatabase { dump: dump.take_if(|_| is_flagged), until_logins_found, ..database });
         }
+
         Ok(wanted)
     }
 
@@ -289,11 +302,13 @@ impl Target {
         let (dump, _spooled) = self.import.as_deref().map(dumps::open).transpose()?.unzip();
         let dump = dump.map(|dump| Dump { replace_data: self.replace_data, ..dump });
         push::require_runtime(&blueprint.program, app).await?;
+
         let name = blueprint.name.clone();
         let existing = find_if_any::<v1::App>(app, &name, project.as_deref()).await?;
         let before = existing.as_ref().map(|app| &app.spec);
         let mut owner = Owner::new(&name, existing.as_ref(), project, &blueprint.program);
         let databases = self.databases(&blueprint, &owner, dump, app).await?;
+
         let wants_persistence = blueprint.is_persistent && before.is_none();
         let demand = v1::CapacityQuery {
             instances: wants_persistence.into(),
@@ -301,25 +316,30 @@ impl Target {
             ..Default::default()
         };
         owner.city = check_capacity(&owner, &databases, demand, app).await?;
+
         let persistent_share = (wants_persistence && owner.city.persistent).then(|| owner.own_share());
         let is_set = |name: &String| {
             self.env.iter().any(|(given, _)| given == name)
                 || before.is_some_and(|before| before.env.contains(name))
         };
+
         for unset in blueprint.variables.iter().filter(|name| !is_set(name)) {
             app.out.talk(format!(
                 "warning: {unset} is set at its source, but not here: add --env {unset}=VALUE"
             ));
         }
+
         let package = blueprint.package.path();
         let size_bytes = package.metadata().map_err(|error| CliError::file(package, &error))?.len();
         let mounts = mounts(&owner, blueprint.shared, before);
         let shares = mounts.iter().map(|mount| mount.share.clone()).chain(persistent_share.clone()).collect();
+
         // Estimate the unpacked size: a package compresses to about a quarter.
         let needed = || persistent_share_mib(&blueprint.program, 4 * size_bytes, 0);
         let share_size_mib = self.share_size.or_else(|| persistent_share.is_some().then(needed));
         let mut cron = blueprint.cron;
         cron.retain(|job, _| before.is_none_or(|before| !before.cron.contains_key(job)));
+
         let change = AppChange {
             origin: blueprint.origin,
             program: Some(blueprint.program),
@@ -339,6 +359,7 @@ impl Target {
             cron,
             ..AppChange::default()
         };
+
         let take_over = self.namesakes.take_over;
         let request = AppPush { databases, shares, share_size_mib, take_over, ..AppPush::new(owner, change) };
         let changed = push::submit(request, package, app).await?;

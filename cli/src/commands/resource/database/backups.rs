@@ -21,16 +21,19 @@ pub(super) async fn back_up(name: &str, app: &App) -> Result<()> {
     // A backup in progress may predate the user's last writes, so request one that starts after the city's current
     // time. The status reports only the time of the last commit, so first commit an empty change to update it.
     client.change_resource::<Database>(&database.id, None, &DatabaseChange::default()).await?;
+
     let now = client.status().await?.time.min(Time(Timestamp(now_ms() + CLOCK_LEAD_MS_MAX)));
     let last = database.spec.backup.map_or(now, |backup| backup.full_at.max(now));
     let asked = DatabaseChange { backup_after: Some(Time(last.0.plus_ms(1))), ..DatabaseChange::default() };
     client.change_resource::<Database>(&database.id, None, &asked).await?;
+
     if app.global.wait {
         let backup = wait::backup(app, client, &database.id, last).await?;
         app.out.talk(format!("{name} is backed up, as it was at {}.", backup.full_at));
     } else {
         app.out.talk(format!("{name} is being backed up. When it is done: scpctl db show {name}"));
     }
+
     Ok(())
 }
 
@@ -48,18 +51,21 @@ pub(super) async fn restore(
     if let Some(at) = at {
         app.out.talk(format!("{new} is being restored from {name} as of {}.", crate::moment::shown(at)));
     }
+
     let spec = &source.spec;
     if at.is_none() && aside.is_none() && !spec.ready {
         app.out.talk(format!(
             "{name} is not ready. If none of its members works, the restore ends at the last archived moment."
         ));
     }
+
     let known = spec.backup.as_ref().and_then(|backup| backup.aside.last());
     let aside = match (aside, known) {
         (Some(None), None) => return Err(CliError::failed(format!("nothing of {name} was set aside"))),
         (Some(None), Some(last)) => Some(last.at),
         (aside, _) => aside.flatten(),
     };
+
     let id = uuid::Uuid::now_v7().to_string();
     let order = DatabaseCreate {
         id: Some(id.clone()),
@@ -76,6 +82,7 @@ pub(super) async fn restore(
         storage_mib,
         ..DatabaseCreate::default()
     };
+
     let outcome = create(order, false, app).await;
     // The restore operation has the same id as the database. A refused restore has none.
     let Ok(started) = app.client().await?.get_operation(&id).await else { return outcome };
@@ -90,5 +97,6 @@ pub(super) async fn restore(
         }
         Ok(()) | Err(_) => {}
     }
+
     outcome
 }

@@ -148,6 +148,7 @@ impl Changed {
                 name
             }
         };
+
         (name, change)
     }
 }

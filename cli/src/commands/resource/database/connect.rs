@@ -31,11 +31,13 @@ pub async fn run(login: DatabaseLogin, listen: Option<u16>, arguments: &[String]
                 target.run(client.arg(&target.login.database).args(arguments))
             }
         };
+
         return through_tunnel(&id, Traffic::Any, "", app, move |context| {
             shell(Target::new(&login, context))
         })
         .await;
     };
+
     let tunnel = Tunnel::open(port).await?;
     app.out.talk(format!("{} is at 127.0.0.1:{} until Ctrl-C.", login.name, tunnel.port));
     carry(&id, tunnel, Traffic::Any, app.client().await?).await;

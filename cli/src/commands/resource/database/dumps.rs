@@ -92,17 +92,20 @@ pub async fn import(args: &Import, app: &App) -> Result<()> {
     let (into, login) = with_password(&args.name, into, app).await?;
     let (dump, _spooled) = open(&args.file)?;
     let dump = Dump { only: args.only.clone(), edited: args.edited, replace_data: args.replace_data, ..dump };
+
     // Fail if another operation is running on this database, even if this import will run locally. A dry run
     // with an empty password detects that, because the server checks for conflicts before the password.
     let trial = DumpImport {
         into: DatabaseLogin { password: Some(String::new()), ..into.clone() },
         dump: Dump::default(),
     };
+
     if let Err(rival) = app.client().await?.check_operation(&Request::DumpImport(trial), 0).await
         && rival.code() == "name_taken"
     {
         return Err(rival.into());
     }
+
     let is_direct = args.direct || into.password.is_none();
     let request = Request::DumpImport(DumpImport { into, dump });
     let outcome: Outcome = match is_direct {
@@ -115,11 +118,13 @@ pub async fn import(args: &Import, app: &App) -> Result<()> {
 /// Exports a dump. The file appears only when it is complete.
 pub async fn export(args: &Export, app: &App) -> Result<()> {
     let file = &args.file;
+
     let from = DatabaseLogin {
         database: args.database.clone(),
         user: args.user.clone(),
         ..DatabaseLogin::default()
     };
+
     let (from, login) = with_password(&args.name, from, app).await?;
     let is_direct = args.direct || from.password.is_none();
     let written = workflow::write_file(file, async |part| {
@@ -131,6 +136,7 @@ pub async fn export(args: &Export, app: &App) -> Result<()> {
         let Some(stored) = outcome.file else { return Ok(()) };
         workflow::download(&stored, part, app).await
     });
+
     written.await?;
     app.out.talk(format!(
         "Exported {} to {1}. To import it: scpctl db import NAME {1}",

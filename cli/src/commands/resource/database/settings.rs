@@ -39,6 +39,7 @@ pub(super) async fn run(command: &Command, app: &App) -> Result<()> {
                 Some(change) => client.change_database_extensions(&change).await?,
                 None => client.database_extensions().await?,
             };
+
             app.out.data(&allowed, |DatabaseExtensions { built_in, added }| {
                 let added = if added.is_empty() { "none".into() } else { added.join(", ") };
                 fields([("always allowed", built_in.join(", ")), ("added", added)])

@@ -25,6 +25,7 @@ fn member(primary: Option<&str>, member: &DatabaseMember) -> String {
         (true, true, "following") => "has everything",
         (true, _, phase) => phase,
     };
+
     let message = member.message.as_ref().map(|message| format!(": {message}")).unwrap_or_default();
     let restart = if member.up && member.needs_restart { ", waits for its turn to restart" } else { "" };
     format!("{} ({role}, {state}{restart}{message})", member.node.name)
@@ -64,6 +65,7 @@ impl Shown for Database {
         let primary = self.primary.as_ref().map(|primary| primary.id.as_str());
         let members = self.members.iter().map(|listed| member(primary, listed));
         let is_primary = |member: &&DatabaseMember| member.up && primary == Some(member.node.id.as_str());
+
         let aside = self.backup.as_ref().map(|backup| backup.aside.as_slice()).unwrap_or_default();
         let name = self.dns_name.split('.').next().unwrap_or_default();
         vec![
@@ -169,12 +171,14 @@ pub(super) async fn show_busy(name: &str, app: &App) -> Result<()> {
     let client = app.client().await?;
     let project = app.within(name);
     let database = client.get_resource::<Database>(name, project.as_deref()).await?;
+
     // The database is shown even if its activity cannot be read.
     let query = OneQuery::default();
     let (activity, verdict) =
         tokio::join!(client.database_activity(&database.id, &query), verdict::of(&database, app));
     let found =
         WithVerdict { shown: Busy { database, activity: activity.unwrap_or_default() }, verdict: verdict? };
+
     app.out.data(&found, |found| {
         let busy = &found.shown;
         let member = |activity: &DatabaseActivity| {
@@ -195,6 +199,7 @@ fn row(activity: &DatabaseActivity, member: Option<&DatabaseMember>) -> [String;
     if let Some(message) = &activity.message {
         return [node, message.clone(), String::new(), String::new(), waiting, kills];
     }
+
     // Show the larger of the engine's lag and the lag recorded in the city's state. The engine's figure omits
     // the time for which a replica is disconnected.
     let lag_ms = member.map(|member| member.lag_s * 1000).filter(|ms| *ms > 0);

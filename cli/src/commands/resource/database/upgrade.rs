@@ -38,6 +38,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     if args.revert && !args.yes {
         return Err(unconfirmed(&database));
     }
+
     let name = &database.name;
     if args.cancel {
         let project = database.project.map(|project| project.id);
@@ -53,15 +54,18 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
             running.ok_or_else(|| CliError::usage(format!("no upgrade of {name} is in progress")))?;
         return app.out.data(&client.cancel_operation(&running.id).await?, operation::show);
     }
+
     let request = DatabaseUpgradeRequest { to: args.to.clone(), revert: args.revert };
     let started = client.upgrade_database(&database.id, &request).await?;
     if args.no_wait {
         return app.out.data(&started, operation::show);
     }
+
     operation::follow_through_outages(started, app).await?;
     if !args.revert {
         app.out.talk(format!("The way back, for seven days: scpctl db upgrade {name} --revert"));
     }
+
     app.out.data(&client.get_resource::<Database>(&database.id, None).await?, super::super::show)
 }
 

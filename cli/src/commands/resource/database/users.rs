@@ -55,6 +55,7 @@ pub async fn run(command: &UserCommand, app: &App) -> Result<()> {
     | UserCommand::Password { name, user }
     | UserCommand::Rotate { name, user, .. }
     | UserCommand::Remove { name, user }) = command;
+
     let new = DatabaseUser { name: user.clone(), password: new_password() };
     let mut order = DatabaseChange::default();
     let finish =
@@ -89,22 +90,27 @@ pub async fn run(command: &UserCommand, app: &App) -> Result<()> {
         UserCommand::Rotate { .. } => order.rotate = Some(new),
         UserCommand::Remove { .. } => order.without_user = Some(user.clone()),
     }
+
     let Some(DatabaseUser { password, .. }) = order.user.clone().or(order.rotate.clone()) else {
         return change(name, order, app).await;
     };
+
     let client = app.client().await?;
     let database = client.change_resource::<Database>(name, app.within(name).as_deref(), &order).await?;
     let told = Created { url: url(&database, user, &password), password, database };
+
     // Print the password before any waiting, which may fail.
     app.out.data(&told, |told| {
         fields([("user", user.clone()), ("url", told.url.clone()), ("password", told.password.clone())])
     })?;
     app.out.talk("The password is shown this once.");
+
     if order.rotate.is_some() {
         app.out.talk(format!("The former one stays valid. {finish}"));
     }
     if app.global.wait {
         wait::ready_database(app, client, &told.database.id).await?;
     }
+
     Ok(())
 }

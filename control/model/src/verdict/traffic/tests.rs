@@ -62,6 +62,7 @@ impl Site {
                 let router = self.random() as usize % self.routers.len();
                 self.routers[router].record(request, answer, waited_ms, self.now_ms);
             }
+
             self.now_ms += 1_000;
             verdicts.push(self.failing().is_some());
         }
@@ -130,6 +131,7 @@ fn pages_that_stop_working_are_reported_until_they_are_repaired() {
         [Answer::Status(403); 3],
         [Answer::Blank; 3],
     ];
+
     for Case { seed, mut site, visitors, rate } in cases() {
         assert!(site.stays_fine(rate, shopping(visitors, [OK; 3])), "seed {seed}");
         assert!(site.fails(rate, shopping(visitors, outages[seed as usize % 7])), "seed {seed}");
@@ -156,6 +158,7 @@ fn a_scanner_raises_no_alarm_and_hides_none() {
                 _ => scanning(scanner * 100, random),
             }
         };
+
         assert!(site.stays_fine(4 * rate, |_, random| scanning(100, random)), "seed {seed}");
         assert!(site.stays_fine(4 * rate, mixed([OK; 3])), "seed {seed}");
         assert!(site.fails(4 * rate, mixed([OK, ERROR, ERROR])), "seed {seed}");
@@ -253,6 +256,7 @@ fn a_front_page_may_refuse_visitors_who_have_not_logged_in() {
     let mut recorder = Recorder::default();
     let staff = read("/", 0);
     recorder.record(staff, OK, 50, 0);
+
     for second in 1..30 {
         let anonymous = Request { visitor: second, is_front_page: true, ..staff };
         recorder.record(anonymous, Answer::Status(403), 50, u64::from(second) * 1_000);
@@ -397,6 +401,7 @@ fn pages_are_slow_if_they_take_far_longer_than_usual_for_more_than_a_moment() {
         }
         slowness(&Vec::from_iter(recorder.report(now_ms)))
     };
+
     assert_eq!(after(&[(100, 60), (3_000, 59)]), Some(Slowness { slow: 30, requests: 30 }));
     assert!(after(&[(100, 60), (3_000, 3_600)]).is_some());
     assert_eq!(after(&[(100, 60), (3_000, 20)]), None);

@@ -35,12 +35,14 @@ pub fn command(world: &mut World, line: &Line<'_>) -> Option<(Command, Actor)> {
     if line.verb != "note-logins" {
         return None;
     }
+
     let scan = LoginScan {
         stated: logins(line, "stated"),
         is_incomplete: line.setting("incomplete").is_some(),
         jobs: list(line, "jobs").into_iter().map(name).collect(),
     };
     let attempts = list(line, "seen").into_iter().map(attempt).collect();
+
     let note = NoteLogins {
         node: world.node("a"),
         app: id(world, Kind::App, line.subject(0)),
@@ -60,6 +62,7 @@ pub fn show(app: scp_state::apps::AppRecord<'_>) -> String {
         let users: Vec<&String> = accepted.logins.iter().map(|login| &login.user).collect();
         lines.push(format!("logins: {check:?}, users {users:?}, names {:?}\n", accepted.names));
     }
+
     for (number, unknown) in &app.status.logins.unknown {
         let user = unknown.attempt.login.as_ref().map(|login| &login.user);
         lines.push(format!("unknown login {number}: user {user:?}, name {:?}\n", unknown.attempt.name));

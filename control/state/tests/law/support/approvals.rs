@@ -46,6 +46,7 @@ pub fn command(world: &mut World, line: &Line<'_>, root: Actor) -> Option<(Comma
         }
         _ => return None,
     };
+
     Some((command, root))
 }
 

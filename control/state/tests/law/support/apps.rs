@@ -89,6 +89,7 @@ pub fn planned(world: &mut World, line: &Line<'_>) -> Option<Command> {
         }
         _ => return None,
     };
+
     let app = id(world, Kind::App, line.subject(0));
     let known = world.state.app(app).map_or(0, |app| app.status.revision);
     Some(Command::StepApp(Box::new(StepApp { app, basis: line.number("basis").unwrap_or(known), step })))
@@ -107,6 +108,7 @@ pub fn report(world: &mut World, line: &Line<'_>) -> Option<Report> {
             ..AppSupport::default()
         }));
     }
+
     let key = (line.subject(1) == "instance").then(|| instance(world, line, 2))?;
     let run = match line.subject(5) {
         "built" => return Some(Report::Built { key, content: content(line) }),
@@ -130,14 +132,17 @@ pub fn show(world: &mut World, line: &Line<'_>) -> String {
         app.status.wanted,
         routes.join(" ")
     );
+
     for (number, release) in &app.status.releases {
         out += &format!("release {number} of {}: {:?}\n", release.template.package, release.phase);
     }
+
     for it in app.status.instances.values() {
         let draining = if it.draining_since.is_some() { ", draining" } else { "" };
         out +=
             &format!("{} of release {} on {}: {:?}{draining}\n", it.job.label(), it.release, it.node, it.run);
     }
+
     for (number, task) in &app.status.tasks {
         out += &format!("task {number}: {:?}\n", task.phase);
     }
@@ -212,6 +217,7 @@ pub fn app(world: &mut World, line: &Line<'_>) -> App {
         stated: line.setting("allow").map(|_| ("allow_private".into(), String::new())).into_iter().collect(),
         ..Program::default()
     };
+
     let binding = line.setting("database").map(|database| Binding {
         database: id(world, Kind::Database, database),
         user: name("app"),
@@ -222,11 +228,13 @@ pub fn app(world: &mut World, line: &Line<'_>) -> App {
         scheme: None,
         logins: line.setting("checks-logins").map(|_| super::app_logins::logins(line, "stated")),
     });
+
     let mount = line.setting("share").map(|share| Mount {
         path: line.setting("at").unwrap_or("uploads").into(),
         share: id(world, Kind::Volume, share),
         directory: String::new(),
     });
+
     let env = list(line, "env").into_iter().filter_map(|it| it.split_once(':'));
     let package = archive(world, line.setting("package").unwrap_or("v1"));
     let template = Template {
@@ -243,6 +251,7 @@ pub fn app(world: &mut World, line: &Line<'_>) -> App {
         region: scp_model::region::RegionSettings::of_country(line.setting("region").unwrap_or_default()),
         ..Template::new(package, line.number("memory").unwrap_or(128))
     };
+
     let job =
         CronJob { schedule: text(line.setting("schedule").unwrap_or("0_3_1_1_1")), command: "true".into() };
     App {
@@ -273,6 +282,7 @@ pub fn load_balancer(world: &mut World, line: &Line<'_>) -> LoadBalancer {
         (None, Some(port)) => Front::Tcp(port.parse().ok()),
         (None, None) => Front::Http(site(line)),
     };
+
     let monitor =
         |statuses: &str| scp_model::site::Monitor { statuses: statuses.into(), ..Default::default() };
     LoadBalancer {
@@ -300,6 +310,7 @@ pub fn certificate(line: &Line<'_>) -> Certificate {
         not_before: Timestamp(0),
         not_after: Timestamp(1 << 40),
     });
+
     let (host, is_acme) = (line.setting("host").expect("host=…").into(), line.setting("acme").is_some());
     Certificate { host, is_acme, issued, is_interim: false, challenge: None, failure: None }
 }

@@ -70,6 +70,7 @@ fn setup(world: &mut World, line: &Line<'_>) -> TargetSetup {
         protection: TargetProtection::Deletable,
         rotation: line.number("rotation").unwrap_or(0),
     };
+
     let settings = TargetSettings {
         country: line.setting("country").map(|it| it.parse().expect("a country")),
         retention: line.setting("keep").unwrap_or("3d").parse().expect("a retention"),

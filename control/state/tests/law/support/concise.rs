@@ -10,6 +10,7 @@ pub fn concise(value: &impl Debug) -> String {
     let is_field = |word: &str| {
         word.strip_suffix(':').is_some_and(|it| it.chars().all(|c| matches!(c, 'a'..='z' | '0'..='9' | '_')))
     };
+
     let text = format!("{value:?}");
     let mut kept: Vec<&str> = Vec::new();
     for word in text.split(' ') {
@@ -20,6 +21,7 @@ pub fn concise(value: &impl Debug) -> String {
             _ => kept.push(word),
         }
     }
+
     kept.join(" ").replace(", }", " }").replace(" { }", "")
 }
 

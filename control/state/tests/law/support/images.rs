@@ -62,5 +62,6 @@ fn changes(world: &mut World, line: &Line<'_>) -> Vec<ImageChange> {
         unshared.map(|project| ImageChange::Member(project, None)),
         saving.map(|to| ImageChange::Progress { from: Pending::Queued, to }),
     ];
+
     changes.into_iter().flatten().collect()
 }

@@ -48,6 +48,7 @@ pub fn command(world: &mut World, line: &Line<'_>, root: Actor) -> Option<(Comma
                     .map(|it| (it.parse().expect("a generation"), wrapped()))
                     .collect(),
             };
+
             let dealer = world.node("a");
             (Command::DealSecret(Box::new(DealSecret { dealer, dealing })), Actor::Node(dealer))
         }
@@ -61,6 +62,7 @@ pub fn command(world: &mut World, line: &Line<'_>, root: Actor) -> Option<(Comma
         "replace-authority" => {
             let present =
                 world.state.city.as_ref().map(|city| city.ca_certificate.clone()).unwrap_or_default();
+
             let replace = ReplaceAuthority {
                 replaces: line.setting("replaces").map_or(present, str::to_owned),
                 certificate: line.subject(0).to_owned(),
@@ -79,6 +81,7 @@ pub fn command(world: &mut World, line: &Line<'_>, root: Actor) -> Option<(Comma
 fn seal(world: &World, line: &Line<'_>) -> Command {
     let holder = world.state.holders_of_clear_secrets().next().expect("a secret is clear");
     let clear = world.state.clear_secrets_of(&holder);
+
     // A fake sealed value has the real length: the base64 of a nonce, the value and a tag.
     let sealed =
         |plain: &&[u8]| secret::PREFIX.to_owned() + &"A".repeat(((plain.len() + 28) * 4).div_ceil(3));

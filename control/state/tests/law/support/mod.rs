@@ -55,6 +55,7 @@ impl<'a> Line<'a> {
                 None => line.subjects.push(word),
             }
         }
+
         line
     }
 
@@ -141,6 +142,7 @@ impl World {
             }
             out += &self.line(text);
         }
+
         out
     }
 
@@ -198,16 +200,20 @@ impl World {
         let before = self.state.clone();
         let index = self.state.index + 1;
         self.log.push((index, proposal.clone()));
+
         let applied = self.state.apply(index, proposal);
         if let Err(Rejection::ApprovalNeeded { need }) = &applied.answer.result {
             self.refused_need = Some((**need).clone());
         }
+
         if self.unchecked {
             return (applied.answer.result, applied.events);
         }
+
         let holds = invariants::check(&self.state);
         assert_eq!(holds, Ok(()), "after {proposal:?}");
         assert_eq!(applied.answer.index, index);
+
         if applied.answer.result.is_err() {
             assert!(applied.events.is_empty());
             let mut untouched = self.state.clone();
@@ -217,11 +223,14 @@ impl World {
             untouched.requests = before.requests.clone();
             assert!(untouched == before, "a rejection left a trace: {proposal:?}");
         }
+
         let mut again = self.state.clone();
         let repeated = again.apply(index + 1, proposal);
         assert_eq!((repeated.answer, repeated.events), (applied.answer.clone(), Vec::new()));
+
         again.index = self.state.index;
         assert!(again == self.state, "a repeated request changed something: {proposal:?}");
+
         self.seen.note(&proposal.command, &applied.answer.result);
         (applied.answer.result, applied.events)
     }
@@ -236,6 +245,7 @@ impl World {
         let index = self.state.index + 1;
         let proposal = Proposal { request, actor, time: self.now(), command };
         self.log.push((index, proposal.clone()));
+
         let applied = self.state.apply(index, &proposal);
         let first = applied.answer.index;
         let answer = self.answer(applied.answer.result, applied.events);
@@ -251,6 +261,7 @@ impl World {
         let number = |text: &str| text.parse::<u8>().expect("a small number");
         let mut bytes = [0; 16];
         (bytes[0], bytes[15]) = (number(key), number(body));
+
         let request = RequestId(uuid::Builder::from_custom_bytes(bytes).into_uuid());
         let proposal = Proposal { request, actor, time: self.now(), command };
         let (result, events) = self.propose(&proposal);
@@ -262,6 +273,7 @@ impl World {
             Ok(()) => "ok\n".to_owned(),
             Err(rejection) => format!("rejected: {rejection}\n"),
         };
+
         for event in events {
             let shown = match event.project {
                 Some(_) => "",
@@ -269,6 +281,7 @@ impl World {
             };
             out += &format!("  #{} {}: {}{shown}\n", event.sequence, event.subject, concise(&event.kind));
         }
+
         self.short(out)
     }
 
@@ -286,6 +299,7 @@ impl World {
             let (name, phase, power) = (&vm.spec.name, vm.status.phase, vm.spec.power);
             let generations = format!("generation {}/{}", vm.status.observed_generation, vm.generation);
             let message = vm.status.message.as_deref().map(|m| format!(", {m:?}")).unwrap_or_default();
+
             let size = self.state.compute.sizes.get(&vm.id);
             let size = size.map(|it| format!(", has {}/{}/{}", it.vcpus, it.memory_mib, it.disk_mib));
             let size = size.unwrap_or_default();
@@ -303,20 +317,24 @@ impl World {
             let promised = self.state.promised_on(*node, *id);
             out += &format!("disk {id} of {node}: {promised} of {}{leaving}{fault}\n", disk.seen.size_mib);
         }
+
         for (id, status) in &self.state.storage.volumes {
             let copy = |(node, replica): (&NodeId, &Replica)| {
                 let disk = replica.disk.map_or_else(String::new, |disk| format!(" on disk {disk}"));
                 format!("{node} {}{disk}", if replica.is_in_sync { "in sync" } else { "stale" })
             };
+
             let copies = status.replicas.iter().map(copy).collect::<Vec<_>>().join(", ");
             let head = status
                 .head
                 .map_or_else(String::new, |head| format!(", head on {} epoch {}", head.node, head.epoch.0));
             out += &format!("volume {id} {:?} on [{copies}]{head}\n", status.contents);
+
             if let Some(fill) = status.fill {
                 out += &format!("volume {id} is filled up to {}\n", fill.cursor);
             }
         }
+
         for (id, status) in &self.state.storage.databases {
             let member = |(node, member): (&NodeId, &Member)| {
                 let disk = member.disk.map_or_else(String::new, |disk| format!(" on disk {disk}"));
@@ -326,9 +344,11 @@ impl World {
                     member.phase
                 )
             };
+
             let members = status.members.iter().map(member).collect::<Vec<_>>().join("; ");
             let primary = status.primary.map_or_else(|| "nobody".into(), |primary| primary.to_string());
             out += &format!("database {id} takes writes on {primary}, members [{members}]\n");
+
             if let (Some(it), Some(database)) =
                 (&status.upgrade, self.state.spec_of::<scp_model::database::Database>(*id))
             {
@@ -338,10 +358,12 @@ impl World {
                     it.from, it.to, it.phase
                 );
             }
+
             if let Some(node) = status.restarting {
                 out += &format!("database {id} restarts its member on {node}\n");
             }
         }
+
         out
     }
 
@@ -359,25 +381,30 @@ impl World {
             let (vcpus, memory, disk) = (free.vcpus, free.memory_mib, free.disk_mib);
             out += &format!("node {} {liveness}{cordon}, free {vcpus}/{memory}/{disk}\n", node.profile.name);
         }
+
         out += &self.show_vms();
         for (subject, labels) in &self.state.tenancy.labels {
             let labels: Vec<_> = labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
             out += &format!("{subject} is labelled {}\n", labels.join(", "));
         }
+
         for eviction in self.state.evictions.values() {
             out += &format!(
                 "eviction of {} on {} to epoch {}\n",
                 eviction.unit, eviction.node, eviction.epoch.0
             );
         }
+
         out += &self.show_storage();
         for image in self.state.compute.images.values() {
             out += &format!("image {} {:?}\n", image.name, image.replicas);
         }
+
         for resource in self.state.resources.values() {
             let (kind, spec) = (resource.spec.kind().word(), concise(&resource.spec));
             out += &format!("{kind} {}: {spec}\n", resource.name);
         }
+
         for (project, usage) in &self.state.derived.usage {
             let size = usage.resources;
             let resources = format!("{}/{}/{}", size.vcpus, size.memory_mib, size.disk_mib);
@@ -385,6 +412,7 @@ impl World {
             out +=
                 &format!("usage of {project}: {vms} vms {resources}, {images} images, {keypairs} keypairs\n");
         }
+
         // Sort by name, because the ids are hashes and their order is meaningless.
         let mut lines: Vec<String> = self.short(out).lines().map(str::to_owned).collect();
         lines.sort();

@@ -45,6 +45,7 @@ pub fn subnet(line: &Line<'_>) -> SubnetOptions {
         let (first, last) = text.split_once('-').expect("FIRST-LAST");
         AddressPool { first: parsed(first), last: parsed(last) }
     };
+
     SubnetOptions {
         has_no_gateway: is_off(line, "has-gateway"),
         has_no_dhcp: is_off(line, "dhcp"),
@@ -83,6 +84,7 @@ pub fn security_group(world: &mut World, line: &Line<'_>) -> SecurityGroup {
     let egress = list(line, "egress").into_iter().flat_map(|text| {
         GroupRule::per_family(RuleDirection::Egress, Rule { protocol: protocol(text).expect("a rule"), from })
     });
+
     SecurityGroup {
         rules: rules(world, line),
         admits_members: line.setting("members") == Some("yes"),

@@ -155,9 +155,11 @@ fn profile(world: &mut World, line: &Line<'_>, node: &str) -> NodeProfile {
         reserved: resources("0/1024/2400"),
         compute: Compute::Tcg,
     };
+
     let mut profile = world.profile(node).unwrap_or(new);
     let number = |key| line.number(key).map(|number| u32::try_from(number).expect("a protocol is small"));
     profile.protocol = number("protocol").unwrap_or(profile.protocol);
+
     for (key, value) in &line.settings {
         match *key {
             "name" => profile.name = name(value),
@@ -171,5 +173,6 @@ fn profile(world: &mut World, line: &Line<'_>, node: &str) -> NodeProfile {
             other => panic!("{other} is no setting of a node"),
         }
     }
+
     profile
 }

@@ -31,6 +31,7 @@ fn fill(world: &mut World, line: &Line<'_>) -> OperationUpdate {
     let volume = resources::id(world, Kind::Volume, line.subject(2));
     let current = world.state.storage.volumes.get(&volume).map_or(Epoch(0), |it| it.epoch);
     let head = line.number("head").map_or(current, Epoch);
+
     let [source, data_mib, cursor] = ["source", "data", "cursor"].map(|key| line.number(key).unwrap_or(0));
     let step = match line.subject(3) {
         "begin" => FillStep::Begin { source: Digest([source as u8; 32]), data_bytes: data_mib << 20 },
@@ -72,6 +73,7 @@ pub(super) fn command(world: &mut World, line: &Line<'_>, root: Actor) -> Option
         source,
         is_standalone: false,
     });
+
     let work = if line.subject(0).starts_with("import") { as_import(&work) } else { work };
     let (subject, runner) = (work.subject(), world.node(line.setting("runner").unwrap_or("a")));
     let (change, actor) = match line.subject(1) {
@@ -90,5 +92,6 @@ pub(super) fn command(world: &mut World, line: &Line<'_>, root: Actor) -> Option
         "cancel" => (OperationChange::Cancel, root),
         other => panic!("{other} is no change of an operation"),
     };
+
     Some((Command::ChangeOperation(Box::new(ChangeOperation { id, subject, change })), actor))
 }

@@ -22,6 +22,7 @@ pub fn command(world: &mut World, line: &Line<'_>) -> Option<Command> {
                 classes: classes.map(|class| class.parse().expect("a class")).collect(),
                 policy: Policy { clauses: clauses.map(|clause| clause.parse().expect("a clause")).collect() },
             };
+
             let moves_data = line.subjects.get(1) == Some(&"move");
             Command::SetDataRules(Box::new(SetDataRules { project, rules, moves_data }))
         }
@@ -107,10 +108,12 @@ pub fn holdings(world: &World) -> String {
     let now = state.residency.holdings.iter().map(|((node, holding), held)| {
         format!("{}: {holding} {} since {}\n", name(node), held.name, held.since.0)
     });
+
     let past = state.residency.past_holdings.iter().map(|it| {
         let (since, until) = (it.held.since.0, it.until.0);
         format!("{}: {} {} from {since} until {until}\n", it.node_name, it.holding, it.held.name)
     });
+
     let misplaced = state.misplaced(state.time);
     let misplaced = misplaced.iter().map(|it| format!("misplaced: {}\n", state.describe(it)));
     let mut lines: Vec<String> = now.chain(past).chain(misplaced).collect();
@@ -133,5 +136,6 @@ pub fn outside(world: &World) -> String {
         };
         format!("{number}: {} {} ({class}), {} ({country}){end}\n", it.content.word(), it.name, it.place)
     });
+
     lines.collect()
 }

@@ -123,6 +123,7 @@ fn recovery(world: &mut World, line: &Line<'_>) -> Option<Command> {
                 };
                 (ImageId::from_u128(world.number("image", image)), source)
             });
+
             let (images, taken_at, consistency) =
                 (images.collect(), world.state.time, SnapshotConsistency::FileSystem);
             Command::RecordVmSnapshot(Box::new(RecordVmSnapshot { vm, name, taken_at, consistency, images }))
@@ -199,6 +200,7 @@ fn alert(world: &mut World, line: &Line<'_>) -> Alert {
         Some(cause) => Told { cause: Some(cause.to_owned()), stage: AlertStage::Over, ..told(id) },
         None => told(id),
     };
+
     Alert {
         address: line.setting("address").unwrap_or("mailto:ops@town.example").to_owned(),
         relay: line.setting("relay").map(str::to_owned),
@@ -217,6 +219,7 @@ fn database_spec(world: &mut World, line: &Line<'_>) -> Database {
         memory_mib: line.number("memory").unwrap_or(RESOURCES_MIN.memory_mib),
         ..RESOURCES_MIN
     };
+
     let secret = Digest([if line.setting("encrypted") == Some("wrapped") { 0 } else { 7 }; 32]);
     Database {
         durability: match line.setting("durability") {
@@ -352,6 +355,7 @@ fn backup_schedule(world: &mut World, line: &Line<'_>) -> BackupSchedule {
     let at = world.state.time;
     let last = on.map(|node| VolumeBackup { at, node, size_bytes: 1 << 30, added_bytes: 1 << 20 });
     let saved = saved.map(|volume| (volume, VolumeBackups { last, ..VolumeBackups::default() }));
+
     BackupSchedule {
         volume: of,
         every: Every::Day,
@@ -402,6 +406,7 @@ fn vm_network(world: &mut World, line: &Line<'_>) -> VmNetwork {
     let port = |network| NewPort { network: Some(network), ..NewPort::default() };
     let mut ports: Vec<NewPort> = networks.map(|name| port(id(world, Kind::Network, name))).collect();
     ports.extend(line.setting("port").map(|_| vm_control::port(world, line)));
+
     VmNetwork {
         ports,
         allow: rules(world, line),
@@ -419,6 +424,7 @@ pub fn trace(world: &mut World, line: &Line<'_>) -> String {
         Ok(address) => End::Outside(address),
         Err(_) => End::Vm(VmId::from_u128(world.number("vm", line.subject(at)))),
     });
+
     let payload = match protocol(line.subject(2)).expect("a packet") {
         Protocol::Tcp { first, .. } => Payload::Tcp(first),
         Protocol::Udp { first, .. } => Payload::Udp(first),

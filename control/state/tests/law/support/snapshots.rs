@@ -32,6 +32,7 @@ pub(super) fn command(world: &mut World, line: &Line<'_>, root: Actor) -> Option
         }
         other => panic!("{other} is no step of a snapshot"),
     };
+
     Some((
         Command::Report(ReportBatch { node, reports: vec![Report::Snapshot { volume, id, report }] }),
         Actor::Node(node),

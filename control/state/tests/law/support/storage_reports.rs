@@ -24,9 +24,11 @@ fn member_report(world: &mut World, line: &Line<'_>) -> Option<Report> {
     if line.subject(1) != "member" {
         return None;
     }
+
     let (database, revision) = database(world, line, 2);
     let node = world.node(line.subject(0));
     let epoch = world.state.grant(Unit::Member(database), node).unwrap_or_default();
+
     let (now, upgrade) = (world.now(), versions::upgrade_report(world, database, line));
     let at = |offset| Position { timeline: 1, offset };
     let mut nodes = |key: &str| list(line, key).into_iter().map(|name| world.node(name)).collect();
@@ -47,6 +49,7 @@ fn member_report(world: &mut World, line: &Line<'_>) -> Option<Report> {
             },
         },
     };
+
     let (configured, needs_restart) =
         (line.number("configured").unwrap_or(0), line.setting("restart").is_some());
     let is_encrypted = line.setting("encrypted").is_some();
@@ -69,6 +72,7 @@ fn member_report(world: &mut World, line: &Line<'_>) -> Option<Report> {
             ..MemberHealth::default()
         },
     );
+
     Some(Report::Member(MemberFact { database, epoch, generation: 1, revision, run, sequence, health }))
 }
 
@@ -77,6 +81,7 @@ pub fn report(world: &mut World, line: &Line<'_>) -> Option<Report> {
     if let Some(report) = member_report(world, line).or_else(|| versions::root_report(world, line)) {
         return Some(report);
     }
+
     let what = line.subject(1);
     if ![
         "sync",
@@ -93,6 +98,7 @@ pub fn report(world: &mut World, line: &Line<'_>) -> Option<Report> {
     {
         return None;
     }
+
     let volume = id(world, Kind::Volume, line.subject(2));
     let status = world.state.storage.volumes.get(&volume).cloned().unwrap_or_default();
     let epoch = line.number("epoch").map_or(status.epoch, Epoch);

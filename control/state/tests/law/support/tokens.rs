@@ -77,6 +77,7 @@ fn entry(world: &mut World, line: &Line<'_>) -> (EntryKey, Entry) {
     let id = line.subject(1);
     let text = |key| line.setting(key).unwrap_or(id).to_owned();
     let user_id = UserId::from_u128(world.number("user", line.setting("user").unwrap_or("root")));
+
     let project_id =
         ProjectId::from_u128(world.number("project", line.setting("project").unwrap_or("default")));
     let (name, description) = (text("name"), None);
@@ -106,5 +107,6 @@ fn entry(world: &mut World, line: &Line<'_>) -> (EntryKey, Entry) {
         }
         other => panic!("scripts have no directory entry of the kind {other}"),
     };
+
     (entry.kind().key(id), entry)
 }

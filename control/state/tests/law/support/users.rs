@@ -80,6 +80,7 @@ fn logins(world: &mut World, line: &Line<'_>) -> ChangeLogins {
                 has_left: false,
                 password_changed_at,
             };
+
             ChangeLogins::Sync {
                 user: user(),
                 name: name(line.subject(1)),

@@ -13,6 +13,7 @@ pub fn command(world: &mut World, line: &Line<'_>, root: Actor) -> Option<(Comma
     if !line.verb.starts_with("vault-") {
         return None;
     }
+
     let city = line.subject(0).parse().expect("a name");
     let keep_s = line.number("keep").unwrap_or(100);
     let change = match line.verb {
@@ -32,6 +33,7 @@ pub fn command(world: &mut World, line: &Line<'_>, root: Actor) -> Option<(Comma
             return Some((Command::ReportVault(Box::new(report)), Actor::Node(node)));
         }
     };
+
     Some((Command::ChangeVault(Box::new(ChangeVault { city, change })), root))
 }
 

@@ -54,6 +54,7 @@ pub(super) fn show_restore(world: &mut World, line: &Line<'_>) -> String {
         };
         format!("{phase}, version {}, generation {}", spec.recipe().version, resource.generation)
     });
+
     format!(
         "{}; files needed: {:?}\n",
         shown.as_deref().unwrap_or("gone"),

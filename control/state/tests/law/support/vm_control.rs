@@ -47,6 +47,7 @@ pub fn command(world: &mut World, line: &Line<'_>) -> Command {
         "remove-port" => VmAction::RemovePort(id(world, Kind::Port, line.subject(2))),
         other => panic!("{other} is no action"),
     };
+
     let vm = VmId::from_u128(world.number("vm", line.subject(0)));
     Command::ControlVm(Box::new(ControlVm { vm, action }))
 }
@@ -93,6 +94,7 @@ pub fn migrate(world: &mut World, line: &Line<'_>) -> Command {
 pub fn migration_report(world: &World, line: &Line<'_>, vm: VmId) -> Report {
     let processor =
         Processor { model: line.setting("model").unwrap_or_default().into(), ..Processor::default() };
+
     let placement = world.state.compute.vms.get(&vm).and_then(|vm| vm.placement);
     let (epoch, placed) = (last_migration(world, vm), placement.map_or(Epoch(0), |it| it.epoch));
     let closed = world.state.volumes_of(vm).map(|(volume, _)| volume.id).collect();

@@ -65,6 +65,7 @@ fn amended(world: &mut World, line: &Line<'_>) -> Option<(Command, Actor)> {
     let description = line.setting("description").map(str::to_owned);
     let annotations = description.map(|text| Box::new(AnnotationChange::default().description(Some(text))));
     let fence = super::operations::fence(world, line);
+
     let (subject, command, actor) = if line.verb == "label" {
         let actor = actor(world, "user:root");
         (residency::subject(world, line), None, actor)
@@ -78,6 +79,7 @@ fn amended(world: &mut World, line: &Line<'_>) -> Option<(Command, Actor)> {
     } else {
         return None;
     };
+
     let protects = line.setting("protects").is_some();
     let now = world.state.tag(subject);
     let tag = line.setting("tag").map(|tag| if tag == "read" { now.unwrap_or_default() } else { 1 });
@@ -108,6 +110,7 @@ fn plain(world: &mut World, line: &Line<'_>) -> (Command, Actor) {
         let first = Actor::Local(world.node(line.setting("node").unwrap_or("a")));
         return (city(world, line).expect("the verb is known"), first);
     }
+
     let command = None
         .or_else(|| city(world, line).map(|command| (command, root)))
         .or_else(|| nodes::command(world, line).map(|command| (command, root)))
@@ -144,6 +147,7 @@ fn city(world: &mut World, line: &Line<'_>) -> Option<Command> {
             let size = |flavor: &str| if flavor == "too-large" { "999/1/1" } else { "1/512/2048" };
             let flavors = flavors.map(|flavor| create_flavor(world, flavor, size(flavor))).collect();
             let roles = line.setting("roles").unwrap_or("admin");
+
             Command::InitCity(Box::new(InitCity {
                 city: CityId::from_u128(world.number("city", "porto")),
                 name: name("porto"),
@@ -194,6 +198,7 @@ fn tenancy(world: &mut World, line: &Line<'_>) -> Option<Command> {
     let project_of = |world: &mut World| {
         ProjectId::from_u128(world.number("project", line.setting("project").unwrap_or("default")))
     };
+
     Some(match line.verb {
         "create-department" => Command::CreateDepartment(CreateDepartment {
             id: DepartmentId::from_u128(world.number("department", line.subject(0))),
@@ -348,6 +353,7 @@ pub fn spec(world: &mut World, line: &Line<'_>) -> VmSpec {
     let hash = Sha256::digest(line.setting("mac").unwrap_or(vm));
     let keys = usize::try_from(line.number("keys").unwrap_or(0)).expect("a count");
     let project = ProjectId::from_u128(world.number("project", line.setting("project").unwrap_or("default")));
+
     let resources = resources(line.setting("size").unwrap_or("1/512/2048"));
     let image = ImageId::from_u128(world.number("image", line.setting("image").unwrap_or("debian")));
     let mac = if line.setting("mac") == Some("foreign") {
@@ -355,6 +361,7 @@ pub fn spec(world: &mut World, line: &Line<'_>) -> VmSpec {
     } else {
         [0x52, 0x54, hash[0], hash[1], hash[2], hash[3]]
     };
+
     VmSpec {
         ssh_keys: vec![text(line.setting("key").unwrap_or("ssh-ed25519_AAAA")); keys],
         user_data: vec![b'#'; usize::try_from(line.number("user-data").unwrap_or(0)).expect("a count")],
@@ -433,6 +440,7 @@ fn report(world: &mut World, line: &Line<'_>) -> Vec<Report> {
     if let Some(report) = storage_reports::report(world, line).or_else(|| apps::report(world, line)) {
         return vec![report];
     }
+
     let subject = line.subjects.get(2).copied().unwrap_or_default();
     let image = ImageId::from_u128(world.number("image", subject));
     let vm = VmId::from_u128(world.number("vm", subject));
@@ -467,6 +475,7 @@ fn report(world: &mut World, line: &Line<'_>) -> Vec<Report> {
             failures: u32::try_from(line.number("failures").unwrap_or(0)).expect("a count"),
         },
     };
+
     let many = usize::try_from(line.number("times").unwrap_or(1)).expect("a count");
     vec![report; many]
 }

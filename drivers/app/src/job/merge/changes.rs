@@ -35,6 +35,7 @@ pub(super) fn list(tree: &Path) -> io::Result<Vec<FileChange>> {
         if !path.0.parent().is_some_and(|dir| present.contains(dir)) {
             continue;
         }
+
         let found = Entry::read(&app.join(&path.0))?;
         if !manifest.knows(path, &found) {
             let kind = if found == Entry::Absent { ChangeKind::Deleted } else { ChangeKind::Modified };
@@ -43,13 +44,16 @@ pub(super) fn list(tree: &Path) -> io::Result<Vec<FileChange>> {
             present.insert(path.0.clone());
         }
     }
+
     for dir in present {
         let is_new = |path: &Path| !manifest.versions.contains_key(&StoredPath(path.to_owned()));
         changes.extend(added(&app.join(&dir), &dir, is_new)?);
     }
+
     let is_no_session = |path: &Path| !path.ends_with(SESSIONS);
     changes.extend(added(&tree.join(HOME), Path::new(HOME_DIR), is_no_session)?);
     changes.extend(added(&tree.join(PATHS), Path::new("/"), |_| true)?);
+
     let current = fs::read_to_string(tree.join(ROOTS).join(CURRENT)).unwrap_or_default();
     for id in names(&tree.join(ROOTS))?.into_iter().filter(|name| name != CURRENT) {
         let shown = if id == *current { PathBuf::from("/") } else { Path::new(EARLIER_DIR).join(&id) };
@@ -78,6 +82,7 @@ pub(super) fn written_to_root(
         {
             continue;
         }
+
         match fs::symlink_metadata(upper.join(&path)) {
             Ok(found) if found.is_dir() => {
                 pending.extend(names(&upper.join(&path))?.iter().map(|name| path.join(name)));
@@ -95,6 +100,7 @@ pub(super) fn written_to_root(
             Ok(_) | Err(_) => {}
         }
     }
+
     let change =
         |(path, (files, size_bytes))| FileChange { path, change: ChangeKind::Added, files, size_bytes };
     Ok(groups.into_iter().map(change).collect())
@@ -106,10 +112,12 @@ fn added(dir: &Path, shown: &Path, is_new: impl Fn(&Path) -> bool) -> io::Result
     for name in names(dir)?.into_iter().filter(|name| name != PYTHON_CACHE && is_new(&shown.join(name))) {
         changes.push(describe(&dir.join(&name), &shown.join(name), ChangeKind::Added)?);
     }
+
     changes.retain(|change| change.files > 0);
     if changes.len() <= ADDED_LINES_MAX {
         return Ok(changes);
     }
+
     let (files, size_bytes) =
         changes.iter().fold((0, 0), |sum, change| (sum.0 + change.files, sum.1 + change.size_bytes));
     let path = shown.join("*").to_string_lossy().into_owned();
@@ -137,5 +145,6 @@ fn describe(file: &Path, shown: &Path, change: ChangeKind) -> io::Result<FileCha
             Err(error) => return Err(error).context(path.display()),
         }
     }
+
     Ok(FileChange { path: format!("{}{slash}", shown.display()), change, files, size_bytes })
 }

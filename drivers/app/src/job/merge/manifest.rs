@@ -95,6 +95,7 @@ pub(super) fn list(root: &Path) -> io::Result<Files> {
             files.insert(StoredPath(path), entry);
         }
     }
+
     Ok(files)
 }
 
@@ -151,9 +152,11 @@ impl Manifest {
             self.previous = Some(merged);
             self.resolved = BTreeMap::new();
         }
+
         for path in package.keys() {
             self.versions.entry(path.clone()).or_insert_with(|| vec![Entry::Absent]);
         }
+
         for (path, versions) in &mut self.versions {
             let new = package.get(path).unwrap_or(&Entry::Absent);
             // When a file is replaced by one of another type, the path is briefly absent.

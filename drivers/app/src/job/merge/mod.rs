@@ -117,15 +117,18 @@ impl MergeJob {
             mount_bind(from, &at)?;
             mount_remount(&at, MountFlags::BIND | MountFlags::NOSUID | MountFlags::NODEV | flags, "")?;
         }
+
         // Keep the capabilities, because the merge must write to directories that installers have made
         // read-only.
         set_keep_capabilities(true)?;
         confine(&self.scratch, self.owner)?;
+
         let kept = CapabilitySet::DAC_OVERRIDE;
         set_capabilities(
             None,
             CapabilitySets { effective: kept, permitted: kept, inheritable: CapabilitySet::empty() },
         )?;
+
         let tree = Path::new("/tree");
         let package = Path::new("/package");
         Ok(match &self.operation {
@@ -169,12 +172,15 @@ impl Merge<'_> {
         if self.is_merged() {
             return Ok(Report::default());
         }
+
         let _lock = self.lock()?;
         remove_any(&self.tree.join(STAGED))?;
+
         let ready = match self.prepare()? {
             Ok(ready) => ready,
             Err(refusal) => return Ok(refusal),
         };
+
         write_json(&self.tree.join(STAGING).join(FILE_LIST), &ready.files)?;
         fs::create_dir_all(self.tree.join(STAGED))?;
         fs::rename(self.tree.join(STAGING), self.staged())?;
@@ -184,14 +190,17 @@ impl Merge<'_> {
     fn merge(&self) -> io::Result<Report> {
         let code = &self.release.code;
         let merged = self.tree.join(MERGED);
+
         if self.is_merged() {
             return Ok(Report::default());
         }
+
         let _lock = self.lock()?;
         let mut ready = match self.prepare()? {
             Ok(ready) => ready,
             Err(refusal) => return Ok(refusal),
         };
+
         let notes = self.record_start(&mut ready)?;
         self.apply(&ready, ready.steps.len())?;
         sync(self.tree)?;
@@ -228,6 +237,7 @@ impl Merge<'_> {
         let files =
             read_json(&self.staged().join(FILE_LIST))?.map_or_else(|| manifest::list(self.package), Ok)?;
         let app = self.tree.join(APP);
+
         let conflicts = self.release.conflicts;
         let is_undo = manifest.previous.as_ref() == Some(&self.release.code);
         let planner =
@@ -236,22 +246,27 @@ impl Merge<'_> {
         for (path, before) in adopted {
             manifest.adopted.entry(path).or_insert(before);
         }
+
         if conflicts == Conflicts::Refuse && steps.iter().any(Step::is_conflict) {
             return Ok(Err(refusal(&steps)));
         }
+
         remove_any(&staging)?;
         // Use `create_dir_all`: during a failover of the share, `create_dir` can report that the directory it
         // has just created already exists.
         fs::create_dir_all(&staging)?;
+
         let needs_copy =
             |step: &&Step| matches!(step.action, Action::Replace | Action::Displace | Action::Keep);
         let needed: std::collections::BTreeSet<&StoredPath> =
             steps.iter().filter(needs_copy).map(|step| &step.path).collect();
+
         let mut copies = BTreeMap::new();
         for (index, (path, entry)) in files.iter().enumerate() {
             if *entry == Entry::Directory || !needed.contains(path) {
                 continue;
             }
+
             let mut copy = self.staged().join(index.to_string());
             if copy.symlink_metadata().is_err() {
                 copy = staging.join(index.to_string());
@@ -262,6 +277,7 @@ impl Merge<'_> {
             }
             copies.insert(path.clone(), copy);
         }
+
         sync(self.tree)?;
         Ok(Ok(Ready { manifest, files, steps, copies }))
     }
@@ -270,8 +286,10 @@ impl Merge<'_> {
         if let Entry::Link(target) = entry {
             return symlink(&target.0, to);
         }
+
         let from = self.package.join(&path.0);
         fs::copy(&from, to)?;
+
         // The modification time must change, or browsers and compilers would keep using their cached version.
         let old = fs::symlink_metadata(self.tree.join(APP).join(&path.0))
             .and_then(|metadata| metadata.modified())
@@ -284,6 +302,7 @@ impl Merge<'_> {
     fn record_start(&self, ready: &mut Ready) -> io::Result<Vec<String>> {
         let mut notes = vec![format!("merging the package: {} paths change", ready.steps.len())];
         ready.manifest.start_merge(&self.release.code, &ready.files);
+
         for step in ready.steps.iter().filter(|step| step.is_conflict()) {
             let path = step.path.0.display();
             let saved = self.saved(&step.path);
@@ -299,9 +318,11 @@ impl Merge<'_> {
                 }
                 _ => (Original::Kept, "is kept".to_owned()),
             };
+
             ready.manifest.resolved.entry(step.path.clone()).or_insert(original);
             notes.push(format!("conflict: {path} {note}"));
         }
+
         ignore_missing(fs::remove_file(self.tree.join(MERGED)))?;
         write_json(&self.tree.join(MANIFEST), &ready.manifest)?;
         Ok(notes)
@@ -311,9 +332,11 @@ impl Merge<'_> {
     fn apply(&self, ready: &Ready, count: usize) -> io::Result<()> {
         let steps = &ready.steps[..count];
         steps.iter().try_for_each(|step| self.execute(ready, step).context(step.path.0.display()))?;
+
         for step in steps.iter().rev().filter(|step| step.action == Action::RemoveIfEmpty) {
             let dir = self.tree.join(APP).join(&step.path.0);
             remove_any(&dir.join(PYTHON_CACHE))?;
+
             match fs::remove_dir(&dir) {
                 Err(error)
                     if matches!(
@@ -323,6 +346,7 @@ impl Merge<'_> {
                 removed => ignore_missing(removed).context(step.path.0.display())?,
             }
         }
+
         Ok(())
     }
 
@@ -344,6 +368,7 @@ impl Merge<'_> {
             }
             (Action::Displace | Action::Replace, _) => {}
         }
+
         match copy {
             Some(copy) if step.found == Entry::Directory => remove_any(&at).and_then(|()| move_to(copy, &at)),
             Some(copy) => move_to(copy, &at),
@@ -377,6 +402,7 @@ fn refusal(steps: &[Step]) -> Report {
         let verb = if step.found == Entry::Absent { "deleted" } else { "written" };
         format!("conflict: the package changes {}, which the application has {verb}", step.path.0.display())
     };
+
     let named =
         conflicts.iter().take(CONFLICTS_NAMED_MAX).map(|conflict| conflict.path.0.display().to_string());
     let more = conflicts.len().checked_sub(CONFLICTS_NAMED_MAX).filter(|more| *more > 0);

@@ -86,6 +86,7 @@ impl Planner<'_> {
         let changed = all.iter().filter(|path| self.is_changed(path));
         let affected: BTreeSet<&Path> = changed.flat_map(|path| path.0.ancestors()).collect();
         let mut steps = Vec::new();
+
         let mut below = None::<(PathBuf, Below)>;
         let mut restored = None::<&Path>;
         let mut adopted = Files::new();
@@ -104,6 +105,7 @@ impl Planner<'_> {
                 None if affected.contains(path.0.as_path()) => {
                     let found = Entry::read(&self.app.join(&path.0))?;
                     let action = self.decide(path, &found)?;
+
                     if found.has_content_of(wanted)
                         && !self.manifest.knows(path, &found)
                         && !is_cache(&path.0)
@@ -115,6 +117,7 @@ impl Planner<'_> {
                                 .map(|version| (path.clone(), version.clone())),
                         );
                     }
+
                     below = match (action, &found) {
                         (Some(Action::Replace | Action::Displace), _) if *wanted == Entry::Directory => {
                             Some((path.0.clone(), Below::Fill))
@@ -127,6 +130,7 @@ impl Planner<'_> {
                 None => {}
             }
         }
+
         Ok((steps, adopted))
     }
 
@@ -156,18 +160,21 @@ impl Planner<'_> {
             Entry::File { .. } if self.has_journal(path) => Ok(false),
             _ => io::Result::Ok(self.manifest.knows(path, found) || is_cache(&path.0)),
         };
+
         if self.can_restore(path) && (*found == Entry::Absent || is_untouched()?) {
             return Ok(Some(Action::Restore));
         }
         if self.manifest.adopted.get(path).is_some_and(|before| before.has_content_of(wanted)) {
             return Ok(None);
         }
+
         if self.is_undo
             && matches!(self.manifest.resolved.get(path), Some(Original::Kept))
             && !is_untouched()?
         {
             return Ok(None);
         }
+
         Ok(match (found, wanted) {
             _ if found == wanted => None,
             // The application has deleted this directory. That is no conflict in itself; files in it that the

@@ -52,6 +52,7 @@ fn an_untouched_tree_follows_the_package_in_both_directions() {
     let site = Site::new(NEW, "true");
     site.with("new", Conflicts::Refuse, |it| it.stage());
     assert_eq!(site.files("tree/app"), site.files("old"));
+
     for name in ["new", "old", "new"] {
         assert_eq!(site.merge(name, Conflicts::Refuse).refusal, None);
         assert_eq!((site.files("tree/app"), site.changes()), (site.files(name), Vec::new()));
@@ -68,6 +69,7 @@ fn what_the_application_wrote_stays_through_a_push_and_a_rollback() {
         let found = site.sh(r#"cd tree/app; ! test -e install.php; cat index.php config.php gone/upload "$(printf 'lib/\351')""#);
         assert_eq!(found, format!("{index}\nown\nown\nown"));
     }
+
     let expected = [
         "added /home/user/state 1",
         "modified config.php 1",
@@ -83,6 +85,7 @@ fn files_that_a_package_has_copied_from_the_application_outlast_that_package() {
     let own = "mkdir -p data/empty; echo own | tee data/page config.php; rm install.php";
     let site = Site::new(&format!("{OLD}; {own}"), own);
     site.sh("cp -a new later; echo 2 > later/index.php");
+
     let before = site.files("tree/app");
     for names in [&["new", "old"][..], &["new", "later", "old"]] {
         names.iter().for_each(|name| assert_eq!(site.merge(name, Conflicts::Refuse).refusal, None));
@@ -96,6 +99,7 @@ const CONFLICTING: &str = "echo own | tee index.php lib/new.php gone/b.php was-d
 fn conflicts_are_refused_with_their_names_and_nothing_changes() {
     let site = Site::new(NEW, CONFLICTING);
     let before = site.files("tree/app");
+
     for report in [site.with("new", Conflicts::Refuse, |it| it.stage()), site.merge("new", Conflicts::Refuse)]
     {
         let refusal = report.refusal.unwrap();
@@ -175,6 +179,7 @@ fn a_merge_that_is_interrupted_at_any_step_can_be_finished_or_undone() {
         let before = whole.files("tree/app");
         let steps = whole.with("new", conflicts, |it| Ok(it.prepare()?.unwrap().steps.len()));
         whole.merge("new", conflicts);
+
         let after = whole.files("tree/app");
         for count in 0..=steps {
             for (name, conflicts, expected) in [("new", conflicts, &after), ("old", Conflicts::Keep, &before)]
@@ -199,8 +204,10 @@ fn the_first_format_of_the_manifest_is_read() {
         "versions":{"d":["absent","directory"],"d/é":[{"file":{"sha256":"00","is_executable":true}}],"l":[{"link":"d"}]}}"#;
     let path = site.0.path().join("stored.json");
     fs::write(&path, stored).unwrap();
+
     let written = serde_json::to_string(&Manifest::read(&path).unwrap()).unwrap();
     assert_eq!(written, stored.replace(['\n', ' '], ""));
+
     fs::write(&path, stored.replace(":1,", ":2,")).unwrap();
     assert!(Manifest::read(&path).is_err());
 }

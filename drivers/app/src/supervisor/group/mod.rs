@@ -71,6 +71,7 @@ pub(super) async fn supervise(instance: &Arc<Instance>, terminate: &mut unix::Si
         prepared = prepare(instance) => prepared,
         _ = terminate.recv() => return Ok(()),
     };
+
     let ended = match prepared {
         Ok((group, syncer)) => group.run(&syncer, terminate).await,
         Err(error) => Some(failed(error.to_string())),
@@ -85,17 +86,21 @@ async fn prepare(instance: &Arc<Instance>) -> io::Result<(Group<'_>, Arc<Syncer>
     let (files, syncer) = prepare_files(instance).await?;
     let syncer = syncer.ok_or_else(|| io::Error::other("services need a share on their own server"))?;
     persistent::merge(instance, &files).await?;
+
     let bundle = files.package.with_file_name("");
     let mut images = BTreeMap::new();
     if order.program.is_composed() {
         volumes::create(&instance.spec, &bundle).await?;
         relay::listen(instance, &files).context("cannot listen for the services")?;
     }
+
     for (name, service) in &order.program.services {
         images.extend(image_of(&bundle, service)?.and_then(|it| Some((name.clone(), it.1.reference?))));
     }
+
     let mut roster = Roster::new(&order.program, Instant::now());
     roster.is_live = order.waits_for_services;
+
     let stopping_since = Cell::new(None);
     let changed = Notify::new();
     Ok((Group { instance, roster: RefCell::new(roster), images, stopping_since, changed }, syncer))
@@ -114,10 +119,12 @@ impl Group<'_> {
                 }
                 _ = terminate.recv() => None,
             };
+
             self.stopping_since.set(Some(Instant::now()));
             self.changed.notify_waiters();
             ended
         };
+
         let services = self.instance.spec.order.program.all_services();
         tokio::join!(join_all(services.keys().map(|name| self.run_service(name))), control).1
     }
@@ -144,11 +151,13 @@ impl Group<'_> {
             if matches!(run, InstanceRun::Failed { .. }) {
                 return run;
             }
+
             let current = (run, self.facts());
             let write = || -> io::Result<()> {
                 replace(&paths.service_facts(), &serde_json::to_vec(&current.1)?)?;
                 self.instance.report(&current.0)
             };
+
             // If /run is full, the previously reported state remains.
             if reported.as_ref() != Some(&current) && write().is_ok() {
                 reported = Some(current);
@@ -187,11 +196,13 @@ impl Group<'_> {
                 self.tick().await;
                 continue;
             }
+
             self.changed.notify_waiters();
             let last =
                 self.run_once(name, &spec).await.unwrap_or_else(|error| Some(failed(error.to_string())));
             let pause = self.roster.borrow_mut().end(name, last, Instant::now());
             self.changed.notify_waiters();
+
             if self.is_stopping() {
                 return;
             }
@@ -210,9 +221,11 @@ impl Group<'_> {
         make_dir(&paths.run)?;
         make_private_dir(&paths.data)?;
         replace(&paths.spec(), &serde_json::to_vec(spec)?)?;
+
         // Run the current executable, because the file at the configured path may have been upgraded.
         let mut command = Command::new("/proc/self/exe");
         command.arg0(&spec.config.program).arg(COMMAND).arg(paths.spec()).kill_on_drop(true);
+
         let mut child = command.spawn()?;
         let state = paths.state();
         let heartbeat = paths.heartbeat();
@@ -220,6 +233,7 @@ impl Group<'_> {
             () = self.follow(name, &mut child, &state) => {}
             () = until_silent(&heartbeat) => {}
         }
+
         drop(child);
         scp_host::process::wait_for_end(&paths.pid()).await?;
         filesystem::release(&paths).await?;
@@ -235,13 +249,16 @@ impl Group<'_> {
                 _ = child.wait() => return,
                 () = self.tick() => {}
             }
+
             if let Ok(Some(run)) = read_json(state) {
                 self.roster.borrow_mut().observe(name, run, Instant::now());
             }
+
             let Some(elapsed) = self.stopping_since.get().map(|since| since.elapsed()) else { continue };
             if elapsed >= STOP_WITHIN {
                 return;
             }
+
             let is_due = elapsed >= ORDERED_STOP || self.roster.borrow().may_stop(name);
             if let Some(pid) = unsignalled.take_if(|_| is_due) {
                 // Ignore the error: the process may already have exited.

@@ -102,6 +102,7 @@ impl Roster {
         for (name, service) in program.all_services() {
             let awaits =
                 |service: &Service| service.depends_on.get(&name) == Some(&StartCondition::Completed);
+
             let member = Member {
                 service,
                 is_one_shot: program.services.values().any(awaits),
@@ -114,6 +115,7 @@ impl Roster {
             };
             members.insert(name, member);
         }
+
         Self {
             is_live: false,
             members,
@@ -165,6 +167,7 @@ impl Roster {
                 member.enter(Phase::Running, now);
             }
         }
+
         member.has_run = true;
         if member.phase == Phase::Running && now - member.since >= STABLE_AFTER {
             member.crashes = 0;
@@ -183,6 +186,7 @@ impl Roster {
         let is_success = last == Some(InstanceRun::Succeeded);
         let policy = member.service.restart;
         member.has_run |= is_success || matches!(last, Some(InstanceRun::Failed { exit_code: Some(_), .. }));
+
         let (why, restarts) = match last {
             Some(InstanceRun::Succeeded) => (
                 "the process exited with status 0".to_owned(),
@@ -192,10 +196,12 @@ impl Roster {
             Some(InstanceRun::Failed { why, .. }) => (why, policy != RestartPolicy::Never || is_recovering),
             _ => ("its supervisor has ended".to_owned(), true),
         };
+
         // Some workers exit regularly and expect a restart, so a clean exit is not a crash if the service had
         // been running for a while.
         member.crashes = if is_success && member.is_settled(now) { 0 } else { member.crashes + 1 };
         member.last_failure = why;
+
         let phase = match restarts {
             true => Phase::Restarting,
             false if is_success && !is_routed => Phase::Completed,
@@ -225,6 +231,7 @@ impl Roster {
                 self.members.get(next).into_iter().flat_map(|member| member.service.depends_on.keys());
             pending.extend(direct.filter(|dependency| reached.insert(*dependency)));
         }
+
         service != name && reached.contains(name)
     }
 
@@ -243,12 +250,14 @@ impl Roster {
             self.has_started = true;
             self.members.values_mut().for_each(|member| member.crashes = 0);
         }
+
         if !self.has_started && !self.is_live {
             let fatal = self.trouble(|member| {
                 matches!(member.phase, Phase::Failed | Phase::Unhealthy) || member.crashes >= CRASHES_MAX
             });
             return fatal.map_or(InstanceRun::Starting, failed);
         }
+
         let trouble = self.trouble(|_| true);
         let mut essential =
             self.members.iter().filter(|it| self.routed.as_ref().is_none_or(|name| name == it.0));
@@ -257,6 +266,7 @@ impl Roster {
             return why.map_or(InstanceRun::Starting, InstanceRun::Unhealthy);
         };
         self.has_served |= self.has_started || trouble.is_some() || serving.is_settled(now);
+
         match trouble.or(unready.filter(|_| !self.has_started)) {
             _ if !self.has_served => InstanceRun::Starting,
             Some(why) => InstanceRun::Degraded(why),
@@ -294,9 +304,11 @@ mod tests {
         let services = [(worker.clone(), Service { restart, ..Service::default() })].into();
         let mut roster = Roster::new(&Program { services, ..Program::default() }, now);
         assert!(!roster.try_start(&worker, now) && roster.try_start(&web, now));
+
         roster.observe(&web, HEALTHY, now);
         assert!(roster.try_start(&worker, now) && roster.may_stop(&web) && !roster.may_stop(&worker));
         assert_eq!(roster.state(now), InstanceRun::Starting);
+
         (roster, worker)
     }
 
@@ -308,15 +320,18 @@ mod tests {
             depends_on: [(name.clone(), condition)].into(),
             ..Service::default()
         };
+
         let services = [
             (worker.clone(), after(&migration, StartCondition::Completed)),
             (migration.clone(), after(&cache, StartCondition::Healthy)),
             (cache.clone(), Service::default()),
         ];
+
         let mut roster = Roster::new(&Program { services: services.into(), ..Program::default() }, now);
         roster.member(&cache).enter(Phase::Running, now);
         roster.member(&migration).enter(Phase::Completed, now);
         assert!(roster.may_stop(&cache));
+
         roster.member(&worker).enter(Phase::Running, now);
         assert!(roster.may_stop(&worker) && !roster.may_stop(&cache));
     }
@@ -327,14 +342,17 @@ mod tests {
         let (mut roster, worker) = roster(RestartPolicy::Always, now);
         roster.observe(&worker, HEALTHY, now);
         assert_eq!(roster.state(now), HEALTHY);
+
         for _ in 0..CRASH_LOOP {
             assert!(roster.end(&worker, crash(), now).is_some() && roster.try_start(&worker, now));
             roster.observe(&worker, HEALTHY, now);
         }
+
         assert_eq!(
             roster.state(now),
             InstanceRun::Degraded("service worker keeps crashing: status 3".into())
         );
+
         roster.observe(&worker, HEALTHY, now + STABLE_AFTER);
         assert_eq!(roster.state(now + STABLE_AFTER), HEALTHY);
     }
@@ -345,6 +363,7 @@ mod tests {
         let (mut new, worker) = roster(RestartPolicy::Never, now);
         assert_eq!(new.end(&worker, crash(), now), None);
         assert_eq!(new.state(now), failed("service worker has failed: status 3".into()));
+
         let (mut live, _) = roster(RestartPolicy::Never, now);
         live.is_live = true;
         assert!(live.end(&worker, crash(), now).is_some());

@@ -97,6 +97,7 @@ impl<'a> Hello<'a> {
         if !has(PROTOCOL_41) {
             return Err(malformed());
         }
+
         let (user, rest) = zero_ended(&packet[36..])?;
         let (proof, rest) = counted(rest)?;
         let optional = |capability, rest| zero_ended(rest).ok().filter(|_| has(capability));
@@ -315,11 +316,13 @@ impl Login {
             WITH_DATABASE | COUNTED_PROOF | NAMES_METHOD,
             WITHHELD | ATTRIBUTES,
         );
+
         put(
             &mut engine.output,
             1,
             &[&head, self.user.as_bytes(), &[0, proof.len() as u8], &proof, database, b"\0", METHOD, b"\0"],
         );
+
         loop {
             let packet = next(engine).await?;
             if bytes_at(&packet, 4)? != [END] {

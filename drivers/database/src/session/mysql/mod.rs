@@ -123,6 +123,7 @@ impl Session {
         if self.replies.open() > OPEN_MAX || self.statements.count() > STATEMENTS_MAX {
             return Err(io::Error::other("it has more open than any engine would take"));
         }
+
         match command {
             QUERY => {
                 self.runs(body)?;
@@ -144,6 +145,7 @@ impl Session {
             CHANGE_USER => self.is_opaque = true,
             _ => {}
         }
+
         match command {
             QUIT | LONG_DATA | CLOSE => {}
             PREPARE => self.replies.expect(Reply::Prepared(self.statements.announce(body, &self.memory))),
@@ -152,6 +154,7 @@ impl Session {
             STATISTICS => self.replies.expect(Reply::Text),
             _ => self.replies.expect(Reply::Result),
         }
+
         Ok(())
     }
 
@@ -159,12 +162,15 @@ impl Session {
         if std::mem::take(&mut self.was_interrupted) && LOOKS_BACK.is_match(text) {
             return Err(io::Error::other("it would be told of our statement instead of its own"));
         }
+
         self.is_pinned |= is_pinning(text);
         self.looks_ahead = LOOKS_AHEAD.is_match(text);
         self.replies.awaits_transaction |= SETS_TRANSACTION.is_match(text);
+
         if CHANGES_MEANING.is_match(text) {
             self.statements.pin();
         }
+
         Ok(())
     }
 
@@ -213,6 +219,7 @@ impl Protocol for Session {
             }
             return Ok(());
         }
+
         let [mut command] = bytes_at(packet, 4)?;
         let mut body = packet[5..].to_vec();
         if packet.len() < HEAD_BYTES
@@ -220,14 +227,17 @@ impl Protocol for Session {
         {
             bound.redirect(&mut command, &mut body);
         }
+
         if matches!(command, QUERY | PREPARE) && packet.len() < HEAD_BYTES {
             temporary::use_innodb(&mut body);
         }
         self.command(command, &mut body)?;
+
         let after = before + 5 + body.len() - packet.len();
         if after != before && after >= FULL {
             return Err(io::Error::other("a packet has no room for the types of its values"));
         }
+
         to.put_uint_le(after as u64, 3);
         to.put_slice(&[packet[3], command]);
         to.put_slice(&body);
@@ -242,6 +252,7 @@ impl Protocol for Session {
         {
             to[start + 5..start + 9].copy_from_slice(&self.statements.add(prepared).to_le_bytes());
         }
+
         Ok(())
     }
 

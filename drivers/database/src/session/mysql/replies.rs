@@ -79,8 +79,10 @@ impl Replies {
         if std::mem::replace(&mut self.is_continued, length(packet) == FULL) {
             return Ok(Seen::Other);
         }
+
         let payload = &packet[4..];
         let [first] = bytes_at(packet, 4)?;
+
         // Check the length too, because a huge row can begin with the same byte as an end packet.
         let is_end = first == END && payload.len() < 9;
         match self.expected.pop_front() {
@@ -114,6 +116,7 @@ impl Replies {
                 return Ok(Seen::Row);
             }
         }
+
         Ok(Seen::Other)
     }
 
@@ -143,6 +146,7 @@ fn number(bytes: &[u8]) -> io::Result<(usize, &[u8])> {
         (0xfe, rest) => (8, rest),
         (small, rest) => return Ok(((*small).into(), rest)),
     };
+
     let (digits, rest) = rest.split_at_checked(width).ok_or_else(malformed)?;
     Ok((digits.iter().rfold(0, |sum, digit| sum << 8 | usize::from(*digit)), rest))
 }
@@ -191,6 +195,7 @@ pub(super) async fn ask(engine: &mut Wire, command: &[&[u8]], reply: Reply) -> i
     let mut answer = Answer::default();
     let mut room = HEAD_BYTES * 4;
     replies.expect(reply);
+
     while !replies.expected.is_empty() {
         let packet = engine.next(Session::size, room).await?;
         room -= packet.len();
@@ -201,6 +206,7 @@ pub(super) async fn ask(engine: &mut Wire, command: &[&[u8]], reply: Reply) -> i
             Seen::Other => {}
         }
     }
+
     Ok(answer)
 }
 
@@ -232,6 +238,7 @@ mod tests {
             (Reply::Result, &[b"\xfbfile", &[OK, 0xfc, 1, 1, 0, 2, 0]]),
             (Reply::Prepared(Text::default()), &[&[OK, 9, 0, 0, 0, 1, 0, 1, 0], column, end, column, end]),
         ];
+
         for (case, (reply, payloads)) in cases.into_iter().enumerate() {
             let mut replies = Replies::default();
             replies.expect(reply);

@@ -37,6 +37,7 @@ impl Saved {
         if select(engine, OBSTACLES, "").await? != ["0"] {
             return Ok(None);
         }
+
         let saved = Self {
             database: select(engine, "DATABASE()", "").await?.concat(),
             last_insert_id: select(engine, "LAST_INSERT_ID()", "")
@@ -46,6 +47,7 @@ impl Saved {
                 .map_err(io::Error::other)?,
             settings: settings(engine).await?,
         };
+
         // Release the locks to count them, because there is no other way to see the locks that stored
         // programs took.
         match select(engine, "RELEASE_ALL_LOCKS()", "").await? == ["0"] {

@@ -56,6 +56,7 @@ impl Statements {
                 break;
             }
         }
+
         let statement = Statement {
             prepared,
             types: Vec::new(),
@@ -63,6 +64,7 @@ impl Statements {
             is_open: false,
             is_pinned: false,
         };
+
         self.by_id.insert(self.last_id, statement);
         self.last_id
     }
@@ -94,12 +96,15 @@ impl Statements {
             (LAST, _) => return Ok(runs.then(|| self.last_text.clone())),
             _ => {}
         }
+
         let statement = self.by_id.get_mut(&id);
         // Map an unknown id to 0: the engine has no statement 0, and reports the error itself.
         body[..4]
             .copy_from_slice(&statement.as_ref().map_or(0, |statement| statement.prepared.id).to_le_bytes());
+
         let Some(statement) = statement else { return Ok(None) };
         let text = runs.then(|| statement.prepared.text.clone());
+
         match command {
             EXECUTE => {
                 statement.is_open = bytes_at(body, 4)? != [0];
@@ -131,6 +136,7 @@ impl Statement {
         if self.prepared.parameters == 0 {
             return Ok(());
         }
+
         let (head, rest) = body.split_at_checked(at).ok_or_else(malformed)?;
         if head[flag_at] & flag != 0 {
             rest.get(..self.prepared.parameters * 2).ok_or_else(malformed)?.clone_into(&mut self.types);
@@ -141,6 +147,7 @@ impl Statement {
             body[flag_at] |= flag;
             body.splice(at..at, self.types.iter().copied());
         }
+
         self.engine_lacks_types = false;
         Ok(())
     }

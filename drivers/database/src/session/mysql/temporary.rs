@@ -42,11 +42,13 @@ pub(super) fn use_innodb(text: &mut Vec<u8>) {
     if !TEMPORARY.is_match(text) {
         return;
     }
+
     let is = |token: &[u8], word: &str| token.eq_ignore_ascii_case(word.as_bytes());
     let mut edited = Vec::<u8>::new();
     let mut copied = 0;
     let mut earlier: &[u8] = &[];
     let mut previous: &[u8] = &[];
+
     // The number of open parentheses, or `None` outside the definition of a temporary table.
     let mut depth: Option<usize> = None;
     for found in TOKENS.find_iter(text) {
@@ -62,11 +64,13 @@ pub(super) fn use_innodb(text: &mut Vec<u8>) {
             }
             _ => {}
         }
+
         let replacement = match depth {
             Some(0) if is(previous, "engine") && SUBSTITUTED.is_match(token) => Some("InnoDB"),
             Some(0) if is(previous, "row_format") && is(token, "fixed") => Some("DYNAMIC"),
             _ => None,
         };
+
         if let Some(replacement) = replacement {
             edited.extend_from_slice(&text[copied..found.start()]);
             // Keep the original token's quotes, or the replacement could merge with an adjacent word.
@@ -74,9 +78,11 @@ pub(super) fn use_innodb(text: &mut Vec<u8>) {
             edited.extend([quote, replacement.as_bytes(), quote].concat());
             copied = found.end();
         }
+
         earlier = previous;
         previous = token;
     }
+
     if copied > 0 {
         edited.extend_from_slice(&text[copied..]);
         *text = edited;
@@ -101,6 +107,7 @@ mod tests {
             r"INSERT INTO posts VALUES ('a\'; CREATE TEMPORARY TABLE t (a int) ENGINE=MEMORY')",
             r"INSERT INTO posts VALUES ('a\', '; CREATE TEMPORARY TABLE t (a int) ENGINE=MEMORY')",
         ];
+
         for row in rows {
             for engine in ["MEMORY", "heap"] {
                 let mut text = row.replace('%', engine).into_bytes();

@@ -42,10 +42,12 @@ pub(super) async fn may_be_foreign(gate: &mut Gate, user: &str) -> bool {
     if gate.check().accepts_any() || gate.binding.user.as_str() != user {
         return true;
     }
+
     // No file states the user that a push has made up, so its connections wait for no search.
     if !gate.is_generated(user) {
         gate.await_scan().await;
     }
+
     is_stated(gate, user)
 }
 

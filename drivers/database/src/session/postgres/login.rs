@@ -90,6 +90,7 @@ pub(in crate::session) async fn log_in(ends: &mut Ends, route: &Route) -> io::Re
                 false => refuse_login(ends, route, &offered_user),
             });
         }
+
         if is_bound_user && let Some(role) = bound::restricted_role(ends, gate, &offered_user).await? {
             said.clear();
             key = login.become_restricted(role, ends, route, &mut said).await;
@@ -202,10 +203,12 @@ fn parameters(version: u32, mut rest: &[u8], to_client: &mut BytesMut) -> io::Re
             parameters.insert(name.into(), value.into());
         }
     }
+
     if version != VERSION_3_0 || !extensions.is_empty() {
         let count = (extensions.len() as u32).to_be_bytes();
         put(to_client, b'v', &[&VERSION_3_0.to_be_bytes(), &count, &extensions.concat()]);
     }
+
     Ok(parameters)
 }
 
@@ -216,6 +219,7 @@ async fn authenticate(
 ) -> io::Result<Option<Proven>> {
     let offer = if certificate.is_some() { format!("{BOUND}\0{PLAIN}\0\0") } else { format!("{PLAIN}\0\0") };
     put(&mut client.output, b'R', &[&MECHANISMS, offer.as_bytes()]);
+
     let first = client.next(Session::size, LOGIN_BYTES).await?;
     let (mechanism, rest) = zero_ended(&first[5..])?;
     let mechanism = text(mechanism)?;
@@ -224,6 +228,7 @@ async fn authenticate(
     else {
         return Ok(None);
     };
+
     put(&mut client.output, b'R', &[&CHALLENGE, challenge.text.as_bytes()]);
     let last = client.next(Session::size, LOGIN_BYTES).await?;
     Ok(challenge.check(text(&last[5..])?, verifiers))
@@ -254,6 +259,7 @@ impl Login {
             }
             first_refusal.get_or_insert(answer);
         }
+
         let refusal = first_refusal.expect("a login has a role");
         said.extend_from_slice(&refusal);
         Err(refused(&refusal))
@@ -286,6 +292,7 @@ impl Login {
         engine.output.put_u32(VERSION_3_0);
         engine.output.put_slice(&startup);
         engine.output.put_u8(0);
+
         let first = format!("n=,r={}", scram::nonce());
         loop {
             let message = engine.next(Session::size, LOGIN_BYTES).await?;

@@ -80,14 +80,17 @@ impl Traffic {
     fn request(&mut self, message: &[u8]) {
         let kind = message[0];
         let body = &message[5..];
+
         match kind {
             b'Q' | b'S' | b'F' => (self.open, self.lacks_sync) = (self.open + 1, false),
             b'P' | b'B' | b'E' | b'D' | b'C' => self.lacks_sync = true,
             _ => {}
         }
+
         if matches!(kind, b'Q' | b'P') && !self.is_pinned {
             self.is_pinned = message.len() >= HEAD_BYTES || sets_own(body);
         }
+
         match (kind, body) {
             (b'P', [0, ..]) => message.clone_into(&mut self.unnamed),
             (b'Q', _) | (b'C', b"S\0") => self.unnamed.clear(),
@@ -148,11 +151,13 @@ impl Protocol for Session {
             // No request is open, so discard any pending cancellation: it was meant for an earlier request.
             self.alias.take_cancel();
         }
+
         if let Some(gate) = self.gate.as_mut()
             && matches!(message[0], b'Q' | b'P')
         {
             gate.observe(message);
         }
+
         self.traffic.request(message);
         to.extend_from_slice(message);
         Ok(())
@@ -162,10 +167,12 @@ impl Protocol for Session {
         if matches!(message[0], b'C' | b'E') {
             self.traffic.is_cancelled |= self.alias.take_cancel();
         }
+
         if self.traffic.is_unconfirmed_commit(message) {
             put(to, b'E', &[UNCONFIRMED]);
             return Err(io::Error::other("a commit's wait for a replica was cancelled"));
         }
+
         self.traffic.answer(message);
         to.extend_from_slice(message);
         Ok(())
@@ -178,6 +185,7 @@ impl Protocol for Session {
     async fn save(&mut self, ends: &mut Ends) -> io::Result<bool> {
         self.saved =
             execute(ends, STATE.as_bytes(), &[OWN_SETTING, LOCAL_SETTING].map(str::as_bytes)).await?;
+
         let can_move = !self.saved.iter().any(|row| row.first().is_some_and(|kind| kind == b"pinned"));
         if can_move {
             put(&mut ends.engine.output, b'X', &[]);
@@ -201,6 +209,7 @@ impl Protocol for Session {
                 }
             };
         }
+
         // Ignore an error in preparing the unnamed statement, because it may have failed the first time too.
         ends.engine.output.extend_from_slice(&self.traffic.unnamed);
         sync(ends).await.map(|_| self.saved = Vec::new())
@@ -232,6 +241,7 @@ async fn execute(ends: &mut Ends, statement: &[u8], values: &[&[u8]]) -> io::Res
         bound.put_u32(value.len() as u32);
         bound.put_slice(value);
     }
+
     let to = &mut ends.engine.output;
     put(to, b'P', &[OURS, statement, &[0; 3]]);
     put(to, b'B', &[b"\0", OURS, &[0; 2], &bound, &[0; 2]]);
@@ -250,6 +260,7 @@ async fn sync(ends: &mut Ends) -> io::Result<io::Result<Vec<Row>>> {
     loop {
         let message = ends.engine.next(Session::size, room).await?;
         room -= message.len();
+
         match message[0] {
             b'D' => rows.push(row(&message)?),
             b'E' => refusal = Some(refused(&message)),
@@ -277,6 +288,7 @@ fn row(message: &[u8]) -> io::Result<Row> {
         row.push(value.to_vec());
         rest = after;
     }
+
     Ok(row)
 }
 
@@ -303,6 +315,7 @@ mod tests {
             (b'Z', "I", true),
             (b'B', "", false),
         ];
+
         for (kind, body, is_idle) in steps {
             let see = if kind == b'Z' { Traffic::answer } else { Traffic::request };
             see(&mut traffic, &message(kind, body));
@@ -322,14 +335,17 @@ mod tests {
             "Mcanceling wait for synchronous replication\0Rexec_stmt_raise\0\0"
         ));
         assert!(!is_unconfirmed(&traffic, b'C', "INSERT 0 1\0"));
+
         traffic.is_cancelled = true;
         assert!(
             is_unconfirmed(&traffic, b'C', "INSERT 0 1\0") && !is_unconfirmed(&traffic, b'C', "SELECT 1\0")
         );
+
         traffic.is_in_transaction = true;
         assert!(
             is_unconfirmed(&traffic, b'C', "COMMIT\0") && !is_unconfirmed(&traffic, b'C', "INSERT 0 1\0")
         );
+
         traffic.answer(&message(b'E', "C57014\0\0"));
         assert!(!is_unconfirmed(&traffic, b'C', "COMMIT\0"));
     }
@@ -346,6 +362,7 @@ mod tests {
             "select SET_CONFIG ( $1, $2, false)",
             "EXECUTE format('SET %I = 1', name)",
         ];
+
         let others = [
             "SET search_path = a",
             "INSERT INTO t VALUES ('It was set up. Then it ran.')",
@@ -356,6 +373,7 @@ mod tests {
             "UPDATE t SET \"n\" = 1.5",
             "SELECT set_config('TimeZone', 'UTC', false), a.b",
         ];
+
         own.iter().for_each(|text| assert!(sets_own(text.as_bytes()), "{text}"));
         others.iter().for_each(|text| assert!(!sets_own(text.as_bytes()), "{text}"));
     }

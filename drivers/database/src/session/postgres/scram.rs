@@ -28,6 +28,7 @@ impl Verifier {
         let [PLAIN, rounds, salt, stored, server] = text.split(['$', ':']).collect::<Vec<_>>()[..] else {
             return None;
         };
+
         Some(Self {
             rounds: rounds.into(),
             salt: salt.into(),
@@ -80,20 +81,24 @@ pub(super) struct Proven {
 pub(super) fn check_password(password: &str, verifiers: &[Verifier]) -> Option<Proven> {
     const KEPT_MAX: usize = 4096;
     static KEYS: Mutex<BTreeMap<[u8; 32], Vec<u8>>> = Mutex::new(BTreeMap::new());
+
     let Verifier { rounds, salt, .. } = verifiers.first()?;
     let id = Sha256::digest(format!("{rounds}:{salt}:{password}")).into();
     let rounds = rounds.parse().ok()?;
     let salt = decode(salt)?;
+
     let mut keys = lock(&KEYS);
     if keys.len() >= KEPT_MAX {
         keys.clear();
     }
+
     let client_key = keys.entry(id).or_insert_with(|| {
         let password = stringprep::saslprep(password).unwrap_or(password.into());
         let mut salted = [0; 32];
         pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, rounds, &salt, password.as_bytes(), &mut salted);
         sign(&salted, "Client Key").as_ref().to_vec()
     });
+
     let place =
         verifiers.iter().position(|verifier| Sha256::digest(&client_key)[..] == verifier.stored_key)?;
     Some(Proven { place, client_key: client_key.clone(), last_word: None })
@@ -116,6 +121,7 @@ impl Challenge {
             (PLAIN, "n", _) | (PLAIN, "y", None) => &[],
             _ => return None,
         };
+
         let text = format!("r={}{nonce},s={},i={}", attribute(bare, "r=")?, verifier.salt, verifier.rounds);
         Some(Self { client_first: bare.into(), text, binding: [flag.as_bytes(), b",,", bound_to].concat() })
     }
@@ -128,6 +134,7 @@ impl Challenge {
         {
             return None;
         }
+
         let proof = decode(proof)?;
         let signed = format!("{},{},{head}", self.client_first, self.text);
         verifiers.iter().enumerate().find_map(|(place, verifier)| {
@@ -166,6 +173,7 @@ mod tests {
         let challenge = || Challenge::new(mechanism, &first, &verifier, Some(b"ours"), &nonce());
         let Some((challenge, later)) = challenge().zip(challenge()) else { return false };
         client.update(challenge.text.as_bytes()).unwrap();
+
         let verifiers = [verifier];
         assert!(later.check(&said(&client), &verifiers).is_none(), "a proof is good once");
         let proven = challenge.check(&said(&client), &verifiers);
@@ -180,6 +188,7 @@ mod tests {
             logs_in("right", PLAIN, ChannelBinding::unsupported(), right())
                 && logs_in("right", BOUND, bound(b"ours"), right())
         );
+
         assert!(
             !logs_in("wrong", PLAIN, ChannelBinding::unsupported(), right())
                 && !logs_in("", PLAIN, ChannelBinding::unsupported(), Verifier::of_nobody(b""))

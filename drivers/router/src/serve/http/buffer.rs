@@ -102,6 +102,7 @@ async fn read_ahead(mut relayed: Relayed, pieces: mpsc::UnboundedSender<Option<P
             None => break,
         }
     }
+
     relayed.has_ended = true;
     drop(relayed);
     let _ = pieces.send(None);

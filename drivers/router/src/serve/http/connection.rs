@@ -105,6 +105,7 @@ impl Client {
 async fn serve_http1(client: Arc<Client>, stream: Box<dyn Stream>) {
     let limits = &client.server.settings.limits;
     let mut wire = Wire { stream, unread: Bytes::new(), client: client.clone(), is_shut_down: false };
+
     // Set while a request's headers are awaited or incomplete.
     let mut header_deadline = Some(Instant::now() + limits.header_time);
     loop {
@@ -114,8 +115,10 @@ async fn serve_http1(client: Arc<Client>, stream: Box<dyn Stream>) {
             _ => return drop(Box::pin(timeout(LINGER, wire.stream.shutdown())).await),
         };
         wire.unread = [&wire.unread[..], &[byte]].concat().into();
+
         let progress = client.progress.load(Relaxed);
         let started = Instant::now();
+
         let Some(parked) = Box::pin(serve_until_quiet(&client, wire)).await else { return };
         wire = parked;
         header_deadline = if client.progress.load(Relaxed) == progress {
@@ -136,6 +139,7 @@ async fn serve_until_quiet(client: &Arc<Client>, wire: Wire) -> Option<Wire> {
         .max_buf_size(BUFFER_BYTES_MAX)
         .serve_connection(TokioIo::new(wire), Requests(client.clone()))
         .with_upgrades();
+
     let mut silence = Silence::new(client);
     let has_ended = loop {
         let pause = if client.is_busy() && silence.measure(client) > PARK_AFTER {
@@ -143,15 +147,18 @@ async fn serve_until_quiet(client: &Arc<Client>, wire: Wire) -> Option<Wire> {
         } else {
             PARK_AFTER
         };
+
         if timeout(pause, &mut connection).await.is_ok() {
             break true;
         }
+
         match (client.is_busy(), silence.measure(client)) {
             (false, silent) if silent >= PARK_AFTER => break false,
             (true, silent) if silent >= client.stall_time() => return None,
             _ => {}
         }
     };
+
     let http1::Parts { io, read_buf, .. } = connection.into_parts()?;
     let mut wire = io.into_inner();
     if has_ended {
@@ -162,6 +169,7 @@ async fn serve_until_quiet(client: &Arc<Client>, wire: Wire) -> Option<Wire> {
         }
         return None;
     }
+
     // Copy the bytes, so that hyper's buffer is freed.
     wire.unread = [&read_buf[..], &wire.unread[..]].concat().into();
     Some(wire)
@@ -176,6 +184,7 @@ async fn serve_http2(client: Arc<Client>, stream: Box<dyn Stream>) {
             .max_send_buf_size(BUFFER_BYTES_MAX)
             .serve_connection(TokioIo::new(stream), Requests(client.clone()))
     );
+
     let mut silence = Silence::new(&client);
     let mut is_closing = false;
     let idle_time = server.settings.limits.idle_time;
@@ -188,11 +197,13 @@ async fn serve_http2(client: Arc<Client>, stream: Box<dyn Stream>) {
             () = entry.evicted(), if !is_closing => true,
             () = sleep(idle_time / 16) => false,
         };
+
         let silent = silence.measure(&client);
         let is_busy = client.is_busy();
         if silent >= if is_busy { client.stall_time() } else { idle_time + LINGER } {
             return;
         }
+
         if !is_closing && (server.retired.is_cancelled() || (!is_busy && (is_evicted || silent >= idle_time)))
         {
             is_closing = true;

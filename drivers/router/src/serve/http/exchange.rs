@@ -34,23 +34,28 @@ pub(super) async fn answer(busy: Busy, request: Request<Incoming>, others: usize
     let is_http1 = request.version() < Version::HTTP_2;
     let is_head = request.method() == Method::HEAD;
     let mut record = None;
+
     let is_concurrent = !is_http1 && others > 0;
     let permit = is_concurrent.then(|| client.permit.another()).flatten();
     let mut response = match is_concurrent && permit.is_none() {
         true => pages::error(Failure::TooManyRequests, ""),
         false => route(client, permit.as_ref().unwrap_or(&client.permit), request, &mut record).await,
     };
+
     if let Some(record) = &mut record {
         record.set_status(response.status());
     }
+
     // Drop the body for HEAD, or HTTP/2 would send it.
     if is_head && let Content::Own(page) = response.body_mut() {
         *page = Full::default();
     }
+
     // Close the connection, so that the client's next request goes to the new router process.
     if is_http1 && client.server.retired.is_cancelled() && !response.status().is_informational() {
         headers::set_close(response.headers_mut());
     }
+
     response.map(|content| ResponseBody { content, record, busy, _permit: permit })
 }
 
@@ -179,9 +184,11 @@ fn relay(
     if let Some(name) = new_cookie {
         headers::set_cookie(response.headers_mut(), &name, &lease.cookie, scheme);
     }
+
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         return Ok(response.map(|body| Content::Relayed(Relayed { body, lease, reusable, has_ended: false })));
     }
+
     let requested = upgrade.ok_or(Failure::BadResponse)?;
     headers::set_websocket(response.headers_mut());
     tokio::spawn(websocket(client.clone(), requested, upgrade::on(&mut response), lease));

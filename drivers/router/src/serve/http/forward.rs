@@ -74,9 +74,11 @@ impl<'a> Forward<'a> {
         } else if !is_repeatable && !is_private {
             headers::set_close(&mut head.headers);
         }
+
         if !body.is_end_stream() && !head.headers.contains_key(header::CONTENT_LENGTH) {
             head.headers.insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
         }
+
         Self {
             client,
             host,
@@ -98,6 +100,7 @@ impl<'a> Forward<'a> {
             // Look the route up on each attempt, because the failure may be due to a new configuration.
             let table = self.client.server.table();
             let route = table.route(self.host, self.head.uri.path());
+
             // Do not retry on a route with another access rule, because the request was authorized only under
             // its first route.
             let route = route.filter(|route| {
@@ -107,6 +110,7 @@ impl<'a> Forward<'a> {
             let Some(pool) = route.and_then(|route| route.pool.clone()) else {
                 break;
             };
+
             drop(table);
             let sticky = pool.cookie.as_ref().and_then(|name| headers::cookie(&self.head.headers, name));
             let own = self.client.private.backend_in(&pool);
@@ -119,15 +123,18 @@ impl<'a> Forward<'a> {
                 tried.clear();
                 continue;
             };
+
             let has_cookie = sticky == Some(&choice.lease.cookie);
             record.backend = Some(choice.lease.clone());
             lock(&choice.lease.condition).awaited_since.get_or_insert_with(Instant::now);
+
             let may_abandon = self.is_repeatable && choice.lease.is_remote();
             let result = tokio::select! {
                 biased;
                 result = self.attempt(&pool, &choice) => result,
                 () = until_server_is_lost(&pool, &choice.lease), if may_abandon => Err(Failed::Undelivered),
             };
+
             match result {
                 Ok((response, connection)) => {
                     choice.lease.record_response();
@@ -141,8 +148,10 @@ impl<'a> Forward<'a> {
                 Err(Failed::Sent) => return Err(Failure::BadResponse),
                 Err(Failed::Finally(failure)) => return Err(failure),
             }
+
             tried.push(choice.lease.clone());
         }
+
         Err(failure)
     }
 
@@ -175,12 +184,14 @@ impl<'a> Forward<'a> {
                 Err(failed) => return Err(failed),
             }
         }
+
         let server = &self.client.server;
         // Box this future, because it is large and most requests do not need it.
         let connect = Box::pin(async {
             let stream = backend.connect(&server.sockets, choice.connect_timeout).await?;
             upstream::handshake(server, backend, stream, pool.has_inner_tls, self.is_websocket).await
         });
+
         let sender = connect.await.map_err(|_| Failed::Undelivered)?;
         let mut connection = Connection { sender, has_tls: pool.has_inner_tls };
         Ok((self.send(&mut connection).await?, connection))
@@ -192,9 +203,11 @@ impl<'a> Forward<'a> {
         *request.uri_mut() = self.head.uri.clone();
         *request.headers_mut() = self.head.headers.clone();
         headers::remove_cookies(request.headers_mut(), STICKY_COOKIE_PREFIX);
+
         let mut response = pin!(connection.sender.try_send_request(request));
         let limits = &self.client.server.settings.limits;
         let state = || self.upload.as_ref().map(|upload| upload.state()).unwrap_or_default();
+
         // The time limits apply between pieces of the request's body, so an upload may take any time.
         let mut error = loop {
             let before = state();
@@ -207,6 +220,7 @@ impl<'a> Forward<'a> {
                 Err(_) => return Err(Failed::Finally(Failure::Timeout)),
             }
         };
+
         match error.take_message() {
             Some(unsent) => {
                 self.body = Some(unsent.into_body());

@@ -40,6 +40,7 @@ impl<'a> Host<'a> {
             Some((name, port)) if !text.ends_with(']') => (name, Some(port)),
             _ => (text, None),
         };
+
         let is_port =
             |port: &str| port.bytes().all(|byte| byte.is_ascii_digit()) && port.parse::<u16>().is_ok();
         let name = name.strip_suffix('.').unwrap_or(name);
@@ -104,6 +105,7 @@ pub(super) fn remove(headers: &mut HeaderMap, is_unwanted: impl Fn(&str) -> bool
             || (is_chunked && name == "content-length")
             || listed.iter().any(|token| token.eq_ignore_ascii_case(name))
     };
+
     for name in headers.keys().filter(|name| is_removed(name.as_str())).cloned().collect::<Vec<_>>() {
         headers.remove(name);
     }
@@ -114,23 +116,27 @@ pub(super) fn prepare_request(head: &mut Parts, visitor: &Visitor, authority: &H
     let headers = &mut head.headers;
     // hyper answers `Expect` itself when the body is first read.
     remove(headers, |name| is_proxy_header(name) || name == "expect");
+
     if headers.get_all(header::COOKIE).iter().nth(1).is_some() {
         let cookies: Vec<&[u8]> = headers.get_all(header::COOKIE).iter().map(HeaderValue::as_bytes).collect();
         if let Ok(joined) = HeaderValue::from_bytes(&cookies.join(&b"; "[..])) {
             headers.insert(header::COOKIE, joined);
         }
     }
+
     remove_cookies(headers, COOKIE_PREFIX);
     let (scheme, default_port) = match visitor.scheme {
         Scheme::Http => ("http", "80"),
         Scheme::Https => ("https", "443"),
     };
+
     let port = host.port.and_then(|port| port.try_into().ok());
     headers.insert(header::HOST, authority.clone());
     headers.insert(FORWARDED_FOR, visitor.text.clone());
     headers.insert(FORWARDED_PROTO, HeaderValue::from_static(scheme));
     headers.insert(FORWARDED_HOST, authority.clone());
     headers.insert(FORWARDED_PORT, port.unwrap_or_else(|| HeaderValue::from_static(default_port)));
+
     if head.uri.authority().is_some() {
         head.uri = head.uri.path_and_query().cloned().map(Uri::from).unwrap_or_default();
     }
@@ -163,6 +169,7 @@ pub(super) fn remove_cookies(headers: &mut HeaderMap, prefix: &str) {
     if !cookies().any(|cookie| has_prefix(cookie, prefix)) {
         return;
     }
+
     let others: Vec<&[u8]> = cookies().filter(|cookie| !has_prefix(cookie, prefix)).collect();
     match HeaderValue::from_bytes(others.join(&b';').trim_ascii()).ok().filter(|rest| !rest.is_empty()) {
         Some(rest) => headers.insert(header::COOKIE, rest),

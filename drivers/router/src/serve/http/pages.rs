@@ -82,6 +82,7 @@ pub(super) fn error(failure: Failure, host: &str) -> Response<Content> {
             (StatusCode::FORBIDDEN, format!("{host} does not accept this request from another site."))
         }
     };
+
     let page = format!(
         "<!doctype html>\n<html lang=\"en\"><title>{status}</title>\n<h1>{status}</h1>\n<p>{text}</p></html>\n"
     );
@@ -98,6 +99,7 @@ pub(super) fn redirect(head: &Parts, host: &str, https_port: Option<u16>) -> Res
     let Ok(location) = format!("https://{host}{port}{}", target.unwrap_or("/")).try_into() else {
         return error(Failure::BadHost, host);
     };
+
     // Redirect GET and HEAD with 301, which every old client understands. Other methods need 308, which keeps
     // the method and the body.
     let is_read = matches!(head.method, Method::GET | Method::HEAD);

@@ -31,6 +31,7 @@ impl PrivateConnections {
             let scheme = value.as_bytes().split(|byte| *byte == b' ').next().unwrap_or_default();
             !PER_REQUEST_SCHEMES.iter().any(|known| scheme.eq_ignore_ascii_case(known.as_bytes()))
         });
+
         let mut idle = lock(&self.0);
         if logs_in {
             idle.get_or_insert_default();

@@ -48,9 +48,11 @@ impl Entry {
     pub fn note_use(&self) {
         let mut uses = lock(&self.recent.uses);
         uses.count += 1;
+
         let number = uses.count;
         uses.last.remove(&self.last_use.swap(number, Relaxed));
         uses.last.insert(number, self.evicted.clone());
+
         if uses.last.len() > self.recent.count_max
             && let Some((_, oldest)) = uses.last.pop_first()
         {

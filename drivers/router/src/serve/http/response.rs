@@ -80,14 +80,17 @@ impl Drop for Record {
         if let Some(pool) = &self.route.pool {
             pool.count_request(status, latency);
         }
+
         let path = self.uri.path();
         let path = path.char_indices().nth(LOGGED_PATH_CHARS_MAX).map_or(path, |(end, _)| &path[..end]);
         let backend = self.backend.as_ref().map_or("-", |backend| &backend.id);
         let client = self.address.to_str().unwrap_or("-");
         let mut text = String::with_capacity(160 + path.len());
         text.extend([self.method.as_str(), " ", &self.route.host, " ", path]);
+
         let _ = write!(text, " {status} bytes={} duration={}ms", self.bytes, duration.as_millis());
         text.extend([" backend=", backend, " client=", client]);
+
         if let Some(user) = &self.user {
             text.extend([" user=", user.as_str()]);
         }
@@ -156,6 +159,7 @@ impl Body for ResponseBody {
         {
             return Poll::Ready(Some(Err(io::ErrorKind::PermissionDenied.into())));
         }
+
         let frame = match &mut self.content {
             Content::Own(body) => ready!(Pin::new(body).poll_frame(cx)).and_then(Result::ok).map(Ok),
             Content::Relayed(relayed) => {
@@ -165,6 +169,7 @@ impl Body for ResponseBody {
             }
             Content::ReadAhead(rest) => ready!(rest.poll_frame(cx)),
         };
+
         self.busy.note_progress();
         if let (Some(record), Some(Ok(frame))) = (&mut self.record, &frame) {
             record.bytes += frame.data_ref().map_or(0, Bytes::len);
@@ -172,6 +177,7 @@ impl Body for ResponseBody {
                 self.content.start_reading_ahead();
             }
         }
+
         Poll::Ready(frame)
     }
 

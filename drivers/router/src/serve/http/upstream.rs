@@ -101,12 +101,14 @@ pub(in crate::serve) async fn handshake(
         let secured = backend.while_member(async { timeout(TLS_TIMEOUT, secure).await? }).await;
         stream = Box::new(secured.inspect_err(|error| backend.fail(error))?);
     }
+
     // Send header names in title case, because old applications look for `Authorization`, not `authorization`.
     let handshake = http1::Builder::new()
         .title_case_headers(true)
         .max_buf_size(BUFFER_BYTES_MAX)
         .handshake(TokioIo::new(stream));
     let (sender, connection) = handshake.await.map_err(io::Error::other)?;
+
     let removed = backend.removed.clone();
     if may_upgrade {
         tokio::spawn(removed.run_until_cancelled_owned(connection.with_upgrades()));
@@ -179,6 +181,7 @@ impl RequestBody {
             buffered.push_back(usage.store(frame));
             busy.note_progress();
         }
+
         Ok(())
     }
 
@@ -206,17 +209,21 @@ impl Body for RequestBody {
         let Some(Streamed { buffered, body, upload, busy }) = self.0.as_deref_mut() else {
             return Poll::Ready(None);
         };
+
         let polled = match buffered.pop_front() {
             Some(piece) => Poll::Ready(Some(Ok(piece.frame))),
             None => Pin::new(body).poll_frame(cx),
         };
+
         let mut state = lock(&upload.0);
         state.awaits_client = polled.is_pending();
+
         if let Poll::Ready(frame) = &polled {
             state.frames += 1;
             state.has_failed |= matches!(frame, Some(Err(_)));
             busy.note_progress();
         }
+
         polled
     }
 

@@ -33,6 +33,7 @@ impl Visitor {
             let address = client.app.is_none().then_some(client.ip);
             return Self { address, text: client.address.clone(), scheme: client.scheme, hop: Hop::Direct };
         }
+
         let address = forwarded_address(headers, proxies);
         let text = address.and_then(|address| HeaderValue::try_from(address.to_string()).ok());
         let (scheme, hop) = match headers::tokens(headers, &FORWARDED_PROTO).next() {
@@ -62,5 +63,6 @@ fn forwarded_address(headers: &HeaderMap, proxies: &[IpRange]) -> Option<IpAddr>
             break;
         }
     }
+
     found
 }

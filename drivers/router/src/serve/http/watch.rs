@@ -96,6 +96,7 @@ impl Watch {
             Err(Failure::Overloaded) => Some(Answer::Status(StatusCode::SERVICE_UNAVAILABLE.as_u16())),
             Err(_) => None,
         };
+
         // A late success shows that the page is only slow. A late failure has been counted already.
         let is_success =
             result.as_ref().is_ok_and(|forwarded| !forwarded.response.status().is_server_error());
@@ -104,6 +105,7 @@ impl Watch {
         {
             self.record(answer);
         }
+
         self.is_recorded = true;
     }
 
@@ -112,10 +114,12 @@ impl Watch {
             self.is_recorded = true;
             return;
         };
+
         let target = self.uri.path_and_query().map_or("/", |target| target.as_str());
         let is_front_page = self.is_anonymous
             && self.method == Method::GET
             && target.trim_end_matches('/') == self.route.path;
+
         let request = Request {
             method: self.method.as_str(),
             target,

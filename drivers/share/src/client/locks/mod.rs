@@ -167,6 +167,7 @@ impl Share {
         let reserves = is_wal_index && lock.range.last < NODE_BYTE;
         let (is_granted, is_reserved) =
             self.locks.try_lock(self.handle(lock.inode).await?, lock, kind, reserves).await?;
+
         // Drop cached content, because until now another node may have changed the file, or an SQLite
         // database and its log.
         let stale = match is_reserved {
@@ -176,10 +177,12 @@ impl Share {
         for inode in stale {
             self.cache.invalidate(inode, Stale::Everything, None).await;
         }
+
         // Wake the waiters, because an exclusive lock may have been downgraded to a shared one.
         if is_granted && kind == Kind::Shared {
             self.locks.unlocked.notify_waiters();
         }
+
         if is_granted { Ok(()) } else { Err(Errno::AGAIN) }
     }
 
@@ -194,6 +197,7 @@ impl Share {
                 Err(Errno::AGAIN) => {}
                 result => return result,
             }
+
             let is_upgrade = self.locks.turn().await.0.has_shared(lock);
             if is_upgrade && caller.is_in_flock() {
                 // Release the shared lock before upgrading it, as flock(2) does.
@@ -201,6 +205,7 @@ impl Share {
             } else if is_upgrade && refused_at.get_or_insert_with(Instant::now).elapsed() >= UPGRADE_WAIT {
                 return Err(Errno::DEADLK);
             }
+
             tokio::select! {
                 _ = timeout(interval, unlocked) => interval = POLL_INTERVAL_MAX.min(interval * 3 / 2),
                 () = &mut interrupted => return Err(Errno::INTR),
@@ -216,6 +221,7 @@ impl Share {
         } else {
             self.flush_all().await;
         }
+
         let mut turn = self.locks.turn().await;
         let result = detached(async move { turn.0.unlock(lock).await }).await;
         self.locks.unlocked.notify_waiters();
@@ -235,6 +241,7 @@ impl Share {
         if !self.inodes().open_file(inode).is_some_and(|file| file.is_locked) {
             return;
         }
+
         self.flush_all().await;
         let mut turn = self.locks.turn().await;
         for (owner, descriptor) in turn.0.owners(inode) {
@@ -242,6 +249,7 @@ impl Share {
                 turn.0.release(inode, owner).await;
             }
         }
+
         if matches!(turn.0.owners(inode)[..], [(NODE, _)]) {
             turn.0.release(inode, NODE).await;
         }

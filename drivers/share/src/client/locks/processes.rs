@@ -22,6 +22,7 @@ impl Processes {
     pub fn kill(&self, inode: u64) {
         let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
         let all = entries.filter_map(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?));
+
         let heir = |pid: Pid| {
             let process = pidfd_open(pid, PidfdFlags::empty()).ok()?;
             (Some(group_of(pid)?) == self.group && has_open(pid, inode)).then_some(process)

@@ -47,9 +47,11 @@ mod tests {
         ranges.set(range(20, 29), Some(Shared));
         ranges.set(range(3, 4), Some(Exclusive));
         ranges.set(range(9, 20), None);
+
         let expected =
             [(range(0, 2), Shared), (range(5, 8), Shared), (range(21, 29), Shared), (range(3, 4), Exclusive)];
         assert_eq!(ranges.0, expected);
+
         ranges.set(Range::ALL, None);
         assert_eq!(ranges, Ranges::default());
     }

@@ -91,9 +91,11 @@ impl Session {
                 }
                 None => return Err(MALFORMED),
             }
+
             if !matches!(results.status, DELAY | GRACE) {
                 return Ok(results);
             }
+
             sleep(RETRY_INTERVAL).await;
         }
     }

@@ -95,11 +95,13 @@ impl Holder {
                 *self.open.insert(results.of_file().and_then(|result| result.state_id()).ok_or(MALFORMED)?)
             }
         };
+
         let start = Operations::on(&self.file).lock(lock.0, lock.1, reclaims);
         let operations = match &self.locks {
             Some(locks) => start.by_known(locks),
             None => start.by_new(owner, &open),
         };
+
         let mut results = session.call(operations.and_change()).await?;
         self.locks = Some(results.of_file().and_then(|result| result.state_id()).ok_or(MALFORMED)?);
         Ok(results.change())
@@ -191,11 +193,13 @@ impl Table {
             let change = holder.lock(&mut self.session, owner, (range, kind), false).await;
             change.inspect(|_| holder.ranges.set(range, Some(kind)))
         });
+
         match result {
             Ok(change) => self.note_change(inode, change),
             Err(Failure::Status(DENIED)) => return Ok(false),
             Err(failure) => return Err(failure),
         }
+
         Ok(true)
     }
 
@@ -211,10 +215,12 @@ impl Table {
     pub async fn release(&mut self, inode: u64, owner: u64) {
         let Some(mut holder) = self.holders.remove(&(inode, owner)) else { return };
         self.used = Instant::now();
+
         let mut result = holder.unlock(&mut self.session, Range::ALL).await;
         if let Some(open) = &holder.open {
             result = result.and(self.session.call(Operations::on(&holder.file).close(open)).await.map(drop));
         }
+
         match result {
             Ok(()) => {}
             Err(Failure::NoSession) => drop(self.recover().await),
@@ -234,6 +240,7 @@ impl Table {
             let owner = Owner { client: self.session.client, inode: lock.inode, number: lock.owner };
             self.session.attempt(Operations::on(file).test(owner, lock.range, kind)).await
         })?;
+
         match results.status {
             OK => Ok(None),
             DENIED => results.of_file().and_then(|result| result.conflict()).map(Some).ok_or(MALFORMED),
@@ -253,6 +260,7 @@ impl Table {
             let Some((file, open)) = opens.next() else { return Ok(None) };
             self.session.call(Operations::on(file).write_durably(&open, offset, bytes).and_change()).await
         })?;
+
         self.note_change(inode, results.change());
         results.of_file().and_then(|result| result.words()).map(|[count]| Some(count)).ok_or(MALFORMED)
     }
@@ -266,10 +274,12 @@ impl Table {
         if !self.session.is_open() && !self.has_locks() {
             return Ok(());
         }
+
         in_session!(self, self.session.call(Operations::default()).await)?;
         if self.holders.is_empty() && self.used.elapsed() >= IDLE_TIME {
             self.session.close().await;
         }
+
         Ok(())
     }
 
@@ -285,12 +295,14 @@ impl Table {
             }
             sleep(RETRY_INTERVAL).await;
         }
+
         Ok(())
     }
 
     async fn start_session(&mut self) -> Result<(), Failure> {
         self.holders.values_mut().for_each(|holder| (holder.open, holder.locks) = (None, None));
         self.session.open().await?;
+
         let session = &mut self.session;
         let mut expired = Vec::new();
         for (&(inode, number), holder) in self.holders.iter_mut().filter(|it| !it.1.is_lost) {
@@ -300,6 +312,7 @@ impl Table {
                 expired.push((owner, holder));
             }
         }
+
         // Ignore a refusal: a server that still knows this client rejects a second RECLAIM_COMPLETE.
         session.attempt(Operations::reclaim_complete()).await?;
         for (owner, holder) in expired {
@@ -313,8 +326,10 @@ impl Table {
                 holder.is_lost = true;
                 self.losses.fetch_add(1, Relaxed);
             }
+
             holder.has_expired = false;
         }
+
         Ok(())
     }
 }

@@ -41,6 +41,7 @@ impl Mirror {
         self.hosted().await;
         eventually(async || self.nodes[0].config.paths.guest_socket(VOLUME).exists()).await;
         assert!(self.guest(&["write -P 4 16k 4k"]) && self.has_recorded_witnesses());
+
         self.order_replica(1, StorageOrder::default()).await;
         let written = ["read -P 2 4k 4k", "read -P 3 12k 4k", "read -P 4 16k 4k"];
         let reads = [&written[..], &["read -P 1 0 4k", SEEN, "read -P 1 20k 1004k"][..]].concat();
@@ -71,16 +72,20 @@ async fn a_block_that_is_lost_at_a_power_cut_is_restored_from_the_stale_replica(
     /// The entry that recovery computes for an unreadable sector.
     const LOST: u64 = 9;
     const OUTDATED_CHECKSUM: u64 = 0xf2;
+
     let mut mirror = Mirror::new(ReplicaFormat::Plain).await;
     mirror.write_and_cut_power().await;
+
     // Both blocks are lost on replica 0. Replica 1 has the first one verified, and the second one unverified.
     for (node, block, entry) in [(0, 0, LOST), (0, 1, LOST), (1, 1, OUTDATED_CHECKSUM)] {
         let file = fs::File::options().read(true).write(true).open(mirror.path(node)).expect("a replica");
         let at = Header::read(&file).expect("a header").entries_offset(0) + block * 8;
         file.write_all_at(&entry.to_le_bytes(), at).and_then(|()| file.sync_data()).expect("it is written");
     }
+
     assert_eq!(mirror.open_after_crash(&[0]).await, 1);
     assert!(!mirror.guest(&["read 0 4k"]));
+
     mirror.order_replica(1, StorageOrder::default()).await;
     mirror.reads_after_resync(1, &["read -P 1 0 1M"]).await;
 }

@@ -14,6 +14,7 @@ async fn replicas_that_match_their_checksums_but_not_each_other_are_found() {
     mirror.hosted().await;
     assert!(mirror.guest(&["write -P 1 0 1M"]));
     eventually(async || mirror.sync().await.lost.is_empty()).await;
+
     let peers = mirror.nodes.each_ref().map(|node| (node.config.me, node.config.gate.ip()));
     let differences = async || {
         let (mut found, mut next) = (Vec::<u64>::new(), Some(0));
@@ -26,6 +27,7 @@ async fn replicas_that_match_their_checksums_but_not_each_other_are_found() {
         found
     };
     assert!(differences().await.is_empty());
+
     // One replica gets other data with a valid checksum, as from the conversion of a damaged qcow2 file.
     let socket = mirror.nodes[1].config.paths.copy_socket(VOLUME);
     let uri = format!("nbd+unix:///{}?socket={}", export_of(EPOCH), socket.display());

@@ -38,10 +38,13 @@ impl Mirror {
         let mirror = Self::new(format).await;
         mirror.hosted().await;
         assert!(mirror.guest(&["write -P 1 0 2M"]));
+
         mirror.take_snapshot(FIRST).await;
         assert!(mirror.guest(&["write -P 2 1M 2M"]));
+
         mirror.take_snapshot(SECOND).await;
         assert!(mirror.guest(&["write -z -u 0 1M", "write -P 3 2M 1M"]));
+
         mirror
     }
 
@@ -51,6 +54,7 @@ impl Mirror {
             frozen.expect("a reader").into_contents().1.try_collect().await.expect("data");
         let expected: [u8; 3] = if tag == FIRST { [1, 1, 0] } else { [1, 2, 2] };
         assert_eq!(pieces.len() as u64, SIZE_MIB);
+
         for (mib, piece) in pieces.into_iter().enumerate() {
             assert!(
                 piece == vec![expected.get(mib).copied().unwrap_or(0); 1 << 20],
@@ -127,17 +131,21 @@ async fn a_stale_replica_keeps_its_snapshots_and_an_empty_one_receives_them() {
         process::kill(&mirror.nodes[1].config.paths.copy_pid(VOLUME)).await.unwrap();
         mirror.set_in_sync(1, false).await;
         assert!(mirror.guest(&[format!("write -P {} 1M 3M", 5 + kept)]));
+
         if kept == 0 {
             fs::remove_file(mirror.path(1)).unwrap();
         }
+
         mirror
             .order_replica(1, StorageOrder { format: ReplicaFormat::Encrypted, ..StorageOrder::default() })
             .await;
         eventually(async || mirror.sync().await.level.contains(&mirror.address(1).0)).await;
         mirror.set_in_sync(1, true).await;
         assert_eq!(mirror.nodes[1].driver.snapshots(VOLUME).unwrap().len(), kept);
+
         mirror.keep_snapshots(1, SECOND.index, &[FIRST, SECOND], &[FIRST, SECOND]).await;
         assert!(mirror.guest(&["write -P 9 4M 1M"]));
+
         mirror.assert_snapshot(1, FIRST).await;
         mirror.assert_snapshot(1, SECOND).await;
     }
@@ -151,9 +159,11 @@ async fn the_conversion_of_a_replica_encrypts_its_snapshots() {
         files.any(|bytes| bytes.chunks(512).any(|sector| sector == [1_u8; 512]))
     };
     assert!(has_plain_text());
+
     mirror.order_replica(1, StorageOrder { format, converts: true, ..StorageOrder::default() }).await;
     eventually(async || mirror.file(1).await.storage.format == Some(format)).await;
     assert!(mirror.guest(&["write -P 9 0 4M"]) && !has_plain_text());
+
     mirror.assert_snapshot(1, FIRST).await;
     mirror.assert_snapshot(1, SECOND).await;
 }
@@ -176,13 +186,16 @@ async fn a_large_trim_and_a_complete_overwrite_keep_the_snapshots() {
         "read -P 0 0 40M",
         "read -P 4 40M 1M"
     ]));
+
     let driver = &mirror.nodes[0].driver;
     let source = driver.read_snapshot(LINEAGE, SECOND.id, mirror.address(1)).await.unwrap();
     let to = Destination { volume: VOLUME, head: mirror.head.epoch, is_blank: false, free_bytes: 3 << 20 };
     let refused = driver.write_snapshot(Destination { free_bytes: 2 << 20, ..to }, &source).await;
     assert_eq!(refused.unwrap_err().kind(), ErrorKind::StorageFull);
+
     driver.write_snapshot(to, &source).await.unwrap();
     assert!(mirror.guest(&["read -P 1 0 1M", "read -P 2 1M 2M", "read -P 0 3M 45M"]));
+
     mirror.assert_snapshot(0, FIRST).await;
     let rest: Vec<bytes::Bytes> = source.into_contents_from((1 << 20) - 1).1.try_collect().await.unwrap();
     assert_eq!(rest.concat()[..2], [1, 2]);
@@ -195,6 +208,7 @@ async fn a_backup_after_a_power_cut_waits_until_damage_is_replaced() {
     mirror.flip(0, 100);
     mirror.order_replica(0, StorageOrder::default()).await;
     eventually(async || mirror.file(0).await.storage.is_unsettled).await;
+
     let (driver, from) = (mirror.nodes[0].driver.clone(), mirror.address(0));
     let backup = eventually(async || {
         let Ok(frozen) = driver.freeze(LINEAGE, from).await else { return false };
@@ -213,6 +227,7 @@ async fn an_unverified_replica_without_a_head_can_be_read_but_takes_no_snapshot(
     mirror.order_replica(0, StorageOrder::default()).await;
     eventually(async || mirror.file(0).await.storage.is_unsettled).await;
     tokio::time::sleep(std::time::Duration::from_secs(61)).await;
+
     let (driver, from) = (&mirror.nodes[0].driver, mirror.address(0));
     let refused = driver.take_snapshot(FIRST, &[(VOLUME, vec![from])]).await.unwrap_err();
     assert!(refused.to_string().contains("has not been verified"), "{refused}");

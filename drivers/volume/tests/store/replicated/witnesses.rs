@@ -53,16 +53,19 @@ fn first_head(history: History) -> Core {
     if history == History::GuestSurvived {
         core.expect_surviving_guest();
     }
+
     core.order(&order(1, history != History::PeerWasStale));
     core.offered(SOURCE, proof(9, if history == History::SourceIsAccepted { Accepted } else { Restarted }));
     core.order(&order(2, false));
     answer_all(&mut core);
     assert!(core.is_current(SOURCE));
+
     if matches!(history, History::SourceRestartsAgain | History::SourceReconnects) {
         let trust = if history == History::SourceReconnects { Running } else { Restarted };
         core.lost(SOURCE);
         core.offered(SOURCE, Proof { mark: Mark { epoch: Epoch(2), flush: 1 }, trust });
     }
+
     core
 }
 
@@ -79,12 +82,14 @@ fn later_head(history: History, source: Trust, peer: Proof, nodes: &[NodeId]) ->
     let (mut core, required) = (Core::new(SOURCE), Mark { epoch: Epoch(2), flush: 4 });
     core.expect_surviving_guest();
     core.order(&Order { epoch: Epoch(3), required, ..order(3, false) });
+
     for node in nodes.iter().copied() {
         core.recall_witnesses(node, if node == SOURCE { record } else { NO_WITNESSES });
         core.offered(node, if node == SOURCE { Proof { mark: required, trust: source } } else { peer });
     }
     answer_all(&mut core);
     assert!(core.is_current(SOURCE));
+
     core
 }
 
@@ -128,14 +133,17 @@ fn no_replica_is_resynced_without_a_comparison_once_witnesses_are_recorded() {
         core.order(&Order { opened_as: Contents::Equal, ..order(1, true) });
         core.offered(SOURCE, proof(9, Restarted));
         assert!(core.witness_record(SOURCE).is_some());
+
         if recorded_at_revision == Some(1) {
             core.require_comparisons();
         }
         core.order(&order(2, false));
         answer_all(&mut core);
+
         if recorded_at_revision == Some(2) {
             core.require_comparisons();
         }
+
         core.offered(PEER, proof(9, Restarted));
         assert_eq!(
             core.actions().contains(&Action::Compare { node: PEER, with: SOURCE }),
@@ -154,6 +162,7 @@ fn a_replica_that_is_restored_to_its_last_mark_receives_the_flushed_writes_since
         core.offered(SOURCE, proof(9, Restarted));
         core.offered(PEER, proof(9, Restarted));
         answer_all(&mut core);
+
         // Write two blocks. The second tick issues a numbered flush (mark), which covers only the first write.
         for block in 0..2 {
             core.tick();
@@ -163,13 +172,16 @@ fn a_replica_that_is_restored_to_its_last_mark_receives_the_flushed_writes_since
                 answer_all(&mut core);
             }
         }
+
         let mark = core.sync().mark;
         core.lost(PEER);
         core.order(&order(2, is_in_sync));
         core.offered(PEER, Proof { mark, trust: Restarted });
+
         if core.copy(2 * BLOCK_BYTES) > 0 {
             answer_all(&mut core);
         }
+
         let sent = core.actions().into_iter().filter_map(|action| {
             if let Action::Send { node: PEER, command, .. } = action { Some(command) } else { None }
         });

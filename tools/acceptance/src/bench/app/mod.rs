@@ -94,6 +94,7 @@ impl Selection {
                 _ => bail!("SCP_BENCH_APP has {item:?}; use wordpress, files, upload or turns=N"),
             }
         }
+
         Ok(Self {
             cases: CASES.iter().filter(|it| parts.is_empty() || parts.contains(&it.part)).collect(),
             turns,
@@ -108,8 +109,10 @@ impl Selection {
 pub fn measure() -> Result<Vec<Value>> {
     let selection = Selection::parse(&std::env::var("SCP_BENCH_APP").unwrap_or_default())?;
     packages::install(&[Step::Build, Step::Runtimes, Step::Servers])?;
+
     let mut city = guest::city(&super::release_binaries()?, &Options::default())?;
     demo::found_quietly(&mut city)?;
+
     let client = city.servers.outsider("visitor", CLIENT)?;
     let plain = deploy(&city, &client, &selection)?;
     let mut measures = Vec::new();
@@ -117,6 +120,7 @@ pub fn measure() -> Result<Vec<Value>> {
         let pushed = Browser::of_app(&city, &client, case.app)?;
         measures.extend(compare(case, &pushed, &plain, selection.turns).context(case.name)?);
     }
+
     city.servers.end()?;
     Ok(measures)
 }
@@ -131,6 +135,7 @@ fn deploy(city: &City, client: &Outsider, selection: &Selection) -> Result<Brows
         &mut File::open("/dev/urandom")?.take(UPLOAD_BYTES),
         &mut File::create(city.share().join("upload.bin"))?,
     )?;
+
     let mut sites = Vec::new();
     for (name, flags) in [(PERSISTENT, &[][..]), (SHARE, &["--instances", "2", "--shared", "data"])] {
         if selection.needs(name) {
@@ -138,19 +143,23 @@ fn deploy(city: &City, client: &Outsider, selection: &Selection) -> Result<Brows
             sites.push(Browser::of_app(city, client, name)?);
         }
     }
+
     if selection.needs(wordpress::NAME) {
         third_party::fetch(city, wordpress::NAME)?;
         scp_servers::run(Command::new("cp").arg("-r").arg(city.share().join(wordpress::NAME)).arg(&dir))?;
         city.scpctl("n1", &["app", "push", "wordpress/site", "--name", wordpress::NAME, "--db", "mysql"])?;
         third_party::set_up(&Browser::of_app(city, client, wordpress::NAME)?, wordpress::NAME)?;
     }
+
     write_pages(&dir.join("site"))?;
     let mut start = city.servers.outsider("plain", PLAIN)?.command("sh");
     scp_servers::run(start.args(["-c", include_str!("plain.sh"), "plain.sh", PLAIN]).current_dir(&dir))?;
+
     let plain = Browser { client: client.clone(), host: PLAIN.into(), address: PLAIN.into(), dir };
     if selection.needs(wordpress::NAME) {
         third_party::set_up(&plain, wordpress::NAME)?;
     }
+
     for site in sites.iter().chain([&plain]) {
         site.request(&["--data", ""], "/files.php?do=create")?;
     }
@@ -175,8 +184,10 @@ fn compare(case: &Case, pushed: &Browser, plain: &Browser, turns: usize) -> Resu
             times.extend(took.into_iter().filter(|_| turn > 0));
         }
     }
+
     let (name, [pushed, plain]) = (case.name, times.map(median));
     progress!("{name}: {pushed:.2} ms, and {plain:.2} ms under plain Apache");
+
     let measure = |suffix: &str, value: f64, unit: &str| json!({ "bench": "app", "name": format!("{name}{suffix}"), "value": (value * 1e3).round() / 1e3, "unit": unit });
     let mut ratio = measure("", pushed / plain, "times plain Apache");
     if let Some(goal) = case.goal {
@@ -188,11 +199,13 @@ fn compare(case: &Case, pushed: &Browser, plain: &Browser, turns: usize) -> Resu
 /// The milliseconds of each request, as curl measures them.
 fn timed(browser: &Browser, options: &[&str], paths: &[String], expected: &str) -> Result<Vec<f64>> {
     const MARK: &str = "\n-- seconds: ";
+
     // As in a browser, the router's cookie keeps the requests on one instance.
     let common = ["--fail-early", "--cookie", "route", "--cookie-jar", "route"];
     let format = ["--write-out", &format!("{MARK}%{{time_total}}{MARK}")];
     let output = browser.curl(TIMEOUT_S, &[&common[..], &format, options].concat(), paths)?;
     let parts: Vec<&str> = output.split(MARK).collect();
+
     let time = |pair: &[&str]| {
         ensure!(
             pair[0].contains(expected),

@@ -22,6 +22,7 @@ const SIZES_MIB: &str = "1024,10240";
 pub fn measure() -> Result<Vec<Value>> {
     let sizes = std::env::var("SCP_BENCH_BACKUP_MIB").unwrap_or_else(|_| SIZES_MIB.into());
     packages::install(&[Step::Build, Step::Disaster, Step::Servers])?;
+
     let script = cargo::root().join("tools/acceptance/src/bench/backup/steps.sh");
     let (binaries, mut measures) = (super::release_binaries()?, Vec::new());
     for size in sizes.split(',') {
@@ -32,6 +33,7 @@ pub fn measure() -> Result<Vec<Value>> {
             demo::common::create_public_network(city)?;
             city.step("n1", &script, &["measure", &mib.to_string()])
         })?;
+
         for line in printed.lines() {
             progress!("{line}");
             let mut measure: Value = serde_json::from_str(line)?;
@@ -39,5 +41,6 @@ pub fn measure() -> Result<Vec<Value>> {
             measures.push(measure);
         }
     }
+
     Ok(measures)
 }

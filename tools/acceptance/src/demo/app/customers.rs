@@ -63,6 +63,7 @@ impl Browser {
         curl.current_dir(&self.dir).args(["--max-time", &timeout_s.to_string()]);
         curl.args(["--resolve", &format!("{host}:443:{}", self.address)]);
         curl.args(options).args(paths.iter().map(|path| format!("https://{host}{path}")));
+
         let done = curl.stdin(Stdio::null()).output().context("curl cannot be started")?;
         ensure!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr).trim());
         Ok(String::from_utf8_lossy(&done.stdout).into_owned())
@@ -81,11 +82,14 @@ impl Browser {
     /// which does not show whether the file exists.
     pub fn download(&self, paths: &[String]) -> Result<Vec<String>> {
         const END: &str = "\n-- end of the response";
+
         if paths.is_empty() {
             return Ok(Vec::new());
         }
+
         let options = ["--no-fail", "--fail-early", "--write-out", &format!("%{{http_code}}{END}")];
         let responses = self.curl(PATIENCE_IN_RESTART_S, &options, paths)?;
+
         let body = |(response, path): (&str, &String)| {
             let (body, status) = response.split_at(response.len() - 3);
             ensure!(!status.starts_with('5'), "{path} has status {status}");
@@ -191,6 +195,7 @@ impl Customers {
             patience_s: PATIENCE_S.into(),
             limits_orders: true.into(),
         };
+
         let next = |shared: &Shared| shared.next.fetch_add(1, Ordering::Relaxed);
         let uploading = Loops::new(shared).repeat(move |it| it.upload(next(it)));
         Self((0..ORDERING).fold(uploading, |all, _| all.repeat(move |it| it.order(next(it)))))

@@ -45,12 +45,15 @@ pub fn alone(city: &mut City, timeline: &mut Timeline) -> Result<()> {
     super::found(city, timeline)?;
     let mut shop = Shop::open_with(city, timeline, &["--instances", "2", "--disposable"])?;
     shop.deploy(city, timeline)?;
+
     let server = shop.gather(city, timeline, |_| Ok(()))?;
     shop.prepare_for_loss()?;
+
     let killed_at = timeline.reached(format!("kill -9 for everything on {server}"));
     city.power_off(server)?;
     shop.close(city, timeline, server, killed_at)?;
     city.start(server)?;
+
     let is_back = || (city.ask(server, &["status"]).ok()?["nodes_up"] == 3).then_some(());
     until(is_back).with_context(|| format!("{server} does not come back"))?;
     timeline.reached(format!("{server} is back in the city"));
@@ -81,11 +84,13 @@ fn diagnosis(city: &City, witness: &str, browser: &Browser) -> String {
     let on = |server: &str, line: &str| shown(city.command(server, &["sh", "-c", line]));
     let mut neighbours = browser.client.command("ip");
     neighbours.args(["neighbour", "show", &browser.address]);
+
     let overview = "cat /proc/loadavg; scpctl status | head -n 12; scpctl events | tail -n 25";
     let own = format!(
         "ip -brief link show eth0; ip route show table local {}; ss -Hltn sport 443",
         browser.address
     );
+
     let server = |name: &str| {
         let log = city.servers.run.dir.join(name).join("scpd.log");
         format!(
@@ -93,6 +98,7 @@ fn diagnosis(city: &City, witness: &str, browser: &Browser) -> String {
             on(name, &format!("{own}; grep -E 'WARN|ERROR' {} | tail -n 6 | cut -c -250", log.display()))
         )
     };
+
     [on(witness, overview), shown(Ok(neighbours))]
         .into_iter()
         .chain(SERVERS.map(server))
@@ -106,6 +112,7 @@ pub fn pack(city: &City, name: &str, change: impl Fn(String) -> String) -> Resul
     scp_servers::run(Command::new("cp").arg("-r").arg(from.join("shop")).arg(&dir))?;
     fs::write(dir.join("index.php"), change(fs::read_to_string(dir.join("index.php"))?))?;
     fs::copy(from.join("shop.sql"), city.share().join("shop.sql"))?;
+
     scp_servers::run(Command::new("zip").current_dir(city.share()).args([
         "-qrm",
         &format!("{name}.zip"),
@@ -123,17 +130,20 @@ impl Shop {
         create_public_network(city)?;
         pack(city, "shop", |page| page)?;
         pack(city, "shop-2", |page| page.replace("VERSION = 1", "VERSION = 2"))?;
+
         let words =
             ["app", "push", "shop.zip", "--name", "shop", "--db", "mysql", "--import", "shop.sql", "--wait"];
         let words = [&words, flags].concat();
         let begun = timeline.reached(format!("scpctl {}", words.join(" ")));
         let app = city.ask("n1", &words)?;
         city.write("ca.pem", city.scpctl("n1", &["app", "ca"])?)?;
+
         let client = city.servers.outsider("customer", CLIENT)?;
         let (host, address) = (text(&app["routes"][0]), text(&app["router_addresses"][0]));
         let browser = Browser { client, host, address, dir: city.share() };
         let page = browser.get("/").context("the shop does not answer after its push")?;
         ensure!(page.contains("Pastéis de Águeda"), "the shop lacks the products of its dump: {page}");
+
         let at = timeline
             .reached(format!("the shop answers at {}, from its imported database", text(&app["url"])));
         timeline.measure("app_push_s", seconds(at - begun));
@@ -178,17 +188,21 @@ impl Shop {
         self.shows(2)?;
         timeline.reached("the second release serves");
         pack(city, "shop-3", |page| page.replace("const VERSION = 1;", "const VERSION = ;"))?;
+
         let Err(refusal) = city.scpctl("n3", &["app", "push", "shop-3.zip", "--name", "shop", "--wait"])
         else {
             pause(std::time::Duration::from_secs(2));
             bail!("a release with a syntax error was deployed");
         };
+
         ensure!(refusal.to_string().contains("syntax error"), "the push does not show the cause: {refusal}");
         self.shows(2)?;
+
         let begun = timeline
             .reached("a broken release is refused with PHP's own message; the second one keeps serving");
         city.scpctl("n1", &["app", "rollback", "shop"])?;
         self.shows(1)?;
+
         let at = timeline.reached("scpctl app rollback: the first release serves");
         timeline.measure("app_rollback_s", seconds(at - begun));
         Ok(())
@@ -207,6 +221,7 @@ impl Shop {
         others
             .iter()
             .try_for_each(|other| city.scpctl(server, &["node", "drain", other, "--yes"]).map(drop))?;
+
         let is_there =
             |words: &[&str], field: &str| city.ask(server, words).is_ok_and(|it| it[field]["name"] == server);
         let has_all = || {
@@ -215,16 +230,19 @@ impl Shop {
                 && is_there(&["db", "show", "shop"], "primary")
                 && servers_of(city, server, "shop").is_some_and(|on| on.iter().any(|it| it == server))
         };
+
         until(|| has_all().then_some(()))
             .with_context(|| format!("the shop's parts do not move to {server}"))?;
         meanwhile(timeline)?;
         others.iter().try_for_each(|other| city.scpctl(server, &["node", "uncordon", other]).map(drop))?;
+
         let is_spread = || servers_of(city, server, "shop").is_some_and(|on| on.len() == 1 || on[0] != on[1]);
         let survives =
             || city.ask(server, &["status"]).is_ok_and(|status| status["survives"].as_u64() >= Some(1));
         until(|| (is_spread() && survives()).then_some(()))
             .context("the city does not become redundant again")?;
         ensure!(has_all(), "the shop's parts have not stayed on {server}");
+
         timeline.reached(format!(
             "{server} has the router's address, the share, the database's primary and an instance"
         ));
@@ -240,6 +258,7 @@ impl Shop {
         let ledger = ledger.context("the shop does not return")?;
         let lost = (ledger.lost_orders(&self.browser)?, ledger.lost_uploads(&self.browser)?);
         ensure!(lost == (0, 0), "orders and uploads were lost: {lost:?}");
+
         Ok(())
     }
 
@@ -259,6 +278,7 @@ impl Shop {
             let has_uploads = ledger.uploads.iter().filter(|(at, _)| *at > killed_at).count() > 10;
             (has_uploads && ledger.orders.len() >= self.orders_before + ORDERS_EACH_SIDE).then_some(())
         };
+
         let (recovered, end) = (until(has_recovered), now());
         let ledger = self.customers.end();
         let outage = ledger.longest_gap(killed_at, end);
@@ -271,10 +291,12 @@ impl Shop {
             format!("the shop does not recover from the loss of {lost}: {orders} orders and {uploads} uploads since; {last:?}\n{seen}")
         })?;
         timeline.reached_at(killed_at + outage, "the shop takes orders and uploads again");
+
         let on = until(|| servers_of(city, witness, "shop")).context("the lost instance is not replaced")?;
         timeline.reached(format!("the shop runs on {}", on.join(" and ")));
         timeline.measure("app_lost_orders", ledger.lost_orders(&self.browser)?);
         timeline.measure("app_lost_uploads", ledger.lost_uploads(&self.browser)?);
+
         let (orders, uploads) = (ledger.orders.len(), ledger.uploads.len());
         timeline
             .reached(format!("the shop is compared with {orders} acknowledged orders and {uploads} uploads"));

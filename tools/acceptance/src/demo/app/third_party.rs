@@ -38,6 +38,7 @@ pub fn set_up(browser: &Browser, name: &str) -> Result<()> {
 pub fn check(name: &str) -> Result<()> {
     let mut city = City::kept()?;
     install(&city, name)?;
+
     let holder = text(&city.ask("n1", &["app", "settings"])?["address_on"]["name"]);
     let instances =
         until(|| servers_of(&city, "n1", name)).with_context(|| format!("{name} does not run"))?;
@@ -47,10 +48,12 @@ pub fn check(name: &str) -> Result<()> {
     until(survives).context("the city would not survive the loss of a server")?;
     progress!("kill -9 for everything on {lost}");
     city.power_off(&lost)?;
+
     let is_replaced = || servers_of(&city, witness, name).filter(|on| !on.contains(&lost));
     let checked = until(is_replaced).with_context(|| format!("{name} does not recover"));
     let checked = checked.and_then(|_| on(&city, witness, name, "after"));
     city.start(&lost)?;
+
     let is_back = || (city.ask(witness, &["status"]).ok()?["nodes_up"] == 3).then_some(());
     until(is_back).with_context(|| format!("{lost} does not come back"))?;
     checked.and_then(|()| on(&city, witness, name, "delete"))

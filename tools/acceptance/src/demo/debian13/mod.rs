@@ -43,6 +43,7 @@ pub fn play(city: &mut City, options: args::Demo) -> Result<()> {
     let debian = system::directory("bookworm")?;
     city.servers.servers.iter().try_for_each(|server| server.set_system(&debian))?;
     mirror::start(&city.servers)?;
+
     let client = city.servers.outsider("client", "10.77.0.200")?;
     let mut demo = Demo { city, client, timeline: Timeline::begin(), figures: Figures::new(GOALS) };
     let played = demo.found().and_then(|()| demo.upgrade_servers()).and_then(|()| demo.upgrade_databases());
@@ -99,6 +100,7 @@ impl Demo<'_> {
             let answers = loads.into_iter().map(|load| load.join().expect("a step does not panic"));
             worked.and(answers.collect::<Result<Vec<String>>>())
         })?;
+
         let (mut outage_s, mut lost) = (0, 0);
         for (name, answers) in applications.iter().zip(&answers) {
             progress!(
@@ -107,6 +109,7 @@ impl Demo<'_> {
                 longest_outage_s(answers)
             );
             outage_s = outage_s.max(longest_outage_s(answers));
+
             if DATABASES.contains(name) {
                 let stored = run_step(self.client_bash(), &["stored", name])?;
                 let stored: BTreeSet<&str> = stored.lines().collect();
@@ -124,8 +127,10 @@ impl Demo<'_> {
             demo.timeline.reached("all services run on runtimes that the city has built");
             SERVERS.iter().try_for_each(|server| demo.upgrade_server(server))
         })?;
+
         let after = run_step(self.client_bash(), &["versions"])?;
         progress!("the services run {}", after.lines().collect::<Vec<_>>().join(", "));
+
         let changed = before.lines().filter(|line| !after.lines().any(|it| it == *line)).count() as u64;
         self.figures.set("os_upgrade_outage_s", outage_s);
         self.figures.set("os_upgrade_lost_writes", lost);
@@ -155,6 +160,7 @@ impl Demo<'_> {
             (outage_s, lost) = (outage_s.max(figures[0]), lost + figures[1]);
             self.timeline.reached(format!("{name} is upgraded"));
         }
+
         self.figures.set("db_upgrade_outage_s", outage_s);
         self.figures.set("db_upgrade_lost_rows", lost);
         Ok(())

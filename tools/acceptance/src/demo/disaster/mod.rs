@@ -71,6 +71,7 @@ fn prepare(city: &City, target: &str) -> Result<()> {
     let size = env::var("SCP_DISASTER_MIB").map_or(Ok(DATA_MIB), |text| text.parse());
     let data_mib = size.context("SCP_DISASTER_MIB must be a whole number")?;
     packages::install(&[Step::Disaster])?;
+
     match target {
         // Only unpack sshd: if installed, it would start when this machine boots.
         "sftp" => packages::unpack("openssh-server", &city.share().join("openssh"))?,
@@ -78,6 +79,7 @@ fn prepare(city: &City, target: &str) -> Result<()> {
         "partner" => {}
         _ => bail!("SCP_DISASTER_TARGET is {target:?}; use sftp, s3 or partner"),
     }
+
     city.write("options.env", format!("TARGET={target} DATA_MIB={data_mib}\n"))?;
     third_party::fetch(city, wordpress::NAME)
 }

@@ -78,12 +78,14 @@ fn create_volume(city: &City, data_mib: u64) -> Result<&'static str> {
     let blocks = (data_mib << 20).div_ceil(BLOCK_BYTES);
     let size = format!("{}MiB", (blocks * BLOCK_BYTES).div_ceil(1 << 20));
     city.scpctl("n1", &["volume", "create", VOLUME, "--size", &size, "--vm", VM, "--wait"])?;
+
     let fill = format!(
         "set -e; test -b /dev/vdc; head -c {BLOCK_BYTES} /dev/urandom >/run/block; for n in $(seq {blocks}); do \
          dd if=/run/block of=/dev/vdc bs={BLOCK_BYTES} seek=$((n - 1)) oflag=direct conv=fsync 2>/dev/null; done"
     );
     retry(Duration::from_secs(30), || ssh(city, VM, &fill))?;
     progress!("volume {VOLUME} has {data_mib} MiB of data");
+
     let replicas = retry(RECOVERY_TIMEOUT, || replicas_in_sync(city, 2))?;
     let is_free = |server: &&str| items(&replicas).all(|replica| replica["node"]["name"] != *server);
     SERVERS.into_iter().find(is_free).context("every server has a replica already")
@@ -101,12 +103,14 @@ fn work_under_load(demo: &mut Hardship, target: &str) -> Result<()> {
     let server = city.server(target)?;
     let counter = server.path("/sys/class/net/eth0/statistics/rx_bytes")?;
     let received = || anyhow::Ok(fs::read_to_string(&counter)?.trim().parse::<u64>()?);
+
     let mut load = Load::start(city)?;
     server.set_link_rate(Some(LINK_MBIT_PER_S))?;
     progress!(
         "{PROCESSES} busy processes for {} s; a snapshot, and a resync to {target}",
         duration.as_secs()
     );
+
     let (started, before) = (now(), received()?);
     std::thread::scope(|scope| {
         let snapshot = scope.spawn(|| {
@@ -117,11 +121,14 @@ fn work_under_load(demo: &mut Hardship, target: &str) -> Result<()> {
             )?;
             anyhow::Ok(started.elapsed())
         });
+
         let resync = scope.spawn(|| city.scpctl("n1", &["volume", "replicas", VOLUME, "3"]));
         pause(duration);
+
         let (bytes, elapsed, running) = (received()? - before, started.elapsed(), load.running());
         drop(load);
         server.set_link_rate(None)?;
+
         let mbit_per_s = (bytes as f64 * 8e-6 / elapsed.as_secs_f64()).round();
         demo.figures.set("busy_link_mbit_per_s", mbit_per_s);
         progress!("the load has ended; {target} received {} MiB meanwhile", bytes >> 20);
@@ -129,11 +136,13 @@ fn work_under_load(demo: &mut Hardship, target: &str) -> Result<()> {
         demo.figures.set("busy_snapshot_s", seconds(snapshot.join().expect("scpctl does not panic")?));
         retry(FINISH_TIMEOUT, || replicas_in_sync(city, 3))?;
         ensure!(running == PROCESSES, "only {running} busy processes ran to the end");
+
         // Check that the resync really used the slow link: client traffic alone is only about 1 Mbit/s.
         ensure!(
             (3.0..=f64::from(LINK_MBIT_PER_S)).contains(&mbit_per_s),
             "the resync's link carried {mbit_per_s} Mbit/s"
         );
+
         Ok(())
     })
 }
@@ -148,6 +157,7 @@ impl Load {
             let mut command = city.command(server, &["sh", "-c", "read -r _; while :; do :; done"])?;
             load.0.push(command.stdin(Stdio::piped()).spawn()?);
         }
+
         // Closing their stdin starts all busy loops at the same time.
         load.0.iter_mut().for_each(|child| drop(child.stdin.take()));
         Ok(load)
@@ -172,11 +182,13 @@ fn serving_processes(city: &City) -> Result<BTreeMap<u32, String>> {
         let mut names = line.split('\0').take(2).filter_map(|argument| argument.rsplit('/').next());
         names.find_map(|name| SERVING.into_iter().find(|program| *program == name))
     };
+
     let mut found = BTreeMap::new();
     for server in &city.servers.servers {
         let describe = |pid| Some((pid, format!("{} (pid {pid}) on {}", program(pid)?, server.name)));
         found.extend(server.pids()?.into_iter().filter_map(describe));
     }
+
     pause(Duration::from_secs(1));
     found.retain(|pid, _| program(*pid).is_some());
     Ok(found)

@@ -97,6 +97,7 @@ impl History {
             let mark: String = [Verdict::Lie, Verdict::Early].into_iter().filter_map(mark).collect();
             (sample.at, sample.server, format!("{mark}{}", sample.sentence))
         });
+
         let writes = self.writes.0.iter().map(|write| {
             let acknowledged =
                 || format!("acknowledged after {:.1} s", (write.ended - write.started).as_secs_f64());
@@ -104,6 +105,7 @@ impl History {
         });
         let mut lines: Vec<_> = samples.chain(writes).filter(|line| line.0 >= since).collect();
         lines.sort();
+
         let (mut last, mut description) = (BTreeMap::new(), String::new());
         for (at, source, text) in lines {
             let pattern = text.replace(|c: char| c.is_ascii_digit(), "");
@@ -134,6 +136,7 @@ mod tests {
                 History { writes: Writes(vec![write(0), write(40)]), samples, ..History::default() };
             [Verdict::Lie, Verdict::Early].map(|verdict| history.count(verdict, start))
         };
+
         assert_eq!(counts("Healthy.", ""), [21, 4]);
         assert_eq!(counts("Degraded: 1 of 2 databases is down", "wordpress"), [21, 4]);
         assert_eq!(counts("Degraded: 1 of 2 databases is down", "registry"), [0, 0]);

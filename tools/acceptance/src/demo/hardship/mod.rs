@@ -78,6 +78,7 @@ impl Selection {
                 ),
             }
         }
+
         if selection.scenes.is_empty() {
             selection.scenes = SCENES.to_vec();
         }
@@ -100,11 +101,13 @@ pub fn play(city: &mut City, options: args::Demo) -> Result<()> {
     let selection = Selection::parse(list.as_deref().unwrap_or_default())?;
     packages::install(&[Step::Runtimes])?;
     city.add_own_disks()?;
+
     let services = super::found_quietly(city)
         .and_then(|()| super::supply(city, &mut Timeline::begin()))
         .and_then(|()| Services::create(city))
         .inspect_err(|_| diagnose(city, "setup", 0))?;
     let monitor = Monitor::new(city.reopen()?, services);
+
     let (figures, failures, lost) = (Figures::new(&[]), Vec::new(), BTreeSet::new());
     let mut demo = Hardship { city, monitor: &monitor, selection: &selection, figures, failures, lost };
     std::thread::scope(|scope| {
@@ -119,14 +122,17 @@ impl Hardship<'_> {
     fn run(&mut self) -> Result<()> {
         self.settle().inspect_err(|_| diagnose(self.city, "setup", 0))?;
         let started = now();
+
         for scene in &self.selection.scenes {
             self.run_scene(*scene);
         }
+
         let history = self.monitor.history();
         for client in Client::ALL {
             self.figures.values["acknowledged_writes"][client.name()] =
                 json!(history.writes.acknowledged(client).count());
         }
+
         self.figures.set("status_polls", history.samples.len());
         self.figures.set("status_early", history.count(Verdict::Early, started));
         self.goal("status_lies", history.count(Verdict::Lie, started), 0);
@@ -136,20 +142,24 @@ impl Hardship<'_> {
     fn run_scene(&mut self, scene: Scene) {
         let (name, run) = scene;
         progress!("=== scene {name}");
+
         let (started, failures) = (now(), self.failures.len());
         let first_event = last_event(self.city).unwrap_or_default();
         let steps = [run(self), self.settle().context("the city has not recovered"), self.audit()];
         self.failures
             .extend(steps.into_iter().filter_map(Result::err).map(|error| format!("{name}: {error:#}")));
+
         let history = self.monitor.history();
         for client in Client::ALL {
             self.figures.values["longest_outage_s"][name][client.name()] =
                 json!(seconds(history.writes.longest_gap(client, started, now())));
         }
+
         let (lies, description) = (history.count(Verdict::Lie, started), history.describe(started));
         drop(history);
         description.lines().filter(|line| line.contains("Early for ")).for_each(|line| progress!("{line}"));
         progress!("longest outages in seconds: {}", self.figures.values["longest_outage_s"][name]);
+
         if lies > 0 || self.failures.len() > failures {
             progress!("scene {name} FAILED, with {lies} lies: {}", self.failures[failures..].join("; "));
             eprintln!("--- first lines and clients, from the start of the scene\n{description}");
@@ -183,9 +193,11 @@ impl Hardship<'_> {
             let error = history.writes.last_error(client);
             ensure!(history.writes.has_written(client, since), "{} are not written: {error}", client.name());
         }
+
         let sample = history.samples.last().filter(|sample| sample.at > since);
         let Sample { claimed, sentence, .. } = sample.context("status does not answer")?;
         ensure!(*claimed == Client::ALL, "status reports: {sentence}");
+
         Ok(())
     }
 
@@ -209,8 +221,10 @@ impl Hardship<'_> {
             let stored = stored.with_context(|| format!("{} cannot be read back", client.name()))?;
             self.lost.extend(written.difference(&stored).map(|number| (client, *number)));
         }
+
         self.figures.set("lost_writes", self.lost.len());
         ensure!(self.lost.is_empty(), "acknowledged writes are lost: {:?}", self.lost);
+
         Ok(())
     }
 }
@@ -219,11 +233,13 @@ impl Hardship<'_> {
 pub(super) fn check_redundancy(city: &City, databases: &[&str]) -> Result<()> {
     let status = status(city, "n1")?;
     ensure!(status["nodes_up"] == 3 && status["survives"] == 1, "status reports: {}", status["sentence"]);
+
     for name in databases {
         let members = city.ask("n1", &["db", "show", name])?["members"].take();
         let replicas = items(&members).filter(|member| member["confirmed"] == true).count();
         ensure!(replicas == 2, "database {name} lacks a replica: {members}");
     }
+
     Ok(())
 }
 
@@ -250,13 +266,16 @@ pub(super) fn last_event(city: &City) -> Result<u64> {
 pub(super) fn diagnose(city: &City, scene: &str, first_event: u64) {
     const SAVE_LOGS: &str =
         "find /run/scp /var/lib/scp -xdev -name '*.log' -type f -exec cp --parents -t \"$0\" {} +";
+
     let run = |server: &str, script: &[&str]| -> Result<()> {
         let mut command =
             city.command(server, &[&["timeout", "-s", "KILL", "30", "sh", "-c"], script].concat())?;
         Ok(command.stdin(Stdio::null()).stdout(std::io::stderr()).status().map(drop)?)
     };
+
     let logs = PathBuf::from(LOGS).join(&city.servers.run.id).join(scene);
     let shown = run("n1", &[&format!("scpctl status; scpctl events --since {first_event} | tail -n 100")]);
+
     let saved = SERVERS.map(|server| {
         let to = logs.join(server);
         fs::create_dir_all(&to)?;

@@ -52,6 +52,7 @@ impl Monitor {
             scope.spawn(move || self.poll(SERVERS[number as usize % SERVERS.len()]));
             pause(POLL_INTERVAL);
         });
+
         // Run the process scans one after another. On an overloaded machine, overlapping scans would pile up
         // and starve the servers.
         self.threads.repeat(scope, move |_| {

@@ -44,6 +44,7 @@ impl Hardship<'_> {
                 .zip(status["term"].as_u64())
                 .with_context(|| format!("{server} reports: {}", status["sentence"]))
         };
+
         retry(RECOVERY_TIMEOUT, || {
             let views = SERVERS.into_iter().map(view).collect::<Result<Vec<_>>>()?;
             ensure!(
@@ -71,14 +72,17 @@ pub(super) fn slow_disks(demo: &mut Hardship) -> Result<()> {
         syncs.extend(demo.city.on_all(|server| write_synced(server))?);
         kill_leader(demo).map(|took| elections.push(took))
     });
+
     demo.city.on_all(|server| server.set_sync_delay(Duration::ZERO))?;
     demo.figures.set("slow_disk_each_election_s", elections.clone());
     outcome?;
     demo.goal("slow_disk_election_s", elections.into_iter().fold(0.0, f64::max), ELECTION_S_MAX);
     syncs.sort();
+
     let median = syncs[syncs.len() / 2];
     demo.figures.set("slow_disk_median_sync_s", seconds(median));
     ensure!(median >= SYNC_DELAY, "the disks were not slow: {syncs:?}");
+
     Ok(())
 }
 
@@ -88,12 +92,15 @@ fn kill_leader(demo: &mut Hardship) -> Result<f64> {
     let survivor = other_than(leader);
     let killed = now();
     demo.city.end_scpd(leader, Signal::KILL)?;
+
     let written = retry(Duration::from_secs(60), || demo.write_to_api(survivor));
     let took = seconds(killed.elapsed());
     demo.city.start_scpd(leader)?;
     written.with_context(|| format!("no write was committed for {took} s after the loss of {leader}"))?;
+
     let new_term = status(demo.city, survivor)?["term"].as_u64().unwrap_or_default();
     ensure!(new_term > term, "there was no election after the loss of {leader}");
+
     progress!(
         "leader {leader} is killed in term {term}: a write is committed after {took} s, in term {new_term}"
     );
@@ -106,19 +113,24 @@ pub(super) fn switch_restart(demo: &mut Hardship) -> Result<()> {
     let home = home.context("the VM does not run")?;
     let starts = demo.monitor.history().vm_starts.len();
     demo.city.on_all(|server| server.set_cable(false))?;
+
     let down = now();
     progress!("all links are down");
     pause(ALL_LINKS_DOWN);
+
     let has_written =
         Client::ALL.into_iter().any(|client| demo.monitor.history().writes.has_written(client, down));
     demo.city.on_all(|server| server.set_cable(server.name != home))?;
     progress!("the links are up, except that of {home}, which runs the VM");
     pause(ONE_LINK_DOWN - ALL_LINKS_DOWN);
+
     let carrier = demo.city.servers.get(&home)?.path("/sys/class/net/eth0/carrier").map(fs::read_to_string);
     demo.city.on_all(|server| server.set_cable(true))?;
     ensure!(!has_written && carrier??.trim() == "0", "the links were not down");
+
     let recovered = demo.wait_for_services(now());
     pause(WATCH_AFTER);
+
     let restarts = demo.monitor.history().vm_starts.len() - starts;
     demo.goal("switch_vm_restarts", restarts, 0);
     recovered
@@ -146,8 +158,10 @@ fn keep_full(server: &Server) -> Result<()> {
         refusals.push(written.is_err_and(|error| error.kind() == ErrorKind::StorageFull));
         pause(Duration::from_secs(1));
     }
+
     let refused = refusals.iter().filter(|is_refused| **is_refused).count();
     ensure!(refused * 10 >= refusals.len() * 9, "the disk of {} refused only {refused} writes", server.name);
+
     Ok(())
 }
 
@@ -168,19 +182,23 @@ pub fn has_lost_canary(server: &Server) -> Result<bool> {
 
 pub(super) fn power_cut(demo: &mut Hardship) -> Result<()> {
     demo.city.on_all(|server| write_synced(server))?;
+
     // Cut the power right after a write is acknowledged, when that write is most likely to be lost.
     let since = now();
     wait_until(Duration::from_secs(10), || {
         demo.monitor.history().writes.has_written(Client::Uploads, since).then_some(())
     });
+
     let cut = demo.city.on_all(cut_power);
     progress!("all servers have lost power, and start again");
     let on = now();
     cut.and(demo.city.start_all())?;
+
     let dropped = demo.city.on_all(|server| has_lost_canary(server))?;
     let dropped = dropped.into_iter().filter(|is_dropped| *is_dropped).count();
     demo.figures.set("power_cut_canaries_lost", dropped);
     ensure!(dropped == SERVERS.len(), "only {dropped} servers have lost their unsynced file");
+
     demo.wait_for_services(on)?;
     demo.figures.set("power_cut_recovery_s", seconds(on.elapsed()));
     Ok(())

@@ -72,12 +72,14 @@ impl Services {
     pub fn create(city: &City) -> Result<Self> {
         create_public_network(city)?;
         city.write("ledger.sh", include_str!("guest.sh"))?;
+
         let vm = create_guest(city, VM, &["--public", "--allow", "tcp:7", "--user-data", "ledger.sh"])?;
         let database =
             city.ask("n1", &["db", "create", DATABASE, "--engine", "postgres", "--members", "3", "--wait"])?;
         let public = city.ask("n1", &["db", "public", DATABASE, "--allow", "0.0.0.0/0"])?;
         progress!("VM {VM} and the PostgreSQL database {DATABASE} run");
         third_party::install(city, APP)?;
+
         let browser = Browser::of_app(city, &city.servers.outsider("citizen", CLIENT)?, APP)?;
         let services = Self {
             wordpress: WordPress::new(browser)?,
@@ -86,6 +88,7 @@ impl Services {
             guest: SocketAddr::new(string(&vm["floating_ip"])?.parse()?, 7),
             vm_id: string(&vm["id"])?.into(),
         };
+
         services.sql("CREATE TABLE numbers (n bigint)")?;
         Ok(services)
     }

@@ -52,6 +52,7 @@ impl App {
     pub fn push(self, city: &City, release: u32) -> Result<()> {
         let dir = city.share().join(self.name());
         fs::create_dir_all(&dir)?;
+
         let package = if self == Self::Image {
             let script = ["-c", include_str!("image.sh"), "image.sh", &release.to_string()];
             scp_servers::run(Command::new("sh").args(script).current_dir(&dir))?;
@@ -67,6 +68,7 @@ impl App {
             }
             dir.join("site")
         };
+
         let database: &[&str] =
             if self == Self::WordPress && release == 1 { &["--db", "mysql"] } else { &[] };
         let push = ["app", "push", &package.to_string_lossy(), "--name", self.name()];
@@ -145,6 +147,7 @@ impl Apps {
                 third_party::fetch(city, app.name())?;
             }
             app.push(city, 1)?;
+
             let browser = Browser::of_app(city, &client, app.name())?;
             if app == App::WordPress {
                 third_party::set_up(&browser, app.name())?;
@@ -152,6 +155,7 @@ impl Apps {
             }
             apps.browsers.insert(app, browser);
         }
+
         Ok(apps)
     }
 
@@ -179,6 +183,7 @@ impl Apps {
             let rest = body.split_once(expected).map(|(_, rest)| rest.to_owned());
             rest.with_context(|| format!("the response lacks {expected:?}: {body:.200}"))
         };
+
         match client {
             Client::WordPressPages => request(&[], "/", "Câmara de Águeda").map(drop),
             Client::WordPressPosts => self.wordpress().post(number),

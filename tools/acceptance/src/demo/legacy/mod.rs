@@ -85,6 +85,7 @@ pub fn play(city: &mut City, options: args::Demo) -> Result<()> {
     let selected = select(list.as_deref().unwrap_or_default())?;
     packages::install(&[Step::Runtimes])?;
     city.add_own_disks()?;
+
     let apps = super::found_quietly(city)
         .and_then(|()| Apps::create(city, &selected))
         .inspect_err(|_| diagnose(city, "setup", 0))?;
@@ -101,8 +102,10 @@ pub fn play(city: &mut City, options: args::Demo) -> Result<()> {
         }
         demo.run()
     });
+
     let mut failures: Vec<String> = outcome.err().map(|error| format!("{error:#}")).into_iter().collect();
     failures.extend(demo.figures.broken());
+
     let left_out = App::ALL.into_iter().filter(|app| !selected.contains(app));
     failures.extend(left_out.map(|app| format!("{} was not measured", app.name())));
     demo.figures.set("shortened_by", list);
@@ -123,13 +126,16 @@ impl Legacy<'_> {
         self.run_scene(("start", |_| Ok(())))?;
         let started = now();
         PLANNED.into_iter().try_for_each(|scene| self.run_scene(scene))?;
+
         let ended = now();
         self.wait_for_clients(|writes, client| writes.has_ended_all(client, ended))?;
         self.report_errors(started);
+
         let is_failure =
             |it: &&Write<Client>| it.error.is_some() && it.ended >= started && it.started < ended;
         self.figures.set(FAILED_REQUESTS, lock(self.writes).0.iter().filter(is_failure).count());
         POWER_CUTS.into_iter().try_for_each(|scene| self.run_scene(scene))?;
+
         for (kind, name) in LOSSES {
             if self.apps.clients().any(|client| client.writes() == Some(kind))
                 || self.lost.iter().any(|it| it.0 == kind)
@@ -137,11 +143,13 @@ impl Legacy<'_> {
                 self.figures.set(name, self.lost.iter().filter(|it| it.0 == kind).count());
             }
         }
+
         self.figures.set(PRIVATE_FILES, self.exposed.as_ref().map(BTreeSet::len));
         for client in self.apps.clients() {
             self.figures.values["acknowledged"][client.name()] =
                 json!(lock(self.writes).acknowledged(client).count());
         }
+
         Ok(())
     }
 
@@ -153,10 +161,12 @@ impl Legacy<'_> {
         let outcome = run(self).and_then(|()| self.settle()).and_then(|()| self.audit());
         self.figures.values["longest_outage_s"][name] = self.longest_gaps(started).collect();
         progress!("longest outages in seconds: {}", self.figures.values["longest_outage_s"][name]);
+
         let has_failed_requests = self.report_errors(started) && PLANNED.iter().any(|it| it.0 == name);
         if outcome.is_err() || has_failed_requests || self.lost.len() > lost {
             diagnose(self.city, name, first_event);
         }
+
         outcome.with_context(|| format!("scene {name}"))
     }
 
@@ -223,10 +233,12 @@ impl Legacy<'_> {
             );
             Ok(())
         });
+
         let read = read.fold(Ok(()), Result::and);
         for loss in lost.into_iter().filter(|loss| self.lost.insert(loss.clone())) {
             progress!("LOST: {}", loss.1);
         }
+
         if let Some(served) = retry(CHECK_TIMEOUT, || self.apps.served_private_files())? {
             let exposed = self.exposed.get_or_insert_default();
             for path in served.into_iter().filter(|path| exposed.insert(path.clone())) {
@@ -254,10 +266,12 @@ impl Legacy<'_> {
         {
             servers.push(self.city.ask("n1", &command)?[field]["name"].as_str().unwrap_or("none").into());
         }
+
         ensure!(
             servers.iter().all(|it| *it == servers[0]),
             "the applications, the primary and the address are on {servers:?}"
         );
+
         Ok(servers.remove(0))
     }
 
@@ -310,6 +324,7 @@ fn drain(demo: &mut Legacy) -> Result<()> {
         })?;
         demo.settle()?;
     }
+
     let others: Vec<_> = SERVERS.into_iter().filter(|server| *server != target).collect();
     demo.drain_until(&others, || {
         ensure!(demo.common_server()? == target, "nothing has moved to {target}");
@@ -321,17 +336,21 @@ fn cut_server(demo: &mut Legacy) -> Result<()> {
     let name = demo.common_server()?;
     write_synced(demo.city.servers.get(&name)?)?;
     demo.wait_for_file();
+
     let cut = now();
     cut_power(demo.city.servers.get(&name)?)?;
+
     let off = now();
     progress!("{name} has lost power");
     demo.wait_for_clients(|writes, client| writes.has_written(client, off))?;
     demo.figures.set(OUTAGE, demo.longest_gaps(cut).map(|gap| gap.1).fold(0.0, f64::max));
     progress!("{OUTAGE}: {}", demo.figures.values[OUTAGE]);
+
     // Read back now, to show that the lost server's replicas are not needed.
     demo.audit()?;
     demo.city.start(&name)?;
     ensure!(has_lost_canary(demo.city.servers.get(&name)?)?, "{name} has not lost its unsynced file");
+
     Ok(())
 }
 
@@ -341,7 +360,9 @@ fn cut_city(demo: &mut Legacy) -> Result<()> {
     demo.city.on_all(cut_power)?;
     progress!("all servers have lost power, and start again");
     demo.city.start_all()?;
+
     let dropped = demo.city.on_all(|server| has_lost_canary(server))?;
     ensure!(!dropped.contains(&false), "not every server has lost its unsynced file: {dropped:?}");
+
     Ok(())
 }

@@ -52,6 +52,7 @@ impl Probe {
     pub fn echo(mut stream: TcpStream) -> io::Result<Self> {
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(ANSWER_WITHIN))?;
+
         let mut number = 0_u64;
         Ok(Self::start(move || {
             let mut answer = [0; 8];
@@ -69,6 +70,7 @@ impl Probe {
             UdpSocket::from(rustix::net::socket(AddressFamily::INET, SocketType::RAW, Some(ipproto::ICMP))?);
         socket.connect((address, 0))?;
         socket.set_read_timeout(Some(INTERVAL))?;
+
         Ok(Self::start(move || {
             let mut packet = [0; 128];
             let _ = socket.send(&PING);

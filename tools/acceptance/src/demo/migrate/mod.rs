@@ -62,14 +62,17 @@ pub fn play(city: &mut City, options: args::Demo) -> Result<()> {
 fn scenes(city: &mut City, timeline: &mut Timeline, figures: &mut Figures) -> Result<()> {
     super::found(city, timeline)?;
     super::supply(city, timeline)?;
+
     let scene = set_up(city)?;
     timeline.reached(format!("VM {VM} writes records, checks its memory, and has two TCP connections"));
     move_around(city, timeline, figures, &scene)?;
+
     let from = home_of(city, VM)?;
     city.scpctl(from, &["node", "drain", from, "--yes", "--wait"])?;
     city.scpctl(from, &["node", "uncordon", from])?;
     timeline.reached(format!("a drain of {from} has moved it to {}", home_of(city, VM)?));
     check_guest(city, figures, &scene)?;
+
     for failure in [Failure::SourceDies, Failure::DestinationDies, Failure::DestinationHangs] {
         interrupt(city, timeline, &scene, failure)?;
     }
@@ -83,15 +86,18 @@ fn set_up(city: &City) -> Result<Scene> {
     let client = city.servers.outsider("client", CLIENT)?;
     let listener = client.inside(|| TcpListener::bind((CLIENT, 9000)))??;
     listener.set_nonblocking(true)?;
+
     let script = format!("{RECORDER}{}", include_str!("guest.sh").replace("CLIENT", CLIENT));
     city.write("mover.sh", script)?;
     city.scpctl("n1", &["external-network", "create", "public", "--range", FLOATING, "--reaches-servers"])?;
+
     let options = ["--public", "--allow", "tcp:7", "--allow", "icmp", "--user-data", "mover.sh"];
     let vm = create_guest(city, VM, &options)?;
     let id = vm["id"].as_str().context("vm create returned no id")?.to_owned();
     let address: IpAddr = vm["floating_ip"].as_str().context("the VM has no floating IP")?.parse()?;
     let records = RecordWatch::start(&city.servers, &id)?;
     records.wait_for(20)?;
+
     let connect = || TcpStream::connect_timeout(&SocketAddr::new(address, 7), Duration::from_secs(1)).ok();
     let inbound =
         client.inside(|| wait_until(SOON, connect))?.context("the client does not reach the guest")?;
@@ -107,13 +113,16 @@ fn move_around(city: &City, timeline: &mut Timeline, figures: &mut Figures, scen
     for count in 1..=MOVES {
         let (to, begun) = (next(home_of(city, VM)?), now());
         city.scpctl("n1", &["vm", "migrate", VM, "--to", to, "--wait"])?;
+
         let ended = now();
         scene.records.wait_for(5)?;
         let mut probes = scene.connections.iter().chain([&scene.ping]);
         let is_answered = |it: &Probe| wait_for(SOON, || it.is_broken() || it.has_answer_after(ended));
         ensure!(probes.all(|probe| is_answered(probe).is_some()), "the client is not answered on {to}");
+
         let runs_on = city.servers_of(&scp_servers::vm_processes()?, &scene.id);
         ensure!(runs_on == [to], "the VM should run on {to}; the process table says {runs_on:?}");
+
         let (pause, tcp) = (scene.ping.longest_pause_ms(begun), scene.connections[0].longest_pause_ms(begun));
         timeline.reached(format!(
             "move {count}, to {to}: no answer to pings for {pause} ms, over TCP for {tcp} ms"
@@ -122,6 +131,7 @@ fn move_around(city: &City, timeline: &mut Timeline, figures: &mut Figures, scen
         tcp_pauses.push(tcp);
         figures.set("migrations", count);
     }
+
     figures.set("migration_pause_ms_max", pauses.iter().copied().max().unwrap_or_default());
     figures.set("migration_pause_ms", median(pauses));
     figures.set("migration_tcp_pause_ms", median(tcp_pauses));
@@ -141,9 +151,11 @@ fn check_guest(city: &City, figures: &mut Figures, scene: &Scene) -> Result<()> 
         let (checked, bad) = said.split_once(' ')?;
         checked.parse().ok().zip(bad.parse().ok())
     };
+
     let (before, _) = pages().context("the guest does not check its memory")?;
     let after = wait_until(SOON, || pages().filter(|(checked, _)| *checked >= before + PATTERN_PAGES));
     let (checked, bad) = after.context("the guest no longer checks its memory")?;
+
     let moment = now();
     let works = |it: &&Probe| wait_until(SOON / 3, || it.has_answer_after(moment).then_some(())).is_some();
     figures.set("migration_checked_pages", checked);
@@ -167,36 +179,43 @@ fn interrupt(city: &mut City, timeline: &mut Timeline, scene: &Scene, failure: F
     let from = home_of(city, VM)?;
     let (to, witness, runs) = (next(from), next(next(from)), scene.records.acknowledged().runs.len());
     city.scpctl(witness, &["vm", "migrate", VM, "--to", to])?;
+
     let count = |city: &City| Some(city.servers_of(&scp_servers::vm_processes().ok()?, &scene.id).len());
     wait_until(SOON, || (count(city)? == 2).then_some(())).context("the destination starts no QEMU")?;
     pause(Duration::from_millis(300));
+
     let (victim, happens) = match failure {
         Failure::SourceDies => (from, "the source, is killed"),
         Failure::DestinationDies => (to, "the destination, is killed"),
         Failure::DestinationHangs => (to, "the destination, is frozen"),
     };
+
     match failure {
         Failure::DestinationHangs => city.servers.get(victim)?.set_frozen(true)?,
         Failure::SourceDies | Failure::DestinationDies => city.power_off(victim)?,
     }
     timeline.reached(format!("in the middle of a move, {victim}, {happens}"));
+
     let has_failed = |vm: &Value| {
         vm["migration"]["phase"] == "failed" && vm["phase"] == "running" && node_of(vm) != victim
     };
     let vm = wait_until(SOON, || city.ask(witness, &["vm", "show", VM]).ok().filter(has_failed));
     let vm = vm.context("the move does not fail, or the VM does not run afterwards")?;
     scene.records.wait_for(50)?;
+
     let restarts = scene.records.acknowledged().runs.len() - runs;
     ensure!(
         restarts == usize::from(failure == Failure::SourceDies),
         "the guest has restarted {restarts} times"
     );
+
     let how = if restarts == 0 { "continues" } else { "has restarted" };
     timeline.reached(format!(
         "the move has failed with {}; the guest {how} on {}",
         vm["migration"]["error"],
         node_of(&vm)
     ));
+
     match failure {
         Failure::DestinationHangs => city.servers.get(victim)?.set_frozen(false)?,
         Failure::SourceDies | Failure::DestinationDies => city.power_on(victim)?,
@@ -216,6 +235,7 @@ fn audit(city: &mut City, figures: &mut Figures, scene: &Scene) -> Result<()> {
         let damage = acknowledged.compare(&disk);
         (lost, late) = (lost + damage.lost, late + damage.late);
     }
+
     let acked = acknowledged.records.len() as u64;
     figures.set("migration_acked_records", acked);
     figures.set("migration_lost_records", lost);

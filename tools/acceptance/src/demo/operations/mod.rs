@@ -71,8 +71,10 @@ fn scenes(city: &mut City, figures: &mut Figures) -> Result<()> {
     super::found_quietly(city)?;
     city.step("n1", &script(), &["prepare", &dump_mib.to_string()])?;
     progress!("a PostgreSQL database, a dump of {dump_mib} MiB and an OVA are ready");
+
     let client = city.servers.outsider("laptop", CLIENT)?;
     on_client(city, &client, "log_in")?;
+
     let (mut file_bytes, mut sent_bytes) = (0.0, 0.0);
     for (kind, link_rate) in IMPORTS {
         let operation = interrupt(city, &client, kind, link_rate)?;
@@ -81,6 +83,7 @@ fn scenes(city: &mut City, figures: &mut Figures) -> Result<()> {
         figures.set("upload_resent_percent", ((sent_bytes / file_bytes - 1.0) * 1e3).round() / 10.0);
         finish(city, kind, &operation, figures)?;
     }
+
     retry(REMOVED_WITHIN, POLL_INTERVAL, || {
         let leftovers = city.step("n1", &script(), &["leftovers"])?;
         figures.set("operations_leftovers", leftovers.lines().count());
@@ -94,12 +97,15 @@ fn interrupt(city: &mut City, client: &Outsider, kind: &str, link_rate: Option<u
     if link_rate.is_some() {
         city.on_all(|server| server.set_link_rate(link_rate))?;
     }
+
     let operation: Value = serde_json::from_str(&on_client(city, client, &format!("abandon_{kind}"))?)?;
     let runner = server_of(&operation["runner"])?;
     city.power_off(runner)?;
+
     if link_rate.is_some() {
         city.on_all(|server| server.set_link_rate(None))?;
     }
+
     let (sent, size) = (&operation["sent_bytes"], &operation["file_bytes"]);
     progress!("{kind}: {sent} bytes were sent for {size}; the client is killed, and {runner} has lost power");
     Ok(operation)

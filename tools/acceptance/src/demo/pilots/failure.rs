@@ -48,6 +48,7 @@ pub fn lose_every_primary(city: &mut City, sites: &[Site], timeline: &mut Timeli
                 spared.push(site);
             }
         }
+
         timeline.reached(format!("{server} commits the writes of: {}", affected.join(", ")));
         for (site, ledger) in sites.iter().zip(kill_under_load(city, server, sites, timeline)?) {
             let texts: Vec<String> = ledger.into_iter().map(|(_, text)| text).collect();
@@ -60,6 +61,7 @@ pub fn lose_every_primary(city: &mut City, sites: &[Site], timeline: &mut Timeli
             writes.acknowledged += texts.len();
             writes.lost += lost;
         }
+
         city.start(server)?;
         await_redundancy(city)?;
         timeline.reached(format!("{server} is back in the city"));
@@ -120,6 +122,7 @@ fn await_writes(sites: &[Site], counts: &[AtomicUsize]) -> Result<()> {
     };
     wait_for(RECOVERY_TIMEOUT, || behind().is_empty());
     ensure!(behind().is_empty(), "no writes are acknowledged by: {}", behind().join(", "));
+
     Ok(())
 }
 
@@ -139,12 +142,14 @@ fn kill_under_load(
         city.power_off(server)?;
         await_writes(sites, &counts).map(|()| killed_at)
     };
+
     let (killed_at, ledgers): (Result<Instant>, Vec<Ledger>) = std::thread::scope(|scope| {
         let visitors: Vec<_> = sites
             .iter()
             .zip(&counts)
             .map(|(site, count)| scope.spawn(move || keep_writing(site, count, is_over)))
             .collect();
+
         let killed_at = kill();
         is_over.store(true, Ordering::Relaxed);
         (
@@ -152,6 +157,7 @@ fn kill_under_load(
             visitors.into_iter().map(|visitor| visitor.join().expect("a visitor does not panic")).collect(),
         )
     });
+
     let killed_at = killed_at?;
     for (site, ledger) in sites.iter().zip(&ledgers) {
         let gaps = ledger.windows(2).filter(|pair| pair[1].0 > killed_at);
@@ -162,5 +168,6 @@ fn kill_under_load(
             );
         }
     }
+
     Ok(ledgers)
 }

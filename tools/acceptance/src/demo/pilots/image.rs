@@ -22,6 +22,7 @@ pub fn debian() -> Result<PathBuf> {
     let packages = lists.collect::<Result<String>>()?;
     let mut hasher = DefaultHasher::new();
     (SCRIPT, &packages).hash(&mut hasher);
+
     let cache = guest::cache_dir()?.join("pilots");
     let dir = cache.join(format!("{:016x}", hasher.finish()));
     let image = dir.join("debian.qcow2");
@@ -34,5 +35,6 @@ pub fn debian() -> Result<PathBuf> {
         build.args(["--mount", "bash", "-c", SCRIPT, "image.sh"]).args(packages.lines());
         run(build.current_dir(&dir))?;
     }
+
     Ok(image)
 }

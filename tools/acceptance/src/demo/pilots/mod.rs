@@ -120,6 +120,7 @@ fn supply(city: &City, image: &Path) -> Result<()> {
     ] {
         city.scpctl("n1", words)?;
     }
+
     Ok(())
 }
 
@@ -132,6 +133,7 @@ fn deploy_all(city: &City, screenshots: &Path, timeline: &mut Timeline) -> Resul
         let site = deploy(city, pilot, &visitor).and_then(|site| site.check(screenshots).map(|()| site));
         sites.extend(report(pilot, "deployed, and checked in Chromium", site, timeline));
     }
+
     progress!("the screenshots are in {}", screenshots.display());
     Ok(sites)
 }
@@ -139,6 +141,7 @@ fn deploy_all(city: &City, screenshots: &Path, timeline: &mut Timeline) -> Resul
 fn deploy(city: &City, pilot: &'static Pilot, visitor: &Outsider) -> Result<Site> {
     cargo::run(city.command("n1", &["env", "-C", pilot.name, "./deploy.sh"])?.envs(VM_SETTINGS))?;
     city.write("ca.pem", city.scpctl("n1", &["app", "ca"])?)?;
+
     let noun = if pilot.migration == Migration::Paas { "app" } else { "lb" };
     let shown = city.ask("n1", &[noun, "show", pilot.name, "--project", pilot.project])?;
     let host = shown["routes"][0].as_str().and_then(|route| route.split('/').next());

@@ -31,15 +31,18 @@ impl Site {
     pub fn check(&self, screenshots: &Path) -> Result<()> {
         let pilot = self.pilot;
         let screenshot = screenshots.join(format!("{}.png", pilot.name));
+
         // Unlike Chromium, curl verifies the certificate.
         self.get(pilot.home)?;
         pilot.assets.iter().try_for_each(|asset| self.get(asset).map(drop))?;
         let page = self.render(&screenshot)?;
         ensure!(screenshot.exists(), "Chromium wrote no screenshot");
+
         for expected in pilot.shows.iter().chain(pilot.assets) {
             ensure!(page.contains(expected), "in Chromium the page lacks {expected:?}:\n{page}");
         }
         ensure!(!page.contains("=\"http"), "the page refers to another site:\n{page}");
+
         self.post(MARKUP, PATIENCE_S)?;
         let page = self.get(pilot.latest)?;
         ensure!(
@@ -47,6 +50,7 @@ impl Site {
             "a visitor's text is missing, or not escaped:\n{page}"
         );
         ensure!(self.count_missing(&[MARKUP.to_owned()])? == 0, "the export lacks a visitor's text");
+
         Ok(())
     }
 
@@ -72,10 +76,13 @@ impl Site {
             options.extend(["--form", "photo=@photo.png"]);
             encoding = "--form-string";
         }
+
         let text = format!("text={text}");
         options.extend(self.pilot.fields.iter().copied().chain([&*text]).flat_map(|field| [encoding, field]));
+
         let status = self.browser.curl(timeout_s, &options, &[self.pilot.action.to_owned()])?;
         ensure!(status == "303", "the form's response has status {status}");
+
         Ok(())
     }
 

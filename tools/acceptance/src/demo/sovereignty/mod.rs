@@ -74,6 +74,7 @@ struct Demo<'a> {
 
 pub fn play(city: &mut City, options: args::Demo) -> Result<()> {
     packages::install(&[Step::Sovereignty])?;
+
     let mut demo = Demo {
         city,
         timeline: Timeline::begin(),
@@ -83,6 +84,7 @@ pub fn play(city: &mut City, options: args::Demo) -> Result<()> {
         written: BTreeSet::new(),
         seen: BTreeSet::new(),
     };
+
     let played = demo.scenes();
     let Demo { mut figures, risks, .. } = demo;
     figures.set("risks_passed", risks.passed().count());
@@ -136,6 +138,7 @@ impl Demo<'_> {
             hits.len(),
             missed.len()
         ));
+
         Ok(hits)
     }
 
@@ -145,6 +148,7 @@ impl Demo<'_> {
         if !MANCHESTER.servers.contains(&hit.server.as_str()) {
             return hit.is_listed(home, &self.searcher.names);
         }
+
         let has = |reason: &str| items(home).any(|it| it["outside"]["reason"] == reason);
         let mut in_vault = items(home).filter(|it| it["outside"]["reason"] == "partner_backup");
         in_vault.any(|it| hit.is_object_of(it, &self.searcher.names))
@@ -165,10 +169,12 @@ impl Demo<'_> {
             true => hit.is_left(partner) || (is_pulled_image(hit) && in_partner("image")),
             false => hit.is_left(home),
         };
+
         let (left, unlisted): (Vec<&Hit>, Vec<&Hit>) = hits.iter().partition(is_left);
         unlisted.iter().for_each(|hit| progress!("no certificate lists {hit:?}"));
         self.figures.add("markers_after_erase", unlisted.len());
         self.figures.set("markers_left_as_certified", left.len());
+
         let places: BTreeSet<&str> = left.iter().map(|hit| hit.place()).collect();
         self.timeline.reached(format!(
             "after the erasure: {} hits that no certificate lists, and {} that one does, in {places:?}",

@@ -55,6 +55,7 @@ impl Demo<'_> {
         self.leave()?;
         self.back_up_in_partner()?;
         self.check_history()?;
+
         let partner = self.erase()?;
         self.lose_the_city(&partner)
     }
@@ -74,6 +75,7 @@ impl Demo<'_> {
         self.city.write("suffix", &self.city.servers.run.id)?;
         self.city.set_flags(ABROAD, "--country GB")?;
         self.city.start_all()?;
+
         self.run(&AGUEDA, "found_agueda")?;
         self.run(&MANCHESTER, "found_manchester")?;
         self.city.join("n1", &AGUEDA.servers[1..])?;
@@ -88,6 +90,7 @@ impl Demo<'_> {
         self.figures.add("records_written", self.written.len());
         self.timeline.reached("ana has planted a marker in every kind of data");
         self.run(&AGUEDA, "back_up")?;
+
         let hits = self.observe("the volumes are backed up")?;
         let found: BTreeSet<(&str, &str)> =
             hits.iter().map(|hit| (hit.marker.as_str(), hit.place())).collect();
@@ -97,6 +100,7 @@ impl Demo<'_> {
             .count();
         self.figures.add("markers_not_found", missing);
         self.figures.add("markers_before_erase", hits.len());
+
         // Exempt the image's marker, because the base image of an encrypted volume is not encrypted.
         let plain = hits
             .iter()
@@ -111,6 +115,7 @@ impl Demo<'_> {
     fn use_as_tenant(&mut self) -> Result<()> {
         self.check("confidentiality", "confidentiality");
         self.check("transparency", "transparency");
+
         let restored = self.step(&AGUEDA, &["restore_alone"]).and_then(|restored| {
             let patients = self.written.iter().filter(|record| record.starts_with("patient "));
             holds(
@@ -118,6 +123,7 @@ impl Demo<'_> {
                 "the restored database has other records",
             )
         });
+
         self.risks.record("tenant_tools", restored);
         self.observe("ana has restored a volume from the trash, and a database from its backups").map(drop)
     }
@@ -129,14 +135,17 @@ impl Demo<'_> {
         self.risks.record("integrity", flipped);
         volume::lose_servers(self.city, &mut self.timeline)?;
         self.city.scpctl("n1", &["vm", "stop", "ledger", "--wait"])?;
+
         let [late, missing] = ["old_epoch_writes", "volume_lost_records"]
             .map(|name| self.timeline.figures.values[name].as_u64());
         self.figures.set("old_epoch_writes", late);
         self.run(&AGUEDA, "recovered")?;
+
         let lost = self.count_lost("failure_lost_records", &AGUEDA, "records")?;
         let is_intact = (late, missing, lost) == (Some(0), Some(0), 0);
         self.risks.record("integrity", holds(is_intact, "a record is lost, or a fenced guest has written"));
         self.observe("a server was killed, and another one was frozen")?;
+
         // Exempt the Raft log and the state's backups, which every server of the city has.
         let abroad = self
             .seen
@@ -152,16 +161,20 @@ impl Demo<'_> {
     fn transfer(&mut self) -> Result<()> {
         self.run(&AGUEDA, "publish")?;
         self.check("subcontractors", "invite");
+
         let refused = self.run(&MANCHESTER, "is_stranger");
         self.risks.record("subcontractors", refused);
         self.run(&MANCHESTER, "accept")?;
         self.run(&AGUEDA, "ratify")?;
+
         let by_policy = self.run(&MANCHESTER, "pull_is_refused");
         self.step(&AGUEDA, &["adequacy_ends", "today"])?;
         self.run(&AGUEDA, "accept_adequacy")?;
+
         let by_date = self.run(&MANCHESTER, "pull_is_refused");
         self.step(&AGUEDA, &["adequacy_ends", "1 year"])?;
         self.run(&MANCHESTER, "pull")?;
+
         let hits = self
             .observe("Manchester has copied personal data, once policy and adequacy decision allowed it")?;
         let has_arrived =
@@ -170,6 +183,7 @@ impl Demo<'_> {
             "transfers",
             by_policy.and(by_date).and(holds(has_arrived, "the image is not in Manchester")),
         );
+
         Ok(())
     }
 
@@ -177,9 +191,11 @@ impl Demo<'_> {
         self.run(&AGUEDA, "export_project")?;
         self.check("applicable_law", "law");
         self.timeline.reached("ana has exported the project");
+
         let plain = self.count_lost("plain_lost_records", &MANCHESTER, "records_without_platform")?;
         self.timeline.reached("plain QEMU boots the exported disk, and plain engines load the dumps");
         self.run(&MANCHESTER, "import_project")?;
+
         let imported = self.count_lost("exit_lost_records", &MANCHESTER, "records")?;
         self.run(&MANCHESTER, "use_home_password")?;
         self.risks.record("lock_in", holds(plain + imported == 0, "records are lost"));
@@ -189,12 +205,14 @@ impl Demo<'_> {
     fn back_up_in_partner(&mut self) -> Result<()> {
         self.run(&MANCHESTER, "host_vault")?;
         self.run(&AGUEDA, "add_vault")?;
+
         let hits = self.observe("Manchester stores Águeda's backups")?;
         let in_vault = || hits.iter().filter(|it| it.place() == "vault");
         let missing = IN_VAULT.iter().filter(|marker| !in_vault().any(|it| it.marker == **marker));
         let missing =
             missing.inspect(|marker| progress!("the search finds no marker {marker} in the vault")).count();
         self.figures.add("markers_not_found", missing);
+
         self.risks.record(
             "confidentiality",
             none(in_vault().filter(|it| !it.is_encrypted), "the partner can read it"),
@@ -211,21 +229,25 @@ impl Demo<'_> {
             ["var", "etc"].into_iter().try_for_each(|dir| fs::remove_dir_all(server.disks().join(dir)))?;
             let _ = fs::remove_file(server.disks().join("scpctl.toml"));
         }
+
         self.timeline.reached("all servers of Águeda are destroyed, with their disks");
         self.run(&MANCHESTER, "hand_over")?;
         ["n1", "n2"].into_iter().try_for_each(|server| self.city.start(server))?;
         self.run(&AGUEDA, "init_from_backup")?;
         self.city.join("n1", &["n2"])?;
+
         for (site, step) in
             [(&AGUEDA, "invite"), (&MANCHESTER, "accept"), (&AGUEDA, "ratify"), (&MANCHESTER, "host_vault")]
         {
             self.run(site, step)?;
         }
+
         self.run(&AGUEDA, "restore_from_vault")?;
         let lost = self.count_lost("vault_lost_records", &AGUEDA, "records")?;
         self.timeline
             .reached(format!("a new city has restored the project from Manchester; {lost} records are lost"));
         self.compare_with_where("the new city", partner)?;
+
         let home = self.certificate(&AGUEDA, "erase")?;
         self.compare_with_certificates(&home, partner)
     }
@@ -254,10 +276,12 @@ impl Demo<'_> {
     fn erase(&mut self) -> Result<Value> {
         self.run(&AGUEDA, "require_two_people")?;
         self.check("administrators", "administrator_alone");
+
         let partner = self.certificate(&MANCHESTER, "erase")?;
         let home = self.certificate(&AGUEDA, "erase_with_two_people")?;
         self.risks
             .record("tenant_tools", holds(home["requested_by"] == "ana", "ana has not erased the project"));
+
         let names_law = self.step(&AGUEDA, &["names_law", "erasure.txt"]).map(drop);
         self.risks.record("applicable_law", names_law);
         self.timeline.reached("both cities have erased the project");

@@ -123,6 +123,7 @@ impl Searcher {
         let pair =
             |it: &Value, key: &str, value: &str| (text(&it[key]).to_owned(), text(&it[value]).to_owned());
         self.node_ids.extend(items(&list(&["node", "list"])?).map(|it| pair(it, "name", "id")));
+
         for project in items(&list(&["project", "list"])?) {
             let id = text(&project["id"]);
             self.projects.insert(id.to_owned());
@@ -131,6 +132,7 @@ impl Searcher {
                     .extend(items(&list(&[kind, "list", "--project", id])?).map(|it| pair(it, "id", "name")));
             }
         }
+
         Ok(())
     }
 
@@ -138,6 +140,7 @@ impl Searcher {
     pub fn search(&mut self, city: &City, sites: &[&Site]) -> Result<Vec<Hit>> {
         sites.iter().try_for_each(|site| self.learn(city, site))?;
         await_shredders(city);
+
         let (dir, all) = (&city.servers.run.dir, &city.servers.servers);
         let mut roots = vec![json!({ "server": "", "dir": dir.join(FOLDER), "as": FOLDER })];
         for server in all {
@@ -146,6 +149,7 @@ impl Searcher {
                 server.path("/run").map(|run| json!({ "server": server.name, "dir": run, "as": "/run/" })),
             );
         }
+
         let servers = all
             .iter()
             .filter_map(|it| Some(json!({ "id": self.node_ids.get(&it.name)?, "disks": it.disks() })));
@@ -156,20 +160,24 @@ impl Searcher {
             "servers": servers.collect::<Vec<_>>(),
             "roots": roots,
         });
+
         let file = dir.join("search-request.json");
         fs::write(&file, request.to_string())?;
+
         // Use Debian's Python, which has the package `cryptography` that the script needs.
         let mut search = Command::new("unshare");
         search
             .args(["--mount", "/usr/bin/python3"])
             .arg(source("search.py"))
             .arg(dir.join("search-keys.json"));
+
         let done = search.stdin(File::open(file)?).output().context("the search cannot be started")?;
         anyhow::ensure!(
             done.status.success(),
             "the search failed: {}",
             String::from_utf8_lossy(&done.stderr)
         );
+
         let hit = |it: &Value| Hit {
             server: text(&it["server"]).into(),
             path: text(&it["path"]).into(),
@@ -198,6 +206,7 @@ mod tests {
         let entry = json!([{ "kind": "volume_copy", "name": "a", "node": { "name": "n1" }, "project": { "name": "health" } }]);
         let names = [("1".into(), "a".into()), ("2".into(), "b".into())].into();
         assert!(hit("n1", "volumes/1/disk.raw").is_listed(&entry, &names));
+
         for other in [
             hit("n2", "volumes/1/disk.raw"),
             hit("n1", "volumes/2/disk.raw"),

@@ -57,6 +57,7 @@ impl Writer {
     fn start(target: &Target) -> Result<Self> {
         let mut command = target.command("qemu-io");
         command.args(["--format", "raw", "--cache", "unsafe", &target.url]);
+
         let mut child = command
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -84,6 +85,7 @@ impl Writer {
         if outcome.contains("failed") {
             bail!("the initiator got an error for record {record}: {outcome}");
         }
+
         Ok(())
     }
 }
@@ -134,22 +136,26 @@ pub fn play(city: &mut City, timeline: &mut Timeline, figures: &mut Figures) -> 
 fn export(city: &City, figures: &mut Figures) -> Result<Target> {
     create_public_network(city)?;
     city.scpctl("n1", &["volume", "create", VOLUME, "--size", "16MiB", "--wait"])?;
+
     let export =
         city.ask("n1", &["volume", "export-iscsi", VOLUME, "--allow", &format!("{INITIATOR}/32")])?;
     let chap = wait_until(SOON, || city.ask("n1", &["iscsi-export", "credentials", VOLUME]).ok());
     let chap = chap.context("the export has no credentials")?;
     let portal: SocketAddr = string(&export["portal"])?.parse()?;
+
     let target = Target {
         machine: city.servers.outsider("host", INITIATOR)?,
         url: format!("iscsi://{portal}/{}/{}", string(&export["target"])?, export["lun"]),
         user: string(&chap["user"])?.to_owned(),
         password: string(&chap["password"])?.to_owned(),
     };
+
     let logs_in = |mut command: Command| {
         command.args(["20", "qemu-img", "info", &target.url]).output().is_ok_and(|it| it.status.success())
     };
     wait_for(SOON, || logs_in(target.command("timeout"))).context("the initiator cannot log in")?;
     two_replicas(city, "n1", VOLUME)?;
+
     let neighbour = city.servers.outsider("guest", NEIGHBOUR)?;
     let from_elsewhere = neighbour.inside(|| TcpStream::connect_timeout(&portal, CONNECT_TIMEOUT).is_ok())?;
     let without_password = logs_in(target.machine.command("timeout"));

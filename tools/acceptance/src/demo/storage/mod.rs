@@ -49,6 +49,7 @@ fn scenes(city: &mut City, timeline: &mut Timeline, figures: &mut Figures) -> Re
     create_volumes(city, timeline)?;
     scrub::play(city, timeline, figures)?;
     plaintext::play(city, timeline, figures)?;
+
     // Stop the VM, which would compete for the processors.
     city.scpctl("n1", &["vm", "stop", VM, "--wait"])?;
     iscsi::play(city, timeline, figures)
@@ -67,6 +68,7 @@ pub(super) fn flip_bits(city: &mut City, timeline: &mut Timeline) -> Result<()> 
 fn create_volumes(city: &City, timeline: &mut Timeline) -> Result<()> {
     create_guest(city, VM, &[])?;
     in_guest(city, "true")?;
+
     for (name, options) in [(ENCRYPTED, &[][..]), (UNENCRYPTED, &["--unencrypted"][..])] {
         city.scpctl(
             "n1",
@@ -74,6 +76,7 @@ fn create_volumes(city: &City, timeline: &mut Timeline) -> Result<()> {
         )?;
         two_replicas(city, "n1", name)?;
     }
+
     timeline.reached(format!(
         "VM {VM} has the encrypted volume {ENCRYPTED} and the unencrypted volume {UNENCRYPTED}"
     ));

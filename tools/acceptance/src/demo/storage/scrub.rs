@@ -25,10 +25,12 @@ pub fn play(city: &mut City, timeline: &mut Timeline, figures: &mut Figures) -> 
     let volume = two_replicas(city, "n1", ENCRYPTED)?;
     let device = device_of(&volume)?;
     in_guest(city, &format!("dd if=/dev/urandom of={device} bs=1M count=4 iflag=fullblock conv=fsync"))?;
+
     let read = format!(
         "echo 3 > /proc/sys/vm/drop_caches && dd if={device} of=/tmp/read bs=1M count=4 && md5sum < /tmp/read"
     );
     let written = in_guest(city, &read)?;
+
     let (mut flipped, mut left) = (0, 0);
     for replica in items(&volume["replicas"]) {
         let server = string(&replica["node"]["name"])?;
@@ -40,6 +42,7 @@ pub fn play(city: &mut City, timeline: &mut Timeline, figures: &mut Figures) -> 
         }
         file.sync_all()?;
         flipped += FLIPPED.len();
+
         // Continue if the check fails because damage remains: the figures show that.
         let outcome = city
             .scpctl("n1", &["volume", "check", ENCRYPTED])
@@ -54,6 +57,7 @@ pub fn play(city: &mut City, timeline: &mut Timeline, figures: &mut Figures) -> 
             FLIPPED.len()
         ));
     }
+
     let checked = city.ask("n1", &["volume", "show", ENCRYPTED])?;
     let sum = |field: &str| {
         items(&checked["replicas"])
@@ -61,10 +65,12 @@ pub fn play(city: &mut City, timeline: &mut Timeline, figures: &mut Figures) -> 
             .sum::<Option<u64>>()
             .context("a count is missing")
     };
+
     figures.set("scrub_flipped_bits", flipped);
     figures.set("scrub_repaired", sum("repaired_blocks")?);
     figures.set("scrub_bad_blocks_left", sum("damaged_blocks")?.max(left));
     ensure!(in_guest(city, &read)? == written, "the guest reads other data than it wrote");
+
     Ok(())
 }
 

@@ -107,8 +107,10 @@ fn search_release(figures: &mut Figures) -> Result<()> {
         hits.iter().map(|hit| kind_of(hit)).filter(|it| !LISTED.contains(it)).collect();
     figures.set("released_readable_by_nobody", readable.len());
     figures.set("released_plaintext_secrets", kinds.len());
+
     let missed: Vec<_> = FOUND_IN_RELEASE.iter().filter(|kind| !kinds.contains(*kind)).collect();
     ensure!(missed.is_empty() && !readable.is_empty(), "the searches are blind in the release: {missed:?}");
+
     Ok(())
 }
 
@@ -119,6 +121,7 @@ fn steal(city: &mut City, timeline: &mut Timeline, figures: &mut Figures) -> Res
     step(city, "n1", &["sign"])?;
     figures.set("kinds_of_secrets", fs::read_dir(city.share().join("markers"))?.count());
     timeline.reached("every kind of secret is planted");
+
     let (readable, hits) = (readable(city)?, plaintext(city)?);
     readable.iter().for_each(|path| progress!("nobody can read {path}"));
     let unlisted = hits.iter().filter(|hit| !LISTED.contains(&kind_of(hit)));
@@ -126,9 +129,11 @@ fn steal(city: &mut City, timeline: &mut Timeline, figures: &mut Figures) -> Res
         unlisted.inspect(|hit| progress!("in the clear: {hit}")).map(|it| kind_of(it)).collect();
     figures.set("readable_by_nobody", readable.len());
     figures.set("plaintext_secrets", unlisted.len());
+
     for probe in [&["by_mesh"][..], &["by_gateway"], &["by_scpctl", "old.pem"]] {
         step(city, STOLEN, probe).context("a probe fails before the theft")?;
     }
+
     city.power_off(STOLEN)?;
     step(city, "n1", &["recovered"])?;
     timeline.reached(format!("{STOLEN} is stolen, and the city has failed over"));
@@ -136,6 +141,7 @@ fn steal(city: &mut City, timeline: &mut Timeline, figures: &mut Figures) -> Res
     step(city, "n1", &["update_clients"])?;
     timeline.reached("the keys are replaced, a client has the new CA, and an earlier document verifies");
     figures.set("stolen_identity_accepted", probe(city)?);
+
     timeline.reached(format!("{STOLEN} was switched on again, and has tried its identity"));
     city.power_off(STOLEN)?;
     SERVERS[..2].iter().try_for_each(|server| city.power_off(server))?;
@@ -155,6 +161,7 @@ fn replace_under_load(city: &City, figures: &mut Figures) -> Result<()> {
         city.write("stop", "")?;
         replaced.and(load.join().expect("a step does not panic"))
     })?;
+
     let failed = requests.lines().filter(|line| !line.starts_with("ok ")).count();
     if failed > 0 {
         progress!("{}", fs::read_to_string(city.share().join("load-errors"))?);

@@ -63,11 +63,13 @@ fn scenes(city: &mut City) -> Result<()> {
     city.join(SERVERS[0], &SERVERS[1..])?;
     city.wait_until_ready(3)?;
     step(city, "before_power_cut")?;
+
     let server = queue_server(city)?;
     progress!("{server} loses power with mail in its queue, and starts again");
     city.power_off(&server)?;
     city.power_on(&server)?;
     step(city, "after_power_cut")?;
+
     let server = queue_server(city)?;
     progress!("{server} is lost for good with mail in its queue");
     city.power_off(&server)?;

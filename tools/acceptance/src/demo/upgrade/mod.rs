@@ -58,6 +58,7 @@ fn found(city: &mut City) -> Result<()> {
         pack.current_dir(city.share()).arg(cargo::root().join(STEPS)).arg("pack").arg(city.bin()),
     )?;
     city.on_all(|server| server.start())?;
+
     for name in SERVERS {
         let server = city.server(name)?;
         // Mark the server as a test server. To protect the host, the script changes packages only where this
@@ -65,6 +66,7 @@ fn found(city: &mut City) -> Result<()> {
         fs::write(server.path("/etc/scp-test-server")?, "")?;
         step(city, name, &["set_up", &server.scpd_flags().join(" "), &server.disks().to_string_lossy()])?;
     }
+
     city.init("n1", "agueda", "PT")?;
     city.join("n1", &SERVERS[1..])?;
     city.wait_until_ready(3)?;
@@ -115,6 +117,7 @@ fn upgrade(city: &mut City, figures: &mut Figures, flags: &[&str], expected: &st
     loop {
         ensure!(begun.elapsed() < PATIENCE, "the upgrade does not end");
         pause(Duration::from_secs(1));
+
         for server in SERVERS {
             for order in ["reboots", "power_cuts"] {
                 if fs::remove_file(city.share().join(format!("{order}-{server}"))).is_ok() {
@@ -125,6 +128,7 @@ fn upgrade(city: &mut City, figures: &mut Figures, flags: &[&str], expected: &st
                 }
             }
         }
+
         // `scpctl upgrade` runs on n1, so it is killed when n1 reboots.
         let Some(exit) = command.try_wait()? else { continue };
         let Ok(all) = city.ask("n2", &["operation", "list", "--all-projects"]) else { continue };

@@ -77,6 +77,7 @@ impl Plan {
                 let SnapshotOwner::Release { app, live, next } = snapshot.owner else { return None };
                 (app == id && wanted.is_none_or(|wanted| wanted == live)).then_some((snapshot, live, next))
             })?;
+
             // If no release was requested, the snapshot must be from the latest push. A push takes no snapshot when the
             // volume is at its snapshot limit, and the rollback must not fall back to an earlier push's data.
             let package =
@@ -84,6 +85,7 @@ impl Plan {
             if wanted.is_none() && ![release, pushed].map(package).contains(&package(app.status.live?)) {
                 return None;
             }
+
             let bindings = app.status.releases.get(&release)?.template.databases.values();
             let databases = bindings.map(|it| (it.database, ResourceId(Uuid::now_v7()))).collect();
             let live = app.status.live?;
@@ -92,22 +94,27 @@ impl Plan {
             let plan = Self { app: id, share, snapshot: snapshot.id, at, release, live, next, databases };
             (!state.snapshot_sources(status, snapshot).is_empty()).then_some(plan)
         };
+
         let plan = find().ok_or_else(|| {
             refused(name, "has no snapshot of that release on a server that is up")
                 .reason("a persistent application keeps the snapshots from before its last three pushes, for seven days")
                 .remedy("Restore a backup instead: scpctl backup list")
         })?;
+
         if app.status.next.is_some() {
             return Err(refused(name, "is rolling out a release"));
         }
+
         let exists = |id: ResourceId| {
             let database = state.resources.get(&ResourceKey { kind: Kind::Database, id });
             database.is_some_and(|resource| !resource.is_trashed())
         };
+
         if !plan.databases.iter().all(|it| exists(it.0)) {
             let why = format!("had a database in release {} that is deleted", plan.release);
             return Err(refused(name, &why).remedy("Look for it in the trash: scpctl trash list"));
         }
+
         let shares_data = |template: &Template| {
             template.shares().any(|share| share == plan.share)
                 || template
@@ -115,10 +122,12 @@ impl Plan {
                     .values()
                     .any(|binding| plan.databases.iter().any(|(own, _)| *own == binding.database))
         };
+
         if let Some(other) = state.apps().find(|app| app.resource.id != id && shares_data(&app.spec.template))
         {
             return Err(refused(name, &format!("shares its data with app {}", other.resource.name)));
         }
+
         Ok(plan)
     }
 
@@ -135,9 +144,11 @@ impl Plan {
             let why = format!("has database {old}, which was upgraded or restored after the snapshot");
             return Err(refused(&self.app(run)?.resource.name, &why));
         }
+
         let name = Name::new(format!("{old}-r{}", self.next))
             .map_err(|error| Problem::invalid_field("database", error.to_string()))?;
         let Database { secret, encryption, .. } = *source;
+
         let copy = Database {
             addresses: Default::default(),
             restarts: 0,
@@ -160,6 +171,7 @@ impl Plan {
             encryption: if encryption == Encryption::Off { encryption } else { Encryption::FromCreation },
             ..source.clone()
         };
+
         run.say(format!("Database {old} is restored as {name}."));
         Ok(Command::CreateResource(Box::new(CreateResource {
             id,
@@ -175,6 +187,7 @@ impl Plan {
                 let create = self.copy_database(run, of, id)?;
                 run.commit(create).await?;
             }
+
             let host = Runner::new(run, work)?;
             host.extend_wait(
                 WAIT_S
@@ -197,6 +210,7 @@ impl Plan {
             release.ok_or_else(|| refused(&app.resource.name, "has got another release meanwhile"))?;
         let mut template = rollback::restored(state, &app.spec.template, release);
         template.restarts += 1;
+
         let copies: BTreeMap<ResourceId, ResourceId> = self.databases.iter().copied().collect();
         for (engine, former) in &release.template.databases {
             // Prefer the application's current database binding, because the restored database has the
@@ -206,12 +220,14 @@ impl Plan {
             let mut binding = current.unwrap_or(former).clone();
             let original = run.call.find_resource(Kind::Database, &former.database.to_string(), None)?;
             binding.former_hosts.extend([state.database_name(original), format!("{}.db", original.name)]);
+
             // Also block the original database's IP addresses, so that the rolled-back application cannot reach its newer data.
             let addresses = &run.call.made(state.spec_of::<Database>(former.database))?.addresses;
             binding.former_hosts.extend(addresses.iter().map(ToString::to_string));
             binding.database = *run.call.made(copies.get(&former.database))?;
             template.databases.insert(*engine, binding);
         }
+
         Ok(template)
     }
 
@@ -238,6 +254,7 @@ impl Plan {
                     .flat_map(|node| state.evictions_on(node.id))
                     .any(|eviction| matches!(eviction.unit, Unit::Instance(key) if key.app == app))
         };
+
         // Look for running tasks and shells too: stopping the application does not end them, and they would
         // keep the share in use.
         let task_of = move |state: &State| {
@@ -250,10 +267,12 @@ impl Plan {
             run.commit(Command::CancelTask(CancelTask { app, task })).await?;
             run.say(format!("Task {task} was cancelled, because it used the files."));
         }
+
         let status = run.call.made(run.call.state.storage.volumes.get(&share))?;
         if status.snapshots.iter().any(|snapshot| snapshot.owner == self.owner() && snapshot.is_taken) {
             return Ok(None);
         }
+
         match run.call.cluster().take_snapshot(None, &[share], self.owner()).await.map_err(Problem::from) {
             Ok(taken) => Ok(taken.map(|snapshot| snapshot.id)),
             // Abandon the rollback only after a permanent error. After any other, the operation is retried.
@@ -278,12 +297,15 @@ impl Plan {
             .map(|snapshot| (self.share, snapshot.id));
         let own = own.collect();
         discard_snapshots(run.call.cluster(), own).await?;
+
         let start = self.change(run, Power::Running, None)?;
         run.commit(start).await?;
+
         for &(_, id) in &self.databases {
             let key = ResourceKey { kind: Kind::Database, id };
             run.commit(Command::DeleteResource(DeleteResource { key })).await?;
         }
+
         Ok(())
     }
 
@@ -294,12 +316,14 @@ impl Plan {
         let spec = Spec::Volume(Volume { image: Some(self.snapshot), ..volume });
         let begun =
             run.commit(Command::ChangeResource(Box::new(ChangeResource { id: share, basis, spec }))).await;
+
         // The revert is refused if a task has started since the snapshot. Abandon the rollback then, but only
         // if this attempt took the snapshot, which proves that the files have not been reverted yet.
         if taken.is_some() && begun.as_ref().is_err_and(|error| error.status < 500) {
             self.abandon(run, taken).await?;
         }
         begun?;
+
         let is_reverted = move |state: &State| !state.is_reverting(share);
         wait(
             run,
@@ -325,6 +349,7 @@ async fn wait(
         sleep(POLL_INTERVAL).await;
         renew(run).await?;
     }
+
     Ok(())
 }
 
@@ -345,19 +370,24 @@ impl Steps for AppRollbackSteps {
             // Do a dry run first, so that any refusal comes while the application is still running.
             run.call.step().try_out(plan.change(run, Power::Stopped, Some(plan.template(run)?))?)?;
             run.update(OperationUpdate::Publish).await?;
+
             let stop = plan.change(run, Power::Stopped, None)?;
             run.commit(stop).await?;
+
             let taken = plan.save_files(run, &work.name).await?;
             plan.revert_files(run, &work.name, taken).await?;
             if let Err(problem) = have_not_failed(&run.call.state, &[plan.share]) {
                 return plan.abandon(run, taken).await.and(Err(problem));
             }
+
             let release = plan.change(run, Power::Stopped, Some(plan.template(run)?))?;
             run.commit(release).await?;
         }
+
         run.update(OperationUpdate::FilesReverted(plan.app)).await?;
         let start = plan.change(run, Power::Running, None)?;
         run.commit(start).await?;
+
         for (of, _) in &plan.databases {
             if let Ok(old) = run.call.find_resource(Kind::Database, &of.to_string(), None) {
                 let old = &old.name;
@@ -366,6 +396,7 @@ impl Steps for AppRollbackSteps {
                 ));
             }
         }
+
         run.say(format!("The data is as release {} left it at {}.", plan.release, v1::Time(plan.at)));
         Ok(Value::Null)
     }
@@ -387,5 +418,6 @@ async fn discard_snapshots(
             .await?
             .result?;
     }
+
     Ok(())
 }

@@ -55,6 +55,7 @@ async fn start_next(server: &Server) -> Result<(), Problem> {
     if cluster.leader() != Some(cluster.node()) {
         return Ok(());
     }
+
     let state = cluster.read(Consistency::Stale).await?.state;
     let Some(request) = next(&state, cluster.now()) else { return Ok(()) };
     let mut call = Call::of_operation(server, state, Actor::Local(cluster.node()))?;
@@ -70,6 +71,7 @@ fn next(state: &State, now: Timestamp) -> Option<Request> {
     {
         return None;
     }
+
     let point = state.proofs_due(now).into_iter().find(|point| {
         let mut recent =
             state.operations.ended.values().filter(|operation| now.since_ms(operation.changed_at) < DAY_MS);

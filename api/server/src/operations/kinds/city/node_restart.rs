@@ -75,6 +75,7 @@ pub(crate) async fn reboot(
             current
         }
     };
+
     let vms = if restart.leave_vms { LeftVms::Wait } else { LeftVms::StartElsewhere };
     let request = RebootOnce { boot_id: before, vms };
     let is_confirmed = !host.was_published() && order(run, node, &server.name, &request).await?;
@@ -83,12 +84,14 @@ pub(crate) async fn reboot(
         let seen = client.get_node(&server.id).await?;
         let is_up = seen.phase != v1::NodePhase::Down
             && seen.live.is_none_or(|live| live.heard_ms_ago < HEARD_WITHIN_MS);
+
         let has_booted = boot_id(run, node).await.ok().map(|id| id != request.boot_id);
         if has_booted == Some(false) && !is_confirmed.load(Ordering::Relaxed) {
             let again = async {
                 may_restart(client, server).await?;
                 order(run, node, &server.name, &request).await.map_err(Error::from)
             };
+
             match again.await {
                 Ok(confirmed) => is_confirmed.store(confirmed, Ordering::Relaxed),
                 // Keep waiting even if the repeated reboot request is refused, because the server may have
@@ -96,6 +99,7 @@ pub(crate) async fn reboot(
                 Err(error) => return Ok(Err(error.why.into_iter().next().unwrap_or(error.what))),
             }
         }
+
         Ok(if has_booted == Some(true) && is_up { Ok(()) } else { Err("restarting".into()) })
     })
     .await
@@ -109,9 +113,11 @@ async fn boot_id(run: &Run, node: NodeId) -> Result<String, Problem> {
 async fn order(run: &Run, node: NodeId, name: &str, request: &RebootOnce) -> Result<bool, Problem> {
     // This update fails if the attempt was cancelled or replaced, which keeps such an attempt from rebooting the server.
     run.update(OperationUpdate::Publish).await?;
+
     let Ok(reply) = run.call.cluster().call(node, request.clone(), QUICK).await else { return Ok(false) };
     reply.map_err(ClusterError::refused)?;
     run.say(scp_workflow::restart::ordered_note(name));
+
     // Commit the reboot message immediately, because a client connected to the rebooting server would miss
     // the next periodic progress report. Ignore a failure, since that report includes the message too.
     let report = run.live.borrow().report.clone();

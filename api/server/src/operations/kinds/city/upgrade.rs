@@ -84,10 +84,12 @@ async fn steps(run: &mut Run, work: &Workflow, request: CityUpgrade) -> Result<V
         Some(ids) => ids.split(' ').flat_map(str::parse).collect(),
         None => prepare(run, work, &request).boxed().await?,
     };
+
     if request.check {
         run.say("Nothing was installed.".into());
         return Ok(Value::Null);
     }
+
     while !left.is_empty() {
         if !std::mem::take(&mut is_started) {
             left.sort_by_key(|id| *id == run.call.cluster().node());
@@ -98,6 +100,7 @@ async fn steps(run: &mut Run, work: &Workflow, request: CityUpgrade) -> Result<V
         }
         Server::new(run, work, left.remove(0)).await?.upgrade().boxed().await?;
     }
+
     run.say(conclusion(run, &request).into());
     Ok(Value::Null)
 }
@@ -119,13 +122,16 @@ async fn prepare(run: &Run, work: &Workflow, request: &CityUpgrade) -> Result<Ve
     let mut servers = Vec::new();
     let mut outdated = Vec::new();
     let mut versions = Vec::new();
+
     for id in run.call.state.nodes.keys() {
         servers.push(Server::new(run, work, *id).await?);
     }
     servers.sort_by_key(|server| server.node.name.clone());
+
     for server in &servers {
         server.send(step, SLOW).await.map_err(Problem::from)?.map_err(|why| server.unprepared(&why))?;
     }
+
     for server in &servers {
         let name = &server.node.name;
         let status = server.settle(Step::Status).await?;
@@ -134,6 +140,7 @@ async fn prepare(run: &Run, work: &Workflow, request: &CityUpgrade) -> Result<Ve
             Phase::Prepared => outdated.push(server.id),
             _ => return Err(server.unprepared(&status.message)),
         }
+
         run.say(format!(
             "{name}: {}{}.",
             status.message,
@@ -141,15 +148,18 @@ async fn prepare(run: &Run, work: &Workflow, request: &CityUpgrade) -> Result<Ve
         ));
         versions.push((name.clone(), status.version));
     }
+
     if let Some([(a, first), (b, second)]) = versions.windows(2).find(|pair| pair[0].1 != pair[1].1) {
         return Err(refused(format!("nothing was installed: {a} would have scpd {first}, and {b} {second}"))
             .remedy(
                 "give all servers the same apt sources, or the same files in /var/lib/scp-upgrade/packages",
             ));
     }
+
     for server in &servers {
         server.check_recovery().boxed().await?;
     }
+
     Ok(outdated)
 }
 
@@ -170,15 +180,18 @@ async fn faults(client: &Client, node: &str) -> scp_client::client::Result<Vec<(
             ),
         ));
     }
+
     if node.phase == v1::NodePhase::Down {
         all.push((node.id, "the server is down".into()));
     }
+
     if node.compute == v1::ComputeKind::None {
         all.push((
             "compute".into(),
             format!("the server runs no VMs: {}", node.compute_reason.unwrap_or_default()),
         ));
     }
+
     Ok(all)
 }
 
@@ -239,6 +252,7 @@ impl<'a> Server<'a> {
                     return Ok(Err("waiting for scpd".into()));
                 }
             };
+
             Ok(match status.phase {
                 Phase::Preparing => Err("downloading packages".into()),
                 Phase::Installing => Err("installing packages".into()),
@@ -290,6 +304,7 @@ impl<'a> Server<'a> {
                 .because(why)
                 .remedy("repair or stop what does not work, and repeat the command. See: scpctl status"));
         }
+
         restart::wait_for_resync(&self.host, client, &self.node, &baseline.before.stale).await
     }
 
@@ -298,6 +313,7 @@ impl<'a> Server<'a> {
         let client = host.client().await?;
         let name = &node.name;
         let before = restart::before(host, client, node).await?;
+
         let known = match host.checkpoint("faults") {
             Some(saved) => saved,
             None => {
@@ -306,6 +322,7 @@ impl<'a> Server<'a> {
                 host.save("faults", &ids).await.map(|()| ids)?
             }
         };
+
         if !host.was_published() {
             if before.has_others {
                 self.vacate(client).boxed().await?;
@@ -316,12 +333,14 @@ impl<'a> Server<'a> {
             }
             host.publish().await?;
         }
+
         self.install(&known, &before.stale).boxed().await?;
         if before.was_cordoned {
             host.say(format!("{name} takes no VMs until: scpctl node uncordon {name}"));
         } else if before.has_others {
             client.uncordon_node(&node.id).await?;
         }
+
         host.say(format!("{name} is upgraded."));
         Ok(())
     }
@@ -368,12 +387,14 @@ impl<'a> Server<'a> {
                 }
                 () = self.poll_while_installed() => None,
             };
+
             // Save the fault before rolling back, because the rollback may restart this runner, and the next
             // attempt needs the cause. Saving also fails, and so stops this attempt, if it has been replaced.
             if let Some(why) = &fault {
                 self.host.save("fault", why).await?;
             }
         }
+
         status = self.settle(if fault.is_some() { Step::RollBack } else { Step::Keep }).await?;
         let name = &self.node.name;
         let mut error = Error::failed(match status.phase {
@@ -383,10 +404,12 @@ impl<'a> Server<'a> {
             }
             _ => format!("the upgrade and its rollback have failed on {name}"),
         });
+
         error.why.extend(fault.into_iter().chain([status.message]).filter(|text| !text.is_empty()));
         // Wait for the server to come back before failing, because a failed operation ends the server's drain
         // only if the server is up.
         error.why.extend(self.new_fault(known).await?.map(|fault| format!("after the rollback, {fault}")));
+
         Err(error
             .because("Debian's updates stay, and the servers before it stay upgraded")
             .remedy(self.remedy()))
@@ -398,6 +421,7 @@ impl<'a> Server<'a> {
         if needs_reboot || host.checkpoint("boot").is_some() {
             host.reboot(node, &self.restart()).await?;
         }
+
         let fault = self.new_fault(known).await?;
         if fault.is_none() {
             restart::wait_for_resync(host, host.client().await?, node, stale).await?;

@@ -31,6 +31,7 @@ pub(super) fn on_database(
     if login.user.is_some() && login.password.is_none() {
         return Err(Problem::invalid_field("password", "is needed"));
     }
+
     // Refuse names that the database's client programs would parse as options or as a connection string.
     if login
         .database
@@ -39,6 +40,7 @@ pub(super) fn on_database(
     {
         return Err(Problem::invalid_field("database", "is not the name of a database"));
     }
+
     login.name = found.id.to_string();
     let size_mib =
         call.state.storage.databases.get(&found.id).map_or(1, |status| status.backup.size_mib.max(1));

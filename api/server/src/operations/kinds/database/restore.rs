@@ -63,6 +63,7 @@ pub(crate) async fn start(call: &mut Call, create: CreateResource) -> Result<(),
         work.parameters = workflow::seal(call.cluster(), work.project, &parameters).await?;
         operations::perform(call, id, Work::Workflow(work), Prefer::RespondAsync).await?;
     }
+
     operations::join_until(call, id, Prefer::Wait, Some(database)).await.map(drop)
 }
 
@@ -83,6 +84,7 @@ impl Steps for DatabaseRestoreSteps {
             run.commit(Command::CreateResource(Box::new(create))).await?;
             run.say(format!("Created database {}.", work.name));
         }
+
         match await_start(run, database).await {
             // Fail only if the operation is not published. Once it is, the database has served clients, so the
             // restore succeeded even if the database was deleted since.

@@ -25,6 +25,7 @@ impl Steps for DatabaseUpgradeSteps {
         run.call.may(Action::ResourceManage, work.project.map_or(Scope::City, Scope::Project))?;
         let order = Self::parameters(run, work)?;
         let database = order.database.to_string();
+
         // Start the upgrade only once. The commit that starts it also sets `upgraded` in the operation's record,
         // so a later attempt skips this step.
         if run.record().is_none_or(|record| record.upgraded.is_none()) {

@@ -58,15 +58,18 @@ impl Steps for ExportDownloadSteps {
                 run.update(OperationUpdate::KeepSnapshot(id)).await?;
             }
             take_snapshots(run, record.id, &plan.volumes).await?;
+
             // Commit the snapshot warnings before the `READY` checkpoint, so that a client connected to another
             // server sees them. Ignore a failure, because they are only informational.
             let report = run.live.borrow().report.clone();
             let _ = run.update(OperationUpdate::Report(seal(cluster, work.project, &report).await?)).await;
             run.update(OperationUpdate::Checkpoint { name: READY.into(), value: String::new() }).await?;
         }
+
         run.live.send_modify(|it| {
             it.report.waiting_for = Some("its client has not downloaded all files yet".into())
         });
+
         let mut renewal = None;
         let mut silent_polls = 0;
         while silent_polls < LEASE_POLLS {
@@ -76,11 +79,13 @@ impl Steps for ExportDownloadSteps {
             if checkpoints.contains_key(RELEASED) {
                 return Ok(Value::Null);
             }
+
             let newest = checkpoints.get(RENEWED).cloned();
             silent_polls = if newest == renewal { silent_polls + 1 } else { 0 };
             renewal = newest;
             sleep(POLL_INTERVAL).await;
         }
+
         Err(Problem::new(
             Code::WrongState,
             "the export's client was silent for an hour, so its snapshots are deleted",
@@ -102,6 +107,7 @@ pub(crate) fn renewing(call: &Call, volume: ResourceId, id: ImageId, bytes: Byte
     let Some(SnapshotOwner::Export(download)) = owner else { return bytes };
     let Some(download) = call.state.operations.get(download) else { return bytes };
     let renew = download.command(OperationChange::Renew);
+
     let cluster = call.server.shared.cluster.clone();
     let mut renewed_at = Instant::now();
     Box::pin(bytes.inspect(move |_| {
@@ -129,6 +135,7 @@ async fn take_snapshots(run: &Run, download: OperationId, volumes: &[ResourceId]
             groups.entry(group).or_default().push(id);
         }
     }
+
     for (group, volumes) in groups {
         let vm = if let Subject::Vm(id) = group { Some(id) } else { None };
         match run.call.cluster().take_snapshot(vm, &volumes, SnapshotOwner::Unclaimed).await {
@@ -141,5 +148,6 @@ async fn take_snapshots(run: &Run, download: OperationId, volumes: &[ResourceId]
             }
         }
     }
+
     Ok(())
 }

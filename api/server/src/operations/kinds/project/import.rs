@@ -31,10 +31,12 @@ impl Steps for ProjectImportSteps {
 pub(crate) fn admit(call: &Call, import: &mut ProjectImport) -> Result<Workflow, Problem> {
     let project = call.find_project(&import.project)?;
     call.may(Action::ResourceManage, Scope::Project(project.id))?;
+
     // Validate the names, because they become arguments of the database's client programs.
     import.description.check_names()?;
     Name::new(&import.mark).map_err(|error| Problem::invalid_field("mark", error.to_string()))?;
     import.project = project.id.to_string();
+
     let work = ProjectImportSteps::work(call, Subject::Project(project.id), project.name.clone());
     Ok(Workflow { lock: Some(format!("import {}", project.id)), ..work })
 }

@@ -85,16 +85,19 @@ pub(crate) async fn steps(call: &mut Call, mut import: Import) -> Result<Vec<Str
         }
         create(call, &import).await?;
     }
+
     for port in &import.disabled_ports {
         let settings = v1::PortSettings { enabled: Some(false), ..v1::PortSettings::default() };
         let change = v1::PortChange { settings, ..v1::PortChange::default() };
         send(call, Method::PATCH, &format!("/v1/ports/{port}"), json!(change)).await?;
     }
+
     if call.state.level >= Level::FIFTH
         && let Some(source) = import.source
     {
         copy_own_groups(call, source.snapshot.vm, import.id).await?;
     }
+
     release_images(call, import.id).await
 }
 
@@ -111,6 +114,7 @@ async fn use_snapshot(
     operations::perform(&mut step, operation, Work::SnapshotVm(source.snapshot.clone()), Prefer::Wait)
         .await?;
     call.state = step.state;
+
     let parts = call.state.vm_snapshot(source.snapshot.vm, &source.snapshot.name);
     for (volume, id) in volumes.iter_mut().zip(&source.volumes) {
         let part = parts.iter().find(|(_, part)| part.source.id == *id);
@@ -122,6 +126,7 @@ async fn use_snapshot(
         let least_mib = image.content.virtual_size_bytes.div_ceil(1 << 20);
         volume.order.size_mib = volume.order.size_mib.max(Some(least_mib));
     }
+
     Ok(())
 }
 
@@ -131,17 +136,20 @@ async fn create(call: &mut Call, import: &Import) -> Result<(), Problem> {
             send(call, Method::POST, "/v1/volumes", json!(volume.order)).await?;
         }
     }
+
     // A clone's data disks outlive it, like volumes that were attached by hand.
     let mut attached = import.volumes.iter().enumerate().map(|(at, volume)| v1::VmVolume {
         volume: volume.key.id.to_string(),
         delete_with_vm: at == 0 || import.source.is_none(),
     });
+
     let vm = v1::VmCreate {
         boot_volume: attached.next(),
         volumes: attached.collect(),
         disk_replicas: None,
         ..import.vm.clone()
     };
+
     let mut command = creation(call, vm)?;
     command.spec.image = ImageId::default();
     command.spec.has_blank_disk = true;
@@ -164,6 +172,7 @@ async fn copy_own_groups(call: &mut Call, source: VmId, clone: VmId) -> Result<(
             call.state = step.state;
         }
     }
+
     Ok(())
 }
 
@@ -178,6 +187,7 @@ pub(crate) async fn release_images(call: &mut Call, vm: VmId) -> Result<Vec<Stri
         if image.is_in_replicas() {
             continue;
         }
+
         let name = &resource.name;
         notes.push(match release(call, resource.id, image).await {
             Ok(()) => format!(
@@ -192,6 +202,7 @@ pub(crate) async fn release_images(call: &mut Call, vm: VmId) -> Result<Vec<Stri
             ),
         });
     }
+
     Ok(notes)
 }
 
@@ -202,6 +213,7 @@ async fn release(call: &mut Call, volume: ResourceId, image: &Image) -> Result<(
         let change = v1::VolumeChange { encrypt: true, ..v1::VolumeChange::default() };
         send(call, Method::PATCH, &format!("/v1/volumes/{volume}"), json!(change)).await?;
     }
+
     if !image.is_deleted {
         if !view::labels_of(&call.state, Subject::Image(image.id)).contains_key(IMPORT_SOURCE_LABEL) {
             return Err(Problem::new(Code::BadContent, format!("it has no label {IMPORT_SOURCE_LABEL}")));
@@ -210,6 +222,7 @@ async fn release(call: &mut Call, volume: ResourceId, image: &Image) -> Result<(
         call.step().commit(Command::DeleteImage(DeleteImage { id: image.id })).await?;
         call.state = call.cluster().read(Consistency::Stale).await?.state;
     }
+
     Ok(())
 }
 

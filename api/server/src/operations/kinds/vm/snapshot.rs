@@ -61,6 +61,7 @@ pub(crate) async fn execute(run: &mut Run, work: &SnapshotVm) -> Result<(), Prob
         }
     };
     run.expect_bytes(disks.iter().map(|disk| disk.size_bytes).sum());
+
     let cluster = run.call.server.shared.cluster.clone();
     let mut images = BTreeMap::new();
     for Disk { source, image, contents, size_bytes } in disks {
@@ -72,6 +73,7 @@ pub(crate) async fn execute(run: &mut Run, work: &SnapshotVm) -> Result<(), Prob
         run.create_image(create).await?;
         images.insert(id, source);
     }
+
     let record = RecordVmSnapshot { vm: work.vm, name: work.name.clone(), taken_at, consistency, images };
     run.finish(Command::RecordVmSnapshot(Box::new(record))).await
 }
@@ -83,6 +85,7 @@ fn images(run: &Run, work: &SnapshotVm, sources: &[SourceVolume]) -> Result<Vec<
     if !call.state.vm_snapshot(work.vm, &work.name).is_empty() {
         return Err(Rejection::NameTaken { kind: "snapshot".into(), name: work.name.to_string() }.into());
     }
+
     call.needs_level(Level::THIRD)?;
     let image = |source: &SourceVolume| {
         let name = format!("{}-{}", work.name, source.name);
@@ -108,6 +111,7 @@ async fn claim(
         images.insert(image.id, source);
         run.commit(image.claim(volume, id)).await?;
     }
+
     let record = RecordVmSnapshot { vm: work.vm, name: work.name.clone(), taken_at, consistency, images };
     run.finish(Command::RecordVmSnapshot(Box::new(record))).await
 }
@@ -118,11 +122,13 @@ async fn admit(run: &Run, work: &SnapshotVm) -> Result<(Vec<SourceVolume>, Vec<A
     if !call.state.compute.vms.contains_key(&work.vm) {
         return Err(Rejection::NotFound { subject: Subject::Vm(work.vm) }.into());
     }
+
     if call.state.root_of(work.vm).is_none() {
         let why = "the VM's disk is a file of its server, which has no snapshots".to_owned();
         let problem = Problem::from(ClusterError::Refused { why });
         return Err(problem.remedy("Its other disks can be taken singly: scpctl volume snapshot VOLUME NAME"));
     }
+
     let volumes = call.state.volumes_of(work.vm);
     let sources: Vec<SourceVolume> = volumes
         .map(|(resource, volume)| SourceVolume {
@@ -131,6 +137,7 @@ async fn admit(run: &Run, work: &SnapshotVm) -> Result<(Vec<SourceVolume>, Vec<A
             is_root: volume.is_root,
         })
         .collect();
+
     let images = images(run, work, &sources)?;
     for source in &sources {
         call.state.may_add_snapshot(work.project, source.id)?;
@@ -165,6 +172,7 @@ async fn restore(run: &mut Run, work: &SnapshotVm, reference: BackupReference) -
         let delete = as_snapshot(run, reference.schedule, saved, image).await?;
         run.commit(delete).await?;
     }
+
     let record = RecordVmSnapshot { vm: work.vm, name: work.name.clone(), taken_at, consistency, images };
     run.finish(Command::RecordVmSnapshot(Box::new(record))).await
 }
@@ -181,9 +189,11 @@ async fn find_set(
         let why = format!("was not taken with all disks of its VM; see: scpctl backup list {}", backup.name);
         return Err(Problem::invalid_field("backup", why));
     };
+
     for saved in &set {
         backup::keeps_policy(&run.call, saved, work.project).await?;
     }
+
     let sources: Vec<SourceVolume> = set
         .iter()
         .map(|member| SourceVolume { id: member.volume, name: member.name.clone(), is_root: member.boots })

@@ -37,6 +37,7 @@ pub(crate) async fn execute(run: &mut Run, work: &CopyImage) -> Result<(), Probl
         let last = Box::pin(as_snapshot(run, reference.schedule, saved, about)).await?;
         return run.finish(last).await;
     }
+
     if run.record().is_none_or(|record| record.created.is_empty()) {
         if let CopySource::Volume(volume) = work.source {
             run.is_first_attempt()?;
@@ -44,15 +45,18 @@ pub(crate) async fn execute(run: &mut Run, work: &CopyImage) -> Result<(), Probl
             copy_keeps_policy(&run.call, volume, work.project).await?;
             run.call.look(Access::Content, subject(volume)).await?;
         }
+
         if let Some(claim) = snapshot(&run.call, work).await? {
             return run.finish(claim).await;
         }
+
         let create = Command::CreateImage(Box::new(copy(run, work).await?));
         if source_changes(&run.call, work).is_empty() {
             return run.finish(create).await;
         }
         run.commit(create).await?;
     }
+
     let changes = source_changes(&run.call, work);
     run.finish(Command::ChangeImage(ChangeImage { id: work.image, changes })).await
 }
@@ -66,9 +70,11 @@ async fn snapshot(call: &Call, work: &CopyImage) -> Result<Option<Command>, Prob
     if work.is_standalone || work.firmware.is_some() || source_changes(call, work).is_empty() {
         return Ok(None);
     }
+
     let about = About { id, project, name: work.name.clone(), visibility };
     worth_sending(call, &about, 1)?;
     call.state.may_add_snapshot(project, volume)?;
+
     let taken = call.cluster().take_snapshot(None, &[volume], SnapshotOwner::Unclaimed).await?;
     Ok(taken.map(|snapshot| about.claim(volume, snapshot.id)))
 }
@@ -82,15 +88,18 @@ async fn copy(run: &Run, work: &CopyImage) -> Result<CreateImage, Problem> {
     if call.state.compute.images.contains_key(&id) {
         return Err(Rejection::IdTaken { subject: Subject::Image(id) }.into());
     }
+
     if run.record().is_some_and(|record| record.attempts > 1) {
         // Discard what an earlier attempt stored, because it may be the data of another point in time.
         call.cluster().discard_image(id).await?;
     }
+
     let take = async |(length, bytes)| {
         run.expect_bytes(length);
         store(call, NewFile { id, project, format: Format::Raw, expected_bytes: length }, run.counted(bytes))
             .await
     };
+
     let mut origin = None;
     let content = match &work.source {
         CopySource::Volume(volume) => take(call.cluster().read_volume(*volume).await?).await?,
@@ -102,6 +111,7 @@ async fn copy(run: &Run, work: &CopyImage) -> Result<CreateImage, Problem> {
         }
         CopySource::City(from) => pull::take(run, origin.insert(from.clone()), id, project).await?,
     };
+
     let (firmware, _) = firmware(work.firmware, call.cluster().firmware(id).await, call.state.level);
     Ok(CreateImage { firmware, origin, ..about.create(content, call.cluster().node()) })
 }
@@ -116,6 +126,7 @@ fn source_changes(call: &Call, work: &CopyImage) -> Vec<ImageChange> {
     let is_wanted = work.visibility == Visibility::Private
         && state.level >= Level::THIRD
         && state.project_of(subject(volume)) == Some(work.project);
+
     state.spec_of::<Volume>(volume).filter(|_| is_wanted).map_or_else(Vec::new, |spec| {
         let source = ImageSource { volume, size_mib: spec.size_mib, clone: None };
         vec![ImageChange::Source(source), ImageChange::ClassOf(volume)]

@@ -35,12 +35,14 @@ impl Steps for VaultRestoreSteps {
         let id = volume.record.object;
         let node = restores(&run.call)?;
         let size = VolumeSize { size_bytes: volume.size_bytes, data_bytes: volume.data_bytes };
+
         let read = move |cursor: u64| {
             let node = node.clone();
             let volume = volume.clone();
             let open = async move { node.read_vault(&volume, cursor).await };
             io::Result::Ok((0_u64, open.boxed().try_flatten_stream().boxed()))
         };
+
         run.expect_bytes(size.data_bytes);
         fill_from(run, id, Digest(Sha256::digest(&work.parameters).into()), size, &read).await?;
         Ok(Value::Null)

@@ -49,6 +49,7 @@ pub(crate) async fn app_env(
 ) -> Answer {
     let key = managed(&call, Kind::App, &name, query.project.as_deref())?;
     call.look(Access::Environment, Subject::Resource(key)).await?;
+
     let owner = scp_model::secret::key_of(call.state.project_of(Subject::Resource(key)));
     let template =
         call.state.spec_of::<App>(key.id).map(|app| call.opened(owner, &app.template)).transpose()?;
@@ -94,12 +95,14 @@ async fn log(call: &Call, key: ResourceKey, query: v1::AppLogQuery) -> Answer {
     let mut invalid = Invalid::default();
     let lines_max = invalid.number("lines", query.lines, LINES, 1..=LINES_MAX);
     invalid.finish()?;
+
     let is_following =
         query.since_us.is_some_and(|us| call.cluster().now().since_ms(Timestamp(us / 1000)) < FOLLOWING_MS);
     match is_following {
         true => call.follow_log(Subject::Resource(key)).await?,
         false => call.look(Access::AppLog, Subject::Resource(key)).await?,
     }
+
     let v1::AppLogQuery { since_us, source, release, epoch, .. } = query;
     let filter = LogFilter { since_us: since_us.unwrap_or(0), lines_max, source, release, epoch };
     let nodes = call.state.nodes.values().filter(|node| scp_state::level::knows(node, Level::THIRD));
@@ -109,6 +112,7 @@ async fn log(call: &Call, key: ResourceKey, query: v1::AppLogQuery) -> Answer {
             if node.is_up() { call.cluster().call(node.id, request, LOG_TIMEOUT).await.ok() } else { None };
         (node.profile.name.to_string(), lines)
     });
+
     let mut log = v1::AppLog { lines: Vec::new(), unreachable: Vec::new() };
     for (node, lines) in join_all(asked.collect::<Vec<_>>()).await {
         log.unreachable.extend(lines.is_none().then(|| node.clone()));
@@ -121,6 +125,7 @@ async fn log(call: &Call, key: ResourceKey, query: v1::AppLogQuery) -> Answer {
             text: line.text,
         }));
     }
+
     log.lines.sort_by_key(|line| line.time_us);
     log.lines.drain(..log.lines.len().saturating_sub(lines_max as usize));
     call.ok(&log)
@@ -144,6 +149,7 @@ pub(crate) async fn run_task(
     let service = service.map_err(|error| Problem::invalid_field("service", error.to_string()))?;
     let task = RunTask { app, id, command: body.command, is_terminal: body.terminal, service };
     call.commit(Command::RunTask(Box::new(task))).await?;
+
     let tasks = call.state.app(app).into_iter().flat_map(|app| &app.status.tasks);
     let made =
         tasks.filter(|(_, task)| task.id == Some(id)).map(|(number, task)| view::task(*number, task)).next();
@@ -184,6 +190,7 @@ pub(crate) async fn task_terminal(
 ) -> Answer {
     let key = managed(&call, Kind::App, &name, query.project.as_deref())?;
     let admitted = console::place(&call, upgrade)?;
+
     let number = number(&task)?;
     let task =
         call.state.app(key.id).and_then(|app| app.status.tasks.get(&number)).filter(|task| task.is_terminal);
@@ -193,6 +200,7 @@ pub(crate) async fn task_terminal(
     else {
         return Err(Problem::new(Code::WrongState, format!("task {number} does not wait for a terminal")));
     };
+
     call.look(Access::Console, Subject::Resource(key)).await?;
     Ok(console::relayed(&call, call.cluster().terminal(node, instance).await?, admitted))
 }

@@ -51,6 +51,7 @@ pub(super) fn check(
 ) -> Result<v1::AppCapacity, Problem> {
     check_quota(&call.state, project, query)
         .map_err(|rejection| call.refused(None, Some(project), rejection))?;
+
     // Count the trash's memory as free, because its databases are stopped when that is needed.
     let beside_trash = call.state.without_trash(|takes| Resources { disk_mib: 0, ..takes });
     fits(call, &beside_trash, project, query).map_err(|problem| {
@@ -105,6 +106,7 @@ fn check_quota(state: &State, project: ProjectId, query: &CapacityQuery) -> Resu
         (Kind::App, query.instances > 0),
         (Kind::Volume, query.share_mib > 0),
     ];
+
     for (kind, is_new) in kinds {
         let limit = state.quota_of(project, kind);
         let used = state.count_of(project, kind);
@@ -117,6 +119,7 @@ fn check_quota(state: &State, project: ProjectId, query: &CapacityQuery) -> Resu
             });
         }
     }
+
     let members_mib = query.database_memory_mib.saturating_mul(MEMBERS as u64);
     let memory_mib = query.instance_memory_mib.saturating_mul(query.instances).saturating_add(members_mib);
     let disk_mib = query.database_storage_mib.saturating_add(query.share_mib);
@@ -154,13 +157,16 @@ impl Trial<'_> {
                 None => break,
             }
         }
+
         if count.contains(&placed) {
             return Ok(());
         }
+
         let causes = obstacles
             .iter()
             .take(NODES_NAMED_MAX)
             .map(|(node, obstacle)| format!("{} {obstacle}", node.profile.name));
+
         let detail =
             format!("the application was not deployed: too few servers have the capacity for {what}");
         let first = obstacles.iter().find_map(|(node, obstacle)| remedy(self.state, node, obstacle));

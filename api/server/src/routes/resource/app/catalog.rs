@@ -47,6 +47,7 @@ async fn download(call: &Call, app: &Resource, id: ImageId) -> Result<Response, 
     let archive = call.state.compute.images.get(&id).cloned();
     let archive = archive.ok_or_else(|| Problem::not_found("package", app.name.as_str()))?;
     call.export(Subject::Resource(app.key())).await?;
+
     let list = call.cluster().image_piece(&archive, archive.content.manifest).await?;
     let length = archive.content.size_bytes;
     let reader = call.clone();
@@ -103,6 +104,7 @@ pub(crate) async fn publish_app(
             )
         })?
         .template;
+
     let needed = |engine, binding: &Binding| NeededDatabase {
         schema: binding.schema.clone(),
         accepts_any_login: match call.state.level >= Level::FIFTH {
@@ -111,6 +113,7 @@ pub(crate) async fn publish_app(
         },
         scheme: binding.scheme.clone(),
     };
+
     let publication = Publication {
         package,
         release: body.release,
@@ -128,6 +131,7 @@ pub(crate) async fn publish_app(
         vcpus: template.vcpus,
         published_at: call.cluster().now(),
     };
+
     let name = app.resource.name.clone();
     let change = with_publication(app, Some(publication));
     call.commit(change).await?;
@@ -172,6 +176,7 @@ fn entry(call: &Call, app: &Resource, it: &Publication) -> v1::CatalogEntry {
         any_login: needed.accepts_any_login,
         scheme: needed.scheme.clone(),
     });
+
     let cron = it.cron.iter().map(|(name, job)| {
         (name.to_string(), v1::CronJob { schedule: job.schedule.clone(), command: job.command.clone() })
     });
@@ -263,6 +268,7 @@ pub(super) fn verified_origin(
     if asked.document.len() > DOCUMENT_BYTES_MAX {
         return Err(format!("has more than {DOCUMENT_BYTES_MAX} bytes"));
     }
+
     let is_promoted = is_installed(state, asked, package);
     let said = if is_promoted {
         signed::unverified(&asked.document)
@@ -272,13 +278,16 @@ pub(super) fn verified_origin(
         let said = signed::verify(&asked.document, &treaty.authority);
         Some(said.map_err(|error| format!("is not an entry that {city} signed: {error}"))?)
     };
+
     let Some(Said::Origin(entry)) = said else {
         return Err("is not an entry of a catalog".into());
     };
+
     let digest = state.compute.images.get(&package).map(|archive| archive.content.digest.to_string());
     if !is_promoted && digest.as_ref() != Some(&entry.digest) {
         return Err(format!("{city} signed another package. Install it again"));
     }
+
     let class = entry.data_class.as_deref().map(str::parse::<DataClass>).transpose();
     if let Some(class) =
         class.map_err(|error| error.to_string())?.filter(|class| *class > state.class_of_image(package))
@@ -287,6 +296,7 @@ pub(super) fn verified_origin(
             "is {class} data, and the project has no such class. Choose another project, or declare it: scpctl project policy --help"
         ));
     }
+
     let name = Name::new(&entry.name).map_err(|error| error.to_string())?;
     Ok(SignedOrigin { city, name, release: entry.release, document: asked.document.clone() })
 }

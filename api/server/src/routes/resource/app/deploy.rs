@@ -61,6 +61,7 @@ pub(crate) async fn deploy_package(
     let operation = workflow::id(&call);
     let package = package_id(&call);
     let started = call.state.operations.get(operation).and_then(|operation| operation.work.project());
+
     // If the city cannot store operations yet, detect a retried request by checking whether its package is already in use.
     let released = || {
         call.state.compute.images.get(&package).filter(|_| call.state.archives_in_use().contains(&package))
@@ -74,26 +75,31 @@ pub(crate) async fn deploy_package(
         }
         return accepted.map_or_else(|| application(&call, project, &body.name), Ok);
     }
+
     let staged = stage::fetch(&call, &id).await?;
     let project = staged.project;
     let (name, flags) = flags(&body)?;
     let (push, packed) = plan(&call, &staged, &body, flags.clone()).await?;
+
     if let Some(path) = &body.packaged_dump {
         Box::pin(store_dump(&call, &staged, flags, path)).await?;
         call.renew(Consistency::Stale).await?;
     }
     drop(staged);
+
     if !call.state.compute.images.contains_key(&package) {
         let about = About { id: package, project, name, visibility: Visibility::Private };
         package::store(call.step(), about, 0, stage::contents(packed)?).await?;
         call.renew(Consistency::Stale).await?;
     }
+
     let mut request = Request::Push(push);
     let mut work = admit(&call, &mut request)?.work;
     attach_files(&call, &mut request, &mut work)?;
     if let Some(accepted) = workflow::perform(&mut call, work, &request, prefer).await? {
         return Ok(accepted);
     }
+
     stage::remove(&call, &id).await;
     application(&call, project, &body.name)
 }
@@ -111,14 +117,17 @@ async fn plan(
     if body.create_only && existing.is_some() {
         return Err(Problem::invalid_field("name", format!("the application {name} exists already")));
     }
+
     let before = existing.as_ref().map(|app| &app.spec);
     let (mut plan, packed) = pack(call, staged, flags, before.cloned(), body.packaged_dump.clone()).await?;
     plan.select_version(before, &view::app_settings(&call.state))
         .map_err(|error| Problem::new(Code::NotFound, error.what).remedy(error.remedy))?;
+
     let mut owner = Owner::new(name, existing.as_ref(), Some(project.to_string()), &plan.program);
     if plan.is_composed() && before.is_none() && !capacity::has_persistence(&call.state) {
         return Err(Problem::new(Code::NoRoom, NEEDS_PERSISTENCE).remedy("See the servers: scpctl status"));
     }
+
     let plan = if capacity::has_persistence(&call.state) { plan } else { plan.without_new_persistence() };
     let wanted = owner.databases(plan.settings.databases.as_deref().unwrap_or_default());
     let missing =
@@ -126,20 +135,24 @@ async fn plan(
     if let Some(query) = owner.capacity_query(missing, plan.demand(name, before)) {
         owner.city = capacity::check(call, project, &query)?;
     }
+
     let mut databases = databases(call, wanted, body)?;
     if call.state.level >= scp_model::Level::FIFTH {
         databases.iter_mut().for_each(|database| database.stated_users.clone_from(&plan.database_users));
     }
+
     let shares = plan.shares(&owner, before);
     let share_size_mib = plan.share_size_mib();
     let package = Some(package_id(call).to_string());
     let conflicts = body.conflicts.clone();
+
     let change = AppChange {
         package,
         conflicts,
         staff_only: body.staff_only.clone(),
         ..plan.into_change(&owner, before)
     };
+
     let take_over = body.take_over;
     let push = AppPush { databases, shares, share_size_mib, take_over, ..AppPush::new(owner, change) };
     check_claims(&call.state, project, &push)
@@ -203,11 +216,13 @@ async fn store_dump(call: &Call, staged: &Staged, flags: Settings, path: &str) -
     if call.state.compute.images.contains_key(&id) {
         return Ok(());
     }
+
     let dump = staging.new_file().await?;
     let job =
         Job::ExtractDump { file_name: staged.file_name.clone(), flags: Box::new(flags), path: path.into() };
     let size_bytes: u64 = staging.read(Some(staged.project), job, Some(&staged.file), Some(&dump)).await?;
     files::has_room(call, staged.project, size_bytes).await?;
+
     let record =
         files::store(call, id, staged.project, files::NAME, size_bytes, stage::contents(dump)?).await?;
     call.step().commit(record).await?;
@@ -222,10 +237,12 @@ fn flags(body: &v1::PackageDeploy) -> Result<(Name, Settings), Problem> {
         .database
         .as_ref()
         .and_then(|database| invalid.take("database", database.parse::<scp_package::Database>()));
+
     let runtime = body
         .runtime
         .as_ref()
         .and_then(|runtime| invalid.take("runtime", runtime.parse::<scp_package::RuntimeChoice>()));
+
     invalid.check(
         body.instances.is_some() || body.max_instances.is_none(),
         "instances",
@@ -236,11 +253,14 @@ fn flags(body: &v1::PackageDeploy) -> Result<(Name, Settings), Problem> {
         "packaged_dump",
         "cannot be combined with dump",
     );
+
     let has_dump = body.dump.is_some() || body.packaged_dump.is_some();
     invalid.check(has_dump || !body.replace_data, "replace_data", "needs a dump");
+
     if let Some(user) = &body.database_user {
         invalid.name("database_user", user);
     }
+
     let instances = body.instances.map(|min| {
         invalid.within("instances", min.into(), 1..=INSTANCES_MAX.into());
         if let Some(max) = body.max_instances {
@@ -248,10 +268,12 @@ fn flags(body: &v1::PackageDeploy) -> Result<(Name, Settings), Problem> {
         }
         Instances { min: min.into(), max: body.max_instances.unwrap_or(min).into() }
     });
+
     invalid.finish()?;
     let shared = |paths: &Vec<String>| {
         paths.iter().map(|path| SharedDirectory { path: path.clone(), share: None }).collect()
     };
+
     let flags = Settings {
         name: name.clone(),
         runtime,
@@ -268,6 +290,7 @@ fn flags(body: &v1::PackageDeploy) -> Result<(Name, Settings), Problem> {
         routes: Some(body.routes.clone()).filter(|all| !all.is_empty()),
         ..Settings::default()
     };
+
     Ok((valid(name), flags.validated().map_err(|error| Problem::invalid_field("body", error.message))?))
 }
 

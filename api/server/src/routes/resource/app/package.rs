@@ -47,12 +47,15 @@ pub(crate) async fn upload_package(
     let id = invalid.take("id", id.parse::<ImageId>());
     let name = invalid.name("name", &about.name);
     invalid.finish()?;
+
     let id = valid(id);
     let project = valid(project);
     call.may(Action::ResourceManage, Scope::Project(project))?;
+
     if about.runtime {
         call.may(Action::CityResourceManage, Scope::City)?;
     }
+
     if let Some(there) = call.state.compute.images.get(&id) {
         let taken = || Problem::new(Code::IdTaken, "something else has this id").remedy("Make a new id.");
         return if there.is_archive && there.project == project {
@@ -61,9 +64,11 @@ pub(crate) async fn upload_package(
             Err(taken())
         };
     }
+
     let length = content_length(&request)?;
     let needed = Command::DeleteArchive(DeleteArchive { id }).level();
     let mut invalid = Invalid::default();
+
     let limit = if call.state.level >= Level::FOURTH { BUNDLE_BYTES_MAX } else { ARCHIVE_BYTES_MAX };
     invalid.within("package", length, 1..=limit);
     invalid.check(
@@ -72,6 +77,7 @@ pub(crate) async fn upload_package(
         "needs a city whose servers are all upgraded: scpctl node list",
     );
     invalid.finish()?;
+
     let (_place, body) = receive(&call, Some(project).into(), request)?;
     let visibility = if about.runtime { Visibility::Public } else { Visibility::Private };
     store(call, About { id, project, name: valid(name), visibility }, length, body).await

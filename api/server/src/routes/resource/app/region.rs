@@ -19,6 +19,7 @@ pub(super) fn change(state: &State, template: &mut Template, body: &v1::AppChang
     if state.level < Level::FIFTH {
         return;
     }
+
     let zone = body.time_zone.as_deref().and_then(|name| invalid.take("time_zone", time_zone::checked(name)));
     let locale = body.locale.as_deref().and_then(|text| match text {
         "" => Some(String::new()),

@@ -30,6 +30,7 @@ pub(crate) async fn revert_app(
 ) -> Answer {
     let app = call.find_resource(Kind::App, &name, query.project.as_deref())?;
     call.may(Action::ResourceManage, scope(app.project))?;
+
     let id = workflow::id(&call);
     if call.state.operations.get(id).is_none() {
         let plan = Plan::new(&call.state, call.made(call.state.app(app.id))?, body.release)?;
@@ -37,6 +38,7 @@ pub(crate) async fn revert_app(
         let work = AppRollbackSteps::work(&call, Subject::Resource(app.key()), app.name.clone());
         AppRollbackSteps::start(&mut call, Workflow { lock, ..work }, &plan).await?;
     }
+
     let operation = call.made(call.state.operations.get(id))?;
     call.answer(StatusCode::ACCEPTED, &crate::view::operation::operation(&call, operation))
 }

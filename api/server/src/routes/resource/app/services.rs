@@ -33,6 +33,7 @@ pub(super) fn resize(template: &mut Template, body: &v1::AppChange, invalid: &mu
         let is_own_process = name == WEB && !template.program.is_composed();
         let is_known = is_own_process || template.program.has_service(name);
         invalid.check(is_known, "service_memory_mib", format!("there is no service {name}"));
+
         for (other, service) in &mut template.program.services {
             if other.as_str() == name {
                 service.memory_mib = Some(*mib);
@@ -40,6 +41,7 @@ pub(super) fn resize(template: &mut Template, body: &v1::AppChange, invalid: &mu
                 service.memory_mib.get_or_insert(template.memory_mib);
             }
         }
+
         if is_own_process {
             template.memory_mib = *mib;
         }

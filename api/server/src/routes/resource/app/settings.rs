@@ -56,6 +56,7 @@ pub(crate) async fn router_authority(call: Call, Params(query): Params<v1::Autho
 /// those in `given`. Routes' host names are not included, because any project can choose them.
 fn town_domains(call: &Call, given: &str) -> Result<Vec<String>, Problem> {
     const DOMAINS_MAX: usize = 64;
+
     let given = given
         .split(',')
         .map(|domain| domain.trim().trim_matches('.').to_ascii_lowercase())
@@ -64,9 +65,11 @@ fn town_domains(call: &Call, given: &str) -> Result<Vec<String>, Problem> {
         std::iter::once(call.state.app_settings().domain.clone()).chain(given).collect();
     let mut invalid = Invalid::default();
     invalid.check(domains.len() <= DOMAINS_MAX, "domains", format!("are at most {DOMAINS_MAX}"));
+
     for domain in &domains {
         invalid.take("domains", check_host(domain));
     }
+
     invalid.finish().map(|()| domains)
 }
 
@@ -80,6 +83,7 @@ pub(crate) async fn change_app_settings(mut call: Call, Body(body): Body<v1::App
     if call.repeated().is_some_and(|answer| answer.is_ok()) {
         return call.ok(&view::app_settings(&call.state));
     }
+
     let mut settings = call.state.app_settings().clone();
     let mut invalid = Invalid::default();
     let domain = body.domain.as_deref().map(|domain| domain.trim_end_matches('.').to_ascii_lowercase());
@@ -87,6 +91,7 @@ pub(crate) async fn change_app_settings(mut call: Call, Body(body): Body<v1::App
         settings.domain = domain;
         settings.wildcard = None;
     }
+
     match &body.wildcard {
         Some(files) if files.chain.is_empty() && files.encoded.is_empty() => settings.wildcard = None,
         Some(files) => {
@@ -94,8 +99,10 @@ pub(crate) async fn change_app_settings(mut call: Call, Body(body): Body<v1::App
         }
         None => {}
     }
+
     settings.http_port = body.http_port.unwrap_or(settings.http_port);
     settings.https_port = body.https_port.unwrap_or(settings.https_port);
+
     if let Some(proxies) = &body.trusted_proxies {
         settings.trusted_proxies = super::ranges("trusted_proxies", proxies, &mut invalid);
         let is_limited = settings.trusted_proxies.iter().all(|proxy| proxy.prefix() > 0);
@@ -105,6 +112,7 @@ pub(crate) async fn change_app_settings(mut call: Call, Body(body): Body<v1::App
             "would let every client choose its address: name only the proxies",
         );
     }
+
     if let Some(text) = &body.address {
         invalid.take("address", set_address(&call.state, &mut settings, text));
     }
@@ -112,13 +120,16 @@ pub(crate) async fn change_app_settings(mut call: Call, Body(body): Body<v1::App
         settings.outbound_proxy =
             outbound::changed_proxy(settings.outbound_proxy.take(), change, &mut invalid);
     }
+
     set_mail(&mut settings, &body, &mut invalid);
     acme::set(&call, &mut settings, &body, &mut invalid);
     set_sources(&mut settings, &body, &mut invalid);
     invalid.finish()?;
+
     if !call.state.reroutings(call.state.app_settings(), &settings).is_empty() {
         call.may(Action::AppSourceManage, Scope::City)?;
     }
+
     let id = AppSettings::ID;
     let spec = Spec::AppSettings(settings);
     let command = match call.state.resources.get(&ResourceKey { kind: Kind::AppSettings, id }) {
@@ -130,6 +141,7 @@ pub(crate) async fn change_app_settings(mut call: Call, Body(body): Body<v1::App
             Command::CreateResource(Box::new(CreateResource { id, name, project: None, spec }))
         }
     };
+
     call.commit(command).await?;
     call.ok(&view::app_settings(&call.state))
 }
@@ -139,6 +151,7 @@ fn set_address(state: &State, settings: &mut AppSettings, text: &str) -> Result<
     if !settings.wants_address || text == "auto" {
         return Ok(());
     }
+
     let address: Ipv4Addr =
         text.parse().map_err(|_| format!("{text:?} is not an IPv4 address, auto or none"))?;
     let external =
@@ -184,11 +197,13 @@ fn set_mail(settings: &mut AppSettings, body: &v1::AppSettingsChange, invalid: &
             "is needed for a sender",
         );
     };
+
     let sender =
         sender.ok_or_else(|| "is needed with a relay".to_owned()).and_then(|sender| mail_address(&sender));
     let url = invalid.take("mail_relay", alert::relay(&relay));
     let sender = invalid.take("mail_sender", sender);
     settings.mail = url.zip(sender).map(|(url, sender)| MailRelay::new(url, sender));
+
     if let Some(relay) = &mut settings.mail {
         outbound::set_mail_options(relay, before, body, invalid);
     }
@@ -212,10 +227,12 @@ fn set_sources(settings: &mut AppSettings, body: &v1::AppSettingsChange, invalid
         *registry = optional(Some(text), None)
             .and_then(|text| invalid.take("registries", url(&text, &["https://", "http://"])));
     }
+
     for name in &body.remove_runtimes {
         let root = Name::new(name).ok().and_then(|name| settings.roots.remove(&name));
         invalid.check(root.is_some(), "remove_runtimes", format!("{name} was not added"));
     }
+
     for (name, added) in &body.runtimes {
         let Some(name) = invalid.take("runtimes", Name::new(name)) else { continue };
         let archive = invalid.take("runtimes", added.package.parse::<ImageId>());

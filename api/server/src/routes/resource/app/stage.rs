@@ -141,9 +141,11 @@ pub(super) async fn fetch(call: &Call, id: &str) -> Result<Staged, Problem> {
             .reason("a package waits for an hour, for the user who uploaded it")
             .remedy("Upload it again.")
     };
+
     let archive = stored(call, id).ok_or_else(missing)?;
     call.may(Action::ResourceManage, Scope::Project(archive.project))?;
     staging::may_be_on(&call.state, call.cluster().node(), archive.project, id)?;
+
     let mut bytes = files::read(call, archive, 0).await?;
     let first = bytes.try_next().await.map_err(|error| missing().reason(error.to_string()))?;
     let mut first = first.filter(|chunk| chunk.len() > FILE_NAME_BYTES_MAX).ok_or_else(missing)?;
@@ -196,6 +198,7 @@ fn response(analysis: Analysis, state: &State, project: ProjectId) -> Result<v1:
                 if super::capacity::has_persistence(state) { plan } else { plan.without_new_persistence() }
             },
         );
+
     Ok(v1::StagedPackage {
         id: String::new(),
         project: project_reference(state, project),

@@ -18,6 +18,7 @@ pub(super) async fn as_pem(files: CertificateFiles) -> Result<InspectCertificate
     if files.encoded.is_empty() {
         return Ok(InspectCertificate { chain: files.chain, key: files.key });
     }
+
     let permit = CONVERSIONS.acquire().await;
     let converted = tokio::task::spawn_blocking(move || {
         let _permit = permit;
@@ -52,6 +53,7 @@ pub(crate) fn convert(files: CertificateFiles) -> Result<InspectCertificate, Str
             key += &pem(key_label(&bytes)?, &bytes);
         }
     }
+
     match key.is_empty() {
         true => {
             Err("no file has the private key: add the key's file, or export a PFX file with the key".into())

@@ -50,11 +50,13 @@ async fn ask(call: &Call, database: ResourceId, node: NodeId) -> v1::DatabaseAct
         }
         false => Err("its server is down".into()),
     };
+
     let (activity, message) = match said {
         Ok(activity) => (activity, None),
         Err(why) => (Activity::default(), Some(why)),
     };
     let Activity { connections, connections_max, behind_ms, used_mib, storage_mib } = activity;
+
     v1::DatabaseActivity {
         node: node_reference(&call.state, node),
         message,

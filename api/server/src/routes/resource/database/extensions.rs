@@ -53,6 +53,7 @@ pub(crate) async fn change_allowed(mut call: Call, Body(body): Body<v1::Database
     let is_built_in = extensions::built_in().any(|name| name == body.extension);
     invalid.check(!is_built_in, "extension", "is always allowed");
     invalid.finish()?;
+
     let command = AllowDatabaseExtension { extension: valid(extension), is_allowed: body.allowed };
     call.commit(Command::AllowDatabaseExtension(command)).await?;
     list(&call)

@@ -14,6 +14,7 @@ pub(crate) fn check_password(call: &Call, login: &DatabaseLogin) -> Result<(), P
         Some(user) => database.users.iter().find(|(listed, _)| listed.as_str() == user.as_str()),
         None => database.users.get_key_value(name).or_else(|| database.users.iter().next()),
     };
+
     match user.zip(login.password.as_deref()) {
         Some(((user, stored), password)) if !super::users::accepts(database.engine, stored, password) => {
             Err(Problem::new(Code::Failed, format!("the password of user {user} in {name} is wrong"))

@@ -26,6 +26,7 @@ pub(super) fn source<'a>(
     let aside = body.aside.map(|at| at.0);
     let of = look.find(Kind::Database, text).map_err(|missing| missing.why)?;
     let source = look.state.spec_of::<Database>(of).ok_or("it is gone")?;
+
     let key = ResourceKey { kind: Kind::Database, id: of };
     let resource = look.state.resources.get(&key).ok_or("it is gone")?;
     let backup =
@@ -33,6 +34,7 @@ pub(super) fn source<'a>(
     if source.engine != engine {
         return Err(format!("{text} is {}", source.engine.product()));
     }
+
     match (backup.full_at, aside) {
         (Timestamp(0), _)
             if source.former_versions.last().is_none_or(|former| former.until < source.restored_at) =>
@@ -60,6 +62,7 @@ pub(super) fn source<'a>(
         )),
         (_, aside) => {
             let mut periods = source.periods().into_iter().map(|(_, period)| period);
+
             // Until an upgraded database has its first full backup, the latest restorable time is from before
             // the upgrade.
             let is_new = !source.period().contains(backup.full_at) || backup.full_at == Timestamp(0);
@@ -69,6 +72,7 @@ pub(super) fn source<'a>(
                 .or(last)
                 .and_then(|at| periods.find(|period| period.contains(at)))
                 .unwrap_or(source.period());
+
             let secret = source.secret;
             let encryption = source.encryption;
             Ok((source, Restore { of, secret, to, aside, encryption, period, at_least: Timestamp(0) }))
@@ -82,6 +86,7 @@ pub(super) fn at_least(state: &State, id: ResourceId, from: &Restore, now: Times
     if let Some(first) = state.spec_of::<Database>(id).and_then(|database| database.from.as_ref()) {
         return first.at_least;
     }
+
     let is_latest = from.to.or(from.aside).or(from.period.until).is_none();
     let is_up = |node| state.nodes.get(&node).is_some_and(|node| node.is_up());
     let will_archive = state.storage.databases.get(&from.of).is_some_and(|status| can_archive(status, is_up));
@@ -96,6 +101,7 @@ fn can_archive(status: &DatabaseStatus, is_up: impl Fn(NodeId) -> bool) -> bool 
             || member.is_confirmed
             || member.phase == MemberPhase::Following
     };
+
     let mut working =
         status.members.iter().filter(|(node, member)| is_up(**node) && member.phase != MemberPhase::Failing);
     !status.is_dormant && working.any(|(node, member)| has_latest_commits(*node, member))

@@ -47,9 +47,11 @@ pub(super) fn change(
         let why = "cannot be changed until all servers are upgraded. See which are not: scpctl node list";
         invalid.check(value.is_none() || state.level >= Level::THIRD, field, why);
     }
+
     let resources = &mut database.resources;
     resources.memory_mib = body.memory_mib.unwrap_or(resources.memory_mib);
     resources.vcpus = body.vcpus.unwrap_or(resources.vcpus);
+
     for (name, value) in &body.settings {
         let field = format!("settings.{name:.64}");
         let Some(setting) = invalid.take(&field, find(database, name)) else { continue };
@@ -59,6 +61,7 @@ pub(super) fn change(
             value.and_then(|value| invalid.take(&field, value)).map(|value| (setting.name.into(), value)),
         );
     }
+
     check_memory(database, invalid);
 }
 

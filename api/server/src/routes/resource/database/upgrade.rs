@@ -31,6 +31,7 @@ pub(super) fn version(state: &State, engine: Engine, stated: Option<&str>) -> Re
         None => state.default_recipe(software),
         Some(stated) => engine.recipe(stated),
     };
+
     let offered = || software.recipes().map(|recipe| recipe.version).collect::<Vec<_>>().join(" and ");
     let recipe =
         recipe.ok_or_else(|| format!("{} is offered in the versions {}", engine.product(), offered()))?;
@@ -81,11 +82,13 @@ pub(crate) async fn upgrade_database(
 ) -> Answer {
     let database = call.find_resource(Kind::Database, &name, query.project.as_deref())?;
     call.may(Action::ResourceManage, scope(database.project))?;
+
     let step = match (body.to, body.revert) {
         (Some(to), false) => DatabaseStep::Upgrade { to },
         (None, true) => DatabaseStep::Revert,
         _ => return Err(Problem::invalid_field("to", "give exactly one of to and revert")),
     };
+
     let id = workflow::id(&call);
     let order = StepDatabase { database: database.id, step };
     if call.state.operations.get(id).is_none() {
@@ -96,6 +99,7 @@ pub(crate) async fn upgrade_database(
         let work = Workflow { lock: Some(format!("upgrade {}", order.database)), ..work };
         DatabaseUpgradeSteps::start(&mut call, work, &order).await?;
     }
+
     let operation = call.made(call.state.operations.get(id))?;
     call.answer(StatusCode::ACCEPTED, &crate::view::operation::operation(&call, operation))
 }

@@ -24,6 +24,7 @@ pub(super) fn verifier(engine: Engine, password: &str, beside: Option<&str>) -> 
     if password.chars().count() < PASSWORD_CHARACTERS_MIN {
         return Err(format!("at least {PASSWORD_CHARACTERS_MIN} characters are needed"));
     }
+
     Ok(match engine {
         Engine::Postgres => {
             // Reuse the other verifier's salt, because SCRAM sends the client a single salt before the server
@@ -49,6 +50,7 @@ fn scram(password: &str, salt: &[u8]) -> String {
     let password = stringprep::saslprep(password).unwrap_or(password.into());
     let mut salted = [0; 32];
     pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, ROUNDS, salt, password.as_bytes(), &mut salted);
+
     let key = |name: &[u8]| hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &salted), name);
     let stored = digest::digest(&digest::SHA256, key(b"Client Key").as_ref());
     let server = key(b"Server Key");
@@ -81,6 +83,7 @@ pub(super) fn change(
     if let Some(user) = &body.rotate {
         invalid.take("rotate", rotate(database, user))?;
     }
+
     for (field, user, kept) in
         [("finish_rotation", &body.finish_rotation, 0), ("cancel_rotation", &body.cancel_rotation, 1)]
     {
@@ -89,10 +92,12 @@ pub(super) fn change(
         let kept = verifiers(stored).nth(kept).unwrap_or(stored).to_owned();
         *stored = kept;
     }
+
     if let Some(user) = &body.without_user {
         invalid.take("without_user", stored(database, user))?;
         database.users.retain(|name, _| name.as_str() != user);
     }
+
     Some(())
 }
 
@@ -108,6 +113,7 @@ pub(super) fn check_bindings(
         ("rotate", body.rotate.as_ref().map(|user| &user.name)),
         ("without_user", body.without_user.as_ref()),
     ];
+
     let Some(database) = state.spec_of::<Database>(id) else { return };
     for app in state.apps() {
         // A missing user can be added, which `app bind` does to repair the binding.
@@ -149,5 +155,6 @@ fn rotate(database: &mut Database, user: &v1::DatabaseUser) -> Result<(), String
             ));
         }
     }
+
     Ok(())
 }

@@ -115,6 +115,7 @@ fn page(status: StatusCode, title: &str, html: &str) -> Response<Content> {
         "<!doctype html>\n<html lang=\"en\"><meta name=\"viewport\" content=\"width=device-width\"><title>{title}</title>\n\
          <style>{STYLE}</style>\n<main><h1>{title}</h1>\n{html}</main></html>\n"
     );
+
     let mut response = respond(status, "text/html; charset=utf-8", page);
     for (name, value) in HEADERS {
         response.headers_mut().insert(name, HeaderValue::from_static(value));

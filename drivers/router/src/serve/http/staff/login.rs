@@ -68,6 +68,7 @@ async fn read_form(mut body: Incoming) -> Option<String> {
             return None;
         }
     }
+
     String::from_utf8(bytes).ok()
 }
 
@@ -84,6 +85,7 @@ impl<'a> Attempt<'a> {
         if !access.admits_address(visit.visitor.address) {
             return Err(Failure::ForeignNetwork);
         }
+
         Ok(Self { visit, route, access, target, state: field(query, "state") })
     }
 
@@ -102,16 +104,19 @@ impl<'a> Attempt<'a> {
 
     async fn submit(&self, body: Incoming) -> Answer {
         let Visit { client, visitor, .. } = self.visit;
+
         // Reject cross-origin posts, or another site could log the browser in to an attacker's account (login CSRF).
         if self.visit.is_cross_origin() {
             return Err(Failure::CrossOrigin);
         }
+
         let form = timeout(client.server.settings.limits.header_time, read_form(body)).await;
         let form = form.map_err(|_| Failure::SlowBody)?.ok_or(Failure::BadBody)?;
         let provider = field(&form, "provider");
         if !provider.is_empty() {
             return self.start_oidc(provider).await;
         }
+
         let user = field(&form, "user").trim().to_owned();
         let password = field(&form, "password");
         let code = LoginCode { code: field(&form, "code"), new_secret: field(&form, "secret") };
@@ -124,11 +129,13 @@ impl<'a> Attempt<'a> {
         let Reply::Redirect(redirect) = self.visit.client.server.sessions.request(request).await? else {
             return Err(Failure::LoginUnavailable);
         };
+
         let pending = encode(&[("pending", redirect.pending.as_str())]);
         let mut stored = format!("{}&{pending}", self.query(&self.target));
         if stored.len() > COOKIE_BYTES_MAX {
             stored = format!("{}&{pending}", self.query(&self.route.path));
         }
+
         Ok(with_cookie(pages::see_other(redirect.url), OIDC_COOKIE, &stored))
     }
 
@@ -156,6 +163,7 @@ impl<'a> Attempt<'a> {
         let Some(login) = for_site(login, &self.access) else {
             return self.form(Some(Notice::NoMember(login.person.user.clone()))).await;
         };
+
         let audience = ticket_audience(&self.route, &self.state);
         let ticket =
             self.visit.client.server.sessions.sign(&login, audience, Some(TICKET_LIFETIME_S)).await?;

@@ -88,15 +88,18 @@ impl Credentials {
         if access.groups.is_empty() {
             return Ok(None);
         }
+
         let pass = self.pass.as_ref().ok_or(Failure::LoginRequired)?;
         let login = match self.client.server.sessions.check(pass).await {
             Err(Refusal::Denied) => return Err(Failure::LoginRequired),
             checked => checked?,
         };
+
         // A cached session is rechecked only at intervals, but the configuration follows the state immediately.
         if self.client.server.table().disabled_accounts.contains(login.person.account()) {
             return Err(Failure::LoginRequired);
         }
+
         Ok(Some(for_site(&login, access).ok_or(Failure::LoginRequired)?.person))
     }
 
@@ -194,6 +197,7 @@ impl Visit<'_> {
                 _ => {}
             }
         }
+
         let is_read =
             matches!(self.head.method, Method::GET | Method::HEAD) && !headers::wants_websocket(self.head);
         let is_page = is_read && self.header("sec-fetch-mode").is_none_or(|mode| mode == "navigate");
@@ -221,12 +225,14 @@ impl Visit<'_> {
         // Without the state cookie, just redirect. The target then starts a new login, so that a bookmarked
         // login page works.
         let Some(cookie) = self.cookie(STATE_COOKIE) else { return Ok(response) };
+
         let pass = field(self.query(), "ticket");
         let audience = ticket_audience(route, &state_of(&cookie));
         let login = match sessions.log_in(Request::Verify { pass, audience }).await {
             Err(Refusal::Denied) => None,
             verified => for_site(&verified?, access),
         };
+
         let Some(login) = login else { return Ok(response) };
         let pass = sessions.sign(&login, session_audience(route), None).await?;
         if pass.text.len() > PASS_BYTES_MAX {
@@ -236,6 +242,7 @@ impl Visit<'_> {
             );
             return Err(Failure::LoginUnavailable);
         }
+
         let response = with_pass(response, &session_cookie(route), &pass.text);
         sessions.remember(pass, Arc::new(login));
         Ok(response)
@@ -285,6 +292,7 @@ pub(super) fn identify(headers: &mut HeaderMap, person: &Person) -> Result<(), F
     // Remove the client's remote-user headers, because applications fall back to `HTTP_REMOTE_USER` and
     // `HTTP_X_REMOTE_USER`.
     headers::remove(headers, |name| name.contains("remote") && name.ends_with("user"));
+
     let groups = person.groups.iter().map(String::as_str).collect::<Vec<_>>().join("|");
     let full_name = person.full_name.replace(char::is_control, " ");
     let id = HEXLOWER.encode(&Sha256::digest(person.account())[..USER_ID_BYTES]);
@@ -293,6 +301,7 @@ pub(super) fn identify(headers: &mut HeaderMap, person: &Person) -> Result<(), F
         let value = HeaderValue::from_bytes(text.as_bytes()).map_err(|_| Failure::LoginUnavailable)?;
         headers.insert(name, value);
     }
+
     Ok(())
 }
 
@@ -302,6 +311,7 @@ pub(super) fn forbid_shared_caching(headers: &mut HeaderMap) {
         let directive = directive.to_ascii_lowercase();
         matches!(directive.as_str(), "public" | "private") || directive.starts_with("s-maxage")
     };
+
     let mut directives = vec!["private"];
     directives.extend(headers::tokens(headers, &header::CACHE_CONTROL).filter(|token| !is_replaced(token)));
     let value = HeaderValue::try_from(directives.join(", ")).expect("it consists of parts of header values");

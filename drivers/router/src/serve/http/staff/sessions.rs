@@ -65,6 +65,7 @@ impl Sessions {
             let _turn = turns.acquire().await;
             staff::request(&self.run, &request).await
         };
+
         match timeout(staff::REPLY_TIMEOUT, exchange).await {
             Ok(Ok(Reply::Refused(refusal))) => Err(refusal),
             Ok(Ok(reply)) => Ok(reply),
@@ -120,6 +121,7 @@ impl Sessions {
             ) => drop(lock(&self.cache).remove(&pass)),
             Err(Refusal::Throttled | Refusal::Unavailable) => {}
         }
+
         verified
     }
 

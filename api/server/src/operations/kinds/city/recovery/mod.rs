@@ -93,6 +93,7 @@ impl Steps for CityRecoverySteps {
         let saved = run.record().and_then(|record| record.checkpoints.get(FAILED));
         let failed: Vec<(Subject, String)> =
             saved.and_then(|checkpoint| serde_json::from_str(checkpoint).ok()).unwrap_or_default();
+
         let mut recovery = Recovery {
             run,
             choice,
@@ -101,6 +102,7 @@ impl Steps for CityRecoverySteps {
             done: BTreeSet::new(),
             postponed: BTreeMap::new(),
         };
+
         recovery.restore_all().await?;
         let Recovery { run, choice, failed, .. } = recovery;
         report::conclude(run, &choice, &failed).await.map(|()| Value::Null)
@@ -139,15 +141,18 @@ impl Recovery<'_> {
             plan.retain(|lost| {
                 !self.failed.contains_key(&lost.subject) && !self.done.contains(&lost.subject)
             });
+
             let round = self.round(&plan).await;
             if round.has_progress {
                 idle = Duration::ZERO;
                 continue;
             }
+
             let is_eager = self.run.record().is_some_and(|record| record.attempts <= EAGER_ATTEMPTS);
             if let Some(node) = round.elsewhere.filter(|_| is_eager || self.postponed.is_empty()) {
                 return self.hand_over(node).await;
             }
+
             // Clear the backup target's pending-recovery state as soon as its repositories have been listed.
             // That lets new backups of the restored services start, even while other objects still wait.
             let pending = self.run.call.state.backups.lineage.recovery.clone();
@@ -159,10 +164,12 @@ impl Recovery<'_> {
                 let end = ChangeTarget { target, change: TargetChange::EndRecovery };
                 self.run.commit(Command::ChangeTarget(Box::new(end))).await?;
             }
+
             let Some((_, why)) = round.waiting.first().filter(|_| idle < IDLE_MAX) else {
                 round.waiting.iter().for_each(|(subject, why)| self.fail(*subject, why));
                 return Ok(());
             };
+
             show_wait(self.run, why.clone());
             sleep(POLL_INTERVAL).await;
             idle += POLL_INTERVAL;
@@ -183,6 +190,7 @@ impl Recovery<'_> {
                 Outcome::Elsewhere(node) => round.elsewhere = round.elsewhere.or(Some(node)),
             }
         }
+
         self.reader = Reader::default();
         round
     }
@@ -236,15 +244,19 @@ impl Recovery<'_> {
         if let Some((_, why)) = self.postponed.get(&subject).filter(|it| it.0.elapsed() < RETRY_INTERVAL) {
             return Outcome::Waits(why.clone());
         }
+
         self.run
             .live
             .send_modify(|live| (live.report.waiting_for, live.progress.total_bytes) = (None, total_bytes));
+
         let restored = Box::pin(self.reader.restore(self.run, subject, backup, &self.choice)).await;
         let Err(problem) = restored else { return Outcome::Done };
+
         self.reader = Reader::default();
         if !is_temporary(&problem) && problem.code != Code::NoRoom.text() {
             return Outcome::Failed(report::text(&problem));
         }
+
         let title = report::title(&self.run.call.state, subject);
         let remedy = problem.remedy.as_deref();
         let why = format!("{title} waits: {}. {}", report::text(&problem), remedy.unwrap_or_default());

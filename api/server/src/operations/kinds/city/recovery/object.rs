@@ -58,9 +58,11 @@ impl Reader {
             Subject::Resource(key) if run.call.state.lacks_data(subject) => key,
             _ => return Ok(()),
         };
+
         if key.kind == Kind::Database {
             check_database(&run.call.state, key.id, choice)?;
         }
+
         let source = self.open(run, &backup.repository, &backup.entry).await?;
         let is_saved = source.backup.volumes().contains_key(&key.id);
         match backup.entry.backup.item.kind {
@@ -73,6 +75,7 @@ impl Reader {
             | SavedKind::Project
             | SavedKind::City => restore_volume(run, &source, key).await?,
         }
+
         report::restored(run, subject, backup);
         Ok(())
     }
@@ -83,10 +86,12 @@ impl Reader {
         let Some(image) = state.compute.images.get(&id).filter(|image| image.is_lost()) else {
             return Ok(());
         };
+
         let mut entries = state
             .backup_history(key)
             .map(|history| history.entries(key.owner()).to_vec())
             .unwrap_or_default();
+
         let mut problem = Problem::new(Code::Failed, format!("no backup in {} has it", key.target));
         while let Some(entry) = entries.pop() {
             match self.open(run, key, entry).await {
@@ -115,6 +120,7 @@ async fn restore_volume(run: &mut Run, source: &Source, key: ResourceKey) -> Res
     let id = key.id;
     let known = state.resources.get(&key).zip(state.spec_of::<Volume>(id));
     let (resource, volume) = known.ok_or_else(|| Problem::not_found("volume", &id.to_string()))?;
+
     let saved = source.backup.volumes().get(&id).copied();
     if let Some(saved) = saved.filter(|_| state.fill_of(id).is_none()) {
         let size_mib = saved.size_bytes.div_ceil(1 << 20);
@@ -126,11 +132,13 @@ async fn restore_volume(run: &mut Run, source: &Source, key: ResourceKey) -> Res
         }
         data::check_space(&run.call, id, saved)?;
     }
+
     let filled =
         match volume.vm.filter(|vm| volume.is_root && source.entry.backup.item.subject == Subject::Vm(*vm)) {
             Some(vm) => data::fill_vm(run, source, vm, &[(id, id)].into()).await,
             None => data::fill_volume(run, source, id, id).await,
         };
+
     // Make running out of space a permanent failure, because a retry would fill up the disk again.
     filled.map_err(|error| {
         if error.code == Code::NoRoom.text() {
@@ -148,6 +156,7 @@ fn check_database(state: &State, id: ResourceId, choice: &RecoveryChoice) -> Res
         let why = "the servers still have backups of it, which may be newer; `db restore` uses them, and --from ignores them";
         return Err(Problem::new(Code::WrongState, why));
     }
+
     let mut first = None;
     for node in state.nodes_up() {
         match obstacle_of_member(state, id, database, status, node, Room::of(state, node)) {
@@ -156,6 +165,7 @@ fn check_database(state: &State, id: ResourceId, choice: &RecoveryChoice) -> Res
             Some(obstacle) => first = first.or(Some(format!("{} {obstacle}", node.profile.name))),
         }
     }
+
     Err(Problem::new(Code::NoRoom, "no server can take it")
         .reason(first.unwrap_or_default())
         .remedy("Add a server or a disk: scpctl node list"))

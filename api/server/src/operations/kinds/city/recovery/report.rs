@@ -44,17 +44,20 @@ pub(super) fn text(problem: &Problem) -> String {
 pub(super) fn unreachable(state: &State, key: &RepositoryKey, now: Timestamp) -> String {
     let name = &key.target;
     let Some(target) = state.backups.targets.get(name) else { return format!("{name} was removed") };
+
     if let TargetLocation::Partner { city } = &target.access.location
         && state.vault_treaty(city, now).is_err()
     {
         return format!("waiting for a new treaty with {city} that allows backups: scpctl federate list");
     }
+
     if state.nodes_up().any(|node| target.is_reached_by(node.id)) {
         let project = state.title(key.owner());
         return format!(
             "waiting for a server that reaches {name}, and that the residency rules of {project} allow"
         );
     }
+
     match target.reach.values().filter_map(|reach| reach.fault.as_ref()).max_by_key(|fault| fault.kind) {
         Some(fault) => format!("waiting for {name}, which no server reaches: {}", fault.why),
         None => format!("connecting to {name}"),
@@ -65,6 +68,7 @@ pub(super) fn restored(run: &Run, subject: Subject, backup: &ChosenBackup) {
     let state = &run.call.state;
     let target = &backup.repository.target;
     let title = title(state, subject);
+
     let files = backup.app.map(|app| format!(", the instant of the files of {}", state.title(app)));
     let snapshot = backup.entry.snapshot.to_string();
     let mut note = format!(
@@ -72,6 +76,7 @@ pub(super) fn restored(run: &Run, subject: Subject, backup: &ChosenBackup) {
         Time(backup.at),
         files.unwrap_or_default()
     );
+
     if let Some((later, object)) = backup.later.zip(state.saved_object(subject)) {
         let command = "scpctl restore";
         let kind = object.kind.word();
@@ -81,10 +86,12 @@ pub(super) fn restored(run: &Run, subject: Subject, backup: &ChosenBackup) {
             Time(later)
         );
     }
+
     let has_room = run.live.borrow().report.notes.len() < NOTES_MAX;
     if has_room || backup.later.is_some() {
         run.say(note);
     }
+
     if let Some(at) = backup.vanished {
         run.say(format!(
             "warning: a newer backup for {title}, of {}, is damaged or missing in {target}",
@@ -111,24 +118,29 @@ pub(super) async fn conclude(
             lines.push(format!("{} is lost{}", title(&state, object.subject), why.unwrap_or_default()));
         }
     }
+
     let lost = lines.len();
     let mut services = state.recovered_services();
     services.retain(|service| lost == 0 || !state.lacks_data(*service));
+
     let silent = await_services(run, services).await?;
     note_the_rest(run);
     if lost == 0 && silent.is_empty() {
         return Ok(());
     }
+
     let detail = format!(
         "the recovery is incomplete; lost objects: {lost}, services that do not answer: {}",
         silent.len()
     );
+
     let mut reason = String::new();
     for line in lines.iter().chain(&silent) {
         if reason.len() + line.len() < REASON_BYTES_MAX {
             reason = reason + line + "\n";
         }
     }
+
     let remedy = match lost {
         0 => "See why: scpctl status. Then check again: scpctl restore city",
         _ => {
@@ -143,6 +155,7 @@ pub(super) async fn conclude(
 fn note_the_rest(run: &Run) {
     let state = &run.call.state;
     let is_silent = run.live.borrow().report.notes.is_empty();
+
     let earlier = state
         .operations
         .ended
@@ -156,9 +169,11 @@ fn note_the_rest(run: &Run) {
             workflow::open(run.call.cluster(), None, &earlier.report).unwrap_or_default();
         return report.notes.into_iter().for_each(|note| run.say(note));
     }
+
     if let Some(earlier) = earlier {
         run.say(format!("For what the previous recovery has restored: scpctl operation show {}", earlier.id));
     }
+
     let rebuilt_at = state.backups.lineage.ancestors.last().map(|ancestor| ancestor.rebuilt_at);
     for vm in state.compute.vms.values().filter(|vm| Some(vm.created_at) <= rebuilt_at) {
         if state.root_of(vm.id).is_none() && vm.spec.power == Power::Stopped {
@@ -166,6 +181,7 @@ fn note_the_rest(run: &Run) {
             run.say(format!("warning: {title} is stopped: its disk was ephemeral, and has no backup"));
         }
     }
+
     for (key, _) in
         state.backups.repositories.iter().filter(|(_, repository)| repository.status.damage.is_some())
     {
@@ -173,6 +189,7 @@ fn note_the_rest(run: &Run) {
         let target = &key.target;
         run.say(format!("warning: some backups of {owner} in {target} are damaged, perhaps the newest"));
     }
+
     for (id, name) in state.deleted_projects_with_backups() {
         if state.backups.of_project(id).any(|(_, repository)| repository.status.sealed_password.is_some()) {
             run.say(format!(
@@ -202,6 +219,7 @@ async fn await_services(run: &mut Run, mut awaited: Vec<Subject>) -> Result<Vec<
         let (subjects, services): (Vec<_>, Vec<_>) =
             awaited.drain(..).filter_map(|it| service(state, it, cluster.now())).unzip();
         let checked = Prober::new(cluster, state, Recency::Now).check(services).await;
+
         let mut silent = Vec::new();
         for (subject, checked) in subjects.into_iter().zip(checked) {
             if checked.result.answers {
@@ -211,9 +229,11 @@ async fn await_services(run: &mut Run, mut awaited: Vec<Subject>) -> Result<Vec<
                 silent.push(format!("{} does not answer: {}", title(state, subject), checked.result.reason));
             }
         }
+
         if silent.is_empty() || answered_at.elapsed() > SILENT_MAX {
             return Ok(silent);
         }
+
         show_wait(run, format!("waiting for the services; {}", silent[0]));
         sleep(POLL_INTERVAL).await;
     }

@@ -31,6 +31,7 @@ pub(super) fn set(call: &Call, settings: &mut AppSettings, body: &AppSettingsCha
             &body.acme_dns_server,
             &body.acme_dns_key,
         ];
+
         let is_partial =
             texts.into_iter().flatten().chain(body.acme_names.values()).any(|text| !text.is_empty())
                 || body.acme_wildcard == Some(true);
@@ -113,6 +114,7 @@ fn dns_updates(
             before.as_ref().map(|updates| (updates.host.clone(), updates.port)).ok_or("is needed with a key")
         }
     };
+
     let key = match &body.acme_dns_key {
         Some(text) => tsig_key(text).ok_or("is the output of tsig-keygen, or hmac-sha256:NAME:SECRET"),
         None => before.map(|updates| updates.key).ok_or("is needed with a DNS server"),
@@ -127,6 +129,7 @@ fn dns_server(text: &str) -> Option<(String, u16)> {
     if let Ok(address) = bare.or_else(|_| text.parse::<SocketAddr>()) {
         return Some((address.ip().to_string(), address.port()));
     }
+
     let (host, port) = match text.split_once(':') {
         Some((host, port)) => (host, port.parse().ok()?),
         None => (text, DNS_PORT),
@@ -146,6 +149,7 @@ fn tsig_key(text: &str) -> Option<MacKey> {
         | [algorithm, name, secret] => (algorithm.to_ascii_lowercase(), name, base64_secret(secret)?),
         _ => return None,
     };
+
     let is_name = name.len() <= 253 && name.bytes().all(|c| c.is_ascii_alphanumeric() || b"-_.".contains(&c));
     (is_name && TSIG_ALGORITHMS.contains(&algorithm.as_str()))
         .then(|| MacKey { id: format!("{algorithm}:{name}"), secret })
@@ -170,14 +174,17 @@ mod tests {
         {
             assert_eq!(tsig_key(text).as_ref(), Some(&key));
         }
+
         for text in ["", "+/8=", "gss:acme:+/8=", "hmac-sha256:acme:+/8=\nsend"] {
             assert_eq!(tsig_key(text), None);
         }
+
         for (text, host, port) in
             [("NS.example.", "ns.example", 53), ("::1", "::1", 53), ("[::1]:54", "::1", 54)]
         {
             assert_eq!(dns_server(text), Some((host.to_owned(), port)));
         }
+
         assert_eq!(dns_server("ns\nsend"), None);
     }
 }

@@ -238,7 +238,14 @@ impl Entry {
     pub fn blob(&self) -> Option<&Blob> {
         match self {
             Self::Policy(StoredPolicy { blob, .. }) | Self::Credential(Credential { blob, .. }) => Some(blob),
-            _ => None,
+            Self::Domain(_)
+            | Self::Region(_)
+            | Self::Service(_)
+            | Self::Endpoint(_)
+            | Self::Role(_)
+            | Self::Group(_)
+            | Self::Membership(_)
+            | Self::Assignment(_) => None,
         }
     }
 

@@ -213,9 +213,14 @@ impl Spec {
             Self::AppSettings(settings) => {
                 settings.address.iter().map(|(external, _)| key(Kind::ExternalNetwork)(external)).collect()
             }
-            // The other kinds depend on nothing. That includes backup schedules, because backups outlive
-            // their volume.
-            _ => BTreeSet::new(),
+            // A backup schedule does not depend on its volumes, because backups outlive them.
+            Self::BackupSchedule(_)
+            | Self::ExternalNetwork(_)
+            | Self::Treaty(_)
+            | Self::Alert(_)
+            | Self::LoadBalancer(_)
+            | Self::Certificate(_)
+            | Self::ServerGroup(_) => BTreeSet::new(),
         }
     }
 

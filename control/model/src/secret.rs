@@ -206,7 +206,21 @@ impl HasSecrets for Spec {
                     .map(String::as_bytes)
                     .collect()
             }
-            _ => Vec::new(),
+            Self::ExternalNetwork(_)
+            | Self::Network(_)
+            | Self::Subnet(_)
+            | Self::Router(_)
+            | Self::SecurityGroup(_)
+            | Self::Port(_)
+            | Self::FloatingIp(_)
+            | Self::Volume(_)
+            | Self::Database(_)
+            | Self::Treaty(_)
+            | Self::Alert(_)
+            | Self::BackupSchedule(_)
+            | Self::LoadBalancer(_)
+            | Self::ServerGroup(_)
+            | Self::IscsiExport(_) => Vec::new(),
         }
     }
 
@@ -227,7 +241,21 @@ impl HasSecrets for Spec {
                     .flat_map(|acme| acme.keys_mut())
                     .for_each(|key| key.replace_secrets(replace));
             }
-            _ => {}
+            Self::ExternalNetwork(_)
+            | Self::Network(_)
+            | Self::Subnet(_)
+            | Self::Router(_)
+            | Self::SecurityGroup(_)
+            | Self::Port(_)
+            | Self::FloatingIp(_)
+            | Self::Volume(_)
+            | Self::Database(_)
+            | Self::Treaty(_)
+            | Self::Alert(_)
+            | Self::BackupSchedule(_)
+            | Self::LoadBalancer(_)
+            | Self::ServerGroup(_)
+            | Self::IscsiExport(_) => {}
         }
     }
 }

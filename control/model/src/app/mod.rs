@@ -180,7 +180,23 @@ impl Template {
     pub fn uses(&self, key: ResourceKey) -> bool {
         match key.kind {
             Kind::Database => self.databases.values().any(|binding| binding.database == key.id),
-            _ => self.shares().any(|share| share == key.id),
+            Kind::Volume => self.shares().any(|share| share == key.id),
+            Kind::ExternalNetwork
+            | Kind::Network
+            | Kind::Subnet
+            | Kind::Router
+            | Kind::SecurityGroup
+            | Kind::Port
+            | Kind::FloatingIp
+            | Kind::Treaty
+            | Kind::Alert
+            | Kind::BackupSchedule
+            | Kind::App
+            | Kind::LoadBalancer
+            | Kind::Certificate
+            | Kind::AppSettings
+            | Kind::ServerGroup
+            | Kind::IscsiExport => false,
         }
     }
 

@@ -63,8 +63,23 @@ impl Change<'_> {
             .insert((NameScope::Resources(key.kind, Some(project)), name.clone()), subject);
         let holdings = match key.kind {
             Kind::Database => vec![Holding::Unit(Unit::Member(key.id)), Holding::Backup(key.id)],
-            Kind::App => Vec::new(),
-            _ => vec![Holding::Unit(Unit::Replica(key.id)), Holding::VolumeBackup(key.id)],
+            Kind::Volume => vec![Holding::Unit(Unit::Replica(key.id)), Holding::VolumeBackup(key.id)],
+            Kind::ExternalNetwork
+            | Kind::Network
+            | Kind::Subnet
+            | Kind::Router
+            | Kind::SecurityGroup
+            | Kind::Port
+            | Kind::FloatingIp
+            | Kind::Treaty
+            | Kind::Alert
+            | Kind::BackupSchedule
+            | Kind::App
+            | Kind::LoadBalancer
+            | Kind::Certificate
+            | Kind::AppSettings
+            | Kind::ServerGroup
+            | Kind::IscsiExport => Vec::new(),
         };
         holdings.into_iter().for_each(|holding| self.state.rename_holding(holding, &name));
         self.event(subject, Some(project), EventKind::ResourceCreated { name });

@@ -408,7 +408,23 @@ impl Change<'_> {
     pub(super) fn purge_only_copies_on(&mut self, node: NodeId) {
         let is_lost = |key: &ResourceKey| match key.kind {
             Kind::Database => self.state.is_only_member(key.id, node),
-            _ => self.state.is_only_copy(key.id, node),
+            Kind::Volume => self.state.is_only_copy(key.id, node),
+            Kind::ExternalNetwork
+            | Kind::Network
+            | Kind::Subnet
+            | Kind::Router
+            | Kind::SecurityGroup
+            | Kind::Port
+            | Kind::FloatingIp
+            | Kind::Treaty
+            | Kind::Alert
+            | Kind::BackupSchedule
+            | Kind::App
+            | Kind::LoadBalancer
+            | Kind::Certificate
+            | Kind::AppSettings
+            | Kind::ServerGroup
+            | Kind::IscsiExport => false,
         };
         let lost: Vec<ResourceKey> =
             self.state.deleted_on(node).map(|deleted| deleted.entry.key()).filter(is_lost).collect();

@@ -269,7 +269,21 @@ pub(super) fn takes_of(spec: &Spec) -> Resources {
         Spec::Volume(volume) => Resources { disk_mib: volume.size_mib, ..Resources::default() },
         Spec::Database(database) => database::takes(database),
         Spec::App(app) => super::app::takes(app),
-        _ => Resources::default(),
+        Spec::ExternalNetwork(_)
+        | Spec::Network(_)
+        | Spec::Subnet(_)
+        | Spec::Router(_)
+        | Spec::SecurityGroup(_)
+        | Spec::Port(_)
+        | Spec::FloatingIp(_)
+        | Spec::Treaty(_)
+        | Spec::Alert(_)
+        | Spec::BackupSchedule(_)
+        | Spec::LoadBalancer(_)
+        | Spec::Certificate(_)
+        | Spec::AppSettings(_)
+        | Spec::ServerGroup(_)
+        | Spec::IscsiExport(_) => Resources::default(),
     }
 }
 

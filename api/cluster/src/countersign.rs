@@ -21,7 +21,7 @@ use scp_model::{
 };
 use scp_state::State;
 
-use crate::{CityQuestion, Cluster, ClusterError, Consistency, audit::AuditSearch};
+use crate::{CityQuestion, Cluster, ClusterError, Consensus, Consistency, audit::AuditSearch};
 
 pub const PATH: &str = "/audit-hash";
 const ANSWER_BYTES_MAX: usize = 4 << 10;
@@ -106,7 +106,7 @@ pub async fn exchange_audit_hashes(
 
 /// Whether the hash at `point` is definitely absent from the city's audit chain. If damage or a gap in this
 /// server's audit files leaves that uncertain, returns false.
-async fn lacks(cluster: &dyn Cluster, state: &Arc<State>, point: AuditPoint) -> Result<bool, ClusterError> {
+async fn lacks(cluster: &dyn Consensus, state: &Arc<State>, point: AuditPoint) -> Result<bool, ClusterError> {
     let found = cluster.search_audit(newest_up_to(point.index, None)).await?;
     if found.entries.first().is_some_and(|entry| (entry.index, entry.hash) == (point.index, point.hash)) {
         return Ok(false);

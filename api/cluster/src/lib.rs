@@ -324,7 +324,7 @@ pub fn chunks(list: &[u8]) -> impl Iterator<Item = Digest> + '_ {
 
 /// Streams the file of an image or archive, `image.content.size_bytes` in all. Each chunk is read from a
 /// replica that has it intact.
-pub async fn read_image(cluster: Arc<dyn Cluster>, image: &Image) -> Result<ByteStream, ClusterError> {
+pub async fn read_image(cluster: Arc<dyn Storage>, image: &Image) -> Result<ByteStream, ClusterError> {
     let list = cluster.image_piece(image, image.content.manifest).await?;
     let digests = chunks(&list).collect::<Vec<_>>();
     let image = Arc::new(image.clone());

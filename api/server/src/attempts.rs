@@ -24,7 +24,7 @@ use axum::{
     response::Response,
 };
 use futures::future::join_all;
-use scp_cluster::{Cluster, Consistency, Snapshot};
+use scp_cluster::{Consensus, Consistency, Snapshot};
 use scp_model::{
     Actor, Command, Level, Name, ProjectId, Proposal, RequestId, Subject, UserId,
     command::{Attempt, RecordAttempt},
@@ -135,7 +135,7 @@ pub(super) async fn observed(
         let mut writes = Vec::new();
         for (index, subject) in trail.accesses {
             writes.push(write(
-                &server.shared.cluster,
+                server.shared.cluster.clone(),
                 actor,
                 record(Attempt::Access { index, is_refused }, subject),
             ));
@@ -321,7 +321,7 @@ impl Budgets {
 
 async fn limited(server: &Server, class: Class, actor: Actor, record: RecordAttempt) {
     match server.shared.budgets.admit(class, actor, record) {
-        Admission::Write(record) => write(&server.shared.cluster, actor, record).await,
+        Admission::Write(record) => write(server.shared.cluster.clone(), actor, record).await,
         Admission::Omitted => {}
         Admission::FirstOmitted(ends) => {
             // Hold a weak reference, so that the task does not keep the server alive after the node has left
@@ -332,16 +332,15 @@ async fn limited(server: &Server, class: Class, actor: Actor, record: RecordAtte
                 let Some(shared) = shared.upgrade() else { return };
                 let window = shared.budgets.windows().remove(&class);
                 for (actor, record) in window.map(|window| window.omitted).unwrap_or_default().into_values() {
-                    write(&shared.cluster, actor, record).await;
+                    write(shared.cluster.clone(), actor, record).await;
                 }
             });
         }
     }
 }
 
-async fn write(cluster: &Arc<dyn Cluster>, actor: Actor, record: RecordAttempt) {
+async fn write(cluster: Arc<dyn Consensus>, actor: Actor, record: RecordAttempt) {
     let has_leader = cluster.leader().is_some();
-    let cluster = cluster.clone();
     let is_known = cluster.read(Consistency::Stale).await.is_ok_and(|read| read.state.level >= Level::THIRD);
     if !(has_leader && is_known) {
         return tracing::info!(?actor, ?record, "an attempt is not in the audit log");

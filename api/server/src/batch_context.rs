@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures::{StreamExt, stream::FuturesUnordered};
-use scp_cluster::{Cluster, ClusterError};
+use scp_cluster::{ClusterError, Consensus};
 use scp_model::{Answer, Proposal};
 use tokio::sync::{mpsc, oneshot};
 
@@ -30,7 +30,7 @@ impl Proposals {
     /// Returns the collector, and a future that sends all queued proposals to the leader together each time
     /// it is polled. Poll that future after the batch's changes, in the same task, so that it finds every
     /// proposal made so far. It completes once all changes have finished.
-    pub(crate) fn carried(cluster: Arc<dyn Cluster>) -> (Self, impl Future<Output = ()> + Send) {
+    pub(crate) fn carried(cluster: Arc<dyn Consensus>) -> (Self, impl Future<Output = ()> + Send) {
         let (queue, waiting) = mpsc::channel(BATCH_CHANGES_MAX);
         (Self(queue), carry(cluster, waiting))
     }
@@ -43,7 +43,7 @@ impl Proposals {
     }
 }
 
-async fn carry(cluster: Arc<dyn Cluster>, mut waiting: mpsc::Receiver<Waiting>) {
+async fn carry(cluster: Arc<dyn Consensus>, mut waiting: mpsc::Receiver<Waiting>) {
     let mut under_way = FuturesUnordered::new();
     let mut next = Vec::new();
     loop {
@@ -62,7 +62,7 @@ async fn carry(cluster: Arc<dyn Cluster>, mut waiting: mpsc::Receiver<Waiting>) 
     while under_way.next().await.is_some() {}
 }
 
-async fn propose(cluster: &dyn Cluster, group: Vec<Waiting>) {
+async fn propose(cluster: &dyn Consensus, group: Vec<Waiting>) {
     let (proposals, callers): (_, Vec<_>) =
         group.into_iter().map(|waiting| (waiting.proposal, waiting.answer)).unzip();
     for (caller, answer) in callers.into_iter().zip(cluster.propose_many(proposals).await) {

@@ -173,7 +173,7 @@ impl Call {
             slot.get_or_init(|| taken);
         }
 
-        record_use(&call.server.shared.cluster, &call.state, call.actor());
+        record_use(call.server.shared.cluster.clone(), &call.state, call.actor());
         attempts::note_caller(&call);
         call.is_questioned(parts).await?;
         Ok(call)

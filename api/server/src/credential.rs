@@ -7,7 +7,7 @@
 //! city's state, so it can be revoked individually and be limited. Its owner's rights are read again for each request.
 
 use data_encoding::HEXLOWER;
-use scp_cluster::Cluster;
+use scp_cluster::Consensus;
 use scp_model::{
     Actor, ApiTokenId, Command, Digest, Proposal, RequestId, SessionId, Timestamp,
     command::{EndSession, RecordApiTokenUse},
@@ -110,7 +110,7 @@ impl Credential {
 
 /// Records the use of an API token, at most once an hour. The request does not wait for that, and a failure
 /// loses nothing: the next use is recorded instead.
-pub fn record_use(cluster: &std::sync::Arc<dyn Cluster>, state: &State, actor: Actor) {
+pub fn record_use(cluster: std::sync::Arc<dyn Consensus>, state: &State, actor: Actor) {
     let Actor::Program { token: id, .. } = actor else { return };
     let now = cluster.now();
     let Some(token) = state.tenancy.api_tokens.get(&id).filter(|token| use_is_due(token, now)) else {
@@ -124,7 +124,6 @@ pub fn record_use(cluster: &std::sync::Arc<dyn Cluster>, state: &State, actor: A
     let request = RequestId(super::derived(id.0, &[b"use", &last, &this]));
     let command = Command::RecordApiTokenUse(RecordApiTokenUse { id });
     let proposal = Proposal { request, actor, time: now, command };
-    let cluster = cluster.clone();
     tokio::spawn(async move { cluster.propose(proposal).await.map(drop) });
 }
 

@@ -24,7 +24,7 @@ use std::sync::Arc;
 
 use data_encoding::BASE64URL_NOPAD;
 use ed25519_dalek::{Signature, VerifyingKey};
-use scp_cluster::Cluster;
+use scp_cluster::{Cluster, Consensus, Credentials};
 use scp_model::{NodeId, SessionId, Timestamp, UserId, tenancy::User};
 use scp_state::State;
 use uuid::{Builder, Uuid, Version};
@@ -71,13 +71,13 @@ pub struct Claims {
 }
 
 impl Claims {
-    pub fn new(cluster: &dyn Cluster, state: &State, user: &User, expires_at: Timestamp) -> Self {
+    pub fn new(cluster: &dyn Consensus, state: &State, user: &User, expires_at: Timestamp) -> Self {
         let issued_at = state.time.max(user.tokens_valid_from.max(user.second_factor.enabled_at).plus_ms(1));
         Self { signer: cluster.node(), user: user.id, issued_at, expires_at, id: Uuid::new_v4() }
     }
 
     /// The claims of a login that has just been checked.
-    pub fn of_login(cluster: &dyn Cluster, login: &CheckedLogin<'_>, expires_at: Timestamp) -> Self {
+    pub fn of_login(cluster: &dyn Consensus, login: &CheckedLogin<'_>, expires_at: Timestamp) -> Self {
         // The login itself may have found that the directory's password is new, and ended the earlier logins.
         let user = login.state.tenancy.users.get(&login.user.id).unwrap_or(login.user);
         let claims = Self::new(cluster, &login.state, user, expires_at);
@@ -159,12 +159,12 @@ pub(crate) fn reissue(cluster: &dyn Cluster, claims: Claims, purpose: Purpose) -
 }
 
 /// Issues a Keystone token.
-pub fn issue_scoped(cluster: &dyn Cluster, claims: &Claims, scoped: Scoped) -> String {
+pub fn issue_scoped(cluster: &dyn Credentials, claims: &Claims, scoped: Scoped) -> String {
     let text = signed(cluster, &claims.payload(Purpose::Keystone), Some(scoped));
     format!("{text}.{}", BASE64URL_NOPAD.encode(&scoped.to_bytes()))
 }
 
-fn signed(cluster: &dyn Cluster, payload: &[u8; PAYLOAD_BYTES], scoped: Option<Scoped>) -> String {
+fn signed(cluster: &dyn Credentials, payload: &[u8; PAYLOAD_BYTES], scoped: Option<Scoped>) -> String {
     let signature = cluster.sign(&signed_message(payload, scoped));
     format!("{}.{}", BASE64URL_NOPAD.encode(payload), BASE64URL_NOPAD.encode(&signature))
 }

@@ -17,7 +17,7 @@ use std::{
 };
 
 use data_encoding::{BASE32_NOPAD, HEXLOWER};
-use scp_cluster::{Cluster, ClusterError};
+use scp_cluster::{Cluster, ClusterError, Consensus};
 use scp_model::{
     Actor, Command, Level, Proposal, RequestId, Timestamp, UserId,
     command::{UseSecondFactor, UsedCode},
@@ -195,7 +195,11 @@ impl Codes {
     }
 }
 
-async fn record(cluster: &dyn Cluster, used: UseSecondFactor, address: IpAddr) -> Result<Standing, Problem> {
+async fn record(
+    cluster: &dyn Consensus,
+    used: UseSecondFactor,
+    address: IpAddr,
+) -> Result<Standing, Problem> {
     let request = RequestId(Uuid::new_v4());
     let actor = Actor::User(used.user, Some(address.to_canonical()));
     let proposal = Proposal { request, actor, time: cluster.now(), command: Command::UseSecondFactor(used) };

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use scp_cluster::{Cluster, ClusterError, Consistency};
+use scp_cluster::{ClusterError, Consensus, Consistency};
 use scp_model::{Actor, Answer, Command, ProjectId, Proposal, RequestId};
 
 use crate::{apps, clock::HostTime, snapshots, world::World};
@@ -57,7 +57,7 @@ impl Outcomes {
 
 /// The handles that a request needs on the receiving server.
 pub struct Asked {
-    pub cluster: Arc<dyn Cluster>,
+    pub cluster: Arc<dyn Consensus>,
     pub time: Arc<HostTime>,
     pub world: Arc<World>,
 }

@@ -122,7 +122,7 @@ pub(super) async fn issue(Shared(cloud): Shared<Cloud>, request: Request) -> Rep
 
     let scoped = Scoped { scope, ..login.scoped };
     let identity = scoped.identity(login.user, &state, cluster.now()).map_err(Problem::from)?;
-    record_use(cluster, &state, identity.actor());
+    record_use(cluster.clone(), &state, identity.actor());
     let text = token::issue_scoped(&**cluster, &login.claims, scoped);
     let body = tokens::view(&state, &login.claims, scoped, &identity, catalog);
     tokens::with_token(StatusCode::CREATED, &text, &body)

@@ -3,7 +3,7 @@
 use std::{io, sync::Arc, time::Duration};
 
 use futures::{StreamExt, stream};
-use scp_cluster::{ByteStream, Cluster};
+use scp_cluster::{ByteStream, Consensus};
 use scp_model::{
     Actor, Command, ImageId, Proposal, RequestId,
     command::{CreateImage, DeleteImage},
@@ -67,7 +67,7 @@ pub(super) async fn persist<T, F: Future<Output = Result<T, Problem>>>(
 
 /// Proposes a change to the operation's record, as its runner. Returns the change's log index.
 pub(super) async fn propose(
-    cluster: &dyn Cluster,
+    cluster: &dyn Consensus,
     live: &watch::Sender<Live>,
     command: Command,
 ) -> Result<u64, Problem> {
@@ -234,7 +234,7 @@ impl Drop for Run {
 
 /// Deletes images as the node and not as the user, because a withdrawn permission may be what ended the
 /// request.
-async fn delete_images(cluster: Arc<dyn Cluster>, ids: Vec<ImageId>) {
+async fn delete_images(cluster: Arc<dyn Consensus>, ids: Vec<ImageId>) {
     for id in ids {
         let actor = Actor::Leader(cluster.node());
         let command = Command::DeleteImage(DeleteImage { id });

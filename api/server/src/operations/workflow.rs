@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use axum::response::Response;
-use scp_cluster::Cluster;
+use scp_cluster::Credentials;
 use scp_model::{
     Name, OperationId, ProjectId, Subject,
     operation::{OperationKind, OperationUpdate, Work, Workflow},
@@ -26,7 +26,7 @@ const UNLOCKED_WITHIN_S: u32 = 120;
 
 /// Encodes a value for an operation's record, encrypted with the project's key if there is one.
 pub async fn seal(
-    cluster: &dyn Cluster,
+    cluster: &dyn Credentials,
     project: Option<ProjectId>,
     value: &(impl Serialize + Sync),
 ) -> Result<String, Problem> {
@@ -40,7 +40,7 @@ pub async fn seal(
 }
 
 pub fn open<T: DeserializeOwned>(
-    cluster: &dyn Cluster,
+    cluster: &dyn Credentials,
     project: Option<ProjectId>,
     sealed: &str,
 ) -> Result<T, Problem> {

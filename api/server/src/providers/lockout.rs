@@ -16,7 +16,7 @@ use std::{
     time::Duration,
 };
 
-use scp_cluster::{Cluster, Consistency};
+use scp_cluster::{Consensus, Consistency};
 use scp_model::{
     Actor, Command, Level, Proposal, Rejection, RequestId, Timestamp,
     provider::{ChangeLogins, FailedLogins},
@@ -77,7 +77,7 @@ impl Default for Binds {
 
 /// Proposes a change of the count. Returns `None` if the city cannot store it.
 async fn propose(
-    cluster: &dyn Cluster,
+    cluster: &dyn Consensus,
     state: &State,
     change: ChangeLogins,
 ) -> Option<Result<(), Rejection>> {

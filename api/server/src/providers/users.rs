@@ -2,7 +2,7 @@
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
-use scp_cluster::{Cluster, Consistency};
+use scp_cluster::{Consensus, Consistency};
 use scp_model::{
     Actor, Command, Level, Name, Proposal, RequestId, Timestamp, UserId, provider::ChangeLogins,
     tenancy::User,
@@ -38,7 +38,7 @@ pub(crate) fn free_name(state: &State, login: &str) -> Name {
 }
 
 pub(crate) async fn commit(
-    cluster: &dyn Cluster,
+    cluster: &dyn Consensus,
     actor: Actor,
     change: ChangeLogins,
 ) -> Result<Arc<State>, Problem> {

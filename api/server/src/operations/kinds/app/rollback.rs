@@ -8,7 +8,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use async_trait::async_trait;
-use scp_cluster::Cluster;
+use scp_cluster::Consensus;
 use scp_model::{
     Actor, Command, Digest, ImageId, Kind, Name, Proposal, Report, RequestId, ResourceId, ResourceKey,
     Timestamp, Unit,
@@ -404,7 +404,7 @@ impl Steps for AppRollbackSteps {
 
 /// Discards volume snapshots for which no image was created.
 async fn discard_snapshots(
-    cluster: &dyn Cluster,
+    cluster: &dyn Consensus,
     snapshots: Vec<(ResourceId, ImageId)>,
 ) -> Result<(), Problem> {
     let discard = |(volume, id)| Report::Snapshot { volume, id, report: SnapshotReport::Discard };

@@ -100,7 +100,7 @@ impl Dump {
         let mut input = BufReader::with_capacity(START_BYTES, sql);
         let start = input.fill_buf()?;
         let has_carriage_returns = start.contains(&b'\r') && !start.contains(&b'\n');
-        let syntax = likely_syntax(&decode(start));
+        let syntax = likely_syntax(&String::from_utf8_lossy(start));
         let mut lines = Lines { input, has_carriage_returns, bytes: 0 };
         let mut scanner = Scanner {
             script: Script::new(&mut lines, syntax.engine),

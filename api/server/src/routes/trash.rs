@@ -53,7 +53,8 @@ pub(super) fn deletion(state: &State, query: &v1::DeleteQuery, for_good: Command
 fn actions(subject: Subject) -> (Action, Action) {
     match subject {
         Subject::Vm(_) => (Action::VmRead, Action::VmManage),
-        _ => (Action::ResourceRead, Action::ResourceManage),
+        Subject::Resource(_) => (Action::ResourceRead, Action::ResourceManage),
+Subject::City | Subject::Node(_) | Subject::JoinToken(_) | Subject::Department(_) | Subject::Project(_) | Subject::User(_) | Subject::Keypair(_) | Subject::Flavor(_) | Subject::Image(_) | Subject::ApiToken(_) => unreachable!("only VMs and resources enter the trash"),
     }
 }
 

@@ -417,11 +417,17 @@ pub(super) fn change_verb(change: &TargetChange) -> &'static str {
 }
 
 pub(super) fn report_verb(report: &TargetReport) -> &'static str {
+    const ROUTINE: &str = "report on backups of";
+
+    let report = match report {
+        TargetReport::Reach(_) | TargetReport::Protection(_) | TargetReport::Locks(_) => return ROUTINE,
+        TargetReport::Repository(_, report) => report,
+    };
     match report {
-        TargetReport::Repository(_, RepositoryReport::Claim) => "start sending backups from",
-        TargetReport::Repository(_, RepositoryReport::Removed { .. }) => "confirm removal of backups in",
-        TargetReport::Repository(_, RepositoryReport::Proved { .. }) => "report a test restore in",
-        _ => "report on backups of",
+        RepositoryReport::Claim => "start sending backups from",
+        RepositoryReport::Removed { .. } => "confirm removal of backups in",
+        RepositoryReport::Proved { .. } => "report a test restore in",
+        RepositoryReport::Saved { .. } | RepositoryReport::Failed { .. } | RepositoryReport::Adopted(_) | RepositoryReport::Expired(_) | RepositoryReport::Gone(_) | RepositoryReport::Maintained { .. } | RepositoryReport::Damage(_) | RepositoryReport::Skipped { .. } | RepositoryReport::Discovered { .. } | RepositoryReport::Broken(_) | RepositoryReport::Revived => ROUTINE,
     }
 }
 

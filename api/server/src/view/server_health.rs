@@ -36,8 +36,7 @@ pub(super) fn warn(state: &State, seen: &Seen, out: &mut Warnings) {
     uplinks(state, out);
 
     for (problem, node) in problems.iter().take(WARNINGS_EACH) {
-        hardware(state, node, problem, out);
-        network(state, node, problem, out);
+        of_server(state, node, problem, out);
     }
     city_wide(&problems, out);
 }
@@ -63,8 +62,22 @@ fn disk_names(state: &State, node: &Node, disk: Option<u32>) -> Option<(String, 
     disk.faulty_since.is_none().then(|| (format!("disk {} of {name}", disk.seen.name), id.to_string()))
 }
 
-fn hardware(state: &State, node: &Node, problem: &ServerProblem, out: &mut Warnings) {
+/// Adds the warning about a problem of one server.
+fn of_server(state: &State, node: &Node, problem: &ServerProblem, out: &mut Warnings) {
     let name = &node.profile.name;
+    let peer = |address: &IpAddr| {
+        state
+            .nodes_up()
+            .map(|node| &node.profile)
+            .find(|profile| profile.mesh_address.ip() == *address)
+            .map(|profile| &profile.name)
+    };
+
+    let inspect = |chain: &str| match chain.strip_prefix("iptables-legacy ") {
+        Some(chain) => format!("To see the rules, on {name}: iptables-legacy -S {chain}"),
+        None => format!("To see the rules, on {name}: nft list chain {chain}"),
+    };
+
     match problem {
         ServerProblem::HungDisk { disk } => {
             let Some((disk, id)) = disk_names(state, node, *disk) else { return };
@@ -102,25 +115,6 @@ fn hardware(state: &State, node: &Node, problem: &ServerProblem, out: &mut Warni
                 format!("Check the cable and the switch port. On {name}: cat /proc/net/bonding/{bond}");
             out.add("bond_degraded", message, remedy).about(format!("{name}:{member}"));
         }
-        _ => {}
-    }
-}
-
-fn network(state: &State, node: &Node, problem: &ServerProblem, out: &mut Warnings) {
-    let name = &node.profile.name;
-    let peer = |address: &IpAddr| {
-        state
-            .nodes_up()
-            .map(|node| &node.profile)
-            .find(|profile| profile.mesh_address.ip() == *address)
-            .map(|profile| &profile.name)
-    };
-
-    let inspect = |chain: &str| match chain.strip_prefix("iptables-legacy ") {
-        Some(chain) => format!("To see the rules, on {name}: iptables-legacy -S {chain}"),
-        None => format!("To see the rules, on {name}: nft list chain {chain}"),
-    };
-    match problem {
         ServerProblem::ForwardingBlocked { chain } => {
             let message = format!(
                 "a firewall on {name} (chain {chain}) does not forward the traffic of VMs and applications"
@@ -159,7 +153,8 @@ fn network(state: &State, node: &Node, problem: &ServerProblem, out: &mut Warnin
             let remedy = "Set an MTU of at least 1500 on both servers and the switches between them. On each server: ip link";
             out.add("tunnel_blocked", message, remedy).about(name).critical();
         }
-        _ => {}
+        // `city_wide` warns of these once for all servers.
+        ServerProblem::FrequentElections { .. } | ServerProblem::Emulation => {}
     }
 }
 

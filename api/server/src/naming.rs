@@ -30,7 +30,16 @@ impl Asked {
             let scope = match restore.subject {
                 Subject::Resource(key) => NameScope::Resources(key.kind, entry.project),
                 Subject::Vm(_) => NameScope::Vms(entry.project?),
-Subject::City | Subject::Node(_) | Subject::JoinToken(_) | Subject::Department(_) | Subject::Project(_) | Subject::User(_) | Subject::Keypair(_) | Subject::Flavor(_) | Subject::Image(_) | Subject::ApiToken(_) => return None,
+                Subject::City
+                | Subject::Node(_)
+                | Subject::JoinToken(_)
+                | Subject::Department(_)
+                | Subject::Project(_)
+                | Subject::User(_)
+                | Subject::Keypair(_)
+                | Subject::Flavor(_)
+                | Subject::Image(_)
+                | Subject::ApiToken(_) => return None,
             };
             let name = restore.name.as_ref().unwrap_or(entry.trash_name()).clone();
             return Some(Self { scope, name, kind: restore.subject.kind(), of: None });

@@ -30,10 +30,16 @@ const REFUSALS_MAX: usize = 4;
 const FINAL_STATUSES: [&str; 8] = ["5.1.1", "5.1.2", "5.1.3", "5.1.6", "5.1.10", "5.2.1", "5.2.3", "5.3.4"];
 /// Phrases that indicate a bad recipient or an oversized message, for relays without enhanced status codes,
 /// such as Exim. A refusal with any other wording is retried.
-#[rustfmt::skip]
 const FINAL_PHRASES: [&str; 9] = [
-    "unknown user", "user unknown", "unknown recipient", "recipient unknown", "invalid recipient", "no such",
-    "unrouteable", "message size", "too large",
+    "unknown user",
+    "user unknown",
+    "unknown recipient",
+    "recipient unknown",
+    "invalid recipient",
+    "no such",
+    "unrouteable",
+    "message size",
+    "too large",
 ];
 const SILENT: &str = "the relay did not respond in time";
 

@@ -167,7 +167,17 @@ impl Outcomes {
             (_, Outcome::Unknown(why)) => Finding::Unknown(Cause::Check(why.clone())),
             (_, Outcome::Unsupported) => Finding::Unknown(Cause::OldRelease(server())),
             // These outcomes do not answer a probe of this target.
-(_, Outcome::Share(_) | Outcome::HaltedGuests(_) | Outcome::Folder(_) | Outcome::Blocked { .. } | Outcome::OutOfReach | Outcome::CertificateExpired | Outcome::CertificateUnfit | Outcome::Traffic(_)) => no_result(),
+            (
+                _,
+                Outcome::Share(_)
+                | Outcome::HaltedGuests(_)
+                | Outcome::Folder(_)
+                | Outcome::Blocked { .. }
+                | Outcome::OutOfReach
+                | Outcome::CertificateExpired
+                | Outcome::CertificateUnfit
+                | Outcome::Traffic(_),
+            ) => no_result(),
         }
     }
 }

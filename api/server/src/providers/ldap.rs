@@ -23,17 +23,36 @@ const REFUSED: [u32; 4] = [19, 48, 49, 53];
 pub(super) const WINDOWS_EPOCH_MS: u64 = 11_644_473_600_000;
 /// The window for an OpenLDAP policy that never forgets failures. Waiting forever would be a lockout of its own.
 const ENDLESS_WINDOW_S: u64 = 86_400;
-#[rustfmt::skip]
 const POLICY_ATTRIBUTES: &[&str] = &[
-    "lockoutThreshold", "lockOutObservationWindow", "msDS-LockoutThreshold", "msDS-LockoutObservationWindow",
-    "pwdMaxFailure", "pwdFailureCountInterval",
+    "lockoutThreshold",
+    "lockOutObservationWindow",
+    "msDS-LockoutThreshold",
+    "msDS-LockoutObservationWindow",
+    "pwdMaxFailure",
+    "pwdFailureCountInterval",
 ];
 const ANY: &str = "(objectClass=*)";
-#[rustfmt::skip]
 const ATTRIBUTES: &[&str] = &[
-    "objectGUID", "entryUUID", "sAMAccountName", "userPrincipalName", "uid", "displayName", "cn", "mail",
-    "userAccountControl", "accountExpires", "pwdAccountLockedTime", "nsAccountLock", "shadowExpire",
-    "pwdLastSet", "whenChanged", "pwdChangedTime", "pwdUpdateTime", "krbLastPwdChange", "sambaPwdLastSet", "shadowLastChange",
+    "objectGUID",
+    "entryUUID",
+    "sAMAccountName",
+    "userPrincipalName",
+    "uid",
+    "displayName",
+    "cn",
+    "mail",
+    "userAccountControl",
+    "accountExpires",
+    "pwdAccountLockedTime",
+    "nsAccountLock",
+    "shadowExpire",
+    "pwdLastSet",
+    "whenChanged",
+    "pwdChangedTime",
+    "pwdUpdateTime",
+    "krbLastPwdChange",
+    "sambaPwdLastSet",
+    "shadowLastChange",
 ];
 
 /// A directory's verdict on a password.

@@ -54,7 +54,16 @@ fn actions(subject: Subject) -> (Action, Action) {
     match subject {
         Subject::Vm(_) => (Action::VmRead, Action::VmManage),
         Subject::Resource(_) => (Action::ResourceRead, Action::ResourceManage),
-Subject::City | Subject::Node(_) | Subject::JoinToken(_) | Subject::Department(_) | Subject::Project(_) | Subject::User(_) | Subject::Keypair(_) | Subject::Flavor(_) | Subject::Image(_) | Subject::ApiToken(_) => unreachable!("only VMs and resources enter the trash"),
+        Subject::City
+        | Subject::Node(_)
+        | Subject::JoinToken(_)
+        | Subject::Department(_)
+        | Subject::Project(_)
+        | Subject::User(_)
+        | Subject::Keypair(_)
+        | Subject::Flavor(_)
+        | Subject::Image(_)
+        | Subject::ApiToken(_) => unreachable!("only VMs and resources enter the trash"),
     }
 }
 

@@ -427,7 +427,17 @@ pub(super) fn report_verb(report: &TargetReport) -> &'static str {
         RepositoryReport::Claim => "start sending backups from",
         RepositoryReport::Removed { .. } => "confirm removal of backups in",
         RepositoryReport::Proved { .. } => "report a test restore in",
-        RepositoryReport::Saved { .. } | RepositoryReport::Failed { .. } | RepositoryReport::Adopted(_) | RepositoryReport::Expired(_) | RepositoryReport::Gone(_) | RepositoryReport::Maintained { .. } | RepositoryReport::Damage(_) | RepositoryReport::Skipped { .. } | RepositoryReport::Discovered { .. } | RepositoryReport::Broken(_) | RepositoryReport::Revived => ROUTINE,
+        RepositoryReport::Saved { .. }
+        | RepositoryReport::Failed { .. }
+        | RepositoryReport::Adopted(_)
+        | RepositoryReport::Expired(_)
+        | RepositoryReport::Gone(_)
+        | RepositoryReport::Maintained { .. }
+        | RepositoryReport::Damage(_)
+        | RepositoryReport::Skipped { .. }
+        | RepositoryReport::Discovered { .. }
+        | RepositoryReport::Broken(_)
+        | RepositoryReport::Revived => ROUTINE,
     }
 }
 

@@ -235,8 +235,19 @@ fn check_contents(item: Item<'_>, file: &File, path: &Path) -> io::Result<()> {
                     io::Error::other("it needs pg_restore: apt install postgresql-client")
                 }
                 DumpError::Archive(why) => io::Error::other(why),
-DumpError::Read(error) if error.raw_os_error().is_some() => error,
-                DumpError::Read(_) | DumpError::Write(_) | DumpError::Truncated { .. } | DumpError::MissingEnding { .. } | DumpError::Empty | DumpError::TooLong { .. } | DumpError::OtherEngine(_) | DumpError::Databases(_) | DumpError::SeveralFiles(_) | DumpError::Packed { .. } => io::Error::other(format!("it is not a complete dump of one {} database", engine.name())),
+                DumpError::Read(error) if error.raw_os_error().is_some() => error,
+                DumpError::Read(_)
+                | DumpError::Write(_)
+                | DumpError::Truncated { .. }
+                | DumpError::MissingEnding { .. }
+                | DumpError::Empty
+                | DumpError::TooLong { .. }
+                | DumpError::OtherEngine(_)
+                | DumpError::Databases(_)
+                | DumpError::SeveralFiles(_)
+                | DumpError::Packed { .. } => {
+                    io::Error::other(format!("it is not a complete dump of one {} database", engine.name()))
+                }
             })
         }
         Item::Package(_) | Item::Built(_) => Ok(()),

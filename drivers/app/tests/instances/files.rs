@@ -167,10 +167,22 @@ struct EmptyShare;
 impl fuser::Filesystem for EmptyShare {
     fn getattr(&mut self, _: &fuser::Request<'_>, ino: u64, _: Option<u64>, reply: fuser::ReplyAttr) {
         let time = std::time::UNIX_EPOCH;
-        #[rustfmt::skip]
         let attributes = fuser::FileAttr {
-            ino, size: 0, blocks: 0, atime: time, mtime: time, ctime: time, crtime: time, kind: fuser::FileType::Directory,
-            perm: 0o777, nlink: 2, uid: 0, gid: 0, rdev: 0, blksize: 4096, flags: 0,
+            ino,
+            size: 0,
+            blocks: 0,
+            atime: time,
+            mtime: time,
+            ctime: time,
+            crtime: time,
+            kind: fuser::FileType::Directory,
+            perm: 0o777,
+            nlink: 2,
+            uid: 0,
+            gid: 0,
+            rdev: 0,
+            blksize: 4096,
+            flags: 0,
         };
         reply.attr(&std::time::Duration::ZERO, &attributes);
     }

@@ -165,7 +165,22 @@ impl Selector<'_> {
                 self.request.purpose == Purpose::Return
             }
             Some(Kind::Router) => self.request.purpose != Purpose::Proof,
-            None | Some(Kind::ExternalNetwork | Kind::Network | Kind::Subnet | Kind::SecurityGroup | Kind::Port | Kind::Volume | Kind::Database | Kind::Treaty | Kind::BackupSchedule | Kind::App | Kind::LoadBalancer | Kind::AppSettings | Kind::ServerGroup) => true,
+            None
+            | Some(
+                Kind::ExternalNetwork
+                | Kind::Network
+                | Kind::Subnet
+                | Kind::SecurityGroup
+                | Kind::Port
+                | Kind::Volume
+                | Kind::Database
+                | Kind::Treaty
+                | Kind::BackupSchedule
+                | Kind::App
+                | Kind::LoadBalancer
+                | Kind::AppSettings
+                | Kind::ServerGroup,
+            ) => true,
         }
     }
 
@@ -226,8 +241,14 @@ impl Selector<'_> {
                 }
                 Subject::Resource(ResourceKey { kind, id: ResourceId(Uuid::from_bytes(bytes)) })
             }
-// A backup creates none of these.
-Subject::City | Subject::Node(_) | Subject::JoinToken(_) | Subject::Department(_) | Subject::User(_) | Subject::Flavor(_) | Subject::ApiToken(_) => old,
+            // A backup creates none of these.
+            Subject::City
+            | Subject::Node(_)
+            | Subject::JoinToken(_)
+            | Subject::Department(_)
+            | Subject::User(_)
+            | Subject::Flavor(_)
+            | Subject::ApiToken(_) => old,
         };
 
         // The object's old id also counts as taken if the VM that owns it is in the trash, because a trashed

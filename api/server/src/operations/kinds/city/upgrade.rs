@@ -402,7 +402,14 @@ impl<'a> Server<'a> {
             Phase::RolledBack => {
                 format!("the upgrade has failed on {name}, which runs its previous scpd again")
             }
-            Phase::Preparing | Phase::Current | Phase::Prepared | Phase::Installing | Phase::Starting | Phase::Installed | Phase::RollingBack | Phase::Failed => format!("the upgrade and its rollback have failed on {name}"),
+            Phase::Preparing
+            | Phase::Current
+            | Phase::Prepared
+            | Phase::Installing
+            | Phase::Starting
+            | Phase::Installed
+            | Phase::RollingBack
+            | Phase::Failed => format!("the upgrade and its rollback have failed on {name}"),
         });
 
         error.why.extend(fault.into_iter().chain([status.message]).filter(|text| !text.is_empty()));

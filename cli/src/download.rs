@@ -5,7 +5,7 @@ use std::{io::Write, path::Path, time::Duration};
 use data_encoding::HEXLOWER;
 use indicatif::ProgressBar;
 use reqwest::{Certificate, Client, Proxy, Response, Url};
-use scp_model::{login_url::LoginUrl, outbound::OutboundProxy};
+use scp_model::{login_url::LoginUrl, settings::outbound::OutboundProxy};
 use sha2::{Sha256, Sha512, digest::DynDigest};
 use tempfile::NamedTempFile;
 

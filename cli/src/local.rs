@@ -40,7 +40,7 @@ impl Local {
 
     /// Returns the city's outbound proxy with its credentials. `None` if there is no proxy, this machine is
     /// not a server, or the caller is not the root user.
-    pub async fn outbound_proxy(&self) -> Option<scp_model::outbound::OutboundProxy> {
+    pub async fn outbound_proxy(&self) -> Option<scp_model::settings::outbound::OutboundProxy> {
         let request = self.http.get("http://localhost/local/outbound-proxy").timeout(CONNECT_TIMEOUT);
         request.send().await.ok()?.json().await.ok()
     }

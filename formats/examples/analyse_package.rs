@@ -2,7 +2,7 @@
 
 use std::{error::Error, fs::File};
 
-use scp_package::{Request, advisor::Dump, prepare};
+use scp_formats::{Request, advisor::Dump, prepare};
 
 fn main() -> Result<(), Box<dyn Error>> {
     let mut arguments = std::env::args().skip(1);

@@ -2,7 +2,7 @@
 
 use std::{error::Error, fs::File, process::ExitCode};
 
-use scp_package::{Request, Settings, prepare};
+use scp_formats::{Request, Settings, prepare};
 
 fn main() -> ExitCode {
     match inspect() {

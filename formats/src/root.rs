@@ -1,4 +1,4 @@
-//! Builds a [root](scp_model::root) on this machine, for a city whose servers reach no mirror, and checks a
+//! Builds a [root](scp_model::unit::root) on this machine, for a city whose servers reach no mirror, and checks a
 //! root file system that is added to a city.
 
 use std::{
@@ -8,12 +8,12 @@ use std::{
     process::{Child, Command, ExitStatus},
 };
 
-use scp_model::root::{DPKG_STATUS, Recipe};
+use scp_model::unit::root::{DPKG_STATUS, Recipe};
 
 /// Waits for a program, and kills it if it hangs.
 type Wait = fn(Child) -> io::Result<ExitStatus>;
 
-/// The root file systems of release 0.3. [`scp_model::root::RECIPES`] has the full list.
+/// The root file systems of release 0.3. [`scp_model::unit::root::RECIPES`] has the full list.
 pub const ROOTS: [&str; 1] = ["php7.4"];
 
 /// Calls [`build_root`] for the recipe with this name, without further packages or a time limit.

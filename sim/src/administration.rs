@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use scp_model::{
     ApiTokenId, Command, DepartmentId, Digest, FlavorId, JoinTokenId, KeypairId, Kind, Name, NodeId,
     ProjectId, PublicKey, ResourceId, ResourceKey, Resources, SessionId, Subject, Timestamp, UserId, VmId,
-    backup::{BackupRun, BackupSchedule, Every, VolumeBackup, VolumeBackups},
+    backup::schedule::{BackupRun, BackupSchedule, Every, VolumeBackup, VolumeBackups},
     command::{
         Access, AdmitNode, AllowDatabaseExtension, Amend, ApproveJoin, Attempt, ChangeDirectory,
         ChangeEgress, ChangeResource, ConfirmErasure, CreateApiToken, CreateDepartment, CreateFlavor,
@@ -16,18 +16,19 @@ use scp_model::{
         SetLegalBasis, SetOvercommit, SetProtection, SetResourceQuota, SetTotp, SetTrashRetention,
         SetTunnelEncryption, SettingsChange, UpdateUser, UseSecondFactor, UsedCode,
     },
+    compliance::residency::{Clause, DataClass, DataRules, LegalBasis, Place, Policy},
     database::{Database, Durability, Engine, RESOURCES_MIN},
-    directory::{Blob, Credential, Entry, EntryKind},
-    label::LabelValue,
     network::{
         egress::Allowance,
         node::{ForwardProtocol, Protocol},
         spec::{ExternalNetwork, FloatingIp, Network, Port, PortForward, SecurityGroup, Subnet},
     },
     node::{Compute, NodeProfile},
-    residency::{Clause, DataClass, DataRules, LegalBasis, Place, Policy},
-    resource::Spec,
-    tenancy::{Quota, TokenLimits, TotpSecret},
+    resource::{Spec, label::LabelValue},
+    tenancy::{
+        Quota, TokenLimits, TotpSecret,
+        directory::{Blob, Credential, Entry, EntryKind},
+    },
     units::Overcommit,
     volume::Volume,
 };
@@ -472,7 +473,8 @@ fn floating(rng: &mut SplitMix, id: u128) -> (Command, Vec<Command>) {
 
     if rng.chance(300) {
         let allow = ["198.51.100.0/24".parse().expect("the constant is a range")].into();
-        let export = create(id, false, Spec::IscsiExport(scp_model::iscsi::IscsiExport::new(id, allow)));
+        let export =
+            create(id, false, Spec::IscsiExport(scp_model::volume::iscsi::IscsiExport::new(id, allow)));
         let later = vec![export, delete(Kind::IscsiExport, id), delete(Kind::Volume, id)];
         return (create(id, false, volume_of(2)), later);
     }

@@ -19,7 +19,7 @@ pub(crate) use self::founding::ABROAD;
 
 use std::path::{Path, PathBuf};
 
-use scp_cluster::ClusterError;
+use scp_backend::ClusterError;
 use scp_model::{Command, NodeId, RequestId};
 
 use crate::{

@@ -14,14 +14,16 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use scp_drivers::Clock;
 use scp_model::{
     Epoch, Fact, NodeId, Op, ResourceId, Timestamp, Unit,
-    database::{Backup, DatabaseStatus, Engine, MemberHealth, Position},
+    database::{
+        Backup, DatabaseStatus, Engine, MemberHealth, Position,
+        followers::{Asked, Followers, Look, News, ReplicationSpec},
+    },
     fact::{MemberFact, MemberRun},
-    followers::{Asked, Followers, Look, News, ReplicationSpec},
     op::{Acks, EnsureMember, Role},
 };
+use scp_vm::Clock;
 
 use self::proof::Memory;
 use crate::stalls::{Process, Stalls};

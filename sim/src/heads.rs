@@ -363,7 +363,7 @@ impl HeadRig {
         }
     }
 
-    /// Applies the head's report to the city, as `control/state/src/apply/volume.rs` does.
+    /// Applies the head's report to the city, as `control/state/src/apply/volume/mod.rs` does.
     fn tell_city(&mut self) {
         let sync = self.core.sync();
         if sync.revision != self.city.revision {

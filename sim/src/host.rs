@@ -15,7 +15,7 @@ use std::{
 
 use axum::Router;
 use bytes::Bytes;
-use scp_cluster::Cluster;
+use scp_backend::Cluster;
 use scp_mesh::{
     CityKey, Clock, Identity, IdentityDirectory, Lane, Members, Mesh, NodeKey, Service, Transport,
 };

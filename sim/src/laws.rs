@@ -8,7 +8,7 @@ use scp_model::{
     Epoch, Event, EventKind, NodeId, Resources, Subject, Timestamp, VmId,
     network::spec::{ExternalNetwork, FloatingIp, Port},
     node::{Liveness, Node, SILENCE_MS_MIN},
-    sandbox::Placement,
+    unit::sandbox::Placement,
     vm::{Vm, VmPhase},
 };
 use scp_state::State;

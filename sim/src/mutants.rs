@@ -20,7 +20,7 @@ const BETWEEN_CITIES: [&str; 2] = ["api/server/src/cities.rs", "node/src/federat
 
 /// Bugs in these files show when a server fails under a database or a volume.
 const NEED_POWER_CUTS: [&str; 2] =
-    ["control/state/src/apply/database.rs", "control/state/src/apply/volume.rs"];
+    ["control/state/src/apply/database/mod.rs", "control/state/src/apply/volume/mod.rs"];
 
 /// Bugs in these files show when a process hangs or a database member is damaged.
 const NEED_DATA_FAULTS: [&str; 4] = [

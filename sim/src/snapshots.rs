@@ -5,8 +5,8 @@ use std::collections::VecDeque;
 use scp_model::{
     Command, ImageId, NodeId, ResourceId, VmId,
     command::{AcceptReplica, RecordVmSnapshot, RevertVm, SetVmPower},
-    sandbox::Power,
-    vm_snapshot::{SnapshotConsistency, SourceVolume},
+    unit::sandbox::Power,
+    vm::snapshot::{SnapshotConsistency, SourceVolume},
 };
 use scp_state::State;
 

@@ -18,8 +18,8 @@ use std::{
 use scp_model::{
     DiskId, Epoch, Fact, NodeId, Op, ResourceId, Unit,
     command::AddDisk,
-    disk::DiskSeen,
     fact::{HeadFact, HeadRun, HeadSync, ReplicaFact},
+    node::disk::DiskSeen,
     op::EnsureReplica,
     volume::{Defect, Mark, VolumeStatus},
 };

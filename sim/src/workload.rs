@@ -16,14 +16,13 @@ use scp_model::{
         DeleteImage, DeleteVm, DrainNode, MoveToTrash, PurgeFromTrash, RebootVm, RemoveDisk,
         RestoreFromTrash, SetNodeSchedulable, SetQuota, SetVmPower, VmAttachments, VmSize,
     },
-    disk::{DiskSeen, SIZE_MIB_MIN},
     image::{Firmware, ImageContent, ImageFormat, Origin, Visibility},
     network::spec::{Public, VmNetwork},
-    sandbox::{Power, RestartPolicy},
+    node::disk::{DiskSeen, SIZE_MIB_MIN},
+    resource::trash::PurgeReason,
     tenancy::{Quota, QuotaChange},
-    trash::PurgeReason,
-    vm::VmSpec,
-    vm_control::VmAction,
+    unit::sandbox::{Power, RestartPolicy},
+    vm::{VmSpec, control::VmAction},
     volume::VmDisk,
 };
 use uuid::Uuid;

@@ -12,13 +12,7 @@ use std::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::TryStreamExt;
-use scp_cluster::ByteStream;
-use scp_drivers::{
-    Clock, Driver, DriverError,
-    connections::Unconnected,
-    fake::{Engine, Fake},
-    images::TakeError,
-};
+use scp_backend::ByteStream;
 use scp_model::{
     Digest, Epoch, Fact, ImageId, NodeId, Op, Report, Unit, VmId,
     app::order::InstanceRun,
@@ -28,6 +22,12 @@ use scp_model::{
 };
 use scp_node::workloads::chunks::{Engines, ImageStore};
 use scp_state::State;
+use scp_vm::{
+    Clock, Driver, DriverError,
+    connections::Unconnected,
+    fake::{Engine, Fake},
+    images::TakeError,
+};
 use sha2::{Digest as _, Sha256};
 use tokio::sync::mpsc;
 

@@ -4,9 +4,9 @@
 # It does not notice a change of this file: delete the target directory after one.
 
 case "$CARGO_CRATE_NAME" in
-  '' | build_script_build | scp_api | scp_cipher | scp_cluster | scp_mutant | scp_sandbox) exec "$@" ;;
+  '' | build_script_build | scp_api | scp_cipher | scp_backend | scp_mutant | scp_sandbox) exec "$@" ;;
   # The parsers of users' files do the most work for each input.
-  scp_package) set -- "$@" -Copt-level=1 ;;
+  scp_formats) set -- "$@" -Copt-level=1 ;;
 esac
 
 # Link-time optimization loses the counters' symbols.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use axum::extract::{FromRequest, Request};
 use scp_client::problem::shown;
-use scp_model::annotation::AnnotationChange;
+use scp_model::resource::annotation::AnnotationChange;
 use scp_server::body::Body;
 use serde::{
     Deserialize, Deserializer,

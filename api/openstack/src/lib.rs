@@ -11,7 +11,7 @@
 //!
 //! # Guarantees
 //! - A field, filter or route that is not implemented is refused.
-//! - Text without an effect on the platform is stored as [annotations](scp_model::annotation), by the same command as the change.
+//! - Text without an effect on the platform is stored as [annotations](scp_model::resource::annotation), by the same command as the change.
 //! - Deletions use the trash, as in `/v1`. Its entries hold no name, quota or address, so clients see them as gone.
 //!
 //! # Caveats

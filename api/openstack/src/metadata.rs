@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use axum::{Router, http::StatusCode, routing::get};
 use scp_model::{
     Subject,
-    annotation::{AnnotationChange, ITEMS_MAX},
+    resource::annotation::{AnnotationChange, ITEMS_MAX},
 };
 use scp_server::Code;
 use serde_json::json;

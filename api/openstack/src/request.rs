@@ -7,8 +7,8 @@ use axum::{
     extract::{FromRequestParts, OriginalUri, RawPathParams},
     http::{Uri, request::Parts, uri::Authority},
 };
+use scp_backend::{Consistency, Snapshot};
 use scp_client::v1::Problem;
-use scp_cluster::{Consistency, Snapshot};
 use scp_model::{
     ProjectId, ResourceKey, Subject, Timestamp, UserId,
     resource::{Of, Resource},

@@ -6,7 +6,7 @@ use axum::{
     response::Response,
 };
 use scp_client::v1::{self, BODY_BYTES_MAX};
-use scp_model::{Command, Subject, annotation::AnnotationChange};
+use scp_model::{Command, Subject, resource::annotation::AnnotationChange};
 use scp_server::{Code, call::Call, errors::internal};
 use scp_state::NameScope;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};

@@ -12,7 +12,7 @@ use axum::{
     routing::get,
 };
 use data_encoding::HEXLOWER;
-use scp_cluster::Consistency;
+use scp_backend::Consistency;
 
 use super::{Server, problem::Code, session};
 use crate::v1::Problem;

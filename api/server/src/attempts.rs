@@ -24,7 +24,7 @@ use axum::{
     response::Response,
 };
 use futures::future::join_all;
-use scp_cluster::{Consensus, Consistency, Snapshot};
+use scp_backend::{Consensus, Consistency, Snapshot};
 use scp_model::{
     Actor, Command, Level, Name, ProjectId, Proposal, RequestId, Subject, UserId,
     command::{Attempt, RecordAttempt},

@@ -8,7 +8,7 @@
 //! | servers, join tokens, flavors, external networks | operators, auditors, administrators |
 //! | anything else in the city | auditors, administrators |
 
-use scp_cluster::audit::AuditEntry;
+use scp_backend::audit::AuditEntry;
 use scp_model::{Actor, Kind, ResourceKey, Subject, UserId};
 
 use super::authorize::{Action, Identity, Scope, authorize};

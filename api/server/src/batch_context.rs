@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures::{StreamExt, stream::FuturesUnordered};
-use scp_cluster::{ClusterError, Consensus};
+use scp_backend::{ClusterError, Consensus};
 use scp_model::{Answer, Proposal};
 use tokio::sync::{mpsc, oneshot};
 

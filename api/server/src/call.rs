@@ -15,15 +15,16 @@ use axum::{
     http::{HeaderValue, Method, StatusCode, header, request::Parts},
     response::{IntoResponse, Response},
 };
-use scp_cluster::{ByteStream, Cluster, ClusterError, Consistency, Snapshot};
+use scp_backend::{ByteStream, Cluster, ClusterError, Consistency, Snapshot};
 use scp_model::{
     Actor, Command, Level, Proposal, Rejection, RequestId, Subject,
-    annotation::AnnotationChange,
     command::Amend,
-    keys::KeyName,
-    label::LabelChanges,
+    encryption::{
+        keys::KeyName,
+        secret::{self, HasSecrets},
+    },
     operation::OperationFence,
-    secret::{self, HasSecrets},
+    resource::{annotation::AnnotationChange, label::LabelChanges},
 };
 use scp_state::{State, audit::subject_of};
 use serde::Serialize;
@@ -300,7 +301,7 @@ impl Call {
     }
 
     /// Makes the volume or root disk that this request creates wait until its operation has
-    /// [filled](scp_model::fill) it with data.
+    /// [filled](scp_model::volume::fill) it with data.
     pub fn filling(mut self) -> Self {
         self.fence.iter_mut().for_each(|fence| fence.fills = true);
         self

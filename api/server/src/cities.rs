@@ -20,11 +20,11 @@ use axum::{
     middleware::Next,
     response::{IntoResponse, Response},
 };
-use scp_cluster::{CityQuestion, Consistency};
+use scp_backend::{CityQuestion, Consistency};
 use scp_model::{
     Country, ImageId, Name, ProjectId, ResourceId, Timestamp,
     command::{Abroad, Access},
-    residency::DataClass,
+    compliance::residency::DataClass,
     tenancy::CityRole,
     treaty::Question,
 };

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use scp_cluster::{Agreement, Cluster, ClusterError, Consistency, Contact, Snapshot, probe::Recency};
-use scp_model::{NodeId, ProjectId, backup::BackupSchedule, impact::Departure};
+use scp_backend::{Agreement, Cluster, ClusterError, Consistency, Contact, Snapshot, probe::Recency};
+use scp_model::{NodeId, ProjectId, backup::schedule::BackupSchedule, health::impact::Departure};
 use scp_state::State;
 
 use super::{

@@ -1,4 +1,4 @@
-//! The route by which partner cities [countersign](scp_cluster::countersign) this city's audit chain.
+//! The route by which partner cities [countersign](scp_backend::countersign) this city's audit chain.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use axum::{
     http::StatusCode,
     routing::get,
 };
-use scp_cluster::countersign::{PATH, point, statement};
+use scp_backend::countersign::{PATH, point, statement};
 use serde::Deserialize;
 use tokio::sync::Semaphore;
 

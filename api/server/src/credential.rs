@@ -7,7 +7,7 @@
 //! city's state, so it can be revoked individually and be limited. Its owner's rights are read again for each request.
 
 use data_encoding::HEXLOWER;
-use scp_cluster::Consensus;
+use scp_backend::Consensus;
 use scp_model::{
     Actor, ApiTokenId, Command, Digest, Proposal, RequestId, SessionId, Timestamp,
     command::{EndSession, RecordApiTokenUse},

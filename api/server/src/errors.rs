@@ -1,3 +1,3 @@
 //! Problems that several routes share.
 
-pub use scp_cluster::internal;
+pub use scp_backend::internal;

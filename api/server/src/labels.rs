@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fmt, marker::PhantomData};
 
 use scp_model::{
     Name,
-    label::{LabelChanges, LabelValue},
+    resource::label::{LabelChanges, LabelValue},
 };
 use serde::{
     Deserialize, Deserializer,

@@ -80,8 +80,8 @@ use axum::{
     http::{HeaderValue, header},
     response::IntoResponse,
 };
+pub use scp_backend::countersign::exchange_audit_hashes;
 use scp_client::{health, input, problem, signed, v1};
-pub use scp_cluster::countersign::exchange_audit_hashes;
 
 use self::shared::{Door, Shared};
 pub use self::{

@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use scp_cluster::ClusterError;
+use scp_backend::ClusterError;
 use scp_model::{
     Command, ProjectId, Proposal, Rejection, RequestId, Subject,
     command::{Abroad, Access, RecordAccess},

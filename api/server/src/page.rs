@@ -6,7 +6,7 @@ use data_encoding::BASE64URL_NOPAD;
 use imbl::OrdMap;
 use scp_model::{
     Name, ProjectId, Subject,
-    label::{Labels, Selector},
+    resource::label::{Labels, Selector},
 };
 use scp_state::{NameScope, State};
 use serde::de::DeserializeOwned;

@@ -10,7 +10,7 @@ use argon2::{
     Argon2,
     password_hash::{PasswordHash, PasswordVerifier},
 };
-pub use scp_cluster::password::{PasswordCost, hash, key};
+pub use scp_backend::password::{PasswordCost, hash, key};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     time::timeout,

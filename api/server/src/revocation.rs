@@ -14,7 +14,7 @@ use std::{
 };
 
 use futures::{StreamExt, stream};
-use scp_cluster::{ByteStream, Consistency, Snapshot};
+use scp_backend::{ByteStream, Consistency, Snapshot};
 use scp_model::{Actor, Command, Rejection, Timestamp};
 
 use super::{

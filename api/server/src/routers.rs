@@ -6,7 +6,7 @@ use std::{
 };
 
 use axum::{Router, extract::DefaultBodyLimit, middleware, routing::get};
-use scp_cluster::Cluster;
+use scp_backend::Cluster;
 use tokio_util::sync::CancellationToken;
 
 use crate::{

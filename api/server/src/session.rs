@@ -28,9 +28,9 @@ use axum::{
     http::{HeaderMap, HeaderValue, Uri, header, request::Parts},
 };
 use data_encoding::BASE64URL_NOPAD;
-use scp_cluster::Consistency;
+use scp_backend::Consistency;
 use scp_model::{
-    Actor, Command, Level, Proposal, RequestId, SessionId, command::EndSession, routing::SESSION_COOKIE,
+    Actor, Command, Level, Proposal, RequestId, SessionId, command::EndSession, site::routing::SESSION_COOKIE,
 };
 use sha2::{Digest, Sha256, Sha512};
 use tokio::{

@@ -3,7 +3,7 @@
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use axum::Router;
-use scp_cluster::{Cluster, Jobs, restore::Restores};
+use scp_backend::{Cluster, Jobs, restore::Restores};
 use scp_host::space::SystemDisk;
 use tokio::sync::Semaphore;
 

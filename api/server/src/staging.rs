@@ -8,9 +8,9 @@ use std::{fs::File, io, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
+use scp_formats::Limits;
 use scp_host::space::{Arrival, SystemDisk};
-use scp_model::{ImageId, NodeId, ProjectId, Rejection, explain::Obstacle, image::Visibility};
-use scp_package::Limits;
+use scp_model::{ImageId, NodeId, ProjectId, Rejection, image::Visibility, unit::explain::Obstacle};
 use scp_state::{State, feasibility};
 use serde::de::DeserializeOwned;
 use tokio::{io::AsyncWriteExt, task::spawn_blocking, time::timeout};

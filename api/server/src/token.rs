@@ -24,7 +24,7 @@ use std::sync::Arc;
 
 use data_encoding::BASE64URL_NOPAD;
 use ed25519_dalek::{Signature, VerifyingKey};
-use scp_cluster::{Cluster, Consensus, Credentials};
+use scp_backend::{Cluster, Consensus, Credentials};
 use scp_model::{NodeId, SessionId, Timestamp, UserId, tenancy::User};
 use scp_state::State;
 use uuid::{Builder, Uuid, Version};

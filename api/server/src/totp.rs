@@ -17,11 +17,11 @@ use std::{
 };
 
 use data_encoding::{BASE32_NOPAD, HEXLOWER};
-use scp_cluster::{Cluster, ClusterError, Consensus};
+use scp_backend::{Cluster, ClusterError, Consensus};
 use scp_model::{
     Actor, Command, Level, Proposal, RequestId, Timestamp, UserId,
     command::{UseSecondFactor, UsedCode},
-    secret,
+    encryption::secret,
     tenancy::{SecondFactor, TotpSecret, User},
 };
 use scp_state::State;

@@ -2,7 +2,7 @@
 
 use axum::http::{Method, StatusCode};
 use proptest::prelude::*;
-use scp_cluster::Consensus;
+use scp_backend::Consensus;
 use serde_json::json;
 
 use crate::city::{FakeCity, PASSWORD};

@@ -5,7 +5,7 @@ use std::time::Duration;
 use axum::http::{Method, StatusCode};
 use scp_model::{
     Actor, Command, Digest, Kind, ResourceId, ResourceKey, Subject,
-    backup_target::{CatalogEntry, ReportTarget, RepositoryReport, RepositoryTask, TargetReport},
+    backup::target::{CatalogEntry, ReportTarget, RepositoryReport, RepositoryTask, TargetReport},
     volume::Contents,
 };
 use serde_json::{Value, json};

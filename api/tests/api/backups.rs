@@ -1,7 +1,7 @@
 //! Tests of volume backup permissions: who may choose a folder and see its contents.
 
 use axum::http::Method;
-use scp_cluster::SavedVolume;
+use scp_backend::SavedVolume;
 use scp_model::{Command, Digest, ProjectId, ResourceId, Timestamp, command::MarkNodeDown, node::Evidence};
 use serde_json::{Value, json};
 

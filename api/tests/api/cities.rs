@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use axum::http::Method;
+use scp_backend::Consensus;
 use scp_client::v1;
-use scp_cluster::Consensus;
 use scp_model::{
     CityId, Command, Digest, Kind, ResourceId, ResourceKey,
     command::{ChangeResource, CreateResource},
-    residency::DataClass,
+    compliance::residency::DataClass,
     resource::Spec,
     treaty::{Question, Treaty},
 };

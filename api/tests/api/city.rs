@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use axum::{Router, http::Method};
 use ed25519_dalek::SigningKey;
 use scp_api::Api;
-use scp_cluster::Consensus;
+use scp_backend::Consensus;
 use scp_model::{
     Actor, CityId, Command, Country, DepartmentId, Digest, FlavorId, JoinTokenId, Name, NodeId, ProjectId,
     PublicKey, Resources, UserId,

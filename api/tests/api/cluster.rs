@@ -16,7 +16,7 @@ use axum::{
     http,
 };
 use ed25519_dalek::{Signer, SigningKey};
-use scp_cluster::{
+use scp_backend::{
     Agreement, CityQuestion, ClusterError, Consensus, Consistency, Contact, Credentials, Federation,
     JoinHint, LiveNode, Nodes, Placement, SavedVolume, ServerCopy, ServiceHealth, SignedTreaty, Snapshot,
     TreatyTerms, VmStats,
@@ -32,9 +32,11 @@ use scp_cluster::{
 use scp_model::{
     Actor, Answer, Command, ImageId, JoinTokenId, NodeId, Proposal, PublicKey, RequestId, ResourceKey,
     Timestamp, VmId,
-    alert::Alert,
-    explain::{CopiesExplanation, Explanation, NodeVerdict, Obstacle},
-    impact::{Departure, Impact},
+    health::{
+        alert::Alert,
+        impact::{Departure, Impact},
+    },
+    unit::explain::{CopiesExplanation, Explanation, NodeVerdict, Obstacle},
 };
 use scp_server::FromCity;
 use scp_state::{State, node_id_of};
@@ -75,7 +77,7 @@ pub struct TestCluster {
     pub proposals: AtomicU64,
     /// The number of reboots, which is also the boot id of every server.
     pub reboots: AtomicU64,
-    pub upgrades: Mutex<BTreeMap<NodeId, scp_cluster::upgrade::Status>>,
+    pub upgrades: Mutex<BTreeMap<NodeId, scp_backend::upgrade::Status>>,
     pub is_disk_full: Mutex<bool>,
     /// Receives all proposals, and answers them in place of the cluster.
     pub interceptor: OnceLock<mpsc::Sender<Intercepted>>,
@@ -87,7 +89,7 @@ pub struct TestCluster {
     leader: Mutex<NodeId>,
     /// The free disk space that the node reports.
     pub disk_mib_free: Mutex<Option<u64>>,
-    pub problems: Mutex<Vec<scp_cluster::server_health::ServerProblem>>,
+    pub problems: Mutex<Vec<scp_backend::server_health::ServerProblem>>,
     /// The nodes' reachability and status, as this node sees them.
     pub contacts: Mutex<BTreeMap<NodeId, Contact>>,
     /// The audit log.

@@ -1,7 +1,7 @@
 //! The consoles and tunnels of the test cluster. Each prints a login prompt, and echoes in upper case.
 
 use async_trait::async_trait;
-use scp_cluster::{ClusterError, Connections, Duplex};
+use scp_backend::{ClusterError, Connections, Duplex};
 use scp_model::{NodeId, ResourceId, VmId};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 

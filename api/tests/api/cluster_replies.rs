@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::MutexGuard};
 
-use scp_cluster::{
+use scp_backend::{
     AddedDisk,
     backup_targets::{TargetFindings, TargetTest, TargetTestStep},
     history::{Object, Reading},
@@ -10,8 +10,8 @@ use scp_cluster::{
 };
 use scp_model::{
     DiskId, NodeId, ResourceId,
-    backup_target::TargetProtection,
-    disk::{Device, DeviceUse, DiskSeen},
+    backup::target::TargetProtection,
+    node::disk::{Device, DeviceUse, DiskSeen},
 };
 
 use crate::cluster::TestCluster;

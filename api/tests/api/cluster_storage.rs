@@ -5,7 +5,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use axum::body::Bytes;
 use futures::StreamExt;
-use scp_cluster::{
+use scp_backend::{
     ByteStream, CapturedDisk, ClusterError, Consensus, OpenFolder, OpenedFolder, SavedVolume, Storage,
     VmCapture,
 };
@@ -14,8 +14,8 @@ use scp_model::{
     command::AssignReplica,
     fact::ReportBatch,
     image::{CHUNK_BYTES, Firmware, Image, ImageContent, ImageFormat},
-    vm_snapshot::SnapshotConsistency,
-    volume_snapshot::{SnapshotOwner, SnapshotReport, TakenSnapshot},
+    vm::snapshot::SnapshotConsistency,
+    volume::snapshot::{SnapshotOwner, SnapshotReport, TakenSnapshot},
 };
 use sha2::Digest as _;
 

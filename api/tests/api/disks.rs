@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use scp_cluster::Consensus;
+use scp_backend::Consensus;
 use scp_model::{
     Actor, Command, Digest, DiskId, PublicKey, Report,
     app::settings::AppSupport,
-    disk::DiskSeen,
+    encryption::keys::{Dealing, Wrapped},
     fact::ReportBatch,
-    keys::{Dealing, Wrapped},
+    node::disk::DiskSeen,
 };
 use serde_json::{Value, json};
 

@@ -1,7 +1,7 @@
 //! Tests of listing, watching and resuming events.
 
 use axum::http::Method;
-use scp_model::{Command, command::SetVmPower, sandbox::Power};
+use scp_model::{Command, command::SetVmPower, unit::sandbox::Power};
 use serde_json::json;
 
 use crate::{ask::Frames, city::FakeCity};

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use scp_backend::history::Row;
 use scp_client::v1::History;
-use scp_cluster::history::Row;
 use scp_model::{NodeId, ResourceId};
 use serde_json::json;
 use tokio::time::Instant;

@@ -1,7 +1,7 @@
 //! Nova's API on the in-memory city. [`settle`] stands in for the scheduler and the node.
 
 use axum::http::Method;
-use scp_model::{Actor, Command, Report, Unit, VmId, fact::ReportBatch, sandbox::Power, vm::VmPhase};
+use scp_model::{Actor, Command, Report, Unit, VmId, fact::ReportBatch, unit::sandbox::Power, vm::VmPhase};
 use serde_json::{Value, json};
 
 use crate::{

@@ -2,7 +2,7 @@
 
 use axum::http::Method;
 use futures::future::join_all;
-use scp_cluster::Consensus;
+use scp_backend::Consensus;
 use scp_model::{
     Command, SessionId, UserId,
     command::{EndSession, SetTotp},

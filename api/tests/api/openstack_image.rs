@@ -1,7 +1,7 @@
 //! Tests of Glance's API.
 
 use axum::{body::Body, http::Method};
-use scp_cluster::Consensus;
+use scp_backend::Consensus;
 use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt;
 

@@ -1,6 +1,6 @@
 //! Tests of Trove's and Octavia's APIs.
 
-use scp_cluster::Consensus;
+use scp_backend::Consensus;
 use scp_model::{
     Actor, Command, Report, ResourceId, Timestamp,
     command::AssignMember,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use axum::http::Method;
 use scp_api::Api;
-use scp_cluster::Consensus;
+use scp_backend::Consensus;
 use scp_model::{Level, ResourceId, volume::Contents};
 use scp_server::Options;
 use serde_json::{Value, json};

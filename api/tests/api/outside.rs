@@ -1,8 +1,8 @@
 //! Tests of the data copies outside the city that `scpctl where` lists, and of policies for data in transit.
 
 use axum::http::Method;
+use scp_backend::{Consensus, SavedVolume};
 use scp_client::v1;
-use scp_cluster::{Consensus, SavedVolume};
 use scp_model::{
     Actor, Command, Digest, Kind, Subject,
     command::{Access, RecordAccess, RemoveNode, UpdateNode},

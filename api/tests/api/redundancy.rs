@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use scp_cluster::{KeyStanding, ServiceHealth, Standing, UNLOCK_SERVICE, probe::Outcome};
+use scp_backend::{KeyStanding, ServiceHealth, Standing, UNLOCK_SERVICE, probe::Outcome};
 use scp_model::{
     Digest, Epoch, NodeId, ProjectId, Report, ResourceId, Unit,
     database::{Engine, Member, MemberPhase},
-    keys::{ProjectKey, Wrapped},
+    encryption::keys::{ProjectKey, Wrapped},
     op::{Failing, OpSubject},
     volume::{Contents, Defect, Replica, ReplicaStorage, VolumeStatus},
 };

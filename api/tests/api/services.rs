@@ -2,14 +2,14 @@
 
 use std::sync::atomic::Ordering;
 
-use scp_cluster::probe::{Outcome, ShareUsage, Target};
+use scp_backend::probe::{Outcome, ShareUsage, Target};
 use scp_model::{
     Epoch, Kind, Level, NodeId, Report, ResourceId,
     app::settings::AppSupport,
     database::{Engine, Member, MemberPhase, Outside},
     node::{Evidence, Liveness},
     resource::{Resource, Spec},
-    sandbox::Placement,
+    unit::sandbox::Placement,
     vm::VmPhase,
     volume::VolumeStatus,
 };

@@ -5,7 +5,7 @@ use std::time::Duration;
 use axum::http::{Method, StatusCode};
 use futures::{FutureExt, StreamExt};
 use scp_api::Api;
-use scp_cluster::Consensus;
+use scp_backend::Consensus;
 use scp_model::{Command, SessionId, UserId, command::EndSession};
 use scp_server::Options;
 use serde_json::json;

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::atomic::Ordering};
 
 use axum::http::Method;
-use scp_cluster::{Consensus, Contact, ServiceHealth, Standing};
+use scp_backend::{Consensus, Contact, ServiceHealth, Standing};
 use scp_model::{
     Command, NodeId, PROTOCOL, Timestamp,
     command::{DrainNode, MarkNodeDown, SetNodeSchedulable, UpdateNode},
@@ -152,7 +152,7 @@ async fn a_full_disk_degrades_the_city() {
 
 #[tokio::test]
 async fn a_servers_own_problems_are_warnings_and_a_hung_disk_degrades_the_city() {
-    use scp_cluster::server_health::ServerProblem;
+    use scp_backend::server_health::ServerProblem;
 
     let (city, _) = three().await;
     *city.cluster.problems.lock().expect("no panic") = vec![
@@ -213,7 +213,7 @@ async fn a_city_whose_time_is_ahead_of_its_clocks_says_so() {
     let city = FakeCity::new().await;
     city.cluster.now.fetch_sub(60 * 3_600_000, Ordering::Relaxed);
     let status =
-        scp_server::seen_here(&*city.cluster, scp_cluster::probe::Recency::Minute).await.expect("it answers");
+        scp_server::seen_here(&*city.cluster, scp_backend::probe::Recency::Minute).await.expect("it answers");
     assert!(status.warnings[0].message.starts_with("the city's time is 2 d ahead"), "{status:?}");
 }
 

@@ -1,7 +1,7 @@
 //! Second factors: enrolment, both kinds of login, replay, throttling and reset.
 
 use axum::http::Method;
-use scp_cluster::Consensus;
+use scp_backend::Consensus;
 use serde_json::{Value, json};
 use totp_lite::{Sha1, totp_custom};
 

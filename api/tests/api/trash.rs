@@ -63,8 +63,8 @@ async fn a_disk_is_purged_from_by_a_recent_measurement_only() {
     let node = state.nodes.values().next().expect("a node");
     let is_full = |percent_free: u64, heard_ms_ago| {
         let disk_mib_free = Some(node.profile.capacity.disk_mib * percent_free / 100);
-        let live = scp_cluster::LiveNode { disk_mib_free, heard_ms_ago, ..Default::default() };
-        !scp_cluster::full_disks::nearly_full(&state, &[(node.id, live)].into()).is_empty()
+        let live = scp_backend::LiveNode { disk_mib_free, heard_ms_ago, ..Default::default() };
+        !scp_backend::full_disks::nearly_full(&state, &[(node.id, live)].into()).is_empty()
     };
     assert_eq!([is_full(2, 0), is_full(10, 0), is_full(2, 60_000)], [true, false, false]);
 }
@@ -136,7 +136,7 @@ async fn a_revert_keeps_the_former_contents_until_the_volume_is_purged() {
 
 #[tokio::test]
 async fn an_early_purge_is_a_warning() {
-    use scp_model::{Actor, Command, command::PurgeFromTrash, trash::PurgeReason};
+    use scp_model::{Actor, Command, command::PurgeFromTrash, resource::trash::PurgeReason};
     let city = FakeCity::risen().await;
     let is_warned =
         async || city.get("admin", "/v1/status").await.ok().to_string().contains("trash_purged_early");

@@ -1,8 +1,8 @@
 //! Tests of the two-person rule and of erasure, through `/v1` and OpenStack's API.
 
 use axum::http::Method;
+use scp_backend::Consensus;
 use scp_client::v1;
-use scp_cluster::Consensus;
 use scp_model::{
     Actor, Command, Report,
     command::{MarkNodeDown, RemoveNode},

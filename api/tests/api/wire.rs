@@ -7,6 +7,7 @@ use rcgen::{
     KeyUsagePurpose,
 };
 use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
+use scp_backend::Consensus;
 use scp_client::{
     client::{Client, ClientError, Upload, Watched, collect},
     v1::{
@@ -15,7 +16,6 @@ use scp_client::{
         VmCreate,
     },
 };
-use scp_cluster::Consensus;
 use scp_server::{Options, listen};
 use tokio::{
     net::{TcpListener, UnixListener},

@@ -7,7 +7,7 @@ use scp_client::{
     problem::Code,
     v1::{InvalidField, PROBLEM_JSON, Problem},
 };
-use scp_package::{ErrorKind, ovf};
+use scp_formats::{ErrorKind, ovf};
 
 use crate::error::{Error, Exit};
 
@@ -119,8 +119,8 @@ impl From<ClientError> for Error {
     }
 }
 
-impl From<scp_package::Error> for Error {
-    fn from(error: scp_package::Error) -> Self {
+impl From<scp_formats::Error> for Error {
+    fn from(error: scp_formats::Error) -> Self {
         match error.kind {
             ErrorKind::Io => Self::failed(error.message),
             ErrorKind::Package | ErrorKind::Settings | ErrorKind::Detection => Self::usage(error.message),

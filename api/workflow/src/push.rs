@@ -1,4 +1,4 @@
-//! A push: creates an application's databases and shares, imports its dump, and creates its release. [`scp_package::push`] plans it.
+//! A push: creates an application's databases and shares, imports its dump, and creates its release. [`scp_formats::push`] plans it.
 //!
 //! Creating the release is the operation's point of no return. The scheduler then rolls it out.
 
@@ -13,8 +13,8 @@ use scp_client::{
         Durability, Reference, Resource, ResourceKind, Volume,
     },
 };
+use scp_formats::push::{Binding, CertificateSource, Owner, ShareStep, WantedDatabase, is_default_user};
 use scp_model::{database::Engine, site::Route};
-use scp_package::push::{Binding, CertificateSource, Owner, ShareStep, WantedDatabase, is_default_user};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 

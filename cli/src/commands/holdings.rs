@@ -6,7 +6,7 @@ use scp_client::{
     signed::{self, Said},
     v1,
 };
-use scp_model::residency::Day;
+use scp_model::compliance::residency::Day;
 
 use crate::{
     app::App,

@@ -10,7 +10,7 @@ use scp_client::{
     client::{Client, FilePart, collect},
     v1,
 };
-use scp_package::ovf::{
+use scp_formats::ovf::{
     package::{Folder, Member},
     vmdk,
 };

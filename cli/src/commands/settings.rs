@@ -119,7 +119,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                 format!("{} h from {:02}:00 UTC", settings.update_window_h, settings.update_hour),
             ),
             ("new host names", if settings.restricts_hosts { "restricted" } else { "any member" }.into()),
-            ("time zone", settings.time_zone.as_deref().unwrap_or(scp_model::region::UTC).into()),
+            ("time zone", settings.time_zone.as_deref().unwrap_or(scp_model::settings::region::UTC).into()),
             ("locale", settings.locale.as_deref().unwrap_or("none").into()),
             maintenance_field(settings),
         ])

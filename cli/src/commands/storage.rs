@@ -5,7 +5,7 @@ pub mod first;
 use std::path::PathBuf;
 
 use scp_client::{client::Client, v1};
-use scp_model::iscsi::Lun;
+use scp_model::volume::iscsi::Lun;
 
 use crate::{
     app::App,

@@ -9,11 +9,11 @@ use std::{collections::BTreeMap, fs::File, io, path::PathBuf};
 
 use data_encoding::HEXLOWER;
 use scp_client::v1::{self, ExportedVm as Machine, IMPORT_NAME_BYTES_MAX};
-use scp_model::Name;
-use scp_package::ovf::{
+use scp_formats::ovf::{
     IMPORT_SOURCE_LABEL, descriptor,
     package::{Digests, Medium, Observer, Package},
 };
+use scp_model::Name;
 use scp_workflow::flavor::fitting_flavor;
 use sha2::{Digest, Sha256};
 

@@ -9,15 +9,15 @@ use std::sync::{Arc, Mutex, PoisonError};
 use ed25519_dalek::SigningKey;
 use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair};
 use scp_api::Api;
-use scp_cluster::Consensus;
+use scp_backend::Consensus;
 use scp_model::{
     Actor, Answer, CityId, Command, DepartmentId, Digest, FlavorId, JoinTokenId, Name, NodeId, ProjectId,
     Proposal, PublicKey, Report, RequestId, Resources, UserId,
     command::{AdmitNode, BindVm, CreateFlavor, CreateUser, InitCity},
     fact::ReportBatch,
     node::{Compute, NodeProfile},
-    sandbox::Power,
     tenancy::{CityRole, ProjectRole},
+    unit::sandbox::Power,
     vm::{Vm, VmPhase},
 };
 use scp_server::{Options, PasswordCost, listen, password};

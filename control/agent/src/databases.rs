@@ -7,15 +7,17 @@ use std::{
 
 use scp_model::{
     Kind, Level, NodeId, Op, Report, ResourceId, ResourceKey, Subject, Unit,
-    database::{Database, DatabaseStatus, Durability, MemberHealth, MemberPhase},
-    endpoint::{Endpoint, Endpoints, NodeAddress},
+    compliance::holding::Holding,
+    database::{
+        Database, DatabaseStatus, Durability, MemberHealth, MemberPhase,
+        endpoint::{Endpoint, Endpoints, NodeAddress},
+    },
     fact::{MemberFact, MemberRun},
-    holding::Holding,
     network::node::NetNumber,
     node::Node,
     op::{EnsureMember, Role},
     resource::{Of, Resource},
-    root::Software,
+    unit::root::Software,
 };
 use scp_state::State;
 

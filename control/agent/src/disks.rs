@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use scp_model::{DiskId, Op, Report, disk::DiskSeen};
+use scp_model::{DiskId, Op, Report, node::disk::DiskSeen};
 
 use crate::round::Round;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use scp_model::{
     ImageId, Op, Report, Timestamp,
-    holding::Holding,
+    compliance::holding::Holding,
     image::{Image, ReplicaStatus},
     op::{EnsureImage, OpSubject},
 };

@@ -6,9 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use scp_model::{
     DiskId, Epoch, Fact, ImageId, NodeId, Op, Report, ResourceId, Timestamp, Unit, VmId,
     fact::{RunState, VmFact},
-    migration::MigrationOp,
     op::{EnsureMember, Failing, OpSubject},
-    vm::{Vm, VmPhase},
+    vm::{Vm, VmPhase, migration::MigrationOp},
 };
 
 use crate::{

@@ -12,10 +12,12 @@ use std::collections::BTreeSet;
 use scp_model::{
     Epoch, Level, Op, Report, ResourceId, Unit,
     fact::{HeadRun, RunState, VmFact},
-    migration::{Migration, MigrationOp, MigrationPhase, MigrationReport, MigrationRun, SendVm},
+    node::processor::{GuestCpu, Processor},
     op::{EnsureHead, OpSubject},
-    processor::{GuestCpu, Processor},
-    vm::Vm,
+    vm::{
+        Vm,
+        migration::{Migration, MigrationOp, MigrationPhase, MigrationReport, MigrationRun, SendVm},
+    },
 };
 
 use crate::{report, round::Round, vm};

@@ -1,7 +1,10 @@
 //! Normalises reports to the form in which the state stores them. Otherwise a report would never
 //! compare equal to the state.
 
-use scp_model::{Epoch, Unit, disk::DiskSeen, node::Orphan};
+use scp_model::{
+    Epoch, Unit,
+    node::{Orphan, disk::DiskSeen},
+};
 use scp_state::limits;
 
 /// Truncates a message to the length that the state stores.

@@ -7,9 +7,8 @@ use scp_model::{
     fact::{REPORTS_MAX, RunState, VmFact},
     fair::{self, Occupancy},
     op::OpSubject,
-    sandbox::Power,
-    vm::{Vm, VmPhase},
-    vm_control::VmTask,
+    unit::sandbox::Power,
+    vm::{Vm, VmPhase, control::VmTask},
     volume::Volume,
 };
 use scp_state::State;

@@ -10,22 +10,26 @@ use std::{
 use scp_model::{
     Epoch, NodeId, ResourceId, Unit,
     app::{HealthKind, InstanceKey, PORT, Program, persistence::FRONT_PORT},
-    endpoint::NodeAddress,
-    holding::Holding,
-    iscsi::{ISCSI_PORT, IscsiExport, target_namespace},
-    migration::Migration,
+    compliance::holding::Holding,
+    database::endpoint::NodeAddress,
     network::node::NetNumber,
     node::Node,
     resource::Resource,
-    routing::{
-        Backend, Check, HostCertificate, HttpRoute, Pool, RestrictedSite, Routing, TcpRoute, member_id,
-        pool_name,
+    site::{
+        Certificate, Front, Issued, LoadBalancer, PrivateFront, Site,
+        routing::{
+            Backend, Check, HostCertificate, HttpRoute, Pool, RestrictedSite, Routing, TcpRoute, member_id,
+            pool_name,
+        },
+        staff::LOGIN_LABEL,
     },
-    sandbox::Power,
-    site::{Certificate, Front, Issued, LoadBalancer, PrivateFront, Site},
-    staff::LOGIN_LABEL,
-    vm::VmPhase,
-    volume::{APPEND_LOCK_PORT, NFS_PORT, Volume, share_namespace},
+    unit::sandbox::Power,
+    vm::{VmPhase, migration::Migration},
+    volume::{
+        APPEND_LOCK_PORT, NFS_PORT, Volume,
+        iscsi::{ISCSI_PORT, IscsiExport, target_namespace},
+        share_namespace,
+    },
 };
 use scp_state::{State, apps::AppRecord, feasibility};
 

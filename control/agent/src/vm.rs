@@ -26,9 +26,8 @@ use scp_model::{
     fact::{RunState, VmFact},
     image::Firmware,
     op::{Card, EnsureVm, Root, Seed, VmDevices, VolumeDisk},
-    sandbox::{Power, RestartPolicy},
-    vm::Vm,
-    vm_control::VmTask,
+    unit::sandbox::{Power, RestartPolicy},
+    vm::{Vm, control::VmTask},
     volume::FileDisk,
 };
 use scp_state::State;

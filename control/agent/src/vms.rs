@@ -4,9 +4,9 @@ use scp_model::{
     Epoch, ImageId, Op, Report, Subject, Unit,
     fact::{RunState, VmFact},
     image::Image,
+    node::processor::GuestCpu,
     op::{OpSubject, Root, RootDisk, VmDevices, VolumeDisk},
-    processor::GuestCpu,
-    sandbox::Power,
+    unit::sandbox::Power,
     vm::{Vm, VmPhase},
 };
 

@@ -6,12 +6,10 @@ use scp_model::{
     DiskId, Epoch, Fact, ImageId, Op, ResourceId, Unit, VmId,
     app::{InstanceKey, order::InstanceRun, settings::AppSupport},
     database::Engine,
-    disk::DiskSeen,
     fact::{HeadFact, HeadRun, MemberFact, ReplicaFact, VmFact},
     image::ImageContent,
-    migration::{MigrationFact, MigrationRun},
-    node::Orphan,
-    processor::Processor,
+    node::{Orphan, disk::DiskSeen, processor::Processor},
+    vm::migration::{MigrationFact, MigrationRun},
 };
 
 /// The observed state of the node: the last full observation plus the updates since.

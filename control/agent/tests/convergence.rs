@@ -16,8 +16,10 @@ use scp_model::{
     fact::{RunState, VmFact},
     node::Orphan,
     op::OpSubject,
-    sandbox::{Power, RestartPolicy},
-    unit::Eviction,
+    unit::{
+        Eviction,
+        sandbox::{Power, RestartPolicy},
+    },
     vm::VmPhase,
 };
 use scp_state::State;

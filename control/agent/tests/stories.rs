@@ -39,8 +39,8 @@ use scp_model::{
     },
     fact::{RunState, VmFact},
     node::Orphan,
-    sandbox::{Power, RestartPolicy},
-    vm_control::VmAction,
+    unit::sandbox::{Power, RestartPolicy},
+    vm::control::VmAction,
 };
 use scp_state::State;
 use server::Server;

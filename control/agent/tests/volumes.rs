@@ -11,13 +11,12 @@ use scp_model::{
         AddDisk, AssignReplica, BindVm, ChangeResource, ChangeVm, ControlVm, CreateVm, DeleteVm, DrainNode,
         EvacuateVm, MoveToTrash, RebootVm, RemoveDisk, VmAttachments, VmSize,
     },
-    disk::DiskSeen,
     fact::{HeadFact, HeadRun, HeadSync, ReplicaFact, RunState, VmFact},
     network::spec::VmNetwork,
+    node::disk::DiskSeen,
     op::OpSubject,
     resource::Spec,
-    vm::{GuestSetup, VmPhase, VmSpec},
-    vm_control::VmAction,
+    vm::{GuestSetup, VmPhase, VmSpec, control::VmAction},
     volume::{Defect, Mark, VmDisk, Volume},
 };
 use town::Town;

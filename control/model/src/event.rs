@@ -7,8 +7,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Actor, ApiTokenId, Country, DepartmentId, Epoch, FlavorId, ImageId, JoinTokenId, KeypairId, Level, Name,
-    NodeId, ProjectId, ResourceKey, Timestamp, UserId, VmId, disk::DiskChange, node::Evidence,
-    residency::DataClass, sandbox::Power, trash::TrashEvent, vm::VmPhase,
+    NodeId, ProjectId, ResourceKey, Timestamp, UserId, VmId,
+    compliance::residency::DataClass,
+    node::{Evidence, disk::DiskChange},
+    resource::trash::TrashEvent,
+    unit::sandbox::Power,
+    vm::VmPhase,
 };
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -310,9 +314,9 @@ pub enum EventKind {
     },
     /// The subject's display name, description, metadata, tags or attributes changed.
     Annotated,
-    Vm(crate::vm_control::VmEvent),
+    Vm(crate::vm::control::VmEvent),
     ImageChanged,
-    Approval(crate::approval::ApprovalEvent),
+    Approval(crate::compliance::approval::ApprovalEvent),
     ProjectErasureStarted,
     /// The city's mail relay, mirrors or runtimes were changed. Every project gets this event.
     Rerouted {

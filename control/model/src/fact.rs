@@ -8,14 +8,18 @@ use crate::{
     DiskId, Epoch, ImageId, NodeId, ResourceId, Timestamp, Unit, VmId,
     app::{InstanceKey, order::InstanceFact, settings::AppSupport},
     database::{Backup, Engine, MemberHealth, Position},
-    disk::DiskSeen,
-    hardware::{FirmwareStore, StoreKind},
     image::ImageContent,
-    migration::{MigrationFact, MigrationReport},
     network::egress::InterfaceAddress,
-    node::Orphan,
-    processor::{GuestCpu, Processor},
-    vm::VmPhase,
+    node::{
+        Orphan,
+        disk::DiskSeen,
+        processor::{GuestCpu, Processor},
+    },
+    vm::{
+        VmPhase,
+        hardware::{FirmwareStore, StoreKind},
+        migration::{MigrationFact, MigrationReport},
+    },
     volume::{Defect, Mark, ReplicaStorage},
 };
 
@@ -373,13 +377,13 @@ pub enum Report {
     Uplinks(crate::network::uplink::Uplinks),
     /// The node has built a runtime's root file system, or checked it for updates.
     Root {
-        root: crate::root::RootSpec,
-        outcome: crate::root::RootOutcome,
+        root: crate::unit::root::RootSpec,
+        outcome: crate::unit::root::RootOutcome,
     },
     Snapshot {
         volume: ResourceId,
         id: ImageId,
-        report: crate::volume_snapshot::SnapshotReport,
+        report: crate::volume::snapshot::SnapshotReport,
     },
 }
 

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Digest, ImageId, Name, NodeId, ProjectId, ResourceId, Since, Timestamp, vm_snapshot::SnapshotPart,
+    Digest, ImageId, Name, NodeId, ProjectId, ResourceId, Since, Timestamp, vm::snapshot::SnapshotPart,
 };
 
 /// The label (key and value) of a disk image that was uploaded for a project import. Such an image expires if it stays unused.
@@ -90,7 +90,7 @@ pub struct Origin {
     /// The image's data class in the source city; `None` if public. The copy never gets a less sensitive data
     /// class.
     #[serde(default, with = "Since::<3>")]
-    pub class: Option<crate::residency::DataClass>,
+    pub class: Option<crate::compliance::residency::DataClass>,
 }
 
 /// Status of one node's replica of an image.
@@ -115,7 +115,7 @@ pub struct Image {
     pub created_at: Timestamp,
     #[serde(default, with = "Since::<3>")]
     pub snapshot: Option<SnapshotPart>,
-    /// The image was deleted, but objects in the [trash](crate::trash) still depend on it. It has no name,
+    /// The image was deleted, but objects in the [trash](crate::resource::trash) still depend on it. It has no name,
     /// counts only against the disk quota, and is removed with the last such object.
     #[serde(default, with = "crate::Since::<3>")]
     pub is_deleted: bool,
@@ -150,7 +150,7 @@ pub enum Pending {
     Saving { node: NodeId, since: Timestamp },
     /// Copying a disk into the image has failed.
     Failed { why: String },
-    /// The data is a [snapshot](crate::volume_snapshot) stored in the source volume's replicas. It is copied
+    /// The data is a [snapshot](crate::volume::snapshot) stored in the source volume's replicas. It is copied
     /// into an image file on demand.
     InReplicas,
 }
@@ -184,7 +184,7 @@ pub struct ImageSettings {
     pub min_memory_mib: u64,
     /// Other projects that may use the image.
     pub members: BTreeMap<ProjectId, Membership>,
-    /// Set if the image holds what a revert or a rebuild has replaced. Like an entry of the [trash](crate::trash), it is deleted at
+    /// Set if the image holds what a revert or a rebuild has replaced. Like an entry of the [trash](crate::resource::trash), it is deleted at
     /// this time, or when its volume is purged.
     #[serde(default, with = "Since::<5>")]
     pub expires_at: Option<Timestamp>,
@@ -212,9 +212,9 @@ impl Image {
         self.pending == Some(Pending::InReplicas)
     }
 
-    /// Whether the image is a runtime's [root](crate::root) file system that the city has built.
+    /// Whether the image is a runtime's [root](crate::unit::root) file system that the city has built.
     pub fn is_built_root(&self) -> bool {
-        self.is_archive && self.project == crate::root::OWNER
+        self.is_archive && self.project == crate::unit::root::OWNER
     }
 
     /// The owning project; `None` for the city.

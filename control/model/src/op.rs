@@ -12,12 +12,14 @@ use crate::{
     Digest, DiskId, Epoch, ImageId, Name, NodeId, ProjectId, ResourceId, Resources, Timestamp, Unit, VmId,
     app::{InstanceKey, order::EnsureInstance},
     database::{Encryption, Engine, Restore},
-    hardware::{FirmwareStores, Hardware},
+    encryption::keys::KeyName,
     image::{Firmware, ImageContent, ImageFormat},
-    keys::KeyName,
-    migration::MigrationOp,
-    processor::GuestCpu,
-    vm::GuestSetup,
+    node::processor::GuestCpu,
+    vm::{
+        GuestSetup,
+        hardware::{FirmwareStores, Hardware},
+        migration::MigrationOp,
+    },
     volume::{Contents, FileDisk, Mark},
 };
 
@@ -355,7 +357,7 @@ pub struct EnsureMember {
     /// and grows with its log, so data with a lower number is an outdated copy.
     pub sequence: u64,
     /// All other members of the database. They store this member's sequence numbers that are newer than `sequence`.
-    pub peers: Vec<crate::endpoint::NodeAddress>,
+    pub peers: Vec<crate::database::endpoint::NodeAddress>,
     /// Users with their password verifiers.
     pub users: BTreeMap<Name, String>,
     pub schemas: BTreeSet<Name>,

@@ -3,7 +3,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Country, CountryError, Kind, Name, NameError, Subject, message::Message, residency::Forbidden};
+use crate::{
+    Country, CountryError, Kind, Name, NameError, Subject, compliance::residency::Forbidden, message::Message,
+};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Rejection {
@@ -77,7 +79,7 @@ pub enum Rejection {
     Protected { subject: Subject },
     /// The command needs the approval of two people (the two-person rule).
     #[error("two approvers must agree before you {}", need.english())]
-    ApprovalNeeded { need: Box<crate::approval::ApprovalNeed> },
+    ApprovalNeeded { need: Box<crate::compliance::approval::ApprovalNeed> },
     /// A reason given as a coded message. From format level 4 on, it is used for every new reason that needs
     /// an explanatory sentence.
     #[error("{}{}", kind.prefix(), message.english())]

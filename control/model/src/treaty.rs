@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, net::SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{CityId, Country, Digest, Timestamp, residency::DataClass};
+use crate::{CityId, Country, Digest, Timestamp, compliance::residency::DataClass};
 
 /// The queries that a treaty may allow. Add new ones at the end: their order is the stored format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -19,7 +19,7 @@ pub enum Question {
     Projects,
     /// The city's catalog of published applications, which may be installed.
     Apps,
-    /// Storing encrypted backups in the city, if its administrator agrees: see [`crate::vault`].
+    /// Storing encrypted backups in the city, if its administrator agrees: see [`crate::backup::vault`].
     Backups,
 }
 

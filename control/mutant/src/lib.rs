@@ -127,16 +127,16 @@ pub const ALL: &[Mutation] = &[
     m("holdout-ignored", "control/state/src/units.rs", "A VM is bound while its old node may still run it."),
     m("capacity-ignored", "control/state/src/feasibility.rs", "More is promised on a node than it has."),
     m("anti-affinity-ignored", "control/state/src/feasibility.rs", "VMs that are to be apart share a node."),
-    m("quota-ignored", "control/state/src/apply/create_vm.rs", "A VM is created beyond its project's quota."),
-    m("token-reusable", "control/state/src/apply/admit_node.rs", "A used join token admits another server."),
+    m("quota-ignored", "control/state/src/apply/vm/create.rs", "A VM is created beyond its project's quota."),
+    m("token-reusable", "control/state/src/apply/node/admit.rs", "A used join token admits another server."),
     m(
         "token-never-expires",
-        "control/state/src/apply/admit_node.rs",
+        "control/state/src/apply/node/admit.rs",
         "An expired join token admits a server.",
     ),
     m(
         "token-secret-ignored",
-        "control/state/src/apply/admit_node.rs",
+        "control/state/src/apply/node/admit.rs",
         "A token's id is enough, without its secret.",
     ),
     m(
@@ -151,28 +151,28 @@ pub const ALL: &[Mutation] = &[
     ),
     m(
         "member-of-old-revision",
-        "control/state/src/apply/database.rs",
+        "control/state/src/apply/database/mod.rs",
         "A member's word counts although it was overtaken.",
     ),
     m(
         "first-standby-wins",
-        "control/state/src/apply/database.rs",
+        "control/state/src/apply/database/mod.rs",
         "A primary is chosen before all have said how far they are.",
     ),
     m(
         "laggard-confirmed",
-        "control/state/src/apply/database.rs",
+        "control/state/src/apply/database/mod.rs",
         "Who lacks something counts as having everything.",
     ),
     m(
         "revision-ignored",
-        "control/state/src/apply/volume.rs",
+        "control/state/src/apply/volume/mod.rs",
         "A head's word counts although it was overtaken.",
     ),
     m("data-rules-ignored", "control/state/src/residency.rs", "Data goes where its rules forbid it."),
     m(
         "replicas-taken-for-equal",
-        "control/state/src/apply/volume.rs",
+        "control/state/src/apply/volume/mod.rs",
         "Copies count as equal after a head was lost.",
     ),
     m("older-replica-admitted", "drivers/volume/src/core/proof.rs", "A replica counts whatever its mark."),
@@ -298,17 +298,17 @@ pub const ALL: &[Mutation] = &[
     ),
     m(
         "migration-epoch-ignored",
-        "control/state/src/apply/migration.rs",
+        "control/state/src/apply/vm/migration.rs",
         "A late report about an earlier migration counts for the present one.",
     ),
     m(
         "later-head-overlooked",
-        "control/state/src/apply/migration.rs",
+        "control/state/src/apply/vm/migration.rs",
         "A migration goes on although the source has got a newer head.",
     ),
     m(
         "killed-head-taken-for-closed",
-        "control/state/src/apply/migration.rs",
+        "control/state/src/apply/vm/migration.rs",
         "At a hand-over, replicas count as equal however their head ended.",
     ),
     m(

@@ -23,10 +23,8 @@ use scp_model::{
     },
     backoff::Backoff,
     command::{AppStep, CancelTask, StepApp},
-    explain::Obstacle,
     fair::Occupancy,
-    sandbox::Power,
-    unit::Eviction,
+    unit::{Eviction, explain::Obstacle, sandbox::Power},
 };
 use scp_state::{
     apps::{AppRecord, local_share_of, takes_of_instance},

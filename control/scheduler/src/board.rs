@@ -9,9 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use scp_model::{
     ImageId, Name, NodeId, ProjectId, Resources, VmId,
-    explain::Obstacle,
     image::Image,
     node::{Compute, Node},
+    unit::explain::Obstacle,
     vm::Vm,
 };
 use scp_state::{

@@ -14,10 +14,9 @@
 use scp_model::{
     Command, Kind, Level, NodeId, ResourceId, ResourceKey, Unit,
     command::{DatabaseStep, ReplacePrimary, SetDormant, StepDatabase},
+    compliance::holding::Holding,
     database::{Database, DatabaseStatus, Member, MemberPhase},
-    disk::Disk,
-    holding::Holding,
-    node::Node,
+    node::{Node, disk::Disk},
 };
 use scp_state::{State, feasibility};
 

@@ -11,7 +11,7 @@
 
 use scp_model::{
     NodeId, Unit,
-    holding::Holding,
+    compliance::holding::Holding,
     node::{GRACE_MS, Liveness, Node},
 };
 

@@ -21,7 +21,7 @@ use std::{cell::LazyCell, collections::BTreeSet};
 use scp_model::{
     Command, NodeId, Unit,
     command::{BindVm, EvacuateVm},
-    sandbox::Power,
+    unit::sandbox::Power,
     vm::{Vm, VmPhase},
 };
 use scp_state::State;

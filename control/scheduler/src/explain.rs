@@ -7,11 +7,13 @@
 use scp_model::{
     ResourceId, ResourceKey, Subject, Timestamp, VmId,
     app::status::{Job, ReleasePhase},
+    compliance::holding::Holding,
     database::MemberPhase,
-    explain::{CopiesExplanation, Explanation, NodeVerdict, Obstacle},
-    holding::Holding,
     node::Node,
-    sandbox::Power,
+    unit::{
+        explain::{CopiesExplanation, Explanation, NodeVerdict, Obstacle},
+        sandbox::Power,
+    },
     vm::{Vm, VmPhase},
 };
 use scp_state::{

@@ -21,7 +21,7 @@ use std::{
 use scp_model::{
     Command, Name, NodeId,
     command::AssignImage,
-    holding::Holding,
+    compliance::holding::Holding,
     image::{IMAGE_REPLICAS, Image, ReplicaStatus},
     node::{Liveness, Node},
 };

@@ -64,7 +64,7 @@ mod voters;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use scp_model::{Command, NodeId, ResourceId, holding::Holding, vm::Vm};
+use scp_model::{Command, NodeId, ResourceId, compliance::holding::Holding, vm::Vm};
 use scp_state::{State, apps::AppRecord};
 
 use crate::board::Board;

@@ -5,8 +5,10 @@
 
 use scp_model::{
     Command, NodeId,
-    migration::{MigrateVm, MigrationStep},
-    vm::Vm,
+    vm::{
+        Vm,
+        migration::{MigrateVm, MigrationStep},
+    },
 };
 
 use crate::{Round, board::Board};

@@ -1,6 +1,6 @@
 //! A unit's requirements of a node. Explanations, remedies and drain previews see units only through this interface.
 
-use scp_model::{Name, NodeId, ProjectId, Resources, explain::Obstacle, vm::Vm};
+use scp_model::{Name, NodeId, ProjectId, Resources, unit::explain::Obstacle, vm::Vm};
 
 use crate::{
     board::{Board, Slot},

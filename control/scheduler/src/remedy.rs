@@ -7,7 +7,7 @@
 
 use std::cmp::Reverse;
 
-use scp_model::{Name, ProjectId, Resources, Subject, explain::Obstacle, node::Node, vm::Vm};
+use scp_model::{Name, ProjectId, Resources, Subject, node::Node, unit::explain::Obstacle, vm::Vm};
 use scp_state::State;
 
 use crate::{

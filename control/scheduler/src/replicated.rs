@@ -10,8 +10,8 @@ use scp_model::{
     Command, Level, NodeId, ProjectId, ResourceKey, Resources, Unit,
     command::{AssignMember, AssignReplica},
     database::{Database, DatabaseStatus},
-    explain::Obstacle,
     resource::{Of, Resource},
+    unit::explain::Obstacle,
     vm::Vm,
     volume::{Volume, VolumeStatus},
 };

@@ -4,9 +4,8 @@
 use scp_model::{
     Command, NodeId, ResourceId, Unit,
     command::{MoveRouterAddress, ServeShare},
-    iscsi::IscsiExport,
     node::Node,
-    volume::Volume,
+    volume::{Volume, iscsi::IscsiExport},
 };
 use scp_state::feasibility;
 

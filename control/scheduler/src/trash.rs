@@ -12,8 +12,7 @@ use scp_model::{
     Command, DiskId, NodeId, Resources, Timestamp, Unit,
     command::{PurgeFromTrash, RetireImage, SetDormant},
     node::Node,
-    resource::Resource,
-    trash::PurgeReason,
+    resource::{Resource, trash::PurgeReason},
 };
 use scp_state::{State, trash::TrashedCopy};
 

@@ -11,7 +11,7 @@ use scp_model::{
     app::{Runtime, status::ReleasePhase},
     command::{AppStep, DatabaseStep, StepApp, StepDatabase},
     database::Database,
-    sandbox::Power,
+    unit::sandbox::Power,
 };
 use scp_state::apps::AppRecord;
 

@@ -9,8 +9,7 @@ use std::collections::BTreeSet;
 use scp_model::{
     Command, DiskId, Kind, NodeId, ResourceId, ResourceKey, Timestamp, Unit,
     node::Node,
-    volume::{Volume, VolumeStatus},
-    volume_snapshot::SnapshotOwner,
+    volume::{Volume, VolumeStatus, snapshot::SnapshotOwner},
 };
 use scp_state::{State, feasibility};
 

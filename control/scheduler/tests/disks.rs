@@ -8,8 +8,8 @@ use scp_model::{
     Command, DiskId, Epoch, Kind, Level, ProjectId, Rejection, Report, ResourceId, ResourceKey, Resources,
     app::settings::AppSupport,
     command::{AddDisk, ChangeResource, DrainNode, RemoveDisk},
-    disk::DiskSeen,
-    impact::Departure,
+    health::impact::Departure,
+    node::disk::DiskSeen,
     resource::Spec,
     volume::{Contents, Share, Volume, VolumeStatus},
 };

@@ -8,8 +8,8 @@ use scp_model::{
     Actor, Command, Digest, NodeId, PublicKey, Report, ResourceId,
     command::{ChangeResource, DealSecret, SetRecoveryKey},
     database::{Backup, Database, Encryption, MemberHealth, Position},
+    encryption::keys::{Dealing, Wrapped},
     fact::{MemberFact, MemberRun},
-    keys::{Dealing, Wrapped},
     op::Role,
     resource::Spec,
 };

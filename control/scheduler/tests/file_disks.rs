@@ -5,7 +5,7 @@ mod town;
 use scp_model::{
     Command, Epoch, NodeId, Report, ResourceId,
     command::{BindVm, EvacuateVm, SetVmPower},
-    sandbox::Power,
+    unit::sandbox::Power,
     vm::VmPhase,
     volume::{Contents, FileDisk},
 };

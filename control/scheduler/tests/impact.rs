@@ -10,7 +10,7 @@ use scp_model::{
     command::SetNodeSchedulable,
     database::{Backup, Database, Durability, MemberHealth, Position},
     fact::{MemberFact, MemberRun},
-    impact::{Cause, Departure, Effect, Impact, Pause, Remedy, Stop},
+    health::impact::{Cause, Departure, Effect, Impact, Pause, Remedy, Stop},
     op::Role,
     resource::Spec,
 };

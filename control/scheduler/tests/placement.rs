@@ -10,7 +10,7 @@ use proptest::prelude::*;
 use scp_model::{
     Actor, Command, NodeId, Resources, Subject, VmId,
     command::{DrainNode, SetNodeSchedulable},
-    impact::Departure,
+    health::impact::Departure,
     node::Compute,
 };
 use scp_scheduler::{View, plan};

@@ -7,10 +7,12 @@ use std::collections::BTreeSet;
 use scp_model::{
     Actor, Command, Epoch, ImageId, NodeId, Report, ResourceId, Timestamp, Unit,
     command::{CreateImage, SetDataRules, UpdateNode},
-    holding::Holding,
+    compliance::{
+        holding::Holding,
+        residency::{DataRules, Day, Policy},
+    },
     image::{ReplicaStatus, Visibility},
     node::NodeProfile,
-    residency::{DataRules, Day, Policy},
     resource::Spec,
     volume::Volume,
 };

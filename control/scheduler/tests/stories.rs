@@ -31,9 +31,9 @@ use std::{
 use scp_model::{
     Command, NodeId, Report, Resources, Timestamp,
     command::{DeleteVm, DrainNode, RemoveNode, SetNodeSchedulable},
-    impact::{Departure, Effect},
+    health::impact::{Departure, Effect},
     node::{Compute, Evidence},
-    sandbox::Power,
+    unit::sandbox::Power,
     vm::VmPhase,
 };
 use scp_scheduler::{Suspicion, View, VoterView};

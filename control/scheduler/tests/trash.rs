@@ -9,14 +9,12 @@ use scp_model::{
     Command, DiskId, Epoch, Kind, Rejection, Report, ResourceId, ResourceKey, Subject,
     command::{AddDisk, ChangeImage, ChangeResource, DrainNode, ImageChange, MoveToTrash, RemoveDisk},
     database::{Backup, Database, DatabaseStatus, Position},
-    disk::DiskSeen,
     fact::{MemberFact, MemberRun},
     image::UPLOAD_LABEL,
-    label::LabelValue,
     message,
+    node::disk::DiskSeen,
     op::{Acks, Role},
-    resource::Spec,
-    trash::RETENTION_S,
+    resource::{Spec, label::LabelValue, trash::RETENTION_S},
     volume::Volume,
 };
 use scp_scheduler::{explain_copies, purges_for_full_disks};

@@ -1,4 +1,4 @@
-//! Decides which approvals a command needs under the [two-person rule](scp_model::approval).
+//! Decides which approvals a command needs under the [two-person rule](scp_model::compliance::approval).
 //!
 //! A project's own rule applies to it; without one, the city's does. Nodes and the leader need no approval. Nor does the city's
 //! recovery: it returns lost objects their own data, and so discloses and overwrites nothing.
@@ -19,20 +19,24 @@ use std::collections::BTreeSet;
 use scp_model::{
     Actor, Command, Kind, Level, ProjectId, Subject, Timestamp, UserId,
     app::App,
-    approval::{Approval, ApprovalNeed, Guarded},
-    backup::BackupSchedule,
+    backup::{
+        schedule::BackupSchedule,
+        vault::{ChangeVault, VaultChange, VaultSettings},
+    },
     command::{
         Access, ChangeResource, DeleteImage, ImageChange, RecordAccess, RetireImage, SetDataRules,
         SetLegalBasis, SetTwoPersonRule,
     },
+    compliance::{
+        approval::{Approval, ApprovalNeed, Guarded},
+        residency::{Clause, DataClass, DataRules, LegalBasis, Location},
+    },
     image::Visibility,
     message::{self, Message},
     operation::OperationKind,
-    residency::{Clause, DataClass, DataRules, LegalBasis, Location},
     resource::Spec,
     tenancy::ProjectRole,
     treaty::Treaty,
-    vault::{ChangeVault, VaultChange, VaultSettings},
 };
 
 use crate::{

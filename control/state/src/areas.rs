@@ -9,23 +9,25 @@ use imbl::{OrdMap, OrdSet, Vector};
 use scp_model::{
     ApiTokenId, CityId, Country, DepartmentId, DiskId, FlavorId, ImageId, KeypairId, Kind, Name, NodeId,
     ProjectId, ResourceId, Resources, Subject, Timestamp, UserId, VmId,
-    annotation::Annotations,
     app::status::AppStatus,
-    approval::Approval,
+    backup::vault::{HostedVault, Vault},
+    compliance::{
+        approval::Approval,
+        erasure::ProjectErasure,
+        holding::{Held, Holding, PastHolding},
+        outside::OutsideCopy,
+        residency::{DataClass, LegalBasis, Residency},
+    },
     database::{DatabaseStatus, Engine},
-    directory::{EntryKey, Registered},
-    disk::Disk,
-    erasure::ProjectErasure,
-    flavor::Flavor,
-    holding::{Held, Holding, PastHolding},
     image::{Image, Origin},
-    label::Labels,
-    outside::OutsideCopy,
-    residency::{DataClass, LegalBasis, Residency},
-    root::{BuiltRoot, RootSpec},
-    tenancy::{ApiToken, Department, Keypair, Project, User},
-    vault::{HostedVault, Vault},
-    vm::Vm,
+    node::disk::Disk,
+    resource::{annotation::Annotations, label::Labels},
+    tenancy::{
+        ApiToken, Department, Keypair, Project, User,
+        directory::{EntryKey, Registered},
+    },
+    unit::root::{BuiltRoot, RootSpec},
+    vm::{Vm, flavor::Flavor},
     volume::VolumeStatus,
 };
 
@@ -53,7 +55,7 @@ pub struct TenancyTables {
     /// Deleted objects, each with the index of its deletion. No new object gets such an id.
     pub retired_ids: OrdMap<Subject, u64>,
     /// Recent failed logins, by the subjects of accounts that exist in an LDAP directory.
-    pub failed_logins: OrdMap<String, scp_model::provider::FailedLogins>,
+    pub failed_logins: OrdMap<String, scp_model::tenancy::provider::FailedLogins>,
 }
 
 impl TenancyTables {
@@ -110,7 +112,7 @@ pub struct AppTables {
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct ResidencyTables {
     /// The data rules of projects. Without an entry, the default
-    /// [`DataRules`](scp_model::residency::DataRules) apply, which forbid nothing.
+    /// [`DataRules`](scp_model::compliance::residency::DataRules) apply, which forbid nothing.
     pub projects: OrdMap<ProjectId, Residency>,
     /// The data classes of the VMs, images, volumes and databases that declare their own.
     pub data_classes: OrdMap<Subject, DataClass>,

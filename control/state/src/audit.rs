@@ -20,7 +20,7 @@ mod routine;
 
 use std::collections::BTreeSet;
 
-use scp_model::vault::VaultReport;
+use scp_model::backup::vault::VaultReport;
 use scp_model::{
     Actor, Command, Digest, Kind, Level, Name, ProjectId, Proposal, Rejection, ResourceKey, Since, Subject,
     command::{
@@ -33,8 +33,8 @@ use scp_model::{
         RevokeJoinToken, ServeShare, SetDataClass, SetDormant, SetNodeSchedulable, SetProtection, SetQuota,
         SetResourceQuota, SetTotp, SetTrashRetention, SetVmPower, UpdateUser, UseSecondFactor,
     },
+    encryption::secret::SecretHolder,
     resource::Spec,
-    secret::SecretHolder,
     tenancy::{CityRole, Quota},
 };
 use serde::{Deserialize, Serialize};

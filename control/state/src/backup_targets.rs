@@ -1,4 +1,4 @@
-//! The tables of [backup targets](scp_model::backup_target), and every decision about them. Nodes only execute.
+//! The tables of [backup targets](scp_model::backup::target), and every decision about them. Nodes only execute.
 //!
 //! | module | decides |
 //! |---|---|
@@ -23,7 +23,7 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 use scp_model::{
     Digest, Kind, Level, Name, NodeId, ProjectId, Subject, Timestamp,
-    backup_target::{
+    backup::target::{
         BackupTarget, CatalogEntry, CityLineage, KeyDirectory, RepositoryKey, RepositoryStatus, SavedStatus,
         TargetLocation,
     },

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use scp_model::{
     NodeId, Timestamp, VmId,
-    backup::{BackupSchedule, VolumeBackups},
+    backup::schedule::{BackupSchedule, VolumeBackups},
     resource::Resource,
     volume::Volume,
 };

@@ -3,7 +3,9 @@
 //!
 //! The reserve keeps new units away. It moves nothing, so a node whose backups grow can have less than it has promised.
 
-use scp_model::{Level, NodeId, ResourceId, Resources, Unit, database::Database, holding::Holding};
+use scp_model::{
+    Level, NodeId, ResourceId, Resources, Unit, compliance::holding::Holding, database::Database,
+};
 
 use crate::State;
 

@@ -7,8 +7,7 @@ use scp_model::{
     app::InstanceKey,
     database::Database,
     image::ReplicaStatus,
-    vm::{Vm, VmPhase, VmSpec},
-    vm_control::GroupPolicy,
+    vm::{Vm, VmPhase, VmSpec, control::GroupPolicy},
     volume::{Volume, VolumeStatus},
 };
 

@@ -1,10 +1,10 @@
-//! Queries of the Keystone objects in the [directory](scp_model::directory).
+//! Queries of the Keystone objects in the [directory](scp_model::tenancy::directory).
 
 use std::collections::BTreeSet;
 
 use scp_model::{
     ProjectId, UserId,
-    directory::{Assignment, Entry, EntryKey, EntryKind, GroupMember, Holder, Target},
+    tenancy::directory::{Assignment, Entry, EntryKey, EntryKind, GroupMember, Holder, Target},
 };
 
 use crate::State;

@@ -12,8 +12,7 @@ use std::{cmp::Reverse, collections::BTreeSet};
 
 use scp_model::{
     DiskId, Kind, Level, Name, NodeId, ResourceId, Resources, Unit,
-    disk::Disk,
-    node::Node,
+    node::{Node, disk::Disk},
     resource::Resource,
     volume::{Replica, VolumeStatus},
 };

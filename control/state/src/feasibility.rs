@@ -4,13 +4,11 @@
 use scp_model::{
     Epoch, ImageId, Level, NodeId, ProjectId, ResourceId, Resources, Unit, VmId,
     app::{InstanceKey, Program, Runtime, Template, status::Job},
+    compliance::{holding::Holding, residency::DataClass},
     database::{Database, DatabaseStatus},
-    explain::Obstacle,
-    holding::Holding,
     image::Visibility,
     node::Node,
-    residency::DataClass,
-    root::RootSpec,
+    unit::{explain::Obstacle, root::RootSpec},
     vm::Vm,
     volume::Volume,
 };

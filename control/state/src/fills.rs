@@ -1,11 +1,15 @@
-//! Queries about volumes that are being [filled](scp_model::fill), and the space for their data.
+//! Queries about volumes that are being [filled](scp_model::volume::fill), and the space for their data.
 //!
 //! A replica reserves its volume's size, as any other. With overcommit that does not prove that its data fits, so the data is
 //! also compared with the disk's real size, less the data of the other restored volumes on that disk.
 
 use scp_model::{
-    DiskId, ImageId, Name, NodeId, Rejection, ResourceId, Unit, VmId, explain::Obstacle, fill::Fill,
-    holding::Holding, message, node::Node, volume::Volume,
+    DiskId, ImageId, Name, NodeId, Rejection, ResourceId, Unit, VmId,
+    compliance::holding::Holding,
+    message,
+    node::Node,
+    unit::explain::Obstacle,
+    volume::{Volume, fill::Fill},
 };
 
 use crate::{State, feasibility};

@@ -10,8 +10,8 @@
 
 use scp_model::{
     ProjectId, Rejection, ResourceId,
+    compliance::residency::DataClass,
     image::Visibility,
-    residency::DataClass,
     volume::{Flattening, Mark, Volume},
 };
 

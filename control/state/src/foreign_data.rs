@@ -1,4 +1,4 @@
-//! One project's data in another project, which the owner's [outside copies](scp_model::outside) list.
+//! One project's data in another project, which the owner's [outside copies](scp_model::compliance::outside) list.
 //!
 //! ```text
 //!  a VM or volume uses another project's image ─▶ listed as used: the owner's policy follows the link to the image
@@ -13,8 +13,10 @@ use std::collections::BTreeSet;
 
 use scp_model::{
     Event, EventKind, Kind, Level, ProjectId, ResourceKey, Subject,
-    outside::{CopyContent, CopyPlace, OutsideCopy, ProjectUse},
-    residency::{DataClass, DataRules, Forbidden},
+    compliance::{
+        outside::{CopyContent, CopyPlace, OutsideCopy, ProjectUse},
+        residency::{DataClass, DataRules, Forbidden},
+    },
     resource::Spec,
     volume::Flattening,
 };

@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use scp_model::{
     Epoch, Kind, Level, NodeId, ResourceKey, Subject, Unit,
-    holding::Holding,
+    compliance::holding::Holding,
     vm::{Vm, VmPhase},
     volume::{Contents, Volume, VolumeStatus},
 };

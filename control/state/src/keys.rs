@@ -4,10 +4,9 @@ use std::collections::BTreeSet;
 
 use scp_model::{
     Kind, Level, NodeId, ProjectId, Rejection, ResourceId, ResourceKey,
+    encryption::{keys::KeyName, secret},
     image::Firmware,
-    keys::KeyName,
     resource::{Resource, Spec},
-    secret,
     vm::Vm,
 };
 

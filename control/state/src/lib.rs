@@ -85,7 +85,7 @@ use imbl::{OrdMap, Vector};
 use scp_model::{
     CitySettings, DepartmentId, Digest, Event, JoinTokenId, Kind, Level, NodeId, ProjectId, ResourceKey,
     Resources, Timestamp, Unit, UserId,
-    keys::CityKeys,
+    encryption::keys::CityKeys,
     node::Node,
     resource::Resource,
     tenancy::{City, JoinToken},
@@ -93,7 +93,7 @@ use scp_model::{
     units::Overcommit,
 };
 
-pub use apply::{Applied, begin_again::NewBeginning};
+pub use apply::{Applied, backup::begin_again::NewBeginning};
 pub use areas::{AppTables, ComputeTables, ResidencyTables, StorageTables, TenancyTables};
 pub use derived::Derived;
 pub use operations::OperationTables;

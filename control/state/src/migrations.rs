@@ -2,11 +2,12 @@
 
 use scp_model::{
     Epoch, Level, NodeId, Resources, Subject, Timestamp, Unit, VmId,
-    migration::{FAILURES_REMEMBERED_MS, Migration, MigrationPhase},
-    node::Node,
-    processor::GuestCpu,
-    sandbox::Power,
-    vm::{Vm, VmPhase},
+    node::{Node, processor::GuestCpu},
+    unit::sandbox::Power,
+    vm::{
+        Vm, VmPhase,
+        migration::{FAILURES_REMEMBERED_MS, Migration, MigrationPhase},
+    },
     volume::Volume,
 };
 

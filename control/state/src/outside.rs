@@ -1,4 +1,4 @@
-//! The register of [outside copies](scp_model::outside): transfers, exports, and data that was left behind.
+//! The register of [outside copies](scp_model::compliance::outside): transfers, exports, and data that was left behind.
 //!
 //! # Guarantees
 //! - From [`Level::THIRD`] on, a holding that ends without its node's confirmation becomes an outside copy.
@@ -7,10 +7,12 @@
 
 use scp_model::{
     Country, Kind, Level, Name, NodeId, ProjectId, ResourceId, Subject, Timestamp, Unit,
-    backup::BackupSchedule,
-    holding::Holding,
-    outside::{CopyContent, CopyEnd, CopyPlace, OutsideCopy},
-    residency::{DataClass, DataRules, Forbidden},
+    backup::schedule::BackupSchedule,
+    compliance::{
+        holding::Holding,
+        outside::{CopyContent, CopyEnd, CopyPlace, OutsideCopy},
+        residency::{DataClass, DataRules, Forbidden},
+    },
 };
 
 use crate::{State, limits::OUTSIDE_COPIES_MAX, residency::Part};

@@ -1,12 +1,14 @@
-//! Queries on [identity providers](scp_model::provider) and their users.
+//! Queries on [identity providers](scp_model::tenancy::provider) and their users.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use scp_model::{
     Digest, Name, ProjectId, Subject, Timestamp,
-    provider::{ExternalAccount, FailedLogins, MappedRole, Provider},
-    staff::AccessRule,
-    tenancy::{CityRole, ProjectRole, User},
+    site::staff::AccessRule,
+    tenancy::{
+        CityRole, ProjectRole, User,
+        provider::{ExternalAccount, FailedLogins, MappedRole, Provider},
+    },
 };
 use sha2::{Digest as _, Sha256};
 

@@ -7,13 +7,12 @@ use std::{collections::BTreeSet, ops::RangeInclusive, str::FromStr};
 use scp_model::{
     DepartmentId, Event, FlavorId, ImageId, KeypairId, Kind, Name, NodeId, ProjectId, PublicKey, ResourceId,
     ResourceKey, Subject, Timestamp, Unit, UserId, VmId,
-    explain::Obstacle,
-    flavor::Flavor,
     image::{Image, Membership, Visibility},
     node::Node,
     resource::Resource,
     tenancy::{ApiToken, CityRole, Department, Keypair, Project, ProjectRole, User},
-    vm::Vm,
+    unit::explain::Obstacle,
+    vm::{Vm, flavor::Flavor},
 };
 use sha2::{Digest as _, Sha256};
 

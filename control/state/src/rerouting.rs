@@ -7,9 +7,9 @@ use scp_model::{
     Command, Digest, Level, Name,
     app::settings::{AddedRoot, AppSettings},
     message::{self, Message},
-    outbound::OutboundProxy,
     released::url::without_login,
     resource::Spec,
+    settings::outbound::OutboundProxy,
 };
 use sha2::{Digest as _, Sha256};
 

@@ -20,11 +20,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use scp_model::{
     Country, ImageId, Kind, Level, Name, NodeId, ProjectId, ResourceId, ResourceKey, Subject, Timestamp,
     Unit, VmId,
+    compliance::{
+        holding::{Held, Holding, PastHolding},
+        residency::{Data, DataClass, DataRules, Forbidden, LegalBasis, Location},
+    },
     database::Database,
-    holding::{Held, Holding, PastHolding},
     image::Visibility,
     node::Node,
-    residency::{Data, DataClass, DataRules, Forbidden, LegalBasis, Location},
     volume::Volume,
 };
 

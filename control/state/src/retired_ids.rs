@@ -4,8 +4,8 @@
 use scp_model::{
     Command, Event, Kind, Level, Rejection, ResourceKey, Subject,
     command::CreateProject,
+    encryption::secret::CITY_KEY,
     operation::{OperationFence, Undo},
-    secret::CITY_KEY,
 };
 
 use crate::{

@@ -1,4 +1,4 @@
-//! Queries of [roots](scp_model::root): which are in use, where they come from, and what runs an outdated one.
+//! Queries of [roots](scp_model::unit::root): which are in use, where they come from, and what runs an outdated one.
 //!
 //! A workload runs in the city's root if there is one, and otherwise on a server whose own packages are that version. The city
 //! builds a root as soon as one server lacks it.
@@ -16,7 +16,7 @@ use scp_model::{
     message::{self, Message},
     node::Node,
     resource::Of,
-    root::{Recipe, RootFailure, RootSpec, Software},
+    unit::root::{Recipe, RootFailure, RootSpec, Software},
 };
 
 use crate::{State, apps::AppRecord};

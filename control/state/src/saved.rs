@@ -1,14 +1,14 @@
-//! Collects the [settings](scp_model::saved) of backups, and finds the objects of running restores and test restores.
+//! Collects the [settings](scp_model::backup::saved) of backups, and finds the objects of running restores and test restores.
 
 use scp_model::{
     Digest, Kind, ProjectId, Subject, Timestamp,
+    backup::saved::{
+        SETTINGS_VERSION, SavedImage, SavedProject, SavedRecord, SavedSettings, SavedSpec, SavedVmControl,
+    },
     database::Encryption,
     image::{Firmware, Image},
     operation::{Operation, OperationKind},
     resource::{Resource, ResourceKey, Spec},
-    saved::{
-        SETTINGS_VERSION, SavedImage, SavedProject, SavedRecord, SavedSettings, SavedSpec, SavedVmControl,
-    },
     vm::{Vm, VmSpec},
 };
 

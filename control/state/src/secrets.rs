@@ -1,12 +1,14 @@
-//! Finds the [secrets](scp_model::secret) in the state.
+//! Finds the [secrets](scp_model::encryption::secret) in the state.
 
 use std::collections::BTreeSet;
 
 use scp_model::{
     Kind, Level,
-    directory::{Entry, EntryKind},
-    keys::KeyName,
-    secret::{self, HasSecrets, SecretHolder},
+    encryption::{
+        keys::KeyName,
+        secret::{self, HasSecrets, SecretHolder},
+    },
+    tenancy::directory::{Entry, EntryKind},
 };
 
 use crate::State;

@@ -4,10 +4,12 @@ use std::collections::BTreeSet;
 
 use scp_model::{
     Country, Kind, ProjectId, Rejection, Subject, Timestamp, Unit,
-    backup::BackupSchedule,
-    holding::Holding,
+    backup::schedule::BackupSchedule,
+    compliance::{
+        holding::Holding,
+        residency::{DataClass, Forbidden},
+    },
     node::Node,
-    residency::{DataClass, Forbidden},
     resource::{Resource, Spec},
     site::{Front, LoadBalancer},
     treaty::Treaty,

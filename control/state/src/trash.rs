@@ -1,9 +1,15 @@
-//! Queries of the [trash](scp_model::trash): its entries, and the node capacity that they use.
+//! Queries of the [trash](scp_model::resource::trash): its entries, and the node capacity that they use.
 
 use scp_model::{
     DiskId, Kind, Level, NodeId, ProjectId, ResourceId, ResourceKey, Resources, Subject, Timestamp, Unit,
-    VmId, database::Database, holding::Holding, image::Image, node::Node, resource::Resource,
-    trash::RETENTION_S, vm::VmSpec, volume::Volume,
+    VmId,
+    compliance::holding::Holding,
+    database::Database,
+    image::Image,
+    node::Node,
+    resource::{Resource, trash::RETENTION_S},
+    vm::VmSpec,
+    volume::Volume,
 };
 
 use crate::{

@@ -10,7 +10,7 @@ use std::{collections::BTreeSet, fmt::Write as _, net::SocketAddr};
 
 use scp_model::{
     CityId, Country, Digest, Name, Timestamp,
-    residency::{DataClass, Day},
+    compliance::residency::{DataClass, Day},
     treaty::{Question, Treaty},
 };
 use serde::Deserialize;

@@ -1,16 +1,18 @@
-//! Decides what may go to a [vault](scp_model::vault), and which node sends it.
+//! Decides what may go to a [vault](scp_model::backup::vault), and which node sends it.
 //!
 //! A project goes as a whole or not at all. Its settings count as its most sensitive data, and without them and its key none of its
 //! volumes could be restored.
 
 use scp_model::{
     Name, NodeId, ProjectId, ResourceId, Subject, Timestamp,
-    backup_target::{BackupTarget, ChangeTarget, TargetChange, TargetLocation, TargetSetup},
+    backup::{
+        target::{BackupTarget, ChangeTarget, TargetChange, TargetLocation, TargetSetup},
+        vault::{ChangeVault, Vault, VaultChange},
+    },
     database::Database,
     node::Node,
     resource::Resource,
     treaty::{Question, Treaty},
-    vault::{ChangeVault, Vault, VaultChange},
 };
 
 use crate::{State, apply::derived_id, residency::Part};
@@ -97,7 +99,7 @@ impl State {
     }
 
     /// A project's most sensitive data class, including under residency rules that are not in force yet.
-    pub(crate) fn vault_class(&self, project: ProjectId) -> scp_model::residency::DataClass {
+    pub(crate) fn vault_class(&self, project: ProjectId) -> scp_model::compliance::residency::DataClass {
         let rules = self.residency.projects.get(&project).into_iter().flat_map(|project| project.all());
         rules.map(|residency| residency.class()).max().unwrap_or_default()
     }

@@ -4,7 +4,7 @@ use scp_model::{
     Name, VmId,
     image::Image,
     resource::Resource,
-    vm_snapshot::{SnapshotPart, SourceVolume},
+    vm::snapshot::{SnapshotPart, SourceVolume},
     volume::Volume,
 };
 

@@ -4,8 +4,7 @@ use scp_model::{
     Epoch, Name, NodeId, ProjectId, Subject, Unit, VmId,
     image::Firmware,
     resource::{Of, Resource},
-    vm::{Vm, VmSpec},
-    vm_control::ServerGroup,
+    vm::{Vm, VmSpec, control::ServerGroup},
 };
 
 use crate::{NameScope, State};

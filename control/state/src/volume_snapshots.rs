@@ -1,13 +1,15 @@
-//! Queries about [snapshots in the replicas](scp_model::volume_snapshot).
+//! Queries about [snapshots in the replicas](scp_model::volume::snapshot).
 
 use scp_model::{
     ImageId, NodeId, Rejection, ResourceId, Unit,
-    holding::Holding,
+    compliance::holding::Holding,
     image::{IMAGE_BYTES_MAX, Image, Visibility},
     message,
     vm::Vm,
-    volume::VolumeStatus,
-    volume_snapshot::{Revert, VolumeSnapshot},
+    volume::{
+        VolumeStatus,
+        snapshot::{Revert, VolumeSnapshot},
+    },
 };
 
 use crate::{State, feasibility};

@@ -24,8 +24,10 @@ use scp_host::{
 use scp_model::{
     Digest, NodeId, ResourceId,
     app::InstanceKey,
-    keys::{KeyName, Wrapped},
-    secret::CITY_KEY,
+    encryption::{
+        keys::{KeyName, Wrapped},
+        secret::CITY_KEY,
+    },
 };
 use serde::{Deserialize, Serialize};
 use tokio::net::UnixListener;

@@ -13,7 +13,7 @@ use scp_host::{
     keys::{Keyring, Locked},
     program::{self, Limit},
 };
-use scp_model::{CityId, backup::BackupSchedule, keys::KeyName, resource::Resource};
+use scp_model::{CityId, backup::schedule::BackupSchedule, encryption::keys::KeyName, resource::Resource};
 
 use crate::restic::{self, Priority};
 

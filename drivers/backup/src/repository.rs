@@ -19,8 +19,8 @@ use std::{
 use data_encoding::BASE64URL_NOPAD;
 use scp_model::{
     Digest, Name, ProjectId, ResourceId, Timestamp,
-    backup::{BackupSet, Every, SavedVolume},
-    vm_snapshot::SnapshotConsistency,
+    backup::schedule::{BackupSet, Every, SavedVolume},
+    vm::snapshot::SnapshotConsistency,
 };
 use serde::Deserialize;
 use sha2::{Digest as _, Sha256};

@@ -10,10 +10,6 @@ use std::{
 };
 
 use async_trait::async_trait;
-use scp_drivers::{
-    Driver, DriverError,
-    disk::{disk_error, make_dir},
-};
 use scp_host::{
     file::{ignore_missing, parsed_names},
     lock,
@@ -21,17 +17,20 @@ use scp_host::{
 };
 use scp_model::{
     Epoch, Fact, NodeId, Op, ResourceId, Timestamp, Unit,
-    database::{Activity, Engine, MemberHealth},
-    endpoint::Endpoints,
+    database::{Activity, Engine, MemberHealth, endpoint::Endpoints},
     fact::{MemberFact, MemberRun},
     op::{EnsureMember, Role},
 };
 use scp_model::{
     database::{Database, fetched::DatabaseDescription, upgrade::Period},
-    keys::KeyName,
+    encryption::keys::KeyName,
     verdict::DatabaseRefusal,
 };
 use scp_sandbox::Sandboxes;
+use scp_vm::{
+    Driver, DriverError,
+    disk::{disk_error, make_dir},
+};
 use tokio::{
     net::UnixStream,
     sync::{mpsc, watch},

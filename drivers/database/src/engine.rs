@@ -25,10 +25,10 @@ use scp_model::{
     Digest, NodeId, ResourceId, Resources, Timestamp,
     database::{
         self, Activity, Position,
+        followers::Asked,
         settings::{self, Setting, Settings},
         upgrade::Period,
     },
-    followers::Asked,
     op::EnsureMember,
     verdict::DatabaseRefusal,
 };

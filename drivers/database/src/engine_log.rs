@@ -18,7 +18,7 @@ use scp_host::{
     file::{create_private, write_private},
     keys::Keyring,
 };
-use scp_model::keys::{KeyName, Wrapped};
+use scp_model::encryption::keys::{KeyName, Wrapped};
 
 use crate::engine::{after_hole, read_end};
 

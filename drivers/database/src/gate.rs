@@ -26,7 +26,7 @@ use scp_model::{
             ClientLogin, LOGINS_MAX, LoginAttempt, LoginCheck, LoginPolicy, Logins, SeenLogins, clipped,
         },
     },
-    endpoint::Endpoints,
+    database::endpoint::Endpoints,
 };
 use tokio::{
     sync::{Notify, watch},

@@ -15,7 +15,7 @@ use std::{
 };
 
 use rustix::time::{ClockId, clock_gettime};
-use scp_model::{NodeId, ResourceId, endpoint::NodeAddress};
+use scp_model::{NodeId, ResourceId, database::endpoint::NodeAddress};
 
 use crate::{paths::running, reach::Way};
 

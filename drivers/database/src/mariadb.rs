@@ -51,8 +51,7 @@ use async_trait::async_trait;
 use scp_host::lock;
 use scp_model::{
     NodeId,
-    database::{Activity, Position},
-    followers::Asked,
+    database::{Activity, Position, followers::Asked},
     op::EnsureMember,
     verdict::DatabaseRefusal,
 };

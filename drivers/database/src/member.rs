@@ -40,10 +40,10 @@ use scp_model::{
     Fact, Timestamp,
     database::{
         MemberHealth, Position,
+        followers::{Followers, ReplicationSpec},
         upgrade::{Period, UpgradeReport},
     },
     fact::{MemberFact, MemberRun},
-    followers::{Followers, ReplicationSpec},
     op::{EnsureMember, Role},
 };
 use scp_sandbox::{Root, Sandbox, USER};
@@ -274,7 +274,7 @@ impl Member {
     }
 
     fn private_log(&self, order: &EnsureMember) -> engine_log::Private<'_> {
-        let key = scp_model::keys::KeyName { project: order.project, resource: order.database };
+        let key = scp_model::encryption::keys::KeyName { project: order.project, resource: order.database };
         engine_log::Private { log: self.place.dir().join("engine.log"), keys: &self.place.keys, key }
     }
 

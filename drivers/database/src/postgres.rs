@@ -34,8 +34,7 @@ use postgres_protocol::escape::{escape_identifier, escape_literal};
 use rustix::process::Signal;
 use scp_model::{
     Name, NodeId,
-    database::{Activity, Position, RowSecurity},
-    followers::Asked,
+    database::{Activity, Position, RowSecurity, followers::Asked},
     op::EnsureMember,
     verdict::DatabaseRefusal,
 };

@@ -25,7 +25,7 @@ use scp_host::{keepalive::Socket, namespace::Namespace, process};
 use scp_model::{
     NodeId, ResourceId,
     app::{Binding, logins::SeenLogins},
-    endpoint::{Endpoint, Endpoints},
+    database::endpoint::{Endpoint, Endpoints},
     network::node::NetNumber,
 };
 use scp_network::router_namespace;

@@ -12,7 +12,7 @@ use rustix::process::Pid;
 use scp_host::gateway;
 use scp_host::namespace::Namespace;
 use scp_host::process;
-use scp_model::{NodeId, ResourceId, endpoint::NodeAddress};
+use scp_model::{NodeId, ResourceId, database::endpoint::NodeAddress};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpSocket, TcpStream},

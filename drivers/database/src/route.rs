@@ -18,8 +18,11 @@ use scp_host::lock;
 use scp_model::{
     Epoch, Name, ResourceId,
     app::Binding,
-    database::{Engine, verifiers},
-    endpoint::{Endpoint, Endpoints, NodeAddress},
+    database::{
+        Engine,
+        endpoint::{Endpoint, Endpoints, NodeAddress},
+        verifiers,
+    },
 };
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, watch},

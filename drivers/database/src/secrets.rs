@@ -4,7 +4,7 @@ use scp_host::keys::{DatabaseSecret, Keyring, Locked, VolumeKey};
 use scp_model::{
     Digest,
     database::{Encryption, Restore},
-    keys::KeyName,
+    encryption::keys::KeyName,
     op::EnsureMember,
 };
 

@@ -12,7 +12,7 @@ use scp_host::{lock, program::blocking};
 use scp_model::{
     database::Engine,
     op::EnsureMember,
-    root::{Recipe, Software},
+    unit::root::{Recipe, Software},
 };
 use scp_sandbox::Root;
 

@@ -15,7 +15,7 @@ use std::{
 
 use futures::future::join_all;
 use scp_host::file::replace;
-use scp_model::{NodeId, ResourceId, endpoint::NodeAddress};
+use scp_model::{NodeId, ResourceId, database::endpoint::NodeAddress};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::reach::Way;

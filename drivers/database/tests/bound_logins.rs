@@ -19,9 +19,11 @@ use scp_model::{
         Binding,
         logins::{ClientLogin, LoginAttempt, LoginCheck, LoginPolicy, Logins},
     },
-    database::Engine,
-    endpoint::{Endpoint, Endpoints, NodeAddress},
-    secret::{self, HasSecrets},
+    database::{
+        Engine,
+        endpoint::{Endpoint, Endpoints, NodeAddress},
+    },
+    encryption::secret::{self, HasSecrets},
 };
 use sha1::{Digest, Sha1};
 use tokio::{

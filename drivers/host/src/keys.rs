@@ -1,6 +1,6 @@
 //! The unwrapped project keys of a node, which exist only in `scpd`'s memory, and the keys that are derived from them.
 //!
-//! The key of a volume or database is a function of its project's key, its [rotation](scp_model::keys)'s secret and its id, so it is
+//! The key of a volume or database is a function of its project's key, its [rotation](scp_model::encryption::keys)'s secret and its id, so it is
 //! stored nowhere and cannot be lost by itself. **The derivation is a stored format**: a change makes all encrypted data unreadable.
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
@@ -13,8 +13,8 @@ use ring::{
 use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 use scp_model::{
     Digest, ProjectId,
-    hardware::FirmwareStore,
-    keys::{CityKeys, KeyName, Wrapped},
+    encryption::keys::{CityKeys, KeyName, Wrapped},
+    vm::hardware::FirmwareStore,
 };
 use tokio::sync::watch;
 use zeroize::Zeroizing;
@@ -201,7 +201,12 @@ impl Keyring {
     /// The password (64 hex digits) of a project's restic repository on the backup targets of a rotation, or of
     /// the city's repository if `project` is `None`.
     pub fn repository_password(&self, project: Option<ProjectId>, rotation: u64) -> Result<String, Locked> {
-        let key = self.derive_in(rotation, scp_model::secret::key_of(project), "backup repository", &[])?;
+        let key = self.derive_in(
+            rotation,
+            scp_model::encryption::secret::key_of(project),
+            "backup repository",
+            &[],
+        )?;
         Ok(Digest(*key.first_chunk().expect("SHA-512 has 64 bytes")).to_string())
     }
 

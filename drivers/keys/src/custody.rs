@@ -15,7 +15,7 @@ use scp_host::{
 use scp_model::{
     Command, Digest, NodeId, ProjectId,
     command::{AddProjectKey, DealSecret},
-    keys::{CityKeys, Dealing, HOLDERS_MAX, ProjectKey},
+    encryption::keys::{CityKeys, Dealing, HOLDERS_MAX, ProjectKey},
 };
 use zeroize::Zeroizing;
 

@@ -29,7 +29,7 @@ mod shares;
 use std::{collections::BTreeSet, sync::Arc};
 
 use async_trait::async_trait;
-use scp_model::{Command, Digest, NodeId, keys::CityKeys};
+use scp_model::{Command, Digest, NodeId, encryption::keys::CityKeys};
 use serde::{Deserialize, Serialize};
 
 pub use self::{
@@ -52,7 +52,7 @@ pub struct View {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Share {
     pub generation: u64,
-    /// A hash of the secret, which identifies the dealing: see [`Dealing::check`](scp_model::keys::Dealing::check).
+    /// A hash of the secret, which identifies the dealing: see [`Dealing::check`](scp_model::encryption::keys::Dealing::check).
     pub check: Digest,
     pub value: Secret,
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use scp_model::{
     NodeId, PublicKey,
-    keys::{Dealing, HOLDERS_MAX, servers_to_deal, threshold},
+    encryption::keys::{Dealing, HOLDERS_MAX, servers_to_deal, threshold},
 };
 
 use crate::View;

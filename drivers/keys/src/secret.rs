@@ -15,7 +15,7 @@ use ring::{
     digest::{SHA256, digest},
     rand::{SecureRandom, SystemRandom},
 };
-use scp_model::{Digest, NodeId, PublicKey, keys::Wrapped};
+use scp_model::{Digest, NodeId, PublicKey, encryption::keys::Wrapped};
 use serde::{Deserialize, Serialize};
 use zeroize::{Zeroize, Zeroizing};
 

@@ -8,7 +8,7 @@ use std::{
 };
 
 use scp_host::file::{found, replace, sync_dir};
-use scp_model::{Digest, keys::Dealing};
+use scp_model::{Digest, encryption::keys::Dealing};
 use zeroize::Zeroizing;
 
 use crate::{Secret, Share};

@@ -17,7 +17,7 @@ use scp_host::keys::VolumeKey;
 use scp_keys::{City, Custody, Dealer, Part, Share, View};
 use scp_model::{
     Command, Digest, NodeId, ProjectId, PublicKey, ResourceId,
-    keys::{Dealing, KeyName, threshold},
+    encryption::keys::{Dealing, KeyName, threshold},
 };
 
 const SEEDS: u64 = 12;
@@ -94,7 +94,7 @@ impl Model {
         }
     }
 
-    /// Applies a request to the model, with the same checks as `scp_state::apply::keys`.
+    /// Applies a request to the model, with the same checks as `scp_state::apply::city::keys`.
     fn deliver(&mut self, request: Late) -> Result<(), String> {
         match request {
             Late::Share(node, share) => self.running.get(&node).ok_or("it is down")?.store(&share).unwrap(),

@@ -32,8 +32,8 @@ use rustls::pki_types::{CertificateDer, pem::PemObject};
 use scp_host::{namespace::NAMES, process};
 use scp_model::{
     NodeId, ResourceId,
-    endpoint::NodeAddress,
-    routing::{Backend, HostCertificate, HttpRoute, Pool, Routing},
+    database::endpoint::NodeAddress,
+    site::routing::{Backend, HostCertificate, HttpRoute, Pool, Routing},
 };
 use scp_router::{Config, Limits, Router};
 use serde_json::json;

@@ -1,8 +1,8 @@
-//! Both ends of `staff.sock`, at which `scpd` answers the router's [login requests](scp_model::staff).
+//! Both ends of `staff.sock`, at which `scpd` answers the router's [login requests](scp_model::site::staff).
 
 use std::{fs, io, os::unix::fs::PermissionsExt, path::Path, time::Duration};
 
-use scp_model::staff::{Reply, Request};
+use scp_model::site::staff::{Reply, Request};
 use tokio::{
     net::{UnixListener, UnixStream},
     time::{Instant, sleep, timeout},

@@ -15,7 +15,7 @@ use scp_host::{
     supervisor::Supervised,
     watchdog::{PROBE_INTERVAL, Watchdog},
 };
-use scp_model::{NodeId, routing::Routing, verdict::traffic::Traffic};
+use scp_model::{NodeId, site::routing::Routing, verdict::traffic::Traffic};
 use serde::de::DeserializeOwned;
 use tokio::{
     sync::Mutex,

@@ -35,9 +35,9 @@ use std::{
 use quick_xml::{Writer, events::BytesText};
 use scp_model::{
     Digest, ResourceId, VmId,
-    hardware::{Clock, DiskBus, NicModel},
     image::ImageFormat,
     op::{Card, EnsureVm, Root, RootDisk},
+    vm::hardware::{Clock, DiskBus, NicModel},
 };
 use sha2::{Digest as _, Sha256};
 

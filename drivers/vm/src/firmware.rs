@@ -25,10 +25,9 @@ use rustix::fs::OFlags;
 use scp_host::{file::ignore_missing, keys::Keyring};
 use scp_model::{
     Epoch, ProjectId, VmId,
-    hardware::{FirmwareStore, STORE_BYTES_MAX, StoreContents, StoreKind},
-    keys::Wrapped,
+    encryption::{keys::Wrapped, secret::key_of},
     op::VmDevices,
-    secret::key_of,
+    vm::hardware::{FirmwareStore, STORE_BYTES_MAX, StoreContents, StoreKind},
 };
 
 use crate::{

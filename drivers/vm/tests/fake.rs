@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use scp_drivers::{
+use scp_model::{Epoch, Fact, ImageId, Op, Timestamp, VmId, fact::RunState, op::EnsureVm};
+use scp_vm::{
     Clock, Driver, DriverError, Hypervisor,
     fake::{Engine, Fake, STUBBORN},
     suite::{self, Guest, World},
 };
-use scp_model::{Epoch, Fact, ImageId, Op, Timestamp, VmId, fact::RunState, op::EnsureVm};
 
 #[derive(Default)]
 struct FakeWorld {

@@ -17,16 +17,16 @@ use std::{
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use scp_drivers::{
-    ChunkSource, Driver, DriverError, Drivers, Images,
-    fake::{Engine, Fake},
-    images::TakeError,
-    suite::minimal_vm,
-};
 use scp_model::{
     Digest, Epoch, Fact, ImageId, NodeId, Op, Timestamp, VmId,
     image::{CHUNK_BYTES, ImageContent, ImageFormat},
     op::{EnsureImage, Root, VolumeDisk},
+};
+use scp_vm::{
+    ChunkSource, Driver, DriverError, Drivers, Images,
+    fake::{Engine, Fake},
+    images::TakeError,
+    suite::minimal_vm,
 };
 
 const IMAGE: ImageId = ImageId::from_u128(1);

@@ -17,19 +17,19 @@ use std::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use daemons::{Daemons, guest_disk, uefi_disk};
-use scp_drivers::{
-    ChunkSource, Clock, Driver, DriverError, Hypervisor, HypervisorConfig, Images,
-    domain_xml::domain_name,
-    libvirt::Libvirt,
-    probe::Accelerator,
-    suite::{self, Guest, World},
-};
 use scp_model::{
     Digest, Epoch, Fact, ImageId, NodeId, Op, Resources, Timestamp, VmId,
     fact::RunState,
     image::{Firmware, ImageContent},
     node::Compute,
     op::{EnsureVm, Root, RootDisk},
+};
+use scp_vm::{
+    ChunkSource, Clock, Driver, DriverError, Hypervisor, HypervisorConfig, Images,
+    domain_xml::domain_name,
+    libvirt::Libvirt,
+    probe::Accelerator,
+    suite::{self, Guest, World},
 };
 use support::{in_server, run, until};
 
@@ -83,14 +83,14 @@ impl RealWorld {
 
     async fn connect(&self) -> Libvirt {
         let config = HypervisorConfig {
-            uri: scp_drivers::hypervisor::LIBVIRT_URI.into(),
+            uri: scp_vm::hypervisor::LIBVIRT_URI.into(),
             dir: self.dir.path().join("data"),
             run_dir: "/run/scp".into(),
             bases: self.bases.clone(),
             volumes: "/run/scp/volumes".into(),
             accelerator: Some(Accelerator::Tcg),
             clock: self.clock.clone(),
-            connections: Arc::new(scp_drivers::connections::Unconnected),
+            connections: Arc::new(scp_vm::connections::Unconnected),
             keys: Default::default(),
         };
         Libvirt::connect(config, &Compute::Tcg).await.expect("libvirtd runs")

@@ -25,13 +25,13 @@ use std::{
     time::Duration,
 };
 
-use scp_drivers::{Driver, domain_xml::EXPORT, process};
 use scp_model::{
     Epoch, Op, ProjectId, ResourceId,
-    keys::KeyName,
+    encryption::keys::KeyName,
     op::{EnsureHead, EnsureReplica, HeadReplica, Serves, StorageOrder},
     volume::ReplicaFormat,
 };
+use scp_vm::{Driver, domain_xml::EXPORT, process};
 use scp_volume::{gate, snapshots::SnapshotTag};
 use serde_json::{Value, json};
 use tokio::{runtime::Runtime, time::Instant};

@@ -23,11 +23,6 @@ use std::{
 };
 
 use rustix::fs::{FlockOperation, flock};
-use scp_drivers::{
-    DriverError,
-    disk::{close_to_others, disk_error, link_base, make_dir, qcow2_size, sync_dir},
-    process,
-};
 use scp_host::file::{ignore_missing, parsed_names};
 use scp_model::{
     DiskId, Epoch, NodeId, ResourceId,
@@ -35,6 +30,11 @@ use scp_model::{
     op::EnsureReplica,
     op::Serves,
     volume::{Defect, Mark, ReplicaFormat},
+};
+use scp_vm::{
+    DriverError,
+    disk::{close_to_others, disk_error, link_base, make_dir, qcow2_size, sync_dir},
+    process,
 };
 use serde_json::{Value, json};
 

@@ -19,17 +19,17 @@ use std::{
 };
 
 use async_trait::async_trait;
-use scp_drivers::{
-    Driver, DriverError,
-    disk::{disk_error, make_dir},
-    process,
-};
 use scp_host::{lock, patience, supervisor::Supervised, tripwire};
 use scp_model::{
     DiskId, Epoch, Fact, NodeId, Op, ResourceId, Unit,
-    disk::{Device, DiskSeen},
     fact::{HeadFact, HeadRun},
+    node::disk::{Device, DiskSeen},
     op::{EnsureHead, EnsureReplica},
+};
+use scp_vm::{
+    Driver, DriverError,
+    disk::{disk_error, make_dir},
+    process,
 };
 use tokio::sync::mpsc;
 
@@ -128,7 +128,7 @@ impl Volumes {
     /// Connects or creates a disk, and prepares it as [`Self::add_disk`] does.
     pub async fn attach_disk(
         &self,
-        source: &scp_model::disk::DiskSource,
+        source: &scp_model::node::disk::DiskSource,
         disk: DiskId,
         known: &BTreeSet<DiskId>,
     ) -> Result<(DiskId, DiskSeen), String> {

@@ -21,7 +21,6 @@ use std::{
     time::Duration,
 };
 
-use scp_drivers::relay;
 pub use scp_host::gateway::{Others, Stream, answer, reach};
 use scp_host::{
     gateway::{self, pass, reply},
@@ -29,6 +28,7 @@ use scp_host::{
 };
 use scp_mesh::IdentityDirectory;
 use scp_model::{Epoch, NodeId, ResourceId, op::Serves};
+use scp_vm::relay;
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     net::{TcpListener, TcpStream, UnixListener, UnixStream},

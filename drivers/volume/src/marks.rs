@@ -9,7 +9,7 @@
 use std::{fs, io};
 
 use scp_model::{Epoch, NodeId, ResourceId, volume::Mark};
-use scp_store::WitnessRecord;
+use scp_replica_file::WitnessRecord;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 

@@ -97,7 +97,7 @@ impl Paths {
     }
 
     pub fn guest_socket(&self, volume: ResourceId) -> PathBuf {
-        scp_drivers::domain_xml::guest_socket(&self.run, volume)
+        scp_vm::domain_xml::guest_socket(&self.run, volume)
     }
 
     pub fn head_socket(&self, volume: ResourceId) -> PathBuf {

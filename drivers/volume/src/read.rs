@@ -14,7 +14,7 @@ use bytes::Bytes;
 use futures::{Stream, future::try_join_all, stream};
 use scp_host::patience;
 use scp_model::{NodeId, ResourceId};
-use scp_store::{REGION_BYTES, REGION_SEGMENTS};
+use scp_replica_file::{REGION_BYTES, REGION_SEGMENTS};
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt},
     net::UnixStream,
@@ -201,7 +201,7 @@ impl FrozenVolume {
 
     async fn read_piece(&self, offset: u64, length: u64) -> io::Result<Bytes> {
         let bytes = self.pipeline.call(Kind::Read, offset, length as u32, Bytes::new()).await?;
-        if !scp_store::is_zero(&bytes) {
+        if !scp_replica_file::is_zero(&bytes) {
             scp_host::background::spend(length).await;
         }
         Ok(bytes)

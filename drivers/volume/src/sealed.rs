@@ -37,7 +37,7 @@ pub(crate) fn replace(path: &Path, text: &str) -> io::Result<()> {
 pub(crate) fn read<T>(path: &Path, parse: impl Fn(&str) -> Option<T>) -> io::Result<Found<T>> {
     let bytes = match fs::read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Found::Missing),
-        Err(error) if scp_store::is_unreadable(&error) => return Ok(Found::Damaged),
+        Err(error) if scp_replica_file::is_unreadable(&error) => return Ok(Found::Damaged),
         // A crash has interrupted the file's creation.
         Ok(bytes) if bytes.is_empty() => return Ok(Found::Missing),
         bytes => bytes?,

@@ -12,7 +12,6 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use scp_drivers::disk::{link_base, sync_dir};
 use scp_host::{
     file::{found, ignore_missing},
     process,
@@ -23,7 +22,8 @@ use scp_model::{
     Epoch, ResourceId,
     volume::{Defect, Mark},
 };
-use scp_store::{NO_WITNESSES, WitnessRecord};
+use scp_replica_file::{NO_WITNESSES, WitnessRecord};
+use scp_vm::disk::{link_base, sync_dir};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::json;
 
@@ -169,10 +169,11 @@ impl ReplicaFiles {
             return Ok((required > Mark::EMPTY || was_marked || disk.is_symlink()).then_some(Defect::Missing));
         };
 
-        let header = native::is_native(&disk).then(|| scp_store::Header::verify(&fs::File::open(&disk)?));
+        let header =
+            native::is_native(&disk).then(|| scp_replica_file::Header::verify(&fs::File::open(&disk)?));
         let header = match header.transpose() {
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(Some(Defect::Truncated)),
-            Err(error) if scp_store::is_damage(&error) => return Ok(Some(Defect::Corrupt)),
+            Err(error) if scp_replica_file::is_damage(&error) => return Ok(Some(Defect::Corrupt)),
             header => header?,
         };
 
@@ -234,7 +235,7 @@ impl ReplicaFiles {
 
     fn has_intact_base(&self) -> io::Result<bool> {
         let Some(length) = self.base_length()? else { return Ok(true) };
-        if scp_drivers::encrypted::is_locked(&self.dir.join(BASE)) {
+        if scp_vm::encrypted::is_locked(&self.dir.join(BASE)) {
             return Err(io::Error::other(scp_host::keys::Locked));
         }
         Ok(found(fs::metadata(self.dir.join(BASE)))?.is_some_and(|base| base.len() == length))

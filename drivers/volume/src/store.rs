@@ -7,13 +7,13 @@
 use std::{collections::BTreeSet, io, path::PathBuf};
 
 use async_trait::async_trait;
-use scp_drivers::DriverError;
 use scp_host::file::ignore_missing;
 use scp_model::{
     DiskId, Epoch, ResourceId,
     fact::ReplicaFact,
     op::{EnsureReplica, Serves},
 };
+use scp_vm::DriverError;
 
 use crate::{
     Native, Paths,

@@ -1,4 +1,4 @@
-//! Writes a backup into a volume that is being [filled](scp_model::fill), through its head on this node.
+//! Writes a backup into a volume that is being [filled](scp_model::volume::fill), through its head on this node.
 //!
 //! Zeros are skipped. That is also safe after an interruption: a fill starts with empty replicas, and resumes only with the same
 //! source, so a range that is zero in the source has never held anything else.
@@ -6,9 +6,9 @@
 use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use scp_drivers::domain_xml::EXPORT;
 use scp_host::patience;
 use scp_model::{Epoch, ResourceId};
+use scp_vm::domain_xml::EXPORT;
 use tokio::{net::UnixStream, task::JoinSet};
 
 use crate::{
@@ -91,7 +91,7 @@ impl VolumeWriter {
             let piece = data.slice(at..data.len().min(at + PIECE_BYTES));
             self.wait_until(IN_FLIGHT_MAX - 1).await?;
             self.start(
-                if scp_store::is_zero(&piece) { Kind::Zero } else { Kind::Write },
+                if scp_replica_file::is_zero(&piece) { Kind::Zero } else { Kind::Write },
                 offset + at as u64,
                 piece,
             );
@@ -101,10 +101,10 @@ impl VolumeWriter {
 
     /// Zeroes a range, with one request in flight at a time, because snapshots may have to save the old data.
     pub(crate) async fn zero(&mut self, range: std::ops::Range<u64>) -> io::Result<()> {
-        for offset in range.clone().step_by(scp_store::REGION_BYTES as usize) {
+        for offset in range.clone().step_by(scp_replica_file::REGION_BYTES as usize) {
             self.wait_until(0).await?;
             let pipeline = self.pipeline.clone();
-            let length = scp_store::REGION_BYTES.min(range.end - offset) as u32;
+            let length = scp_replica_file::REGION_BYTES.min(range.end - offset) as u32;
             self.requests.spawn(async move { pipeline.call(Kind::Zero, offset, length, Bytes::new()).await });
         }
         Ok(())
@@ -151,7 +151,10 @@ impl VolumeWriter {
 
 /// The number of bytes before the first all-zero block of [`SKIP_BYTES`].
 fn data_length(bytes: &[u8]) -> usize {
-    bytes.chunks(SKIP_BYTES).position(scp_store::is_zero).map_or(bytes.len(), |units| units * SKIP_BYTES)
+    bytes
+        .chunks(SKIP_BYTES)
+        .position(scp_replica_file::is_zero)
+        .map_or(bytes.len(), |units| units * SKIP_BYTES)
 }
 
 /// Connects to the head with this epoch. Returns the connection and the volume's size.

@@ -14,7 +14,7 @@ use std::{
 use scp_host::process;
 use scp_model::{
     DiskId, Epoch, NodeId, ResourceId,
-    disk::{DeviceUse, DiskSeen},
+    node::disk::{DeviceUse, DiskSeen},
     op::{EnsureReplica, Serves, StorageOrder},
     volume::{Defect, Mark, ReplicaFormat},
 };

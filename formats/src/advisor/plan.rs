@@ -61,7 +61,7 @@ fn paas(analysis: &Analysis, package: &str, dump: Option<&str>) -> Plan {
         .runtime
         .as_ref()
         .and_then(|choice| choice.root.as_ref())
-        .filter(|root| scp_model::root::Recipe::named(root.as_str()).is_none())
+        .filter(|root| scp_model::unit::root::Recipe::named(root.as_str()).is_none())
     {
         script +=
             &format!("# First an administrator adds the runtime, once: scpctl app runtime add {root}\n");

@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 use regex::Regex;
 use scp_model::{
     app::Runtime,
-    root::{Recipe, Software},
+    unit::root::{Recipe, Software},
 };
 use serde_json::Value;
 

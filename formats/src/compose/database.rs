@@ -11,7 +11,7 @@ use scp_model::{
     app::DATABASE_MEMORY_MIB,
     database::{Engine, settings},
     login_url::LoginUrl,
-    root::Software,
+    unit::root::Software,
 };
 
 use super::{

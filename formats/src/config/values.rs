@@ -112,7 +112,7 @@ pub(super) fn allowed(text: &str) -> Checked<String> {
 }
 
 pub(super) fn package(text: &str) -> Checked<String> {
-    match scp_model::root::is_package_name(text) {
+    match scp_model::unit::root::is_package_name(text) {
         true => Ok(text.to_owned()),
         false => Err(format!("{text:?} is not the name of a Debian package, such as imagemagick")),
     }

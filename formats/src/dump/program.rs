@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path, process::Command};
 
-use scp_model::{database::Engine, root::Software};
+use scp_model::{database::Engine, unit::root::Software};
 
 /// The directory in which a server links the root file systems that it has unpacked.
 pub const ROOTS: &str = "/run/scp/roots";

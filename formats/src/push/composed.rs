@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use scp_client::v1;
 use scp_model::{
     app::{HealthKind, MEMORY_MIB, Program, Runtime},
-    root::Software,
+    unit::root::Software,
 };
 
 use super::{Mode, Plan, mode::composed_share_mib};

@@ -4,7 +4,7 @@
 //! application's current one, the city's default, then the others from the newest on. Without a statement nothing changes.
 
 use scp_client::v1;
-use scp_model::{app::Runtime, root::Software};
+use scp_model::{app::Runtime, unit::root::Software};
 
 use super::{Plan, Refusal};
 use crate::{Finding, Topic, detect::requirement::Requirement};

@@ -2,7 +2,7 @@
 
 use std::{io::Read, path::Path};
 
-use scp_package::{
+use scp_formats::{
     BadLinks, Files, Request, Settings,
     advisor::{Analysis, Dump, Input, Member, MigrationPath, Survey, analyse, list_folder, page},
     prepare,

@@ -1,6 +1,6 @@
 //! Archives of each format, and those that are refused.
 
-use scp_package::{Kind, Limits, Overlay, Package};
+use scp_formats::{Kind, Limits, Overlay, Package};
 
 use crate::support::{Scratch, check, listing, written};
 
@@ -293,6 +293,6 @@ fn names_from_windows_are_read_in_the_code_page_that_the_links_show() {
         ));
         let package = scratch.open().expect("it is read");
         let warnings: String = package.warnings().iter().map(|it| format!(" warning: {it}")).collect();
-        scp_package::Files::list(&package).join(" ") + &warnings
+        scp_formats::Files::list(&package).join(" ") + &warnings
     });
 }

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, fs, sync::Arc};
 
 use scp_client::v1;
-use scp_package::{
+use scp_formats::{
     Request, Settings, Upload, Workspace,
     advisor::Severity,
     compose, prepare, prepare_upload,

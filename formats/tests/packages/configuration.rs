@@ -1,13 +1,13 @@
 //! `scp.toml`, `manifest.yml` and `Procfile`.
 
+use scp_formats::{ManifestQuery, Parsed, Settings, parse_manifest, parse_procfile, parse_toml};
 use scp_model::app::{HealthKind, Program, Runtime};
-use scp_package::{ManifestQuery, Parsed, Settings, parse_manifest, parse_procfile, parse_toml};
 
 use crate::support::check;
 
 const MANUAL: &str = include_str!("../../../docs/app-configuration.md");
 
-fn shown(parsed: scp_package::Result<Parsed>) -> String {
+fn shown(parsed: scp_formats::Result<Parsed>) -> String {
     match parsed {
         Ok(parsed) => format!("{}{}", parsed.settings.to_toml().replace('"', ""), parsed.warnings.join("\n")),
         Err(error) => format!("error: {error}"),
@@ -168,14 +168,14 @@ fn a_file_of_variables_is_read_as_people_write_it() {
         (&format!("A=xx\n{}", "A=${A}${A}\n".repeat(40)), "error & exceed 1 MiB"),
     ];
 
-    check(&rows, |text| match scp_package::parse_dotenv(".env", text) {
+    check(&rows, |text| match scp_formats::parse_dotenv(".env", text) {
         Ok(it) => {
             it.settings.env.iter().map(|(key, value)| format!("{key}={value}|")).chain(it.warnings).collect()
         }
         Err(error) => format!("error: {error}"),
     });
     assert_eq!(
-        ["word\n", "a key\nof two lines\n"].map(scp_package::value_of_file),
+        ["word\n", "a key\nof two lines\n"].map(scp_formats::value_of_file),
         ["word", "a key\nof two lines\n"]
     );
 }

@@ -1,6 +1,6 @@
 //! OVF descriptors.
 
-use scp_package::ovf::descriptor;
+use scp_formats::ovf::descriptor;
 
 use crate::support::check;
 

@@ -1,6 +1,6 @@
 //! Which runtime, command and shared directories are detected.
 
-use scp_package::{detect, parse_toml};
+use scp_formats::{detect, parse_toml};
 
 use crate::support::{Memory, check};
 

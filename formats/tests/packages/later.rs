@@ -1,7 +1,7 @@
 //! Tests of the settings that a later push retains from an earlier one.
 
 use scp_client::v1;
-use scp_package::{
+use scp_formats::{
     Request, Settings, parse_toml, prepare,
     push::{Owner, Plan},
 };
@@ -194,7 +194,7 @@ fn last_archive(scripts: &str) -> String {
         let prepared = prepare(&request).and_then(|prepared| prepared.with_compose(app.as_ref()));
         let prepared = prepared.expect("the archive is valid");
 
-        files = scp_package::Files::list(&prepared.package);
+        files = scp_formats::Files::list(&prepared.package);
         app = Some(pushed(Plan::new(&prepared, app.as_ref()).expect("it can be pushed"), app.as_ref()));
     }
 

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use scp_formats::logins::{self, Input};
 use scp_model::app::logins::{ClientLogin, LoginScan};
-use scp_package::logins::{self, Input};
 
 /// Searches files as an instance's search does. `$NAME` is a user's variable, and `@NAME` a cron job.
 fn search(files: &[(&str, &str)]) -> LoginScan {

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use scp_package::{Files, Request, Settings, Topic, advisor::Plan, parse_toml, prepare};
+use scp_formats::{Files, Request, Settings, Topic, advisor::Plan, parse_toml, prepare};
 
 use crate::{
     advisor::analysis,

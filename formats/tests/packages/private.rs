@@ -1,11 +1,11 @@
 //! Private files: which are named, which are denied by their content, and which are left out.
 
-use scp_model::app::{Program, Runtime};
-use scp_package::{
+use scp_formats::{
     Privacy, Request, prepare,
     push::Plan,
     restrictions::{ClosedPaths, unused_paths},
 };
+use scp_model::app::{Program, Runtime};
 
 use crate::support::{Scratch, check, listing, written};
 

@@ -3,7 +3,7 @@
 use std::path::{Component, Path};
 
 use proptest::{collection::vec, prelude::*, sample::select};
-use scp_package::{
+use scp_formats::{
     ManifestQuery, Package, Settings, detect, parse_manifest, parse_procfile, parse_toml, path::normalise,
 };
 

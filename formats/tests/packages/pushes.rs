@@ -1,6 +1,6 @@
 //! Tests of a push's preparation, from the package to its settings.
 
-use scp_package::{Request, Settings, prepare};
+use scp_formats::{Request, Settings, prepare};
 
 use crate::support::{Scratch, check, listing};
 

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, io::Read, path::PathBuf, process::Command};
 
-use scp_package::{Files, Package};
+use scp_formats::{Files, Package};
 
 /// Shell functions for the test scripts. `site` creates a small application. `pyzip` and `pytar` run Python
 /// code with the archive `p` open as the variable `z` or `t`.
@@ -54,7 +54,7 @@ impl Scratch {
         self.0.path().join(name)
     }
 
-    pub fn open(&self) -> scp_package::Result<Package> {
+    pub fn open(&self) -> scp_formats::Result<Package> {
         Package::open(self.path("p"))
     }
 }

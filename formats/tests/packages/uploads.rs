@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, atomic::Ordering};
 
-use scp_package::{Limits, Settings, Upload, Workspace, prepare_upload};
+use scp_formats::{Limits, Settings, Upload, Workspace, prepare_upload};
 
 fn upload(names: impl IntoIterator<Item = String>) -> Upload {
     let mut archive = tar::Builder::new(tempfile::tempfile().expect("a temporary file"));

@@ -70,7 +70,7 @@ fn main() -> Result<ExitCode> {
     if arguments == [backup_files::job::COMMAND] {
         return Ok(backup_files::job::main().map(|()| ExitCode::SUCCESS)?);
     }
-    if let Some(ended) = scp_drivers::freeze::run(&arguments) {
+    if let Some(ended) = scp_vm::freeze::run(&arguments) {
         return ended.map(|()| ExitCode::SUCCESS).context("cannot freeze or thaw a guest");
     }
 

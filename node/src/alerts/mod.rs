@@ -29,14 +29,14 @@ use std::{
 };
 
 use futures::future::BoxFuture;
+use scp_backend::{Cluster, ClusterError, probe::Recency};
 use scp_client::v1::{Notice, Status};
-use scp_cluster::{Cluster, ClusterError, probe::Recency};
 use scp_codec as codec;
 use scp_model::{
     Actor, Command, Level, NodeId, ResourceId,
-    alert::{Alert, Told},
     backoff::Backoff,
     command::ChangeResource,
+    health::alert::{Alert, Told},
     resource::{Resource, Spec},
 };
 use scp_raft::Role;

@@ -15,7 +15,7 @@ use scp_host::{
     outbound::with_causes,
     program::{Limit, wait},
 };
-use scp_model::{ProjectId, Timestamp, alert::Alert, app::settings::MailRelay};
+use scp_model::{ProjectId, Timestamp, app::settings::MailRelay, health::alert::Alert};
 use scp_state::State;
 use sha2::{Digest, Sha256};
 use tokio::{io::AsyncWriteExt, process::Command, time::timeout};

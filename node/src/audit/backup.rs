@@ -9,7 +9,7 @@ use std::{
     sync::PoisonError,
 };
 
-use scp_cluster::ByteStream;
+use scp_backend::ByteStream;
 use scp_model::NodeId;
 use scp_state::State;
 use tokio::io::AsyncReadExt;

@@ -2,7 +2,7 @@
 
 use std::{io, path::Path};
 
-use scp_cluster::audit::{AuditCheck, AuditFault};
+use scp_backend::audit::{AuditCheck, AuditFault};
 use scp_model::{Digest, Timestamp};
 use scp_state::{
     State,

@@ -42,7 +42,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use scp_cluster::audit::{AuditCheck, AuditFound, AuditSearch};
+use scp_backend::audit::{AuditCheck, AuditFound, AuditSearch};
 use scp_model::{Digest, Timestamp};
 use scp_state::{State, audit::Audited};
 

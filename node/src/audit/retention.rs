@@ -3,7 +3,7 @@
 use std::{fs, io, sync::Arc, time::Duration};
 
 use anyhow::{Result, anyhow};
-use scp_cluster::audit::RETENTION_SERVICE;
+use scp_backend::audit::RETENTION_SERVICE;
 use scp_model::Timestamp;
 use scp_state::audit::RETENTION_MS;
 

@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, io, path::Path};
 
-use scp_cluster::audit::{AuditCheck, AuditEntry, AuditFound, AuditSearch};
+use scp_backend::audit::{AuditCheck, AuditEntry, AuditFound, AuditSearch};
 use scp_codec as codec;
 use scp_model::Digest;
 

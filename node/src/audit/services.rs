@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use anyhow::{Result, anyhow};
 use futures::future::join_all;
-use scp_cluster::{Cluster, audit::CHECK_SERVICE, countersign::exchange_audit_hashes};
+use scp_backend::{Cluster, audit::CHECK_SERVICE, countersign::exchange_audit_hashes};
 use scp_model::{Actor, Command, Level, ResourceId, backoff::Backoff, treaty::Treaty};
 use tokio::time::{Instant, sleep};
 

@@ -16,12 +16,12 @@ use anyhow::{Context, Result};
 use scp_backup::engine::{Manifest, Snapshot};
 use scp_database::Chain;
 use scp_model::{
-    CityId, Digest, Name, ProjectId, ResourceId, UserId, backup_target::BackupDescription,
+    CityId, Digest, Name, ProjectId, ResourceId, UserId, backup::target::BackupDescription,
     database::fetched::DatabaseDescription,
 };
 use serde::{Deserialize, Serialize};
 
-pub const SETTINGS: &str = scp_model::saved::SETTINGS_FILE;
+pub const SETTINGS: &str = scp_model::backup::saved::SETTINGS_FILE;
 /// File with the city's state, in the format of [`crate::consensus::backup::write`].
 pub const STATE: &str = "state.backup";
 /// File with a JSON array of [`ProjectPassword`].

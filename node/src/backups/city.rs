@@ -7,11 +7,11 @@ use std::{collections::BTreeMap, io, sync::Arc};
 use anyhow::{Context, Result, anyhow, ensure};
 use bytes::Bytes;
 use futures::{FutureExt, future::BoxFuture};
+use scp_backend::read_image;
 use scp_backup::engine::{ByteStream, Error};
-use scp_cluster::read_image;
 use scp_model::{
     ProjectId, Subject,
-    backup_target::{CatalogEntry, RepositoryKey},
+    backup::target::{CatalogEntry, RepositoryKey},
     image::Image,
 };
 use scp_state::State;

@@ -12,11 +12,12 @@ use scp_backup::{
 };
 use scp_model::{
     Actor, Command, Digest, Name, ProjectId,
-    backup_target::{
+    backup::target::{
         KeyDirectory, ReportTarget, RepositoryKey, RepositoryReport, TargetAccess, TargetCredentials,
         TargetLocation, TargetReport,
     },
-    message, secret,
+    encryption::secret,
+    message,
 };
 use tokio::sync::Mutex;
 

@@ -7,9 +7,9 @@ use scp_backup::engine::Error;
 use scp_database::{ArchiveListing, Chain, ChainRange};
 use scp_model::{
     ResourceId, Timestamp,
-    backup_target::{CatalogEntry, MINUTE_MS, RepositoryReport, SavedChain},
+    backup::target::{CatalogEntry, MINUTE_MS, RepositoryReport, SavedChain},
     database::Database,
-    keys::KeyName,
+    encryption::keys::KeyName,
 };
 use scp_state::State;
 

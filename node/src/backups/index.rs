@@ -9,7 +9,7 @@ use anyhow::Result;
 use scp_backup::engine::{Error, Snapshot};
 use scp_model::{
     Digest,
-    backup_target::{BackupDescription, CatalogEntry, RepositoryReport},
+    backup::target::{BackupDescription, CatalogEntry, RepositoryReport},
 };
 use scp_state::State;
 

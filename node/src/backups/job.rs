@@ -11,12 +11,12 @@ use std::{
 
 use anyhow::{Result, bail};
 use futures::FutureExt;
+use scp_backend::backup_targets::BackupProgress;
 use scp_backup::engine::Error;
-use scp_cluster::backup_targets::BackupProgress;
 use scp_host::lock;
 use scp_model::{
     Kind, Name, NodeId, Subject, Timestamp,
-    backup_target::{
+    backup::target::{
         KeyDirectory, RepositoryKey, RepositoryReport, RepositoryTask, TargetFaultKind, TargetLocation,
         TargetReport,
     },

@@ -16,7 +16,7 @@ use scp_backup::{
 };
 use scp_model::{
     Digest, Timestamp,
-    backup_target::{
+    backup::target::{
         DAY_MS, HOUR_MS, RepositoryReport, RepositoryStatus, RepositoryTask, TargetLocation, TargetLocks,
         TargetReport,
     },

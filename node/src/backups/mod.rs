@@ -1,4 +1,4 @@
-//! A node's part in [backup targets](scp_model::backup_target). The state decides what is due, and [`scp_backup::engine`] runs restic.
+//! A node's part in [backup targets](scp_model::backup::target). The state decides what is due, and [`scp_backup::engine`] runs restic.
 //!
 //! ```text
 //! service ─┬─ for each target:      probe
@@ -30,8 +30,8 @@ use std::{
     sync::Arc,
 };
 
+use scp_backend::Cluster;
 use scp_backup::engine::Workspace;
-use scp_cluster::Cluster;
 use scp_host::keys::Keyring;
 use scp_model::Timestamp;
 use scp_state::State;

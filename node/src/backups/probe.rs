@@ -11,7 +11,7 @@ use scp_backup::engine::{Error, Target};
 use scp_model::{
     Actor, Command, Name, Timestamp,
     backoff::Backoff,
-    backup_target::{
+    backup::target::{
         BackupTarget, KeyDirectory, ReportTarget, RepositoryKey, TargetAccess, TargetFault, TargetFaultKind,
         TargetProtection, TargetReport, TargetSettings,
     },

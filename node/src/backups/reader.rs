@@ -8,24 +8,23 @@ use futures::{
     future::BoxFuture,
     stream::{self, BoxStream},
 };
-use scp_backup::engine::{self, Backup, Error, SEGMENT_BYTES};
-use scp_cluster::{
+use scp_backend::{
     ByteStream,
     restore::{BackupReader, Extents, OpenBackup, Restores, VolumeSink, VolumeSize},
 };
+use scp_backup::engine::{self, Backup, Error, SEGMENT_BYTES};
 use scp_database::Chain;
-use scp_drivers::{
-    firmware::backup::{FirmwareFiles, from_files},
-    images::boot,
-};
 use scp_model::{
     Digest, Epoch, ResourceId, Subject, Timestamp,
-    backup_target::RepositoryKey,
+    backup::{target::RepositoryKey, vault::VaultVolume},
     database::fetched::{DatabaseDescription, FetchedFiles},
-    hardware::FirmwareStores,
+    encryption::keys::KeyName,
     image::Firmware,
-    keys::KeyName,
-    vault::VaultVolume,
+    vm::hardware::FirmwareStores,
+};
+use scp_vm::{
+    firmware::backup::{FirmwareFiles, from_files},
+    images::boot,
 };
 use scp_volume::VolumeWriter;
 use tokio_util::io::StreamReader;
@@ -188,7 +187,7 @@ impl OpenBackup for Snapshot {
         let keys = self.repository.backups.keyring();
         let mut stores = from_files(&files, vm, &keys)?;
         if self.repository.backups.state().encrypts_variables() {
-            stores.variables = scp_drivers::firmware::encrypt_variables(stores.variables, vm.project, &keys)?;
+            stores.variables = scp_vm::firmware::encrypt_variables(stores.variables, vm.project, &keys)?;
         }
         Ok(stores)
     }

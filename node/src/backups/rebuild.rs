@@ -10,8 +10,8 @@ use scp_backup::{
 };
 use scp_model::{
     Digest, Name, PublicKey, Timestamp,
-    backup_target::{KeyDirectory, RepositoryKey, RepositoryReport, TargetLocks, TargetReport},
-    secret::key_of,
+    backup::target::{KeyDirectory, RepositoryKey, RepositoryReport, TargetLocks, TargetReport},
+    encryption::secret::key_of,
 };
 use scp_state::State;
 use sha2::{Digest as _, Sha256};

@@ -23,9 +23,8 @@ use scp_client::{
 use scp_keys::Custody;
 use scp_model::{
     Digest, Name, Timestamp,
-    backup_target::{TargetAccess, TargetCredentials, TargetLocation, TargetProtection},
-    keys::Wrapped,
-    secret::key_of,
+    backup::target::{TargetAccess, TargetCredentials, TargetLocation, TargetProtection},
+    encryption::{keys::Wrapped, secret::key_of},
 };
 use scp_state::State;
 use tokio::{io::AsyncRead, task::spawn_blocking};

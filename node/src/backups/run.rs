@@ -7,7 +7,7 @@ use futures::FutureExt;
 use scp_backup::engine::{Error, SaveOptions, Tree};
 use scp_model::{
     Digest, Kind, ResourceKey, Subject, Timestamp,
-    backup_target::{BackupTicket, CatalogEntry, MINUTE_MS, RepositoryReport},
+    backup::target::{BackupTicket, CatalogEntry, MINUTE_MS, RepositoryReport},
 };
 use scp_state::State;
 use tokio::time::sleep;

@@ -19,7 +19,7 @@ use scp_backup::{engine::Workspace, rest::RepositoryName};
 use scp_model::{
     Name, ProjectId, Timestamp,
     backoff::Backoff,
-    backup_target::{BackupTarget, RepositoryKey, RepositoryTask},
+    backup::target::{BackupTarget, RepositoryKey, RepositoryTask},
 };
 use scp_state::{State, backup_targets::BackupTables};
 use tokio::{

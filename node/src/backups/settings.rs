@@ -1,7 +1,7 @@
-//! Writes [`settings.json`](scp_model::saved).
+//! Writes [`settings.json`](scp_model::backup::saved).
 
 use anyhow::{Context, Result};
-use scp_model::{Subject, secret};
+use scp_model::{Subject, encryption::secret};
 use scp_state::State;
 
 use super::Backups;

@@ -7,10 +7,10 @@ use futures::{
     FutureExt,
     future::{BoxFuture, Shared},
 };
+use scp_backend::backup_targets::{TargetFindings, TargetTest, TargetTestStep};
 use scp_backup::engine::{self, Error, FolderInfo, Medium, Target};
-use scp_cluster::backup_targets::{TargetFindings, TargetTest, TargetTestStep};
 use scp_host::{lock, patience};
-use scp_model::backup_target::{BackupRetention, DAY_MS, TargetLocation, TargetProtection};
+use scp_model::backup::target::{BackupRetention, DAY_MS, TargetLocation, TargetProtection};
 use tokio::time::{Instant, timeout};
 
 use super::{

@@ -9,14 +9,16 @@ use anyhow::{Context, Result, bail, ensure};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::FutureExt;
+use scp_backend::ClusterError;
 use scp_backup::engine::{Part, Repository, SEGMENT_BYTES, VolumeMap, VolumeSource};
-use scp_cluster::ClusterError;
-use scp_drivers::firmware::backup::{FirmwareFiles, to_files};
 use scp_model::{
-    Digest, ResourceId, Subject, Timestamp, VmId, backoff::Backoff, hardware::FirmwareStores, node::Node,
-    vm_snapshot::SnapshotConsistency,
+    Digest, ResourceId, Subject, Timestamp, VmId,
+    backoff::Backoff,
+    node::Node,
+    vm::{hardware::FirmwareStores, snapshot::SnapshotConsistency},
 };
 use scp_state::State;
+use scp_vm::firmware::backup::{FirmwareFiles, to_files};
 use scp_volume::{FrozenVolume, Region, SegmentMap, gate};
 use tokio::time::{Instant, sleep};
 

@@ -21,8 +21,8 @@ use std::{
 
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
+use scp_backend::password::{self, PasswordCost};
 use scp_client::local::{BACKUP, ENCRYPTED_BACKUP};
-use scp_cluster::password::{self, PasswordCost};
 use scp_codec as codec;
 use scp_database::sealed;
 use scp_host::file::{Readers, replace_with};
@@ -45,7 +45,7 @@ const SALT_BYTES: usize = 16;
 const SEALED_AS: &str = "city";
 
 /// Number of backups that a node keeps.
-pub const KEPT: usize = scp_model::erasure::STATE_BACKUPS_KEPT;
+pub const KEPT: usize = scp_model::compliance::erasure::STATE_BACKUPS_KEPT;
 /// Interval at which a node checks whether a backup is due.
 const INTERVAL: Duration = Duration::from_secs(3600);
 /// Disk space that must stay free.

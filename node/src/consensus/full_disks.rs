@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use scp_cluster::full_disks::nearly_full;
+use scp_backend::full_disks::nearly_full;
 use scp_raft::Role;
 
 use super::leader::propose;

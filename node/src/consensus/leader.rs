@@ -13,13 +13,13 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use futures::future::join_all;
+use scp_formats::time_zone;
 use scp_mesh::Observer;
 use scp_model::{
     Actor, Answer, Command, Level, NodeId, Proposal, RequestId, Timestamp,
     command::{HoldEvacuation, MarkNodeDown, MarkNodeUp},
     node::Evidence,
 };
-use scp_package::time_zone;
 use scp_raft::Role;
 use scp_scheduler::{Suspicion, View, health::SILENCE_LEADER_MS};
 use scp_state::State;

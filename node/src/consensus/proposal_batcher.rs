@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use scp_cluster::ClusterError;
+use scp_backend::ClusterError;
 use scp_mesh::Transport;
 use scp_model::Answer;
 use scp_raft::Raft;

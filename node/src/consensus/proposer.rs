@@ -14,7 +14,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use scp_cluster::{ClusterError, requests::Request};
+use scp_backend::{ClusterError, requests::Request};
 use scp_mesh::{MeshError, Transport};
 use scp_model::{Actor, Answer, Command, NodeId, Proposal, RequestId};
 use scp_raft::{Raft, WriteError};

@@ -29,8 +29,8 @@ use bytes::Bytes;
 use futures::{StreamExt, stream::FuturesUnordered};
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use scp_backend::{CityQuestion, ClusterError, CutLink, NO_TREATY_HERE};
 use scp_client::v1;
-use scp_cluster::{CityQuestion, ClusterError, CutLink, NO_TREATY_HERE};
 use scp_mesh::{CityLink, Duplex, Mesh, city::Vouching};
 use scp_model::{
     Actor, Command, Kind, Level, ResourceId, ResourceKey, command::ChangeResource, resource::Spec,

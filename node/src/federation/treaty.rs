@@ -86,7 +86,7 @@ pub fn accept(
 mod tests {
     use scp_mesh::{Authority, NodeKey, authority::Subject};
     use scp_model::{
-        residency::{DataClass, Day},
+        compliance::residency::{DataClass, Day},
         treaty::Question,
     };
     use scp_state::treaty::TreatyTerms;

@@ -4,7 +4,7 @@
 //!   /proc, libvirt, heads, engines, router ──every 15 s──▶ readings ──▶ /metrics
 //!                                                             └─ rates ─▶ one file for each object ─▶ GET /v1/history
 //! ```
-//! Samples are taken when a step of the city's clock ends, so the steps of all nodes match. [`scp_cluster::history`] says what is
+//! Samples are taken when a step of the city's clock ends, so the steps of all nodes match. [`scp_backend::history`] says what is
 //! measured.
 //!
 //! # Failure paths
@@ -26,11 +26,11 @@ use std::{
 
 use anyhow::{Context, Result};
 use arc_swap::ArcSwap;
-use scp_client::v1::HistoryRange;
-use scp_cluster::{
+use scp_backend::{
     history::{Nature, Object, Reading, Row, measures},
     requests::GetHistory,
 };
+use scp_client::v1::HistoryRange;
 use tokio::{
     sync::Semaphore,
     task::spawn_blocking,

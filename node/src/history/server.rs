@@ -2,14 +2,14 @@
 
 use std::{fs, path::Path};
 
-use scp_cluster::history::Reading;
+use scp_backend::history::Reading;
 
 /// `USER_HZ`, which is the same on all architectures that Debian has.
 const TICKS_PER_SECOND: f64 = 100.0;
 /// The sector size in `/proc/diskstats`, regardless of the disk's real sector size.
 const SECTOR_BYTES: f64 = 512.0;
 
-/// Reads CPU, memory, disk space, disk I/O and network traffic, in the order that `scp_cluster::history` defines for a node.
+/// Reads CPU, memory, disk space, disk I/O and network traffic, in the order that `scp_backend::history` defines for a node.
 pub(super) fn read(data_dir: &Path) -> Reading {
     let text = |name: &str| fs::read_to_string(Path::new("/proc").join(name)).unwrap_or_default();
     let is_hardware = |class: &str, name: &str| Path::new(class).join(name).join("device").exists();
@@ -77,8 +77,8 @@ fn network(dev: &str, counts: impl Fn(&str) -> bool) -> Option<(f64, f64)> {
 
 #[cfg(test)]
 mod tests {
+    use scp_backend::history::measures;
     use scp_client::v1::HistoryKind;
-    use scp_cluster::history::measures;
 
     use super::*;
 

@@ -3,8 +3,8 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use futures::{StreamExt, future::join4, stream};
-use scp_cluster::history::{Object, Reading};
-use scp_model::{NodeId, ResourceId, Unit, VmId, routing::pool_name, vm::VmPhase};
+use scp_backend::history::{Object, Reading};
+use scp_model::{NodeId, ResourceId, Unit, VmId, site::routing::pool_name, vm::VmPhase};
 use scp_state::State;
 use tokio::time::{Instant, sleep, timeout};
 

@@ -15,8 +15,8 @@ use std::{
     time::Duration,
 };
 
+use scp_backend::history::{Object, Row};
 use scp_client::v1::HistoryRange;
-use scp_cluster::history::{Object, Row};
 
 /// Maximum number of objects, whose files then take 224 MiB. The least recently written are deleted first.
 pub(super) const OBJECTS_MAX: usize = 4096;
@@ -162,8 +162,8 @@ fn decode(slot: &[u8; SLOT_BYTES], step: u64) -> Option<Cells> {
 mod tests {
     use std::time::SystemTime;
 
+    use scp_backend::history::measures;
     use scp_client::v1::HistoryKind;
-    use scp_cluster::history::measures;
     use scp_model::NodeId;
 
     use super::*;

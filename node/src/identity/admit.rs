@@ -15,7 +15,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use scp_cluster::ClusterError;
+use scp_backend::ClusterError;
 use scp_mesh::{JoinRefusal, JoinReply, JoinRequest, Stranger, join::Peer, token::JoinSecret};
 use scp_model::{
     Actor, Command, Country, NodeId, Rejection, Subject,

@@ -7,13 +7,13 @@ use std::{sync::Arc, time::Duration};
 
 use anyhow::Result;
 use async_trait::async_trait;
-use scp_cluster::{KeyStanding, UNLOCK_SERVICE};
-use scp_drivers::{Driver, DriverError};
+use scp_backend::{KeyStanding, UNLOCK_SERVICE};
 use scp_host::keys::Keyring;
 use scp_keys::{City, Custody, Dealer, Part, Share, View};
 use scp_mesh::{Refusal, RefusalKind};
 use scp_model::{Actor, Command, Digest, Fact, NodeId, Op, ProjectId};
 use scp_state::State;
+use scp_vm::{Driver, DriverError};
 use tokio::{
     sync::mpsc,
     time::{Instant, sleep, timeout},
@@ -166,7 +166,7 @@ pub fn start_services(core: &Core, custody: &Arc<Custody>) {
 /// Service that obtains the city's secret and fills this node's keyring.
 struct Unlocking {
     peers: Peers,
-    seen: Arc<scp_model::keys::CityKeys>,
+    seen: Arc<scp_model::encryption::keys::CityKeys>,
 }
 
 impl Service for Unlocking {

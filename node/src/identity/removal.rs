@@ -19,11 +19,10 @@ use scp_database::Databases;
 use scp_model::{
     Actor, Command, Kind, NodeId, Rejection, Subject, Unit,
     command::{AssignMember, AssignReplica},
+    compliance::{holding::Holding, outside::CopyContent},
     database::Database,
-    holding::Holding,
-    impact::{Departure, Impact, StayingCopy},
+    health::impact::{Departure, Impact, StayingCopy},
     node::Node,
-    outside::CopyContent,
     resource::Of,
 };
 use scp_state::State;

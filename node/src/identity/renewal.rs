@@ -5,7 +5,7 @@ use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use anyhow::anyhow;
 use bytes::Bytes;
-use scp_cluster::requests::Request;
+use scp_backend::requests::Request;
 use scp_mesh::{
     HttpsIdentity, HttpsKey, HttpsPapers, Identity, IdentityDirectory, Members, Mesh, certificate, renew,
 };

@@ -1,4 +1,4 @@
-//! Seals [tenants' secrets](scp_model::secret) on their way into the log, and opens them for the drivers.
+//! Seals [tenants' secrets](scp_model::encryption::secret) on their way into the log, and opens them for the drivers.
 //!
 //! # Guarantees
 //! - In a city with encryption, no command is proposed with a new clear secret: a server without the key refuses it.
@@ -8,20 +8,22 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use data_encoding::BASE64URL_NOPAD;
-use scp_cluster::ClusterError;
-use scp_drivers::{Driver, DriverError};
+use scp_backend::ClusterError;
 use scp_host::keys::{Keyring, Locked};
 use scp_model::{
     Command, Fact, Kind, Op, ResourceKey,
     app::order::EnsureInstance,
     command::SealSecrets,
-    directory::Entry,
-    keys::{KeyName, Wrapped},
-    migration::MigrationOp,
+    encryption::{
+        keys::{KeyName, Wrapped},
+        secret::{self, HasSecrets, PREFIX, SecretHolder},
+    },
     op::EnsureVm,
-    secret::{self, HasSecrets, PREFIX, SecretHolder},
+    tenancy::directory::Entry,
+    vm::migration::MigrationOp,
 };
 use scp_state::State;
+use scp_vm::{Driver, DriverError};
 use tokio::{sync::mpsc, time::timeout};
 
 use crate::{

@@ -10,13 +10,15 @@ use anyhow::{Result, anyhow, bail};
 use scp_host::keys::Keyring;
 use scp_model::{
     Actor, Command, Digest, Kind, Rejection,
-    backup::BackupSchedule,
+    backup::schedule::BackupSchedule,
     command::ChangeResource,
     database::{Database, Encryption},
-    keys::{KeyName, WrappedSecret},
+    encryption::{
+        keys::{KeyName, WrappedSecret},
+        secret::SecretHolder,
+    },
     rejection::RejectionKind,
     resource::{Resource, Spec},
-    secret::SecretHolder,
     volume::{Flattening, Volume},
 };
 use scp_state::{State, audit::subject_of};

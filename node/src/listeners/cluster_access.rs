@@ -12,7 +12,7 @@ use async_trait::async_trait;
 use axum::{body::Body, http};
 use bytes::Bytes;
 use futures::future::join_all;
-use scp_cluster::{
+use scp_backend::{
     Agreement, CityQuestion, ClusterError, Connections, Consensus, Consistency, Contact, Credentials, Duplex,
     Federation, JoinHint, LiveNode, Nodes, Placement, PoolTraffic, ServerCopy, ServiceHealth, SignedTreaty,
     Snapshot, TreatyTerms,
@@ -23,13 +23,15 @@ use scp_cluster::{
 use scp_mesh::{Identity, Lane, NodeKey};
 use scp_model::{
     Answer, Command, Digest, JoinTokenId, NodeId, Proposal, ResourceId, ResourceKey, Timestamp, VmId,
-    alert::Alert,
     app::InstanceKey,
     command::{AddDisk, RemoveDisk, RemoveNode},
-    disk::{DEFAULT_SAN, DiskSeen},
-    explain::{CopiesExplanation, Explanation},
-    impact::{Departure, Impact},
-    keys::KeyName,
+    encryption::keys::KeyName,
+    health::{
+        alert::Alert,
+        impact::{Departure, Impact},
+    },
+    node::disk::{DEFAULT_SAN, DiskSeen},
+    unit::explain::{CopiesExplanation, Explanation},
 };
 use scp_raft::OldCopy;
 use scp_state::State;

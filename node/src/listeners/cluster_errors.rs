@@ -1,10 +1,10 @@
 //! Converts driver, mesh and Raft failures to API errors.
 
-use scp_cluster::ClusterError;
-use scp_drivers::{DriverError, console::ConsoleError, images::TakeError};
+use scp_backend::ClusterError;
 use scp_mesh::{MeshError, Refusal, RefusalKind};
 use scp_model::{Name, NodeId, ResourceId};
 use scp_raft::ReadError;
+use scp_vm::{DriverError, console::ConsoleError, images::TakeError};
 
 use crate::workloads::volume_backups::repository::FolderError;
 

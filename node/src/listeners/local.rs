@@ -32,7 +32,7 @@ use scp_client::{
 use scp_mesh::JoinToken;
 use scp_model::{
     Actor, Command, Country, JoinTokenId, Name, ProjectId, Rejection, command::CreateJoinToken,
-    impact::Departure,
+    health::impact::Departure,
 };
 use scp_server::{
     PasswordCost, password,

@@ -66,9 +66,13 @@ impl Certificate {
         }
 
         // Errors are not expected here: the same parser accepted the certificate before it was stored.
-        let key =
-            secrets::open(&state, &self.keyring, scp_model::secret::key_of(None), issued.key.as_bytes())
-                .ok()?;
+        let key = secrets::open(
+            &state,
+            &self.keyring,
+            scp_model::encryption::secret::key_of(None),
+            issued.key.as_bytes(),
+        )
+        .ok()?;
         let key = Arc::new(scp_router::load_certificate(&issued.chain, str::from_utf8(&key).ok()?).ok()?);
         self.console.store(Some(Arc::new((issued.chain.clone(), key.clone()))));
         Some(key)

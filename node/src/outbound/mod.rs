@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use reqwest::{Url, redirect::Policy};
-use scp_cluster::requests::TestOutbound;
+use scp_backend::requests::TestOutbound;
 use scp_host::{keys::Keyring, outbound};
-use scp_model::secret::key_of;
+use scp_model::encryption::secret::key_of;
 use scp_state::State;
 use tokio::{net::TcpStream, time::timeout};
 

@@ -5,7 +5,7 @@ use std::{sync::Mutex, time::Duration};
 use anyhow::{Result, bail};
 use reqwest::{Url, header::CONTENT_TYPE, redirect::Policy};
 use scp_host::{lock, outbound};
-use scp_model::{app::settings::MailOauth, secret::is_sealed};
+use scp_model::{app::settings::MailOauth, encryption::secret::is_sealed};
 use serde_json::Value;
 use tokio::time::Instant;
 

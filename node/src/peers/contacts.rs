@@ -7,7 +7,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::future::join_all;
-use scp_cluster::{Contact, Standing};
+use scp_backend::{Contact, Standing};
 use scp_keys::Custody;
 use scp_mesh::MeshError;
 use scp_model::{NodeId, ResourceId, Timestamp, op::Failing};
@@ -48,7 +48,7 @@ pub struct Contacts {
     failing: watch::Receiver<Vec<Failing>>,
     undelivered: watch::Sender<BTreeMap<ResourceId, String>>,
     /// Partner cities that this node, as the leader, cannot reach.
-    pub cut_links: watch::Sender<BTreeMap<ResourceId, scp_cluster::CutLink>>,
+    pub cut_links: watch::Sender<BTreeMap<ResourceId, scp_backend::CutLink>>,
     /// Locked while other nodes are probed, so that concurrent callers wait for the same responses.
     known: Mutex<Known>,
 }
@@ -104,7 +104,7 @@ impl Contacts {
                 .into_iter()
                 .filter(|service| {
                     service.keeps_failing()
-                        || (service.name == scp_cluster::audit::CHECK_SERVICE && service.error.is_some())
+                        || (service.name == scp_backend::audit::CHECK_SERVICE && service.error.is_some())
                 })
                 .collect(),
             keys: self

@@ -17,10 +17,10 @@ use std::{
 };
 
 use anyhow::{Context, Result};
-use scp_drivers::probe;
 use scp_host::{lock, space::COPIES};
 use scp_model::{Level, NodeId, node::NodeProfile};
 use scp_state::State;
+use scp_vm::probe;
 use tokio::{
     task::spawn_blocking,
     time::{Instant, sleep},

@@ -7,7 +7,7 @@ use std::{
 };
 
 use async_trait::async_trait;
-use scp_cluster::{disk_step_mib, server_health::ServerProblem};
+use scp_backend::{disk_step_mib, server_health::ServerProblem};
 use scp_mesh::{
     Gossip,
     gossip::{GossipConfig, cell::Roster},

@@ -5,7 +5,7 @@ use std::{
     sync::{Arc, PoisonError, RwLock},
 };
 
-use scp_cluster::{LiveNode, disk_step_mib, server_health::ServerProblem};
+use scp_backend::{LiveNode, disk_step_mib, server_health::ServerProblem};
 use scp_mesh::gossip::{FACT_VALUE_BYTES_MAX, Facts, View};
 use scp_model::{DiskId, NodeId};
 use tokio::time::Instant;

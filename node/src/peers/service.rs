@@ -5,20 +5,20 @@ use std::sync::Arc;
 use arc_swap::ArcSwapOption;
 use async_trait::async_trait;
 use bytes::Bytes;
-use scp_cluster::{
+use scp_backend::{
     VmStats,
     audit::AuditCheck,
     probe::Outcome,
     requests::{NodeRequest, Request, RunProbes},
 };
 use scp_database::Databases;
-use scp_drivers::console::ConsoleError;
 use scp_keys::Custody;
 use scp_mesh::{
     CityLink, Duplex, JoinRefusal, JoinReply, JoinRequest, Lane, Observer, Refusal, RefusalKind, Service,
     Stranger, StreamHandler, renew,
 };
 use scp_model::{Level, NodeId, ResourceId, VmId};
+use scp_vm::console::ConsoleError;
 
 use super::share_clients;
 use crate::{
@@ -349,18 +349,18 @@ impl Parts {
 
     async fn app_log(
         &self,
-        request: &scp_cluster::requests::GetAppLog,
+        request: &scp_backend::requests::GetAppLog,
     ) -> Vec<scp_model::app::order::LogLine> {
         let Some(apps) = &self.engines.apps else { return Vec::new() };
         apps.log(request.owner, request.filter.clone()).await
     }
 
-    async fn mail_queue(&self) -> Result<(u64, Vec<scp_cluster::QueuedMail>), Refusal> {
+    async fn mail_queue(&self) -> Result<(u64, Vec<scp_backend::QueuedMail>), Refusal> {
         let Some(apps) = &self.engines.apps else { return Ok((0, Vec::new())) };
         apps.mail_queue().await.map_err(failed)
     }
 
-    async fn restore_obstacle(&self, request: &scp_cluster::requests::CheckRestore) -> Option<String> {
+    async fn restore_obstacle(&self, request: &scp_backend::requests::CheckRestore) -> Option<String> {
         self.engines.databases.as_ref()?.restore_obstacle(request.of, request.period, request.to).await
     }
 
@@ -527,7 +527,7 @@ fn refuse_console(error: &ConsoleError) -> Refusal {
     Refusal::new(kind, error.to_string())
 }
 
-fn vm_stats(stats: scp_drivers::VmStats) -> VmStats {
+fn vm_stats(stats: scp_vm::VmStats) -> VmStats {
     VmStats {
         cpu_time_ms: stats.cpu_time_ms,
         memory_rss_kib: stats.memory_rss_kib,

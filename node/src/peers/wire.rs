@@ -1,10 +1,10 @@
 //! What nodes ask each other beside Raft and gossip: typed requests on the forward lane, chunks on the bulk lane, and the
-//! purposes of byte streams. [`scp_cluster::requests`] describes the format, and has the requests that the API sends.
+//! purposes of byte streams. [`scp_backend::requests`] describes the format, and has the requests that the API sends.
 
 use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
 use bytes::Bytes;
-use scp_cluster::{
+use scp_backend::{
     SavedVolume, Standing,
     requests::{Request, VERSION},
 };
@@ -14,13 +14,13 @@ use scp_mesh::{
 };
 use scp_model::{
     Digest, NodeId, PublicKey, ResourceId, Timestamp, VmId,
-    volume_snapshot::{SnapshotOwner, TakenSnapshot},
+    volume::snapshot::{SnapshotOwner, TakenSnapshot},
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::audit::missed::{Gap, Page};
 
-scp_cluster::requests! {
+scp_backend::requests! {
     /// Requests that only nodes send to each other.
     pub enum PeerRequest {
         /// Commits a log entry. Only the leader can.
@@ -140,7 +140,7 @@ pub enum Opening {
     },
     /// Files from a backup in a target.
     BackupFiles {
-        request: Box<scp_cluster::backup_targets::FilesRequest>,
+        request: Box<scp_backend::backup_targets::FilesRequest>,
     },
 }
 
@@ -182,7 +182,7 @@ pub(crate) fn unreadable(error: &CodecError) -> Refusal {
 
 #[cfg(test)]
 mod tests {
-    use scp_cluster::{
+    use scp_backend::{
         LeftVms,
         requests::{CheckAudit, NodeRequest, Reboot},
     };

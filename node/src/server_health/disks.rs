@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use scp_cluster::server_health::ServerProblem;
+use scp_backend::server_health::ServerProblem;
 use tokio::time::Instant;
 
 use super::check::Check;

@@ -2,7 +2,7 @@
 
 use std::{fs, process::Command, time::Duration};
 
-use scp_cluster::server_health::ServerProblem;
+use scp_backend::server_health::ServerProblem;
 use scp_host::program::{Limit, blocking};
 use serde_json::Value;
 

@@ -9,7 +9,7 @@ mod hardware;
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use scp_cluster::{LiveNode, server_health::ServerProblem};
+use scp_backend::{LiveNode, server_health::ServerProblem};
 use scp_model::{DiskId, node::Compute};
 use scp_volume::disks::{copies_dir, free_mib};
 

@@ -21,7 +21,7 @@ use std::{
 use anyhow::{Context, Result};
 use arc_swap::ArcSwapOption;
 use scp_mesh::{Clock, Identity, IdentityDirectory, JoinError, JoinReply, SystemClock, join};
-use scp_model::{Country, Name, Rejection, disk::Device};
+use scp_model::{Country, Name, Rejection, node::disk::Device};
 use scp_raft::{FileDisk, TooNew};
 use scp_state::State;
 use tokio::sync::{Mutex, MutexGuard, watch};

@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, net::SocketAddr, path::Path, sync::Arc};
 use anyhow::{Context, Result, bail};
 use axum::Router;
 use scp_api::Api;
-use scp_cluster::{Cluster, JoinHint};
+use scp_backend::{Cluster, JoinHint};
 use scp_mesh::{Clock, Identity, IdentityDirectory, Mesh, MeshConfig, Transport, certificate};
 use scp_model::NodeId;
 use scp_raft::{FileDisk, StartError};
@@ -398,7 +398,7 @@ fn start_backups(
 }
 
 /// Starts the job sandboxes, which operations and restores of single files share.
-async fn start_jobs(start: &Start, core: &Core, backups: &Backups) -> Option<Arc<dyn scp_cluster::Jobs>> {
+async fn start_jobs(start: &Start, core: &Core, backups: &Backups) -> Option<Arc<dyn scp_backend::Jobs>> {
     let jobs = crate::workloads::jobs::open(&start.config, start.server.engines.apps.as_ref()).await;
     core.service.open_to_files(crate::backups::files::FileReader::new(backups.clone(), jobs.clone()));
     jobs.map(|it| it as _)

@@ -10,7 +10,7 @@
 //!                                                     applied
 //! ```
 
-use scp_cluster::ClusterError;
+use scp_backend::ClusterError;
 use scp_model::{Command, Level, Timestamp, node::Node};
 use scp_raft::TooNew;
 use scp_state::{State, level};

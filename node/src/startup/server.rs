@@ -5,9 +5,6 @@ use std::{path::PathBuf, sync::Arc};
 
 use anyhow::{Context, Result};
 use scp_database::Databases;
-use scp_drivers::{
-    Connections, Drivers, HypervisorConfig, Images, connections::Unconnected, hypervisor, probe,
-};
 use scp_host::keys::Keyring;
 use scp_keys::Custody;
 use scp_mesh::{Clock, IdentityDirectory};
@@ -15,6 +12,7 @@ use scp_model::{
     Country, Resources,
     node::{Compute, NodeProfile},
 };
+use scp_vm::{Connections, Drivers, HypervisorConfig, Images, connections::Unconnected, hypervisor, probe};
 use scp_volume::Volumes;
 use tokio::sync::watch;
 
@@ -241,7 +239,7 @@ fn volumes_run_dir(config: &Config) -> PathBuf {
     config.socket.parent().unwrap_or(&config.data_dir).join("volumes")
 }
 
-type Opened = (Arc<dyn scp_drivers::Hypervisor>, watch::Receiver<Compute>);
+type Opened = (Arc<dyn scp_vm::Hypervisor>, watch::Receiver<Compute>);
 
 fn unconnected() -> Arc<dyn Connections> {
     Arc::new(Unconnected)

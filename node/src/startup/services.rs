@@ -18,7 +18,7 @@ use std::{
 
 use anyhow::{Result, anyhow};
 use futures::FutureExt;
-use scp_cluster::ServiceHealth;
+use scp_backend::ServiceHealth;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 

@@ -13,13 +13,13 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use scp_agent::{Agent, Failure, FailureClass, Standing};
-use scp_drivers::{Driver, DriverError, Hypervisor};
 use scp_model::{
     Actor, Command, Fact, Op, Report, Timestamp,
     fact::ReportBatch,
-    migration::MigrationOp,
     op::{Failing, OpSubject, Role},
+    vm::migration::MigrationOp,
 };
+use scp_vm::{Driver, DriverError, Hypervisor};
 use tokio::{
     sync::{oneshot, watch},
     task::JoinSet,

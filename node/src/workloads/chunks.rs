@@ -7,14 +7,14 @@ use std::{
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use scp_cluster::ByteStream;
+use scp_backend::ByteStream;
 use scp_database::Databases;
-use scp_drivers::{ChunkSource, Connections, Driver, DriverError, Hypervisor, Images, images::TakeError};
 use scp_mesh::{Lane, Refusal, RefusalKind, Transport};
 use scp_model::{
     Digest, ImageId, NodeId,
     image::{CHUNK_BYTES, Firmware, ImageContent},
 };
+use scp_vm::{ChunkSource, Connections, Driver, DriverError, Hypervisor, Images, images::TakeError};
 use scp_volume::Volumes;
 
 use crate::peers::wire::{self, WantChunk};

@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use scp_agent::databases::{endpoints, has_same_endpoints};
 use scp_database::{Databases, reach::Members};
 use scp_host::keys::Keyring;
-use scp_model::{endpoint::Endpoints, secret};
+use scp_model::{database::endpoint::Endpoints, encryption::secret};
 use scp_state::State;
 use scp_volume::{Volumes, gate};
 use tokio::{

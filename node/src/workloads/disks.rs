@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use scp_model::{
     DiskId,
-    disk::{Device, DiskSeen, DiskSource},
+    node::disk::{Device, DiskSeen, DiskSource},
 };
 use scp_volume::Volumes;
 

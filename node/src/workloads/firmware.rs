@@ -15,17 +15,17 @@ use std::{
 
 use anyhow::{Context, Result};
 use async_trait::async_trait;
-use scp_drivers::{
-    Driver, DriverError,
-    firmware::{StoreFiles, decrypt_variables, encrypt_variables},
-};
 use scp_model::{
     Actor, Command, Epoch, Fact, Level, Op, Report, Unit, VmId,
     fact::ReportBatch,
-    hardware::{FirmwareStore, StoreKind},
     image::Firmware,
+    vm::hardware::{FirmwareStore, StoreKind},
 };
 use scp_state::State;
+use scp_vm::{
+    Driver, DriverError,
+    firmware::{StoreFiles, decrypt_variables, encrypt_variables},
+};
 use tokio::{
     sync::{mpsc, oneshot},
     time::{Instant, sleep, timeout},
@@ -175,7 +175,7 @@ impl FirmwareReports {
             next_at += Duration::from_secs_f64(contents.0.len() as f64 / BYTES_PER_S);
             let lacks_2023_cas = kind == StoreKind::Variables
                 && state.level >= Level::FOURTH
-                && scp_drivers::firmware::lacks_2023_cas(&contents);
+                && scp_vm::firmware::lacks_2023_cas(&contents);
             let mut store = FirmwareStore { epoch, contents, lacks_2023_cas, passphrase: None, ..store };
             if let Some(project) = project {
                 store = encrypt_variables(store, project, &keys)?;

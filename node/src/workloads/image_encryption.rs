@@ -1,4 +1,4 @@
-//! Keeps this node's private images [encrypted](scp_drivers::encrypted): unlocks their disks, converts plain images while they are
+//! Keeps this node's private images [encrypted](scp_vm::encrypted): unlocks their disks, converts plain images while they are
 //! in use, and has removed files overwritten.
 
 use std::{
@@ -9,10 +9,10 @@ use std::{
 };
 
 use anyhow::{Context, Result};
-use scp_drivers::{Images, encrypted::EncryptedFiles};
 use scp_keys::Custody;
-use scp_model::{ImageId, Level, image::Visibility, secret::CITY_KEY};
+use scp_model::{ImageId, Level, encryption::secret::CITY_KEY, image::Visibility};
 use scp_state::State;
+use scp_vm::{Images, encrypted::EncryptedFiles};
 use scp_volume::Paths;
 use tokio::{task::spawn_blocking, time::timeout};
 

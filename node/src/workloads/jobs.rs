@@ -15,7 +15,7 @@ use futures::{
     FutureExt, TryStreamExt,
     stream::{self, BoxStream},
 };
-use scp_cluster::{Duplex, JobConnections, Jobs};
+use scp_backend::{Duplex, JobConnections, Jobs};
 use scp_host::file::{make_dir, make_private_dir};
 use scp_model::ResourceId;
 use scp_sandbox::{Bind, IDS, Root, Sandbox, Sandboxes, USER};

@@ -14,8 +14,10 @@ use scp_database::{BackupFolders, Databases};
 use scp_model::{
     Actor, Command, Level, ResourceId, Unit,
     command::ConfirmErasure,
-    holding::Holding,
-    outside::{CopyContent, CopyPlace, DELETED_BACKUPS_KEPT_MS},
+    compliance::{
+        holding::Holding,
+        outside::{CopyContent, CopyPlace, DELETED_BACKUPS_KEPT_MS},
+    },
 };
 use scp_state::State;
 

@@ -17,9 +17,9 @@ use hyper::{Method, Request, Response, StatusCode, body::Incoming, header, servi
 use hyper_util::rt::{TokioIo, TokioTimer};
 use scp_model::{
     Actor, Command, Level, ResourceId, Subject, VmId,
-    annotation::AnnotationChange,
     command::Amend,
     network::spec::{FloatingIp, Port},
+    resource::annotation::AnnotationChange,
     vm::{PASSWORD_ATTRIBUTE, Vm},
 };
 use scp_state::State;
@@ -162,7 +162,7 @@ fn answer(proposer: &Proposer, vm: VmId, request: &Request<Incoming>) -> Respons
     }
     let Some(vm) = state.compute.vms.get(&vm) else { return reply(StatusCode::NOT_FOUND, text, Vec::new()) };
 
-    let key = scp_model::secret::key_of(Some(vm.spec.project));
+    let key = scp_model::encryption::secret::key_of(Some(vm.spec.project));
     let user_data = match crate::identity::secrets::open(state, &proposer.keyring(), key, &vm.spec.user_data)
     {
         Err(crate::identity::secrets::Unreadable::Locked) => {

@@ -17,7 +17,6 @@ use std::{
 
 use async_trait::async_trait;
 use scp_agent::network::{is_same, node_network};
-use scp_drivers::{Connections, DriverError, connections::Tap};
 use scp_model::{
     Actor, Command, Level, Report, ResourceId, VmId,
     fact::ReportBatch,
@@ -30,6 +29,7 @@ use scp_model::{
 };
 use scp_network::{Blocked, Missing, NetworkError, Networks, Repair};
 use scp_state::{State, limits::INTERFACES_MAX};
+use scp_vm::{Connections, DriverError, connections::Tap};
 use tokio::{
     net::TcpStream,
     sync::{Mutex, watch},

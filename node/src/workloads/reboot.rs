@@ -3,7 +3,7 @@
 use std::{fs, time::Duration};
 
 use futures::future::join_all;
-use scp_cluster::LeftVms;
+use scp_backend::LeftVms;
 use scp_host::program::{self, Limit};
 use tokio::process::Command;
 

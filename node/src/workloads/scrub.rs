@@ -4,8 +4,8 @@
 use std::{path::Path, sync::Arc, time::Duration};
 
 use anyhow::Result;
-use scp_drivers::Images;
 use scp_host::shredder::Shredder;
+use scp_vm::Images;
 
 use crate::startup::{server::Server, services::Service};
 

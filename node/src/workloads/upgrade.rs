@@ -2,7 +2,7 @@
 
 use std::{io, path::Path};
 
-use scp_cluster::{
+use scp_backend::{
     requests::UpgradePackages,
     upgrade::{Status, Step},
 };

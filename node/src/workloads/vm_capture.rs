@@ -12,9 +12,12 @@
 use std::{io, sync::Arc, time::Duration};
 
 use futures::future::{join_all, try_join_all};
-use scp_cluster::{CapturedDisk, ClusterError, VmCapture};
+use scp_backend::{CapturedDisk, ClusterError, VmCapture};
 use scp_mesh::Lane;
-use scp_model::{Epoch, NodeId, ResourceId, VmId, vm::VmPhase, vm_snapshot::SnapshotConsistency};
+use scp_model::{
+    Epoch, NodeId, ResourceId, VmId,
+    vm::{VmPhase, snapshot::SnapshotConsistency},
+};
 use scp_state::State;
 use scp_volume::{
     FrozenVolume, Volumes,

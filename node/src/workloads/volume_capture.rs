@@ -9,9 +9,9 @@
 use std::{io, time::Duration};
 
 use futures::TryStreamExt;
-use scp_cluster::{ByteStream, ClusterError, requests::QUICK};
+use scp_backend::{ByteStream, ClusterError, requests::QUICK};
 use scp_model::{
-    NodeId, ResourceId, Timestamp, message, node::Node, vm_snapshot::SnapshotConsistency, volume::Volume,
+    NodeId, ResourceId, Timestamp, message, node::Node, vm::snapshot::SnapshotConsistency, volume::Volume,
 };
 use scp_state::State;
 use scp_volume::{FrozenVolume, Lineage};

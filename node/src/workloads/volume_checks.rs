@@ -3,9 +3,9 @@
 use std::{io, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result};
-use scp_cluster::requests::{CompareReplicas, Differences};
-use scp_drivers::Images;
+use scp_backend::requests::{CompareReplicas, Differences};
 use scp_model::{Digest, Epoch, NodeId, ResourceId, volume::Contents};
+use scp_vm::Images;
 use scp_volume::{ImageNeed, Volumes, snapshots::Peer};
 
 use crate::{

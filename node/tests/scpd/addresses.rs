@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use scp_cluster::Consistency;
+use scp_backend::Consistency;
 use scp_node::startup::daemon::Daemon;
 use serde_json::json;
 

@@ -9,9 +9,11 @@ use std::{
 };
 
 use axum::{Json, Router, http::StatusCode, routing::post};
+use scp_backend::{Consistency, probe::Recency};
 use scp_client::v1::{Health, Notice, NoticeEvent};
-use scp_cluster::{Consistency, probe::Recency};
-use scp_model::{Command, RequestId, ResourceId, alert::Alert, command::CreateResource, resource::Spec};
+use scp_model::{
+    Command, RequestId, ResourceId, command::CreateResource, health::alert::Alert, resource::Spec,
+};
 use scp_server::seen_here;
 use tokio::net::TcpListener;
 use uuid::Uuid;

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, fs, path::PathBuf, sync::Arc};
 
 use futures::TryStreamExt;
-use scp_cluster::{
+use scp_backend::{
     audit::{AuditCheck, AuditFound, AuditSearch},
     requests::{CheckAudit, SLOW},
 };

@@ -3,7 +3,7 @@
 
 use std::{fmt::Write, fs, path::Path, process::Command};
 
-use scp_cluster::Consistency;
+use scp_backend::Consistency;
 use scp_node::listeners::local;
 use scp_server::listen;
 use serde_json::Value;

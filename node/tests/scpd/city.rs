@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use scp_cluster::Consistency;
+use scp_backend::Consistency;
 use scp_mesh::SystemClock;
 use scp_model::{Command, DepartmentId, NodeId, Rejection, RequestId, Timestamp, command::RemoveNode};
 use scp_node::startup::config::Names;

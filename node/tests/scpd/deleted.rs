@@ -3,20 +3,14 @@
 use std::{fs, sync::Arc};
 
 use bytes::Bytes;
-use scp_cluster::{Cluster, Consistency};
-use scp_drivers::{
-    Drivers, Images,
-    connections::Unconnected,
-    fake::{Engine, Fake},
-    hypervisor::settled,
-};
+use scp_backend::{Cluster, Consistency};
 use scp_mesh::{Clock, IdentityDirectory, SystemClock};
 use scp_model::{
     Command, Fact, ImageId, ProjectId, RequestId, Resources, VmId,
     command::{CreateImage, CreateVm, RemoveNode},
     image::{CHUNK_BYTES, ReplicaStatus, Visibility},
     node::Compute,
-    sandbox::RestartPolicy,
+    unit::sandbox::RestartPolicy,
     vm::VmSpec,
 };
 use scp_node::{
@@ -27,6 +21,12 @@ use scp_node::{
         server,
     },
     workloads::chunks::{Engines, MeshChunks},
+};
+use scp_vm::{
+    Drivers, Images,
+    connections::Unconnected,
+    fake::{Engine, Fake},
+    hypervisor::settled,
 };
 use uuid::Uuid;
 

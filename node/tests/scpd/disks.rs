@@ -4,7 +4,7 @@
 use std::{fs, path::Path, sync::Arc};
 
 use bytes::Bytes;
-use scp_cluster::{Cluster, ClusterError, Consistency};
+use scp_backend::{Cluster, ClusterError, Consistency};
 use scp_mesh::SystemClock;
 use scp_model::{Actor, Command, ImageId, KeypairId, ProjectId, Proposal, RequestId, command::CreateKeypair};
 use tempfile::TempDir;

@@ -2,8 +2,8 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
+use scp_backend::Consistency;
 use scp_client::{client::Client, local::LocalJoined, v1::TokenRequest};
-use scp_cluster::Consistency;
 use scp_mesh::{JoinError, JoinToken, NodeKey, SystemClock, join, token::JoinSecret};
 use scp_model::{JoinTokenId, NodeId, PROTOCOL, PROTOCOL_DISTANCE_MAX, node::NodeProfile};
 use scp_node::startup::config::Names;

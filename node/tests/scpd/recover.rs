@@ -50,7 +50,7 @@ async fn the_last_of_three_servers_goes_on_alone_with_everything_and_takes_new_o
     assert!(std::path::Path::new(&recovered.kept).join("identity").exists(), "the log from before is kept");
     let alone = cluster(last);
     propose(&*alone, RequestId(Uuid::new_v4()), department(2)).await.result.expect("it is written");
-    let state = alone.read(scp_cluster::Consistency::Linearizable).await.expect("it reads").state;
+    let state = alone.read(scp_backend::Consistency::Linearizable).await.expect("it reads").state;
     let written = state.tenancy.departments.values().filter(|it| it.name.as_str().starts_with("department-"));
     assert_eq!(written.count(), 2, "nothing that was acknowledged is lost");
 

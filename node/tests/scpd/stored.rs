@@ -9,8 +9,8 @@ use std::{
 };
 
 use axum::{body::Body, http::Request};
+use scp_backend::Consistency;
 use scp_client::v1::Time;
-use scp_cluster::Consistency;
 use scp_mesh::{Clock, IdentityDirectory};
 use scp_model::{Level, RequestId, Timestamp};
 use scp_node::{listeners::local, startup::daemon::Daemon};

@@ -2,7 +2,7 @@
 
 use std::process::{Command as Process, Stdio};
 
-use scp_cluster::{ClusterError, Consistency};
+use scp_backend::{ClusterError, Consistency};
 use scp_mesh::JoinError;
 use scp_model::{Actor, Command, DepartmentId, Level, Proposal, RequestId, command::DeleteDepartment};
 use scp_node::startup::{

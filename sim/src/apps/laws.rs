@@ -9,7 +9,7 @@ use scp_model::{
         status::{Instance, Job, ReleasePhase},
     },
     node::Node,
-    sandbox::Power,
+    unit::sandbox::Power,
     volume::Volume,
 };
 use scp_state::{

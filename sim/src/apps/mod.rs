@@ -13,8 +13,8 @@ use scp_model::{
     },
     image::Visibility,
     resource::{Of, Spec},
-    sandbox::Power,
     site::Site,
+    unit::sandbox::Power,
     volume::{Share, Volume},
 };
 use scp_state::State;

@@ -5,7 +5,7 @@
 use scp_model::{
     Command, Kind, ResourceKey, Subject, VmId,
     command::{DeleteResource, DeleteVm, RemoveNode, SetProtection},
-    holding::Holding,
+    compliance::holding::Holding,
     image::Image,
     volume::Volume,
 };

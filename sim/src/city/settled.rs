@@ -4,7 +4,7 @@ use scp_model::{
     Level, NodeId, ResourceId,
     database::{DatabaseStatus, Member},
     node::Node,
-    sandbox::{Power, RestartPolicy},
+    unit::sandbox::{Power, RestartPolicy},
     vm::{Vm, VmPhase},
     volume::Volume,
 };

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use scp_model::{
     Subject,
-    residency::{Data, DataClass, DataRules, LegalBasis, Location},
+    compliance::residency::{Data, DataClass, DataRules, LegalBasis, Location},
     treaty::{Question, Treaty},
 };
 use scp_state::State;

@@ -7,8 +7,7 @@ use std::{
 
 use axum::Router;
 use scp_api::Api;
-use scp_cluster::{Cluster, JoinHint};
-use scp_drivers::hypervisor;
+use scp_backend::{Cluster, JoinHint};
 use scp_mesh::{IdentityDirectory, Mesh, NodeKey};
 use scp_model::{
     Level,
@@ -29,6 +28,7 @@ use scp_node::{
 };
 use scp_raft::sim::MemDisk;
 use scp_server::{Options, PasswordCost};
+use scp_vm::hypervisor;
 
 use super::{Ends, Process, Sizes};
 use crate::options::Site;

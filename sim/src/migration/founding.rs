@@ -8,8 +8,8 @@ use scp_model::{
     },
     image::{ImageContent, ImageFormat, Visibility},
     node::{Compute, NodeProfile},
-    sandbox::RestartPolicy,
     tenancy::CityRole,
+    unit::sandbox::RestartPolicy,
     vm::VmSpec,
     volume::VmDisk,
 };

@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use scp_model::{
     Epoch, Fact, NodeId, Op, ResourceId, Unit,
     fact::{HeadFact, HeadRun, HeadSync, ReplicaFact, RunState, VmFact},
-    migration::{MigrationFact, MigrationOp, MigrationRun, SendVm},
+    node::processor::{GuestCpu, Processor},
     op::{EnsureHead, EnsureVm},
-    processor::{GuestCpu, Processor},
+    vm::migration::{MigrationFact, MigrationOp, MigrationRun, SendVm},
     volume::Contents,
 };
 

@@ -18,11 +18,13 @@ use scp_model::{
     Actor, Command, ImageId, NodeId, Op, Proposal, Rejection, Report, RequestId, Timestamp, Unit, VmId,
     command::{ControlVm, DrainNode, SetNodeSchedulable},
     fact::ReportBatch,
-    migration::{MigrateVm, MigrationPhase, MigrationStep},
     node::Evidence,
     op::OpSubject,
-    vm::{Vm, VmPhase},
-    vm_control::VmAction,
+    vm::{
+        Vm, VmPhase,
+        control::VmAction,
+        migration::{MigrateVm, MigrationPhase, MigrationStep},
+    },
 };
 use scp_scheduler::{Suspicion, View};
 use scp_state::State;
@@ -383,7 +385,7 @@ impl MigrationRig {
                 rig.is_at_rest() && rig.machines.acknowledged > before + 3
             })?;
             // Advance the time until earlier migration failures are forgotten.
-            self.now = self.now.plus_ms(scp_model::migration::FAILURES_REMEMBERED_MS);
+            self.now = self.now.plus_ms(scp_model::vm::migration::FAILURES_REMEMBERED_MS);
         }
 
         Ok(())

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use scp_cluster::{ClusterError, Consensus, Consistency};
+use scp_backend::{ClusterError, Consensus, Consistency};
 use scp_model::{Actor, Answer, Command, ProjectId, Proposal, RequestId};
 
 use crate::{apps, clock::HostTime, snapshots, world::World};

@@ -32,7 +32,7 @@ mod cluster_storage;
 mod openstack;
 
 #[allow(dead_code, reason = "the store's tests use the rest")]
-#[path = "../../../drivers/store/tests/crash/disk.rs"]
+#[path = "../../../drivers/replica-file/tests/crash/disk.rs"]
 mod disk;
 // `scp-node` is the slowest crate to compile, and this is its only parser.
 #[path = "../../../node/src/federation/treaty.rs"]

@@ -1,7 +1,7 @@
 //! Client methods for the city's settings and capacity.
 
 use reqwest::Method;
-use scp_model::region::RegionSettings;
+use scp_model::settings::region::RegionSettings;
 
 use super::{Client, Result, send::Call};
 use crate::v1::{

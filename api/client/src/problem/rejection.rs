@@ -3,7 +3,7 @@
 
 use scp_model::{
     Rejection, Subject,
-    approval::{ApprovalNeed, Guarded},
+    compliance::approval::{ApprovalNeed, Guarded},
     message::Message,
     rejection::{QuotaResource, RejectionKind},
 };

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use scp_model::{
     Name,
     app::service::{ARGUMENT_PREFIX, MountSource, Service, ServiceCheck, ServiceMount, StartCondition},
-    sandbox::RestartPolicy,
+    unit::sandbox::RestartPolicy,
 };
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

@@ -4,7 +4,7 @@
 
 use std::fmt;
 
-use scp_model::backup_target::{TargetCredentials, TargetLocation};
+use scp_model::backup::target::{TargetCredentials, TargetLocation};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 

@@ -7,9 +7,8 @@ use scp_client::{
 };
 use scp_model::{
     Subject, VmId,
-    annotation::AnnotationChange,
-    vm::{GuestSetup, PASSWORD_ATTRIBUTE, Vm},
-    vm_control::VmAction,
+    resource::annotation::AnnotationChange,
+    vm::{GuestSetup, PASSWORD_ATTRIBUTE, Vm, control::VmAction},
 };
 use scp_server::{Action, Scope, errors::internal, invalid::Invalid, routes::vm_control};
 use serde::Deserialize;

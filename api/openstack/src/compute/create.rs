@@ -11,9 +11,9 @@ use axum::{
 use scp_client::v1::{VmCreate, VmPort};
 use scp_model::{
     ResourceId, Subject, VmId,
-    annotation::AnnotationChange,
     network::spec::{Network, Port},
-    vm_control::{GroupPolicy, ServerGroup},
+    resource::annotation::AnnotationChange,
+    vm::control::{GroupPolicy, ServerGroup},
 };
 use scp_server::{Action, Code, Scope, frame::RequestId};
 use scp_state::NameScope;

@@ -4,7 +4,7 @@ use axum::http::StatusCode;
 use scp_model::{
     Kind, Subject,
     resource::Resource,
-    vm_control::{GroupPolicy, ServerGroup},
+    vm::control::{GroupPolicy, ServerGroup},
 };
 use scp_state::NameScope;
 use serde::Deserialize;

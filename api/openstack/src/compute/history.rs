@@ -3,7 +3,11 @@
 
 use std::collections::BTreeMap;
 
-use scp_model::{Actor, Event, EventKind, Subject, sandbox::Power, vm::Vm, vm_control::VmEvent};
+use scp_model::{
+    Actor, Event, EventKind, Subject,
+    unit::sandbox::Power,
+    vm::{Vm, control::VmEvent},
+};
 use serde_json::{Value, json};
 use uuid::Uuid;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use axum::http::{HeaderValue, StatusCode, header};
 use scp_model::{
-    ImageId, Subject, annotation::AnnotationChange, command::ImageChange, image::Image, vm::Vm,
+    ImageId, Subject, command::ImageChange, image::Image, resource::annotation::AnnotationChange, vm::Vm,
     volume::Volume,
 };
 use serde::Deserialize;

@@ -7,8 +7,7 @@ use scp_model::{
     Kind, ProjectId, ResourceId, VmId,
     network::spec::{Network, NewPort, NewPortId, Port},
     resource::Resource,
-    vm::Vm,
-    vm_control::VmAction,
+    vm::{Vm, control::VmAction},
 };
 use scp_server::{
     Action, Scope,

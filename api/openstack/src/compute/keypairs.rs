@@ -4,7 +4,7 @@ use axum::http::StatusCode;
 use data_encoding::BASE64;
 use md5::{Digest as _, Md5};
 use scp_client::input::ssh_key;
-use scp_model::{Subject, annotation::AnnotationChange, tenancy::Keypair};
+use scp_model::{Subject, resource::annotation::AnnotationChange, tenancy::Keypair};
 use scp_server::{Action, Scope, ssh_keys::public_key};
 use scp_state::NameScope;
 use serde::Deserialize;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use scp_client::v1::QUOTA_MAX;
-use scp_model::{Kind, ProjectId, annotation::ITEMS_MAX, tenancy::Quota};
+use scp_model::{Kind, ProjectId, resource::annotation::ITEMS_MAX, tenancy::Quota};
 use scp_server::{Action, Scope};
 use serde_json::{Map, Value, json};
 

@@ -6,9 +6,8 @@ use axum::http::StatusCode;
 use regex::{Regex, RegexBuilder};
 use scp_model::{
     ProjectId, Subject, Timestamp, VmId,
-    annotation::AnnotationChange,
-    vm::{GuestSetup, PASSWORD_ATTRIBUTE, Vm},
-    vm_control::VmAction,
+    resource::annotation::AnnotationChange,
+    vm::{GuestSetup, PASSWORD_ATTRIBUTE, Vm, control::VmAction},
 };
 use scp_server::{Action, Scope, routes::vm_control};
 use scp_state::NameScope;

@@ -1,9 +1,8 @@
 //! A VM's phase, power and task as Nova's status.
 
 use scp_model::{
-    sandbox::Power,
-    vm::{Vm, VmPhase},
-    vm_control::VmTask,
+    unit::sandbox::Power,
+    vm::{Vm, VmPhase, control::VmTask},
 };
 use scp_state::State;
 

@@ -1,6 +1,9 @@
 //! Nova's view of Cinder's volumes.
 
-use scp_model::{annotation::AnnotationChange, resource::Resource, volume::Volume};
+use scp_model::{
+    resource::{Resource, annotation::AnnotationChange},
+    volume::Volume,
+};
 use serde::Deserialize;
 use serde_json::{Value, json};
 

@@ -9,9 +9,8 @@ use axum::{Router, http::StatusCode, routing::get};
 use scp_client::v1;
 use scp_model::{
     Level, ResourceId, Subject, Timestamp,
-    annotation::AnnotationChange,
     database::{BACKUP_RETENTION_MS, Database, Engine},
-    resource::Resource,
+    resource::{Resource, annotation::AnnotationChange},
 };
 use scp_state::State;
 use serde::{Deserialize, Serialize};

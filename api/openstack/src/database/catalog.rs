@@ -4,9 +4,9 @@ use axum::{Router, routing::get};
 use scp_model::{
     Subject, Timestamp,
     database::{Database, Engine},
-    flavor::Flavor,
     resource::Resource,
-    root::Software,
+    unit::root::Software,
+    vm::flavor::Flavor,
 };
 use scp_server::derived;
 use serde_json::{Value, json};

@@ -4,10 +4,9 @@ use axum::{Router, http::StatusCode, routing::get};
 use scp_client::{problem::shown, v1};
 use scp_model::{
     Command, Name,
-    annotation::AnnotationChange,
     command::ChangeResource,
     database::Database,
-    resource::{Of, Spec},
+    resource::{Of, Spec, annotation::AnnotationChange},
 };
 use scp_server::{
     invalid::{Invalid, valid},

@@ -3,11 +3,10 @@
 use scp_client::v1;
 use scp_model::{
     Command, Kind, Name, ResourceId,
-    annotation::AnnotationChange,
     command::CreateResource,
     database::{Database, Engine, MEMBERS_MAX},
     network::spec::Network,
-    resource::Spec,
+    resource::{Spec, annotation::AnnotationChange},
 };
 use scp_server::{
     Action, Scope,

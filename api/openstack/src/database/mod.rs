@@ -13,12 +13,11 @@ use axum::{
 use scp_client::{problem::shown, v1};
 use scp_model::{
     Subject,
-    annotation::AnnotationChange,
     database::{
         Database, DatabaseStatus, Member, MemberPhase,
         fetched::{RESTORE_AWAITS_LOG, RESTORE_REFUSED},
     },
-    resource::Resource,
+    resource::{Resource, annotation::AnnotationChange},
 };
 use scp_server::{Action, Scope};
 use serde::Deserialize;

@@ -7,7 +7,10 @@ use axum::{
     http::StatusCode,
 };
 use scp_client::v1::{self, Problem};
-use scp_model::{ProjectId, Subject, Timestamp, UserId, directory::DEFAULT_DOMAIN, tenancy::User};
+use scp_model::{
+    ProjectId, Subject, Timestamp, UserId,
+    tenancy::{User, directory::DEFAULT_DOMAIN},
+};
 use scp_server::{
     Action, Scope, Server, authorize,
     call::{Check, Proof, identify},

@@ -3,7 +3,7 @@
 use reqwest::Url;
 use scp_model::{
     ProjectId, UserId,
-    directory::{CatalogEndpoint, CatalogService, Entry, EntryKind, HOME_REGION},
+    tenancy::directory::{CatalogEndpoint, CatalogService, Entry, EntryKind, HOME_REGION},
 };
 use scp_state::State;
 use serde_json::{Value, json};

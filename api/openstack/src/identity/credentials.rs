@@ -2,7 +2,7 @@
 
 use axum::http::StatusCode;
 use scp_client::v1;
-use scp_model::{ApiTokenId, Subject, annotation::AnnotationChange, tenancy::ApiToken};
+use scp_model::{ApiTokenId, Subject, resource::annotation::AnnotationChange, tenancy::ApiToken};
 use scp_server::{Action, Identity, Scope, WithToken};
 use scp_state::NameScope;
 use serde::Deserialize;

@@ -1,4 +1,4 @@
-//! Keystone's collections in the [directory](scp_model::directory). Some also list the platform's own, immutable objects.
+//! Keystone's collections in the [directory](scp_model::tenancy::directory). Some also list the platform's own, immutable objects.
 
 use axum::{
     Router,
@@ -8,7 +8,7 @@ use axum::{
 use scp_model::{
     Command,
     command::ChangeDirectory,
-    directory::{DEFAULT_DOMAIN, Entry, EntryKey, EntryKind, HOME_REGION, Region},
+    tenancy::directory::{DEFAULT_DOMAIN, Entry, EntryKey, EntryKind, HOME_REGION, Region},
 };
 use scp_server::{Action, Code, Scope};
 use serde_json::{Map, Value, json};
@@ -91,7 +91,8 @@ pub(super) async fn store(
 /// leaves the blob encrypted, so that an update preserves it.
 pub(super) fn opened(os: &Os, entry: &Entry) -> Entry {
     let Entry::Credential(credential) = entry else { return entry.clone() };
-    os.opened(scp_model::secret::key_of_user(credential.user_id), entry).unwrap_or_else(|_| entry.clone())
+    os.opened(scp_model::encryption::secret::key_of_user(credential.user_id), entry)
+        .unwrap_or_else(|_| entry.clone())
 }
 
 fn fields_of(os: &Os, entry: &Entry) -> Value {

@@ -2,8 +2,8 @@
 
 use scp_model::{
     Subject,
-    annotation::AnnotationChange,
-    directory::{DEFAULT_DOMAIN, Domain, Entry, EntryKind},
+    resource::annotation::AnnotationChange,
+    tenancy::directory::{DEFAULT_DOMAIN, Domain, Entry, EntryKind},
 };
 use scp_state::State;
 use serde::Deserialize;

@@ -8,7 +8,7 @@ use axum::{
 };
 use scp_model::{
     ProjectId, Subject,
-    directory::{Assignment, Entry, EntryKey, EntryKind, GroupMember, Holder},
+    tenancy::directory::{Assignment, Entry, EntryKey, EntryKind, GroupMember, Holder},
 };
 use scp_server::{Action, Scope};
 use scp_state::State;

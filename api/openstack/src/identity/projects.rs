@@ -2,7 +2,9 @@
 
 use axum::http::StatusCode;
 use scp_model::{
-    ProjectId, Subject, annotation::AnnotationChange, directory::DEFAULT_DOMAIN, tenancy::Project,
+    ProjectId, Subject,
+    resource::annotation::AnnotationChange,
+    tenancy::{Project, directory::DEFAULT_DOMAIN},
 };
 use scp_server::{Action, Identity, Scope};
 use scp_state::NameScope;

@@ -10,8 +10,10 @@ use axum::{
 use scp_client::v1;
 use scp_model::{
     ProjectId, Subject,
-    directory::{self, DEFAULT_DOMAIN, Holder},
-    tenancy::{CityRole, ProjectRole, User},
+    tenancy::{
+        CityRole, ProjectRole, User,
+        directory::{self, DEFAULT_DOMAIN, Holder},
+    },
 };
 use scp_server::{Action, Identity, Scope, authorize, view};
 use serde::Deserialize;

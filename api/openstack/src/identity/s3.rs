@@ -4,7 +4,7 @@ use data_encoding::{BASE64, BASE64URL, HEXLOWER};
 use ring::hmac::{self, HMAC_SHA1_FOR_LEGACY_USE_ONLY, HMAC_SHA256, Key};
 use scp_model::{
     Timestamp,
-    directory::{Credential, Entry, EntryKind},
+    tenancy::directory::{Credential, Entry, EntryKind},
 };
 use scp_server::{
     Action, Claims, Scope,

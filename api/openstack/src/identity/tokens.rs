@@ -3,7 +3,7 @@
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use data_encoding::BASE64URL_NOPAD;
 use scp_client::v1::Problem;
-use scp_model::{Actor, SessionId, Subject, command::EndSession, directory::DEFAULT_DOMAIN};
+use scp_model::{Actor, SessionId, Subject, command::EndSession, tenancy::directory::DEFAULT_DOMAIN};
 use scp_server::{
     Action, Claims, Identity, Scope, Server, authorize,
     call::{Check, Proof, identify},

@@ -5,7 +5,7 @@ use data_encoding::HEXLOWER;
 use scp_client::v1::{self, Problem};
 use scp_model::{
     Subject, UserId,
-    annotation::AnnotationChange,
+    resource::annotation::AnnotationChange,
     tenancy::{CityRole, User},
 };
 use scp_server::{Action, Code, Scope};

@@ -9,14 +9,13 @@ use std::time::Duration;
 
 use axum::body::Bytes;
 use futures::{StreamExt, future::join_all, stream};
+use scp_backend::{ByteStream, ClusterError};
 use scp_client::v1::Problem;
-use scp_cluster::{ByteStream, ClusterError};
 use scp_model::{
     ImageId, ResourceId, Subject,
     command::{Access, ImageChange},
     image::{Image, ImageFormat, Pending},
-    volume::Volume,
-    volume_snapshot::SnapshotOwner,
+    volume::{Volume, snapshot::SnapshotOwner},
 };
 use scp_server::{
     Action, Scope,

@@ -17,13 +17,13 @@ use data_encoding::HEXLOWER;
 use futures::TryStreamExt;
 use md5::{Digest as _, Md5};
 use ring::digest;
+use scp_backend::{ByteStream, Consistency};
 use scp_client::v1::Problem;
-use scp_cluster::{ByteStream, Consistency};
 use scp_model::{
     Command, ImageId, Name, NodeId, ProjectId, Subject, Timestamp,
-    annotation::AnnotationChange,
     command::{ChangeImage, FillImage, ImageChange, RegisterImage},
     image::{Checksums, Firmware, IMAGE_BYTES_MAX, Image, ImageFormat, Pending, Visibility},
+    resource::annotation::AnnotationChange,
 };
 use scp_server::{
     Action, Scope,
@@ -288,5 +288,5 @@ pub(super) async fn download(os: Os, Id(id): Id) -> Reply {
 }
 
 pub(super) async fn read_image(os: &Os, image: &Image) -> Result<ByteStream> {
-    Ok(scp_cluster::read_image(os.server.shared.cluster.clone(), image).await.map_err(Problem::from)?)
+    Ok(scp_backend::read_image(os.server.shared.cluster.clone(), image).await.map_err(Problem::from)?)
 }

@@ -3,7 +3,7 @@
 use std::io;
 
 use futures::{StreamExt, TryStreamExt, stream};
-use scp_cluster::ByteStream;
+use scp_backend::ByteStream;
 use scp_model::image::ImageFormat;
 
 use crate::{Fault, Result};

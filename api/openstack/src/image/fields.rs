@@ -4,9 +4,9 @@ use axum::http::{HeaderMap, header};
 use scp_client::problem::shown;
 use scp_model::{
     Subject,
-    annotation::AnnotationChange,
     command::ImageChange,
     image::{Image, ImageFormat, Pending, Visibility},
+    resource::annotation::AnnotationChange,
 };
 use serde_json::{Map, Value};
 

@@ -19,9 +19,9 @@ use axum::{
 };
 use scp_model::{
     Command, ImageId, Subject,
-    annotation::AnnotationChange,
     command::{ChangeImage, ImageChange, RetireImage},
     image::{Image, ImageFormat, Pending, Visibility},
+    resource::annotation::AnnotationChange,
 };
 use scp_server::{Action, Code, Scope, routes::image::action_for};
 use serde_json::{Value, json};

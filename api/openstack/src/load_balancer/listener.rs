@@ -4,7 +4,7 @@ use axum::{Router, http::StatusCode, routing::get};
 use scp_client::problem::shown;
 use scp_model::{
     ResourceId,
-    annotation::AnnotationChange,
+    resource::annotation::AnnotationChange,
     site::{Front, PrivateFront},
 };
 use serde::Deserialize;

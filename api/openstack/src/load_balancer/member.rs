@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use axum::{Router, http::StatusCode, routing::get};
 use scp_client::v1;
-use scp_model::{ResourceId, VmId, annotation::AnnotationChange, vm::Vm};
+use scp_model::{ResourceId, VmId, resource::annotation::AnnotationChange, vm::Vm};
 use serde::Deserialize;
 use serde_json::{Value, json};
 

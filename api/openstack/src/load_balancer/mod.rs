@@ -15,10 +15,9 @@ use std::net::{IpAddr, Ipv4Addr};
 use axum::{Router, http::StatusCode, routing::get};
 use scp_model::{
     Command, Kind, Level, ProjectId, ResourceId, Subject,
-    annotation::AnnotationChange,
     command::CreateResource,
     network::spec::{ExternalNetwork, Network, Subnet},
-    resource::{Resource, Spec},
+    resource::{Resource, Spec, annotation::AnnotationChange},
     site::{Front, LoadBalancer, PrivateFront},
 };
 use scp_server::{Action, Scope, view::router_addresses};

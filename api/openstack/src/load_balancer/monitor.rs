@@ -2,7 +2,7 @@
 
 use axum::{Router, http::StatusCode, routing::get};
 use scp_model::{
-    annotation::AnnotationChange,
+    resource::annotation::AnnotationChange,
     site::{LoadBalancer, Monitor},
 };
 use serde::Deserialize;

@@ -3,9 +3,8 @@
 use scp_client::problem::shown;
 use scp_model::{
     Command, ResourceId, Subject, VmId,
-    annotation::AnnotationChange,
     command::ChangeResource,
-    resource::{Resource, Spec},
+    resource::{Resource, Spec, annotation::AnnotationChange},
     site::{Front, LoadBalancer},
     vm::VmPhase,
 };

@@ -3,7 +3,10 @@
 use std::{collections::BTreeMap, future::Future};
 
 use axum::{Router, http::StatusCode, routing::get};
-use scp_model::{Kind, ProjectId, ResourceId, Subject, annotation::AnnotationChange, resource::Resource};
+use scp_model::{
+    Kind, ProjectId, ResourceId, Subject,
+    resource::{Resource, annotation::AnnotationChange},
+};
 use scp_server::{Action, Scope};
 use scp_state::NameScope;
 use serde::{Deserialize, de::DeserializeOwned};

@@ -1,7 +1,7 @@
 //! The tags of networks, subnets, ports, routers, floating IPs and security groups.
 
 use axum::{Router, http::StatusCode, routing::get};
-use scp_model::{Kind, ResourceKey, Subject, annotation::AnnotationChange};
+use scp_model::{Kind, ResourceKey, Subject, resource::annotation::AnnotationChange};
 use serde_json::{Value, json};
 
 use super::{

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use axum::http::StatusCode;
 use scp_client::problem::shown;
-use scp_model::{Subject, annotation::AnnotationChange};
+use scp_model::{Subject, resource::annotation::AnnotationChange};
 use serde::Deserialize;
 use serde_json::{Value, json};
 

@@ -8,9 +8,9 @@ use std::{collections::BTreeMap, slice};
 use scp_client::problem::shown;
 use scp_model::{
     Command, ImageId, Kind, ResourceId, Subject,
-    annotation::AnnotationChange,
     command::{ImageChange, SetDataClass},
     image::{Image, ImageSource},
+    resource::annotation::AnnotationChange,
     volume::{Contents, Volume},
 };
 use scp_server::operations::Run;

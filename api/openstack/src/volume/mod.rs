@@ -15,8 +15,10 @@ use axum::{
     routing::{get, post},
 };
 use scp_model::{
-    ImageId, Kind, ProjectId, ResourceId, ResourceKey, Subject, VmId, annotation::AnnotationChange,
-    hardware::DiskBus, resource::Resource, volume::Volume,
+    ImageId, Kind, ProjectId, ResourceId, ResourceKey, Subject, VmId,
+    resource::{Resource, annotation::AnnotationChange},
+    vm::hardware::DiskBus,
+    volume::Volume,
 };
 use scp_server::{Action, Scope, derived};
 use scp_state::State;

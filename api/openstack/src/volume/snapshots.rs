@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use axum::{Router, http::StatusCode, routing::get};
 use scp_model::{
     ImageId, ResourceId, Subject,
-    annotation::AnnotationChange,
     command::ImageChange,
     image::{Image, ImageSource},
+    resource::annotation::AnnotationChange,
 };
 use serde::Deserialize;
 use serde_json::{Value, json};

@@ -1,6 +1,6 @@
 //! Checks who may read a schedule's backup, and where it may be restored.
 
-use scp_cluster::SavedVolume;
+use scp_backend::SavedVolume;
 use scp_model::{
     Kind, ProjectId, ResourceKey, Subject, app::LastApp, command::Access, operation::BackupReference,
     volume::Volume,

@@ -2,8 +2,8 @@
 
 use scp_model::{
     ProjectId,
-    hardware::{BootDevice, CdDrive, Clock, DiskBus, HardwareChange, NicModel},
     image::Firmware,
+    vm::hardware::{BootDevice, CdDrive, Clock, DiskBus, HardwareChange, NicModel},
 };
 use scp_state::State;
 

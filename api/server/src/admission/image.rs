@@ -3,11 +3,11 @@
 use scp_model::{
     Command, ImageId, Kind, Level, ProjectId, ResourceId, Subject, Unit,
     command::{CreateImage, ImageChange, RegisterImage},
-    explain::Obstacle,
-    holding::Holding,
+    compliance::holding::Holding,
     image::{Firmware, ImageContent, Pending, Visibility},
     node::Node,
     resource::Resource,
+    unit::explain::Obstacle,
 };
 use scp_state::{NameScope, feasibility};
 

@@ -1,6 +1,6 @@
 //! Checks that a database connection opened for an import cannot export data without an audit record.
 
-use scp_cluster::Duplex;
+use scp_backend::Duplex;
 use scp_model::{Subject, command::Access};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex, split};
 

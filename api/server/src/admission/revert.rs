@@ -1,6 +1,6 @@
 //! Checks the outcome of volumes' reverts.
 
-use scp_model::{ResourceId, Unit, volume_snapshot::RevertFault};
+use scp_model::{ResourceId, Unit, volume::snapshot::RevertFault};
 use scp_state::State;
 
 use crate::{Code, v1::Problem};

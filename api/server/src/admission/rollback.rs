@@ -2,12 +2,12 @@
 //!
 //! A rollback never takes a share or a database away, because later writes would be lost. Nor does it change the size of instances.
 
+use scp_formats::push::publishes_written_files;
 use scp_model::{
     Kind, ResourceKey,
     app::{App, Template, status::Release},
     database::Database,
 };
-use scp_package::push::publishes_written_files;
 use scp_state::{State, apps::AppRecord};
 
 /// The template after a rollback to a release; 0 stands for the previous one.

@@ -4,12 +4,14 @@ use data_encoding::BASE64;
 use scp_model::{
     ImageId, Kind, ProjectId, Resources, VmId,
     command::{CreateVm, VmAttachments},
-    flavor::Flavor,
-    hardware::{CdDrive, Hardware},
     image::Image,
     network::spec::{NewPortId, Port, VmNetwork},
-    sandbox::{Power, RestartPolicy},
-    vm::{GuestSetup, SSH_KEYS_MAX, USER_DATA_BYTES_MAX, VmSpec},
+    unit::sandbox::{Power, RestartPolicy},
+    vm::{
+        GuestSetup, SSH_KEYS_MAX, USER_DATA_BYTES_MAX, VmSpec,
+        flavor::Flavor,
+        hardware::{CdDrive, Hardware},
+    },
     volume::{AttachedVolume, REPLICAS, VmDisk, Volume},
 };
 use scp_state::State;

@@ -124,7 +124,7 @@ mod tests {
     #[test]
     fn a_missing_quorum_and_its_cause_have_codes() {
         let why = "the leader 7f3a did not answer within 3000 ms";
-        let error = scp_cluster::ClusterError::NoQuorum { why: why.into() }.to_string();
+        let error = scp_backend::ClusterError::NoQuorum { why: why.into() }.to_string();
         let found = coded(&error);
         assert_eq!(found[&error]["code"], "city_has_no_quorum_why");
         assert_eq!(found[why]["code"], "the_leader");

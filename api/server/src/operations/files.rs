@@ -11,13 +11,13 @@ use bytes::Bytes;
 use data_encoding::BASE64;
 use futures::{StreamExt, stream};
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, MAX_TAG_LEN, Nonce, UnboundKey};
-use scp_cluster::{ByteStream, Consistency, chunks};
+use scp_backend::{ByteStream, Consistency, chunks};
 use scp_host::space;
 use scp_model::{
     Actor, Command, ImageId, Kind, Name, ProjectId, Subject,
     command::CreateArchive,
+    encryption::secret::key_of,
     image::{CHUNK_BYTES, IMAGE_BYTES_MAX, Image, ReplicaStatus, Visibility},
-    secret::key_of,
 };
 use scp_state::feasibility::ban_of_new_image;
 use tokio::{

@@ -15,8 +15,8 @@ use axum::{
     http::Method,
 };
 use futures::future::BoxFuture;
+use scp_backend::Consistency;
 use scp_client::client::{Client, Routes};
-use scp_cluster::Consistency;
 use scp_model::operation::{OperationUpdate, Workflow};
 use scp_workflow::{
     Attempt, Host,

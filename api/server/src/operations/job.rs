@@ -4,7 +4,7 @@
 use std::{io, sync::OnceLock};
 
 use futures::{StreamExt, TryStreamExt, stream::FuturesUnordered};
-use scp_cluster::{ByteStream, Consistency, Duplex, JobConnections};
+use scp_backend::{ByteStream, Consistency, Duplex, JobConnections};
 use scp_model::{
     Command, ImageId, Kind, ProjectId, ResourceId, ResourceKey, Subject,
     command::Access,

@@ -36,7 +36,7 @@ use axum::{
     response::Response,
 };
 use futures::future::BoxFuture;
-use scp_cluster::Consistency;
+use scp_backend::Consistency;
 use scp_model::{
     Command, Level, NodeId, OperationId, Subject,
     operation::{ChangeOperation, OperationChange, OperationPhase, Work},

@@ -10,12 +10,12 @@ use axum::{
     http::HeaderMap,
 };
 use futures::{Stream, StreamExt, stream};
-use scp_cluster::{CityQuestion, ClusterError, chunks};
+use scp_backend::{CityQuestion, ClusterError, chunks};
 use scp_model::{
     Digest, Level, Name, ProjectId, Rejection, Subject,
+    compliance::residency::DataClass,
     image::{CHUNK_BYTES, ImageContent, Origin},
     login_url::percent_encoded,
-    residency::DataClass,
 };
 use sha2::{Digest as _, Sha256};
 use tokio::time::{Instant, sleep};

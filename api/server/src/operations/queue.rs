@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use scp_cluster::Consistency;
+use scp_backend::Consistency;
 use scp_model::{
     Actor, Level, NodeId, ProjectId, Proposal, RequestId,
     app::Runtime,

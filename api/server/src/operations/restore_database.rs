@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use scp_cluster::Consistency;
+use scp_backend::Consistency;
 use scp_model::{
     Command, Kind, Name, ProjectId, ResourceId, ResourceKey, Timestamp,
     command::{DatabaseStep, StepDatabase},

@@ -2,15 +2,17 @@
 //!
 //! The runner's node reports the replica as it does any other. The report needs no fence, because the state has the file's digest.
 
-use scp_cluster::{ByteStream, Consistency};
-use scp_model::{Command, ImageId, Report, fact::ReportBatch, holding::Holding, operation::OperationKind};
+use scp_backend::{ByteStream, Consistency};
+use scp_model::{
+    Command, ImageId, Report, compliance::holding::Holding, fact::ReportBatch, operation::OperationKind,
+};
 use scp_state::feasibility;
 
 use super::{Run, run::propose};
 use crate::{Code, v1::Problem};
 
 impl Run {
-    /// Stores and verifies the file that [`scp_cluster::read_image`] has returned. Does nothing unless the image is lost.
+    /// Stores and verifies the file that [`scp_backend::read_image`] has returned. Does nothing unless the image is lost.
     pub async fn restore_image(&self, id: ImageId, file: ByteStream) -> Result<(), Problem> {
         let cluster = self.call.cluster();
         let node = self.call.cluster().node();

@@ -3,7 +3,7 @@
 use std::{io, sync::Arc, time::Duration};
 
 use futures::{StreamExt, stream};
-use scp_cluster::{ByteStream, Consensus};
+use scp_backend::{ByteStream, Consensus};
 use scp_model::{
     Actor, Command, ImageId, Proposal, RequestId,
     command::{CreateImage, DeleteImage},

@@ -13,7 +13,7 @@ use axum::{
     response::IntoResponse,
 };
 use futures::FutureExt;
-use scp_cluster::{Cluster, Consistency};
+use scp_backend::{Cluster, Consistency};
 use scp_model::{
     Epoch, OperationId,
     backoff::Backoff,

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use axum::response::Response;
-use scp_cluster::Credentials;
+use scp_backend::Credentials;
 use scp_model::{
     Name, OperationId, ProjectId, Subject,
+    encryption::secret::key_of,
     operation::{OperationKind, OperationUpdate, Work, Workflow},
-    secret::key_of,
 };
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};

@@ -17,7 +17,7 @@ use std::{
 };
 
 use futures::future::join_all;
-use scp_cluster::{
+use scp_backend::{
     Cluster, ClusterError, Contact,
     probe::{Outcome, Recency, ShareUsage, Target},
     requests::RunProbes,

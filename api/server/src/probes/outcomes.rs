@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use scp_cluster::probe::{Outcome, ShareUsage, Target};
+use scp_backend::probe::{Outcome, ShareUsage, Target};
 use scp_model::{
     NodeId, ResourceId, Timestamp,
     verdict::{Cause, Dependency, Evidence, Finding, traffic::Traffic},

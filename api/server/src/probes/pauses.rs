@@ -6,11 +6,11 @@ use scp_model::{
     ResourceId, Timestamp, Unit,
     app::{order::InstanceRun, status::Job},
     database::{Database, DatabaseStatus, MemberPhase, upgrade::UpgradePhase},
-    fill::Fill,
     node::Liveness,
     resource::Resource,
     verdict::{Pause, Planned},
     vm::{Vm, VmPhase},
+    volume::fill::Fill,
 };
 use scp_state::{State, apps::AppRecord};
 

@@ -2,22 +2,24 @@
 
 use std::collections::BTreeSet;
 
-use scp_cluster::probe::{HttpCheck, Target};
+use scp_backend::probe::{HttpCheck, Target};
 use scp_model::{
     Kind, Level, Name, ProjectId, ResourceId, ResourceKey, Timestamp, Unit,
     app::{HealthKind, InstanceKey, Program},
-    backup::BackupSchedule,
+    backup::schedule::BackupSchedule,
+    compliance::holding::Holding,
     database::{Database, DatabaseStatus, MemberPhase},
     health::count,
-    holding::Holding,
-    iscsi::IscsiExport,
     node::Node,
     resource::Resource,
-    routing::{member_id, pool_name},
-    sandbox::Power,
-    site::{Front, LoadBalancer, Route, Site},
+    site::{
+        Front, LoadBalancer, Route, Site,
+        routing::{member_id, pool_name},
+    },
+    unit::sandbox::Power,
     verdict::{Cause, Finding, ServiceKind},
     vm::{Vm, VmPhase},
+    volume::iscsi::IscsiExport,
 };
 use scp_state::{State, apps::AppRecord, feasibility};
 

@@ -8,8 +8,13 @@ use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
 };
 
-use scp_cluster::probe::{Reach, Target};
-use scp_model::{Level, Name, NodeId, database::Database, node::Node, site::Site, staff::LOGIN_LABEL};
+use scp_backend::probe::{Reach, Target};
+use scp_model::{
+    Level, Name, NodeId,
+    database::Database,
+    node::Node,
+    site::{Site, staff::LOGIN_LABEL},
+};
 use scp_state::State;
 
 use super::Probe;

@@ -16,10 +16,10 @@ use std::{
     time::Duration,
 };
 
-use scp_cluster::{Consensus, Consistency};
+use scp_backend::{Consensus, Consistency};
 use scp_model::{
     Actor, Command, Level, Proposal, Rejection, RequestId, Timestamp,
-    provider::{ChangeLogins, FailedLogins},
+    tenancy::provider::{ChangeLogins, FailedLogins},
 };
 use scp_state::State;
 use tokio::{sync::Mutex, time::timeout};

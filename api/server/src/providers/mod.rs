@@ -1,4 +1,4 @@
-//! Logins through [identity providers](scp_model::provider).
+//! Logins through [identity providers](scp_model::tenancy::provider).
 //!
 //! ```text
 //! password ─▶ ldap ─┐               ┌─▶ users: a user with roles ─▶ session or token
@@ -23,8 +23,8 @@ use std::{collections::BTreeSet, net::IpAddr, time::Duration};
 
 use scp_model::{
     Name, Timestamp,
-    provider::{ExternalAccount, Person, Provider},
-    secret,
+    encryption::secret,
+    tenancy::provider::{ExternalAccount, Person, Provider},
 };
 use scp_state::State;
 use tokio::{sync::Semaphore, time::timeout};

@@ -13,7 +13,7 @@ use openidconnect::{
     url::form_urlencoded,
 };
 use reqwest::{RequestBuilder, StatusCode, Url, header, redirect::Policy};
-use scp_model::{Name, provider::Provider};
+use scp_model::{Name, tenancy::provider::Provider};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 

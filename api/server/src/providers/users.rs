@@ -2,10 +2,10 @@
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
-use scp_cluster::{Consensus, Consistency};
+use scp_backend::{Consensus, Consistency};
 use scp_model::{
-    Actor, Command, Level, Name, Proposal, RequestId, Timestamp, UserId, provider::ChangeLogins,
-    tenancy::User,
+    Actor, Command, Level, Name, Proposal, RequestId, Timestamp, UserId,
+    tenancy::{User, provider::ChangeLogins},
 };
 use scp_state::State;
 use tokio::time::timeout;

@@ -3,13 +3,13 @@
 use std::{collections::BTreeMap, io, sync::Arc};
 
 use data_encoding::BASE64;
-use scp_model::Name;
-use scp_package::{
+use scp_formats::{
     Settings, Upload, Workspace,
     ovf::{descriptor, manifest},
     prepare_upload,
     push::Plan,
 };
+use scp_model::Name;
 use serde::{Deserialize, Serialize};
 
 use super::{Failure, Files};

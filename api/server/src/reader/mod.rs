@@ -19,11 +19,11 @@ use std::{
     time::Duration,
 };
 
+use scp_formats::{ErrorKind, Limits};
 use scp_host::{
     fscrypt::{self, TemporaryDisk},
     program::{Limit, wait},
 };
-use scp_package::{ErrorKind, Limits};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -68,8 +68,8 @@ pub(crate) enum Failure {
     Timeout,
 }
 
-impl From<scp_package::Error> for Failure {
-    fn from(error: scp_package::Error) -> Self {
+impl From<scp_formats::Error> for Failure {
+    fn from(error: scp_formats::Error) -> Self {
         match error.kind {
             ErrorKind::Io => Self::Io(error.message),
             ErrorKind::Package | ErrorKind::Settings | ErrorKind::Detection => Self::Content(error.message),
@@ -149,7 +149,7 @@ impl Order {
         let limits = Limits { bytes: self.bytes_max, ..Limits::default() };
         self.job.execute(
             files,
-            scp_package::Workspace { limits, directory: Some(self.directory), ..Default::default() },
+            scp_formats::Workspace { limits, directory: Some(self.directory), ..Default::default() },
         )
     }
 }

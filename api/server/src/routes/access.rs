@@ -10,7 +10,7 @@ use axum::{
     http::{HeaderValue, StatusCode, header},
     response::{IntoResponse, Response},
 };
-use scp_cluster::{ClusterError, Consistency, Snapshot};
+use scp_backend::{ClusterError, Consistency, Snapshot};
 use scp_model::tenancy::User;
 
 use crate::{

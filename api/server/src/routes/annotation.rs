@@ -3,8 +3,8 @@
 use axum::extract::Path;
 use scp_model::{
     Kind, Subject,
-    annotation::AnnotationChange,
     image::{Image, Visibility},
+    resource::annotation::AnnotationChange,
     tenancy::Keypair,
     vm::Vm,
 };

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use axum::extract::Path;
-use scp_cluster::Consistency;
+use scp_backend::Consistency;
 use scp_model::{
     Command, ProjectId, Proposal, Rejection, RequestId, Subject, Timestamp,
-    approval::{APPROVERS_MAX, Approval, ApprovalNeed},
     command::{Access, DecideApproval, OpenEmergencyAccess, RecordAccess, RequestApproval, SetTwoPersonRule},
+    compliance::approval::{APPROVERS_MAX, Approval, ApprovalNeed},
 };
 use uuid::Uuid;
 

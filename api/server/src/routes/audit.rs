@@ -6,11 +6,11 @@ use std::{
 };
 
 use futures::future::join_all;
-use scp_client::signed::{self, Said};
-use scp_cluster::{
+use scp_backend::{
     audit::{AuditCheck, AuditEntry, AuditSearch},
     requests::{CheckAudit, GetOldestAuditTime, QUICK, SLOW},
 };
+use scp_client::signed::{self, Said};
 use scp_model::{Actor, Command, NodeId, ProjectId, Rejection, Subject, Timestamp};
 use scp_state::State;
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use scp_cluster::{
+use scp_backend::{
     ClusterError,
     requests::{GetAuthorityInUse, NodeRequest, PrepareAuthority, QUICK, Request},
 };

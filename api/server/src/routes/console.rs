@@ -15,7 +15,7 @@ use axum::{
     http::{HeaderValue, header},
     response::{IntoResponse, Response},
 };
-use scp_cluster::{
+use scp_backend::{
     Duplex, node_of,
     requests::{GetConsoleLog, QUICK},
 };

@@ -2,7 +2,7 @@
 
 use scp_model::{
     Subject,
-    directory::{Entry, EntryKind, Holder, Registered},
+    tenancy::directory::{Entry, EntryKind, Holder, Registered},
 };
 use scp_state::State;
 

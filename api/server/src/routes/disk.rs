@@ -1,15 +1,15 @@
 //! Routes for server disks and their use for volumes.
 
 use axum::extract::Path;
-use scp_cluster::{
+use scp_backend::{
     ClusterError,
     requests::{AttachDisk, FormatDisk, ListDevices, QUICK, SLOW},
 };
 use scp_model::{
     Command, DiskId, Name, NodeId,
     command::{AddDisk, RemoveDisk},
-    disk::{DEFAULT_SAN, DiskSource, SIZE_MIB_MIN},
-    iscsi::{Chap, Lun},
+    node::disk::{DEFAULT_SAN, DiskSource, SIZE_MIB_MIN},
+    volume::iscsi::{Chap, Lun},
 };
 
 use super::node::find;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use scp_cluster::requests::GetKeyStanding;
+use scp_backend::requests::GetKeyStanding;
 use scp_model::{Command, command::SetRecoveryKey};
 
 use crate::{

@@ -2,7 +2,9 @@
 
 use axum::extract::Path;
 use scp_client::signed::{self, Said};
-use scp_model::{Command, Kind, ProjectId, Rejection, command::EraseProject, erasure::ProjectErasure};
+use scp_model::{
+    Command, Kind, ProjectId, Rejection, command::EraseProject, compliance::erasure::ProjectErasure,
+};
 
 use crate::{
     authorize::{Action, Scope},

@@ -17,7 +17,7 @@ use axum::{
 };
 use bytes::{Bytes, BytesMut};
 use futures::{Stream, StreamExt, stream};
-use scp_cluster::{Consistency, Snapshot};
+use scp_backend::{Consistency, Snapshot};
 use scp_model::{Event, ProjectId};
 use scp_state::State;
 use tokio::{

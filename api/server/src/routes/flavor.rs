@@ -4,7 +4,7 @@ use axum::extract::Path;
 use scp_model::{
     Command, FlavorId, Resources, Subject,
     command::{CreateFlavor, DeleteFlavor},
-    flavor::{Flavor, RESOURCES_MAX, RESOURCES_MIN},
+    vm::flavor::{Flavor, RESOURCES_MAX, RESOURCES_MIN},
 };
 
 use crate::{

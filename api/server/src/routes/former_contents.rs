@@ -11,9 +11,8 @@ use scp_model::{
     Command, ImageId, Level, Name, ProjectId, ResourceId, Subject, Unit, VmId,
     command::{ImageChange, RecordVmSnapshot, RegisterImage},
     image::{Pending, Visibility},
-    vm_snapshot::SourceVolume,
-    volume::{Contents, Volume},
-    volume_snapshot::SnapshotOwner,
+    vm::snapshot::SourceVolume,
+    volume::{Contents, Volume, snapshot::SnapshotOwner},
 };
 use scp_state::State;
 

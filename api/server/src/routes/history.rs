@@ -7,7 +7,7 @@ use axum::{
     http::{HeaderValue, request::Parts},
 };
 use futures::{StreamExt, stream};
-use scp_cluster::{
+use scp_backend::{
     history::{self, Object, Row},
     requests::GetHistory,
 };

@@ -11,13 +11,13 @@ use std::{
 
 use axum::extract::{Path, Request};
 use futures::StreamExt;
+use scp_formats::ovf::manifest::Digest;
 use scp_model::{
     Command, ImageId, Name, OperationId, ProjectId, Subject,
     command::{ChangeImage, CreateImage, DeleteImage, ImageChange},
     image::{Firmware, Image, ImageContent, Membership, Origin, Visibility},
     operation::{CopyImage, CopySource, Work},
 };
-use scp_package::ovf::manifest::Digest;
 
 pub use crate::admission::image::{About, action_for, copy_keeps_policy, may_be_here, volume_may_be_here};
 use crate::{

@@ -17,7 +17,7 @@ use prometheus_client::{
     metrics::{counter::Counter, family::Family, gauge::Gauge},
     registry::{Registry, Unit},
 };
-use scp_cluster::{
+use scp_backend::{
     Agreement, Consistency, LiveNode, ServiceHealth, Snapshot,
     probe::Recency,
     requests::{GetReadings, QUICK},

@@ -3,8 +3,10 @@
 use axum::extract::Path;
 use scp_model::{
     Command, Epoch, NodeId, Subject, VmId,
-    migration::{MigrateVm, MigrationStep},
-    vm::Vm,
+    vm::{
+        Vm,
+        migration::{MigrateVm, MigrationStep},
+    },
 };
 
 use crate::{

@@ -1,7 +1,7 @@
 //! Nodes and join tokens.
 
 use axum::extract::Path;
-use scp_cluster::{
+use scp_backend::{
     ClusterError, LeftVms,
     probe::Recency,
     requests::{GetMailQueue, QUICK, Reboot},
@@ -9,7 +9,7 @@ use scp_cluster::{
 use scp_model::{
     Command, Digest, JoinTokenId, Level, NodeId, Subject,
     command::{CreateJoinToken, DrainNode, RemoveNode, RevokeJoinToken, SetNodeSchedulable},
-    impact::Departure,
+    health::impact::Departure,
 };
 use scp_state::level::knows;
 use sha2::Digest as _;

@@ -7,17 +7,17 @@ use rustls::{
     RootCertStore,
     pki_types::{CertificateDer, pem::PemObject},
 };
-use scp_cluster::{
+use scp_backend::{
     QueuedMail,
     requests::{GetMailQueue, QUICK, SLOW, TestOutbound},
 };
 use scp_model::{
     Kind, Level, NodeId, ResourceKey, Subject,
-    alert::Alert,
     app::settings::{MailOauth, MailRelay},
-    backup_target::TargetLocation,
+    backup::target::TargetLocation,
+    health::alert::Alert,
     login_url::LoginUrl,
-    outbound::{OutboundProxy, block},
+    settings::outbound::{OutboundProxy, block},
 };
 use scp_state::{State, level::knows};
 

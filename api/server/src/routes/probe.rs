@@ -1,7 +1,7 @@
 //! Routes that send a real request to one service.
 
 use axum::extract::Path;
-use scp_cluster::{full_disks::nearly_full, probe::Recency};
+use scp_backend::{full_disks::nearly_full, probe::Recency};
 use scp_model::{Kind, verdict::ServiceKind, vm::Vm};
 
 use crate::{

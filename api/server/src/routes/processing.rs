@@ -4,11 +4,13 @@ use std::collections::BTreeSet;
 
 use scp_model::{
     Kind, Name, Subject, Timestamp,
-    backup::{BackupSchedule, Every},
-    backup_target::{BackupTarget, RepositoryKey, TargetLocation},
+    backup::{
+        schedule::{BackupSchedule, Every},
+        target::{BackupTarget, RepositoryKey, TargetLocation},
+    },
+    compliance::residency::Day,
     database::BACKUP_RETENTION_MS,
     login_url::LoginUrl,
-    residency::Day,
     resource::{Of, Resource},
     tenancy::Project,
     treaty::{Question, Treaty},

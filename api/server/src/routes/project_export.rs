@@ -75,7 +75,7 @@ pub(crate) async fn show_project_export(call: Call, Path(project): Path<String>)
 
     let user_data = state.vms_of(project).filter(|vm| !vm.spec.user_data.is_empty());
     let user_data = user_data.map(|vm| {
-        let plain = call.opened(scp_model::secret::key_of(Some(project)), &vm.spec.user_data)?;
+        let plain = call.opened(scp_model::encryption::secret::key_of(Some(project)), &vm.spec.user_data)?;
         Ok((vm.spec.name.to_string(), BASE64.encode(&plain)))
     });
     call.ok(&v1::ProjectExport {

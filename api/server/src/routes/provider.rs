@@ -1,12 +1,14 @@
-//! Routes for directories: the city's [identity providers](scp_model::provider). No response contains a secret.
+//! Routes for directories: the city's [identity providers](scp_model::tenancy::provider). No response contains a secret.
 
 use axum::extract::Path;
 use reqwest::Url;
 use scp_model::{
     Command, Level, Name, control_character,
-    provider::{ChangeLogins, MappedRole, Provider},
-    secret,
-    tenancy::{CityRole, ProjectRole},
+    encryption::secret,
+    tenancy::{
+        CityRole, ProjectRole,
+        provider::{ChangeLogins, MappedRole, Provider},
+    },
 };
 use scp_state::State;
 

@@ -1,7 +1,7 @@
 //! Serves images piece by piece, to clients and to other cities.
 
 use axum::{extract::Path, response::IntoResponse};
-use scp_cluster::chunks;
+use scp_backend::chunks;
 use scp_model::{
     Digest, Subject,
     image::{Image, Visibility},

@@ -7,7 +7,7 @@ use scp_client::signed::{self, Said};
 use scp_model::{
     Command, Country, Kind, ProjectId, ResourceKey, Subject, Timestamp,
     command::{ConfirmErasure, SetController, SetDataClass, SetDataRules, SetLegalBasis},
-    residency::{DataClass, DataRules, LegalBasis, Policy},
+    compliance::residency::{DataClass, DataRules, LegalBasis, Policy},
     tenancy::Project,
 };
 

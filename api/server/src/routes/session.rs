@@ -6,7 +6,7 @@ use axum::{
     http::{HeaderValue, StatusCode, header, request::Parts},
     response::IntoResponse,
 };
-use scp_cluster::Consistency;
+use scp_backend::Consistency;
 use scp_model::{Command, Timestamp, command::EndSession};
 
 use super::access::{authenticate, client_address};

@@ -1,7 +1,9 @@
 //! Routes for the city's settings and its maintenance switch.
 
-use scp_model::{Command, Subject, command::SettingsChange, database::locale, region::RegionSettings};
-use scp_package::time_zone;
+use scp_formats::time_zone;
+use scp_model::{
+    Command, Subject, command::SettingsChange, database::locale, settings::region::RegionSettings,
+};
 
 use crate::{
     authorize::{Action, Scope},

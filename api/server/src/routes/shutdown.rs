@@ -7,7 +7,7 @@ use axum::{
     http::{HeaderValue, request::Parts},
 };
 use futures::future::join_all;
-use scp_cluster::requests::ShutDown;
+use scp_backend::requests::ShutDown;
 use scp_model::{
     Command, NodeId, Subject,
     command::{Attempt, RecordAttempt},

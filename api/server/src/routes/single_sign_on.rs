@@ -15,8 +15,8 @@ use axum::{
     response::{AppendHeaders, IntoResponse, Redirect, Response},
 };
 use data_encoding::HEXLOWER;
-use scp_cluster::Consistency;
-use scp_model::provider::Provider;
+use scp_backend::Consistency;
+use scp_model::tenancy::provider::Provider;
 use sha2::{Digest, Sha256};
 use uuid::{Builder, Uuid};
 

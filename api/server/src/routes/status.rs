@@ -4,7 +4,7 @@ use axum::{
     extract::{FromRequestParts, State},
     http::request::Parts,
 };
-use scp_cluster::{Consistency, probe::Recency};
+use scp_backend::{Consistency, probe::Recency};
 
 use crate::{
     Server,

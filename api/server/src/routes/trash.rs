@@ -6,8 +6,7 @@ use axum::extract::Path;
 use scp_model::{
     Command, Kind, Level, ProjectId, Subject,
     command::{MoveToTrash, PurgeFromTrash, RestoreFromTrash, SetProtection, SetTrashRetention},
-    resource::{Resource, Spec},
-    trash::PurgeReason,
+    resource::{Resource, Spec, trash::PurgeReason},
     vm::Vm,
 };
 use scp_state::State;

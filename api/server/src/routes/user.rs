@@ -10,8 +10,7 @@ use scp_model::{
     Command, ProjectId, Subject, UserId,
     command::{CreateUser, DeleteUser, UpdateUser},
     control_character, message,
-    provider::Person,
-    tenancy::{CityRole, ProjectRole, User},
+    tenancy::{CityRole, ProjectRole, User, provider::Person},
 };
 
 use super::access::check_password;

@@ -5,15 +5,15 @@ mod export;
 use axum::extract::Path;
 use bytes::Bytes;
 use futures::stream;
-use scp_cluster::{
+use scp_backend::{
     ClusterError,
     requests::{AskPartnerVault, SLOW, UseHostedVault},
     vault::{Listing, STATE, VaultReply, VaultRequest},
 };
 use scp_model::{
     Command, Name, NodeId,
-    residency::DataClass,
-    vault::{ChangeVault, VaultChange, VaultSettings},
+    backup::vault::{ChangeVault, VaultChange, VaultSettings},
+    compliance::residency::DataClass,
 };
 
 use self::export::Export;

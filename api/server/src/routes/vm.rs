@@ -1,7 +1,7 @@
 //! Virtual machines.
 
 use axum::extract::Path;
-use scp_cluster::{
+use scp_backend::{
     node_of,
     requests::{GetVmStats, QUICK},
 };
@@ -9,7 +9,7 @@ use scp_model::{
     Command, Level, Subject, VmId,
     command::{ChangeVm, DeleteVm, RebootVm, SetVmPower},
     network::spec::VmNetwork,
-    sandbox::Power,
+    unit::sandbox::Power,
     vm::Vm,
     volume::VmDisk,
 };

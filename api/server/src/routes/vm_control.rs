@@ -4,10 +4,12 @@ use axum::extract::Path;
 use scp_model::{
     Command, Resources, Subject, VmId,
     command::{ControlVm, VmSize},
-    flavor::Flavor,
     network::spec::SecurityGroup,
-    vm::Vm,
-    vm_control::{OwnGroup, VmAction},
+    vm::{
+        Vm,
+        control::{OwnGroup, VmAction},
+        flavor::Flavor,
+    },
 };
 use scp_state::State;
 

@@ -1,13 +1,13 @@
 //! Routes that read an OVF descriptor, and that plan and start the [import of a VM](crate::operations::kinds::vm::import).
 
 use data_encoding::BASE64;
+use scp_formats::ovf::descriptor;
 use scp_model::{
     Command, ImageId, Kind, Level, Name, ProjectId, Rejection, ResourceId, ResourceKey, Subject, VmId,
     image::Image,
     operation::{SnapshotVm, Workflow},
     vm::Vm,
 };
-use scp_package::ovf::descriptor;
 use scp_state::apply::root_volume_id;
 
 use crate::{

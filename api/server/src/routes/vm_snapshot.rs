@@ -6,8 +6,7 @@ use scp_model::{
     command::{DeleteImage, RevertVm},
     image::Image,
     operation::{SnapshotVm, Work},
-    vm::Vm,
-    vm_snapshot::SnapshotPart,
+    vm::{Vm, snapshot::SnapshotPart},
 };
 use scp_state::State;
 

@@ -12,7 +12,7 @@ use ring::{
 };
 use scp_model::{
     Kind, Level, Name,
-    staff::{Login, Methods, Person, Redirect, Refusal},
+    site::staff::{Login, Methods, Person, Redirect, Refusal},
 };
 use scp_state::State;
 
@@ -254,7 +254,7 @@ pub(super) async fn recheck(server: &Server, state: &State, person: &Person) -> 
 
 #[cfg(test)]
 mod tests {
-    use scp_model::{NodeId, Timestamp, staff::PASS_BYTES_MAX};
+    use scp_model::{NodeId, Timestamp, site::staff::PASS_BYTES_MAX};
 
     use super::{Login, Person, REFRESH_TOKEN_BYTES_MAX, decrypt, encrypt};
     use crate::staff::pass::Claims;

@@ -1,4 +1,4 @@
-//! Answers the router's [login requests](scp_model::staff) for staff-only sites. Only a person's first login needs a quorum.
+//! Answers the router's [login requests](scp_model::site::staff) for staff-only sites. Only a person's first login needs a quorum.
 
 mod directory;
 mod names;
@@ -12,10 +12,10 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
-use scp_cluster::Consistency;
+use scp_backend::Consistency;
 use scp_model::{
     Name, Timestamp,
-    staff::{Login, LoginCode, Person, Refusal, Reply, Request},
+    site::staff::{Login, LoginCode, Person, Refusal, Reply, Request},
 };
 use scp_state::State;
 

@@ -10,9 +10,11 @@ use std::{collections::BTreeSet, net::IpAddr};
 
 use scp_model::{
     Actor, Level, UserId,
-    provider::{self, ChangeLogins, ExternalAccount, StaffNaming},
-    staff::Person,
-    tenancy::User,
+    site::staff::Person,
+    tenancy::{
+        User,
+        provider::{self, ChangeLogins, ExternalAccount, StaffNaming},
+    },
 };
 use scp_state::State;
 use unicode_normalization::{UnicodeNormalization, char::is_combining_mark};

@@ -7,7 +7,7 @@
 
 use data_encoding::BASE64URL_NOPAD;
 use ed25519_dalek::{Signature, VerifyingKey};
-use scp_model::{NodeId, Timestamp, staff::Login};
+use scp_model::{NodeId, Timestamp, site::staff::Login};
 use serde::{Deserialize, Serialize};
 
 #[derive(Serialize, Deserialize)]

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use scp_model::{Level, Name, message, staff::AccessRule};
+use scp_model::{Level, Name, message, site::staff::AccessRule};
 use scp_state::State;
 
 use crate::providers;

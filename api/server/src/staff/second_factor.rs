@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use scp_model::{
     Actor, Command, Level, Proposal, RequestId,
     command::SetTotp,
-    staff::{Login, LoginCode},
+    site::staff::{Login, LoginCode},
     tenancy::User,
 };
 use scp_state::State;

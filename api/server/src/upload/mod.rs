@@ -11,7 +11,7 @@ use axum::{
     http::{Method, header},
 };
 use futures::{Stream, StreamExt, stream};
-use scp_cluster::ByteStream;
+use scp_backend::ByteStream;
 use scp_model::image::IMAGE_BYTES_MAX;
 use tokio::time::timeout;
 

@@ -11,7 +11,7 @@ use std::{
 };
 
 use futures::StreamExt;
-use scp_cluster::{ByteStream, ClusterError};
+use scp_backend::{ByteStream, ClusterError};
 use scp_host::lock;
 use scp_model::{
     ImageId, ProjectId, Rejection,

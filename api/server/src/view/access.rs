@@ -1,7 +1,9 @@
 //! Warnings about expiring tokens, servers that wait to join, and about networks that overlap the servers' or an external one; and the events
 //! of the two-person rule.
 
-use scp_model::{Kind, Level, approval::ApprovalEvent, message::english_or, network::spec::Subnet};
+use scp_model::{
+    Kind, Level, compliance::approval::ApprovalEvent, message::english_or, network::spec::Subnet,
+};
 use scp_state::State;
 
 use super::{

@@ -1,6 +1,6 @@
 //! Warnings about alert addresses that receive nothing.
 
-use scp_cluster::Contact;
+use scp_backend::Contact;
 use scp_model::{Kind, ResourceKey, message};
 use scp_state::State;
 

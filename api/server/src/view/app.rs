@@ -10,8 +10,8 @@ use scp_model::{
         status::{Instance, Release, ReleasePhase, Task, TaskPhase},
     },
     login_url::LoginUrl,
-    sandbox::Power,
     site::Site,
+    unit::sandbox::Power,
 };
 use scp_state::{State, apps::AppRecord};
 
@@ -137,7 +137,7 @@ pub(crate) fn staff_only(state: &State, site: &Site) -> Option<v1::StaffOnly> {
     access_rule(state, &site.access)
 }
 
-fn access_rule(state: &State, access: &scp_model::staff::AccessRule) -> Option<v1::StaffOnly> {
+fn access_rule(state: &State, access: &scp_model::site::staff::AccessRule) -> Option<v1::StaffOnly> {
     (!access.is_public()).then(|| v1::StaffOnly {
         groups: Some(crate::staff::rule::group_texts(state, access)),
         networks: Some(access.networks.iter().map(ToString::to_string).collect()),

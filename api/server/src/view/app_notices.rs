@@ -3,8 +3,8 @@
 use scp_model::{
     Timestamp,
     app::status::AppEvent,
-    sandbox::Power,
     site::{Certificate, Issued},
+    unit::sandbox::Power,
 };
 use scp_state::{State, apps::AppRecord};
 use serde_json::{Value, json};

@@ -2,7 +2,7 @@
 
 use scp_model::{
     ProjectId, Subject, Timestamp, UserId,
-    approval::{AGREEMENTS, Approval},
+    compliance::approval::{AGREEMENTS, Approval},
 };
 use scp_state::State;
 

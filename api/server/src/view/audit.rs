@@ -2,16 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use scp_cluster::{
+use scp_backend::{
     ClusterError, ServiceHealth,
     audit::{self, AuditEntry},
     countersign::shown,
 };
 use scp_model::{
     Actor, Command, Rejection, Subject,
+    backup::vault::{VaultChange, VaultReport},
     command::{Access, Attempt, AuditConflict, RecordAccess, RecordAttempt},
-    sandbox::Power,
-    vault::{VaultChange, VaultReport},
+    unit::sandbox::Power,
 };
 use scp_state::State;
 

@@ -4,8 +4,8 @@ use std::{cmp::Reverse, collections::BTreeMap};
 
 use scp_model::{
     Name, ProjectId, Subject,
-    backup_target::{SavedKind, SavedObject, SavedStatus},
-    vm_snapshot::SnapshotConsistency,
+    backup::target::{SavedKind, SavedObject, SavedStatus},
+    vm::snapshot::SnapshotConsistency,
 };
 use scp_state::{
     State,

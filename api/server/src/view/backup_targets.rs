@@ -4,12 +4,14 @@ use std::collections::BTreeSet;
 
 use scp_model::{
     Name, Subject, Timestamp,
-    backup_target::{
-        BackupTarget, ChangeTarget, DAY_MS, MINUTE_MS, RepositoryKey, RepositoryReport, RepositoryTask,
-        TargetChange, TargetFaultKind, TargetLocation, TargetProtection, TargetReport,
+    backup::{
+        target::{
+            BackupTarget, ChangeTarget, DAY_MS, MINUTE_MS, RepositoryKey, RepositoryReport, RepositoryTask,
+            TargetChange, TargetFaultKind, TargetLocation, TargetProtection, TargetReport,
+        },
+        vault::FAILURES_MAX,
     },
     message::{self, Message},
-    vault::FAILURES_MAX,
 };
 use scp_state::{
     State,

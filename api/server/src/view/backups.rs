@@ -1,6 +1,6 @@
 //! Warnings about volumes with missing backups, and about schedules with an old key.
 
-use scp_model::{backup::BackupSchedule, message};
+use scp_model::{backup::schedule::BackupSchedule, message};
 use scp_state::State;
 
 use super::Names;

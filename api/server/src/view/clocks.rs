@@ -1,6 +1,6 @@
 //! Clock warnings: a server's clock is wrong, or the city's time is ahead of all servers' clocks.
 
-use scp_cluster::{Contact, Standing};
+use scp_backend::{Contact, Standing};
 use scp_model::Level;
 use scp_state::State;
 

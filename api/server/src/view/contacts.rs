@@ -1,6 +1,6 @@
 //! Warnings about nodes that count as up but do not respond, do not follow the leader, or fail at their work.
 
-use scp_cluster::{Contact, ServiceHealth, Standing, UNLOCK_SERVICE};
+use scp_backend::{Contact, ServiceHealth, Standing, UNLOCK_SERVICE};
 use scp_model::{
     Kind, ProjectId, ResourceKey, Timestamp, Unit,
     node::Node,
@@ -48,15 +48,15 @@ fn failures(state: &State, node: &str, standing: &Standing, names: Names, out: &
     let is_locked = standing.keys.is_locked;
     for service in &standing.failing_services {
         let needs_key = NEED_KEYS.contains(&service.name.as_str());
-        if service.name == scp_cluster::audit::CHECK_SERVICE {
+        if service.name == scp_backend::audit::CHECK_SERVICE {
             super::audit::warn_of_files(node, service, out);
-        } else if service.name == scp_cluster::audit::RETENTION_SERVICE {
+        } else if service.name == scp_backend::audit::RETENTION_SERVICE {
             let why = service.error.as_deref().unwrap_or_default();
             let message = format!("the audit log on {node} will lose entries before they expire: {why}");
             let remedy =
                 format!("Copy /var/lib/scp/audit from {node}. See what fills it: scpctl audit list --nodes");
             out.add("audit_log_full", message, remedy).about(node.to_owned());
-        } else if service.name == scp_cluster::MAIL_SERVICE {
+        } else if service.name == scp_backend::MAIL_SERVICE {
             let message =
                 scp_model::message::mail_queue_stuck(node, service.error.as_deref().unwrap_or_default());
             out.add_coded(
@@ -65,7 +65,7 @@ fn failures(state: &State, node: &str, standing: &Standing, names: Names, out: &
                 "Delivery is retried. List the mail: scpctl mail queue",
             )
             .about(node);
-        } else if service.name == scp_cluster::STOPPED_DISKS_SERVICE {
+        } else if service.name == scp_backend::STOPPED_DISKS_SERVICE {
             temporary_files_stopped(state, node, service, names, out);
         } else if !(service.name == UNLOCK_SERVICE || (is_locked && needs_key)) {
             service_fails(node, service, out);

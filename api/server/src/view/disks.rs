@@ -2,10 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use scp_cluster::{LiveNode, full_disks::percent_full};
+use scp_backend::{LiveNode, full_disks::percent_full};
 use scp_model::{
-    DiskId, Kind, NodeId, disk::Disk, message, resource::Resource, volume::Defect,
-    volume_snapshot::RevertFault,
+    DiskId, Kind, NodeId, message,
+    node::disk::Disk,
+    resource::Resource,
+    volume::{Defect, snapshot::RevertFault},
 };
 use scp_state::State;
 
@@ -139,7 +141,7 @@ fn sans_and_exports(state: &State, seen: &Seen, out: &mut Warnings) {
         out.add("replicas_on_one_san", message, remedy).about(resource.id);
     }
 
-    let exports = state.each::<scp_model::iscsi::IscsiExport>().filter(|(resource, export)| {
+    let exports = state.each::<scp_model::volume::iscsi::IscsiExport>().filter(|(resource, export)| {
         super::iscsi_server(state, export).is_none()
             && state.fill_of(export.volume).is_none()
             && state.time.since_ms(resource.created_at) >= SERVED_WITHIN_MS

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use scp_model::{
     EventKind, Kind, NodeId, ResourceKey, Subject, Timestamp, Unit,
+    health::impact::{Cause, Departure, Effect, Impact, Pause, Remedy},
     image::Image,
-    impact::{Cause, Departure, Effect, Impact, Pause, Remedy},
     message,
-    sandbox::Power,
+    unit::sandbox::Power,
     vm::Vm,
 };
 use scp_state::{Hold, State};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use scp_cluster::{Contact, KeyStanding, Standing, UNLOCK_SERVICE};
+use scp_backend::{Contact, KeyStanding, Standing, UNLOCK_SERVICE};
 use scp_model::{
     Kind, NodeId, ResourceId,
     database::{Database, Encryption},

@@ -8,11 +8,13 @@ use std::collections::BTreeMap;
 
 use scp_model::{
     NodeId, ProjectId, Timestamp, Unit,
-    backup::BackupSchedule,
-    erasure::{ProjectErasure, STATE_BACKUPS_KEPT},
-    holding::Holding,
+    backup::schedule::BackupSchedule,
+    compliance::{
+        erasure::{ProjectErasure, STATE_BACKUPS_KEPT},
+        holding::Holding,
+        outside::{CopyContent, CopyPlace, OutsideCopy},
+    },
     node::Liveness,
-    outside::{CopyContent, CopyPlace, OutsideCopy},
     tenancy::City,
 };
 use scp_state::{State, audit::RETENTION_MS};

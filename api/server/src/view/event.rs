@@ -1,8 +1,12 @@
 //! API view of an event: a keyword, a sentence and details.
 
 use scp_model::{
-    Actor, Event, EventKind, NodeId, Subject, approval::ApprovalEvent, disk::DiskChange, message::english_or,
-    node::Evidence, sandbox::Power, vm::VmPhase,
+    Actor, Event, EventKind, NodeId, Subject,
+    compliance::approval::ApprovalEvent,
+    message::english_or,
+    node::{Evidence, disk::DiskChange},
+    unit::sandbox::Power,
+    vm::VmPhase,
 };
 use scp_state::State;
 use serde_json::{Map, Value, json};

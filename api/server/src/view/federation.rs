@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use scp_cluster::{Contact, CutLink, NO_TREATY_HERE};
+use scp_backend::{Contact, CutLink, NO_TREATY_HERE};
 use scp_model::{
     Country, Kind, ResourceKey,
-    residency::{DataRules, Place},
+    compliance::residency::{DataRules, Place},
     treaty::Treaty,
 };
 use scp_state::State;

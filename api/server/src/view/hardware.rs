@@ -2,9 +2,11 @@
 
 use scp_model::{
     ImageId,
-    hardware::{BootDevice, CdDrive, Clock, DiskBus, NicModel},
     image::Firmware,
-    vm::Vm,
+    vm::{
+        Vm,
+        hardware::{BootDevice, CdDrive, Clock, DiskBus, NicModel},
+    },
 };
 use scp_state::State;
 

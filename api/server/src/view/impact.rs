@@ -2,7 +2,7 @@
 
 use scp_model::{
     Kind, ResourceId, ResourceKey, Subject,
-    impact::{Cause, Effect, Impact, Pause, Remedy},
+    health::impact::{Cause, Effect, Impact, Pause, Remedy},
     message,
 };
 use scp_state::State;

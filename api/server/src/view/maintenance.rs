@@ -1,6 +1,6 @@
 //! Warnings for maintenance, and for VMs whose evacuation is on hold.
 
-use scp_model::{Timestamp, sandbox::Power};
+use scp_model::{Timestamp, unit::sandbox::Power};
 use scp_state::State;
 
 use super::warnings::{WARNINGS_EACH, Warnings, plural};

@@ -1,6 +1,6 @@
 //! Nodes and join tokens.
 
-use scp_cluster::{Agreement, LiveNode};
+use scp_backend::{Agreement, LiveNode};
 use scp_model::{
     NodeId, Resources, Subject,
     database::DatabaseStatus,

@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 
 use scp_model::{
     Country, Name, ProjectId, Timestamp,
-    outside::{CopyPlace, OutsideCopy},
-    residency::{DataClass, Day, LegalBasis},
+    compliance::{
+        outside::{CopyPlace, OutsideCopy},
+        residency::{DataClass, Day, LegalBasis},
+    },
 };
 use scp_state::{State, residency::WARNING_MS};
 

@@ -1,6 +1,6 @@
 //! The audit log's descriptions of changes to identity providers and their users.
 
-use scp_model::provider::ChangeLogins;
+use scp_model::tenancy::provider::ChangeLogins;
 use scp_state::State;
 
 pub(super) fn verb(change: &ChangeLogins) -> &'static str {

@@ -6,8 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use scp_model::{
     NodeId, ProjectId, Subject,
     database::{Database, DatabaseStatus, MemberPhase},
-    health::WeakestNode,
-    impact::{Cause, Impact, Stop},
+    health::{
+        WeakestNode,
+        impact::{Cause, Impact, Stop},
+    },
     message,
     node::Node,
     volume::{Contents, Volume, VolumeStatus},

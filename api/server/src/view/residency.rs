@@ -4,8 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use scp_model::{
     Country, Kind, NodeId, ProjectId, ResourceId, Subject, Timestamp, Unit,
-    holding::{Held, Holding},
-    residency::{self, LegalBasis, Location},
+    compliance::{
+        holding::{Held, Holding},
+        residency::{self, LegalBasis, Location},
+    },
     tenancy::Project,
 };
 use scp_state::State;

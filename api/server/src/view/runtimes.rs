@@ -9,8 +9,10 @@ use scp_model::{
     message,
     node::Node,
     resource::Resource,
-    root::{RECIPES, RootSpec},
-    sandbox::Power,
+    unit::{
+        root::{RECIPES, RootSpec},
+        sandbox::Power,
+    },
 };
 use scp_state::{State, apps::AppRecord, roots::UpdateObstacle};
 

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use scp_cluster::probe::{FolderPlace, Outcome};
+use scp_backend::probe::{FolderPlace, Outcome};
 use scp_model::{
-    Kind, ProjectId, ResourceId, Subject, Timestamp, backup::BackupSchedule, backup_target::TargetProtection,
+    Kind, ProjectId, ResourceId, Subject, Timestamp,
+    backup::{schedule::BackupSchedule, target::TargetProtection},
     resource::Resource,
 };
 use scp_state::State;

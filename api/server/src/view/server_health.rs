@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use scp_cluster::{LiveNode, server_health::ServerProblem};
+use scp_backend::{LiveNode, server_health::ServerProblem};
 use scp_model::{
     DiskId,
     network::{

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use scp_cluster::probe::ShareUsage;
+use scp_backend::probe::ShareUsage;
 use scp_model::verdict::{Concern, ServiceKind, ServiceState};
 
 use super::{

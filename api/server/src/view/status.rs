@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use scp_cluster::{Agreement, Contact, LiveNode, ServerCopy};
+use scp_backend::{Agreement, Contact, LiveNode, ServerCopy};
 use scp_model::{
     Kind, NodeId, ProjectId, ResourceKey, Resources, Timestamp,
-    explain::Staying,
     node::{GRACE_MS, Liveness, Node},
     resource::Resource,
+    unit::explain::Staying,
     vm::{Vm, VmPhase},
 };
 use scp_state::State;

@@ -1,12 +1,13 @@
 //! API views of volume disks: their contents, and what they are waiting for.
 
-use scp_cluster::LiveNode;
+use scp_backend::LiveNode;
 use scp_model::{
     DiskId, Kind, NodeId, ResourceId, ResourceKey, Unit,
-    disk::{Device, DeviceUse, Disk},
-    iscsi::IscsiExport,
-    node::Node,
-    volume::VolumeStatus,
+    node::{
+        Node,
+        disk::{Device, DeviceUse, Disk},
+    },
+    volume::{VolumeStatus, iscsi::IscsiExport},
 };
 use scp_state::State;
 

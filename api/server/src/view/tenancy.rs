@@ -2,11 +2,11 @@
 
 use scp_model::{
     Kind, Subject,
-    flavor::Flavor,
-    holding::Holding,
+    compliance::holding::Holding,
     image::{IMAGE_REPLICAS, Image, ImageFormat, ReplicaStatus, Visibility},
     node::Node,
     tenancy::{ApiToken, CityRole, Department, Keypair, Project, ProjectRole, Quota, User},
+    vm::flavor::Flavor,
 };
 use scp_state::State;
 

@@ -2,7 +2,7 @@
 
 use scp_model::{
     Kind, NodeId, ProjectId, Subject,
-    backup::BackupSchedule,
+    backup::schedule::BackupSchedule,
     database::{Database, Encryption},
     login_url::LoginUrl,
     message,

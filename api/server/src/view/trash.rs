@@ -2,7 +2,7 @@
 
 use scp_model::{
     EventKind, Timestamp,
-    trash::{PurgeReason, TrashEvent},
+    resource::trash::{PurgeReason, TrashEvent},
 };
 use scp_state::State;
 use serde_json::{Value, json};

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use scp_cluster::vault::{Listing, Record, STATE, StoredBackup};
+use scp_backend::vault::{Listing, Record, STATE, StoredBackup};
 use scp_model::{
     Kind, Name, ResourceId, ResourceKey, Subject, Timestamp,
-    outside::{CopyContent, CopyPlace},
+    backup::vault::{HostedVault, Vault, VaultFailure, VaultRun},
+    compliance::outside::{CopyContent, CopyPlace},
     resource::Spec,
-    vault::{HostedVault, Vault, VaultFailure, VaultRun},
 };
 use scp_state::State;
 

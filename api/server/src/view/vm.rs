@@ -1,12 +1,14 @@
 //! VMs.
 
-use scp_cluster::VmStats;
+use scp_backend::VmStats;
 use scp_model::{
     Name, Subject,
-    explain::{Explanation, NodeVerdict, Obstacle},
     network::spec::FloatingIp,
     resource::Of,
-    sandbox::{Power, RestartPolicy},
+    unit::{
+        explain::{Explanation, NodeVerdict, Obstacle},
+        sandbox::{Power, RestartPolicy},
+    },
     vm::{Vm, VmPhase},
 };
 use scp_state::State;
@@ -62,7 +64,7 @@ pub(crate) fn vm(state: &State, vm: &Vm) -> v1::Vm {
         image: spec.base_image().map_or_else(blank, |image| hardware::image_reference(state, image)),
         hardware: hardware::hardware(state, vm),
         ssh_keys: spec.ssh_keys.clone(),
-        user_data_bytes: scp_model::secret::plain_len(&spec.user_data) as u64,
+        user_data_bytes: scp_model::encryption::secret::plain_len(&spec.user_data) as u64,
         mac: first_mac(state, vm).map(|byte| format!("{byte:02x}")).join(":"),
         addresses: addresses(state, vm),
         floating_ip: floating_ip(state, vm),

@@ -1,8 +1,8 @@
 //! The actions on VMs, as events and in the audit log.
 
-use scp_model::{
+use scp_model::vm::{
+    control::{VmAction, VmEvent},
     migration::{Migration, MigrationPhase, MigrationStep},
-    vm_control::{VmAction, VmEvent},
 };
 use scp_state::State;
 use serde_json::{Value, json};

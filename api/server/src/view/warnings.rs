@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeSet, fmt::Display};
 
-use scp_cluster::{Agreement, ServerCopy};
+use scp_backend::{Agreement, ServerCopy};
 use scp_model::{
     Kind, NodeId, ProjectId, Timestamp,
     image::Image,

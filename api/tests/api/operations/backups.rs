@@ -5,27 +5,29 @@ use std::{collections::BTreeMap, fmt, io, sync::Arc};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream;
-use scp_cluster::{
+use scp_backend::{
     ByteStream, Consensus,
     restore::{BackupReader, Extents, OpenBackup, Restores, VolumeSink, VolumeSize},
 };
 use scp_model::{
     Actor, Command, Digest, Epoch, ImageId, Kind, OperationId, Report, ResourceId, ResourceKey, Subject,
     Timestamp, Unit,
-    backup_target::{
-        BackupTarget, CatalogEntry, RepositoryKey, RepositoryTask, SavedKind, TargetAccess, TargetLocation,
-        TargetProtection, TargetReach,
+    backup::{
+        saved::{SETTINGS_FILE, SavedSettings, SavedSpec},
+        target::{
+            BackupTarget, CatalogEntry, RepositoryKey, RepositoryTask, SavedKind, TargetAccess,
+            TargetLocation, TargetProtection, TargetReach,
+        },
+        vault::{VaultVolume, protocol::Record},
     },
     command::AssignReplica,
     database::fetched::{DatabaseDescription, FetchedFiles},
+    encryption::keys::{KeyName, Wrapped, WrappedSecret},
     fact::ReportBatch,
-    hardware::{FirmwareStores, StoreContents},
     image::Firmware,
-    keys::{KeyName, Wrapped, WrappedSecret},
     operation::{ChangeOperation, OperationChange, OperationKind, Work, Workflow},
     resource::Spec,
-    saved::{SETTINGS_FILE, SavedSettings, SavedSpec},
-    vault::{VaultVolume, protocol::Record},
+    vm::hardware::{FirmwareStores, StoreContents},
     volume::Contents,
 };
 

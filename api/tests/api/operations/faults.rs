@@ -5,7 +5,7 @@
 use std::{panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
 use futures::FutureExt;
-use scp_cluster::ClusterError;
+use scp_backend::ClusterError;
 use scp_model::{
     Command, Rejection,
     operation::{Operation, OperationChange, OperationKind, OperationPhase, OperationUpdate},

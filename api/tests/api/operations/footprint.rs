@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, iter::repeat_n, sync::atomic::Ordering};
 
-use scp_cluster::upgrade::Phase;
+use scp_backend::upgrade::Phase;
 use scp_model::{
     Subject,
     image::{Image, Pending},

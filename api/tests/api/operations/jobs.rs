@@ -8,7 +8,7 @@ use std::{
 use async_trait::async_trait;
 use futures::channel::mpsc::{UnboundedSender, unbounded};
 use scp_api::Api;
-use scp_cluster::{Duplex, JobConnections, Jobs};
+use scp_backend::{Duplex, JobConnections, Jobs};
 use scp_model::ResourceId;
 use scp_server::Options;
 use scp_workflow::{

@@ -3,17 +3,16 @@
 use std::{sync::Arc, time::Duration};
 
 use axum::http::Method;
-use scp_cluster::{BackupSet, SavedVolume, Storage};
+use scp_backend::{BackupSet, SavedVolume, Storage};
 use scp_model::{
     Actor, Command, Digest, Epoch, NodeId, Report, ResourceId, Timestamp,
     app::{Runtime, settings::AppSupport, status::ReleasePhase},
     command::AssignMember,
     database::{Engine, MemberPhase, upgrade::UpgradePhase},
     operation::OperationKind,
-    sandbox::Placement,
-    vm_snapshot::SnapshotConsistency,
-    volume::{Contents, Replica},
-    volume_snapshot::SnapshotOwner,
+    unit::sandbox::Placement,
+    vm::snapshot::SnapshotConsistency,
+    volume::{Contents, Replica, snapshot::SnapshotOwner},
 };
 use scp_state::State;
 use serde_json::{Value, json};

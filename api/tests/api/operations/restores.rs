@@ -6,11 +6,13 @@ use axum::http::Method;
 use scp_model::{
     Actor, Command, Kind, NodeId, ProjectId, Subject, UserId,
     app::{App, status::ReleasePhase},
-    backup_target::{DAY_MS, ReportTarget, RepositoryReport, RepositoryTask, TargetReport},
+    backup::{
+        saved::SavedSettings,
+        target::{DAY_MS, ReportTarget, RepositoryReport, RepositoryTask, TargetReport},
+    },
     command::{DeleteProject, EraseProject},
     database::Database,
     operation::OperationPhase,
-    saved::SavedSettings,
 };
 use scp_state::State;
 use serde_json::{Value, json};

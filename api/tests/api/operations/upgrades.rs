@@ -3,7 +3,7 @@
 use std::{sync::atomic::Ordering, time::Duration};
 
 use axum::http::Method;
-use scp_cluster::upgrade::{Phase, Status};
+use scp_backend::upgrade::{Phase, Status};
 use scp_model::{
     Actor, Command, Level, NodeId, ResourceId, command::AssignReplica, node::Compute, volume::Contents,
 };

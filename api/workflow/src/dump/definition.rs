@@ -7,7 +7,7 @@
 use std::{collections::BTreeSet, io, ops::Range};
 
 use data_encoding::HEXUPPER;
-use scp_package::dump::lexer::{self, Kind, Token};
+use scp_formats::dump::lexer::{self, Kind, Token};
 use tokio::net::TcpStream;
 
 use super::exact::{self, Column, REFUSED};

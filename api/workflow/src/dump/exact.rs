@@ -13,7 +13,7 @@ use std::{
 };
 
 use data_encoding::HEXUPPER;
-use scp_package::dump::{Engine, lexer};
+use scp_formats::dump::{Engine, lexer};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},

@@ -7,7 +7,7 @@ use std::{
     process::{Child, ChildStdin, ChildStdout, Command, Stdio},
 };
 
-use scp_package::dump::{Engine, GRANT_COMMENT};
+use scp_formats::dump::{Engine, GRANT_COMMENT};
 use tokio::{net::TcpListener, runtime::Handle};
 
 use super::{

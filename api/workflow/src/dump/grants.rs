@@ -4,7 +4,7 @@
 //! granted when its tables exist, so a failed import leaves nobody with too many.
 
 use data_encoding::HEXLOWER;
-use scp_package::dump::{Account, Object};
+use scp_formats::dump::{Account, Object};
 
 use super::{Target, send::Import};
 use crate::Result;

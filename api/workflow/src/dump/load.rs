@@ -14,7 +14,7 @@ use std::{
     process::Stdio,
 };
 
-use scp_package::dump::{Engine, Report, postgres_program};
+use scp_formats::dump::{Engine, Report, postgres_program};
 use serde::{Deserialize, Serialize};
 
 use super::{

@@ -17,7 +17,7 @@ use scp_client::{
     client::collect,
     v1::{App, Database, DatabaseChange, DatabaseUser, ListQuery, Resource, ServiceState},
 };
-use scp_package::{
+use scp_formats::{
     dump::Engine,
     push::{is_default_user, new_password},
 };

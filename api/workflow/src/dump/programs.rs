@@ -3,7 +3,7 @@
 use std::process::{Child, Command, ExitStatus, Stdio};
 
 use scp_client::v1::{Database, Resource};
-use scp_package::dump::{Engine, postgres_program, program_name};
+use scp_formats::dump::{Engine, postgres_program, program_name};
 use serde::{Deserialize, Serialize};
 
 use super::DatabaseLogin;

@@ -2,7 +2,7 @@
 //!
 //! The record is the database's comment. It therefore follows the data through failovers and restores, and no export contains it.
 
-use scp_package::dump::{Engine, Report};
+use scp_formats::dump::{Engine, Report};
 
 use super::{Purpose, send::Import};
 use crate::{Error, Exit, Result};

@@ -1,8 +1,8 @@
 //! Gives an empty database the sort order, the time zone and the settings of its dump, unless its owner has chosen them.
 
 use scp_client::v1::{Database, DatabaseChange};
+use scp_formats::dump::{Engine, Region, Report, SortOrder};
 use scp_model::database::locale::CODE_POINTS;
-use scp_package::dump::{Engine, Region, Report, SortOrder};
 use serde::{Deserialize, Serialize};
 
 use super::{

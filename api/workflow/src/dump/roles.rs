@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use data_encoding::HEXLOWER;
-use scp_package::dump::{Attributes, Engine, Membership, Report, RoleSetting, Roles};
+use scp_formats::dump::{Attributes, Engine, Membership, Report, RoleSetting, Roles};
 use serde::{Deserialize, Serialize};
 
 use super::{

@@ -9,7 +9,7 @@ use std::{
 };
 
 use scp_client::shell::quoted;
-use scp_package::dump::{self, DumpError, Engine, Options, Report};
+use scp_formats::dump::{self, DumpError, Engine, Options, Report};
 
 use super::{
     Load, Purpose,

@@ -4,7 +4,7 @@
 //! and a failed dump does not undo the others.
 
 use scp_client::v1::{Database, DatabaseChange, DatabaseUser};
-use scp_package::push::new_password;
+use scp_formats::push::new_password;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 

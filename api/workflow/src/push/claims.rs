@@ -12,7 +12,7 @@ use scp_client::{
     client::collect,
     v1::{self, Database, LastApp, Resource, ResourceKind, Volume},
 };
-use scp_package::push::{Owner, is_numbered, numbered};
+use scp_formats::push::{Owner, is_numbered, numbered};
 
 use super::AppPush;
 use crate::{Error, Exit, Host, Result};

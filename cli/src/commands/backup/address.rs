@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use scp_client::v1::BackupTargetAddress;
-use scp_model::backup_target::TargetLocation;
+use scp_model::backup::target::TargetLocation;
 
 use crate::{
     app::App,

@@ -6,7 +6,7 @@ use scp_client::v1::{
     BackupProtection, BackupTarget, BackupTargetAddress, BackupTargetList, BackupTargetRemoveQuery,
     BackupTargetResult, BackupTargetRun, BackupTargetSet, Consistency, Time,
 };
-use scp_model::backup_target::{BackupRetention, minute_of_week};
+use scp_model::backup::target::{BackupRetention, minute_of_week};
 use scp_workflow::wait::{LOOK, Progress, SLOW_WORK_S};
 use tokio::time::{Instant, sleep};
 

@@ -10,7 +10,7 @@ use futures::TryStreamExt;
 use scp_client::v1::{
     HostedVault, HostedVaultSet, Time, Vault, VaultContents, VaultList, VaultMoment, VaultRun, VaultSet,
 };
-use scp_model::vault::protocol::repository::EXPORT_HEADER;
+use scp_model::backup::vault::protocol::repository::EXPORT_HEADER;
 use tokio::time::timeout;
 
 use crate::{

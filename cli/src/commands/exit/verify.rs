@@ -14,9 +14,9 @@ use scp_client::{
     signed::{self, Said},
     v1,
 };
+use scp_formats::dump::{self, DumpError, Engine};
 use scp_host::program::{Limit, blocking::with_limit};
 use scp_model::image::IMAGE_BYTES_MAX;
-use scp_package::dump::{self, DumpError, Engine};
 
 use super::{
     AUTHORITY, CHECKSUMS, DESCRIPTION, SECRETS, SIGNATURE, UNFINISHED,

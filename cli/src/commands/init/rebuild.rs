@@ -4,7 +4,7 @@ use std::{convert::Infallible, fs::File, io, os::unix::fs::FileExt, path::Path, 
 
 use futures::{StreamExt, stream};
 use scp_client::local::{LocalRebuild, LocalRebuilt};
-use scp_model::vault::protocol::repository::EXPORT_HEADER;
+use scp_model::backup::vault::protocol::repository::EXPORT_HEADER;
 use scp_workflow::Host;
 use tokio::{io::AsyncReadExt, time::sleep};
 

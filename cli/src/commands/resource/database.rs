@@ -13,7 +13,7 @@ use scp_client::v1::{
     Database, DatabaseChange, DatabaseCreate, DatabaseLogQuery, DatabasePublic, Durability, OneQuery,
     Resource, Time,
 };
-use scp_package::push::new_password;
+use scp_formats::push::new_password;
 use scp_workflow::dump::DatabaseLogin;
 
 use self::{changes::Changed, users::UserCommand};

@@ -234,7 +234,7 @@ async fn create(args: &Create, app: &App) -> Result<()> {
         let order = VolumeCreate {
             name: name.clone(),
             project: app.project(),
-            size_mib: size_mib.or(is_blank.then_some(scp_package::push::SHARE_SIZE_MIB)),
+            size_mib: size_mib.or(is_blank.then_some(scp_formats::push::SHARE_SIZE_MIB)),
             image: args.from_image.clone(),
             replicas: args.replicas,
             share: true,

@@ -13,7 +13,7 @@ use axum::{
 };
 use ed25519_dalek::Signer;
 use futures::StreamExt;
-use scp_cluster::{
+use scp_backend::{
     Agreement, ByteStream, CityQuestion, ClusterError, Connections, Consensus, Consistency, Contact,
     Credentials, Duplex, Federation, JoinHint, LiveNode, Nodes, OpenFolder, OpenedFolder, Placement,
     SavedVolume, ServerCopy, ServiceHealth, SignedTreaty, Snapshot, Storage, TreatyTerms, VmCapture, VmStats,
@@ -22,10 +22,12 @@ use scp_cluster::{
 };
 use scp_model::{
     Answer, Digest, ImageId, JoinTokenId, NodeId, Proposal, ResourceId, ResourceKey, Timestamp, VmId,
-    alert::Alert,
-    explain::{CopiesExplanation, Explanation, NodeVerdict, Obstacle},
+    health::{
+        alert::Alert,
+        impact::{Departure, Impact},
+    },
     image::{Firmware, Image, ImageContent, ImageFormat},
-    impact::{Departure, Impact},
+    unit::explain::{CopiesExplanation, Explanation, NodeVerdict, Obstacle},
 };
 use scp_state::State;
 use sha2::Digest as _;
@@ -89,7 +91,7 @@ impl Nodes for TestCluster {
         let reply = match request {
             NodeRequest::GetConsoleLog(it) => it.reply(&b"Linux version 6.1\r\nlogin: ".to_vec()),
             NodeRequest::RunProbes(it) => {
-                it.reply(&vec![scp_cluster::probe::Outcome::Passed; it.targets.len()])
+                it.reply(&vec![scp_backend::probe::Outcome::Passed; it.targets.len()])
             }
             NodeRequest::GetVmStats(it) => {
                 it.reply(&VmStats { cpu_time_ms: 12_000, memory_rss_kib: 2048, ..VmStats::default() })

@@ -11,7 +11,7 @@ use scp_model::{
     },
     database::Engine,
     login_url::percent_encoded,
-    region::{LOCALE_VARIABLE, TIME_ZONE_VARIABLE},
+    settings::region::{LOCALE_VARIABLE, TIME_ZONE_VARIABLE},
     site::Route,
 };
 use scp_state::{State, apps::AppRecord};

@@ -14,7 +14,6 @@ use std::{
 use scp_model::{
     Kind, Name, NodeId, ProjectId, ResourceId, ResourceKey, Unit,
     database::Database,
-    iscsi::IscsiExport,
     network::{
         IpRange,
         egress::{CONNECTIONS_MAX, Tenant},
@@ -28,7 +27,7 @@ use scp_model::{
     op::Card,
     resource::{Of, Resource},
     vm::Vm,
-    volume::{NFS_PORT, Share, Volume},
+    volume::{NFS_PORT, Share, Volume, iscsi::IscsiExport},
 };
 use scp_state::State;
 

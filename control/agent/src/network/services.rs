@@ -5,8 +5,8 @@ use std::net::{IpAddr, Ipv4Addr};
 use scp_model::{
     ResourceId,
     database::Database,
-    iscsi::{ISCSI_PORT, IscsiExport},
     network::node::{Duty, Floating, Forward, ForwardProtocol, LeadsTo, Service},
+    volume::iscsi::{ISCSI_PORT, IscsiExport},
 };
 
 use super::{Builder, ipv4};

@@ -8,13 +8,15 @@ use scp_model::{
         status::{Job, ReleasePhase, TaskPhase},
     },
     command::{DrainNode, SetDataRules, SetNodeSchedulable, UpdateNode},
-    impact::Departure,
-    iscsi::{ISCSI_PORT, IscsiExport},
+    compliance::residency::{DataRules, Policy},
+    health::impact::Departure,
     network::spec::ExternalNetwork,
     node::NodeProfile,
-    residency::{DataRules, Policy},
     resource::Spec,
-    volume::{Share, Volume},
+    volume::{
+        Share, Volume,
+        iscsi::{ISCSI_PORT, IscsiExport},
+    },
 };
 
 use crate::{city::ControlPlane, releases::run_task, town::PROJECT};

@@ -10,7 +10,7 @@ use scp_model::{
     },
     command::{CancelTask, DrainNode},
     resource::Spec,
-    routing::pool_name,
+    site::routing::pool_name,
 };
 
 use crate::{

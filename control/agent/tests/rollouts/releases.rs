@@ -9,7 +9,7 @@ use scp_model::{
         status::{ReleasePhase, TaskPhase},
     },
     command::{CorrectTime, MoveToTrash, RestoreFromTrash, RunTask},
-    sandbox::Power,
+    unit::sandbox::Power,
 };
 
 use crate::{

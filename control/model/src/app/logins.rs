@@ -6,7 +6,7 @@
 //! | the Compose service that the database replaces | [`Binding::logins`](super::Binding::logins) | until the next push |
 //! | the installer that created the tables, or a user | [`App::logins`](super::App::logins) | until a user forgets it |
 //!
-//! No password is stored, only its [fingerprint](ClientLogin::fingerprint), which is [sealed](crate::secret). Within one
+//! No password is stored, only its [fingerprint](ClientLogin::fingerprint), which is [sealed](crate::encryption::secret). Within one
 //! application, equal fingerprints get the same sealed form, so the state compares logins without opening them.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,7 +16,7 @@ use sha1::{Digest as _, Sha1};
 
 use crate::{
     Name, ResourceId, Timestamp,
-    secret::{HasSecrets, Replace},
+    encryption::secret::{HasSecrets, Replace},
 };
 
 /// The challenge of MariaDB's handshake inside a sandbox. A client never sends its password, so the proxy can recognise

@@ -38,11 +38,12 @@ use self::persistence::{FileAccess, Persistence};
 use crate::{
     Epoch, ImageId, Kind, Name, ResourceId, ResourceKey, Since,
     database::Engine,
-    region::RegionSettings,
-    root::{Recipe, RootSpec, Software},
-    sandbox::Power,
-    site::Site,
-    staff::AccessRule,
+    settings::region::RegionSettings,
+    site::{Site, staff::AccessRule},
+    unit::{
+        root::{Recipe, RootSpec, Software},
+        sandbox::Power,
+    },
 };
 
 /// Port on which a web process listens in its sandbox: the value of `PORT`.
@@ -299,7 +300,7 @@ impl fmt::Display for Runtime {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Program {
     pub runtime: Runtime,
-    /// The runtime's [root](crate::root) file system that the owner or the package has chosen, such as
+    /// The runtime's [root](crate::unit::root) file system that the owner or the package has chosen, such as
     /// `php8.4`.
     pub root: Option<Name>,
     /// Dependencies have to be installed, or there is a `build_command`.

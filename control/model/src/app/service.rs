@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::{Program, Runtime, Template};
-use crate::{Name, sandbox::RestartPolicy};
+use crate::{Name, unit::sandbox::RestartPolicy};
 
 pub const SERVICES_MAX: usize = 24;
 /// Default grace period for stopping a service, the same as Docker's.

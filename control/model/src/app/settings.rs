@@ -11,9 +11,9 @@ use super::{Program, Runtime};
 use crate::{
     Epoch, ImageId, Level, Name, ProjectId, ResourceId, Since, Timestamp,
     network::IpRange,
-    outbound::OutboundProxy,
-    root::{Recipe, Software, Suite},
+    settings::outbound::OutboundProxy,
     site::Issued,
+    unit::root::{Recipe, Software, Suite},
 };
 
 /// Registries from which builds fetch dependencies; `None` means the package manager's default.

@@ -4,8 +4,11 @@ use serde::{Deserialize, Serialize};
 
 use super::Command;
 use crate::{
-    Since, Subject, annotation::AnnotationChange, label::LabelChanges, operation::OperationFence,
-    released::command::Amended, saved::Restoration,
+    Since, Subject,
+    backup::saved::Restoration,
+    operation::OperationFence,
+    released::command::Amended,
+    resource::{annotation::AnnotationChange, label::LabelChanges},
 };
 
 /// Wraps a command to set labels atomically with it, or to make it conditional on the object's ETag.

@@ -1,10 +1,10 @@
-//! Commands for the [two-person rule](crate::approval) and for [erasure](crate::erasure).
+//! Commands for the [two-person rule](crate::compliance::approval) and for [erasure](crate::compliance::erasure).
 
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{NodeId, ProjectId, ResourceId, UserId, approval::ApprovalNeed};
+use crate::{NodeId, ProjectId, ResourceId, UserId, compliance::approval::ApprovalNeed};
 
 /// Sets the approvers of a project or of the city: at least two, or none to switch the two-person rule off.
 /// Open requests under the rule are closed.

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::{Digest, Name, ProjectId, ResourceId, Subject, Timestamp};
 
 /// Records in the audit log that confidential data is about to be accessed. An export or a transfer is also
-/// listed as an [outside copy](crate::outside).
+/// listed as an [outside copy](crate::compliance::outside).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordAccess {
     pub access: Access,

@@ -4,11 +4,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Epoch, FlavorId, Name, NodeId, Resources, Since, VmId,
-    hardware::HardwareChange,
     network::spec::VmNetwork,
-    sandbox::Power,
-    vm::VmSpec,
-    vm_control::VmAction,
+    unit::sandbox::Power,
+    vm::{VmSpec, control::VmAction, hardware::HardwareChange},
     volume::{AttachedVolume, VmDisk},
 };
 

@@ -1,8 +1,8 @@
-//! The command that changes the [directory](crate::directory) of OpenStack Keystone objects.
+//! The command that changes the [directory](crate::tenancy::directory) of OpenStack Keystone objects.
 
 use serde::{Deserialize, Serialize};
 
-use crate::directory::{Entry, EntryKey};
+use crate::tenancy::directory::{Entry, EntryKey};
 
 /// Creates, replaces or deletes one entry. A deletion also deletes the entries that refer to it, but a region that is in
 /// use cannot be deleted.

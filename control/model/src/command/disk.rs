@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{DiskId, Name, NodeId, Since, disk::DiskSeen};
+use crate::{DiskId, Name, NodeId, Since, node::disk::DiskSeen};
 
 /// Adds a disk that the node has prepared, so that it gets volume replicas from now on. Cancels a pending
 /// removal of the disk.

@@ -8,10 +8,8 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    DepartmentId, KeypairId, Name, ProjectId, Since, UserId,
-    provider::Person,
-    shared,
-    tenancy::{CityRole, ProjectRole, Quota, QuotaChange},
+    DepartmentId, KeypairId, Name, ProjectId, Since, UserId, shared,
+    tenancy::{CityRole, ProjectRole, Quota, QuotaChange, provider::Person},
 };
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -86,7 +86,7 @@ pub enum ImageChange {
     },
     /// The image is a copy of this volume, and gets the data class that the volume has declared.
     ClassOf(ResourceId),
-    /// The new image takes ownership of this [snapshot](crate::volume_snapshot), and inherits the volume's
+    /// The new image takes ownership of this [snapshot](crate::volume::snapshot), and inherits the volume's
     /// data class and firmware.
     Snapshot {
         volume: ResourceId,

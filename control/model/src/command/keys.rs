@@ -1,11 +1,13 @@
-//! Commands for the [keys](crate::keys) of encryption at rest.
+//! Commands for the [keys](crate::encryption::keys) of encryption at rest.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{
     NodeId, ProjectId, PublicKey,
-    keys::{Dealing, ProjectKey},
-    secret::SecretHolder,
+    encryption::{
+        keys::{Dealing, ProjectKey},
+        secret::SecretHolder,
+    },
 };
 
 /// Enables encryption, or replaces the recovery code. A new city secret is then created for the new recovery

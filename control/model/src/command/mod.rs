@@ -30,12 +30,12 @@ pub use self::{
     egress::*, identity::*, image::*, keys::*, node::*, residency::*, resource::*, session::*, trash::*,
     vm_snapshot::*,
 };
-pub use crate::backup_target::{ChangeTarget, ReportTarget};
-pub use crate::migration::MigrateVm;
+pub use crate::backup::target::{ChangeTarget, ReportTarget};
+pub use crate::backup::vault::{ChangeVault, ReportVault};
 pub use crate::operation::ChangeOperation;
-pub use crate::provider::ChangeLogins;
 pub use crate::settings::SettingsChange;
-pub use crate::vault::{ChangeVault, ReportVault};
+pub use crate::tenancy::provider::ChangeLogins;
+pub use crate::vm::migration::MigrateVm;
 use crate::{
     ApiTokenId, Level, NodeId, RequestId, Timestamp, UserId,
     fact::ReportBatch,

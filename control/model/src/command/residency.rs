@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Country, NodeId, ProjectId, Subject,
-    residency::{DataClass, DataRules, LegalBasis},
+    compliance::residency::{DataClass, DataRules, LegalBasis},
 };
 
 /// Sets a project's data residency rules. If existing data violates them, the command is refused unless
@@ -33,7 +33,7 @@ pub struct SetLegalBasis {
     pub basis: Option<LegalBasis>,
 }
 
-/// Confirms that [copies of data outside the city](crate::outside) were erased. Refused if a copy's number is
+/// Confirms that [copies of data outside the city](crate::compliance::outside) were erased. Refused if a copy's number is
 /// unknown, or if another party has to confirm its erasure.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConfirmErasure {

@@ -1,8 +1,8 @@
-//! The [trash](crate::trash), and protection against deletion. These commands act on VMs and trashable resources.
+//! The [trash](crate::resource::trash), and protection against deletion. These commands act on VMs and trashable resources.
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Name, ProjectId, ResourceId, Subject, trash::PurgeReason};
+use crate::{Name, ProjectId, ResourceId, Subject, resource::trash::PurgeReason};
 
 /// Deletes as `DeleteVm` and `DeleteResource` do, but keeps the data. The deletion is final if the project's retention is 0,
 /// and for a VM whose disk is not a volume.

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     ImageId, Name, NodeId, ResourceId, Timestamp, VmId,
-    vm_snapshot::{SnapshotConsistency, SourceVolume},
+    vm::snapshot::{SnapshotConsistency, SourceVolume},
 };
 
 /// Records a VM snapshot: a set of images that were taken from its volumes at one instant.

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::{Database, Durability, Encryption, Engine, Restore, settings::Settings, upgrade::Period};
-use crate::{Digest, Name, ResourceId, Resources, Timestamp, keys::WrappedSecret};
+use crate::{Digest, Name, ResourceId, Resources, Timestamp, encryption::keys::WrappedSecret};
 
 /// Prefix of a member's message when a restore has failed and retrying would not help.
 pub const RESTORE_REFUSED: &str = "the restore is refused";

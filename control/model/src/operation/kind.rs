@@ -25,7 +25,7 @@ pub struct KindRules {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SettingsSource {
     Request,
-    /// The [settings](crate::saved) in a backup. The objects are held back until the operation is published.
+    /// The [settings](crate::backup::saved) in a backup. The objects are held back until the operation is published.
     Backup,
 }
 

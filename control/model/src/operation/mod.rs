@@ -6,7 +6,7 @@
 //!             │            ├─ Cancel ─▶ undo ─▶ Cancelled
 //!           Assign ◀───────┘ the runner is lost
 //! ```
-//! The API [seals](crate::secret) a record's parameters, report and error. [`Work`] only gains variants at its end.
+//! The API [seals](crate::encryption::secret) a record's parameters, report and error. [`Work`] only gains variants at its end.
 
 mod kind;
 
@@ -19,8 +19,8 @@ use crate::{
     Actor, Command, Epoch, ImageId, Kind, Name, NodeId, OperationId, ProjectId, ResourceId, ResourceKey,
     Subject, Timestamp, VmId,
     command::SetNodeSchedulable,
-    fill::FillStep,
     image::{Firmware, Origin, Visibility},
+    volume::fill::FillStep,
 };
 
 /// Maximum number of attempts. The operation then fails at its next claim, so that work that crashes its
@@ -193,7 +193,7 @@ impl Work {
         self.kind() == Some(kind)
     }
 
-    /// Whether this work creates objects from the [settings](crate::saved) in backups.
+    /// Whether this work creates objects from the [settings](crate::backup::saved) in backups.
     pub fn recreates(&self) -> bool {
         self.kind().is_some_and(|kind| kind.rules().settings == SettingsSource::Backup)
     }
@@ -265,7 +265,7 @@ pub struct OperationFence {
     /// The command makes the operation irreversible: it [is published](Operation::is_published) in the same commit.
     pub publishes: bool,
     /// If the command creates a volume, alone or as a VM's root disk, that volume waits for the operation to
-    /// [fill](crate::fill) it from a backup.
+    /// [fill](crate::volume::fill) it from a backup.
     pub fills: bool,
 }
 

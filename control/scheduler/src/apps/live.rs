@@ -14,7 +14,7 @@ use scp_model::{
     },
     command::AppStep,
     database::MemberPhase,
-    sandbox::Power,
+    unit::sandbox::Power,
 };
 
 use super::{NewInstance, Placed, Plan, UNHEALTHY_MS};

@@ -16,8 +16,7 @@ use scp_model::{
     },
     command::AppStep,
     node::Node,
-    sandbox::Power,
-    unit::Eviction,
+    unit::{Eviction, sandbox::Power},
 };
 use scp_state::{
     apps::{AppRecord, takes_of_instance},

@@ -13,7 +13,7 @@ use scp_model::{
         status::{Job, ReleasePhase},
     },
     command::AppStep,
-    sandbox::Power,
+    unit::sandbox::Power,
 };
 use scp_state::apps::local_share_of;
 

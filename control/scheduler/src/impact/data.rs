@@ -3,7 +3,7 @@
 use scp_model::{
     Kind, NodeId, Subject, Unit,
     database::{Database, DatabaseStatus, Durability, MEMBERS_MAX, MemberPhase},
-    impact::{Cause, Departure, Effect, Pause, Remedy, StayingCopy},
+    health::impact::{Cause, Departure, Effect, Pause, Remedy, StayingCopy},
     volume::{Contents, VolumeStatus},
 };
 

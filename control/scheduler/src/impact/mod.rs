@@ -23,10 +23,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use scp_model::{
     Actor, Command, Kind, NodeId, ResourceKey, Subject, Timestamp, Unit,
     command::DrainNode,
-    explain::{Obstacle, Staying},
-    impact::{Cause, Departure, Effect, Impact, Obstacles, Pause, Remedy, Stop},
+    health::impact::{Cause, Departure, Effect, Impact, Obstacles, Pause, Remedy, Stop},
     node::{Evidence, Liveness, Node},
-    sandbox::Power,
+    unit::{
+        explain::{Obstacle, Staying},
+        sandbox::Power,
+    },
     volume::Volume,
 };
 use scp_state::{State, apps::AppRecord};

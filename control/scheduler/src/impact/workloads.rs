@@ -5,10 +5,9 @@ use std::collections::BTreeSet;
 use scp_model::{
     ImageId, NodeId, ResourceId, Subject, Unit,
     app::{InstanceKey, status::Job},
-    explain::Obstacle,
-    impact::{Cause, Departure, Effect, Pause, Remedy},
+    health::impact::{Cause, Departure, Effect, Pause, Remedy},
     node::Node,
-    sandbox::Power,
+    unit::{explain::Obstacle, sandbox::Power},
     vm::Vm,
 };
 use scp_state::{apps::AppRecord, evacuation::HoldReason, feasibility};

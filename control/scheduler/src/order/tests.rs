@@ -7,7 +7,7 @@ use scp_model::{
     Name, NodeId, ProjectId, Timestamp, VmId,
     image::{Image, ReplicaStatus},
     node::{Compute, Node, NodeProfile},
-    sandbox::RestartPolicy,
+    unit::sandbox::RestartPolicy,
     vm::{VmPhase, VmSpec, VmStatus},
 };
 use scp_state::State;
@@ -175,7 +175,7 @@ fn compare(servers: &[Server], asks: &[Ask]) -> Result<(), TestCaseError> {
     for vm in &mut vms[..present] {
         let node = NodeId(vm.id.0.as_u128() as u64 % servers.len() as u64);
         let (epoch, since) = (scp_model::Epoch(1), Timestamp(0));
-        vm.placement = Some(scp_model::sandbox::Placement { node, epoch, since });
+        vm.placement = Some(scp_model::unit::sandbox::Placement { node, epoch, since });
     }
 
     let mut state = state;

@@ -14,12 +14,12 @@ use scp_model::{
     },
     database::{Database, Engine},
     fact::ReportBatch,
+    health::impact::{Departure, Impact},
     image::{ImageContent, ImageFormat, Visibility},
-    impact::{Departure, Impact},
     node::{Compute, Evidence, NodeProfile},
     resource::Spec,
-    sandbox::{Power, RestartPolicy},
     tenancy::{CityRole, Quota},
+    unit::sandbox::{Power, RestartPolicy},
     vm::{Vm, VmSpec},
 };
 use scp_scheduler::View;

@@ -1,14 +1,15 @@
 //! Checks that several commands share.
 
 use scp_model::{
-    Name, NodeId, ProjectId, Rejection, Resources, Subject, VmId, control_character,
-    explain::Obstacle,
-    flavor::{RESOURCES_MAX, RESOURCES_MIN},
-    message,
+    Name, NodeId, ProjectId, Rejection, Resources, Subject, VmId, control_character, message,
     node::Node,
     rejection::QuotaResource,
     tenancy::Project,
-    vm::Vm,
+    unit::explain::Obstacle,
+    vm::{
+        Vm,
+        flavor::{RESOURCES_MAX, RESOURCES_MIN},
+    },
 };
 
 use super::Verdict;

@@ -31,93 +31,29 @@
 //!
 //! Adding a command: see docs/guides/add-a-command.md.
 
-mod accept_replica;
-mod access;
-mod admit_node;
-mod amend;
-mod annotate;
-mod api_token;
 mod app;
-mod app_data;
-mod app_instance;
-mod app_logins;
-mod app_step;
-mod approval;
-mod archive;
-mod assign_image;
-mod assign_replica;
-mod authority;
-mod backup;
-mod backup_report;
-mod backup_target;
-pub mod begin_again;
-mod bind_vm;
-mod change_image;
-mod change_vm;
+pub mod backup;
 mod check;
 mod city;
-mod connect;
-mod control_vm;
-mod create_vm;
+mod compliance;
 mod database;
-mod database_news;
-mod database_restore;
-mod database_settings;
-mod database_upgrade;
-mod delete_vm;
-mod department;
-mod directory;
-mod disk;
-mod egress;
-mod erasure;
-mod evacuate_vm;
-mod file_disk;
-mod fill;
-mod flavor;
-mod hardware;
 mod image;
-mod join_approval;
-mod join_token;
-mod keypair;
-mod keys;
-mod liveness;
-mod migration;
+mod network;
 mod node;
 mod operation;
-mod operation_maintenance;
-mod outside;
 mod permit;
 mod placement;
-mod project;
-mod provider;
-mod recovery;
-mod recreate;
-mod remove_node;
 mod report;
-mod residency;
 mod resource;
-mod restore;
-mod root;
-mod routing;
-mod secrets;
-mod session;
-mod time;
-mod trash;
-mod tunnels;
-mod user;
-mod vault;
+mod tenancy;
 mod vm;
-mod vm_devices;
-mod vm_snapshot;
 mod volume;
-mod volume_revert;
-mod volume_snapshot;
 
 use scp_model::{
     Actor, Answer, Command, Event, EventKind, Level, ProjectId, Proposal, Rejection, Subject, Timestamp,
 };
 
-pub use self::connect::{default_group, derived_id, root_volume_id};
+pub use self::vm::connect::{default_group, derived_id, root_volume_id};
 use crate::{
     State,
     approvals::unamended,
@@ -223,7 +159,7 @@ impl State {
         let mut change = Change::new(self, index, proposal.actor);
         let result = is_one_of_its_key(change.state, proposal)
             .and_then(|()| permit::permit(&change, &proposal.command))
-            .and_then(|()| api_token::permit(change.state, proposal, &note))
+            .and_then(|()| tenancy::api_token::permit(change.state, proposal, &note))
             .and_then(|()| change.state.respects_erasures(actor, &proposal.command))
             .and_then(|()| change.state.takes_no_retired_id(&proposal.command))
             .and_then(|()| change.apply_approved(proposal));

@@ -3,9 +3,8 @@
 
 use scp_model::{
     EventKind, NodeId, Resources, Subject, Unit, VmId,
-    holding::Holding,
-    sandbox::Placement,
-    unit::Eviction,
+    compliance::holding::Holding,
+    unit::{Eviction, sandbox::Placement},
     units::Epoch,
     vm::{VmPhase, VmStatus},
 };

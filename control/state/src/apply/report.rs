@@ -7,23 +7,23 @@
 
 use scp_model::{
     Epoch, EventKind, ImageId, Level, NodeId, Report, Subject, Unit, VmId,
+    compliance::holding::Holding,
     database::Engine,
     fact::{REPORTS_MAX, ReportBatch},
-    holding::Holding,
     image::{Image, ReplicaStatus},
     node::Orphan,
-    sandbox::{Power, RestartPolicy},
+    unit::sandbox::{Power, RestartPolicy},
     vm::{Vm, VmPhase, VmStatus},
 };
 
 use super::{
     Change, Effect, Verdict,
     check::{at_most, clipped},
-    disk::disks_seen,
+    node::disk::disks_seen,
 };
-use crate::derived;
-use crate::limits::{
-    INTERFACES_MAX, MESSAGE_BYTES_MAX, ORPHAN_NAME_BYTES_MAX, ORPHANS_MAX, SOFTWARE_BYTES_MAX,
+use crate::{
+    derived,
+    limits::{INTERFACES_MAX, MESSAGE_BYTES_MAX, ORPHAN_NAME_BYTES_MAX, ORPHANS_MAX, SOFTWARE_BYTES_MAX},
 };
 
 impl Effect for ReportBatch {
@@ -128,7 +128,7 @@ impl Instance {
     /// Returns the VM if the report is about its current placement.
     fn granted<'a>(self, change: &'a Change<'_>) -> Option<&'a Vm> {
         let vm = change.state.compute.vms.get(&self.vm)?;
-        let own = |placement: &scp_model::sandbox::Placement| {
+        let own = |placement: &scp_model::unit::sandbox::Placement| {
             (placement.node == self.node && placement.epoch == self.epoch)
                 || scp_mutant::on("report-of-old-epoch")
         };

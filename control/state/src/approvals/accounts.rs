@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use scp_model::{
     Actor, Command, ProjectId, Subject, UserId,
-    approval::{ApprovalNeed, Guarded},
     command::{ChangeLogins, UpdateUser},
+    compliance::approval::{ApprovalNeed, Guarded},
     message,
     tenancy::{CityRole, ProjectRole, User},
 };

@@ -2,8 +2,8 @@
 
 use scp_model::{
     Command, Name, ProjectId, Subject,
-    approval::{ApprovalNeed, Guarded},
-    backup_target::{ChangeTarget, TargetChange, TargetSetup},
+    backup::target::{ChangeTarget, TargetChange, TargetSetup},
+    compliance::approval::{ApprovalNeed, Guarded},
     message::{self, Message},
 };
 

@@ -13,16 +13,15 @@ use std::collections::BTreeMap;
 
 use scp_model::{
     Command, Digest, Level, Name, Report, RequestId,
-    annotation::AnnotationChange,
     app::{App, CronJob, Program, settings::AppSettings},
-    backup_target::{ChangeTarget, ReportTarget, RepositoryReport, TargetChange, TargetReport},
+    backup::target::{ChangeTarget, ReportTarget, RepositoryReport, TargetChange, TargetReport},
     command::{Amend, ChangeDirectory, ChangeLogins, ChangeOperation, NoteLogins, SealSecrets, SetTotp},
-    keys::Wrapped,
+    encryption::keys::Wrapped,
     operation::{OperationChange, OperationError, OperationUpdate, Work, Workflow},
     released::url::without_login,
-    resource::Spec,
+    resource::{Spec, annotation::AnnotationChange},
     tenancy::TotpSecret,
-    vm_control::VmAction,
+    vm::control::VmAction,
 };
 use sha2::{Digest as _, Sha256};
 

@@ -6,7 +6,7 @@
 use scp_model::{
     Actor, Command, Proposal, Report, Unit,
     app::status::Job,
-    backup_target::{RepositoryReport, TargetReport},
+    backup::target::{RepositoryReport, TargetReport},
     command::{AppStep, ChangeLogins},
     operation::OperationChange,
 };

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use scp_model::{
     Name, NodeId, ResourceId, Subject, Timestamp,
-    backup_target::{
+    backup::target::{
         AttemptFailure, BackupDescription, BackupTarget, BackupTicket, DAY_MS, HOUR_MS, MINUTE_MS,
         RepositoryKey, RepositoryTask, SavedKind, SavedStatus, TargetProtection, WEEK_MS,
     },

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 
 use scp_model::{
     Digest, Subject, Timestamp,
-    backup_target::{CatalogEntry, RepositoryKey, RepositoryTask, TargetSettings, WEEK_MS},
+    backup::target::{CatalogEntry, RepositoryKey, RepositoryTask, TargetSettings, WEEK_MS},
 };
 
 use super::BackupHistory;

@@ -3,7 +3,7 @@
 use scp_model::{
     Kind, Name, ProjectId, ResourceId, ResourceKey, Subject, Timestamp,
     app::App,
-    backup_target::{BackupDescription, SavedKind, SavedObject},
+    backup::target::{BackupDescription, SavedKind, SavedObject},
     resource::{Resource, Spec},
     volume::{Contents, Volume},
 };

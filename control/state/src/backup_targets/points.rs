@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use scp_model::{
     Name, ProjectId, Subject, Timestamp,
-    backup_target::{CatalogEntry, HOUR_MS, RepositoryKey, SavedKind, SavedObject},
+    backup::target::{CatalogEntry, HOUR_MS, RepositoryKey, SavedKind, SavedObject},
 };
 
 use super::Repository;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use scp_model::{
     ProjectId, Subject, Timestamp,
-    backup_target::{DAY_MS, SavedKind, WEEK_MS},
+    backup::target::{DAY_MS, SavedKind, WEEK_MS},
 };
 
 use super::RestorePoint;

@@ -9,7 +9,9 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use scp_model::{
     Kind, ProjectId, ResourceKey, Subject, Timestamp,
-    backup_target::{AttemptFailure, CatalogEntry, RecoveryChoice, RepositoryKey, RepositoryTask, SavedKind},
+    backup::target::{
+        AttemptFailure, CatalogEntry, RecoveryChoice, RepositoryKey, RepositoryTask, SavedKind,
+    },
     database::Database,
     operation::{Operation, OperationKind},
 };

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use scp_model::{
     Digest, Name, Subject,
-    backup_target::{BackupTarget, CatalogEntry, CityLineage, RepositoryKey, RepositoryStatus, SavedStatus},
+    backup::target::{BackupTarget, CatalogEntry, CityLineage, RepositoryKey, RepositoryStatus, SavedStatus},
 };
 use serde::{Deserialize, Serialize};
 

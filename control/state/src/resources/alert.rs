@@ -1,9 +1,9 @@
 //! Validates alerts, the destinations of warnings.
 
 use scp_model::{
-    Rejection,
-    alert::Alert,
-    control_character, message,
+    Rejection, control_character,
+    health::alert::Alert,
+    message,
     resource::{Of, Resource},
     tenancy::CityRole,
 };

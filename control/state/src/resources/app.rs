@@ -13,12 +13,14 @@ use scp_model::{
     },
     control_character,
     database::Database,
+    encryption::secret::{HasSecrets, counted_len},
     message,
     resource::Spec,
-    root::{self, Recipe, Software},
-    sandbox::Power,
-    secret::{HasSecrets, counted_len},
     site::check_url_path,
+    unit::{
+        root::{self, Recipe, Software},
+        sandbox::Power,
+    },
 };
 
 use super::{Draft, invalid, quota_suffices, restored::has, site};

@@ -1,6 +1,6 @@
 //! Validates the city's settings for applications.
 
-use scp_model::{Level, Name, Rejection, app::settings::AppSettings, root::Recipe, site::check_host};
+use scp_model::{Level, Name, Rejection, app::settings::AppSettings, site::check_host, unit::root::Recipe};
 
 use super::{
     Draft,

@@ -2,10 +2,10 @@
 
 use scp_model::{
     Kind, NodeId, ProjectId, Rejection, ResourceId, ResourceKey, Subject,
-    backup::{BackupSchedule, KEEP_MAX},
+    backup::schedule::{BackupSchedule, KEEP_MAX},
+    compliance::holding::Holding,
     control_character,
-    holding::Holding,
-    keys::Wrapped,
+    encryption::keys::Wrapped,
     resource::Resource,
     volume::Volume,
 };

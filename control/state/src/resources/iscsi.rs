@@ -2,9 +2,8 @@
 
 use scp_model::{
     Kind, Rejection, ResourceId, ResourceKey, Subject,
-    iscsi::IscsiExport,
     resource::{Of, Resource},
-    volume::{Share, Volume},
+    volume::{Share, Volume, iscsi::IscsiExport},
 };
 
 use super::{

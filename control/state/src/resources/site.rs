@@ -6,8 +6,8 @@ use scp_model::{
     site::{
         BALANCER_PORTS, Certificate, Front, Issued, LoadBalancer, Monitor, PrivateFront, Route, Site,
         check_host, check_url_path,
+        staff::{AccessRule, LOGIN_LABEL},
     },
-    staff::{AccessRule, LOGIN_LABEL},
     volume::Share,
 };
 
@@ -186,7 +186,7 @@ pub(super) fn certificate(
 
 pub(super) fn issued_fits(state: &State, issued: &Issued) -> Result<(), Rejection> {
     match issued.chain.len()
-        + scp_model::secret::counted_len(state.level, issued.key.as_bytes())
+        + scp_model::encryption::secret::counted_len(state.level, issued.key.as_bytes())
         + issued.issuer.len()
         > CA_BYTES_MAX
     {

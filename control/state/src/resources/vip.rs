@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use scp_model::{
     Kind, Rejection, ResourceId, ResourceKey, Subject, Unit,
-    holding::Holding,
+    compliance::holding::Holding,
     message,
     network::spec::{FloatingIp, Port},
     node::Node,

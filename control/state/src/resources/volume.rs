@@ -4,13 +4,12 @@ use std::net::IpAddr;
 
 use scp_model::{
     Kind, Level, ProjectId, Rejection, ResourceId, ResourceKey, Resources, Subject, Unit, VmId,
-    hardware::DiskBus,
-    holding::Holding,
+    compliance::holding::Holding,
     message,
     node::Node,
     resource::Resource,
-    sandbox::Power,
-    vm::VmPhase,
+    unit::sandbox::Power,
+    vm::{VmPhase, hardware::DiskBus},
     volume::{REPLICAS_MAX, SIZE_MIB_MAX, Share, Volume},
 };
 

@@ -1,6 +1,6 @@
 //! Lists the tables of a state as the rows of its snapshot.
 
-use scp_model::{Level, Timestamp, Unit, image::Image, keys::CityKeys, unit::Eviction};
+use scp_model::{Level, Timestamp, Unit, encryption::keys::CityKeys, image::Image, unit::Eviction};
 
 use super::{
     Rows,

@@ -3,9 +3,11 @@
 use scp_model::{
     Actor, Command, NodeId, Proposal, RequestId, Subject, Timestamp,
     command::{AddProjectKey, Amend, ChangeDirectory, DealSecret, SetTotp},
-    directory::{Blob, Entry, EntryKind, StoredPolicy},
-    keys::{Dealing, ProjectKey, Wrapped},
-    tenancy::TotpSecret,
+    encryption::keys::{Dealing, ProjectKey, Wrapped},
+    tenancy::{
+        TotpSecret,
+        directory::{Blob, Entry, EntryKind, StoredPolicy},
+    },
 };
 use scp_state::State;
 

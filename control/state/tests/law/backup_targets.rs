@@ -2,7 +2,7 @@
 
 use scp_model::{
     Kind, Timestamp,
-    backup_target::{
+    backup::target::{
         DAY_MS, HOUR_MS, RecoveryChoice, RepositoryKey, RepositoryReport, RepositoryTask, SavedChain,
         SavedKind, TargetProtection, TargetReport,
     },

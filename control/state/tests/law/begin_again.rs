@@ -4,8 +4,8 @@ use scp_model::{
     Actor, CityId, Command, Country, Kind, Level, PROTOCOL, PublicKey, Report, Resources, Timestamp,
     fact::ReportBatch,
     node::{Compute, NodeProfile},
-    sandbox::Power,
     tenancy::City,
+    unit::sandbox::Power,
     vm::VmPhase,
 };
 use scp_state::{NewBeginning, State, invariants, node_id_of};

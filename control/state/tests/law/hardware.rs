@@ -6,9 +6,11 @@ use scp_model::{
     Actor, Command, Epoch, Proposal, Report, RequestId, VmId,
     command::ControlVm,
     fact::ReportBatch,
-    hardware::{FirmwareStore, FirmwareStores, StoreContents, StoreKind},
-    vm::Vm,
-    vm_control::VmAction,
+    vm::{
+        Vm,
+        control::VmAction,
+        hardware::{FirmwareStore, FirmwareStores, StoreContents, StoreKind},
+    },
 };
 
 use crate::{

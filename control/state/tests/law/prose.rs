@@ -7,7 +7,7 @@ use scp_model::{Actor, Command, command::SettingsChange};
 use crate::support::World;
 
 /// The texts of these files describe a damaged state, and are never stored.
-const EXEMPT: [&str; 3] = ["derived.rs", "invariants.rs", "snapshot.rs"];
+const EXEMPT: [&str; 3] = ["derived.rs", "invariants.rs", "src/snapshot.rs"];
 
 /// The string literals with a space, outside comments, tests and `expect`.
 fn phrases(source: &str) -> Vec<String> {

@@ -8,11 +8,13 @@ use std::{collections::BTreeSet, sync::LazyLock};
 use proptest::{prelude::*, strategy::ValueTree, test_runner::TestRunner};
 use scp_model::{
     Kind, Level, NodeId, ProjectId, ResourceId, ResourceKey, Subject, Unit, VmId,
-    backup::BackupSchedule,
-    holding::Holding,
+    backup::schedule::BackupSchedule,
+    compliance::{
+        holding::Holding,
+        outside::CopyPlace,
+        residency::{Data, DataClass, DataRules, LegalBasis, Location},
+    },
     image::Visibility,
-    outside::CopyPlace,
-    residency::{Data, DataClass, DataRules, LegalBasis, Location},
     resource::Spec,
     volume::Volume,
 };

@@ -6,8 +6,10 @@ use scp_model::{
     fact::ReportBatch,
     image::{Pending, Visibility},
     resource::Spec,
-    volume::Volume,
-    volume_snapshot::{SnapshotOwner, SnapshotReport},
+    volume::{
+        Volume,
+        snapshot::{SnapshotOwner, SnapshotReport},
+    },
 };
 
 use crate::{

@@ -2,7 +2,9 @@
 
 use std::{fs, io, path::Path};
 
-use scp_model::{app::order::EnsureInstance, database::settings::is_zone_name, region::TIME_ZONE_VARIABLE};
+use scp_model::{
+    app::order::EnsureInstance, database::settings::is_zone_name, settings::region::TIME_ZONE_VARIABLE,
+};
 
 use crate::tree::Tree;
 

@@ -6,11 +6,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use scp_formats::logins::{self, Input};
 use scp_model::{
     Name,
     app::{CODE_DIR, service::WEB},
 };
-use scp_package::logins::{self, Input};
 use serde::{Deserialize, Serialize};
 
 use super::confine;

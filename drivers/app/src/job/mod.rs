@@ -26,8 +26,8 @@ use rustix::{
         LinkNameSpaceType, move_into_link_name_space, set_thread_gid, set_thread_groups, set_thread_uid,
     },
 };
+use scp_formats::{private::is_private_archive, restrictions::unused_paths};
 use scp_host::program;
-use scp_package::{private::is_private_archive, restrictions::unused_paths};
 use serde::{Deserialize, Serialize};
 use tokio::process::Command;
 

@@ -18,7 +18,7 @@ use scp_host::{
     outbound::{self, Loopback, Url},
     priority, program,
 };
-use scp_model::{Digest, root::RootSpec};
+use scp_model::{Digest, unit::root::RootSpec};
 use scp_sandbox::IDS;
 use sha2::{Digest as _, Sha256};
 use tokio::{

@@ -1,4 +1,4 @@
-//! The city's [roots](scp_model::root) on a node: builds them, unpacks them, and finds instances that run replaced packages.
+//! The city's [roots](scp_model::unit::root) on a node: builds them, unpacks them, and finds instances that run replaced packages.
 
 mod build;
 

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, io};
 use rustix::{mount::mount_bind_recursive, process::Signal};
 use scp_model::{
     app::{CODE_DIR, PORT, Program, Runtime},
-    routing::{PROXY_HEADERS, USER_HEADERS},
+    site::routing::{PROXY_HEADERS, USER_HEADERS},
 };
 
 use super::{

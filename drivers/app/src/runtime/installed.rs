@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fs, io, path::Path};
 
 use scp_model::{
     app::{Runtime, order::Work, settings::AppSupport},
-    root::{self, Software},
+    unit::root::{self, Software},
 };
 
 use crate::{layout::Spec, tree::Tree};

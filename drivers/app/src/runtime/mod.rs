@@ -177,7 +177,9 @@ fn environment(site: &Site) -> io::Result<BTreeMap<String, String>> {
     defaults.extend((!order.program.is_composed()).then_some(("LANG", "C.UTF-8")));
     defaults.extend(order.program.is_composed().then(|| ("HOSTNAME", site.spec.hostname())));
     defaults.extend(site.files.root_env.iter().filter_map(|pair| pair.split_once('=')));
-    defaults.extend(order.env.get(scp_model::region::TIME_ZONE_VARIABLE).map(|zone| ("TZ", zone.as_str())));
+    defaults.extend(
+        order.env.get(scp_model::settings::region::TIME_ZONE_VARIABLE).map(|zone| ("TZ", zone.as_str())),
+    );
     defaults.extend([("HOME", site.spec.home()), ("USER", "user")]);
 
     let trust = ["SSL_CERT_FILE", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE", "NODE_EXTRA_CA_CERTS", "PIP_CERT"];

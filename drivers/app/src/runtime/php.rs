@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, io};
 use scp_model::{
     app::{WEB_PREPEND, persistence::HOME_DIR},
     database::settings::is_zone_name,
-    region::{LOCALE_VARIABLE, TIME_ZONE_VARIABLE},
+    settings::region::{LOCALE_VARIABLE, TIME_ZONE_VARIABLE},
 };
 
 use super::{Launch, Site};

@@ -27,7 +27,7 @@ use hyper::{
 use hyper_util::rt::{TokioIo, TokioTimer};
 use scp_model::{
     app::{PORT, order::Work, persistence::FRONT_PORT, serving::ClosedPath},
-    routing::is_proxy_header,
+    site::routing::is_proxy_header,
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite, copy_bidirectional},

@@ -17,14 +17,14 @@ use std::{
 
 use hyper::{HeaderMap, header};
 use percent_encoding::percent_decode_str;
+use scp_formats::{
+    private::{by_content, is_archive, is_public_format, is_script, read_head},
+    restrictions::ClosedPaths,
+};
 use scp_model::app::{
     CODE_DIR, Runtime,
     order::Work,
     serving::{ClosedPath, Serving},
-};
-use scp_package::{
-    private::{by_content, is_archive, is_public_format, is_script, read_head},
-    restrictions::ClosedPaths,
 };
 use tokio::{sync::Mutex, task::spawn_blocking};
 

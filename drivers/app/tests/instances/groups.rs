@@ -10,7 +10,7 @@ use scp_model::{
         service::{MountSource, Service, ServiceMount, StartCondition},
     },
     database::Engine,
-    sandbox::RestartPolicy,
+    unit::sandbox::RestartPolicy,
 };
 use serde_json::json;
 use tokio::io::AsyncReadExt;

@@ -107,7 +107,7 @@ async fn the_detected_command_of_python_serves_slow_clients() {
         if environ['REQUEST_METHOD'] == 'POST': print('reading')\n \
         size = len(environ['wsgi.input'].read())\n start('200 OK', [])\n return [b'%d' % size]";
     let dir = node.files(&[("requirements.txt", ""), ("wsgi.py", code), ("upload", &"x".repeat(36 << 10))]);
-    let found = scp_package::detect(&scp_package::Package::open(&dir).unwrap(), &Default::default()).unwrap();
+    let found = scp_formats::detect(&scp_formats::Package::open(&dir).unwrap(), &Default::default()).unwrap();
     let mut app = node.app_of(Runtime::Python, &dir);
     app.order.program.command = found.settings.command;
 
@@ -135,7 +135,7 @@ async fn php_7_4_runs_what_8_does_not() {
     let node = Node::new();
     let archive = std::env::var_os("SCP_TEST_PHP74").map(Into::into).unwrap_or_else(|| {
         let archive = node.dir.path().join("php7.4.tar.zst");
-        outside().run(|| scp_package::make_root("php7.4", None, &archive)).unwrap().unwrap();
+        outside().run(|| scp_formats::make_root("php7.4", None, &archive)).unwrap().unwrap();
         archive
     });
 

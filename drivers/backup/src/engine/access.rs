@@ -17,7 +17,7 @@ use scp_host::{
 };
 use scp_model::{
     Digest,
-    backup_target::{TargetCredentials, TargetLocation},
+    backup::target::{TargetCredentials, TargetLocation},
     login_url::percent_encoded,
 };
 use tokio::{process::Command, sync::Mutex};

@@ -8,7 +8,7 @@ use scp_host::{
     outbound::{self, Loopback},
     program::{self, Limit},
 };
-use scp_model::backup_target::TargetCredentials;
+use scp_model::backup::target::TargetCredentials;
 use sha2::{Digest, Sha256};
 use tokio::process::Command;
 

@@ -1,7 +1,7 @@
 //! The layout of a target, its identity, and its `recovery` repository.
 
 use data_encoding::BASE64;
-use scp_model::{Digest, Timestamp, backup_target::KeyDirectory};
+use scp_model::{Digest, Timestamp, backup::target::KeyDirectory};
 
 use super::{
     Access, Error, FolderInfo, Repository, Result, SaveOptions, Snapshot, Tree, access::Backend, folder,

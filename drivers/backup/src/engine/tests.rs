@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, future, stream};
 use scp_model::{
     Digest, ProjectId, ResourceId, Timestamp,
-    backup_target::{TargetCredentials, TargetLocation},
+    backup::target::{TargetCredentials, TargetLocation},
 };
 use serde_json::json;
 use tempfile::TempDir;
@@ -201,7 +201,7 @@ async fn a_target_belongs_to_one_city_and_is_not_created_again_when_it_is_unmoun
     assert_eq!(Target::new(access, Digest::default()).probe().await, Err(Error::Replaced));
     assert_eq!(target.probe().await.unwrap().folder.unwrap().medium, Medium::OwnDisk);
 
-    let directory = Some(scp_model::backup_target::KeyDirectory { since: TIME, rotation: 2 });
+    let directory = Some(scp_model::backup::target::KeyDirectory { since: TIME, rotation: 2 });
     let blob = SealedBlob {
         label: "code".into(),
         sealed: vec![0, 255],

@@ -10,7 +10,7 @@ use futures::{
 };
 use scp_model::{
     Digest, Subject,
-    vault::protocol::{
+    backup::vault::protocol::{
         CHUNK_BYTES, VaultReply, VaultRequest,
         repository::{FilePart, RepositoryReply, RepositoryRequest},
     },

@@ -8,7 +8,7 @@ use std::{
 
 use scp_host::file::{make_private_dir, names};
 use scp_model::Timestamp;
-pub use scp_model::vault::protocol::repository::EXPORT_HEADER;
+pub use scp_model::backup::vault::protocol::repository::EXPORT_HEADER;
 
 use crate::rest::{FileKind, RepositoryFile, RepositoryName};
 

@@ -21,10 +21,12 @@ use std::{
 use scp_host::file::{found, ignore_missing, names, replace, sync_dir};
 use scp_model::{
     Digest, Name, Timestamp,
-    backup_target::KeyDirectory,
-    vault::protocol::{
-        CHUNK_BYTES,
-        repository::{FilePart, RepositoryReply, RepositoryRequest},
+    backup::{
+        target::KeyDirectory,
+        vault::protocol::{
+            CHUNK_BYTES,
+            repository::{FilePart, RepositoryReply, RepositoryRequest},
+        },
     },
 };
 use sha2::{Digest as _, Sha256};

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use scp_model::{
     Digest, Name, Subject, Timestamp,
-    vault::protocol::{VaultReply, VaultRequest},
+    backup::vault::protocol::{VaultReply, VaultRequest},
 };
 use sha2::{Digest as _, Sha256};
 use tokio::{

@@ -5,7 +5,10 @@ use std::io;
 use bytes::Bytes;
 use data_encoding::BASE64URL_NOPAD;
 use futures::{StreamExt, TryStreamExt, stream};
-use scp_model::{Digest, ResourceId, backup::SavedVolume, backup_target::DAY_MS};
+use scp_model::{
+    Digest, ResourceId,
+    backup::{schedule::SavedVolume, target::DAY_MS},
+};
 
 use super::{APP_TAG, NAME, Repository, Result, consistency_tag, dump::Dump, failed, unreadable};
 use crate::{

@@ -23,7 +23,9 @@ use data_encoding::HEXLOWER;
 use futures::stream::BoxStream;
 use hyper::{server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
-pub use scp_model::vault::protocol::repository::{FileEntry, FileKind, RepositoryFile, RepositoryName, View};
+pub use scp_model::backup::vault::protocol::repository::{
+    FileEntry, FileKind, RepositoryFile, RepositoryName, View,
+};
 use tokio::{
     net::{TcpListener, TcpStream},
     sync::watch,

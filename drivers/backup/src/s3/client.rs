@@ -6,7 +6,7 @@ use data_encoding::BASE64;
 use md5::{Digest as _, Md5};
 use reqwest::{RequestBuilder, Response, StatusCode, Url, header, redirect::Policy};
 use rusty_s3::{Credentials, Method, UrlStyle, signing::sign};
-use scp_model::backup_target::{TargetCredentials, TargetLocation};
+use scp_model::backup::target::{TargetCredentials, TargetLocation};
 use serde::{Deserialize, de::DeserializeOwned};
 use time::OffsetDateTime;
 

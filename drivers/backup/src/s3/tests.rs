@@ -4,7 +4,7 @@ use std::{net::TcpListener, path::Path, time::Duration};
 
 use futures::TryStreamExt;
 use rusty_s3::Method;
-use scp_model::backup_target::{TargetCredentials, TargetLocation};
+use scp_model::backup::target::{TargetCredentials, TargetLocation};
 use tokio::process::{Child, Command};
 
 use super::{

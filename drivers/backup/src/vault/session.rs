@@ -8,7 +8,7 @@ use futures::{
     Stream, StreamExt, TryFutureExt, TryStreamExt,
     stream::{self, BoxStream},
 };
-use scp_model::vault::protocol::{CHUNK_BYTES, Piece, Record, VaultReply, VaultRequest};
+use scp_model::backup::vault::protocol::{CHUNK_BYTES, Piece, Record, VaultReply, VaultRequest};
 use scp_model::{Digest, ResourceId, Subject, Timestamp};
 use serde::Deserialize;
 

@@ -18,7 +18,7 @@ use std::{
 
 use bytes::Bytes;
 use scp_host::file::sync_dir;
-use scp_model::vault::protocol::{Listing, Piece, Record, StoredBackup, VaultReply, VaultRequest};
+use scp_model::backup::vault::protocol::{Listing, Piece, Record, StoredBackup, VaultReply, VaultRequest};
 use scp_model::{Name, ResourceId, Timestamp};
 use sha2::{Digest as _, Sha256};
 

@@ -13,9 +13,9 @@ use scp_model::{
     NodeId, Timestamp,
     database::{
         self, Backup,
+        endpoint::NodeAddress,
         upgrade::{Period, UpgradeReport},
     },
-    endpoint::NodeAddress,
 };
 use tokio::{
     sync::{Mutex, Notify, watch},

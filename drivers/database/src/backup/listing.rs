@@ -10,8 +10,7 @@ use futures::{
 use scp_model::{
     Name, ResourceId, Timestamp,
     backoff::Backoff,
-    database::{Database, fetched::DatabaseDescription},
-    endpoint::NodeAddress,
+    database::{Database, endpoint::NodeAddress, fetched::DatabaseDescription},
 };
 use tokio::{
     io::{AsyncReadExt, duplex},

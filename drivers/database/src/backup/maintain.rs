@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, io, time::Duration};
 
-use scp_model::{NodeId, Timestamp, backoff::Backoff, endpoint::NodeAddress};
+use scp_model::{NodeId, Timestamp, backoff::Backoff, database::endpoint::NodeAddress};
 use tokio::{
     net::UnixStream,
     time::{sleep, timeout},

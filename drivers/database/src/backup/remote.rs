@@ -11,7 +11,10 @@ use std::{
 
 use futures::future::{join_all, try_join_all};
 use scp_host::program::{self, Limit};
-use scp_model::{Digest, NodeId, ResourceId, database::Database, endpoint::NodeAddress};
+use scp_model::{
+    Digest, NodeId, ResourceId,
+    database::{Database, endpoint::NodeAddress},
+};
 use sha2::{Digest as _, Sha256};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},

@@ -7,9 +7,8 @@ use std::{fs, io, net::Ipv4Addr};
 use scp_host::keys::Keyring;
 use scp_model::{
     Digest, ResourceId, Timestamp,
-    database::{Database, Encryption, fetched::FetchedFiles},
-    endpoint::NodeAddress,
-    keys::{KeyName, WrappedSecret},
+    database::{Database, Encryption, endpoint::NodeAddress, fetched::FetchedFiles},
+    encryption::keys::{KeyName, WrappedSecret},
 };
 use tokio::{
     io::{AsyncRead, AsyncReadExt},

@@ -26,7 +26,7 @@ use super::{
 
 const BUFFER_BYTES: usize = 1 << 20;
 /// How long the backups of a deleted database are retained.
-const KEPT_FOR: Duration = Duration::from_millis(scp_model::outside::DELETED_BACKUPS_KEPT_MS);
+const KEPT_FOR: Duration = Duration::from_millis(scp_model::compliance::outside::DELETED_BACKUPS_KEPT_MS);
 /// After this time, the writer of an unfinished file is assumed to be gone.
 const BROKE_OFF_AFTER: Duration = Duration::from_secs(24 * 3600);
 /// Free space is checked again after this many bytes of a file.

@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeMap, io};
 
-use scp_model::{Timestamp, endpoint::NodeAddress};
+use scp_model::{Timestamp, database::endpoint::NodeAddress};
 
 use super::{
     catalog::{Catalog, HOUR_MS, time_of},

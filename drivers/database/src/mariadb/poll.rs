@@ -6,7 +6,7 @@
 use std::{io, sync::MutexGuard, time::Duration};
 
 use scp_host::lock;
-use scp_model::{database::Position, followers::Asked};
+use scp_model::database::{Position, followers::Asked};
 use tokio::task::JoinHandle;
 
 use super::{

@@ -3,9 +3,12 @@
 use std::{io, sync::atomic::Ordering};
 
 use scp_model::{
-    database::{Backup, upgrade::UpgradePhase},
+    database::{
+        Backup,
+        followers::{Asked, Followers, Look, News, ReplicationSpec},
+        upgrade::UpgradePhase,
+    },
     fact::MemberRun,
-    followers::{Asked, Followers, Look, News, ReplicationSpec},
     op::EnsureMember,
 };
 use tokio::time::{Duration, Instant};

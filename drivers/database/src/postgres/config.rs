@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, fs, io, path::PathBuf};
 
 use scp_host::file::{ignore_missing, make_dir};
-use scp_model::followers::Asked;
+use scp_model::database::followers::Asked;
 
 use super::{OWNERS, PORT, Postgres, RESTRICTED, ack_guard::LOG_LINE_PREFIX};
 use crate::{

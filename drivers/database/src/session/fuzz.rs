@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use scp_model::{Epoch, NodeId, ResourceId, endpoint::NodeAddress};
+use scp_model::{Epoch, NodeId, ResourceId, database::endpoint::NodeAddress};
 
 use super::{Ends, Protocol, mysql, postgres, wire::Wire};
 use crate::{

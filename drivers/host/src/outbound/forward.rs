@@ -7,7 +7,7 @@ use std::{io, net::Ipv4Addr, time::Duration};
 
 use data_encoding::BASE64;
 use reqwest::Url;
-use scp_model::outbound::{OutboundProxy, covers};
+use scp_model::settings::outbound::{OutboundProxy, covers};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, copy, copy_bidirectional, sink, split},
     net::{TcpListener, TcpStream},

@@ -8,7 +8,7 @@ use std::{io, sync::Mutex, time::Duration};
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 pub use reqwest::Url;
 use reqwest::{Certificate, ClientBuilder, Proxy};
-use scp_model::{login_url::LoginUrl, outbound::OutboundProxy};
+use scp_model::{login_url::LoginUrl, settings::outbound::OutboundProxy};
 
 pub use self::forward::{Loopback, Request, connect, refuse};
 use crate::lock;

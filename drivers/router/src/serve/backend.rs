@@ -12,7 +12,7 @@ use std::{
 };
 
 use scp_host::{gateway::Stream, lock};
-use scp_model::{endpoint::NodeAddress, routing};
+use scp_model::{database::endpoint::NodeAddress, site::routing};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 

@@ -2,7 +2,7 @@
 
 use std::{io, net::IpAddr, path::Path, sync::Arc};
 
-use scp_model::{NodeId, routing::Routing};
+use scp_model::{NodeId, site::routing::Routing};
 use tokio::io::DuplexStream;
 
 use super::{

@@ -4,7 +4,7 @@ use std::{io, sync::Arc, time::Duration};
 
 use hyper::{Request, header};
 use scp_host::lock;
-use scp_model::{routing::Check, site::Monitor};
+use scp_model::site::{Monitor, routing::Check};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{

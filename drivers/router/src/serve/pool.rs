@@ -9,7 +9,7 @@ use std::{
 use scp_host::lock;
 use scp_model::{
     ImageId, ProjectId,
-    routing::{self, Check},
+    site::routing::{self, Check},
     verdict::traffic::{Answer, Recorder, Request, Traffic},
 };
 use tokio::time::Instant;

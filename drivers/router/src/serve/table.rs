@@ -9,10 +9,12 @@ use std::{
 
 use scp_model::{
     Kind, ProjectId, ResourceId, ResourceKey,
-    endpoint::NodeAddress,
+    database::endpoint::NodeAddress,
     network::IpRange,
-    routing::{self, Routing},
-    staff::AccessRule,
+    site::{
+        routing::{self, Routing},
+        staff::AccessRule,
+    },
 };
 
 use super::{

@@ -20,7 +20,7 @@ use bytes::Bytes;
 use h2::{Ping, PingPong, RecvStream, SendStream, client::SendRequest, server::SendResponse};
 use hyper::{Request, Response, StatusCode, header::HeaderValue};
 use scp_host::gateway;
-use scp_model::endpoint::NodeAddress;
+use scp_model::database::endpoint::NodeAddress;
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf},
     net::UnixStream,

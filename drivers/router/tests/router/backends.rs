@@ -3,9 +3,9 @@
 use std::{cell::Cell, collections::BTreeSet, sync::atomic::Ordering::SeqCst, time::Duration};
 
 use http_body_util::BodyExt;
-use scp_model::{
+use scp_model::site::{
+    Monitor,
     routing::{Check, Pool},
-    site::Monitor,
 };
 use scp_router::Health;
 use tokio::time::Instant;

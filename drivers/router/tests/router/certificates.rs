@@ -4,7 +4,7 @@ use std::{fs, path::Path, process::Stdio};
 
 use scp_model::{
     app::settings::{DnsUpdates, MacKey},
-    routing::{HostCertificate, Routing},
+    site::routing::{HostCertificate, Routing},
 };
 use scp_router::{
     acme::{Account, Directory},

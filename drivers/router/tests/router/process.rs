@@ -3,7 +3,7 @@
 use std::{cell::Cell, fs, net::TcpListener};
 
 use rustix::process::{Signal, kill_process};
-use scp_model::routing::Routing;
+use scp_model::site::routing::Routing;
 use scp_router::Router;
 use tokio::net::TcpStream;
 

@@ -16,8 +16,8 @@ use scp_mesh::{
 };
 use scp_model::{
     CityId, ResourceId, Timestamp,
-    endpoint::NodeAddress,
-    routing::{Backend, HostCertificate, HttpRoute, Pool, Routing},
+    database::endpoint::NodeAddress,
+    site::routing::{Backend, HostCertificate, HttpRoute, Pool, Routing},
 };
 use scp_router::{Config, Limits, PoolStats, Router};
 use tempfile::TempDir;

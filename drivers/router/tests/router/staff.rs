@@ -13,8 +13,10 @@ use http_body_util::BodyExt;
 use hyper::{Uri, http::request::Builder};
 use scp_model::{
     ResourceId, Timestamp,
-    routing::{HttpRoute, RestrictedSite, Routing},
-    staff::{self, AccessRule, Login, Methods, Person, Redirect, Refusal, Request},
+    site::{
+        routing::{HttpRoute, RestrictedSite, Routing},
+        staff::{self, AccessRule, Login, Methods, Person, Redirect, Refusal, Request},
+    },
 };
 use scp_router::Limits;
 

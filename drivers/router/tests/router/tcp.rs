@@ -3,7 +3,7 @@
 use std::os::unix::fs::PermissionsExt;
 
 use scp_host::{gateway, namespace::Namespace};
-use scp_model::routing::{Pool, TcpRoute};
+use scp_model::site::routing::{Pool, TcpRoute};
 use scp_router::{open_backend, open_for_peer, open_pool};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},

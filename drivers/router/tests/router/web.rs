@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use http_body_util::BodyExt;
 use scp_model::{
     ResourceId,
-    routing::{HttpRoute, Pool},
+    site::routing::{HttpRoute, Pool},
 };
 use tokio::{io::AsyncWriteExt, net::UnixStream};
 

@@ -33,7 +33,7 @@ use scp_host::{
 };
 use scp_model::{
     Epoch, ResourceId,
-    iscsi::{ISCSI_PORT, target_namespace},
+    volume::iscsi::{ISCSI_PORT, target_namespace},
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},

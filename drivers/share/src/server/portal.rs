@@ -11,7 +11,7 @@ use std::{io, net::Ipv4Addr, ops::Range, time::Duration};
 use scp_host::namespace::Namespace;
 use scp_model::{
     ResourceId,
-    iscsi::{ISCSI_PORT, target_namespace},
+    volume::iscsi::{ISCSI_PORT, target_namespace},
 };
 use serde::{Deserialize, Serialize};
 use tokio::{

@@ -18,7 +18,7 @@ use rustix::{
 use scp_host::program::Limit;
 use scp_model::{
     ResourceId,
-    iscsi::{CHAP_USER, EXPORTED_LUN, ISCSI_PORT, target_name},
+    volume::iscsi::{CHAP_USER, EXPORTED_LUN, ISCSI_PORT, target_name},
 };
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncWriteExt;

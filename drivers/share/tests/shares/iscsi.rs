@@ -12,7 +12,7 @@ use std::{
 
 use rustix::process::{Signal, kill_process};
 use scp_host::{namespace::Namespace, process};
-use scp_model::iscsi::{CHAP_USER, ISCSI_PORT, target_name, target_namespace};
+use scp_model::volume::iscsi::{CHAP_USER, ISCSI_PORT, target_name, target_namespace};
 use scp_share::{IscsiTarget, IscsiTargets, Server};
 
 use crate::rig::{Rig, damaged_head, image, pid, shell, volume, wait_until};

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use scp_model::{op::EnsureVm, processor::GuestCpu};
+use scp_model::{node::processor::GuestCpu, op::EnsureVm};
 
 use super::{Xml, leaf, node, text};
 use crate::probe::Accelerator;

@@ -1,4 +1,4 @@
-//! The parts of a domain that follow from the VM's [hardware profile](scp_model::hardware).
+//! The parts of a domain that follow from the VM's [hardware profile](scp_model::vm::hardware).
 //!
 //! - **The CD drive is always `sdb`**, on SATA, for which every installer has a driver.
 //! - **The seed stays a virtio disk**: QEMU has no read-only SATA disks.
@@ -9,10 +9,10 @@ use std::{io, path::Path};
 
 use scp_model::{
     VmId,
-    hardware::{BootDevice, CdDrive, DiskBus, NicModel},
     image::Firmware,
+    node::processor::GuestCpu,
     op::EnsureVm,
-    processor::GuestCpu,
+    vm::hardware::{BootDevice, CdDrive, DiskBus, NicModel},
 };
 
 use super::{Xml, device, domain_name, hyperv, leaf, node, path_text, text};

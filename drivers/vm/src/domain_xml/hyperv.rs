@@ -2,7 +2,7 @@
 
 use std::io;
 
-use scp_model::{hardware::Clock, op::EnsureVm, processor::GuestCpu};
+use scp_model::{node::processor::GuestCpu, op::EnsureVm, vm::hardware::Clock};
 
 use super::{Xml, leaf, node};
 

@@ -24,8 +24,10 @@ use scp_host::{
 };
 use scp_model::{
     ResourceId,
-    keys::{KeyName, Wrapped},
-    secret::CITY_KEY,
+    encryption::{
+        keys::{KeyName, Wrapped},
+        secret::CITY_KEY,
+    },
 };
 use uuid::Uuid;
 

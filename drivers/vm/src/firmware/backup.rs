@@ -12,8 +12,8 @@ use std::{collections::BTreeMap, io, sync::Arc};
 use scp_host::keys::Keyring;
 use scp_model::{
     Digest,
-    hardware::{FirmwareStore, FirmwareStores, StoreContents},
-    keys::KeyName,
+    encryption::keys::KeyName,
+    vm::hardware::{FirmwareStore, FirmwareStores, StoreContents},
 };
 use sha2::{Digest as _, Sha256};
 

@@ -13,7 +13,7 @@ use std::{
 };
 
 use scp_host::{file::found, keys::Locked, lock};
-use scp_model::{Digest, ImageId, secret::CITY_KEY};
+use scp_model::{Digest, ImageId, encryption::secret::CITY_KEY};
 use tokio::sync::Notify;
 
 use super::{

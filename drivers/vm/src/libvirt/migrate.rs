@@ -18,8 +18,8 @@ use std::{
 use scp_host::lock;
 use scp_model::{
     Epoch, Fact, NodeId, VmId,
-    migration::{MigrationFact, MigrationOp, MigrationRun, SendVm},
     op::{EnsureVm, Root},
+    vm::migration::{MigrationFact, MigrationOp, MigrationRun, SendVm},
 };
 use tokio::sync::{oneshot, watch};
 

@@ -48,10 +48,9 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use scp_model::{
     Fact, Op, Unit, VmId,
-    migration::MigrationOp,
-    node::{Compute, Orphan},
+    node::{Compute, Orphan, processor::Processor},
     op::OpSubject,
-    processor::Processor,
+    vm::migration::MigrationOp,
 };
 use tokio::{net::UnixStream, sync::mpsc};
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use quick_xml::{Reader, events::Event};
-use scp_model::processor::{MachineType, Processor};
+use scp_model::node::processor::{MachineType, Processor};
 use virt::{connect::Connect, error::Error};
 use virt_sys as sys;
 

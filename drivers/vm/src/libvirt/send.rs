@@ -20,7 +20,7 @@ use std::{
 
 use scp_model::{
     Epoch, VmId,
-    migration::{MigrationRun, SendVm},
+    vm::migration::{MigrationRun, SendVm},
 };
 use tokio::{
     sync::oneshot,

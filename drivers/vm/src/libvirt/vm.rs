@@ -16,7 +16,7 @@
 
 use std::{path::Path, time::Duration};
 
-use scp_model::{Epoch, Fact, VmId, image::Firmware, op::EnsureVm, processor::GuestCpu};
+use scp_model::{Epoch, Fact, VmId, image::Firmware, node::processor::GuestCpu, op::EnsureVm};
 use tokio::time::Instant;
 
 use super::{

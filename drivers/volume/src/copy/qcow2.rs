@@ -9,9 +9,9 @@ use std::{
     time::Duration,
 };
 
-use scp_drivers::disk::{DiskCache, cache_of, overlay_of, sync_dir};
 use scp_host::{file::ignore_missing, program::blocking, supervisor::Supervised, tripwire};
 use scp_model::{image::ImageFormat, op::EnsureReplica};
+use scp_vm::disk::{DiskCache, cache_of, overlay_of, sync_dir};
 use serde_json::{Value, json};
 
 use super::{BASE, Copies, DISK, LOOK_EVERY, NODE};

@@ -2,8 +2,8 @@
 
 use std::process::Command;
 
-use scp_drivers::disk::overlay_of;
 use scp_model::{Digest, VmId, image::ImageFormat, volume::FileDisk};
+use scp_vm::disk::overlay_of;
 
 use super::*;
 

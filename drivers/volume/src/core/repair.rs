@@ -23,7 +23,7 @@ pub const IO_ERROR: Errno = 5;
 const IN_FLIGHT_MAX: usize = 16;
 
 pub(super) fn block_at(offset: u64) -> Range {
-    Range { from: offset, to: offset + scp_store::BLOCK_BYTES }
+    Range { from: offset, to: offset + scp_replica_file::BLOCK_BYTES }
 }
 
 impl Core {
@@ -65,7 +65,7 @@ impl Core {
 
     fn queue_blocks(&mut self, target: NodeId, range: Range) {
         let replica = self.replicas.get_mut(&target).expect("the target of a copy is known");
-        replica.single_blocks.extend((range.from..range.to).step_by(scp_store::BLOCK_BYTES as usize));
+        replica.single_blocks.extend((range.from..range.to).step_by(scp_replica_file::BLOCK_BYTES as usize));
     }
 
     /// The source of a copy has answered [`DAMAGED`].

@@ -13,7 +13,7 @@
 //! The record is removed before another replica is resynced.
 
 use scp_model::{Epoch, NodeId, volume::Mark};
-use scp_store::{NO_WITNESSES, WitnessRecord};
+use scp_replica_file::{NO_WITNESSES, WitnessRecord};
 
 use super::{
     Core, Errno, Proof,

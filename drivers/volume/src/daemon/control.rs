@@ -10,7 +10,7 @@ use std::{
 };
 
 use scp_model::Epoch;
-use scp_store::disk::{FileDisk, Scratch};
+use scp_replica_file::disk::{FileDisk, Scratch};
 use serde::{Deserialize, Serialize};
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
@@ -139,7 +139,7 @@ impl Daemon {
             Request::Thaw => self.replica.thaw(),
             Request::Checkpoint => self.store().checkpoint().await.map(drop)?,
             Request::Check(number) => {
-                let restart = |scrub: &mut scp_store::Scrub| {
+                let restart = |scrub: &mut scp_replica_file::Scrub| {
                     if number > scrub.requested {
                         scrub.requested = number;
                         scrub.offset = 0;

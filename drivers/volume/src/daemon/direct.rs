@@ -3,7 +3,7 @@
 use std::{io, rc::Rc};
 
 use bytes::Bytes;
-use scp_store::Buffer;
+use scp_replica_file::Buffer;
 use tokio::{
     sync::{mpsc, oneshot},
     task::spawn_local,

@@ -13,7 +13,7 @@ use std::{
 
 use futures::future::LocalBoxFuture;
 use scp_host::file::ignore_missing;
-use scp_store::{
+use scp_replica_file::{
     BLOCK_BYTES, Buffer, Extent, Source, Store, VerifiedImage,
     disk::{Disk, Engine, FileDisk, Operation},
     is_damage,

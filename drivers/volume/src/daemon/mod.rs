@@ -32,7 +32,7 @@ use rustix::{
 };
 use scp_host::file::ignore_missing;
 use scp_model::Epoch;
-use scp_store::{
+use scp_replica_file::{
     Cipher, NO_WITNESSES, Replica, Store,
     disk::{Disk, Engine, FileDisk},
 };

@@ -2,7 +2,7 @@
 
 use std::{io, rc::Rc, sync::Arc, time::Duration};
 
-use scp_store::{
+use scp_replica_file::{
     Buffer, CHUNK_BYTES, DurableSnapshot, Extent, Snapshot, Source, WitnessRecord, is_damage, is_zero,
 };
 use tokio::{
@@ -38,7 +38,7 @@ const STATUS_BYTES_MAX: u64 = 1 << 30;
 const REPAIRED_WITHIN: Duration = Duration::from_secs(20);
 const REPAIR_POLL: Duration = Duration::from_millis(250);
 /// The number of block checksum entries in one region.
-const ENTRIES_MAX: u32 = (scp_store::REGION_BYTES / scp_store::BLOCK_BYTES) as u32;
+const ENTRIES_MAX: u32 = (scp_replica_file::REGION_BYTES / scp_replica_file::BLOCK_BYTES) as u32;
 /// The flag of a request for the status of one extent only.
 const ONE_EXTENT: u8 = 1 << 3;
 

@@ -3,7 +3,7 @@
 use std::{io, path::PathBuf, rc::Rc};
 
 use scp_model::{ResourceId, backoff::Backoff};
-use scp_store::{CHUNK_BYTES, SnapshotSpec};
+use scp_replica_file::{CHUNK_BYTES, SnapshotSpec};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 

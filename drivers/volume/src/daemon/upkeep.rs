@@ -5,7 +5,7 @@ use std::{fs, io, os::unix::fs::MetadataExt, rc::Rc, time::Duration};
 use rustix::fs::{FlockOperation, flock};
 use scp_host::background;
 use scp_model::{fact::ReplicaFile, volume::ReplicaStorage};
-use scp_store::Scrub;
+use scp_replica_file::Scrub;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Daemon, image::Image};

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use scp_model::{
     DiskId,
-    disk::{DeviceUse, DiskSeen, DiskSource},
-    iscsi::Lun,
+    node::disk::{DeviceUse, DiskSeen, DiskSource},
+    volume::iscsi::Lun,
 };
 use tokio::time::timeout;
 
@@ -57,7 +57,7 @@ impl Disks {
         }
     }
 
-    async fn connect(&self, lun: &Lun) -> Result<scp_model::disk::Device, String> {
+    async fn connect(&self, lun: &Lun) -> Result<scp_model::node::disk::Device, String> {
         let path = lun::connect(lun.clone()).await?;
 
         // Mount any previously added disk on this LUN that was missing, for example because its password had

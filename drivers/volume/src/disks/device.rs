@@ -7,7 +7,7 @@ use std::path::Path;
 
 use scp_model::{
     DiskId,
-    disk::{Device, DeviceUse, SIZE_MIB_MIN},
+    node::disk::{Device, DeviceUse, SIZE_MIB_MIN},
 };
 use serde::Deserialize;
 

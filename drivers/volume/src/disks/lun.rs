@@ -14,7 +14,7 @@ use std::{
 };
 
 use scp_host::file::replace;
-use scp_model::iscsi::{Chap, Lun};
+use scp_model::volume::iscsi::{Chap, Lun};
 use serde::{Deserialize, Serialize};
 
 use super::tool::{require, run};

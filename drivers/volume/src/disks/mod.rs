@@ -40,7 +40,7 @@ use scp_host::{
 };
 use scp_model::{
     DiskId,
-    disk::{Device, DeviceUse, DiskSeen},
+    node::disk::{Device, DeviceUse, DiskSeen},
 };
 use serde::{Deserialize, Serialize};
 use tokio::{

@@ -12,12 +12,12 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use scp_drivers::{
+use scp_host::file::ignore_missing;
+use scp_model::{DiskId, Epoch, ResourceId};
+use scp_vm::{
     disk::{make_dir, sync_dir},
     process,
 };
-use scp_host::file::ignore_missing;
-use scp_model::{DiskId, Epoch, ResourceId};
 
 use super::{added, copies_dir, leave_behind};
 use crate::{

@@ -8,7 +8,7 @@ use std::{io, net::SocketAddr, time::Duration};
 use bytes::Bytes;
 use futures::future::try_join_all;
 use scp_model::ResourceId;
-use scp_store::{BLOCK_BYTES, REGION_BYTES};
+use scp_replica_file::{BLOCK_BYTES, REGION_BYTES};
 use tokio::time::Instant;
 
 use super::Volumes;

@@ -9,7 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use scp_drivers::domain_xml::EXPORT;
+use scp_vm::domain_xml::EXPORT;
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, BufWriter},
     net::{UnixListener, UnixStream},
@@ -35,7 +35,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(1);
 /// Largest trim that runs in one piece. A trim under a snapshot copies its data, so larger trims are split
 /// up, or a replica would seem stuck.
 const SMALL_ZERO_BYTES: u64 = 1 << 20;
-const ZERO_PIECE_BYTES: u64 = scp_store::REGION_BYTES;
+const ZERO_PIECE_BYTES: u64 = scp_replica_file::REGION_BYTES;
 /// `EINVAL` of `errno.h`.
 const INVALID: Errno = 22;
 

@@ -10,7 +10,7 @@ use std::{
 use bytes::Bytes;
 use scp_host::patience::timeout;
 use scp_model::{Epoch, NodeId, ResourceId, volume::Mark};
-use scp_store::{NO_WITNESSES, WitnessRecord};
+use scp_replica_file::{NO_WITNESSES, WitnessRecord};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, BufWriter},
     net::UnixStream,
@@ -70,7 +70,7 @@ impl Sent {
         let (kind, range) = match command {
             Command::Read(range) => (Kind::Read, range),
             // Send a write of only zeros as a zero request, which takes no space.
-            Command::Write(range) if scp_store::is_zero(&bytes) => (Kind::Zero, range),
+            Command::Write(range) if scp_replica_file::is_zero(&bytes) => (Kind::Zero, range),
             Command::Write(range) => (Kind::Write, range),
             Command::Zero(range) => (Kind::Zero, range),
             Command::Flush => (Kind::Flush, Range { from: 0, to: 0 }),

@@ -31,7 +31,7 @@ use std::{
 use bytes::Bytes;
 use futures::FutureExt;
 use scp_model::{Epoch, NodeId, ResourceId, fact::HeadSync, op::EnsureHead, volume::Mark};
-use scp_store::WitnessRecord;
+use scp_replica_file::WitnessRecord;
 use serde::{Deserialize, Serialize};
 use tokio::{
     sync::{mpsc, oneshot, watch},
@@ -323,7 +323,7 @@ impl Head {
                 self.asked.insert(ticket, Asked::new(command, answers, handle));
             }
             Event::ReadOrZero { offset, answers } => {
-                let read = Command::Read(Range { from: offset, to: offset + scp_store::BLOCK_BYTES });
+                let read = Command::Read(Range { from: offset, to: offset + scp_replica_file::BLOCK_BYTES });
                 self.asked.insert(self.core.read_or_zero(offset), Asked::new(read, answers, offset));
             }
             Event::ZeroDamaged(done) => self.zero_damaged(done),
@@ -395,9 +395,12 @@ impl Head {
             match action {
                 Action::Send { node, ticket, of, command } => self.send(node, ticket, of, command),
                 Action::Answer { ticket, result } => is_over |= self.answer(ticket, result),
-                Action::ReadChecksum { node, ticket, offset } => {
-                    self.send_checksum(node, ticket, Kind::Checksum, offset + scp_store::Store::OR_LOST)
-                }
+                Action::ReadChecksum { node, ticket, offset } => self.send_checksum(
+                    node,
+                    ticket,
+                    Kind::Checksum,
+                    offset + scp_replica_file::Store::OR_LOST,
+                ),
                 Action::ExpectChecksum { node, ticket, offset } => {
                     self.send_checksum(node, ticket, Kind::Expect, offset)
                 }

@@ -70,7 +70,7 @@ impl Head {
         }
 
         let (answers, mut replies) = Answers::channel();
-        let commands = [Command::Read(Range { from: 0, to: scp_store::BLOCK_BYTES }), Command::Flush];
+        let commands = [Command::Read(Range { from: 0, to: scp_replica_file::BLOCK_BYTES }), Command::Flush];
         for command in commands {
             let _ = self.events.send(Event::Asked {
                 command,

@@ -17,7 +17,7 @@ use std::{
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use scp_model::{NodeId, fact::HeadSync};
-use scp_store::{BLOCK_BYTES, NO_WITNESSES, REGION_BYTES, WitnessRecord};
+use scp_replica_file::{BLOCK_BYTES, NO_WITNESSES, REGION_BYTES, WitnessRecord};
 use tokio::sync::{mpsc::WeakUnboundedSender, oneshot};
 
 use super::{
@@ -128,7 +128,7 @@ impl Settlement {
             if self.witnesses.is_empty() { Vec::new() } else { self.replica.entries(range).await? };
         for witness in &self.witnesses {
             let Some(entries) = offered(witness.entries(range).await)? else { continue };
-            let offsets = scp_store::contradicted(range.from, &mut own, &entries);
+            let offsets = scp_replica_file::contradicted(range.from, &mut own, &entries);
             let replacements = stream::iter(offsets).map(|offset| self.replace(witness, offset));
             let replaced: Vec<Option<u64>> = replacements.buffered(REPLACED_MAX).try_collect().await?;
             let replaced: Vec<u64> = replaced.into_iter().flatten().collect();
@@ -140,7 +140,7 @@ impl Settlement {
             }
         }
 
-        for offset in scp_store::lost_at_crash(range.from, &own) {
+        for offset in scp_replica_file::lost_at_crash(range.from, &own) {
             self.restore(offset).await?;
         }
 

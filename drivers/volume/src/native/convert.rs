@@ -22,7 +22,7 @@ use std::{
 
 use scp_host::{background, lock};
 use scp_model::{Epoch, ResourceId, backoff::Backoff, op::EnsureReplica, volume::ReplicaFormat};
-use scp_store::{Buffer, Replica, Store, disk::Engine, is_zero};
+use scp_replica_file::{Buffer, Replica, Store, disk::Engine, is_zero};
 use tokio::time::sleep;
 
 use super::{

@@ -5,9 +5,9 @@
 
 use std::{fs, io, path::Path, time::SystemTime};
 
-use scp_drivers::disk::sync_dir;
 use scp_host::file::{found, ignore_missing};
 use scp_model::op::EnsureReplica;
+use scp_vm::disk::sync_dir;
 use sha2::{Digest as _, Sha256};
 
 use super::{file_in, header_of, image, image_checksums::CHECKSUMS, is_native};
@@ -56,7 +56,7 @@ pub(super) fn has_digest(file: &Path, digest: scp_model::Digest) -> io::Result<b
     let mut piece = vec![0; 1 << 20];
     while let count @ 1.. = io::Read::read(&mut image, &mut piece)? {
         hash.update(&piece[..count]);
-        if !scp_store::is_zero(&piece[..count]) {
+        if !scp_replica_file::is_zero(&piece[..count]) {
             scp_host::background::spend_blocking(count as u64);
         }
     }

@@ -1,5 +1,5 @@
 //! The raw image under a clone. A qcow2 image is unpacked once for each node, and shared by hard links. The copy of an
-//! [encrypted](scp_drivers::encrypted) image is encrypted too.
+//! [encrypted](scp_vm::encrypted) image is encrypted too.
 
 use std::{
     collections::BTreeMap,
@@ -9,16 +9,16 @@ use std::{
     sync::Mutex,
 };
 
-use scp_drivers::{
-    disk::{close_to_others, link_base, make_dir, qcow2_size, sync_dir},
-    encrypted::EncryptedFile,
-};
 use scp_host::{
     file::{found, ignore_missing, parsed_names},
     lock,
     program::{Limit, blocking},
 };
 use scp_model::{Digest, Epoch, image::ImageFormat, op::EnsureReplica};
+use scp_vm::{
+    disk::{close_to_others, link_base, make_dir, qcow2_size, sync_dir},
+    encrypted::EncryptedFile,
+};
 
 use crate::{
     copy::BASE,
@@ -102,7 +102,7 @@ pub(super) fn repair_unpacked(paths: &Paths, image: &Path, digest: Digest, raw: 
         return Ok(());
     }
     tracing::warn!(%digest, "an unpacked image is damaged, and is repaired");
-    scp_drivers::images::overwrite_differences(&open_raw(paths, image, ImageFormat::Qcow2, digest)?, raw)
+    scp_vm::images::overwrite_differences(&open_raw(paths, image, ImageFormat::Qcow2, digest)?, raw)
 }
 
 /// Verifies and repairs the unpacked copies of the images in the directory `bases`. This blocks while it reads.

@@ -12,7 +12,7 @@ use scp_host::{
     file::{Readers, ignore_missing, make_dir, replace_with, write_private},
 };
 use scp_model::{Digest, Epoch, ResourceId};
-use scp_store::VerifiedImage;
+use scp_replica_file::VerifiedImage;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -115,7 +115,7 @@ fn repair(paths: &Paths, bases: &Path, dir: &Path, digest: Digest) -> io::Result
             }
             return Err(io::Error::other("the image is damaged, and this server has no intact copy yet"));
         }
-        scp_drivers::images::overwrite_differences(&fs::File::open(stored)?, &base)?;
+        scp_vm::images::overwrite_differences(&fs::File::open(stored)?, &base)?;
     }
 
     if unpacked.try_exists()? { repair_unpacked(paths, &base, digest, &unpacked) } else { Ok(()) }

@@ -21,7 +21,7 @@ use std::{
 
 use scp_host::{file::ignore_missing, keys::Keyring, process, supervisor::Supervised};
 use scp_model::{ResourceId, fact::ReplicaFile, op::EnsureReplica, volume::ReplicaFormat};
-use scp_store::{
+use scp_replica_file::{
     Cipher, Header, Store,
     disk::{Disk, Engine, FileDisk},
 };

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use scp_store::REGION_BYTES;
+use scp_replica_file::REGION_BYTES;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use super::{Kind, Reply, Request, client};

@@ -10,7 +10,7 @@ pub mod server;
 
 use std::{io, ops::Range};
 
-use scp_store::BLOCK_BYTES;
+use scp_replica_file::BLOCK_BYTES;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 /// Maximum request size. QEMU sends none that is larger.
@@ -62,23 +62,23 @@ pub enum Kind {
     Damage = 0x5303,
     /// The checksum that the block at `from` should have.
     Checksum = 0x5304,
-    /// Sends the checksum that a block should have. The reply has no data. See [`scp_store::Store::expect`].
+    /// Sends the checksum that a block should have. The reply has no data. See [`scp_replica_file::Store::expect`].
     Expect = 0x5305,
     /// The offsets of the regions from `from` on that have unverified blocks, padded with `u64::MAX`.
     UnverifiedRegions = 0x5306,
-    /// Requests the checksum entries of the blocks from `from` on. See [`scp_store::Store::entries`].
+    /// Requests the checksum entries of the blocks from `from` on. See [`scp_replica_file::Store::entries`].
     Entries = 0x5307,
     /// Overwrites a block only if a crash has left it unverified or lost. Encoded like a write. See
-    /// [`scp_store::Store::replace`].
+    /// [`scp_replica_file::Store::replace`].
     Replace = 0x5308,
-    /// Accepts a range's unverified blocks as valid. Encoded like a trim. See [`scp_store::Store::accept`].
+    /// Accepts a range's unverified blocks as valid. Encoded like a trim. See [`scp_replica_file::Store::accept`].
     Accept = 0x5309,
     /// Stores which other replicas may correct the unverified blocks. The payload is the witness record. See
-    /// [`scp_store::Store::record_witnesses`].
+    /// [`scp_replica_file::Store::record_witnesses`].
     RecordWitnesses = 0x530a,
-    /// The digests of the segments of region `from`: see [`scp_store::Snapshot::segment_digests`].
+    /// The digests of the segments of region `from`: see [`scp_replica_file::Snapshot::segment_digests`].
     SegmentDigests = 0x530b,
-    /// The digests of a durable snapshot's chunks, from number `from` on: see [`scp_store::Store::chunk_digests`].
+    /// The digests of a durable snapshot's chunks, from number `from` on: see [`scp_replica_file::Store::chunk_digests`].
     SnapshotChunks = 0x530c,
     /// Like `SnapshotChunks`, but for the replica's current contents instead of the snapshot's.
     PresentChunks = 0x530d,

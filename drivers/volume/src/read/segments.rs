@@ -1,7 +1,7 @@
 //! The segments of a frozen volume with their digests, by which a backup reads only what has changed.
 
 use scp_model::{Digest, ResourceId};
-use scp_store::{REGION_BYTES, REGION_SEGMENTS};
+use scp_replica_file::{REGION_BYTES, REGION_SEGMENTS};
 use sha2::{Digest as _, Sha256};
 
 /// Size of a segment: 4 MiB. The last segment of a volume may be shorter.

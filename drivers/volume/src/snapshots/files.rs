@@ -8,12 +8,12 @@ use std::{
 };
 
 use futures::future::LocalBoxFuture;
-use scp_drivers::disk::sync_dir;
 use scp_host::file::{found, ignore_missing};
-use scp_store::{
+use scp_replica_file::{
     SnapshotDirectory,
     disk::{Disk, Engine, FileDisk},
 };
+use scp_vm::disk::sync_dir;
 use tokio::task::spawn_blocking;
 
 const PREFIX: &str = "snapshots-";

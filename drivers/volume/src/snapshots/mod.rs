@@ -15,7 +15,7 @@ pub(crate) mod transfer;
 use std::{io, net::IpAddr};
 
 use scp_model::{Epoch, NodeId, ResourceId};
-use scp_store::SnapshotInfo;
+use scp_replica_file::SnapshotInfo;
 use serde::{Deserialize, Serialize};
 
 /// A node with its mesh address.

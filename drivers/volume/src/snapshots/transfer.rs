@@ -4,7 +4,7 @@ use std::{io, ops::Range, os::unix::fs::MetadataExt, time::Duration};
 
 use bytes::Bytes;
 use futures::future::join_all;
-use scp_store::{CHUNK_BYTES, Replica, SnapshotSpec, UNKNOWN_DIGEST};
+use scp_replica_file::{CHUNK_BYTES, Replica, SnapshotSpec, UNKNOWN_DIGEST};
 use tokio::io::AsyncReadExt;
 
 use super::{Destination, Revert, SnapshotTag};

@@ -6,7 +6,7 @@ use std::{fs, io, os::unix::fs::MetadataExt, path::Path};
 use rustix::fs::{Advice, fadvise};
 use scp_host::{file::found, process};
 use scp_model::{op::EnsureReplica, volume::Mark};
-use scp_store::{Cipher, Header, Remains, is_damage, is_unreadable};
+use scp_replica_file::{Cipher, Header, Remains, is_damage, is_unreadable};
 
 use super::{BASE_LENGTH, Opened, ReplicaFiles, STAMP, Stamp, find_stamp, overwrite, read, read_stamp};
 use crate::{

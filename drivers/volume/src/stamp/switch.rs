@@ -6,8 +6,8 @@
 
 use std::{fs, io, os::unix::fs::MetadataExt};
 
-use scp_drivers::disk::sync_dir;
 use scp_host::file::{found, ignore_missing};
+use scp_vm::disk::sync_dir;
 
 use super::{ReplicaFiles, read_stamp, write_stamp};
 use crate::{

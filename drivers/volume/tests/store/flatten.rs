@@ -2,13 +2,13 @@
 
 use std::fs;
 
-use scp_drivers::process;
 use scp_model::{
     Digest, Epoch,
     image::ImageFormat,
     op::{EnsureReplica, StorageOrder},
     volume::ReplicaFormat,
 };
+use scp_vm::process;
 use scp_volume::{Allocation, Checksums, copy::export_of};
 use sha2::{Digest as _, Sha256};
 use tokio::net::UnixStream;

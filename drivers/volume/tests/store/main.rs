@@ -8,14 +8,14 @@ mod replicated;
 
 use std::{collections::BTreeSet, fs, process::Command, time::Duration};
 
-use scp_drivers::DriverError;
 use scp_model::{
     Digest, Epoch, NodeId, ProjectId, ResourceId,
+    encryption::keys::KeyName,
     image::ImageFormat,
-    keys::KeyName,
     op::{EnsureReplica, Serves, StorageOrder},
     volume::{Mark, ReplicaFormat},
 };
+use scp_vm::DriverError;
 use scp_volume::{
     Allocation, Native, Paths,
     copy::export_of,

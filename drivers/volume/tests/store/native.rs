@@ -2,13 +2,13 @@
 
 use std::{fs, process::Command};
 
-use scp_drivers::process;
 use scp_model::{
     Epoch,
     image::ImageFormat,
     op::{EnsureReplica, StorageOrder},
     volume::{Defect, Mark, ReplicaFormat},
 };
+use scp_vm::process;
 use scp_volume::{Checksums, ImageNeed, Native, copy::export_of, store};
 use tokio::net::UnixStream;
 
@@ -84,8 +84,10 @@ async fn a_bad_sector_in_any_metadata_of_the_only_replica_is_repaired() {
     for format in [ReplicaFormat::Plain, ReplicaFormat::Encrypted] {
         let server = Server::new(format);
         // The volume has a key even if its replica is plain, as before a conversion.
-        let key =
-            Some(scp_model::keys::KeyName { project: scp_model::ProjectId::from_u128(1), resource: VOLUME });
+        let key = Some(scp_model::encryption::keys::KeyName {
+            project: scp_model::ProjectId::from_u128(1),
+            resource: VOLUME,
+        });
         let mut order = EnsureReplica { key, required: Some(Mark::UNMARKED), ..server.complete(order(3, 5)) };
         server.ensure(EnsureReplica { required: None, ..order.clone() }).await.expect("a replica");
         assert!(server.as_head(5, "write -P 1 0 64k"));

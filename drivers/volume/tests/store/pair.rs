@@ -9,13 +9,13 @@ use std::{
     time::UNIX_EPOCH,
 };
 
-use scp_drivers::process;
 use scp_host::keys::Keyring;
 use scp_mesh::{
     Identity, IdentityDirectory,
     authority::{Authority, Subject},
 };
 use scp_model::{CityId, Timestamp};
+use scp_vm::process;
 use scp_volume::{Config, Paths, Volumes};
 
 pub struct Node {

@@ -16,14 +16,14 @@ use std::{
 };
 
 use futures::TryStreamExt;
-use scp_drivers::{Driver, domain_xml::EXPORT, process};
 use scp_model::{
     Epoch, Fact, NodeId, Op, ProjectId, Unit,
+    encryption::keys::KeyName,
     fact::{HeadRun, HeadSync, ReplicaFile},
-    keys::KeyName,
     op::{EnsureHead, EnsureReplica, HeadReplica, Serves, StorageOrder},
     volume::{Contents, IoLimits, Mark, ReplicaFormat},
 };
+use scp_vm::{Driver, domain_xml::EXPORT, process};
 use scp_volume::head::orders;
 use tokio::time::Instant;
 
@@ -163,7 +163,7 @@ impl Mirror {
 
         for node in 0..2 {
             let file = fs::File::open(self.path(node)).expect("a replica");
-            let at = scp_store::Header::read(&file).expect("a header").entries_offset(0);
+            let at = scp_replica_file::Header::read(&file).expect("a header").entries_offset(0);
             let is_stored =
                 |mut entry: [u8; 8]| file.read_exact_at(&mut entry, at).is_ok() && entry != [0; 8];
             eventually(async || is_stored([0; 8])).await;
@@ -223,7 +223,8 @@ impl Mirror {
 
     fn flip(&self, node: usize, offset: u64) {
         let file = fs::File::options().read(true).write(true).open(self.path(node)).expect("a replica");
-        let (at, mut byte) = (scp_store::Header::read(&file).expect("a header").data_offset(offset), [0]);
+        let (at, mut byte) =
+            (scp_replica_file::Header::read(&file).expect("a header").data_offset(offset), [0]);
         file.read_exact_at(&mut byte, at).expect("a byte");
         file.write_all_at(&[byte[0] ^ 1], at).and_then(|()| file.sync_data()).expect("it is written");
     }
@@ -391,8 +392,11 @@ async fn replicas_are_converted_and_encrypted_while_the_guest_writes() {
     let mut reads = vec!["read -P 77 0 1M".to_owned(), "read -P 0 1M 1M".into(), "read -P 77 2M 1M".into()];
     let has_plaintext = |path: PathBuf| {
         let (file, mut bytes) = (fs::File::open(path).expect("a replica"), [0; 64]);
-        file.read_exact_at(&mut bytes, scp_store::Header::read(&file).expect("a header").data_offset(0))
-            .expect("data");
+        file.read_exact_at(
+            &mut bytes,
+            scp_replica_file::Header::read(&file).expect("a header").data_offset(0),
+        )
+        .expect("data");
         bytes == [77; 64]
     };
 

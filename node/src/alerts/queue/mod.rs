@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use scp_client::v1::{NoticeEvent, NoticeWarning, Severity, Warning};
 use scp_model::{
     Timestamp,
-    alert::{AlertStage, Told},
+    health::alert::{AlertStage, Told},
 };
 use scp_state::limits::{MESSAGE_BYTES_MAX, TOLD_MAX};
 

@@ -7,17 +7,19 @@ use anyhow::{Context, Result, anyhow};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{FutureExt, TryStreamExt};
+use scp_backend::backup_targets::{FilesRequest, VolumeInBackup};
 use scp_backup::engine::{Backup, DiskSource, DiskView};
 use scp_client::{
     problem::Code,
     v1::{FileRecord, Problem},
 };
-use scp_cluster::backup_targets::{FilesRequest, VolumeInBackup};
 use scp_model::{
     ResourceId,
-    backup_target::SavedKind,
+    backup::{
+        saved::{SavedSettings, SavedSpec},
+        target::SavedKind,
+    },
     resource::Spec,
-    saved::{SavedSettings, SavedSpec},
 };
 use scp_server::slots::Slots;
 use scp_workflow::backup_files::{

@@ -2,15 +2,17 @@
 
 use std::time::Duration;
 
-use scp_cluster::backup_targets::{TargetTest, TargetTestStep};
+use scp_backend::backup_targets::{TargetTest, TargetTestStep};
 use scp_model::{
     Actor, Command, Name, RequestId, Subject, Timestamp,
-    backup_target::{
-        ChangeTarget, RepositoryKey, TargetAccess, TargetChange, TargetCredentials, TargetLocation,
-        TargetSettings, TargetSetup, minute_of_week,
+    backup::{
+        target::{
+            ChangeTarget, RepositoryKey, TargetAccess, TargetChange, TargetCredentials, TargetLocation,
+            TargetSettings, TargetSetup, minute_of_week,
+        },
+        vault::Vault,
     },
-    secret,
-    vault::Vault,
+    encryption::secret,
 };
 use scp_state::{State, backup_targets::ItemStanding};
 use tokio::time::{Instant, sleep};

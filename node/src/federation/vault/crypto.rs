@@ -7,7 +7,7 @@
 
 use scp_backup::vault::crypto::open;
 use scp_keys::SEALED_KEY_BYTES;
-use scp_model::keys::Wrapped;
+use scp_model::encryption::keys::Wrapped;
 
 use crate::consensus::backup::BadBackup;
 

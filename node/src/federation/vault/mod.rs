@@ -35,16 +35,16 @@ use std::{
 use anyhow::Context;
 use axum::{Extension, Router, body::to_bytes, extract::State, http::HeaderMap, routing::post};
 use bytes::Bytes;
+use scp_backend::{
+    CityQuestion,
+    requests::{SLOW, UseHostedVault, VERSION},
+    vault::{VaultReply, VaultRequest},
+};
 use scp_backup::partner::retention;
 pub use scp_backup::vault::VaultError;
 use scp_backup::vault::{
     failed,
     store::{Limits, Store},
-};
-use scp_cluster::{
-    CityQuestion,
-    requests::{SLOW, UseHostedVault, VERSION},
-    vault::{VaultReply, VaultRequest},
 };
 use scp_model::{Kind, Name, ResourceId, ResourceKey};
 use scp_server::FromCity;

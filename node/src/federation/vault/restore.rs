@@ -9,23 +9,25 @@ use std::{
 };
 
 use futures::{StreamExt, TryStreamExt};
-use scp_backup::vault::session::{File, Session};
-use scp_client::v1::{Problem, Time};
-use scp_cluster::{
+use scp_backend::{
     ByteStream,
     restore::Extents,
     vault::{CHUNK_BYTES, Record, StoredBackup},
 };
+use scp_backup::vault::session::{File, Session};
+use scp_client::v1::{Problem, Time};
 use scp_model::{
     Actor, Command, EventKind, Kind, OperationId, ResourceId, ResourceKey, Subject, Timestamp,
-    backup_target::RecoveryChoice,
+    backup::{
+        target::RecoveryChoice,
+        vault::{VaultReport, VaultVolume},
+    },
     command::ChangeResource,
     database::Database,
     operation::{
         ChangeOperation, OperationChange, OperationError, OperationKind, OperationPhase, Work, Workflow,
     },
     resource::{Of, Resource, Spec},
-    vault::{VaultReport, VaultVolume},
     volume::Volume,
 };
 use scp_state::{State, backup_targets::RecoverySource, vaults::fetched_id};

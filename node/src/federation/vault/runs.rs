@@ -11,14 +11,14 @@ use std::{
 
 use async_trait::async_trait;
 use futures::FutureExt;
+use scp_backend::vault::{Listing, VaultReply, VaultRequest};
 use scp_backup::vault::session::{Partner, Session, unexpected};
-use scp_cluster::vault::{Listing, VaultReply, VaultRequest};
 use scp_model::{
     Actor, Command, Level, Name, Rejection, ResourceKey, Subject, Timestamp,
-    keys::KeyName,
-    outside::CopyPlace,
+    backup::vault::{FAILURES_MAX, ReportVault, Vault, VaultFailure, VaultReport, VaultRun},
+    compliance::outside::CopyPlace,
+    encryption::keys::KeyName,
     resource::Resource,
-    vault::{FAILURES_MAX, ReportVault, Vault, VaultFailure, VaultReport, VaultRun},
 };
 use scp_state::State;
 use tokio::time::sleep;

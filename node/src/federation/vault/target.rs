@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use scp_backend::vault::{VaultReply, VaultRequest};
 use scp_backup::{partner::PartnerStorage, rest::View, vault::session::Partner};
-use scp_cluster::vault::{VaultReply, VaultRequest};
 use scp_model::{Name, Subject, Timestamp};
 use scp_state::State;
 

@@ -2,7 +2,7 @@
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use scp_cluster::{
+use scp_backend::{
     ByteStream, ClusterError, Duplex, OpenFolder, OpenedFolder, SavedVolume, Storage, VmCapture,
     backup_targets::FilesRequest,
 };
@@ -10,7 +10,7 @@ use scp_mesh::Lane;
 use scp_model::{
     Digest, ImageId, NodeId, ResourceId, VmId,
     image::{CHUNK_BYTES, Firmware, Image, ImageContent},
-    volume_snapshot::{SnapshotOwner, TakenSnapshot},
+    volume::snapshot::{SnapshotOwner, TakenSnapshot},
 };
 use sha2::{Digest as _, Sha256};
 use tokio_util::io::ReaderStream;

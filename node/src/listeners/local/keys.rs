@@ -7,7 +7,7 @@ use scp_client::{
     input::recovery_code::{RecoveryCode, key_text},
     local::{LocalBeginAgain, LocalUnlock},
 };
-use scp_model::keys::CityKeys;
+use scp_model::encryption::keys::CityKeys;
 
 use super::{Failure, valid};
 use crate::startup::daemon::{Daemon, LifeError};

@@ -8,7 +8,7 @@ use scp_client::{
     local::{LocalBeginAgain, LocalBegunAgain, LocalRebuild, LocalRebuilt},
     v1::Time,
 };
-use scp_model::backup_target::TargetLocation;
+use scp_model::backup::target::TargetLocation;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt};
 use tokio_util::io::StreamReader;
 

@@ -120,7 +120,7 @@ impl AcmeOrders {
 
         if let Some(credentials) = &acme.account {
             let state = self.0.published.state();
-            let key = scp_model::secret::key_of(None);
+            let key = scp_model::encryption::secret::key_of(None);
             match secrets::opened(&state, &self.0.keyring(), key, credentials).await {
                 Err(Unreadable::Lost) => {}
                 opened => return Ok(Account::restore(&directory, &opened?).await?),
@@ -151,7 +151,7 @@ impl AcmeOrders {
 
     async fn opened(&self, key: &MacKey) -> Result<MacKey> {
         let state = self.0.published.state();
-        let name = scp_model::secret::key_of(None);
+        let name = scp_model::encryption::secret::key_of(None);
         let secret = secrets::opened(&state, &self.0.keyring(), name, &key.secret).await;
         Ok(MacKey {
             id: key.id.clone(),

@@ -10,7 +10,7 @@ use std::{
 };
 
 use scp_host::outbound::{self, Request, Url, refuse};
-use scp_model::{Epoch, ResourceId, app::InstanceKey, outbound::OutboundProxy};
+use scp_model::{Epoch, ResourceId, app::InstanceKey, settings::outbound::OutboundProxy};
 use scp_server::slots::Slots;
 use scp_state::State;
 use tokio::{

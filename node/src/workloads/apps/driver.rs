@@ -4,7 +4,6 @@ use std::{collections::BTreeMap, io, os::unix::fs::PermissionsExt, sync::Arc, ti
 
 use async_trait::async_trait;
 use scp_app::{Inputs, LocalShare};
-use scp_drivers::{Driver, DriverError};
 use scp_model::{
     Digest, Fact, Op, Unit,
     app::{
@@ -13,6 +12,7 @@ use scp_model::{
         service::ServiceFact,
     },
 };
+use scp_vm::{Driver, DriverError};
 use tokio::{sync::mpsc, time::Instant};
 use tokio_util::io::ReaderStream;
 

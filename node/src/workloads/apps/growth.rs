@@ -57,7 +57,7 @@ impl DiskGrowth {
 pub(super) struct StoppedDisks(watch::Receiver<Option<ProjectId>>);
 
 impl Service for StoppedDisks {
-    const NAME: &str = scp_cluster::STOPPED_DISKS_SERVICE;
+    const NAME: &str = scp_backend::STOPPED_DISKS_SERVICE;
 
     async fn reconcile(&mut self) -> anyhow::Result<()> {
         let project = *self.0.borrow_and_update();

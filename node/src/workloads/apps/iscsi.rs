@@ -5,7 +5,9 @@ use std::{sync::Arc, time::Duration};
 use anyhow::{Context, Result};
 use futures::future::join_all;
 use scp_model::{
-    Kind, NodeId, ResourceId, ResourceKey, Unit, iscsi::IscsiExport, keys::KeyName, volume::Volume,
+    Kind, NodeId, ResourceId, ResourceKey, Unit,
+    encryption::keys::KeyName,
+    volume::{Volume, iscsi::IscsiExport},
 };
 use scp_share::{IscsiTarget, Server};
 use scp_state::State;

@@ -12,11 +12,11 @@ use std::{
 
 use anyhow::{Context, Result, bail, ensure};
 use scp_app::{Mail, MailId, Spool};
-use scp_cluster::{MAIL_SERVICE, QueuedMail};
+use scp_backend::{MAIL_SERVICE, QueuedMail};
 use scp_host::lock;
 use scp_model::{
     Digest, Kind, ResourceId, ResourceKey, Timestamp, app::settings::MailRelay, backoff::Backoff,
-    keys::KeyName,
+    encryption::keys::KeyName,
 };
 use scp_state::State;
 use tokio::{sync::watch, task::spawn_blocking, time::Instant};

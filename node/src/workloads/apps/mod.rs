@@ -45,8 +45,7 @@ use std::{
 
 use async_trait::async_trait;
 use scp_app::Instances;
-use scp_cluster::PoolTraffic;
-use scp_drivers::Images;
+use scp_backend::PoolTraffic;
 use scp_host::gateway::{Others, Stream};
 use scp_model::{
     NodeId, ResourceId,
@@ -60,6 +59,7 @@ use scp_model::{
 use scp_router::{Health, Router};
 use scp_server::staff::StaffLogins;
 use scp_share::{IscsiTargets, Shares};
+use scp_vm::Images;
 use scp_volume::Volumes;
 use tokio::net::UnixStream;
 

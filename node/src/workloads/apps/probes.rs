@@ -3,7 +3,7 @@
 use std::{cmp::Reverse, collections::BTreeMap, net::Ipv4Addr, sync::Arc};
 
 use anyhow::{Context, Result, bail, ensure};
-use scp_cluster::probe::{HttpCheck, Outcome, ShareUsage};
+use scp_backend::probe::{HttpCheck, Outcome, ShareUsage};
 use scp_host::gateway::Stream;
 use scp_model::{
     Name, ResourceId,

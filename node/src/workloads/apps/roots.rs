@@ -1,4 +1,4 @@
-//! The city's [roots](scp_model::root) on this node: builds those that are due, and keeps those in use ready to start.
+//! The city's [roots](scp_model::unit::root) on this node: builds those that are due, and keeps those in use ready to start.
 
 use std::{
     collections::BTreeSet,
@@ -14,7 +14,7 @@ use scp_model::{
     Actor, Command, Digest, ImageId, NodeId, Report, Unit,
     database::Database,
     fact::ReportBatch,
-    root::{self, Recipe, RootOutcome, RootRevision, RootSpec},
+    unit::root::{self, Recipe, RootOutcome, RootRevision, RootSpec},
 };
 use scp_sandbox::Root;
 use scp_state::State;

@@ -14,8 +14,8 @@ use scp_host::keys::Keyring;
 use scp_mesh::{HttpsIdentity, HttpsKey};
 use scp_model::{
     Kind, NodeId,
-    routing::{HostCertificate, Routing},
-    secret::{HasSecrets, key_of},
+    encryption::secret::{HasSecrets, key_of},
+    site::routing::{HostCertificate, Routing},
 };
 use scp_state::State;
 use tokio::{

@@ -7,7 +7,7 @@ use std::{
     sync::{Arc, PoisonError},
 };
 
-use scp_cluster::server_health::ServerProblem;
+use scp_backend::server_health::ServerProblem;
 use scp_model::{
     Level, NodeId, Report, ResourceId,
     network::{

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use scp_cluster::probe::{Outcome, Recency, TIMEOUT, Target};
+use scp_backend::probe::{Outcome, Recency, TIMEOUT, Target};
 use tokio::{
     sync::watch,
     time::{Instant, timeout, timeout_at},

@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use scp_cluster::probe::FolderPlace;
+use scp_backend::probe::FolderPlace;
 use scp_model::Digest;
 
 use crate::workloads::volume_backups::folders::look_here;

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
 use futures::future::join_all;
-use scp_cluster::{
+use scp_backend::{
     probe::{Outcome, Target},
     requests::RunProbes,
 };

@@ -8,7 +8,7 @@ use std::{
 };
 
 use anyhow::{Context, Result};
-use scp_cluster::probe::{Outcome, Reach};
+use scp_backend::probe::{Outcome, Reach};
 use scp_router::CertificateInfo;
 use tokio::{net::TcpStream, time::timeout};
 

@@ -22,7 +22,7 @@ mod steps;
 use std::time::Duration;
 
 use futures::future::join_all;
-use scp_cluster::requests::ShutDown;
+use scp_backend::requests::ShutDown;
 use scp_host::program::{self, Limit};
 use scp_model::NodeId;
 use serde::{Deserialize, Serialize};

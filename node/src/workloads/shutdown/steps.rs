@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use scp_drivers::Driver;
 use scp_model::{
     Fact, Op, Unit,
     app::{InstanceKey, order::InstanceRun, status::Job},
     fact::RunState,
 };
+use scp_vm::Driver;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::POLL_INTERVAL;

@@ -1,4 +1,4 @@
-//! Takes [snapshots in the replicas](scp_model::volume_snapshot), on the node of the volumes' heads.
+//! Takes [snapshots in the replicas](scp_model::volume::snapshot), on the node of the volumes' heads.
 //!
 //! ```text
 //! sync a share ─▶ Begin ─▶ freeze the guest ─▶ hold the heads ─▶ the replicas take it ─▶ release, thaw ─▶ Taken
@@ -10,15 +10,16 @@ mod upkeep;
 use std::{io, time::Duration};
 
 use futures::future::{BoxFuture, try_join_all};
-use scp_cluster::ClusterError;
+use scp_backend::ClusterError;
 use scp_model::{
     Actor, Command, ImageId, Level, NodeId, Report, ResourceId, Subject, Unit, VmId,
     app::InstanceKey,
     fact::ReportBatch,
-    vm::VmPhase,
-    vm_snapshot::SnapshotConsistency,
-    volume::Contents,
-    volume_snapshot::{SNAPSHOTS_MAX, SnapshotOwner, SnapshotReport, TakenSnapshot},
+    vm::{VmPhase, snapshot::SnapshotConsistency},
+    volume::{
+        Contents,
+        snapshot::{SNAPSHOTS_MAX, SnapshotOwner, SnapshotReport, TakenSnapshot},
+    },
 };
 use scp_state::State;
 use scp_volume::{

@@ -2,11 +2,13 @@
 
 use std::{io, time::Duration};
 
-use scp_cluster::LiveNode;
+use scp_backend::LiveNode;
 use scp_model::{
     Epoch, NodeId, ResourceId,
-    volume::VolumeStatus,
-    volume_snapshot::{Revert, RevertFault, SnapshotReport},
+    volume::{
+        VolumeStatus,
+        snapshot::{Revert, RevertFault, SnapshotReport},
+    },
 };
 use scp_state::State;
 use scp_volume::{

@@ -9,7 +9,7 @@ use scp_model::{
     backoff::Backoff,
     command::FillImage,
     image::Pending,
-    volume_snapshot::{SnapshotOwner, SnapshotReport, VolumeSnapshot},
+    volume::snapshot::{SnapshotOwner, SnapshotReport, VolumeSnapshot},
 };
 use scp_state::State;
 use scp_volume::snapshots::{SnapshotState, WantedSnapshot};

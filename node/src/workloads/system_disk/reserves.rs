@@ -8,7 +8,10 @@ use scp_host::{
     fscrypt::free_bytes,
     space::{Accounts, COPIES, Held, Reserves, raised_reserve_bytes},
 };
-use scp_model::{Kind, ProjectId, ResourceId, holding::Holding, outside::CopyContent};
+use scp_model::{
+    Kind, ProjectId, ResourceId,
+    compliance::{holding::Holding, outside::CopyContent},
+};
 use scp_state::State;
 use tokio::{
     task::spawn_blocking,

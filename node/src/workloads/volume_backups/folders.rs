@@ -3,15 +3,15 @@
 use std::{io, sync::Arc, time::Duration};
 
 use futures::{StreamExt, TryStreamExt, future::join_all};
+use scp_backend::{ByteStream, ClusterError, OpenFolder, OpenedFolder, SavedVolume, requests::Request};
 use scp_backup::{
     keys,
     repository::{self, Repository},
 };
-use scp_cluster::{ByteStream, ClusterError, OpenFolder, OpenedFolder, SavedVolume, requests::Request};
 use scp_host::keys::Keyring;
 use scp_keys::Custody;
 use scp_mesh::{Duplex, MeshError, Refusal, RefusalKind};
-use scp_model::{Digest, Name, NodeId, ResourceId, backup::BackupSchedule};
+use scp_model::{Digest, Name, NodeId, ResourceId, backup::schedule::BackupSchedule};
 use scp_state::State;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},

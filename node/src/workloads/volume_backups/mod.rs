@@ -20,16 +20,16 @@ use std::{
 };
 
 use futures::FutureExt;
+use scp_backend::{BackupSet, ClusterError, SavedVolume};
 pub use scp_backup::repository;
 use scp_backup::{engine::Tree, keys};
-use scp_cluster::{BackupSet, ClusterError, SavedVolume};
 use scp_host::keys::Keyring;
 use scp_model::{
     Actor, Command, Digest, Kind, Level, NodeId, ProjectId, Rejection, ResourceId, ResourceKey, Timestamp,
     VmId,
-    backup::{BackupFailure, BackupRun, BackupSchedule, VolumeBackup, VolumeBackups as OfVolume},
+    backup::schedule::{BackupFailure, BackupRun, BackupSchedule, VolumeBackup, VolumeBackups as OfVolume},
     command::ChangeResource,
-    holding::Holding,
+    compliance::holding::Holding,
     resource::{Of, Resource, Spec},
     volume::Volume,
 };

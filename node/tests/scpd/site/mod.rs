@@ -7,7 +7,7 @@ pub mod tls;
 use std::{sync::Arc, time::Duration};
 
 use axum::{body::Body, http::Request};
-use scp_cluster::{Cluster, ClusterError};
+use scp_backend::{Cluster, ClusterError};
 use scp_mesh::{Clock, IdentityDirectory, JoinToken, SystemClock, token::JoinSecret};
 use scp_model::{
     Actor, Answer, Command, DepartmentId, Digest, JoinTokenId, Name, NodeId, Proposal, RequestId, Timestamp,

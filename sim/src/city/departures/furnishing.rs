@@ -14,8 +14,8 @@ use scp_model::{
     image::Visibility,
     network::spec::VmNetwork,
     resource::Spec,
-    sandbox::{Power, RestartPolicy},
     site::Site,
+    unit::sandbox::{Power, RestartPolicy},
     vm::VmSpec,
     volume::{Share, VmDisk, Volume},
 };

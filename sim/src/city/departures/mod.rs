@@ -19,7 +19,7 @@ use scp_model::{
     Command, Kind, NodeId, ResourceKey, Subject, Unit,
     command::{ChangeResource, DrainNode, RemoveNode, SetNodeSchedulable},
     database::Database,
-    impact::{Departure, Impact, Remedy},
+    health::impact::{Departure, Impact, Remedy},
     resource::Spec,
 };
 use scp_state::State;

@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use scp_package::{Limits, Settings, Upload, Workspace, prepare_upload, private, push::Plan};
+use scp_formats::{Limits, Settings, Upload, Workspace, prepare_upload, private, push::Plan};
 use zip::CompressionMethod;
 
 use super::{file_set::FileSet, temporary_file};

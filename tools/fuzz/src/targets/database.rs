@@ -3,7 +3,7 @@
 use std::io::{self, Cursor, Read};
 
 use scp_database::fuzz::TURN;
-use scp_package::{
+use scp_formats::{
     advisor::Dump,
     dump::{self, DumpError, Engine, Options},
 };

@@ -1,6 +1,6 @@
 //! A guest's disks: images, exported VMs, and what the file system tools print about a backup.
 
-use scp_package::ovf::{
+use scp_formats::ovf::{
     descriptor, manifest,
     package::{Folder, Member, Package},
     vmdk,
@@ -14,7 +14,7 @@ pub const TARGET: Target = Target {
     name: "disk",
     sources: &["formats/src/ovf", "drivers/vm/src/images/detect.rs", "drivers/vm/src/images/foreign.rs"],
     parsers: &[
-        Parser::new("image", scp_drivers::images::fuzz::image, image_seeds).accepting(20),
+        Parser::new("image", scp_vm::images::fuzz::image, image_seeds).accepting(20),
         Parser::new("OVF", |bytes| as_text(bytes, |text| descriptor::read(text, None).is_ok()), descriptors)
             .accepting(2),
         Parser::new("export", export, export_seeds).accepting(2),

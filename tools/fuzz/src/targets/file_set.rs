@@ -5,7 +5,7 @@ use std::{
     io::{Cursor, Write},
 };
 
-use scp_package::{Files, path::normalise};
+use scp_formats::{Files, path::normalise};
 
 use crate::seeds;
 

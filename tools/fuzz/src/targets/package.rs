@@ -1,6 +1,6 @@
 //! The files in a tenant's package: code, web server rules, stated logins, and configuration.
 
-use scp_package::{
+use scp_formats::{
     ManifestQuery, Settings,
     advisor::{self, analyse},
     compose, logins, private,
@@ -57,7 +57,7 @@ fn advise(bytes: &[u8]) -> bool {
 fn rules(bytes: &[u8]) -> bool {
     let mut files = FileSet::decode(bytes);
     files.0.entry("index.php".into()).or_default();
-    let Ok(detection) = scp_package::detect(&files, &Settings::default()) else { return false };
+    let Ok(detection) = scp_formats::detect(&files, &Settings::default()) else { return false };
 
     let paths = detection.program(&Settings::default()).closed_paths;
     let closed = ClosedPaths::new(&paths).expect("the supervisor can compile what a push has detected");
@@ -93,11 +93,11 @@ fn private_seeds() -> Seeds {
 }
 
 fn settings(text: &str) -> bool {
-    let own = scp_package::parse_toml("scp.toml", text).map(|parsed| parsed.settings.to_toml());
+    let own = scp_formats::parse_toml("scp.toml", text).map(|parsed| parsed.settings.to_toml());
     own.is_ok()
-        | scp_package::parse_manifest("manifest.yml", text, &ManifestQuery::default()).is_ok()
-        | scp_package::parse_procfile(text).is_ok()
-        | scp_package::parse_dotenv(".env", text).is_ok()
+        | scp_formats::parse_manifest("manifest.yml", text, &ManifestQuery::default()).is_ok()
+        | scp_formats::parse_procfile(text).is_ok()
+        | scp_formats::parse_dotenv(".env", text).is_ok()
 }
 
 fn settings_seeds() -> Seeds {

@@ -9,12 +9,12 @@ use scp_backup::{
 use scp_mesh::{Authority, Identity, NodeKey, authority::Subject};
 use scp_model::{
     CityId, Digest, Name, Timestamp,
-    residency::DataClass,
-    treaty::Question,
-    vault::protocol::{
+    backup::vault::protocol::{
         VaultRequest,
         repository::{FileKind, FilePart, RepositoryName, RepositoryRequest, View},
     },
+    compliance::residency::DataClass,
+    treaty::Question,
 };
 use scp_state::treaty::TreatyTerms;
 use sha2::{Digest as _, Sha256};
@@ -28,7 +28,7 @@ use crate::{
 
 pub const TARGET: Target = Target {
     name: "partner",
-    sources: &["control/state/src/treaty.rs", "control/model/src/vault/protocol/repository.rs"],
+    sources: &["control/state/src/treaty.rs", "control/model/src/backup/vault/protocol/repository.rs"],
     parsers: &[
         Parser::new("treaty", |bytes| as_text(bytes, is_accepted), treaty_seeds).accepting(2),
         Parser::new("vault request", vault_requests, vault_seeds),

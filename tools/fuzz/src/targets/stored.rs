@@ -2,9 +2,9 @@
 
 use std::io;
 
-use scp_drivers::record::Record;
+use scp_replica_file::{BLOCK_BYTES, Buffer, Header, Store};
 use scp_state::State;
-use scp_store::{BLOCK_BYTES, Buffer, Header, Store};
+use scp_vm::record::Record;
 
 use super::as_text;
 use crate::{

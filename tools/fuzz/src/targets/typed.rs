@@ -10,13 +10,13 @@ use scp_mesh::token::{JoinSecret, JoinToken};
 use scp_model::{
     Digest, JoinTokenId, Name, Timestamp,
     app::cron::{self, Offsets, Schedule},
-    backup_target::BackupRetention,
-    iscsi::Lun,
-    label::Selector,
+    backup::target::BackupRetention,
+    compliance::residency::{Clause, Day, Place},
     login_url::LoginUrl,
     network::IpRange,
-    residency::{Clause, Day, Place},
+    resource::label::Selector,
     site::Route,
+    volume::iscsi::Lun,
 };
 
 use super::as_text;
@@ -24,7 +24,11 @@ use crate::{Parser, Seeds, Target, seeds};
 
 pub const TARGET: Target = Target {
     name: "typed",
-    sources: &["api/client/src/input", "control/model/src/app/cron.rs", "control/model/src/residency.rs"],
+    sources: &[
+        "api/client/src/input",
+        "control/model/src/app/cron.rs",
+        "control/model/src/compliance/residency/mod.rs",
+    ],
     parsers: &[
         Parser::new(
             "cron",
@@ -98,19 +102,19 @@ fn value(text: &str) -> bool {
         | parses::<RecoveryCode>(text)
         | alert::read(text).is_ok()
         | alert::relay(text).is_ok()
-        | scp_package::parse_health(text).is_ok()
-        | scp_package::time_zone::checked(text).is_ok()
+        | scp_formats::parse_health(text).is_ok()
+        | scp_formats::time_zone::checked(text).is_ok()
 }
 
 fn value_seeds() -> Seeds {
     let tested = [
-        "control/model/src/backup_target/retention.rs",
-        "control/model/src/iscsi.rs",
-        "control/model/src/label.rs",
+        "control/model/src/backup/target/retention.rs",
+        "control/model/src/volume/iscsi.rs",
+        "control/model/src/resource/label.rs",
         "control/model/src/network/range.rs",
-        "control/model/src/residency.rs",
-        "control/model/src/residency/day.rs",
-        "control/model/src/site.rs",
+        "control/model/src/compliance/residency/mod.rs",
+        "control/model/src/compliance/residency/day.rs",
+        "control/model/src/site/mod.rs",
         "api/client/src/input/address.rs",
         "api/client/src/input/alert.rs",
         "api/client/src/v1/time.rs",

@@ -4,8 +4,10 @@ use std::{net::IpAddr, sync::LazyLock};
 
 use scp_model::{
     ResourceId, Timestamp,
-    routing::{HttpRoute, RestrictedSite, Routing},
-    staff::{AccessRule, Login, Methods, Person, Redirect, Refusal, Reply, Request},
+    site::{
+        routing::{HttpRoute, RestrictedSite, Routing},
+        staff::{AccessRule, Login, Methods, Person, Redirect, Refusal, Reply, Request},
+    },
 };
 use scp_router::{fuzz::DetachedRouter, staff};
 use tempfile::TempDir;
@@ -21,7 +23,7 @@ use crate::{Parser, Seeds, Target, seeds};
 
 pub const TARGET: Target = Target {
     name: "visitor",
-    sources: &["drivers/router/src/serve/http", "control/model/src/routing.rs"],
+    sources: &["drivers/router/src/serve/http", "control/model/src/site/routing.rs"],
     parsers: &[
         Parser::new("HTTP", http, http_seeds).accepting(REQUESTS.len()),
         Parser::new(

@@ -58,7 +58,7 @@ fn passed_of(summary: &str) -> usize {
     before.rsplit(' ').next().and_then(|number| number.parse().ok()).unwrap_or(0)
 }
 
-/// Parses time, name and success from a nextest line: `PASS [   2.043s] (346/868) scp-drivers::images a_chunk`.
+/// Parses time, name and success from a nextest line: `PASS [   2.043s] (346/868) scp-vm::images a_chunk`.
 fn time_of(line: &str) -> Option<(f64, &str, bool)> {
     let (how, rest) = line.trim().split_once(" [")?;
     let (seconds, rest) = rest.split_once("s] ")?;
@@ -176,10 +176,10 @@ mod tests {
 
     #[test]
     fn the_time_of_a_test_is_read() {
-        let line = "        PASS [   2.043s] (346/868) scp-drivers::images a_chunk_that_rots";
-        assert_eq!(time_of(line), Some((2.043, "scp-drivers::images a_chunk_that_rots", true)));
-        let failed = "        FAIL [   2.043s] (346/868) scp-drivers::images a_chunk";
-        assert_eq!(time_of(failed), Some((2.043, "scp-drivers::images a_chunk", false)));
+        let line = "        PASS [   2.043s] (346/868) scp-vm::images a_chunk_that_rots";
+        assert_eq!(time_of(line), Some((2.043, "scp-vm::images a_chunk_that_rots", true)));
+        let failed = "        FAIL [   2.043s] (346/868) scp-vm::images a_chunk";
+        assert_eq!(time_of(failed), Some((2.043, "scp-vm::images a_chunk", false)));
         assert_eq!(time_of("        SLOW [> 30.000s] (───────) scp-raft::group a_group"), None);
     }
 

@@ -15,7 +15,7 @@ use super::runner::{Counts, ONE_PASSED, run_counted};
 
 /// The crates whose tests need no root privileges: they start no server, mount nothing and change no file's owner.
 const UNPRIVILEGED: &str =
-    "model codec state scheduler agent raft mesh client cluster server openstack api package chronicle";
+    "model codec state scheduler agent raft mesh client backend server openstack api formats chronicle";
 
 /// nextest runs each test in its own process, and reports its time. Without it, cargo's own runner is used.
 fn has_nextest() -> bool {

@@ -9,8 +9,8 @@ use std::{
 use scp_model::{
     Digest, ImageId, Kind, Level, Name, OperationId, ProjectId, ResourceId, ResourceKey, Subject, VmId,
     app::{App, HealthKind, Scale},
+    backup::saved::{SavedRecord, SavedSpec},
     database::{Database, Encryption, events},
-    hardware::CdDrive,
     network::{
         IpRange,
         node::{Mac, Rule, Source},
@@ -18,10 +18,9 @@ use scp_model::{
     },
     operation::OperationKind,
     resource::Spec,
-    sandbox::Power,
-    saved::{SavedRecord, SavedSpec},
     site::{Front, Site},
-    vm::VmSpec,
+    unit::sandbox::Power,
+    vm::{VmSpec, hardware::CdDrive},
     volume::Flattening,
 };
 

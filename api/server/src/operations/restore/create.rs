@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use scp_model::{
     Command, DepartmentId, Kind, Level, Name, ProjectId, ResourceKey, Subject,
-    annotation::{AnnotationChange, Annotations},
     app::LastApp,
+    backup::saved::{Restoration, RestoredDetails, SavedProject, SavedRecord, SavedSpec},
     command::{
         Amend, ChangeResource, CreateArchive, CreateDepartment, CreateImage, CreateKeypair, CreateProject,
         CreateResource, CreateVm,
@@ -13,8 +13,10 @@ use scp_model::{
     image::Visibility,
     network::spec::FloatingIp,
     operation::{OperationFence, OperationKind},
-    resource::Spec,
-    saved::{Restoration, RestoredDetails, SavedProject, SavedRecord, SavedSpec},
+    resource::{
+        Spec,
+        annotation::{AnnotationChange, Annotations},
+    },
 };
 use scp_state::{NameScope, audit::subject_of};
 

@@ -7,20 +7,19 @@
 use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
 use futures::TryStreamExt;
-use scp_cluster::{
+use scp_backend::{
     ByteStream, Consistency, LiveNode,
     restore::{BackupReader, Extents, OpenBackup, Restores, VolumeSize},
 };
 use scp_model::{
     Command, Digest, DiskId, Epoch, ImageId, Kind, NodeId, ResourceId, Subject, Timestamp, VmId,
-    backup_target::{CatalogEntry, RepositoryKey},
+    backup::target::{CatalogEntry, RepositoryKey},
     command::ControlVm,
     database::Database,
-    fill::FillStep,
-    keys::KeyName,
+    encryption::keys::KeyName,
     operation::OperationUpdate,
-    vm_control::VmAction,
-    volume::Volume,
+    vm::control::VmAction,
+    volume::{Volume, fill::FillStep},
 };
 use scp_state::State;
 use sha2::{Digest as _, Sha256};

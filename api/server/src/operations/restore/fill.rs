@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use scp_model::{
-    ImageId, Kind, ResourceId, ResourceKey, Resources, Subject, Timestamp, VmId, backup_target::SavedKind,
+    ImageId, Kind, ResourceId, ResourceKey, Resources, Subject, Timestamp, VmId, backup::target::SavedKind,
     database::Database, image::Visibility, volume::Volume,
 };
 use scp_state::{State, feasibility};

@@ -6,9 +6,11 @@ use futures::TryStreamExt;
 use scp_model::{
     Digest, Subject, Timestamp,
     app::{App, LastApp},
-    backup_target::CatalogEntry,
+    backup::{
+        saved::{SETTINGS_FILE, SETTINGS_VERSION, SavedRecord, SavedSettings, SavedSpec},
+        target::CatalogEntry,
+    },
     resource::Spec,
-    saved::{SETTINGS_FILE, SETTINGS_VERSION, SavedRecord, SavedSettings, SavedSpec},
     site::{Front, LoadBalancer},
 };
 use scp_state::State;

@@ -25,7 +25,7 @@ pub(crate) mod volume;
 
 use scp_model::{
     Name, ProjectId, Subject, Timestamp,
-    backup_target::{RepositoryKey, SavedKind, SavedObject},
+    backup::target::{RepositoryKey, SavedKind, SavedObject},
     command::Access,
     operation::{OperationKind, OperationUpdate, Workflow},
 };

@@ -2,7 +2,7 @@
 
 use scp_model::{
     Command, Digest, Subject,
-    backup_target::{ReportTarget, RepositoryReport, SavedKind, TargetReport},
+    backup::target::{ReportTarget, RepositoryReport, SavedKind, TargetReport},
     operation::OperationUpdate,
 };
 use scp_state::State;

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use scp_model::{
     ImageId, KeypairId, Kind, ProjectId, ResourceId, ResourceKey, Subject, VmId,
+    backup::saved::{SETTINGS_VERSION, SavedRecord, SavedSettings, SavedSpec},
     operation::Operation,
-    saved::{SETTINGS_VERSION, SavedRecord, SavedSettings, SavedSpec},
 };
 use scp_state::{NameScope, State, apply::root_volume_id};
 use uuid::Uuid;

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use scp_cluster::{
+use scp_backend::{
     Cluster,
     probe::{Outcome, Recency, Target},
     requests::{GetVmStats, QUICK},
 };
 use scp_model::{
-    Kind, NodeId, ResourceKey, Subject, VmId, app::order::InstanceRun, sandbox::Power, verdict::Cause,
+    Kind, NodeId, ResourceKey, Subject, VmId, app::order::InstanceRun, unit::sandbox::Power, verdict::Cause,
     vm::VmPhase,
 };
 use scp_state::apps::AppRecord;

@@ -4,17 +4,17 @@ use std::io;
 
 use bytes::Bytes;
 use futures::{FutureExt, StreamExt, TryFutureExt, TryStreamExt, future::ready, stream};
-use scp_cluster::{
+use scp_backend::{
     ByteStream, SavedVolume,
     restore::{Extents, VolumeSize},
 };
 use scp_model::{
     Command, ImageId, Kind, Level, ProjectId, Rejection, ResourceId, ResourceKey, Subject, Unit,
     app::LastApp,
+    backup::saved::{Restoration, RestoredDetails},
     command::{Amend, DeleteResource, ImageChange},
     image::Firmware,
-    saved::{Restoration, RestoredDetails},
-    volume_snapshot::SnapshotOwner,
+    volume::snapshot::SnapshotOwner,
 };
 use tokio::{
     io::AsyncReadExt,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use scp_model::{
     Name, ProjectId, Subject,
-    backup_target::{SavedKind, TargetChange},
+    backup::target::{SavedKind, TargetChange},
 };
 use scp_state::{
     State,

@@ -4,11 +4,11 @@ use std::{collections::BTreeSet, io};
 
 use bytes::Bytes;
 use futures::{StreamExt, stream};
-use scp_cluster::{
+use scp_backend::{
     ByteStream, ClusterError,
     backup_targets::{FilesRequest, VolumeInBackup},
 };
-use scp_model::{Kind, ProjectId, ResourceKey, Subject, backup_target::SavedKind, command::Access};
+use scp_model::{Kind, ProjectId, ResourceKey, Subject, backup::target::SavedKind, command::Access};
 use scp_state::backup_targets::{RestorePoint, RestoreQuery, Unresolved};
 use scp_workflow::backup_files::Frame;
 

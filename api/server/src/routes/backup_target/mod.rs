@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use axum::extract::Path;
 use futures::future::join_all;
-use scp_cluster::{
+use scp_backend::{
     ClusterError,
     requests::{GetBackupPassword, GetBackupProgress, QUICK},
 };
 use scp_model::{
     Command, Name,
-    backup_target::{ChangeTarget, TargetChange},
+    backup::target::{ChangeTarget, TargetChange},
 };
 
 use self::setup::Intent;

@@ -1,10 +1,10 @@
 //! Routes that start the recovery of all lost objects.
 
 use axum::http::StatusCode;
-use scp_cluster::Consistency;
+use scp_backend::Consistency;
 use scp_model::{
     Subject,
-    backup_target::{RecoveryChoice, TargetChange},
+    backup::target::{RecoveryChoice, TargetChange},
     operation::{OperationKind, Work, Workflow},
 };
 

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use axum::http::StatusCode;
-use scp_cluster::Consistency;
-use scp_model::{Name, ProjectId, Subject, backup_target::SavedKind, command::Access, operation::Work};
+use scp_backend::Consistency;
+use scp_model::{Name, ProjectId, Subject, backup::target::SavedKind, command::Access, operation::Work};
 use scp_state::{
     State,
     backup_targets::{RestorePoint, RestoreQuery},

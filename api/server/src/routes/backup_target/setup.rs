@@ -4,19 +4,19 @@ use std::{mem::discriminant, time::Duration};
 
 use axum::http::StatusCode;
 use futures::future::join_all;
-use scp_cluster::{
+use scp_backend::{
     backup_targets::{TargetFindings, TargetTest, TargetTestStep},
     requests::TestBackupTarget,
 };
 use scp_model::{
     Country, Level, Name, NodeId, RequestId,
-    backup_target::{
+    backup::target::{
         BackupRetention, BackupTarget, TargetAccess, TargetChange, TargetLocation, TargetProtection,
         TargetSettings, TargetSetup,
     },
+    compliance::residency::DataClass,
+    encryption::secret,
     message,
-    residency::DataClass,
-    secret,
 };
 
 use super::{command, password, shown};

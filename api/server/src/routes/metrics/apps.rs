@@ -4,8 +4,8 @@ use prometheus_client::{
     metrics::{counter::Counter, family::Family},
     registry::Registry,
 };
-use scp_cluster::PoolTraffic;
-use scp_model::{Kind, resource::Of, sandbox::Power, site::Certificate};
+use scp_backend::PoolTraffic;
+use scp_model::{Kind, resource::Of, site::Certificate, unit::sandbox::Power};
 use scp_state::State;
 
 use super::{Labels, Number};

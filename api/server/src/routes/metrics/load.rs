@@ -6,7 +6,7 @@ use prometheus_client::{
     metrics::{counter::Counter, family::Family, gauge::Gauge},
     registry::Registry,
 };
-use scp_cluster::history::{Nature, Object, Reading, measures};
+use scp_backend::history::{Nature, Object, Reading, measures};
 
 use super::Labels;
 

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use axum::extract::Path;
 use scp_model::{
     Kind, Level,
-    alert::{Alert, AlertStage},
+    health::alert::{Alert, AlertStage},
     login_url::LoginUrl,
     message,
     resource::{Of, Resource, Spec},

@@ -25,9 +25,11 @@ use scp_model::{
     database::Database,
     network::IpRange,
     resource::{Resource, Spec},
-    root::{Recipe, Software},
-    sandbox::Power,
     site::{Route, Site},
+    unit::{
+        root::{Recipe, Software},
+        sandbox::Power,
+    },
 };
 use scp_state::{State, limits::TEMPLATE_BYTES_MAX};
 
@@ -139,7 +141,7 @@ fn check_time_zone(state: &State, schedule: &str) -> Result<(), String> {
         Some(_) if state.level < Level::FOURTH => {
             Err("needs release 0.4 on all servers: scpctl status".into())
         }
-        Some(zone) => scp_package::time_zone::checked(zone).map(drop),
+        Some(zone) => scp_formats::time_zone::checked(zone).map(drop),
     }
 }
 
@@ -162,7 +164,7 @@ fn change_template(look: &Look<'_>, template: &mut Template, body: &v1::AppChang
     if let Some(program) =
         body.program.as_ref().and_then(|program| invalid.take("program", Program::try_from(program)))
     {
-        invalid.take("program", scp_package::restrictions::check(&program.closed_paths));
+        invalid.take("program", scp_formats::restrictions::check(&program.closed_paths));
         let before = std::mem::take(&mut template.program);
         let keeps_default =
             old_package != ImageId::default() && before.runtime == program.runtime && before.root.is_none();

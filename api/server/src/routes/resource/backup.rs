@@ -1,12 +1,12 @@
 //! Routes for backup schedules and existing backups.
 
 use axum::{extract::Path, http::StatusCode};
-use scp_cluster::{OpenFolder, OpenedFolder, SavedVolume};
+use scp_backend::{OpenFolder, OpenedFolder, SavedVolume};
 use scp_model::{
     Command, Kind, Level, Name, ProjectId, Rejection, ResourceId, ResourceKey, Subject,
-    backup::{BackupSchedule, Every},
+    backup::schedule::{BackupSchedule, Every},
     command::{Access, ChangeResource, CreateResource},
-    keys::KeyName,
+    encryption::keys::KeyName,
     operation::{BackupReference, Workflow},
     resource::{Of, Resource, Spec},
 };

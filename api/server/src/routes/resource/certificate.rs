@@ -2,7 +2,7 @@
 
 pub(crate) mod formats;
 
-use scp_cluster::requests::QUICK;
+use scp_backend::requests::QUICK;
 use scp_model::{
     Command, Kind, Name, ResourceId, ResourceKey, Subject,
     command::{ChangeResource, CreateResource},

@@ -18,7 +18,7 @@ use axum::{
     http::header,
     response::IntoResponse,
 };
-use scp_cluster::requests::{CheckRestore, GetDatabaseLog, QUICK};
+use scp_backend::requests::{CheckRestore, GetDatabaseLog, QUICK};
 use scp_model::{
     Command, Digest, Kind, Level, Name, NodeId, ResourceId, Resources, Subject, Timestamp,
     command::{Access, ReplacePrimary},
@@ -28,7 +28,7 @@ use scp_model::{
     },
     message,
     resource::{Resource, Spec},
-    root::Software,
+    unit::root::Software,
 };
 use scp_state::{
     State,

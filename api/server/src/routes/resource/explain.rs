@@ -1,7 +1,7 @@
 //! Explains the placement of a volume, a database or an application.
 
 use axum::extract::Path;
-use scp_model::{Kind, ResourceKey, explain::CopiesExplanation};
+use scp_model::{Kind, ResourceKey, unit::explain::CopiesExplanation};
 
 use crate::{
     body::Params,

@@ -3,7 +3,7 @@
 use std::{net::Ipv4Addr, time::Duration};
 
 use axum::extract::Path;
-use scp_cluster::{
+use scp_backend::{
     ClusterError,
     probe::{Outcome, Recency, Target},
     requests::{GetChapPassword, QUICK},
@@ -11,9 +11,9 @@ use scp_cluster::{
 use scp_model::{
     Kind, ResourceKey, Subject,
     command::Access,
-    iscsi::{CHAP_USER, EXPORTED_LUN, ISCSI_PORT, IscsiExport, target_name},
     network::spec::ExternalNetwork,
     resource::{Of, Resource, Spec},
+    volume::iscsi::{CHAP_USER, EXPORTED_LUN, ISCSI_PORT, IscsiExport, target_name},
 };
 use scp_state::State;
 

@@ -4,15 +4,18 @@ use std::collections::BTreeMap;
 
 use axum::extract::Path;
 use futures::future::join_all;
-use scp_cluster::requests::{GetBackendHealth, QUICK};
+use scp_backend::requests::{GetBackendHealth, QUICK};
 use scp_model::{
-    Kind, Name,
-    label::{LabelValue, Labels},
-    message,
+    Kind, Name, message,
     network::IpRange,
-    resource::{Of, Resource, Spec},
-    routing::{member_id, pool_name},
-    site::{BALANCER_PORTS, Front, LoadBalancer, Monitor, PrivateFront, Site},
+    resource::{
+        Of, Resource, Spec,
+        label::{LabelValue, Labels},
+    },
+    site::{
+        BALANCER_PORTS, Front, LoadBalancer, Monitor, PrivateFront, Site,
+        routing::{member_id, pool_name},
+    },
     vm::{Vm, VmPhase},
 };
 use scp_state::State;
@@ -137,7 +140,7 @@ fn changed_monitor(before: Monitor, change: &v1::HealthMonitor) -> Monitor {
     }
 }
 
-fn labels(selector: &BTreeMap<String, String>) -> Result<Labels, scp_model::label::LabelError> {
+fn labels(selector: &BTreeMap<String, String>) -> Result<Labels, scp_model::resource::label::LabelError> {
     selector.iter().map(|(key, value)| Ok((Name::new(key)?, LabelValue::try_from(value.clone())?))).collect()
 }
 

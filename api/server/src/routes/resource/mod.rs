@@ -67,7 +67,9 @@ pub(super) fn all() -> OpenApiRouter<Server> {
         ExternalNetwork, Network, Port, Router as SpecRouter, SecurityGroup, Subnet,
     };
 
-    use scp_model::{alert::Alert, backup::BackupSchedule, database::Database, treaty::Treaty};
+    use scp_model::{
+        backup::schedule::BackupSchedule, database::Database, health::alert::Alert, treaty::Treaty,
+    };
 
     let router = Router::new()
         .merge(routes_of::<Network>())
@@ -80,8 +82,8 @@ pub(super) fn all() -> OpenApiRouter<Server> {
         .merge(routes_of::<Volume>())
         .merge(routes_of::<Database>())
         .merge(routes_of::<Alert>())
-        .merge(routes_of::<scp_model::vm_control::ServerGroup>())
-        .merge(routes_of::<scp_model::iscsi::IscsiExport>())
+        .merge(routes_of::<scp_model::vm::control::ServerGroup>())
+        .merge(routes_of::<scp_model::volume::iscsi::IscsiExport>())
         .route("/v1/backup-schedules", get(list::<BackupSchedule>).post(backup::create))
         .route(
             "/v1/backup-schedules/{name}",
@@ -103,8 +105,8 @@ pub(super) fn all() -> OpenApiRouter<Server> {
     openapi::describe::<Database>(&mut document);
     openapi::describe::<Treaty>(&mut document);
     openapi::describe::<Alert>(&mut document);
-    openapi::describe::<scp_model::vm_control::ServerGroup>(&mut document);
-    openapi::describe::<scp_model::iscsi::IscsiExport>(&mut document);
+    openapi::describe::<scp_model::vm::control::ServerGroup>(&mut document);
+    openapi::describe::<scp_model::volume::iscsi::IscsiExport>(&mut document);
     openapi::describe::<BackupSchedule>(&mut document);
 
     OpenApiRouter::with_openapi(document)

@@ -2,7 +2,7 @@
 
 use scp_model::{
     resource::{Resource, Spec},
-    vm_control::{GroupPolicy, ServerGroup},
+    vm::control::{GroupPolicy, ServerGroup},
 };
 use scp_state::State;
 

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, net::IpAddr, time::Duration};
 
 use futures::future::try_join_all;
-use scp_cluster::{ClusterError, requests::ListShareClients};
+use scp_backend::{ClusterError, requests::ListShareClients};
 use scp_model::{
     Level, NodeId,
     resource::Resource,

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use scp_cluster::{SignedTreaty, TreatyTerms};
+use scp_backend::{SignedTreaty, TreatyTerms};
 use scp_model::{
     Command, Kind, Name, ResourceId, ResourceKey,
     command::{ChangeResource, CreateResource},
-    residency::Day,
+    compliance::residency::Day,
     resource::{Resource, Spec},
     treaty::{Question, Treaty},
 };
@@ -114,7 +114,7 @@ pub(crate) async fn offer(call: Call, Body(body): Body<v1::TreatyOffer>) -> Answ
 
 /// Validates the name of the data controller (GDPR), which must be one line of printable text.
 pub(crate) fn controller(text: &str) -> Result<String, String> {
-    const CHARACTERS_MAX: usize = scp_model::outside::CONTROLLER_CHARACTERS_MAX;
+    const CHARACTERS_MAX: usize = scp_model::compliance::outside::CONTROLLER_CHARACTERS_MAX;
 
     let text = crate::input::text::plain(text).replace('\n', " ");
     match text.chars().count() {

@@ -1,7 +1,7 @@
 //! Routes for volumes.
 
 use axum::extract::Path;
-use scp_cluster::{
+use scp_backend::{
     ClusterError,
     requests::{CompareReplicas, SLOW, ZeroDamagedBlocks},
 };
@@ -9,7 +9,7 @@ use scp_model::{
     Command, ImageId, Kind, Level, Subject,
     command::{AcceptReplica, Access},
     resource::{Resource, Spec},
-    vm_snapshot::SnapshotPart,
+    vm::snapshot::SnapshotPart,
     volume::{Defect, Flattening, IoLimits, REPLICAS, ReplicaFormat, Share, Volume},
 };
 use scp_state::State;

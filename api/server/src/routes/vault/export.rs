@@ -4,7 +4,7 @@ use std::io;
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
-use scp_cluster::{
+use scp_backend::{
     ByteStream, ClusterError,
     requests::{SLOW, UseHostedVault},
     vault::{
@@ -15,7 +15,7 @@ use scp_cluster::{
         },
     },
 };
-use scp_model::{Level, Name, NodeId, Timestamp, backup_target::KeyDirectory};
+use scp_model::{Level, Name, NodeId, Timestamp, backup::target::KeyDirectory};
 
 use super::{hosted, unexpected};
 use crate::{Server, call::Call, v1::Problem};

@@ -6,8 +6,8 @@ use scp_client::{
     client::Client,
     v1::{self, DatabaseChange, DatabaseUser, EncryptionState, Resource, ResourceKind},
 };
-use scp_model::region::UTC;
-use scp_package::push::new_password;
+use scp_formats::push::new_password;
+use scp_model::settings::region::UTC;
 
 use super::{Head, Import, Progress, found};
 use crate::{

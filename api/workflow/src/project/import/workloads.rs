@@ -1,8 +1,8 @@
 //! Imports VMs, applications, and the addresses and load balancers in front of them.
 
 use scp_client::v1::{self, Resource};
+use scp_formats::push::{Binding, Owner, WantedDatabase};
 use scp_model::site::BALANCER_PORTS;
-use scp_package::push::{Binding, Owner, WantedDatabase};
 
 use super::{Head, Import, Progress, found, within};
 use crate::{
@@ -296,7 +296,7 @@ impl Import<'_> {
             serving: it.serving.clone(),
             stated: Some(it.stated.clone()).filter(|stated| !stated.is_empty()),
             env: variables.map(|(name, value)| (name.clone(), Some(value.clone()))).collect(),
-            time_zone: Some(it.time_zone.as_deref().unwrap_or(scp_model::region::UTC).into()),
+            time_zone: Some(it.time_zone.as_deref().unwrap_or(scp_model::settings::region::UTC).into()),
             locale: Some(it.locale.clone().unwrap_or_default()),
             memory_mib: Some(it.memory_mib),
             vcpus: Some(it.vcpus),
@@ -415,6 +415,7 @@ impl Import<'_> {
 
 /// The runtime version to assume for an export of release 0.3, which names none.
 fn original_version(program: &v1::AppProgram) -> Option<String> {
-    let software = scp_model::root::Software::Language(scp_model::app::Runtime::from_word(&program.runtime)?);
+    let software =
+        scp_model::unit::root::Software::Language(scp_model::app::Runtime::from_word(&program.runtime)?);
     Some(software.original()?.name().to_string())
 }

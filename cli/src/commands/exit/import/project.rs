@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use scp_client::v1::{self, Resource, ResourceKind};
-use scp_package::push::check_runtime;
+use scp_formats::push::check_runtime;
 
 use super::{Args, Import, MARK_CHARACTERS, Report, found};
 use crate::{

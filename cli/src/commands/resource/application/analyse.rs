@@ -7,12 +7,12 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use scp_host::program::{Limit, blocking::with_limit};
-use scp_package::{
+use scp_formats::{
     BadLinks, ErrorKind, Prepared, Request, Settings,
     advisor::{self, Analysis, Dump, Member, Plan, Skipped, Survey},
     dump::{self, DumpError},
 };
+use scp_host::program::{Limit, blocking::with_limit};
 
 use crate::{
     app::App,
@@ -132,7 +132,7 @@ fn analyse(args: &Args, member: &Member, app: &App) -> Result<(Prepared, Analysi
         ..Request::default()
     };
 
-    let mut prepared = scp_package::prepare(&request)?.with_compose(None)?;
+    let mut prepared = scp_formats::prepare(&request)?.with_compose(None)?;
     prepared.default_name = prepared.default_name.take().or_else(|| member.latin_name());
     prepared.warnings.iter().for_each(|warning| app.out.talk(format!("warning: {warning}")));
 

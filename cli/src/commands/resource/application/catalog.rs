@@ -14,8 +14,8 @@ use scp_client::{
     signed::{self, Said},
     v1,
 };
+use scp_formats::{Omitted, Package, Privacy, private::has_password};
 use scp_model::app::{Program, persistence::ChangeKind};
-use scp_package::{Omitted, Package, Privacy, private::has_password};
 use sha2::{Digest, Sha256};
 
 use super::{
@@ -276,7 +276,7 @@ pub async fn install(args: &Install, app: &App) -> Result<()> {
         staff_only: None,
         name: args.target.new_name.as_ref().map_or_else(|| name.to_owned(), ToString::to_string),
         package,
-        is_persistent: scp_package::push::can_write(&entry.program),
+        is_persistent: scp_formats::push::can_write(&entry.program),
         program: v1::AppProgram { overlays: Vec::new(), ..entry.program },
         runtime_version: entry.runtime_version,
         packages: entry.packages,

@@ -1,11 +1,11 @@
 //! Commands that change an application with a single request.
 
 use scp_client::v1::{self, AppChange, AppMount};
-use scp_model::app::CODE_DIR;
-use scp_package::{
+use scp_formats::{
     Instances,
     push::{Owner, bounds},
 };
+use scp_model::app::CODE_DIR;
 use scp_workflow::push::{bind, create_shares, inherited_rule_warning, share_owner};
 
 use super::{
@@ -254,7 +254,7 @@ async fn mounted(args: &Mount, app: &App) -> Result<Vec<AppMount>> {
         }
         None => {
             let owner = share_owner(&found, app).await?;
-            let own = owner.mounts(&[scp_package::SharedDirectory { path, share: None }], &found.spec.mounts);
+            let own = owner.mounts(&[scp_formats::SharedDirectory { path, share: None }], &found.spec.mounts);
             create_shares(&owner, own.iter().map(|mount| mount.share.clone()).collect(), None, app).await?;
             mounts.extend(own);
         }

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, path::PathBuf};
 
 use scp_client::v1::AppChange;
-use scp_package::{parse_dotenv, value_of_file};
+use scp_formats::{parse_dotenv, value_of_file};
 
 use super::{super::show, change};
 use crate::{

@@ -6,8 +6,8 @@ use std::{
 };
 
 use scp_client::v1::AppChange;
+use scp_formats::push::persistent_share_mib;
 use scp_model::app::persistence::{CHANGES_FILE, DIRECTORY, FileChange};
-use scp_package::push::persistent_share_mib;
 
 use super::{
     super::show,

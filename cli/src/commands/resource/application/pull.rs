@@ -2,8 +2,8 @@
 
 use std::{fs, path::PathBuf};
 
+use scp_formats::{Prepared, Request};
 use scp_model::app::pull::{CA_VARIABLE, PASSWORD_VARIABLE, REFERENCE_FILE, USER_VARIABLE};
-use scp_package::{Prepared, Request};
 use tempfile::TempDir;
 
 use crate::{

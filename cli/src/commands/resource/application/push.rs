@@ -7,13 +7,13 @@ use scp_client::{
     client::Client,
     v1::{self, AppChange},
 };
+use scp_formats::{
+    Instances, Prepared, Request, RuntimeChoice, Settings, SharedDirectory, Topic,
+    push::{CertificateSource, Mode, NEEDS_PERSISTENCE, Owner, Plan, RESETTABLE, check_runtime},
+};
 use scp_model::{
     Name,
     app::{HealthKind, persistence::Conflicts},
-};
-use scp_package::{
-    Instances, Prepared, Request, RuntimeChoice, Settings, SharedDirectory, Topic,
-    push::{CertificateSource, Mode, NEEDS_PERSISTENCE, Owner, Plan, RESETTABLE, check_runtime},
 };
 use scp_workflow::{
     dump::Dump,
@@ -50,7 +50,7 @@ pub struct Args {
     name: Option<Name>,
     /// mysql or postgres to create a database, or the name of an existing one
     #[arg(long, value_name = "ENGINE|NAME")]
-    db: Vec<scp_package::Database>,
+    db: Vec<scp_formats::Database>,
     /// A dump to import; a database with tables accepts only the dump that they came from
     #[arg(long, value_name = "DUMP")]
     import: Option<PathBuf>,
@@ -109,7 +109,7 @@ pub struct Args {
     #[arg(long, value_name = "PATH")]
     allow_private: Vec<String>,
     /// A URL path that must answer 2xx or 3xx, or port, process or automatic
-    #[arg(long, value_name = "CHECK", value_parser = scp_package::parse_health)]
+    #[arg(long, value_name = "CHECK", value_parser = scp_formats::parse_health)]
     health_check: Option<HealthKind>,
     /// Drop a setting that an earlier push stated, instead of keeping it
     #[arg(long, value_name = "SETTING", value_parser = RESETTABLE)]
@@ -195,7 +195,7 @@ impl Args {
         };
 
         Request {
-            bad_links: scp_package::BadLinks::Refuse,
+            bad_links: scp_formats::BadLinks::Refuse,
             path: self.path.clone(),
             config: self.config.clone(),
             manifest: self.manifest.clone(),
@@ -228,7 +228,7 @@ impl Args {
                     .remedy("add --db mysql, --db postgres, or --db with the name of an existing one"));
             };
             stated
-                .push(scp_package::Database { name: bound.database.name.parse().ok(), ..Default::default() });
+                .push(scp_formats::Database { name: bound.database.name.parse().ok(), ..Default::default() });
         }
 
         let wanted = owner.databases(&stated).into_iter().enumerate().map(|(at, wanted)| {
@@ -267,7 +267,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     let mut request = args.request();
     let _package = args.pull.apply(&mut request, app.out)?;
 
-    let prepared = scp_package::prepare(&request)?;
+    let prepared = scp_formats::prepare(&request)?;
     let name = prepared.stated.name.as_ref().or(prepared.default_name.as_ref()).map(ToString::to_string);
     let name =
         name.ok_or_else(|| CliError::usage("the application has no name").remedy("add --name NAME"))?;

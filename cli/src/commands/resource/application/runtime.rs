@@ -13,8 +13,8 @@ use scp_host::{
 };
 use scp_model::{
     Name,
-    outbound::OutboundProxy,
-    root::{RECIPES, Recipe, is_package_name},
+    settings::outbound::OutboundProxy,
+    unit::root::{RECIPES, Recipe, is_package_name},
 };
 
 use super::{push, settings::changed};
@@ -212,7 +212,7 @@ async fn update(app: &App) -> Result<()> {
 fn check_engine(name: &Name, archive: &Path) -> Result<()> {
     let Some(recipe) = Recipe::named(name.as_str()) else { return Ok(()) };
     let file = std::fs::File::open(archive).map_err(|error| CliError::file(archive, &error))?;
-    scp_package::check_root(recipe, file).map_err(|error| {
+    scp_formats::check_root(recipe, file).map_err(|error| {
         CliError::usage(format!("the archive is not a root file system of {name}: {error}"))
             .remedy(format!("build one: scpctl app runtime build {name} root.tar.zst"))
     })
@@ -227,7 +227,7 @@ fn is_compressed(file: &Path) -> Result<bool> {
 
 fn pack_image(image: &Path, output: &Path) -> Result<()> {
     let package =
-        scp_package::Package::open(image).ok().filter(|package| package.kind() == scp_package::Kind::Oci);
+        scp_formats::Package::open(image).ok().filter(|package| package.kind() == scp_formats::Kind::Oci);
     let package = package.ok_or_else(|| {
         CliError::usage(format!("{} is not compressed with zstd, and is no image archive", image.display()))
             .remedy("pack the root file system: tar --zstd -cf root.tar.zst -C DIRECTORY .")
@@ -312,7 +312,7 @@ async fn build_root(name: &Name, options: &BuildOptions, file: &Path, app: &App)
     let proxy = city_proxy(mirror.as_deref().unwrap_or("http://debian.org"), app).await;
     let environment = proxy.as_ref().map(proxy_variables).unwrap_or_default();
     let build = move || {
-        scp_package::build_root(
+        scp_formats::build_root(
             recipe,
             &package.into_iter().collect(),
             mirror.as_deref(),

@@ -81,7 +81,7 @@ pub enum Cron {
         #[arg(long)]
         schedule: String,
         /// The schedule's time zone, such as Europe/Lisbon [default: the application's, or else the city's]
-        #[arg(long, value_name = "ZONE", value_parser = scp_package::time_zone::checked)]
+        #[arg(long, value_name = "ZONE", value_parser = scp_formats::time_zone::checked)]
         time_zone: Option<String>,
         /// The command, after --; a single word is run by sh -c
         #[arg(required = true)]

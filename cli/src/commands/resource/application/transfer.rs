@@ -13,11 +13,11 @@ use scp_client::{
     client::ClientError,
     v1::{self, AppChange},
 };
-use scp_model::{Name, database::Engine};
-use scp_package::{
+use scp_formats::{
     SharedDirectory,
     push::{Owner, persistent_share_mib},
 };
+use scp_model::{Name, database::Engine};
 use scp_workflow::{
     dump::Dump,
     push::{AppPush, PushDatabase, check_capacity},
@@ -46,7 +46,7 @@ pub struct Target {
     pub new_name: Option<Name>,
     /// mysql or postgres to create a database, or the name of an existing one [default: a new one of each engine that it needs]
     #[arg(long, value_name = "ENGINE|NAME")]
-    db: Option<scp_package::Database>,
+    db: Option<scp_formats::Database>,
     /// A dump to import; a database with tables accepts only the dump that they came from
     #[arg(long, value_name = "DUMP")]
     import: Option<PathBuf>,

@@ -1,6 +1,6 @@
 //! `scpctl db connect`: the engine's shell, or a local port, through a tunnel to a database.
 
-use scp_package::dump::Engine;
+use scp_formats::dump::Engine;
 use scp_workflow::dump::{DatabaseLogin, Target};
 
 use crate::{

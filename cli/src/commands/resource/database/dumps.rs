@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use scp_package::dump::Engine;
+use scp_formats::dump::Engine;
 use scp_workflow::{
     Request,
     dump::{DatabaseLogin, Dump, DumpExport, DumpImport, Login},

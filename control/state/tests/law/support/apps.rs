@@ -16,9 +16,9 @@ use scp_model::{
     },
     command::*,
     image::{ImageContent, ImageFormat, Visibility},
-    outbound::OutboundProxy,
-    sandbox::Power,
+    settings::outbound::OutboundProxy,
     site::{Certificate, Front, Issued, LoadBalancer, Site},
+    unit::sandbox::Power,
 };
 
 use super::{
@@ -191,7 +191,7 @@ fn site(line: &Line<'_>) -> Site {
     let directories = directories.map(|group| (group.to_string(), [name("town")].into())).collect();
     Site {
         routes: routes.collect(),
-        access: scp_model::staff::AccessRule { groups, networks, directories },
+        access: scp_model::site::staff::AccessRule { groups, networks, directories },
         ..Site::default()
     }
 }
@@ -248,7 +248,9 @@ pub fn app(world: &mut World, line: &Line<'_>) -> App {
             conflicts: Conflicts::Keep,
             inherited: ["uploads".to_owned()].into(),
         }),
-        region: scp_model::region::RegionSettings::of_country(line.setting("region").unwrap_or_default()),
+        region: scp_model::settings::region::RegionSettings::of_country(
+            line.setting("region").unwrap_or_default(),
+        ),
         ..Template::new(package, line.number("memory").unwrap_or(128))
     };
 

@@ -1,6 +1,6 @@
 //! Script commands for the backup target `nas`, which node `a` reaches.
 
-use scp_model::{Actor, Command, Digest, Kind, Name, ProjectId, ResourceKey, Subject, backup_target::*};
+use scp_model::{Actor, Command, Digest, Kind, Name, ProjectId, ResourceKey, Subject, backup::target::*};
 use sha2::{Digest as _, Sha256};
 
 use super::{Line, World, resources};

@@ -4,8 +4,10 @@ use scp_model::{
     Actor, Command, Digest, ProjectId, PublicKey,
     command::{AddProjectKey, DealSecret, ReplaceAuthority, SealSecrets, SetRecoveryKey},
     database::Encryption,
-    keys::{Dealing, ProjectKey, Wrapped, WrappedSecret},
-    secret,
+    encryption::{
+        keys::{Dealing, ProjectKey, Wrapped, WrappedSecret},
+        secret,
+    },
 };
 
 use super::{Line, World};

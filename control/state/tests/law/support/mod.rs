@@ -81,7 +81,7 @@ pub struct World {
     pub log: Vec<(u64, Proposal)>,
     unchecked: bool,
     /// The approval that was most recently missing for a command.
-    refused_need: Option<scp_model::approval::ApprovalNeed>,
+    refused_need: Option<scp_model::compliance::approval::ApprovalNeed>,
     clock: u64,
     requests: u128,
     /// Maps an id's text to its short name in the script.

@@ -3,13 +3,12 @@
 use scp_model::{
     Command, Digest, DiskId, JoinTokenId, ProjectId, Report,
     command::*,
-    disk::DiskSeen,
     network::{
         egress::Allowance,
         spec::protocol,
         tunnel::{NodeTunnels, WireGuardKey},
     },
-    node::{Compute, NodeProfile},
+    node::{Compute, NodeProfile, disk::DiskSeen},
 };
 use sha2::{Digest as _, Sha256};
 

@@ -3,11 +3,11 @@
 use scp_model::{
     Actor, Command, Digest, Epoch, Kind, OperationId,
     command::CreateImage,
-    fill::FillStep,
     operation::{
         ChangeOperation, CopyImage, CopySource, OperationChange, OperationError, OperationFence,
         OperationKind, OperationUpdate, Work, Workflow,
     },
+    volume::fill::FillStep,
 };
 
 use super::{Line, World, resources, words};

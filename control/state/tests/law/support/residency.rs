@@ -6,7 +6,7 @@ use scp_model::{
         Abroad, Access, Attempt, AuditConflict, AuditPoint, AuditWitness, ConfirmErasure, CountersignAudit,
         RecordAccess, RecordAttempt, SetController, SetDataClass, SetDataRules, SetLegalBasis,
     },
-    residency::{DataRules, Policy},
+    compliance::residency::{DataRules, Policy},
 };
 
 use super::{Line, World, resources};

@@ -4,14 +4,15 @@ use std::collections::BTreeSet;
 
 use scp_model::{
     CityId, Command, Digest, ImageId, Kind, ProjectId, ResourceId, ResourceKey, Resources, Timestamp, VmId,
-    alert::{Alert, AlertStage, Told},
-    backup::{BackupRun, BackupSchedule, Every, VolumeBackup, VolumeBackups},
+    backup::schedule::{BackupRun, BackupSchedule, Every, VolumeBackup, VolumeBackups},
     command::{
         AcceptReplica, AllowDatabaseExtension, AssignMember, AssignReplica, ChangeResource, CreateResource,
         CreateVm, DeleteResource, RecordVmSnapshot, ReplacePrimary, RevertVm, SetResourceQuota,
         VmAttachments,
     },
+    compliance::residency::DataClass,
     database::{Database, Durability, Engine, RESOURCES_MIN},
+    health::alert::{Alert, AlertStage, Told},
     network::{
         IpRange,
         node::{ForwardProtocol, Protocol, Rule, Source},
@@ -21,10 +22,9 @@ use scp_model::{
         },
         verdict::Payload,
     },
-    residency::DataClass,
     resource::Spec,
     treaty::{Question, Treaty},
-    vm_snapshot::{SnapshotConsistency, SourceVolume},
+    vm::snapshot::{SnapshotConsistency, SourceVolume},
     volume::{Share, VmDisk, Volume},
 };
 
@@ -230,7 +230,9 @@ fn database_spec(world: &mut World, line: &Line<'_>) -> Database {
         extensions: list(line, "extensions").into_iter().map(words::name).collect(),
         from: versions::fetched(world, line).map(|files| files.source()),
         locale: line.setting("locale").map(str::to_owned),
-        defaults: scp_model::region::RegionSettings::of_country(line.setting("region").unwrap_or_default()),
+        defaults: scp_model::settings::region::RegionSettings::of_country(
+            line.setting("region").unwrap_or_default(),
+        ),
         sort_orders: line
             .setting("order")
             .map(|order| (words::name("main"), order.into()))
@@ -320,11 +322,14 @@ fn spec(world: &mut World, line: &Line<'_>) -> Spec {
 }
 
 /// Parses `volume=archive allow=198.51.100.0/24 address=192.0.2.5`.
-fn iscsi_export(world: &mut World, line: &Line<'_>) -> scp_model::iscsi::IscsiExport {
+fn iscsi_export(world: &mut World, line: &Line<'_>) -> scp_model::volume::iscsi::IscsiExport {
     let volume = id(world, Kind::Volume, line.setting("volume").expect("volume=…"));
     let allow = list(line, "allow").into_iter().map(|text| text.parse().expect("a range")).collect();
     let address = line.setting("address").map(|text| text.parse().expect("an address"));
-    scp_model::iscsi::IscsiExport { address, ..scp_model::iscsi::IscsiExport::new(volume, allow) }
+    scp_model::volume::iscsi::IscsiExport {
+        address,
+        ..scp_model::volume::iscsi::IscsiExport::new(volume, allow)
+    }
 }
 
 fn volume(world: &mut World, line: &Line<'_>) -> Volume {
@@ -364,7 +369,7 @@ fn backup_schedule(world: &mut World, line: &Line<'_>) -> BackupSchedule {
         folder: line.setting("folder").unwrap_or("/mnt/backup").into(),
         repository: Digest([8; 32]),
         key: if line.setting("wrapped").is_some() { String::new() } else { "key".into() },
-        wrapped_key: line.setting("wrapped").map(|_| scp_model::keys::Wrapped(vec![7; 60])),
+        wrapped_key: line.setting("wrapped").map(|_| scp_model::encryption::keys::Wrapped(vec![7; 60])),
         asked_at: None,
         run: run.map(|node| BackupRun { node, since: at }),
         volumes: saved.into_iter().collect(),

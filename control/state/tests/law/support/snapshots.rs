@@ -5,7 +5,7 @@ use scp_model::{
     command::{CreateImage, ImageChange, RegisterImage},
     fact::ReportBatch,
     image::Pending,
-    volume_snapshot::{RevertFault, SnapshotOwner, SnapshotReport},
+    volume::snapshot::{RevertFault, SnapshotOwner, SnapshotReport},
 };
 
 use super::{Line, World, resources, words};

@@ -3,8 +3,10 @@
 use scp_model::{
     ApiTokenId, Command, Digest, ProjectId, SessionId, UserId,
     command::*,
-    directory::{self, Assignment, Blob, Credential, Entry, EntryKey, GroupMember, Holder},
-    tenancy::{TokenLimits, TotpSecret},
+    tenancy::{
+        TokenLimits, TotpSecret,
+        directory::{self, Assignment, Blob, Credential, Entry, EntryKey, GroupMember, Holder},
+    },
 };
 
 use super::{Line, World, users::project_role, words::own_name};

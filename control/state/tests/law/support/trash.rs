@@ -1,6 +1,8 @@
 //! Script commands: `trash KIND NAME`, `restore KIND NAME name=OTHER`, `purge KIND NAME`, `protect KIND NAME`.
 
-use scp_model::{Command, Kind, ProjectId, ResourceKey, Subject, VmId, command::*, trash::PurgeReason};
+use scp_model::{
+    Command, Kind, ProjectId, ResourceKey, Subject, VmId, command::*, resource::trash::PurgeReason,
+};
 
 use super::{Line, World, resources, words};
 

@@ -5,9 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use scp_model::{
     Command, ProjectId, UserId,
     command::*,
-    directory::Blob,
-    provider::{ExternalAccount, MappedRole, Person, Provider, StaffNaming},
-    tenancy::{CityRole, ProjectRole},
+    tenancy::{
+        CityRole, ProjectRole,
+        directory::Blob,
+        provider::{ExternalAccount, MappedRole, Person, Provider, StaffNaming},
+    },
 };
 
 use super::{

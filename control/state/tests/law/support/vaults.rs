@@ -2,9 +2,9 @@
 
 use scp_model::{
     Actor, Command, ImageId, Kind, ProjectId, ResourceKey, Subject, Timestamp,
-    keys::{Wrapped, WrappedSecret},
-    residency::DataClass,
-    vault::*,
+    backup::vault::*,
+    compliance::residency::DataClass,
+    encryption::keys::{Wrapped, WrappedSecret},
 };
 
 use super::{Line, World, resources};

@@ -8,8 +8,8 @@ use scp_model::{
         fetched::FetchedFiles,
         upgrade::{UpgradeOutcome, UpgradeReport},
     },
-    keys::{Wrapped, WrappedSecret},
-    root::{Recipe, RootOutcome, RootRevision},
+    encryption::keys::{Wrapped, WrappedSecret},
+    unit::root::{Recipe, RootOutcome, RootRevision},
 };
 
 use super::{Line, World, apps::content, resources::database};

@@ -3,12 +3,14 @@
 use scp_model::{
     Command, Epoch, ImageId, Kind, Report, VmId,
     command::{ControlVm, VmSize},
-    hardware::{FirmwareStore, FirmwareStores, StoreContents},
-    keys::Wrapped,
-    migration::{MigrateVm, MigrationReport, MigrationStep},
+    encryption::keys::Wrapped,
     network::spec::{NewPort, NewPortId},
-    processor::Processor,
-    vm_control::{GroupPolicy, ServerGroup, VmAction},
+    node::processor::Processor,
+    vm::{
+        control::{GroupPolicy, ServerGroup, VmAction},
+        hardware::{FirmwareStore, FirmwareStores, StoreContents},
+        migration::{MigrateVm, MigrationReport, MigrationStep},
+    },
     volume::AttachedVolume,
 };
 
@@ -40,7 +42,7 @@ pub fn command(world: &mut World, line: &Line<'_>) -> Command {
         "add-group" => {
             let vm = VmId::from_u128(world.number("vm", line.subject(0)));
             let ports = world.state.ports_of(vm).map(|(port, _)| port.id).collect();
-            let own = scp_model::vm_control::OwnGroup { group: Default::default(), ports, replaces: None };
+            let own = scp_model::vm::control::OwnGroup { group: Default::default(), ports, replaces: None };
             VmAction::AddOwnGroup(Box::new(own))
         }
         "add-port" => VmAction::AddPort(port(world, line)),

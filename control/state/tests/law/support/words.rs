@@ -3,17 +3,21 @@
 use scp_model::{
     Actor, ApiTokenId, CityId, Command, Country, DepartmentId, Digest, Epoch, FlavorId, ImageId, KeypairId,
     Name, ProjectId, Report, Resources, UserId, VmId,
-    annotation::AnnotationChange,
     command::*,
     fact::ReportBatch,
-    hardware::{CdDrive, HardwareChange},
     image::{Firmware, ImageContent, ImageFormat, Origin, Visibility},
-    label::{LabelChanges, LabelValue},
     node::{Evidence, Orphan},
-    sandbox::{Power, RestartPolicy},
+    resource::{
+        annotation::AnnotationChange,
+        label::{LabelChanges, LabelValue},
+    },
     tenancy::Quota,
+    unit::sandbox::{Power, RestartPolicy},
     units::Overcommit,
-    vm::{VmPhase, VmSpec},
+    vm::{
+        VmPhase, VmSpec,
+        hardware::{CdDrive, HardwareChange},
+    },
 };
 use sha2::{Digest as _, Sha256};
 

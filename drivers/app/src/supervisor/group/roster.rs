@@ -15,7 +15,7 @@ use scp_model::{
         order::{InstanceRun, Load},
         service::{Service, ServiceFact, ServicePhase as Phase, StartCondition},
     },
-    sandbox::RestartPolicy,
+    unit::sandbox::RestartPolicy,
 };
 use tokio::time::Instant;
 

@@ -7,7 +7,7 @@ use hyper::{
     header::{self, HeaderName, HeaderValue},
     http::request::Parts,
 };
-use scp_model::routing::{COOKIE_PREFIX, is_proxy_header};
+use scp_model::site::routing::{COOKIE_PREFIX, is_proxy_header};
 
 use super::{Scheme, visitor::Visitor};
 

@@ -2,13 +2,13 @@
 
 use std::{fs, os::unix::fs::FileExt};
 
-use scp_drivers::{Driver, process};
 use scp_model::{
     Op, Unit,
     op::StorageOrder,
     volume::{Contents, ReplicaFormat},
 };
-use scp_store::{Header, NO_WITNESSES};
+use scp_replica_file::{Header, NO_WITNESSES};
+use scp_vm::{Driver, process};
 
 use super::Mirror;
 use crate::{VOLUME, eventually};

@@ -3,8 +3,8 @@
 use std::{io::ErrorKind, time::Duration};
 
 use futures::TryStreamExt;
-use scp_drivers::Driver;
 use scp_model::{Epoch, Op, Unit, volume::ReplicaFormat};
+use scp_vm::Driver;
 use scp_volume::{FrozenVolume, Lineage, SegmentMap, VolumeWriter};
 
 use super::{EPOCH, Mirror, SIZE_MIB};

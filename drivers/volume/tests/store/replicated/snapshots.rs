@@ -3,8 +3,8 @@
 use std::{fs, io::ErrorKind};
 
 use futures::TryStreamExt;
-use scp_drivers::process;
 use scp_model::{op::StorageOrder, volume::ReplicaFormat};
+use scp_vm::process;
 use scp_volume::{
     Lineage,
     head::orders::Held,

@@ -5,7 +5,7 @@ use scp_model::{
     Epoch, NodeId,
     volume::{Contents, Mark},
 };
-use scp_store::NO_WITNESSES;
+use scp_replica_file::NO_WITNESSES;
 use scp_volume::core::{
     Action, BLOCK_BYTES, Command, Copied, Core, Order, Proof, Range,
     proof::Trust::{self, Accepted, Modified, Restarted, Running},

@@ -8,7 +8,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use async_trait::async_trait;
-use scp_cluster::Consensus;
+use scp_backend::Consensus;
 use scp_model::{
     Actor, Command, Digest, ImageId, Kind, Name, Proposal, Report, RequestId, ResourceId, ResourceKey,
     Timestamp, Unit,
@@ -18,9 +18,11 @@ use scp_model::{
     fact::ReportBatch,
     operation::{OperationKind, OperationUpdate, Workflow},
     resource::Spec,
-    sandbox::Power,
-    volume::Volume,
-    volume_snapshot::{SnapshotOwner, SnapshotReport},
+    unit::sandbox::Power,
+    volume::{
+        Volume,
+        snapshot::{SnapshotOwner, SnapshotReport},
+    },
 };
 use scp_state::{State, apps::AppRecord};
 use scp_workflow::Host;

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
-use scp_cluster::Consistency;
+use scp_backend::Consistency;
 use scp_model::{
     Actor, Timestamp,
-    backup_target::DAY_MS,
+    backup::target::DAY_MS,
     operation::{OperationKind, Work, Workflow},
 };
 use scp_state::State;

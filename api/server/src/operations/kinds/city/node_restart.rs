@@ -6,7 +6,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use async_trait::async_trait;
-use scp_cluster::{
+use scp_backend::{
     ClusterError, LeftVms,
     requests::{GetBootId, QUICK, RebootOnce},
 };

@@ -14,12 +14,12 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::FutureExt;
-use scp_client::client::{Client, ClientError};
-use scp_cluster::{
+use scp_backend::{
     ClusterError, Consistency,
     requests::{QUICK, SLOW, UpgradePackages},
     upgrade::{Phase, Status, Step},
 };
+use scp_client::client::{Client, ClientError};
 use scp_model::{
     Name, NodeId, Subject,
     operation::{OperationKind, OperationUpdate, STAGE, Workflow},

@@ -10,9 +10,8 @@ use scp_model::{
     Command, Kind, Level, OperationId, Rejection, ResourceKey, Subject,
     command::CreateResource,
     database::Database,
-    label::LabelChanges,
     operation::{OperationKind, Work, Workflow},
-    resource::Spec,
+    resource::{Spec, label::LabelChanges},
 };
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

@@ -6,12 +6,11 @@ use std::{collections::BTreeMap, time::Duration};
 
 use async_trait::async_trait;
 use futures::StreamExt;
-use scp_cluster::{ByteStream, Consistency};
+use scp_backend::{ByteStream, Consistency};
 use scp_model::{
     Actor, ImageId, Kind, OperationId, Proposal, RequestId, ResourceId, ResourceKey, Subject,
     operation::{OperationChange, OperationKind, OperationUpdate, RELEASED, RENEWED, Workflow},
-    volume::Volume,
-    volume_snapshot::SnapshotOwner,
+    volume::{Volume, snapshot::SnapshotOwner},
 };
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

@@ -11,17 +11,17 @@
 
 use async_trait::async_trait;
 use axum::http::Method;
-use scp_cluster::Consistency;
+use scp_backend::Consistency;
+use scp_formats::ovf::IMPORT_SOURCE_LABEL;
 use scp_model::{
     Command, ImageId, Level, OperationId, ResourceId, ResourceKey, Subject, VmId,
     command::{ControlVm, DeleteImage},
     image::Image,
     network::spec::SecurityGroup,
     operation::{OperationKind, SnapshotVm, Work, Workflow},
-    vm_control::{OwnGroup, VmAction},
+    vm::control::{OwnGroup, VmAction},
     volume::{Flattening, Volume},
 };
-use scp_package::ovf::IMPORT_SOURCE_LABEL;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 

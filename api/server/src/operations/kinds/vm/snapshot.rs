@@ -4,14 +4,14 @@
 use std::collections::BTreeMap;
 
 use futures::future::BoxFuture;
-use scp_cluster::{ByteStream, ClusterError, SavedVolume};
+use scp_backend::{ByteStream, ClusterError, SavedVolume};
 use scp_model::{
     Command, Level, Name, Rejection, ResourceId, Subject, Timestamp,
     command::{Access, CreateImage, RecordVmSnapshot},
     image::Visibility,
     operation::{BackupReference, SnapshotVm},
-    vm_snapshot::{SnapshotConsistency, SourceVolume},
-    volume_snapshot::{SnapshotOwner, TakenSnapshot},
+    vm::snapshot::{SnapshotConsistency, SourceVolume},
+    volume::snapshot::{SnapshotOwner, TakenSnapshot},
 };
 
 use crate::{

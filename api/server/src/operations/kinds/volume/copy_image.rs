@@ -5,8 +5,7 @@ use scp_model::{
     command::{Access, ChangeImage, CreateImage, ImageChange},
     image::{ImageSource, Visibility},
     operation::{CopyImage, CopySource},
-    volume::Volume,
-    volume_snapshot::SnapshotOwner,
+    volume::{Volume, snapshot::SnapshotOwner},
 };
 
 use crate::{

@@ -4,11 +4,11 @@ use std::io;
 
 use async_trait::async_trait;
 use futures::{FutureExt, StreamExt, TryFutureExt};
-use scp_cluster::restore::VolumeSize;
+use scp_backend::restore::VolumeSize;
 use scp_model::{
     Digest,
+    backup::vault::VaultVolume,
     operation::{OperationKind, Workflow},
-    vault::VaultVolume,
 };
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};

@@ -5,7 +5,7 @@ use axum::extract::{
     ws::{WebSocketUpgrade, rejection::WebSocketUpgradeRejection},
 };
 use futures::future::join_all;
-use scp_cluster::requests::GetAppLog;
+use scp_backend::requests::GetAppLog;
 use scp_model::{
     Command, Kind, Level, ResourceId, ResourceKey, Subject, Timestamp,
     app::{App, InstanceKey, order::LogFilter},
@@ -50,7 +50,7 @@ pub(crate) async fn app_env(
     let key = managed(&call, Kind::App, &name, query.project.as_deref())?;
     call.look(Access::Environment, Subject::Resource(key)).await?;
 
-    let owner = scp_model::secret::key_of(call.state.project_of(Subject::Resource(key)));
+    let owner = scp_model::encryption::secret::key_of(call.state.project_of(Subject::Resource(key)));
     let template =
         call.state.spec_of::<App>(key.id).map(|app| call.opened(owner, &app.template)).transpose()?;
     let (env, bindings) = template.map(|template| (template.env, template.databases)).unwrap_or_default();

@@ -6,8 +6,8 @@
 use std::cmp::Reverse;
 
 use scp_model::{
-    Kind, Level, ProjectId, Rejection, Resources, explain::Obstacle, image::Visibility, node::Node,
-    rejection::QuotaResource,
+    Kind, Level, ProjectId, Rejection, Resources, image::Visibility, node::Node, rejection::QuotaResource,
+    unit::explain::Obstacle,
 };
 use scp_state::{
     State,

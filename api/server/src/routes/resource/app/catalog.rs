@@ -5,8 +5,8 @@
 
 use axum::{extract::Path, response::Response};
 use futures::{StreamExt, stream};
+use scp_backend::chunks;
 use scp_client::signed::{self, Said};
-use scp_cluster::chunks;
 use scp_model::{
     Command, ImageId, Kind, Level, Name, Subject,
     app::{
@@ -15,7 +15,7 @@ use scp_model::{
         publication::{NeededDatabase, Publication, SignedOrigin},
     },
     command::ChangeResource,
-    residency::DataClass,
+    compliance::residency::DataClass,
     resource::{Resource, Spec},
 };
 use scp_state::{State, apps::AppRecord};

@@ -3,17 +3,17 @@
 use std::fs::File;
 
 use axum::extract::Path;
-use scp_cluster::Consistency;
+use scp_backend::Consistency;
+use scp_formats::{
+    Instances, Settings, SharedDirectory,
+    push::{NEEDS_PERSISTENCE, Owner, Plan, WantedDatabase},
+};
 use scp_model::{
     ImageId, Kind, Name, ProjectId, Subject,
     app::{App, INSTANCES_MAX},
     database::Database,
     image::Visibility,
     volume::Volume,
-};
-use scp_package::{
-    Instances, Settings, SharedDirectory,
-    push::{NEEDS_PERSISTENCE, Owner, Plan, WantedDatabase},
 };
 use scp_state::State;
 use scp_workflow::{
@@ -236,12 +236,12 @@ fn flags(body: &v1::PackageDeploy) -> Result<(Name, Settings), Problem> {
     let database = body
         .database
         .as_ref()
-        .and_then(|database| invalid.take("database", database.parse::<scp_package::Database>()));
+        .and_then(|database| invalid.take("database", database.parse::<scp_formats::Database>()));
 
     let runtime = body
         .runtime
         .as_ref()
-        .and_then(|runtime| invalid.take("runtime", runtime.parse::<scp_package::RuntimeChoice>()));
+        .and_then(|runtime| invalid.take("runtime", runtime.parse::<scp_formats::RuntimeChoice>()));
 
     invalid.check(
         body.instances.is_some() || body.max_instances.is_none(),

@@ -4,7 +4,7 @@
 
 use scp_model::{
     app::{App, LastApp, Template},
-    staff::AccessRule,
+    site::staff::AccessRule,
 };
 
 use super::Look;

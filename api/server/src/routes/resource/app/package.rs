@@ -1,7 +1,7 @@
 //! Uploads of packages and of runtimes.
 
 use axum::extract::{Path, Request};
-use scp_cluster::ByteStream;
+use scp_backend::ByteStream;
 use scp_model::{
     Command, ImageId, Level,
     command::{CreateArchive, DeleteArchive},

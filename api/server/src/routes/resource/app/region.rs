@@ -1,5 +1,6 @@
 //! The time zone and the locale of an application, and the time zones of its cron jobs.
 
+use scp_formats::time_zone;
 use scp_model::{
     Level,
     app::{
@@ -7,9 +8,8 @@ use scp_model::{
         cron::{in_zone, split_zone},
     },
     database::locale,
-    region::RegionSettings,
+    settings::region::RegionSettings,
 };
-use scp_package::time_zone;
 use scp_state::State;
 
 use crate::{invalid::Invalid, v1};

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use scp_cluster::requests::GetAppServices;
+use scp_backend::requests::GetAppServices;
 use scp_model::{
     Name,
     app::{

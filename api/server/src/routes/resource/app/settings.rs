@@ -5,7 +5,7 @@ mod acme;
 use std::net::Ipv4Addr;
 
 use axum::{http::header, response::IntoResponse};
-use scp_cluster::requests::LimitAuthority;
+use scp_backend::requests::LimitAuthority;
 use scp_model::{
     Command, ImageId, Kind, Name, ResourceKey,
     app::settings::{AddedRoot, AppSettings, MailRelay},

@@ -8,12 +8,12 @@ use std::{
 use axum::extract::Request;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
-use scp_cluster::ByteStream;
-use scp_model::{Command, ImageId, ProjectId, UserId, app::App, command::DeleteArchive, image::Image};
-use scp_package::{
+use scp_backend::ByteStream;
+use scp_formats::{
     Settings,
     push::{self, Plan},
 };
+use scp_model::{Command, ImageId, ProjectId, UserId, app::App, command::DeleteArchive, image::Image};
 use scp_state::State;
 use tokio_util::io::ReaderStream;
 use uuid::Uuid;
@@ -218,7 +218,7 @@ fn response(analysis: Analysis, state: &State, project: ProjectId) -> Result<v1:
 fn settings(plan: Plan, sources: Vec<String>) -> v1::PackageSettings {
     let Plan { settings, program, changes, mode, .. } = plan;
     let (min_instances, max_instances) = push::bounds(settings.instances);
-    let word = |database: scp_package::Database| {
+    let word = |database: scp_formats::Database| {
         database.name.map(|name| name.to_string()).or(database.engine.map(|engine| engine.word().to_owned()))
     };
     v1::PackageSettings {

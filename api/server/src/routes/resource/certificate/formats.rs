@@ -3,7 +3,7 @@
 use data_encoding::BASE64;
 use p12_keystore::{Pkcs12Archive, Pkcs12Limits, error::Error};
 use rustls::pki_types::PrivateKeyDer;
-use scp_cluster::requests::InspectCertificate;
+use scp_backend::requests::InspectCertificate;
 use tokio::sync::Semaphore;
 
 use crate::v1::CertificateFiles;

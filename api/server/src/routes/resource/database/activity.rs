@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use axum::{Json, extract::Path, response::IntoResponse};
 use futures::future::join_all;
-use scp_cluster::requests::{GetDatabaseActivity, QUICK};
+use scp_backend::requests::{GetDatabaseActivity, QUICK};
 use scp_model::{Kind, NodeId, ResourceId, database::Activity};
 use tokio::time::timeout;
 

@@ -7,7 +7,7 @@ use scp_model::{
         Database, Engine, events, locale,
         settings::{self, Setting, Values},
     },
-    region::RegionSettings,
+    settings::region::RegionSettings,
 };
 use scp_state::State;
 

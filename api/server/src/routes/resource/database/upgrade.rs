@@ -9,7 +9,7 @@ use scp_model::{
         upgrade::{Upgrade, UpgradePhase},
     },
     operation::Workflow,
-    root::{Recipe, Software},
+    unit::root::{Recipe, Software},
 };
 use scp_state::State;
 

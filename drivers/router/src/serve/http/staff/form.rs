@@ -1,7 +1,7 @@
 //! The pages of the host at which staff log in. They contain no script, and cannot be framed.
 
 use hyper::{Response, StatusCode, header::HeaderValue};
-use scp_model::staff::{Methods, Refusal};
+use scp_model::site::staff::{Methods, Refusal};
 
 use crate::serve::http::{
     pages::{escape, respond},

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use http_body_util::BodyExt;
 use hyper::{Method, Response, body::Incoming};
-use scp_model::staff::{AccessRule, Login, LoginCode, PASS_BYTES_MAX, Refusal, Reply, Request};
+use scp_model::site::staff::{AccessRule, Login, LoginCode, PASS_BYTES_MAX, Refusal, Reply, Request};
 use tokio::time::timeout;
 
 use super::{

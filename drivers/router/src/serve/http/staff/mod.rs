@@ -21,8 +21,10 @@ use hyper::{
 };
 use scp_model::{
     ResourceId,
-    routing::USER_HEADERS,
-    staff::{AccessRule, Login, PASS_BYTES_MAX, Person, Refusal, Request},
+    site::{
+        routing::USER_HEADERS,
+        staff::{AccessRule, Login, PASS_BYTES_MAX, Person, Refusal, Request},
+    },
 };
 use sha2::{Digest, Sha256};
 use tokio::time::sleep;

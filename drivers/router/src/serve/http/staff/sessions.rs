@@ -8,7 +8,7 @@ use std::{
 };
 
 use scp_host::lock;
-use scp_model::staff::{Login, Refusal, Reply, Request};
+use scp_model::site::staff::{Login, Refusal, Reply, Request};
 use tokio::{
     sync::Semaphore,
     time::{Instant, timeout},

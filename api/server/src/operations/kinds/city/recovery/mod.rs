@@ -18,7 +18,7 @@ use std::{
 use async_trait::async_trait;
 use scp_model::{
     Command, NodeId, Subject,
-    backup_target::{ChangeTarget, RecoveryChoice, RepositoryKey, TargetChange},
+    backup::target::{ChangeTarget, RecoveryChoice, RepositoryKey, TargetChange},
     operation::{OperationKind, OperationProgress, OperationUpdate, Workflow},
 };
 use scp_state::{

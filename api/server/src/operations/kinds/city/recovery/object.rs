@@ -2,12 +2,12 @@
 
 use scp_model::{
     Command, ImageId, Kind, ResourceId, ResourceKey, Subject,
-    backup_target::{CatalogEntry, RecoveryChoice, RepositoryKey, SavedKind},
+    backup::target::{CatalogEntry, RecoveryChoice, RepositoryKey, SavedKind},
     command::ChangeResource,
     database::Database,
-    explain::Obstacle,
     operation::OperationUpdate,
     resource::Spec,
+    unit::explain::Obstacle,
     volume::Volume,
 };
 use scp_state::{

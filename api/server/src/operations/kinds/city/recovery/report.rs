@@ -2,12 +2,12 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use scp_cluster::probe::Recency;
+use scp_backend::probe::Recency;
 use scp_model::{
     Subject, Timestamp,
-    backup_target::{RecoveryChoice, RepositoryKey, TargetLocation},
+    backup::target::{RecoveryChoice, RepositoryKey, TargetLocation},
     operation::{OperationKind, OperationPhase},
-    sandbox::Power,
+    unit::sandbox::Power,
 };
 use scp_state::{State, backup_targets::ChosenBackup};
 use tokio::time::{Instant, sleep};

@@ -1,0 +1,225 @@
+//! Typed requests to one node of the city. The API sends them with [`Cluster::call`](crate::Cluster).
+//!
+//! To add one, declare it below with the next free tag. `scp_node::peers::service` then does not compile until it answers it. Requests
+//! that only nodes send are declared with the same macro in `scp_node::peers::wire`; both lists share one range of tags.
+//!
+//! ```text
+//! request:  | tag u32 | its fields |        reply:  | its reply type |
+//! ```
+//! Tags, fields and reply types are the format that two releases exchange during an upgrade. A release refuses a tag that it
+//! does not know.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use scp_client::v1::HistoryRange;
+use scp_codec::CodecError;
+use scp_model::{
+    DiskId, Name, NodeId, ResourceId, VmId,
+    app::{
+        InstanceKey,
+        order::{LogFilter, LogLine},
+        service::ServiceFact,
+    },
+    command::ReplaceAuthority,
+    database::{Activity, upgrade::Period},
+    node::disk::{Device, DiskSource},
+    site::Issued,
+};
+use serde::{Serialize, de::DeserializeOwned};
+
+use crate::{
+    AddedDisk, KeyStanding, LeftVms, VmStats,
+    audit::AuditCheck,
+    backup_targets::{BackupProgress, TargetFindings, TargetTest},
+    history::{Object, Reading, Row},
+    probe::{Outcome, Recency, Target},
+    upgrade,
+    vault::{VaultReply, VaultRequest},
+};
+
+/// Frame version of requests and replies.
+pub const VERSION: u16 = 1;
+/// The timeout for a request that a node answers from memory or from one file.
+pub const QUICK: Duration = Duration::from_secs(10);
+/// Timeout for a request that reads or writes gigabytes. It is short enough that the API can still answer its
+/// client afterwards.
+pub const SLOW: Duration = Duration::from_secs(25);
+
+/// The offsets of blocks in which replicas differ, and the offset at which the comparison continues.
+pub type Differences = (Vec<u64>, Option<u64>);
+
+/// A request, and the type of its reply.
+pub trait Request: Send + Sync {
+    /// The enum that has this request as a variant.
+    type List: From<Self> + Serialize
+    where
+        Self: Sized;
+    type Reply: Serialize + DeserializeOwned;
+
+    /// Encodes the reply to this request.
+    fn reply(&self, reply: &Self::Reply) -> Result<Bytes, CodecError> {
+        scp_codec::encode(VERSION, reply).map(Bytes::from)
+    }
+}
+
+/// Declares requests: a struct for each, and an enum of all. A tag is one number, or two for a family of requests.
+#[macro_export]
+macro_rules! requests {
+    ($(#[$about:meta])* pub enum $list:ident {$(
+        $(#[$doc:meta])* [$($tag:literal),+] $name:ident { $($field:ident: $type:ty),* } -> $reply:ty;
+    )*}) => {
+        $(
+            $(#[$doc])*
+            #[derive(Debug, Clone, PartialEq, Eq, ::serde::Serialize, ::serde::Deserialize)]
+            pub struct $name { $(pub $field: $type,)* }
+
+            impl $crate::requests::Request for $name {
+                type List = $list;
+                type Reply = $reply;
+            }
+
+            impl From<$name> for $list {
+                fn from(request: $name) -> Self {
+                    Self::$name(request)
+                }
+            }
+        )*
+
+        $(#[$about])*
+        #[derive(Debug, Clone, PartialEq, Eq)]
+        pub enum $list { $($name($name),)* }
+
+        impl $list {
+            pub const TAGS: &[&[u32]] = &[$(&[$($tag),+],)*];
+        }
+
+        impl ::serde::Serialize for $list {
+            fn serialize<S: ::serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                match self {
+                    $(Self::$name(request) => {
+                        ::serde::Serialize::serialize(&($({ let tag: u32 = $tag; tag },)+ request), serializer)
+                    })*
+                }
+            }
+        }
+
+        impl<'de> ::serde::Deserialize<'de> for $list {
+            fn deserialize<D: ::serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+                struct Tagged;
+
+                impl<'de> ::serde::de::Visitor<'de> for Tagged {
+                    type Value = $list;
+
+                    fn expecting(&self, f: &mut ::std::fmt::Formatter<'_>) -> ::std::fmt::Result {
+                        f.write_str("a request")
+                    }
+
+                    fn visit_seq<A: ::serde::de::SeqAccess<'de>>(self, mut seq: A) -> Result<$list, A::Error> {
+                        let unknown = || ::serde::de::Error::custom("this release does not know the request");
+                        let mut tag: Vec<u32> = Vec::new();
+                        while $list::TAGS.iter().any(|known| known.starts_with(&tag)) {
+                            tag.push(seq.next_element()?.ok_or_else(unknown)?);
+                            match tag[..] {
+                                $([$($tag),+] => return seq.next_element()?.map($list::$name).ok_or_else(unknown),)*
+                                _ => {}
+                            }
+                        }
+                        Err(unknown())
+                    }
+                }
+
+                deserializer.deserialize_tuple(3, Tagged)
+            }
+        }
+    };
+}
+
+requests! {
+    /// A request from the API to a node.
+    pub enum NodeRequest {
+        /// Returns the end of a VM's console log, which is still available after the guest has crashed.
+        [3] GetConsoleLog { vm: VmId, bytes_max: u64 } -> Vec<u8>;
+        /// A VM's usage.
+        [4] GetVmStats { vm: VmId } -> VmStats;
+        /// Returns the end of the log of the database member on this node.
+        [8] GetDatabaseLog { database: ResourceId, bytes_max: u64 } -> Vec<u8>;
+        /// Returns the current activity of the node's member of a database.
+        [9] GetDatabaseActivity { database: ResourceId } -> Activity;
+        /// Restarts the node's server, and its VMs with it.
+        [15] Reboot { vms: LeftVms } -> Result<(), String>;
+        /// Compares the node's audit log with what was applied.
+        [17] CheckAudit {} -> AuditCheck;
+        /// Lists the server's disks and their contents.
+        [20] ListDevices {} -> Result<Vec<Device>, String>;
+        /// Formats an unused disk for volumes. A disk that already holds volumes keeps its existing id.
+        [21] FormatDisk { device: String, disk: DiskId } -> Result<AddedDisk, String>;
+        /// Checks from the names of its backup files whether a database can be restored to a point in time.
+        /// Returns the reason if it cannot.
+        [27] CheckRestore { of: ResourceId, period: Period, to: Option<scp_model::Timestamp> } -> Option<String>;
+        /// Returns the log lines that the node has for an application or a load balancer.
+        [30] GetAppLog { owner: ResourceId, filter: LogFilter } -> Vec<LogLine>;
+        /// Whether a backend passes the health check of the node's router; `None` if the router does not know
+        /// it.
+        [31] GetBackendHealth { pool: String, backend: String } -> Option<bool>;
+        /// Reads a certificate chain and its key, and lists the host names that it is valid for.
+        [32] InspectCertificate { chain: String, key: String } -> Result<(Issued, Vec<String>), String>;
+        /// Returns the node's metrics history for an object, starting at time step `first`.
+        [40] GetHistory { object: Object, range: HistoryRange, first: u64 } -> Vec<Row>;
+        /// Returns the node's latest sample for the metrics history.
+        [41] GetReadings {} -> Vec<(Object, Reading)>;
+        /// Logs in to an iSCSI LUN, or creates or grows an LVM logical volume, and then formats that device as `FormatDisk` does.
+        [60] AttachDisk { source: DiskSource, disk: DiskId } -> Result<AddedDisk, String>;
+        /// Derives the CHAP password of an iSCSI export from its project's key.
+        [61] GetChapPassword { export: ResourceId } -> Result<String, String>;
+        /// Makes the volume's head on this node zero up to 256 blocks that are damaged on every replica. Returns their offsets.
+        [62] ZeroDamagedBlocks { volume: ResourceId } -> Result<Vec<u64>, String>;
+        /// The addresses in the node's tenant networks that have a connection to a share.
+        [64] ListShareClients { share: ResourceId } -> Result<Vec<std::net::IpAddr>, String>;
+        /// Compares a range of a volume's data across its in-sync replicas. Returns `None` if one of the
+        /// volume's processes was started by release 0.3.
+        [67] CompareReplicas { volume: ResourceId, revision: u64, offset: u64 } -> Result<Option<Differences>, String>;
+        /// Sends real requests to services on the node, and returns an outcome for each target.
+        [70] RunProbes { targets: Vec<Target>, recency: Recency } -> Vec<Outcome>;
+        /// Starts the node's part in a shutdown of the city, unless it has already started. The server powers
+        /// off within `within_ms`.
+        [80] ShutDown { within_ms: u64 } -> Result<(), String>;
+        /// The time of the oldest entry in the node's audit log.
+        [81] GetOldestAuditTime {} -> Option<scp_model::Timestamp>;
+        /// A value that changes when the server boots, and not when only `scpd` restarts.
+        [83] GetBootId {} -> Result<String, String>;
+        /// Like `Reboot`, but does nothing if the server has rebooted since it reported `boot_id`, so a retry
+        /// is safe.
+        [84] RebootOnce { boot_id: String, vms: LeftVms } -> Result<(), String>;
+        /// Starts a step of the server's package upgrade, and returns without waiting for it.
+        [85] UpgradePackages { operation: scp_model::OperationId, step: upgrade::Step } -> Result<upgrade::Status, String>;
+        /// Returns whether the node has the city's current secret in memory, and its own key share on disk.
+        [117] GetKeyStanding {} -> KeyStanding;
+        /// Creates a new CA, and has the voters store its key. The reply is the command that activates the
+        /// new CA.
+        [120] PrepareAuthority { stolen: Option<NodeId> } -> Result<ReplaceAuthority, String>;
+        /// Returns the CA (PEM) that issued the node's mesh and HTTPS certificates; `None` if different CAs
+        /// issued the two.
+        [121] GetAuthorityInUse {} -> Option<String>;
+        /// Returns a certificate (PEM) of the HTTPS CA that is restricted to these domains and the city's
+        /// servers.
+        [122] LimitAuthority { domains: Vec<String> } -> Result<String, String>;
+        /// The length of the node's mail queue, and its first mails.
+        [176] GetMailQueue {} -> (u64, Vec<crate::QueuedMail>);
+        /// Connects to a destination outside the city. The reply has the proxy that was used, and the outcome.
+        [177] TestOutbound { url: String, authority: Option<String> } -> (Option<String>, Result<(), String>);
+        /// Executes a request on the backup vault that the node hosts for a partner city.
+        [230] UseHostedVault { city: Name, request: VaultRequest } -> Result<VaultReply, String>;
+        /// Makes the node send a request to this city's vault in a partner city.
+        [231] AskPartnerVault { partner: Name, request: VaultRequest } -> Result<VaultReply, String>;
+        /// Starts or polls a test of a backup target's location, and replies within two seconds: with `None`
+        /// if the test is still running.
+        [245] TestBackupTarget { test: TargetTest } -> Option<Result<TargetFindings, String>>;
+        /// Derives the password of the city's repository in a target.
+        [246] GetBackupPassword { target: Name } -> Result<String, String>;
+        /// Returns the progress of the node's running jobs for a backup target.
+        [247] GetBackupProgress { target: Name } -> Vec<BackupProgress>;
+        /// The services of an instance on the node.
+        [250] GetAppServices { key: InstanceKey } -> Vec<ServiceFact>;
+    }
+}

@@ -1,0 +1,256 @@
+//! Resources: all named objects introduced after the first release. All kinds share one record type and one life cycle;
+//! only the spec differs.
+//!
+//! ```text
+//!   CreateResource ─▶ exists ─ChangeResource▶ exists, next generation ─DeleteResource▶ gone
+//!                       └── refused while another resource uses it
+//! ```
+//! `apply` allocates the values that a request leaves open (an address, a number), so that none is allocated twice.
+
+pub mod annotation;
+pub mod label;
+pub mod trash;
+
+use std::{collections::BTreeSet, fmt};
+
+use serde::{Deserialize, Serialize};
+
+use self::trash::Trashed;
+use crate::{
+    Name, ProjectId, ResourceId, Since, Timestamp, VmId,
+    app::{App, LastApp, settings::AppSettings},
+    backup::schedule::BackupSchedule,
+    database::Database,
+    health::alert::Alert,
+    network::spec::{ExternalNetwork, FloatingIp, Network, Port, Router, SecurityGroup, Subnet},
+    site::{Certificate, Front, LoadBalancer, Site},
+    treaty::Treaty,
+    vm::control::ServerGroup,
+    volume::{Volume, iscsi::IscsiExport},
+};
+
+/// A resource's record in the state.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Resource {
+    pub id: ResourceId,
+    pub name: Name,
+    /// The owning project; `None` for the city.
+    pub project: Option<ProjectId>,
+    /// Set if the resource was created only for this VM, and is deleted with it.
+    pub made_for: Option<VmId>,
+    /// Incremented by every change.
+    pub generation: u64,
+    pub spec: Spec,
+    pub created_at: Timestamp,
+    /// A protected resource cannot be deleted.
+    #[serde(default, with = "Since::<3>")]
+    pub is_protected: bool,
+    /// Set if the resource was deleted and only its data is retained.
+    #[serde(default, with = "Since::<3>")]
+    pub trashed: Option<Box<Trashed>>,
+    /// For a share or a database, the application whose data it holds. It is recorded when that application
+    /// changes or is deleted.
+    #[serde(default, with = "Since::<5>")]
+    pub last_app: Option<Box<LastApp>>,
+}
+
+impl Resource {
+    pub fn key(&self) -> ResourceKey {
+        ResourceKey { kind: self.spec.kind(), id: self.id }
+    }
+}
+
+/// Identifies a resource. Clients generate ids, so resources of two kinds may share one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct ResourceKey {
+    pub kind: Kind,
+    pub id: ResourceId,
+}
+
+impl fmt::Display for ResourceKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", self.kind.word().replace('_', " "), self.id)
+    }
+}
+
+/// Declares [`Spec`] and, from the same list, [`Kind`], what each kind has in common, and the conversions between them.
+macro_rules! kinds {
+    ($(#[$doc:meta])* pub enum Spec { $($kind:ident($spec:ty) = $about:expr,)* }) => {
+        $(#[$doc])*
+        #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+        pub enum Spec { $($kind($spec),)* }
+
+        /// The kinds of resources, in the order of [`Spec`].
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+        pub enum Kind { $($kind,)* }
+
+        impl Kind {
+            pub const ALL: [Self; [$(Kind::$kind),*].len()] = [$(Self::$kind),*];
+
+            pub const fn about(self) -> About {
+                match self { $(Self::$kind => $about,)* }
+            }
+        }
+
+        impl Spec {
+            pub fn kind(&self) -> Kind {
+                match self { $(Self::$kind(_) => Kind::$kind,)* }
+            }
+        }
+
+        $(impl Of for $spec {
+            const KIND: Kind = Kind::$kind;
+
+            fn of(spec: &Spec) -> Option<&Self> {
+                if let Spec::$kind(it) = spec { Some(it) } else { None }
+            }
+        })*
+    };
+}
+
+kinds! {
+    /// The spec of a resource. Add new kinds at the end: the order is the stored format.
+    pub enum Spec {
+        ExternalNetwork(ExternalNetwork) = of_city("external_network"),
+        Network(Network) = of_project("network", 20),
+        Subnet(Subnet) = of_project("subnet", 40),
+        Router(Router) = of_project("router", 10),
+        SecurityGroup(SecurityGroup) = of_project("security_group", 100),
+        Port(Port) = of_project("port", 500),
+        FloatingIp(FloatingIp) = of_project("floating_ip", 50),
+        Volume(Volume) = of_project("volume", 200),
+        Database(Database) = of_project("database", 50),
+        Treaty(Treaty) = of_city("treaty"),
+        Alert(Alert) = of_city("alert"),
+        BackupSchedule(BackupSchedule) = of_project("backup_schedule", 50),
+        App(App) = of_project("app", 50),
+        LoadBalancer(LoadBalancer) = of_project("load_balancer", 20),
+        Certificate(Certificate) = of_project("certificate", 200),
+        AppSettings(AppSettings) = of_city("app_settings"),
+        ServerGroup(ServerGroup) = of_project("server_group", 50),
+        IscsiExport(IscsiExport) = of_project("iscsi_export", 20),
+    }
+}
+
+/// Properties shared by all resources of a kind.
+pub struct About {
+    /// The kind's name in events and problems.
+    pub word: &'static str,
+    /// If true, the city owns the resource and operators manage it; otherwise a project's members do. Projects can also
+    /// have alerts.
+    pub is_of_city: bool,
+    /// How many resources of this kind a project may have, unless its quota overrides that.
+    pub quota: u64,
+}
+
+const fn of_project(word: &'static str, quota: u64) -> About {
+    About { word, is_of_city: false, quota }
+}
+
+const fn of_city(word: &'static str) -> About {
+    About { word, is_of_city: true, quota: 0 }
+}
+
+impl Kind {
+    pub const fn word(self) -> &'static str {
+        self.about().word
+    }
+
+    pub fn from_word(word: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|kind| kind.word() == word)
+    }
+}
+
+impl Spec {
+    /// The resources that this one depends on. They cannot be deleted while it exists.
+    pub fn uses(&self) -> BTreeSet<ResourceKey> {
+        let key = |kind: Kind| move |id: &ResourceId| ResourceKey { kind, id: *id };
+        match self {
+            Self::Network(network) => network.external.iter().map(key(Kind::ExternalNetwork)).collect(),
+            Self::Subnet(subnet) => [key(Kind::Network)(&subnet.network)].into(),
+            Self::Router(Router { networks, options, .. }) => {
+                let subnets = options.interfaces.keys().map(key(Kind::Subnet));
+                let ports = options.interfaces.values().flatten().map(key(Kind::Port));
+                let external = options.external.iter().map(key(Kind::ExternalNetwork));
+                networks.iter().map(key(Kind::Network)).chain(subnets).chain(ports).chain(external).collect()
+            }
+            Self::SecurityGroup(group) => group.groups().map(|id| key(Kind::SecurityGroup)(&id)).collect(),
+            Self::Port(port) => {
+                let groups = port.groups.iter().map(key(Kind::SecurityGroup));
+                groups.chain([key(Kind::Network)(&port.network)]).collect()
+            }
+            Self::FloatingIp(floating) => [key(Kind::ExternalNetwork)(&floating.external)].into(),
+            Self::Database(database) => {
+                let external = database.outside.iter().filter_map(|outside| outside.external.as_ref());
+                let external = external.map(key(Kind::ExternalNetwork));
+                database.network.iter().map(key(Kind::Network)).chain(external).collect()
+            }
+            Self::Volume(volume) => volume
+                .share
+                .iter()
+                .filter_map(|share| share.network.as_ref())
+                .map(key(Kind::Network))
+                .collect(),
+            Self::App(app) => {
+                let groups = app.groups.iter().flatten().map(key(Kind::SecurityGroup));
+                let databases =
+                    app.template.databases.values().map(|binding| key(Kind::Database)(&binding.database));
+                let shares = app.template.shares().map(|share| key(Kind::Volume)(&share));
+                app.network
+                    .iter()
+                    .map(key(Kind::Network))
+                    .chain(groups)
+                    .chain(databases)
+                    .chain(shares)
+                    .collect()
+            }
+            Self::LoadBalancer(LoadBalancer { front: Front::Private(front), .. }) => {
+                let port = front.vip_port.iter().map(key(Kind::Port));
+                port.chain([key(Kind::Network)(&front.network)]).collect()
+            }
+            Self::IscsiExport(export) => {
+                let external = export.external.iter().map(key(Kind::ExternalNetwork));
+                let network = export.network.iter().map(key(Kind::Network));
+                external.chain(network).chain([key(Kind::Volume)(&export.volume)]).collect()
+            }
+            Self::AppSettings(settings) => {
+                settings.address.iter().map(|(external, _)| key(Kind::ExternalNetwork)(external)).collect()
+            }
+            // A backup schedule does not depend on its volumes, because backups outlive them.
+            Self::BackupSchedule(_)
+            | Self::ExternalNetwork(_)
+            | Self::Treaty(_)
+            | Self::Alert(_)
+            | Self::LoadBalancer(_)
+            | Self::Certificate(_)
+            | Self::ServerGroup(_) => BTreeSet::new(),
+        }
+    }
+
+    /// The resource's host names, if the router serves it by HTTP.
+    pub fn site(&self) -> Option<&Site> {
+        match self {
+            Self::App(App { site, .. })
+            | Self::LoadBalancer(LoadBalancer { front: Front::Http(site), .. }) => Some(site),
+            _ => None,
+        }
+    }
+}
+
+/// Implemented by the spec type of each resource kind, to extract that type from a `Spec`.
+pub trait Of: Sized + 'static {
+    const KIND: Kind;
+    fn of(spec: &Spec) -> Option<&Self>;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_kind_has_a_word_of_its_own() {
+        let words: BTreeSet<_> = Kind::ALL.iter().map(|kind| kind.word()).collect();
+        assert_eq!(words.len(), Kind::ALL.len());
+        assert!(Kind::ALL.into_iter().all(|kind| Kind::from_word(kind.word()) == Some(kind)));
+    }
+}

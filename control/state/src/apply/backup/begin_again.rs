@@ -1,0 +1,169 @@
+//! Restores a city from a backup, onto servers that were never its members.
+//!
+//! The restore is not a command: it runs before a log exists. User-defined objects remain: users, projects, VMs,
+//! networks. Data on the old servers is reported as lost: a volume or database without any replica never
+//! restarts empty by itself, and a VM whose disk was a local file is powered off.
+//!
+//! # Guarantees
+//! - No old server is a member, and none of their join tokens is valid.
+//! - New epochs are above all epochs that the old servers ever granted ([`INDICES_SKIPPED`]).
+//! - The audit chain continues at the backup's head, so the old servers' entries can still be verified.
+//! - An operation that was running is undone, unless it was published.
+
+use std::sync::Arc;
+
+use scp_model::{
+    Actor, EventKind, Level, NodeId, PublicKey, Rejection, ResourceKey, Subject, Timestamp, VmId,
+    database::DatabaseStatus,
+    image::Image,
+    node::NodeProfile,
+    resource::{Resource, trash::PurgeReason},
+    tenancy::City,
+    unit::sandbox::Power,
+    vm::{Vm, VmPhase, VmStatus},
+    volume::{Contents, VolumeStatus},
+};
+
+use crate::{
+    ComputeTables, State, StorageTables,
+    apply::{Change, node::admit},
+    derived,
+};
+
+/// Number of Raft indexes that a rebuilt city skips, to exceed any index used after the backup. A server that
+/// still has old VM disks refuses epochs lower than theirs.
+pub const INDICES_SKIPPED: u64 = 1 << 40;
+
+const DISK_IS_LOST: &str = "its disk was on a server that is lost";
+
+/// The first node and the new identity of a city that is rebuilt from a backup.
+#[derive(Debug, Clone)]
+pub struct NewBeginning {
+    /// The city gets a new CA, because anyone who has one of the old servers has the old CA's key.
+    pub city: City,
+    pub node: NodeId,
+    pub public_key: PublicKey,
+    pub profile: NodeProfile,
+    pub now: Timestamp,
+}
+
+impl State {
+    /// Returns the same city with one server, which has none of the city's data.
+    pub fn begin_again(&self, beginning: &NewBeginning) -> Result<Self, Rejection> {
+        let NewBeginning { city, node, public_key, profile, now } = beginning;
+        let index = self.index + INDICES_SKIPPED;
+        let mut before = self.clone();
+        before.time = self.time.max(*now);
+        self.nodes.keys().for_each(|node| before.leave_server(*node));
+        // The events of this change are dropped; `CityBegunAgain` replaces them.
+        let mut loss = Change::new(&mut before, index, Actor::Local(*node));
+        loss.lose_instances();
+        loss.cancel_operations();
+        before.apps.router_node = None;
+        for (node, holding) in before.residency.holdings.clone().keys() {
+            before.end_holding(*holding, *node);
+        }
+        let mut state = Self {
+            index,
+            city: Some(city.clone()),
+            nodes: Default::default(),
+            join_tokens: Default::default(),
+            evictions: Default::default(),
+            operations: Default::default(),
+            compute: ComputeTables { sizes: Default::default(), ..before.compute },
+            storage: StorageTables {
+                engines: Default::default(),
+                disks: Default::default(),
+                ..before.storage
+            },
+            ..before
+        };
+        if state.level >= Level::THIRD {
+            // The earlier audit entries were on the lost servers, so the log is complete only from here on.
+            Arc::make_mut(&mut state.audit).complete_after = Some(index);
+        }
+        state.lose_disks();
+        state.inherit_backups(self);
+        let described = state.tenancy.labels.keys().chain(state.tenancy.annotations.keys());
+        let lost: Vec<_> = described.copied().filter(|subject| state.name_of(*subject).is_none()).collect();
+        lost.into_iter().for_each(|subject| state.tenancy.forget(subject));
+        let inconsistent = |why: String| Rejection::Invalid { field: "backup".into(), why };
+        derived::rebuild(&mut state).map_err(inconsistent)?;
+
+        let mut change = Change::new(&mut state, index, Actor::Local(*node));
+        // The backup can be several releases old, and enrolment refuses a protocol that far ahead. With no other server
+        // that limit is pointless, so enrol with an accepted protocol, and then set the real one.
+        let protocol = profile.protocol.min(change.state.protocol_max());
+        admit::enrol(&mut change, *node, *public_key, &NodeProfile { protocol, ..profile.clone() })?;
+        change.state.nodes.get_mut(node).expect("the node was just enrolled").profile.protocol =
+            profile.protocol;
+        // Complete the pending VM deletions: the nodes that they waited for are gone.
+        let deleted: Vec<VmId> =
+            change.state.compute.vms.values().filter(|vm| vm.is_deleting()).map(|vm| vm.id).collect();
+        deleted.into_iter().for_each(|vm| change.settle_deletion(vm));
+        let trash: Vec<ResourceKey> = change.state.trash().map(Resource::key).collect();
+        trash.into_iter().for_each(|key| change.purge(key, PurgeReason::StorageRemoved));
+        change.lose_snapshots();
+        change.advance_erasures();
+        change.event(Subject::City, None, EventKind::CityBegunAgain { backup_of: self.time });
+        let events = change.events;
+        // Raise the format level immediately, because no server of an older release has to read the state.
+        if let Some(level) = state.level_within_reach(*now) {
+            state.rise_to(level);
+        }
+        state.publish(&events);
+        crate::invariants::check(&state).map_err(inconsistent)?;
+        Ok(state)
+    }
+
+    fn lose_disks(&mut self) {
+        let index = self.index;
+        let since = self.time;
+        let without = |image: &Image| Image { replicas: Default::default(), ..image.clone() };
+        self.compute.images = self.compute.images.iter().map(|(id, image)| (*id, without(image))).collect();
+
+        // Volumes that were never written to are lost too: they may have been written after the backup.
+        let lost = |status: &VolumeStatus| VolumeStatus {
+            epoch: status.epoch,
+            kept_firmware: status.kept_firmware.clone(),
+            revision: index,
+            contents: Contents::Equal,
+            ..VolumeStatus::default()
+        };
+        self.storage.volumes = self.storage.volumes.iter().map(|(id, status)| (*id, lost(status))).collect();
+
+        let lost = |status: &DatabaseStatus| DatabaseStatus {
+            term: status.term,
+            since,
+            revision: index,
+            generation: status.generation.max(1),
+            ..DatabaseStatus::default()
+        };
+
+        self.storage.databases =
+            self.storage.databases.iter().map(|(id, status)| (*id, lost(status))).collect();
+        self.compute.vms = self.compute.vms.iter().map(|(id, vm)| (*id, self.without_disk(vm))).collect();
+    }
+
+    fn without_disk(&self, vm: &Vm) -> Vm {
+        if vm.is_deleting() {
+            return Vm { placement: None, ..vm.clone() };
+        }
+
+        let phase = VmPhase::Pending;
+        let since = self.time;
+        let message = Some(DISK_IS_LOST.into());
+        let status = VmStatus { phase, since, observed_generation: 0, message, failures: 0 };
+        let mut vm = Vm { placement: None, status, ..vm.clone() };
+        vm.control.migration = None;
+        vm.control.cpu = None;
+
+        // Stop a VM whose ephemeral disk is lost, or it would restart from its image.
+        if self.root_of(vm.id).is_none() {
+            Arc::make_mut(&mut vm.spec).power = Power::Stopped;
+            vm.generation += 1;
+        }
+
+        vm
+    }
+}

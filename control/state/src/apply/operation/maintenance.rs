@@ -1,0 +1,87 @@
+//! Ties a node's drain and a database's upgrade to the operation that has ordered them, so that they end in the same commit.
+
+use scp_model::{
+    Command, ResourceId,
+    command::{DatabaseStep, SetNodeSchedulable, StepDatabase},
+    operation::{Operation, OperationPhase},
+};
+
+use crate::apply::{Change, Effect, Verdict};
+
+impl Change<'_> {
+    /// Records the maintenance that an operation's command is about to start, so that it can be ended if the
+    /// operation fails.
+    pub(super) fn note_maintenance(&self, operation: &mut Operation, command: &Command) {
+        match command {
+            Command::DrainNode(it) => {
+                if let Some(node) = self.state.nodes.get(&it.node).filter(|node| !node.draining) {
+                    operation.drained =
+                        Some(SetNodeSchedulable { node: node.id, schedulable: node.schedulable });
+                }
+            }
+            Command::StepDatabase(it)
+                if matches!(it.step, DatabaseStep::Upgrade { .. } | DatabaseStep::Revert) =>
+            {
+                operation.upgraded = Some(it.database);
+                operation.is_published |= it.step == DatabaseStep::Revert;
+            }
+            _ => {}
+        }
+    }
+
+    /// Ends the drain, the upgrade or the database restores of an operation that has not succeeded.
+    pub(super) fn end_maintenance(&mut self, operation: &mut Operation) {
+        let drained = operation.drained.take();
+        if operation.phase == OperationPhase::Succeeded {
+            return;
+        }
+
+        self.abandon_restores_of(operation);
+        if !operation.is_published {
+            // Ignore a refusal: a database upgrade whose data conversion cannot be cancelled finishes without its operation.
+            let _ = self.cancel_upgrade_of(operation);
+        }
+
+        let Some(before) = drained else { return };
+        // If `keeps_data` is clear, the drain has ended or was turned into a full drain, so leave the node
+        // alone.
+        let Some(node) = self.state.nodes.get(&before.node).filter(|node| node.keeps_data) else { return };
+        if operation.is_published && !node.is_up() {
+            operation.drained = Some(before);
+            return;
+        }
+
+        // Only an uncordon ends a drain, so uncordon the node first, and then restore its previous setting.
+        let uncordon = SetNodeSchedulable { node: before.node, schedulable: true };
+        uncordon.apply(self).and_then(|()| before.apply(self)).expect("the node was found above");
+    }
+
+    /// Cancels the database upgrade that the operation has started. Refused if the primary is converting its
+    /// data and no replica can take over.
+    pub(super) fn cancel_upgrade_of(&mut self, operation: &Operation) -> Verdict {
+        let is_running = |id: &ResourceId| {
+            self.state
+                .storage
+                .databases
+                .get(id)
+                .is_some_and(|database| database.upgrade_in_progress().is_some())
+        };
+
+        let Some(database) = operation.upgraded.filter(is_running) else { return Ok(()) };
+        StepDatabase { database, step: DatabaseStep::Cancel }.apply(self)
+    }
+
+    /// Makes the upgrade's operation irreversible, because the database now has its new version.
+    pub(in crate::apply) fn publish_upgrade(&mut self, database: ResourceId) {
+        let found = self
+            .state
+            .operations
+            .running
+            .values()
+            .find(|operation| operation.upgraded == Some(database))
+            .cloned();
+        if let Some(operation) = found {
+            self.state.operations.store(Operation { is_published: true, ..Operation::clone(&operation) });
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! Labels, annotations and preconditions, for any named object.
+
+use std::sync::Arc;
+
+use scp_model::{
+    EventKind, Rejection, Subject,
+    command::{Amend, SetProtection},
+    resource::label::LabelChanges,
+};
+
+use super::annotate::Age;
+use crate::{
+    apply::{
+        Change, Effect, Verdict,
+        check::{at_most, invalid},
+        effect,
+    },
+    audit,
+    limits::LABELS_MAX,
+};
+
+impl Effect for Amend {
+    fn apply(&self, change: &mut Change<'_>) -> Verdict {
+        match self.fence {
+            Some(fence) => change.fenced(fence, self.command.as_ref(), |change| amend(self, change)),
+            None => amend(self, change),
+        }
+    }
+}
+
+fn amend(it: &Amend, change: &mut Change<'_>) -> Verdict {
+    let command = it.command.as_ref();
+    if command.is_some_and(|command| audit::subject_of(command) != it.subject) {
+        return Err(invalid("subject", "is not what the command works on"));
+    }
+
+    if let Some(tag) = it.tag {
+        let subject = it.subject;
+        match change.state.tag(subject) {
+            None => return Err(Rejection::NotFound { subject }),
+            Some(now) if now != tag => return Err(Rejection::Changed { subject }),
+            Some(_) => {}
+        }
+    }
+
+    let is_there = change.state.name_of(it.subject).is_some();
+    change.whole(|change| {
+        if let Some(command) = command {
+            match &it.restores {
+                Some(restoration) => change.recreate(it, command, restoration)?,
+                None => effect(command).apply(change)?,
+            }
+            // This repeats an earlier creation. Leave the object's labels alone, because they may have
+            // changed since.
+            if is_there && audit::created(command).is_some() {
+                return Ok(());
+            }
+        }
+
+        if let Some(last_app) = it.restores.as_ref().and_then(|restoration| restoration.last_app.clone()) {
+            change.state.set_last_app(it.subject, last_app);
+        }
+        if let Some(annotations) = &it.annotations {
+            change.annotate(it.subject, annotations, if is_there { Age::Existing } else { Age::New })?;
+        }
+        if it.protects {
+            SetProtection { subject: it.subject, is_protected: true }.apply(change)?;
+        }
+
+        change.label(it.subject, &it.labels)
+    })
+}
+
+impl Change<'_> {
+    fn label(&mut self, subject: Subject, changes: &LabelChanges) -> Verdict {
+        if changes.is_empty() {
+            return Ok(());
+        }
+        if subject == Subject::City {
+            return Err(invalid("labels", "the city itself has none"));
+        }
+        if self.state.name_of(subject).is_none() {
+            return Err(Rejection::NotFound { subject });
+        }
+
+        let before = self.state.tenancy.labels.get(&subject).cloned().unwrap_or_default();
+        let mut labels = (*before).clone();
+        for (key, value) in changes {
+            match value {
+                Some(value) => labels.insert(key.clone(), value.clone()),
+                None => labels.remove(key),
+            };
+        }
+
+        at_most("labels of one thing", labels.len(), LABELS_MAX)?;
+        if labels == *before {
+            return Ok(());
+        }
+
+        match labels.is_empty() {
+            true => drop(self.state.tenancy.labels.remove(&subject)),
+            false => drop(self.state.tenancy.labels.insert(subject, Arc::new(labels))),
+        }
+        self.event(subject, self.state.project_of(subject), EventKind::Labelled);
+        Ok(())
+    }
+}

@@ -100,6 +100,8 @@ catalogue! {
     start_drained_node(name) = "When the work is done, start {name}; it rejoins automatically";
     page_returns(method, path, status) = "{method} {path} returns {status}";
     page_is_blank(method, path) = "{method} {path} returns an empty page";
+    page_is_short(method, path) = "{method} {path} returns only a few bytes instead of its usual page";
+    page_shows_error(path, phrase) = "GET {path} returns an error's text instead of a page: {phrase}";
     page_hangs(method, path) = "{method} {path} hangs";
     page_unreachable() = "a router cannot connect to it";
     page_redirects_endlessly(path) = "GET {path} redirects in a loop";

@@ -280,6 +280,8 @@ fn requests_in_english(failing: &Failing) -> String {
     let why = match fault {
         Fault::Status(status) => message::page_returns(method, path, status),
         Fault::Blank => message::page_is_blank(method, path),
+        Fault::Collapsed => message::page_is_short(method, path),
+        Fault::Loop => message::page_redirects_endlessly(path),
         Fault::Hang => message::page_hangs(method, path),
         Fault::Unreachable => message::page_unreachable(),
     };

@@ -13,6 +13,7 @@
 
 mod cause;
 mod database;
+mod error_text;
 pub mod redirects;
 #[cfg(test)]
 mod tests;
@@ -22,6 +23,7 @@ use self::traffic::{Missing, Traffic};
 pub use self::{
     cause::{Cause, Concern, Planned, Step},
     database::DatabaseRefusal,
+    error_text::error_text,
 };
 use crate::{Name, Timestamp};
 
@@ -145,6 +147,7 @@ impl Evidence {
         let age_ms_max = self.now.since_ms(self.serves_since);
         let degraded = |cause| Problem { state: ServiceState::Degraded, cause };
         own.extend(traffic::failing(&self.traffic, age_ms_max).map(Cause::Requests).map(degraded));
+        own.extend(traffic::undelivered(&self.traffic, age_ms_max).map(Cause::Requests).map(degraded));
         let mut concern = traffic::slowness(&self.traffic).map(Concern::Slow);
         match traffic::missing(&self.traffic, age_ms_max) {
             Some(Missing::Lost(failing)) => own.push(degraded(Cause::PagesLost(failing))),

@@ -10,7 +10,7 @@ use scp_host::lock;
 use scp_model::{
     ImageId, ProjectId,
     site::routing::{self, Check},
-    verdict::traffic::{Answer, Recorder, Request, Traffic},
+    verdict::traffic::{Answer, Delivery, Recorder, Request, Traffic},
 };
 use tokio::time::Instant;
 
@@ -157,6 +157,10 @@ impl Pool {
             elapsed_ms(started, now),
             elapsed_ms(*CLOCK_START, now),
         )
+    }
+
+    pub fn deliver(&self, request: Request<'_>, delivery: Delivery<'_>) {
+        lock(&self.usage).recorder.deliver(request, delivery, elapsed_ms(*CLOCK_START, Instant::now()));
     }
 
     pub fn traffic(&self) -> Option<Traffic> {

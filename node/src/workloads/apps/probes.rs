@@ -10,6 +10,7 @@ use scp_model::{
     app::{InstanceKey, order::InstanceRun},
     message,
     verdict::{
+        error_text,
         redirects::{Trail, Turn, announces_maintenance},
         traffic::Traffic,
     },
@@ -63,8 +64,14 @@ impl Applications {
         loop {
             let page = self.get(pool, http, &trail).await?;
             let status = page.status;
-            if status.as_u16() == 503 && announces_maintenance(&String::from_utf8_lossy(&page.body)) {
+            let body = String::from_utf8_lossy(&page.body);
+            if status.as_u16() == 503 && announces_maintenance(&body) {
                 return Ok(Outcome::Maintenance);
+            }
+            if status.is_success()
+                && let Some(phrase) = error_text(&body)
+            {
+                bail!(message::page_shows_error(trail.path(), phrase).english());
             }
 
             // A redirect may lead to a login page, which refuses the request with a 4xx status.

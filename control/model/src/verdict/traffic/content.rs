@@ -9,7 +9,10 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::{FAILURES_MIN, Failing, Fault, LASTS_MS_MIN, MEMORY_MS, Slot, Traffic, VISITORS_MIN, WINDOWS_MS};
+use super::{
+    FAILURES_MIN, Failing, Fault, LASTS_MS_MIN, MEMORY_MS, Slot, Traffic, VISITORS_MIN, WINDOWS_MS,
+    delivery::Arrivals,
+};
 use crate::ImageId;
 
 /// Number of a page's URLs that are remembered to have had content.
@@ -19,13 +22,13 @@ const ADDRESSES_MIN: usize = 3;
 const ADDRESSES_OF_SMALL_SITE_MIN: usize = 2;
 /// Number of requests that make a period's share meaningful.
 const REQUESTS_ENOUGH: u64 = 10;
-/// Number of answers after which a page is a regular one, and its usual time is known.
-const ANSWERS_REGULAR: u8 = 4;
+/// Number of answers after which a page is a regular one, and its usual time and size are known.
+pub(super) const ANSWERS_REGULAR: u8 = 4;
 /// An answer is slow if it takes this long, and this many times as long as usual.
 const SLOW_MS_MIN: u64 = 2_000;
 const SLOW_FACTOR: u64 = 5;
-/// A page that has been slow for a day has a new usual time.
-const SLOW_IS_USUAL_AFTER_MS: u64 = 24 * 3_600_000;
+/// A page that has been slow or short for a day has a new usual time or size.
+pub(super) const CHANGE_IS_USUAL_AFTER_MS: u64 = 24 * 3_600_000;
 /// Number of slots with slow answers that show more than a moment's load.
 const SLOW_SLOTS_MIN: usize = 4;
 
@@ -66,7 +69,8 @@ impl Content {
 
     /// Learns an answer's time, unless the answer is slow. Returns whether it is.
     pub(super) fn time(&mut self, waited_ms: u64, now_ms: u64) -> bool {
-        let is_known = self.is_regular() && now_ms.saturating_sub(self.quick_at_ms) < SLOW_IS_USUAL_AFTER_MS;
+        let is_known =
+            self.is_regular() && now_ms.saturating_sub(self.quick_at_ms) < CHANGE_IS_USUAL_AFTER_MS;
         if is_known && waited_ms >= SLOW_MS_MIN.max(SLOW_FACTOR * self.usual_ms) {
             return true;
         }
@@ -88,6 +92,7 @@ pub(super) struct Views {
     /// The reads of all pages, and those that were slow.
     pub timed: u64,
     pub slow: u64,
+    pub arrivals: Arrivals,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -127,8 +132,31 @@ fn sum(reports: &[Traffic], window_ms: u64, number: impl Fn(&Views) -> u64) -> u
     slots(reports, window_ms).map(|slot| number(&slot.views)).sum()
 }
 
+/// The numbers of bad requests and of all requests, in the shortest period that has enough.
+pub(super) fn share(reports: &[Traffic], bad: fn(&Views) -> u64, good: fn(&Views) -> u64) -> (u64, u64) {
+    let requests_within = |window_ms: u64| sum(reports, window_ms, |views| bad(views) + good(views));
+    let has_enough = |window_ms: &u64| requests_within(*window_ms) >= REQUESTS_ENOUGH;
+    let window_ms = WINDOWS_MS.into_iter().find(has_enough).unwrap_or(MEMORY_MS);
+    (sum(reports, window_ms, bad), requests_within(window_ms))
+}
+
+/// The misses of one of the slots' lists, each with its age.
+pub(super) fn recent_misses(
+    reports: &[Traffic],
+    age_ms_max: u64,
+    list: fn(&Views) -> &Vec<Miss>,
+) -> Vec<(u64, &Miss)> {
+    let mut misses: Vec<(u64, &Miss)> = Vec::new();
+    for report in reports {
+        let recent = report.slots_within(MEMORY_MS).flat_map(|slot| list(&slot.views));
+        misses.extend(recent.map(|miss| (report.age_ms(miss.at_ms), miss)));
+    }
+    misses.retain(|(age_ms, _)| *age_ms <= age_ms_max);
+    misses
+}
+
 /// Whether misses, each with its age, are those of many people at many addresses, for some time.
-fn is_widespread(misses: &[(u64, &Miss)], addresses_min: usize) -> bool {
+pub(super) fn is_widespread(misses: &[(u64, &Miss)], addresses_min: usize) -> bool {
     let addresses: BTreeSet<u32> = misses.iter().map(|(_, miss)| miss.address).collect();
     let visitors: BTreeSet<u32> = misses.iter().map(|(_, miss)| miss.visitor).collect();
     let ages = || misses.iter().map(|(age_ms, _)| *age_ms);
@@ -142,22 +170,12 @@ fn is_widespread(misses: &[(u64, &Miss)], addresses_min: usize) -> bool {
 
 /// Judges whether two in three requests for inner pages miss them. Misses that are older than `age_ms_max` prove nothing.
 pub fn missing(reports: &[Traffic], age_ms_max: u64) -> Option<Missing> {
-    let requests_within = |window_ms: u64| sum(reports, window_ms, |views| views.found + views.missed);
-    let has_enough = |window_ms: &u64| requests_within(*window_ms) >= REQUESTS_ENOUGH;
-    let window_ms = WINDOWS_MS.into_iter().find(has_enough).unwrap_or(MEMORY_MS);
-    let requests = requests_within(window_ms);
-    let failures = sum(reports, window_ms, |views| views.missed);
+    let (failures, requests) = share(reports, |views| views.missed, |views| views.found);
     if 3 * failures < 2 * requests {
         return None;
     }
 
-    let mut misses: Vec<(u64, &Miss)> = Vec::new();
-    for report in reports {
-        let recent = report.slots_within(MEMORY_MS).flat_map(|slot| &slot.views.misses);
-        misses.extend(recent.map(|miss| (report.age_ms(miss.at_ms), miss)));
-    }
-    misses.retain(|(age_ms, _)| *age_ms <= age_ms_max);
-
+    let misses = recent_misses(reports, age_ms_max, |views| &views.misses);
     let regular_pages = reports.iter().map(|report| report.regular_pages).max()?;
     let addresses_min = regular_pages.clamp(ADDRESSES_OF_SMALL_SITE_MIN, ADDRESSES_MIN);
     let describe = |misses: &[(u64, &Miss)]| {

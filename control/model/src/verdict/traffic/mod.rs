@@ -11,13 +11,14 @@
 //! | has never worked | if three visitors have them, or one keeps failing at a write or at several pages; never those of a scanner |
 //!
 //! The service fails if these are too large a share of its requests, or if a page that has worked now fails every time.
-//! [`missing`] and [`slowness`] judge the pages that still answer.
+//! [`missing`], [`undelivered`] and [`slowness`] judge the pages that still answer.
 //!
 //! # Caveats
 //! - A new router process knows no page, and applies the second row until it has served them.
 //! - Anybody who knows a URL that fails can pose as three visitors. The alert is then true, but not urgent.
 
 mod content;
+mod delivery;
 mod recorder;
 mod request;
 #[cfg(test)]
@@ -30,6 +31,7 @@ use serde::{Deserialize, Serialize};
 use self::content::Views;
 pub use self::{
     content::{Missing, Slowness, missing, slowness},
+    delivery::{Delivery, undelivered},
     recorder::{Answer, Recorder},
     request::{Purpose, Request},
 };
@@ -86,6 +88,12 @@ struct Slot {
     views: Views,
 }
 
+impl Slot {
+    fn rows(&self) -> usize {
+        self.failures.len() + self.views.misses.len() + self.views.arrivals.misses.len()
+    }
+}
+
 /// One visitor's failures at one page.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Failures {
@@ -115,6 +123,9 @@ pub enum Fault {
     Blank,
     Hang,
     Unreachable,
+    /// Status 200 with a small part of the usual size.
+    Collapsed,
+    Loop,
 }
 
 /// The failures of a service's recent requests, and the page with the most.
@@ -130,7 +141,7 @@ pub struct Failing {
 impl Traffic {
     /// The size of the report, in records of about a hundred bytes.
     pub fn records(&self) -> usize {
-        self.slots.iter().map(|slot| 1 + slot.failures.len() + slot.views.misses.len()).sum()
+        self.slots.iter().map(|slot| 1 + slot.rows()).sum()
     }
 
     /// Drops the oldest slots of a report that has more records, but none that a verdict needs.

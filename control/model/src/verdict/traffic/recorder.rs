@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use super::{
     CONNECTIONS, Counts, Failures, Fault, MEMORY_MS, PERCENT_MIN, Purpose, Request, Slot, Success, Traffic,
     content::{Content, Miss},
+    delivery::{Arrival, Delivery, Readers, Size},
 };
 
 const SLOT_MS: u64 = 10_000;
@@ -58,6 +59,7 @@ struct Page {
     has_kept_script_waiting: bool,
     trouble: Option<Trouble>,
     content: Content,
+    size: Size,
     is_inner: bool,
     /// A slot may have a miss of this page.
     is_missed: bool,
@@ -127,6 +129,7 @@ pub struct Recorder {
     strays: BTreeMap<u32, Stray>,
     /// The latest visitors whom the front page has served. A site may refuse others on purpose, by their address.
     admitted: VecDeque<u32>,
+    readers: Readers,
     /// The requests for working pages since `minute_start_ms`.
     minute: Counts,
     minute_start_ms: u64,
@@ -181,6 +184,45 @@ impl Recorder {
             }
         }
         true
+    }
+
+    /// Adds what the visitor has got to a request that has been recorded.
+    pub fn deliver(&mut self, request: Request<'_>, delivery: Delivery<'_>, now_ms: u64) {
+        let key = request.page();
+        let Some(page) = self.pages.get_mut(&key).filter(|_| request.is_document()) else { return };
+
+        match self.readers.judge(request, delivery, &mut page.size, now_ms) {
+            Some(Arrival::Whole) => {
+                for slot in &mut self.slots {
+                    slot.views.arrivals.misses.retain(|miss| miss.page != key);
+                }
+                self.slot(now_ms).views.arrivals.whole += u64::from(request.is_inner_page());
+            }
+            Some(Arrival::Broken { page, fault }) => self.miss_arrival(page, request, fault, now_ms),
+            None => {}
+        }
+    }
+
+    fn miss_arrival(&mut self, page: u32, request: Request<'_>, fault: Fault, now_ms: u64) {
+        let arrivals = &mut self.slot(now_ms).views.arrivals;
+        if arrivals.misses.iter().any(|miss| miss.page == page && miss.visitor == request.visitor) {
+            return;
+        }
+
+        arrivals.broken += 1;
+        if arrivals.misses.len() < MISSES_MAX {
+            arrivals.misses.push(Miss {
+                page,
+                // All addresses of a page count as one, because its ids may have been deleted.
+                address: page,
+                visitor: request.visitor,
+                method: request.method_name(),
+                path: request.path(),
+                fault,
+                follows_release: false,
+                at_ms: now_ms,
+            });
+        }
     }
 
     /// The report about the last minutes; `None` if they had no request.
@@ -395,8 +437,6 @@ impl Recorder {
     /// The number of entries in the record's tables.
     #[cfg(test)]
     pub(super) fn entries(&self) -> usize {
-        self.pages.len()
-            + self.strays.len()
-            + self.slots.iter().map(|slot| slot.failures.len() + slot.views.misses.len()).sum::<usize>()
+        self.pages.len() + self.strays.len() + self.slots.iter().map(Slot::rows).sum::<usize>()
     }
 }

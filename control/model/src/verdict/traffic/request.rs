@@ -48,6 +48,10 @@ fn hash(bytes: impl Iterator<Item = u8>) -> u32 {
     bytes.fold(0x811c_9dc5, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193))
 }
 
+pub(super) fn url_key(target: &str) -> u32 {
+    hash(target.bytes().take(HASHED_BYTES_MAX))
+}
+
 /// The bytes of a URL, with `*` for each word that has a digit.
 fn without_ids(url: &str) -> impl Iterator<Item = u8> {
     let is_separator = |byte: &u8| !byte.is_ascii_alphanumeric() && !b"-_".contains(byte);
@@ -72,7 +76,7 @@ impl Request<'_> {
     }
 
     pub(super) fn url(&self) -> u32 {
-        hash(self.target.bytes().take(HASHED_BYTES_MAX))
+        url_key(self.target)
     }
 
     /// Like [`Self::url`], but equal for the usual spellings of one link.

@@ -421,3 +421,92 @@ fn a_shortened_report_still_shows_the_outage() {
     assert!(reports[0].records() <= 100);
     assert!(failing(&reports, u64::MAX).is_some());
 }
+
+const WHOLE: Delivery<'static> = Delivery::Page { bytes: 6_000 };
+const SHORT: Delivery<'static> = Delivery::Page { bytes: 90 };
+const INNER: [&str; 3] = ["/board", "/news", "/tasks"];
+
+/// One router, whose visitors follow redirects.
+#[derive(Default)]
+struct Browsed {
+    recorder: Recorder,
+    now_ms: u64,
+    code: Option<crate::ImageId>,
+}
+
+impl Browsed {
+    /// A site whose front page and inner pages have always had this answer, for the visitors 0 to 4.
+    fn with_usual(delivery: Delivery<'static>) -> Self {
+        let mut site = Self::default();
+        assert_eq!(site.browse(0..5, &["/"], |_| delivery), None);
+        assert_eq!(site.browse(0..5, &INNER, |_| delivery), None);
+        site
+    }
+
+    /// The visitors open the pages for a minute. Returns the fault that is then reported.
+    fn browse(
+        &mut self,
+        visitors: std::ops::Range<u32>,
+        pages: &[&'static str],
+        answer: impl Fn(&str) -> Delivery<'static>,
+    ) -> Option<Fault> {
+        for (visitor, page) in visitors.cycle().zip(pages.iter().cycle()).take(60) {
+            self.now_ms += 1_000;
+            let mut target = *page;
+            for _ in 0..20 {
+                let request =
+                    Request { is_front_page: target == "/", code: self.code, ..read(target, visitor) };
+                let delivery = answer(target);
+                self.recorder.record(request, OK, 20, self.now_ms);
+                self.recorder.deliver(request, delivery, self.now_ms);
+
+                let Delivery::Redirect { target: next } = delivery else { break };
+                target = next;
+            }
+        }
+
+        let reports = Vec::from_iter(self.recorder.report(self.now_ms));
+        undelivered(&reports, u64::MAX).map(|failing| failing.fault)
+    }
+}
+
+#[test]
+fn pages_that_collapse_to_a_few_bytes_are_reported_until_they_return() {
+    let mut site = Browsed::with_usual(WHOLE);
+    for _ in 0..10 {
+        assert_eq!(site.browse(0..5, &INNER, |_| SHORT), Some(Fault::Collapsed));
+    }
+    assert_eq!(site.browse(0..5, &INNER, |_| WHOLE), None);
+
+    // Newcomers count once the front page has collapsed too.
+    assert_eq!(site.browse(100..105, &["/", "/news"], |_| SHORT), Some(Fault::Collapsed));
+}
+
+#[test]
+fn small_pages_updates_editors_and_strangers_prove_no_collapse() {
+    let mut small = Browsed::with_usual(Delivery::Page { bytes: 300 });
+    assert_eq!(small.browse(0..5, &INNER, |_| SHORT), None);
+
+    let mut updated = Browsed::with_usual(WHOLE);
+    updated.code = Some(crate::ImageId::from_u128(1));
+    assert_eq!(updated.browse(0..5, &INNER, |_| SHORT), None);
+
+    assert_eq!(Browsed::with_usual(WHOLE).browse(0..5, &["/news"], |_| SHORT), None);
+    assert_eq!(Browsed::with_usual(WHOLE).browse(0..1, &INNER, |_| SHORT), None);
+    assert_eq!(Browsed::with_usual(WHOLE).browse(100..105, &INNER, |_| SHORT), None);
+}
+
+#[test]
+fn inner_pages_that_redirect_in_a_loop_are_reported_until_they_return() {
+    let looping =
+        |target: &str| Delivery::Redirect { target: if target == "/login" { "/start" } else { "/login" } };
+    let to_login =
+        |target: &str| if target == "/login" { WHOLE } else { Delivery::Redirect { target: "/login" } };
+
+    let mut site = Browsed::with_usual(WHOLE);
+    assert_eq!(site.browse(0..5, &INNER, to_login), None);
+    // A crawler that keeps no cookies can loop at a site that works.
+    assert_eq!(site.browse(100..105, &INNER, looping), None);
+    assert_eq!(site.browse(0..5, &INNER, looping), Some(Fault::Loop));
+    assert_eq!(site.browse(0..5, &INNER, |_| WHOLE), None);
+}

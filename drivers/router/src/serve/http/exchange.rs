@@ -158,8 +158,10 @@ async fn serve_site(
         never = watch.while_awaited() => match never {},
     };
     watch.finish(&forwarded);
+    let forwarded = forwarded?;
+    record.watch = watch.follow(&forwarded.response);
 
-    let mut response = relay(client, visitor.scheme, forwarded?, upgrade)?;
+    let mut response = relay(client, visitor.scheme, forwarded, upgrade)?;
     if record.route.access.is_some() {
         staff::forbid_shared_caching(response.headers_mut());
     }

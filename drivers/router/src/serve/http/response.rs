@@ -17,9 +17,10 @@ use hyper::{
     header::HeaderValue,
     http::request::Parts,
 };
+use scp_model::verdict::traffic::Delivery;
 use tokio::time::Instant;
 
-use super::{Busy, Client, buffer::ReadAhead, upstream::Connection};
+use super::{Busy, Client, buffer::ReadAhead, upstream::Connection, watch::Watch};
 use crate::serve::{
     backend::{Backend, Lease},
     clients::Permit,
@@ -46,6 +47,8 @@ pub(super) struct Record {
     /// The last backend that was tried.
     pub backend: Option<Arc<Backend>>,
     pub user: Option<String>,
+    /// Waits for the size of the response, if that is a page.
+    pub watch: Option<Watch>,
     /// Completes when the request's access to a staff-only site is revoked.
     pub revoked: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
 }
@@ -63,6 +66,7 @@ impl Record {
             bytes: 0,
             backend: None,
             user: None,
+            watch: None,
             revoked: None,
         }
     }
@@ -176,6 +180,15 @@ impl Body for ResponseBody {
             if record.bytes > UNBUFFERED_BYTES_MAX {
                 self.content.start_reading_ahead();
             }
+        }
+
+        // A body that breaks off, or that its visitor abandons, says nothing about the page's size.
+        let has_ended = frame.is_none() || self.is_end_stream();
+        if let Some(record) = &mut self.record
+            && (has_ended || record.bytes > UNBUFFERED_BYTES_MAX)
+            && let Some(watch) = record.watch.take()
+        {
+            watch.deliver(Delivery::Page { bytes: record.bytes });
         }
 
         Poll::Ready(frame)

@@ -3,16 +3,19 @@
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use hyper::{
-    Method, StatusCode, Uri,
-    body::Body,
+    Method, Response, StatusCode, Uri,
+    body::{Body, Incoming},
     header::{self, HeaderName},
     http::request::Parts,
 };
-use scp_model::verdict::traffic::{Answer, Purpose, Request};
+use scp_model::verdict::traffic::{Answer, Delivery, Purpose, Request};
 use tokio::time::{Instant, sleep};
 
 use super::{forward::Forwarded, headers::FORWARDED_FOR, pages::Failure, visitor::Visitor};
-use crate::serve::{pool::STICKY_COOKIE_PREFIX, table::Route};
+use crate::serve::{
+    pool::{Pool, STICKY_COOKIE_PREFIX},
+    table::Route,
+};
 
 /// When a request without a response is first checked for hanging. The interval then doubles.
 const FIRST_CHECK_AFTER: Duration = Duration::from_secs(5);
@@ -84,7 +87,7 @@ impl Watch {
         std::future::pending().await
     }
 
-    pub fn finish(mut self, result: &Result<Forwarded, Failure>) {
+    pub fn finish(&mut self, result: &Result<Forwarded, Failure>) {
         let answer = match result {
             Ok(Forwarded { response, .. }) => {
                 let is_blank = response.status() == StatusCode::OK && response.body().is_end_stream();
@@ -109,27 +112,56 @@ impl Watch {
         self.is_recorded = true;
     }
 
-    fn record(&mut self, answer: Answer) {
-        let Some(pool) = &self.route.pool else {
-            self.is_recorded = true;
-            return;
-        };
+    /// Records a finished request's redirect. Returns the watch if the response is a page, whose size is not known yet.
+    pub fn follow(self, response: &Response<Incoming>) -> Option<Self> {
+        if self.method != Method::GET {
+            return None;
+        }
+        let header = |name: HeaderName| response.headers().get(name).and_then(|value| value.to_str().ok());
 
+        if response.status().is_redirection() {
+            let target = own_target(header(header::LOCATION)?, &self.route.host)?;
+            self.deliver(Delivery::Redirect { target });
+            return None;
+        }
+        let is_html = header(header::CONTENT_TYPE)?.starts_with("text/html");
+        (is_html && response.status() == StatusCode::OK).then_some(self)
+    }
+
+    pub fn deliver(&self, delivery: Delivery<'_>) {
+        if let Some(pool) = &self.route.pool {
+            pool.deliver(self.request(pool), delivery);
+        }
+    }
+
+    fn record(&mut self, answer: Answer) {
+        let pool = self.route.pool.as_ref();
+        self.is_recorded = pool.is_none_or(|pool| pool.record(self.request(pool), answer, self.started));
+    }
+
+    fn request(&self, pool: &Pool) -> Request<'_> {
         let target = self.uri.path_and_query().map_or("/", |target| target.as_str());
         let is_front_page = self.is_anonymous
             && self.method == Method::GET
             && target.trim_end_matches('/') == self.route.path;
 
-        let request = Request {
+        Request {
             method: self.method.as_str(),
             target,
             visitor: self.visitor,
             is_front_page,
             purpose: self.purpose,
             code: pool.code,
-        };
-        self.is_recorded = pool.record(request, answer, self.started);
+        }
     }
+}
+
+/// The path and the query of a redirect's location; `None` if it is on another host, or relative.
+fn own_target<'a>(location: &'a str, host: &str) -> Option<&'a str> {
+    let location = location.split('#').next()?;
+    let absolute = ["https://", "http://", "//"].into_iter().find_map(|start| location.strip_prefix(start));
+    let target = absolute.map_or(Some(location), |rest| rest.strip_prefix(host))?;
+    target.starts_with('/').then_some(target)
 }
 
 impl Drop for Watch {
@@ -143,6 +175,18 @@ impl Drop for Watch {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_redirects_within_the_site_can_be_part_of_a_loop() {
+        for (location, expected) in [
+            ("/login?to=news#top", Some("/login?to=news")),
+            ("https://shop.example/news", Some("/news")),
+            ("https://shop.example.org/news", None),
+            ("//town.example/news", None),
+        ] {
+            assert_eq!(own_target(location, "shop.example"), expected, "{location}");
+        }
+    }
 
     #[test]
     fn headers_tell_pages_from_scripts_and_streams() {

@@ -304,7 +304,7 @@ fn rewrite_from(message: &[u8], sender: &str) -> Vec<u8> {
     headers.retain(|header| !is(header, "from:") && !is(header, "sender:"));
 
     let name = original.iter().rposition(|byte| *byte == b'<').map(|end| &original[..end]);
-    let name = name.filter(|header| !header.contains(&b'@')).unwrap_or(b" ".as_slice());
+    let name = name.filter(|name| !name.contains(&b'@')).unwrap_or(b" ".as_slice());
     headers.push([b"From:".as_slice(), name, format!("<{sender}>\r\n").as_bytes()].concat());
 
     if original.contains(&b'@') && !headers.iter().any(|header| is(header, "reply-to:")) {

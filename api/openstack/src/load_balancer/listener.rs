@@ -55,7 +55,7 @@ fn view(balancer: Balancer<'_>) -> Value {
 }
 
 async fn list(os: Os, query: Query) -> Reply {
-    let views = parts::all(&os).filter(|part| part.has(PART)).map(view).collect();
+    let views = parts::all(&os).filter(|balancer| balancer.has(PART)).map(view).collect();
     parts::reply_with_list(&os, "listeners", query, views, &["protocol", "protocol_port", "default_pool_id"])
 }
 

@@ -121,7 +121,7 @@ fn view(balancer: Balancer<'_>) -> Value {
 
 async fn list(os: Os, query: Query) -> Reply {
     let fields = ["vip_address", "vip_network_id", "vip_subnet_id", "vip_port_id", "provider"];
-    let views = parts::all(&os).filter(|part| part.is_first()).map(view).collect();
+    let views = parts::all(&os).filter(|balancer| balancer.is_first()).map(view).collect();
     parts::reply_with_list(&os, "loadbalancers", query, views, &fields)
 }
 

@@ -40,7 +40,7 @@ fn view(balancer: Balancer<'_>) -> Value {
 }
 
 async fn list(os: Os, mut query: Query) -> Reply {
-    let mut views: Vec<_> = parts::all(&os).filter(|part| part.has(PART)).map(view).collect();
+    let mut views: Vec<_> = parts::all(&os).filter(|balancer| balancer.has(PART)).map(view).collect();
     if let Some(pool) = query.take("pool_id") {
         views.retain(|view| view["pools"][0]["id"] == pool);
     }

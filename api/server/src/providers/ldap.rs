@@ -361,7 +361,7 @@ impl Connection {
 
         let flags = self.is_active_directory.then_some("userAccountControl");
         if let Some(name) =
-            flags.into_iter().chain([self.subject_attribute()]).find(|flag| entry.values(flag).is_empty())
+            flags.into_iter().chain([self.subject_attribute()]).find(|attribute| entry.values(attribute).is_empty())
         {
             return Err(format!("the service account cannot read {name} of {}", entry.dn()));
         }

@@ -23,7 +23,7 @@ pub(crate) fn instance_of_services(app: AppRecord<'_>) -> Option<(Epoch, &Instan
 /// Builds the status of each service. `facts` are from the node of the instance that runs them.
 pub(crate) fn app_services(app: AppRecord<'_>, facts: &[ServiceFact]) -> Vec<v1::AppServiceStatus> {
     let release =
-        instance_of_services(app).and_then(|(_, release)| app.status.releases.get(&release.release));
+        instance_of_services(app).and_then(|(_, instance)| app.status.releases.get(&instance.release));
     let template = release.map_or(&app.spec.template, |release| &release.template);
     let unreported = if release.is_some() { "unknown" } else { "stopped" };
     let all = template.program.all_services().into_iter().map(|(name, service)| {

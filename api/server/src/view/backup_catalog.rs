@@ -77,7 +77,7 @@ fn service(
 
     let proof = own.iter().filter_map(|status| status.proof).max_by_key(|proof| proof.at);
     let last =
-        histories.iter().filter_map(|history| history.point(subject, None)).max_by_key(|history| history.at);
+        histories.iter().filter_map(|history| history.point(subject, None)).max_by_key(|point| point.at);
     v1::ServiceBackups {
         kind: object.kind.word().into(),
         id: subject.id(),

@@ -167,7 +167,7 @@ impl Template {
         self.persistence
             .iter()
             .map(|persistence| persistence.share)
-            .chain(self.mounts.iter().map(|persistence| persistence.share))
+            .chain(self.mounts.iter().map(|mount| mount.share))
     }
 
     /// The databases and shares that the instances use.

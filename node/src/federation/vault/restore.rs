@@ -122,7 +122,7 @@ impl Run {
         // Restore databases first, so that they can replay their logs while the volumes are fetched.
         let mut lost: Vec<&Resource> = state.each::<Database>().map(|(resource, _)| resource).collect();
         lost.extend(state.each::<Volume>().map(|(resource, _)| resource));
-        lost.retain(|database| is_lost(&state, database.id));
+        lost.retain(|resource| is_lost(&state, resource.id));
 
         let recovered = self.recover(&choice).await;
         let plan = self.state().recovery_plan(&choice);

@@ -52,7 +52,7 @@ impl Applications {
         let shares = order
             .mounts
             .iter()
-            .map(|persistence| persistence.share)
+            .map(|mount| mount.share)
             .chain(order.persistence.iter().map(|persistence| persistence.share));
         for share in shares.filter(|share| Some(*share) != order.local_share()) {
             let mut dir = self.shares.mount(share).await?;

@@ -103,7 +103,7 @@ impl Applications {
             app: id.app,
             queued_at: Timestamp(id.queued_at_us / 1000),
             bytes: spool.bytes(*id),
-            error: failures.relay.as_ref().or(failures.mails.get(id)).map(|relay| relay.why.clone()),
+            error: failures.relay.as_ref().or(failures.mails.get(id)).map(|failure| failure.why.clone()),
         });
         Ok((all.len() as u64, listed.collect()))
     }

@@ -475,7 +475,7 @@ impl Adapter<'_> {
                 template
                     .mounts
                     .iter_mut()
-                    .for_each(|persistence| persistence.share = self.id(Kind::Volume, persistence.share));
+                    .for_each(|mount| mount.share = self.id(Kind::Volume, mount.share));
                 template
                     .persistence
                     .iter_mut()

@@ -336,7 +336,7 @@ fn bind(look: &Look<'_>, template: &mut Template, asked: &v1::AppBind, invalid: 
         .scheme
         .clone()
         .or_else(|| before.and_then(|binding| binding.scheme.clone()))
-        .filter(|binding| !binding.is_empty());
+        .filter(|scheme| !scheme.is_empty());
 
     let is_scheme = |text: &String| text.chars().all(|c| c.is_ascii_alphanumeric() || "+-.:".contains(c));
     invalid.check(

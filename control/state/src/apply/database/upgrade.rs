@@ -126,7 +126,7 @@ impl State {
             .and_then(|member| member.health.upgrade.as_ref())
             .filter(|reported| reported.id == upgrade.id);
         let failed = |why: Message| Some(UpgradeStep::Enter(UpgradePhase::Failed(why)));
-        let phase = match (&upgrade.phase, report.map(|upgrade| &upgrade.outcome)) {
+        let phase = match (&upgrade.phase, report.map(|report| &report.outcome)) {
             (UpgradePhase::Resyncing, _) => {
                 let is_backed_up = database.period().contains(status.backup.full_at);
                 (is_backed_up && self.takes_writes(id)).then_some(UpgradePhase::Done)?

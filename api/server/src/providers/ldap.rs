@@ -360,8 +360,10 @@ impl Connection {
         }
 
         let flags = self.is_active_directory.then_some("userAccountControl");
-        if let Some(name) =
-            flags.into_iter().chain([self.subject_attribute()]).find(|attribute| entry.values(attribute).is_empty())
+        if let Some(name) = flags
+            .into_iter()
+            .chain([self.subject_attribute()])
+            .find(|attribute| entry.values(attribute).is_empty())
         {
             return Err(format!("the service account cannot read {name} of {}", entry.dn()));
         }

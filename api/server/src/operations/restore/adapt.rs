@@ -472,10 +472,7 @@ impl Adapter<'_> {
                     .databases
                     .values_mut()
                     .for_each(|database| database.database = self.id(Kind::Database, database.database));
-                template
-                    .mounts
-                    .iter_mut()
-                    .for_each(|mount| mount.share = self.id(Kind::Volume, mount.share));
+                template.mounts.iter_mut().for_each(|mount| mount.share = self.id(Kind::Volume, mount.share));
                 template
                     .persistence
                     .iter_mut()

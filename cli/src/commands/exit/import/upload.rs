@@ -89,7 +89,9 @@ impl Import<'_> {
         let phase = Some("running".into());
         let query = v1::ListQuery { project, phase, ..Default::default() };
         let running = collect(query, |query| self.client.list_operations(query)).await?;
-        if let Some(earlier) = running.into_iter().find(|it| it.kind == "project_import") {
+        if let Some(earlier) =
+            running.into_iter().find(|operation| operation.kind == OperationKind::ProjectImport.name())
+        {
             self.app.out.talk("Waiting for the import that is running already.");
             self.wait_for(earlier).await?;
         }

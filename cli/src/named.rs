@@ -266,7 +266,8 @@ fn files(folder: &Path, found: &mut Vec<PathBuf>) {
     let entries = std::fs::read_dir(folder).expect("the repository can be read");
     for path in entries.map(|entry| entry.expect("an entry can be read").path()) {
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-        if name.starts_with('.') || name == "target" || name == "node_modules" {
+        let is_build_output = name == "target" && folder.join("Cargo.toml").exists();
+        if name.starts_with('.') || is_build_output || name == "node_modules" {
             continue;
         }
         if path.is_dir() {

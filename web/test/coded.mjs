@@ -7,7 +7,7 @@ const unquote = (text) => text.replace(/\\\n\s*/g, "").replaceAll('\\"', '"');
 const rustIn = (directory) =>
   readdirSync(`../${directory}`, { withFileTypes: true }).flatMap((it) => {
     const path = `${directory}/${it.name}`;
-    if (it.isDirectory()) return ["tests", "target"].includes(it.name) ? [] : rustIn(path);
+    if (it.isDirectory()) return it.name === "tests" ? [] : rustIn(path);
     return path.endsWith(".rs") ? [read(path).split(/#\[cfg\(test\)\]\s*mod \w+ \{/)[0]] : [];
   });
 

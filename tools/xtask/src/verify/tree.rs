@@ -11,7 +11,7 @@ use anyhow::{Context, Result};
 use super::rust;
 
 /// Folders that contain none of the project's sources.
-const SKIPPED: [&str; 6] = ["target", "node_modules", ".git", "corpus", "artifacts", "coverage"];
+const SKIPPED: [&str; 5] = ["node_modules", ".git", "corpus", "artifacts", "coverage"];
 /// Extensions of the files that are checked.
 const ENDINGS: [&str; 7] = ["rs", "md", "toml", "sh", "yml", "yaml", "json"];
 
@@ -43,7 +43,8 @@ impl Tree {
             let name = entry.file_name().to_string_lossy().into_owned();
             let path = format!("{prefix}{name}");
             if entry.file_type()?.is_dir() {
-                if !SKIPPED.contains(&name.as_str()) {
+                // Only the `target` at the root is cargo's. A module may have the same name.
+                if path != "target" && !SKIPPED.contains(&name.as_str()) {
                     self.read_dir(&entry.path(), &format!("{path}/"))?;
                 }
             } else if ENDINGS.iter().any(|ending| name.ends_with(&format!(".{ending}"))) || path == ".ci/run"

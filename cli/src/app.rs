@@ -24,7 +24,7 @@ use tokio::sync::OnceCell;
 
 use crate::{
     args::Global,
-    commands::login,
+    commands::access::login,
     contexts::{self, Context, Store},
     error::{CliError, Exit, Result},
     local::Local,

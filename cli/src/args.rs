@@ -6,14 +6,21 @@ use clap::{Args, Parser, Subcommand};
 
 use crate::{
     commands::{
-        annotate, audit, backup, completions, context, department, events, explain, federate, flavor,
-        holdings, image, init, join, keypair, leave, login, manual, node, openstack, overcommit, project,
-        recover,
+        access::{context, login, openstack, token, user},
+        backup,
+        city::{federate, init, overcommit, recover},
+        completions,
+        compliance::{audit, holdings},
+        events, image, manual,
+        node::{self, join, leave, storage},
+        object::{annotate, trash},
+        project::{self, department},
         resource::{
             alert, application, certificate, database, external_network, floating_ip, iscsi, load_balancer,
             network, port, router, security_group, server_group, share, subnet, volume,
         },
-        status, storage, token, trash, user, vm,
+        status,
+        vm::{self, explain, flavor, keypair},
     },
     output::Format,
 };
@@ -205,8 +212,8 @@ pub enum Command {
     Restore(crate::commands::restore::Command),
     Status(status::Args),
     SupportBundle(crate::commands::support_bundle::Args),
-    Upgrade(crate::commands::upgrade::Args),
-    Shutdown(crate::commands::shutdown::Args),
+    Upgrade(crate::commands::city::upgrade::Args),
+    Shutdown(crate::commands::city::shutdown::Args),
     #[command(subcommand, visible_alias = "nodes")]
     Node(node::Command),
     #[command(subcommand, visible_alias = "tokens")]
@@ -214,19 +221,19 @@ pub enum Command {
     #[command(subcommand)]
     Storage(storage::Command),
     #[command(subcommand)]
-    Encryption(crate::commands::encryption::Command),
+    Encryption(crate::commands::city::encryption::Command),
     #[command(subcommand, visible_alias = "approvals")]
-    Approval(crate::commands::approval::Command),
+    Approval(crate::commands::compliance::approval::Command),
     #[command(subcommand)]
     Overcommit(overcommit::Command),
     #[command(subcommand)]
-    Settings(crate::commands::settings::Command),
+    Settings(crate::commands::city::settings::Command),
     #[command(subcommand)]
-    Maintenance(crate::commands::settings::Maintenance),
+    Maintenance(crate::commands::city::settings::Maintenance),
     #[command(subcommand)]
-    Proxy(crate::commands::outbound::Proxy),
+    Proxy(crate::commands::city::outbound::Proxy),
     #[command(subcommand)]
-    Mail(crate::commands::outbound::Mail),
+    Mail(crate::commands::city::outbound::Mail),
     #[command(subcommand, visible_alias = "alerts")]
     Alert(alert::Command),
     Events(events::Args),
@@ -240,7 +247,7 @@ pub enum Command {
     Federate(federate::Command),
     Where(holdings::Where),
     #[command(subcommand)]
-    Processing(crate::commands::processing::Command),
+    Processing(crate::commands::compliance::processing::Command),
     Verify(holdings::Verify),
     #[command(subcommand, visible_alias = "apps")]
     App(application::Command),
@@ -289,7 +296,7 @@ pub enum Command {
     #[command(subcommand, visible_alias = "users")]
     User(user::Command),
     #[command(subcommand, visible_alias = "directories")]
-    Directory(crate::commands::directory::Command),
+    Directory(crate::commands::access::directory::Command),
     Annotate(annotate::Args),
     #[command(subcommand)]
     Openstack(openstack::Command),

@@ -60,7 +60,7 @@ impl Host for App {
     }
 
     async fn reboot(&self, server: &Node, restart: &NodeRestart) -> Result<Reboot> {
-        crate::commands::restart::reboot(server, restart, self).await
+        crate::commands::node::restart::reboot(server, restart, self).await
     }
 
     async fn run_job(&self, job: Job, file: &str) -> Result<Outcome> {

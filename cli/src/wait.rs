@@ -17,7 +17,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::{
     app::App,
-    commands::{explain, vm::known_phase},
+    commands::vm::{explain, known_phase},
     error::{CliError, Exit, Result},
 };
 
@@ -310,7 +310,7 @@ pub async fn migrated(app: &App, client: &Client, id: &str, epoch: u64) -> Resul
             .migration
             .as_ref()
             .filter(|migration| migration.epoch == epoch && !matches!(migration.phase, Done | Failed));
-        let pending = pending.map(|migration| crate::commands::vm_migrate::describe(migration));
+        let pending = pending.map(|migration| crate::commands::vm::migrate::describe(migration));
         Ok(pending.map_or(Ok(vm), Err))
     })
     .await

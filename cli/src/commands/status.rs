@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     app::App,
-    commands::{node, overcommit, resource::network_encryption},
+    commands::{city::overcommit, node, resource::network_encryption},
     error::{CliError, Exit, Result},
     output::{clean, mib, table},
 };

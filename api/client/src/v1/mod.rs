@@ -6,69 +6,26 @@
 //! - The server rejects requests with unknown fields. Responses may gain fields, so clients ignore unknown ones.
 //! - A create request has an optional client-generated `id`, which makes a retry idempotent.
 
-pub mod alert;
-pub mod annotation;
 pub mod app;
-pub mod app_login;
-mod app_program;
-pub mod app_service;
-pub mod approval;
-pub mod audit;
 pub mod backup;
-pub mod backup_files;
-pub mod backup_target;
 pub mod batch;
-pub mod capacity;
-pub mod catalog;
+pub mod city;
+pub mod compliance;
 pub mod database;
-pub mod directory;
-pub mod disk;
-pub mod egress;
-pub mod encryption;
-pub mod erasure;
 pub mod event;
-pub mod flavor;
-pub mod hardware;
-pub mod history;
 pub mod image;
 pub mod iscsi;
-pub mod join_approval;
-pub mod keypair;
 mod message;
 pub mod network;
-mod node;
+pub mod node;
 pub mod operation;
-pub mod outbound;
-pub mod overcommit;
-pub mod package;
 pub mod problem;
-pub mod processing;
-pub mod project_export;
-pub mod provider;
-pub mod recovery;
-pub mod residency;
 pub mod resource;
-pub mod restore;
-pub mod router;
 pub mod service;
-pub mod session;
-pub mod settings;
-pub mod shutdown;
-pub mod status;
 pub mod tenancy;
 pub mod time;
-pub mod token;
-pub mod trace;
-pub mod trash;
-pub mod treaty;
-pub mod tunnels;
 pub mod upload;
-pub mod user;
-pub mod vault;
 pub mod vm;
-pub mod vm_control;
-pub mod vm_import;
-pub mod vm_snapshot;
 
 use std::collections::BTreeMap;
 
@@ -76,14 +33,29 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 pub use self::{
-    alert::*, annotation::*, app::*, app_login::*, app_service::*, approval::*, audit::*, backup::*,
-    backup_files::*, backup_target::*, batch::*, capacity::*, catalog::*, database::*, directory::*, disk::*,
-    egress::*, encryption::*, erasure::*, event::*, flavor::*, hardware::*, history::*, image::*, iscsi::*,
-    join_approval::*, keypair::*, message::*, network::*, node::*, operation::*, outbound::*, overcommit::*,
-    package::*, problem::*, processing::*, project_export::*, provider::*, recovery::*, residency::*,
-    resource::*, restore::*, router::*, service::*, session::*, settings::*, shutdown::*, status::*,
-    tenancy::*, time::Time, token::*, trace::*, trash::*, treaty::*, tunnels::*, upload::*, user::*,
-    vault::*, vm::*, vm_control::*, vm_import::*, vm_snapshot::*,
+    app::{capacity::*, catalog::*, login::*, package::*, services::*, *},
+    backup::{files::*, recovery::*, restore::*, schedule::*, target::*, vault::*},
+    batch::*,
+    city::{
+        alert::*, encryption::*, history::*, outbound::*, overcommit::*, settings::*, shutdown::*, status::*,
+        treaty::*,
+    },
+    compliance::{approval::*, audit::*, erasure::*, processing::*, residency::*},
+    database::*,
+    event::*,
+    image::*,
+    iscsi::*,
+    message::*,
+    network::{egress::*, router::*, trace::*, tunnels::*, *},
+    node::{disk::*, join_approval::*, *},
+    operation::*,
+    problem::*,
+    resource::{annotation::*, trash::*, *},
+    service::*,
+    tenancy::{directory::*, project_export::*, provider::*, session::*, token::*, user::*, *},
+    time::Time,
+    upload::*,
+    vm::{control::*, flavor::*, hardware::*, import::*, keypair::*, snapshot::*, *},
 };
 
 /// Default page length.

@@ -10,7 +10,7 @@ use serde_json::json;
 use super::volumes;
 use crate::{
     app::App,
-    commands::{label, resource, vm_snapshot},
+    commands::{object::label, resource, vm::snapshot},
     error::Result,
     output::{bytes, duration_ms, table},
     terminal,
@@ -143,7 +143,7 @@ fn point_rows(service: &ServiceBackups) -> String {
             bytes(point.data_bytes),
             bytes(point.added_bytes),
             point.snapshot.chars().take(8).collect(),
-            point.consistency.map(vm_snapshot::consistency).unwrap_or_default().to_owned(),
+            point.consistency.map(snapshot::consistency).unwrap_or_default().to_owned(),
         ]
     });
 

@@ -19,7 +19,7 @@ use scp_client::{
 use crate::{
     app::App,
     commands::{
-        label,
+        object::label,
         resource::{self, Verb},
     },
     error::{CliError, Result},
@@ -110,7 +110,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         Command::Unschedule { names } => {
             let delete = Verb::Delete {
                 names: names.clone(),
-                options: crate::commands::deletion::Options { yes: true, purge: false },
+                options: crate::commands::object::deletion::Options { yes: true, purge: false },
             };
             resource::run::<BackupSchedule>(&delete, app).await
         }

@@ -14,11 +14,12 @@ use scp_client::{
 use super::new_passphrase;
 use crate::{
     app::App,
-    commands::operation::{follow, follow_through_outages},
     commands::{
         image,
+        operation::{follow, follow_through_outages},
         resource::{self, Shown},
-        vm_snapshot, workflow,
+        vm::snapshot,
+        workflow,
     },
     error::{CliError, Result},
     moment::{self, moment, recurring},
@@ -294,7 +295,7 @@ pub(super) fn rows(found: &[Backup]) -> String {
         ["AT", "VOLUME", "SIZE", "ID", "CONSISTENCY", "ALL DISKS"],
         found.iter().map(|backup| {
             let consistency = backup.set.as_ref().map_or(SnapshotConsistency::Crash, |set| set.consistency);
-            let consistency = vm_snapshot::consistency(consistency).into();
+            let consistency = snapshot::consistency(consistency).into();
             let all = resource::yes_no(has_all_disks(backup));
             [
                 backup.at.to_string(),
@@ -357,7 +358,7 @@ async fn restore_set(schedule: &str, backup: &Backup, vm: &str, order: &Restore,
         Ok(_) => {
             let create =
                 VmSnapshotCreate { name: name.into(), backup: Some(format!("{schedule}:{}", backup.id)) };
-            return vm_snapshot::create(vm, &create, app).await;
+            return snapshot::create(vm, &create, app).await;
         }
         Err(ClientError::Problem(problem)) if problem.status == 404 => {
             app.out.talk("The VM no longer exists, so each disk is restored under a name of its own.");

@@ -3,7 +3,7 @@
 use scp_client::v1;
 
 use crate::{
-    commands::{label, overcommit::ratios, storage},
+    commands::{city::overcommit::ratios, node::storage, object::label},
     output::{count, duration_ms, fields, mib, table},
 };
 

@@ -8,7 +8,7 @@ use scp_client::{
 use super::{Shown, Verb, run as run_verb};
 use crate::{
     app::App,
-    commands::label,
+    commands::object::label,
     error::{CliError, Result},
 };
 

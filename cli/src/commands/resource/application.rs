@@ -26,11 +26,13 @@ pub use scp_workflow::wait::rollout;
 
 use self::change::Named;
 pub use self::transfer::save_to;
-use super::verdict::{self, WithVerdict};
-use super::{Verb, run as run_verb};
+use super::{
+    Verb, run as run_verb,
+    verdict::{self, WithVerdict},
+};
 use crate::{
     app::App,
-    commands::explain,
+    commands::vm::explain,
     error::{CliError, Result},
     output::{Format, clean},
 };

@@ -20,7 +20,7 @@ use self::{changes::Changed, users::UserCommand};
 use super::{Shown, Verb, run as run_verb};
 use crate::{
     app::App,
-    commands::explain,
+    commands::vm::explain,
     error::{CliError, Exit, Result},
     moment::moment,
     output::fields,

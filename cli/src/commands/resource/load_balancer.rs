@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     app::App,
-    commands::{deletion, label},
+    commands::object::{deletion, label},
     error::Result,
     output::table,
     quantity,

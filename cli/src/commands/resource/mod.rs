@@ -28,7 +28,7 @@ use scp_client::v1::{self, Resource, ResourceKind};
 
 use crate::{
     app::App,
-    commands::{
+    commands::object::{
         deletion::{self, Noun, Target},
         label,
     },
@@ -269,7 +269,7 @@ pub fn show<T: Shown>(resource: &Resource<T>) -> String {
             .chain([("created", resource.created_at.to_string())])
             .chain(deletion::row(resource.protected))
             .chain(label::row(&resource.labels))
-            .chain(super::annotate::rows(resource.annotations.as_ref())),
+            .chain(super::object::annotate::rows(resource.annotations.as_ref())),
     )
 }
 

@@ -44,7 +44,7 @@ pub enum Command {
     Encryption {
         /// For administrators; it changes the MTU of tenant networks
         #[arg(value_enum)]
-        switch: Option<crate::commands::join_approval::Switch>,
+        switch: Option<crate::commands::node::join_approval::Switch>,
     },
 }
 

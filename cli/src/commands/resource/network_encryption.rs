@@ -5,7 +5,7 @@ use scp_client::v1::{NetworkDriver, NodeTunnels, TunnelEncryption, Tunnels, Tunn
 use super::yes_no;
 use crate::{
     app::App,
-    commands::join_approval::Switch,
+    commands::node::join_approval::Switch,
     error::Result,
     output::{fields, table},
 };

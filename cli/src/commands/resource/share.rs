@@ -5,7 +5,7 @@ use scp_client::v1::{Resource, ResourceKind, Volume, VolumeChange, VolumeCreate}
 use super::{Protection, Shown, Verb, copies, name as name_of, names, run as run_verb, show, volume};
 use crate::{
     app::App,
-    commands::{explain, image},
+    commands::{image, vm::explain},
     error::{CliError, Result},
     quantity, wait,
 };

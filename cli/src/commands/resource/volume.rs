@@ -7,7 +7,7 @@ use scp_client::v1::{EncryptionState, Resource, VmPhase, Volume, VolumeChange, V
 use super::{Shown, Verb, copies, name as name_of, run as run_verb, share, taken_up, yes_no};
 use crate::{
     app::App,
-    commands::explain,
+    commands::vm::explain,
     error::{CliError, Exit, Result},
     output::mib,
     quantity, terminal, wait,
@@ -207,7 +207,7 @@ impl Shown for Volume {
             ("in-sync replicas", copies),
             ("on", self.replicas.iter().map(copy).collect::<Vec<_>>().join(", ")),
             ("image", name_of(self.image.as_ref())),
-            ("encrypted", crate::commands::encryption::state(self.encryption)),
+            ("encrypted", crate::commands::city::encryption::state(self.encryption)),
         ];
 
         rows.extend(self.snapshots_mib.map(|size| ("snapshots", format!("{} in each replica", mib(size)))));
@@ -242,7 +242,7 @@ async fn change_replicas(app: &App, volume: &str, change: VolumeChange) -> Resul
     let client = app.client().await?;
     let changed = client.change_resource::<Volume>(volume, app.within(volume).as_deref(), &change).await?;
     let changed = if change.image.is_some() && changed.spec.restoring {
-        crate::commands::vm_snapshot::reverted(&changed.id, app).await?
+        crate::commands::vm::snapshot::reverted(&changed.id, app).await?
     } else {
         changed
     };
@@ -399,7 +399,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         Command::Clone { volume, name, vm } => clone(app, volume, name, vm.clone()).await,
         Command::Revert { volume, snapshot, force, purge, yes } => {
             if terminal::is_there() {
-                let finality = crate::commands::vm_snapshot::finality(*purge);
+                let finality = crate::commands::vm::snapshot::finality(*purge);
                 let question = format!("Replace all data on volume {volume} with {snapshot}?{finality}");
                 terminal::confirm(&question, *yes)?;
             }

@@ -11,7 +11,7 @@ use tokio::{io::AsyncReadExt, time::timeout};
 
 use crate::{
     app::App,
-    commands::exit::checksums,
+    commands::project::transfer::checksums,
     error::{CliError, Exit, Result},
 };
 

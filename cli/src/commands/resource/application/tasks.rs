@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     app::App,
-    commands::console::{self, Ended, Signals},
+    commands::vm::console::{self, Ended, Signals},
     error::{CliError, Exit, Result},
     output::{Format, quoted, table},
 };

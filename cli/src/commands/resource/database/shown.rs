@@ -90,7 +90,7 @@ impl Shown for Database {
                 "each has",
                 format!("{} vCPU, {}, {} of disk", self.vcpus, mib(self.memory_mib), mib(self.storage_mib)),
             ),
-            ("encrypted", crate::commands::encryption::state(self.encryption)),
+            ("encrypted", crate::commands::city::encryption::state(self.encryption)),
             ("safe when", safety(self.durability).into()),
             ("for VMs", format!("{}:{} ({} for reading only)", self.dns_name, self.port, self.read_port)),
             (

@@ -1,0 +1,215 @@
+//! How an application's package is built, started and served.
+
+use std::collections::BTreeMap;
+
+use scp_model::app::{
+    HealthCheck, HealthKind, Program, Runtime,
+    service::Service,
+    serving::{ClosedPath, Serving},
+};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::services::service_name;
+use crate::v1::AppService;
+
+/// How a package is built and started. `docs/app-configuration.md` describes the settings.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct AppProgram {
+    /// `static`, `php`, `python`, `node`, `java`, `ruby` or `oci`.
+    pub runtime: String,
+    /// The version that was selected, such as `php8.4`. If absent, the city's default at the first push
+    /// applies.
+    pub root: Option<String>,
+    pub needs_build: bool,
+    pub build_command: Option<String>,
+    pub release_command: Option<String>,
+    pub command: Option<String>,
+    pub document_root: String,
+    pub prefix: String,
+    pub static_dirs: BTreeMap<String, String>,
+    pub writable: Vec<String>,
+    pub php_settings: BTreeMap<String, String>,
+    pub inner_tls: bool,
+    /// The health check: a path, `port` or `process`; the first page when absent.
+    pub health_check: Option<String>,
+    /// Timeout of the health check, in seconds; 60 when absent.
+    pub health_timeout_s: Option<u32>,
+    /// The paths at which local files were laid over the package.
+    pub overlays: Vec<String>,
+    /// Services require a persistent application with one instance.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub services: BTreeMap<String, AppService>,
+    /// The host names at which the application reaches the bound databases.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub database_hosts: Vec<String>,
+    /// The URL paths that no visitor may request.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub closed_paths: Vec<AppClosedPath>,
+}
+
+/// URL paths that answer 403. The patterns are regular expressions, which are searched in the decoded path.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct AppClosedPath {
+    /// A path is closed if all of these match.
+    pub patterns: Vec<String>,
+    /// A path that matches this stays open.
+    pub except: Option<String>,
+}
+
+impl From<ClosedPath> for AppClosedPath {
+    fn from(path: ClosedPath) -> Self {
+        Self { patterns: path.patterns, except: path.except }
+    }
+}
+
+impl From<AppClosedPath> for ClosedPath {
+    fn from(path: AppClosedPath) -> Self {
+        Self { patterns: path.patterns, except: path.except }
+    }
+}
+
+impl From<&Program> for AppProgram {
+    fn from(program: &Program) -> Self {
+        let it = program.clone();
+        Self {
+            runtime: it.runtime.word().into(),
+            root: it.root.map(|root| root.to_string()),
+            needs_build: it.needs_build,
+            build_command: it.build_command,
+            release_command: it.release_command,
+            command: it.command,
+            document_root: it.document_root,
+            prefix: it.prefix,
+            static_dirs: it.static_dirs,
+            writable: it.writable.into_iter().collect(),
+            php_settings: it.php_settings,
+            inner_tls: it.has_inner_tls,
+            health_check: match it.health.kind {
+                HealthKind::Automatic => None,
+                HealthKind::Http { path } => Some(path),
+                HealthKind::Port => Some("port".into()),
+                HealthKind::Process => Some("process".into()),
+            },
+            health_timeout_s: Some(it.health.timeout_s),
+            services: it
+                .services
+                .into_iter()
+                .map(|(name, service)| (name.to_string(), service.into()))
+                .collect(),
+            database_hosts: it.database_hosts.iter().map(ToString::to_string).collect(),
+            overlays: it.overlays.into_iter().collect(),
+            closed_paths: it.closed_paths.into_iter().map(Into::into).collect(),
+        }
+    }
+}
+
+impl TryFrom<&AppProgram> for Program {
+    type Error = String;
+
+    fn try_from(program: &AppProgram) -> Result<Self, String> {
+        let it = program.clone();
+        let words = Runtime::ALL.map(Runtime::word).join(", ");
+        let runtime =
+            Runtime::from_word(&it.runtime).ok_or_else(|| format!("the runtime is one of {words}"))?;
+
+        let kind = match it.health_check.as_deref() {
+            None => HealthKind::Automatic,
+            Some("port") => HealthKind::Port,
+            Some("process") => HealthKind::Process,
+            Some(path) if path.starts_with('/') && path.bytes().all(|c| c.is_ascii_graphic()) => {
+                HealthKind::Http { path: path.into() }
+            }
+            Some(_) => return Err("the health check is a path such as /health, port, or process".into()),
+        };
+
+        let mut services = BTreeMap::new();
+        for (name, service) in it.services {
+            let service = Service::try_from(service).map_err(|why| format!("service {name}: {why}"))?;
+            services.insert(service_name(&name)?, service);
+        }
+
+        Ok(Self {
+            runtime,
+            services,
+            database_hosts: it
+                .database_hosts
+                .iter()
+                .map(|host| service_name(host))
+                .collect::<Result<_, _>>()?,
+            root: it.root.map(scp_model::Name::new).transpose().map_err(|error| error.to_string())?,
+            needs_build: it.needs_build || it.build_command.is_some(),
+            build_command: it.build_command,
+            release_command: it.release_command,
+            command: it.command,
+            document_root: it.document_root,
+            prefix: it.prefix,
+            static_dirs: it.static_dirs,
+            writable: it.writable.into_iter().collect(),
+            php_settings: it.php_settings,
+            has_inner_tls: it.inner_tls,
+            overlays: it.overlays.into_iter().collect(),
+            closed_paths: it.closed_paths.into_iter().map(Into::into).collect(),
+            health: HealthCheck {
+                kind,
+                timeout_s: it.health_timeout_s.unwrap_or(HealthCheck::default().timeout_s),
+            },
+            ..Self::default()
+        })
+    }
+}
+
+/// How the platform's web servers serve an application's files. They deny dumps, databases, keys, backups, configuration, logs,
+/// dot files, scripts that nothing runs, and archives with any of these. Paths are relative to the package.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct AppServing {
+    /// Files, directories and patterns such as `*.log` that are served although they look private.
+    pub allowed: Vec<String>,
+    /// Additional files to deny.
+    pub denied: Vec<String>,
+    /// A file in the format of `htpasswd`. Every request to Apache needs one of its logins.
+    pub login_file: Option<String>,
+    /// The page in the document root with which Apache answers for paths that are no files.
+    pub fallback_page: Option<String>,
+    /// PHP's settings for directories below the document root, as in their `.user.ini`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub php_directories: BTreeMap<String, BTreeMap<String, String>>,
+}
+
+impl From<Serving> for AppServing {
+    fn from(serving: Serving) -> Self {
+        let Serving { allowed, denied, login_file, fallback_page, php_directories } = serving;
+        Self {
+            allowed: Vec::from_iter(allowed),
+            denied: Vec::from_iter(denied),
+            login_file,
+            fallback_page,
+            php_directories,
+        }
+    }
+}
+
+impl TryFrom<AppServing> for Serving {
+    type Error = String;
+
+    fn try_from(serving: AppServing) -> Result<Self, String> {
+        let AppServing { allowed, denied, login_file, fallback_page, php_directories } = serving;
+        let is_bad = |path: &&String| path.is_empty() || path.split('/').any(|part| part == "..");
+        let files = allowed.iter().chain(&denied).chain(&login_file).chain(&fallback_page);
+        if let Some(bad) = files.chain(php_directories.keys()).find(is_bad) {
+            return Err(format!("{bad:?} is empty or has \"..\""));
+        }
+
+        let settings = php_directories.values().flatten().flat_map(|(name, value)| [name, value]);
+        if settings.chain(php_directories.keys()).any(|text| text.contains(char::is_control)) {
+            return Err("a PHP setting must be one line".to_owned());
+        }
+
+        let allowed = allowed.into_iter().collect();
+        let denied = denied.into_iter().collect();
+        Ok(Self { allowed, denied, login_file, fallback_page, php_directories })
+    }
+}

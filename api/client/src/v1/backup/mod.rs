@@ -1,0 +1,8 @@
+//! Backups, and restoring from them.
+
+pub(super) mod files;
+pub(super) mod recovery;
+pub(super) mod restore;
+pub(super) mod schedule;
+pub(super) mod target;
+pub(super) mod vault;

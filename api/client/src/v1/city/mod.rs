@@ -1,0 +1,11 @@
+//! The city as a whole: its status, settings, keys and treaties.
+
+pub(super) mod alert;
+pub(super) mod encryption;
+pub(super) mod history;
+pub(super) mod outbound;
+pub(super) mod overcommit;
+pub(super) mod settings;
+pub(super) mod shutdown;
+pub(super) mod status;
+pub(super) mod treaty;

@@ -1,0 +1,154 @@
+//! `scpctl init --from-backup` with a backup target, or with a partner city's export of one.
+
+use std::{convert::Infallible, fs::File, io, os::unix::fs::FileExt, path::Path, time::Duration};
+
+use futures::{StreamExt, stream};
+use scp_client::local::{LocalRebuild, LocalRebuilt};
+use scp_model::backup::vault::protocol::repository::EXPORT_HEADER;
+use scp_workflow::Host;
+use tokio::{io::AsyncReadExt, time::sleep};
+
+use super::{Args, remember, show};
+use crate::{
+    app::App,
+    commands::{city::encryption, restore},
+    error::{CliError, Result},
+    files,
+    local::Local,
+};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const CHUNK_BYTES: usize = 1 << 20;
+
+pub(super) enum Source {
+    Url(String),
+    Export(File),
+}
+
+impl Source {
+    /// Returns `None` if `path` is not a backup target, but a file or pipe with a backup of only the city's state.
+    pub(super) fn of(path: &Path) -> Result<Option<Self>> {
+        let text = path.to_string_lossy();
+        let failed = |error: io::Error| CliError::file(path, &error);
+        if path.is_dir() {
+            let folder =
+                if path.is_absolute() { path.to_owned() } else { path.canonicalize().map_err(failed)? };
+            return Ok(Some(Self::Url(folder.display().to_string())));
+        }
+
+        if path.is_file() {
+            let file = File::open(path).map_err(failed)?;
+            let mut header = [0; EXPORT_HEADER.len()];
+            let is_export = file.read_exact_at(&mut header, 0).is_ok() && header == EXPORT_HEADER.as_bytes();
+            return Ok(is_export.then_some(Self::Export(file)));
+        }
+
+        if text.starts_with("partner:") {
+            return Err(CliError::usage(
+                "a server without a city has no treaty, so it cannot reach a partner",
+            )
+            .remedy(
+                "name the file that the partner's administrator writes: scpctl backup vault export CITY FILE",
+            ));
+        }
+
+        if text.contains("://") || (text.contains('@') && text.contains(':')) {
+            return Ok(Some(Self::Url(text.into_owned())));
+        }
+
+        if files::is_stdin(path) { Ok(None) } else { path.metadata().map(|_| None).map_err(failed) }
+    }
+}
+
+pub(super) async fn run(source: Source, args: &Args, app: &App) -> Result<()> {
+    if args.without_recovery_code || args.passphrase_file.is_some() {
+        return Err(CliError::usage("a backup target needs the recovery code, and has no passphrase")
+            .remedy("give the code: --recovery-code-file FILE"));
+    }
+
+    let (address, export) = match source {
+        Source::Url(url) => (Some(args.login.complete(&url, app)?), None),
+        Source::Export(file) => (None, Some(file)),
+    };
+
+    let local = args.server.ready(app).await?;
+    let disks = args.server.disks.confirm(&local).await?;
+
+    let request = LocalRebuild {
+        address,
+        recovery_code: encryption::read_code(args.recovery_code_file.as_deref(), app)?.reveal(),
+        to: args.to,
+        as_of: args.as_of,
+        is_rehearsal: args.rehearsal,
+        node_name: args.server.node_name.clone(),
+        zone: args.server.zone.clone(),
+    };
+
+    let rebuilt = tokio::select! {
+        rebuilt = local.rebuild(body(&request, export)) => rebuilt,
+        never = show_steps(&local, app) => match never {},
+    };
+    app.waiting(None);
+
+    let rebuilt = rebuilt?;
+    let city = &rebuilt.begun.city;
+    app.out.data(&rebuilt, |_| show(city, None))?;
+    remember(app, city, None).await;
+    explain(&rebuilt, args, app);
+
+    let added = disks.add(app, &city.node_name).await;
+    added.map_err(|error| {
+        error.because("once the servers have their disks, start the recovery: scpctl restore city")
+    })?;
+    restore::city::report_ready(app).await;
+    Ok(())
+}
+
+fn body(request: &LocalRebuild, export: Option<File>) -> reqwest::Body {
+    let line = (serde_json::json!(request).to_string() + "\n").into_bytes();
+    let Some(export) = export else { return line.into() };
+    let chunks = stream::try_unfold(tokio::fs::File::from_std(export), |mut file| async move {
+        let mut chunk = Vec::<u8>::with_capacity(CHUNK_BYTES);
+        let count = file.read_buf(&mut chunk).await?;
+        io::Result::Ok((count > 0).then_some((chunk, file)))
+    });
+    reqwest::Body::wrap_stream(stream::iter([io::Result::Ok(line)]).chain(chunks))
+}
+
+async fn show_steps(local: &Local, app: &App) -> Infallible {
+    let mut shown = String::new();
+    loop {
+        sleep(POLL_INTERVAL).await;
+        if let Some(step) = local.rebuild_step().await.ok().filter(|step| *step != shown) {
+            app.waiting(Some(step.clone()));
+            shown = step;
+        }
+    }
+}
+
+fn explain(rebuilt: &LocalRebuilt, args: &Args, app: &App) {
+    let LocalRebuilt { begun, target, snapshot, partner, warnings } = rebuilt;
+    let city = &begun.city.city;
+    app.out.talk(format!(
+        "{city} is restored to its state at {} (snapshot {snapshot:.8}); its data follows from the target {target}. The recovery code that you gave is in force. \
+         Users log in with their passwords, once they trust the new CA: scpctl context show --ca",
+        begun.backup_of
+    ));
+    warnings.iter().for_each(|warning| app.out.note(&format!("warning: {warning}")));
+
+    if args.rehearsal {
+        app.out.talk(
+            "This is a rehearsal: it writes to no backup target, and sends no alerts. Its applications and VMs will run, with \
+             their addresses, cron jobs and mail: keep these servers off the original's networks.",
+        );
+    }
+
+    if let Some(partner) = partner {
+        app.out.talk(format!(
+            "The data is in {partner}. Sign a new treaty with that city; its administrator then gives access: \
+             scpctl backup vault host {city} --quota SIZE"
+        ));
+    }
+
+    app.out.talk("The join command is for the next server, as root; for further ones: scpctl token create");
+}

@@ -92,7 +92,7 @@ pub enum StartError {
     Identity { found: NodeId, expected: NodeId },
     /// The node has lost its log. If it started, it could vote twice in one term, and be counted for entries
     /// that it no longer has.
-    #[error("node {0} has taken part in agreement, and its log is gone")]
+    #[error("node {0} was a member of the Raft group before, and its log is gone")]
     Forgotten(NodeId),
     #[error(transparent)]
     TooNew(#[from] TooNew),

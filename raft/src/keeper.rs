@@ -78,7 +78,7 @@ pub(crate) async fn keep(inner: Arc<Inner>, mut stop: watch::Receiver<bool>) {
             inner.publish(told.status(&inner, &core));
 
             match condition(&core) {
-                Condition::Sound => {}
+                Condition::Healthy => {}
                 Condition::Failed(why) => {
                     tracing::error!(why, "the disk failed; Raft waits for it");
                     inner.restarting(&why);
@@ -101,7 +101,7 @@ pub(crate) async fn keep(inner: Arc<Inner>, mut stop: watch::Receiver<bool>) {
                 lasts = news(&core, &mut roles, &mut logs, &told) => {
                     // openraft has stopped although the disk is healthy. Unless the stop was requested, one
                     // of its tasks has panicked.
-                    if !lasts && condition(&core) == Condition::Sound {
+                    if !lasts && condition(&core) == Condition::Healthy {
                         if !*stop.borrow() {
                             panicked(&inner);
                         }
@@ -223,7 +223,7 @@ async fn asked(stop: &mut watch::Receiver<bool>) {
 
 #[derive(Debug, PartialEq, Eq)]
 enum Condition {
-    Sound,
+    Healthy,
     Failed(String),
     /// The Raft group uses a format that this release's state machine cannot read.
     TooNew(String),
@@ -242,7 +242,7 @@ fn condition(core: &Core) -> Condition {
         Ok(()) | Err(Fatal::Stopped) => {
             let space = core.log.space();
             let failed = space.borrow().failed.clone();
-            failed.map_or(Condition::Sound, |error| Condition::Failed(error.to_string()))
+            failed.map_or(Condition::Healthy, |error| Condition::Failed(error.to_string()))
         }
         Err(Fatal::StorageError(error)) => match core.applier.too_new() {
             Some(too_new) => Condition::TooNew(too_new.to_string()),

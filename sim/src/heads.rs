@@ -13,7 +13,7 @@ use scp_model::{
     Epoch, NodeId,
     volume::{Contents, Mark},
 };
-use scp_volume::core::{Action, BLOCK_BYTES, Blocks, Command, Copied, Core, Order, Range, Ticket};
+use scp_volume::core::{Action, BLOCK_BYTES, Blocks, Command, Copied, Core, HeadConfig, Range, Ticket};
 
 use self::damage::Files;
 use crate::{checks::Violation, entropy::SplitMix};
@@ -50,7 +50,7 @@ struct HeadRig {
     core: Core,
     disks: BTreeMap<NodeId, Disk>,
     /// The city's view: which nodes have replicas, and which of those are in sync.
-    city: Order,
+    city: HeadConfig,
     cells: [Cell; CELLS],
     /// The data that each request writes or has read, by request id.
     bytes: BTreeMap<Ticket, Vec<u64>>,
@@ -80,7 +80,7 @@ impl HeadRig {
             rng,
             core: Core::new(NODES[0]),
             disks: NODES[..count].iter().map(|node| (*node, Disk::default())).collect(),
-            city: Order {
+            city: HeadConfig {
                 epoch: Epoch(1),
                 required: Mark::EMPTY,
                 opened_as: Contents::Untouched,

@@ -56,7 +56,7 @@ const RELEASE_MS: u64 = 60 * MINUTE_MS;
 /// Maximum run time of a task, and also its maximum wait for a node.
 const TASK_MS: u64 = 24 * 60 * MINUTE_MS;
 /// The pause before a failed instance is replaced.
-const RETRY: Backoff = Backoff::from_millis(2_000, 5 * MINUTE_MS);
+const RETRY_BACKOFF: Backoff = Backoff::from_millis(2_000, 5 * MINUTE_MS);
 /// Below this number of failures, a failed instance is replaced after the shorter `EARLY_RETRY` delay. Early
 /// failures often have a temporary cause, such as a full disk.
 const EARLY_FAILURES: u32 = 24;
@@ -242,7 +242,7 @@ impl<'a> Plan<'_, 'a> {
     fn clear_away(&self) -> Option<AppStep> {
         let status = self.app.status;
         let failures = status.failures.as_ref().map_or(0, |failures| failures.count);
-        let retry = if failures < EARLY_FAILURES { EARLY_RETRY } else { RETRY };
+        let retry = if failures < EARLY_FAILURES { EARLY_RETRY } else { RETRY_BACKOFF };
         let pause_ms = retry.pause_ms(failures.saturating_sub(1));
 
         self.instances().find_map(|(epoch, instance)| {

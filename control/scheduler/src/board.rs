@@ -3,7 +3,7 @@
 //! `impact` alike, so that they never disagree.
 //!
 //! The board is built once per round, in O(nodes), without copying the state. A round's first placements scan every
-//! node; a round with more placements sorts the nodes into an [`Order`], and then examines few nodes for each.
+//! node; a round with more placements sorts the nodes into a [`NodeOrder`], and then examines few nodes for each.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +20,7 @@ use scp_state::{
 };
 
 use crate::{
-    order::{Order, Walk},
+    order::{NodeOrder, Walk},
     rank::{ImageDistance, Rank},
 };
 
@@ -72,9 +72,9 @@ pub(crate) struct Board<'a> {
     /// Number of node evaluations that remain before the nodes are sorted into `order`.
     pub(crate) looks_left: usize,
     /// The sorted nodes, built when `looks_left` reaches zero.
-    order: Option<Order>,
+    order: Option<NodeOrder>,
     /// For each image, the nodes with a complete replica, and those that are fetching one.
-    copies: BTreeMap<ImageId, [Order; 2]>,
+    copies: BTreeMap<ImageId, [NodeOrder; 2]>,
     /// VMs whose resources this scheduler round counts as free (see `lift`), although the state still has them on their nodes.
     lifted: BTreeSet<VmId>,
     /// The VMs that this scheduler round has placed, with their nodes, by anti-affinity group.
@@ -129,7 +129,7 @@ impl<'a> Board<'a> {
             return self.best_of_all(vm, skip);
         }
 
-        let order = self.order.get_or_insert_with(|| Order::of(&self.slots));
+        let order = self.order.get_or_insert_with(|| NodeOrder::of(&self.slots));
         if !order.has_room(self.state.needs(vm)) {
             return None;
         }
@@ -203,13 +203,13 @@ impl<'a> Board<'a> {
             }
         }
 
-        let order = self.order.get_or_insert_with(|| Order::of(&self.slots));
+        let order = self.order.get_or_insert_with(|| NodeOrder::of(&self.slots));
         let part = |distance| order.part(|at| near[at] == distance);
         self.copies.insert(image, [part(ImageDistance::Held), part(ImageDistance::Assigned)]);
     }
 
     #[cfg(test)]
-    pub(crate) fn order(&self) -> Option<&Order> {
+    pub(crate) fn order(&self) -> Option<&NodeOrder> {
         self.order.as_ref()
     }
 

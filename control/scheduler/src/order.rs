@@ -12,7 +12,7 @@
 //! # Why this matches the order of ranks
 //! All nodes of a class have the same number of the VM's group members in their zone, and utilisation
 //! rises as free capacity falls. The remaining factor is the image: nodes that have it, and nodes that are
-//! fetching it, form separate indices ([`Order::part`]), which are searched first. All nodes are then
+//! fetching it, form separate indices ([`NodeOrder::part`]), which are searched first. All nodes are then
 //! searched as if they lacked the image: any node that has it was already visited, with a better rank.
 //!
 //! # Cost
@@ -36,7 +36,7 @@ const CHUNK_MAX: usize = 128;
 type At = usize;
 
 #[derive(Debug, Clone)]
-pub(crate) struct Order {
+pub(crate) struct NodeOrder {
     classes: Vec<Class>,
     /// For each node's slot, the index of its class (nodes of equal zone, accelerator and size); `None` if
     /// the node accepts no VMs.
@@ -139,7 +139,7 @@ impl Class {
     }
 }
 
-impl Order {
+impl NodeOrder {
     pub(crate) fn of(slots: &[Slot<'_>]) -> Self {
         let mut open: Vec<((usize, bool), Resources, Entry)> = slots
             .iter()
@@ -203,7 +203,7 @@ pub(crate) struct Walk<'w, 'a> {
 impl Walk<'_, '_> {
     /// Visits the nodes in `order`, ranking each as if the VM's image were present, being fetched or absent
     /// there, as `image` says. Nodes on which the image is more readily available have already been visited.
-    pub(crate) fn through(&mut self, order: &Order, image: ImageDistance) {
+    pub(crate) fn through(&mut self, order: &NodeOrder, image: ImageDistance) {
         order.classes.iter().for_each(|class| self.class(class, image));
     }
 

@@ -25,7 +25,7 @@ const MINUTE_MS: u64 = 60_000;
 /// Interval between checks of a root file system for updates. It is under a day, so that a check precedes
 /// each daily update window.
 const CHECK_INTERVAL_MS: u64 = 20 * 60 * MINUTE_MS;
-const RETRY: Backoff = Backoff::from_millis(MINUTE_MS, 60 * MINUTE_MS);
+const RETRY_BACKOFF: Backoff = Backoff::from_millis(MINUTE_MS, 60 * MINUTE_MS);
 /// How long a database member may be failing and still count as restarting, or as waiting for its primary's restart.
 const RESTART_MS_MAX: u64 = 3 * MINUTE_MS;
 
@@ -169,7 +169,7 @@ impl State {
             let is_old = known.checked_at < requested || now.since_ms(known.checked_at) >= CHECK_INTERVAL_MS;
             let may_retry = known.failure.as_ref().is_none_or(|failure| {
                 failure.at < requested.max(used.since)
-                    || now.since_ms(failure.at) >= RETRY.pause_ms(failure.count)
+                    || now.since_ms(failure.at) >= RETRY_BACKOFF.pause_ms(failure.count)
             });
             (is_missing || is_old) && may_retry
         };

@@ -338,7 +338,7 @@ fn saved(snapshot: &Snapshot) -> Option<SavedVolume> {
 fn said(output: Output) -> Result<String> {
     match output.status.success() {
         true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
-        false => Err(understood(&String::from_utf8_lossy(&output.stderr))),
+        false => Err(error_from_stderr(&String::from_utf8_lossy(&output.stderr))),
     }
 }
 
@@ -346,7 +346,7 @@ fn unstartable(error: io::Error) -> FolderError {
     failed(format!("restic cannot be started: {error}"))
 }
 
-fn understood(why: &str) -> FolderError {
+fn error_from_stderr(why: &str) -> FolderError {
     match why {
         _ if why.contains("already locked") => FolderError::Busy,
         _ if why.contains("failed to execute restic") || why.contains("restic: No such file") => {

@@ -1,8 +1,8 @@
 //! Backups of databases: a full backup once a day, and the engine's log once a minute, on other servers.
 //!
 //! ```text
-//!  primary ─▶ engine's own tools ─▶ zstd ─▶ sealed ─▶ vault of one server ─▶ vault of another
-//!  a new database ◀─ engine's own recovery, up to a moment ◀─ opened ◀─ any vault that has it
+//!  primary ─▶ engine's own tools ─▶ zstd ─▶ sealed ─▶ store of one server ─▶ store of another
+//!  a new database ◀─ engine's own recovery, up to a moment ◀─ opened ◀─ any store that has it
 //! ```
 //!
 //! # Guarantees
@@ -15,6 +15,7 @@
 
 mod archive;
 pub(crate) mod aside;
+pub(crate) mod backup_store;
 mod catalog;
 mod catch_up;
 mod chain;
@@ -28,9 +29,8 @@ mod restore;
 pub mod sealed;
 pub(crate) mod source;
 mod standby;
+mod test_restore;
 mod transfer;
-mod trial;
-pub(crate) mod vault;
 mod verify;
 
 pub(crate) use archive::request_archive;
@@ -41,9 +41,9 @@ pub(crate) use folders::evacuate;
 pub(crate) use keep::{BackupSpec, Keeper};
 pub use listing::ArchiveListing;
 pub(crate) use rehearsal::Rehearsal;
-pub(crate) use remote::{BackupNodes, Vaults};
+pub(crate) use remote::{BackupNodes, BackupStores};
 pub(crate) use restore::{restore, restore_obstacle};
 pub(crate) use standby::Standby;
+pub(crate) use test_restore::remove_remains;
 pub use transfer::FetchedBackup;
 pub(crate) use transfer::has_backup;
-pub(crate) use trial::remove_remains;

@@ -39,7 +39,9 @@ use tokio::{
 
 use crate::{
     admission::{self, BoundLogin},
-    backup::{ArchiveListing, BackupNodes, FetchedBackup, Vaults, has_backup, restore_obstacle, vault},
+    backup::{
+        ArchiveListing, BackupNodes, BackupStores, FetchedBackup, backup_store, has_backup, restore_obstacle,
+    },
     engine,
     lease::Lease,
     member::{MemberThread, Tells},
@@ -100,7 +102,7 @@ pub struct Databases {
     /// The nodes that may store backups.
     nodes: watch::Sender<Arc<BackupNodes>>,
     /// Held while a test restore runs.
-    trials: Arc<tokio::sync::Mutex<()>>,
+    test_restores: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Databases {
@@ -111,8 +113,8 @@ impl Databases {
         let events = Mutex::new(Some(events));
         let proxy = tokio::sync::Mutex::default();
         let nodes = watch::Sender::default();
-        let trials = Arc::default();
-        Arc::new(Self { config, sandboxes, members, proxy, facts, events, nodes, trials })
+        let test_restores = Arc::default();
+        Arc::new(Self { config, sandboxes, members, proxy, facts, events, nodes, test_restores })
     }
 
     pub fn me(&self) -> NodeId {
@@ -147,19 +149,19 @@ impl Databases {
         silence.await_answer(proxy::send_endpoints(run, endpoints)).await
     }
 
-    /// Marks the backups of these databases as in use, so that the vault keeps them.
+    /// Marks the backups of these databases as in use, so that the backup store keeps them.
     pub fn retain_backups<'a>(&self, databases: impl IntoIterator<Item = &'a ResourceId>) {
-        vault::keep_alive(&self.config.paths.vault(), databases);
+        backup_store::keep_alive(&self.config.paths.backup_store(), databases);
     }
 
     /// Whether a server that is up has a full backup of the database.
     pub async fn has_backup(&self, id: ResourceId, spec: &Database) -> bool {
-        has_backup(self.vaults(), id, spec).await
+        has_backup(self.backup_stores(), id, spec).await
     }
 
     /// Counts the database's backup files that only `node` stores.
     pub async fn backups_only_on(&self, node: NodeId, id: ResourceId, spec: &Database) -> io::Result<usize> {
-        self.vaults().count_only_on(node, id, spec).await
+        self.backup_stores().count_only_on(node, id, spec).await
     }
 
     /// Why the database's backups cannot restore a point in time. `None` if nothing rules the restore out, or
@@ -170,7 +172,7 @@ impl Databases {
         period: Period,
         to: Option<Timestamp>,
     ) -> Option<String> {
-        restore_obstacle(&self.vaults(), id, period, to).await
+        restore_obstacle(&self.backup_stores(), id, period, to).await
     }
 
     /// Prepares this node for the backup files of a lost database, under the id `files`.
@@ -182,21 +184,21 @@ impl Databases {
     ) -> io::Result<FetchedBackup> {
         let password = self.secrets(name, spec)?.password;
         let files = KeyName { resource: files, ..name };
-        let fetched = FetchedBackup::open(self.vaults(), &self.config.keys, files, password)?;
+        let fetched = FetchedBackup::open(self.backup_stores(), &self.config.keys, files, password)?;
         fetched.discard().map(|()| fetched)
     }
 
     /// Starts or resumes storing the files of a backup chain. `files` gives their id, and the project of the
     /// database that will be restored from them.
     pub fn fetch_chain(&self, files: KeyName, original: &DatabaseDescription) -> io::Result<FetchedBackup> {
-        FetchedBackup::open(self.vaults(), &self.config.keys, files, original.engine_secret)
+        FetchedBackup::open(self.backup_stores(), &self.config.keys, files, original.engine_secret)
     }
 
     /// Lists a database's backup files, with one request to each server. The caller limits the rate at which they are read.
     pub async fn list_archive(&self, name: KeyName, spec: &Database) -> io::Result<ArchiveListing> {
-        let vaults = Vaults { is_paced: false, ..self.vaults() };
+        let backup_stores = BackupStores { is_paced: false, ..self.backup_stores() };
         let secrets = self.secrets(name, spec)?;
-        Ok(ArchiveListing::new(vaults, name.resource, secrets).await)
+        Ok(ArchiveListing::new(backup_stores, name.resource, secrets).await)
     }
 
     fn secrets(&self, name: KeyName, spec: &Database) -> io::Result<Secrets> {
@@ -325,18 +327,23 @@ impl Databases {
 
     /// Removes what test restores of any database have left on this node. Returns false if one is running.
     pub async fn remove_test_restore(&self) -> io::Result<bool> {
-        crate::backup::remove_remains(&self.vaults(), &self.sandboxes, self.config.me, &self.config.paths.run)
-            .await
+        crate::backup::remove_remains(
+            &self.backup_stores(),
+            &self.sandboxes,
+            self.config.me,
+            &self.config.paths.run,
+        )
+        .await
     }
 
-    fn vaults(&self) -> Vaults {
+    fn backup_stores(&self) -> BackupStores {
         let Config { paths, identity, me, gate_port, .. } = &self.config;
         let way = Way { run: paths.run.clone(), identity: identity.clone(), me: *me, gate_port: *gate_port };
-        Vaults {
+        BackupStores {
             way,
-            vault: paths.vault(),
+            local_dir: paths.backup_store(),
             nodes: self.nodes.subscribe(),
-            trials: self.trials.clone(),
+            test_restores: self.test_restores.clone(),
             is_paced: true,
         }
     }
@@ -392,7 +399,7 @@ impl Databases {
             me: self.config.me,
             database: order.database,
             epoch: order.epoch,
-            vaults: self.vaults(),
+            backup_stores: self.backup_stores(),
             keys: self.config.keys.clone(),
             disk: order.disk,
         };
@@ -470,9 +477,10 @@ impl Driver for Databases {
             Op::EnsureMember(order) => self.ensure(order).await,
             Op::RemoveUnit { unit: Unit::Member(id), epoch } => self.remove(*id, *epoch).await,
             Op::RemoveDisk { disk } => {
-                let vault = self.config.paths.vault();
+                let backup_store = self.config.paths.backup_store();
                 let disk = *disk;
-                let moved = tokio::task::spawn_blocking(move || crate::backup::evacuate(&vault, disk)).await;
+                let moved =
+                    tokio::task::spawn_blocking(move || crate::backup::evacuate(&backup_store, disk)).await;
                 let moved = moved.unwrap_or_else(|error| Err(error.into())).map(|()| Vec::new());
                 moved.map_err(|error| DriverError::retryable("moving database backups off a disk", error))
             }

@@ -84,7 +84,7 @@ fn is_same_role(a: &Role, b: &Role) -> bool {
     std::mem::discriminant(a) == std::mem::discriminant(b)
 }
 
-struct Member {
+struct RunningMember {
     place: MemberHome,
     note: Option<Note>,
     /// Tracks which replicas follow this primary and must acknowledge its commits. `None` until first use.
@@ -154,7 +154,7 @@ struct Member {
     watchdog: Option<Watchdog>,
 }
 
-impl Member {
+impl RunningMember {
     fn new(place: MemberHome) -> Self {
         Self {
             sequence: Sequence::new(&place.paths.mounted(place.database)),

@@ -6,7 +6,7 @@
 //! DATA/DATABASE/EPOCH/engine.log   the engine's output; of an encrypted member a link to RUN/DATABASE/engine.out
 //! DATA/DATABASE/EPOCH/disk.damaged a truncated `disk.img`, until the member has a new copy
 //! DATA/DATABASE/sequence-of-NODE   the highest sequence number of the member on another node
-//! DATA/../backups                  backups of other nodes' databases: see [`vault`](crate::backup::vault)
+//! DATA/../backups                  backups of other nodes' databases: see [`backup_store`](crate::backup::backup_store)
 //! RUN/DATABASE/data                the member's disk, mounted
 //! RUN/DATABASE/door                where this node's gateway connects to the member
 //! RUN/DATABASE/write, follow       exist while clients may write, and replicas may follow
@@ -40,8 +40,8 @@ impl Paths {
 
     /// The directory of backups. It is outside the members' directories, because it also holds backups of
     /// other nodes' databases.
-    pub fn vault(&self) -> PathBuf {
-        vault(&self.data)
+    pub fn backup_store(&self) -> PathBuf {
+        backup_store(&self.data)
     }
 
     pub fn database(&self, id: ResourceId) -> PathBuf {
@@ -65,7 +65,7 @@ impl Paths {
     }
 }
 
-pub fn vault(data: &Path) -> PathBuf {
+pub fn backup_store(data: &Path) -> PathBuf {
     data.with_file_name("backups")
 }
 

@@ -16,7 +16,7 @@ use scp_model::{Epoch, NodeId, ResourceId, Timestamp};
 use scp_sandbox::Sandboxes;
 use serde::{Deserialize, Serialize};
 
-use crate::{backup::Vaults, lease::Lease, paths::Paths};
+use crate::{backup::BackupStores, lease::Lease, paths::Paths};
 
 /// A member's persistent record, which survives a reboot of the server.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -88,7 +88,7 @@ pub(crate) struct MemberHome {
     pub(crate) epoch: Epoch,
     /// `None` if the member's data is on the system disk.
     pub(crate) disk: Option<scp_model::DiskId>,
-    pub(crate) vaults: Vaults,
+    pub(crate) backup_stores: BackupStores,
     pub(crate) probe: std::sync::Arc<crate::probe::Probe>,
     pub(crate) keys: scp_host::keys::Keyring,
 }
@@ -124,7 +124,7 @@ impl MemberHome {
     /// of one minute, and start restarts only in the first half, so that they finish before the next slot.
     pub(crate) fn is_turn_to_restart(&self) -> bool {
         let seconds = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
-        let nodes = self.vaults.nodes.borrow();
+        let nodes = self.backup_stores.nodes.borrow();
         let turn = (seconds / 60).checked_rem(nodes.up.len() as u64);
         seconds % 60 < 30 && turn.is_some_and(|turn| nodes.up[turn as usize].node == self.me)
     }

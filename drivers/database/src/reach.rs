@@ -19,7 +19,7 @@ use tokio::{
 };
 
 use crate::{
-    backup::{request_archive, vault},
+    backup::{backup_store, request_archive},
     clients::Connection,
     engine::COPY_PORT,
     lease::Lease,
@@ -76,7 +76,7 @@ pub struct Members {
     /// The directory in which this node's members are stored.
     pub data: PathBuf,
     /// The directory in which this node stores the backups of other members.
-    pub vault: PathBuf,
+    pub backup_store: PathBuf,
 }
 
 #[async_trait]
@@ -98,7 +98,7 @@ impl gateway::Others for Members {
                 Ok(Box::new(tokio::io::join(io::Cursor::new(stored.to_be_bytes()), tokio::io::sink())))
             }
             ["vault", id, ref words @ ..] => {
-                Ok(Box::new(vault::open(&self.vault, database(id)?, words).await?))
+                Ok(Box::new(backup_store::open(&self.backup_store, database(id)?, words).await?))
             }
             ["archive", id] => {
                 request_archive(&self.run, database(id)?)?;

@@ -212,7 +212,7 @@ impl LiveRouter {
         let (repairs, mut seen) = match self.known.take() {
             Some(known) if !is_read => (vec![], known),
             known => {
-                let seen = self.inside(|| seen::router(self.number, &*self.tunnels))?;
+                let seen = self.inside(|| seen::router_links(self.number, &*self.tunnels))?;
                 (known.map(|known| known.differences(&seen)).unwrap_or_default(), seen)
             }
         };
@@ -322,7 +322,7 @@ impl LiveRouter {
         places: &BTreeMap<String, NetNumber>,
     ) -> Result<Vec<(String, NetNumber)>, NetworkError> {
         if self.known.is_none() {
-            self.known = Some(self.inside(|| seen::router(self.number, &*self.tunnels))?);
+            self.known = Some(self.inside(|| seen::router_links(self.number, &*self.tunnels))?);
         }
 
         let known = self.known.as_ref().expect("it was read above");
@@ -408,7 +408,7 @@ impl LiveRouter {
     /// Removes the router, unless a tap is still in it. The tap would be deleted with the namespace, and its
     /// guest would permanently lose its network.
     pub(crate) fn remove(&mut self) -> Result<bool, NetworkError> {
-        let seen = self.inside(|| seen::router(self.number, &*self.tunnels))?;
+        let seen = self.inside(|| seen::router_links(self.number, &*self.tunnels))?;
         if !seen.ports().is_empty() {
             return Ok(false);
         }

@@ -216,7 +216,7 @@ pub(crate) fn vanished(links: &BTreeSet<String>) -> Result<BTreeSet<String>, Net
 }
 
 /// Reads the links and entries in a router's namespace.
-pub(crate) fn router(number: NetNumber, layer: &dyn TunnelLayer) -> Result<Links, NetworkError> {
+pub(crate) fn router_links(number: NetNumber, layer: &dyn TunnelLayer) -> Result<Links, NetworkError> {
     let (tunnels, destinations) = layer.observe(number)?;
     let mut seen = Links { destinations, ..ours(&links()?, Some(number), &tunnels)? };
     let of_ipv4 = read::<RouteRow>("ip", &["-4", "route", "show", "table", "all"])?;

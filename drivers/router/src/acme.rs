@@ -64,7 +64,7 @@ pub struct Challenge {
     pub key_authorization: String,
 }
 
-pub struct Order {
+pub struct CertificateOrder {
     inner: instant_acme::Order,
     host: String,
     kind: ChallengeType,
@@ -118,7 +118,7 @@ impl Account {
     }
 
     /// Starts an order with the HTTP-01 challenge.
-    pub async fn order(&self, host: &str) -> io::Result<Order> {
+    pub async fn order(&self, host: &str) -> io::Result<CertificateOrder> {
         self.start(host, ChallengeType::Http01).await
     }
 
@@ -139,7 +139,7 @@ impl Account {
         issued
     }
 
-    async fn start(&self, host: &str, kind: ChallengeType) -> io::Result<Order> {
+    async fn start(&self, host: &str, kind: ChallengeType) -> io::Result<CertificateOrder> {
         let start = async {
             let mut inner = send!(self.inner.new_order(&NewOrder::new(&[Identifier::Dns(host.to_owned())])))?;
             // The order caches its authorization, so only this first access sends a request.
@@ -162,7 +162,14 @@ impl Account {
                 }
             }
 
-            Ok(Order { inner, host: host.to_owned(), kind, challenge, dns_value, is_preauthorized })
+            Ok(CertificateOrder {
+                inner,
+                host: host.to_owned(),
+                kind,
+                challenge,
+                dns_value,
+                is_preauthorized,
+            })
         };
         step(&format!("order a certificate for {host}"), STEP_TIMEOUT, start).await
     }
@@ -170,7 +177,7 @@ impl Account {
 
 const NO_CHALLENGE: Error = Error::Unsupported("this type of challenge for this name");
 
-impl Order {
+impl CertificateOrder {
     /// The challenge that every router must serve before [`Self::finish`]. `None` if the CA still has a valid
     /// authorization for this host.
     pub fn challenge(&self) -> Option<&Challenge> {

@@ -40,7 +40,7 @@ pub use self::{
     page::page,
     plan::{Plan, PlanFile},
     report::{Analysis, Capacity, DatabaseNeed, Level, MigrationPath, Observation, Severity, Subject},
-    survey::{Folder, Member, Skipped, Survey, list_folder},
+    survey::{Folder, FoundPackage, Skipped, Survey, list_folder},
 };
 use crate::{
     Detection, Files, Result, Settings, Topic, detect,

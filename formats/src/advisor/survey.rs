@@ -41,13 +41,13 @@ const PARTS: [&str; 14] = [
 
 /// A package in a folder.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Member {
+pub struct FoundPackage {
     pub package: PathBuf,
     /// The dump next to the package, such as `NAME.sql` or `NAME.sql.gz`.
     pub dump: Option<PathBuf>,
 }
 
-impl Member {
+impl FoundPackage {
     /// The package's file name, transliterated to Latin letters without accents.
     pub fn latin_name(&self) -> Option<Name> {
         let file = self.package.file_name()?.to_string_lossy().to_lowercase();
@@ -66,7 +66,7 @@ impl Member {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Folder {
     /// The folder's directories and archives.
-    pub members: Vec<Member>,
+    pub members: Vec<FoundPackage>,
     /// Whether the folder has several packages, and nothing else except dumps and documents.
     pub is_collection: bool,
 }
@@ -98,7 +98,7 @@ pub fn list_folder(folder: &Path) -> Result<Folder> {
 
         if own.is_some() {
             let dump = names.iter().find(|other| stem(other, &DUMPS) == own).map(|dump| folder.join(dump));
-            members.push(Member { package, dump });
+            members.push(FoundPackage { package, dump });
         }
     }
 

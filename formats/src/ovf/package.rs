@@ -34,13 +34,13 @@ pub trait Observer {
 
 /// A file of a package.
 #[derive(Debug, Clone)]
-pub struct Member {
+pub struct PackageFile {
     pub name: String,
     pub file: PathBuf,
     pub range: Range<u64>,
 }
 
-impl Member {
+impl PackageFile {
     pub fn whole(file: &Path) -> Result<Self> {
         let meta = fs::metadata(file).map_err(|error| Error::file(file, &error))?;
         if !meta.is_file() {
@@ -85,7 +85,7 @@ impl Member {
 /// Where the names in a descriptor are looked up.
 #[derive(Debug)]
 pub enum Folder {
-    Archive(BTreeMap<String, Member>),
+    Archive(BTreeMap<String, PackageFile>),
     Directory(PathBuf),
 }
 
@@ -94,7 +94,7 @@ impl Folder {
         Self::Directory(file.parent().unwrap_or(Path::new("")).to_owned())
     }
 
-    fn find(&self, name: &str) -> Result<Option<Member>> {
+    fn find(&self, name: &str) -> Result<Option<PackageFile>> {
         let name = name.trim_start_matches("./");
         let elsewhere = |why: &str| {
             Error::invalid(format!("the descriptor points to {name:?}, which {why}"))
@@ -112,7 +112,7 @@ impl Folder {
 
         for path in [name.to_owned(), composed(name), decomposed(name)].map(|name| dir.join(name)) {
             match fs::symlink_metadata(&path) {
-                Ok(meta) if meta.is_file() => return Member::whole(&path).map(Some),
+                Ok(meta) if meta.is_file() => return PackageFile::whole(&path).map(Some),
                 Ok(_) => return Err(elsewhere("is a link or another special file")),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => return Err(Error::file(&path, &error)),
@@ -123,7 +123,7 @@ impl Folder {
     }
 
     /// Finds a file by name. Some exporters write a name as a URL, and others unencoded.
-    pub fn get(&self, name: &str) -> Result<Member> {
+    pub fn get(&self, name: &str) -> Result<PackageFile> {
         let found = match self.find(name)? {
             None => self.find(&percent_decoded(name))?,
             found => found,
@@ -144,9 +144,9 @@ fn percent_decoded(name: &str) -> String {
 #[derive(Debug)]
 pub struct Medium {
     /// The medium's files, each of which the manifest may list.
-    files: Vec<Member>,
+    files: Vec<PackageFile>,
     /// The byte ranges whose concatenation is the image.
-    pub data: Vec<Member>,
+    pub data: Vec<PackageFile>,
     is_gzip: bool,
 }
 
@@ -160,7 +160,7 @@ impl Medium {
     /// The parts to upload, and the temporary file that they are in if the medium is compressed.
     pub fn unpacked(&self, observer: &dyn Observer) -> Result<(Vec<FilePart>, Option<NamedTempFile>)> {
         let Some(first) = self.data.first().filter(|_| self.is_gzip) else {
-            return Ok((self.data.iter().map(Member::part).collect(), None));
+            return Ok((self.data.iter().map(PackageFile::part).collect(), None));
         };
         observer.say(format!("Decompressing {}.", first.name));
 
@@ -186,13 +186,13 @@ impl Medium {
 
 #[derive(Debug)]
 pub struct Package {
-    pub descriptor: Member,
+    pub descriptor: PackageFile,
     folder: Folder,
 }
 
 impl Package {
     pub fn open(path: &Path) -> Result<Self> {
-        let file = Member::whole(path)?;
+        let file = PackageFile::whole(path)?;
         let head = file.bytes(0, 512)?;
         if head.get(257..262) == Some(b"ustar") {
             return Self::of_archive(&file);
@@ -210,7 +210,7 @@ impl Package {
             .remedy(remedy))
     }
 
-    fn of_archive(archive: &Member) -> Result<Self> {
+    fn of_archive(archive: &PackageFile) -> Result<Self> {
         let damaged = |why: String| {
             Error::invalid(format!("{} is truncated or damaged: {why}", archive.name)).remedy(COPY_AGAIN)
         };
@@ -224,8 +224,9 @@ impl Package {
         })?;
 
         // Skip the `._NAME` files in which macOS stores each file's attributes.
-        let is_descriptor =
-            |member: &&Member| member.name.to_lowercase().ends_with(".ovf") && !member.name.starts_with("._");
+        let is_descriptor = |member: &&PackageFile| {
+            member.name.to_lowercase().ends_with(".ovf") && !member.name.starts_with("._")
+        };
         let descriptor = members.iter().find(is_descriptor).cloned();
         let descriptor = descriptor.ok_or_else(|| damaged("it contains no .ovf file".into()))?;
 
@@ -249,7 +250,7 @@ impl Package {
         }
 
         let extents = if file.is_gzip { None } else { vmdk::extents(&files[0], &self.folder)? };
-        let has = files.iter().map(Member::size_bytes).sum::<u64>();
+        let has = files.iter().map(PackageFile::size_bytes).sum::<u64>();
         let needs = file.size_bytes.unwrap_or(0);
         if extents.is_none() && has < needs {
             let what = format!("{} is truncated: it has {has} of {needs} bytes", file.name);
@@ -321,7 +322,7 @@ fn is_sparse(entry: &mut tar::Entry<'_, fs::File>) -> io::Result<bool> {
 }
 
 /// The regular files of a tar archive, without their directories.
-fn members(archive: &Member) -> io::Result<Vec<Member>> {
+fn members(archive: &PackageFile) -> io::Result<Vec<PackageFile>> {
     let mut tar = tar::Archive::new(fs::File::open(&archive.file)?);
     let mut members = Vec::new();
     for (count, entry) in tar.entries_with_seek()?.enumerate() {
@@ -347,7 +348,7 @@ fn members(archive: &Member) -> io::Result<Vec<Member>> {
             return Err(io::Error::other(format!("it ends within {name}")));
         }
 
-        members.push(Member { name, file: archive.file.clone(), range });
+        members.push(PackageFile { name, file: archive.file.clone(), range });
     }
 
     Ok(members)

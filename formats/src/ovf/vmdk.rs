@@ -7,14 +7,14 @@ use scp_client::shell::quoted;
 use super::{
     Error,
     error::Result,
-    package::{Folder, Member},
+    package::{Folder, PackageFile},
 };
 
 const MARK: &[u8] = b"# Disk DescriptorFile";
 const SECTOR_BYTES: u64 = 512;
 
 /// The ranges that make up the disk, or `None` if the file is not a descriptor.
-pub fn extents(file: &Member, folder: &Folder) -> Result<Option<Vec<Member>>> {
+pub fn extents(file: &PackageFile, folder: &Folder) -> Result<Option<Vec<PackageFile>>> {
     if file.bytes(0, MARK.len() as u64)? != MARK {
         return Ok(None);
     }
@@ -29,7 +29,7 @@ pub fn extents(file: &Member, folder: &Folder) -> Result<Option<Vec<Member>>> {
 
     let is_extent =
         |line: &&str| matches!(line.split_whitespace().next(), Some("RW" | "RDONLY" | "NOACCESS"));
-    let extents: Vec<Member> =
+    let extents: Vec<PackageFile> =
         text.lines().filter(is_extent).map(|line| extent(file, line, folder)).collect::<Result<_>>()?;
     if extents.is_empty() {
         return Err(Error::invalid(format!("{} is a VMDK descriptor without extents", file.name)));
@@ -38,7 +38,7 @@ pub fn extents(file: &Member, folder: &Folder) -> Result<Option<Vec<Member>>> {
     Ok(Some(extents))
 }
 
-fn extent(descriptor: &Member, line: &str, folder: &Folder) -> Result<Member> {
+fn extent(descriptor: &PackageFile, line: &str, folder: &Folder) -> Result<PackageFile> {
     let Some((name, start, bytes)) = flat(line) else {
         let what = format!("{} points to other files that are not flat extents", descriptor.name);
         let convert = format!("qemu-img convert -f vmdk -O qcow2 {} whole.qcow2", quoted(&descriptor.name));
@@ -55,7 +55,7 @@ fn extent(descriptor: &Member, line: &str, folder: &Folder) -> Result<Member> {
         return Err(Error::invalid(what).remedy("copy or export it again"));
     }
 
-    Ok(Member { range: file.range.start + start..file.range.start + needs, ..file })
+    Ok(PackageFile { range: file.range.start + start..file.range.start + needs, ..file })
 }
 
 /// The file, offset and length in a line such as `RW 4192256 FLAT "disk-flat.vmdk" 0`.

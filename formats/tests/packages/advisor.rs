@@ -4,7 +4,7 @@ use std::{io::Read, path::Path};
 
 use scp_formats::{
     BadLinks, Files, Request, Settings,
-    advisor::{Analysis, Dump, Input, Member, MigrationPath, Survey, analyse, list_folder, page},
+    advisor::{Analysis, Dump, FoundPackage, Input, MigrationPath, Survey, analyse, list_folder, page},
     prepare,
 };
 
@@ -454,7 +454,7 @@ fn a_folder_keeps_packages_of_any_name_and_format() {
     let scratch = Scratch::new("touch a.7z b.whl 'Αγορά Δήμου (1).ZIP' Licitações_2.1.tgz Thumbs.db");
     let folder = list_folder(&scratch.path("")).expect("it is there");
     let names: Vec<String> =
-        folder.members.iter().filter_map(Member::latin_name).map(|it| it.to_string()).collect();
+        folder.members.iter().filter_map(FoundPackage::latin_name).map(|it| it.to_string()).collect();
     assert!(folder.is_collection);
     assert_eq!(names, ["licitacoes", "a", "b", "agora-dimou"]);
 }

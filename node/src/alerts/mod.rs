@@ -66,7 +66,7 @@ const CURRENT_MS_MAX: u64 = 5_000;
 /// Maximum notices sent to one address at a time. More would look like spam.
 const NOTICES_MAX: usize = 20;
 /// Backoff for retrying an address that has rejected an alert.
-const RETRY: Backoff = Backoff::from_millis(15_000, 900_000);
+const RETRY_BACKOFF: Backoff = Backoff::from_millis(15_000, 900_000);
 /// File of the notices that were sent but could not be recorded in the state.
 const FILE: &str = "alerts";
 const FILE_VERSION: u16 = 1;
@@ -134,7 +134,7 @@ impl Service for AlertDelivery {
             };
             self.memory.take_in(tried);
             self.alerts.note_here(&self.memory.sent);
-            self.alerts.tell_refusals(&self.memory);
+            self.alerts.report_undelivered(&self.memory);
         }
     }
 }
@@ -155,7 +155,7 @@ impl Alerts {
         let alerts: Vec<(&Resource, &Alert)> =
             state.each::<Alert>().filter(|(resource, _)| !state.is_alert_paused(resource)).collect();
         memory.keep_only(&alerts);
-        self.tell_refusals(memory);
+        self.report_undelivered(memory);
         if alerts.is_empty() || state.backups.lineage.is_rehearsal {
             return;
         }
@@ -288,7 +288,7 @@ impl Alerts {
         codec::decode(FILE_VERSION, &bytes, FILE_BYTES_MAX).unwrap_or_default()
     }
 
-    fn tell_refusals(&self, memory: &Memory) {
+    fn report_undelivered(&self, memory: &Memory) {
         let refusals = memory.refuses.iter().map(|(id, refuses)| (*id, refuses.why.clone()));
         self.contacts.undelivered(refusals.collect());
     }
@@ -337,7 +337,7 @@ impl Memory {
 
         let before = self.refuses.remove(&alert);
         if let Some(why) = failure {
-            let pause = RETRY.after(before.map(|before| before.pause));
+            let pause = RETRY_BACKOFF.after(before.map(|before| before.pause));
             self.refuses.insert(alert, Refuses { why, pause, until: Instant::now() + pause });
         }
     }

@@ -183,7 +183,7 @@ impl AuditRepair {
 
 impl Service for AuditRepair {
     const NAME: &str = "audit-repair";
-    const RETRY: Duration = LOOK_EVERY;
+    const RETRY_PAUSE_MAX: Duration = LOOK_EVERY;
     /// The deadline is long, because a new node fetches the whole audit log.
     const DEADLINE: Duration = Duration::from_secs(24 * 3600);
 

@@ -68,7 +68,7 @@ struct Encoded {
 }
 
 /// A request to the writer.
-enum Order {
+enum WriterRequest {
     Keep(Encoded),
     /// A snapshot replaced the state.
     Restored {
@@ -89,7 +89,7 @@ type Trouble = Arc<Mutex<Option<String>>>;
 #[derive(Debug)]
 pub struct Archive {
     dir: PathBuf,
-    orders: SyncSender<Order>,
+    orders: SyncSender<WriterRequest>,
     /// Index of the last entry that was already on disk at startup. When Raft replays the entries up to it,
     /// they are not stored again.
     last: u64,
@@ -105,7 +105,7 @@ impl Archive {
     pub fn open(dir: PathBuf) -> io::Result<Self> {
         let trouble = Trouble::default();
         let writer = Writer::open(dir.clone(), trouble.clone())?;
-        let (orders, taken): (_, Receiver<Order>) = mpsc::sync_channel(QUEUE_MAX);
+        let (orders, taken): (_, Receiver<WriterRequest>) = mpsc::sync_channel(QUEUE_MAX);
         let last = writer.last();
         thread::Builder::new().name("audit".into()).spawn(move || writer.run(&taken))?;
         let (is_changed, expiry, gaps) = Default::default();
@@ -124,12 +124,12 @@ impl Archive {
         let record = Record { index, proposal, note, covers_notes: before.covers_notes, head };
         let entry = Encoded { index, before: before.head, head, frame: file::encode(&record), starts_file };
         // Ignore a send error: it means that the writer thread has exited, and it has already logged why.
-        let _ = self.orders.send(Order::Keep(entry));
+        let _ = self.orders.send(WriterRequest::Keep(entry));
     }
 
     /// Continues the audit log from `state`, after a Raft snapshot was installed.
     pub fn restored(&self, state: &State) {
-        let _ = self.orders.send(Order::Restored { index: state.index, head: state.audit_head });
+        let _ = self.orders.send(WriterRequest::Restored { index: state.index, head: state.audit_head });
     }
 
     /// Blocks until the entries stored so far can be read.
@@ -144,7 +144,7 @@ impl Archive {
 
     fn wait(&self, to_disk: bool) {
         let (done, is_done) = mpsc::sync_channel(1);
-        if self.orders.send(Order::Write { to_disk, done }).is_ok() {
+        if self.orders.send(WriterRequest::Write { to_disk, done }).is_ok() {
             let _ = is_done.recv_timeout(WRITTEN_WITHIN);
         }
     }

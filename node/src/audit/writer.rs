@@ -13,7 +13,7 @@ use scp_model::{Digest, Timestamp};
 use scp_state::audit::RETENTION_MS;
 
 use super::{
-    Encoded, Order, Trouble,
+    Encoded, Trouble, WriterRequest,
     file::{self, Beginning, Piece},
 };
 
@@ -109,9 +109,9 @@ impl Writer {
 
     /// Runs until all senders are gone.
     #[expect(clippy::disallowed_methods, reason = "a thread of its own, which no simulation runs")]
-    pub fn run(mut self, orders: &Receiver<Order>) {
+    pub fn run(mut self, orders: &Receiver<WriterRequest>) {
         while let Ok(first) = orders.recv() {
-            if matches!(first, Order::Keep(_)) {
+            if matches!(first, WriterRequest::Keep(_)) {
                 thread::sleep(BATCH_WAIT);
             }
             self.carry_out(first);
@@ -120,11 +120,11 @@ impl Writer {
         }
     }
 
-    fn carry_out(&mut self, order: Order) {
+    fn carry_out(&mut self, order: WriterRequest) {
         match order {
-            Order::Keep(entry) => self.keep(entry),
-            Order::Restored { index, head } => self.restored(index, head),
-            Order::Write { to_disk, done } => {
+            WriterRequest::Keep(entry) => self.keep(entry),
+            WriterRequest::Restored { index, head } => self.restored(index, head),
+            WriterRequest::Write { to_disk, done } => {
                 self.write();
                 if to_disk
                     && let Some(open) = &self.file

@@ -27,7 +27,7 @@ use super::{Backups, connect::Remote, rebuild::revive_identity, setup::protectio
 use crate::identity::secrets::Unreadable;
 
 const INTERVAL: Duration = Duration::from_secs(600);
-const RETRY: Backoff = Backoff { first: Duration::from_secs(5), longest: INTERVAL };
+const RETRY_BACKOFF: Backoff = Backoff { first: Duration::from_secs(5), longest: INTERVAL };
 /// How often to check the state for a requested probe.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A probe that fails after this long counts as hung. A refused connection and ssh's connect timeout both
@@ -116,7 +116,7 @@ impl TargetHandle {
         loop {
             if let Err(error) = self.probe(INTERVAL).await {
                 tracing::debug!(name = %self.name, %error, "the probe of a backup target was not reported");
-                sleep(RETRY.first).await;
+                sleep(RETRY_BACKOFF.first).await;
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -175,7 +175,7 @@ impl TargetHandle {
         // Confirm a first failure with another attempt, because a fault raises a warning and cancels this
         // node's jobs.
         if found.is_err() && pause.is_none() && target.is_reached_by(self.backups.proposer.me()) {
-            sleep(RETRY.first).await;
+            sleep(RETRY_BACKOFF.first).await;
             started = Instant::now();
             found = self.attempt(&target.settings).await;
         }
@@ -183,7 +183,7 @@ impl TargetHandle {
         let (fault, valid_for) = match &found {
             Ok(_) => (None, INTERVAL),
             Err(error) => {
-                let pause = RETRY.after(pause.filter(|_| !self.is_awaited()));
+                let pause = RETRY_BACKOFF.after(pause.filter(|_| !self.is_awaited()));
                 let (kind, valid_for) = classify(error, started.elapsed(), pause);
                 (Some(TargetFault { kind, why: format!("{error:#}") }), valid_for)
             }
@@ -232,7 +232,7 @@ impl TargetHandle {
 /// The kind of a fault, and the pause before the next probe.
 fn classify(error: &anyhow::Error, duration: Duration, pause: Duration) -> (TargetFaultKind, Duration) {
     if error.downcast_ref::<Unreadable>() == Some(&Unreadable::Locked) {
-        return (TargetFaultKind::NodeLocked, RETRY.first);
+        return (TargetFaultKind::NodeLocked, RETRY_BACKOFF.first);
     }
 
     match error.downcast_ref::<Error>() {

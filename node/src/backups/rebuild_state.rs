@@ -37,7 +37,7 @@ use super::{
 use crate::{
     consensus::backup::{self, BadBackup},
     identity::secrets,
-    startup::{daemon::Daemon, member::Member},
+    startup::{daemon::Daemon, member::RunningNode},
 };
 
 /// Name of the scratch directory in the data directory.
@@ -383,7 +383,7 @@ async fn read_state(reader: &Reader, snapshot: Digest) -> engine::Result<(State,
 }
 
 impl FetchedAudit {
-    pub async fn install(self, member: &Member) -> Result<()> {
+    pub async fn install(self, member: &RunningNode) -> Result<()> {
         let archive = member.audit.clone().context("this server cannot open its audit log")?;
         let state = member.proposer.published.state();
         let install = move || self.0.drain(|name, bytes| archive.install(&state, name, bytes));

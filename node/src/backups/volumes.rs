@@ -29,7 +29,7 @@ use crate::workloads::{
 };
 
 /// Backoff between attempts to capture a volume, because each attempt briefly blocks the guest's writes.
-const RETRY: Backoff = Backoff::from_millis(500, 30_000);
+const RETRY_BACKOFF: Backoff = Backoff::from_millis(500, 30_000);
 /// How long to retry after a capture was refused. It is long enough for a volume's head to start, or a
 /// migration to end.
 const REFUSED_WAIT_MAX: Duration = Duration::from_secs(15);
@@ -137,7 +137,7 @@ async fn capture_with_retries(backups: &Backups, item: Subject) -> Result<Captur
             return Err(error);
         }
 
-        sleep(RETRY.pause(failures)).await;
+        sleep(RETRY_BACKOFF.pause(failures)).await;
         failures += 1;
     }
 }

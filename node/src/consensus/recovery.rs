@@ -27,7 +27,7 @@ use tokio::time::Instant;
 
 use crate::{
     peers::wire::{self, GetLastEntry},
-    startup::{daemon::LifeError, member::Member},
+    startup::{daemon::LifeError, member::RunningNode},
 };
 
 /// Time within which a live node responds, even when it is busy.
@@ -36,7 +36,7 @@ const ANSWERS_WITHIN: Duration = Duration::from_secs(3);
 const LEADS_WITHIN: Duration = Duration::from_secs(30);
 
 /// Reports which nodes remain, and what data they have.
-pub async fn look(member: &Member) -> LocalRecovery {
+pub async fn look(member: &RunningNode) -> LocalRecovery {
     let raft = &member.proposer.raft;
     let me = member.proposer.me();
     let state = member.proposer.published.state();
@@ -65,12 +65,12 @@ pub async fn look(member: &Member) -> LocalRecovery {
     LocalRecovery { city, can_agree, nodes, lost_data }
 }
 
-async fn last_entry(member: &Member, node: NodeId) -> Option<(u64, u64)> {
+async fn last_entry(member: &RunningNode, node: NodeId) -> Option<(u64, u64)> {
     wire::call(&*member.proposer.transport, node, GetLastEntry {}, ANSWERS_WITHIN).await.ok()?
 }
 
 /// Checks whether the city may be recovered from this server's log. Returns the nodes that do not respond.
-pub async fn check(member: &Member) -> Result<Vec<NodeId>, LifeError> {
+pub async fn check(member: &RunningNode) -> Result<Vec<NodeId>, LifeError> {
     let left = look(member).await;
     let refused = |why: String, remedy: String| Err(LifeError::NotRecovered { why, remedy });
     if left.can_agree {
@@ -124,7 +124,7 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
 }
 
 /// Returns once this server leads the city.
-pub async fn leads(member: &Member) -> Result<()> {
+pub async fn leads(member: &RunningNode) -> Result<()> {
     let mut status = member.proposer.raft.status();
     let leads = status.wait_for(|status| status.role == Role::Leader);
     tokio::time::timeout(LEADS_WITHIN, leads).await.context("this server does not lead itself")??;
@@ -133,7 +133,7 @@ pub async fn leads(member: &Member) -> Result<()> {
 
 /// Marks the `lost` nodes as down if they have been silent since `since`. This node decides alone, because no
 /// other node remains to confirm the silence.
-pub async fn give_up(member: &Member, lost: Vec<NodeId>, since: Instant) -> Result<()> {
+pub async fn give_up(member: &RunningNode, lost: Vec<NodeId>, since: Instant) -> Result<()> {
     let proposer = &member.proposer;
     let me = member.proposer.me();
     tokio::time::sleep_until(since + Duration::from_millis(SILENCE_MS_MIN)).await;

@@ -99,7 +99,7 @@ impl Sampler {
 impl Service for Sampler {
     const NAME: &str = "history";
     /// Retry delay. It is longer than the sampling interval, because an earlier retry would record one interval twice.
-    const RETRY: Duration = Duration::from_millis(2 * STEP_MS);
+    const RETRY_PAUSE_MAX: Duration = Duration::from_millis(2 * STEP_MS);
 
     async fn reconcile(&mut self) -> Result<()> {
         self.step = (self.proposer.clock.now().0 + STEP_MS / 2) / STEP_MS;

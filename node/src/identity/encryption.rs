@@ -171,7 +171,7 @@ struct Unlocking {
 
 impl Service for Unlocking {
     const NAME: &str = UNLOCK_SERVICE;
-    const RETRY: Duration = PAUSE;
+    const RETRY_PAUSE_MAX: Duration = PAUSE;
 
     async fn reconcile(&mut self) -> Result<()> {
         let began = Instant::now();
@@ -224,7 +224,7 @@ impl Dealing {
 
 impl Service for Dealing {
     const NAME: &str = "key-dealer";
-    const RETRY: Duration = Duration::from_secs(1);
+    const RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
 
     async fn reconcile(&mut self) -> Result<()> {
         self.log_share_fault();

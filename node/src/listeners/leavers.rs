@@ -14,7 +14,7 @@ pub(crate) struct Leavers(pub Api);
 
 impl Service for Leavers {
     const NAME: &str = "directory";
-    const RETRY: Duration = INTERVAL;
+    const RETRY_PAUSE_MAX: Duration = INTERVAL;
 
     async fn reconcile(&mut self) -> anyhow::Result<()> {
         self.0.recheck_users().await.map_err(anyhow::Error::msg)

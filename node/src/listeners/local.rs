@@ -50,7 +50,7 @@ use crate::{
         addresses,
         config::{MESH_PORT, Names},
         daemon::{Daemon, LifeError, NewCity},
-        member::Member,
+        member::RunningNode,
         server::SOFTWARE,
     },
 };
@@ -158,7 +158,7 @@ async fn init(
 }
 
 /// Builds the response to `scpctl init`.
-async fn initialised(daemon: &Daemon, member: &Member) -> Result<LocalInitialised, LifeError> {
+async fn initialised(daemon: &Daemon, member: &RunningNode) -> Result<LocalInitialised, LifeError> {
     let join_token = first_token(member).await?;
     await_level(member).await;
 
@@ -179,7 +179,7 @@ async fn initialised(daemon: &Daemon, member: &Member) -> Result<LocalInitialise
 
 /// Waits until a new city has reached the current format level, which a script's next command may need. A
 /// city starts at the first level, and its leader raises that within a second.
-async fn await_level(member: &Member) {
+async fn await_level(member: &RunningNode) {
     let proposer = &member.proposer;
     let mut applied = proposer.published.applied();
     let risen =
@@ -188,7 +188,7 @@ async fn await_level(member: &Member) {
     let _ = tokio::time::timeout(LEVEL_WAIT_MAX, risen).await;
 }
 
-async fn first_token(member: &Member) -> Result<String, LifeError> {
+async fn first_token(member: &RunningNode) -> Result<String, LifeError> {
     let authority = scp_model::Digest(member.cluster.join_hint().ca_fingerprint);
     let token = JoinToken::generate(JoinTokenId(Uuid::new_v4()), authority)
         .ok_or_else(|| anyhow::anyhow!("the system gives no randomness"))?;

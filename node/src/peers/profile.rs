@@ -54,7 +54,7 @@ pub struct ProfileUpdates {
 
 impl Service for ProfileUpdates {
     const NAME: &str = "server-profile";
-    const RETRY: Duration = Duration::from_secs(30);
+    const RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
 
     async fn reconcile(&mut self) -> Result<()> {
         let outcome = self.profile.publish().await;

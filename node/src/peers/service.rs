@@ -97,7 +97,7 @@ impl NodeService {
     }
 
     /// Starts serving requests for files from backups.
-    pub fn open_to_files(&self, reader: FileReader) {
+    pub fn start_serving_files(&self, reader: FileReader) {
         self.files.store(Some(Arc::new(reader)));
     }
 
@@ -106,19 +106,19 @@ impl NodeService {
     }
 
     /// Serves other cities from now on.
-    pub fn open_to_cities(&self, cities: Arc<Cities>) {
+    pub fn start_serving_cities(&self, cities: Arc<Cities>) {
         self.cities.store(Some(cities));
     }
 
     /// Answers requests about vaults from now on.
-    pub fn open_to_vaults(&self, vaults: Arc<Vaults>) {
+    pub fn start_serving_vaults(&self, vaults: Arc<Vaults>) {
         if let Some(parts) = self.parts.load_full() {
             parts.vaults.store(Some(vaults));
         }
     }
 
     /// Answers requests about backup targets from now on.
-    pub fn open_to_backups(&self, backups: Backups) {
+    pub fn start_serving_backups(&self, backups: Backups) {
         if let Some(parts) = self.parts.load_full() {
             parts.backups.store(Some(Arc::new(backups)));
         }

@@ -253,8 +253,8 @@ impl Core {
     }
 
     /// Serves other cities from now on.
-    pub fn open_to_cities(&self, cities: Arc<Cities>) {
-        self.service.open_to_cities(cities);
+    pub fn start_serving_cities(&self, cities: Arc<Cities>) {
+        self.service.start_serving_cities(cities);
     }
 
     /// Returns a token that is cancelled when the node shuts down.

@@ -35,7 +35,7 @@ use crate::{
     listeners::local::setup::SetupListener,
     startup::{
         config::{Config, Names},
-        member::{Member, Start},
+        member::{RunningNode, Start},
         server::Server,
     },
     workloads::disks,
@@ -96,12 +96,12 @@ pub struct Daemon {
     pub(crate) entered_city: watch::Sender<()>,
     directory: IdentityDirectory,
     server: Arc<Server>,
-    member: ArcSwapOption<Member>,
+    member: ArcSwapOption<RunningNode>,
     /// Set when the city has moved to a format level that this binary cannot read.
     too_new: watch::Sender<Option<TooNew>>,
     /// Held while the server's city membership changes.
     change: Mutex<()>,
-    /// Set while `recover` has stopped this server's `Member` and not restarted it. The local Raft log may
+    /// Set while `recover` has stopped this server's `RunningNode` and not restarted it. The local Raft log may
     /// then be the city's only remaining copy.
     is_recovering: AtomicBool,
     /// Set once `leave --erase` has removed the key by which the drivers identify this server.
@@ -161,11 +161,11 @@ impl Daemon {
         Ok(daemon)
     }
 
-    pub fn member(&self) -> Option<Arc<Member>> {
+    pub fn member(&self) -> Option<Arc<RunningNode>> {
         self.member.load_full()
     }
 
-    /// Whether this server belongs to a city. Also true while `recover` has temporarily stopped the `Member`.
+    /// Whether this server belongs to a city. Also true while `recover` has temporarily stopped the `RunningNode`.
     pub(crate) fn has_city(&self) -> bool {
         self.member().is_some() || self.is_recovering.load(Ordering::Relaxed)
     }
@@ -191,7 +191,7 @@ impl Daemon {
         &self,
         identity: Identity,
         peers: Vec<(scp_model::NodeId, std::net::SocketAddr)>,
-    ) -> Result<Arc<Member>> {
+    ) -> Result<Arc<RunningNode>> {
         self.start_with_peers(identity, peers, false).await
     }
 
@@ -200,7 +200,7 @@ impl Daemon {
         identity: Identity,
         peers: Vec<(scp_model::NodeId, std::net::SocketAddr)>,
         goes_on_alone: bool,
-    ) -> Result<Arc<Member>> {
+    ) -> Result<Arc<RunningNode>> {
         let start = Start {
             config: self.config.clone(),
             server: self.server.clone(),
@@ -211,14 +211,14 @@ impl Daemon {
             goes_on_alone,
         };
 
-        let member = Arc::new(Member::start(start).await?);
+        let member = Arc::new(RunningNode::start(start).await?);
         self.member.store(Some(member.clone()));
         self.entered_city.send_replace(());
 
         let mut told = member.proposer.published.too_new();
         let too_new = self.too_new.clone();
         tokio::spawn(async move {
-            // Ignore a closed channel: this `Member` has stopped, and the next one gets its own watcher.
+            // Ignore a closed channel: this `RunningNode` has stopped, and the next one gets its own watcher.
             if let Ok(known) = told.wait_for(Option::is_some).await {
                 too_new.send_replace(known.clone());
             }
@@ -263,7 +263,7 @@ impl Daemon {
     }
 
     /// Implements `scpctl init`.
-    pub async fn init(&self, city: NewCity, names: Names) -> Result<Arc<Member>, LifeError> {
+    pub async fn init(&self, city: NewCity, names: Names) -> Result<Arc<RunningNode>, LifeError> {
         let _alone = self.ready_for_a_city(&names).await?;
         let profile = self.server.profile(&self.config, names.or(self.config.names.clone()))?;
         let NewCity { name, country, password_hash } = city;
@@ -286,7 +286,7 @@ impl Daemon {
 
     /// Implements `scpctl init --from-backup`: restores a city's replicated state on this server. Data that
     /// was on the old servers' disks, such as volumes, is not part of that state.
-    pub async fn begin_again(&self, backup: State, names: Names) -> Result<Arc<Member>, LifeError> {
+    pub async fn begin_again(&self, backup: State, names: Names) -> Result<Arc<RunningNode>, LifeError> {
         let _alone = self.ready_for_a_city(&names).await?;
         let profile = self.server.profile(&self.config, names.or(self.config.names.clone()))?;
         let data_dir = &self.config.data_dir;
@@ -317,7 +317,7 @@ impl Daemon {
         address: std::net::SocketAddr,
         token: scp_mesh::JoinToken,
         names: Names,
-    ) -> Result<(Arc<Member>, Joined), LifeError> {
+    ) -> Result<(Arc<RunningNode>, Joined), LifeError> {
         let _alone = match self.ready_for_a_city(&names).await {
             Ok(alone) => alone,
             Err(error) => return self.joined_before(&token).await.ok_or(error),
@@ -347,7 +347,7 @@ impl Daemon {
 
     /// Returns the earlier result if the server has already joined with this token, but the caller did not
     /// wait for the response.
-    async fn joined_before(&self, token: &scp_mesh::JoinToken) -> Option<(Arc<Member>, Joined)> {
+    async fn joined_before(&self, token: &scp_mesh::JoinToken) -> Option<(Arc<RunningNode>, Joined)> {
         let member = self.member()?;
         if member.cluster.join_hint().ca_fingerprint != token.authority.0 {
             return None;
@@ -460,7 +460,7 @@ impl Daemon {
 }
 
 /// Records which city the local Raft log belongs to, as soon as the state names the city.
-async fn noted(data_dir: &Path, member: &Member) -> Result<()> {
+async fn noted(data_dir: &Path, member: &RunningNode) -> Result<()> {
     let mut applied = member.proposer.published.applied();
     loop {
         if let Some(city) = &member.proposer.published.state().city {
@@ -473,7 +473,7 @@ async fn noted(data_dir: &Path, member: &Member) -> Result<()> {
 }
 
 /// Waits until this node has the state that admitted it, and Raft knows the node.
-async fn caught_up(member: &Member, admitted_at: u64) -> Result<()> {
+async fn caught_up(member: &RunningNode, admitted_at: u64) -> Result<()> {
     let wait = async {
         let mut applied = member.proposer.published.applied();
         while *applied.borrow_and_update() < admitted_at {

@@ -79,7 +79,7 @@ pub struct Start {
 }
 
 /// A running member.
-pub struct Member {
+pub struct RunningNode {
     pub proposer: Proposer,
     pub cluster: Arc<dyn Cluster>,
     pub issuer: Arc<Issuer>,
@@ -93,7 +93,7 @@ pub struct Member {
     pub(crate) audit: Option<Arc<Archive>>,
 }
 
-impl Member {
+impl RunningNode {
     /// Starts all components. When this returns, the node participates, but may still be catching up.
     pub async fn start(start: Start) -> Result<Self> {
         let address = start.config.api_address;
@@ -150,7 +150,7 @@ impl Member {
         let api = with_console(Api::new(cluster.clone(), options), &start.config);
         let vaults = start_vaults(&core, &backups);
         cities.open(mesh.clone(), proposer.clone(), api.router_for_cities().merge(vaults));
-        core.open_to_cities(cities.clone());
+        core.start_serving_cities(cities.clone());
         core.spawn(serve::https(listener, serve::tls(https.clone())?, api.router(), core.stopping()));
         core.spawn(api.run_operations(core.stopping()));
         let finder = Arc::new(Finder::new(mesh.clone(), proposer.clone()));
@@ -188,7 +188,7 @@ impl Member {
         self.mesh.shutdown().await;
 
         if let Some(archive) = self.audit.clone() {
-            // Sync the audit files, because a `Member` that is started later appends to them.
+            // Sync the audit files, because a `RunningNode` that is started later appends to them.
             let _ = tokio::task::spawn_blocking(move || archive.synced()).await;
         }
     }
@@ -387,7 +387,7 @@ fn start_backups(
         activities: Arc::default(),
     };
 
-    core.service.open_to_backups(backups.clone());
+    core.service.start_serving_backups(backups.clone());
     core.start_service(BackupService::new(backups.clone(), core.fresh.clone()));
 
     let keys = start.server.custody.keyring();
@@ -400,14 +400,14 @@ fn start_backups(
 /// Starts the job sandboxes, which operations and restores of single files share.
 async fn start_jobs(start: &Start, core: &Core, backups: &Backups) -> Option<Arc<dyn scp_backend::Jobs>> {
     let jobs = crate::workloads::jobs::open(&start.config, start.server.engines.apps.as_ref()).await;
-    core.service.open_to_files(crate::backups::files::FileReader::new(backups.clone(), jobs.clone()));
+    core.service.start_serving_files(crate::backups::files::FileReader::new(backups.clone(), jobs.clone()));
     jobs.map(|it| it as _)
 }
 
 /// Starts the backups to partner cities, and returns the HTTP route that receives the partners' backups.
 fn start_vaults(core: &Core, backups: &Backups) -> Router {
     let vaults = &backups.vaults;
-    core.service.open_to_vaults(vaults.clone());
+    core.service.start_serving_vaults(vaults.clone());
     core.start_service(VaultExpiry(vaults.clone()));
     core.start_service(VaultRuns::new(backups.clone()));
     vaults.router()

@@ -51,7 +51,7 @@ pub struct Server {
     pub capacity: Resources,
     pub release: Release,
     /// Holds the city's secret for encryption at rest. It is kept here so that it survives a restart of the
-    /// `Member`, as in `scpctl recover`.
+    /// `RunningNode`, as in `scpctl recover`.
     pub custody: Arc<Custody>,
 }
 

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   ready ─▶ reconcile ─▶ wait ─▶ reconcile ─▶ …
-//!               └─ fails or hangs ─▶ retried within RETRY ─▶ keeps failing ─▶ a warning in `scpctl status`
+//!               └─ fails or hangs ─▶ retried after a pause ─▶ keeps failing ─▶ a warning in `scpctl status`
 //! ```
 //! To add one, implement [`Service`] and start it in [`crate::startup::member`]. What the scheduler places on a node (VMs, replicas,
 //! database members) is not a service: the agent issues ops for it.
@@ -27,7 +27,7 @@ pub trait Service: Send + 'static {
     /// The service's name in logs, metrics and `scpctl status`.
     const NAME: &str;
     /// The longest pause after `reconcile` has failed.
-    const RETRY: Duration = Duration::from_secs(10);
+    const RETRY_PAUSE_MAX: Duration = Duration::from_secs(10);
     /// A call of `reconcile` that takes longer is cancelled, and counts as failed.
     const DEADLINE: Duration = Duration::from_secs(300);
     /// Whether a shutdown waits for a running `reconcile` to finish.
@@ -90,7 +90,7 @@ impl Services {
                 tokio::select! {
                     biased;
                     () = service.wait() => {}
-                    () = sleep(S::RETRY), if has_failed => {}
+                    () = sleep(S::RETRY_PAUSE_MAX), if has_failed => {}
                 }
             };
             due = stop.run_until_cancelled(pause.boxed()).await;

@@ -28,8 +28,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(1_200);
 /// volumes' paths.
 pub fn behind_gate(volumes: &scp_volume::Paths) -> Box<dyn gate::Others> {
     let run = volumes.run.with_file_name("databases");
-    let vault = scp_database::paths::vault(&volumes.data);
-    Box::new(Members { run, data: volumes.data.with_file_name("databases"), vault })
+    let backup_store = scp_database::paths::backup_store(&volumes.data);
+    Box::new(Members { run, data: volumes.data.with_file_name("databases"), backup_store })
 }
 
 /// Renews the leases of primaries. It is separate from [`DatabaseProxy`], so that a hung proxy cannot cause a

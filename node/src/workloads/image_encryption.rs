@@ -103,7 +103,7 @@ fn image_links(dir: &Path) -> Vec<PathBuf> {
 impl Service for ImageEncryption {
     const NAME: &str = "image-encryption";
     /// The retry delay is long, because an attempt can write a whole image.
-    const RETRY: Duration = Duration::from_secs(60);
+    const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
     const DEADLINE: Duration = Duration::from_secs(7 * 24 * 3600);
 
     async fn reconcile(&mut self) -> Result<()> {
@@ -121,7 +121,7 @@ impl Service for ImageEncryption {
         let files = self.files.clone();
         let collected = spawn_blocking(move || files.collect()).await?;
         let outcome = opened.and(converted).and(collected.context("cannot remove encrypted images"));
-        self.pause = if outcome.is_ok() { INTERVAL } else { Self::RETRY };
+        self.pause = if outcome.is_ok() { INTERVAL } else { Self::RETRY_PAUSE_MAX };
         outcome
     }
 

@@ -114,9 +114,9 @@ impl Leftovers {
     /// Lets database backups use added disks. A failure is only logged, so that a full disk does not prevent
     /// the erasures that would free space.
     async fn allow_added_disks(&self) {
-        let vault = scp_database::paths::vault(&self.data_dir.join("databases"));
+        let backup_store = scp_database::paths::backup_store(&self.data_dir.join("databases"));
         if let Ok(Err(error)) =
-            tokio::task::spawn_blocking(move || BackupFolders::allow_added_disks(&vault)).await
+            tokio::task::spawn_blocking(move || BackupFolders::allow_added_disks(&backup_store)).await
         {
             tracing::warn!(%error, "the backups of databases stay on the system disk");
         }
@@ -158,7 +158,7 @@ fn is_erased(state: &State, database: ResourceId) -> bool {
 /// Removes the backups of erased databases. It scans the files, so it also finds backups that were never
 /// reported to the city.
 fn remove_erased(state: &State, data_dir: &Path) -> io::Result<()> {
-    let stored = names(&scp_database::paths::vault(&data_dir.join("databases")))?;
+    let stored = names(&scp_database::paths::backup_store(&data_dir.join("databases")))?;
     let erased = stored.iter().filter_map(|name| name.parse().ok()).filter(|id| is_erased(state, *id));
     erased
         .map(|database| Check::Backups { database, has_expired: true })
@@ -170,8 +170,8 @@ impl Check {
     fn settle(&self, data_dir: &Path) -> io::Result<bool> {
         match *self {
             Self::Backups { database, has_expired } => {
-                let vault = scp_database::paths::vault(&data_dir.join("databases"));
-                let folders = BackupFolders::new(&vault, database);
+                let backup_store = scp_database::paths::backup_store(&data_dir.join("databases"));
+                let folders = BackupFolders::new(&backup_store, database);
                 if has_expired {
                     folders.remove()?;
                 }

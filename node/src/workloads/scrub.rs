@@ -54,7 +54,7 @@ pub struct ImageScrub(pub Arc<Images>);
 
 impl Service for ImageScrub {
     const NAME: &str = "image-scrub";
-    const RETRY: Duration = Duration::from_secs(3600);
+    const RETRY_PAUSE_MAX: Duration = Duration::from_secs(3600);
     const DEADLINE: Duration = INTERVAL;
 
     async fn ready(&mut self) {
@@ -84,7 +84,7 @@ pub(crate) struct ImageAndCopyScrub(pub(crate) ImageScrub, pub(crate) Option<Arc
 
 impl Service for ImageAndCopyScrub {
     const NAME: &str = ImageScrub::NAME;
-    const RETRY: Duration = ImageScrub::RETRY;
+    const RETRY_PAUSE_MAX: Duration = ImageScrub::RETRY_PAUSE_MAX;
     const DEADLINE: Duration = INTERVAL;
 
     async fn ready(&mut self) {

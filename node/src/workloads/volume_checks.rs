@@ -68,7 +68,7 @@ impl ImageRepair {
 impl Service for ImageRepair {
     const NAME: &str = "image-repair";
     /// The retry delay is long, because each attempt reads a whole image.
-    const RETRY: Duration = Duration::from_secs(60);
+    const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
     const DEADLINE: Duration = Duration::from_secs(7 * 24 * 3600);
 
     async fn reconcile(&mut self) -> Result<()> {
@@ -82,7 +82,7 @@ impl Service for ImageRepair {
             }
         }
 
-        self.pause = if outcome.is_ok() { INTERVAL } else { Self::RETRY };
+        self.pause = if outcome.is_ok() { INTERVAL } else { Self::RETRY_PAUSE_MAX };
         outcome
     }
 

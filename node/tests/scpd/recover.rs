@@ -82,7 +82,7 @@ async fn a_recovery_goes_on_when_its_command_is_interrupted() {
         }
     };
 
-    // Cancel the request at the worst moment: recovery has stopped the daemon's old `Member`, and has not yet
+    // Cancel the request at the worst moment: recovery has stopped the daemon's old `RunningNode`, and has not yet
     // started the new one.
     tokio::select! {
         said = ask_locally::<serde_json::Value>(&city[0], "/local/recover", "{}") => panic!("it was not interrupted: {said:?}"),

@@ -27,7 +27,7 @@ use tokio::sync::oneshot::{self, error::TryRecvError};
 pub use self::border::Border;
 use self::{
     judge::History,
-    requests::{Flow, Order, PRIVATE_IMAGE, PROJECT, PUBLIC_IMAGE, Reply},
+    requests::{Flow, OwnRequest, PRIVATE_IMAGE, PROJECT, PUBLIC_IMAGE, Reply},
 };
 use crate::{
     checks::Violation,
@@ -71,7 +71,7 @@ type Server = (usize, usize);
 /// A request that is in progress.
 struct Pending {
     server: Server,
-    order: Order,
+    order: OwnRequest,
     asked_us: u64,
     reply: oneshot::Receiver<Reply>,
 }
@@ -166,18 +166,19 @@ impl Federation {
 
     fn phases(&mut self) -> Result<(), Violation> {
         self.found()?;
-        let mut signed = vec![self.sign(Order::offer(SITES[1].name, &requests::QUESTIONS, "special"))?];
+        let mut signed =
+            vec![self.sign(OwnRequest::offer(SITES[1].name, &requests::QUESTIONS, "special"))?];
         for _ in 0..3 {
-            let offer = Order::draw_offer(&mut self.rng, SITES[1].name);
+            let offer = OwnRequest::draw_offer(&mut self.rng, SITES[1].name);
             signed.push(self.sign(offer)?);
         }
         self.troubles(&signed)?;
         // The earlier treaty files are outdated, so sign a new treaty.
-        self.sign(Order::offer(SITES[1].name, &requests::QUESTIONS, "special"))?;
+        self.sign(OwnRequest::offer(SITES[1].name, &requests::QUESTIONS, "special"))?;
 
         for city in 0..2 {
-            self.insist((city, 0), &Order::resume(SITES[1 - city].name))?;
-            self.insist((city, 0), &Order::drop_policy())?;
+            self.insist((city, 0), &OwnRequest::resume(SITES[1 - city].name))?;
+            self.insist((city, 0), &OwnRequest::drop_policy())?;
         }
 
         self.live_apart()?;
@@ -199,20 +200,20 @@ impl Federation {
 
         self.settle()?;
         for (city, site) in SITES.iter().enumerate() {
-            self.insist((city, 0), &Order::create_project(PROJECT))?;
-            self.insist((city, 0), &Order::drop_policy())?;
-            self.insist((city, 0), &Order::upload(site.name, PUBLIC_IMAGE))?;
-            self.insist((city, 0), &Order::upload(site.name, PRIVATE_IMAGE))?;
+            self.insist((city, 0), &OwnRequest::create_project(PROJECT))?;
+            self.insist((city, 0), &OwnRequest::drop_policy())?;
+            self.insist((city, 0), &OwnRequest::upload(site.name, PUBLIC_IMAGE))?;
+            self.insist((city, 0), &OwnRequest::upload(site.name, PRIVATE_IMAGE))?;
         }
 
         Ok(())
     }
 
     /// Has both administrators sign a treaty, and returns the signed document.
-    fn sign(&mut self, offer: Order) -> Result<Value, Violation> {
+    fn sign(&mut self, offer: OwnRequest) -> Result<Value, Violation> {
         let offered = self.insist((0, 0), &offer)?.field("document");
-        let signed = self.insist((1, 0), &Order::accept(&offered))?.field("document");
-        self.insist((0, 0), &Order::accept(&signed))?;
+        let signed = self.insist((1, 0), &OwnRequest::accept(&offered))?.field("document");
+        self.insist((0, 0), &OwnRequest::accept(&signed))?;
         Ok(signed)
     }
 
@@ -227,11 +228,11 @@ impl Federation {
             let server = self.any_server();
             let other = SITES[1 - server.0];
             if self.is_due(ASK_EVERY_MS) {
-                let order = Order::draw_question(&mut self.rng, other.name);
+                let order = OwnRequest::draw_question(&mut self.rng, other.name);
                 self.pending.push(self.begin(server, order));
             }
             if self.is_due(CHANGE_EVERY_MS) {
-                let order = Order::draw_change(&mut self.rng, other.name, other.country, signed);
+                let order = OwnRequest::draw_change(&mut self.rng, other.name, other.country, signed);
                 self.pending.push(self.begin(server, order));
             }
 
@@ -256,11 +257,12 @@ impl Federation {
         signing: Option<(usize, Pending)>,
     ) -> Result<Option<(usize, Pending)>, Violation> {
         let Some((step, mut pending)) = signing else {
-            let offer = self.is_due(SIGN_EVERY_MS).then(|| Order::draw_offer(&mut self.rng, SITES[1].name));
+            let offer =
+                self.is_due(SIGN_EVERY_MS).then(|| OwnRequest::draw_offer(&mut self.rng, SITES[1].name));
             return Ok(offer.map(|offer| (0, self.begin((0, 0), offer))));
         };
         let Some(reply) = self.poll(&mut pending)? else { return Ok(Some((step, pending))) };
-        let accept = (reply.is_ok && step < 2).then(|| Order::accept(&reply.field("document")));
+        let accept = (reply.is_ok && step < 2).then(|| OwnRequest::accept(&reply.field("document")));
         Ok(accept.map(|accept| (step + 1, self.begin((1 - step, 0), accept))))
     }
 
@@ -277,7 +279,7 @@ impl Federation {
         }
 
         for server in self.servers() {
-            self.insist_for(WRITE_MS, server, &Order::create_project(&written_by(server)))?;
+            self.insist_for(WRITE_MS, server, &OwnRequest::create_project(&written_by(server)))?;
         }
         self.cut([false; 2]);
         Ok(())
@@ -297,7 +299,7 @@ impl Federation {
 
         let server = self.any_server();
         let other = SITES[1 - server.0].name;
-        let copy = self.insist(server, &Order::pull(other, PUBLIC_IMAGE))?;
+        let copy = self.insist(server, &OwnRequest::pull(other, PUBLIC_IMAGE))?;
         match copy.field("digest") == requests::digest(other, PUBLIC_IMAGE) {
             true => Ok(()),
             false => Err(Violation(format!("a copy is not its image; {}", copy.text))),
@@ -308,14 +310,14 @@ impl Federation {
     fn suspend_and_resume(&mut self) -> Result<(), Violation> {
         let (city, at) = self.any_server();
         let other = SITES[1 - city].name;
-        self.insist((city, at), &Order::suspend(other))?;
+        self.insist((city, at), &OwnRequest::suspend(other))?;
         for server in [(1 - city, at), (city, at)] {
             if self.ask(server, &projects_abroad(server.0))?.is_ok {
                 return Err(Violation("a suspension was acknowledged, and is not in force".into()));
             }
         }
 
-        self.insist((city, at), &Order::resume(other)).map(drop)
+        self.insist((city, at), &OwnRequest::resume(other)).map(drop)
     }
 
     fn lose_servers(&mut self) -> Result<(), Violation> {
@@ -344,8 +346,8 @@ impl Federation {
     }
 }
 
-fn projects_abroad(city: usize) -> Order {
-    Order::ask(SITES[1 - city].name, "/v1/projects", Flow::Answer(Question::Projects))
+fn projects_abroad(city: usize) -> OwnRequest {
+    OwnRequest::ask(SITES[1 - city].name, "/v1/projects", Flow::Answer(Question::Projects))
 }
 
 fn written_by(server: Server) -> String {
@@ -420,7 +422,7 @@ impl Federation {
         Ok(())
     }
 
-    fn begin(&self, server: Server, order: Order) -> Pending {
+    fn begin(&self, server: Server, order: OwnRequest) -> Pending {
         let host = &self.cities[server.0].hosts[server.1];
         let (sender, reply) = oneshot::channel();
         if let Some(api) = host.process().and_then(|process| process.api.clone()) {
@@ -464,7 +466,7 @@ impl Federation {
         Ok(Some(reply))
     }
 
-    fn ask(&mut self, server: Server, order: &Order) -> Result<Reply, Violation> {
+    fn ask(&mut self, server: Server, order: &OwnRequest) -> Result<Reply, Violation> {
         let mut pending = self.begin(server, order.clone());
         loop {
             self.tick()?;
@@ -475,16 +477,16 @@ impl Federation {
     }
 
     /// Retries a request until it succeeds.
-    fn insist(&mut self, server: Server, order: &Order) -> Result<Reply, Violation> {
+    fn insist(&mut self, server: Server, order: &OwnRequest) -> Result<Reply, Violation> {
         self.insist_for(PATIENCE_MS, server, order)
     }
 
-    fn insist_for(&mut self, limit_ms: u64, server: Server, order: &Order) -> Result<Reply, Violation> {
+    fn insist_for(&mut self, limit_ms: u64, server: Server, order: &OwnRequest) -> Result<Reply, Violation> {
         let end_us = self.now_us() + limit_ms * 1000;
         loop {
             let reply = self.ask(server, order)?;
             if self.now_us() > end_us {
-                let Order { method, path, .. } = order;
+                let OwnRequest { method, path, .. } = order;
                 return Err(Violation(format!(
                     "{method} {path} does not succeed within {limit_ms} ms; {}",
                     reply.text

@@ -39,7 +39,7 @@ pub(super) enum Flow {
 
 /// A request to a server of one's own city.
 #[derive(Debug, Clone)]
-pub(super) struct Order {
+pub(super) struct OwnRequest {
     pub method: Method,
     pub path: String,
     body: String,
@@ -77,7 +77,7 @@ pub(super) fn digest(city: &str, image: &str) -> String {
     format!("{:x}", Sha256::digest(contents(city, image)))
 }
 
-impl Order {
+impl OwnRequest {
     fn new(method: Method, path: impl Into<String>, body: impl ToString) -> Self {
         Self {
             method,

@@ -135,7 +135,7 @@ impl Boot {
             audit: None,
         });
 
-        let api = mesh.map(|mesh| open_to_cities(&core, cluster.clone(), cities, mesh));
+        let api = mesh.map(|mesh| start_serving_cities(&core, cluster.clone(), cities, mesh));
         let _ = process.set(Process { core, cluster, api });
     }
 }
@@ -146,7 +146,7 @@ fn join_hint() -> JoinHint {
 }
 
 /// Starts serving other cities, and returns the API of the local socket.
-fn open_to_cities(core: &Core, cluster: Arc<dyn Cluster>, cities: Arc<Cities>, mesh: Mesh) -> Router {
+fn start_serving_cities(core: &Core, cluster: Arc<dyn Cluster>, cities: Arc<Cities>, mesh: Mesh) -> Router {
     // Use the minimum cost, because no user logs in.
     let password_cost = PasswordCost { memory_kib: 8, passes: 1, lanes: 1 };
     let api = Api::new(cluster, Options { password_cost, ..Options::default() });
@@ -158,7 +158,7 @@ fn open_to_cities(core: &Core, cluster: Arc<dyn Cluster>, cities: Arc<Cities>, m
     ROUTES.call_once(|| std::thread::scope(|scope| drop(scope.spawn(|| api.router_local()))));
     core.spawn(api.run_operations(core.stopping()));
     cities.open(mesh, core.proposer.clone(), api.router_for_cities());
-    core.open_to_cities(cities.clone());
+    core.start_serving_cities(cities.clone());
     core.start_service(cities.service());
     api.router_local()
 }

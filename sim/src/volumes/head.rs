@@ -10,7 +10,7 @@ use scp_model::{
     volume::Mark,
 };
 use scp_volume::core::{
-    Action, BLOCK_BYTES, Blocks, Command, Core, Order, Proof, Range, Ticket, proof::Trust,
+    Action, BLOCK_BYTES, Blocks, Command, Core, HeadConfig, Proof, Range, Ticket, proof::Trust,
 };
 
 use super::Copy;
@@ -169,7 +169,7 @@ impl Head {
             }
             is_intact
         });
-        self.core.order(&Order::from(order));
+        self.core.order(&HeadConfig::from(order));
 
         for (node, copy) in order.replicas.keys().filter_map(|node| Some((*node, reached(node)?))) {
             let answers = self.stalls.answers(node, Process::StorageDaemon(order.volume));

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     Client, ClientError, FilePart, Result,
-    send::{Call, pairs, understood},
+    send::{Call, pairs, parse_json},
 };
 use crate::v1::{self, List, ListQuery, Operation, OperationPhase};
 
@@ -148,9 +148,9 @@ impl Client {
             let (status, body) = self.start(call, key, round).await?;
             self.prefer(round);
             if status != StatusCode::ACCEPTED {
-                return understood(&body);
+                return parse_json(&body);
             }
-            self.wait_for_operation(understood(&body)?).await?;
+            self.wait_for_operation(parse_json(&body)?).await?;
             // Fetch the finished operation's result by repeating the request with the same idempotency key.
             Self { request: Some(key), ..self.clone() }.json(call.clone()).await
         })

@@ -26,7 +26,7 @@ use uuid::Uuid;
 
 use super::{
     Client, ClientError, Door, FilePart, Result,
-    send::{Call, Pauses, understood},
+    send::{Call, Pauses, parse_json},
 };
 use crate::{problem::Code, v1};
 
@@ -126,7 +126,7 @@ impl Client {
         self.until_taken(|key, round| async move {
             let answer = self.upload_to(&self.address(round), call, key, pieces, progress).await?;
             self.prefer(round);
-            understood(&answer)
+            parse_json(&answer)
         })
         .await
     }

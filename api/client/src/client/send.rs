@@ -126,7 +126,7 @@ pub(super) type Attempted = std::result::Result<(StatusCode, Bytes), Attempt>;
 const TOLD_CHARACTERS: usize = 120;
 
 /// Parses a response's JSON. The error says what is wrong with it, and how it begins.
-pub(super) fn understood<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
+pub(super) fn parse_json<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
     serde_json::from_slice(body).map_err(|error| {
         let text = String::from_utf8_lossy(body);
         let begins: String = text.chars().take(TOLD_CHARACTERS).collect();
@@ -138,7 +138,7 @@ impl Client {
     /// Sends the call and parses its response as JSON.
     pub(super) async fn json<T: DeserializeOwned>(&self, call: Call<'_>) -> Result<T> {
         let body = self.bytes(call).await?;
-        understood(&body)
+        parse_json(&body)
     }
 
     /// Sends the call and returns the raw response.

@@ -40,13 +40,13 @@ pub(crate) fn creation(call: &mut Call, body: v1::VmCreate) -> Result<CreateVm, 
     let mut invalid = Invalid::default();
     let labels = body.labels.iter().map(|(key, value)| (key.clone(), Some(value.clone()))).collect();
     let labels = labels::changes(&labels, &mut invalid);
-    let command = understood(call, body, invalid)?;
+    let command = command_from_request(call, body, invalid)?;
     call.labels = labels;
     Ok(command)
 }
 
 /// Converts the request to a command, and fills in everything that is not deterministic.
-fn understood(call: &Call, body: v1::VmCreate, mut invalid: Invalid) -> Result<CreateVm, Problem> {
+fn command_from_request(call: &Call, body: v1::VmCreate, mut invalid: Invalid) -> Result<CreateVm, Problem> {
     let project = call.project_for(Action::VmManage, body.project.as_deref());
     let project = invalid.take("project", project.map_err(Unusable::from)).map(|project| project.id);
     if let Some(project) = project {

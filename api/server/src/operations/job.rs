@@ -15,7 +15,7 @@ use scp_workflow::{
     Error, Exit, Result,
     job::{
         Job, Outcome, SILENCE_MAX,
-        sandboxed::{Ask, Order},
+        sandboxed::{Ask, JobParameters},
     },
 };
 use serde_json::{Value, json};
@@ -209,7 +209,7 @@ impl Served<'_> {
             Ask::Output => return self.store_output(connection).await,
             Ask::Database => return self.connect(connection).await,
             Ask::Order => {
-                reply = json!(Order {
+                reply = json!(JobParameters {
                     job: self.job.clone(),
                     input_bytes: self.input.as_ref().map_or(0, Input::length)
                 });

@@ -46,7 +46,7 @@ pub(super) const DEBOUNCE: Duration = Duration::from_millis(50);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 /// Backoff between attempts after this node has taken over an operation. They span about four minutes, longer
 /// than a failover of the data's source.
-const RETRY: Backoff = Backoff::from_millis(2_000, 60_000);
+const RETRY_BACKOFF: Backoff = Backoff::from_millis(2_000, 60_000);
 /// Maximum attempts of a workflow. Retries survive a failover of the database; the limit stops a dump that
 /// crashes the engine every time.
 pub(super) const WORKFLOW_ATTEMPTS_MAX: u32 = 5;
@@ -164,7 +164,7 @@ impl Runner {
             }
 
             tracing::info!(code = problem.code, "an operation starts again");
-            sleep(*pause.insert(RETRY.after(pause))).await;
+            sleep(*pause.insert(RETRY_BACKOFF.after(pause))).await;
         }
     }
 

@@ -12,7 +12,7 @@ use rustix::{
     thread::{UnshareFlags, set_no_new_privs, set_thread_groups, set_thread_res_gid, set_thread_res_uid},
 };
 
-use super::{Failure, Files, MEMORY_MIB_MAX, Order, READ_WITHIN};
+use super::{ChildInput, Failure, Files, MEMORY_MIB_MAX, READ_WITHIN};
 
 /// The argument that starts `scpd` as the package reader.
 pub const COMMAND: &str = "package-read";
@@ -26,7 +26,7 @@ pub fn main() -> io::Result<()> {
     let mut order = Vec::new();
     socket.read_to_end(&mut order)?;
 
-    let mut order: Order = serde_json::from_slice(&order)?;
+    let mut order: ChildInput = serde_json::from_slice(&order)?;
     let files = Files { input: Some(file(&io::stdin())?), output: Some(file(&io::stderr())?) };
     let result = match confine(&mut order) {
         Ok(()) => order.execute(files),
@@ -35,7 +35,7 @@ pub fn main() -> io::Result<()> {
     socket.write_all(&serde_json::to_vec(&result)?)
 }
 
-fn confine(order: &mut Order) -> io::Result<()> {
+fn confine(order: &mut ChildInput) -> io::Result<()> {
     let limit =
         |resource, most: u64| setrlimit(resource, Rlimit { current: Some(most), maximum: Some(most) });
     limit(Resource::Data, MEMORY_MIB_MAX << 20)?;

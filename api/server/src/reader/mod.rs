@@ -47,7 +47,7 @@ const DISK_MIB: u64 = 64 << 10;
 pub type Program = fn() -> io::Result<Command>;
 
 #[derive(Serialize, Deserialize)]
-struct Order {
+struct ChildInput {
     job: Job,
     /// Total size of a package's unpacked files.
     bytes_max: u64,
@@ -122,7 +122,7 @@ impl Reader {
         bytes_max: u64,
     ) -> Result<T, Failure> {
         let Some(program) = self.program else {
-            let order = Order { job, bytes_max, directory: self.directory.clone() };
+            let order = ChildInput { job, bytes_max, directory: self.directory.clone() };
             let result = on_thread(move || order.execute(files)).await??;
             return Ok(serde_json::from_str(&result).map_err(io::Error::other)?);
         };
@@ -131,7 +131,7 @@ impl Reader {
         let disk = on_thread(move || reader.temporary_disk()).await??;
         let directory = disk.as_ref().map_or_else(|| self.directory.clone(), TemporaryDisk::path);
         let output = files.output.as_ref().map(File::try_clone).transpose()?;
-        let result = in_child(program, Order { job, bytes_max, directory }, files).await?;
+        let result = in_child(program, ChildInput { job, bytes_max, directory }, files).await?;
 
         // A full server fails the writes to a temporary disk only now.
         let flush = move || {
@@ -143,7 +143,7 @@ impl Reader {
     }
 }
 
-impl Order {
+impl ChildInput {
     /// Executes the job and returns its result as JSON.
     fn execute(self, files: Files) -> Result<String, Failure> {
         let limits = Limits { bytes: self.bytes_max, ..Limits::default() };
@@ -159,7 +159,7 @@ async fn on_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static)
     Ok(ended.map_err(io::Error::other)?)
 }
 
-async fn in_child(program: Program, order: Order, files: Files) -> Result<String, Failure> {
+async fn in_child(program: Program, order: ChildInput, files: Files) -> Result<String, Failure> {
     let order = serde_json::to_vec(&order).map_err(io::Error::other)?;
     let (mut socket, theirs) = UnixStream::pair()?;
     let theirs = theirs.into_std()?;

@@ -15,7 +15,7 @@ use scp_workflow::{
     dump::{Load, Purpose},
     job::{
         Checkpoint, Job, Outcome,
-        sandboxed::{Ask, Order},
+        sandboxed::{Ask, JobParameters},
     },
 };
 use serde::de::DeserializeOwned;
@@ -82,7 +82,7 @@ impl FakeJobs {
     /// Runs the fake job. It ends without a result if the runner closes a connection, or sends anything other
     /// than the expected dump.
     async fn run(self, socket: Socket) -> Option<()> {
-        let Order { job, input_bytes } = socket.request(Ask::Order).await?;
+        let JobParameters { job, input_bytes } = socket.request(Ask::Order).await?;
         if job.has_input() {
             let input = socket.read(Ask::Input(0)).await?;
             (input == self.dump && input.len() as u64 == input_bytes).then_some(())?;

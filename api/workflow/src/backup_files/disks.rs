@@ -5,7 +5,7 @@ use std::{io, path::Path};
 use super::{
     ext4::Ext4,
     from_windows,
-    job::Order,
+    job::FileSearch,
     ntfs::Ntfs,
     tools::{Tools, device},
     tree::{FileSystem, Node, Tree},
@@ -25,7 +25,7 @@ struct Partition {
     title: String,
 }
 
-pub(super) fn find(order: &Order, tools: &Tools, notes: &mut Vec<String>) -> Result<(Tree, Node)> {
+pub(super) fn find(order: &FileSearch, tools: &Tools, notes: &mut Vec<String>) -> Result<(Tree, Node)> {
     let windows = from_windows(&order.path);
     let path = Path::new(windows.as_ref().unwrap_or(&order.path));
     let partitions = partitions(order, tools).map_err(|error| order.unreadable(path, &error))?;
@@ -89,7 +89,7 @@ fn search(partition: &Partition, path: &Path, tools: &Tools) -> io::Result<Optio
 }
 
 /// The selected partitions that can hold files.
-fn partitions(order: &Order, tools: &Tools) -> io::Result<Vec<Partition>> {
+fn partitions(order: &FileSearch, tools: &Tools) -> io::Result<Vec<Partition>> {
     let mut partitions = Vec::new();
     for (index, disk) in order.disks.iter().enumerate() {
         // Ignore the exit status: partx fails on a disk without a partition table, and blkid on unknown

@@ -1,4 +1,4 @@
-//! The process in the sandbox. It connects to its node once, receives the mount with the disks and an [`Order`], and sends frames.
+//! The process in the sandbox. It connects to its node once, receives the mount with the disks and a [`FileSearch`], and sends frames.
 
 use std::{
     io::{self, BufRead, BufReader, BufWriter, IoSlice, IoSliceMut, Write},
@@ -37,7 +37,7 @@ pub const COMMAND: &str = "backup-files-job";
 const PATH_BYTES_MAX: usize = 4096;
 
 #[derive(Clone, Serialize, Deserialize)]
-pub struct Order {
+pub struct FileSearch {
     /// The object's kind and name, for messages.
     pub kind: String,
     pub name: String,
@@ -57,7 +57,7 @@ pub struct Disk {
     pub size_bytes: u64,
 }
 
-impl Order {
+impl FileSearch {
     /// Sends these job parameters, and the descriptor of the FUSE mount with the disks, to a job that has
     /// just connected. The mount then lasts until the job ends.
     pub async fn send(&self, mount: OwnedFd, job: &mut tokio::net::UnixStream) -> io::Result<()> {
@@ -121,7 +121,7 @@ pub fn serve(node: &UnixStream) -> io::Result<()> {
     let mut line = String::new();
     BufReader::new(node).read_line(&mut line)?;
 
-    let order: Order = serde_json::from_str(&line)?;
+    let order: FileSearch = serde_json::from_str(&line)?;
     match run(&order, &tools, node) {
         Ok(()) => send(node, FileRecord::End),
         Err(error) => send(node, FileRecord::Error { problem: Box::new(error.into()) }),
@@ -132,7 +132,7 @@ fn send(mut output: &UnixStream, frame: impl Into<Frame>) -> io::Result<()> {
     output.write_all(&frame.into().encode())
 }
 
-fn run(order: &Order, tools: &Tools, output: &UnixStream) -> Result<()> {
+fn run(order: &FileSearch, tools: &Tools, output: &UnixStream) -> Result<()> {
     let mut notes = Vec::new();
     let (mut tree, top) = match &order.shares {
         Some(shares) => shares.find(order, tools)?,
@@ -156,7 +156,7 @@ fn run(order: &Order, tools: &Tools, output: &UnixStream) -> Result<()> {
 }
 
 fn send_entry(
-    order: &Order,
+    order: &FileSearch,
     tree: &mut Tree,
     path: &Path,
     node: &Node,

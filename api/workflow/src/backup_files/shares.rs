@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     ext4::Ext4,
-    job::Order,
+    job::FileSearch,
     tools::{Tools, device},
     tree::{Node, Tree},
 };
@@ -63,7 +63,7 @@ impl Shares {
         Self { base: CODE_DIR.into(), mounts, image_share }
     }
 
-    pub(super) fn find(&self, order: &Order, tools: &Tools) -> Result<(Tree, Node)> {
+    pub(super) fn find(&self, order: &FileSearch, tools: &Tools) -> Result<(Tree, Node)> {
         let path = Path::new(&order.path);
         let failed = |error: io::Error| order.unreadable(path, &error);
         let (mut tree, root) = self.mount(order, tools).map_err(failed)?;
@@ -77,7 +77,7 @@ impl Shares {
     }
 
     /// Mounts the shares into a tree, and returns it with its root node.
-    fn mount(&self, order: &Order, tools: &Tools) -> io::Result<(Tree, Node)> {
+    fn mount(&self, order: &FileSearch, tools: &Tools) -> io::Result<(Tree, Node)> {
         let mut tree = Tree::default();
         for (index, disk) in order.disks.iter().enumerate() {
             tree.systems.push(Box::new(Ext4::open(tools, &device(index, 0, disk.size_bytes))?));
@@ -110,7 +110,7 @@ impl Shares {
     }
 }
 
-fn on_share(tree: &mut Tree, order: &Order, share: ResourceId, path: &str) -> io::Result<Option<Node>> {
+fn on_share(tree: &mut Tree, order: &FileSearch, share: ResourceId, path: &str) -> io::Result<Option<Node>> {
     let system = order.disks.iter().position(|disk| disk.volume == share);
     let root =
         tree.root_of(system.ok_or_else(|| io::Error::other(format!("the backup lacks the share {share}")))?);

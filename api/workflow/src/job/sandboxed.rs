@@ -30,7 +30,7 @@ const BUFFER_BYTES: usize = 256 << 10;
 
 #[derive(Serialize, Deserialize)]
 pub enum Ask {
-    /// Requests the job's parameters. The reply is an [`Order`].
+    /// Requests the job's parameters. The reply is [`JobParameters`].
     Order,
     /// The runner sends the input from this offset on.
     Input(u64),
@@ -45,7 +45,7 @@ pub enum Ask {
 }
 
 #[derive(Serialize, Deserialize)]
-pub struct Order {
+pub struct JobParameters {
     pub job: Job,
     pub input_bytes: u64,
 }
@@ -61,7 +61,7 @@ fn request<T: DeserializeOwned>(ask: &Ask) -> io::Result<T> {
 }
 
 pub fn main() -> io::Result<()> {
-    let Order { job, input_bytes } = request(&Ask::Order)?;
+    let JobParameters { job, input_bytes } = request(&Ask::Order)?;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     let _entered = runtime.enter();
     let listener = runtime.block_on(TcpListener::bind((Ipv4Addr::LOCALHOST, 0)))?;

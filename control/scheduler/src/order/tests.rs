@@ -155,7 +155,7 @@ fn exhaustive<'a>(board: &Board<'a>, vm: &'a Vm, skip: impl Fn(NodeId) -> bool) 
     feasible.map(|slot| board.rank(vm, slot)).min().map(|rank| rank.node)
 }
 
-fn is_sound(order: &Order, board: &Board<'_>) -> bool {
+fn is_sound(order: &NodeOrder, board: &Board<'_>) -> bool {
     let entries = |class: &Class| -> Vec<Entry> {
         class.chunks.iter().flat_map(|chunk| chunk.entries.iter().copied()).collect()
     };
@@ -205,7 +205,7 @@ fn compare(servers: &[Server], asks: &[Ask]) -> Result<(), TestCaseError> {
         if let Some(node) = best {
             board.bind(vm, node);
         }
-        prop_assert!(is_sound(&Order::of(&board.slots), &board));
+        prop_assert!(is_sound(&NodeOrder::of(&board.slots), &board));
         prop_assert!(board.order().is_none_or(|order| is_sound(order, &board)));
         prop_assert!(looked || board.order().is_some());
     }

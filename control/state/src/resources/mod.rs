@@ -74,7 +74,7 @@ pub(crate) fn complete(state: &State, draft: &Draft<'_>, spec: Spec) -> Result<S
         Spec::FloatingIp(asked) => external::floating_ip(state, draft, asked).map(Spec::FloatingIp),
         Spec::Network(asked) => network::network(state, draft, asked).map(Spec::Network),
         Spec::Subnet(asked) => subnet::subnet(state, draft, asked).map(Spec::Subnet),
-        Spec::Router(asked) => network::router(state, draft, asked).map(Spec::Router),
+        Spec::Router(asked) => network::validate_router(state, draft, asked).map(Spec::Router),
         Spec::SecurityGroup(asked) => rules::security_group(asked).map(Spec::SecurityGroup),
         Spec::Port(asked) => port::port(state, draft, asked).map(Spec::Port),
         Spec::Volume(asked) => volume::volume(state, draft, asked).map(Spec::Volume),

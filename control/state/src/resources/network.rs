@@ -57,7 +57,7 @@ pub(crate) fn subnets(state: &State, network: ResourceId) -> impl Iterator<Item 
     state.users_of(ResourceKey { kind: Kind::Network, id: network }).filter_map(|user| Subnet::of(&user.spec))
 }
 
-pub(super) fn router(state: &State, draft: &Draft<'_>, asked: Router) -> Result<Router, Rejection> {
+pub(super) fn validate_router(state: &State, draft: &Draft<'_>, asked: Router) -> Result<Router, Rejection> {
     if asked.networks.len() > NETWORKS_MAX {
         return Err(Rejection::LimitReached {
             what: "networks of one router".into(),

@@ -6,7 +6,7 @@ use scp_model::{ResourceId, Timestamp, database::Backup};
 use tokio::time::{sleep, timeout};
 
 use super::{
-    Vaults,
+    BackupStores,
     catalog::{CHECKPOINT, name, time_of},
     keep::{Archived, INTERVAL, Keeping, RETRY_AFTER, now},
     remote::{Kept, union},
@@ -49,13 +49,13 @@ pub(super) async fn until_backlog(engine: &dyn Engine) {
 
 /// Stores a log file on the servers that hold the backups, and returns its name there.
 pub(super) async fn store_log(
-    vaults: &Vaults,
+    backup_stores: &BackupStores,
     site: &Site,
     holders: &[Kept],
     log: &Log,
 ) -> io::Result<String> {
     let name = format!("{}-{}", name("log", now(), log.to), log.name);
-    let put = |place| vaults.put_log(place, site.database, site.backup_keys(), &name, &log.path);
+    let put = |place| backup_stores.put_log(place, site.database, site.backup_keys(), &name, &log.path);
     match Keeping::put_everywhere(holders, put).await {
         Err(_) if !log.path.exists() => Err(io::Error::other(
             "the log grows faster than it is archived, and the engine has removed a part of it",
@@ -104,7 +104,7 @@ impl Keeping {
         let holders = self.holders().await?;
         let mut catalog = union(&holders).within(self.site.period);
         for log in catalog.unarchived(&logs, *start.get_or_insert(end)) {
-            catalog.names.insert(store_log(&self.vaults, &self.site, &holders, log).await?);
+            catalog.names.insert(store_log(&self.backup_stores, &self.site, &holders, log).await?);
         }
 
         let checkpoint = name("done", started_at, end) + CHECKPOINT;
@@ -113,14 +113,14 @@ impl Keeping {
         self.engine.retain_logs_after(end).await?;
 
         // Also report the servers that are barred from holding the backups, until their copies are removed.
-        let barred = self.vaults.barred(id).await?;
+        let barred = self.backup_stores.barred(id).await?;
         let full = catalog.newest_full();
         let backup = Backup {
             full_at: full.map(time_of).unwrap_or_default(),
             until: full.map(|full| catalog.complete_until(full)).unwrap_or_default(),
             checked_at: catalog.checked_at(),
             aside: catalog.aside(),
-            size_mib: rounded_mib(self.vaults.size_bytes(id, &holders).await),
+            size_mib: rounded_mib(self.backup_stores.size_bytes(id, &holders).await),
             holders: holders.iter().chain(&barred).map(|kept| kept.place.node).collect(),
         };
 

@@ -1,9 +1,9 @@
 //! Saves a former primary's diverged transactions beside the backups. Together they can restore that primary's database.
 //!
 //! ```text
-//!   engine's log ─▶ zstd ─▶ sealed ─▶ folder beside the member ─▶ vaults
+//!   engine's log ─▶ zstd ─▶ sealed ─▶ folder beside the member ─▶ backup stores
 //! ```
-//! The member follows its new primary as soon as the folder has the transactions, even if the vaults are unreachable.
+//! The member follows its new primary as soon as the folder has the transactions, even if the backup stores are unreachable.
 
 use std::{
     fs, io,
@@ -16,7 +16,7 @@ use scp_model::ResourceId;
 use tokio::{fs::File, process::Command};
 
 use super::{
-    Vaults,
+    BackupStores,
     remote::{seal_log, union},
 };
 use crate::{engine::LeftOver, secrets::BackupKeys};
@@ -64,9 +64,9 @@ fn files(dir: &Path) -> Vec<(PathBuf, String)> {
 }
 
 /// Uploads the diverged transactions in `dir` to the nodes that store a backup of the database.
-pub(crate) async fn bring(vaults: Vaults, id: ResourceId, keys: BackupKeys, dir: PathBuf) {
+pub(crate) async fn bring(backup_stores: BackupStores, id: ResourceId, keys: BackupKeys, dir: PathBuf) {
     while is_waiting(&dir) {
-        if let Err(error) = try_to_bring(&vaults, id, keys, &dir).await {
+        if let Err(error) = try_to_bring(&backup_stores, id, keys, &dir).await {
             tracing::warn!(database = %id, %error, "what only a former primary had is not with the backups yet");
             tokio::time::sleep(AGAIN_AFTER).await;
         }
@@ -74,20 +74,25 @@ pub(crate) async fn bring(vaults: Vaults, id: ResourceId, keys: BackupKeys, dir:
     tracing::info!(database = %id, "what only a former primary had is with the backups");
 }
 
-async fn try_to_bring(vaults: &Vaults, id: ResourceId, keys: BackupKeys, dir: &Path) -> io::Result<()> {
+async fn try_to_bring(
+    backup_stores: &BackupStores,
+    id: ResourceId,
+    keys: BackupKeys,
+    dir: &Path,
+) -> io::Result<()> {
     for (path, name) in files(&plain_dir(dir)) {
         save(dir, keys, &name, &path).await?;
         fs::remove_file(path)?;
     }
 
-    let found = vaults.found(id).await;
+    let found = backup_stores.found(id).await;
     let kept: Vec<_> = found.iter().filter(|kept| union([*kept]).newest_full().is_some()).collect();
     if kept.is_empty() {
         return Err(io::Error::other("no server that is up has a backup"));
     }
     for (path, name) in files(dir) {
         for kept in kept.iter().filter(|kept| !kept.names.contains(&name)) {
-            vaults.put_sealed(kept.place, id, &name, &mut File::open(&path).await?).await?;
+            backup_stores.put_sealed(kept.place, id, &name, &mut File::open(&path).await?).await?;
         }
         fs::remove_file(path)?;
     }
@@ -102,7 +107,7 @@ mod tests {
     use crate::{backup::sealed, engine::Log};
 
     #[tokio::test]
-    async fn diverged_transactions_wait_encrypted_as_a_vault_stores_them() {
+    async fn diverged_transactions_wait_encrypted_as_a_backup_store_keeps_them() {
         let home = tempfile::tempdir().unwrap();
         let row = b"Ana Silva owes 4711";
         let log = Log { name: "log".into(), from: 1, to: 2, path: home.path().join("log") };

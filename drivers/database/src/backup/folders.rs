@@ -1,11 +1,11 @@
 //! The directories in which a node stores the backups of one database.
 //!
 //! ```text
-//! VAULT/NAME                             on the system disk
+//! STORE/NAME                             on the system disk
 //! DISKS/DISK/mount/copies/backups-NAME   on an added disk
-//! VAULT/NAME.DISK                        empty: that directory exists, even while its disk is missing
-//! VAULT/DISK.leaving                     empty: that disk takes no new files
-//! VAULT/.spills                          empty: added disks may be used
+//! STORE/NAME.DISK                        empty: that directory exists, even while its disk is missing
+//! STORE/DISK.leaving                     empty: that disk takes no new files
+//! STORE/.spills                          empty: added disks may be used
 //! ```
 //! Backups prefer the system disk, which does not fail together with the members' disks. Once they would leave less than a quarter
 //! of it free, each new file goes to the disk with the most space. All functions block.
@@ -23,42 +23,42 @@ use scp_host::{
 };
 use scp_model::{DiskId, ResourceId};
 
-use super::vault::HALF;
+use super::backup_store::HALF;
 use crate::added_disk;
 
 #[derive(Clone)]
 pub struct BackupFolders {
-    vault: PathBuf,
+    backup_store: PathBuf,
     name: String,
 }
 
 impl BackupFolders {
-    pub fn new(vault: &Path, name: impl std::fmt::Display) -> Self {
-        Self { vault: vault.to_owned(), name: name.to_string() }
+    pub fn new(backup_store: &Path, name: impl std::fmt::Display) -> Self {
+        Self { backup_store: backup_store.to_owned(), name: name.to_string() }
     }
 
     /// Allows backups on added disks. Release 0.3 does not find them there, so this waits until no server can
     /// be rolled back to that release.
-    pub fn allow_added_disks(vault: &Path) -> io::Result<()> {
-        let marker = spill_marker(vault);
+    pub fn allow_added_disks(backup_store: &Path) -> io::Result<()> {
+        let marker = spill_marker(backup_store);
         if marker.exists() {
             return Ok(());
         }
-        make_private_dir(vault)?;
+        make_private_dir(backup_store)?;
         write_private(marker, "")
     }
 
     pub(super) fn on_system(&self) -> PathBuf {
-        self.vault.join(&self.name)
+        self.backup_store.join(&self.name)
     }
 
     /// The room for these backups on the disk of `path`.
     pub(super) fn room(&self, path: &Path) -> io::Result<Room> {
-        Room::of(path, self.vault.parent().unwrap_or(&self.vault), self.name.parse().ok())
+        Room::of(path, self.backup_store.parent().unwrap_or(&self.backup_store), self.name.parse().ok())
     }
 
     fn disks(&self) -> PathBuf {
-        self.vault.with_file_name("disks")
+        self.backup_store.with_file_name("disks")
     }
 
     fn disk_ids(&self) -> Vec<DiskId> {
@@ -74,7 +74,7 @@ impl BackupFolders {
     }
 
     fn marker(&self, disk: DiskId) -> PathBuf {
-        self.vault.join(format!("{}.{disk}", self.name))
+        self.backup_store.join(format!("{}.{disk}", self.name))
     }
 
     /// Lists the backup directories on added disks. Reads only the system disk, so a hung disk delays only
@@ -109,16 +109,17 @@ impl BackupFolders {
         bytes: u64,
         space: impl Fn(&Path) -> io::Result<Room>,
     ) -> io::Result<Option<PathBuf>> {
-        if !spill_marker(&self.vault).exists() {
+        if !spill_marker(&self.backup_store).exists() {
             return Ok(None);
         }
 
-        let system = space(&self.vault)?;
+        let system = space(&self.backup_store)?;
         if system.spare_bytes().saturating_sub(bytes) > system.size_bytes / 4 && self.on_added().is_empty() {
             return Ok(None);
         }
 
-        let staying = self.disk_ids().into_iter().filter(|disk| !leaving_marker(&self.vault, *disk).exists());
+        let staying =
+            self.disk_ids().into_iter().filter(|disk| !leaving_marker(&self.backup_store, *disk).exists());
         let present = staying.filter(|disk| self.copies(*disk).is_dir());
         let best = present.filter_map(|disk| Some((space(&self.copies(disk)).ok()?.free_bytes, disk))).max();
         let Some((_, disk)) = best.filter(|(free, _)| *free > system.free_bytes) else { return Ok(None) };
@@ -131,9 +132,9 @@ impl BackupFolders {
         }
 
         if !self.marker(disk).exists() {
-            make_private_dir(&self.vault)?;
+            make_private_dir(&self.backup_store)?;
             write_private(self.marker(disk), "")?;
-            sync_dir(&self.vault)?;
+            sync_dir(&self.backup_store)?;
         }
         Ok(Some(dir))
     }
@@ -208,7 +209,7 @@ impl BackupFolders {
             .into_iter()
             .filter(|disk| is_removed(&self.copies(*disk).join(self.name_on_added())))
             .try_for_each(|disk| ignore_missing(fs::remove_file(self.marker(disk))))?;
-        ignore_missing(fs::remove_dir_all(self.on_system()).and_then(|()| sync_dir(&self.vault)))
+        ignore_missing(fs::remove_dir_all(self.on_system()).and_then(|()| sync_dir(&self.backup_store)))
     }
 }
 
@@ -217,12 +218,12 @@ fn is_removed(dir: &Path) -> bool {
     matches!(dir.try_exists(), Ok(false)) && dir.parent().is_some_and(Path::is_dir)
 }
 
-fn spill_marker(vault: &Path) -> PathBuf {
-    vault.join(".spills")
+fn spill_marker(backup_store: &Path) -> PathBuf {
+    backup_store.join(".spills")
 }
 
-fn leaving_marker(vault: &Path, disk: DiskId) -> PathBuf {
-    vault.join(format!("{disk}.leaving"))
+fn leaving_marker(backup_store: &Path, disk: DiskId) -> PathBuf {
+    backup_store.join(format!("{disk}.leaving"))
 }
 
 /// Returns `None` if the file is gone or its disk has failed, so that such errors do not prevent removing the
@@ -240,21 +241,21 @@ fn unless_lost<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 }
 
 /// Moves all backups off a disk that is about to be released.
-pub(crate) fn evacuate(vault: &Path, disk: DiskId) -> io::Result<()> {
-    make_private_dir(vault)?;
-    write_private(leaving_marker(vault, disk), "")?;
+pub(crate) fn evacuate(backup_store: &Path, disk: DiskId) -> io::Result<()> {
+    make_private_dir(backup_store)?;
+    write_private(leaving_marker(backup_store, disk), "")?;
 
-    let markers = names(vault)?;
+    let markers = names(backup_store)?;
     let suffix = format!(".{disk}");
     let mut databases =
         markers.iter().filter_map(|marker| marker.strip_suffix(&suffix)?.parse::<ResourceId>().ok());
     let moved = databases.try_for_each(|id| {
-        let folders = BackupFolders::new(vault, id);
+        let folders = BackupFolders::new(backup_store, id);
         folders.evacuate(disk, |path| folders.room(path))
     });
 
     // On failure, unmark the disk as leaving, because the administrator may decide to keep it.
-    moved.inspect_err(|_| drop(fs::remove_file(leaving_marker(vault, disk))))
+    moved.inspect_err(|_| drop(fs::remove_file(leaving_marker(backup_store, disk))))
 }
 
 #[cfg(test)]
@@ -273,11 +274,11 @@ mod tests {
                 Ok(Room::new(900 << 30, free_gib << 30))
             }
         };
-        BackupFolders::allow_added_disks(&folders.vault).unwrap();
+        BackupFolders::allow_added_disks(&folders.backup_store).unwrap();
 
         let dir = folders.choose_by(0, system_gib(1)).unwrap().unwrap();
         fs::write(dir.join("log-1"), "rows").unwrap();
-        fs::write(leaving_marker(&folders.vault, disk), "").unwrap();
+        fs::write(leaving_marker(&folders.backup_store, disk), "").unwrap();
         assert!(folders.evacuate(disk, system_gib(1)).is_err());
         assert_eq!(folders.find("log-1"), [dir.join("log-1")]);
 
@@ -297,7 +298,7 @@ mod tests {
         };
         let choose = |gib: u64| folders.choose_by(gib << 30, space).unwrap();
         assert_eq!(choose(15), None, "the server may return to release 0.3");
-        BackupFolders::allow_added_disks(&folders.vault).unwrap();
+        BackupFolders::allow_added_disks(&folders.backup_store).unwrap();
         assert_eq!(choose(1), None);
         let dir = choose(15).unwrap();
         assert_eq!(choose(0), Some(dir.clone()), "files of unknown size follow");

@@ -1,10 +1,10 @@
 //! Runs the backups of a database beside its primary, as four loops that never wait for each other:
 //!
 //! ```text
-//!   archive.rs    each minute: closed logs and a checkpoint        publishes the catalog
-//!   maintain.rs   syncs holders, makes full backups and markers, removes what has expired
-//!   trial.rs      restores a random marker's moment
-//!   rehearsal.rs  restores the last moment, and converts it to a later major version
+//!   archive.rs       each minute: closed logs and a checkpoint        publishes the catalog
+//!   maintain.rs      syncs holders, makes full backups and markers, removes what has expired
+//!   test_restore.rs  restores a random marker's moment
+//!   rehearsal.rs     restores the last moment, and converts it to a later major version
 //! ```
 
 use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
@@ -22,7 +22,7 @@ use tokio::{
     task::AbortHandle,
 };
 
-use super::{Rehearsal, Vaults, catalog::Catalog, remote::Kept};
+use super::{BackupStores, Rehearsal, catalog::Catalog, remote::Kept};
 use crate::engine::{Engine, Site};
 
 /// Interval between log archives, which bounds the data lost if all members of a database are lost.
@@ -60,7 +60,7 @@ pub(super) struct Keeping {
     pub(super) engine: Arc<dyn Engine>,
     pub(super) kind: database::Engine,
     pub(super) site: Site,
-    pub(super) vaults: Vaults,
+    pub(super) backup_stores: BackupStores,
     pub(super) wanted: watch::Sender<BackupSpec>,
     /// The result of the latest log archiving run; `None` before the first.
     pub(super) archived: watch::Sender<Option<Arc<Archived>>>,
@@ -83,7 +83,7 @@ pub(super) struct Report {
     pub(super) backup: Backup,
     pub(super) archive_error: Option<String>,
     pub(super) maintenance_error: Option<String>,
-    pub(super) trial_error: Option<String>,
+    pub(super) test_restore_error: Option<String>,
     pub(super) verification_error: Option<String>,
     pub(super) rehearsal: Option<UpgradeReport>,
 }
@@ -98,10 +98,10 @@ impl Keeper {
         engine: Arc<dyn Engine>,
         kind: database::Engine,
         site: Site,
-        vaults: Vaults,
+        backup_stores: BackupStores,
         wanted: BackupSpec,
     ) -> Self {
-        let keeping = Arc::new(Keeping::new(engine, kind, site, vaults, wanted));
+        let keeping = Arc::new(Keeping::new(engine, kind, site, backup_stores, wanted));
         let shared = keeping.clone();
         let task = tokio::spawn(async move {
             // Wait for the start time of the current backup period. If this node's clock is behind the former
@@ -110,7 +110,7 @@ impl Keeper {
             tokio::join!(
                 shared.run_archive(),
                 shared.run_maintenance(),
-                shared.run_trials(),
+                shared.run_test_restores(),
                 shared.run_rehearsals()
             );
         });
@@ -123,10 +123,10 @@ impl Keeper {
         engine: Arc<dyn Engine>,
         kind: database::Engine,
         site: Site,
-        vaults: Vaults,
+        backup_stores: BackupStores,
         wanted: BackupSpec,
     ) -> io::Result<Timestamp> {
-        let keeping = Keeping::new(engine, kind, site, vaults, wanted);
+        let keeping = Keeping::new(engine, kind, site, backup_stores, wanted);
         keeping.archive(&mut None).await?;
 
         // Archive a second time, so that a checkpoint is the newest file. Each run dates its log files later
@@ -159,7 +159,7 @@ impl Keeper {
         let errors = [
             &report.archive_error,
             &report.maintenance_error,
-            &report.trial_error,
+            &report.test_restore_error,
             &late,
             &report.verification_error,
         ];
@@ -172,14 +172,14 @@ impl Keeping {
         engine: Arc<dyn Engine>,
         kind: database::Engine,
         site: Site,
-        vaults: Vaults,
+        backup_stores: BackupStores,
         wanted: BackupSpec,
     ) -> Self {
         Self {
             engine,
             kind,
             site,
-            vaults,
+            backup_stores,
             wanted: watch::Sender::new(wanted),
             archived: watch::Sender::default(),
             report: watch::Sender::default(),
@@ -191,12 +191,12 @@ impl Keeping {
     /// Returns the database's backup servers that respond, with the files that they store.
     pub(super) async fn holders(&self) -> io::Result<Vec<Kept>> {
         let members = self.wanted.borrow().members.clone();
-        self.vaults.kept(self.site.database, &members).await
+        self.backup_stores.kept(self.site.database, &members).await
     }
 
     /// Stores an empty backup file, whose name carries all its information, on the server `place`.
     pub(super) async fn put_name(&self, place: NodeAddress, name: &str) -> io::Result<()> {
-        self.vaults
+        self.backup_stores
             .put(place, self.site.database, self.site.backup_keys(), name, &mut &[][..], async { Ok(()) })
             .await
     }

@@ -19,11 +19,11 @@ use tokio::{
 };
 
 use super::{
-    Vaults,
+    BackupStores,
+    backup_store::HALF,
     catalog::{self, Catalog, time_of},
     chain::{self, Chain, ChainRange},
     restore::text,
-    vault::HALF,
 };
 use crate::secrets::{BackupKeys, Secrets};
 
@@ -45,7 +45,7 @@ struct Stored {
 
 /// The backup files of a database on the servers that are up.
 pub struct ArchiveListing {
-    vaults: Vaults,
+    backup_stores: BackupStores,
     database: ResourceId,
     secrets: Secrets,
     files: BTreeMap<String, Stored>,
@@ -53,16 +53,16 @@ pub struct ArchiveListing {
 }
 
 impl ArchiveListing {
-    pub(crate) async fn new(vaults: Vaults, database: ResourceId, secrets: Secrets) -> Self {
+    pub(crate) async fn new(backup_stores: BackupStores, database: ResourceId, secrets: Secrets) -> Self {
         let mut listing =
-            Self { vaults, database, secrets, files: BTreeMap::new(), catalog: Catalog::default() };
+            Self { backup_stores, database, secrets, files: BTreeMap::new(), catalog: Catalog::default() };
         listing.refresh().await;
         listing
     }
 
     async fn refresh(&mut self) {
         self.files.clear();
-        for (place, files) in self.vaults.sizes(self.database).await {
+        for (place, files) in self.backup_stores.sizes(self.database).await {
             for (name, bytes) in files {
                 let stored = self.files.entry(name).or_default();
                 if bytes > stored.bytes {
@@ -94,7 +94,7 @@ impl ArchiveListing {
             let mut reached = (furthest.0.max(self.uploaded_bytes()), furthest.1);
             if self.last_checkpoint_at() < at {
                 reached.1 = reached.1.max(self.catalog.last_log_at());
-                self.vaults.request_archive(self.database).await;
+                self.backup_stores.request_archive(self.database).await;
             }
 
             if reached != furthest {
@@ -157,16 +157,16 @@ impl ArchiveListing {
         }
 
         let (to, mut chunks) = mpsc::channel(CHUNKS_AHEAD);
-        let vaults = self.vaults.clone();
+        let backup_stores = self.backup_stores.clone();
         let keys = self.secrets.backups;
-        let download = Download { vaults, database: self.database, keys, file: file.to_owned(), to };
+        let download = Download { backup_stores, database: self.database, keys, file: file.to_owned(), to };
         tokio::spawn(download.run(self.stored(file).cloned().unwrap_or_default(), offset));
         stream::poll_fn(move |context| chunks.poll_recv(context)).boxed()
     }
 }
 
 struct Download {
-    vaults: Vaults,
+    backup_stores: BackupStores,
     database: ResourceId,
     keys: BackupKeys,
     file: String,
@@ -197,7 +197,8 @@ impl Download {
     async fn copy(&self, place: NodeAddress, offset: &mut u64) -> io::Result<u64> {
         let (mut writer, mut reader) = duplex(CHUNK_BYTES);
         let opened = async move {
-            let opened = self.vaults.get(place, self.database, self.keys, &self.file, &mut writer).await;
+            let opened =
+                self.backup_stores.get(place, self.database, self.keys, &self.file, &mut writer).await;
             drop(writer);
             opened
         };

@@ -20,7 +20,7 @@ const FULL_EVERY_MS: u64 = 24 * HOUR_MS;
 /// How often files expire while nothing is archived. Holders without room accept no log until then.
 const EXPIRY_EVERY: Duration = Duration::from_secs(15 * 60);
 /// Backoff for full backups, so that one that keeps failing does not keep the primary busy.
-const RETRY: Backoff = Backoff { first: RETRY_AFTER, longest: Duration::from_secs(15 * 60) };
+const RETRY_BACKOFF: Backoff = Backoff { first: RETRY_AFTER, longest: Duration::from_secs(15 * 60) };
 /// Number of retries of failed backup maintenance before the backoff starts. They cover brief failures, as
 /// when transactions wait for a replica or a server restarts.
 const QUICK_RETRIES: u32 = 6;
@@ -87,7 +87,7 @@ impl Keeping {
 
             tracing::warn!(database = %self.site.database, error, "backups need attention");
             failures += 1;
-            sleep(RETRY.pause(failures.saturating_sub(QUICK_RETRIES))).await;
+            sleep(RETRY_BACKOFF.pause(failures.saturating_sub(QUICK_RETRIES))).await;
             archived.mark_changed();
         }
     }
@@ -138,7 +138,7 @@ impl Keeping {
         drop(uploading);
 
         let nodes: BTreeSet<NodeId> = holders.iter().map(|holder| holder.place.node).collect();
-        let barred = self.vaults.barred(id).await?;
+        let barred = self.backup_stores.barred(id).await?;
         let mut others = barred.clone();
         let is_survey_due = survey.holders != nodes || now().since_ms(survey.at) >= HOUR_MS;
         if is_survey_due {
@@ -147,7 +147,7 @@ impl Keeping {
             // ones were down.
             let is_listed =
                 |kept: &Kept| holders.iter().chain(&barred).any(|holder| holder.place == kept.place);
-            others.extend(self.vaults.found(id).await.into_iter().filter(|kept| !is_listed(kept)));
+            others.extend(self.backup_stores.found(id).await.into_iter().filter(|kept| !is_listed(kept)));
         }
 
         let catalog = union(holders.iter().chain(&others));
@@ -156,7 +156,7 @@ impl Keeping {
         let mut failed = BTreeSet::new();
         for Transfer { name, from, to } in transfers(&holders, &others, &expired) {
             if !failed.contains(&(from.node, to.node))
-                && let Err(error) = self.vaults.repeat(id, name, from, to).await
+                && let Err(error) = self.backup_stores.repeat(id, name, from, to).await
             {
                 failed.insert((from.node, to.node));
                 outcome = Err(error);
@@ -165,9 +165,10 @@ impl Keeping {
 
         // Remove files even if a copy failed, because the cause may be a full disk.
         for kept in holders.iter().chain(&others) {
-            let is_evicted = outcome.is_ok() && barred.iter().any(|vault| vault.place == kept.place);
+            let is_evicted =
+                outcome.is_ok() && barred.iter().any(|backup_store| backup_store.place == kept.place);
             for name in kept.names.iter().filter(|name| is_evicted || expired.contains(name.as_str())) {
-                self.vaults.remove(kept.place, id, name).await?;
+                self.backup_stores.remove(kept.place, id, name).await?;
             }
         }
 
@@ -188,7 +189,7 @@ impl Keeping {
     async fn announce_size(&self, holders: &[Kept]) {
         let bytes = used_bytes(&self.site).unwrap_or(0);
         for holder in holders {
-            self.vaults.announce_size(holder.place, self.site.database, bytes).await;
+            self.backup_stores.announce_size(holder.place, self.site.database, bytes).await;
         }
     }
 
@@ -214,7 +215,7 @@ impl Keeping {
         let engine = self.engine.clone();
         let made = tokio::spawn(async move { engine.full(whole(far.into_std()?)?).await });
         let ended = async { made.await.map_err(io::Error::other)? };
-        self.vaults.put(place, id, self.site.backup_keys(), &full, &mut near, ended).await?;
+        self.backup_stores.put(place, id, self.site.backup_keys(), &full, &mut near, ended).await?;
         self.put_name(place, &name("done", now(), started_at.0)).await?;
         tracing::info!(database = %id, node = %place.node, "a full backup is stored");
         self.archive_now.notify_one();

@@ -9,7 +9,7 @@ use scp_model::{
 
 use super::{
     keep::{Keeping, now},
-    trial::{Purpose, Trial},
+    test_restore::{Purpose, TestRestore},
 };
 use crate::version::Programs;
 
@@ -60,11 +60,11 @@ impl Keeping {
             return Err(io::Error::other(why));
         }
 
-        let vaults = super::Vaults { is_paced: false, ..self.vaults.clone() };
+        let backup_stores = super::BackupStores { is_paced: false, ..self.backup_stores.clone() };
         let engine = self.kind;
         let site = self.site.clone();
         let purpose = Purpose::Rehearsal(rehearsal);
         // Run the rehearsal as its own task, so that it cleans up whatever happens to the local member.
-        tokio::spawn(Trial { vaults, engine, site, purpose }.run()).await?
+        tokio::spawn(TestRestore { backup_stores, engine, site, purpose }.run()).await?
     }
 }

@@ -1,4 +1,4 @@
-//! A database member's client for the backup vaults of all nodes.
+//! A database member's client for the backup stores of all nodes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,7 +23,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::{catalog::Catalog, keep::now, request_archive, sealed, vault};
+use super::{backup_store, catalog::Catalog, keep::now, request_archive, sealed};
 use crate::paced::Paced;
 use crate::reach::{Stream, Way};
 use crate::secrets::BackupKeys;
@@ -51,13 +51,13 @@ impl BackupNodes {
 }
 
 #[derive(Clone)]
-pub(crate) struct Vaults {
+pub(crate) struct BackupStores {
     pub(crate) way: Way,
     /// The directory in which this node stores database backups.
-    pub(crate) vault: PathBuf,
+    pub(crate) local_dir: PathBuf,
     pub(crate) nodes: watch::Receiver<Arc<BackupNodes>>,
     /// Held while a test restore runs on this node.
-    pub(crate) trials: Arc<Mutex<()>>,
+    pub(crate) test_restores: Arc<Mutex<()>>,
     /// Whether reads of backup files are throttled by the server's budget for background I/O.
     pub(crate) is_paced: bool,
 }
@@ -74,7 +74,7 @@ pub(super) fn union<'a>(servers: impl IntoIterator<Item = &'a Kept>) -> Catalog 
     Catalog { names: servers.into_iter().flat_map(|server| server.names.iter().cloned()).collect() }
 }
 
-impl Vaults {
+impl BackupStores {
     /// Chooses the servers that store a database's backups. Servers without a member of it are preferred, so
     /// that one failure does not affect both a member and the backups.
     fn holders(&self, id: ResourceId, members: &BTreeMap<NodeId, bool>) -> Vec<NodeAddress> {
@@ -95,7 +95,7 @@ impl Vaults {
 
     async fn ask(&self, place: NodeAddress, id: ResourceId, words: &[&str]) -> io::Result<Box<dyn Stream>> {
         if place.node == self.way.me {
-            return Ok(Box::new(vault::open(&self.vault, id, words).await?));
+            return Ok(Box::new(backup_store::open(&self.local_dir, id, words).await?));
         }
         self.way.ask(place, &format!("vault {id} {}", words.join(" "))).await
     }
@@ -326,7 +326,7 @@ impl Vaults {
     }
 }
 
-/// Compresses a log and encrypts it, as a vault stores it under `name`.
+/// Compresses a log and encrypts it, as a backup store stores it under `name`.
 pub(super) async fn seal_log(
     mut zstd: Command,
     keys: BackupKeys,

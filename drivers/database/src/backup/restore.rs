@@ -17,7 +17,7 @@ use tokio::{
 };
 
 use super::{
-    Vaults,
+    BackupStores,
     catalog::{Catalog, Plan, Refusal, file_of, time_of},
     keep::now,
     remote::{Kept, union},
@@ -38,14 +38,14 @@ const OPEN_LOG_POLL: Duration = Duration::from_millis(250);
 /// Restores from a backup. The engine starts with the source database's passwords, and sets the new one
 /// itself. `logs` is a directory that it sees as `/data/restore`.
 pub(crate) async fn restore(
-    vaults: &Vaults,
+    backup_stores: &BackupStores,
     from: &Restore,
     keys: BackupKeys,
     engine: &dyn Engine,
     password: &str,
     logs: &Path,
 ) -> io::Result<()> {
-    let sources = Sources { vaults, from, keys, servers: vaults.found(from.of).await };
+    let sources = Sources { backup_stores, from, keys, servers: backup_stores.found(from.of).await };
     let catalog = union(&sources.servers).within(from.period);
     let Plan { full, logs: archived, complete_at, otherwise } =
         plan(from, &catalog).map_err(|why| refused(from, &catalog, why))?;
@@ -112,25 +112,25 @@ pub(super) fn text(at: Timestamp) -> String {
 /// Returns why a restore is impossible, judging by the names of the backup files alone. This is checked
 /// before the new database is created. For a restore of the latest state, the primary archives its log first.
 pub(crate) async fn restore_obstacle(
-    vaults: &Vaults,
+    backup_stores: &BackupStores,
     of: ResourceId,
     period: Period,
     to: Option<Timestamp>,
 ) -> Option<String> {
     if to.is_none() && period.until.is_none() {
         // If the primary needs longer, the restore itself waits for `Restore::at_least`.
-        let _ = timeout(OPEN_LOG_WAIT, archive_open_log(vaults, of)).await;
+        let _ = timeout(OPEN_LOG_WAIT, archive_open_log(backup_stores, of)).await;
     }
-    let catalog = vaults.complete_catalog(of).await?.within(period);
+    let catalog = backup_stores.complete_catalog(of).await?.within(period);
     let (why, nearest) = explain(to, &catalog, catalog.plan(to).err()?).ok()?;
     Some(format!("{why}. Restore the nearest moment: scpctl db restore {of} --to {nearest}"))
 }
 
 /// Returns when everything that the database has committed so far is archived.
-async fn archive_open_log(vaults: &Vaults, of: ResourceId) {
+async fn archive_open_log(backup_stores: &BackupStores, of: ResourceId) {
     let asked_at = now();
-    vaults.request_archive(of).await;
-    while union(&vaults.found(of).await).checkpoints().next_back().map(time_of) < Some(asked_at) {
+    backup_stores.request_archive(of).await;
+    while union(&backup_stores.found(of).await).checkpoints().next_back().map(time_of) < Some(asked_at) {
         sleep(OPEN_LOG_POLL).await;
     }
 }
@@ -187,7 +187,7 @@ fn with_remedy(from: &Restore, error: io::Error) -> io::Error {
 }
 
 struct Sources<'a> {
-    vaults: &'a Vaults,
+    backup_stores: &'a BackupStores,
     from: &'a Restore,
     keys: BackupKeys,
     servers: Vec<Kept>,
@@ -222,7 +222,7 @@ impl Sources<'_> {
     async fn fetch(&self, name: &str, dir: &Path) -> io::Result<()> {
         self.try_each(name, |server| async move {
             let mut to = tokio::fs::File::create(dir.join(format!("{}.zst", file_of(name)))).await?;
-            self.vaults.get(server.place, self.from.of, self.keys, name, &mut to).await
+            self.backup_stores.get(server.place, self.from.of, self.keys, name, &mut to).await
         })
         .await
     }
@@ -232,7 +232,8 @@ impl Sources<'_> {
             let (mut near, far) = UnixStream::pair()?;
             let far = whole(far.into_std()?)?;
             let opened = async move {
-                let opened = self.vaults.get(server.place, self.from.of, self.keys, name, &mut near).await;
+                let opened =
+                    self.backup_stores.get(server.place, self.from.of, self.keys, name, &mut near).await;
                 // Close the writing end of the socket pair, or the engine would wait for more data.
                 drop(near);
                 opened

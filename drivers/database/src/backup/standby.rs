@@ -9,7 +9,7 @@ use scp_model::NodeId;
 use tokio::{task::AbortHandle, time::timeout};
 
 use super::{
-    Vaults,
+    BackupStores,
     archive::{BACKLOG_POLL, store_log, until_backlog},
     keep::INTERVAL,
     remote::union,
@@ -33,10 +33,10 @@ impl Standby {
     pub(crate) fn start(
         engine: Arc<dyn Engine>,
         site: Site,
-        vaults: Vaults,
+        backup_stores: BackupStores,
         members: BTreeMap<NodeId, bool>,
     ) -> Self {
-        let retention = Retention { engine, site, vaults, members: members.clone(), released: 0 };
+        let retention = Retention { engine, site, backup_stores, members: members.clone(), released: 0 };
         Self { members, task: tokio::spawn(retention.run()).abort_handle() }
     }
 }
@@ -44,7 +44,7 @@ impl Standby {
 struct Retention {
     engine: Arc<dyn Engine>,
     site: Site,
-    vaults: Vaults,
+    backup_stores: BackupStores,
     members: BTreeMap<NodeId, bool>,
     /// The position up to which the archive no longer needs this replica's log.
     released: u64,
@@ -68,13 +68,13 @@ impl Retention {
         // Start retaining log first, so that it is retained even if no backup server answers.
         self.engine.retain_logs_after(self.released).await?;
 
-        let holders = self.vaults.kept(self.site.database, &self.members).await?;
+        let holders = self.backup_stores.kept(self.site.database, &self.members).await?;
         let catalog = union(&holders).within(self.site.period);
         let mut end = catalog.last_checkpoint();
         if catalog.has_gap(self.released, end) {
             let closed = self.engine.close_logs().await?;
             for log in catalog.gap_fillers(&closed.logs, end) {
-                store_log(&self.vaults, &self.site, &holders, log).await?;
+                store_log(&self.backup_stores, &self.site, &holders, log).await?;
                 tracing::info!(database = %self.site.database, log.name, "a replica archived a missing log");
             }
             end = end.min(closed.end);

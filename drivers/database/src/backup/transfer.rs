@@ -1,4 +1,4 @@
-//! Puts the fetched files of a database's backup into this node's vault.
+//! Puts the fetched files of a database's backup into this node's backup store.
 //!
 //! Fetched files are stored under another id, so they do not mix with the backups that the restored database makes.
 
@@ -15,17 +15,17 @@ use tokio::{
     task::spawn_blocking,
 };
 
-use super::{BackupFolders, ChainFile, Vaults, remote::union, vault};
+use super::{BackupFolders, BackupStores, ChainFile, backup_store, remote::union};
 use crate::secrets::{BackupKeys, Secrets};
 
 /// Whether a server that is up has a full backup of the database.
-pub(crate) async fn has_backup(vaults: Vaults, id: ResourceId, spec: &Database) -> bool {
-    union(&vaults.found(id).await).within(spec.period()).plan_from_full(None).is_ok()
+pub(crate) async fn has_backup(backup_stores: BackupStores, id: ResourceId, spec: &Database) -> bool {
+    union(&backup_stores.found(id).await).within(spec.period()).plan_from_full(None).is_ok()
 }
 
 /// Backup files that were fetched to this node, from which a database is to be restored.
 pub struct FetchedBackup {
-    vaults: Vaults,
+    backup_stores: BackupStores,
     files: ResourceId,
     keys: BackupKeys,
     /// The secret from which a restore gets both the encryption key of these files and the platform's
@@ -37,7 +37,7 @@ impl FetchedBackup {
     /// Opens the fetched backup, keeping files that are already stored. Their key is the same on every node
     /// and in every attempt.
     pub(crate) fn open(
-        vaults: Vaults,
+        backup_stores: BackupStores,
         keyring: &Keyring,
         name: KeyName,
         password: Digest,
@@ -45,7 +45,12 @@ impl FetchedBackup {
         let wrapped = keyring.wrap(name, &password.0).map_err(io::Error::other)?;
         let secret = WrappedSecret::new(&wrapped).expect("a password has 32 bytes");
         let secrets = Secrets::derive(keyring, name, Encryption::Wrapped(secret), Digest::default());
-        Ok(Self { vaults, files: name.resource, keys: secrets.map_err(io::Error::other)?.backups, secret })
+        Ok(Self {
+            backup_stores,
+            files: name.resource,
+            keys: secrets.map_err(io::Error::other)?.backups,
+            secret,
+        })
     }
 
     /// Describes these files as the source of a restore to the time `to`, or to their end.
@@ -54,13 +59,13 @@ impl FetchedBackup {
     }
 
     fn folders(&self) -> BackupFolders {
-        BackupFolders::new(&self.vaults.vault, self.files)
+        BackupFolders::new(&self.backup_stores.local_dir, self.files)
     }
 
     /// Returns this node with a dummy address. The address is never used, and in a city without databases the
     /// driver does not know the real one.
     fn here(&self) -> NodeAddress {
-        NodeAddress { node: self.vaults.way.me, address: Ipv4Addr::LOCALHOST.into() }
+        NodeAddress { node: self.backup_stores.way.me, address: Ipv4Addr::LOCALHOST.into() }
     }
 
     /// Returns those of the files that are not stored yet. Fails with `StorageFull` if no disk has the space for them.
@@ -68,8 +73,8 @@ impl FetchedBackup {
     pub async fn prepare(&self, mut files: Vec<ChainFile>) -> io::Result<Vec<ChainFile>> {
         let folders = self.folders();
         let prepared = spawn_blocking(move || -> io::Result<Vec<ChainFile>> {
-            let stored = vault::sizes(&folders);
-            let interrupted = stored.keys().filter(|name| name.ends_with(vault::HALF));
+            let stored = backup_store::sizes(&folders);
+            let interrupted = stored.keys().filter(|name| name.ends_with(backup_store::HALF));
             interrupted.flat_map(|name| folders.find(name)).try_for_each(fs::remove_file)?;
             files.retain(|file| stored.get(&file.name) != Some(&file.bytes));
 
@@ -95,7 +100,7 @@ impl FetchedBackup {
 
     /// Encrypts and stores a file. It is stored only if `from` ends without an error.
     pub async fn store(&self, file: &str, mut from: impl AsyncRead + Unpin) -> io::Result<()> {
-        self.vaults.put(self.here(), self.files, self.keys, file, &mut from, async { Ok(()) }).await
+        self.backup_stores.put(self.here(), self.files, self.keys, file, &mut from, async { Ok(()) }).await
     }
 
     /// Like `store`, for a file of a chain. The size must also match.
@@ -106,7 +111,7 @@ impl FetchedBackup {
             return Ok(());
         }
 
-        self.vaults.remove(self.here(), self.files, &file.name).await?;
+        self.backup_stores.remove(self.here(), self.files, &file.name).await?;
         Err(io::Error::other(format!(
             "the backup file {} does not have the expected {} bytes",
             file.name, file.bytes
@@ -136,15 +141,15 @@ mod tests {
     async fn a_fetch_resumes_and_its_files_are_read_intact_or_not_at_all() {
         let (dir, keyring, me) = (tempfile::tempdir().unwrap(), Keyring::for_tests(), NodeId(1));
         let up = vec![NodeAddress { node: me, address: Ipv4Addr::LOCALHOST.into() }];
-        let vaults = Vaults {
+        let backup_stores = BackupStores {
             way: Way { run: dir.path().into(), identity: dir.path().into(), me, gate_port: 0 },
-            vault: dir.path().join("backups"),
+            local_dir: dir.path().join("backups"),
             nodes: watch::channel(Arc::new(BackupNodes { up, ..BackupNodes::default() })).1,
-            trials: Arc::default(),
+            test_restores: Arc::default(),
             is_paced: false,
         };
         let name = KeyName { project: Default::default(), resource: ResourceId::from_u128(1) };
-        let attempt = || FetchedBackup::open(vaults.clone(), &keyring, name, Digest([1; 32])).unwrap();
+        let attempt = || FetchedBackup::open(backup_stores.clone(), &keyring, name, Digest([1; 32])).unwrap();
         let text: Vec<u8> = (0..600_000_u32).map(|at| (at % 251) as u8).collect();
         let [full, log] = ["full-1", "log-2"].map(|name| ChainFile { name: name.into(), bytes: 600_000 });
         attempt().store_exact(&full, &text[..]).await.unwrap();
@@ -155,7 +160,7 @@ mod tests {
 
         let source = attempt().files(None).source();
         let secrets = Secrets::derive(&keyring, name, source.encryption, source.secret).unwrap();
-        let listing = ArchiveListing::new(vaults.clone(), name.resource, secrets).await;
+        let listing = ArchiveListing::new(backup_stores.clone(), name.resource, secrets).await;
         let read = |offset| listing.read("full-1", offset).map_ok(|chunk| chunk.to_vec()).try_concat();
         assert!(read(300_000).await.unwrap() == text[300_000..]);
         let path = attempt().folders().find("full-1").remove(0);

@@ -77,7 +77,7 @@ impl Keeping {
         let mut damaged: Vec<(NodeAddress, io::Error)> = Vec::new();
         for holder in holders.iter().filter(|holder| holder.names.contains(name)) {
             match self
-                .vaults
+                .backup_stores
                 .get(holder.place, id, self.site.backup_keys(), name, &mut tokio::io::sink())
                 .await
             {
@@ -89,7 +89,7 @@ impl Keeping {
         for (place, error) in damaged {
             let from =
                 intact.ok_or_else(|| io::Error::other(format!("no holder has an intact copy ({error})")))?;
-            self.vaults.repeat(id, name, from, place).await?;
+            self.backup_stores.repeat(id, name, from, place).await?;
             tracing::warn!(database = %id, node = %place.node, name, %error, "a damaged backup file was replaced");
         }
 

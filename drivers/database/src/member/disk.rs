@@ -13,7 +13,7 @@ use scp_model::op::{EnsureMember, Role};
 use scp_sandbox::USER;
 use tokio::{sync::watch, time::Instant};
 
-use super::Member;
+use super::RunningMember;
 use crate::{
     secrets::Secrets,
     storage::{self, Disk, Mounted, encrypted, health},
@@ -55,7 +55,7 @@ impl DiskState {
     }
 }
 
-impl Member {
+impl RunningMember {
     /// Syncs the member's disk. After a failure, the next iteration of the member's loop remounts the disk.
     pub(super) async fn sync_disk(&mut self) -> io::Result<()> {
         let synced = health::sync(&self.place.paths.mounted(self.place.database)).await;

@@ -13,7 +13,7 @@ use scp_model::{
 };
 use tokio::sync::{mpsc, watch};
 
-use super::Member;
+use super::RunningMember;
 use crate::{place::MemberHome, storage};
 
 /// The status to report if the member has to be stopped; `None` if it should run.
@@ -45,7 +45,7 @@ pub(super) fn report(
 
 /// Stops the member, and returns whether everything is released. `member` is `None` if this process has not
 /// run it.
-pub(super) async fn stop(place: &MemberHome, member: Option<Member>) -> bool {
+pub(super) async fn stop(place: &MemberHome, member: Option<RunningMember>) -> bool {
     if let Some(mut member) = member {
         member.keeper = None;
         if let Some(engine) = member.engine.clone() {

@@ -13,7 +13,7 @@ use scp_model::{
 };
 use tokio::time::{Duration, Instant};
 
-use super::Member;
+use super::RunningMember;
 use crate::{
     backup::{self, Keeper},
     clients,
@@ -26,7 +26,7 @@ const CLIENTS_HELD_FOR: Duration = Duration::from_secs(8);
 const REPLICAS_RESTART_WITHIN: Duration = Duration::from_secs(4);
 const RESTARTS_WITHIN: Duration = Duration::from_secs(30);
 
-impl Member {
+impl RunningMember {
     /// Runs one iteration as primary: configures which replicas must acknowledge commits, then admits clients, and then replicas.
     pub(super) async fn lead(
         &mut self,
@@ -184,7 +184,7 @@ impl Member {
         let engine = self.shared_engine();
         let site = self.current_site();
         let keeper = self.keeper.get_or_insert_with(|| {
-            Keeper::begin(engine, order.engine, site, self.place.vaults.clone(), wanted.clone())
+            Keeper::begin(engine, order.engine, site, self.place.backup_stores.clone(), wanted.clone())
         });
         keeper.want(wanted);
 

@@ -6,7 +6,7 @@ use scp_model::{Digest, op::EnsureMember};
 use scp_sandbox::Root;
 use tokio::{task::spawn_blocking, time::Instant};
 
-use super::Member;
+use super::RunningMember;
 use crate::version::{Programs, Sources};
 
 /// How long to wait for the engine's root file system. Fetching and unpacking it takes seconds, or minutes on
@@ -17,7 +17,7 @@ fn revision(root: &Root) -> Option<Digest> {
     root.digest()?.parse().ok()
 }
 
-impl Member {
+impl RunningMember {
     async fn sources(&self, order: &EnsureMember, version: &str) -> io::Result<Sources> {
         let links = self.place.paths.roots();
         let engine = order.engine;

@@ -14,7 +14,7 @@ use scp_model::{
 };
 use tokio::{task::JoinHandle, time::Instant};
 
-use super::{Member, PAUSE};
+use super::{PAUSE, RunningMember};
 use crate::{
     backup::{Standby, aside, catch_up},
     engine::{Engine, Mode, Replay, SHUTDOWN_TIMEOUT, Seen, vitals::Vitals},
@@ -97,7 +97,7 @@ pub(super) fn is_stuck_standby(engine: &dyn Engine, refusal: &io::Error) -> bool
     engine.lacks_log() && refusal.to_string().contains("not yet accepting connections")
 }
 
-impl Member {
+impl RunningMember {
     pub(super) async fn be_replica(
         &mut self,
         engine: &dyn Engine,
@@ -186,7 +186,7 @@ impl Member {
         let database = site.database;
         let log = logs.first().cloned();
         let started_at = Instant::now();
-        match catch_up(&self.place.vaults, site, engine, &logs).await {
+        match catch_up(&self.place.backup_stores, site, engine, &logs).await {
             Ok(()) => {
                 tracing::info!(%database, log, "a replica catches up from the archive");
                 outage.supplied = log;
@@ -241,8 +241,8 @@ impl Member {
         if self.standby.as_ref().is_none_or(|standby| standby.members != members) {
             let engine = self.shared_engine();
             let site = self.current_site();
-            let vaults = self.place.vaults.clone();
-            self.standby = Some(Standby::start(engine, site, vaults, members));
+            let backup_stores = self.place.backup_stores.clone();
+            self.standby = Some(Standby::start(engine, site, backup_stores, members));
         }
     }
 
@@ -307,7 +307,7 @@ impl Member {
         let dir = self.place.aside();
         if self.bringing.as_ref().is_none_or(JoinHandle::is_finished) && aside::is_waiting(&dir) {
             self.bringing = Some(tokio::spawn(aside::bring(
-                self.place.vaults.clone(),
+                self.place.backup_stores.clone(),
                 order.database,
                 self.disk.secrets.borrow().backups,
                 dir,

@@ -10,7 +10,7 @@ use scp_model::{
     op::EnsureMember,
 };
 
-use super::Member;
+use super::RunningMember;
 use crate::{
     backup,
     engine::{Site, engine_of},
@@ -21,7 +21,7 @@ use crate::{
 /// an operation must end. Together the delays outlast a restart of the server that has the backup files.
 const RETRY_AFTER_S: [u64; 4] = [2, 10, 50, 120];
 
-impl Member {
+impl RunningMember {
     pub(super) async fn restore(&self, order: &EnsureMember, from: &Restore) -> io::Result<()> {
         let mut delays = RETRY_AFTER_S.into_iter();
         loop {
@@ -53,7 +53,7 @@ impl Member {
         let source = Secrets::of_source(&self.place.keys, order, from).map_err(io::Error::other)?;
         let engine =
             engine_of(order.engine, Site { secret: source.password, ..site }.with_default_settings());
-        let vaults = backup::Vaults { is_paced: false, ..self.place.vaults.clone() };
-        backup::restore(&vaults, from, source.backups, &*engine, &password, &logs).await
+        let backup_stores = backup::BackupStores { is_paced: false, ..self.place.backup_stores.clone() };
+        backup::restore(&backup_stores, from, source.backups, &*engine, &password, &logs).await
     }
 }

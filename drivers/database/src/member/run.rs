@@ -13,7 +13,7 @@ use scp_model::{
 use tokio::{sync::watch, time::sleep};
 
 use super::{
-    Member, PAUSE, Tells, dormant, is_same_role,
+    PAUSE, RunningMember, Tells, dormant, is_same_role,
     pace::{ExitWatch, HURRIED},
     thread::DISK_HANGS,
 };
@@ -48,7 +48,7 @@ pub(super) async fn run(
             continue;
         }
 
-        let member = member.get_or_insert_with(|| Member::new(place.clone()));
+        let member = member.get_or_insert_with(|| RunningMember::new(place.clone()));
         if !Arc::ptr_eq(&previous, &order) {
             member.pace.disturb();
         }
@@ -86,7 +86,7 @@ pub(super) async fn run(
     }
 }
 
-fn report(member: &Member, order: &EnsureMember, run: MemberRun, Tells { facts, said, .. }: &Tells) {
+fn report(member: &RunningMember, order: &EnsureMember, run: MemberRun, Tells { facts, said, .. }: &Tells) {
     let EnsureMember { database, epoch, generation, revision, .. } = *order;
     if let MemberRun::Failing(error) = &run
         && said.borrow().run != run

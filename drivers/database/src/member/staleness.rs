@@ -11,7 +11,7 @@ use scp_model::{
 };
 use tokio::time::Instant;
 
-use super::Member;
+use super::RunningMember;
 use crate::{engine::Engine, witness::Witnesses};
 
 /// With this file in a member's directory, an administrator forces stale data to be used.
@@ -22,7 +22,7 @@ const ENGINE_PID: &str = "run/pid";
 /// other members can report their log positions.
 const COMPARED_WITHIN: Duration = Duration::from_secs(60);
 
-impl Member {
+impl RunningMember {
     /// Stops the engine if its data is stale.
     pub(super) async fn verify_data(&mut self, engine: &dyn Engine, order: &EnsureMember) -> io::Result<()> {
         // Query the other members only if the engine is stopped, because a running engine has had its data in
@@ -31,7 +31,7 @@ impl Member {
             let was_running = self.current_site().data.join(ENGINE_PID).symlink_metadata().is_ok();
             self.keep(|note| note.is_unverified |= was_running && order.level >= Level::FOURTH)?;
             let witnesses = self.witnesses(order);
-            let nodes = self.place.vaults.nodes.clone();
+            let nodes = self.place.backup_stores.nodes.clone();
             let is_up = |node| {
                 let up = &nodes.borrow().up;
                 up.is_empty() || up.iter().any(|place| place.node == node)
@@ -87,7 +87,7 @@ impl Member {
 
     pub(super) fn witnesses(&self, order: &EnsureMember) -> Witnesses {
         Witnesses {
-            way: self.place.vaults.way.clone(),
+            way: self.place.backup_stores.way.clone(),
             database: order.database,
             places: order.peers.clone(),
         }

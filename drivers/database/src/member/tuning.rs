@@ -11,7 +11,7 @@ use scp_model::{
 };
 use tokio::{sync::watch, time::Instant};
 
-use super::Member;
+use super::RunningMember;
 use crate::engine::Engine;
 
 /// Interval between checks for whether the engine needs a restart. They are periodic, because the settings
@@ -34,7 +34,7 @@ pub(super) struct Tuning {
     is_certain: bool,
 }
 
-impl Member {
+impl RunningMember {
     /// Applies the settings to a running engine. A setting that it refuses is no reason to stop serving.
     pub(super) async fn tune(&mut self, engine: &dyn Engine, order: &EnsureMember) {
         if self.pace.is_steady() && self.tuning.checked.is_some_and(|(.., at)| at.elapsed() < STEADY_INTERVAL)

@@ -17,7 +17,7 @@ use scp_model::{
     op::{EnsureMember, Role},
 };
 
-use super::Member;
+use super::RunningMember;
 use crate::{
     backup::{self, Keeper, Rehearsal},
     conversion,
@@ -31,7 +31,7 @@ fn converting(order: &EnsureMember) -> Option<&Upgrade> {
     order.upgrade.as_ref().filter(|upgrade| upgrade.phase == UpgradePhase::Converting && is_primary)
 }
 
-impl Member {
+impl RunningMember {
     /// Updates the member's persistent record to the requested version. It runs first in each iteration,
     /// because it decides which engine may start.
     pub(super) fn settle_version(&mut self, order: &EnsureMember) -> io::Result<()> {
@@ -117,9 +117,14 @@ impl Member {
         // Restart the engine, so that no session is left that could write after the last log is archived.
         self.start(&*engine, order, Mode::Primary).await?;
         let site = self.current_site();
-        let vaults = self.place.vaults.clone();
-        let archived =
-            Keeper::complete(engine.clone(), order.engine, site.clone(), vaults, self.backup_spec(order));
+        let backup_stores = self.place.backup_stores.clone();
+        let archived = Keeper::complete(
+            engine.clone(),
+            order.engine,
+            site.clone(),
+            backup_stores,
+            self.backup_spec(order),
+        );
         let archived = archived.await;
         engine.stop().await?;
         let archived_until =
@@ -187,9 +192,10 @@ impl Member {
         let logs = site.data.join("restore");
         let password = site.password();
         let keys = site.backup_keys();
-        let vaults = backup::Vaults { is_paced: false, ..self.place.vaults.clone() };
+        let backup_stores = backup::BackupStores { is_paced: false, ..self.place.backup_stores.clone() };
         let restored =
-            backup::restore(&vaults, &from, keys, &*engine_of(order.engine, site), &password, &logs).await;
+            backup::restore(&backup_stores, &from, keys, &*engine_of(order.engine, site), &password, &logs)
+                .await;
 
         // Strip the usual advice, which is meant for a new database: deleting this database would delete its
         // backups.

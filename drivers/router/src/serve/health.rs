@@ -11,7 +11,7 @@ use super::{
     Server,
     backend::Backend,
     http::upstream::{self, RequestBody},
-    pool::{LAST_CONNECT_TIMEOUT, Member, Pool},
+    pool::{LAST_CONNECT_TIMEOUT, Pool, PoolBackend},
 };
 use crate::Health;
 
@@ -60,7 +60,8 @@ fn check_pool(server: &Arc<Server>, pool: &Arc<Pool>, now: Instant) {
     lock(&pool.usage).checked_at = Some(now);
 
     // A migrating guest pauses. It must not count as unhealthy afterwards, when the next member migrates.
-    let is_checked = |member: &&Member| !member.is_draining && !pool.migrating.contains(&member.backend.id);
+    let is_checked =
+        |member: &&PoolBackend| !member.is_draining && !pool.migrating.contains(&member.backend.id);
     for member in pool.members.iter().filter(is_checked) {
         let mut condition = lock(&member.backend.condition);
         // Skip a `Connect` or `Responds` check if the backend is healthy and has responded to a client since

@@ -32,13 +32,13 @@ fn elapsed_ms(since: Instant, now: Instant) -> u64 {
     u64::try_from((now - since).as_millis()).unwrap_or(u64::MAX)
 }
 
-pub(super) struct Member {
+pub(super) struct PoolBackend {
     pub backend: Arc<Backend>,
     pub is_draining: bool,
 }
 
 pub(super) struct Pool {
-    pub members: Vec<Member>,
+    pub members: Vec<PoolBackend>,
     pub check: Check,
     pub has_inner_tls: bool,
     pub holds_requests: bool,
@@ -71,7 +71,7 @@ pub(super) struct Choice {
 }
 
 impl Pool {
-    pub fn new(name: &str, spec: &routing::Pool, members: Vec<Member>, before: Option<&Self>) -> Self {
+    pub fn new(name: &str, spec: &routing::Pool, members: Vec<PoolBackend>, before: Option<&Self>) -> Self {
         let pool = Self {
             members,
             check: spec.check.clone(),

@@ -22,7 +22,7 @@ use super::{
     backend::Backend,
     http::Scheme,
     listeners::{Endpoint, Service},
-    pool::{Member, Pool},
+    pool::{Pool, PoolBackend},
     tls::Certificates,
     tunnel::Peer,
 };
@@ -168,7 +168,7 @@ impl Table {
             }
             let known = before.and_then(|pool| pool.backends().find(|backend| backend.is(&wanted))).cloned();
             let backend = known.unwrap_or_else(|| Backend::new(&wanted, peer));
-            members.push(Member { backend, is_draining: wanted.is_draining });
+            members.push(PoolBackend { backend, is_draining: wanted.is_draining });
         }
 
         let pool = Pool::new(&name, &spec, members, before);

@@ -12,7 +12,7 @@
 //!
 //! # Guarantees
 //! - **An acknowledged write is on every replica in sync.** An unreachable replica delays the acknowledgement until it
-//!   returns, or until an [`Order`] marks it stale. The guest waits and sees no error.
+//!   returns, or until a [`HeadConfig`] marks it stale. The guest waits and sees no error.
 //! - **Replicas never differ in acknowledged data**: overlapping requests are serialised.
 //! - **Reads never return data that may be lost later**: bytes that are being written are not read.
 //! - **Losing a replica's memory loses no data.** The head retains the writes since its last mark and resends them to a
@@ -149,7 +149,7 @@ pub enum Action {
 
 /// The head's configuration from the replicated state: the volume's replicas, and which of them are in sync.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Order {
+pub struct HeadConfig {
     /// The head's own epoch.
     pub epoch: Epoch,
     /// The mark (numbered flush) that an in-sync replica must have reached in order to be used.
@@ -160,7 +160,7 @@ pub struct Order {
     pub replicas: BTreeMap<NodeId, Copied>,
 }
 
-impl From<&EnsureHead> for Order {
+impl From<&EnsureHead> for HeadConfig {
     fn from(order: &EnsureHead) -> Self {
         let copied = order.replicas.iter().map(|(node, replica)| {
             (*node, Copied { epoch: replica.epoch, is_in_sync: replica.is_in_sync, is_away: replica.is_away })
@@ -268,7 +268,7 @@ impl Core {
     }
 
     /// Applies the configuration from the city. One that is not newer than the current one is ignored.
-    pub fn order(&mut self, order: &Order) {
+    pub fn order(&mut self, order: &HeadConfig) {
         if order.revision <= self.revision {
             return;
         }

@@ -16,7 +16,7 @@ use crate::{
 
 /// Backoff for snapshot transfers. A failed transfer starts over, so one that never fits must not run
 /// continuously.
-const RETRY: Backoff = Backoff::from_millis(1_000, 600_000);
+const RETRY_BACKOFF: Backoff = Backoff::from_millis(1_000, 600_000);
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Wanted {
@@ -48,7 +48,7 @@ pub(super) async fn run(daemon: Rc<Daemon>) {
         if daemon.receive_missing(&wanted).await {
             failures = 0;
         } else {
-            retry_at = Instant::now() + RETRY.pause(failures);
+            retry_at = Instant::now() + RETRY_BACKOFF.pause(failures);
             failures += 1;
         }
 

@@ -47,7 +47,7 @@ use self::{
 };
 pub use self::{hold::HOLD_MAX, traffic::Traffic};
 use crate::{
-    core::{Action, Blocks, Command, Core, Errno, Order, Proof, Range, Ticket},
+    core::{Action, Blocks, Command, Core, Errno, HeadConfig, Proof, Range, Ticket},
     nbd::Kind,
     paths::Paths,
 };
@@ -354,7 +354,7 @@ impl Head {
             self.core.lost(node);
         }
 
-        self.core.order(&Order::from(order));
+        self.core.order(&HeadConfig::from(order));
         for (node, replica) in &order.replicas {
             let address = link::gate_address(replica.address, self.config.gate_port);
             if self.links.get(node).is_some_and(|(link, _)| link.address == address) {

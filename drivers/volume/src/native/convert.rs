@@ -53,7 +53,7 @@ const FROZEN_PAUSE: Duration = Duration::from_secs(10);
 /// A conversion leaves 5% of the disk free, but at most this much. The reserve is needed because guests pause
 /// when the disk is full.
 const RESERVE_BYTES_MAX: u64 = 10 << 30;
-const RETRY: Backoff = Backoff::from_millis(1_000, 3_600_000);
+const RETRY_BACKOFF: Backoff = Backoff::from_millis(1_000, 3_600_000);
 /// Progress is rounded down to this, because each change costs an entry in the Raft log.
 const STEP_PERCENT: u64 = 5;
 
@@ -127,7 +127,7 @@ impl Conversions {
                     Err(_) if conversion.ensure_wanted().is_err() => {}
                     Err(error) => {
                         tracing::warn!(%volume, %error, "a replica cannot be converted; this is tried again");
-                        sleep(RETRY.pause(failures)).await;
+                        sleep(RETRY_BACKOFF.pause(failures)).await;
                         failures += 1;
                     }
                 }

@@ -24,7 +24,7 @@ use scp_model::{
 use scp_server::slots::Slots;
 use scp_workflow::backup_files::{
     Frame,
-    job::{COMMAND, Disk, Order},
+    job::{COMMAND, Disk, FileSearch},
     shares::Shares,
 };
 use tokio::{
@@ -108,7 +108,7 @@ impl FileReader {
             SavedKind::Share => Some(Shares::of_share(*first)),
             _ => None,
         };
-        let order = Order {
+        let order = FileSearch {
             kind: request.object.kind.word().into(),
             name: request.object.name.to_string(),
             disks,
@@ -181,7 +181,7 @@ fn failure(request: &FilesRequest, error: &anyhow::Error) -> FileRecord {
 /// failed.
 async fn run_job(
     mut job: UnixStream,
-    order: &Order,
+    order: &FileSearch,
     source: &dyn DiskSource,
     progress: &Notify,
     frames: &mpsc::Sender<Frame>,

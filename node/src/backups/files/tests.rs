@@ -71,7 +71,7 @@ impl Fixture {
         }
 
         let (shares, partition) = (self.shares.clone(), self.partition);
-        let order = Order {
+        let order = FileSearch {
             kind: "vm".into(),
             name: "web".into(),
             disks,

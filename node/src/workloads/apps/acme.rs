@@ -16,7 +16,7 @@ use scp_model::{
     resource::{Of, Spec},
     site::{Certificate, Issued},
 };
-use scp_router::acme::{Account, Directory, Order};
+use scp_router::acme::{Account, CertificateOrder, Directory};
 use scp_state::State;
 
 use super::inspect_certificate;
@@ -165,7 +165,7 @@ impl AcmeOrders {
         inspected(&account.obtain_by_dns(host, &server).await?)
     }
 
-    async fn by_http(&self, order: Order, id: ResourceId, host: &str) -> Result<Issued> {
+    async fn by_http(&self, order: CertificateOrder, id: ResourceId, host: &str) -> Result<Issued> {
         if let Some(challenge) = order.challenge() {
             let challenge = (challenge.token.clone(), challenge.key_authorization.clone());
             self.change_certificate(id, host, |certificate| certificate.challenge = Some(challenge)).await?;

@@ -117,7 +117,7 @@ fn stop_disks(apps: &Applications, state: &State, stopped: &mut Stopped) -> io::
 
 impl Service for DiskGrowth {
     const NAME: &str = "disk-growth";
-    const RETRY: Duration = PAUSE_MIN;
+    const RETRY_PAUSE_MAX: Duration = PAUSE_MIN;
 
     async fn reconcile(&mut self) -> anyhow::Result<()> {
         let apps = self.apps.clone();

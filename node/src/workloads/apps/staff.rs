@@ -50,6 +50,6 @@ impl Service for StaffSocket {
                 self.requests.spawn(answer(self.logins.clone(), stream));
             }
         }
-        tokio::time::sleep(Self::RETRY).await;
+        tokio::time::sleep(Self::RETRY_PAUSE_MAX).await;
     }
 }

@@ -64,7 +64,7 @@ pub enum Stage {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Order {
+enum ShutdownScope {
     City { deadline: Instant },
     Server,
 }
@@ -72,7 +72,7 @@ enum Order {
 /// The handle of a node's shutdown.
 #[derive(Clone, Default)]
 pub struct Shutdown {
-    order: watch::Sender<Option<Order>>,
+    order: watch::Sender<Option<ShutdownScope>>,
     stage: watch::Sender<Stage>,
 }
 
@@ -82,7 +82,7 @@ impl Shutdown {
     }
 
     pub fn is_of_city(&self) -> bool {
-        matches!(*self.order.borrow(), Some(Order::City { .. }))
+        matches!(*self.order.borrow(), Some(ShutdownScope::City { .. }))
     }
 
     /// Starts a shutdown together with the rest of the city. A later request can shorten the deadline.
@@ -95,11 +95,11 @@ impl Shutdown {
         self.order.send_if_modified(|order| {
             let is_earlier = match *order {
                 None => true,
-                Some(Order::City { deadline: known }) => deadline + SILENCE_MAX < known,
-                Some(Order::Server) => false,
+                Some(ShutdownScope::City { deadline: known }) => deadline + SILENCE_MAX < known,
+                Some(ShutdownScope::Server) => false,
             };
             if is_earlier {
-                *order = Some(Order::City { deadline });
+                *order = Some(ShutdownScope::City { deadline });
             }
             is_earlier
         });
@@ -110,7 +110,8 @@ impl Shutdown {
     /// they keep running.
     pub async fn before_exit(&self) {
         if system_state().await.is_some_and(|state| state == "stopping") {
-            self.order.send_if_modified(|order| order.is_none() && order.replace(Order::Server).is_none());
+            self.order
+                .send_if_modified(|order| order.is_none() && order.replace(ShutdownScope::Server).is_none());
             let _ = timeout(ALONE_WITHIN, self.stage().wait_for(|stage| *stage == Stage::Stopped)).await;
         }
     }
@@ -124,8 +125,8 @@ impl Shutdown {
             let execute = async {
                 match order {
                     None => std::future::pending().await,
-                    Some(Order::City { deadline }) => self.with_city(&node, deadline).await,
-                    Some(Order::Server) => self.alone(&node).await,
+                    Some(ShutdownScope::City { deadline }) => self.with_city(&node, deadline).await,
+                    Some(ShutdownScope::Server) => self.alone(&node).await,
                 }
                 sleep(RESUME_AFTER).await;
                 tracing::warn!("the server is still on after its shutdown; its workloads start again");
@@ -241,7 +242,7 @@ pub struct Pausing<S> {
 
 impl<S: Service> Service for Pausing<S> {
     const NAME: &str = S::NAME;
-    const RETRY: Duration = S::RETRY;
+    const RETRY_PAUSE_MAX: Duration = S::RETRY_PAUSE_MAX;
     const DEADLINE: Duration = S::DEADLINE;
     const FINISHES_ROUND: bool = S::FINISHES_ROUND;
 

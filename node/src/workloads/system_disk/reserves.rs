@@ -62,8 +62,8 @@ impl DiskAccounts {
         let owners = owners(&state);
 
         let mut backups_and_mail: BTreeMap<ProjectId, u64> = BTreeMap::new();
-        let vault = scp_database::paths::vault(&self.data_dir.join("databases"));
-        for dir in [vault, self.data_dir.join("apps/mail")] {
+        let backup_store = scp_database::paths::backup_store(&self.data_dir.join("databases"));
+        for dir in [backup_store, self.data_dir.join("apps/mail")] {
             for id in parsed_names::<ResourceId>(&dir)? {
                 let Some(project) = owners.get(&id) else { continue };
                 *backups_and_mail.entry(*project).or_default() += written_bytes(&dir.join(id.to_string()));

@@ -2,7 +2,7 @@
 
 use scp_formats::ovf::{
     descriptor, manifest,
-    package::{Folder, Member, Package},
+    package::{Folder, Package, PackageFile},
     vmdk,
 };
 use scp_workflow::backup_files::fuzz::{debugfs, ntfs_3g};
@@ -87,7 +87,7 @@ fn export(bytes: &[u8]) -> bool {
     std::fs::write(&file, bytes).expect("the input is written");
 
     let text = Package::open(&file).and_then(|package| package.descriptor.text());
-    let extents = Member::whole(&file).and_then(|member| vmdk::extents(&member, &Folder::beside(&file)));
+    let extents = PackageFile::whole(&file).and_then(|member| vmdk::extents(&member, &Folder::beside(&file)));
     text.is_ok_and(|text| descriptor::read(&text, None).is_ok()) || matches!(extents, Ok(Some(_)))
 }
 

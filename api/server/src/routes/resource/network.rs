@@ -157,7 +157,7 @@ impl Served for Router {
             router = look.state.with_interface(&router, subnet, port);
         }
 
-        router.options = settings::router(router.options, look, &body.settings, invalid);
+        router.options = settings::router_options(router.options, look, &body.settings, invalid);
         router.has_way_out = body.way_out.unwrap_or(router.has_way_out);
         Some(Spec::Router(router))
     }
@@ -215,7 +215,7 @@ impl Made for Router {
         let networks =
             body.networks.iter().map(|text| invalid.take("networks", look.find(Kind::Network, text)));
         let networks = networks.collect::<Option<_>>()?;
-        let options = settings::router(Default::default(), look, &body.settings, invalid);
+        let options = settings::router_options(Default::default(), look, &body.settings, invalid);
         Some(Spec::Router(Self { number: None, networks, has_way_out: !body.no_way_out, options }))
     }
 }

@@ -101,7 +101,7 @@ pub(super) fn of_subnet(options: &SubnetOptions) -> v1::SubnetSettings {
     }
 }
 
-pub(super) fn router(
+pub(super) fn router_options(
     mut options: RouterOptions,
     look: &Look<'_>,
     settings: &v1::RouterSettings,

@@ -136,7 +136,7 @@ impl Server {
     }
 
     /// Returns a client for this server's `scpd`, which must run with the given options and must not be in a city yet.
-    async fn ready(&self, app: &App) -> Result<Local> {
+    async fn local_client(&self, app: &App) -> Result<Local> {
         let (local, status) = self.running(app).await?;
         not_in_a_city(&status)?;
         self.confirm_address(app, &status)?;
@@ -183,7 +183,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     let given = args.admin_password_file.as_deref();
     let admin_password =
         given.map(|file| terminal::password("Password of admin", Some(file), app.out)).transpose()?;
-    let local = args.server.ready(app).await?;
+    let local = args.server.local_client(app).await?;
     let disks = args.server.disks.confirm(&local).await?;
 
     let order = LocalInit {
@@ -222,7 +222,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
 
 async fn begin_again(file: &Path, args: &Args, app: &App) -> Result<()> {
     args.has_no_target_options()?;
-    let local = args.server.ready(app).await?;
+    let local = args.server.local_client(app).await?;
     let disks = args.server.disks.confirm(&local).await?;
     let (backup, passphrase) = backup::read(file, args.passphrase_file.as_deref(), app)?;
     let node_name = args.server.node_name.clone();

@@ -71,7 +71,7 @@ pub(super) async fn run(source: Source, args: &Args, app: &App) -> Result<()> {
         Source::Export(file) => (None, Some(file)),
     };
 
-    let local = args.server.ready(app).await?;
+    let local = args.server.local_client(app).await?;
     let disks = args.server.disks.confirm(&local).await?;
 
     let request = LocalRebuild {

@@ -9,7 +9,7 @@ use std::{
 
 use scp_formats::{
     BadLinks, ErrorKind, Prepared, Request, Settings,
-    advisor::{self, Analysis, Dump, Member, Plan, Skipped, Survey},
+    advisor::{self, Analysis, Dump, FoundPackage, Plan, Skipped, Survey},
     dump::{self, DumpError},
 };
 use scp_host::program::{Limit, blocking::with_limit};
@@ -63,7 +63,7 @@ pub fn run(args: &Args, app: &App) -> Result<()> {
             survey
         }
         None => {
-            let member = Member { package: args.package.clone(), dump: args.dump.clone() };
+            let member = FoundPackage { package: args.package.clone(), dump: args.dump.clone() };
             let (prepared, analysis) = analyse(args, &member, app)?;
             app.out.data(&analysis, Analysis::to_text)?;
             if let Some(directory) = &args.write {
@@ -82,7 +82,7 @@ pub fn run(args: &Args, app: &App) -> Result<()> {
 }
 
 /// Analyses all packages of a folder. One that cannot be read does not stop the others.
-fn survey(args: &Args, members: &[Member], app: &App) -> Result<Survey> {
+fn survey(args: &Args, members: &[FoundPackage], app: &App) -> Result<Survey> {
     if args.dump.is_some() {
         return Err(CliError::usage("a folder of packages takes no dump")
             .remedy("put each dump beside its package, as NAME.sql or NAME.sql.gz"));
@@ -123,7 +123,7 @@ fn survey(args: &Args, members: &[Member], app: &App) -> Result<Survey> {
     Ok(Survey::new(applications, skipped))
 }
 
-fn analyse(args: &Args, member: &Member, app: &App) -> Result<(Prepared, Analysis)> {
+fn analyse(args: &Args, member: &FoundPackage, app: &App) -> Result<(Prepared, Analysis)> {
     let request = Request {
         path: Some(member.package.clone()),
         bad_links: BadLinks::Omit,
@@ -185,7 +185,7 @@ fn scan(path: &Path) -> Result<Dump> {
 
 fn write_plan(
     directory: &Path,
-    member: &Member,
+    member: &FoundPackage,
     prepared: &Prepared,
     analysis: &Analysis,
     app: &App,

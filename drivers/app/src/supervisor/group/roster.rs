@@ -35,14 +35,14 @@ const SETTLED_AFTER: Duration = Duration::from_secs(10);
 
 pub(super) struct Roster {
     pub(super) is_live: bool,
-    members: BTreeMap<Name, Member>,
+    members: BTreeMap<Name, SupervisedService>,
     routed: Option<Name>,
     /// All services have been ready at the same time.
     has_started: bool,
     has_served: bool,
 }
 
-struct Member {
+struct SupervisedService {
     service: Service,
     /// Whether another service waits for this service to complete.
     is_one_shot: bool,
@@ -56,7 +56,7 @@ struct Member {
     last_failure: String,
 }
 
-impl Member {
+impl SupervisedService {
     fn enter(&mut self, phase: Phase, now: Instant) {
         if self.phase != phase {
             self.phase = phase;
@@ -103,7 +103,7 @@ impl Roster {
             let awaits =
                 |service: &Service| service.depends_on.get(&name) == Some(&StartCondition::Completed);
 
-            let member = Member {
+            let member = SupervisedService {
                 service,
                 is_one_shot: program.services.values().any(awaits),
                 phase: Phase::Waiting,
@@ -125,7 +125,7 @@ impl Roster {
         }
     }
 
-    fn member(&mut self, name: &Name) -> &mut Member {
+    fn member(&mut self, name: &Name) -> &mut SupervisedService {
         self.members.get_mut(name).expect("only the program's services run")
     }
 
@@ -134,7 +134,7 @@ impl Roster {
     }
 
     /// A dependency that delays a service's first start.
-    fn awaited<'a>(&self, member: &'a Member) -> Option<&'a Name> {
+    fn awaited<'a>(&self, member: &'a SupervisedService) -> Option<&'a Name> {
         let mut all = member.service.depends_on.iter();
         let unmet = all.find(|it| !self.members.get(it.0).is_some_and(|other| other.meets(*it.1)));
         unmet.filter(|_| member.phase == Phase::Waiting).map(|it| it.0)
@@ -235,7 +235,7 @@ impl Roster {
         service != name && reached.contains(name)
     }
 
-    fn trouble(&self, counts: fn(&Member) -> bool) -> Option<String> {
+    fn trouble(&self, counts: fn(&SupervisedService) -> bool) -> Option<String> {
         let mut names = self.routed.iter().chain(self.members.keys());
         names.find_map(|name| {
             let trouble = self.members.get(name).filter(|member| counts(member))?.trouble()?;

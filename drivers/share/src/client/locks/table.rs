@@ -98,8 +98,8 @@ impl Holder {
 
         let start = Operations::on(&self.file).lock(lock.0, lock.1, reclaims);
         let operations = match &self.locks {
-            Some(locks) => start.by_known(locks),
-            None => start.by_new(owner, &open),
+            Some(locks) => start.for_known_owner(locks),
+            None => start.for_new_owner(owner, &open),
         };
 
         let mut results = session.call(operations.and_change()).await?;

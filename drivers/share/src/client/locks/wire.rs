@@ -122,16 +122,16 @@ impl Operations {
         self.operation(4).words(&[0]).fixed(open)
     }
 
-    /// Starts a LOCK operation, which [`Self::by_new`] or [`Self::by_known`] must complete.
+    /// Starts a LOCK operation, which [`Self::for_new_owner`] or [`Self::for_known_owner`] must complete.
     pub fn lock(self, range: Range, kind: Kind, reclaims: bool) -> Self {
         self.operation(12).words(&[kind_number(kind), reclaims.into()]).range(range)
     }
 
-    pub fn by_new(self, owner: Owner, open: &StateId) -> Self {
+    pub fn for_new_owner(self, owner: Owner, open: &StateId) -> Self {
         self.words(&[1, 0]).fixed(open).words(&[0]).owner(owner)
     }
 
-    pub fn by_known(self, locks: &StateId) -> Self {
+    pub fn for_known_owner(self, locks: &StateId) -> Self {
         self.words(&[0]).fixed(locks).words(&[0])
     }
 

@@ -7,7 +7,7 @@ use scp_model::{
 };
 use scp_replica_file::NO_WITNESSES;
 use scp_volume::core::{
-    Action, BLOCK_BYTES, Command, Copied, Core, Order, Proof, Range,
+    Action, BLOCK_BYTES, Command, Copied, Core, HeadConfig, Proof, Range,
     proof::Trust::{self, Accepted, Modified, Restarted, Running},
 };
 
@@ -18,9 +18,9 @@ fn proof(flush: u64, trust: Trust) -> Proof {
     Proof { mark: Mark { epoch: Epoch(1), flush }, trust }
 }
 
-fn order(revision: u64, is_in_sync: bool) -> Order {
+fn order(revision: u64, is_in_sync: bool) -> HeadConfig {
     let copied = |is_in_sync, is_away| Copied { epoch: Epoch(1), is_in_sync, is_away };
-    Order {
+    HeadConfig {
         epoch: Epoch(2),
         required: proof(5, Running).mark,
         opened_as: Contents::MayDiffer,
@@ -81,7 +81,7 @@ fn later_head(history: History, source: Trust, peer: Proof, nodes: &[NodeId]) ->
     let record = first_head(history).witness_record(SOURCE).unwrap_or(NO_WITNESSES);
     let (mut core, required) = (Core::new(SOURCE), Mark { epoch: Epoch(2), flush: 4 });
     core.expect_surviving_guest();
-    core.order(&Order { epoch: Epoch(3), required, ..order(3, false) });
+    core.order(&HeadConfig { epoch: Epoch(3), required, ..order(3, false) });
 
     for node in nodes.iter().copied() {
         core.recall_witnesses(node, if node == SOURCE { record } else { NO_WITNESSES });
@@ -130,7 +130,7 @@ fn no_replica_is_resynced_without_a_comparison_once_witnesses_are_recorded() {
     for recorded_at_revision in [None, Some(1), Some(2)] {
         // After a graceful close, the peer lacks only what this head writes.
         let mut core = Core::new(SOURCE);
-        core.order(&Order { opened_as: Contents::Equal, ..order(1, true) });
+        core.order(&HeadConfig { opened_as: Contents::Equal, ..order(1, true) });
         core.offered(SOURCE, proof(9, Restarted));
         assert!(core.witness_record(SOURCE).is_some());
 
@@ -158,7 +158,7 @@ fn a_replica_that_is_restored_to_its_last_mark_receives_the_flushed_writes_since
         |block: u64| Command::Write(Range { from: block * BLOCK_BYTES, to: (block + 1) * BLOCK_BYTES });
     for is_in_sync in [true, false] {
         let mut core = Core::new(SOURCE);
-        core.order(&Order { opened_as: Contents::Equal, ..order(1, true) });
+        core.order(&HeadConfig { opened_as: Contents::Equal, ..order(1, true) });
         core.offered(SOURCE, proof(9, Restarted));
         core.offered(PEER, proof(9, Restarted));
         answer_all(&mut core);

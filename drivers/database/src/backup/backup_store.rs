@@ -1,7 +1,7 @@
-//! The vault: a node's store of encrypted database backups. The node can read only the file names.
+//! A node's store of encrypted database backups. The node can read only the file names.
 //!
 //! The files are in a database's [folders](super::folders), with the names of the [catalog](super::catalog). The database's primary removes
-//! expired files. The vault itself removes only the backups of a database that has been deleted for [`KEPT_FOR`].
+//! expired files. The backup store itself removes only the backups of a database that has been deleted for [`KEPT_FOR`].
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -39,16 +39,16 @@ pub(super) const HALF: &str = ".half";
 
 /// Starts a request to this node's backup store, and returns the stream that carries its data. The requests
 /// are `list`, `sizes`, `size`, `expect BYTES`, `put NAME`, `get NAME` and `remove NAME`.
-pub(crate) async fn open(vault: &Path, id: ResourceId, words: &[&str]) -> io::Result<DuplexStream> {
-    let vault = vault.to_owned();
+pub(crate) async fn open(backup_store: &Path, id: ResourceId, words: &[&str]) -> io::Result<DuplexStream> {
+    let backup_store = backup_store.to_owned();
     let request = words.join(" ");
     // Use a blocking thread, so that a hung disk cannot stall the replication gateway's only thread, which
     // also grants leases to primaries.
-    spawn_blocking(move || start(&vault, id, &request)).await?
+    spawn_blocking(move || start(&backup_store, id, &request)).await?
 }
 
-fn start(vault: &Path, id: ResourceId, request: &str) -> io::Result<DuplexStream> {
-    let folders = BackupFolders::new(vault, id);
+fn start(backup_store: &Path, id: ResourceId, request: &str) -> io::Result<DuplexStream> {
+    let folders = BackupFolders::new(backup_store, id);
     let (near, far) = duplex(BUFFER_BYTES);
     match request.split(' ').collect::<Vec<_>>()[..] {
         ["list"] => answer(far, move || {
@@ -67,7 +67,7 @@ fn start(vault: &Path, id: ResourceId, request: &str) -> io::Result<DuplexStream
             let stored = folders.find(checked(name)?).pop();
 
             // Call `prepare` even on a full disk, because it also removes obsolete files, which may free space.
-            prepare(vault, id)?;
+            prepare(backup_store, id)?;
             let path = match stored {
                 Some(path) => path,
                 None => folders.choose(0)?.unwrap_or_else(|| folders.on_system()).join(name),
@@ -97,17 +97,17 @@ fn start(vault: &Path, id: ResourceId, request: &str) -> io::Result<DuplexStream
 
 /// Creates a database's backup directory. Once an hour, also removes interrupted uploads and the expired
 /// backups of deleted databases.
-fn prepare(vault: &Path, id: ResourceId) -> io::Result<()> {
+fn prepare(backup_store: &Path, id: ResourceId) -> io::Result<()> {
     static SWEPT_IN_HOUR: AtomicU64 = AtomicU64::new(0);
-    keep_alive(vault, [&id]);
+    keep_alive(backup_store, [&id]);
 
     let hour = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() / 3600;
     if SWEPT_IN_HOUR.swap(hour, Ordering::Relaxed) != hour {
-        let vault = vault.to_owned();
-        spawn_blocking(move || forget_old(&vault));
+        let backup_store = backup_store.to_owned();
+        spawn_blocking(move || forget_old(&backup_store));
     }
-    scp_host::file::make_private_dir(vault)?;
-    make_dir(&vault.join(id.to_string()))
+    scp_host::file::make_private_dir(backup_store)?;
+    make_dir(&backup_store.join(id.to_string()))
 }
 
 fn answer(to: DuplexStream, text: impl FnOnce() -> String + Send + 'static) {
@@ -234,9 +234,9 @@ fn age(path: &Path) -> Duration {
 
 /// Touches the backup directories of these databases to record that they still exist, so that their backups
 /// are kept however old they are.
-pub(crate) fn keep_alive<'a>(vault: &Path, databases: impl IntoIterator<Item = &'a ResourceId>) {
+pub(crate) fn keep_alive<'a>(backup_store: &Path, databases: impl IntoIterator<Item = &'a ResourceId>) {
     const NOTED_EVERY: Duration = Duration::from_secs(3600);
-    for dir in databases.into_iter().map(|id| vault.join(id.to_string())) {
+    for dir in databases.into_iter().map(|id| backup_store.join(id.to_string())) {
         if age(&dir) > NOTED_EVERY
             && let Err(error) = fs::File::open(&dir).and_then(|dir| dir.set_modified(SystemTime::now()))
         {
@@ -246,9 +246,9 @@ pub(crate) fn keep_alive<'a>(vault: &Path, databases: impl IntoIterator<Item = &
 }
 
 /// Removes interrupted uploads, and the backups of deleted databases.
-fn forget_old(vault: &Path) {
-    for id in parsed_names::<ResourceId>(vault).unwrap_or_default() {
-        let folders = BackupFolders::new(vault, id);
+fn forget_old(backup_store: &Path) {
+    for id in parsed_names::<ResourceId>(backup_store).unwrap_or_default() {
+        let folders = BackupFolders::new(backup_store, id);
         if age(&folders.on_system()) > KEPT_FOR {
             let _ = folders.remove();
         }
@@ -270,9 +270,10 @@ mod tests {
 
     #[test]
     fn old_backups_stay_for_as_long_as_their_database_exists() {
-        let vault = tempfile::tempdir().unwrap();
+        let backup_store = tempfile::tempdir().unwrap();
         let (existing, deleted) = (ResourceId::from_u128(1), ResourceId::from_u128(2));
-        let [kept, gone] = [existing, deleted].map(|id| vault.path().join(id.to_string()).join("full-1"));
+        let [kept, gone] =
+            [existing, deleted].map(|id| backup_store.path().join(id.to_string()).join("full-1"));
         for file in [&kept, &gone] {
             fs::create_dir(file.parent().unwrap()).unwrap();
             fs::write(file, "").unwrap();
@@ -281,8 +282,8 @@ mod tests {
             }
         }
 
-        keep_alive(vault.path(), [&existing]);
-        forget_old(vault.path());
+        keep_alive(backup_store.path(), [&existing]);
+        forget_old(backup_store.path());
         assert!(kept.exists() && !gone.exists());
     }
 
@@ -306,22 +307,22 @@ mod tests {
     #[tokio::test]
     async fn a_project_without_a_share_left_does_not_stop_the_backups_of_another() {
         let data = tempfile::tempdir().unwrap();
-        let vault = data.path().join("backups");
+        let backup_store = data.path().join("backups");
         let [greedy, other] = [1, 2].map(ResourceId::from_u128);
         let reserves = scp_host::space::Reserves { size_bytes: 0, raised: [(greedy, u64::MAX)].into() };
         reserves.publish(data.path()).unwrap();
 
-        let refusal = open(&vault, greedy, &["put", "log-1"]).await.unwrap_err();
+        let refusal = open(&backup_store, greedy, &["put", "log-1"]).await.unwrap_err();
         assert!(refusal.to_string().contains("has used up its share"), "{refusal}");
-        open(&vault, other, &["put", "log-1"]).await.unwrap();
+        open(&backup_store, other, &["put", "log-1"]).await.unwrap();
     }
 
     #[tokio::test]
     async fn a_backup_is_kept_when_it_is_whole() {
         let dir = tempfile::tempdir().unwrap();
-        let (vault, id, secret) =
-            (dir.path().join("vault"), ResourceId::from_u128(1), scp_model::Digest([3; 32]));
-        let mut stream = open(&vault, id, &["put", "full-1"]).await.unwrap();
+        let (backup_store, id, secret) =
+            (dir.path().join("backups"), ResourceId::from_u128(1), scp_model::Digest([3; 32]));
+        let mut stream = open(&backup_store, id, &["put", "full-1"]).await.unwrap();
         seal(&secret, "full-1", &mut &b"all"[..], &mut stream, async { Ok(()) }).await.unwrap();
 
         let mut answer = String::new();
@@ -329,25 +330,25 @@ mod tests {
         assert_eq!(answer, "kept\n");
 
         // An interrupted upload is not listed.
-        let mut stream = open(&vault, id, &["put", "full-2"]).await.unwrap();
+        let mut stream = open(&backup_store, id, &["put", "full-2"]).await.unwrap();
         stream.write_all(&[0; 30]).await.unwrap();
         drop(stream);
 
         let mut list = String::new();
-        open(&vault, id, &["list"]).await.unwrap().read_to_string(&mut list).await.unwrap();
+        open(&backup_store, id, &["list"]).await.unwrap().read_to_string(&mut list).await.unwrap();
         assert_eq!(list, "full-1\n\n");
 
         let mut opened = Vec::new();
-        let mut kept = open(&vault, id, &["get", "full-1"]).await.unwrap();
+        let mut kept = open(&backup_store, id, &["get", "full-1"]).await.unwrap();
         unseal(&secret, "full-1", &mut kept, &mut opened).await.unwrap();
         assert_eq!(opened, b"all");
-        assert!(open(&vault, id, &["get", "full-../../etc/passwd"]).await.is_err());
+        assert!(open(&backup_store, id, &["get", "full-../../etc/passwd"]).await.is_err());
 
-        let stored = vault.join(id.to_string());
+        let stored = backup_store.join(id.to_string());
         fs::write(stored.join("full-3"), &fs::read(stored.join("full-1")).unwrap()[..30]).unwrap();
         assert_eq!(names(&stored), ["full-1"], "a truncated file is not listed");
 
-        open(&vault, id, &["remove", "full-1"]).await.unwrap();
-        assert!(open(&vault, id, &["get", "full-1"]).await.is_err());
+        open(&backup_store, id, &["remove", "full-1"]).await.unwrap();
+        assert!(open(&backup_store, id, &["get", "full-1"]).await.is_err());
     }
 }

@@ -23,12 +23,11 @@ use scp_sandbox::{IDS, Sandbox, Sandboxes, USER};
 use tokio::time::timeout;
 
 use super::{
-    BackupFolders, Rehearsal, Vaults,
+    BackupFolders, BackupStores, Rehearsal, backup_store,
     catalog::{Catalog, HOUR_MS, name, number_of, time_of},
     keep::{Keeping, now},
     restore,
     source::used_bytes,
-    vault,
     verify::Verification,
 };
 use crate::{
@@ -74,7 +73,7 @@ fn choose(catalog: &Catalog, requested_after: Timestamp, now: Timestamp) -> Opti
 }
 
 impl Keeping {
-    pub(super) async fn run_trials(&self) {
+    pub(super) async fn run_test_restores(&self) {
         let mut archived = self.archived.subscribe();
 
         // The full backup that was the newest when a test restore failed.
@@ -95,15 +94,19 @@ impl Keeping {
             let Some(marker) = marker else { continue };
             self.verify_all(&current.catalog, &mut verification).await;
 
-            let trial = Trial {
-                vaults: self.vaults.clone(),
+            let test_restore = TestRestore {
+                backup_stores: self.backup_stores.clone(),
                 engine: self.kind,
                 site: self.site.clone(),
                 purpose: Purpose::Check { moment: time_of(marker), marker: number_of(marker) },
             };
 
             // Run the test restore as its own task, so that it cleans up whatever happens to the member.
-            let error = match tokio::spawn(trial.run()).await.map_err(io::Error::other).and_then(|it| it) {
+            let error = match tokio::spawn(test_restore.run())
+                .await
+                .map_err(io::Error::other)
+                .and_then(|it| it)
+            {
                 Ok(()) => {
                     tracing::info!(database = %self.site.database, marker, "a test restore passed");
                     let recorded = self.record(&name("good", started_at, 0)).await;
@@ -121,13 +124,13 @@ impl Keeping {
                     Some(format!("it cannot be restored: {error}"))
                 }
             };
-            self.report.send_modify(|report| report.trial_error = error);
+            self.report.send_modify(|report| report.test_restore_error = error);
         }
     }
 }
 
-pub(super) struct Trial {
-    pub(super) vaults: Vaults,
+pub(super) struct TestRestore {
+    pub(super) backup_stores: BackupStores,
     pub(super) engine: database::Engine,
     /// The primary's location and settings.
     pub(super) site: Site,
@@ -143,18 +146,18 @@ pub(super) enum Purpose {
     Rehearsal(Rehearsal),
 }
 
-impl Trial {
+impl TestRestore {
     fn data(&self) -> PathBuf {
         self.site.run.join(NAME)
     }
 
     pub(super) async fn run(self) -> io::Result<()> {
-        let _turn = self.vaults.trials.lock().await;
+        let _turn = self.backup_stores.test_restores.lock().await;
         self.clean().await?;
 
         let used = used_bytes(&self.site)?;
-        let folders = BackupFolders::new(&self.vaults.vault, NAME);
-        let dir = folders.choose(used)?.unwrap_or_else(|| self.vaults.vault.clone());
+        let folders = BackupFolders::new(&self.backup_stores.local_dir, NAME);
+        let dir = folders.choose(used)?.unwrap_or_else(|| self.backup_stores.local_dir.clone());
         self.check_capacity(folders.room(&dir)?.spare_bytes(), used)?;
         ignore_missing(fs::remove_file(self.site.run.join(LOG)))?;
 
@@ -163,7 +166,7 @@ impl Trial {
             tried = timeout(within, self.restore_and_check(&dir)) => {
                 tried.unwrap_or_else(|_| Err(io::Error::other("the test restore takes too long")))
             }
-            () = vault::nearly_full(&folders, &dir) => Err(postponed("the disk of the primary's server is nearly full")),
+            () = backup_store::nearly_full(&folders, &dir) => Err(postponed("the disk of the primary's server is nearly full")),
         };
         tried.and(self.clean().await)
     }
@@ -185,12 +188,12 @@ impl Trial {
     }
 
     async fn clean(&self) -> io::Result<()> {
-        remove_disk(&self.site.sandboxes, self.site.me, &self.site.run, &self.vaults.vault).await
+        remove_disk(&self.site.sandboxes, self.site.me, &self.site.run, &self.backup_stores.local_dir).await
     }
 
     async fn restore_and_check(&self, dir: &Path) -> io::Result<()> {
-        let Self { vaults, site, .. } = self;
-        make_dir(&vaults.vault)?;
+        let Self { backup_stores, site, .. } = self;
+        make_dir(&backup_stores.local_dir)?;
 
         let data = self.data();
         let owner = FIRST_ID + USER;
@@ -229,7 +232,7 @@ impl Trial {
         let site = Site { name: sandbox.name.clone(), data, owner, pid, log, ..site.clone() }
             .with_default_settings();
         let engine = engine_of(self.engine, site.clone());
-        restore(vaults, &from, site.backup_keys(), &*engine, &password, &logs).await?;
+        restore(backup_stores, &from, site.backup_keys(), &*engine, &password, &logs).await?;
 
         match &self.purpose {
             Purpose::Rehearsal(rehearsal) => {
@@ -248,37 +251,37 @@ fn sandbox_name(me: NodeId) -> String {
     format!("{NAME}-{me}")
 }
 
-async fn remove_disk(sandboxes: &Sandboxes, me: NodeId, run: &Path, vault: &Path) -> io::Result<()> {
+async fn remove_disk(sandboxes: &Sandboxes, me: NodeId, run: &Path, backup_store: &Path) -> io::Result<()> {
     // Also remove the sandbox name without a node id, which release 0.2 may have left behind.
     sandboxes.remove(NAME).await?;
     sandboxes.remove(&sandbox_name(me)).await?;
     storage::release(&run.join(NAME)).await?;
 
-    let folders = BackupFolders::new(vault, NAME);
+    let folders = BackupFolders::new(backup_store, NAME);
     if !folders.on_added().is_empty() {
         folders.remove()?;
     }
 
-    ignore_missing(fs::remove_file(vault.join(IMAGE)))
+    ignore_missing(fs::remove_file(backup_store.join(IMAGE)))
 }
 
 /// Removes the disk that an interrupted test restore has left, and the log of the last one. Returns false if
 /// one is running.
 pub(crate) async fn remove_remains(
-    vaults: &Vaults,
+    backup_stores: &BackupStores,
     sandboxes: &Sandboxes,
     me: NodeId,
     run: &Path,
 ) -> io::Result<bool> {
-    let Ok(_turn) = vaults.trials.try_lock() else { return Ok(false) };
-    if vaults.vault.join(IMAGE).try_exists()?
-        || !BackupFolders::new(&vaults.vault, NAME).on_added().is_empty()
+    let Ok(_turn) = backup_stores.test_restores.try_lock() else { return Ok(false) };
+    if backup_stores.local_dir.join(IMAGE).try_exists()?
+        || !BackupFolders::new(&backup_stores.local_dir, NAME).on_added().is_empty()
     {
-        remove_disk(sandboxes, me, run, &vaults.vault).await?;
+        remove_disk(sandboxes, me, run, &backup_stores.local_dir).await?;
     }
 
     // Delete the log files that release 0.3 wrote to the disk.
-    ignore_missing(fs::remove_file(vaults.vault.join("trial.log")))?;
+    ignore_missing(fs::remove_file(backup_stores.local_dir.join("trial.log")))?;
     ignore_missing(fs::remove_file(run.join(LOG))).map(|()| true)
 }
 

@@ -5,6 +5,7 @@ pub mod client;
 pub mod input;
 pub mod local;
 pub mod problem;
+pub mod routes;
 pub mod shell;
 pub mod signed;
 pub mod v1;

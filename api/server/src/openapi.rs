@@ -1,6 +1,6 @@
-//! The OpenAPI 3.1 document, generated from the annotations that define the routes.
+//! The OpenAPI 3.1 document, generated from the route table.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::sync::Arc;
 
 use axum::response::Response;
 use scp_model::name::NAME_BYTES_MAX;
@@ -10,7 +10,7 @@ use utoipa::openapi::{
     security::{Http, HttpAuthScheme, SecurityRequirement, SecurityScheme},
 };
 
-use crate::v1::{IDEMPOTENCY_KEY, PASSWORD_CHARS_MIN};
+use crate::v1::{IDEMPOTENCY_KEY, PASSWORD_CHARS_MIN, PROBLEM_JSON};
 
 const DESCRIPTION: &str = "The native API of the Storm Cloud Platform. Any node of the city answers any \
 request. Errors are application/problem+json (RFC 9457). Writes take an Idempotency-Key header (a UUID): a \
@@ -31,12 +31,11 @@ pub(crate) fn finish(mut document: OpenApi) -> String {
     document.security = Some(vec![SecurityRequirement::new("token", Vec::<String>::new())]);
 
     let mut document = serde_json::to_value(document).expect("the document is plain data");
-    let ids = repeated_ids(&document);
     let paths = document["paths"].as_object_mut().expect("a document has paths");
     for (path, item) in paths {
         let operations = item.as_object_mut().into_iter().flatten();
         for (method, operation) in operations.filter(|(method, _)| METHODS.contains(&method.as_str())) {
-            complete(operation, method, path, &ids);
+            complete(operation, method, path);
         }
     }
 
@@ -46,36 +45,11 @@ pub(crate) fn finish(mut document: OpenApi) -> String {
 
 const METHODS: [&str; 5] = ["get", "post", "put", "patch", "delete"];
 
-/// Finds the operation ids that occur more than once. Ids are the handlers' function names, and several
-/// resources have a `list`.
-fn repeated_ids(document: &Value) -> BTreeSet<String> {
-    let items = document["paths"].as_object().into_iter().flatten();
-    let operations = items.flat_map(|(_, item)| item.as_object().into_iter().flatten());
-    let ids = operations.filter_map(|(_, operation)| operation["operationId"].as_str());
-    let mut seen = BTreeSet::new();
-    ids.filter(|id| !seen.insert(*id)).map(str::to_owned).collect()
-}
-
-/// Replacements for operation ids that would make unclear function names in a generated client.
-const CLEARER_IDS: [(&str, &str); 5] = [
-    ("image", "label_image"),
-    ("keypair", "label_keypair"),
-    ("project", "label_project"),
-    ("server", "label_node"),
-    ("show_statu", "show_status"),
-];
-
-/// Adds to an operation what client generators need and the annotations omit.
-fn complete(operation: &mut Value, method: &str, path: &str, repeated: &BTreeSet<String>) {
-    let id = operation["operationId"].as_str().unwrap_or_default().to_owned();
-    if repeated.contains(&id) {
-        let noun = path.split('/').nth(2).unwrap_or_default().replace('-', "_");
-        let one = if id == "list" { &noun } else { noun.strip_suffix('s').unwrap_or(&noun) };
-        operation["operationId"] = format!("{id}_{one}").into();
-    }
-
-    if let Some((_, clear)) = CLEARER_IDS.iter().find(|(id, _)| operation["operationId"] == *id) {
-        operation["operationId"] = (*clear).into();
+/// Adds to an operation what client generators need and the route table omits.
+fn complete(operation: &mut Value, method: &str, path: &str) {
+    if operation["responses"].get("default").is_none() {
+        let schema = json!({ "$ref": "#/components/schemas/Problem" });
+        operation["responses"]["default"] = json!({ "content": { PROBLEM_JSON: { "schema": schema } } });
     }
 
     for (status, response) in operation["responses"].as_object_mut().into_iter().flatten() {

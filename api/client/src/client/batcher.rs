@@ -23,7 +23,10 @@ use super::{
     Client,
     send::{Attempt, Attempted, Call},
 };
-use crate::v1::{self, BATCH_CHANGES_MAX, BODY_BYTES_MAX, Batch, Change};
+use crate::{
+    routes,
+    v1::{self, BATCH_CHANGES_MAX, BODY_BYTES_MAX, Batch, Change},
+};
 
 /// Maximum number of unbatched changes in flight.
 const ALONE_MAX: usize = 16;
@@ -103,7 +106,7 @@ impl Batcher {
 
 impl Client {
     /// Converts a call into a change for a batch; `None` if it has to be sent alone.
-    pub(super) fn change(&self, call: &Call<'_>, url: &Url, key: RequestId) -> Option<Change> {
+    pub(super) fn change(&self, call: &Call, url: &Url, key: RequestId) -> Option<Change> {
         let body = call.body.as_deref().unwrap_or_default();
         if body.len() + url.as_str().len() > CHANGE_BYTES_MAX {
             return None;
@@ -167,7 +170,9 @@ impl Client {
     }
 
     async fn ask_batch(&self, batch: &Batch, address: &str) -> Result<Response, Attempt> {
-        let url = self.url(address, &["v1", "batch"]).map_err(|error| Attempt::Refused(error.to_string()))?;
+        let url = self
+            .url(address, &routes::carry_out::call().path)
+            .map_err(|error| Attempt::Refused(error.to_string()))?;
         let body = serde_json::to_vec(batch).expect("requests are plain data");
         let request =
             self.request(Method::POST, url).header(header::CONTENT_TYPE, "application/json").body(body);

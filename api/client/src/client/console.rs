@@ -23,9 +23,12 @@ use tokio_tungstenite::{
 
 use super::{
     Client, ClientError, Door, Result,
-    send::{describe, pairs, problem},
+    send::{Call, describe, problem},
 };
-use crate::v1::{self, ConnectQuery, Consistency, OneQuery};
+use crate::{
+    routes,
+    v1::{self, ConnectQuery, Consistency},
+};
 
 /// Message size limit. Console messages are small, so a larger one does not come from a console.
 const MESSAGE_BYTES_MAX: usize = 1 << 20;
@@ -104,44 +107,40 @@ fn lost(error: tungstenite::Error) -> ClientError {
 impl Client {
     /// Opens the serial console of a VM, through whichever node answers first.
     pub async fn console(&self, vm: &str, project: Option<&str>) -> Result<Console> {
-        let query = OneQuery { project: project.map(Into::into), consistency: None };
-        self.socket(&["v1", "vms", vm, "console"], &pairs(&query)).await
+        self.socket(routes::open::call(vm).within(project)).await
     }
 
     /// Opens the screen of a VM: a connection to its VNC server.
     pub async fn screen(&self, vm: &str, project: Option<&str>) -> Result<Console> {
-        let query = OneQuery { project: project.map(Into::into), consistency: None };
-        self.socket(&["v1", "vms", vm, "screen"], &pairs(&query)).await
+        self.socket(routes::screen::call(vm).within(project)).await
     }
 
     /// Opens a TCP connection to a port of a VM, bypassing its security groups. Closing the input ends the connection.
     pub async fn connect(&self, vm: &str, port: u16, project: Option<&str>) -> Result<Console> {
         let query = ConnectQuery { port, project: project.map(Into::into) };
-        self.socket(&["v1", "vms", vm, "connect"], &pairs(&query)).await
+        self.socket(routes::connect_vm::call(vm).query(&query)).await
     }
 
     /// Opens a connection to a database's primary, which carries the engine's wire protocol. Waits if a primary is being elected.
     pub async fn connect_database(&self, database: &str, project: Option<&str>) -> Result<Console> {
-        let query = OneQuery { project: project.map(Into::into), consistency: None };
-        self.socket(&["v1", "databases", database, "connect"], &pairs(&query)).await
+        self.socket(routes::connect_database::call(database).within(project)).await
     }
 
     /// Opens a connection to a database for loading a dump. Unlike an ordinary connection, it is not audited as a data export.
     pub async fn connect_for_import(&self, database: &str) -> Result<Console> {
-        let query = [("import".to_owned(), "true".to_owned())];
-        self.socket(&["v1", "databases", database, "connect"], &query).await
+        let query = vec![("import".to_owned(), "true".to_owned())];
+        self.socket(routes::connect_database::call(database).pairs(query)).await
     }
 
     /// Attaches to the terminal of a task that is waiting for a client.
     pub async fn task_terminal(&self, app: &str, project: Option<&str>, task: u64) -> Result<Console> {
-        let query = OneQuery { project: project.map(Into::into), consistency: None };
-        self.socket(&["v1", "apps", app, "tasks", &task.to_string(), "terminal"], &pairs(&query)).await
+        self.socket(routes::task_terminal::call(app, task).within(project)).await
     }
 
-    async fn socket(&self, path: &[&str], query: &[(String, String)]) -> Result<Console> {
+    async fn socket(&self, call: Call) -> Result<Console> {
         let mut tried = Vec::new();
         for round in 0..self.address_count() {
-            match timeout(self.deadline, self.open_socket(path, query, round)).await {
+            match timeout(self.deadline, self.open_socket(&call, round)).await {
                 Ok(Ok(console)) => {
                     self.prefer(round);
                     return Ok(console);
@@ -155,10 +154,10 @@ impl Client {
         Err(ClientError::Unreachable { tried })
     }
 
-    async fn open_socket(&self, path: &[&str], query: &[(String, String)], round: usize) -> Result<Console> {
+    async fn open_socket(&self, call: &Call, round: usize) -> Result<Console> {
         let address = self.address(round);
-        let mut url = self.url(&address, path)?;
-        url.query_pairs_mut().extend_pairs(query);
+        let mut url = self.url(&address, &call.path)?;
+        url.query_pairs_mut().extend_pairs(&call.query);
 
         let url = match &self.shared.door {
             Door::Https { .. } => url.as_str().replacen("https:", "wss:", 1),

@@ -17,7 +17,7 @@ const LOCAL_TIMEOUT: Duration = Duration::from_secs(120);
 
 impl Client {
     pub async fn local_status(&self) -> Result<LocalStatus> {
-        self.get(&["local", "status"]).await
+        self.json(Call::new(Method::GET, &["local", "status"])).await
     }
 
     pub async fn local_init(&self, request: &LocalInit) -> Result<LocalInitialised> {

@@ -1,4 +1,4 @@
-//! The typed API client: one method per route.
+//! The typed API client: one method per route. Most of them come from the [route table](crate::routes).
 //!
 //! # Guarantees
 //! - Any node can serve a request. The client tries the addresses in turn, starting with the last one that responded.
@@ -11,23 +11,17 @@
 //! [`ClientError::Problem`] is the server's error response, with its remedy. [`ClientError::Unreachable`] means that no node
 //! received the request. [`ClientError::Lost`] means that the request was sent and its outcome is unknown.
 
-mod annotations;
 mod approvals;
 mod apps;
 mod backup_targets;
 mod batcher;
 mod calls;
 mod console;
-mod directory;
 mod disks;
-mod egress;
-mod encryption;
 mod local_calls;
 mod login;
 mod operations;
 mod project_export;
-mod providers;
-mod records;
 mod resume;
 mod send;
 mod settings;
@@ -35,7 +29,6 @@ mod tenancy;
 mod tls;
 mod tokens;
 mod trash;
-mod tunnels;
 mod upload;
 mod vaults;
 mod vm_snapshots;
@@ -62,6 +55,7 @@ pub use self::{
     upload::{FilePart, Upload},
     watch::{Watch, Watched},
 };
+pub(crate) use self::{calls::id_or_new, send::Call};
 use crate::v1::{Consistency, Problem};
 
 /// Default total time for a call, including retries.

@@ -11,9 +11,12 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     Client, ClientError, FilePart, Result,
-    send::{Call, pairs, parse_json},
+    send::{Call, parse_json},
 };
-use crate::v1::{self, List, ListQuery, Operation, OperationPhase};
+use crate::{
+    routes,
+    v1::{self, Operation, OperationPhase},
+};
 
 const POLL: Backoff = Backoff::from_millis(50, 500);
 /// Maximum wait for an unavailable city, in multiples of the client's deadline for one call. With the default
@@ -38,19 +41,14 @@ impl Client {
     /// Checks by a dry run that the requested operation could start once its input of `size_bytes` has been uploaded.
     pub async fn check_operation(&self, request: &impl Serialize, size_bytes: u64) -> Result<()> {
         let query = v1::OperationQuery { dry_run: Some(true), size_bytes: Some(size_bytes), wait_s: None };
-        self.bytes(Call::new(Method::POST, &["v1", "operations"]).query(&query).body(request)).await.map(drop)
+        self.bytes(routes::start_operation::call().query(&query).body(request)).await.map(drop)
     }
 
     /// Starts an operation without waiting for it. Each of its steps gets a timeout of at least `wait_s` seconds.
     pub async fn start_operation(&self, request: &impl Serialize, wait_s: u64) -> Result<Operation> {
         let query =
             v1::OperationQuery { wait_s: Some(wait_s.try_into().unwrap_or(u32::MAX)), ..Default::default() };
-        self.json(Call::new(Method::POST, &["v1", "operations"]).query(&query).body(request)).await
-    }
-
-    /// Starts the upgrade of all servers.
-    pub async fn upgrade_city(&self, request: &v1::CityUpgrade) -> Result<Operation> {
-        self.json(Call::new(Method::POST, &["v1", "upgrade"]).body(request)).await
+        self.json(routes::start_operation::call().query(&query).body(request)).await
     }
 
     /// Stores the input of a workflow, such as a dump, and returns its id.
@@ -60,9 +58,8 @@ impl Client {
         file: &Path,
         progress: impl Fn(u64, u64) + Send + Sync + 'static,
     ) -> Result<String> {
-        let path = ["v1", "files", &Self::new_image_id().to_string()];
         let query = v1::OneQuery { project, consistency: None };
-        let call = Call::new(Method::PUT, &path).query(&query);
+        let call = routes::upload_file::call(&Self::new_image_id().to_string()).query(&query);
         let stored: v1::Reference = self.upload(call, &[FilePart::whole(file)], Arc::new(progress)).await?;
         Ok(stored.id)
     }
@@ -73,39 +70,13 @@ impl Client {
         id: &str,
         offset: u64,
     ) -> Result<(u64, impl Stream<Item = Result<Bytes>> + use<>)> {
-        self.download(&["v1", "files", id], pairs(&v1::FileQuery { offset: Some(offset) })).await
-    }
-
-    /// The files that count against a project's disk quota.
-    pub async fn list_files(&self, project: &str) -> Result<v1::StoredFiles> {
-        self.get(&["v1", "projects", project, "files"]).await
-    }
-
-    /// Deletes a package, the result of a build, an upload or a dump, and the former releases that use it.
-    pub async fn delete_project_file(&self, project: &str, id: &str) -> Result<()> {
-        self.bytes(Call::new(Method::DELETE, &["v1", "projects", project, "files", id])).await.map(drop)
-    }
-
-    pub async fn delete_file(&self, id: &str) -> Result<()> {
-        self.bytes(Call::new(Method::DELETE, &["v1", "files", id])).await.map(drop)
+        self.download(routes::download_file::call(id).query(&v1::FileQuery { offset: Some(offset) })).await
     }
 
     /// Sets a callback that receives each status update of an operation while this client waits for it.
     pub fn with_observer(mut self, observer: impl Fn(&Operation) + Send + Sync + 'static) -> Self {
         self.observer = Some(Arc::new(observer));
         self
-    }
-
-    pub async fn list_operations(&self, query: ListQuery) -> Result<List<Operation>> {
-        self.list(&["v1", "operations"], &query).await
-    }
-
-    pub async fn get_operation(&self, id: &str) -> Result<Operation> {
-        self.get(&["v1", "operations", id]).await
-    }
-
-    pub async fn cancel_operation(&self, id: &str) -> Result<Operation> {
-        self.json(Call::new(Method::POST, &["v1", "operations", id, "cancel"])).await
     }
 
     /// Waits for an operation to end, and returns it or its error. If the wait itself fails, the operation may still run.
@@ -142,7 +113,7 @@ impl Client {
 
     /// Sends a request that starts an operation, waits for the operation, and returns its result.
     /// A request that needs no operation is answered with the result directly.
-    pub(super) async fn operate<T: DeserializeOwned>(&self, call: Call<'_>) -> Result<T> {
+    pub(super) async fn operate<T: DeserializeOwned>(&self, call: Call) -> Result<T> {
         let call = &call;
         self.until_taken(|key, round| async move {
             let (status, body) = self.start(call, key, round).await?;
@@ -157,9 +128,9 @@ impl Client {
         .await
     }
 
-    async fn start(&self, call: &Call<'_>, key: RequestId, round: usize) -> Result<(StatusCode, Bytes)> {
+    async fn start(&self, call: &Call, key: RequestId, round: usize) -> Result<(StatusCode, Bytes)> {
         let address = self.address(round);
-        let mut url = self.url(&address, call.path)?;
+        let mut url = self.url(&address, &call.path)?;
         url.query_pairs_mut().extend_pairs(&call.query);
         let request = self.request_for(call, url, Some(key)).header(v1::PREFER, v1::RESPOND_ASYNC);
         self.transfer(request, &address, key, &Default::default()).await

@@ -28,7 +28,7 @@ use super::{
     Client, ClientError, Door, FilePart, Result,
     send::{Call, Pauses, parse_json},
 };
-use crate::{problem::Code, v1};
+use crate::{problem::Code, routes, v1};
 
 /// Size of each read from the file.
 const READ_BYTES: usize = 256 << 10;
@@ -115,7 +115,7 @@ impl Client {
     /// Uploads the file parts as the call's body, trying one node after another until one accepts the upload.
     pub(super) async fn upload<T: DeserializeOwned>(
         &self,
-        call: Call<'_>,
+        call: Call,
         parts: &[FilePart],
         progress: Progress,
     ) -> Result<T> {
@@ -132,12 +132,7 @@ impl Client {
     }
 
     /// Like `upload`, but does not retry on another node, because the first node could still be processing the upload.
-    pub(super) async fn upload_once(
-        &self,
-        call: Call<'_>,
-        part: &FilePart,
-        progress: Progress,
-    ) -> Result<()> {
+    pub(super) async fn upload_once(&self, call: Call, part: &FilePart, progress: Progress) -> Result<()> {
         let pieces = [Piece::open(part)?];
         let key = RequestId(Uuid::now_v7());
         self.upload_to(&self.address(0), &call, key, &pieces, &progress).await.map(drop)
@@ -146,14 +141,14 @@ impl Client {
     async fn upload_to(
         &self,
         address: &str,
-        call: &Call<'_>,
+        call: &Call,
         key: RequestId,
         pieces: &[Piece],
         progress: &Progress,
     ) -> Result<Bytes> {
         let id = Uuid::new_v4().to_string();
         let total = pieces.iter().map(Piece::length).sum::<u64>();
-        let mut url = self.url(address, call.path)?;
+        let mut url = self.url(address, &call.path)?;
         url.query_pairs_mut().extend_pairs(&call.query);
 
         let mut request = self.request_for(call, url, Some(key)).header(v1::UPLOAD_ID, &id);
@@ -189,7 +184,7 @@ impl Client {
             fruitless = if received > offset { 0 } else { fruitless + 1 };
             offset = received;
 
-            let mut url = self.url(address, &["v1", "uploads", &id])?;
+            let mut url = self.url(address, &routes::resume_upload::call(&id).path)?;
             url.query_pairs_mut().append_pair("offset", &offset.to_string());
             request = self.request(Method::PATCH, url).header(v1::CONSISTENCY, "stale");
         }
@@ -199,7 +194,7 @@ impl Client {
     /// `None` if the node has lost the upload, or another node has to take over.
     async fn received_bytes(&self, address: &str, id: &str) -> Option<u64> {
         let Door::Https { addresses, .. } = &self.shared.door else { return None };
-        let url = self.url(address, &["v1", "uploads", id]).ok()?;
+        let url = self.url(address, &routes::show_upload::call(id).path).ok()?;
         let mut pauses = Pauses::default();
 
         let cut_at = Instant::now();
@@ -260,7 +255,7 @@ impl Client {
     }
 
     async fn is_alive(&self, address: &str) -> bool {
-        let Ok(url) = self.url(address, &["healthz"]) else { return false };
+        let Ok(url) = self.url(address, &["healthz".to_owned()]) else { return false };
         matches!(timeout(PROBE_INTERVAL, self.shared.http.get(url).send()).await, Ok(Ok(_)))
     }
 }

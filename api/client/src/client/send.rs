@@ -6,7 +6,7 @@
 //!         ─any other response─▶ done
 //! ```
 
-use std::{sync::atomic::Ordering, time::Duration};
+use std::{fmt::Display, sync::atomic::Ordering, time::Duration};
 
 use bytes::Bytes;
 use rand::Rng;
@@ -55,26 +55,53 @@ pub(super) fn describe(error: &dyn std::error::Error) -> String {
 
 /// One call, before it is sent.
 #[derive(Clone)]
-pub(super) struct Call<'a> {
+pub(crate) struct Call {
     pub method: Method,
-    pub path: &'a [&'a str],
+    /// The segments of the path, not yet percent-encoded.
+    pub path: Vec<String>,
     pub query: Vec<(String, String)>,
     pub body: Option<Bytes>,
     /// Timeout of one attempt; longer than usual for calls that are slow on the server.
     pub attempt_timeout: Duration,
 }
 
-impl<'a> Call<'a> {
-    pub(super) fn new(method: Method, path: &'a [&'a str]) -> Self {
+impl Call {
+    /// A call outside the route table, or to a route that several kinds of objects share.
+    pub(super) fn new(method: Method, path: &[&str]) -> Self {
+        let path = path.iter().copied().map(str::to_owned).collect();
         Self { method, path, query: Vec::new(), body: None, attempt_timeout: ATTEMPT_TIMEOUT }
     }
 
-    pub(super) fn query(mut self, query: &impl Serialize) -> Self {
+    /// A call to a declared route. The `arguments` replace the parameters in its path, in order.
+    pub(crate) fn to(method: Method, template: &str, arguments: &[&dyn Display]) -> Self {
+        let mut call = Self::new(method, &[]);
+        let mut arguments = arguments.iter();
+        for segment in template.split('/').skip(1) {
+            if segment.starts_with('{') {
+                let argument = arguments.next().expect("a row names each parameter of its path");
+                call.path.push(argument.to_string());
+            } else {
+                call.path.push(segment.to_owned());
+            }
+        }
+        call
+    }
+
+    /// Selects the project in which a name is looked up.
+    pub(crate) fn within(self, project: Option<&str>) -> Self {
+        self.query(&v1::OneQuery { project: project.map(Into::into), consistency: None })
+    }
+
+    pub(super) fn pairs(self, query: Vec<(String, String)>) -> Self {
+        Self { query, ..self }
+    }
+
+    pub(crate) fn query(mut self, query: &impl Serialize) -> Self {
         self.query = pairs(query);
         self
     }
 
-    pub(super) fn body(mut self, body: &impl Serialize) -> Self {
+    pub(crate) fn body(mut self, body: &impl Serialize) -> Self {
         self.body = Some(serde_json::to_vec(body).expect("requests are plain data").into());
         self
     }
@@ -136,15 +163,15 @@ pub(super) fn parse_json<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
 
 impl Client {
     /// Sends the call and parses its response as JSON.
-    pub(super) async fn json<T: DeserializeOwned>(&self, call: Call<'_>) -> Result<T> {
+    pub(crate) async fn json<T: DeserializeOwned>(&self, call: Call) -> Result<T> {
         let body = self.bytes(call).await?;
         parse_json(&body)
     }
 
     /// Sends the call and returns the raw response.
-    pub(super) async fn bytes(&self, call: Call<'_>) -> Result<Bytes> {
+    pub(crate) async fn bytes(&self, call: Call) -> Result<Bytes> {
         if let Some(routes) = &self.routes {
-            let mut url = self.url("", call.path)?;
+            let mut url = self.url("", &call.path)?;
             url.query_pairs_mut().extend_pairs(&call.query);
             let target = format!("{}?{}", url.path(), url.query().unwrap_or_default());
             let response = routes.call(call.method, target, call.body.unwrap_or_default()).await;
@@ -161,7 +188,7 @@ impl Client {
         for round in 0usize.. {
             let address = self.address(round);
             let limit = deadline.min(Instant::now() + call.attempt_timeout.max(self.attempt_timeout_min));
-            let mut url = self.url(&address, call.path)?;
+            let mut url = self.url(&address, &call.path)?;
             if !call.query.is_empty() {
                 url.query_pairs_mut().extend_pairs(&call.query);
             }
@@ -203,7 +230,7 @@ impl Client {
     }
 
     /// Makes one attempt. The first attempt of a change is batched if other changes are in flight.
-    async fn attempt(&self, call: &Call<'_>, url: Url, round: usize, key: Option<RequestId>) -> Attempted {
+    async fn attempt(&self, call: &Call, url: Url, round: usize, key: Option<RequestId>) -> Attempted {
         let place = key.and_then(|_| self.batcher.alone());
         let first = if round == 0 && place.is_none() { key } else { None };
         match first.and_then(|key| self.change(call, &url, key)) {
@@ -212,7 +239,7 @@ impl Client {
         }
     }
 
-    pub(super) fn request_for(&self, call: &Call<'_>, url: Url, key: Option<RequestId>) -> RequestBuilder {
+    pub(super) fn request_for(&self, call: &Call, url: Url, key: Option<RequestId>) -> RequestBuilder {
         let mut request = self.request(call.method.clone(), url);
         if let Some(key) = key {
             request = request.header(v1::IDEMPOTENCY_KEY, key.to_string());
@@ -224,7 +251,7 @@ impl Client {
         request
     }
 
-    async fn ask(&self, call: &Call<'_>, url: Url, key: Option<RequestId>) -> Attempted {
+    async fn ask(&self, call: &Call, url: Url, key: Option<RequestId>) -> Attempted {
         let address = url.authority().to_owned();
         let mut response = self.transmit(self.request_for(call, url, key), &address).await?;
         let status = response.status();
@@ -294,7 +321,7 @@ impl Client {
         }
     }
 
-    pub(super) fn url(&self, address: &str, path: &[&str]) -> Result<Url> {
+    pub(super) fn url(&self, address: &str, path: &[String]) -> Result<Url> {
         let base = match self.shared.door {
             Door::Https { .. } => format!("https://{address}/"),
             Door::Unix { .. } => "http://localhost/".to_owned(),
@@ -302,7 +329,7 @@ impl Client {
         let bad = |why: String| ClientError::Config { why: format!("{address:?} is not an address: {why}") };
 
         // The URL standard drops such segments, which would change the request.
-        if let Some(part) = path.iter().find(|part| matches!(**part, "" | "." | "..")) {
+        if let Some(part) = path.iter().find(|part| matches!(part.as_str(), "" | "." | "..")) {
             return Err(ClientError::Config { why: format!("{part:?} is neither an id nor a name") });
         }
 

@@ -8,7 +8,6 @@ use std::{
 
 use bytes::Bytes;
 use futures::{Stream, TryStreamExt};
-use reqwest::Method;
 use scp_model::{ImageId, RequestId};
 use tokio::time::{Instant, sleep};
 use uuid::Uuid;
@@ -17,7 +16,10 @@ use super::{
     Client, ClientError, Result,
     send::{Call, Pauses},
 };
-use crate::v1::{self, Image, ImageUpload};
+use crate::{
+    routes,
+    v1::{self, Image, ImageUpload},
+};
 
 /// An image that is being uploaded.
 #[derive(Debug, Clone)]
@@ -63,17 +65,12 @@ impl Client {
         parts: &[FilePart],
         progress: impl Fn(u64, u64) + Send + Sync + 'static,
     ) -> Result<Image> {
-        self.upload(
-            Call::new(Method::PUT, &["v1", "images", &id.to_string()]).query(about),
-            parts,
-            Arc::new(progress),
-        )
-        .await
+        self.upload(routes::upload::call(&id.to_string()).query(about), parts, Arc::new(progress)).await
     }
 
     /// Returns the progress of an uploaded image's format conversion, as reported by the node that this client tries first.
     pub async fn image_conversion(&self, id: ImageId, project: Option<&str>) -> Result<v1::ImageConversion> {
-        self.get_within(&["v1", "images", &id.to_string(), "conversion"], project).await
+        self.json(routes::conversion::call(&id.to_string()).within(project)).await
     }
 
     /// Uploads the tar.zst of a package.
@@ -84,14 +81,14 @@ impl Client {
         file: &Path,
         progress: impl Fn(u64, u64) + Send + Sync + 'static,
     ) -> Result<v1::Package> {
-        let path = ["v1", "packages", &id.to_string()];
         let parts = [FilePart::whole(file)];
-        self.upload(Call::new(Method::PUT, &path).query(about), &parts, Arc::new(progress)).await
+        self.upload(routes::upload_package::call(&id.to_string()).query(about), &parts, Arc::new(progress))
+            .await
     }
 
     /// Creates an image from the contents of the volume that `about` names. This takes as long as copying it.
     pub async fn snapshot_volume(&self, id: ImageId, about: &ImageUpload) -> Result<Image> {
-        self.operate(Call::new(Method::PUT, &["v1", "images", &id.to_string()]).query(about)).await
+        self.operate(routes::upload::call(&id.to_string()).query(about)).await
     }
 
     /// Makes the city copy another city's public image, which `about` names.
@@ -105,8 +102,7 @@ impl Client {
         volume: &str,
         project: Option<&str>,
     ) -> Result<(u64, impl Stream<Item = Result<Bytes>> + use<>)> {
-        let query = project.map(|project| ("project".into(), project.into()));
-        self.download(&["v1", "volumes", volume, "content"], query.into_iter().collect()).await
+        self.download(routes::content::call(volume).within(project)).await
     }
 
     /// Streams the disk contents of an image that is stored as a volume snapshot
@@ -116,22 +112,22 @@ impl Client {
         image: &str,
         offset: u64,
     ) -> Result<(u64, impl Stream<Item = Result<Bytes>> + use<>)> {
-        self.download(&["v1", "images", image, "content"], vec![("offset".into(), offset.to_string())]).await
+        self.download(routes::snapshot_content::call(image).query(&v1::FileQuery { offset: Some(offset) }))
+            .await
     }
 
     /// Streams a response that is not held in memory, and returns it with its length.
     pub(super) async fn download(
         &self,
-        path: &[&str],
-        query: Vec<(String, String)>,
+        call: Call,
     ) -> Result<(u64, impl Stream<Item = Result<Bytes>> + use<>)> {
         let mut failed = None;
         for round in 0..self.address_count() {
             let address = self.address(round);
-            let mut url = self.url(&address, path)?;
-            url.query_pairs_mut().extend_pairs(&query);
+            let mut url = self.url(&address, &call.path)?;
+            url.query_pairs_mut().extend_pairs(&call.query);
 
-            match self.stream(self.request(Method::GET, url), &address).await {
+            match self.stream(self.request(call.method.clone(), url), &address).await {
                 Ok(answer) => {
                     self.prefer(round);
                     let length = answer.content_length().unwrap_or_default();

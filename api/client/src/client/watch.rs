@@ -11,7 +11,10 @@ use super::{
     Client, ClientError, Result,
     send::{Pauses, describe, pairs},
 };
-use crate::v1::{Event, EventQuery, Ready, Resync, SSE_EVENT, SSE_READY, SSE_RESYNC};
+use crate::{
+    routes,
+    v1::{Event, EventQuery, Ready, Resync, SSE_EVENT, SSE_READY, SSE_RESYNC},
+};
 
 /// The server sends a frame or a keepalive at least every 15 s. After three such intervals of silence, the
 /// connection counts as lost.
@@ -87,7 +90,7 @@ impl Watch {
 
     async fn connect(&mut self) -> Result<()> {
         let address = self.client.address(self.round);
-        let mut url = self.client.url(&address, &["v1", "events", "watch"])?;
+        let mut url = self.client.url(&address, &routes::watch::call().path)?;
         url.query_pairs_mut().extend_pairs(pairs(&self.query));
 
         let mut request = self.client.request(Method::GET, url).header(header::ACCEPT, "text/event-stream");

@@ -27,12 +27,6 @@ use crate::{
     view,
 };
 
-/// Log in: a user's name and password for an access token.
-#[utoipa::path(post, path = "/v1/tokens", tag = "access", security(()),
-    request_body = v1::TokenRequestWithCode,
-    responses(
-        (status = 201, body = v1::Token),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn login(State(server): State<Server>, request: Request) -> Answer {
     let address = client_address(&request);
     let Body(body) = Body::from_request(body::of_stranger(request), &server).await?;
@@ -210,11 +204,6 @@ pub(crate) async fn check_password(
     Ok(())
 }
 
-/// The caller's identity as the server sees it.
-#[utoipa::path(get, path = "/v1/whoami", tag = "access",
-    responses(
-        (status = 200, body = v1::Whoami),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn whoami(call: Call) -> Answer {
     let user = match &call.identity {
         Identity::Local(_) | Identity::Visitor(_) => None,

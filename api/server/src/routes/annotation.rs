@@ -19,16 +19,6 @@ use crate::{
     view,
 };
 
-/// Change the description or the metadata of an object. It requires the permission to change the object; a project's
-/// managers describe their project.
-#[utoipa::path(patch, path = "/v1/annotations/{kind}/{name}", tag = "annotations", request_body = v1::AnnotationsChange,
-    params(
-        ("kind", description = "vm, image, keypair, flavor, project, user, or a kind of resource such as network or volume"),
-        ("name", description = "id or name"),
-        v1::OneQuery),
-    responses(
-        (status = 200, body = v1::Annotations),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn annotate(
     mut call: Call,
     Path((kind, name)): Path<(String, String)>,

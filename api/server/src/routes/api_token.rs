@@ -56,11 +56,6 @@ fn find(call: &Call, text: &str) -> Result<ApiTokenId, Problem> {
     }
 }
 
-/// List API tokens: the caller's own, and for administrators and auditors those of all users.
-#[utoipa::path(get, path = "/v1/api-tokens", tag = "access", params(v1::ListQuery),
-    responses(
-        (status = 200, body = v1::List<v1::ApiToken>),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn list_api_tokens(call: Call, Params(query): Params<v1::ListQuery>) -> Answer {
     let filter: Filter<ApiTokenId, NoPhase> = Filter::new(&call, &query, ByProject::No)?;
     let keep = |token: &ApiToken| {
@@ -69,11 +64,6 @@ pub(crate) async fn list_api_tokens(call: Call, Params(query): Params<v1::ListQu
     call.ok(&filter.page(&call.state.tenancy.api_tokens, keep, |token| view::api_token(&call.state, token)))
 }
 
-/// Create an API token for a client. The token appears only in this response.
-#[utoipa::path(post, path = "/v1/api-tokens", tag = "access", request_body = v1::ApiTokenCreate,
-    responses(
-        (status = 201, body = v1::ApiTokenCreated),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn create_api_token(mut call: Call, Body(body): Body<v1::ApiTokenCreate>) -> Answer {
     let user = owner(&call, body.user.as_deref())?;
     call.may(Action::ApiTokenManage, Scope::User(user))?;
@@ -154,21 +144,10 @@ fn managed(call: &Call, text: &str) -> Result<ApiTokenId, Problem> {
     Ok(id)
 }
 
-/// An API token, without its secret.
-#[utoipa::path(get, path = "/v1/api-tokens/{token}", tag = "access", params(("token", description = "id or name")),
-    responses(
-        (status = 200, body = v1::ApiToken),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn get_api_token(call: Call, Path(token): Path<String>) -> Answer {
     one(&call, find(&call, &token)?)
 }
 
-/// Set or remove labels of an API token.
-#[utoipa::path(patch, path = "/v1/api-tokens/{token}", tag = "access", request_body = v1::LabelsChange,
-    params(("token", description = "id or name")),
-    responses(
-        (status = 200, body = v1::ApiToken),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn label_api_token(
     mut call: Call,
     Path(token): Path<String>,
@@ -179,11 +158,6 @@ pub(crate) async fn label_api_token(
     one(&call, id)
 }
 
-/// Resume an API token that a reset of its owner's password has suspended.
-#[utoipa::path(post, path = "/v1/api-tokens/{token}/resume", tag = "access", params(("token", description = "id or name")),
-    responses(
-        (status = 200, body = v1::ApiToken),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn resume_api_token(mut call: Call, Path(token): Path<String>) -> Answer {
     let id = managed(&call, &token)?;
     call.has_fresh_proof()?;
@@ -191,11 +165,6 @@ pub(crate) async fn resume_api_token(mut call: Call, Path(token): Path<String>) 
     one(&call, id)
 }
 
-/// Revoke an API token: it is refused from then on, everywhere.
-#[utoipa::path(delete, path = "/v1/api-tokens/{token}", tag = "access", params(("token", description = "id or name")),
-    responses(
-        (status = 204),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn revoke_api_token(mut call: Call, Path(token): Path<String>) -> Answer {
     if let Some(answer) = call.repeated() {
         return answer.and_then(|()| call.no_content());

@@ -122,22 +122,12 @@ fn project_of(call: &Call, query: &v1::OneQuery) -> Result<Option<ProjectId>, Pr
     query.project.as_deref().map(|text| Ok(call.find_project(text)?.id)).transpose()
 }
 
-/// The two-person rule that applies to a project; without a project, the city's.
-#[utoipa::path(get, path = "/v1/two-person-rule", tag = "approvals", params(v1::OneQuery),
-    responses(
-        (status = 200, body = v1::TwoPersonRule),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn show_two_person_rule(call: Call, Params(query): Params<v1::OneQuery>) -> Answer {
     let project = project_of(&call, &query)?;
     call.may(Action::EventRead, project.map_or(Scope::City, Scope::Project))?;
     call.ok(&view::rule(&call.state, project))
 }
 
-/// Name the approvers of a project or of the city, or switch the rule off. A change needs approval under the present rule.
-#[utoipa::path(put, path = "/v1/two-person-rule", tag = "approvals", params(v1::OneQuery), request_body = v1::TwoPersonRuleSet,
-    responses(
-        (status = 200, body = v1::TwoPersonRule),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn set_two_person_rule(
     mut call: Call,
     Params(query): Params<v1::OneQuery>,
@@ -166,11 +156,6 @@ pub(crate) async fn set_two_person_rule(
     call.ok(&view::rule(&call.state, project))
 }
 
-/// The open requests, approvals and emergency accesses that the caller may see.
-#[utoipa::path(get, path = "/v1/approvals", tag = "approvals",
-    responses(
-        (status = 200, body = v1::List<v1::Approval>),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn list_approvals(call: Call) -> Answer {
     let visible = call.state.tenancy.approvals.iter().filter(|(_, approval)| call.sees_approval(approval));
     let items = visible
@@ -179,11 +164,6 @@ pub(crate) async fn list_approvals(call: Call) -> Answer {
     call.ok(&v1::List { items, next_page_token: None })
 }
 
-/// Request access to a project's data as an administrator, or take it in an emergency.
-#[utoipa::path(post, path = "/v1/approvals", tag = "approvals", request_body = v1::AccessRequest,
-    responses(
-        (status = 200, body = v1::Approval),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn request_access(mut call: Call, Body(body): Body<v1::AccessRequest>) -> Answer {
     call.may(Action::ProjectManage, Scope::City)?;
     let project = call.find_project(&body.project)?.id;
@@ -208,12 +188,6 @@ pub(crate) async fn request_access(mut call: Call, Body(body): Body<v1::AccessRe
     call.show_approval(newest.map(|(number, approval)| (*number, approval)))
 }
 
-/// Agree to a request, as one of the rule's approvers. It needs a login, not an API token.
-#[utoipa::path(post, path = "/v1/approvals/{number}/approve", tag = "approvals",
-    params(("number", description = "the request's number")),
-    responses(
-        (status = 200, body = v1::Approval),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn approve_request(mut call: Call, Path(number): Path<String>) -> Answer {
     let (number, approval) = call.find_approval(&number)?;
     let decide = DecideApproval { number, project: approval.need.project, agrees: true };
@@ -221,12 +195,6 @@ pub(crate) async fn approve_request(mut call: Call, Path(number): Path<String>) 
     call.show_approval(call.state.tenancy.approvals.get(&number).map(|approval| (number, approval)))
 }
 
-/// Reject or withdraw a request, or end an approval or an emergency access.
-#[utoipa::path(delete, path = "/v1/approvals/{number}", tag = "approvals",
-    params(("number", description = "the request's number")),
-    responses(
-        (status = 204),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn close_request(mut call: Call, Path(number): Path<String>) -> Answer {
     if let Some(answer) = call.repeated() {
         return answer.and_then(|()| call.no_content());

@@ -71,22 +71,10 @@ fn is_by(entry: &AuditEntry, user: &str) -> bool {
     }
 }
 
-/// The newest entries of the audit log. Members see those about their projects, operators those about
-/// machines.
-#[utoipa::path(get, path = "/v1/audit", tag = "audit", params(v1::AuditQuery),
-    responses(
-        (status = 200, body = v1::AuditList),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn list(call: Call, Params(query): Params<v1::AuditQuery>) -> Answer {
     call.ok(&found(&call, &query, Purpose::List).await?)
 }
 
-/// Audit log entries as a document that this node signs after verifying its files, with up to 50,000 entries.
-/// It can be checked without the city: `scpctl verify`.
-#[utoipa::path(get, path = "/v1/audit/signed", tag = "audit", params(v1::AuditQuery),
-    responses(
-        (status = 200, body = v1::SignedText),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn list_signed(call: Call, Params(query): Params<v1::AuditQuery>) -> Answer {
     let said = found(&call, &query, Purpose::Export).await?;
     let certificate = call.cluster().certificate()?;
@@ -256,11 +244,6 @@ fn lost(state: &State, checks: &[&AuditCheck]) -> Vec<(u64, u64)> {
     lost
 }
 
-/// Verify that the audit log matches exactly what was applied.
-#[utoipa::path(get, path = "/v1/audit/check", tag = "audit", params(v1::AuditCheckQuery),
-    responses(
-        (status = 200, body = v1::AuditChecks),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn check(call: Call, Params(query): Params<v1::AuditCheckQuery>) -> Answer {
     call.may(Action::AuditRead, Scope::City)?;
     let nodes: Vec<NodeId> = match query.all_nodes {

@@ -22,21 +22,11 @@ use crate::{
 /// Timeout for a node's response, for which it reads only two small files.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(2);
 
-/// The certificates that clients need: the city's CA, and the former ones for documents that they signed.
-#[utoipa::path(get, path = "/v1/encryption/authority", tag = "city",
-    responses(
-        (status = 200, body = v1::Authority),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn show_authority(call: Call) -> Answer {
     call.may(Action::StatusRead, Scope::City)?;
     call.ok(&view::theft::authority(&call.state))
 }
 
-/// What a stolen system disk discloses, what people must change after a theft, and which servers still use a former CA.
-#[utoipa::path(get, path = "/v1/encryption/exposure", tag = "city",
-    responses(
-        (status = 200, body = v1::Exposure),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn show_exposure(call: Call) -> Answer {
     call.may(Action::EncryptionManage, Scope::City)?;
     let mut asked = Vec::new();
@@ -53,12 +43,6 @@ pub(crate) async fn show_exposure(call: Call) -> Answer {
     call.ok(&view::theft::exposure(&call.state, &current))
 }
 
-/// Replace the city's CA and the key that protects it, and remove a stolen server. The servers renew their certificates within
-/// seconds, and deal a new secret.
-#[utoipa::path(post, path = "/v1/encryption/authority", tag = "city", request_body = v1::AuthorityReplace,
-    responses(
-        (status = 200, body = v1::Authority),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn replace_authority(mut call: Call, Body(body): Body<v1::AuthorityReplace>) -> Answer {
     call.may(Action::EncryptionManage, Scope::City)?;
     if let Some(answer) = call.repeated() {

@@ -44,12 +44,6 @@ const LINES: &str = "application/x-ndjson";
 /// than a request: it needs only a few KiB, and shares the batch's body.
 const CHANGES_A_PLACE: usize = 8;
 
-/// Make many changes at once. The response has one line for each.
-#[utoipa::path(post, path = "/v1/batch", tag = "batch", request_body = Batch,
-    responses(
-        (status = 200, body = v1::Changed, content_type = "application/x-ndjson",
-            description = "One line for each change, in the order in which they end"),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn carry_out(State(Many { server, routes }): State<Many>, request: HttpRequest) -> Answer {
     let (mut parts, body) = request.into_parts();
     let call = Call::from_request_parts(&mut parts, &server).await?;

@@ -49,11 +49,6 @@ const SESSION_MAX: Duration = Duration::from_secs(24 * 3600);
 /// Timeout for closing, so that a client that does not read is not waited for.
 const CLOSE_WITHIN: Duration = Duration::from_secs(1);
 
-/// The serial console, as a bidirectional binary WebSocket.
-#[utoipa::path(get, path = "/v1/vms/{vm}/console", tag = "vms", params(("vm", description = "id or name"), v1::OneQuery),
-    responses(
-        (status = 101, description = "a WebSocket"),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn open(
     call: Call,
     Path(vm): Path<String>,
@@ -66,11 +61,6 @@ pub(crate) async fn open(
     Ok(relayed(&call, console, admitted))
 }
 
-/// The screen, keyboard and pointer: a WebSocket that carries VNC (RFB 3.8, no further authentication), as noVNC expects it.
-#[utoipa::path(get, path = "/v1/vms/{vm}/screen", tag = "vms", params(("vm", description = "id or name"), v1::OneQuery),
-    responses(
-        (status = 101, description = "a WebSocket"),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn screen(
     call: Call,
     Path(vm): Path<String>,
@@ -97,13 +87,6 @@ pub(crate) async fn screen(
     Ok(relayed(&call, screen, admitted))
 }
 
-/// A TCP connection to a port of a VM, as a bidirectional binary WebSocket. No security group has to admit
-/// it.
-#[utoipa::path(get, path = "/v1/vms/{vm}/connect", tag = "vms",
-    params(("vm", description = "id or name"), v1::ConnectQuery),
-    responses(
-        (status = 101, description = "a WebSocket"),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn connect(
     call: Call,
     Path(vm): Path<String>,
@@ -249,12 +232,6 @@ async fn relay(socket: &mut WebSocket, guest: Box<dyn Duplex>) -> &'static str {
     }
 }
 
-/// The end of what the guest wrote to its console. It survives the guest's crash.
-#[utoipa::path(get, path = "/v1/vms/{vm}/console-log", tag = "vms",
-    params(("vm", description = "id or name"), v1::ConsoleLogQuery),
-    responses(
-        (status = 200, body = Vec<u8>, content_type = "application/octet-stream"),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn log(
     call: Call,
     Path(vm): Path<String>,

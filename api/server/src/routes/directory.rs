@@ -9,14 +9,9 @@ use scp_state::State;
 use crate::{
     authorize::{Action, Scope},
     call::{Answer, Call},
-    v1::{self, Problem},
+    v1,
 };
 
-/// What administrators have registered through OpenStack's identity service, without the blobs of policies and credentials.
-#[utoipa::path(get, path = "/v1/directory", tag = "users",
-    responses(
-        (status = 200, body = v1::Directory),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn show_directory(call: Call) -> Answer {
     call.may(Action::UserRead, Scope::City)?;
     let entries = call.state.tenancy.directory.iter().map(|(key, stored)| v1::DirectoryEntry {

@@ -22,11 +22,6 @@ use crate::{
     view,
 };
 
-/// All disks that hold volumes, node by node; the system disk of each first.
-#[utoipa::path(get, path = "/v1/disks", tag = "nodes",
-    responses(
-        (status = 200, body = v1::List<v1::Disk>),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn list_disks(call: Call) -> Answer {
     call.may(Action::NodeRead, Scope::City)?;
     let live = call.cluster().live_nodes();
@@ -35,11 +30,6 @@ pub(crate) async fn list_disks(call: Call) -> Answer {
     call.ok(&v1::List { items: items.collect(), next_page_token: None })
 }
 
-/// The disks that a server has, with what is on them.
-#[utoipa::path(get, path = "/v1/nodes/{node}/devices", tag = "nodes", params(("node", description = "id or name")),
-    responses(
-        (status = 200, body = v1::List<v1::Device>),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn list_devices(call: Call, Path(node): Path<String>) -> Answer {
     let node = find(&call, &node)?;
     let devices = call.cluster().call(node, ListDevices {}, QUICK).await?.map_err(ClusterError::refused)?;
@@ -47,13 +37,6 @@ pub(crate) async fn list_devices(call: Call, Path(node): Path<String>) -> Answer
     call.ok(&v1::List { items, next_page_token: None })
 }
 
-/// Format an unused disk, a LUN or a new logical volume for volumes and databases. One that was added before keeps its
-/// contents, and grows with its device.
-#[utoipa::path(post, path = "/v1/nodes/{node}/disks", tag = "nodes", params(("node", description = "id or name")),
-    request_body = v1::DiskAdd,
-    responses(
-        (status = 201, body = v1::Disk),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn add_disk(
     mut call: Call,
     Path(node): Path<String>,
@@ -118,12 +101,6 @@ fn source(body: &v1::DiskAdd, invalid: &mut Invalid) -> Option<DiskSource> {
     Some(DiskSource::Lun { lun, chap, may_overwrite: body.overwrite })
 }
 
-/// Move a disk's contents elsewhere, and then release it. Refused if a volume would be lost.
-#[utoipa::path(delete, path = "/v1/nodes/{node}/disks/{disk}", tag = "nodes",
-    params(("node", description = "id or name"), ("disk", description = "id or name")),
-    responses(
-        (status = 200, body = v1::Disk),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn remove_disk(mut call: Call, Path((node, word)): Path<(String, String)>) -> Answer {
     let node = find(&call, &node)?;
     call.may(Action::NodeManage, Scope::City)?;

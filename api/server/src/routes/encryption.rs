@@ -12,8 +12,7 @@ use crate::{
     call::{Answer, Call},
     input::recovery_code::parse_key,
     invalid::{Invalid, valid},
-    v1::{self, Problem},
-    view,
+    v1, view,
 };
 
 /// Timeout for a node's response, which comes from memory.
@@ -31,21 +30,11 @@ async fn shown(call: &Call) -> Answer {
     call.ok(&view::encryption::of_city(&call.state, &answers))
 }
 
-/// What is encrypted at rest, and where the shares of the city's secret are.
-#[utoipa::path(get, path = "/v1/encryption", tag = "city",
-    responses(
-        (status = 200, body = v1::Encryption),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn show_encryption(call: Call) -> Answer {
     call.may(Action::NodeRead, Scope::City)?;
     shown(&call).await
 }
 
-/// Enable encryption with a recovery code, or replace the code. It is in force when the secret has been dealt again.
-#[utoipa::path(put, path = "/v1/encryption/recovery-key", tag = "city", request_body = v1::RecoveryKeySet,
-    responses(
-        (status = 200, body = v1::Encryption),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn set_recovery_key(mut call: Call, Body(body): Body<v1::RecoveryKeySet>) -> Answer {
     call.may(Action::EncryptionManage, Scope::City)?;
     let mut invalid = Invalid::default();

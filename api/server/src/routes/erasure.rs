@@ -41,12 +41,6 @@ fn statement(call: &Call, text: &str) -> Result<v1::ProjectErasure, Problem> {
     Ok(view::erasure::erasure(&call.state, city, *id, record, call.cluster().now().max(call.state.time)))
 }
 
-/// Erase a project with all its data, its trash, its backups and its key. It continues in the background, and cannot be undone.
-#[utoipa::path(post, path = "/v1/projects/{project}/erase", tag = "residency",
-    params(("project", description = "id, name or department/name")),
-    responses(
-        (status = 200, body = v1::ProjectErasure),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn erase_project(mut call: Call, Path(project): Path<String>) -> Answer {
     if let Some(answer) = call.repeated() {
         return answer.and_then(|()| call.ok(&statement(&call, &project)?));
@@ -68,23 +62,10 @@ pub(crate) async fn erase_project(mut call: Call, Path(project): Path<String>) -
     call.ok(&statement(&call, &id.to_string())?)
 }
 
-/// Which data of a project is confirmed as erased, and which remains.
-#[utoipa::path(get, path = "/v1/erasures/{project}", tag = "residency",
-    params(("project", description = "id, name or department/name")),
-    responses(
-        (status = 200, body = v1::ProjectErasure),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn show_erasure(call: Call, Path(project): Path<String>) -> Answer {
     call.ok(&statement(&call, &project)?)
 }
 
-/// The erasure report as a certificate that this node signs. It can be checked without the city:
-/// `scpctl verify`.
-#[utoipa::path(get, path = "/v1/erasures/{project}/signed", tag = "residency",
-    params(("project", description = "id, name or department/name")),
-    responses(
-        (status = 200, body = v1::SignedText),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn show_erasure_signed(call: Call, Path(project): Path<String>) -> Answer {
     let said = Said::Erasure(Box::new(statement(&call, &project)?));
     let certificate = call.cluster().certificate()?;

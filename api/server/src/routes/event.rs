@@ -74,11 +74,6 @@ impl EventFilter {
     }
 }
 
-/// The retained events, oldest first.
-#[utoipa::path(get, path = "/v1/events", tag = "events", params(EventQuery),
-    responses(
-        (status = 200, body = v1::EventList),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn list(call: Call, Params(query): Params<EventQuery>) -> Answer {
     let mut invalid = Invalid::default();
     let limit = invalid.number("limit", query.limit, LIMIT_DEFAULT, 1..=LIMIT_MAX) as usize;
@@ -108,11 +103,6 @@ pub(crate) async fn list(call: Call, Params(query): Params<EventQuery>) -> Answe
     call.ok(&list)
 }
 
-/// Watch what happens: server-sent events `ready`, `event` and `resync`. Resumes after `Last-Event-ID`.
-#[utoipa::path(get, path = "/v1/events/watch", tag = "events", params(EventQuery),
-    responses(
-        (status = 200, body = String, content_type = "text/event-stream"),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn watch(call: Call, headers: HeaderMap, Params(query): Params<EventQuery>) -> Answer {
     let wanted = EventFilter::new(&call, &query)?;
     if let Some(project) = wanted.project {

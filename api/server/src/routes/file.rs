@@ -20,13 +20,6 @@ use crate::{
     view,
 };
 
-/// Upload the input of an operation, such as a dump, with its Content-Length. The city stores it encrypted until that operation
-/// ends, or for an hour. Only its uploader can use it.
-#[utoipa::path(put, path = "/v1/files/{id}", tag = "resources", params(("id", description = "a new UUID"), v1::OneQuery),
-    request_body(content = Vec<u8>, content_type = "application/octet-stream"),
-    responses(
-        (status = 201, body = v1::Reference),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn upload_file(
     mut call: Call,
     Path(id): Path<String>,
@@ -82,11 +75,6 @@ fn find<'a>(call: &'a Call, text: &str) -> Result<(&'a Operation, &'a Image), Pr
     Ok((operation, file))
 }
 
-/// Download a file that one of your operations has written.
-#[utoipa::path(get, path = "/v1/files/{id}", tag = "resources", params(("id", description = "from the operation's result"), v1::FileQuery),
-    responses(
-        (status = 200, content_type = "application/octet-stream", body = Vec<u8>),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn download_file(
     call: Call,
     Path(id): Path<String>,
@@ -98,36 +86,18 @@ pub(crate) async fn download_file(
     Ok(call.bytes(files::length(file).saturating_sub(offset), files::read(&call, file, offset).await?))
 }
 
-/// Delete such a file after its download.
-#[utoipa::path(delete, path = "/v1/files/{id}", tag = "resources", params(("id", description = "from the operation's result")),
-    responses(
-        (status = 204),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn delete_file(mut call: Call, Path(id): Path<String>) -> Answer {
     let id = find(&call, &id)?.1.id;
     call.commit(Command::DeleteArchive(DeleteArchive { id })).await?;
     call.no_content()
 }
 
-/// The files that count against a project's disk quota: images, snapshots, packages, results of builds, uploads and dumps.
-#[utoipa::path(get, path = "/v1/projects/{project}/files", tag = "tenancy",
-    params(("project", description = "id, name or department/name")),
-    responses(
-        (status = 200, body = v1::StoredFiles),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn list_files(call: Call, Path(project): Path<String>) -> Answer {
     let project = call.find_project(&project)?.id;
     call.may(Action::ResourceRead, Scope::Project(project))?;
     call.ok(&v1::StoredFiles { items: view::files::of_project(&call.state, project) })
 }
 
-/// Delete a package, the result of a build, an upload or a dump. The former releases that use it are deleted too. Only a manager
-/// deletes another user's upload or dump.
-#[utoipa::path(delete, path = "/v1/projects/{project}/files/{id}", tag = "tenancy",
-    params(("project", description = "id, name or department/name"), ("id", description = "from the project's files")),
-    responses(
-        (status = 204),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn delete_project_file(
     mut call: Call,
     Path((project, id)): Path<(String, String)>,

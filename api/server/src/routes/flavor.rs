@@ -18,11 +18,6 @@ use crate::{
     view,
 };
 
-/// The available flavors.
-#[utoipa::path(get, path = "/v1/flavors", tag = "flavors", params(v1::ListQuery),
-    responses(
-        (status = 200, body = v1::List<v1::Flavor>),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn list(call: Call, Params(query): Params<v1::ListQuery>) -> Answer {
     call.may(Action::FlavorRead, Scope::City)?;
     let filter: Filter<FlavorId, NoPhase> = Filter::new(&call, &query, ByProject::No)?;
@@ -30,22 +25,12 @@ pub(crate) async fn list(call: Call, Params(query): Params<v1::ListQuery>) -> An
     call.ok(&filter.page(&call.state.compute.flavors, keeps, |flavor| view::flavor(&call.state, flavor)))
 }
 
-/// One flavor.
-#[utoipa::path(get, path = "/v1/flavors/{flavor}", tag = "flavors", params(("flavor", description = "id or name")),
-    responses(
-        (status = 200, body = v1::Flavor),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn show(call: Call, Path(flavor): Path<String>) -> Answer {
     call.may(Action::FlavorRead, Scope::City)?;
     let found = call.state.find_flavor(&flavor).ok_or_else(|| Problem::not_found("flavor", &flavor))?;
     call.one(Subject::Flavor(found.id), &view::flavor(&call.state, found))
 }
 
-/// Create a flavor.
-#[utoipa::path(post, path = "/v1/flavors", tag = "flavors", request_body = v1::FlavorCreate,
-    responses(
-        (status = 201, body = v1::Flavor),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn create(mut call: Call, Body(body): Body<v1::FlavorCreate>) -> Answer {
     call.may(Action::FlavorManage, Scope::City)?;
     let mut invalid = Invalid::default();
@@ -69,11 +54,6 @@ pub(crate) async fn create(mut call: Call, Body(body): Body<v1::FlavorCreate>) -
     call.created(&view::flavor(&call.state, call.made(call.state.compute.flavors.get(&id))?))
 }
 
-/// Delete a flavor. VMs keep the size that they were created with.
-#[utoipa::path(delete, path = "/v1/flavors/{flavor}", tag = "flavors", params(("flavor", description = "id or name")),
-    responses(
-        (status = 204),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn delete(mut call: Call, Path(flavor): Path<String>) -> Answer {
     call.may(Action::FlavorManage, Scope::City)?;
     if let Some(answer) = call.repeated() {

@@ -30,11 +30,6 @@ const ASKED_AT_ONCE: usize = 64;
 /// of them have recorded would look like a drop in load.
 const RECORDED_AFTER_S: u64 = 4;
 
-/// The load of the city, a node, a VM, a volume, a database or an application over time.
-#[utoipa::path(get, path = "/v1/history", tag = "history", params(v1::HistoryQuery),
-    responses(
-        (status = 200, body = v1::History),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn show_history(State(server): State<Server>, mut parts: Parts) -> Answer {
     parts.headers.entry(CONSISTENCY).or_insert(HeaderValue::from_static("stale"));
     let call = Call::from_request_parts(&mut parts, &server).await?;

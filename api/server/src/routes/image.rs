@@ -34,11 +34,6 @@ use crate::{
     view,
 };
 
-/// The images that the caller may see: those of their projects, and public ones.
-#[utoipa::path(get, path = "/v1/images", tag = "images", params(v1::ListQuery),
-    responses(
-        (status = 200, body = v1::List<v1::Image>),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn list(call: Call, Params(query): Params<v1::ListQuery>) -> Answer {
     let filter: Filter<ImageId, v1::ImagePhase> = Filter::new(&call, &query, ByProject::Yes)?;
     let keep = |image: &Image| {
@@ -61,12 +56,6 @@ pub(crate) async fn list(call: Call, Params(query): Params<v1::ListQuery>) -> An
         .page_of(&call.state, &call.state.compute.images, keep, |image| view::image(&call.state, image)))
 }
 
-/// One image, with its replication progress.
-#[utoipa::path(get, path = "/v1/images/{image}", tag = "images",
-    params(("image", description = "id or name"), v1::OneQuery),
-    responses(
-        (status = 200, body = v1::Image),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn show(
     call: Call,
     Path(image): Path<String>,
@@ -77,18 +66,6 @@ pub(crate) async fn show(
     call.one(Subject::Image(image.id), &view::image(&call.state, image))
 }
 
-/// Upload an image. The client chooses the ID, and the body is the file, with its Content-Length. The format
-/// is detected from the content; VMDK, VHD, VHDX and VDI are converted. A repeat with the same ID returns the
-/// existing image. There is no body with `volume` (a snapshot of that volume), `backup` (the contents of that
-/// backup) or `from` (a copy of another city's image).
-#[utoipa::path(put, path = "/v1/images/{image}", tag = "images",
-    params(("image", description = "id"), v1::ImageUpload),
-    request_body(content = Vec<u8>, content_type = "application/octet-stream"),
-    responses(
-        (status = 201, body = v1::Image),
-        (status = 200, body = v1::Image, description = "was there already"),
-        (status = 202, body = v1::Operation, description = "with `Prefer: respond-async`, while it is copied"),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn upload(
     mut call: Call,
     Path(image): Path<String>,
@@ -218,12 +195,6 @@ async fn take_body(
     })
 }
 
-/// The progress of an upload's conversion. Only the node that receives the upload knows it.
-#[utoipa::path(get, path = "/v1/images/{image}/conversion", tag = "images",
-    params(("image", description = "id of the upload"), v1::OneQuery),
-    responses(
-        (status = 200, body = v1::ImageConversion),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn conversion(
     call: Call,
     Path(image): Path<String>,
@@ -240,12 +211,6 @@ pub(crate) async fn conversion(
     call.ok(&v1::ImageConversion { percent: call.cluster().conversion_percent(id) })
 }
 
-/// Change who may use an image, what it requires, and whether it can be deleted.
-#[utoipa::path(patch, path = "/v1/images/{image}/settings", tag = "images", request_body = v1::ImageChange,
-    params(("image", description = "id or name"), v1::OneQuery),
-    responses(
-        (status = 200, body = v1::Image),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn change_image(
     mut call: Call,
     Path(image): Path<String>,
@@ -317,12 +282,6 @@ fn about_image(call: &Call, id: &str, about: &v1::ImageUpload) -> Result<About, 
     Ok(About { id: valid(id), project: valid(project).id, name: valid(name), visibility })
 }
 
-/// Delete an image that no VM uses, and that is not part of a VM's snapshot.
-#[utoipa::path(delete, path = "/v1/images/{image}", tag = "images",
-    params(("image", description = "id or name"), v1::OneQuery),
-    responses(
-        (status = 204),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn delete(
     mut call: Call,
     Path(image): Path<String>,

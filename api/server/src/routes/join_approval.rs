@@ -21,32 +21,17 @@ fn setting(call: &Call) -> Answer {
     call.ok(&v1::JoinApproval { required: required.unwrap_or(false) })
 }
 
-/// Whether servers that operators invite need an administrator's approval.
-#[utoipa::path(get, path = "/v1/join-approval", tag = "nodes",
-    responses(
-        (status = 200, body = v1::JoinApproval),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn show_join_approval(call: Call) -> Answer {
     call.may(Action::NodeRead, Scope::City)?;
     setting(&call)
 }
 
-/// Switch approval on or off. It applies to join tokens that exist already, too.
-#[utoipa::path(put, path = "/v1/join-approval", tag = "nodes", request_body = v1::JoinApproval,
-    responses(
-        (status = 200, body = v1::JoinApproval),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn set_join_approval(mut call: Call, Body(body): Body<v1::JoinApproval>) -> Answer {
     call.may(Action::JoinApprove, Scope::City)?;
     call.commit(Command::SetJoinApproval(SetJoinApproval { is_required: body.required })).await?;
     setting(&call)
 }
 
-/// Approve a server that waits. It becomes a member when it repeats its join; its root is then an administrator.
-#[utoipa::path(post, path = "/v1/join-approval/approve", tag = "nodes", request_body = v1::JoinApprove,
-    responses(
-        (status = 200, body = v1::JoinApplicant),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn approve_join(mut call: Call, Body(body): Body<v1::JoinApprove>) -> Answer {
     call.may(Action::JoinApprove, Scope::City)?;
     let approval = find(&call, &body.node)?;

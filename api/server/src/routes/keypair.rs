@@ -14,15 +14,9 @@ use crate::{
     invalid::{Invalid, Unusable, valid},
     page::{ByProject, Filter, NoPhase},
     ssh_keys::public_key,
-    v1::{self, Problem},
-    view,
+    v1, view,
 };
 
-/// The keypairs that the caller may see.
-#[utoipa::path(get, path = "/v1/keypairs", tag = "keypairs", params(v1::ListQuery),
-    responses(
-        (status = 200, body = v1::List<v1::Keypair>),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn list(call: Call, Params(query): Params<v1::ListQuery>) -> Answer {
     let filter: Filter<KeypairId, NoPhase> = Filter::new(&call, &query, ByProject::Yes)?;
     let keep = |keypair: &Keypair| {
@@ -34,12 +28,6 @@ pub(crate) async fn list(call: Call, Params(query): Params<v1::ListQuery>) -> An
     }))
 }
 
-/// One keypair.
-#[utoipa::path(get, path = "/v1/keypairs/{keypair}", tag = "keypairs",
-    params(("keypair", description = "id or name"), v1::OneQuery),
-    responses(
-        (status = 200, body = v1::Keypair),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn show(
     call: Call,
     Path(keypair): Path<String>,
@@ -49,11 +37,6 @@ pub(crate) async fn show(
     call.one(Subject::Keypair(keypair.id), &view::keypair(&call.state, keypair))
 }
 
-/// Create a keypair from its public key.
-#[utoipa::path(post, path = "/v1/keypairs", tag = "keypairs", request_body = v1::KeypairCreate,
-    responses(
-        (status = 201, body = v1::Keypair),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn create(mut call: Call, Body(body): Body<v1::KeypairCreate>) -> Answer {
     let mut invalid = Invalid::default();
     let project = call.project_for(Action::KeypairManage, body.project.as_deref());
@@ -74,12 +57,6 @@ pub(crate) async fn create(mut call: Call, Body(body): Body<v1::KeypairCreate>) 
     call.created(&view::keypair(&call.state, call.made(call.state.tenancy.keypairs.get(&id))?))
 }
 
-/// Delete a keypair. VMs keep the keys that they were made with.
-#[utoipa::path(delete, path = "/v1/keypairs/{keypair}", tag = "keypairs",
-    params(("keypair", description = "id or name"), v1::OneQuery),
-    responses(
-        (status = 204),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn delete(
     mut call: Call,
     Path(keypair): Path<String>,

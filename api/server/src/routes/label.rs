@@ -26,12 +26,6 @@ pub(super) async fn set(call: &mut Call, subject: Subject, body: &v1::LabelsChan
     call.commit_labels(subject).await
 }
 
-/// Set or remove labels of an image.
-#[utoipa::path(patch, path = "/v1/images/{image}", tag = "images", request_body = v1::LabelsChange,
-    params(("image", description = "id or name"), v1::OneQuery),
-    responses(
-        (status = 200, body = v1::Image),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn image(
     mut call: Call,
     Path(image): Path<String>,
@@ -52,12 +46,6 @@ pub(crate) async fn image(
     call.one(Subject::Image(id), &view::image(&call.state, image))
 }
 
-/// Set or remove labels of a keypair.
-#[utoipa::path(patch, path = "/v1/keypairs/{keypair}", tag = "keypairs", request_body = v1::LabelsChange,
-    params(("keypair", description = "id or name"), v1::OneQuery),
-    responses(
-        (status = 200, body = v1::Keypair),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn keypair(
     mut call: Call,
     Path(keypair): Path<String>,
@@ -72,12 +60,6 @@ pub(crate) async fn keypair(
     call.one(Subject::Keypair(id), &view::keypair(&call.state, keypair))
 }
 
-/// Set or remove labels of a project.
-#[utoipa::path(patch, path = "/v1/projects/{project}", tag = "tenancy", request_body = v1::LabelsChange,
-    params(("project", description = "id, name or department/name")),
-    responses(
-        (status = 200, body = v1::Project),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn project(
     mut call: Call,
     Path(project): Path<String>,
@@ -90,12 +72,6 @@ pub(crate) async fn project(
     call.one(Subject::Project(id), &view::project(&call.state, project))
 }
 
-/// Set or remove labels of a node.
-#[utoipa::path(patch, path = "/v1/nodes/{node}", tag = "nodes", request_body = v1::LabelsChange,
-    params(("node", description = "id or name")),
-    responses(
-        (status = 200, body = v1::Node),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn server(
     mut call: Call,
     Path(node): Path<String>,
@@ -107,12 +83,6 @@ pub(crate) async fn server(
     node::shown(&call, id)
 }
 
-/// Set or remove labels of a flavor.
-#[utoipa::path(patch, path = "/v1/flavors/{flavor}", tag = "flavors", request_body = v1::LabelsChange,
-    operation_id = "label_flavor", params(("flavor", description = "id or name")),
-    responses(
-        (status = 200, body = v1::Flavor),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn flavor(
     mut call: Call,
     Path(flavor): Path<String>,
@@ -125,12 +95,6 @@ pub(crate) async fn flavor(
     call.one(Subject::Flavor(id), &view::flavor(&call.state, flavor))
 }
 
-/// Set or remove labels of a department.
-#[utoipa::path(patch, path = "/v1/departments/{department}", tag = "tenancy", request_body = v1::LabelsChange,
-    operation_id = "label_department", params(("department", description = "id or name")),
-    responses(
-        (status = 200, body = v1::Department),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn department(
     mut call: Call,
     Path(department): Path<String>,

@@ -18,12 +18,6 @@ use crate::{
     view,
 };
 
-/// Move a running VM to another node. The VM's `migration` shows the progress.
-#[utoipa::path(post, path = "/v1/vms/{vm}/migration", tag = "vms", params(("vm", description = "id or name"), v1::OneQuery),
-    request_body = v1::VmMigrate,
-    responses(
-        (status = 200, body = v1::Vm),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn migrate_vm(
     call: Call,
     Path(vm): Path<String>,
@@ -37,11 +31,6 @@ pub(crate) async fn migrate_vm(
     commit(call, id, MigrationStep::Begin { to }).await
 }
 
-/// Cancel a VM's live migration. Refused once the destination has taken over.
-#[utoipa::path(delete, path = "/v1/vms/{vm}/migration", tag = "vms", params(("vm", description = "id or name"), v1::OneQuery),
-    responses(
-        (status = 200, body = v1::Vm),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn cancel_migration(
     call: Call,
     Path(vm): Path<String>,

@@ -38,11 +38,6 @@ pub(super) fn shown(call: &Call, node: NodeId) -> Answer {
     call.one(Subject::Node(node), &view)
 }
 
-/// The servers of the city.
-#[utoipa::path(get, path = "/v1/nodes", tag = "nodes", params(v1::ListQuery),
-    responses(
-        (status = 200, body = v1::List<v1::Node>),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn list(call: Call, Params(query): Params<v1::ListQuery>) -> Answer {
     call.may(Action::NodeRead, Scope::City)?;
     let filter: Filter<NodeId, v1::NodePhase> = Filter::new(&call, &query, ByProject::No)?;
@@ -56,30 +51,15 @@ pub(crate) async fn list(call: Call, Params(query): Params<v1::ListQuery>) -> An
         .page(&call.state.nodes, keep, |node| view::node(&call.state, &agreement, node, live.get(&node.id))))
 }
 
-/// One server.
-#[utoipa::path(get, path = "/v1/nodes/{node}", tag = "nodes", params(("node", description = "id or name")),
-    responses(
-        (status = 200, body = v1::Node),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn show(call: Call, Path(node): Path<String>) -> Answer {
     let node = find(&call, &node)?;
     shown(&call, node)
 }
 
-/// Cordon a node, so that nothing new is placed on it.
-#[utoipa::path(post, path = "/v1/nodes/{node}/cordon", tag = "nodes", params(("node", description = "id or name")),
-    responses(
-        (status = 200, body = v1::Node),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn cordon(call: Call, Path(node): Path<String>) -> Answer {
     set_schedulable(call, &node, Schedulable::No).await
 }
 
-/// Allow new placements on a node again. This ends a drain.
-#[utoipa::path(post, path = "/v1/nodes/{node}/uncordon", tag = "nodes", params(("node", description = "id or name")),
-    responses(
-        (status = 200, body = v1::Node),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn uncordon(call: Call, Path(node): Path<String>) -> Answer {
     set_schedulable(call, &node, Schedulable::Yes).await
 }
@@ -98,12 +78,6 @@ async fn set_schedulable(mut call: Call, node: &str, schedulable: Schedulable) -
     shown(&call, node)
 }
 
-/// Preview what would pause or stop if the node were drained, restarted, removed or lost. Changes nothing.
-#[utoipa::path(get, path = "/v1/nodes/{node}/drain", tag = "nodes",
-    params(("node", description = "id or name"), v1::DrainPreviewQuery),
-    responses(
-        (status = 200, body = v1::DrainPreview),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn preview_drain(
     call: Call,
     Path(node): Path<String>,
@@ -140,12 +114,6 @@ async fn unanswered(call: &Call, node: NodeId) -> Vec<v1::ServiceProblem> {
     view::drain::unanswered(checked, call.names())
 }
 
-/// Drain a node: move its VMs away, and place no new ones on it.
-#[utoipa::path(post, path = "/v1/nodes/{node}/drain", tag = "nodes",
-    params(("node", description = "id or name"), v1::NodeDrainQuery),
-    responses(
-        (status = 200, body = v1::Node),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn drain(
     mut call: Call,
     Path(node): Path<String>,
@@ -158,12 +126,6 @@ pub(crate) async fn drain(
     shown(&call, node)
 }
 
-/// Restart a node's server. Drain it first, because VMs on it are stopped.
-#[utoipa::path(post, path = "/v1/nodes/{node}/restart", tag = "nodes",
-    params(("node", description = "id or name"), v1::NodeRestartQuery),
-    responses(
-        (status = 200, body = v1::Node),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn restart(
     call: Call,
     Path(node): Path<String>,
@@ -200,12 +162,6 @@ async fn check_mail_queue(call: &Call, id: NodeId) -> Result<(), Problem> {
     )))
 }
 
-/// Remove a node from the city. With force, remove one that is down and will not return.
-#[utoipa::path(delete, path = "/v1/nodes/{node}", tag = "nodes",
-    params(("node", description = "id or name"), v1::NodeRemoveQuery),
-    responses(
-        (status = 204),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn remove(
     mut call: Call,
     Path(node): Path<String>,
@@ -242,11 +198,6 @@ fn with_advice(call: &Call, node: NodeId, problem: Problem) -> Problem {
     }
 }
 
-/// Join tokens that were made and not revoked.
-#[utoipa::path(get, path = "/v1/join-tokens", tag = "nodes", params(v1::ListQuery),
-    responses(
-        (status = 200, body = v1::List<v1::JoinToken>),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn list_join_tokens(call: Call, Params(query): Params<v1::ListQuery>) -> Answer {
     call.may(Action::JoinTokenManage, Scope::City)?;
     for (field, filter) in [("name", &query.name), ("search", &query.search)] {
@@ -259,11 +210,6 @@ pub(crate) async fn list_join_tokens(call: Call, Params(query): Params<v1::ListQ
     call.ok(&filter.page(&call.state.join_tokens, |_| true, |token| view::join_token(&call.state, token)))
 }
 
-/// Create a token with which one server may join, once. Its secret appears only in this response.
-#[utoipa::path(post, path = "/v1/join-tokens", tag = "nodes", request_body = v1::JoinTokenCreate,
-    responses(
-        (status = 201, body = v1::JoinTokenCreated),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn create_join_token(mut call: Call, Body(body): Body<v1::JoinTokenCreate>) -> Answer {
     call.may(Action::JoinTokenManage, Scope::City)?;
     let mut invalid = Invalid::default();
@@ -304,11 +250,6 @@ pub(crate) async fn create_join_token(mut call: Call, Body(body): Body<v1::JoinT
     })
 }
 
-/// Revoke a join token.
-#[utoipa::path(delete, path = "/v1/join-tokens/{token}", tag = "nodes", params(("token", description = "id")),
-    responses(
-        (status = 204),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn revoke_join_token(mut call: Call, Path(token): Path<String>) -> Answer {
     call.may(Action::JoinTokenManage, Scope::City)?;
     if let Some(answer) = call.repeated() {

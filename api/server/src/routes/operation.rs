@@ -8,9 +8,11 @@ use scp_model::{
     operation::{Operation, OperationChange, OperationPhase, Work},
 };
 use scp_workflow::Request;
+use utoipa::{PartialSchema, ToSchema};
+use utoipa_axum::router::UtoipaMethodRouter;
 
 use crate::{
-    Code,
+    Code, Server,
     authorize::{Action, Scope},
     body::{Body, Params},
     call::{Answer, Call},
@@ -48,11 +50,6 @@ fn find<'a>(call: &'a Call, text: &str) -> Result<&'a Operation, Problem> {
     found.filter(|operation| is_visible(call, operation)).ok_or_else(|| Problem::not_found("operation", text))
 }
 
-/// The running and the recent operations of the caller's projects.
-#[utoipa::path(get, path = "/v1/operations", tag = "resources", params(v1::ListQuery),
-    responses(
-        (status = 200, body = v1::List<v1::Operation>),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn list_operations(call: Call, Params(query): Params<v1::ListQuery>) -> Answer {
     let filter: Filter<OperationId, v1::OperationPhase> = Filter::new(&call, &query, ByProject::Yes)?;
     let kept = call.state.operations.all().filter(|operation| {
@@ -64,12 +61,14 @@ pub(crate) async fn list_operations(call: Call, Params(query): Params<v1::ListQu
     call.ok(&filter.page_over(by_id.into_iter(), |operation| Some(view::operation(&call, operation))))
 }
 
-/// Start a workflow, such as a push or the import of a dump. The response does not wait for it.
-#[utoipa::path(post, path = "/v1/operations", tag = "resources", params(v1::OperationQuery), request_body = Request,
-    responses(
-        (status = 202, body = v1::Operation),
-        (status = 204, description = "a dry run found no obstacle"),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
+/// Registers [`start_operation`] with the schema of its body, a type that the route table cannot name.
+pub(super) fn start_route() -> UtoipaMethodRouter<Server> {
+    let (mut schemas, paths, handler) = route!(start_operation, start_operation);
+    schemas.push((Request::name().into_owned(), Request::schema()));
+    Request::schemas(&mut schemas);
+    (schemas, paths, handler)
+}
+
 pub(crate) async fn start_operation(
     mut call: Call,
     Params(query): Params<v1::OperationQuery>,
@@ -112,11 +111,6 @@ pub(crate) async fn start_operation(
     call.answer(StatusCode::ACCEPTED, &view::operation(&call, find(&call, &id.to_string())?))
 }
 
-/// Install Debian's updates and new platform packages on all servers in turn. The response does not wait for that.
-#[utoipa::path(post, path = "/v1/upgrade", tag = "city", request_body = v1::CityUpgrade,
-    responses(
-        (status = 202, body = v1::Operation),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn upgrade_city(mut call: Call, Body(request): Body<v1::CityUpgrade>) -> Answer {
     call.may(Action::NodeManage, Scope::City)?;
     let id = workflow::id(&call);
@@ -130,20 +124,10 @@ pub(crate) async fn upgrade_city(mut call: Call, Body(request): Body<v1::CityUpg
     call.answer(StatusCode::ACCEPTED, &view::operation(&call, call.made(call.state.operations.get(id))?))
 }
 
-/// One operation, with its progress or its error.
-#[utoipa::path(get, path = "/v1/operations/{id}", tag = "resources", params(("id", description = "id")),
-    responses(
-        (status = 200, body = v1::Operation),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn show_operation(call: Call, Path(id): Path<String>) -> Answer {
     call.ok(&view::operation(&call, find(&call, &id)?))
 }
 
-/// Stop an operation, and delete what it has created. Refused once its result may be in use. An upgrade finishes its server first.
-#[utoipa::path(post, path = "/v1/operations/{id}/cancel", tag = "resources", params(("id", description = "id")),
-    responses(
-        (status = 200, body = v1::Operation),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn cancel_operation(mut call: Call, Path(id): Path<String>) -> Answer {
     let operation = find(&call, &id)?;
     if !is_own_public_image(&call, operation) {

@@ -27,17 +27,12 @@ use crate::{
     call::{Answer, Call},
     input::alert::{self, Destination},
     invalid::Invalid,
-    v1::{self, Problem},
+    v1,
     view::node_reference,
 };
 
 const MICROSOFT_SCOPE: &str = "https://outlook.office365.com/.default";
 
-/// Connect from every server that is up to a URL's host, or to the destinations in the city's settings.
-#[utoipa::path(post, path = "/v1/outbound-test", tag = "city", request_body = v1::OutboundTest,
-    responses(
-        (status = 200, body = v1::OutboundReport),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn test_outbound(call: Call, Body(body): Body<v1::OutboundTest>) -> Answer {
     call.may(Action::AppSourceManage, Scope::City)?;
     let mut all = destinations(&call.state);
@@ -111,11 +106,6 @@ pub(super) async fn mail_queues(
     join_all(requests).await
 }
 
-/// The applications' mail that the relay has not accepted yet, without addresses and content.
-#[utoipa::path(get, path = "/v1/mail-queue", tag = "city",
-    responses(
-        (status = 200, body = v1::MailQueue),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn show_mail_queue(call: Call) -> Answer {
     call.may(Action::NodeRead, Scope::City)?;
     let mut queue = v1::MailQueue { total: 0, mails: Vec::new(), unreachable: Vec::new() };

@@ -7,26 +7,14 @@ use crate::{
     body::Body,
     call::{Answer, Call},
     invalid::Invalid,
-    v1::{self, Problem},
-    view,
+    v1, view,
 };
 
-/// The ratios by which the city may allocate more to VMs than it has.
-#[utoipa::path(get, path = "/v1/overcommit", tag = "city",
-    responses(
-        (status = 200, body = v1::Overcommit),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn show_overcommit(call: Call) -> Answer {
     call.may(Action::NodeRead, Scope::City)?;
     call.one(Subject::City, &view::overcommit(call.state.overcommit))
 }
 
-/// Set all three ratios. Placed VMs stay, even if a node is then over its capacity. Such a node accepts no
-/// further VMs until it has capacity again.
-#[utoipa::path(put, path = "/v1/overcommit", tag = "city", request_body = v1::Overcommit,
-    responses(
-        (status = 200, body = v1::Overcommit),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn set_overcommit(mut call: Call, Body(body): Body<v1::Overcommit>) -> Answer {
     call.may(Action::OvercommitManage, Scope::City)?;
     let v1::Overcommit { vcpus_percent, memory_percent, disk_percent } = body;

@@ -9,16 +9,10 @@ use crate::{
     body::Params,
     call::{Answer, Call},
     probes::{Prober, Service, plan},
-    v1::{self, Problem, ServiceState},
+    v1::{self, ServiceState},
     view::verdict::bare_result,
 };
 
-/// The application's verdict: from its health check, its addresses, its databases and shares, and its visitors' requests.
-#[utoipa::path(get, path = "/v1/apps/{name}/probe", tag = "resources",
-    params(("name", description = "id or name"), v1::OneQuery),
-    responses(
-        (status = 200, body = v1::ProbeResult),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn probe_app(
     call: Call,
     Path(name): Path<String>,
@@ -27,12 +21,6 @@ pub(crate) async fn probe_app(
     probe_resource(&call, Kind::App, &name, &query).await
 }
 
-/// Commit a test write through the database's proxy.
-#[utoipa::path(get, path = "/v1/databases/{name}/probe", tag = "resources",
-    params(("name", description = "id or name"), v1::OneQuery),
-    responses(
-        (status = 200, body = v1::ProbeResult),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn probe_database(
     call: Call,
     Path(name): Path<String>,
@@ -41,12 +29,6 @@ pub(crate) async fn probe_database(
     probe_resource(&call, Kind::Database, &name, &query).await
 }
 
-/// Probe the server of a share or of an iSCSI export. Any other volume is `stopped`.
-#[utoipa::path(get, path = "/v1/volumes/{name}/probe", tag = "resources",
-    params(("name", description = "id or name"), v1::OneQuery),
-    responses(
-        (status = 200, body = v1::ProbeResult),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn probe_volume(
     call: Call,
     Path(name): Path<String>,
@@ -55,12 +37,6 @@ pub(crate) async fn probe_volume(
     probe_resource(&call, Kind::Volume, &name, &query).await
 }
 
-/// Check that the guest runs, and send a request to each of its volumes.
-#[utoipa::path(get, path = "/v1/vms/{vm}/probe", tag = "vms",
-    params(("vm", description = "id or name"), v1::OneQuery),
-    responses(
-        (status = 200, body = v1::ProbeResult),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn probe_vm(
     call: Call,
     Path(vm): Path<String>,

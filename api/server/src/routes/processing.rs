@@ -23,17 +23,11 @@ use crate::{
     body::Params,
     call::{Answer, Call},
     health::count,
-    v1::{self, Problem},
-    view,
+    v1, view,
 };
 
 const DAY_S: u64 = 24 * 3600;
 
-/// The record of processing activities: for each project its purposes, systems, classes of data, locations and retention.
-#[utoipa::path(get, path = "/v1/processing", tag = "residency", params(v1::OneQuery),
-    responses(
-        (status = 200, body = v1::ProcessingRecord),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn show_processing(call: Call, Params(query): Params<v1::OneQuery>) -> Answer {
     let places = said(&call, &v1::WhereQuery { project: query.project, ..Default::default() }).await?;
     let is_shown = |project: &&Project| {

@@ -18,11 +18,6 @@ use crate::{
     view,
 };
 
-/// The departments of the city.
-#[utoipa::path(get, path = "/v1/departments", tag = "tenancy", params(v1::ListQuery),
-    responses(
-        (status = 200, body = v1::List<v1::Department>),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn list_departments(call: Call, Params(query): Params<v1::ListQuery>) -> Answer {
     call.may(Action::DepartmentRead, Scope::City)?;
     let filter: Filter<DepartmentId, NoPhase> = Filter::new(&call, &query, ByProject::No)?;
@@ -32,23 +27,12 @@ pub(crate) async fn list_departments(call: Call, Params(query): Params<v1::ListQ
         .page(&call.state.tenancy.departments, keep, |department| view::department(&call.state, department)))
 }
 
-/// One department.
-#[utoipa::path(get, path = "/v1/departments/{department}", tag = "tenancy",
-    params(("department", description = "id or name")),
-    responses(
-        (status = 200, body = v1::Department),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn show_department(call: Call, Path(department): Path<String>) -> Answer {
     call.may(Action::DepartmentRead, Scope::City)?;
     let department = call.find_department(&department)?;
     call.one(Subject::Department(department.id), &view::department(&call.state, department))
 }
 
-/// Create a department.
-#[utoipa::path(post, path = "/v1/departments", tag = "tenancy", request_body = v1::DepartmentCreate,
-    responses(
-        (status = 201, body = v1::Department),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn create_department(mut call: Call, Body(body): Body<v1::DepartmentCreate>) -> Answer {
     call.may(Action::DepartmentManage, Scope::City)?;
     let mut invalid = Invalid::default();
@@ -61,12 +45,6 @@ pub(crate) async fn create_department(mut call: Call, Body(body): Body<v1::Depar
     call.created(&view::department(&call.state, call.made(call.state.tenancy.departments.get(&id))?))
 }
 
-/// Delete a department that has no projects.
-#[utoipa::path(delete, path = "/v1/departments/{department}", tag = "tenancy",
-    params(("department", description = "id or name")),
-    responses(
-        (status = 204),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn delete_department(mut call: Call, Path(department): Path<String>) -> Answer {
     call.may(Action::DepartmentManage, Scope::City)?;
     if let Some(answer) = call.repeated() {
@@ -77,11 +55,6 @@ pub(crate) async fn delete_department(mut call: Call, Path(department): Path<Str
     call.no_content()
 }
 
-/// The projects that the caller may see.
-#[utoipa::path(get, path = "/v1/projects", tag = "tenancy", params(v1::ListQuery),
-    responses(
-        (status = 200, body = v1::List<v1::Project>),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn list(call: Call, Params(query): Params<v1::ListQuery>) -> Answer {
     let filter: Filter<ProjectId, NoPhase> = Filter::new(&call, &query, ByProject::No)?;
     let keep = |project: &Project| {
@@ -91,22 +64,11 @@ pub(crate) async fn list(call: Call, Params(query): Params<v1::ListQuery>) -> An
     call.ok(&filter.page(&call.state.tenancy.projects, keep, |project| view::project(&call.state, project)))
 }
 
-/// One project.
-#[utoipa::path(get, path = "/v1/projects/{project}", tag = "tenancy",
-    params(("project", description = "id, name or department/name")),
-    responses(
-        (status = 200, body = v1::Project),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn show(call: Call, Path(project): Path<String>) -> Answer {
     let project = call.find_project(&project)?;
     call.one(Subject::Project(project.id), &view::project(&call.state, project))
 }
 
-/// Create a project.
-#[utoipa::path(post, path = "/v1/projects", tag = "tenancy", request_body = v1::ProjectCreate,
-    responses(
-        (status = 201, body = v1::Project),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn create(mut call: Call, Body(body): Body<v1::ProjectCreate>) -> Answer {
     call.may(Action::ProjectManage, Scope::City)?;
     let mut invalid = Invalid::default();
@@ -148,12 +110,6 @@ fn quota(base: Quota, set: &QuotaSet, prefix: &str, invalid: &mut Invalid) -> Qu
     }
 }
 
-/// Delete an empty project.
-#[utoipa::path(delete, path = "/v1/projects/{project}", tag = "tenancy",
-    params(("project", description = "id, name or department/name"), v1::ProjectDeleteQuery),
-    responses(
-        (status = 204),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn delete(
     mut call: Call,
     Path(project): Path<String>,
@@ -176,23 +132,11 @@ pub(crate) async fn delete(
     call.no_content()
 }
 
-/// A project's quota and usage.
-#[utoipa::path(get, path = "/v1/projects/{project}/quota", tag = "tenancy",
-    params(("project", description = "id, name or department/name")),
-    responses(
-        (status = 200, body = v1::QuotaUsage),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn show_quota(call: Call, Path(project): Path<String>) -> Answer {
     let project = call.find_project(&project)?;
     call.one(Subject::Project(project.id), &view::quota_usage(&call.state, project))
 }
 
-/// Change a project's quota. Absent fields keep their values. It may be set below the current usage.
-#[utoipa::path(put, path = "/v1/projects/{project}/quota", tag = "tenancy", request_body = QuotaSet,
-    params(("project", description = "id, name or department/name")),
-    responses(
-        (status = 200, body = v1::QuotaUsage),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn set_quota(
     mut call: Call,
     Path(project): Path<String>,
@@ -217,14 +161,6 @@ pub(crate) async fn set_quota(
     call.one(Subject::Project(id), &view::quota_usage(&call.state, project))
 }
 
-/// Change a project's limit for one kind of resource, such as networks or floating IPs.
-#[utoipa::path(put, path = "/v1/projects/{project}/quota/{kind}", tag = "tenancy", request_body = v1::ResourceQuotaSet,
-    params(
-        ("project", description = "id, name or department/name"),
-        ("kind", description = "network, subnet, router, security_group, port, floating_ip, volume, database or backup_schedule")),
-    responses(
-        (status = 200, body = v1::QuotaUsage),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn set_resource_quota(
     mut call: Call,
     Path((project, kind)): Path<(String, String)>,

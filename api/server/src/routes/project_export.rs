@@ -53,12 +53,6 @@ fn classified(subject: Subject) -> Option<String> {
     }
 }
 
-/// A project's users and roles, the data classes of its objects, and its VMs' user data. The request is audited.
-#[utoipa::path(get, path = "/v1/projects/{project}/export", tag = "residency",
-    params(("project", description = "id, name or department/name")),
-    responses(
-        (status = 200, body = v1::ProjectExport),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn show_project_export(call: Call, Path(project): Path<String>) -> Answer {
     let (project, city) = managed(&call, &project)?;
     call.look(Access::Environment, Subject::Project(project)).await?;
@@ -87,12 +81,6 @@ pub(crate) async fn show_project_export(call: Call, Path(project): Path<String>)
     })
 }
 
-/// Sign the digest of an export's list of checksums. The city attests who presented it and when; it does not see the files.
-#[utoipa::path(get, path = "/v1/projects/{project}/export/signed", tag = "residency",
-    params(("project", description = "id, name or department/name"), v1::ExportSignQuery),
-    responses(
-        (status = 200, body = v1::SignedText),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn sign_project_export(
     call: Call,
     Path(project): Path<String>,
@@ -116,13 +104,6 @@ pub(crate) async fn sign_project_export(
     call.ok(&v1::SignedText { text })
 }
 
-/// Start an operation that takes snapshots for `GET /v1/volumes/{name}/content`, and deletes them when it ends. They take no quota.
-/// A volume keeps those of its two newest downloads.
-#[utoipa::path(post, path = "/v1/projects/{project}/export/downloads", tag = "residency",
-    params(("project", description = "id, name or department/name")), request_body = v1::ExportDownloadStart,
-    responses(
-        (status = 202, body = v1::Operation),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn start_export_download(
     mut call: Call,
     Path(project): Path<String>,
@@ -183,12 +164,6 @@ async fn change_download(
     call.commit(command).await.map(|()| id)
 }
 
-/// Keep a running download for another hour, and list its snapshots.
-#[utoipa::path(post, path = "/v1/projects/{project}/export/downloads/{id}/renew", tag = "residency",
-    params(("project", description = "id, name or department/name"), ("id", description = "the operation's id")),
-    responses(
-        (status = 200, body = v1::ExportDownload),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn renew_export_download(
     mut call: Call,
     Path((project, id)): Path<(String, String)>,
@@ -212,12 +187,6 @@ pub(crate) async fn renew_export_download(
     })
 }
 
-/// Report a download as complete. Its operation then succeeds.
-#[utoipa::path(delete, path = "/v1/projects/{project}/export/downloads/{id}", tag = "residency",
-    params(("project", description = "id, name or department/name"), ("id", description = "the operation's id")),
-    responses(
-        (status = 204),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn finish_export_download(
     mut call: Call,
     Path((project, id)): Path<(String, String)>,
@@ -226,13 +195,6 @@ pub(crate) async fn finish_export_download(
     call.no_content()
 }
 
-/// Unpack a tar archive, with its Content-Length, into a share that a project's import has created and not completed.
-#[utoipa::path(put, path = "/v1/volumes/{name}/files", tag = "resources",
-    params(("name", description = "id or name"), v1::OneQuery),
-    request_body(content = Vec<u8>, content_type = "application/octet-stream"),
-    responses(
-        (status = 200, body = v1::Reference),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn import_share_files(
     call: Call,
     Path(name): Path<String>,

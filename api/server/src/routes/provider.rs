@@ -94,34 +94,17 @@ fn respond(call: &Call, name: &str) -> Answer {
     call.ok(&shown(&call.state, name, provider))
 }
 
-/// The directories whose people can log in.
-#[utoipa::path(get, path = "/v1/directories", tag = "users",
-    responses(
-        (status = 200, body = v1::LoginDirectories),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn list_login_directories(call: Call) -> Answer {
     call.may(Action::UserRead, Scope::City)?;
     let items = call.state.providers().map(|(name, provider)| shown(&call.state, name, provider)).collect();
     call.ok(&v1::LoginDirectories { items })
 }
 
-/// One directory.
-#[utoipa::path(get, path = "/v1/directories/{name}", tag = "users",
-    params(("name", description = "the directory's name")),
-    responses(
-        (status = 200, body = v1::LoginDirectory),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn show_login_directory(call: Call, Path(name): Path<String>) -> Answer {
     call.may(Action::UserRead, Scope::City)?;
     respond(&call, &name)
 }
 
-/// Add an LDAP directory or an OpenID provider, after a test of the connection.
-#[utoipa::path(put, path = "/v1/directories/{name}", tag = "users", request_body = v1::DirectorySettings,
-    params(("name", description = "the directory's name")),
-    responses(
-        (status = 200, body = v1::LoginDirectory),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn add_login_directory(
     call: Call,
     Path(name): Path<String>,
@@ -139,12 +122,6 @@ pub(crate) async fn add_login_directory(
     store(call, &name, Provider { is_secondary, has_staff_names, ..Provider::default() }, body).await
 }
 
-/// Change the given settings of a directory. A new mapping applies immediately.
-#[utoipa::path(patch, path = "/v1/directories/{name}", tag = "users", request_body = v1::DirectorySettings,
-    params(("name", description = "the directory's name")),
-    responses(
-        (status = 200, body = v1::LoginDirectory),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn change_login_directory(
     call: Call,
     Path(name): Path<String>,
@@ -293,12 +270,6 @@ async fn store(mut call: Call, text: &str, before: Provider, body: v1::Directory
     respond(&call, text)
 }
 
-/// Remove a directory. Its users are disabled, and lose their sessions and API tokens.
-#[utoipa::path(delete, path = "/v1/directories/{name}", tag = "users",
-    params(("name", description = "the directory's name")),
-    responses(
-        (status = 204),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn remove_login_directory(mut call: Call, Path(name): Path<String>) -> Answer {
     call.may(Action::UserManage, Scope::City)?;
     if let Some(answer) = call.repeated() {
@@ -309,12 +280,6 @@ pub(crate) async fn remove_login_directory(mut call: Call, Path(name): Path<Stri
     call.no_content()
 }
 
-/// Test a directory step by step from this server, and optionally look up a person.
-#[utoipa::path(post, path = "/v1/directories/{name}/test", tag = "users", request_body = v1::DirectoryTestRequest,
-    params(("name", description = "the directory's name")),
-    responses(
-        (status = 200, body = v1::DirectoryTest),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn test_login_directory(
     call: Call,
     Path(name): Path<String>,

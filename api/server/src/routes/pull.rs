@@ -14,12 +14,6 @@ use crate::{
     v1::{self, Problem},
 };
 
-/// A piece of an image: its list of chunks, or one of them, by digest.
-#[utoipa::path(get, path = "/v1/images/{image}/pieces/{digest}", tag = "images",
-    params(("image", description = "id or name"), ("digest", description = "SHA-256 in hex"), v1::OneQuery),
-    responses(
-        (status = 200, body = Vec<u8>, content_type = "application/octet-stream"),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn piece(
     call: Call,
     Path((image, digest)): Path<(String, String)>,
@@ -56,12 +50,6 @@ pub(crate) async fn piece(
     Ok(call.stamp(bytes.into_response()))
 }
 
-/// The raw disk of a snapshot that is in its volume's replicas. Other images have pieces.
-#[utoipa::path(get, path = "/v1/images/{image}/content", tag = "images",
-    params(("image", description = "id or name"), v1::FileQuery),
-    responses(
-        (status = 200, body = Vec<u8>, content_type = "application/octet-stream"),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn snapshot_content(
     call: Call,
     Path(image): Path<String>,

@@ -32,23 +32,10 @@ fn told(call: &Call, project: &Project) -> Answer {
     call.ok(&view::project_data(&call.state, project, call.cluster().now(), shows_data))
 }
 
-/// A project's data rules, and the data that violates them.
-#[utoipa::path(get, path = "/v1/projects/{project}/data-rules", tag = "residency",
-    params(("project", description = "id, name or department/name")),
-    responses(
-        (status = 200, body = v1::ProjectData),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn show_data_rules(call: Call, Path(project): Path<String>) -> Answer {
     told(&call, call.find_project(&project)?)
 }
 
-/// Set a project's classes of data and its policy. Refused while data is where the policy forbids it, unless it is to be
-/// moved first: then the rules come into force when that is done.
-#[utoipa::path(put, path = "/v1/projects/{project}/data-rules", tag = "residency", request_body = v1::DataRulesSet,
-    params(("project", description = "id, name or department/name")),
-    responses(
-        (status = 200, body = v1::ProjectData),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn set_data_rules(
     mut call: Call,
     Path(project): Path<String>,
@@ -101,13 +88,6 @@ fn all_of<T: FromStr, All: FromIterator<T>>(texts: &[String]) -> Result<All, T::
     texts.iter().map(|text| text.parse()).collect()
 }
 
-/// Set the data class of a VM, an image, a volume or a database. Refused while the object is in a place that
-/// the class forbids.
-#[utoipa::path(put, path = "/v1/projects/{project}/data-class", tag = "residency", request_body = v1::DataClassSet,
-    params(("project", description = "id, name or department/name")),
-    responses(
-        (status = 200, body = v1::ProjectData),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn set_data_class(
     mut call: Call,
     Path(project): Path<String>,
@@ -144,11 +124,6 @@ pub(crate) async fn set_data_class(
     told(&call, call.made(call.state.tenancy.projects.get(&project))?)
 }
 
-/// The law in each country in which the city has nodes, or for which an administrator has set it.
-#[utoipa::path(get, path = "/v1/legal-bases", tag = "residency",
-    responses(
-        (status = 200, body = v1::List<v1::LegalBasis>),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn list_legal_bases(call: Call) -> Answer {
     call.may(Action::NodeRead, Scope::City)?;
     let state = &call.state;
@@ -162,12 +137,6 @@ pub(crate) async fn list_legal_bases(call: Call) -> Answer {
     call.ok(&v1::List { items, next_page_token: None })
 }
 
-/// Set the legal basis for data in a country. It is a fact and never refused: data that may not be there any more is moved.
-#[utoipa::path(put, path = "/v1/legal-bases/{country}", tag = "residency", request_body = v1::LegalBasisSet,
-    params(("country", description = "ISO 3166-1, for example GB")),
-    responses(
-        (status = 200, body = v1::LegalBasis),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn set_legal_basis(
     mut call: Call,
     Path(country): Path<String>,
@@ -190,22 +159,10 @@ pub(crate) async fn set_legal_basis(
     call.ok(&view::legal_basis(&call.state, country))
 }
 
-/// The locations of all stored data: replicas of volumes and images, snapshots, databases, backups, VMs and
-/// the city's own log. Only administrators and auditors see those of other projects.
-#[utoipa::path(get, path = "/v1/where", tag = "residency", params(v1::WhereQuery),
-    responses(
-        (status = 200, body = v1::Where),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn show_where(call: Call, Params(query): Params<v1::WhereQuery>) -> Answer {
     call.ok(&said(&call, &query).await?)
 }
 
-/// The locations of all stored data, as a document that this node signs. It can be checked without the city:
-/// `scpctl verify`.
-#[utoipa::path(get, path = "/v1/where/signed", tag = "residency", params(v1::WhereQuery),
-    responses(
-        (status = 200, body = v1::SignedText),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn show_where_signed(call: Call, Params(query): Params<v1::WhereQuery>) -> Answer {
     let said = said(&call, &query).await?;
     let certificate = call.cluster().certificate()?;
@@ -213,32 +170,17 @@ pub(crate) async fn show_where_signed(call: Call, Params(query): Params<v1::Wher
     call.ok(&v1::SignedText { text })
 }
 
-/// Confirm that copies outside the city's control were erased. They are listed as past from then on, with the caller's name.
-#[utoipa::path(post, path = "/v1/where/erasures", tag = "residency", request_body = v1::ErasureConfirm,
-    responses(
-        (status = 200, body = v1::ErasureConfirm),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn confirm_erasure(mut call: Call, Body(body): Body<v1::ErasureConfirm>) -> Answer {
     call.may(Action::ProjectManage, Scope::City)?;
     call.commit(Command::ConfirmErasure(ConfirmErasure { copies: body.copies.clone(), node: None })).await?;
     call.ok(&body)
 }
 
-/// The city's data controller.
-#[utoipa::path(get, path = "/v1/controller", tag = "residency",
-    responses(
-        (status = 200, body = v1::Controller),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn show_controller(call: Call) -> Answer {
     call.may(Action::StatusRead, Scope::City)?;
     call.ok(&v1::Controller { controller: call.state.residency.controller.clone() })
 }
 
-/// Name the controller. It appears in the record of processing and in signed documents.
-#[utoipa::path(put, path = "/v1/controller", tag = "residency", request_body = v1::Controller,
-    responses(
-        (status = 200, body = v1::Controller),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn set_controller(mut call: Call, Body(body): Body<v1::Controller>) -> Answer {
     call.may(Action::ProjectManage, Scope::City)?;
     let controller = super::resource::treaty::controller(body.controller.as_deref().unwrap_or_default());

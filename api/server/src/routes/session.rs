@@ -24,12 +24,6 @@ fn view(cookie: &str, expires_at: Timestamp) -> v1::Session {
     v1::Session { csrf_token: session::csrf_token(cookie), expires_at: expires_at.into() }
 }
 
-/// Log in from a browser. The response sets the session's cookie.
-#[utoipa::path(post, path = "/v1/session", tag = "access", security(()),
-    request_body = v1::SessionCreate,
-    responses(
-        (status = 201, body = v1::Session),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn create_session(State(server): State<Server>, request: Request) -> Answer {
     let (parts, body) = request.into_parts();
     // Check the origin, or another site could log the browser in to an attacker's account.
@@ -64,11 +58,6 @@ async fn of_cookie(server: &Server, parts: &mut Parts) -> Result<(Call, EndSessi
     Ok((call, end))
 }
 
-/// The session of the request's cookie.
-#[utoipa::path(get, path = "/v1/session", tag = "access",
-    responses(
-        (status = 200, body = v1::Session),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn show_session(State(server): State<Server>, mut parts: Parts) -> Answer {
     let (call, end) = of_cookie(&server, &mut parts).await?;
     let cookie = session::cookie(&parts.headers).unwrap_or_default();
@@ -80,12 +69,6 @@ pub(crate) async fn show_session(State(server): State<Server>, mut parts: Parts)
     Ok(response)
 }
 
-/// Log out: every node refuses the session, and ends its streams.
-#[utoipa::path(delete, path = "/v1/session", tag = "access",
-    responses(
-        (status = 204),
-        (status = 202, body = v1::LogoutPending, description = "ended on this node; the others follow when there is a quorum"),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn delete_session(State(server): State<Server>, mut parts: Parts) -> Answer {
     let (call, end) = of_cookie(&server, &mut parts).await?;
     let mut response = match session::log_out(&server, call.actor(), end).await? {
@@ -96,11 +79,6 @@ pub(crate) async fn delete_session(State(server): State<Server>, mut parts: Part
     Ok(response)
 }
 
-/// Log out: every node refuses the request's access token.
-#[utoipa::path(delete, path = "/v1/tokens", tag = "access",
-    responses(
-        (status = 204),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn delete_token(mut call: Call) -> Answer {
     let end = call.proof.token().and_then(Credential::session).ok_or_else(|| {
         Problem::new(Code::Forbidden, "the request has no login")

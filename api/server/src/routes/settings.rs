@@ -10,24 +10,14 @@ use crate::{
     body::Body,
     call::{Answer, Call},
     invalid::Invalid,
-    v1::{self, Problem},
+    v1,
 };
 
-/// The city's settings for failover, background work, maintenance, updates and logins.
-#[utoipa::path(get, path = "/v1/settings", tag = "city",
-    responses(
-        (status = 200, body = v1::CitySettings),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn show_city_settings(call: Call) -> Answer {
     call.may(Action::NodeRead, Scope::City)?;
     respond(&call)
 }
 
-/// Change the given settings, or start or end maintenance.
-#[utoipa::path(patch, path = "/v1/settings", tag = "city", request_body = v1::SettingsChange,
-    responses(
-        (status = 200, body = v1::CitySettings),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn change_city_settings(mut call: Call, Body(body): Body<v1::SettingsChange>) -> Answer {
     call.may(Action::NodeManage, Scope::City)?;
     if body.requires_second_factor.is_some() {

@@ -47,11 +47,6 @@ impl FromRequestParts<Server> for UrgentCall {
     }
 }
 
-/// Stop all VMs, applications, databases and shares, and power off all servers. What ran starts again with the servers.
-#[utoipa::path(post, path = "/v1/shutdown", tag = "city", request_body = v1::ShutdownRequest,
-    responses(
-        (status = 200, body = v1::Shutdown),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn shut_down_city(
     UrgentCall(call): UrgentCall,
     Body(body): Body<v1::ShutdownRequest>,

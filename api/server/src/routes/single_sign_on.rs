@@ -66,11 +66,6 @@ fn as_text(problem: Problem) -> Response {
     ([(header::CACHE_CONTROL, "no-store")], format!("The login has failed: {text}\n")).into_response()
 }
 
-/// The OpenID providers that the login page offers.
-#[utoipa::path(get, path = "/v1/login-methods", tag = "access", security(()),
-    responses(
-        (status = 200, body = v1::LoginMethods),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn list_login_methods(State(server): State<Server>) -> Answer {
     let state = server.shared.cluster.read(Consistency::Stale).await?.state;
     let providers = state.providers().filter(|it| it.1.issuer().is_some());
@@ -153,11 +148,6 @@ fn id_of(challenge: &[u8]) -> Option<Uuid> {
     Some(Builder::from_random_bytes(*challenge.first_chunk()?).into_uuid())
 }
 
-/// Approve a command-line login as the user of this browser session.
-#[utoipa::path(post, path = "/v1/session/approve", tag = "access", request_body = v1::LoginApproval,
-    responses(
-        (status = 200, body = v1::LoginCode),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn approve_login(call: Call, Body(body): Body<v1::LoginApproval>) -> Answer {
     let claims = match call.proof.token() {
         Some(Credential::Access(token)) if token.is_of_browser() && !token.claims.is_provisional() => {
@@ -182,11 +172,6 @@ pub(crate) async fn approve_login(call: Call, Body(body): Body<v1::LoginApproval
     })
 }
 
-/// Exchange the code of an approved login for an access token.
-#[utoipa::path(post, path = "/v1/tokens/exchange", tag = "access", security(()), request_body = v1::LoginExchange,
-    responses(
-        (status = 201, body = v1::Token),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn exchange_login(State(server): State<Server>, request: Request) -> Answer {
     let Body(v1::LoginExchange { code, verifier }) =
         Body::from_request(body::of_stranger(request), &server).await?;

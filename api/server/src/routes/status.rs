@@ -11,15 +11,10 @@ use crate::{
     authorize::{Action, Scope},
     call::{Answer, Call, consistency},
     city_status::{Audience, Reading, status},
-    v1::{self, AGE_MS, CONSISTENCY, Problem},
+    v1::{self, AGE_MS, CONSISTENCY},
     view,
 };
 
-/// A summary of the city's status.
-#[utoipa::path(get, path = "/v1/status", tag = "city",
-    responses(
-        (status = 200, body = v1::Status),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn show(State(server): State<Server>, mut parts: Parts) -> Answer {
     let asked = consistency(&parts)?;
     let (call, reading) = match Call::from_request_parts(&mut parts, &server).await {

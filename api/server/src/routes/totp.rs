@@ -27,11 +27,6 @@ fn managed<'a>(call: &'a Call, text: &str) -> Result<&'a User, Problem> {
     Ok(user)
 }
 
-/// A new secret for an authenticator. Nothing changes until it is enabled.
-#[utoipa::path(post, path = "/v1/users/{user}/totp", tag = "users", params(("user", description = "id or name")),
-    responses(
-        (status = 200, body = v1::TotpOffer),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn offer_totp(call: Call, Path(user): Path<String>) -> Answer {
     let user = &managed(&call, &user)?.name;
     let secret = totp::new_secret();
@@ -41,12 +36,6 @@ pub(crate) async fn offer_totp(call: Call, Path(user): Path<String>) -> Answer {
     call.ok(&v1::TotpOffer { secret, uri })
 }
 
-/// Enable TOTP: every login of the user needs a code from now on. Only this response has the recovery codes.
-#[utoipa::path(put, path = "/v1/users/{user}/totp", tag = "users", request_body = v1::TotpEnable,
-    params(("user", description = "id or name")),
-    responses(
-        (status = 200, body = v1::User),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn enable_totp(
     mut call: Call,
     Path(user): Path<String>,
@@ -93,11 +82,6 @@ pub(crate) async fn enable_totp(
     call.one(Subject::User(user.id), &v1::User { recovery_codes, ..view::user(&call.state, user) })
 }
 
-/// Disable TOTP: one's own, or as an administrator anybody's.
-#[utoipa::path(delete, path = "/v1/users/{user}/totp", tag = "users", params(("user", description = "id or name")),
-    responses(
-        (status = 200, body = v1::User),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn disable_totp(mut call: Call, Path(user): Path<String>) -> Answer {
     let user = managed(&call, &user)?.id;
     call.commit(Command::SetTotp(SetTotp::plain(user, None))).await?;

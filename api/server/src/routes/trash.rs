@@ -10,7 +10,7 @@ use scp_model::{
     vm::Vm,
 };
 use scp_state::State;
-use utoipa_axum::{router::OpenApiRouter, routes};
+use utoipa_axum::router::OpenApiRouter;
 
 use crate::{
     Server,
@@ -27,14 +27,16 @@ use crate::{
 
 pub(super) fn all() -> OpenApiRouter<Server> {
     OpenApiRouter::new()
-        .routes(routes!(list_trash))
-        .routes(routes!(show_trash_entry, purge_trash_entry))
-        .routes(routes!(restore_trash_entry))
-        .routes(routes!(show_trash_settings, set_trash_settings))
-        .routes(routes!(protect_vm))
-        .routes(routes!(protect_volume))
-        .routes(routes!(protect_database))
-        .routes(routes!(protect_app))
+        .routes(route!(list_trash, list_trash))
+        .routes(route!(show_trash_entry, show_trash_entry))
+        .routes(route!(purge_trash_entry, purge_trash_entry))
+        .routes(route!(restore_trash_entry, restore_trash_entry))
+        .routes(route!(show_trash_settings, show_trash_settings))
+        .routes(route!(set_trash_settings, set_trash_settings))
+        .routes(route!(protect_vm, protect_vm))
+        .routes(route!(protect_volume, protect_volume))
+        .routes(route!(protect_database, protect_database))
+        .routes(route!(protect_app, protect_app))
 }
 
 /// Returns the command that moves the object to the trash or, if the trash does not apply, the permanent deletion `for_good`.
@@ -162,11 +164,6 @@ fn view(state: &State, entry: &Resource) -> Option<v1::TrashEntry> {
     })
 }
 
-/// The deleted VMs, volumes and databases that the caller may see.
-#[utoipa::path(get, path = "/v1/trash", tag = "trash", params(v1::ListQuery),
-    responses(
-        (status = 200, body = v1::List<v1::TrashEntry>),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn list_trash(call: Call, Params(query): Params<v1::ListQuery>) -> Answer {
     let filter: Filter<String, NoPhase> = Filter::new(&call, &query, ByProject::Yes)?;
     let disks_of_vms: BTreeSet<_> =
@@ -183,11 +180,6 @@ pub(crate) async fn list_trash(call: Call, Params(query): Params<v1::ListQuery>)
     call.ok(&filter.page_over(entries.into_iter(), |entry| view(&call.state, entry)))
 }
 
-/// One entry of the trash.
-#[utoipa::path(get, path = "/v1/trash/{entry}", tag = "trash", params(("entry", description = "id or name"), v1::TrashQuery),
-    responses(
-        (status = 200, body = v1::TrashEntry),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn show_trash_entry(
     call: Call,
     Path(entry): Path<String>,
@@ -196,12 +188,6 @@ pub(crate) async fn show_trash_entry(
     call.ok(&view(&call.state, call.find_entry(&entry, &query)?))
 }
 
-/// Restore an entry in its project, with its id. It needs a free name, and quota.
-#[utoipa::path(post, path = "/v1/trash/{entry}/restore", tag = "trash", request_body = v1::TrashRestore,
-    params(("entry", description = "id or name"), v1::TrashQuery),
-    responses(
-        (status = 204, description = "it is in use again, under its id"),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn restore_trash_entry(
     mut call: Call,
     Path(entry): Path<String>,
@@ -245,11 +231,6 @@ fn with_remedy(problem: Problem, subject: Subject, name: &str) -> Problem {
     }
 }
 
-/// Delete an entry for good.
-#[utoipa::path(delete, path = "/v1/trash/{entry}", tag = "trash", params(("entry", description = "id or name"), v1::TrashQuery),
-    responses(
-        (status = 204),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn purge_trash_entry(
     mut call: Call,
     Path(entry): Path<String>,
@@ -273,22 +254,10 @@ fn settings(call: &Call, project: ProjectId) -> Answer {
     call.ok(&v1::TrashSettings { retention_s, available })
 }
 
-/// How long deletions in a project can be undone.
-#[utoipa::path(get, path = "/v1/projects/{project}/trash-settings", tag = "trash",
-    params(("project", description = "id, name or department/name")),
-    responses(
-        (status = 200, body = v1::TrashSettings),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn show_trash_settings(call: Call, Path(project): Path<String>) -> Answer {
     settings(&call, call.find_project(&project)?.id)
 }
 
-/// Set the retention for later deletions. It is for the project's managers.
-#[utoipa::path(put, path = "/v1/projects/{project}/trash-settings", tag = "trash", request_body = v1::TrashSettingsSet,
-    params(("project", description = "id, name or department/name")),
-    responses(
-        (status = 200, body = v1::TrashSettings),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn set_trash_settings(
     mut call: Call,
     Path(project): Path<String>,
@@ -307,12 +276,6 @@ async fn protect(mut call: Call, subject: Subject, body: v1::Protection) -> Answ
     call.one(subject, &body)
 }
 
-/// Protect a VM against deletion, or remove the protection.
-#[utoipa::path(put, path = "/v1/vms/{vm}/protection", tag = "trash", request_body = v1::Protection,
-    params(("vm", description = "id or name"), v1::OneQuery),
-    responses(
-        (status = 200, body = v1::Protection),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn protect_vm(
     call: Call,
     Path(name): Path<String>,
@@ -323,12 +286,6 @@ pub(crate) async fn protect_vm(
     protect(call, subject, body).await
 }
 
-/// Protect a volume against deletion, or remove the protection.
-#[utoipa::path(put, path = "/v1/volumes/{name}/protection", tag = "trash", request_body = v1::Protection,
-    params(("name", description = "id or name"), v1::OneQuery),
-    responses(
-        (status = 200, body = v1::Protection),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn protect_volume(
     call: Call,
     Path(name): Path<String>,
@@ -339,12 +296,6 @@ pub(crate) async fn protect_volume(
     protect(call, subject, body).await
 }
 
-/// Protect a database against deletion, or remove the protection.
-#[utoipa::path(put, path = "/v1/databases/{name}/protection", tag = "trash", request_body = v1::Protection,
-    params(("name", description = "id or name"), v1::OneQuery),
-    responses(
-        (status = 200, body = v1::Protection),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn protect_database(
     call: Call,
     Path(name): Path<String>,
@@ -356,12 +307,6 @@ pub(crate) async fn protect_database(
     protect(call, subject, body).await
 }
 
-/// Protect an application against deletion, or remove the protection.
-#[utoipa::path(put, path = "/v1/apps/{name}/protection", tag = "trash", request_body = v1::Protection,
-    params(("name", description = "id or name"), v1::OneQuery),
-    responses(
-        (status = 200, body = v1::Protection),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn protect_app(
     call: Call,
     Path(name): Path<String>,

@@ -11,21 +11,11 @@ use crate::{
     view,
 };
 
-/// Whether tenant traffic between nodes is encrypted, and each node's network driver.
-#[utoipa::path(get, path = "/v1/tunnels", tag = "city",
-    responses(
-        (status = 200, body = v1::Tunnels),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn show_tunnels(call: Call) -> Answer {
     call.may(Action::NodeRead, Scope::City)?;
     call.ok(&view::tunnels::of_city(&call.state))
 }
 
-/// Switch the encryption of tenant traffic on or off. That changes the MTU of tenant networks.
-#[utoipa::path(put, path = "/v1/tunnels", tag = "city", request_body = v1::TunnelsChange,
-    responses(
-        (status = 200, body = v1::Tunnels),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn set_tunnels(mut call: Call, Body(body): Body<v1::TunnelsChange>) -> Answer {
     call.may(Action::EncryptionManage, Scope::City)?;
 

@@ -102,11 +102,6 @@ fn check_new_password(invalid: &mut Invalid, password: &str) {
     invalid.check(judged.is_ok(), "password", judged.err().unwrap_or_default());
 }
 
-/// The users of the city.
-#[utoipa::path(get, path = "/v1/users", tag = "users", params(v1::ListQuery),
-    responses(
-        (status = 200, body = v1::List<v1::User>),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn list(call: Call, Params(query): Params<v1::ListQuery>) -> Answer {
     call.may(Action::UserRead, Scope::City)?;
     let filter: Filter<UserId, NoPhase> = Filter::new(&call, &query, ByProject::No)?;
@@ -117,21 +112,11 @@ pub(crate) async fn list(call: Call, Params(query): Params<v1::ListQuery>) -> An
     ))
 }
 
-/// One user.
-#[utoipa::path(get, path = "/v1/users/{user}", tag = "users", params(("user", description = "id or name")),
-    responses(
-        (status = 200, body = v1::User),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn show(call: Call, Path(user): Path<String>) -> Answer {
     let user = find(&call, &user)?.id;
     shown(&call, user)
 }
 
-/// Create a user.
-#[utoipa::path(post, path = "/v1/users", tag = "users", request_body = v1::UserCreate,
-    responses(
-        (status = 201, body = v1::User),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn create(mut call: Call, Body(body): Body<v1::UserCreate>) -> Answer {
     call.may(Action::UserManage, Scope::City)?;
     let mut invalid = Invalid::default();
@@ -165,13 +150,6 @@ pub(crate) async fn create(mut call: Call, Body(body): Body<v1::UserCreate>) -> 
     call.created(&view::user(&call.state, call.made(call.state.tenancy.users.get(&id))?))
 }
 
-/// Change a user's city roles or labels, enable or disable them, or end their access tokens. Absent fields
-/// keep their values.
-#[utoipa::path(patch, path = "/v1/users/{user}", tag = "users", request_body = v1::UserUpdate,
-    params(("user", description = "id or name")),
-    responses(
-        (status = 200, body = v1::User),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn update(
     mut call: Call,
     Path(user): Path<String>,
@@ -203,11 +181,6 @@ pub(crate) async fn update(
     shown(&call, id)
 }
 
-/// Delete a user. The city keeps at least one enabled admin.
-#[utoipa::path(delete, path = "/v1/users/{user}", tag = "users", params(("user", description = "id or name")),
-    responses(
-        (status = 204),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn delete(mut call: Call, Path(user): Path<String>) -> Answer {
     call.may(Action::UserManage, Scope::City)?;
     if let Some(answer) = call.repeated() {
@@ -218,12 +191,6 @@ pub(crate) async fn delete(mut call: Call, Path(user): Path<String>) -> Answer {
     call.no_content()
 }
 
-/// Set a new password. This revokes all access tokens of the user. Setting another user's also suspends their API tokens and S3 keys.
-#[utoipa::path(put, path = "/v1/users/{user}/password", tag = "users", request_body = v1::PasswordSet,
-    params(("user", description = "id or name")),
-    responses(
-        (status = 200, body = v1::User),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn set_password(
     mut call: Call,
     Path(user): Path<String>,
@@ -270,12 +237,6 @@ pub(crate) async fn set_password(
     shown(&call, id)
 }
 
-/// Set a user's role in a project, replacing the previous one.
-#[utoipa::path(put, path = "/v1/users/{user}/grants/{project}", tag = "users", request_body = v1::GrantSet,
-    params(("user", description = "id or name"), ("project", description = "id, name or department/name")),
-    responses(
-        (status = 200, body = v1::User),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn set_grant(
     call: Call,
     Path((user, project)): Path<(String, String)>,
@@ -284,12 +245,6 @@ pub(crate) async fn set_grant(
     grant(call, &user, &project, Some(project_role(body.role))).await
 }
 
-/// Take away a user's role in a project.
-#[utoipa::path(delete, path = "/v1/users/{user}/grants/{project}", tag = "users",
-    params(("user", description = "id or name"), ("project", description = "id, name or department/name")),
-    responses(
-        (status = 200, body = v1::User),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn remove_grant(call: Call, Path((user, project)): Path<(String, String)>) -> Answer {
     grant(call, &user, &project, None).await
 }

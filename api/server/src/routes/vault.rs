@@ -67,11 +67,6 @@ async fn change(mut call: Call, city: Name, change: VaultChange) -> Answer {
     call.ok(&view::vault(&call.state, &city, vault, call.cluster().now()))
 }
 
-/// This city's backups in partner cities, and theirs here.
-#[utoipa::path(get, path = "/v1/vaults", tag = "resources",
-    responses(
-        (status = 200, body = v1::VaultList),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn list_vaults(call: Call) -> Answer {
     call.may(Action::NodeRead, Scope::City)?;
     let state = &call.state;
@@ -92,12 +87,6 @@ pub(crate) async fn list_vaults(call: Call) -> Answer {
     })
 }
 
-/// Start backups in a partner city, or change their settings. A backup starts immediately.
-#[utoipa::path(put, path = "/v1/vaults/{city}", tag = "resources", request_body = v1::VaultSet,
-    params(("city", description = "the partner's name")),
-    responses(
-        (status = 200, body = v1::Vault),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn set_vault(
     call: Call,
     Path(city): Path<String>,
@@ -143,12 +132,6 @@ pub(crate) async fn set_vault(
     change(call, city, VaultChange::Set(settings)).await
 }
 
-/// Stop the backups in a partner city. The stored ones stay for the partner's longest retention.
-#[utoipa::path(delete, path = "/v1/vaults/{city}", tag = "resources",
-    params(("city", description = "the partner's name")),
-    responses(
-        (status = 204),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn remove_vault(mut call: Call, Path(city): Path<String>) -> Answer {
     call.may(Action::TreatyManage, Scope::City)?;
     if let Some(answer) = call.repeated() {
@@ -159,24 +142,12 @@ pub(crate) async fn remove_vault(mut call: Call, Path(city): Path<String>) -> An
     call.no_content()
 }
 
-/// Make a backup in a partner city now.
-#[utoipa::path(post, path = "/v1/vaults/{city}/run", tag = "resources",
-    params(("city", description = "the partner's name")),
-    responses(
-        (status = 200, body = v1::Vault),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn run_vault(call: Call, Path(city): Path<String>) -> Answer {
     call.may(Action::CityResourceManage, Scope::City)?;
     let city = own(&call, &city).and_then(|_| partner(&call, &city))?.0;
     change(call, city, VaultChange::BackUp).await
 }
 
-/// Restore every lost volume, share and database from a partner city. Others are not touched.
-#[utoipa::path(post, path = "/v1/vaults/{city}/restore", tag = "resources", request_body = v1::VaultMoment,
-    params(("city", description = "the partner's name")),
-    responses(
-        (status = 200, body = v1::Vault),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn restore_from_vault(
     call: Call,
     Path(city): Path<String>,
@@ -200,12 +171,6 @@ fn unexpected() -> Problem {
     Problem::new(Code::Internal, "the vault answered another request")
 }
 
-/// This city's backups in a partner city: the newest backup of each object.
-#[utoipa::path(get, path = "/v1/vaults/{city}/backups", tag = "resources",
-    params(("city", description = "the partner's name"), v1::VaultMoment),
-    responses(
-        (status = 200, body = v1::VaultContents),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn list_vault_backups(
     call: Call,
     Path(city): Path<String>,
@@ -225,12 +190,6 @@ pub(crate) async fn list_vault_backups(
     call.ok(&view::contents(Some(&call.state), &stored))
 }
 
-/// Accept the backups of a partner city, or change their limits. A city that was restored gets access to the old one's this way.
-#[utoipa::path(put, path = "/v1/hosted-vaults/{city}", tag = "resources", request_body = v1::HostedVaultSet,
-    params(("city", description = "the partner's name")),
-    responses(
-        (status = 200, body = v1::HostedVault),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn host_vault(
     mut call: Call,
     Path(city): Path<String>,
@@ -261,12 +220,6 @@ async fn ask_host(call: &Call, city: &str, request: VaultRequest) -> Result<Vaul
         .map_err(ClusterError::refused)?)
 }
 
-/// A partner city's backups in this city: the newest backup of each object.
-#[utoipa::path(get, path = "/v1/hosted-vaults/{city}/backups", tag = "resources",
-    params(("city", description = "the partner's name"), v1::VaultMoment),
-    responses(
-        (status = 200, body = v1::VaultContents),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn list_hosted_backups(
     call: Call,
     Path(city): Path<String>,
@@ -283,14 +236,6 @@ pub(crate) async fn list_hosted_backups(
     call.ok(&view::contents(None, &stored))
 }
 
-/// The backup of a partner city's state, which only its recovery code opens. It needs no treaty.
-///
-/// For a backup target, it is the line `scp-backup-repositories 1`, then a tar of the repositories `recovery` and `city`.
-#[utoipa::path(get, path = "/v1/hosted-vaults/{city}/state", tag = "resources",
-    params(("city", description = "the partner's name"), v1::VaultMoment),
-    responses(
-        (status = 200, body = Vec<u8>, content_type = "application/octet-stream"),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn export_hosted_state(
     call: Call,
     Path(city): Path<String>,

@@ -25,15 +25,9 @@ use crate::{
     invalid::{Invalid, Unusable},
     labels,
     page::{ByProject, Filter},
-    v1::{self, Problem},
-    view,
+    v1, view,
 };
 
-/// The VMs that the caller may see.
-#[utoipa::path(get, path = "/v1/vms", tag = "vms", params(v1::ListQuery),
-    responses(
-        (status = 200, body = v1::List<v1::Vm>),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn list(call: Call, Params(query): Params<v1::ListQuery>) -> Answer {
     let filter: Filter<VmId, v1::VmPhase> = Filter::new(&call, &query, ByProject::Yes)?;
     let keep = |vm: &Vm| {
@@ -50,11 +44,6 @@ fn shown(call: &Call, vm: VmId) -> Answer {
     call.one(Subject::Vm(vm), &view::vm(&call.state, call.made(call.state.compute.vms.get(&vm))?))
 }
 
-/// One VM.
-#[utoipa::path(get, path = "/v1/vms/{vm}", tag = "vms", params(("vm", description = "id or name"), v1::OneQuery),
-    responses(
-        (status = 200, body = v1::Vm),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn show(call: Call, Path(vm): Path<String>, Params(query): Params<v1::OneQuery>) -> Answer {
     let vm: &Vm = call.find(Action::VmRead, &vm, query.project.as_deref())?;
     let mut shown = view::vm(&call.state, vm);
@@ -62,11 +51,6 @@ pub(crate) async fn show(call: Call, Path(vm): Path<String>, Params(query): Para
     call.one(Subject::Vm(vm.id), &shown)
 }
 
-/// Create a VM. It is placed and started automatically; watch its phase.
-#[utoipa::path(post, path = "/v1/vms", tag = "vms", params(v1::CreateQuery), request_body = v1::VmCreate,
-    responses(
-        (status = 201, body = v1::Vm),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn create(
     mut call: Call,
     Params(query): Params<v1::CreateQuery>,
@@ -90,12 +74,6 @@ pub(crate) async fn create(
     call.created_one(Subject::Vm(id), &view::vm(&call.state, call.made(call.state.compute.vms.get(&id))?))
 }
 
-/// Change a VM's name, size, hardware or labels. A running guest gets its new size at its next start.
-#[utoipa::path(patch, path = "/v1/vms/{vm}", tag = "vms", request_body = v1::VmChange,
-    params(("vm", description = "id or name"), v1::OneQuery),
-    responses(
-        (status = 200, body = v1::Vm),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn change(
     mut call: Call,
     Path(vm): Path<String>,
@@ -126,29 +104,14 @@ pub(crate) async fn change(
     shown(&call, id)
 }
 
-/// Start a VM.
-#[utoipa::path(post, path = "/v1/vms/{vm}/start", tag = "vms", params(("vm", description = "id or name"), v1::OneQuery),
-    responses(
-        (status = 200, body = v1::Vm),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn start(call: Call, Path(vm): Path<String>, Params(query): Params<v1::OneQuery>) -> Answer {
     order(call, &vm, query, |vm| Command::SetVmPower(SetVmPower { vm, power: Power::Running })).await
 }
 
-/// Shut a VM down through ACPI and its guest agent, and power it off after its `shutdown_timeout_s`.
-#[utoipa::path(post, path = "/v1/vms/{vm}/stop", tag = "vms", params(("vm", description = "id or name"), v1::OneQuery),
-    responses(
-        (status = 200, body = v1::Vm),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn stop(call: Call, Path(vm): Path<String>, Params(query): Params<v1::OneQuery>) -> Answer {
     order(call, &vm, query, |vm| Command::SetVmPower(SetVmPower { vm, power: Power::Stopped })).await
 }
 
-/// Reboot a VM in place.
-#[utoipa::path(post, path = "/v1/vms/{vm}/reboot", tag = "vms", params(("vm", description = "id or name"), v1::OneQuery),
-    responses(
-        (status = 200, body = v1::Vm),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn reboot(
     call: Call,
     Path(vm): Path<String>,
@@ -165,12 +128,6 @@ async fn order(mut call: Call, text: &str, query: v1::OneQuery, command: fn(VmId
     shown(&call, id)
 }
 
-/// Start a VM's deletion. It is complete when the VM is no longer found. The VM is then in the trash, unless
-/// its disk is ephemeral.
-#[utoipa::path(delete, path = "/v1/vms/{vm}", tag = "vms", params(("vm", description = "id or name"), v1::DeleteQuery),
-    responses(
-        (status = 204),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn delete(
     mut call: Call,
     Path(vm): Path<String>,
@@ -187,11 +144,6 @@ pub(crate) async fn delete(
     call.no_content()
 }
 
-/// Why a VM is on its node, or unplaced: one line per node.
-#[utoipa::path(get, path = "/v1/vms/{vm}/explain", tag = "vms", params(("vm", description = "id or name"), v1::OneQuery),
-    responses(
-        (status = 200, body = v1::Explanation),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn explain(
     call: Call,
     Path(vm): Path<String>,
@@ -208,11 +160,6 @@ pub(crate) async fn explain(
     call.ok(&view::explanation(&explanation, names))
 }
 
-/// A VM's resource usage, from its hypervisor.
-#[utoipa::path(get, path = "/v1/vms/{vm}/stats", tag = "vms", params(("vm", description = "id or name"), v1::OneQuery),
-    responses(
-        (status = 200, body = v1::VmStats),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn stats(call: Call, Path(vm): Path<String>, Params(query): Params<v1::OneQuery>) -> Answer {
     let vm: &Vm = call.find(Action::VmRead, &vm, query.project.as_deref())?;
     if vm.status.phase == scp_model::vm::VmPhase::Stopped {

@@ -28,13 +28,6 @@ use crate::{
     view,
 };
 
-/// Pause, power off, hard reboot, lock, rebuild or resize a VM. The action is done when `observed_generation`
-/// has reached `generation`.
-#[utoipa::path(post, path = "/v1/vms/{vm}/actions", tag = "vms", params(("vm", description = "id or name"), v1::OneQuery),
-    request_body = v1::VmAction,
-    responses(
-        (status = 200, body = v1::Vm),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn control_vm(
     mut call: Call,
     Path(vm): Path<String>,

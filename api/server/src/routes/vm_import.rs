@@ -28,11 +28,6 @@ use crate::{
     view,
 };
 
-/// Read an OVF descriptor, and check it against its manifest. Nothing is created.
-#[utoipa::path(post, path = "/v1/vm-imports/descriptor", tag = "vms", request_body = v1::OvfRead,
-    responses(
-        (status = 200, body = v1::OvfContents),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn read_descriptor(call: Call, Body(body): Body<v1::OvfRead>) -> Answer {
     let project = call.projects(Action::VmManage).into_iter().next();
     call.may(Action::VmManage, project.map_or(Scope::City, Scope::Project))?;
@@ -54,13 +49,6 @@ pub(crate) async fn read_descriptor(call: Call, Body(body): Body<v1::OvfRead>) -
     })?)
 }
 
-/// Create a VM with a volume for each of its disks, from uploaded images.
-#[utoipa::path(post, path = "/v1/vm-imports", tag = "vms", request_body = v1::VmImport,
-    responses(
-        (status = 201, body = v1::VmImported),
-        (status = 200, body = v1::VmImported, description = "a dry run found no obstacle"),
-        (status = 202, body = v1::Operation, description = "with the header Prefer: respond-async"),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn import_vm(mut call: Call, prefer: Prefer, Body(mut body): Body<v1::VmImport>) -> Answer {
     let project = call.project_for(Action::VmManage, body.vm.project.as_deref())?.id;
     call.may(Action::VmManage, Scope::Project(project))?;

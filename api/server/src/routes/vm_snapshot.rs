@@ -47,11 +47,6 @@ fn view(state: &State, vm: VmId, name: &Name) -> Option<v1::VmSnapshot> {
     })
 }
 
-/// The snapshots of a VM, the oldest first.
-#[utoipa::path(get, path = "/v1/vms/{vm}/snapshots", tag = "vms", params(("vm", description = "id or name"), v1::OneQuery),
-    responses(
-        (status = 200, body = v1::List<v1::VmSnapshot>),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn list_vm_snapshots(
     call: Call,
     Path(vm): Path<String>,
@@ -66,13 +61,6 @@ pub(crate) async fn list_vm_snapshots(
     call.ok(&v1::List { items, next_page_token: None })
 }
 
-/// Take all disks of a VM at one instant, or from a set of backups. The guest keeps running.
-#[utoipa::path(post, path = "/v1/vms/{vm}/snapshots", tag = "vms", params(("vm", description = "id or name"), v1::OneQuery),
-    request_body = v1::VmSnapshotCreate,
-    responses(
-        (status = 201, body = v1::VmSnapshot),
-        (status = 202, body = v1::Operation, description = "with `Prefer: respond-async`, while it is copied"),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn create_vm_snapshot(
     mut call: Call,
     Path(vm): Path<String>,
@@ -103,12 +91,6 @@ pub(crate) async fn create_vm_snapshot(
     call.created(&call.made(view(&call.state, vm, &name))?)
 }
 
-/// Delete a snapshot with all of its images.
-#[utoipa::path(delete, path = "/v1/vms/{vm}/snapshots/{snapshot}", tag = "vms",
-    params(("vm", description = "id or name"), ("snapshot", description = "name"), v1::OneQuery),
-    responses(
-        (status = 204),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn delete_vm_snapshot(
     mut call: Call,
     Path((vm, snapshot)): Path<(String, String)>,
@@ -137,12 +119,6 @@ pub(crate) async fn delete_vm_snapshot(
     call.no_content()
 }
 
-/// Revert all volumes of a snapshot, or none. The VM must be stopped. Their present contents become a snapshot that expires.
-#[utoipa::path(post, path = "/v1/vms/{vm}/revert", tag = "vms", params(("vm", description = "id or name"), v1::OneQuery),
-    request_body = v1::VmRevert,
-    responses(
-        (status = 200, body = v1::VmSnapshot),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn revert_vm(
     mut call: Call,
     Path(vm): Path<String>,

@@ -80,11 +80,6 @@ fn point_in<'a>(state: &'a State, query: &RestoreQuery<'_>) -> Result<RestorePoi
     })
 }
 
-/// The last backup and the last proven restore of each service, also of deleted ones.
-#[utoipa::path(get, path = "/v1/backups", tag = "resources", params(v1::ServiceBackupsQuery),
-    responses(
-        (status = 200, body = v1::ServiceBackupsList),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn list_service_backups(
     call: Call,
     Params(query): Params<v1::ServiceBackupsQuery>,
@@ -98,11 +93,6 @@ pub(crate) async fn list_service_backups(
     call.ok(&v1::ServiceBackupsList { items })
 }
 
-/// Delete all backups of a deleted object, or of a project that a target no longer takes.
-#[utoipa::path(post, path = "/v1/backups/forget", tag = "resources", request_body = v1::BackupsForget,
-    responses(
-        (status = 200, body = v1::BackupsForgotten),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn forget_backups(call: Call, Body(body): Body<v1::BackupsForget>) -> Answer {
     call.may(Action::BackupManage, Scope::City)?;
     let mut snapshots = 0;

@@ -25,11 +25,6 @@ use crate::{
     v1::{self, Problem},
 };
 
-/// A file or a directory from a backup: lines of JSON, with the files' data between them. The last line is `end` or `error`.
-#[utoipa::path(get, path = "/v1/backups/files", tag = "resources", params(v1::BackupFilesQuery),
-    responses(
-        (status = 200, body = Vec<u8>, content_type = "application/octet-stream"),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn read_backup_files(call: Call, Params(query): Params<v1::BackupFilesQuery>) -> Answer {
     let point = find_point(&call, &query)?;
     let project = point.repository.project.expect("only the repositories of projects were searched");

@@ -53,23 +53,12 @@ async fn password(call: &Call, target: &Name) -> Result<String, Problem> {
     Ok(call.cluster().call(call.cluster().node(), request, QUICK).await?.map_err(ClusterError::refused)?)
 }
 
-/// The places that receive backups of the whole city.
-#[utoipa::path(get, path = "/v1/backup-targets", tag = "resources",
-    responses(
-        (status = 200, body = v1::BackupTargetList),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn list_backup_targets(call: Call) -> Answer {
     call.may(Action::NodeRead, Scope::City)?;
     let items = call.state.backups.targets.keys().map(|name| shown(&call, name)).collect::<Result<_, _>>()?;
     call.ok(&v1::BackupTargetList { items })
 }
 
-/// One backup target, with the progress of its backups.
-#[utoipa::path(get, path = "/v1/backup-targets/{name}", tag = "resources",
-    params(("name", description = "the target's name")),
-    responses(
-        (status = 200, body = v1::BackupTarget),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn show_backup_target(call: Call, Path(name): Path<String>) -> Answer {
     call.may(Action::NodeRead, Scope::City)?;
     let name = find(&call, &name)?;
@@ -97,13 +86,6 @@ pub(crate) async fn show_backup_target(call: Call, Path(name): Path<String>) -> 
     call.ok(&target)
 }
 
-/// Test a location, make it a backup target, and start a run. A repeat with the same URL changes the settings.
-#[utoipa::path(put, path = "/v1/backup-targets/{name}", tag = "resources", request_body = v1::BackupTargetSet,
-    params(("name", description = "the target's name")),
-    responses(
-        (status = 200, body = v1::BackupTargetResult),
-        (status = 202, description = "The location is being tested", body = v1::BackupTargetResult),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn add_backup_target(
     call: Call,
     Path(name): Path<String>,
@@ -114,13 +96,6 @@ pub(crate) async fn add_backup_target(
     setup::set_up(call, name, body, Intent::Add).await
 }
 
-/// Change a backup target. A new address must lead to the same backups.
-#[utoipa::path(patch, path = "/v1/backup-targets/{name}", tag = "resources", request_body = v1::BackupTargetSet,
-    params(("name", description = "the target's name")),
-    responses(
-        (status = 200, body = v1::BackupTargetResult),
-        (status = 202, description = "The location is being tested", body = v1::BackupTargetResult),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn change_backup_target(
     call: Call,
     Path(name): Path<String>,
@@ -131,12 +106,6 @@ pub(crate) async fn change_backup_target(
     setup::set_up(call, name, body, Intent::Change).await
 }
 
-/// Stop using a backup target. Its backups stay where they are.
-#[utoipa::path(delete, path = "/v1/backup-targets/{name}", tag = "resources",
-    params(("name", description = "the target's name"), v1::BackupTargetRemoveQuery),
-    responses(
-        (status = 204),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn remove_backup_target(
     mut call: Call,
     Path(name): Path<String>,
@@ -163,12 +132,6 @@ pub(crate) async fn remove_backup_target(
     call.no_content()
 }
 
-/// Back up everything to a target now.
-#[utoipa::path(post, path = "/v1/backup-targets/{name}/run", tag = "resources",
-    params(("name", description = "the target's name")),
-    responses(
-        (status = 200, body = v1::BackupTarget),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn run_backup_target(mut call: Call, Path(name): Path<String>) -> Answer {
     call.may(Action::CityResourceManage, Scope::City)?;
     let name = find(&call, &name)?;
@@ -176,12 +139,6 @@ pub(crate) async fn run_backup_target(mut call: Call, Path(name): Path<String>) 
     call.ok(&shown(&call, &name)?)
 }
 
-/// Recover the deleted backups that a locked bucket or a partner city still retains, and start a run.
-#[utoipa::path(post, path = "/v1/backup-targets/{name}/undelete", tag = "resources",
-    params(("name", description = "the target's name")),
-    responses(
-        (status = 200, body = v1::BackupTarget),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn undelete_backups(mut call: Call, Path(name): Path<String>) -> Answer {
     call.may(Action::BackupManage, Scope::City)?;
     let name = find(&call, &name)?;
@@ -189,12 +146,6 @@ pub(crate) async fn undelete_backups(mut call: Call, Path(name): Path<String>) -
     call.ok(&shown(&call, &name)?)
 }
 
-/// Resume backups in a city that was rebuilt from this target. Objects that are still lost keep their backups.
-#[utoipa::path(post, path = "/v1/backup-targets/{name}/end-recovery", tag = "resources",
-    params(("name", description = "the target's name")),
-    responses(
-        (status = 200, body = v1::BackupTarget),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn end_recovery(mut call: Call, Path(name): Path<String>) -> Answer {
     call.may(Action::BackupManage, Scope::City)?;
     let name = find(&call, &name)?;
@@ -202,12 +153,6 @@ pub(crate) async fn end_recovery(mut call: Call, Path(name): Path<String>) -> An
     call.ok(&shown(&call, &name)?)
 }
 
-/// The password with which restic reads a target. Each request is an entry of the audit log.
-#[utoipa::path(post, path = "/v1/backup-targets/{name}/password", tag = "resources",
-    params(("name", description = "the target's name")),
-    responses(
-        (status = 200, body = v1::BackupPassword),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn reveal_backup_password(call: Call, Path(name): Path<String>) -> Answer {
     call.may(Action::BackupManage, Scope::City)?;
     let name = find(&call, &name)?;

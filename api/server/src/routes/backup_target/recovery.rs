@@ -19,11 +19,6 @@ use crate::{
     view::operation as view,
 };
 
-/// Restore all lost objects in place, and check that their services answer. Returns the running recovery, if there is one.
-#[utoipa::path(post, path = "/v1/recovery", tag = "resources", request_body = v1::RecoveryStart,
-    responses(
-        (status = 202, body = v1::Operation),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn start_recovery(mut call: Call, Body(body): Body<v1::RecoveryStart>) -> Answer {
     call.may(Action::BackupManage, Scope::City)?;
     let from = body.from.as_deref().map(|target| find(&call, target)).transpose()?;
@@ -37,11 +32,6 @@ pub(crate) async fn start_recovery(mut call: Call, Body(body): Body<v1::Recovery
     call.answer(StatusCode::ACCEPTED, &operation)
 }
 
-/// Report that the answering server has added its disks. In a rebuilt city, the last server that is needed starts the recovery.
-#[utoipa::path(post, path = "/v1/recovery/ready", tag = "resources",
-    responses(
-        (status = 200, body = v1::RecoveryReadiness),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn report_ready(mut call: Call) -> Answer {
     call.may(Action::BackupManage, Scope::City)?;
     let operation = call.state.running_recovery().map(|recovery| view::operation(&call, recovery));

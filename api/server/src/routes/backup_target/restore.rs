@@ -33,22 +33,12 @@ const LISTING_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A restore's parameters and the backup's project, or why it is refused.
 type Admitted = Result<(Request, Subject), Problem>;
 
-/// Restore a lost or deleted object from a backup target, or create a copy of one. The response does not wait for the operation.
-#[utoipa::path(post, path = "/v1/backups/restore", tag = "resources", request_body = v1::BackupRestore,
-    responses(
-        (status = 202, body = v1::Operation),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn restore_backup(call: Call, Body(body): Body<v1::BackupRestore>) -> Answer {
     let name = body.new_name.clone().map(Name::new).transpose();
     let name = name.map_err(|error| Problem::invalid_field("as", error.to_string()))?;
     start(call, body, name.map_or(Purpose::Return, Purpose::Copy)).await
 }
 
-/// Restore a service's newest backup into an isolated network, test it, and remove it. The response does not wait for the operation.
-#[utoipa::path(post, path = "/v1/backups/prove", tag = "resources", request_body = v1::BackupProve,
-    responses(
-        (status = 202, body = v1::Operation),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn prove_backup(call: Call, Body(body): Body<v1::BackupProve>) -> Answer {
     let v1::BackupProve { kind, name, project, from } = body;
     start(call, v1::BackupRestore { kind, name, project, from, to: None, new_name: None }, Purpose::Proof)

@@ -98,12 +98,6 @@ pub(super) fn note_user(call: &Call, spec: &mut Spec) -> Result<(), Problem> {
     Ok(())
 }
 
-/// Send a test warning from the node that receives the request.
-#[utoipa::path(post, path = "/v1/alerts/{name}/test", tag = "resources",
-    params(("name", description = "id or name")),
-    responses(
-        (status = 200, body = v1::AlertTest),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn test(call: Call, Path(name): Path<String>) -> Answer {
     let found = call.find_resource(Kind::Alert, &name, None)?;
     call.may(actions(Kind::Alert, found.project).1, scope(found.project))?;

@@ -206,12 +206,6 @@ fn barred(state: &State, project: ProjectId, schedule: &BackupSchedule) -> Vec<(
     barred.collect()
 }
 
-/// Make backups now, regardless of when the next ones are due.
-#[utoipa::path(post, path = "/v1/backup-schedules/{name}/run", tag = "resources",
-    params(("name", description = "id or name"), v1::OneQuery),
-    responses(
-        (status = 200, body = v1::Resource<v1::BackupSchedule>),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn run_backups(
     mut call: Call,
     Path(name): Path<String>,
@@ -235,12 +229,6 @@ pub(crate) async fn run_backups(
     shown_again::<BackupSchedule>(&call, key)
 }
 
-/// List the backups in the schedule's folder.
-#[utoipa::path(get, path = "/v1/backup-schedules/{name}/backups", tag = "resources",
-    params(("name", description = "id or name"), v1::OneQuery),
-    responses(
-        (status = 200, body = v1::BackupList),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn list_backups(
     call: Call,
     Path(name): Path<String>,
@@ -254,12 +242,6 @@ pub(crate) async fn list_backups(
     call.ok(&v1::BackupList { items: saved.iter().map(|backup| shown(backup, &saved)).collect() })
 }
 
-/// Restore a backup into a new volume of the schedule's project. The response does not wait for the operation.
-#[utoipa::path(post, path = "/v1/backup-schedules/{name}/restore", tag = "resources", request_body = v1::BackupScheduleRestore,
-    params(("name", description = "id or name"), v1::OneQuery),
-    responses(
-        (status = 202, body = v1::Operation),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn restore_scheduled_backup(
     mut call: Call,
     Path(name): Path<String>,

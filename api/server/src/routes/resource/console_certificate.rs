@@ -30,21 +30,11 @@ fn shown(call: &Call) -> Answer {
     call.ok(&certificate.view(&call.state, resource))
 }
 
-/// The console's host name and its certificate.
-#[utoipa::path(get, path = "/v1/console-certificate", tag = "access",
-    responses(
-        (status = 200, body = v1::Certificate),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn show_console_certificate(call: Call) -> Answer {
     call.may(Action::CityResourceRead, Scope::City)?;
     shown(&call)
 }
 
-/// Set the certificate that the API's port serves to clients that ask for this host name.
-#[utoipa::path(put, path = "/v1/console-certificate", tag = "access", request_body = v1::ConsoleCertificateSet,
-    responses(
-        (status = 200, body = v1::Certificate),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn set_console_certificate(
     mut call: Call,
     Body(body): Body<v1::ConsoleCertificateSet>,
@@ -76,11 +66,6 @@ pub(crate) async fn set_console_certificate(
     shown(&call)
 }
 
-/// Remove the console's certificate. All clients get a certificate of the city's CA again.
-#[utoipa::path(delete, path = "/v1/console-certificate", tag = "access",
-    responses(
-        (status = 204),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn delete_console_certificate(mut call: Call) -> Answer {
     call.may(Action::ConsoleCertificateManage, Scope::City)?;
     if let Some(answer) = call.repeated() {

@@ -400,13 +400,6 @@ impl Made for Database {
     }
 }
 
-/// A connection to the primary in the engine's own protocol, as a bidirectional binary WebSocket. It waits
-/// while a primary is being chosen.
-#[utoipa::path(get, path = "/v1/databases/{name}/connect", tag = "resources",
-    params(("name", description = "id or name"), v1::DatabaseConnectQuery),
-    responses(
-        (status = 101, description = "a WebSocket"),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn connect(
     call: Call,
     Path(name): Path<String>,
@@ -425,24 +418,12 @@ pub(crate) async fn connect(
     Ok(console::relayed(&call, connection, admitted))
 }
 
-/// The CA certificate, in PEM, that clients must trust to authenticate the database.
-#[utoipa::path(get, path = "/v1/databases/{name}/ca", tag = "resources",
-    params(("name", description = "id or name"), v1::OneQuery),
-    responses(
-        (status = 200, body = String, content_type = "application/x-pem-file"),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub async fn authority(call: Call, Path(name): Path<String>, Params(query): Params<v1::OneQuery>) -> Answer {
     call.find_resource(Kind::Database, &name, query.project.as_deref())?;
     let pem = call.cluster().database_authority()?;
     Ok(call.stamp(([(header::CONTENT_TYPE, "application/x-pem-file")], pem).into_response()))
 }
 
-/// The end of what a member's engine wrote to its log.
-#[utoipa::path(get, path = "/v1/databases/{name}/log", tag = "resources",
-    params(("name", description = "id or name"), v1::DatabaseLogQuery),
-    responses(
-        (status = 200, body = Vec<u8>, content_type = "application/octet-stream"),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn log(
     call: Call,
     Path(name): Path<String>,
@@ -473,12 +454,6 @@ pub(crate) async fn log(
     Ok(console::text(&call, bytes.into()))
 }
 
-/// Make another member the primary. Clients wait for a moment, and their sessions move.
-#[utoipa::path(post, path = "/v1/databases/{name}/switchover", tag = "resources",
-    params(("name", description = "id or name"), v1::OneQuery),
-    responses(
-        (status = 204, description = "another member is being chosen"),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn switchover(
     mut call: Call,
     Path(name): Path<String>,

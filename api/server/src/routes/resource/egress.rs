@@ -18,21 +18,10 @@ use crate::{
     view::project_reference,
 };
 
-/// The destinations in the servers' networks that an administrator opened for a project.
-#[utoipa::path(get, path = "/v1/network-egress", tag = "resources", params(v1::OneQuery),
-    responses(
-        (status = 200, body = v1::Egress),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn show_egress(call: Call, Params(query): Params<v1::OneQuery>) -> Answer {
     shown(&call, project(&call, &query)?)
 }
 
-/// Allow destinations, or revoke them, which cuts their connections. The platform's own ports on servers stay closed.
-#[utoipa::path(patch, path = "/v1/network-egress", tag = "resources", params(v1::OneQuery),
-    request_body = v1::EgressChange,
-    responses(
-        (status = 200, body = v1::Egress),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn change_egress(
     mut call: Call,
     Params(query): Params<v1::OneQuery>,

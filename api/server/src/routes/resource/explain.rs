@@ -6,16 +6,10 @@ use scp_model::{Kind, ResourceKey, unit::explain::CopiesExplanation};
 use crate::{
     body::Params,
     call::{Answer, Call},
-    v1::{self, Problem},
+    v1,
     view::{Names, verdicts},
 };
 
-/// Where a volume's replicas are, and why there are no more: one line per node.
-#[utoipa::path(get, path = "/v1/volumes/{name}/explain", tag = "resources",
-    params(("name", description = "id or name"), v1::OneQuery),
-    responses(
-        (status = 200, body = v1::CopiesExplanation),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn explain_volume(
     call: Call,
     Path(name): Path<String>,
@@ -24,12 +18,6 @@ pub(crate) async fn explain_volume(
     explain(&call, call.find_resource(Kind::Volume, &name, query.project.as_deref())?.key())
 }
 
-/// Where a database's members are, and why there are no more: one line per node.
-#[utoipa::path(get, path = "/v1/databases/{name}/explain", tag = "resources",
-    params(("name", description = "id or name"), v1::OneQuery),
-    responses(
-        (status = 200, body = v1::CopiesExplanation),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn explain_database(
     call: Call,
     Path(name): Path<String>,
@@ -38,12 +26,6 @@ pub(crate) async fn explain_database(
     explain(&call, call.find_resource(Kind::Database, &name, query.project.as_deref())?.key())
 }
 
-/// Where an application's instances are, and why there are no more: one line per node.
-#[utoipa::path(get, path = "/v1/apps/{name}/explain", tag = "resources",
-    params(("name", description = "id or name"), v1::OneQuery),
-    responses(
-        (status = 200, body = v1::CopiesExplanation),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn explain_app(
     call: Call,
     Path(name): Path<String>,

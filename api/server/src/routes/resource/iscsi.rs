@@ -24,7 +24,7 @@ use crate::{
     call::{Answer, Call},
     invalid::Invalid,
     probes::{Probe, Prober},
-    v1::{self, NewResource, Problem},
+    v1::{self, NewResource},
     view::{iscsi_server, node_reference},
 };
 
@@ -123,12 +123,6 @@ impl Made for IscsiExport {
     }
 }
 
-/// The CHAP user and password. They give access to the volume's contents, so the request is audited as such.
-#[utoipa::path(get, path = "/v1/iscsi-exports/{name}/credentials", tag = "resources",
-    params(("name", description = "id or name"), v1::OneQuery),
-    responses(
-        (status = 200, body = v1::ChapCredentials),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn iscsi_credentials(
     call: Call,
     Path(name): Path<String>,

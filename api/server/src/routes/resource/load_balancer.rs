@@ -194,12 +194,6 @@ impl Made for LoadBalancer {
     }
 }
 
-/// Whether each member passes its health check, as the router of its own node sees it.
-#[utoipa::path(get, path = "/v1/load-balancers/{name}/health", tag = "resources",
-    params(("name", description = "id or name"), v1::OneQuery),
-    responses(
-        (status = 200, body = v1::LoadBalancerHealth),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn load_balancer_health(
     call: Call,
     Path(name): Path<String>,

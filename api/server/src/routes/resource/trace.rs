@@ -24,15 +24,10 @@ use crate::{
     body::Params,
     call::{Answer, Call},
     invalid::{Invalid, Unusable, valid},
-    v1::{self, Problem},
+    v1,
     view::{node_reference, project_reference},
 };
 
-/// Whether a connection would be let through, by which rule and on which node.
-#[utoipa::path(get, path = "/v1/network-trace", tag = "resources", params(v1::NetworkTraceQuery),
-    responses(
-        (status = 200, body = v1::NetworkTrace),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn show(call: Call, Params(query): Params<v1::NetworkTraceQuery>) -> Answer {
     let project = call.project_for(Action::ResourceRead, query.project.as_deref())?.id;
     call.may(Action::ResourceRead, Scope::Project(project))?;

@@ -75,12 +75,6 @@ impl Served for Treaty {
     }
 }
 
-/// Create a treaty offer for another city: a document signed by this one. Nothing is stored here until it
-/// comes back.
-#[utoipa::path(post, path = "/v1/treaties/offer", tag = "resources", request_body = v1::TreatyOffer,
-    responses(
-        (status = 200, body = v1::TreatyOffered),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn offer(call: Call, Body(body): Body<v1::TreatyOffer>) -> Answer {
     call.may(Action::TreatyManage, Scope::City)?;
     let mut invalid = Invalid::default();

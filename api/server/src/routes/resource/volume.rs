@@ -279,12 +279,6 @@ impl Made for Volume {
     }
 }
 
-/// Download a volume's current contents. Its guest keeps running.
-#[utoipa::path(get, path = "/v1/volumes/{name}/content", tag = "resources",
-    params(("name", description = "id or name"), v1::VolumeContentQuery),
-    responses(
-        (status = 200, body = Vec<u8>, content_type = "application/octet-stream"),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn content(
     call: Call,
     Path(name): Path<String>,
@@ -314,13 +308,6 @@ pub(crate) async fn content(
     Ok(call.bytes(length, bytes))
 }
 
-/// Let a volume that has no usable replica continue with a damaged one. The writes that it lacks are lost.
-#[utoipa::path(post, path = "/v1/volumes/{name}/accept", tag = "resources",
-    params(("name", description = "id or name"), v1::OneQuery),
-    request_body = v1::ReplicaAccept,
-    responses(
-        (status = 200, body = v1::Resource<v1::Volume>),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn accept_replica(
     mut call: Call,
     Path(name): Path<String>,
@@ -344,12 +331,6 @@ pub(crate) async fn accept_replica(
     shown_again::<Volume>(&call, key)
 }
 
-/// Replace up to 256 blocks that no replica has intact with zeros. Their data is lost. Repeat until none is returned.
-#[utoipa::path(post, path = "/v1/volumes/{name}/zero-damaged", tag = "resources",
-    params(("name", description = "id or name"), v1::OneQuery),
-    responses(
-        (status = 200, body = v1::ZeroedBlocks),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn zero_damaged_blocks(
     call: Call,
     Path(name): Path<String>,
@@ -370,13 +351,6 @@ pub(crate) async fn zero_damaged_blocks(
     call.ok(&v1::ZeroedBlocks { offsets: offsets.map_err(ClusterError::refused)? })
 }
 
-/// Compare the contents of the in-sync replicas for some seconds. Repeat with `next_offset` until that is absent.
-#[utoipa::path(post, path = "/v1/volumes/{name}/compare", tag = "resources",
-    params(("name", description = "id or name"), v1::OneQuery),
-    request_body = v1::ReplicaCompare,
-    responses(
-        (status = 200, body = v1::ReplicaDifferences),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn compare_replicas(
     call: Call,
     Path(name): Path<String>,

@@ -36,12 +36,6 @@ fn managed(call: &Call, kind: Kind, name: &str, project: Option<&str>) -> Result
     Ok(found.key())
 }
 
-/// The variables that users have set, with their values, and the logins of the bindings.
-#[utoipa::path(get, path = "/v1/apps/{name}/env", tag = "resources",
-    params(("name", description = "id or name"), v1::OneQuery),
-    responses(
-        (status = 200, body = v1::AppEnv),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn app_env(
     call: Call,
     Path(name): Path<String>,
@@ -63,12 +57,6 @@ pub(crate) async fn app_env(
     call.ok(&v1::AppEnv { env, databases: databases.collect() })
 }
 
-/// The newest lines of its instances and of the routers, from all nodes.
-#[utoipa::path(get, path = "/v1/apps/{name}/log", tag = "resources",
-    params(("name", description = "id or name"), v1::AppLogQuery),
-    responses(
-        (status = 200, body = v1::AppLog),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn app_log(
     call: Call,
     Path(name): Path<String>,
@@ -77,12 +65,6 @@ pub(crate) async fn app_log(
     log(&call, managed(&call, Kind::App, &name, query.project.as_deref())?, query).await
 }
 
-/// The newest requests, from the routers of all nodes.
-#[utoipa::path(get, path = "/v1/load-balancers/{name}/log", tag = "resources",
-    params(("name", description = "id or name"), v1::AppLogQuery),
-    responses(
-        (status = 200, body = v1::AppLog),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn load_balancer_log(
     call: Call,
     Path(name): Path<String>,
@@ -131,12 +113,6 @@ async fn log(call: &Call, key: ResourceKey, query: v1::AppLogQuery) -> Answer {
     call.ok(&log)
 }
 
-/// Run a command once, in an instance of the live release with its databases and shares.
-#[utoipa::path(post, path = "/v1/apps/{name}/tasks", tag = "resources", request_body = v1::AppTaskCreate,
-    params(("name", description = "id or name"), v1::OneQuery),
-    responses(
-        (status = 201, body = v1::AppTask),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn run_task(
     mut call: Call,
     Path(name): Path<String>,
@@ -156,12 +132,6 @@ pub(crate) async fn run_task(
     call.created(call.made(made.as_ref())?)
 }
 
-/// End a task.
-#[utoipa::path(delete, path = "/v1/apps/{name}/tasks/{task}", tag = "resources",
-    params(("name", description = "id or name"), ("task" = u64, description = "its number"), v1::OneQuery),
-    responses(
-        (status = 204),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn cancel_task(
     mut call: Call,
     Path((name, task)): Path<(String, String)>,
@@ -176,12 +146,6 @@ fn number(task: &str) -> Result<u64, Problem> {
     task.parse().map_err(|_| Problem::new(Code::NotFound, "a task is named by its number"))
 }
 
-/// The terminal of a task that waits for one: WebSocket, binary both ways.
-#[utoipa::path(get, path = "/v1/apps/{name}/tasks/{task}/terminal", tag = "resources",
-    params(("name", description = "id or name"), ("task" = u64, description = "its number"), v1::OneQuery),
-    responses(
-        (status = 101, description = "a WebSocket"),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn task_terminal(
     call: Call,
     Path((name, task)): Path<(String, String)>,

@@ -32,11 +32,6 @@ const MEMBERS: usize = 3;
 const MEMBERS_MIN: usize = 2;
 const NODES_NAMED_MAX: usize = 5;
 
-/// Check that a new application or its new database fits. Changes nothing; fails with `no_room` or `quota_exceeded`.
-#[utoipa::path(get, path = "/v1/app-capacity", tag = "resources", params(CapacityQuery),
-    responses(
-        (status = 200, body = v1::AppCapacity),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn check_app_capacity(call: Call, Params(query): Params<CapacityQuery>) -> Answer {
     let project = call.project_for(Action::ResourceManage, query.project.as_deref())?.id;
     call.may(Action::ResourceManage, Scope::Project(project))?;

@@ -59,12 +59,6 @@ async fn download(call: &Call, app: &Resource, id: ImageId) -> Result<Response, 
     Ok(call.bytes(length, Box::pin(pieces)))
 }
 
-/// The package of a release, as a tar archive compressed with zstd.
-#[utoipa::path(get, path = "/v1/apps/{name}/package", tag = "resources",
-    params(("name", description = "id or name"), v1::AppPackageQuery),
-    responses(
-        (status = 200, body = Vec<u8>, content_type = "application/octet-stream"),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn app_package(
     call: Call,
     Path(name): Path<String>,
@@ -79,13 +73,6 @@ pub(crate) async fn app_package(
     download(&call, app.resource, archive.ok_or_else(|| missing("is not built"))?).await
 }
 
-/// Offer the live release in the catalog.
-#[utoipa::path(put, path = "/v1/apps/{name}/publication", tag = "resources",
-    params(("name", description = "id or name"), v1::OneQuery),
-    request_body = v1::AppPublish,
-    responses(
-        (status = 200, body = v1::CatalogEntry),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn publish_app(
     mut call: Call,
     Path(name): Path<String>,
@@ -139,12 +126,6 @@ pub(crate) async fn publish_app(
     call.ok(&entry(&call, resource, publication))
 }
 
-/// Take an application out of the catalog. Installed copies stay.
-#[utoipa::path(delete, path = "/v1/apps/{name}/publication", tag = "resources",
-    params(("name", description = "id or name"), v1::OneQuery),
-    responses(
-        (status = 204),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn unpublish_app(
     mut call: Call,
     Path(name): Path<String>,
@@ -204,11 +185,6 @@ fn entry(call: &Call, app: &Resource, it: &Publication) -> v1::CatalogEntry {
     }
 }
 
-/// The published applications. Another city sees those that its treaty and their projects' policies let it copy.
-#[utoipa::path(get, path = "/v1/catalog", tag = "resources",
-    responses(
-        (status = 200, body = v1::Catalog),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn list_catalog(call: Call) -> Answer {
     call.may(Action::CityResourceRead, Scope::City)?;
     let offered = call.state.catalog().filter(|(_, publication)| call.may_copy(publication.package).is_ok());
@@ -223,11 +199,6 @@ fn offered<'a>(call: &'a Call, name: &str) -> Result<(&'a Resource, &'a Publicat
     call.may_copy(publication.package).map(|()| (app, publication))
 }
 
-/// A published application's entry, as a text that this node signs.
-#[utoipa::path(get, path = "/v1/catalog/{name}/signed", tag = "resources", params(("name", description = "its name")),
-    responses(
-        (status = 200, body = v1::SignedText),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn signed_catalog_entry(call: Call, Path(name): Path<String>) -> Answer {
     let (app, publication) = offered(&call, &name)?;
     let said = Said::Origin(Box::new(entry(&call, app, publication)));
@@ -235,11 +206,6 @@ pub(crate) async fn signed_catalog_entry(call: Call, Path(name): Path<String>) -
     call.ok(&v1::SignedText { text })
 }
 
-/// A published application's package, as a tar archive compressed with zstd.
-#[utoipa::path(get, path = "/v1/catalog/{name}/package", tag = "resources", params(("name", description = "its name")),
-    responses(
-        (status = 200, body = Vec<u8>, content_type = "application/octet-stream"),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn catalog_package(call: Call, Path(name): Path<String>) -> Answer {
     let (app, publication) = offered(&call, &name)?;
     download(&call, app, publication.package).await

@@ -44,14 +44,6 @@ use crate::{
     view,
 };
 
-/// Create an application from a staged package, or give one a new release, as `scpctl app push` does. The response waits for
-/// a new database and its dump, but not for the rollout.
-#[utoipa::path(post, path = "/v1/packages/{id}/deploy", tag = "resources",
-    params(("id", description = "from POST /v1/packages")), request_body = v1::PackageDeploy,
-    responses(
-        (status = 200, body = ref("#/components/schemas/AppResource"), description = "the application"),
-        (status = 202, body = v1::Operation, description = "with the header Prefer: respond-async"),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn deploy_package(
     mut call: Call,
     Path(id): Path<String>,

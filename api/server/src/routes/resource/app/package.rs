@@ -26,15 +26,6 @@ fn view(archive: &Image) -> v1::Package {
     v1::Package { id: archive.id.to_string(), size_bytes, digest }
 }
 
-/// Upload a package: a tar archive without a top folder, compressed with zstd, with its Content-Length. The
-/// client chooses the ID, and a repeat with the same ID returns the existing package.
-#[utoipa::path(put, path = "/v1/packages/{id}", tag = "resources",
-    params(("id", description = "a new UUID"), v1::PackageUpload),
-    request_body(content = Vec<u8>, content_type = "application/octet-stream"),
-    responses(
-        (status = 201, body = v1::Package),
-        (status = 200, body = v1::Package, description = "was there already"),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn upload_package(
     call: Call,
     Path(id): Path<String>,

@@ -13,15 +13,9 @@ use crate::{
         kinds::app::rollback::{AppRollbackSteps, Plan},
         workflow,
     },
-    v1::{self, Problem},
+    v1,
 };
 
-/// Roll a persistent application back with its files and databases. The operation ends when the release is starting.
-#[utoipa::path(post, path = "/v1/apps/{name}/revert", tag = "resources",
-    params(("name", description = "id or name"), v1::OneQuery), request_body = v1::AppRevert,
-    responses(
-        (status = 202, body = v1::Operation),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn revert_app(
     mut call: Call,
     Path(name): Path<String>,

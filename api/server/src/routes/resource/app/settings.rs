@@ -28,21 +28,11 @@ use crate::{
     view,
 };
 
-/// The domain, the router's addresses, the mail relay, ACME, registries and runtimes.
-#[utoipa::path(get, path = "/v1/app-settings", tag = "resources",
-    responses(
-        (status = 200, body = v1::AppSettings),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn show_app_settings(call: Call) -> Answer {
     call.may(Action::CityResourceRead, Scope::City)?;
     call.ok(&view::app_settings_at(&call.state, call.cluster().now()))
 }
 
-/// The certificate, in PEM, of the CA that signs the router's certificates unless others are set.
-#[utoipa::path(get, path = "/v1/app-settings/ca", tag = "resources", params(v1::AuthorityQuery),
-    responses(
-        (status = 200, body = String, content_type = "application/x-pem-file"),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn router_authority(call: Call, Params(query): Params<v1::AuthorityQuery>) -> Answer {
     call.may(Action::CityResourceRead, Scope::City)?;
     let pem = match query.browsers {
@@ -73,11 +63,6 @@ fn town_domains(call: &Call, given: &str) -> Result<Vec<String>, Problem> {
     invalid.finish().map(|()| domains)
 }
 
-/// Change the settings of applications. Absent fields keep their values.
-#[utoipa::path(patch, path = "/v1/app-settings", tag = "resources", request_body = v1::AppSettingsChange,
-    responses(
-        (status = 200, body = v1::AppSettings),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn change_app_settings(mut call: Call, Body(body): Body<v1::AppSettingsChange>) -> Answer {
     call.may(Action::CityResourceManage, Scope::City)?;
     if call.repeated().is_some_and(|answer| answer.is_ok()) {

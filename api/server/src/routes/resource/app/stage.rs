@@ -50,13 +50,6 @@ pub(super) struct Staged {
     _room: staging::Reserved,
 }
 
-/// Upload a ZIP, tar, WAR, JAR or Compose file with its Content-Length, and get the advisor's findings and the detected settings. The city
-/// stores the archive for an hour, for its deployment through any node.
-#[utoipa::path(post, path = "/v1/packages", tag = "resources", params(v1::PackageStage),
-    request_body(content = Vec<u8>, content_type = "application/octet-stream"),
-    responses(
-        (status = 201, body = v1::StagedPackage),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn stage_package(
     call: Call,
     Params(about): Params<v1::PackageStage>,

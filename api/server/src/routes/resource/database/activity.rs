@@ -11,19 +11,13 @@ use tokio::time::timeout;
 use crate::{
     body::Params,
     call::{Answer, Call},
-    v1::{self, Problem},
+    v1,
     view::node_reference,
 };
 
 /// Timeout, so that a hung member does not hide the others.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(3);
 
-/// A database's current connections, disk usage and replication lag.
-#[utoipa::path(get, path = "/v1/databases/{name}/activity", tag = "resources",
-    params(("name", description = "id or name"), v1::OneQuery),
-    responses(
-        (status = 200, body = Vec<v1::DatabaseActivity>),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn show(
     call: Call,
     Path(name): Path<String>,

@@ -10,7 +10,7 @@ use crate::{
     body::Body,
     call::{Answer, Call},
     invalid::{Invalid, valid},
-    v1::{self, Problem},
+    v1,
 };
 
 fn added(state: &State) -> BTreeSet<Name> {
@@ -31,21 +31,11 @@ fn list(call: &Call) -> Answer {
     })
 }
 
-/// The PostgreSQL extensions that databases may have.
-#[utoipa::path(get, path = "/v1/database-extensions", tag = "resources",
-    responses(
-        (status = 200, body = v1::DatabaseExtensions),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn show_allowed(call: Call) -> Answer {
     call.may(Action::CityResourceRead, Scope::City)?;
     list(&call)
 }
 
-/// Add an extension to the allow list, or remove it. Extensions are installed as the engine's superuser.
-#[utoipa::path(patch, path = "/v1/database-extensions", tag = "resources", request_body = v1::DatabaseExtensionChange,
-    responses(
-        (status = 200, body = v1::DatabaseExtensions),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn change_allowed(mut call: Call, Body(body): Body<v1::DatabaseExtensionChange>) -> Answer {
     call.may(Action::DatabaseExtensionAllow, Scope::City)?;
     let mut invalid = Invalid::default();

@@ -16,15 +16,9 @@ use crate::{
     body::Params,
     call::{Answer, Call},
     invalid::Invalid,
-    v1::{self, Problem},
+    v1,
 };
 
-/// The engine settings that can be changed, with their values.
-#[utoipa::path(get, path = "/v1/databases/{name}/settings", tag = "resources",
-    params(("name", description = "id or name"), v1::OneQuery),
-    responses(
-        (status = 200, body = Vec<v1::DatabaseSetting>),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn list_database_settings(
     call: Call,
     Path(name): Path<String>,

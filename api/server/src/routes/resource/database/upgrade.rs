@@ -68,12 +68,6 @@ pub(super) fn awaited(
         .then_some(recipe)
 }
 
-/// Start a major upgrade, or revert the last one. Cancel the operation to end an upgrade that has not changed the version yet.
-#[utoipa::path(post, path = "/v1/databases/{name}/upgrade", tag = "resources",
-    params(("name", description = "id or name"), v1::OneQuery), request_body = v1::DatabaseUpgradeRequest,
-    responses(
-        (status = 202, body = v1::Operation),
-        (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn upgrade_database(
     mut call: Call,
     Path(name): Path<String>,

@@ -21,11 +21,12 @@ declare -A SERVICE_OF=(
     [denied_pages]=swimming
     [deleted_code]=allotments
     [missing_pages]=heritage
+    [error_text]=planning
 )
 # The outages of a wave happen together.
 WAVES=(
     'used_up_connections expired_certificate stopped_directory failing_pages redirect_to_error hanging_pages full_share locked_table missing_pages'
-    'full_database refused_logins read_only_database bad_query redirect_loop maintenance_page denied_pages blank_pages deleted_code'
+    'full_database refused_logins read_only_database bad_query redirect_loop maintenance_page denied_pages blank_pages deleted_code error_text'
 )
 
 outages() {

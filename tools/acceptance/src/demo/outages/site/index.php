@@ -25,6 +25,7 @@ match (fault()) {
     'hanging_pages' => $page == '/' || sleep(600),
     'maintenance_page' => fail(503, '<h1>This site is down for maintenance</h1>'),
     'blank_pages' => exit,
+    'error_text' => exit('Internal Error: SQL Error: no such table'),
     default => null,
 };
 

@@ -266,9 +266,14 @@ impl Databases {
             run,
             MemberRun::Serving { settled, .. } if settled == order.generation
         );
-        let admitted =
-            async { if is_applied { admission::check(&*engine, &order, bound).await } else { Ok(None) } };
-        let (written, admitted) = tokio::join!(probe.commit(engine.clone()), admitted);
+        let admitted = async {
+            if !is_applied {
+                return Ok(None);
+            }
+            let checked = admission::check(&*engine, &order, bound).await;
+            checked.inspect(|refusal| scp_host::lock(&probe.refusal).clone_from(refusal))
+        };
+        let (written, admitted) = tokio::join!(probe.clone().commit(engine.clone()), admitted);
         written.and(admitted)
     }
 

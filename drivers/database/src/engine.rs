@@ -372,6 +372,10 @@ pub(crate) trait Engine: BackupSource {
     async fn write_probe(&self, socket: &Path) -> io::Result<()>;
     /// Why a primary that has applied `asked` refuses some of its clients.
     async fn refusals(&self, asked: &EnsureMember) -> io::Result<Vec<DatabaseRefusal>>;
+    /// Undoes an owner's setting that causes this refusal. [`Self::settle`] leaves those, because they can be intended.
+    async fn lift(&self, _refusal: &DatabaseRefusal) -> io::Result<()> {
+        Ok(())
+    }
     /// How many commits of clients have waited for a replica for more than a second.
     async fn waiting_commits(&self) -> io::Result<u64>;
     /// The engine's current activity, without disk usage.

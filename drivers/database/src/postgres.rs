@@ -417,6 +417,10 @@ impl Engine for Postgres {
         self.find_refusals(asked).await
     }
 
+    async fn lift(&self, refusal: &DatabaseRefusal) -> io::Result<()> {
+        self.undo_setting(refusal).await
+    }
+
     async fn waiting_commits(&self) -> io::Result<u64> {
         self.count_waiting_commits().await
     }

@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use scp_model::ResourceId;
+use scp_model::{ResourceId, verdict::DatabaseRefusal};
 use tokio::{
     net::UnixListener,
     sync::Mutex,
@@ -34,6 +34,8 @@ pub(crate) struct Probe {
     /// waiting commit.
     pub(crate) lacks_replica: AtomicBool,
     pub(crate) last_full: LastFull,
+    /// What the last check of the clients' admission has reported. A requested restart ends it.
+    pub(crate) refusal: std::sync::Mutex<Option<DatabaseRefusal>>,
     /// The end time and result of the last probe write. Locked during a write.
     last: Mutex<Option<(Instant, Result<(), String>)>>,
 }
@@ -45,6 +47,7 @@ impl Probe {
             database,
             lacks_replica: AtomicBool::new(false),
             last_full: LastFull::default(),
+            refusal: std::sync::Mutex::default(),
             last: Mutex::default(),
         })
     }

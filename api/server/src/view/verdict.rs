@@ -42,7 +42,7 @@ pub(super) fn remedy(step: &Step, kind: ServiceKind, id: &str, names: Names) -> 
         Step::StartServer(server) => format!("Start {server}, or wait for the failover: scpctl status"),
         Step::FinishUpgrade => "Finish the upgrade. See each server's release: scpctl node list".into(),
         Step::Enlarge { to_mib } => format!("Enlarge it: scpctl share resize {id} {to_mib}MiB"),
-        Step::AdmitClients(refusal) => admission(refusal, id, names),
+        Step::AdmitClients(refusal) => admission(refusal, id),
         Step::OpenPort(port) => format!(
             "Let the firewalls admit visitors and the other servers to TCP port {port}. See a server's rules on it: nft list ruleset"
         ),
@@ -62,11 +62,10 @@ pub(super) fn remedy(step: &Step, kind: ServiceKind, id: &str, names: Names) -> 
     }
 }
 
-fn admission(refusal: &DatabaseRefusal, id: &str, names: Names) -> String {
+fn admission(refusal: &DatabaseRefusal, id: &str) -> String {
     use DatabaseRefusal as Refusal;
 
     let restart = format!("scpctl db restart {id}");
-    let writable = "-c 'SET default_transaction_read_only = off'";
     match refusal {
         Refusal::DiskFull { disk_mib, .. } | Refusal::DiskWasFull { disk_mib } => {
             format!("Enlarge it: scpctl db resize {id} --storage {}MiB", 2 * disk_mib)
@@ -79,23 +78,10 @@ fn admission(refusal: &DatabaseRefusal, id: &str, names: Names) -> String {
             format!("To set it back: {restart}")
         }
         Refusal::Disabled { .. } => format!("To enable it: {restart}"),
-        Refusal::UserLimit { .. } => format!("To remove the limit: {restart}"),
+        Refusal::UserLimit { .. } | Refusal::SchemaLimit { .. } => format!("To remove the limit: {restart}"),
         Refusal::Closed { .. } => format!("To open it again: {restart}"),
         Refusal::Dropped { .. } => format!("See how far its backups reach: scpctl db show {id}"),
-        // The remaining commands contain a project's names.
-        _ if names != Names::Told => inspection(ServiceKind::Database, id),
-        Refusal::SchemaLimit { schema } => format!(
-            "To remove the limit, once a connection is free: scpctl db connect {id} --database {schema} -- \
-             -c 'ALTER DATABASE \"{schema}\" CONNECTION LIMIT -1'"
-        ),
-        Refusal::ReadOnlySchema { schema, .. } => format!(
-            "To allow writes again: scpctl db connect {id} --database {schema} -- {writable} \
-             -c 'ALTER DATABASE \"{schema}\" RESET default_transaction_read_only'"
-        ),
-        Refusal::ReadOnlyUser { user, schema } => format!(
-            "To allow writes again: scpctl db connect {id} --database {schema} --user {user} -- {writable} -c 'SET ROLE NONE' \
-             -c 'ALTER ROLE SESSION_USER IN DATABASE \"{schema}\" SET default_transaction_read_only = off'"
-        ),
+        Refusal::ReadOnlySchema { .. } | Refusal::ReadOnlyUser { .. } => format!("To allow writes again: {restart}"),
     }
 }
 

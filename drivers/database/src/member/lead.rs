@@ -59,7 +59,11 @@ impl RunningMember {
             self.request_switchover(engine);
         }
 
-        if self.is_to_restart(order, has_followers) || is_update_due || self.is_restart_due(order) {
+        let is_restart_requested = self.is_to_restart(order, has_followers);
+        if is_restart_requested {
+            self.lift_refusal(engine).await;
+        }
+        if is_restart_requested || is_update_due || self.is_restart_due(order) {
             tracing::info!(database = %self.place.database, is_update_due, "its primary is restarted");
             // A failure is harmless: this step only shortens the shutdown.
             let _ = engine.prepare_stop().await;
@@ -102,6 +106,15 @@ impl RunningMember {
         let warning = self.watch_disk(engine, order).await?.or(unsettled).or(unlogged).or(late).or(updated);
         let warning = warning.or_else(|| engine.advice());
         Ok(MemberRun::Serving { settled: self.settled, warning, level, lost, backup })
+    }
+
+    /// Undoes the setting for which the database was reported as down, so that its remedy needs no user's password.
+    /// Sessions keep the defaults with which they began, so this belongs to a restart.
+    async fn lift_refusal(&self, engine: &dyn Engine) {
+        let Some(refusal) = scp_host::lock(&self.place.probe.refusal).take() else { return };
+        if let Err(error) = engine.lift(&refusal).await {
+            tracing::warn!(database = %self.place.database, %error, "a setting that refuses clients stays");
+        }
     }
 
     /// Requests a switchover, which the scheduler starts when the replicas are up to date.

@@ -2,6 +2,7 @@
 
 use std::io;
 
+use postgres_protocol::escape::escape_identifier;
 use scp_model::{database::verifiers, op::EnsureMember, verdict::DatabaseRefusal as Refusal};
 
 use super::Postgres;
@@ -52,5 +53,35 @@ impl Postgres {
             }
         }
         Ok(refusals)
+    }
+
+    pub(super) async fn undo_setting(&self, refusal: &Refusal) -> io::Result<()> {
+        let statement = match refusal {
+            Refusal::SchemaLimit { schema } => {
+                format!("ALTER DATABASE {} CONNECTION LIMIT -1", escape_identifier(schema))
+            }
+            Refusal::ReadOnlySchema { schema, .. } => {
+                format!("ALTER DATABASE {} RESET default_transaction_read_only", escape_identifier(schema))
+            }
+            // The user stays read-only in other databases, for which that may be intended.
+            Refusal::ReadOnlyUser { user, schema } => format!(
+                "ALTER ROLE {} IN DATABASE {} SET default_transaction_read_only = off",
+                escape_identifier(user),
+                escape_identifier(schema)
+            ),
+            Refusal::DiskFull { .. }
+            | Refusal::DiskWasFull { .. }
+            | Refusal::NoConnections { .. }
+            | Refusal::OtherPassword { .. }
+            | Refusal::RestrictedPassword { .. }
+            | Refusal::Disabled { .. }
+            | Refusal::UserLimit { .. }
+            | Refusal::Dropped { .. }
+            | Refusal::Closed { .. } => return Ok(()),
+        };
+
+        // Neither a tenant's lock nor a missing replica may hold up the restart.
+        let prompt = "SET LOCAL lock_timeout = '1s'; SET LOCAL synchronous_commit = local";
+        self.query(&format!("SET TRANSACTION READ WRITE; {prompt}; {statement}")).await.map(drop)
     }
 }

@@ -25,7 +25,7 @@ use crate::{
         exports::{self, Context, Offer, Session},
         map::{self, BLOCK_STATUS, DATA, HOLE, IS_ERROR},
     },
-    snapshots::protocol,
+    snapshots::{protocol, reserve},
 };
 
 /// Maximum number of requests of one connection without a reply. A head has 64 writes in flight, plus its
@@ -329,7 +329,7 @@ impl Connection {
             Kind::PresentChunks if count <= NUMBERS_MAX => store.chunk_digests(chunks).await,
             Kind::FreeBytes => {
                 let disk = rustix::fs::fstatvfs(&self.daemon.file)?;
-                Ok(vec![disk.f_bavail * disk.f_frsize])
+                Ok(vec![reserve::room_bytes(&disk)])
             }
             _ => Err(io::ErrorKind::InvalidInput.into()),
         }

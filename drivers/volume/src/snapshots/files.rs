@@ -16,6 +16,8 @@ use scp_replica_file::{
 use scp_vm::disk::sync_dir;
 use tokio::task::spawn_blocking;
 
+use super::reserve::Reserving;
+
 const PREFIX: &str = "snapshots-";
 
 pub(crate) fn path(place: &Path, number: u64) -> PathBuf {
@@ -65,7 +67,8 @@ impl SnapshotDirectory for Directory {
             let file =
                 spawn_blocking(move || fs::File::options().read(true).write(true).open(path)).await??;
             crate::daemon::lock(&file).await?;
-            Ok(Rc::new(FileDisk::new(file, &self.engine)?) as Rc<dyn Disk>)
+            let disk = FileDisk::new(file, &self.engine)?;
+            Ok(Rc::new(Reserving::new(disk, self.place.clone())) as Rc<dyn Disk>)
         })
     }
 

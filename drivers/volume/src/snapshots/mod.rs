@@ -10,6 +10,7 @@
 
 pub(crate) mod files;
 pub(crate) mod protocol;
+pub(crate) mod reserve;
 pub(crate) mod transfer;
 
 use std::{io, net::IpAddr};

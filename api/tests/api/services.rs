@@ -122,6 +122,9 @@ async fn only_those_who_may_see_a_failing_service_read_its_name_and_its_hosts() 
     });
     let probe = city.get("member", "/v1/apps/shop/probe").await.ok();
     assert_eq!((&probe["cause"], &probe["answers"]), (&json!("certificate_expired"), &json!(true)));
+    let app = city.get("member", "/v1/apps/shop").await.ok();
+    let project = app["project"]["id"].as_str().expect("a project");
+    assert!(probe["remedy"].to_string().contains(&format!(" --project {project} ")), "{probe}");
 
     let own = city.get("member", "/v1/status").await.ok();
     assert!(own["sentence"].to_string().contains("down (shop)"), "{own}");

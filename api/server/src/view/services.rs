@@ -150,7 +150,9 @@ fn warn_of_concern(checked: &Checked, names: Names, out: &mut Warnings) {
     };
 
     let message = format!("{} {}: {}", kind.noun(), names.of(name, id), names.words(&concern.english()));
-    out.add(code, message, verdict::remedy(&concern.step(), *kind, id, names)).about(id).of_project(*project);
+    out.add(code, message, verdict::remedy(&concern.step(), *kind, id, *project, names))
+        .about(id)
+        .of_project(*project);
 }
 
 /// Returns a share's usage in percent, for bytes or inodes, whichever is fuller, and that resource's name.

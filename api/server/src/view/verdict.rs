@@ -1,7 +1,7 @@
 //! API view of a service's verdict: its cause and its next step in words.
 
 use scp_model::{
-    message,
+    ProjectId, message,
     verdict::{DatabaseRefusal, ServiceKind, Step, Verdict},
 };
 
@@ -16,7 +16,7 @@ pub(crate) fn result(service: &Service, verdict: &Verdict, names: Names) -> v1::
     result.needs_upgrade = cause.is_old_release();
     result.cause = cause.code().to_owned();
     result.reason = names.words(&cause.english()).to_owned();
-    result.remedy = remedy(&cause.step(), service.kind, &service.id, names);
+    result.remedy = remedy(&cause.step(), service.kind, &service.id, service.project, names);
     result
 }
 
@@ -33,7 +33,13 @@ pub(crate) fn bare_result(state: v1::ServiceState) -> v1::ProbeResult {
 }
 
 /// Words a step. Its command has the service's id, because unlike a name that works from any project.
-pub(super) fn remedy(step: &Step, kind: ServiceKind, id: &str, names: Names) -> String {
+pub(super) fn remedy(
+    step: &Step,
+    kind: ServiceKind,
+    id: &str,
+    project: Option<ProjectId>,
+    names: Names,
+) -> String {
     match step {
         Step::Wait => "Wait: it continues by itself. See its progress: scpctl status".into(),
         Step::Inspect => inspection(kind, id),
@@ -51,14 +57,15 @@ pub(super) fn remedy(step: &Step, kind: ServiceKind, id: &str, names: Names) -> 
         ),
         Step::ReplaceCertificate { host } => {
             let host = if names == Names::Told { host.as_str() } else { "HOST" };
-            format!("Replace it: scpctl certificate set {host} --certificate FILE --key FILE")
+            let within = project.map(|project| format!(" --project {project}")).unwrap_or_default();
+            format!("Replace it: scpctl certificate set {host}{within} --certificate FILE --key FILE")
         }
         Step::TestDirectory(name) => format!("See why: scpctl directory test {name}"),
         Step::AddDirectory => "An administrator connects one: scpctl directory add --help".into(),
         Step::EndMaintenance => {
             format!("End the maintenance in the application itself. See its log: scpctl app logs {id}")
         }
-        Step::Of { kind, id, step } => remedy(step, *kind, id, names),
+        Step::Of { kind, id, step } => remedy(step, *kind, id, project, names),
     }
 }
 
@@ -81,7 +88,9 @@ fn admission(refusal: &DatabaseRefusal, id: &str) -> String {
         Refusal::UserLimit { .. } | Refusal::SchemaLimit { .. } => format!("To remove the limit: {restart}"),
         Refusal::Closed { .. } => format!("To open it again: {restart}"),
         Refusal::Dropped { .. } => format!("See how far its backups reach: scpctl db show {id}"),
-        Refusal::ReadOnlySchema { .. } | Refusal::ReadOnlyUser { .. } => format!("To allow writes again: {restart}"),
+        Refusal::ReadOnlySchema { .. } | Refusal::ReadOnlyUser { .. } => {
+            format!("To allow writes again: {restart}")
+        }
     }
 }
 

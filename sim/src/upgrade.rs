@@ -1,4 +1,4 @@
-//! Rolling upgrades: cities start on an earlier release and are upgraded server by server, under all faults.
+//! Rolling upgrades: cities start on the previous release and are upgraded server by server, under all faults.
 //!
 //! Both releases run the same code with different capability tables ([`Release`]): the older release reads only older format
 //! levels, and some commands are new in the newer one. The older release must never receive data that it cannot read.
@@ -9,14 +9,12 @@ use scp_raft::sim::Loss;
 
 use crate::{checks::Violation, city::SimulatedCity, entropy::SplitMix, host::Host};
 
-/// Share of cities, in thousandths, that start on an earlier release.
+/// Share of cities, in thousandths, that start on the previous release.
 const OLD_PERMILLE: u64 = 300;
 /// Salt of this module's random generator, which leaves runs without an upgrade unchanged.
 const ASIDE: u64 = 18_050;
 
-/// The earlier releases. Servers that start at the first format level skip a release.
-const OLD: [Release; 2] =
-    [Release { known: Level::FIRST, level_of }, Release { known: Level(Level::KNOWN.0 - 1), level_of }];
+const OLD: Release = Release { known: Level(Level::KNOWN.0 - 1), level_of };
 const NEW: Release = Release { known: Level::KNOWN, level_of };
 
 /// A command's format level, pretending that some commands came with the newer release.
@@ -37,14 +35,14 @@ pub struct Upgrade {
 }
 
 impl Upgrade {
-    /// Decides whether this seed has an upgrade. If so, its servers start on an earlier release.
+    /// Decides whether this seed has an upgrade. If so, its servers start on the previous release.
     pub fn draw(seed: u64, hosts: &mut [Host], lasts_ms: u64) -> Option<Self> {
         let mut rng = SplitMix::new(seed ^ ASIDE);
         if !rng.chance(OLD_PERMILLE) {
             return None;
         }
 
-        hosts.iter_mut().for_each(|host| host.release = OLD[usize::from(seed % 2 == 1)]);
+        hosts.iter_mut().for_each(|host| host.release = OLD);
         let mut old: Vec<usize> = (0..hosts.len()).collect();
         for at in (1..old.len()).rev() {
             old.swap(at, rng.below(at as u64 + 1) as usize);

@@ -2,20 +2,16 @@
 //!
 //! A handler checks its request and plans the [`Steps`]. It answers when they have ended, or when they have registered the
 //! image whose data they then copy. A step's error before that point is returned to the client.
-//!
-//! # Caveats
-//! A city below level 4 stores no operation. There the same steps run in a task, which is lost with its server.
 
 use std::pin::pin;
 
 use axum::Router;
 use scp_model::{
-    ImageId, Level, OperationId, ProjectId, Subject,
+    ImageId, OperationId, ProjectId, Subject,
     operation::{OperationKind, Work, Workflow},
 };
 use scp_server::{
     Action, Scope,
-    errors::internal,
     operations::{self, Prefer, Run, workflow},
 };
 use serde::{Deserialize, Serialize};
@@ -94,16 +90,6 @@ impl Steps {
     async fn perform(self, os: Os, mut work: Workflow) -> Result<()> {
         let id = OperationId(self.id());
         let mut call = os.step();
-        if os.state.level < Level::FOURTH {
-            let run = Run::unrecorded(call);
-            let v1 = os.v1;
-            let project = os.project;
-            let task = tokio::spawn(async move {
-                let outcome = self.execute(&run, v1, project).await;
-                outcome.inspect_err(|fault| tracing::info!(%id, %fault, "a request's steps have failed"))
-            });
-            return task.await.map_err(|error| internal(&error.to_string()))?;
-        }
 
         work.parameters = workflow::seal(call.cluster(), work.project, &self).await?;
         operations::perform(&mut call, id, Work::Workflow(work), Prefer::Wait).await?;

@@ -174,6 +174,10 @@ impl Call {
             slot.get_or_init(|| taken);
         }
 
+        if !parts.method.is_safe() {
+            call.needs_working_level()?;
+        }
+
         record_use(call.server.shared.cluster.clone(), &call.state, call.actor());
         attempts::note_caller(&call);
         call.is_questioned(parts).await?;
@@ -272,6 +276,12 @@ impl Call {
         Ok(())
     }
 
+    /// Refuses the request in a city of release 0.1 to 0.3 whose level has not risen yet. Every change and
+    /// every access to tenants' data passes this check, so that no route has to support those levels.
+    pub(crate) fn needs_working_level(&self) -> Result<(), Problem> {
+        self.needs_level(Level::FOURTH)
+    }
+
     /// Refuses the request if it needs a format level that the city reaches only once all servers are
     /// upgraded.
     pub(crate) fn needs_level(&self, needed: Level) -> Result<(), Problem> {
@@ -355,7 +365,7 @@ impl Call {
     }
 
     fn request(&self) -> RequestId {
-        self.key.request(self.state.level)
+        self.key.request()
     }
 
     /// Adds the request's precondition and label changes to the command.
@@ -455,7 +465,7 @@ impl Call {
         let project = self.state.project_concerned(&command);
         name.as_ref().map_or(Ok(()), |name| name.is_free_in_any_case(&self.state))?;
 
-        let request = Key::fresh().request(self.state.level);
+        let request = Key::fresh().request();
         let time = self.cluster().now();
         let proposal = Proposal { request, actor: self.actor(), time, command };
         let applied = State::clone(&self.state).apply(self.state.index + 1, &proposal);

@@ -15,7 +15,7 @@ use std::sync::{
 };
 
 use axum::http::{HeaderMap, request::Parts};
-use scp_model::{Level, Rejection, RequestId};
+use scp_model::{Rejection, RequestId};
 use scp_state::{BODY_BYTES, State};
 use uuid::Uuid;
 
@@ -65,13 +65,7 @@ impl Key {
         Self { scoped: Uuid::now_v7(), given: Uuid::now_v7(), body: BodySum::default() }
     }
 
-    pub(crate) fn request(&self, level: Level) -> RequestId {
-        if level < Level::RESOURCES {
-            // Omit the body checksum while the city may have servers of the first release, so that all
-            // servers derive the same id and recognise a retry.
-            return RequestId(self.scoped);
-        }
-
+    pub(crate) fn request(&self) -> RequestId {
         let sum = self.body.0.load(Ordering::Relaxed).to_be_bytes();
         let hidden = derived(self.given, &[b"body", &sum]);
         self.with_end(*hidden.as_bytes().last_chunk().expect("an id is longer than its end"))
@@ -85,8 +79,7 @@ impl Key {
 
     /// Checks that no request with a different body has used this key.
     pub(crate) fn is_not_used_for_another(&self, state: &State) -> Result<(), Problem> {
-        let request = self.request(state.level);
-        let is_reused = state.level >= Level::RESOURCES && state.requests.has_another_of_its_key(&request);
+        let is_reused = state.requests.has_another_of_its_key(&self.request());
         if is_reused { Err(Rejection::KeyReused.into()) } else { Ok(()) }
     }
 }

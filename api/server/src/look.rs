@@ -61,14 +61,13 @@ impl Call {
 
     /// Records a download, which `scpctl where` lists.
     pub async fn export(&self, subject: Subject) -> Result<(), Problem> {
-        let is_listed = self.state.level >= scp_model::Level::THIRD;
-        self.look(if is_listed { Access::Export } else { Access::Content }, subject).await
+        self.look(Access::Export, subject).await
     }
 
     /// If `source` contains data of projects other than `project`, records for those projects that their data
     /// was copied into `project`.
     pub(crate) async fn list_copy(&self, source: Subject, project: ProjectId) -> Result<(), Problem> {
-        if self.state.level < scp_model::Level::FOURTH || !self.state.has_foreign_data(source, project) {
+        if !self.state.has_foreign_data(source, project) {
             return Ok(());
         }
         let access = Access::Copy { source, project };
@@ -106,6 +105,8 @@ impl Call {
     }
 
     async fn record_as(&self, request: RequestId, access: RecordAccess) -> Result<(), Problem> {
+        self.needs_working_level()?;
+
         let proposal = Proposal {
             request,
             actor: self.actor(),
@@ -116,8 +117,7 @@ impl Call {
 
         let is_export = matches!(access.access, Access::Export | Access::DatabaseConnection);
         let is_copy = matches!(access.access, Access::Copy { .. });
-        let must_be_listed =
-            is_export && self.proof.is_remote() && self.state.level >= scp_model::Level::THIRD || is_copy;
+        let must_be_listed = is_export && self.proof.is_remote() || is_copy;
 
         // A remote caller's export, or a copy between projects, is refused unless it is recorded. A slow commit must
         // not refuse it, so only the proposal's own deadline applies instead of the short timeout.

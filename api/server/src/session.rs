@@ -30,7 +30,7 @@ use axum::{
 use data_encoding::BASE64URL_NOPAD;
 use scp_backend::Consistency;
 use scp_model::{
-    Actor, Command, Level, Proposal, RequestId, SessionId, command::EndSession, site::routing::SESSION_COOKIE,
+    Actor, Command, Proposal, RequestId, SessionId, command::EndSession, site::routing::SESSION_COOKIE,
 };
 use sha2::{Digest, Sha256, Sha512};
 use tokio::{
@@ -77,10 +77,10 @@ fn toggle_mask(headers: &HeaderMap, token: &str, from: char, to: char) -> Option
     Some(format!("{payload}{to}{}", BASE64URL_NOPAD.encode(&signature)))
 }
 
-/// Masks a token's signature with the browser key. Returns `None` if the token is already masked, the request
-/// has no browser key, or some node may run a release that cannot unmask it.
-pub(crate) fn masked(headers: &HeaderMap, token: &str, level: Level) -> Option<String> {
-    if level >= Level::FOURTH { toggle_mask(headers, token, '.', MASKED) } else { None }
+/// Masks a token's signature with the browser key. Returns `None` if the token is already masked, or the request
+/// has no browser key.
+pub(crate) fn masked(headers: &HeaderMap, token: &str) -> Option<String> {
+    toggle_mask(headers, token, '.', MASKED)
 }
 
 /// Moves a browser key from the end of the query into its header. Event streams, WebSockets and links cannot set headers.

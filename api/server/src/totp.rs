@@ -19,12 +19,11 @@ use std::{
 use data_encoding::{BASE32_NOPAD, HEXLOWER};
 use scp_backend::{Cluster, ClusterError, Consensus};
 use scp_model::{
-    Actor, Command, Level, Proposal, RequestId, Timestamp, UserId,
+    Actor, Command, Proposal, RequestId, Timestamp, UserId,
     command::{UseSecondFactor, UsedCode},
     encryption::secret,
     tenancy::{SecondFactor, TotpSecret, User},
 };
-use scp_state::State;
 use sha2::{Digest, Sha256};
 use tokio::time::timeout;
 use totp_lite::{Sha1, totp_custom};
@@ -123,7 +122,6 @@ impl Codes {
     pub(crate) async fn check(
         &self,
         cluster: &dyn Cluster,
-        state: &State,
         user: &User,
         code: Option<&str>,
         address: IpAddr,
@@ -153,10 +151,7 @@ impl Codes {
             used = self.new_step(cluster, user, secret, code)?;
         }
 
-        let standing = match state.level >= Level::FOURTH {
-            true => record(cluster, UseSecondFactor { user: user.id, code: used }, address).await?,
-            false => Standing::Recorded,
-        };
+        let standing = record(cluster, UseSecondFactor { user: user.id, code: used }, address).await?;
 
         if used == UsedCode::Wrong {
             let reset = reset_hint(user);
@@ -224,7 +219,7 @@ impl Call {
         let (Some(user), Some(Credential::Access(token))) = (user, self.proof.token()) else { return Ok(()) };
         let is_recent = self.cluster().now().since_ms(token.claims.issued_at) <= FRESH_MS;
         let is_fresh = is_recent && token.claims.has_second_factor(user) && !token.claims.is_provisional();
-        if is_fresh || user.totp.is_none() || self.state.level < Level::FOURTH {
+        if is_fresh || user.totp.is_none() {
             return Ok(());
         }
 

@@ -12,7 +12,7 @@ async fn patch(city: &FakeCity, target: &str, body: Value) -> Reply {
 
 #[tokio::test]
 async fn annotations_are_merged_bounded_and_part_of_the_tag() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     city.vm("web").await;
     let target = "/v1/annotations/vm/web";
     let before = city.get("reader", "/v1/vms/web").await.headers["etag"].clone();
@@ -43,7 +43,7 @@ async fn annotations_are_merged_bounded_and_part_of_the_tag() {
 
 #[tokio::test]
 async fn annotations_stay_in_the_trash_and_go_with_the_purge() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     city.post("member", "/v1/volumes", json!({ "name": "data", "size_mib": 8, "replicas": 1 })).await.ok();
     patch(&city, "/v1/annotations/volume/data", json!({ "description": "minutes" })).await.ok();
     city.delete("member", "/v1/volumes/data").await.ok();
@@ -57,7 +57,7 @@ async fn annotations_stay_in_the_trash_and_go_with_the_purge() {
 
 #[tokio::test]
 async fn a_rename_through_v1_replaces_the_display_name_for_good() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let id = city.vm("web").await;
     let (os, target) = (city.openstack("member").await, format!("/compute/v2.1/servers/{id}"));
     os.put(&target, json!({ "server": { "name": "Web server #1" } })).await.expect(200);

@@ -62,7 +62,7 @@ pub fn go_live(city: &FakeCity) {
 
 #[tokio::test]
 async fn a_server_that_is_down_causes_no_build_of_a_runtime() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let runtimes = [(Runtime::Oci, "1".into()), (Runtime::Php, "8.2.7".into())].into();
     report(&city, Report::AppSupport(AppSupport { runtimes, ..AppSupport::default() }));
 
@@ -83,7 +83,7 @@ async fn a_server_that_is_down_causes_no_build_of_a_runtime() {
 
 /// A city in which every secret contains `s3cret`.
 async fn city_with_secrets() -> FakeCity {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     report(&city, Report::Engines([(Engine::Mysql, "10".into())].into()));
 
     let database = json!({ "name": "ledger", "engine": "mysql", "members": 1, "password": "a long s3cret of the database" });
@@ -154,7 +154,7 @@ async fn no_answer_event_or_audit_entry_has_a_secret_except_the_variables_for_me
 
 #[tokio::test]
 async fn a_package_is_neither_an_image_nor_another_projects() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let id = package(&city, "member").await;
     city.get("reader", &format!("/v1/images/{id}")).await.problem("not_found");
 
@@ -168,7 +168,7 @@ async fn a_package_is_neither_an_image_nor_another_projects() {
 
 #[tokio::test]
 async fn a_restricted_host_name_needs_an_administrator_once() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     patch(&city, "admin", "/v1/settings", json!({ "restricts_hosts": true })).await.ok();
 
     let claim = json!({ "add_routes": ["shop.example.org"] });
@@ -187,7 +187,7 @@ async fn a_restricted_host_name_needs_an_administrator_once() {
 
 #[tokio::test]
 async fn a_project_cannot_take_the_host_name_of_another() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let ours = push(&city, "member", "shop", json!({ "add_routes": ["shop.example.org"] })).await.ok();
     assert_eq!(ours["routes"], json!(["shop.example.org", "shop.apps.internal"]));
     let theirs = push(&city, "stranger", "shop", json!({})).await.ok();
@@ -220,7 +220,7 @@ async fn a_project_cannot_take_the_host_name_of_another() {
 
 #[tokio::test]
 async fn a_rollback_returns_to_the_package_and_the_variables_that_were_live() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let first = push(&city, "member", "shop", json!({ "env": { "A": "1" } })).await.ok();
     go_live(&city);
 
@@ -241,7 +241,7 @@ async fn a_rollback_returns_to_the_package_and_the_variables_that_were_live() {
 
 #[tokio::test]
 async fn an_application_and_a_load_balancer_cannot_have_one_id_and_so_one_log() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let id = push(&city, "member", "shop", json!({})).await.ok()["id"].clone();
     let balancer = json!({ "id": id, "name": "front", "protocol": "tcp", "settings": { "member_port": 80, "allow": ["0.0.0.0/0"] } });
     assert_eq!(city.post("stranger", "/v1/load-balancers", balancer).await.invalid(), ["id"]);
@@ -255,7 +255,7 @@ async fn an_application_and_a_load_balancer_cannot_have_one_id_and_so_one_log() 
 
 #[tokio::test]
 async fn the_default_route_can_be_turned_off_and_its_name_stays_reserved() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let app = push(&city, "member", "shop", json!({ "default_route": false })).await.ok();
     assert_eq!((&app["routes"], &app["url"]), (&json!([]), &Value::Null));
     push(&city, "stranger", "shop", json!({})).await.ok();
@@ -292,7 +292,7 @@ async fn a_rollback_undoes_an_unbind_and_never_skips_to_older_code() {
 
 #[tokio::test]
 async fn the_refusal_to_delete_a_mounted_share_has_the_command_that_unmounts_it() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     report(&city, Report::AppSupport(AppSupport { serves_shares: true, ..AppSupport::default() }));
     city.post("member", "/v1/volumes", json!({ "name": "files", "size_mib": 64, "share": true })).await.ok();
 
@@ -306,7 +306,7 @@ async fn the_refusal_to_delete_a_mounted_share_has_the_command_that_unmounts_it(
 
 #[tokio::test]
 async fn services_are_validated_and_keep_their_limits_but_not_removed_variables() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     report(&city, Report::AppSupport(AppSupport { serves_shares: true, ..AppSupport::default() }));
     city.post("member", "/v1/volumes", json!({ "name": "files", "size_mib": 64, "share": true })).await.ok();
     push(&city, "member", "shop", json!({ "persistent_share": "files" })).await.ok();
@@ -342,7 +342,7 @@ async fn services_are_validated_and_keep_their_limits_but_not_removed_variables(
 
 #[tokio::test]
 async fn a_staff_group_belongs_to_one_directory() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let add_directory = async |name: &str| {
         let settings =
             json!({ "urls": ["ldaps://dc.invalid"], "account": "a", "secret": "s", "skip_test": true });

@@ -13,7 +13,7 @@ const BUNDLE: Bundle = Bundle {
 };
 
 async fn city() -> FakeCity {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     city.with_api(city.api.clone().with_console(BUNDLE))
 }
 

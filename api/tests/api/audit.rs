@@ -85,7 +85,7 @@ async fn a_list_says_who_asked_for_what_and_how_it_ended() {
 
 #[tokio::test]
 async fn a_snapshot_is_a_look_into_its_volume() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     city.post("member", "/v1/volumes", json!({ "name": "archive", "size_mib": 10 })).await.ok();
     let snapshot = format!("/v1/images/{}?name=today&volume=archive", uuid::Uuid::new_v4());
     city.by("admin", Method::PUT, &format!("{snapshot}&project=default")).send().await.ok();
@@ -96,7 +96,7 @@ async fn a_snapshot_is_a_look_into_its_volume() {
 
 #[tokio::test]
 async fn following_a_log_is_recorded_once_for_each_user_in_ten_minutes() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     crate::apps::push(&city, "member", "shop", json!({})).await.ok();
 
     let log = format!("/v1/apps/shop/log?since_us={}", (crate::cluster::BEGINNING + 600_000) * 1000);

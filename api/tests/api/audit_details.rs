@@ -36,7 +36,7 @@ async fn login_from(city: &FakeCity, address: &str, user: &str, password: &str) 
 
 #[tokio::test]
 async fn an_entry_says_what_changed() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     crate::apps::push(&city, "member", "shop", json!({ "env": { "A": "one", "B": "two" } })).await.ok();
 
     let (user, quota) = ("/v1/users/ghost", "/v1/projects/default/quota");
@@ -87,7 +87,7 @@ async fn an_access_that_is_refused_or_fails_does_not_read_done() {
 
 #[tokio::test]
 async fn logins_failed_logins_and_denials_have_their_user_and_address() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     for (user, password, who, why) in [
         ("member", PASSWORD, "member", None),
         ("member", "guess", "member", Some("the password is wrong")),
@@ -124,7 +124,7 @@ async fn logins_failed_logins_and_denials_have_their_user_and_address() {
 
 #[tokio::test(start_paused = true)]
 async fn a_flood_of_failed_logins_is_bounded_counted_and_hides_no_login() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     for _ in 0..30 {
         login_from(&city, "192.0.2.7", "member", "guess").await;
     }
@@ -154,7 +154,7 @@ async fn a_flood_of_failed_logins_is_bounded_counted_and_hides_no_login() {
 
 #[tokio::test]
 async fn a_deleted_project_is_found_by_its_name_also_when_the_name_is_used_again() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let create = || city.post("admin", "/v1/projects", json!({ "name": "health", "department": "default" }));
     create().await.ok();
     city.put("admin", "/v1/users/member/grants/health", json!({ "role": "reader" })).await.ok();
@@ -173,7 +173,7 @@ async fn a_deleted_project_is_found_by_its_name_also_when_the_name_is_used_again
 
 #[tokio::test]
 async fn verifying_all_nodes_names_the_entries_that_none_of_them_has() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let (second, start) = (city.add_node("n2"), city.cluster.snapshot().index);
     let lost = async |first: (u64, u64), other: (u64, u64)| {
         let gaps = [(city.cluster.node, vec![first]), (second, vec![other])];

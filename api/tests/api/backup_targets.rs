@@ -19,7 +19,7 @@ use crate::{
 const NAS: &str = "/v1/backup-targets/nas";
 
 async fn city() -> FakeCity {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     city.put("admin", NAS, at("/mnt/nas")).await.problem("wrong_state");
     crate::disks::allow_exports(&city);
     city

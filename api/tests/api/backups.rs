@@ -9,7 +9,7 @@ use crate::city::{DEFAULT, FakeCity, name};
 
 /// A single-node city with one volume, at a format level that supports volumes.
 async fn city() -> FakeCity {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     city.post("manager", "/v1/volumes", json!({ "name": "archive", "size_mib": 10 })).await.ok();
     city
 }

@@ -41,7 +41,7 @@ fn issue(city: &FakeCity, age_days: u64) {
 }
 
 async fn city_with_a_certificate() -> FakeCity {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     use_directory(&city, "https://staging.example.org/dir").await;
     order(&city).await;
     issue(&city, 0);

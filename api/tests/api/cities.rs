@@ -28,7 +28,7 @@ const TREATY_LASTS_MS: u64 = 3_600_000;
 /// Creates two cities with a treaty that lets the first send every kind of query to the second. The second
 /// has the public image `atlas`.
 pub async fn partners() -> (FakeCity, FakeCity) {
-    let (asking, asked) = (FakeCity::risen().await, FakeCity::risen().await);
+    let (asking, asked) = (FakeCity::new().await, FakeCity::new().await);
     for city in [&asking, &asked] {
         let spec = Spec::Treaty(Treaty {
             city: CityId::from_u128(2),

@@ -57,23 +57,20 @@ pub struct FakeCity {
 }
 
 impl FakeCity {
-    /// A new city whose format level has been raised by [`Self::rise`].
-    pub async fn risen() -> Self {
-        Self::new().await.rise()
-    }
-
-    pub fn rise(self) -> Self {
-        let node = self.cluster.node();
-        let raise = Command::UpdateNode(Box::new(UpdateNode { node, profile: profile("n1") }));
-        let _ = self.cluster.apply_as(Actor::Leader(node), raise);
-        self
-    }
-
     pub async fn new() -> Self {
         Self::with(Options { password_cost: CHEAP, ..Options::default() }).await
     }
 
     pub async fn with(options: Options) -> Self {
+        let city = Self::at_first_level(options).await;
+        let node = city.cluster.node();
+        let raise = Command::UpdateNode(Box::new(UpdateNode { node, profile: profile("n1") }));
+        city.cluster.apply_as(Actor::Leader(node), raise).result.expect("it is the leader's own profile");
+        city
+    }
+
+    /// A city of release 0.1 whose format level has not risen yet.
+    pub async fn at_first_level(options: Options) -> Self {
         let cluster = Arc::new(TestCluster::new(1));
         found(&cluster);
 

@@ -124,7 +124,6 @@ async fn a_flavor_says_whether_its_vms_can_run_virtual_machines() {
     let city = FakeCity::new().await;
     let size = json!({ "vcpus": 2, "memory_mib": 2048, "disk_mib": 4096 });
     let body = json!({ "name": "nests", "resources": size, "nested_virtualisation": true });
-    city.cluster.state.lock().expect("no panic").rise_to(scp_model::Level::RESOURCES);
     assert_eq!(city.post("operator", "/v1/flavors", body).await.ok()["nested_virtualisation"], true);
     assert_eq!(city.get("nobody", "/v1/flavors/nests").await.ok()["nested_virtualisation"], true);
     assert_eq!(city.get("nobody", "/v1/flavors/small").await.ok()["nested_virtualisation"], false);

@@ -8,7 +8,7 @@ use crate::{apps::package, city::FakeCity};
 
 #[tokio::test]
 async fn a_taken_id_does_not_reveal_its_name_to_another_project() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let volume = city.post("member", "/v1/volumes", json!({ "name": "secret", "size_mib": 1 })).await.ok();
     let again = json!({ "id": volume["id"], "name": "mine", "size_mib": 1 });
     let problem = city.post("stranger", "/v1/volumes", again.clone()).await.problem("id_taken").to_string();
@@ -24,7 +24,7 @@ async fn a_taken_id_does_not_reveal_its_name_to_another_project() {
 
 #[tokio::test]
 async fn what_uses_a_shared_resource_is_named_only_to_those_who_may_see_it() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let upload = format!("/v1/images/{}?name=debian&project=default&visibility=public", Uuid::new_v4());
     let upload = city.by("admin", Method::PUT, &upload).header("content-length", "4");
     upload.body("application/octet-stream", "disk").send().await.ok();
@@ -53,7 +53,7 @@ async fn what_uses_a_shared_resource_is_named_only_to_those_who_may_see_it() {
 
 #[tokio::test]
 async fn the_status_names_an_object_only_to_those_who_may_see_it() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let program = json!({ "runtime": "node", "root": "node18", "command": "node app.js" });
     let settings = json!({ "package": package(&city, "member").await, "program": program });
     city.post("member", "/v1/apps", json!({ "name": "secret-app", "settings": settings })).await.ok();

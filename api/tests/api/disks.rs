@@ -26,7 +26,7 @@ fn report(city: &FakeCity, disk: &Value, fault: Option<&str>) {
 
 #[tokio::test]
 async fn an_administrator_adds_an_unused_disk_and_sees_it_with_all_others() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let devices = city.get("admin", "/v1/nodes/n1/devices").await.ok();
     assert_eq!(devices["items"][0]["in_use"], "is the system disk");
     assert_eq!(devices["items"][1]["in_use"], Value::Null);
@@ -81,7 +81,7 @@ pub fn allow_exports(city: &FakeCity) {
 
 #[tokio::test]
 async fn a_lun_is_on_a_san_and_its_password_is_in_no_response() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let (lun, password) = ("iscsi://192.0.2.9/iqn.2001-04.org.example:a/1", "swordfish-swordfish");
     let chap = json!({ "user": "n1", "password": password });
     for invalid in [

@@ -11,7 +11,7 @@ async fn change(city: &FakeCity, who: &str, body: Value) -> Reply {
 
 #[tokio::test]
 async fn one_address_forwards_ports_to_several_vms() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     city.image("debian").await;
     for (name, allow) in [("web", "tcp:443"), ("db", "tcp:22")] {
         let vm = json!({ "name": name, "flavor": "small", "image": "debian", "allow": [{ "allow": allow }] });

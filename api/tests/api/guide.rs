@@ -41,7 +41,6 @@ async fn the_requests_of_the_guide_do_what_it_says() {
     assert_eq!(run(&city, requests[1]).await.ok(), made.ok(), "repeated, and done once");
     assert_eq!(run(&city, requests[2]).await.ok()["labels"], serde_json::json!({ "team": "water" }));
 
-    let city = city.rise();
     assert_eq!(run(&city, requests[3]).await.ok()["metadata"], serde_json::json!({ "owner": "ana" }));
 
     let told = run(&city, requests[4]).await;

@@ -26,7 +26,7 @@ fn first<const N: usize>(history: &History, name: &str) -> [Option<f32>; N] {
 
 #[tokio::test]
 async fn requests_are_summed_over_the_routers_and_latency_is_weighted_by_them() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     push(&city, "member", "shop", json!({})).await.ok();
 
     let row = |requests, errors, waited| vec![Some(requests), Some(errors), Some(waited)];

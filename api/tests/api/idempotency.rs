@@ -92,8 +92,6 @@ async fn a_key_that_is_used_with_other_contents_is_refused() {
 #[tokio::test]
 async fn a_key_names_one_request_on_every_route() {
     let city = FakeCity::new().await;
-    // Raise the format level, as an upgrade of all servers would.
-    city.cluster.state.lock().expect("no panic").rise_to(scp_model::Level::RESOURCES);
 
     let keyed = async |method: Method, target: &str, body: Value| {
         city.by("admin", method, target).header("idempotency-key", KEY).json(body).send().await
@@ -121,7 +119,7 @@ async fn a_key_names_one_request_on_every_route() {
 
 #[tokio::test]
 async fn of_two_at_once_with_one_key_one_is_done() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let volume = |name: &str| json!({ "name": name, "project": "default", "size_mib": 64 });
     let keyed = async |body: Value| {
         let ask = city.by("admin", Method::POST, "/v1/volumes").header("idempotency-key", KEY);

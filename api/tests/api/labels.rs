@@ -10,7 +10,6 @@ const KEY: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsab
 /// A city with one object each of eight kinds, and the objects' paths.
 async fn with_things() -> (FakeCity, [&'static str; 8]) {
     let city = FakeCity::new().await;
-    city.cluster.state.lock().expect("no panic").rise_to(scp_model::Level::RESOURCES);
     city.vm("web").await;
     city.post("member", "/v1/keypairs", json!({ "name": "ana", "public_key": KEY })).await.ok();
     city.post("member", "/v1/networks", json!({ "name": "lan" })).await.ok();

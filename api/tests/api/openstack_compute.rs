@@ -98,7 +98,7 @@ impl Client<'_> {
 
 #[tokio::test]
 async fn servers_and_volumes_take_the_same_zones_and_show_the_requested_one() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let (os, image) = (city.openstack("member").await, city.image("debian").await);
     for (zone, is_pinned) in [("nova", false), ("z1", true)] {
         let id = os.running(json!({ "imageRef": image, "availability_zone": zone })).await;
@@ -119,7 +119,7 @@ async fn servers_and_volumes_take_the_same_zones_and_show_the_requested_one() {
 
 #[tokio::test]
 async fn the_requests_of_horizon_are_answered() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let (os, image) = (city.openstack("member").await, city.image("debian").await);
     for (kind, status) in [("x509", 400), ("ssh", 200)] {
         os.add("os-keypairs", json!({ "keypair": { "name": "typed", "type": kind } }), status).await;
@@ -149,7 +149,7 @@ async fn the_requests_of_horizon_are_answered() {
 
 #[tokio::test]
 async fn a_server_gets_its_hardware_from_the_properties_of_its_image_or_boot_volume() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let (os, image) = (city.openstack("member").await, city.image("windows").await);
     let properties = [
         ("hw_disk_bus", "sata"),
@@ -179,7 +179,7 @@ async fn a_server_gets_its_hardware_from_the_properties_of_its_image_or_boot_vol
 
 #[tokio::test]
 async fn a_server_is_a_vm_with_a_display_name_and_metadata() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let (os, image) = (city.openstack("member").await, city.image("debian").await);
     let keypair = os.add("os-keypairs", json!({ "keypair": { "name": "my key" } }), 200).await;
     assert!(keypair["keypair"]["private_key"].as_str().unwrap().contains("OPENSSH PRIVATE KEY"));
@@ -223,7 +223,7 @@ async fn a_server_is_a_vm_with_a_display_name_and_metadata() {
 
 #[tokio::test]
 async fn a_request_that_cannot_be_fulfilled_creates_nothing() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let (os, image) = (city.openstack("member").await, city.image("debian").await);
     let new_volume = json!({ "source_type": "blank", "destination_type": "volume", "volume_size": 1 });
     for (key, value, status) in [
@@ -252,7 +252,7 @@ async fn a_request_that_cannot_be_fulfilled_creates_nothing() {
 
 #[tokio::test]
 async fn actions_pass_through_novas_statuses() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let (os, image, other) =
         (city.openstack("member").await, city.image("debian").await, city.image("ubuntu").await);
     let flavor = json!({ "flavor": { "name": "m1.large", "id": "42", "ram": 1024, "vcpus": 2, "disk": 2 } });
@@ -295,7 +295,7 @@ async fn actions_pass_through_novas_statuses() {
 
 #[tokio::test]
 async fn existing_ports_and_volumes_outlive_their_server() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let (os, image) = (city.openstack("member").await, city.image("debian").await);
     city.vm("first").await;
     let network = id_of(&os.nova("os-tenant-networks").await["networks"][0]);
@@ -329,7 +329,7 @@ async fn existing_ports_and_volumes_outlive_their_server() {
 
 #[tokio::test]
 async fn a_server_gains_and_loses_devices_and_security_groups() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let (os, image) = (city.openstack("member").await, city.image("debian").await);
     let (id, volume) = (os.running(json!({ "imageRef": image })).await, os.volume(None).await);
     // Stop the server first, so that the device changes below do not wait for a guest to apply them.
@@ -364,7 +364,7 @@ async fn a_server_gains_and_loses_devices_and_security_groups() {
 
 #[tokio::test]
 async fn the_password_and_the_disk_config_are_settings_of_the_guest() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let (os, image) = (city.openstack("member").await, city.image("debian").await);
     let id =
         os.running(json!({ "imageRef": image, "adminPass": "first", "OS-DCF:diskConfig": "MANUAL" })).await;
@@ -383,7 +383,7 @@ async fn the_password_and_the_disk_config_are_settings_of_the_guest() {
 
 #[tokio::test]
 async fn a_volume_keeps_its_device_when_others_come_and_go() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let (os, image) = (city.openstack("member").await, city.image("debian").await);
     let id = os.running(json!({ "imageRef": image })).await;
     let [oldest, older, newest] = [os.volume(None).await, os.volume(None).await, os.volume(None).await];
@@ -424,7 +424,7 @@ async fn a_volume_keeps_its_device_when_others_come_and_go() {
 
 #[tokio::test]
 async fn a_server_without_ports_gets_none_when_it_is_placed_again() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let (os, image) = (city.openstack("member").await, city.image("debian").await);
     let id = os.running(json!({ "imageRef": image })).await;
     os.through(&id, json!({ "os-stop": null })).await;
@@ -438,7 +438,7 @@ async fn a_server_without_ports_gets_none_when_it_is_placed_again() {
 
 #[tokio::test]
 async fn lists_are_filtered_and_paged() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let (os, image) = (city.openstack("member").await, city.image("debian").await);
     let policy = json!({ "server_group": { "name": "apart", "policies": ["anti-affinity"] } });
     let group = id_of(&os.add("os-server-groups", policy, 200).await["server_group"]);
@@ -479,7 +479,7 @@ async fn lists_are_filtered_and_paged() {
 
 #[tokio::test]
 async fn a_key_pair_is_returned_as_it_was_uploaded() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let os = city.openstack("member").await;
     let key = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl ana@city\n";
     let body = json!({ "keypair": { "name": "me", "public_key": key } });
@@ -496,7 +496,7 @@ async fn a_key_pair_is_returned_as_it_was_uploaded() {
 
 #[tokio::test]
 async fn an_image_cannot_attach_a_volume_of_the_project() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let (os, image) = (city.openstack("member").await, city.image("debian").await);
     let mappings = json!([{ "source_type": "volume", "uuid": os.volume(None).await }]).to_string();
     os.add(

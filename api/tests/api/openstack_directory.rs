@@ -40,7 +40,7 @@ async fn kinds(city: &FakeCity) -> Vec<String> {
 
 #[tokio::test]
 async fn a_registered_service_is_in_the_catalog_and_the_platforms_own_are_immutable() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let (admin, member) = (city.openstack("admin").await, city.openstack("member").await);
     let swift = register(&admin, "services", json!({ "service": { "type": "object-store" } })).await;
     let endpoint = |service: &str, url: &str| json!({ "endpoint": { "service_id": service, "interface": "public", "url": url, "region": "north" } });
@@ -68,7 +68,7 @@ async fn a_registered_service_is_in_the_catalog_and_the_platforms_own_are_immuta
 
 #[tokio::test]
 async fn a_further_role_is_in_tokens_and_grants_nothing_here() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let admin = city.openstack("admin").await;
     admin.post("/identity/v3/roles", json!({ "role": { "name": "Admin" } })).await.expect(409);
     let role = register(&admin, "roles", json!({ "role": { "name": "archivist" } })).await;
@@ -108,7 +108,7 @@ async fn a_further_role_is_in_tokens_and_grants_nothing_here() {
 
 #[tokio::test]
 async fn a_login_names_the_users_domain_which_cannot_be_disabled_while_it_has_users() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let admin = city.openstack("admin").await;
     let id = register(&admin, "domains", json!({ "domain": { "name": "schools" } })).await;
     let user = json!({ "user": { "name": "ana", "password": PASSWORD, "domain_id": id } });
@@ -133,7 +133,7 @@ async fn a_login_names_the_users_domain_which_cannot_be_disabled_while_it_has_us
 
 #[tokio::test]
 async fn only_administrators_read_a_blob_and_an_ec2_credential_verifies_signatures() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let admin = city.openstack("admin").await;
     let blob = r#"{"access":"key","secret":"very secret"}"#;
     let body = |kind| json!({ "credential": { "type": kind, "user_id": MEMBER, "project_id": hex(DEFAULT), "blob": blob } });

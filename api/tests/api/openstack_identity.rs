@@ -43,7 +43,7 @@ async fn role_id(client: &Client<'_>, name: &str) -> String {
 
 #[tokio::test]
 async fn every_service_of_the_catalog_has_its_versions_and_its_own_error_body() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let os = city.openstack("member").await;
     let catalog = os.get("/identity/v3/auth/catalog").await.expect(200);
     assert_eq!(catalog["catalog"][1]["endpoints"][0]["url"], "https://cloud.test:8443/compute/v2.1");
@@ -75,7 +75,7 @@ async fn every_service_of_the_catalog_has_its_versions_and_its_own_error_body() 
 
 #[tokio::test]
 async fn only_the_base_microversions_are_served() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let os = city.openstack("member").await;
     for (target, version, status) in [
         ("/compute/v2.1/flavors", "compute 2.1", 200),
@@ -95,7 +95,7 @@ async fn only_the_base_microversions_are_served() {
 
 #[tokio::test]
 async fn a_scoped_token_is_limited_to_its_project_and_ends_with_the_role() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let vm = format!("/compute/v2.1/servers/{}", city.vm("web").await);
     city.put("admin", "/v1/users/member/grants/other", json!({ "role": "member" })).await.ok();
     let (here, there) =
@@ -130,7 +130,7 @@ async fn a_scoped_token_is_limited_to_its_project_and_ends_with_the_role() {
 
 #[tokio::test]
 async fn a_revoked_token_ends_with_those_made_from_it_and_no_other() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let (first, second) = (city.openstack("member").await, city.openstack("member").await);
     let derived = city.client(city.keystone(with_token(&first), Value::Null).await);
     assert_eq!(about(&second, Method::GET, &first).await.expect(200)["token"]["user"]["name"], "member");
@@ -145,7 +145,7 @@ async fn a_revoked_token_ends_with_those_made_from_it_and_no_other() {
 
 #[tokio::test]
 async fn a_login_has_the_throttle_and_the_second_factor_of_v1() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let secret = vec![7; 20];
     city.cluster.must(Command::SetTotp(SetTotp::plain(MEMBER, Some(TotpSecret(secret.clone())))));
     let refused = city.keystone(password("member"), Value::Null).await.expect(401);
@@ -172,7 +172,7 @@ async fn a_login_has_the_throttle_and_the_second_factor_of_v1() {
 
 #[tokio::test]
 async fn an_application_credential_is_an_api_token_with_its_limits() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let os = city.openstack("member").await;
     let target = format!("/identity/v3/users/{MEMBER}/application_credentials");
     let body = |role| json!({ "application_credential": { "name": "my ci", "roles": [{ "name": role }] } });
@@ -199,7 +199,7 @@ async fn an_application_credential_is_an_api_token_with_its_limits() {
 
 #[tokio::test]
 async fn an_administrator_manages_projects_users_and_roles_with_any_names() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let admin = city.openstack("admin").await;
     let name = format!("Ágora {}", "x".repeat(70));
     let new_project = json!({ "project": { "name": name, "description": "d", "domain_id": "default" } });
@@ -244,7 +244,7 @@ async fn an_administrator_manages_projects_users_and_roles_with_any_names() {
 
 #[tokio::test]
 async fn updates_of_projects_and_users_take_effect_at_the_next_login() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let admin = city.openstack("admin").await;
     let (own, user) = (format!("/identity/v3/projects/{DEFAULT}"), format!("/identity/v3/users/{MEMBER}"));
     admin.patch(&own, json!({ "project": { "name": "OTHER" } })).await.expect(409);
@@ -273,7 +273,7 @@ async fn updates_of_projects_and_users_take_effect_at_the_next_login() {
 
 #[tokio::test]
 async fn a_manager_assigns_roles_in_the_project_but_never_admin() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let manager = city.openstack("manager").await;
     for (project, role, status) in
         [(DEFAULT, "manager", 204), (DEFAULT, "admin", 403), (OTHER, "reader", 403)]
@@ -289,7 +289,7 @@ async fn a_manager_assigns_roles_in_the_project_but_never_admin() {
 
 #[tokio::test]
 async fn what_is_not_implemented_is_refused() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let admin = city.openstack("admin").await;
     for body in [json!({ "name": "a", "colour": "red" }), json!({ "name": "a", "enabled": false }), json!({})]
     {
@@ -310,7 +310,7 @@ async fn what_is_not_implemented_is_refused() {
 /// The clock is paused, so the throttle's delays never expire.
 #[tokio::test(start_paused = true)]
 async fn concurrent_logins_wait_for_their_turn_and_concurrent_guesses_are_throttled() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     for reply in join_all((0..30).map(|_| city.keystone(password("member"), Value::Null))).await {
         reply.expect(201);
     }
@@ -327,7 +327,7 @@ async fn credential(city: &FakeCity, request: Value) -> Value {
 
 #[tokio::test]
 async fn a_limited_api_token_gets_no_wider_or_longer_token() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     city.put("admin", "/v1/users/member/grants/other", json!({ "role": "member" })).await.ok();
 
     let request = json!({ "name": "ci", "project": "default", "role": "reader", "lifetime_s": 60 });
@@ -347,7 +347,7 @@ async fn a_limited_api_token_gets_no_wider_or_longer_token() {
 
 #[tokio::test]
 async fn an_api_token_cannot_end_its_owners_logins_by_revoking_its_own_tokens() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let owner = city.openstack("member").await;
     let reading = credential(&city, json!({ "name": "monitor", "read_only": true })).await;
     let expires_at = city.cluster.now().plus_ms(3_600_000);
@@ -366,7 +366,7 @@ async fn an_api_token_cannot_end_its_owners_logins_by_revoking_its_own_tokens() 
 
 #[tokio::test]
 async fn tokens_end_with_the_password_and_do_not_return_after_the_user_was_disabled() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let (admin, target) = (city.openstack("admin").await, format!("/identity/v3/users/{MEMBER}"));
     let program = credential(&city, json!({ "name": "ci" })).await;
     for changes in
@@ -385,7 +385,7 @@ async fn tokens_end_with_the_password_and_do_not_return_after_the_user_was_disab
 
 #[tokio::test]
 async fn a_reader_of_the_system_is_an_auditor() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let admin = city.openstack("admin").await;
     let target =
         async |role| format!("/identity/v3/system/users/{MEMBER}/roles/{}", role_id(&admin, role).await);
@@ -401,7 +401,7 @@ async fn a_reader_of_the_system_is_an_auditor() {
 
 #[tokio::test]
 async fn next_links_lead_through_a_sorted_list_once() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let admin = city.openstack("admin").await;
     let (mut seen, mut next) = (Vec::new(), json!("/identity/v3/users?limit=4&sort_key=name&sort_dir=desc"));
     while let Some(target) = next.as_str() {
@@ -418,7 +418,7 @@ async fn next_links_lead_through_a_sorted_list_once() {
 
 #[tokio::test]
 async fn concurrent_creations_with_one_name_all_succeed() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let os = city.openstack("member").await;
     let create = || os.post("/networking/v2.0/networks", json!({ "network": { "name": "lan" } }));
     for reply in join_all([create(), create(), create()]).await {

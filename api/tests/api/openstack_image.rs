@@ -58,7 +58,7 @@ pub fn id_in(path: &str) -> &str {
 
 #[tokio::test]
 async fn an_image_is_unusable_until_its_data_arrives_and_then_has_its_checksums() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let os = city.openstack("member").await;
     let image = os.register_image(json!({ "name": "my disk", "os_distro": "debian" })).await;
     assert_eq!(city.get("member", "/v1/images/my-disk").await.ok()["pending"], "queued");
@@ -107,7 +107,7 @@ async fn an_upload_whose_stream_is_reset_without_an_error_does_not_become_active
     const RESET: u8 = 3;
     const SETTINGS: u8 = 4;
     const END_HEADERS: u8 = 4;
-    let served = Served::of(FakeCity::risen().await).await;
+    let served = Served::of(FakeCity::new().await).await;
     let os = served.city.openstack("member").await;
     let image = os.register_image(json!({ "name": "half" })).await;
     let path = format!("{image}/file");
@@ -136,7 +136,7 @@ async fn an_upload_whose_stream_is_reset_without_an_error_does_not_become_active
 
 #[tokio::test]
 async fn an_upload_survives_an_election_at_its_end() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let os = city.openstack("member").await;
     for fault in [Fault::NoQuorum, Fault::AnswerLost] {
         let image = os.register_image(json!({})).await;
@@ -157,7 +157,7 @@ async fn an_upload_survives_an_election_at_its_end() {
 
 #[tokio::test]
 async fn both_kinds_of_patch_change_what_is_writable_and_the_platform_enforces_it() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let os = city.openstack("member").await;
     let id = city.image("debian").await;
     let image = format!("{IMAGES}/{id}");
@@ -191,7 +191,7 @@ async fn both_kinds_of_patch_change_what_is_writable_and_the_platform_enforces_i
 
 #[tokio::test]
 async fn a_member_project_may_use_an_image_and_lists_it_once_it_has_accepted() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let (owner, other) = (city.openstack("member").await, city.openstack("stranger").await);
     let image = owner.register_image(json!({ "name": "lent" })).await;
     owner.upload(&image, b"abc").await.expect(204);
@@ -219,7 +219,7 @@ async fn a_member_project_may_use_an_image_and_lists_it_once_it_has_accepted() {
 
 #[tokio::test]
 async fn images_are_filtered_sorted_and_paged() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let os = city.openstack("member").await;
     os.upload(&os.register_image(json!({ "name": "a", "tags": ["x", "y"] })).await, b"12345")
         .await

@@ -73,7 +73,7 @@ fn addresses(port: &Value) -> Vec<&str> {
 
 #[tokio::test]
 async fn a_subnet_returns_its_settings_and_allocates_from_its_pools() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let os = city.openstack("member").await;
     let (network, first) = lan(&os).await;
     assert_eq!(first["allocation_pools"], json!([{ "start": "10.1.0.2", "end": "10.1.0.254" }]));
@@ -109,7 +109,7 @@ async fn a_subnet_returns_its_settings_and_allocates_from_its_pools() {
 
 #[tokio::test]
 async fn a_floating_ip_needs_a_router_between_its_port_and_its_network() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let (os, public) = (city.openstack("member").await, external(&city).await);
     let outside = list(&os, "subnets", &format!("network_id={}", id(&public))).await;
     assert_eq!(outside[0]["allocation_pools"], json!([{ "start": "192.0.2.10", "end": "192.0.2.14" }]));
@@ -140,7 +140,7 @@ async fn a_floating_ip_needs_a_router_between_its_port_and_its_network() {
 
 #[tokio::test]
 async fn pairs_and_routes_stay_inside_the_project() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let os = city.openstack("member").await;
     external(&city).await;
     let (network, _) = lan(&os).await;
@@ -180,7 +180,7 @@ async fn pairs_and_routes_stay_inside_the_project() {
 
 #[tokio::test]
 async fn a_rule_keeps_its_id_and_the_form_in_which_it_was_written() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let os = city.openstack("member").await;
     let group = create(&os, "security-groups", json!({ "name": "web" })).await;
     let rule = |fields: &Value| {
@@ -217,7 +217,7 @@ async fn a_rule_keeps_its_id_and_the_form_in_which_it_was_written() {
 
 #[tokio::test]
 async fn the_default_group_is_there_before_its_first_use_and_only_an_administrator_deletes_it() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let [member, reader, admin] =
         [city.openstack("member").await, city.openstack("reader").await, city.openstack("admin").await];
     let default = list(&reader, "security-groups", "name=default").await.remove(0);
@@ -242,7 +242,7 @@ async fn the_default_group_is_there_before_its_first_use_and_only_an_administrat
 
 #[tokio::test]
 async fn a_bulk_request_creates_all_objects_or_none() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let (os, admin) = (city.openstack("member").await, city.openstack("admin").await);
     let quota = url(&format!("quotas/{}", hex(DEFAULT)));
     os.put(&quota, json!({ "quota": { "network": 2 } })).await.expect(403);
@@ -265,7 +265,7 @@ async fn a_bulk_request_creates_all_objects_or_none() {
 
 #[tokio::test]
 async fn only_an_administrator_grants_addresses_of_a_provider_network() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let (os, admin) = (city.openstack("member").await, city.openstack("admin").await);
     let body = json!({ "name": "office", "range": "192.168.1.0/24", "gateway": "192.168.1.1", "vlan": 20 });
     city.post("admin", "/v1/external-networks", body).await.ok();

@@ -186,7 +186,7 @@ async fn targets(owner: &Caller<'_>, route: &str, values: &[String]) -> Vec<Stri
 
 #[tokio::test]
 async fn a_reader_changes_nothing_and_another_project_changes_and_sees_nothing() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let (own, mut failures) = play(&city).await;
     let (member, stranger) = (caller(&city, "member").await, caller(&city, "stranger").await);
     let names = ["secret".to_owned(), "k".to_owned(), hex(DEFAULT), UserId::from_u128(5).to_string()];
@@ -222,7 +222,7 @@ async fn a_reader_changes_nothing_and_another_project_changes_and_sees_nothing()
 
 #[tokio::test]
 async fn every_route_needs_a_token_and_each_that_changes_something_has_a_row() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let (rows, routes, mut missing) = (rows(), routes(&city), Vec::new());
     assert!(routes.len() > 100, "{routes:?}");
     for route in routes.iter().filter(|route| !route.ends_with('/')) {

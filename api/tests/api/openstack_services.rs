@@ -27,7 +27,7 @@ async fn instance(os: &Client<'_>, mut fields: Value, status: u16) -> Value {
 }
 
 async fn city_with_postgres() -> FakeCity {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     report(&city, Report::Engines([(Engine::Postgres, "15.8".into())].into()));
     city
 }
@@ -152,7 +152,7 @@ async fn part(os: &Client<'_>, path: &str, fields: Value, status: u16) -> String
 
 #[tokio::test]
 async fn octavias_objects_make_up_one_private_load_balancer() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let os = city.openstack("member").await;
     let vm: scp_model::VmId = city.vm("web").await.parse().unwrap();
     let state = city.cluster.snapshot();
@@ -210,7 +210,7 @@ async fn neutron(os: &Client<'_>, kind: &str, fields: Value) -> String {
 
 #[tokio::test]
 async fn a_member_publishes_several_listeners_at_one_floating_ip() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let os = city.openstack("member").await;
     let outside = json!({ "name": "outside", "range": "192.0.2.8/29" });
     let outside = city.post("admin", "/v1/external-networks", outside).await.ok()["id"].take();

@@ -43,7 +43,7 @@ impl Client<'_> {
 
 #[tokio::test]
 async fn a_volume_is_the_platforms_and_its_actions_change_it() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let os = city.openstack("member").await;
     let volume = os.made("volume", json!({ "name": "data", "size": "1", "metadata": { "k": "v" } })).await;
     os.act(&volume, json!({ "os-extend": { "new_size": 1 } }), 400).await;
@@ -70,7 +70,7 @@ async fn a_volume_is_the_platforms_and_its_actions_change_it() {
 
 #[tokio::test]
 async fn snapshots_are_not_images_and_pass_on_what_their_volume_was_made_from() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let os = city.openstack("member").await;
     let image = city.image("debian").await;
     let volume = os.made("volume", json!({ "name": "root", "size": 2, "imageRef": image })).await;
@@ -93,7 +93,7 @@ async fn snapshots_are_not_images_and_pass_on_what_their_volume_was_made_from() 
 
 #[tokio::test]
 async fn a_clone_of_a_volume_in_use_gets_its_data() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let os = city.openstack("member").await;
     let (volume, vm) = (os.made("volume", json!({ "size": 1 })).await, city.vm("web").await);
     os.act(&volume, json!({ "os-attach": { "instance_uuid": vm } }), 202).await;
@@ -110,7 +110,7 @@ async fn a_clone_of_a_volume_in_use_gets_its_data() {
 
 #[tokio::test(start_paused = true)]
 async fn a_clone_is_filled_from_a_snapshot_in_the_replicas() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let os = city.openstack("member").await;
     let source: ResourceId = id_in(&os.made("volume", json!({ "size": 1 })).await).parse().unwrap();
     city.cluster.allow_snapshots();
@@ -133,7 +133,7 @@ async fn a_clone_is_filled_from_a_snapshot_in_the_replicas() {
 
 #[tokio::test(start_paused = true)]
 async fn a_clone_leaves_nothing_when_it_is_cancelled_and_fails_after_a_takeover() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let (os, vm) = (city.openstack("member").await, city.vm("web").await);
     let volume = os.made("volume", json!({ "name": "endless", "size": 1 })).await;
     os.act(&volume, json!({ "os-attach": { "instance_uuid": vm } }), 202).await;
@@ -161,8 +161,8 @@ async fn a_clone_leaves_nothing_when_it_is_cancelled_and_fails_after_a_takeover(
 
 #[tokio::test(start_paused = true)]
 async fn a_server_with_a_new_volume_gives_an_image_and_a_snapshot_also_during_an_upgrade() {
-    for level in [Level::THIRD, Level::FOURTH] {
-        let city = FakeCity::risen().await;
+    for level in [Level::FOURTH, Level::FIFTH] {
+        let city = FakeCity::new().await;
         city.cluster.state.lock().unwrap().level = level;
 
         let (os, image) = (city.openstack("member").await, city.image("debian").await);
@@ -184,7 +184,7 @@ async fn a_server_with_a_new_volume_gives_an_image_and_a_snapshot_also_during_an
 
 #[tokio::test]
 async fn copies_of_a_volume_have_its_data_class() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let os = city.openstack("member").await;
     let rules = json!({ "classes": ["public", "personal", "special"], "policy": ["personal:eea"] });
     city.put("admin", "/v1/projects/default/data-rules", rules).await.ok();
@@ -214,7 +214,7 @@ async fn copies_of_a_volume_have_its_data_class() {
 
 #[tokio::test]
 async fn an_image_cannot_give_a_server_the_snapshot_of_another_project() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let (owner, other) = (city.openstack("member").await, city.openstack("stranger").await);
     let volume = owner.made("volume", json!({ "size": 1 })).await;
     let snapshot = owner.made("snapshot", json!({ "volume_id": id_in(&volume) })).await;
@@ -242,7 +242,7 @@ async fn an_image_cannot_give_a_server_the_snapshot_of_another_project() {
 
 #[tokio::test]
 async fn invalid_volumes_get_cinders_statuses() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let (os, admin) = (city.openstack("member").await, city.openstack("admin").await);
     let quota = format!("/volume/v3/os-quota-sets/{}", hex(DEFAULT));
     os.put(&quota, json!({ "quota_set": { "gigabytes": 9000 } })).await.expect(403);

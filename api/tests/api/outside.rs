@@ -116,7 +116,7 @@ async fn the_end_of_a_transfers_treaty_or_adequacy_decision_is_warned_of() {
 
 #[tokio::test]
 async fn an_export_is_listed_and_passes_no_forbidden_server() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     city.put("admin", RULES, rules("personal:home")).await.ok();
     city.post("member", "/v1/volumes", json!({ "name": "register", "size_mib": 8 })).await.ok();
     move_to(&city, "US");
@@ -158,7 +158,7 @@ async fn a_partner_sees_no_names_of_a_project_whose_policy_forbids_its_country()
 
 #[tokio::test]
 async fn codes_that_are_no_countries_are_refused_and_stored_ones_are_warned_of() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     for (code, meant) in [("UK", "GB"), ("EL", "GR"), ("EU", "eea")] {
         let refused =
             city.put("admin", RULES, rules(&format!("personal:PT,{code}"))).await.problem("invalid");
@@ -180,7 +180,7 @@ async fn codes_that_are_no_countries_are_refused_and_stored_ones_are_warned_of()
 
 #[tokio::test]
 async fn a_load_balancers_logs_follow_its_members_policy_and_are_listed_on_former_servers() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     city.put("admin", RULES, rules("personal:home")).await.ok();
     city.vm("web").await;
 
@@ -277,7 +277,7 @@ async fn a_restored_backup_with_another_projects_data_needs_as_strict_a_policy()
 
 #[tokio::test]
 async fn an_erasure_leaves_a_load_balancers_logs_on_a_server_that_is_down() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     city.post("stranger", "/v1/load-balancers", json!({ "name": "front", "protocol": "http" })).await.ok();
 
     let (node, mut state) = (city.add_node("n2"), city.cluster.snapshot());

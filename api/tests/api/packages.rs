@@ -37,7 +37,7 @@ fn zip(files: &[(&str, &str)]) -> Vec<u8> {
 }
 
 async fn city() -> FakeCity {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let runtimes = [(Runtime::Static, "1".into()), (Runtime::Php, "8.2".into())].into();
     report(&city, Report::AppSupport(AppSupport { runtimes, serves_shares: true, ..AppSupport::default() }));
     report(&city, Report::Engines([(Engine::Mysql, "10".into())].into()));
@@ -270,8 +270,7 @@ async fn a_refused_deployment_can_be_repeated_with_the_same_package() {
 async fn bad_archives_are_refused_and_none_reads_a_file_of_the_server() {
     let directory = tempfile::tempdir().expect("a directory");
     let staging_dir = directory.path().to_owned();
-    let city =
-        FakeCity::with(Options { password_cost: CHEAP, staging_dir, ..Options::default() }).await.rise();
+    let city = FakeCity::with(Options { password_cost: CHEAP, staging_dir, ..Options::default() }).await;
     let own = directory.path().join("scp.toml");
     std::fs::write(&own, "name = \"of-the-server\"").expect("it is written");
 
@@ -336,7 +335,7 @@ async fn a_staged_archive_is_deployed_by_any_node_unless_it_is_replaced_expired_
     city.post("member", &target(&third), json!({ "name": "site" })).await.problem("not_found");
 
     let (city, strict) =
-        (FakeCity::risen().await, json!({ "classes": ["internal"], "policy": ["internal:ES"] }));
+        (FakeCity::new().await, json!({ "classes": ["internal"], "policy": ["internal:ES"] }));
     city.put("admin", "/v1/projects/default/data-rules", strict).await.ok();
     upload(&city, "member", "site.zip", zip(&[PAGE])).await.problem("data_forbidden");
 }

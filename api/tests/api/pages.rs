@@ -42,7 +42,7 @@ async fn pages_give_everything_once_and_in_order() {
 
 #[tokio::test]
 async fn a_search_finds_a_part_of_the_name_in_any_case_across_pages() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     for name in ["Web-1", "mail", "intraweb"] {
         city.vm(name).await;
         city.post("member", "/v1/networks", json!({ "name": name })).await.ok();

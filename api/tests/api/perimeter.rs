@@ -24,7 +24,7 @@ fn report_subnet(city: &FakeCity, prefix: u8) {
 }
 
 async fn city() -> FakeCity {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     report_subnet(&city, 24);
     city.post("admin", "/v1/external-networks", json!({ "name": "public", "range": "192.0.2.8/29" }))
         .await
@@ -127,12 +127,13 @@ async fn an_upgraded_city_recommends_join_approval_until_an_administrator_decide
     let is_recommended = async |city: &FakeCity| {
         city.get("admin", "/v1/status").await.ok()["notes"].to_string().contains("scpctl node approval on")
     };
-    let new = FakeCity::risen().await;
+    let new = FakeCity::new().await;
     assert_eq!(new.get("operator", "/v1/join-approval").await.ok()["required"], true);
     assert!(!is_recommended(&new).await);
 
-    let upgraded = FakeCity::new().await;
-    for level in [scp_model::Level::RESOURCES, scp_model::Level::THIRD] {
+    let options = scp_server::Options { password_cost: crate::city::CHEAP, ..Default::default() };
+    let upgraded = FakeCity::at_first_level(options).await;
+    for level in [scp_model::Level::RESOURCES, scp_model::Level::KNOWN] {
         upgraded.cluster.state.lock().expect("no panic").rise_to(level);
     }
     assert!(is_recommended(&upgraded).await);

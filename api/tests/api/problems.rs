@@ -87,3 +87,20 @@ async fn answers_say_which_state_they_are_from() {
     assert_eq!(header.headers["x-scp-age-ms"], "7");
     assert_eq!(header.headers["cache-control"], "no-store");
 }
+
+#[tokio::test]
+async fn below_the_fourth_level_a_city_answers_reads_but_changes_nothing_and_shows_no_data() {
+    let city = FakeCity::new().await;
+    let vm = city.vm("web").await;
+    city.place(&vm);
+
+    let set_level = |level| city.cluster.state.lock().expect("no panic").level = level;
+    set_level(scp_model::Level::THIRD);
+    city.get("member", "/v1/vms/web").await.ok();
+    city.get("member", "/v1/vms/web/console-log").await.problem("level_too_low");
+    city.delete("member", "/v1/vms/web").await.problem("level_too_low");
+    assert!(city.cluster.snapshot().compute.vms.values().all(|vm| !vm.is_deleting()));
+
+    set_level(scp_model::Level::FOURTH);
+    city.delete("member", "/v1/vms/web").await.ok();
+}

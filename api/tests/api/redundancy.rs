@@ -34,7 +34,6 @@ pub async fn warning(city: &FakeCity, id: &str) -> Value {
 #[tokio::test]
 async fn a_volume_with_one_usable_replica_is_reported_at_once() {
     let (city, [first, second, _]) = three().await;
-    let city = city.rise();
     let id = create(&city, "/v1/volumes", json!({ "name": "archive", "size_mib": 8 })).await;
     assert_eq!(stale_with_names(&city).await.0, HEALTHY, "a new volume holds no data");
 
@@ -77,7 +76,6 @@ async fn a_volume_with_one_usable_replica_is_reported_at_once() {
 #[tokio::test]
 async fn a_database_that_lacks_a_member_is_reported_at_once() {
     let (city, nodes) = three().await;
-    let city = city.rise();
     crate::apps::report(&city, Report::Engines([(Engine::Mysql, "10".into())].into()));
     let body =
         json!({ "name": "ledger", "engine": "mysql", "members": 3, "password": "a long password of it" });
@@ -126,7 +124,6 @@ async fn a_database_that_lacks_a_member_is_reported_at_once() {
 /// Creates an encrypted city of three servers, each with a share of the city's secret, in which one project has a key.
 pub(crate) async fn encrypted() -> (FakeCity, [NodeId; 3]) {
     let (city, nodes) = three().await;
-    let city = city.rise();
     crate::disks::allow_exports(&city);
     {
         let mut state = city.cluster.state.lock().expect("no panic");

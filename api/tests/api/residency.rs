@@ -6,7 +6,7 @@ use crate::city::FakeCity;
 
 #[tokio::test]
 async fn rules_that_data_would_break_are_refused_with_the_list_or_wait_for_the_move() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     city.image("scans").await;
     let rules = "/v1/projects/default/data-rules";
     let before = city.get("reader", rules).await.ok();
@@ -30,7 +30,7 @@ async fn rules_that_data_would_break_are_refused_with_the_list_or_wait_for_the_m
 
 #[tokio::test]
 async fn everybody_sees_where_their_own_data_is() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     city.image("scans").await;
 
     let kinds = async |user: &str| {
@@ -55,7 +55,7 @@ async fn everybody_sees_where_their_own_data_is() {
 
 #[tokio::test]
 async fn an_administrator_knows_the_law_of_a_country_better() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     assert_eq!(city.get("auditor", "/v1/legal-bases").await.ok()["items"][0]["basis"], "eea");
 
     let set = city.put("admin", "/v1/legal-bases/GB", json!({ "basis": "none" })).await.ok();
@@ -70,7 +70,7 @@ async fn an_administrator_knows_the_law_of_a_country_better() {
 
 #[tokio::test]
 async fn status_and_where_warn_from_90_days_before_a_decision_ends() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     city.image("scans").await;
 
     let rules = json!({ "classes": ["personal"], "policy": ["personal:eea,adequacy"] });

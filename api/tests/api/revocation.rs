@@ -51,7 +51,7 @@ impl Revocation {
 }
 
 async fn furnished() -> Served {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     city.place(&city.vm("web").await);
 
     let (node, reports) = (city.cluster.node, vec![Report::Engines([(Engine::Mysql, "10".into())].into())]);

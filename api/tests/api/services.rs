@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use scp_backend::probe::{Outcome, ShareUsage, Target};
 use scp_model::{
-    Epoch, Kind, Level, NodeId, Report, ResourceId,
+    Epoch, Kind, NodeId, Report, ResourceId,
     app::settings::AppSupport,
     database::{Engine, Member, MemberPhase, Outside},
     node::{Evidence, Liveness},
@@ -48,7 +48,6 @@ async fn run_vm(city: &FakeCity) {
 /// An application on the first node, with a database on the second.
 async fn shop() -> (FakeCity, [NodeId; 3]) {
     let (city, nodes) = three().await;
-    let city = city.rise();
     apps::report(&city, Report::Engines([(Engine::Mysql, "10".into())].into()));
 
     let password = "a long password of it";
@@ -162,7 +161,7 @@ async fn a_planned_switchover_is_a_pause_until_it_takes_too_long() {
 
 #[tokio::test]
 async fn a_new_release_works_only_when_every_router_serves_it() {
-    let city = three().await.0.rise();
+    let city = three().await.0;
     apps::push(&city, "member", "shop", json!({})).await.ok();
     apps::go_live(&city);
     set_probes(&city, |it| {
@@ -220,7 +219,6 @@ async fn a_database_is_down_with_its_outside_address_and_its_application_is_not(
 #[tokio::test]
 async fn a_new_database_is_starting_until_its_primary_fails() {
     let (city, [first, second, _]) = three().await;
-    let city = city.rise();
     apps::report(&city, Report::Engines([(Engine::Mysql, "10".into())].into()));
 
     let order = json!({ "name": "ledger", "engine": "mysql", "password": "a long password of it" });
@@ -252,7 +250,7 @@ async fn a_service_that_was_not_checked_is_not_claimed_to_work() {
         "1 of 1 application could not be checked (shop), 1 of 1 database could not be checked (ledger)";
     set_probes(&city, |_| None);
     assert_begins(&city, &format!("Degraded: {unchecked}.")).await;
-    city.cluster.state.lock().expect("no panic").level = Level::THIRD;
+    set_probes(&city, |_| Some(Outcome::Unsupported));
     assert_begins(&city, "Upgrading, with").await;
     assert_eq!(city.get("member", "/v1/apps/shop/probe").await.ok()["needs_upgrade"], true);
 
@@ -275,7 +273,6 @@ async fn a_share_is_reported_at_four_fifths_of_its_bytes_or_inodes() {
     }
 
     let (city, [node, ..]) = three().await;
-    let city = city.rise();
     apps::report(&city, Report::AppSupport(AppSupport { serves_shares: true, ..AppSupport::default() }));
 
     let id = create(&city, "/v1/volumes", json!({ "name": "files", "size_mib": 256, "share": true })).await;
@@ -302,7 +299,6 @@ async fn a_share_is_reported_at_four_fifths_of_its_bytes_or_inodes() {
 #[tokio::test]
 async fn an_export_names_no_server_whose_target_is_not_running() {
     let (city, [node, ..]) = three().await;
-    let city = city.rise();
     crate::disks::allow_exports(&city);
 
     let external = json!({ "name": "public", "range": "192.0.2.8/29" });
@@ -343,7 +339,7 @@ async fn a_guest_that_waits_for_a_full_disk_is_not_just_running() {
 
 #[tokio::test]
 async fn a_load_balancer_without_a_healthy_member_degrades_the_city() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     run_vm(&city).await;
 
     let settings = json!({ "member_port": 80, "add_members": ["web"] });

@@ -84,7 +84,7 @@ impl Browser {
 }
 
 async fn furnished() -> FakeCity {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     city.post("member", "/v1/volumes", json!({ "name": "endless", "size_mib": 10 })).await.ok();
     city
 }
@@ -96,7 +96,7 @@ pub fn another_node(city: &FakeCity) -> FakeCity {
 
 #[tokio::test]
 async fn a_masked_cookie_is_useless_without_its_browser_key() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let login = city.ask(Method::POST, "/v1/session").json(json!({ "user": "member", "password": PASSWORD }));
     let resumed = Browser::log_in(&city).await.ask(&city, Method::GET, "/v1/session");
     for request in [login, resumed] {
@@ -122,7 +122,7 @@ async fn a_masked_cookie_is_useless_without_its_browser_key() {
 
 #[tokio::test]
 async fn a_change_needs_the_sessions_own_csrf_token() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let (browser, other) = (Browser::log_in(&city).await, Browser::log_in(&city).await);
     let session = browser.ask(&city, Method::GET, "/v1/session").send().await.ok();
     assert_eq!(session["csrf_token"], browser.csrf_token);
@@ -143,7 +143,7 @@ async fn a_change_needs_the_sessions_own_csrf_token() {
 
 #[tokio::test]
 async fn no_other_origin_uses_a_session_or_logs_in() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let browser = Browser::log_in(&city).await;
     for (header, value, status) in [
         ("origin", "https://10.0.0.1:8443", 200),
@@ -166,7 +166,7 @@ async fn no_other_origin_uses_a_session_or_logs_in() {
 
 #[tokio::test]
 async fn a_cookie_is_no_bearer_token_and_a_bearer_token_is_no_cookie() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let browser = Browser::log_in(&city).await;
     let (name, value) = browser.cookie.split_once('=').expect("a cookie");
     let whoami = |header, value: String| city.ask(Method::GET, "/v1/whoami").header(header, &value).send();
@@ -220,7 +220,7 @@ async fn without_a_quorum_a_logout_holds_here_and_reaches_the_other_nodes_later(
 
 #[tokio::test(start_paused = true)]
 async fn a_logout_without_a_quorum_survives_a_restart_of_its_node() {
-    let (city, dir) = (FakeCity::risen().await, tempfile::tempdir().unwrap());
+    let (city, dir) = (FakeCity::new().await, tempfile::tempdir().unwrap());
     let (before, after) = (dir.path().join("before"), dir.path().join("after"));
     let start = |dir: &std::path::Path| {
         let options = Options { logouts_dir: Some(dir.to_owned()), ..Options::default() };
@@ -246,7 +246,7 @@ async fn a_logout_without_a_quorum_survives_a_restart_of_its_node() {
 
 #[tokio::test]
 async fn the_record_of_logouts_is_bounded_and_revives_no_session() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let browser = Browser::log_in(&city).await;
     browser.log_out(&city).send().await.ok();
 
@@ -268,7 +268,7 @@ async fn the_record_of_logouts_is_bounded_and_revives_no_session() {
 
 #[tokio::test]
 async fn a_serial_console_opens_for_the_consoles_origin_only_and_ends_with_the_logout() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     city.place(&city.vm("web").await);
 
     let served = Served::of(city).await;

@@ -37,7 +37,7 @@ async fn trickle(city: &FakeCity, user: &str, kind: &str, length: usize) -> Repl
 
 #[tokio::test(start_paused = true)]
 async fn a_file_beyond_the_quota_is_refused_before_its_data_with_the_command_that_frees_space() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     limit_disk(&city, 1).await;
     for kind in ["images", "packages", "files"] {
         let refused = trickle(&city, "member", kind, 2 * MIB).await.problem("quota_exceeded");
@@ -47,7 +47,7 @@ async fn a_file_beyond_the_quota_is_refused_before_its_data_with_the_command_tha
 
 #[tokio::test]
 async fn a_refusal_names_the_trash_if_its_packages_take_the_room() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     push(&city, "member", "shop", json!({})).await.ok();
     limit_disk(&city, 1).await;
     let remedy =
@@ -60,7 +60,7 @@ async fn a_refusal_names_the_trash_if_its_packages_take_the_room() {
 
 #[tokio::test(start_paused = true)]
 async fn an_upload_counts_against_the_quota_while_it_arrives() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     limit_disk(&city, 3).await;
     let mut first = trickle(&city, "member", "images", 3 * MIB).boxed_local();
     assert!(timeout(MOMENT, &mut first).await.is_err(), "it is admitted");
@@ -72,7 +72,7 @@ async fn an_upload_counts_against_the_quota_while_it_arrives() {
 
 #[tokio::test(start_paused = true)]
 async fn a_project_whose_uploads_trickle_blocks_only_itself() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let mut held = join_all((0..12).map(|_| trickle(&city, "stranger", "packages", MIB))).boxed_local();
     assert!(timeout(MOMENT, &mut held).await.is_err(), "they are admitted");
 
@@ -82,7 +82,7 @@ async fn a_project_whose_uploads_trickle_blocks_only_itself() {
 
 #[tokio::test]
 async fn members_see_what_counts_and_delete_what_is_theirs_and_unused() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     push(&city, "member", "shop", json!({})).await.ok();
     let own = package(&city, "member").await;
     let foreign = package(&city, "manager").await;
@@ -106,7 +106,7 @@ async fn members_see_what_counts_and_delete_what_is_theirs_and_unused() {
 
 #[tokio::test]
 async fn only_administrators_learn_whose_files_fill_a_disk() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     package(&city, "stranger").await;
     *city.cluster.disk_mib_free.lock().expect("no panic") = Some(12 << 10);
 
@@ -123,7 +123,7 @@ async fn only_administrators_learn_whose_files_fill_a_disk() {
 
 #[tokio::test]
 async fn a_variable_of_a_megabyte_is_refused_with_the_limit() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let refused = push(&city, "member", "shop", json!({ "env": { "BIG": "x".repeat(1_000_000) } })).await;
     assert!(refused.json().to_string().contains("at most 49152 fit"), "{}", refused.json());
 }

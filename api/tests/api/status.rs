@@ -330,13 +330,17 @@ async fn a_server_that_is_behind_is_named_with_what_it_holds_back_and_what_mends
         let profile = NodeProfile { software: software.into(), protocol, ..profile("second") };
         city.cluster.must(Command::UpdateNode(Box::new(UpdateNode { node, profile })));
     };
+    city.cluster.state.lock().expect("no panic").level = scp_model::Level(PROTOCOL - 1);
     runs("0.0.9", PROTOCOL - 1);
     let status = city.get("operator", "/v1/status").await.ok();
-    assert_eq!((&status["level"], &status["warnings"][0]["code"]), (&json!(1), &json!("mixed_releases")));
+    assert_eq!(
+        (&status["level"], &status["warnings"][0]["code"]),
+        (&json!(PROTOCOL - 1), &json!("mixed_releases"))
+    );
     let first = city.cluster.snapshot().nodes.values().find(|it| it.id != node).map(|it| it.profile.clone());
     let first = first.expect("the first node");
     let told = format!(
-        "node second (release 0.0.9, level {}) is behind node {} (release {}, level {PROTOCOL}); the city stays at level 1 \
+        "node second (release 0.0.9, level {0}) is behind node {1} (release {2}, level {PROTOCOL}); the city stays at level {0} \
          until it is upgraded",
         PROTOCOL - 1,
         first.name,

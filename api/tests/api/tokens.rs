@@ -63,7 +63,7 @@ async fn with(city: &FakeCity, token: &str, method: Method, path: &str) -> Reply
 
 #[tokio::test]
 async fn every_route_is_open_to_exactly_the_tokens_of_the_table() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let vm = city.vm("web").await;
     city.place(&vm);
 
@@ -90,7 +90,7 @@ async fn every_route_is_open_to_exactly_the_tokens_of_the_table() {
 
 #[tokio::test]
 async fn a_token_is_told_once_and_revoked_alone() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let (first, second) =
         (make(&city, "member", json!({}), "ci").await, make(&city, "member", json!({}), "cron").await);
     let list = city.get("member", "/v1/api-tokens").await.ok();
@@ -114,7 +114,7 @@ async fn a_token_is_told_once_and_revoked_alone() {
 
 #[tokio::test]
 async fn a_token_may_what_its_owner_may_at_that_moment_and_ends_with_them() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     city.vm("web").await;
 
     let token = make(&city, "member", json!({}), "ci").await;
@@ -143,7 +143,7 @@ async fn a_token_may_what_its_owner_may_at_that_moment_and_ends_with_them() {
 
 #[tokio::test]
 async fn a_token_ends_by_itself_when_it_said_so() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let token = make(&city, "member", json!({ "lifetime_s": 60 }), "ci").await;
     with(&city, &token, Method::GET, "/v1/whoami").await.ok();
     city.cluster.advance_ms(60_000);
@@ -156,7 +156,7 @@ async fn a_token_ends_by_itself_when_it_said_so() {
 
 #[tokio::test]
 async fn what_a_program_does_is_in_the_audit_log_with_the_name_of_its_token() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     city.vm("web").await;
 
     let token = make(&city, "member", json!({}), "ci").await;
@@ -189,7 +189,7 @@ async fn what_a_program_does_is_in_the_audit_log_with_the_name_of_its_token() {
 
 #[tokio::test]
 async fn root_on_a_server_makes_tokens_for_users() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let make = async |order: Value| city.ask(Method::POST, "/v1/api-tokens").json(order).local().send().await;
     assert_eq!(make(json!({ "name": "ci" })).await.invalid(), ["user"]);
     make(json!({ "name": "ci", "user": "member" })).await.ok();
@@ -197,7 +197,7 @@ async fn root_on_a_server_makes_tokens_for_users() {
 
 #[tokio::test]
 async fn status_warns_before_a_token_in_use_expires() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let token = make(&city, "admin", json!({ "lifetime_s": 90 * 86_400 }), "ci").await;
     for (days, is_due) in [(70, false), (10, true)] {
         city.cluster.advance_ms(days * 86_400_000);

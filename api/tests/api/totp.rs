@@ -24,7 +24,7 @@ async fn enrolled() -> (FakeCity, String) {
 }
 
 async fn enrolled_with_codes() -> (FakeCity, String, Vec<String>) {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let offer = city.by("member", Method::POST, ROUTE).send().await.ok();
     let secret = offer["secret"].as_str().expect("a secret").to_owned();
     assert_eq!(offer["uri"], format!("otpauth://totp/porto:member?secret={secret}&issuer=porto"));
@@ -47,7 +47,7 @@ async fn log_in(city: &FakeCity, route: &str, password: &str, code: Option<&str>
 
 #[tokio::test]
 async fn enabling_needs_the_password_a_matching_code_and_a_login() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let secret = "GEZDGNBVGY3TQOJQGEZDGNBVGY3TQOJQ";
     let right = json!({ "secret": secret, "code": code(&city, secret), "password": PASSWORD });
     for field in ["secret", "code", "password"] {
@@ -140,7 +140,7 @@ async fn a_change_of_the_second_factor_needs_a_recent_login_with_it() {
 
 #[tokio::test]
 async fn where_it_is_required_a_login_without_a_second_factor_can_only_enable_one() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let required = json!({ "requires_second_factor": true });
     city.ask(Method::PATCH, "/v1/settings").local().json(required).send().await.ok();
     city.get("member", "/v1/vms").await.problem("second_factor_required");
@@ -159,7 +159,7 @@ async fn where_it_is_required_a_login_without_a_second_factor_can_only_enable_on
 
 #[tokio::test]
 async fn enabling_a_user_revives_no_login() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     for is_enabled in [false, true] {
         city.cluster.advance_ms(1000);
         city.by("admin", Method::PATCH, "/v1/users/member")

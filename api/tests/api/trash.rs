@@ -1,7 +1,6 @@
-//! Tests of the trash: deletion at each format level, and the errors of refused restores.
+//! Tests of the trash: deletion, and the errors of refused restores.
 
 use axum::http::Method;
-use scp_model::Level;
 use serde_json::{Value, json};
 
 use crate::city::FakeCity;
@@ -16,22 +15,8 @@ async fn trash(city: &FakeCity) -> Value {
 }
 
 #[tokio::test]
-async fn below_the_third_level_a_deletion_is_final_and_no_trash_is_promised() {
-    let city = FakeCity::new().await;
-    city.cluster.state.lock().expect("no panic").rise_to(Level::RESOURCES);
-    volume(&city).await;
-
-    let settings = city.get("member", "/v1/projects/default/trash-settings").await.ok();
-    assert_eq!(settings, json!({ "retention_s": 0, "available": false }));
-
-    city.delete("member", "/v1/volumes/data").await.ok();
-    let state = city.cluster.snapshot();
-    assert!(state.storage.volumes.is_empty() && state.level_needed() <= Level::RESOURCES);
-}
-
-#[tokio::test]
 async fn an_entry_is_reached_only_through_the_trash() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let id = volume(&city).await;
     city.delete("member", "/v1/volumes/data").await.ok();
     for path in [format!("/v1/volumes/{id}"), format!("/v1/volumes/{id}/content")] {
@@ -59,7 +44,7 @@ async fn an_entry_is_reached_only_through_the_trash() {
 
 #[tokio::test]
 async fn a_disk_is_purged_from_by_a_recent_measurement_only() {
-    let state = FakeCity::risen().await.cluster.snapshot();
+    let state = FakeCity::new().await.cluster.snapshot();
     let node = state.nodes.values().next().expect("a node");
     let is_full = |percent_free: u64, heard_ms_ago| {
         let disk_mib_free = Some(node.profile.capacity.disk_mib * percent_free / 100);
@@ -71,7 +56,7 @@ async fn a_disk_is_purged_from_by_a_recent_measurement_only() {
 
 #[tokio::test]
 async fn an_object_is_created_and_protected_in_one_commit() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     city.image("debian").await;
 
     let vm = json!({ "name": "deeds", "flavor": "small", "image": "debian" });
@@ -87,7 +72,7 @@ async fn an_object_is_created_and_protected_in_one_commit() {
 
 #[tokio::test]
 async fn the_disks_of_a_vm_snapshot_are_deleted_only_together() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     city.vm("web").await;
     city.post("member", "/v1/volumes", json!({ "name": "data", "size_mib": 10, "vm": "web" })).await.ok();
     city.post("member", "/v1/vms/web/snapshots", json!({ "name": "monday" })).await.ok();
@@ -108,7 +93,7 @@ async fn the_disks_of_a_vm_snapshot_are_deleted_only_together() {
 
 #[tokio::test(start_paused = true)]
 async fn a_revert_keeps_the_former_contents_until_the_volume_is_purged() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     city.image("blank").await;
     let id: scp_model::ResourceId = volume(&city).await.parse().expect("an id");
     city.cluster.allow_snapshots();
@@ -137,7 +122,7 @@ async fn a_revert_keeps_the_former_contents_until_the_volume_is_purged() {
 #[tokio::test]
 async fn an_early_purge_is_a_warning() {
     use scp_model::{Actor, Command, command::PurgeFromTrash, resource::trash::PurgeReason};
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let is_warned =
         async || city.get("admin", "/v1/status").await.ok().to_string().contains("trash_purged_early");
     volume(&city).await;
@@ -153,7 +138,7 @@ async fn an_early_purge_is_a_warning() {
 
 #[tokio::test]
 async fn a_project_takes_its_trash_along_only_on_request() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     city.post("admin", "/v1/projects", json!({ "name": "brief" })).await.ok();
     city.post("admin", "/v1/volumes", json!({ "name": "note", "size_mib": 10, "project": "brief" }))
         .await

@@ -24,7 +24,7 @@ const HOUR_MS: u64 = 3_600_000;
 
 /// Creates a city whose project `default` has a VM and a two-person rule, with the users `manager` and `auditor` as approvers.
 async fn guarded() -> FakeCity {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     city.place(&city.vm("web").await);
     city.put("manager", RULE, json!({ "approvers": ["manager", "auditor"] })).await.ok();
     city
@@ -179,7 +179,7 @@ async fn emergency_access_ends_and_the_project_is_warned_until_an_approver_close
 
 #[tokio::test]
 async fn a_certificate_calls_erased_only_what_a_server_has_confirmed() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let second = city.add_node("second");
     let (image, first) = (city.image("scans").await.parse().expect("an id"), city.cluster.node());
     let report = |node, report| {
@@ -218,7 +218,7 @@ async fn a_certificate_calls_erased_only_what_a_server_has_confirmed() {
 
 #[tokio::test]
 async fn a_manager_erases_backups_only_with_a_second_person() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let schedule = json!({ "name": "nightly", "project": "default", "folder": "/mnt/backup" });
     city.post("admin", "/v1/backup-schedules", schedule).await.ok();
     erase(&city, "manager").await.problem("forbidden");

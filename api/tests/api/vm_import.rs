@@ -26,7 +26,7 @@ async fn volumes(city: &FakeCity) -> Vec<String> {
 
 #[tokio::test]
 async fn an_import_creates_a_vm_once_and_the_vm_does_not_keep_its_image() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     city.image("disk").await;
 
     let key = Uuid::now_v7().to_string();
@@ -47,7 +47,7 @@ async fn an_import_creates_a_vm_once_and_the_vm_does_not_keep_its_image() {
 
 #[tokio::test]
 async fn a_clone_needs_one_request_and_has_the_disks_of_its_source() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     city.vm("web").await;
     city.post("member", "/v1/volumes", json!({ "name": "data", "size_mib": 10, "vm": "web" })).await.ok();
 
@@ -70,7 +70,7 @@ async fn a_clone_needs_one_request_and_has_the_disks_of_its_source() {
 
 #[tokio::test]
 async fn an_imported_vm_is_restored_from_the_trash() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     city.image("disk").await;
     let imported = city.post("member", "/v1/vm-imports", order("payroll", 8)).await.ok();
     assert_eq!(imported["vm"]["deleted_with_it"][0]["name"], "payroll-disk2");
@@ -90,7 +90,7 @@ async fn an_imported_vm_is_restored_from_the_trash() {
 
 #[tokio::test]
 async fn a_restore_takes_all_remaining_disks_or_none() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let mut order = order("tax", 1);
     order["disks"] = json!(vec![json!({ "size_mib": 8 }); 4]);
     city.post("member", "/v1/vm-imports", order).await.ok();
@@ -111,7 +111,7 @@ async fn a_restore_takes_all_remaining_disks_or_none() {
 
 #[tokio::test]
 async fn the_volumes_are_in_the_order_of_the_disks() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let mut order = order("tax", 1);
     order["disks"] = json!(vec![json!({ "size_mib": 1 }); 6]);
     let imported = city.post("member", "/v1/vm-imports", order).await.ok();
@@ -138,7 +138,7 @@ async fn only_an_image_that_was_uploaded_for_an_import_is_deleted() {
 
 #[tokio::test]
 async fn a_descriptor_in_utf16_with_accents_and_a_blank_first_disk_gives_a_usable_vm() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let text =
         DESCRIPTOR.replace("Payroll &amp; tax", "Gestão de Águas").replace(r#"ovf:fileRef="file1""#, "");
     let bytes: Vec<u8> = format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect();
@@ -150,7 +150,7 @@ async fn a_descriptor_in_utf16_with_accents_and_a_blank_first_disk_gives_a_usabl
 
 #[tokio::test]
 async fn a_dry_run_finds_taken_names_and_addresses_and_a_small_quota_and_creates_nothing() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     city.image("disk").await;
 
     let dry_run = |mut order: Value| {
@@ -171,7 +171,7 @@ async fn a_dry_run_finds_taken_names_and_addresses_and_a_small_quota_and_creates
 
 #[tokio::test]
 async fn a_refused_volume_takes_the_earlier_ones_with_it() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     city.image("disk").await;
     city.post("member", "/v1/volumes", json!({ "name": "Payroll-disk2", "size_mib": 1 })).await.ok();
     city.post("member", "/v1/vm-imports", order("payroll", 8)).await.problem("name_taken");
@@ -180,7 +180,7 @@ async fn a_refused_volume_takes_the_earlier_ones_with_it() {
 
 #[tokio::test]
 async fn a_descriptor_and_an_upload_are_checked_against_their_digests() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let hex = |bytes: &str| HEXLOWER.encode(&Sha256::digest(bytes));
     let manifest = format!("SHA256(a.ovf)= {}\nSHA256(boot.vmdk)= {}\n", hex(DESCRIPTOR), hex("some disk"));
     let read = |text: &str| {
@@ -208,7 +208,7 @@ async fn a_descriptor_and_an_upload_are_checked_against_their_digests() {
 
 #[tokio::test]
 async fn a_vm_has_its_own_security_group_and_its_clone_gets_a_copy() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     city.vm("web").await;
     let action = json!({ "action": "add_own_group", "allow": [{ "allow": "tcp:22" }] });
     city.post("member", "/v1/vms/web/actions", action).await.ok();

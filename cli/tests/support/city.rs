@@ -149,6 +149,10 @@ impl TestCluster {
                 nesting: false,
             }],
         })));
+
+        let raise = cluster.snapshot().raise_level(node, cluster.now()).unwrap();
+        cluster.apply_as(Actor::Leader(node), raise).result.unwrap();
+
         cluster.must(Command::CreateUser(user(2, "ana", &[], &[(project, ProjectRole::Member)])));
         cluster.must(Command::CreateUser(user(3, "rui", &[], &[(project, ProjectRole::Reader)])));
         cluster

@@ -82,6 +82,11 @@ pub use crate::{
 /// 10 ms to apply, so a round never delays users' commands noticeably.
 pub const COMMANDS_MAX: usize = 1_024;
 
+/// Plans only which nodes are marked down or up.
+pub fn plan_liveness(state: &State, view: &View) -> Vec<Command> {
+    health::health(state, view, COMMANDS_MAX / 4)
+}
+
 /// Plans one round: everything that should be done now, in the order in which to propose it.
 ///
 /// Liveness comes first, then units that are already waiting (with at most three quarters of the round), then
@@ -93,7 +98,7 @@ pub fn plan(state: &State, view: &View) -> Vec<Command> {
     let today = (!state.residency.projects.is_empty()).then(|| state.at(view.now));
     let state = today.as_ref().unwrap_or(state);
     let suspected = view.suspicions.iter().map(|suspicion| suspicion.node).collect();
-    let mut commands = health::health(state, view, COMMANDS_MAX / 4);
+    let mut commands = plan_liveness(state, view);
     let rising = commands.iter().filter_map(|command| match command {
         Command::MarkNodeUp(up) => Some(up.node),
         _ => None,

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use anyhow::{Result, anyhow};
 use futures::future::join_all;
 use scp_backend::{Cluster, audit::CHECK_SERVICE, countersign::exchange_audit_hashes};
-use scp_model::{Actor, Command, Level, ResourceId, backoff::Backoff, treaty::Treaty};
+use scp_model::{Actor, Command, ResourceId, backoff::Backoff, treaty::Treaty};
 use tokio::time::{Instant, sleep};
 
 use super::Archive;
@@ -164,7 +164,7 @@ impl Service for Countersigner {
     async fn reconcile(&mut self) -> Result<()> {
         let state = self.proposer.published.state();
         let now = self.proposer.clock.now();
-        let takes_part = state.level >= Level::THIRD && self.cluster.leader() == Some(self.proposer.me());
+        let takes_part = self.cluster.leader() == Some(self.proposer.me());
         let has_conflict =
             |id| state.audit_witnesses().any(|(resource, held)| resource.id == id && held.conflict.is_some());
         let treaties: Vec<ResourceId> = state

@@ -22,7 +22,7 @@ use scp_mesh::{
     Clock, Lane, Transport,
     certificate::{self, Certificate},
 };
-use scp_model::{Actor, Command, Level, NodeId, Timestamp, command::CorrectTime};
+use scp_model::{Actor, Command, NodeId, Timestamp, command::CorrectTime};
 use scp_raft::Role;
 use scp_state::State;
 use tokio::{sync::watch, time::Instant};
@@ -31,6 +31,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     consensus::proposer::Proposer,
     peers::wire::{self, GetClock},
+    startup::release::WORKING_LEVEL,
 };
 
 /// Maximum offset between two clocks that both count as correct. It is far more than the error under NTP, or
@@ -285,7 +286,7 @@ async fn correct_time(proposer: &Proposer) {
     let now = proposer.clock.now();
     let leads = proposer.raft.status().borrow().role == Role::Leader;
     let is_ahead = state.time.since_ms(now) > TIME_AHEAD_MS_MAX;
-    if leads && is_ahead && proposer.clock.known().by_most && state.level >= Level::RESOURCES {
+    if leads && is_ahead && proposer.clock.known().by_most && state.level >= WORKING_LEVEL {
         let correct = Command::CorrectTime(CorrectTime { to: now });
         let answer = proposer.command(Actor::Leader(proposer.me()), correct).await;
         tracing::warn!(?answer, ahead_ms = state.time.since_ms(now), "the city's time is set back");

@@ -16,7 +16,7 @@ use futures::future::join_all;
 use scp_formats::time_zone;
 use scp_mesh::Observer;
 use scp_model::{
-    Actor, Answer, Command, Level, NodeId, Proposal, RequestId, Timestamp,
+    Actor, Answer, Command, NodeId, Proposal, RequestId, Timestamp,
     command::{HoldEvacuation, MarkNodeDown, MarkNodeUp},
     node::Evidence,
 };
@@ -34,6 +34,7 @@ use crate::{
         proposer::{Proposer, propose_here},
     },
     peers::{server_checks::ServerChecks, wire::Proposed},
+    startup::release::WORKING_LEVEL,
 };
 
 /// The scheduler runs at least this often; a node's death is noticed at this resolution.
@@ -142,7 +143,7 @@ impl Leader {
         let mut commands = Vec::new();
         for (node, hold) in holds {
             state.nodes.get_mut(&node).expect("the node was just listed").outage_hold = Some(hold);
-            if state.level >= Level::FOURTH && !contact.is_lost() {
+            if !contact.is_lost() {
                 commands
                     .push(Command::HoldEvacuation(HoldEvacuation { node, duration_ms: hold.duration_ms }));
             }
@@ -175,9 +176,14 @@ impl Leader {
             time_zones: time_zone::of_jobs(state.apps().flat_map(|app| app.spec.cron.values()), self.now()),
         };
 
-        let mut state = State::clone(&state);
-        let mut commands = self.hold_evacuations(&mut state, view.now);
-        commands.extend(scp_scheduler::plan(&state, &view));
+        let commands = if state.level < WORKING_LEVEL {
+            scp_scheduler::plan_liveness(&state, &view)
+        } else {
+            let mut state = State::clone(&state);
+            let mut commands = self.hold_evacuations(&mut state, view.now);
+            commands.extend(scp_scheduler::plan(&state, &view));
+            commands
+        };
 
         let answers = join_all(commands.into_iter().map(|command| propose(&self.proposer, command))).await;
         answers.into_iter().filter(|effective| *effective).count()

@@ -33,8 +33,7 @@ use scp_backend::{CityQuestion, ClusterError, CutLink, NO_TREATY_HERE};
 use scp_client::v1;
 use scp_mesh::{CityLink, Duplex, Mesh, city::Vouching};
 use scp_model::{
-    Actor, Command, Kind, Level, ResourceId, ResourceKey, command::ChangeResource, resource::Spec,
-    treaty::Treaty,
+    Actor, Command, Kind, ResourceId, ResourceKey, command::ChangeResource, resource::Spec, treaty::Treaty,
 };
 use scp_server::FromCity;
 use scp_state::State;
@@ -408,7 +407,7 @@ impl Cities {
         let is_of_successor =
             |link: &CityLink| link.relation_to(&treaty.authority) == Some(Vouching::ThroughSuccessor);
         let has_successor = lock(&self.links).get(&id).is_some_and(|links| links.iter().any(is_of_successor));
-        let has_new_authority = treaty.has_new_authority || has_successor && state.level >= Level::FOURTH;
+        let has_new_authority = treaty.has_new_authority || has_successor;
         let noted = Treaty { addresses, has_new_authority, ..treaty.clone() };
         if noted == *treaty {
             return;

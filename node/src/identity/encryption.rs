@@ -158,7 +158,7 @@ pub fn follow(published: Published, custody: &Custody) {
 
 pub fn start_services(core: &Core, custody: &Arc<Custody>) {
     let peers = Peers { proposer: core.proposer.clone(), custody: custody.clone() };
-    core.start_service(Unlocking { peers: peers.clone(), seen: Arc::default() });
+    core.start_membership_service(Unlocking { peers: peers.clone(), seen: Arc::default() });
     core.start_service(Wrapping { proposer: core.proposer.clone(), keys: custody.keyring(), searched: None });
     core.start_service(Dealing { peers, dealer: Dealer::default(), seen: None, share_fault: None });
 }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   key, CA, city key ─▶ founding file ─▶ identity (now a member) ─▶ raft group of one
-//!                                                 ─▶ InitCity applied ─▶ founding file removed
+//!                                                 ─▶ InitCity applied ─▶ newest level ─▶ founding file removed
 //! ```
 //! A crash before the identity is stored leaves a server without a city: `init` starts over. After a later
 //! crash, `scpd` finds the founding file at startup and resumes.
@@ -150,6 +150,14 @@ pub async fn complete(data_dir: &Path, proposer: &Proposer) -> Result<()> {
     let answer = proposer.propose(proposal).await.context("cannot found the city")?;
     if let Err(rejection) = answer.result {
         bail!("the city cannot be founded: {rejection}");
+    }
+
+    // Every log begins at the first level, so that the logs of all releases replay by one rule.
+    let me = proposer.me();
+    if let Some(raise) = proposer.published.state().raise_level(me, proposer.clock.now()) {
+        let answer =
+            proposer.command(Actor::Leader(me), raise).await.context("cannot raise the city's level")?;
+        answer.result.context("cannot raise the city's level")?;
     }
 
     std::fs::remove_file(&path).with_context(|| format!("cannot remove {}", path.display()))

@@ -17,7 +17,7 @@ use scp_mesh::{
     CityLink, Duplex, JoinRefusal, JoinReply, JoinRequest, Lane, Observer, Refusal, RefusalKind, Service,
     Stranger, StreamHandler, renew,
 };
-use scp_model::{Level, NodeId, ResourceId, VmId};
+use scp_model::{NodeId, ResourceId, VmId};
 use scp_vm::console::ConsoleError;
 
 use super::share_clients;
@@ -309,15 +309,7 @@ impl Parts {
             }
             PeerRequest::GetClock(request) => request.reply(&proposer.clock.own()),
             PeerRequest::GetWhereabouts(request) => request.reply(&(self.whereabouts)()),
-            PeerRequest::GetStanding(request) => {
-                let mut own = self.contacts.own();
-                // Omit the fields that release 0.2 cannot decode.
-                if state().level < Level::THIRD {
-                    own.cut_links.clear();
-                    own.failing_services.clear();
-                }
-                request.reply(&own)
-            }
+            PeerRequest::GetStanding(request) => request.reply(&self.contacts.own()),
             PeerRequest::AnnounceRestart(request) => {
                 self.server_checks.announce(from, proposer.clock.now());
                 request.reply(&())

@@ -46,7 +46,10 @@ use crate::{
         server_checks::{AskKernel, ServerChecks},
         service::{NodeService, Parts},
     },
-    startup::{release::Release, services::Service},
+    startup::{
+        release::{self, Release},
+        services::Service,
+    },
     workloads::{agent_loop::AgentLoop, chunks::Engines, shutdown::Shutdown},
 };
 
@@ -202,7 +205,7 @@ impl Core {
         let issuer = ports.issuer;
         self.spawn(follow.run(stop.clone()));
         self.spawn(facts.run(stop.clone()));
-        self.spawn(agent_loop.run(stop.clone()));
+        self.spawn_at_working_level(agent_loop.run(stop.clone()).boxed());
         self.spawn(city_clock::keep(proposer.clone(), stop.clone()));
         self.spawn(freshness::keep(raft.clone(), fresh, stop.clone()));
 
@@ -247,8 +250,24 @@ impl Core {
         });
     }
 
-    /// Runs a service of this node until the node goes down.
+    /// Spawns a loop that begins when the city has reached [`release::WORKING_LEVEL`].
+    fn spawn_at_working_level(&self, task: BoxFuture<'static, ()>) {
+        let reached = release::working_level(self.proposer.published.clone());
+        let stop = self.stopping();
+        self.spawn(async move {
+            if stop.run_until_cancelled(reached).await.is_some() {
+                task.await;
+            }
+        });
+    }
+
+    /// Runs a service of this node from [`release::WORKING_LEVEL`] on, until the node goes down.
     pub fn start_service(&self, service: impl Service) {
+        self.spawn_at_working_level(self.contacts.services.clone().run(service, self.stopping()).boxed());
+    }
+
+    /// Runs a service that the node needs to take part in its city, and therefore at every format level.
+    pub fn start_membership_service(&self, service: impl Service) {
         self.spawn(self.contacts.services.clone().run(service, self.stopping()));
     }
 

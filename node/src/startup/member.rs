@@ -165,9 +165,9 @@ impl RunningNode {
             fresh: core.fresh.clone(),
         };
 
-        core.start_service(renewal.into_service(start.identity.clone()));
+        core.start_membership_service(renewal.into_service(start.identity.clone()));
         core.start_service(cities.service().reporting_to(core.contacts.clone()));
-        core.start_service(finder.clone().service(start.config.mesh_address.ip()));
+        core.start_membership_service(finder.clone().service(start.config.mesh_address.ip()));
         start_city_services(&start, &core, &cluster, audit.clone());
         start_workload_services(&start.server, &core, &issuer, &api);
 
@@ -319,11 +319,11 @@ fn start_city_services(start: &Start, core: &Core, cluster: &Arc<dyn Cluster>, a
     };
 
     crate::identity::encryption::start_services(core, &start.server.custody);
-    core.start_service(profile().into_service());
+    core.start_membership_service(profile().into_service());
     core.start_service(DiskCapacity::new(profile(), disk.clone(), data_dir.clone()));
     core.start_service(StoredFiles::new(profile(), disk.clone(), start.server.images.dir().to_owned()));
     core.start_service(alerts.into_service());
-    core.start_service(DirectoryMark { data_dir: data_dir.clone(), raft: proposer.raft.clone() });
+    core.start_membership_service(DirectoryMark { data_dir: data_dir.clone(), raft: proposer.raft.clone() });
     core.start_service(CityBackups { data_dir: data_dir.clone(), published: proposer.published.clone() });
     core.start_service(crate::workloads::leftovers::Leftovers {
         proposer: proposer.clone(),

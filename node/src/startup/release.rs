@@ -9,13 +9,19 @@
 //!                                                        ▼
 //!                                                     applied
 //! ```
+//!
+//! A city of release 0.1 to 0.3 is stopped for its upgrade, so it starts below [`WORKING_LEVEL`]. Until its level has risen,
+//! the servers only keep the log, track which of them are up, and answer reads. No other code has to support those levels.
 
 use scp_backend::ClusterError;
 use scp_model::{Command, Level, Timestamp, node::Node};
 use scp_raft::TooNew;
 use scp_state::{State, level};
 
-use crate::startup::server::SOFTWARE;
+use crate::{consensus::machine::Published, startup::server::SOFTWARE};
+
+/// The lowest format level at which this release places workloads, reconciles them and runs its services.
+pub const WORKING_LEVEL: Level = Level::FOURTH;
 
 /// Exit code of `scpd` when a restart would not help: the city has moved to a format level that it cannot
 /// read, or another server has its identity. `scpd.service` uses the same code.
@@ -70,6 +76,14 @@ impl Release {
              restart scpd",
             self.known
         ))
+    }
+}
+
+/// Waits until this node's state has reached [`WORKING_LEVEL`].
+pub async fn working_level(published: Published) {
+    let mut applied = published.applied();
+    while published.state().level < WORKING_LEVEL {
+        applied.changed().await.expect("`published` holds the sender");
     }
 }
 

@@ -16,7 +16,7 @@ use std::{
 use anyhow::{Context, Result};
 use async_trait::async_trait;
 use scp_model::{
-    Actor, Command, Epoch, Fact, Level, Op, Report, Unit, VmId,
+    Actor, Command, Epoch, Fact, Op, Report, Unit, VmId,
     fact::ReportBatch,
     image::Firmware,
     vm::hardware::{FirmwareStore, StoreKind},
@@ -122,15 +122,12 @@ impl FirmwareReports {
         });
 
         let mut stores = BTreeMap::new();
-        if state.level >= Level::THIRD {
-            for vm in state.vms_on(me).chain(leaving) {
-                let Some(epoch) = state.firmware_epoch(vm.id, me) else { continue };
-                let variables =
-                    (state.firmware_of(&vm.spec) == Firmware::Uefi).then_some(StoreKind::Variables);
-                for kind in variables.into_iter().chain(vm.spec.hardware.has_tpm.then_some(StoreKind::Tpm)) {
-                    let store = vm.control.stores.get(kind);
-                    stores.insert((vm.id, epoch, kind, store.serial), store.clone());
-                }
+        for vm in state.vms_on(me).chain(leaving) {
+            let Some(epoch) = state.firmware_epoch(vm.id, me) else { continue };
+            let variables = (state.firmware_of(&vm.spec) == Firmware::Uefi).then_some(StoreKind::Variables);
+            for kind in variables.into_iter().chain(vm.spec.hardware.has_tpm.then_some(StoreKind::Tpm)) {
+                let store = vm.control.stores.get(kind);
+                stores.insert((vm.id, epoch, kind, store.serial), store.clone());
             }
         }
         stores
@@ -173,9 +170,7 @@ impl FirmwareReports {
         let mut next_at = Instant::now();
         if contents != stored || awaits_encryption {
             next_at += Duration::from_secs_f64(contents.0.len() as f64 / BYTES_PER_S);
-            let lacks_2023_cas = kind == StoreKind::Variables
-                && state.level >= Level::FOURTH
-                && scp_vm::firmware::lacks_2023_cas(&contents);
+            let lacks_2023_cas = kind == StoreKind::Variables && scp_vm::firmware::lacks_2023_cas(&contents);
             let mut store = FirmwareStore { epoch, contents, lacks_2023_cas, passphrase: None, ..store };
             if let Some(project) = project {
                 store = encrypt_variables(store, project, &keys)?;

@@ -12,7 +12,7 @@ use std::{
 use anyhow::{Context, Result};
 use scp_database::{BackupFolders, Databases};
 use scp_model::{
-    Actor, Command, Level, ResourceId, Unit,
+    Actor, Command, ResourceId, Unit,
     command::ConfirmErasure,
     compliance::{
         holding::Holding,
@@ -46,7 +46,7 @@ impl Service for Leftovers {
         let state = self.proposer.published.state();
         let me = self.proposer.me();
 
-        if state.level >= Level::FOURTH && self.databases.is_some() {
+        if self.databases.is_some() {
             self.allow_added_disks().await;
         }
 

@@ -16,7 +16,7 @@ use axum::body::Body;
 use hyper::{Method, Request, Response, StatusCode, body::Incoming, header, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use scp_model::{
-    Actor, Command, Level, ResourceId, Subject, VmId,
+    Actor, Command, ResourceId, Subject, VmId,
     command::Amend,
     network::spec::{FloatingIp, Port},
     resource::annotation::AnnotationChange,
@@ -119,9 +119,6 @@ async fn store_password(proposer: &Proposer, vm: VmId, body: Incoming) -> Status
     let subject = Subject::Vm(vm);
 
     let state = proposer.published.state();
-    if state.level < Level::THIRD {
-        return StatusCode::METHOD_NOT_ALLOWED;
-    }
     if !state.compute.vms.contains_key(&vm) {
         return StatusCode::NOT_FOUND;
     }

@@ -18,7 +18,7 @@ use std::{
 use async_trait::async_trait;
 use scp_agent::network::{is_same, node_network};
 use scp_model::{
-    Actor, Command, Level, Report, ResourceId, VmId,
+    Actor, Command, Report, ResourceId, VmId,
     fact::ReportBatch,
     network::{
         lan::ETHERNET_MTU,
@@ -353,13 +353,11 @@ impl Service for NetworkConfiguration {
         let Some(order) = &self.order else { return Ok(()) };
         let applied = self.networks.apply(order).await;
 
-        if self.known.level >= Level::THIRD && self.report_at <= Instant::now() {
+        if self.report_at <= Instant::now() {
             self.report_at = Instant::now() + REPORT_INTERFACES_EVERY;
             self.networks.report_interfaces(&self.proposer).await;
         }
-        if self.known.level >= Level::THIRD {
-            self.networks.report_tunnels(&self.proposer, &mut self.tunnels_reported).await;
-        }
+        self.networks.report_tunnels(&self.proposer, &mut self.tunnels_reported).await;
 
         let repairs = applied?;
         if !repairs.is_empty() {
@@ -387,9 +385,6 @@ fn report_repairs(proposer: &Proposer, repairs: Vec<Repair>) {
     let what: Vec<String> = repairs.into_iter().map(|repair| repair.what).collect();
     let what = what.join("; ");
     tracing::warn!(%what, "repaired the tenants' networks");
-    if proposer.published.state().level < Level::RESOURCES {
-        return;
-    }
     report(proposer, Report::NetworkRepaired { what });
 }
 

@@ -59,10 +59,7 @@ pub async fn freeze(
     let mut at = proposer.clock.now();
     let mut consistency = SnapshotConsistency::Crash;
 
-    // Skip the sync if another node serves the share and may run release 0.3, which cannot sync shares.
-    if let Some(server) =
-        server.filter(|server| *server == proposer.me() || state.level >= scp_model::Level::FOURTH)
-    {
+    if let Some(server) = server {
         sync(proposer, engines, server, volume, SYNC_TIMEOUT).await?;
         at = proposer.clock.now();
         consistency = SnapshotConsistency::FileSystem;
@@ -130,7 +127,7 @@ fn not_found(why: &str) -> ClusterError {
 /// volume's replicas count as in sync once they are placed, while their nodes may still be fetching the image.
 fn is_being_created(state: &State, volume: ResourceId, node: NodeId) -> bool {
     let replica = state.storage.volumes.get(&volume).and_then(|volume| volume.replicas.get(&node));
-    state.level >= scp_model::Level::THIRD && replica.is_some_and(|replica| replica.storage.format.is_none())
+    replica.is_some_and(|replica| replica.storage.format.is_none())
 }
 
 /// Waits until a replica of a new volume exists. A timeout is no error, because only the report may be missing.

@@ -14,7 +14,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use axum::{Router, http::StatusCode, routing::get};
 use scp_model::{
-    Command, Kind, Level, ProjectId, ResourceId, Subject,
+    Command, Kind, ProjectId, ResourceId, Subject,
     command::CreateResource,
     network::spec::{ExternalNetwork, Network, Subnet},
     resource::{Resource, Spec, annotation::AnnotationChange},
@@ -176,14 +176,8 @@ impl NewBalancer {
             }
         };
 
-        // Without an explicit `vip_address`, the allocated address is guaranteed to be in the requested subnet only if
-        // a VIP port is created (from format level 4 on), or if the network has just one IPv4 subnet.
-        let is_certain = || {
-            os.state.level >= Level::FOURTH
-                || os.state.subnets_of(network).filter(|subnet| subnet.range.is_ipv4()).count() == 1
-        };
         let fits = |subnet: &Subnet| {
-            let has_address = self.vip_address.map_or_else(is_certain, |at| subnet.range.contains(at.into()));
+            let has_address = self.vip_address.is_none_or(|at| subnet.range.contains(at.into()));
             subnet.network == network && subnet.range.is_ipv4() && has_address
         };
 
@@ -245,9 +239,7 @@ async fn create(mut os: Os, body: Envelope) -> Reply {
 
     let mut front = body.front(&os).map_err(|fault| fault.with_status(400))?;
     let mut port = None;
-    if let Front::Private(private) = &mut front
-        && os.state.level >= Level::FOURTH
-    {
+    if let Front::Private(private) = &mut front {
         port = Some(body.create_port(&mut os, project, private.network).await?);
         private.vip_port = port;
     }

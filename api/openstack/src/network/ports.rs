@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, net::IpAddr};
 
 use scp_model::{
-    Kind, Level, ProjectId, ResourceId, ResourceKey, Subject,
+    Kind, ProjectId, ResourceId, ResourceKey, Subject,
     network::{
         IpRange,
         node::GATEWAY_MAC,
@@ -370,7 +370,7 @@ impl Collection for Ports {
             let mut change = json!({ "security_groups": groups, "settings": settings });
             // Pass the port's current addresses explicitly. Otherwise the update would allocate an address in
             // any address family whose subnet was added after the port was created.
-            if body.fixed_ips.is_none() && os.state.level >= Level::THIRD {
+            if body.fixed_ips.is_none() {
                 change["settings"]["fixed_ips"] = json!(os.resource::<Port>("Port", id)?.1.addresses);
             }
             Ok(V1::patch(&route, &change).annotations(annotations.clone()))

@@ -1,7 +1,7 @@
 //! Checks a new image before its data is read: permission, name, quota, residency and firmware.
 
 use scp_model::{
-    Command, ImageId, Kind, Level, ProjectId, ResourceId, Subject, Unit,
+    Command, ImageId, Kind, ProjectId, ResourceId, Subject, Unit,
     command::{CreateImage, ImageChange, RegisterImage},
     compliance::holding::Holding,
     image::{Firmware, ImageContent, Pending, Visibility},
@@ -63,13 +63,8 @@ pub fn action_for(visibility: Visibility) -> Action {
 pub(crate) fn firmware(
     asked: Option<Firmware>,
     found: Option<Result<Firmware, String>>,
-    level: Level,
 ) -> (Firmware, Option<String>) {
     match (asked, found) {
-        (None, Some(Ok(Firmware::Uefi))) if level < Level::RESOURCES => {
-            let why = "it starts by UEFI only, which VMs do once all servers are upgraded: add it again then";
-            (Firmware::Bios, Some(why.into()))
-        }
         (Some(Firmware::Bios), Some(Ok(Firmware::Uefi))) => {
             (Firmware::Bios, Some("it starts by UEFI only, and not by BIOS".into()))
         }
@@ -151,17 +146,4 @@ fn refuse_here(ban: Option<Obstacle>, what: String, node: &Node) -> Result<(), P
     let refused = Problem::from(scp_model::Rejection::DataForbidden { what, node, country, forbidden });
     Err(refused
         .remedy("Ask a node where it may be: repeat it with --node ADDRESS; for addresses: scpctl node list"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_image_for_uefi_is_taken_by_a_city_that_is_being_upgraded_with_a_remark() {
-        let found = || Some(Ok(Firmware::Uefi));
-        assert_eq!(firmware(None, found(), Level::RESOURCES), (Firmware::Uefi, None));
-        let (firmware, obstacle) = firmware(None, found(), Level::FIRST);
-        assert!(firmware == Firmware::Bios && obstacle.is_some_and(|why| why.contains("upgraded")));
-    }
 }

@@ -38,7 +38,7 @@ use axum::{
 use futures::future::BoxFuture;
 use scp_backend::Consistency;
 use scp_model::{
-    Command, Level, NodeId, OperationId, Subject,
+    Command, NodeId, OperationId, Subject,
     operation::{ChangeOperation, OperationChange, OperationPhase, Work},
 };
 use tokio::time::{Instant, timeout};
@@ -51,7 +51,6 @@ pub(crate) use self::{
 use crate::{
     Code,
     call::Call,
-    upload::upload_place,
     v1::{self, Problem},
     view,
 };
@@ -97,15 +96,6 @@ pub async fn perform(
     work: Work,
     prefer: Prefer,
 ) -> Result<Option<Response>, Problem> {
-    if call.state.level < Level::FOURTH {
-        let _place = upload_place(call, work.project().into())?;
-        let mut run = Run::unrecorded(call.clone());
-        let outcome = execute(&mut run, &work).await;
-        run.undo_unrecorded().await;
-        call.state = run.call.cluster().read(Consistency::Stale).await?.state;
-        return outcome.map(|()| None);
-    }
-
     let known = call.state.operations.get(id);
     // On a retried request, restart a failed copy operation. Do not restart a failed workflow, which may have
     // had side effects and whose files have been deleted.

@@ -10,9 +10,9 @@ use axum::{
     http::HeaderMap,
 };
 use futures::{Stream, StreamExt, stream};
-use scp_backend::{CityQuestion, ClusterError, chunks};
+use scp_backend::{CityQuestion, chunks};
 use scp_model::{
-    Digest, Level, Name, ProjectId, Rejection, Subject,
+    Digest, Name, ProjectId, Rejection, Subject,
     compliance::residency::DataClass,
     image::{CHUNK_BYTES, ImageContent, Origin},
     login_url::percent_encoded,
@@ -104,12 +104,6 @@ fn kept_class(call: &Call, about: &v1::Image, project: ProjectId) -> Result<Opti
     let class = about.data_class.as_deref().map(str::parse::<DataClass>).transpose();
     let class = class.map_err(|_| broken("its data class is unknown here"))?;
     let Some(class) = class.filter(|class| *class > DataClass::Public) else { return Ok(None) };
-
-    if call.state.level < Level::THIRD {
-        let needed = Level::THIRD;
-        let level = call.state.level;
-        return Err(ClusterError::LevelTooLow { needed, level, behind: Vec::new() }.into());
-    }
 
     let here = call.state.nodes.get(&call.cluster().node());
     match here.map_or(Ok(()), |here| call.state.accepts_class(project, class, here)) {

@@ -1,12 +1,11 @@
 //! The context that an operation's steps use during one attempt.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{io, time::Duration};
 
 use futures::{StreamExt, stream};
 use scp_backend::{ByteStream, Consensus};
 use scp_model::{
     Actor, Command, ImageId, Proposal, RequestId,
-    command::{CreateImage, DeleteImage},
     operation::{Operation, OperationChange, OperationFence, OperationProgress, OperationUpdate},
 };
 use tokio::{
@@ -42,8 +41,6 @@ pub struct Run {
     pub call: Call,
     fence: Option<OperationFence>,
     pub(super) live: watch::Sender<Live>,
-    /// The images to delete on failure, if the operation has no record in the state to undo it.
-    unrecorded: Vec<ImageId>,
 }
 
 /// Repeats an idempotent request for as long as the city is unavailable.
@@ -92,12 +89,12 @@ impl Run {
             publishes: false,
             fills: false,
         });
-        Self { call, fence, live, unrecorded: Vec::new() }
+        Self { call, fence, live }
     }
 
-    /// Creates a run without a record, for a city that cannot store operations yet.
+    /// Creates a run without a record, for work that ends with its request.
     pub fn unrecorded(call: Call) -> Self {
-        Self { call, fence: None, live: watch::Sender::default(), unrecorded: Vec::new() }
+        Self { call, fence: None, live: watch::Sender::default() }
     }
 
     /// The operation's record, as of the last command.
@@ -157,14 +154,6 @@ impl Run {
         self.record().map_or_else(|| ImageId(Uuid::now_v7()), |record| record.image_id(rand::random()))
     }
 
-    /// Commits an image whose id came from [`Self::image_id`]. Only such images are deleted when an operation
-    /// without a record fails, because an id that the client chose may by then belong to another request's
-    /// image.
-    pub(super) async fn create_image(&mut self, create: CreateImage) -> Result<(), Problem> {
-        self.unrecorded.extend(self.fence.is_none().then_some(create.id));
-        self.commit(Command::CreateImage(Box::new(create))).await
-    }
-
     /// Commits a step that is undone if the operation does not succeed.
     pub async fn commit(&mut self, command: Command) -> Result<(), Problem> {
         self.send(self.call.step(), self.fence, command).await
@@ -173,14 +162,7 @@ impl Run {
     /// Commits the operation's last step, which also marks it as succeeded.
     pub(super) async fn finish(&mut self, command: Command) -> Result<(), Problem> {
         let fence = self.fence.map(|fence| OperationFence { is_last: true, ..fence });
-        // Delete the images only if the final command was definitely rejected. If its outcome is unknown, the
-        // operation may have succeeded and need them.
-        let images = std::mem::take(&mut self.unrecorded);
-        let sent = self.send(self.call.clone(), fence, command).await;
-        if sent.as_ref().is_err_and(|problem| problem.status < 500) {
-            self.unrecorded = images;
-        }
-        sent
+        self.send(self.call.clone(), fence, command).await
     }
 
     async fn send(
@@ -217,30 +199,5 @@ impl Run {
             live.send_modify(|live| live.progress.done_bytes += chunk.len() as u64);
             Ok(Some((chunk, (bytes, live))))
         }))
-    }
-
-    pub(super) fn undo_unrecorded(&mut self) -> impl Future<Output = ()> + use<> {
-        delete_images(self.call.server.shared.cluster.clone(), std::mem::take(&mut self.unrecorded))
-    }
-}
-
-impl Drop for Run {
-    fn drop(&mut self) {
-        if !self.unrecorded.is_empty() {
-            tokio::spawn(self.undo_unrecorded());
-        }
-    }
-}
-
-/// Deletes images as the node and not as the user, because a withdrawn permission may be what ended the
-/// request.
-async fn delete_images(cluster: Arc<dyn Consensus>, ids: Vec<ImageId>) {
-    for id in ids {
-        let actor = Actor::Leader(cluster.node());
-        let command = Command::DeleteImage(DeleteImage { id });
-        let proposal = Proposal { request: RequestId(Uuid::new_v4()), actor, time: cluster.now(), command };
-        if let Err(error) = cluster.propose(proposal).await {
-            tracing::warn!(image = %id, %error, "an image of an unfinished snapshot is left behind");
-        }
     }
 }

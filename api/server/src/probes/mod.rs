@@ -18,12 +18,12 @@ use std::{
 
 use futures::future::join_all;
 use scp_backend::{
-    Cluster, ClusterError, Contact,
+    Cluster, Contact,
     probe::{Outcome, Recency, ShareUsage, Target},
     requests::RunProbes,
 };
 use scp_model::{
-    Level, Name, NodeId, ProjectId, Timestamp,
+    Name, NodeId, ProjectId, Timestamp,
     verdict::{Cause, Finding, Pause, ServiceKind, Verdict},
 };
 use scp_state::State;
@@ -205,10 +205,6 @@ impl<'a> Prober<'a> {
         let limit = request.recency.reply_within() + TRANSIT_TIME;
         match timeout(limit, self.cluster.call(node, request, limit)).await {
             Ok(Ok(outcomes)) => Ok(outcomes),
-            // A node of release 0.3 cannot decode the probe request, which appears as an internal error.
-            Ok(Err(ClusterError::Internal { .. })) if self.state.level < Level::FOURTH => {
-                Err(Finding::Unknown(Cause::OldRelease(name)))
-            }
             Ok(Err(_)) | Err(_) => Err(no_answer),
         }
     }

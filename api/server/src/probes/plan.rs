@@ -236,7 +236,7 @@ fn balancer(state: &State, resource: &Resource, now: Timestamp) -> Option<Servic
 /// Plans probes that check that every router has switched to the live release. Returns `None` once no
 /// instance of an earlier release remains for an outdated router to reach.
 pub(crate) fn routers(state: &State, app: ResourceId) -> Option<Vec<Probe>> {
-    let status = state.app(app).filter(|_| state.level >= Level::FOURTH)?.status;
+    let status = state.app(app)?.status;
     let live = status.live?;
     let mut evicted = state.nodes_up().flat_map(|node| state.evictions_on(node.id));
     let has_former = status.instances.values().any(|instance| instance.is_web() && instance.release < live)

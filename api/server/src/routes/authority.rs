@@ -7,7 +7,7 @@ use scp_backend::{
     ClusterError,
     requests::{GetAuthorityInUse, NodeRequest, PrepareAuthority, QUICK, Request},
 };
-use scp_model::{Command, Level, NodeId, Rejection, Subject};
+use scp_model::{Command, NodeId, Rejection, Subject};
 
 use super::node;
 use crate::{
@@ -49,7 +49,6 @@ pub(crate) async fn replace_authority(mut call: Call, Body(body): Body<v1::Autho
         return answer.and_then(|()| call.ok(&view::theft::authority(&call.state)));
     }
 
-    call.needs_level(Level::FOURTH)?;
     let stolen = body.stolen.as_deref().map(|name| node::find(&call, name)).transpose()?;
     if let Some(node) = stolen.filter(|node| call.state.nodes.get(node).is_some_and(|node| node.is_up())) {
         let name = view::node_reference(&call.state, node).name;

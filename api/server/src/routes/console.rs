@@ -20,7 +20,7 @@ use scp_backend::{
     requests::{GetConsoleLog, QUICK},
 };
 use scp_model::{
-    Level, Subject, VmId,
+    Subject, VmId,
     command::Access,
     vm::{Vm, VmPhase},
 };
@@ -68,8 +68,6 @@ pub(crate) async fn screen(
     upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
 ) -> Answer {
     let (vm, admitted) = admitted(&call, &vm, query.project.as_deref(), upgrade)?;
-    // Below this format level, the audit log cannot record the access.
-    call.needs_level(Level::THIRD)?;
 
     let state = &call.state;
     call.look(Access::Screen, Subject::Vm(vm)).await?;

@@ -2,7 +2,7 @@
 
 use axum::extract::{Path, Request};
 use scp_model::{
-    Command, ImageId, Level,
+    Command, ImageId,
     command::{Access, DeleteArchive},
     image::Image,
     operation::{Operation, OperationPhase},
@@ -28,7 +28,6 @@ pub(crate) async fn upload_file(
 ) -> Answer {
     let project = call.project_for(Action::ResourceManage, query.project.as_deref())?.id;
     call.may(Action::ResourceManage, Scope::Project(project))?;
-    call.needs_level(Level::FOURTH)?;
 
     let id: ImageId = id.parse().map_err(|_| Problem::invalid_field("id", "is not a UUID"))?;
     if !call.state.compute.images.contains_key(&id) {

@@ -114,7 +114,7 @@ pub(crate) async fn upload(
         return Err(id_taken());
     } else {
         let content = take_body(&call, id, project, request, about.checksum.as_deref()).await?;
-        let (firmware, _) = firmware(asked, call.cluster().firmware(id).await, call.state.level);
+        let (firmware, _) = firmware(asked, call.cluster().firmware(id).await);
         let image = CreateImage { firmware, ..command.create(content, call.cluster().node()) };
         call.commit(Command::CreateImage(Box::new(image))).await?;
     }
@@ -131,7 +131,7 @@ fn id_taken() -> Problem {
 async fn stored(call: &Call, id: ImageId, about: &v1::ImageUpload) -> Result<v1::Image, Problem> {
     // Skip the boot check for an image of a volume, which may be a data disk that is not meant to boot.
     let found = if about.volume.is_none() { call.cluster().firmware(id).await } else { None };
-    let (_, boot_obstacle) = firmware(about.firmware.map(stated_firmware), found, call.state.level);
+    let (_, boot_obstacle) = firmware(about.firmware.map(stated_firmware), found);
     Ok(v1::Image {
         boot_obstacle,
         ..view::image(&call.state, call.made(call.state.compute.images.get(&id))?)

@@ -7,11 +7,10 @@ use scp_backend::{
     requests::{GetMailQueue, QUICK, Reboot},
 };
 use scp_model::{
-    Command, Digest, JoinTokenId, Level, NodeId, Subject,
+    Command, Digest, JoinTokenId, NodeId, Subject,
     command::{CreateJoinToken, DrainNode, RemoveNode, RevokeJoinToken, SetNodeSchedulable},
     health::impact::Departure,
 };
-use scp_state::level::knows;
 use sha2::Digest as _;
 
 use crate::{
@@ -121,8 +120,7 @@ pub(crate) async fn drain(
 ) -> Answer {
     let node = find(&call, &node)?;
     call.may(Action::NodeManage, Scope::City)?;
-    let keeps_data = query.keep_data && call.state.level >= Level::FOURTH;
-    call.commit(Command::DrainNode(DrainNode { node, keeps_data })).await?;
+    call.commit(Command::DrainNode(DrainNode { node, keeps_data: query.keep_data })).await?;
     shown(&call, node)
 }
 
@@ -141,8 +139,7 @@ pub(crate) async fn restart(
 /// Refuses to remove a node with queued mail, which may have no replica. A node that
 /// is down is exempt, because it may never return.
 async fn check_mail_queue(call: &Call, id: NodeId) -> Result<(), Problem> {
-    let Some(node) = call.state.nodes.get(&id).filter(|node| node.is_up() && knows(node, Level::FOURTH))
-    else {
+    let Some(node) = call.state.nodes.get(&id).filter(|node| node.is_up()) else {
         return Ok(());
     };
 

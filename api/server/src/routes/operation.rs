@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use axum::{extract::Path, http::StatusCode};
 use scp_model::{
-    Level, OperationId,
+    OperationId,
     operation::{Operation, OperationChange, OperationPhase, Work},
 };
 use scp_workflow::Request;
@@ -77,7 +77,6 @@ pub(crate) async fn start_operation(
     let id = workflow::id(&call);
     if call.state.operations.get(id).is_none() {
         let Admitted { mut work, output_bytes } = admit(&call, &mut request)?;
-        call.needs_level(Level::FOURTH)?;
         operations::has_no_rival(&call, id, &Work::Workflow(work.clone()))?;
 
         if let Request::DumpImport(import) = &request {
@@ -115,7 +114,6 @@ pub(crate) async fn upgrade_city(mut call: Call, Body(request): Body<v1::CityUpg
     call.may(Action::NodeManage, Scope::City)?;
     let id = workflow::id(&call);
     if call.state.operations.get(id).is_none() {
-        call.needs_level(Level::FOURTH)?;
         let mut work = upgrade::admit(&call)?;
         work.wait_s = request.wait_s;
         CityUpgradeSteps::start(&mut call, work, &request).await?;

@@ -12,14 +12,14 @@ use scp_backend::{
     requests::{GetMailQueue, QUICK, SLOW, TestOutbound},
 };
 use scp_model::{
-    Kind, Level, NodeId, ResourceKey, Subject,
+    Kind, NodeId, ResourceKey, Subject,
     app::settings::{MailOauth, MailRelay},
     backup::target::TargetLocation,
     health::alert::Alert,
     login_url::LoginUrl,
     settings::outbound::{OutboundProxy, block},
 };
-use scp_state::{State, level::knows};
+use scp_state::State;
 
 use crate::{
     authorize::{Action, Scope},
@@ -95,7 +95,7 @@ pub(super) async fn mail_queues(
     timeout: Duration,
 ) -> Vec<(NodeId, Option<(u64, Vec<QueuedMail>)>)> {
     let mut requests = Vec::new();
-    for node in call.state.nodes.values().filter(|node| knows(node, Level::FOURTH)) {
+    for node in call.state.nodes.values() {
         let id = node.id;
         let is_up = node.is_up();
         requests.push(async move {

@@ -9,7 +9,7 @@ use axum::{
 use data_encoding::BASE64;
 use scp_client::signed::{self, Said};
 use scp_model::{
-    Digest, ImageId, Kind, Level, OperationId, ProjectId, Rejection, Subject,
+    Digest, ImageId, Kind, OperationId, ProjectId, Rejection, Subject,
     command::Access,
     operation::{OperationChange, OperationKind},
     tenancy::City,
@@ -127,7 +127,6 @@ pub(crate) async fn start_export_download(
             }
         }
 
-        call.needs_level(Level::FOURTH)?;
         for name in &body.volumes {
             let volume = call.find_resource(Kind::Volume, name, Some(&project))?;
             let status = call.state.storage.volumes.get(&volume.id);

@@ -111,7 +111,6 @@ pub(crate) async fn add_login_directory(
     Body(body): Body<v1::DirectorySettings>,
 ) -> Answer {
     call.may(Action::UserManage, Scope::City)?;
-    call.needs_level(Level::FOURTH)?;
     if find(&call.state, &name).is_ok() && call.repeated().is_none() {
         return Err(Problem::new(Code::NameTaken, format!("the directory {name} exists already"))
             .remedy(format!("See it: scpctl directory show {name}")));

@@ -6,7 +6,6 @@ use axum::{
     http::{HeaderValue, StatusCode, header, request::Parts},
     response::IntoResponse,
 };
-use scp_backend::Consistency;
 use scp_model::{Command, Timestamp, command::EndSession};
 
 use super::access::{authenticate, client_address};
@@ -35,8 +34,7 @@ pub(crate) async fn create_session(State(server): State<Server>, request: Reques
     let login = v1::TokenRequestWithCode { user, password, code, lifetime_s: None };
     let (cookie, claims) = authenticate(&server, login, address, Purpose::Session).await?;
 
-    let level = server.shared.cluster.read(Consistency::Stale).await?.state.level;
-    let cookie = session::masked(&sent, &cookie, level).unwrap_or(cookie);
+    let cookie = session::masked(&sent, &cookie).unwrap_or(cookie);
     let headers = [
         (header::SET_COOKIE, session::set_cookie(&cookie)),
         (header::CACHE_CONTROL, HeaderValue::from_static("no-store")),
@@ -63,7 +61,7 @@ pub(crate) async fn show_session(State(server): State<Server>, mut parts: Parts)
     let cookie = session::cookie(&parts.headers).unwrap_or_default();
     // Mask the cookie with the browser's key if needed. An OpenID login can only set an unmasked cookie, so
     // the console's first request replaces it here.
-    let masked = session::masked(&parts.headers, cookie, call.state.level);
+    let masked = session::masked(&parts.headers, cookie);
     let mut response = call.ok(&view(masked.as_deref().unwrap_or(cookie), end.expires_at))?;
     response.headers_mut().extend(masked.map(|value| (header::SET_COOKIE, session::set_cookie(&value))));
     Ok(response)

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, net::Ipv4Addr};
 
 use axum::extract::Path;
-use scp_model::{Command, Digest, Level, Subject, command::SetTotp, tenancy::User};
+use scp_model::{Command, Digest, Subject, command::SetTotp, tenancy::User};
 
 use super::{
     access::check_password_of,
@@ -65,10 +65,8 @@ pub(crate) async fn enable_totp(
     let anywhere = Ipv4Addr::UNSPECIFIED.into();
     check_password_of(&call.server, &call.state, &user, anywhere, body.password).await.map_err(wrong)?;
 
-    let (step, codes) = match call.state.level >= Level::FOURTH {
-        true => (valid(step), totp::new_recovery_codes()),
-        false => (0, Vec::new()),
-    };
+    let step = valid(step);
+    let codes = totp::new_recovery_codes();
 
     let recovery_codes: BTreeSet<Digest> = codes.iter().map(|code| totp::recovery_hash(code)).collect();
     let set =

@@ -44,7 +44,7 @@ pub(super) fn deletion(state: &State, query: &v1::DeleteQuery, for_good: Command
     let subject = scp_state::audit::subject_of(&for_good);
     let has_trash = !matches!(subject, Subject::Resource(key) if !key.kind.has_trash());
     let is_forced = query.force == Some(true) && state.level >= Level::FIFTH;
-    match has_trash && state.level >= Level::THIRD && query.purge != Some(true) {
+    match has_trash && query.purge != Some(true) {
         true => Command::MoveToTrash(MoveToTrash { subject, is_forced }),
         false => for_good,
     }
@@ -71,7 +71,7 @@ fn actions(subject: Subject) -> (Action, Action) {
 impl Call {
     /// Makes the next commit protect the object that it creates, if the query requests that.
     pub(super) fn protect_new(&mut self, query: v1::CreateQuery) {
-        self.protects = query.protected == Some(true) && self.state.level >= Level::FOURTH;
+        self.protects = query.protected == Some(true);
     }
 
     /// Refuses the creation of an object for which only the trash has the space. Other rejections are left to the commit.
@@ -250,8 +250,7 @@ pub(crate) async fn purge_trash_entry(
 
 fn settings(call: &Call, project: ProjectId) -> Answer {
     let retention_s = call.state.trash_retention_s(project);
-    let available = call.state.level >= Level::THIRD;
-    call.ok(&v1::TrashSettings { retention_s, available })
+    call.ok(&v1::TrashSettings { retention_s, available: true })
 }
 
 pub(crate) async fn show_trash_settings(call: Call, Path(project): Path<String>) -> Answer {

@@ -1,6 +1,6 @@
 //! Routes for the tunnels between nodes and their encryption.
 
-use scp_model::{Command, Level, command::SetTunnelEncryption, network::tunnel::TunnelEncryption};
+use scp_model::{Command, command::SetTunnelEncryption, network::tunnel::TunnelEncryption};
 
 use crate::{
     Code,
@@ -19,11 +19,7 @@ pub(crate) async fn show_tunnels(call: Call) -> Answer {
 pub(crate) async fn set_tunnels(mut call: Call, Body(body): Body<v1::TunnelsChange>) -> Answer {
     call.may(Action::EncryptionManage, Scope::City)?;
 
-    // Skip the WireGuard check below this format level, where no node reports a key. The commit then fails,
-    // and asks for the upgrade.
-    let is_switched_on = body.encrypted
-        && call.state.level >= Level::THIRD
-        && call.state.tunnel_encryption() != TunnelEncryption::On;
+    let is_switched_on = body.encrypted && call.state.tunnel_encryption() != TunnelEncryption::On;
     if is_switched_on && let Some(nodes) = view::tunnels::without_wireguard(&call.state) {
         let detail = format!("tunnels cannot be encrypted: there is no WireGuard on {nodes}");
         return Err(Problem::new(Code::WrongState, detail).remedy(view::tunnels::INSTALL));

@@ -6,12 +6,10 @@ use scp_backend::{
     requests::{GetVmStats, QUICK},
 };
 use scp_model::{
-    Command, Level, Subject, VmId,
+    Command, Subject, VmId,
     command::{ChangeVm, DeleteVm, RebootVm, SetVmPower},
-    network::spec::VmNetwork,
     unit::sandbox::Power,
     vm::Vm,
-    volume::VmDisk,
 };
 
 use crate::{
@@ -56,16 +54,8 @@ pub(crate) async fn create(
     Params(query): Params<v1::CreateQuery>,
     Body(body): Body<v1::VmCreate>,
 ) -> Answer {
-    let mut command = creation(&mut call, body)?;
+    let command = creation(&mut call, body)?;
     let id = command.id;
-
-    // A city at the first format level has no networks or volumes, so a VM that requests nothing special is
-    // created without them.
-    if call.state.level < Level::RESOURCES {
-        command.attachments.take_if(|attachments| {
-            attachments.network == VmNetwork::default() && !matches!(attachments.disk, VmDisk::Existing(_))
-        });
-    }
 
     call.protect_new(query);
     let command = Command::CreateVm(Box::new(command));

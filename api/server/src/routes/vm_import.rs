@@ -3,7 +3,7 @@
 use data_encoding::BASE64;
 use scp_formats::ovf::descriptor;
 use scp_model::{
-    Command, ImageId, Kind, Level, Name, ProjectId, Rejection, ResourceId, ResourceKey, Subject, VmId,
+    Command, ImageId, Kind, Name, ProjectId, Rejection, ResourceId, ResourceKey, Subject, VmId,
     image::Image,
     operation::{SnapshotVm, Workflow},
     vm::Vm,
@@ -19,7 +19,7 @@ use crate::{
     invalid::{Invalid, Unusable, valid},
     operations::{
         self, Prefer, Steps, files,
-        kinds::vm::import::{CloneSource, Import, NewVolume, VmImportSteps, release_images, steps},
+        kinds::vm::import::{CloneSource, Import, NewVolume, VmImportSteps, release_images},
         workflow,
     },
     reader::jobs::{DIGEST_MISMATCH, Job},
@@ -70,14 +70,11 @@ pub(crate) async fn import_vm(mut call: Call, prefer: Prefer, Body(mut body): Bo
 
         let vm = v1::VmCreate { id: Some(id.to_string()), project: Some(project.to_string()), ..body.vm };
         let import = Import { id, vm, volumes, source, disabled_ports: body.disabled_ports };
-        if call.state.level < Level::FOURTH {
-            notes = steps(&mut call, import).await?;
-        } else {
-            // Run in a separate task, so that it continues if the client disconnects: replication can take
-            // minutes, and needs nothing more from the client.
-            let started = tokio::spawn(start(call, project, import)).await;
-            call = started.map_err(|error| internal(&error.to_string()))??;
-        }
+
+        // Run in a separate task, so that it continues if the client disconnects: replication can take
+        // minutes, and needs nothing more from the client.
+        let started = tokio::spawn(start(call, project, import)).await;
+        call = started.map_err(|error| internal(&error.to_string()))??;
     }
 
     if call.state.operations.get(operation).is_some() {

@@ -49,7 +49,7 @@ pub(super) async fn check(
     }
 
     let cluster = &*server.shared.cluster;
-    server.shared.codes.check(cluster, &state, user, Some(given.code.as_str()), client).await.map(drop)
+    server.shared.codes.check(cluster, user, Some(given.code.as_str()), client).await.map(drop)
 }
 
 async fn enrol(server: &Server, user: &User, given: &LoginCode, client: IpAddr) -> Result<(), Problem> {

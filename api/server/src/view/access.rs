@@ -1,9 +1,7 @@
 //! Warnings about expiring tokens, servers that wait to join, and about networks that overlap the servers' or an external one; and the events
 //! of the two-person rule.
 
-use scp_model::{
-    Kind, Level, compliance::approval::ApprovalEvent, message::english_or, network::spec::Subnet,
-};
+use scp_model::{Kind, compliance::approval::ApprovalEvent, message::english_or, network::spec::Subnet};
 use scp_state::State;
 
 use super::{
@@ -71,7 +69,7 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
 pub(super) fn join_approval_note(state: &State) -> Option<&'static str> {
     let is_undecided = state.city.as_ref().is_some_and(|city| city.requires_join_approval.is_none());
     let note = "an operator can add a server, and root on a server is an administrator; recommended: scpctl node approval on";
-    (is_undecided && state.level >= Level::THIRD).then_some(note)
+    is_undecided.then_some(note)
 }
 
 pub(super) fn approval_word(event: &ApprovalEvent) -> &'static str {

@@ -1,7 +1,6 @@
 //! Clock warnings: a server's clock is wrong, or the city's time is ahead of all servers' clocks.
 
 use scp_backend::{Contact, Standing};
-use scp_model::Level;
 use scp_state::State;
 
 use super::{
@@ -38,11 +37,7 @@ pub(super) fn warn(state: &State, seen: &Seen, out: &mut Warnings) {
     if ahead_ms > AHEAD_MS_MAX {
         let by = health::duration_ms(ahead_ms);
         let message = format!("the city's time is {by} ahead of its servers' clocks: one of them was wrong");
-        let remedy = match state.level >= Level::RESOURCES {
-            true => "Wait a minute: it is corrected automatically",
-            false => "Upgrade all servers: then it is corrected automatically",
-        };
-        out.add("time_ahead", message, remedy);
+        out.add("time_ahead", message, "Wait a minute: it is corrected automatically");
     }
 }
 

@@ -20,7 +20,7 @@ use crate::{
 const DRY_RUN: &str = "/v1/operations?dry_run=true";
 
 async fn with_database() -> FakeCity {
-    add_services(FakeCity::risen().await, &FakeJobs::new(1)).await
+    add_services(FakeCity::new().await, &FakeJobs::new(1)).await
 }
 
 fn export() -> Value {

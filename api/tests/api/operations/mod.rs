@@ -14,35 +14,18 @@ use std::time::Duration;
 
 use axum::http::Method;
 use scp_api::Api;
-use scp_model::{Level, image::CHUNK_BYTES};
+use scp_model::image::CHUNK_BYTES;
 use scp_server::Options;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 use uuid::Uuid;
 
 use self::{
-    footprint::{added, changes, footprint},
+    footprint::footprint,
     jobs::{FakeJobs, ROW},
-    kinds::{COPIES, DOWNLOADS, ID, Request, add_services, city, login, upload},
+    kinds::{DOWNLOADS, ID, Request, add_services, city, login, upload},
 };
 use crate::city::{FakeCity, Fault};
-
-#[tokio::test(start_paused = true)]
-async fn a_city_in_the_middle_of_an_upgrade_does_the_same_work_in_the_request() {
-    let (city, jobs) = (city().await, FakeJobs::new(1));
-    let (mut furnished, before) = (city.cluster.snapshot(), footprint(&city.cluster, &jobs));
-    furnished.level = Level::THIRD;
-    for (kind, result, count) in COPIES {
-        city.cluster.reset(furnished.clone());
-        let request = Request::prepare(&city, kind).await;
-        request.ask(&city).header("prefer", "respond-async").send().await.expect(201);
-        let made = changes(&before, &footprint(&city.cluster, &jobs));
-        assert_eq!((added(&made, result), added(&made, "")), (count, count), "{kind}: {made:?}");
-        request.repeat(&city).await;
-        let audit = city.cluster.audit.lock().expect("no panic");
-        assert!(audit.iter().all(|it| it.proposal.command.level() <= Level::THIRD));
-    }
-}
 
 #[tokio::test(start_paused = true)]
 async fn an_operation_shows_its_progress_holds_its_name_and_ends_with_its_actors_role() {
@@ -103,7 +86,7 @@ async fn perform(city: &FakeCity, user: &str, request: Value) -> Value {
 async fn a_file_is_stored_encrypted_serves_only_its_user_and_is_downloaded_from_any_offset() {
     let chunk = CHUNK_BYTES as usize;
     let jobs = FakeJobs::new(chunk / ROW.len() + 100);
-    let (city, dump) = (add_services(FakeCity::risen().await, &jobs).await, jobs.dump.as_bytes());
+    let (city, dump) = (add_services(FakeCity::new().await, &jobs).await, jobs.dump.as_bytes());
     let import = |file: String| json!({ "dump_import": { "into": login(), "dump": { "file": file } } });
     let file = upload(&city, &jobs.dump).await;
     let foreign = perform(&city, "manager", import(file.clone())).await;
@@ -134,7 +117,7 @@ async fn a_file_is_stored_encrypted_serves_only_its_user_and_is_downloaded_from_
 #[tokio::test(start_paused = true)]
 async fn a_dump_needs_no_password_and_leaves_no_user() {
     let jobs = FakeJobs::new(1);
-    let city = add_services(FakeCity::risen().await, &jobs).await;
+    let city = add_services(FakeCity::new().await, &jobs).await;
     city.cluster.seen_as.get_or_init(|| kinds::with_working_services);
 
     let before = city.get("member", "/v1/databases/ledger").await.ok();

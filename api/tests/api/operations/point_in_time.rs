@@ -42,7 +42,7 @@ async fn restore(city: &FakeCity, run: MemberRun) -> String {
 
 #[tokio::test(start_paused = true)]
 async fn a_late_refusal_deletes_the_new_database_and_one_that_serves_cannot_be_cancelled() {
-    let city = add_services(FakeCity::risen().await, &FakeJobs::new(1)).await;
+    let city = add_services(FakeCity::new().await, &FakeJobs::new(1)).await;
     let refusal = "the restore is refused: a gap. Instead, restore the nearest moment";
     let path = restore(&city, MemberRun::Failing(refusal.into())).await;
     sleep(Duration::from_secs(5)).await;

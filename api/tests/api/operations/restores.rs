@@ -40,7 +40,7 @@ fn working_once_published(state: &mut State, node: NodeId) {
 
 /// A city with the stopped application `shop`, which has a live release, a share and a database.
 async fn with_shop() -> FakeCity {
-    let city = add_services(FakeCity::risen().await, &FakeJobs::new(1)).await;
+    let city = add_services(FakeCity::new().await, &FakeJobs::new(1)).await;
     let settings = json!({
         "running": false, "env": { "TOKEN": "s3cret" }, "add_routes": ["shop.example.org"],
         "cron": { "cleanup": { "schedule": "0 2 * * *", "command": "true" } },
@@ -150,7 +150,7 @@ async fn a_deleted_project_returns_with_all_settings_and_its_two_person_rule_or_
 
 #[tokio::test(start_paused = true)]
 async fn the_leader_proves_a_backup_once_whatever_the_quota_and_leaves_nothing() {
-    let (city, jobs) = (FakeCity::risen().await, FakeJobs::new(1));
+    let (city, jobs) = (FakeCity::new().await, FakeJobs::new(1));
     city.post("member", "/v1/volumes", json!({ "name": "data", "size_mib": 10 })).await.ok();
     back_up(&city.cluster);
     city.cluster.state.lock().expect("no panic").tenancy.resource_quotas.insert((DEFAULT, Kind::Volume), 1);
@@ -177,7 +177,7 @@ async fn the_leader_proves_a_backup_once_whatever_the_quota_and_leaves_nothing()
 
 #[tokio::test(start_paused = true)]
 async fn an_erasure_cancels_the_copy_of_its_project() {
-    let city = add_services(FakeCity::risen().await, &FakeJobs::new(1)).await;
+    let city = add_services(FakeCity::new().await, &FakeJobs::new(1)).await;
     back_up(&city.cluster);
     let has_copy = || city.cluster.snapshot().tenancy.projects.values().any(|it| it.name.as_str() == "copy");
 
@@ -192,7 +192,7 @@ async fn an_erasure_cancels_the_copy_of_its_project() {
 
 #[tokio::test(start_paused = true)]
 async fn a_rebuilt_city_denies_no_backup_before_it_has_listed_them() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     back_up(&city.cluster);
     let nas = name("nas");
     let mut state = city.cluster.snapshot();
@@ -219,7 +219,7 @@ async fn a_rebuilt_city_denies_no_backup_before_it_has_listed_them() {
 
 #[tokio::test]
 async fn a_project_that_a_rebuild_discovers_has_its_two_person_rule_before_its_restore() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     back_up(&city.cluster);
 
     let (node, project) = (city.cluster.node, ProjectId::from_u128(99));

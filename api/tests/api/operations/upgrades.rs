@@ -15,7 +15,7 @@ use crate::{city::FakeCity, cluster_replies::status};
 
 /// Starts an upgrade of two servers. Returns the city, the server that is installing, and the operation's path.
 async fn installing() -> (FakeCity, NodeId, String) {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let second = city.add_node("second");
     let path = start_slowly(&city, second).await;
     (city, second, path)
@@ -114,7 +114,7 @@ async fn an_upgrade_claims_all_updates_only_if_apt_was_asked_and_held_nothing_ba
         (true, "scpd 2", "Other updates were not checked"),
         (false, "scpd 2; warning: apt keeps back libc6", "updates may be missing"),
     ] {
-        let city = FakeCity::risen().await;
+        let city = FakeCity::new().await;
         let current = Status { message: summary.into(), ..status(Phase::Current) };
         city.cluster.packages().insert(city.cluster.node, current);
         let started = city.post("admin", "/v1/upgrade", json!({ "offline": offline })).await.expect(202);
@@ -159,7 +159,7 @@ async fn a_server_that_fails_its_check_is_rolled_back_and_stops_the_upgrade() {
 
 #[tokio::test(start_paused = true)]
 async fn a_fault_that_appears_during_a_drain_also_stops_the_repeated_upgrade() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let (second, volume) = (city.add_node("second"), create_volume(&city).await);
     // The drain lasts while the server has the only current replica.
     replicate(&city, volume, Some(city.cluster.node));
@@ -176,7 +176,7 @@ async fn a_fault_that_appears_during_a_drain_also_stops_the_repeated_upgrade() {
 
 #[tokio::test(start_paused = true)]
 async fn a_repeated_upgrade_waits_for_the_replicas_of_the_server_that_failed() {
-    let city = FakeCity::risen().await;
+    let city = FakeCity::new().await;
     let (second, volume) = (city.add_node("second"), create_volume(&city).await);
     let path = start_slowly(&city, second).await;
     replicate(&city, volume, Some(second));

@@ -7,7 +7,6 @@ use scp_client::{
     v1::{
         Backup, BackupEvery, BackupSchedule, BackupScheduleCreate, BackupScheduleRestore, ImageUpload,
         Reference, Resource, SnapshotConsistency, Time, Visibility, VmSnapshotCreate, Volume, VolumeBackups,
-        VolumeCreate,
     },
 };
 
@@ -374,16 +373,12 @@ async fn restore_set(schedule: &str, backup: &Backup, vm: &str, order: &Restore,
     Ok(())
 }
 
-/// Restores a backup, and returns the ID of the new volume. `None` below level 4, where a city
-/// restores only through an image.
-async fn fill(schedule: &str, backup: &Backup, name: &str, app: &App) -> Result<Option<String>> {
+/// Restores a backup, and returns the ID of the new volume.
+async fn fill(schedule: &str, backup: &Backup, name: &str, app: &App) -> Result<String> {
     let request = BackupScheduleRestore { backup: backup.id.clone(), name: name.to_owned() };
-    let started = match app.client().await?.restore_scheduled_backup(schedule, &request).await {
-        Err(ClientError::Problem(problem)) if problem.code == "level_too_low" => return Ok(None),
-        started => started?,
-    };
+    let started = app.client().await?.restore_scheduled_backup(schedule, &request).await?;
     let made: Reference = workflow::result(follow_through_outages(started, app).await?.report.result)?;
-    Ok(Some(made.id))
+    Ok(made.id)
 }
 
 async fn restore_one(
@@ -397,19 +392,13 @@ async fn restore_one(
     let old = &backup.volume.name;
     app.out.talk(format!("{name} will have what was in {old} at {}.", moment::shown(backup.at)));
 
-    if (order.volumes || !backup.boots)
-        && let Some(id) = fill(schedule, backup, &name, app).await?
-    {
+    if order.volumes || !backup.boots {
+        let id = fill(schedule, backup, &name, app).await?;
         let made = match app.global.wait {
             true => wait::volume(app, client, &id).await?,
             false => client.get_resource::<Volume>(&id, None).await?,
         };
         return app.out.data(&made, resource::show);
-    }
-
-    if order.volumes {
-        return Err(CliError::failed("--volumes needs a city that is completely upgraded from release 0.3")
-            .remedy("see the state of the upgrade: scpctl status"));
     }
 
     let about = ImageUpload {
@@ -422,24 +411,12 @@ async fn restore_one(
 
     let made = follow(app, async |client| client.pull_image(Client::new_image_id(), &about).await).await?;
     let made = if app.global.wait { wait::replicated(app, client, &made.id).await? } else { made };
-    if backup.boots {
-        if !made.in_replicas {
-            app.out.talk(format!("The restored data is in image {name}."));
-        }
-        app.out.talk(format!(
-            "A VM from it: scpctl vm create NAME --image {name}\n\
-             Or back into {old}, while its VM is stopped: scpctl volume revert {old} {name}"
-        ));
-        return app.out.data(&made, image::show);
+    if !made.in_replicas {
+        app.out.talk(format!("The restored data is in image {name}."));
     }
-
-    let volume = VolumeCreate {
-        id: None,
-        name,
-        project: app.project(),
-        size_mib: None,
-        image: Some(made.id.clone()),
-        ..VolumeCreate::default()
-    };
-    resource::volume::create_and_flatten(app, &volume, &made.id).await
+    app.out.talk(format!(
+        "A VM from it: scpctl vm create NAME --image {name}\n\
+             Or back into {old}, while its VM is stopped: scpctl volume revert {old} {name}"
+    ));
+    app.out.data(&made, image::show)
 }

@@ -11,7 +11,7 @@ use scp_client::{
     local::LocalUnlock,
     v1,
 };
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use crate::{
     app::App,
@@ -22,16 +22,12 @@ use crate::{
 
 /// Number of hex digits of its public key that identify a recovery code.
 const ID_DIGITS: usize = 8;
-/// How long to wait for the city to reach the data format level that supports encryption. A new city reaches it within a second.
-const LEVEL_RISES_WITHIN: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// Number of quick polls. Distributing the city's secret takes a fraction of a second, and no event announces
 /// it.
 const QUICK_CHECKS: u32 = 10;
 const KEEP_THE_CODE: &str = "Keep the recovery code on paper, away from the servers. It cannot be shown again, and if most servers \
                              are lost, encrypted data cannot be read without it.";
-const OLD_CODE_STILL_OPENS: &str = "No key has changed, so the old code still opens existing projects, also their later data. Once \
-                                    all servers run release 0.4, repeat: scpctl encryption replace-code";
 
 /// Encryption at rest, and the recovery code
 ///
@@ -121,15 +117,7 @@ async fn put_in_force(
 pub async fn enable_here(app: &App, code: &RecoveryCode) {
     let enabled = async {
         let client = Client::unix(app.socket())?;
-        let deadline = Instant::now() + LEVEL_RISES_WITHIN;
-        loop {
-            match put_in_force(app, &client, code, None).await {
-                Err(error) if &*error.code == "level_too_low" && Instant::now() < deadline => {
-                    sleep(RETRY_INTERVAL).await
-                }
-                done => return done,
-            }
-        }
+        put_in_force(app, &client, code, None).await
     };
 
     match enabled.await {
@@ -166,25 +154,14 @@ async fn enable(app: &App) -> Result<()> {
             .remedy("for a new recovery code: scpctl encryption replace-code"));
     }
 
-    if client.status().await?.level < scp_model::Level::THIRD.0 {
-        return Err(CliError::new(
-            Exit::Refused,
-            "level_too_low",
-            "encryption needs release 0.3 on every server",
-        )
-        .remedy("see which are not upgraded: scpctl status"));
-    }
-
     set_code(app, current.pending_recovery_key).await
 }
 
 /// Prints which data the previous recovery code can still decrypt, and how the backups continue.
 async fn report_old_keys(app: &App) -> Result<()> {
     let client = app.client().await?;
-    let can_rotate = client.status().await?.level >= scp_model::Level::FOURTH.0;
-    let steps = if can_rotate { client.exposure().await?.steps } else { Vec::new() };
+    let steps = client.exposure().await?.steps;
     if !steps.iter().any(|step| step.code == "old_key_secrets") {
-        app.out.talk(OLD_CODE_STILL_OPENS);
         return Ok(());
     }
 

@@ -80,7 +80,7 @@ pub async fn confirm(
         let settings = app.client().await?.get_trash_settings(&target.project.id).await?;
         let is_kept = target.has_lasting_data && !options.purge && settings.retention_s > 0;
         let retention_s = is_kept.then_some(settings.retention_s);
-        deletions.push(Deletion { retention_s, skips_trash: options.purge && settings.available });
+        deletions.push(Deletion { retention_s, skips_trash: options.purge });
     }
 
     let is_final = deletions.iter().any(|deletion| deletion.retention_s.is_none());
@@ -109,19 +109,6 @@ fn question(loss: &str, names: &[&str], deletions: &[Deletion]) -> String {
         }
         Some(_) => format!("Delete {all}? For {} this cannot be undone.", lost.join(", ")),
     }
-}
-
-/// Before something is created with `--protect`: fails if the city cannot protect it.
-pub async fn require_protection(app: &App) -> Result<()> {
-    let client = app.client().await?;
-    let projects = client.list_projects(v1::ListQuery::default()).await?;
-    let Some(any) = projects.items.first() else { return Ok(()) };
-    if client.get_trash_settings(&any.id).await?.available {
-        return Ok(());
-    }
-
-    Err(CliError::new(Exit::Refused, "level_too_low", "--protect needs release 0.3 on every server")
-        .remedy("Leave it out, or upgrade the servers first. See which are behind: scpctl status"))
 }
 
 /// Sets or removes the protection of the object with this id, and reports that.

@@ -111,10 +111,9 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                 None => client.get_trash_settings(&project).await?,
             };
 
-            app.out.data(&settings, |settings| match (settings.available, settings.retention_s) {
-                (false, _) => "Deletions are final until every server runs release 0.3.\n".into(),
-                (true, 0) => "Deletions are final.\n".into(),
-                (true, seconds) => {
+            app.out.data(&settings, |settings| match settings.retention_s {
+                0 => "Deletions are final.\n".into(),
+                seconds => {
                     format!("What is deleted stays in the trash for {}.\n", deletion::period(seconds))
                 }
             })
@@ -251,10 +250,7 @@ async fn purge(app: &App, entries: &[TrashEntry], yes: bool) -> Result<()> {
 pub async fn delete_project(app: &App, project: &str, yes: bool) -> Result<()> {
     let client = app.client().await?;
     let id = client.get_project(project).await?.id;
-    let entries = match client.get_trash_settings(&id).await?.available {
-        true => list(app, v1::ListQuery { project: Some(id.clone()), ..v1::ListQuery::default() }).await?,
-        false => Vec::new(),
-    };
+    let entries = list(app, v1::ListQuery { project: Some(id.clone()), ..v1::ListQuery::default() }).await?;
     if entries.is_empty() {
         client.delete_project(&id).await?;
     } else {

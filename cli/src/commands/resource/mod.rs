@@ -187,18 +187,8 @@ async fn protect<T: Shown>(command: &Protection, app: &App) -> Result<()> {
 
 /// Creates a resource, and protects it if `is_protected`.
 async fn create_protected<T: Shown>(app: &App, order: &T::Create, is_protected: bool) -> Result<Resource<T>> {
-    if is_protected {
-        deletion::require_protection(app).await?;
-    }
-
     let query = v1::CreateQuery { protected: is_protected.then_some(true) };
-    let made: Resource<T> = app.client().await?.create_with(T::PATH, order, query).await?;
-    // Below level 4 the parameter is ignored, so set the protection separately.
-    if is_protected && !made.protected {
-        deletion::protect(app, T::PATH, &made.id, &made.name, true).await?;
-    }
-
-    Ok(Resource { protected: is_protected, ..made })
+    Ok(app.client().await?.create_with(T::PATH, order, query).await?)
 }
 
 async fn find_if_any<T: ResourceKind>(

@@ -282,32 +282,6 @@ async fn show_created(app: &App, order: &VolumeCreate, made: Resource<Volume>) -
     app.out.data(&made, super::show)
 }
 
-/// Creates a volume from an image that exists only for this purpose. If the volume is encrypted, it copies
-/// the image's data, and the image is then deleted.
-pub async fn create_and_flatten(app: &App, order: &VolumeCreate, image: &str) -> Result<()> {
-    let client = app.client().await?;
-    let mut made = client.create_resource::<Volume>(order).await?;
-    if made.spec.encryption != EncryptionState::Unencrypted {
-        let change = VolumeChange { encrypt: true, ..VolumeChange::default() };
-        made = client.change_resource::<Volume>(&made.id, None, &change).await?;
-    }
-
-    let name = &order.name;
-    if made.spec.encryption == EncryptionState::Converting {
-        client.delete_image(image, None).await?;
-        app.out.talk(format!(
-            "Volume {name} can be used while it copies the data from an image, which is then removed. \
-             To wait for that: scpctl volume encrypt {name} --wait"
-        ));
-    } else {
-        app.out.talk(format!("The restored data is in image {name}."));
-    }
-
-    explain::warn_if_unplaceable::<Volume>(&made.id, app).await;
-    let made = if app.global.wait { wait::volume(app, client, &made.id).await? } else { made };
-    app.out.data(&made, super::show)
-}
-
 async fn clone(app: &App, volume: &str, name: &str, vm: Option<String>) -> Result<()> {
     let order = VolumeCreate { name: name.into(), project: app.project(), vm, ..Default::default() };
     show_created(app, &order, copies::clone(app, volume, order.clone(), false).await?).await

@@ -9,10 +9,7 @@ use scp_client::v1;
 use super::{hardware, rows, show};
 use crate::{
     app::App,
-    commands::{
-        object::{deletion, label},
-        resource::security_group::rules,
-    },
+    commands::{object::label, resource::security_group::rules},
     error::{CliError, Result},
     output::Out,
     quantity, sshkey, terminal, user_data, wait,
@@ -131,10 +128,6 @@ pub async fn run(order: &Create, app: &App) -> Result<()> {
     let mut base = request(order, app.project(), app.out)?;
     super::addresses::assign(&mut base.ports, &order.address, app).await?;
 
-    if order.protect {
-        deletion::require_protection(app).await?;
-    }
-
     let mut made = Vec::new();
     for number in 1..=order.count {
         let name = if order.count == 1 { order.name.clone() } else { format!("{}-{number}", order.name) };
@@ -144,14 +137,9 @@ pub async fn run(order: &Create, app: &App) -> Result<()> {
         let request = v1::VmCreate { id, name: name.clone(), ..base.clone() };
         let query = v1::CreateQuery { protected: order.protect.then_some(true) };
         match client.create_with::<v1::Vm>("vms", &request, query).await {
-            Ok(mut vm) => {
+            Ok(vm) => {
                 app.out.talk(format!("VM {} is created ({}).", vm.name, vm.id));
                 tell_hostname(&vm.name, app.out);
-                // Below level 4 the parameter is ignored, so set the protection separately.
-                if order.protect && !vm.protected {
-                    deletion::protect(app, "vms", &vm.id, &vm.name, true).await?;
-                    vm.protected = true;
-                }
                 made.push(vm);
             }
             Err(error) => return Err(ended_at(&name, order.count, error.into(), &made, app.out)),

@@ -5,7 +5,7 @@ use std::{path::Path, time::Duration};
 
 use rustix::process::{PidfdFlags, pidfd_open};
 use scp_host::process;
-use scp_model::{Level, database::Position, fact::MemberRun, op::Role};
+use scp_model::{database::Position, fact::MemberRun, op::Role};
 use tokio::{net::unix::pipe::Receiver, time::Instant};
 
 /// Poll interval while a start or a failover is in progress.
@@ -17,9 +17,6 @@ const HURRIED_FOR: Duration = Duration::from_secs(10);
 const BUSY: Duration = Duration::from_millis(250);
 /// Poll interval while the log does not grow.
 const IDLE: Duration = Duration::from_secs(2);
-/// Interval of an idle member while a primary may run release 0.3, whose MariaDB needs a replica's report
-/// every 1.5 s.
-const IDLE_BESIDE_0_3: Duration = Duration::from_secs(1);
 /// A member is steady when its configuration has not changed, and nothing has been wrong, for this long.
 const STEADY_AFTER: Duration = Duration::from_secs(5);
 /// How often a steady member's disk, sandbox, settings and program are checked.
@@ -62,13 +59,12 @@ impl Pace {
         is_due
     }
 
-    pub(super) fn pause_after(&mut self, run: &MemberRun, role: &Role, level: Level) -> Duration {
-        let idle = if level >= Level::FOURTH { IDLE } else { IDLE_BESIDE_0_3 };
+    pub(super) fn pause_after(&mut self, run: &MemberRun, role: &Role) -> Duration {
         let starting_since = self.starting_since.take();
         let pause = match (run, role) {
             (MemberRun::Serving { .. }, _)
             | (MemberRun::Following(_), Role::Replica { is_needed: true, .. }) => {
-                return if self.is_steady() && !self.has_log_grown { idle } else { BUSY };
+                return if self.is_steady() && !self.has_log_grown { IDLE } else { BUSY };
             }
             (MemberRun::Following(_) | MemberRun::Halted(_), _) => BUSY,
             (MemberRun::Failing(_), _) => super::PAUSE,
@@ -114,16 +110,15 @@ mod tests {
         let (mut pace, position) = (Pace::new(), Position::default());
         let (run, role) = (MemberRun::Following(position), Role::Replica { of: NodeId(1), is_needed: true });
         pace.observe(position);
-        assert_eq!(pace.pause_after(&run, &role, Level::FOURTH), BUSY);
+        assert_eq!(pace.pause_after(&run, &role), BUSY);
 
         tokio::time::advance(STEADY_AFTER).await;
-        assert_eq!(pace.pause_after(&run, &role, Level::FOURTH), IDLE);
-        assert_eq!(pace.pause_after(&run, &role, Level::THIRD), IDLE_BESIDE_0_3);
+        assert_eq!(pace.pause_after(&run, &role), IDLE);
         assert!(pace.begin_inspection() && !pace.begin_inspection());
 
         pace.observe(Position { offset: 1, ..position });
-        assert_eq!(pace.pause_after(&run, &role, Level::FOURTH), BUSY);
-        assert_eq!(pace.pause_after(&MemberRun::Starting, &role, Level::FOURTH), HURRIED);
+        assert_eq!(pace.pause_after(&run, &role), BUSY);
+        assert_eq!(pace.pause_after(&MemberRun::Starting, &role), HURRIED);
         assert!(pace.begin_inspection());
     }
 }

@@ -74,8 +74,7 @@ pub(super) async fn run(
         };
 
         let holds_clients = member.held_since.is_some() && matches!(run, MemberRun::Serving { .. });
-        let pause =
-            if holds_clients { HURRIED } else { member.pace.pause_after(&run, &order.role, order.level) };
+        let pause = if holds_clients { HURRIED } else { member.pace.pause_after(&run, &order.role) };
         report(member, &order, run, &tells);
 
         tokio::select! {

@@ -5,10 +5,7 @@
 
 use std::{fs, io, time::Duration};
 
-use scp_model::{
-    Level,
-    op::{EnsureMember, Role},
-};
+use scp_model::op::{EnsureMember, Role};
 use tokio::time::Instant;
 
 use super::RunningMember;
@@ -29,7 +26,7 @@ impl RunningMember {
         // use all the time.
         if !self.has_recalled && !engine.is_running() {
             let was_running = self.current_site().data.join(ENGINE_PID).symlink_metadata().is_ok();
-            self.keep(|note| note.is_unverified |= was_running && order.level >= Level::FOURTH)?;
+            self.keep(|note| note.is_unverified |= was_running)?;
             let witnesses = self.witnesses(order);
             let nodes = self.place.backup_stores.nodes.clone();
             let is_up = |node| {

@@ -14,7 +14,7 @@ use futures::FutureExt;
 use scp_backend::vault::{Listing, VaultReply, VaultRequest};
 use scp_backup::vault::session::{Partner, Session, unexpected};
 use scp_model::{
-    Actor, Command, Level, Name, Rejection, ResourceKey, Subject, Timestamp,
+    Actor, Command, Name, Rejection, ResourceKey, Subject, Timestamp,
     backup::vault::{FAILURES_MAX, ReportVault, Vault, VaultFailure, VaultReport, VaultRun},
     compliance::outside::CopyPlace,
     encryption::keys::KeyName,
@@ -61,9 +61,7 @@ pub(super) fn has_new_turn(state: &State, partner: &Name, vault: &Vault, now: Ti
 }
 
 fn lacks_target(state: &State, partner: &Name) -> bool {
-    state.level >= Level::FOURTH
-        && state.backups.lineage.recovery.is_none()
-        && state.target_in(partner).is_none()
+    state.backups.lineage.recovery.is_none() && state.target_in(partner).is_none()
 }
 
 impl Service for VaultRuns {
@@ -199,9 +197,6 @@ impl Run {
         let is_due = lacks_target(&state, partner) || is_backup_due(&state, partner, &vault, self.now());
         let ended = match vault.restore_request {
             None if !is_due => return Ok(()),
-            _ if state.level < Level::FOURTH => Err(failed(
-                "some servers of this city still run an older release. Upgrade them: scpctl node list",
-            )),
             Some(request) => self.restore(request.to).boxed().await,
             None => self.back_up(&vault).boxed().await,
         };

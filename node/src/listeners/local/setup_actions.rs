@@ -12,7 +12,7 @@ use axum::{
 };
 use futures::FutureExt;
 use scp_client::{
-    client::{Client, ClientError},
+    client::Client,
     input::recovery_code::{RecoveryCode, key_text},
     local::{LocalInit, LocalInitialised, LocalJoin, LocalRebuild, LocalSetup, REQUIRE_ENCRYPTION},
     v1,
@@ -165,12 +165,7 @@ async fn enter_city(daemon: Arc<Daemon>, client: &Client, action: Action) -> Res
 
 async fn enable_encryption(client: &Client, code: &RecoveryCode) -> Result<()> {
     let request = v1::RecoveryKeySet { recovery_key: key_text(code.public_key()), replaces: None };
-    while let Err(error) = client.set_recovery_key(&request).await {
-        if !matches!(&error, ClientError::Problem(problem) if problem.code == "level_too_low") {
-            return Err(error.into());
-        }
-        sleep(POLL_INTERVAL).await;
-    }
+    client.set_recovery_key(&request).await?;
 
     while client.get_encryption().await?.recovery_key.as_ref() != Some(&request.recovery_key) {
         sleep(POLL_INTERVAL).await;

@@ -17,8 +17,8 @@ use anyhow::{Context, Result};
 use bytes::Bytes;
 use scp_app::{MailId, MailReplica, Spool};
 use scp_host::file::found;
-use scp_model::{Level, NodeId, ResourceId};
-use scp_state::{State, feasibility::ban_of_app, level::knows};
+use scp_model::{NodeId, ResourceId};
+use scp_state::{State, feasibility::ban_of_app};
 use tokio::{
     net::{UnixListener, UnixStream},
     sync::watch,
@@ -104,8 +104,7 @@ impl MailReplicas {
 
     /// The other nodes that are up, and have a mail queue.
     fn peers(&self, state: &State) -> Vec<NodeId> {
-        let others =
-            state.nodes_up().filter(|node| node.id != self.proposer.me() && knows(node, Level::FOURTH));
+        let others = state.nodes_up().filter(|node| node.id != self.proposer.me());
         others.filter(|node| node.app_support != Default::default()).map(|node| node.id).collect()
     }
 

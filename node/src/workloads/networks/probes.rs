@@ -9,7 +9,7 @@ use std::{
 
 use scp_backend::server_health::ServerProblem;
 use scp_model::{
-    Level, NodeId, Report, ResourceId,
+    NodeId, Report, ResourceId,
     network::{
         node::Uplink,
         spec::ExternalNetwork,
@@ -68,7 +68,7 @@ impl NetworkProbes {
         });
 
         let found: BTreeMap<_, _> = found.collect();
-        if state.level >= Level::FOURTH && found != node.uplinks {
+        if found != node.uplinks {
             report(&self.proposer, Report::Uplinks(found));
         }
     }
@@ -82,7 +82,7 @@ fn tunnel_peers(state: &State, me: NodeId) -> BTreeSet<IpAddr> {
         node.tunnels.as_ref().is_some_and(|tunnels| tunnels.back_end != TunnelBackEnd::OvsUserspace)
             && (node.wireguard_key().is_some() || state.tunnel_encryption() != TunnelEncryption::On)
     };
-    if state.level < Level::FOURTH || state.nodes.get(&me).filter(takes_part).is_none() {
+    if state.nodes.get(&me).filter(takes_part).is_none() {
         return BTreeSet::new();
     }
 

@@ -12,7 +12,7 @@ use std::{io, time::Duration};
 use futures::future::{BoxFuture, try_join_all};
 use scp_backend::ClusterError;
 use scp_model::{
-    Actor, Command, ImageId, Level, NodeId, Report, ResourceId, Subject, Unit, VmId,
+    Actor, Command, ImageId, NodeId, Report, ResourceId, Subject, Unit, VmId,
     app::InstanceKey,
     fact::ReportBatch,
     vm::{VmPhase, snapshot::SnapshotConsistency},
@@ -81,7 +81,7 @@ impl Snapshots {
         owner: SnapshotOwner,
     ) -> Result<Option<TakenSnapshot>, ClusterError> {
         let state = self.proposer.published.state();
-        if state.level < Level::FOURTH || self.engines.volumes.is_none() {
+        if self.engines.volumes.is_none() {
             return Ok(None);
         }
 

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result, anyhow};
 use scp_model::{
-    Actor, Command, ImageId, Level, NodeId, Report, ResourceId, Unit,
+    Actor, Command, ImageId, NodeId, Report, ResourceId, Unit,
     backoff::Backoff,
     command::FillImage,
     image::Pending,
@@ -87,7 +87,7 @@ impl Service for SnapshotUpkeep {
         let state = self.snapshots.proposer.published.state();
         let me = self.snapshots.proposer.me();
 
-        if state.level < Level::FOURTH || !freshness::is_caught_up(&self.fresh) {
+        if !freshness::is_caught_up(&self.fresh) {
             return Ok(());
         }
 

@@ -230,7 +230,7 @@ impl VolumeBackups {
         }
 
         for (vm, mut group) in by_vm {
-            if let Some(vm) = vm.filter(|_| state.level >= Level::THIRD) {
+            if let Some(vm) = vm {
                 self.capture(vm, &mut group).await;
             }
             for due in group {

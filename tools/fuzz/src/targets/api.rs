@@ -106,7 +106,7 @@ static OPENSTACK_TENANT: LazyLock<Tenant> = LazyLock::new(|| {
 
 impl Tenant {
     async fn new() -> Self {
-        let city = FakeCity::risen().await;
+        let city = FakeCity::new().await;
         let node = city.cluster.node;
         let engines = [(Engine::Postgres, "15.8".into()), (Engine::Mysql, "10".into())];
         let report = ReportBatch { node, reports: vec![Report::Engines(engines.into())] };

@@ -87,7 +87,7 @@ pub struct DeleteQuery {
 pub struct TrashSettings {
     /// How long a deletion can be undone, in seconds; 0 makes deletions final.
     pub retention_s: u64,
-    /// False until every server runs release 0.3: there is no trash and no protection.
+    /// Always true. `scpctl` 0.4 requires this field.
     pub available: bool,
 }
 

@@ -51,7 +51,6 @@ fn invalid(field: &str, error: impl ToString) -> Problem {
 }
 
 pub(super) async fn set_up(mut call: Call, name: Name, body: v1::BackupTargetSet, intent: Intent) -> Answer {
-    call.needs_level(Level::FOURTH)?;
     if !call.state.keys.is_enabled() {
         return Err(Problem::new(Code::WrongState, message::target_needs_recovery_code().english())
             .remedy("Create one: scpctl encryption enable"));

@@ -16,7 +16,7 @@ pub(super) mod stage;
 use std::collections::BTreeSet;
 
 use scp_model::{
-    ImageId, Kind, Level, Name,
+    ImageId, Kind, Name,
     app::{
         App, Binding, CronJob, MEMORY_MIB, Mount, Program, Runtime, Scale, Template,
         persistence::{Conflicts, FileAccess, Persistence},
@@ -97,7 +97,7 @@ impl Served for App {
 
         let zone = region::zone_of_new_jobs(look.state, &app.template.region, body);
         for (name, job) in &body.cron {
-            invalid.take("time_zone", check_time_zone(look.state, &job.schedule));
+            invalid.take("time_zone", check_time_zone(&job.schedule));
             let Some(name) = invalid.take("cron", Name::new(name)) else { continue };
             let schedule = region::schedule(&job.schedule, self.cron.get(&name), zone.as_deref());
             app.cron.insert(name, CronJob { schedule, command: job.command.clone() });
@@ -135,12 +135,9 @@ impl Made for App {
     }
 }
 
-fn check_time_zone(state: &State, schedule: &str) -> Result<(), String> {
+fn check_time_zone(schedule: &str) -> Result<(), String> {
     match scp_model::app::cron::split_zone(schedule).0 {
         None => Ok(()),
-        Some(_) if state.level < Level::FOURTH => {
-            Err("needs release 0.4 on all servers: scpctl status".into())
-        }
         Some(zone) => scp_formats::time_zone::checked(zone).map(drop),
     }
 }
@@ -184,12 +181,10 @@ fn change_template(look: &Look<'_>, template: &mut Template, body: &v1::AppChang
 
     // Enable `honours_image` only for a new package, so that a container image deployed by release 0.3 keeps
     // running as the same user until then.
-    let is_new = template.package != old_package && look.state.level >= Level::FOURTH;
-    // Older servers cannot pull images. Setting `honours_image` makes the state refuse such a release until
-    // all servers are upgraded.
-    let is_new = is_new || template.program.is_pulled() || template.program.is_composed();
+    let is_new =
+        template.package != old_package || template.program.is_pulled() || template.program.is_composed();
     template.program.honours_image = template.program.runtime == Runtime::Oci && (honoured_image || is_new);
-    change_serving(look.state, &mut template.program, body, invalid);
+    change_serving(&mut template.program, body, invalid);
 
     for (name, value) in &body.env {
         invalid.check(name != "PORT" || value.is_none(), "env", "the platform sets PORT");
@@ -234,11 +229,9 @@ fn change_template(look: &Look<'_>, template: &mut Template, body: &v1::AppChang
     }
 }
 
-/// Returns a runtime's default root file system. Returns `None` while some servers run release 0.3, because
-/// the state cannot store that choice yet, and only the runtime versions of 0.3 are offered.
+/// Returns a runtime's default root file system.
 fn default_root(state: &State, runtime: Runtime) -> Option<Name> {
-    let recipe = state.default_recipe(Software::Language(runtime));
-    recipe.filter(|_| state.level >= Level::FOURTH).map(Recipe::name)
+    state.default_recipe(Software::Language(runtime)).map(Recipe::name)
 }
 
 fn change_root(program: &mut Program, body: &v1::AppChange, invalid: &mut Invalid) {
@@ -291,12 +284,9 @@ fn change_persistence(look: &Look<'_>, template: &mut Template, body: &v1::AppCh
 /// Applies the changes to the application's serving rules. Below format level 4 the rules are dropped, so
 /// that a push still works during a city upgrade. Rules that require a login are
 /// kept, so that the state refuses a push that it cannot protect.
-fn change_serving(state: &State, program: &mut Program, body: &v1::AppChange, invalid: &mut Invalid) {
+fn change_serving(program: &mut Program, body: &v1::AppChange, invalid: &mut Invalid) {
     let serving =
         body.serving.clone().and_then(|serving| invalid.take("serving", Serving::try_from(serving)));
-    if state.level < Level::FOURTH && serving.as_ref().is_none_or(|serving| serving.login_file.is_none()) {
-        return;
-    }
 
     program.serving = serving.or(program.serving.take());
     if let Some(stated) = &body.stated {

@@ -3,7 +3,7 @@
 use axum::{extract::Path, http::StatusCode};
 use scp_backend::{OpenFolder, OpenedFolder, SavedVolume};
 use scp_model::{
-    Command, Kind, Level, Name, ProjectId, Rejection, ResourceId, ResourceKey, Subject,
+    Command, Kind, Name, ProjectId, Rejection, ResourceId, ResourceKey, Subject,
     backup::schedule::{BackupSchedule, Every},
     command::{Access, ChangeResource, CreateResource},
     encryption::keys::KeyName,
@@ -252,7 +252,6 @@ pub(crate) async fn restore_scheduled_backup(
     let key = schedule.key();
     let project = call.made(schedule.project)?;
     call.may(Action::ResourceManage, Scope::Project(project))?;
-    call.needs_level(Level::FOURTH)?;
 
     let backup =
         body.backup.parse().map_err(|_| Problem::invalid_field("backup", "is not the id of a backup"))?;

@@ -262,7 +262,7 @@ impl Served for Database {
         changed.durability = body.durability.map_or(self.durability, durability);
         let name = |text: &str| Name::new(text).map_err(|error| error.to_string());
         users::change(&mut changed, body, invalid)?;
-        settings::change(look.state, &mut changed, body, invalid);
+        settings::change(&mut changed, body, invalid);
         changed.full_after = body.backup_after.map_or(self.full_after, |after| after.0);
         changed.kept_moments.extend(body.keep_moment.map(|at| at.0));
         changed.kept_moments.retain(|at| body.release_moment.is_none_or(|released| released.0 != *at));
@@ -411,7 +411,7 @@ pub(crate) async fn connect(
 
     let admitted = console::place(&call, upgrade)?;
     let subject = Subject::Resource(database.key());
-    let is_import = query.import && call.state.level >= Level::FOURTH;
+    let is_import = query.import;
     call.look(if is_import { Access::DatabaseImport } else { Access::DatabaseConnection }, subject).await?;
     let connection = call.cluster().connect_database(database.id).await?;
     let connection = if is_import { watched(call.clone(), subject, connection) } else { connection };

@@ -6,7 +6,7 @@ use scp_backend::{
     requests::{CompareReplicas, SLOW, ZeroDamagedBlocks},
 };
 use scp_model::{
-    Command, ImageId, Kind, Level, Subject,
+    Command, ImageId, Kind, Subject,
     command::{AcceptReplica, Access},
     resource::{Resource, Spec},
     vm::snapshot::SnapshotPart,
@@ -368,15 +368,10 @@ pub(crate) async fn compare_replicas(
     let node = status.and_then(|status| status.head.map(|head| head.node).or(status.in_sync().next()));
     let Some((status, node)) = status.zip(node) else { return call.ok(&v1::ReplicaDifferences::default()) };
 
-    let skipped = v1::ReplicaDifferences { skipped: true, ..Default::default() };
-    if call.state.level < Level::FOURTH {
-        return call.ok(&skipped);
-    }
-
     let request = CompareReplicas { volume: volume.id, revision: status.revision, offset: body.offset };
     let compared = call.cluster().call(node, request, SLOW).await?;
     let Some((offsets, next_offset)) = compared.map_err(ClusterError::refused)? else {
-        return call.ok(&skipped);
+        return call.ok(&v1::ReplicaDifferences { skipped: true, ..Default::default() });
     };
     call.ok(&v1::ReplicaDifferences { offsets, next_offset, skipped: false })
 }

@@ -42,9 +42,6 @@ impl Export {
         city: &str,
         to: Option<Timestamp>,
     ) -> Result<Option<Self>, Problem> {
-        if call.state.level < Level::FOURTH {
-            return Ok(None);
-        }
         let (city, node) = hosted(call, city)?;
         let source = Source { server: call.server.clone(), node, city, view: View::History { to } };
         let mut files = Vec::new();

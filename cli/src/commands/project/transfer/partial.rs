@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use scp_client::{client::ClientError, problem::Code, v1};
+use scp_client::{client::ClientError, v1};
 use scp_model::{Timestamp, backoff::Backoff};
 use scp_workflow::problem::found;
 use serde::{Deserialize, Serialize};
@@ -149,8 +149,6 @@ impl Snapshots {
         let client = app.slow_client().await?;
         let id = match client.start_export_download(project, &request).await {
             Ok(operation) => operation.id,
-            // Below level 4 a city cannot take these snapshots, so the export reads the live volumes.
-            Err(error) if error.code() == Code::LevelTooLow.text() => return Ok(()),
             Err(error) if app.global.stale => {
                 app.out.talk(format!("warning: no snapshot is taken, so downloads cannot resume: {error}"));
                 return Ok(());

@@ -7,7 +7,7 @@ use std::mem::take;
 
 use async_trait::async_trait;
 use scp_model::{
-    Command, Kind, Level, OperationId, Rejection, ResourceKey, Subject,
+    Command, Kind, OperationId, Rejection, ResourceKey, Subject,
     command::CreateResource,
     database::Database,
     operation::{OperationKind, Work, Workflow},
@@ -34,7 +34,6 @@ pub(crate) struct Parameters {
 /// Whether a creation request needs a restore operation. A retried request whose database already exists does not.
 pub(crate) fn is_needed(call: &Call, create: &CreateResource) -> bool {
     matches!(&create.spec, Spec::Database(it) if it.from.is_some())
-        && call.state.level >= Level::FOURTH
         && call.fence.is_none()
         && call.state.spec_of::<Database>(create.id).is_none()
 }

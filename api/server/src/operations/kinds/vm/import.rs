@@ -78,7 +78,7 @@ impl Steps for VmImportSteps {
 }
 
 /// Executes the import, skipping the steps that an earlier attempt completed. Returns the notes for the user.
-pub(crate) async fn steps(call: &mut Call, mut import: Import) -> Result<Vec<String>, Problem> {
+async fn steps(call: &mut Call, mut import: Import) -> Result<Vec<String>, Problem> {
     if call.state.name_of(Subject::Vm(import.id)).is_none() {
         if let Some(source) = &import.source {
             Box::pin(use_snapshot(call, import.id, source, &mut import.volumes)).await?;

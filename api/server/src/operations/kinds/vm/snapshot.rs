@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use futures::future::BoxFuture;
 use scp_backend::{ByteStream, ClusterError, SavedVolume};
 use scp_model::{
-    Command, Level, Name, Rejection, ResourceId, Subject, Timestamp,
+    Command, Name, Rejection, ResourceId, Subject, Timestamp,
     command::{Access, CreateImage, RecordVmSnapshot},
     image::Visibility,
     operation::{BackupReference, SnapshotVm},
@@ -70,7 +70,7 @@ pub(crate) async fn execute(run: &mut Run, work: &SnapshotVm) -> Result<(), Prob
         let content = store(&run.call, file, run.counted(contents.await?)).await?;
         let firmware = cluster.firmware(id).await.and_then(Result::ok).unwrap_or_default();
         let create = CreateImage { firmware, ..image.create(content, cluster.node()) };
-        run.create_image(create).await?;
+        run.commit(Command::CreateImage(Box::new(create))).await?;
         images.insert(id, source);
     }
 
@@ -86,7 +86,6 @@ fn images(run: &Run, work: &SnapshotVm, sources: &[SourceVolume]) -> Result<Vec<
         return Err(Rejection::NameTaken { kind: "snapshot".into(), name: work.name.to_string() }.into());
     }
 
-    call.needs_level(Level::THIRD)?;
     let image = |source: &SourceVolume| {
         let name = format!("{}-{}", work.name, source.name);
         let name = Name::new(&name)

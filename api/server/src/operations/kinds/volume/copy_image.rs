@@ -1,7 +1,7 @@
 //! The steps that create an image from a volume, a backup, or another city's image.
 
 use scp_model::{
-    Command, Kind, Level, Rejection, ResourceId, ResourceKey, Subject,
+    Command, Kind, Rejection, ResourceId, ResourceKey, Subject,
     command::{Access, ChangeImage, CreateImage, ImageChange},
     image::{ImageSource, Visibility},
     operation::{CopyImage, CopySource},
@@ -111,7 +111,7 @@ async fn copy(run: &Run, work: &CopyImage) -> Result<CreateImage, Problem> {
         CopySource::City(from) => pull::take(run, origin.insert(from.clone()), id, project).await?,
     };
 
-    let (firmware, _) = firmware(work.firmware, call.cluster().firmware(id).await, call.state.level);
+    let (firmware, _) = firmware(work.firmware, call.cluster().firmware(id).await);
     Ok(CreateImage { firmware, origin, ..about.create(content, call.cluster().node()) })
 }
 
@@ -122,9 +122,8 @@ fn subject(volume: ResourceId) -> Subject {
 /// Returns the changes that record a private image's source volume, if that volume is in the same project.
 fn source_changes(call: &Call, work: &CopyImage) -> Vec<ImageChange> {
     let (state, &CopySource::Volume(volume)) = (&call.state, &work.source) else { return Vec::new() };
-    let is_wanted = work.visibility == Visibility::Private
-        && state.level >= Level::THIRD
-        && state.project_of(subject(volume)) == Some(work.project);
+    let is_wanted =
+        work.visibility == Visibility::Private && state.project_of(subject(volume)) == Some(work.project);
 
     state.spec_of::<Volume>(volume).filter(|_| is_wanted).map_or_else(Vec::new, |spec| {
         let source = ImageSource { volume, size_mib: spec.size_mib, clone: None };

@@ -7,7 +7,7 @@ use axum::extract::{
 use futures::future::join_all;
 use scp_backend::requests::GetAppLog;
 use scp_model::{
-    Command, Kind, Level, ResourceId, ResourceKey, Subject, Timestamp,
+    Command, Kind, ResourceId, ResourceKey, Subject, Timestamp,
     app::{App, InstanceKey, order::LogFilter},
     command::{Access, CancelTask, RunTask},
 };
@@ -87,8 +87,7 @@ async fn log(call: &Call, key: ResourceKey, query: v1::AppLogQuery) -> Answer {
 
     let v1::AppLogQuery { since_us, source, release, epoch, .. } = query;
     let filter = LogFilter { since_us: since_us.unwrap_or(0), lines_max, source, release, epoch };
-    let nodes = call.state.nodes.values().filter(|node| scp_state::level::knows(node, Level::THIRD));
-    let asked = nodes.map(async |node| {
+    let asked = call.state.nodes.values().map(async |node| {
         let request = GetAppLog { owner: key.id, filter: filter.clone() };
         let lines =
             if node.is_up() { call.cluster().call(node.id, request, LOG_TIMEOUT).await.ok() } else { None };

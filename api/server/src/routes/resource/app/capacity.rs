@@ -87,12 +87,9 @@ fn fits(
         trial.place("an instance", 1..=1, |_| needs)?;
     }
     let private_shares = state.level >= Level::FIFTH;
-    Ok(v1::AppCapacity { single_server, persistent: has_persistence(state), private_shares })
-}
-
-/// A city in which no server serves shares counts too: a push then fails at its share, instead of discarding what is written.
-pub(super) fn has_persistence(state: &State) -> bool {
-    state.level >= Level::FOURTH
+    // Also if no server serves shares: a push then fails at its share, instead of discarding what is written.
+    let persistent = true;
+    Ok(v1::AppCapacity { single_server, persistent, private_shares })
 }
 
 fn check_quota(state: &State, project: ProjectId, query: &CapacityQuery) -> Result<(), Rejection> {

@@ -6,7 +6,7 @@ use axum::extract::Path;
 use scp_backend::Consistency;
 use scp_formats::{
     Instances, Settings, SharedDirectory,
-    push::{NEEDS_PERSISTENCE, Owner, Plan, WantedDatabase},
+    push::{Owner, Plan, WantedDatabase},
 };
 use scp_model::{
     ImageId, Kind, Name, ProjectId, Subject,
@@ -116,11 +116,6 @@ async fn plan(
         .map_err(|error| Problem::new(Code::NotFound, error.what).remedy(error.remedy))?;
 
     let mut owner = Owner::new(name, existing.as_ref(), Some(project.to_string()), &plan.program);
-    if plan.is_composed() && before.is_none() && !capacity::has_persistence(&call.state) {
-        return Err(Problem::new(Code::NoRoom, NEEDS_PERSISTENCE).remedy("See the servers: scpctl status"));
-    }
-
-    let plan = if capacity::has_persistence(&call.state) { plan } else { plan.without_new_persistence() };
     let wanted = owner.databases(plan.settings.databases.as_deref().unwrap_or_default());
     let missing =
         wanted.iter().filter(|database| find::<Database>(&call.state, project, &database.name).is_none());

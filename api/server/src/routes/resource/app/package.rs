@@ -3,11 +3,11 @@
 use axum::extract::{Path, Request};
 use scp_backend::ByteStream;
 use scp_model::{
-    Command, ImageId, Level,
-    command::{CreateArchive, DeleteArchive},
+    Command, ImageId,
+    command::CreateArchive,
     image::{Image, Visibility},
 };
-use scp_state::limits::{ARCHIVE_BYTES_MAX, BUNDLE_BYTES_MAX};
+use scp_state::limits::BUNDLE_BYTES_MAX;
 
 use crate::{
     authorize::{Action, Scope},
@@ -57,16 +57,9 @@ pub(crate) async fn upload_package(
     }
 
     let length = content_length(&request)?;
-    let needed = Command::DeleteArchive(DeleteArchive { id }).level();
     let mut invalid = Invalid::default();
 
-    let limit = if call.state.level >= Level::FOURTH { BUNDLE_BYTES_MAX } else { ARCHIVE_BYTES_MAX };
-    invalid.within("package", length, 1..=limit);
-    invalid.check(
-        call.state.level >= needed,
-        "package",
-        "needs a city whose servers are all upgraded: scpctl node list",
-    );
+    invalid.within("package", length, 1..=BUNDLE_BYTES_MAX);
     invalid.finish()?;
 
     let (_place, body) = receive(&call, Some(project).into(), request)?;

@@ -185,12 +185,6 @@ fn response(analysis: Analysis, state: &State, project: ProjectId) -> Result<v1:
             Err(refusal) => Err(format!("{}; {}", refusal.what, refusal.remedy)),
         }
     });
-    let plan =
-        plan.map(
-            |plan| {
-                if super::capacity::has_persistence(state) { plan } else { plan.without_new_persistence() }
-            },
-        );
 
     Ok(v1::StagedPackage {
         id: String::new(),

@@ -1,7 +1,7 @@
 //! Databases that start from the backups of another one.
 
 use scp_model::{
-    Kind, Level, Name, NodeId, ResourceId, ResourceKey, Timestamp,
+    Kind, Name, NodeId, ResourceId, ResourceKey, Timestamp,
     database::{Database, DatabaseStatus, Engine, Member, MemberPhase, Restore},
     resource::Resource,
 };
@@ -90,7 +90,7 @@ pub(super) fn at_least(state: &State, id: ResourceId, from: &Restore, now: Times
     let is_latest = from.to.or(from.aside).or(from.period.until).is_none();
     let is_up = |node| state.nodes.get(&node).is_some_and(|node| node.is_up());
     let will_archive = state.storage.databases.get(&from.of).is_some_and(|status| can_archive(status, is_up));
-    if is_latest && will_archive && state.level >= Level::FOURTH { now } else { Timestamp(0) }
+    if is_latest && will_archive { now } else { Timestamp(0) }
 }
 
 /// Whether a working member is the primary or can become it, and so can archive the latest commits. A primary also archives while

@@ -30,18 +30,7 @@ pub(crate) async fn list_database_settings(
         .unwrap_or_default())
 }
 
-pub(super) fn change(
-    state: &State,
-    database: &mut Database,
-    body: &v1::DatabaseChange,
-    invalid: &mut Invalid,
-) {
-    // Refuse a change of memory or vCPUs until all servers are upgraded, because members on release 0.2 would ignore it.
-    for (field, value) in [("memory_mib", body.memory_mib), ("vcpus", body.vcpus)] {
-        let why = "cannot be changed until all servers are upgraded. See which are not: scpctl node list";
-        invalid.check(value.is_none() || state.level >= Level::THIRD, field, why);
-    }
-
+pub(super) fn change(database: &mut Database, body: &v1::DatabaseChange, invalid: &mut Invalid) {
     let resources = &mut database.resources;
     resources.memory_mib = body.memory_mib.unwrap_or(resources.memory_mib);
     resources.vcpus = body.vcpus.unwrap_or(resources.vcpus);

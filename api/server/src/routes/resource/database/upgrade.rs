@@ -2,7 +2,7 @@
 
 use axum::{extract::Path, http::StatusCode};
 use scp_model::{
-    Command, Kind, Level, Subject,
+    Command, Kind, Subject,
     command::{DatabaseStep, StepDatabase},
     database::{
         Database, DatabaseStatus, Engine,
@@ -27,7 +27,6 @@ use crate::{
 pub(super) fn version(state: &State, engine: Engine, stated: Option<&str>) -> Result<Option<String>, String> {
     let software = Software::Engine(engine);
     let recipe = match stated {
-        None if state.level < Level::FOURTH => software.original(),
         None => state.default_recipe(software),
         Some(stated) => engine.recipe(stated),
     };
@@ -86,7 +85,6 @@ pub(crate) async fn upgrade_database(
     let id = workflow::id(&call);
     let order = StepDatabase { database: database.id, step };
     if call.state.operations.get(id).is_none() {
-        call.needs_level(Level::FOURTH)?;
         call.try_out(Command::StepDatabase(Box::new(order.clone())))?;
         let work =
             DatabaseUpgradeSteps::work(&call, Subject::Resource(database.key()), database.name.clone());

@@ -33,9 +33,8 @@ fn boot_check(vm: &str, times: u8) -> String {
 
 /// Checks that the old release's VM, after a stop and a start, has a volume with its earlier data.
 pub fn vm_of_the_release_keeps_its_disk(n1: &mut Server) -> Result<()> {
-    // Shorten the timeout, because the guest ignores its power button. Retry until the upgraded city has
-    // raised its format level, which this setting needs.
-    n1.until("scpctl vm shutdown-timeout old 30s")?;
+    // Shorten the timeout, because the guest ignores its power button.
+    n1.type_in("scpctl vm shutdown-timeout old 30s")?;
     n1.type_in("scpctl vm stop old --wait && scpctl vm start old")?;
     has_started(n1, "old", 2)?;
     n1.shows("scpctl volume list", "old").map(drop)

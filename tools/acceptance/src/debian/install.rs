@@ -59,18 +59,24 @@ pub fn release_with_a_city(server: &mut Server) -> Result<()> {
     city::has_started(server, "old", 1)
 }
 
-/// Installs the current packages over the old release. Checks that the flags stay and the VM keeps running.
+/// Installs the current packages over the old release, which must be stopped first. Checks that the flags
+/// stay and the VM keeps running.
 pub fn upgrade(server: &mut Server) -> Result<()> {
     const GUEST: &str = "pgrep --full 'qemu-system.*guest='";
 
     let process = server.type_in(GUEST)?;
     server.type_in(&format!("scpctl node cordon {}", server.name))?;
-    server.shows(&format!("{APT} install --no-install-recommends /mnt/*.deb"), "installed by hand")?;
+
+    let install = format!("{APT} install --no-install-recommends /mnt/*.deb");
+    server.refuses(&install, "systemctl stop scpd")?;
+    server.type_in("systemctl stop scpd")?;
+    server.shows(&install, "installed by hand")?;
+
     server.type_in("rm -f /etc/systemd/system/scpd.service /usr/local/bin/scpd /usr/local/bin/scpctl")?;
     server.type_in("hash -r && systemctl reenable scpd && systemctl restart scpd")?;
     server.until("scpctl events | grep level_raised")?;
     server.shows("pgrep --list-full scpd", &format!("/usr/bin/scpd --listen {}", server.address))?;
-    server.type_in(&format!("scpctl node uncordon {}", server.name))?;
+    server.until(&format!("scpctl node uncordon {}", server.name))?;
     server.until("scpctl vm list | grep 'old.*running'")?;
     server.shows(GUEST, &process).map(drop)
 }

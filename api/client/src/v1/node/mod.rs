@@ -361,7 +361,7 @@ impl std::fmt::Debug for JoinTokenCreated {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct NodeDrainQuery {
-    /// The node will return: its replicas and database members are not rebuilt elsewhere. Ignored during an upgrade from 0.3.
+    /// The node will return: its replicas and database members are not rebuilt elsewhere.
     #[serde(default)]
     pub keep_data: bool,
 }

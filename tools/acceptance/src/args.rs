@@ -80,6 +80,8 @@ pub enum Part {
     Upgrade,
     /// A city of the newest release is upgraded under load: WordPress, cron jobs, a public database, a load balancer, a staff site and mail
     ReleaseUpgrade,
+    /// A city of release 0.3 with a VM, a volume and a database is stopped, upgraded and started
+    StoppedUpgrade,
     /// WordPress, PostgreSQL and a VM with slow disks, busy processors, a switch that restarts, full disks and a power cut
     Hardship,
     /// Services fail while their processes run, a server is maintained, and a project takes all it can: what status and the alerts report

@@ -104,6 +104,7 @@ fn scenario(part: Part) -> Play {
         Part::Debian13 => Play::Separate(debian13::play),
         Part::Upgrade => Play::Separate(upgrade::play),
         Part::ReleaseUpgrade => Play::Separate(release_upgrade::play),
+        Part::StoppedUpgrade => Play::Separate(release_upgrade::play_stopped),
         Part::Hardship => Play::Separate(hardship::play),
         Part::Outages => Play::Separate(outages::play),
         Part::Operations => Play::Separate(operations::play),
@@ -121,7 +122,7 @@ fn servers(part: Part) -> Options {
         Part::Cities | Part::Pilots | Part::Console | Part::Theft => 4,
         Part::Sovereignty => 5,
         // One more server has the town's own services.
-        Part::Townhall | Part::ReleaseUpgrade | Part::Outages => SERVERS.len() + 1,
+        Part::Townhall | Part::ReleaseUpgrade | Part::StoppedUpgrade | Part::Outages => SERVERS.len() + 1,
         // Three servers that are destroyed, three replacements, and the backup target.
         Part::Disaster => 7,
         _ => SERVERS.len(),

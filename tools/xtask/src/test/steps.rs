@@ -101,6 +101,7 @@ pub const NIGHTLY: &[TestStep] = &[
     ("townhall", || demo_part(Part::Townhall)),
     ("package-upgrade", || demo_part(Part::Upgrade)),
     ("release-upgrade", || demo_part(Part::ReleaseUpgrade)),
+    ("stopped-upgrade", || demo_part(Part::StoppedUpgrade)),
     ("restart", || demo_part(Part::Restart)),
     ("shutdown", || demo_part(Part::Shutdown)),
 ];

@@ -6,6 +6,8 @@
 //! The servers have their own operating systems, as in [the upgrade demo](super::upgrade). The clients, the mail relay and the
 //! directory run on n4. This file only switches the servers on; `steps.sh` has the scenes.
 //!
+//! `demo stopped-upgrade` uses the same servers and packages for a city of release 0.3; `stopped.sh` has its scenes.
+//!
 //! # Caveats
 //! - No server reboots, because only the platform's packages change.
 //! - Release 0.4 drains each server before it is upgraded, and hands over no connection to a database's public address or through a
@@ -42,15 +44,28 @@ const GOALS: Goals = &[
     ("failed_checks", ZERO),
 ];
 
+const STOPPED_GOALS: Goals = &[("failed_checks", ZERO)];
+
 const TOWN_HALL: &str = "n4";
 /// Timeout of all scenes, allowing for debug builds on a busy machine.
 const TIMEOUT_S: &str = "3600";
 
 pub(super) fn play(city: &mut City, options: Demo) -> Result<()> {
     packages::install(&[Step::Debian, Step::ReleaseUpgrade])?;
-    let played = switch_on(city).and_then(|()| scenes(city));
+    let played = switch_on(city)
+        .and_then(|()| third_party::fetch(city, wordpress::NAME))
+        .and_then(|()| scenes(city, "play", released::NEWEST));
+    report(city, GOALS, played, options)
+}
 
-    let mut figures = Figures::new(GOALS);
+pub(super) fn play_stopped(city: &mut City, options: Demo) -> Result<()> {
+    packages::install(&[Step::Debian, Step::ReleaseUpgrade])?;
+    let played = switch_on(city).and_then(|()| scenes(city, "play_stopped", released::THIRD));
+    report(city, STOPPED_GOALS, played, options)
+}
+
+fn report(city: &City, goals: Goals, played: Result<()>, options: Demo) -> Result<()> {
+    let mut figures = Figures::new(goals);
     figures.read(&city.share().join("figures"));
     figures.report(played, options)
 }
@@ -71,11 +86,11 @@ fn switch_on(city: &mut City) -> Result<()> {
     Ok(())
 }
 
-fn scenes(city: &City) -> Result<()> {
-    let release = released::binaries(released::NEWEST)?;
-    third_party::fetch(city, wordpress::NAME)?;
+/// Runs a function of `steps.sh` that begins with the release of that commit.
+fn scenes(city: &City, function: &str, commit: &str) -> Result<()> {
+    let release = released::binaries(commit)?;
 
     let mut command = city.command(TOWN_HALL, &["timeout", TIMEOUT_S, "bash"])?;
-    command.arg(cargo::root().join(STEPS)).args(["play", released::NEWEST]).arg(release.scpd);
+    command.arg(cargo::root().join(STEPS)).args([function, commit]).arg(release.scpd);
     output_of(STEPS, command.stderr(Stdio::inherit())).map(drop)
 }

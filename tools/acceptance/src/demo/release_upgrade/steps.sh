@@ -7,6 +7,7 @@ HERE=$(dirname "$0")
 . "$HERE/../upgrade/packages.sh"
 . "$HERE/../townhall/town.sh"
 . "$HERE/clients.sh"
+. "$HERE/stopped.sh"
 export LC_ALL=C.UTF-8
 unset {http,https,all}_proxy {HTTP,HTTPS,ALL}_PROXY
 
@@ -48,7 +49,7 @@ pack() (
 install_release() {
     install_systemctl "$(<"$HOSTNAME.flags") --accelerator tcg" "$(realpath "../$HOSTNAME")"
     dpkg --install packages/{scpctl,scpd}_1.deb
-    cp packages/{scpctl,scpd}_2.deb /var/lib/scp-upgrade/packages
+    install -m 644 -Dt /var/lib/scp-upgrade/packages packages/{scpctl,scpd}_2.deb
     eventually test -S /run/scp/scpd.sock
 }
 

@@ -14,7 +14,8 @@ lay_out() {
     for it in scpd scpctl; do install -D --strip "$1/$it" "$it/usr/bin/$it"; done
     grep ^debian/ "$2/debian/scpd.install" | while read -r from to; do install -Dt "scpd/$to" "$2/$from"; done
     install -Dt scpd/lib/systemd/system "$2/node/scpd.service"
-    mkdir -p "scpd/$(cat "$2/debian/scpd.dirs")"
+    # Release 0.3 lacks this file.
+    [ ! -e "$2/debian/scpd.dirs" ] || mkdir -p "scpd/$(cat "$2/debian/scpd.dirs")"
     for it in preinst postinst postrm; do install -D "$2/debian/scpd.$it" "scpd/DEBIAN/$it"; done
     sed -i 's/#DEBHELPER#/systemctl restart scpd/' scpd/DEBIAN/postinst
     echo /etc/apt/apt.conf.d/50scpd >scpd/DEBIAN/conffiles

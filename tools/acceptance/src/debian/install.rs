@@ -68,7 +68,7 @@ pub fn upgrade(server: &mut Server) -> Result<()> {
     server.type_in(&format!("scpctl node cordon {}", server.name))?;
 
     let install = format!("{APT} install --no-install-recommends /mnt/*.deb");
-    server.refuses(&install, "systemctl stop scpd")?;
+    server.shows(&format!("! {install}"), "systemctl stop scpd")?;
     server.type_in("systemctl stop scpd")?;
     server.shows(&install, "installed by hand")?;
 

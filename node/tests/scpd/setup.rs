@@ -110,10 +110,11 @@ async fn an_interrupted_init_accepts_no_data_until_encryption_is_enabled() {
     assert!(status == 409 && problem.to_string().contains("setup was interrupted"), "{problem}");
 
     let member = server.daemon.member().expect("a member");
-    eventually("the level rises", async || {
-        member.proposer.published.state().level >= scp_model::Level::THIRD
-    })
-    .await;
+    assert_eq!(
+        member.proposer.published.state().level,
+        scp_model::Level::KNOWN,
+        "a new city has the newest level"
+    );
     let set = SetRecoveryKey { key: RecoveryCode::generate().public_key(), replaces: None };
     let answer = propose(&*cluster(&server), RequestId(Uuid::new_v4()), Command::SetRecoveryKey(set)).await;
     answer.result.expect("it is the first code");

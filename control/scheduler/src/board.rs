@@ -164,7 +164,7 @@ impl<'a> Board<'a> {
         let image = self.image_of(vm);
 
         let mut best: Option<Rank> = None;
-        let mut looks: _ = self.slots.len().div_ceil(GLANCES_PER_LOOK);
+        let mut looks = self.slots.len().div_ceil(GLANCES_PER_LOOK);
         for slot in self.slots.iter().filter(|slot| slot.free.holds(needs)) {
             looks += 1;
 

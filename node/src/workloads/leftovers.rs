@@ -84,7 +84,7 @@ impl Service for Leftovers {
         });
 
         let checks: Vec<_> = checks.collect();
-        let data_dir: _ = self.data_dir.clone();
+        let data_dir = self.data_dir.clone();
         if checks.is_empty() && state.residency.erasures.is_empty() {
             return Ok(());
         }

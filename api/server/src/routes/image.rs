@@ -236,7 +236,7 @@ pub(crate) async fn change_image(
         body.standalone.then_some(ImageChange::Standalone),
     ];
 
-    let id: _ = image.id;
+    let id = image.id;
     let mut changes: Vec<_> = settings.into_iter().flatten().collect();
     let project =
         |text: &str| text.parse::<ProjectId>().or_else(|_| call.find_project(text).map(|project| project.id));

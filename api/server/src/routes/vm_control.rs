@@ -19,7 +19,7 @@ use super::{
 };
 pub use crate::admission::vm::password_hash;
 use crate::{
-    admission::network::rules,
+    admission::{network::rules, vm::starts_with},
     authorize::{Action, Scope},
     body::{Body, Params},
     call::{Answer, Call},
@@ -130,7 +130,7 @@ fn size(state: &State, vm: &Vm, flavor: Option<&str>, invalid: &mut Invalid) -> 
     let text = invalid.take("flavor", flavor.ok_or_else(|| Unusable::from("is needed")))?;
     let flavor =
         invalid.take("flavor", state.find_flavor(text).ok_or_else(|| Unusable::missing("flavor", text)))?;
-    super::vm::starts_with(Some(flavor), invalid);
+    starts_with(Some(flavor), invalid);
     Some(size_with(state, vm, flavor))
 }
 

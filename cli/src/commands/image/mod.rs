@@ -13,7 +13,7 @@ use scp_client::{
     v1,
 };
 use scp_formats::ovf::{
-    package::{Folder, Member},
+    package::{Folder, PackageFile},
     vmdk,
 };
 
@@ -88,7 +88,7 @@ pub enum Command {
         public: bool,
     },
     /// Change who may use an image, and what it requires
-    Set(super::image::settings::Set),
+    Set(settings::Set),
     /// Delete an image that no VM uses
     #[command(visible_aliases = ["rm", "remove"])]
     Delete(Name),
@@ -161,7 +161,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             app.out.data(&image, show)
         }
         Command::Pull { from, name, public } => pull(app, from, name.as_deref(), *public).await,
-        Command::Set(set) => app.out.data(&super::image::settings::apply(set, app).await?, show),
+        Command::Set(set) => app.out.data(&settings::apply(set, app).await?, show),
         Command::Delete(Name { name }) => {
             app.client().await?.delete_image(name, app.within(name).as_deref()).await?;
             app.out.talk(format!("Image {name} is deleted."));
@@ -206,11 +206,11 @@ async fn add(app: &App, given: &Path, about: v1::ImageUpload) -> Result<()> {
     if !files::is_stdin(given) {
         is_at_rest(file, &meta).await?;
         has_vhd_footer(file, given)?;
-        if let Some(extents) = vmdk::extents(&Member::whole(file)?, &Folder::beside(file))? {
-            for Member { file, .. } in &extents {
+        if let Some(extents) = vmdk::extents(&PackageFile::whole(file)?, &Folder::beside(file))? {
+            for PackageFile { file, .. } in &extents {
                 is_whole(file, &std::fs::metadata(file).map_err(|error| CliError::file(file, &error))?)?;
             }
-            parts = extents.iter().map(Member::part).collect();
+            parts = extents.iter().map(PackageFile::part).collect();
         }
     }
 
@@ -224,7 +224,7 @@ fn has_vhd_footer(file: &Path, given: &Path) -> Result<()> {
         return Ok(());
     }
 
-    let file = Member::whole(file)?;
+    let file = PackageFile::whole(file)?;
     if file.bytes(file.size_bytes().saturating_sub(VHD_FOOTER_BYTES), 8)? == b"conectix" {
         return Ok(());
     }
@@ -244,7 +244,7 @@ pub(super) async fn send(
     for part in parts {
         length += match &part.range {
             Some(range) => range.end - range.start,
-            None => Member::whole(&part.file)?.size_bytes(),
+            None => PackageFile::whole(&part.file)?.size_bytes(),
         };
     }
 
@@ -498,7 +498,7 @@ pub(super) fn show(image: &v1::Image) -> String {
             .into_iter()
             .chain(image.expires_at.map(|at| ("expires", at.to_string())))
             .chain(copied_from)
-            .chain(super::image::settings::rows(image))
+            .chain(settings::rows(image))
             .chain(label::row(&image.labels))
             .chain(super::object::annotate::rows(image.annotations.as_ref())),
     )

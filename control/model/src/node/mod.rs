@@ -141,7 +141,7 @@ pub struct Node {
     pub tunnels: Option<NodeTunnels>,
     /// `None` until the node has reported its processor, and if it runs no VMs.
     #[serde(default, with = "Since::<3>")]
-    pub processor: Option<Box<crate::node::processor::Processor>>,
+    pub processor: Option<Box<processor::Processor>>,
     /// The node is drained only for a restart, so its volume replicas and database members stay on it.
     #[serde(default, with = "Since::<4>")]
     pub keeps_data: bool,

@@ -200,7 +200,7 @@ impl Change<'_> {
         let Some(release) = status.and_then(|status| status.releases.get_mut(&status.next?)) else { return };
         release.is_staged = true;
         if release.code.is_some() {
-            super::app::step::promote(self, id);
+            step::promote(self, id);
         }
     }
 

@@ -271,7 +271,7 @@ impl Databases {
                 return Ok(None);
             }
             let checked = admission::check(&*engine, &order, bound).await;
-            checked.inspect(|refusal| scp_host::lock(&probe.refusal).clone_from(refusal))
+            checked.inspect(|refusal| lock(&probe.refusal).clone_from(refusal))
         };
         let (written, admitted) = tokio::join!(probe.clone().commit(engine.clone()), admitted);
         written.and(admitted)

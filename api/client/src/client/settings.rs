@@ -8,7 +8,7 @@ use crate::v1::SettingsChange;
 impl Client {
     /// Restricts who may add host names, and sets the country's time zone and locale. Those are the defaults
     /// for a new city but not for an upgraded one. The error is a warning to show to the user who creates the city.
-    pub async fn configure_new_city(&self, country: &str) -> std::result::Result<(), String> {
+    pub async fn configure_new_city(&self, country: &str) -> Result<(), String> {
         let RegionSettings { time_zone, locale } = RegionSettings::of_country(country);
         let change =
             SettingsChange { restricts_hosts: Some(true), time_zone, locale, ..SettingsChange::default() };

@@ -21,7 +21,6 @@ use tokio::time::sleep;
 use uuid::Uuid;
 
 use self::{
-    footprint::footprint,
     jobs::{FakeJobs, ROW},
     kinds::{DOWNLOADS, ID, Request, add_services, city, login, upload},
 };

@@ -13,6 +13,7 @@ use super::{
     Names,
     app::{degraded, healthy, why_unavailable},
     node_reference,
+    verdict::certificate_replacement,
     warnings::{WARNINGS_EACH, Warnings},
 };
 use crate::v1;
@@ -105,9 +106,9 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
 
         if let Some(message) = message {
             let remedy = match is_renewed {
-                _ if resource.project.is_none() => "See it, or replace it: scpctl certificate console",
-                true => "See the routes' certificates: scpctl certificate list",
-                false => "Replace it: scpctl certificate set HOST --certificate FILE --key FILE",
+                _ if resource.project.is_none() => "See it, or replace it: scpctl certificate console".into(),
+                true => "See the routes' certificates: scpctl certificate list".into(),
+                false => certificate_replacement(&certificate.host, resource.project, names),
             };
 
             let added =

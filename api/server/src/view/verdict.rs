@@ -55,11 +55,7 @@ pub(super) fn remedy(
         Step::CheckNetwork(server) => format!(
             "Check the links and firewalls between the servers, also for TCP. See the server: scpctl node show {server}"
         ),
-        Step::ReplaceCertificate { host } => {
-            let host = if names == Names::Told { host.as_str() } else { "HOST" };
-            let within = project.map(|project| format!(" --project {project}")).unwrap_or_default();
-            format!("Replace it: scpctl certificate set {host}{within} --certificate FILE --key FILE")
-        }
+        Step::ReplaceCertificate { host } => certificate_replacement(host, project, names),
         Step::TestDirectory(name) => format!("See why: scpctl directory test {name}"),
         Step::AddDirectory => "An administrator connects one: scpctl directory add --help".into(),
         Step::EndMaintenance => {
@@ -67,6 +63,12 @@ pub(super) fn remedy(
         }
         Step::Of { kind, id, step } => remedy(step, *kind, id, project, names),
     }
+}
+
+pub(super) fn certificate_replacement(host: &str, project: Option<ProjectId>, names: Names) -> String {
+    let host = if names == Names::Told { host } else { "HOST" };
+    let within = project.map(|project| format!(" --project {project}")).unwrap_or_default();
+    format!("Replace it: scpctl certificate set {host}{within} --certificate FILE --key FILE")
 }
 
 fn admission(refusal: &DatabaseRefusal, id: &str) -> String {

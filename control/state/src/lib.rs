@@ -21,7 +21,7 @@
 //! - All derived data (sums and indices, see [`State`]) equals a recomputation.
 //! - A VM, or a volume's head, is granted to at most one node at a time, and not again while a node that is up may
 //!   still run it ([`State::holdout`]).
-//! - Each volume that was written to has a replica with every acknowledged write (`apply/volume.rs`).
+//! - Each volume that was written to has a replica with every acknowledged write (`apply/volume/mod.rs`).
 //!
 //! All tables are persistent maps: a clone is a pointer copy, so readers, the scheduler and snapshots
 //! never block `apply`.

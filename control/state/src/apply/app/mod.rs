@@ -1,4 +1,4 @@
-//! The releases and tasks of an application. Its instances are in [`super::app::instance`].
+//! The releases and tasks of an application. Its instances are in [`instance`].
 //!
 //! # Guarantees
 //! - Each change of the template creates a release, and cancels the one that was being rolled out.

@@ -74,6 +74,7 @@ pub struct TestCluster {
     pub now: AtomicU64,
     fault: Mutex<Option<Fault>>,
     meeting: Mutex<Option<Arc<Barrier>>>,
+    /// The number of proposals, without the audit records of refused requests.
     pub proposals: AtomicU64,
     /// The number of reboots, which is also the boot id of every server.
     pub reboots: AtomicU64,
@@ -239,7 +240,9 @@ impl Consensus for TestCluster {
     }
 
     async fn propose(&self, proposal: Proposal) -> Result<Answer, ClusterError> {
-        self.proposals.fetch_add(1, Ordering::Relaxed);
+        if !matches!(proposal.command, Command::RecordAttempt(_)) {
+            self.proposals.fetch_add(1, Ordering::Relaxed);
+        }
         if let Some(interceptor) = self.interceptor.get().filter(|it| !it.is_closed()) {
             let (reply, answer) = oneshot::channel();
             interceptor.send((proposal, reply)).await.map_err(|_| ClusterError::Overloaded)?;

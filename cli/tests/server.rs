@@ -110,7 +110,7 @@ impl Scpd {
                 "/local/leave",
                 post(async move || {
                     *d.city.lock().unwrap() = None;
-                    Json(json!({}))
+                    Json(json!({ "remnants": [] }))
                 }),
             )
             .route("/v1/nodes/00000000000000a2", get(async move || e.node()))

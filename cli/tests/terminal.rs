@@ -91,11 +91,16 @@ fn same(a: &Termios, b: &Termios) -> bool {
 }
 
 fn with_vm() -> TestHome {
+    with_vm_on_disk("lasting")
+}
+
+fn with_vm_on_disk(disk: &str) -> TestHome {
     let place = TestHome::new();
     ServedFakeCity::begin(&place);
     let file = place.write("disk.raw", "some disk");
     place.over_socket(&format!("--project default image add {} --name debian", file.display())).ok();
-    place.over_socket("--project default vm create web --image debian --flavor small --wait").ok();
+    let create = "--project default vm create web --image debian --flavor small --wait";
+    place.over_socket(&format!("{create} --disk {disk}")).ok();
     place
 }
 
@@ -231,7 +236,7 @@ fn a_password_broken_off_with_ctrl_c_gives_the_terminal_back() {
 
 #[test]
 fn a_drain_says_what_would_be_lost_and_asks_where_somebody_is_there() {
-    let place = with_vm();
+    let place = with_vm_on_disk("ephemeral");
     let mut terminal = Terminal::open();
     let mut command = place.command();
     command.arg("--socket").arg(place.socket()).args(["node", "drain", "n1"]);

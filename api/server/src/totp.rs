@@ -199,8 +199,7 @@ async fn record(
     let actor = Actor::User(used.user, Some(address.to_canonical()));
     let proposal = Proposal { request, actor, time: cluster.now(), command: Command::UseSecondFactor(used) };
 
-    // If there is no Raft leader, use a short timeout: the login has already spent time waiting for a leader,
-    // and a client of release 0.3 gives up after ten seconds.
+    // If there is no Raft leader, use a short timeout: the login has already spent time waiting for one.
     let within =
         if cluster.agreement().leader.is_some() { RECORDED_WITHIN } else { Duration::from_millis(500) };
     match timeout(within, cluster.propose(proposal)).await {

@@ -163,6 +163,7 @@ impl PushDatabase {
 pub(crate) async fn run(push: &AppPush, host: &dyn Host) -> Result<Pushed> {
     let existing =
         found(host.client().await?.get_resource::<v1::App>(&push.name, push.project.as_deref()).await)?;
+
     let (app, release) = match existing {
         Some(app) if host.was_published() => {
             let newest = app.spec.releases.iter().map(|release| release.number).max();
@@ -210,6 +211,7 @@ async fn release(
     owner.share = own_share;
     (owner.network, owner.city.single_server) = (owner.network.or(push.network.clone()), push.single_server);
     check_routes(&owner, &change.add_routes, host).await?;
+
     // Request everything before awaiting anything, so that the servers prepare it concurrently.
     for database in &push.databases {
         create_database(&owner, &database.wanted(), host).await?;
@@ -217,6 +219,7 @@ async fn release(
     for share in create_shares(&owner, push.shares.clone(), push.share_size_mib, host).await? {
         claims::mark_unfinished::<Volume>(&share, owner.name, host).await?;
     }
+
     for database in &push.databases {
         let Bound { bind, region } = bind(&owner, database, host).await?;
         change.bind.push(bind);
@@ -225,6 +228,7 @@ async fn release(
             change.locale = change.locale.or(region.locale);
         }
     }
+
     submit(existing, &owner, change, host).await
 }
 
@@ -297,13 +301,16 @@ pub async fn bind(owner: &Owner<'_>, wanted: &PushDatabase, host: &dyn Host) -> 
     let client = host.client().await?;
     let database = client.get_resource(&wanted.name, owner.project.as_deref()).await?;
     let Binding { change, user, schema, mut bind } = owner.binding(&wanted.wanted(), &database);
+
     // Until all servers can check hard-coded logins, a new binding gets the default of release 0.4. It is tightened later.
     let is_php_with_mysql = owner.is_php && database.spec.engine == Engine::Mysql.word();
     if is_php_with_mysql && bind.user.is_some() && !client.app_settings().await?.checks_logins {
         bind.any_login.get_or_insert(true);
     }
+
     let role = if bind.user.is_some() { wanted.user.as_ref() } else { None };
     role.map_or(Ok(()), |role| check_user_is_new(&database, role, host))?;
+
     let mut row_security = database.spec.row_security.clone();
     if let Some(change) = change {
         client.change_resource::<Database>(&database.id, None, &change).await?;
@@ -331,7 +338,6 @@ pub async fn bind(owner: &Owner<'_>, wanted: &PushDatabase, host: &dyn Host) -> 
 
         let seeded =
             dump::seed(&DatabaseLogin::of(&database, &schema, &importer), dump, default_owner, host).await;
-
         if bind.user.as_ref() != Some(&importer.name) {
             remove_user(&database, &importer.name, host).await?;
         }
@@ -345,6 +351,7 @@ pub async fn bind(owner: &Owner<'_>, wanted: &PushDatabase, host: &dyn Host) -> 
     if is_refused && let Some(new) = bind.user.as_ref().filter(|user| !database.spec.users.contains(user)) {
         remove_user(&database, new, host).await?;
     }
+
     Ok(Bound { bind, region: prepared? })
 }
 
@@ -403,6 +410,7 @@ async fn create_database(owner: &Owner<'_>, wanted: &WantedDatabase, host: &dyn 
     let Some(engine) = wanted.engine else { return Ok(existing.map(drop)?) };
 
     let existing = found(existing)?;
+
     // All major versions have two digits, so string comparison is correct.
     let versions =
         existing.as_ref().and_then(|existing| existing.spec.version.as_ref()).zip(wanted.version.as_ref());
@@ -414,10 +422,10 @@ async fn create_database(owner: &Owner<'_>, wanted: &WantedDatabase, host: &dyn 
     let order =
         order.map_err(|error| Error::new(Exit::Refused, "name_taken", error.what).remedy(error.remedy))?;
     let Some(order) = order else { return Ok(()) };
+
     let made = client.create_resource::<Database>(&order).await?;
     claims::mark_unfinished::<Database>(&made.id, owner.name, host).await?;
     host.say(format!("Created the {} database {name}.", engine.product()));
-
     if owner.city.single_server {
         host.say(
             "The city has one server, so the database commits without a replica whenever it has none.".into(),
@@ -528,12 +536,13 @@ pub async fn provide_certificate(
         files,
     };
     let set = client.create_resource::<Certificate>(&order).await?;
+
     for warning in set.spec.issued.iter().flat_map(|issued| &issued.warnings) {
         host.say(format!("warning: {warning}"));
     }
-
     if set.spec.acme {
         host.say(format!("A certificate is ordered by ACME: scpctl certificate show {}", set.name));
     }
+
     Ok(Some(set))
 }

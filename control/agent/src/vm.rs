@@ -87,6 +87,7 @@ fn intent_running(vm: &Vm, fact: &VmFact) -> Intent {
     let pending_reboots = vm.spec.reboots.saturating_sub(fact.reboots);
     let has_old_hardware = fact.generation < vm.control.hardware_generation
         || fact.generation.saturating_add(pending_reboots) < vm.generation;
+
     match (fact.run, vm.spec.restart) {
         (RunState::Running | RunState::Paused, _) if is_hard_reboot => Intent::PowerOff,
         // A reboot in place would keep the old hardware, so power the VM off first.
@@ -140,6 +141,7 @@ pub(crate) fn order(vm: &Vm, epoch: Epoch, parts: Parts) -> EnsureVm {
     // steps run again whenever another VM boots from the volume.
     let instance_id =
         if has_boot_volume { vm.id.to_string() } else { instance_id(vm.id, epoch, &root, began_as) };
+
     EnsureVm {
         vm: vm.id,
         epoch,

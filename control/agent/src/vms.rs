@@ -52,7 +52,6 @@ impl<'a> Round<'a> {
             here.waits_for = self.carry_out(&here);
             self.tell_vm(&here);
             self.report_cpu(vm, epoch, fact);
-
             if !self.is_arriving(vm) || matches!(intent, Intent::Rest | Intent::Leave) {
                 self.report_arrival(vm, epoch, fact);
             }
@@ -85,6 +84,7 @@ impl<'a> Round<'a> {
         let me = self.me;
         let now = self.now;
         let Some(memory) = self.memory.vms.get_mut(&here.vm.id) else { return };
+
         match here.intent {
             Intent::Restart | Intent::Leave => memory.ended(me, here.vm.id, now),
             // After a graceful stop, the failure count starts over.
@@ -190,8 +190,8 @@ impl<'a> Round<'a> {
             Some((_, disk)) => Root::Volume(*disk),
             None => Root::Local(self.local_disk(vm)?),
         };
-
         let nested_virtualisation = self.state.compute.nesting.contains(&Subject::Vm(vm.id));
+
         Ok(vm::Parts {
             resources: self.state.size(vm),
             root,
@@ -289,7 +289,6 @@ impl<'a> Round<'a> {
             && status.observed_generation == observed_generation
             && status.message == message
             && status.failures == failures;
-
         if !shown {
             let vm = vm.id;
             let epoch = here.epoch;
@@ -302,6 +301,7 @@ impl<'a> Round<'a> {
             self.memory.is_in_flight(here.vm.id, |op| matches!(op, Op::EnsureVm(_) | Op::RebootVm { .. }));
         let failure = self.memory.failure(OpSubject::Unit(Unit::Vm(here.vm.id))).map(str::to_owned);
         let waits_for = here.waits_for.clone();
+
         match here.intent {
             Intent::Rest => match here.vm.spec.power {
                 Power::Running => {

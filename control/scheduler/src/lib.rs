@@ -97,6 +97,7 @@ pub fn plan(state: &State, view: &View) -> Vec<Command> {
     // use a copy at the current time, which is cheap because only pointers are copied.
     let today = (!state.residency.projects.is_empty()).then(|| state.at(view.now));
     let state = today.as_ref().unwrap_or(state);
+
     let suspected = view.suspicions.iter().map(|suspicion| suspicion.node).collect();
     let mut commands = plan_liveness(state, view);
     let rising = commands.iter().filter_map(|command| match command {
@@ -127,6 +128,7 @@ pub fn plan(state: &State, view: &View) -> Vec<Command> {
     commands.extend(volumes::volumes(&round, &mut board, room / 2));
 
     let (mut commands, deferred) = rebuilds::admit(&round, commands);
+
     let room = COMMANDS_MAX - commands.len();
     commands.extend(routing::routing(&round, &commands, room / 4));
 

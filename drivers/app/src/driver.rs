@@ -87,7 +87,6 @@ impl Instances {
         let key = order.key;
         let paths = self.config.instance(order.key);
         let _claim = self.claim(key).await;
-
         if let Some(run) = state(&paths)? {
             return Ok(InstanceFact { key, run });
         }
@@ -151,6 +150,7 @@ impl Instances {
             let supervisor = supervisor.or_else(|| process::find(&paths.pid()));
             facts.extend(state_with(&paths, supervisor)?.map(|run| InstanceFact { key, run }));
         }
+
         Ok(facts)
     }
 
@@ -240,6 +240,7 @@ impl Instances {
             archives.extend([Some(used.order.code), used.order.root].into_iter().flatten());
             plain_archives.extend((!used.is_encrypted).then_some(used.order.code));
         }
+
         filesystem::retain_archives(&self.config, &archives)?;
         plain::retain(&self.config, &archives, &plain_archives)?;
 
@@ -250,6 +251,7 @@ impl Instances {
         for name in names(logs)?.into_iter().filter(is_gone) {
             fs::remove_dir_all(logs.join(name))?;
         }
+
         drop(store);
         plain::empty_trash(&self.config).and(abandoned)
     }
@@ -374,10 +376,10 @@ impl Instances {
             named_service,
             is_encrypted: true,
         };
-
         if spec.runs_once() && order.service.is_none() {
             spec.order.service = order.program.default_service();
         }
+
         replace(&paths.spec(), &serde_json::to_vec(&spec)?)?;
         Ok(spec)
     }
@@ -462,6 +464,7 @@ impl Instances {
             std::thread::scope(|scope| scope.spawn(delete).join())
                 .unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
         }
+
         Ok(())
     }
 }

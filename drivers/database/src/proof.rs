@@ -59,7 +59,6 @@ impl Proof {
         if is_late {
             return Err(io::Error::other("it reaches no other member to verify that its data is current"));
         }
-
         Ok(false)
     }
 
@@ -72,7 +71,6 @@ impl Proof {
             // as stale after a restart, even if the members that know the number do not respond.
             self.reported.0 = self.durable;
         }
-
         is_stale
     }
 

@@ -77,11 +77,11 @@ impl Rules {
         if let Some(note) = omission(statement) {
             return Action::Omit(note);
         }
-
         if let Some(replacement) = self.transaction(statement) {
             report.note("merged the dump's transactions into one");
             return Action::Replace(replacement);
         }
+
         if statement.starts("CREATE EXTENSION") {
             return extension(statement, report);
         }
@@ -121,6 +121,7 @@ impl Rules {
             || statement.starts("ALTER") && statement.find("DROP").is_some();
         let sets_postgis_sequence = statement.starts("SELECT pg_catalog . setval (")
             && statement.name(5).split_once('.').is_some_and(|(schema, _)| POSTGIS_SCHEMAS.contains(&schema));
+
         if !self.has_created && statement.starts("DROP SCHEMA") {
             Some("invalid_schema_name OR insufficient_privilege THEN NULL".into())
         } else if !self.has_created && drops {
@@ -139,6 +140,7 @@ impl Rules {
         let command = command.trim();
         let (name, arguments) = command.split_once(char::is_whitespace).unwrap_or((command, ""));
         let is_plain = !arguments.contains(['`', '\\']);
+
         Ok(match name {
             r"\restrict" | r"\unrestrict" => {
                 self.is_restricted = name == r"\restrict";
@@ -169,6 +171,7 @@ fn omission(statement: &Statement) -> Option<&'static str> {
     if statement.starts("? USER MAPPING") {
         return None;
     }
+
     OMITTED.iter().find(|(_, patterns)| statement.starts_any(patterns)).map(|(note, _)| *note)
 }
 
@@ -185,6 +188,7 @@ fn extension(statement: &mut Statement, report: &mut Report) -> Action {
     if !is_conditional {
         statement.append(1, "IF NOT EXISTS");
     }
+
     report.extensions.insert(name);
     Action::Keep
 }
@@ -193,7 +197,6 @@ fn adapt_definition(statement: &mut Statement, report: &mut Report) {
     if statement.equals("CREATE SCHEMA ? AUTHORIZATION ?") {
         statement.remove(3..5);
     }
-
     // `public` exists already, and so do the schemas of installed extensions.
     if statement.equals("CREATE SCHEMA ?") || statement.equals("CREATE SCHEMA ? AUTHORIZATION ?") {
         statement.append(1, "IF NOT EXISTS");
@@ -203,6 +206,7 @@ fn adapt_definition(statement: &mut Statement, report: &mut Report) {
         statement.remove(1..2);
         report.note("changed unlogged tables and sequences to logged ones");
     }
+
     if let Some(at) = statement.find("INDEX CONCURRENTLY") {
         statement.remove(at + 1..at + 2);
     }

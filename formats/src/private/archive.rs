@@ -94,6 +94,7 @@ impl Search {
         file.rewind()?;
         let format = Format::of(&read_head(&mut *file)?);
         file.rewind()?;
+
         match format {
             Some(Format::Zip) => self.in_zip(file),
             _ => self.in_stream(name, &mut &mut *file),
@@ -113,6 +114,7 @@ impl Search {
                 return Ok(true);
             }
         }
+
         Ok(false)
     }
 
@@ -130,6 +132,7 @@ impl Search {
             self.spend(member.size())?;
         }
 
+        // An archive that has used up the limit may have been cut off, so it counts as unreadable.
         match tar.into_inner().limit() {
             0 => Err(io::ErrorKind::FileTooLarge.into()),
             _ => Ok(false),
@@ -139,6 +142,7 @@ impl Search {
     fn in_stream(&mut self, name: &str, stream: &mut dyn Read) -> io::Result<bool> {
         let head = read_head(&mut *stream)?;
         self.spend(head.len() as u64)?;
+
         let Some(format) = Format::of(&head) else { return Ok(by_content(name, &head).is_some()) };
         if self.depth == DEPTH_MAX {
             return Err(io::ErrorKind::FileTooLarge.into());

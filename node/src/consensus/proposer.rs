@@ -87,6 +87,7 @@ impl Proposer {
         let mut proposal = proposal;
         let mut entry = self.entry(&proposal).await?;
         let deadline = Instant::now() + PROPOSE_TIMEOUT;
+
         loop {
             if scp_mutant::on("retry-makes-a-new-id") {
                 proposal.request = RequestId(Uuid::new_v4());
@@ -107,7 +108,6 @@ impl Proposer {
             if Instant::now() + PAUSE >= deadline {
                 return Err(ClusterError::NoQuorum { why });
             }
-
             self.pause().await;
         }
     }
@@ -131,11 +131,13 @@ impl Proposer {
         let time = self.clock.bounded(proposal.time, &state);
         let command = sealed.or_else(|| (time != proposal.time).then(|| proposal.command.clone()));
         let bounded = command.map(|command| Proposal { time, command, ..*proposal });
+
         let entry = machine::to_entry(state.level, bounded.as_ref().unwrap_or(proposal));
         let entry = entry.map_err(|error| internal(&error))?;
         if entry.len() > scp_raft::COMMAND_BYTES_MAX {
             return Err(ClusterError::TooLarge { bytes: entry.len(), limit: scp_raft::COMMAND_BYTES_MAX });
         }
+
         Ok(Bytes::from(entry))
     }
 
@@ -170,6 +172,7 @@ impl Proposer {
             let entries = open.iter().map(|(_, entry)| entry.clone()).collect();
             let tried = attempt_many(&self.raft, &*self.transport, entries).await;
             let last = Instant::now() + PAUSE >= deadline;
+
             let mut again = Vec::new();
             for ((place, entry), outcome) in open.into_iter().zip(tried) {
                 answers[place] = match outcome {

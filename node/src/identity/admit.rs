@@ -73,6 +73,7 @@ impl Admitter {
         }
 
         self.released(stranger.node()).await?;
+
         let state = self.proposer.published.state();
         let city = state.city.as_ref();
         let city =
@@ -86,15 +87,14 @@ impl Admitter {
             public_key: stranger.public_key,
             profile: profile.clone(),
         };
-
         let command = Command::AdmitNode(Box::new(admission.clone()));
         let answer =
             self.proposer.command(Actor::Node(stranger.node()), command).await.map_err(unavailable)?;
         if let Err(Rejection::WrongState { subject: Subject::JoinToken(_), .. }) = answer.result {
             return self.request_approval(admission).await;
         }
-
         answer.result?;
+
         let certificate = self
             .issuer
             .issue(stranger.public_key, &profile)
@@ -128,7 +128,6 @@ impl Admitter {
                 let status = status.borrow();
                 status.voters.contains(&node) || status.learners.contains(&node)
             };
-
             // Do not wait for a current member: it was admitted, and only repeats its request because the
             // response was lost.
             if !lingers || self.proposer.published.state().nodes.contains_key(&node) {

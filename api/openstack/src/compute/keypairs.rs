@@ -39,6 +39,7 @@ fn view(os: &Os, keypair: &Keypair) -> Value {
 
 pub(super) async fn list(os: Os, mut query: Query) -> Reply {
     os.may(Action::KeypairRead, Scope::Project(os.project))?;
+
     let marker = query.take("marker");
     let limit = query.number("limit")?;
     query.finish()?;
@@ -53,6 +54,7 @@ pub(super) async fn list(os: Os, mut query: Query) -> Reply {
 pub(super) async fn show(os: Os, Id(name): Id) -> Reply {
     os.may(Action::KeypairRead, Scope::Project(os.project))?;
     let keypair = find(&os, &name)?;
+
     let mut view = view(&os, keypair);
     for (key, value) in [
         // Nova shows a database row number here, so derive a number from the id.
@@ -81,11 +83,11 @@ struct NewKeypair {
 
 pub(super) async fn create(mut os: Os, body: Envelope) -> Reply {
     os.may(Action::KeypairManage, Scope::Project(os.project))?;
+
     let NewKeypair { name, public_key: uploaded, kind } = body.open("keypair")?;
     if kind.is_some_and(|kind| kind != "ssh") {
         return Err(Fault::unsupported("A key pair of another type than ssh"));
     }
-
     super::check_name(&name)?;
     if !name.chars().all(|c| c.is_ascii_alphanumeric() || "_-@. ".contains(c)) {
         return Err(Fault::bad_request("Invalid input for name: use letters, digits, spaces and '_-@.'."));
@@ -105,6 +107,7 @@ pub(super) async fn create(mut os: Os, body: Envelope) -> Reply {
     let line =
         public_key(&text).map_err(|why| Fault::bad_request(format!("Keypair data is invalid: {why}.")))?;
     let annotations = AnnotationChange::default().attribute(UPLOADED, (text != line).then_some(text));
+
     let project = os.project;
     let request = |_: &Os, name: String| {
         let body = json!({ "name": name, "project": project.to_string(), "public_key": line });
@@ -114,7 +117,6 @@ pub(super) async fn create(mut os: Os, body: Envelope) -> Reply {
 
     let mut view = view(&os, find(&os, &name)?);
     view["user_id"] = json!(hex(os.user.0));
-
     if let Some(private) = private {
         view["private_key"] = json!(private);
     }

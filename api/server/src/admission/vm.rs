@@ -61,10 +61,10 @@ fn command_from_request(call: &Call, body: v1::VmCreate, mut invalid: Invalid) -
     let boot = body.boot_volume.as_ref().and_then(|boot| boot_volume(&look, &body, boot, &mut invalid));
     let volumes =
         body.volumes.iter().filter_map(|volume| attached(&look, "volumes", volume, &mut invalid)).collect();
+
     let affinity = body.affinity.as_deref().and_then(|group| invalid.name("affinity", group));
     let id = invalid.id(body.id.as_deref(), VmId(call.made_id()));
     let name = invalid.name("name", &body.name);
-
     let zone = body.zone.as_deref().and_then(|zone| invalid.name("zone", zone));
     let known = |zone: &scp_model::Name| call.state.nodes.values().any(|node| node.profile.zone == *zone);
     invalid.check(zone.as_ref().is_none_or(known), "zone", "no node is in this zone");
@@ -87,13 +87,15 @@ fn command_from_request(call: &Call, body: v1::VmCreate, mut invalid: Invalid) -
     let disk = boot.map_or_else(|| vm_disk(&body, &mut invalid), |(attached, _)| VmDisk::Existing(attached));
     let network = vm_network(&look, &body, &mut invalid);
     let hash = id.and_then(|id| password_hash(id, body.root_password.as_deref(), &mut invalid));
-    invalid.finish()?;
 
+    // Report all invalid fields at once. Below this line, every field is valid.
+    invalid.finish()?;
     let (project, image, ssh_keys, hardware) = valid(inside);
     let flavor = valid(flavor);
     let id = valid(id);
     let network = valid(network);
     let disk_mib = boot.map(|(_, volume)| volume.size_mib).or(body.disk_mib);
+
     let spec = VmSpec {
         name: valid(name),
         project,
@@ -163,6 +165,7 @@ fn boot_volume(
     let has_disk = body.ephemeral_disk || body.disk_replicas.is_some() || body.disk_mib.is_some();
     let why = "is the VM's disk: leave out the image and the options of a new disk";
     invalid.check(body.image.is_empty() && !has_disk, "boot_volume", why);
+
     let attached = attached(look, "boot_volume", boot, invalid)?;
     let volume = *look.state.spec_of::<Volume>(attached.id)?;
     Some((attached, volume))

@@ -33,6 +33,7 @@ pub(crate) async fn list(call: Call, Params(query): Params<v1::ListQuery>) -> An
             && filter.phase.is_none_or(|wanted| wanted == view::vm_phase(vm.status.phase))
             && call.allowed(Action::VmRead, Scope::Project(vm.spec.project))
     };
+
     let mut page = filter.page_of(&call.state, &call.state.compute.vms, keep, |vm| view::vm(&call.state, vm));
     super::probe::mark_blocked(&call, &mut page.items).await;
     call.ok(&page)
@@ -61,6 +62,7 @@ pub(crate) async fn create(
     let command = Command::CreateVm(Box::new(command));
     call.fits_beside_trash(&command)?;
     call.commit(command).await?;
+
     call.created_one(Subject::Vm(id), &view::vm(&call.state, call.made(call.state.compute.vms.get(&id))?))
 }
 
@@ -76,13 +78,11 @@ pub(crate) async fn change(
 
     let mut invalid = Invalid::default();
     let name = body.name.as_deref().and_then(|name| invalid.name("name", name));
-
     let flavor = body.flavor.as_deref().and_then(|text| {
         let flavor = call.state.find_flavor(text).ok_or_else(|| Unusable::missing("flavor", text));
         invalid.take("flavor", flavor)
     });
     starts_with(flavor, &mut invalid);
-
     let drive = vm.spec.hardware.cd_drive;
     let hardware = hardware::change(&call.state, vm.spec.project, drive, &body.hardware, &mut invalid);
     let labels = labels::changes(&body.labels, &mut invalid);
@@ -114,6 +114,7 @@ async fn order(mut call: Call, text: &str, query: v1::OneQuery, command: fn(VmId
     let vm: &Vm = call.find(Action::VmRead, text, query.project.as_deref())?;
     let id = vm.id;
     call.may(Action::VmManage, Scope::Project(vm.spec.project))?;
+
     call.commit(command(id)).await?;
     shown(&call, id)
 }
@@ -130,6 +131,7 @@ pub(crate) async fn delete(
     let vm: &Vm = call.find(Action::VmRead, &vm, query.project.as_deref())?;
     let id = vm.id;
     call.may(Action::VmManage, Scope::Project(vm.spec.project))?;
+
     call.commit(super::trash::deletion(&call.state, &query, Command::DeleteVm(DeleteVm { vm: id }))).await?;
     call.no_content()
 }
@@ -155,6 +157,7 @@ pub(crate) async fn stats(call: Call, Path(vm): Path<String>, Params(query): Par
     if vm.status.phase == scp_model::vm::VmPhase::Stopped {
         return Err(super::console::stopped(vm));
     }
+
     let stats = call.cluster().call(node_of(vm)?, GetVmStats { vm: vm.id }, QUICK).await?;
     call.ok(&view::stats(stats))
 }

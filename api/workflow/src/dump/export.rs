@@ -115,18 +115,18 @@ fn export_mariadb(target: &Target, mut output: &File) -> Result<()> {
     writeln!(output, "{SETTING_COMMENT}COLLATE {collation}").map_err(io_failed)?;
     writeln!(output, "-- CREATE DATABASE `{}` COLLATE {collation};", target.login.database)
         .map_err(io_failed)?;
-
     for grant in target.mariadb_grants()?.lines() {
         writeln!(output, "{GRANT_COMMENT}{grant}").map_err(io_failed)?;
     }
 
+    // Run mariadb-dump through a relay on this machine.
     let runtime = Handle::current();
     let listener = runtime.block_on(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))).map_err(io_failed)?;
     let port = listener.local_addr().map_err(io_failed)?.port();
     let (found, findings) = std::sync::mpsc::channel();
     let relay = runtime.spawn(exact::relay(listener, target.port, found));
-    let mut dump = Target { port, ..*target }.mariadb("mariadb-dump");
 
+    let mut dump = Target { port, ..*target }.mariadb("mariadb-dump");
     // Disable TLS and compression, because the relay has to read the queries. The tunnel has its own
     // encryption.
     dump.args(["--skip-ssl", "--skip-compress"]);
@@ -175,8 +175,8 @@ fn export_postgres(target: &Target, output: &File) -> Result<()> {
 fn export_as_sql(target: &Target, definition: &str, mut output: &File) -> Result<()> {
     let mut session = Session::open(target)?;
     session.query(&format!("{DUMP_SETTINGS}; BEGIN ISOLATION LEVEL REPEATABLE READ"))?;
-
     let snapshot = session.query("SELECT pg_export_snapshot()")?;
+
     let tables = session.query(FORCED_TABLES)?;
     let tables: Vec<(&str, &str)> = tables.lines().filter_map(|line| line.split_once('\t')).collect();
     let dump = |sections: &[&str]| {
@@ -194,8 +194,10 @@ fn export_as_sql(target: &Target, definition: &str, mut output: &File) -> Result
     for setting in postgres_settings(definition).filter_map(|setting| setting.split('\r').next()) {
         writeln!(output, "{SETTING_COMMENT}{setting}").map_err(io_failed)?;
     }
+
     dump(&["--section=pre-data", "--section=data"])?;
 
+    // Copy the rows of the tables that `pg_dump` was told to leave out.
     for (columns, name) in &tables {
         writeln!(output, "COPY {columns} FROM stdin;").map_err(io_failed)?;
         let copy = format!(
@@ -243,6 +245,7 @@ impl Session {
 
     fn run(&mut self, sql: &str, answer: &mut dyn Write) -> Result<()> {
         write!(self.input, "{sql};\n\\echo {}", self.end).map_err(io_failed)?;
+
         let mut line = Vec::new();
         while self.output.read_until(b'\n', &mut line).map_err(io_failed)? > 0 {
             if line == self.end.as_bytes() {

@@ -131,11 +131,11 @@ pub async fn run(order: &Create, app: &App) -> Result<()> {
     let mut made = Vec::new();
     for number in 1..=order.count {
         let name = if order.count == 1 { order.name.clone() } else { format!("{}-{number}", order.name) };
-
         // The client chooses the ID, so that a retry after a lost response creates the same VM.
         let id = Some(uuid::Uuid::now_v7().to_string());
         let request = v1::VmCreate { id, name: name.clone(), ..base.clone() };
         let query = v1::CreateQuery { protected: order.protect.then_some(true) };
+
         match client.create_with::<v1::Vm>("vms", &request, query).await {
             Ok(vm) => {
                 app.out.talk(format!("VM {} is created ({}).", vm.name, vm.id));
@@ -200,6 +200,7 @@ fn tell_hostname(name: &str, out: Out) {
 
 fn request(order: &Create, project: Option<String>, out: Out) -> Result<v1::VmCreate> {
     order.keypair.iter().try_for_each(|name| is_name_of_keypair(name))?;
+
     let password_file = order.root_password_file.as_deref();
     if [order.user_data.as_deref(), password_file].iter().all(|file| *file == Some(Path::new("-"))) {
         return Err(CliError::usage("--user-data and --root-password-file cannot both read stdin")
@@ -213,6 +214,7 @@ fn request(order: &Create, project: Option<String>, out: Out) -> Result<v1::VmCr
     let volume = |name: &String| v1::VmVolume { volume: name.clone(), delete_with_vm: order.delete_volumes };
     let existing =
         order.port.iter().map(|port| v1::VmPort { port: Some(port.clone()), ..Default::default() });
+
     Ok(v1::VmCreate {
         id: None,
         name: String::new(),

@@ -52,7 +52,6 @@ impl<'a> Plan<'_, 'a> {
     pub(super) fn fail_if_overdue(&self, board: &Board<'a>, number: u64, job: Job) -> Option<AppStep> {
         let state = self.round.state;
         let release = self.app.status.releases.get(&number)?;
-
         if self.instances().any(|(_, instance)| instance.release == number)
             || state.is_held_by_restore(Subject::Resource(self.app.resource.key()))
         {
@@ -97,7 +96,6 @@ impl<'a> Plan<'_, 'a> {
         let status = self.app.status;
         let new = self.web_of(Some(number));
         let old = self.web_of(status.live);
-
         if new.len() < usize::from(status.wanted)
             && let Some(step) = self.place(board, number, self.next_web(number))
         {

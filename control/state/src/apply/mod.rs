@@ -107,7 +107,6 @@ impl<'a> Change<'a> {
             *self.state = before;
             self.events.truncate(events);
         }
-
         made
     }
 
@@ -146,10 +145,12 @@ impl State {
         {
             return Applied { answer: answer.clone(), events: Vec::new(), audit: None };
         }
+
         self.time = match scp_mutant::on("clock-not-monotonic") {
             true => proposal.time,
             false => self.time.max(proposal.time),
         };
+
         let note = AuditNote::before(self, proposal);
         let level = self.level;
         let chain = Chain { head: self.audit_head, covers_notes: self.level >= Level::RESOURCES };
@@ -157,12 +158,14 @@ impl State {
         let actor = proposal.actor.without_address();
         let rerouting = self.rerouting(unamended(&proposal.command));
         let mut change = Change::new(self, index, proposal.actor);
+        // Run the checks that all commands share, and then the command itself.
         let result = is_one_of_its_key(change.state, proposal)
             .and_then(|()| permit::permit(&change, &proposal.command))
             .and_then(|()| tenancy::api_token::permit(change.state, proposal, &note))
             .and_then(|()| change.state.respects_erasures(actor, &proposal.command))
             .and_then(|()| change.state.takes_no_retired_id(&proposal.command))
             .and_then(|()| change.apply_approved(proposal));
+
         change.advance_erasures();
         if result.is_ok() {
             change.settle_migrations();
@@ -170,6 +173,7 @@ impl State {
                 change.tell_projects(&EventKind::Rerouted { changes });
             }
         }
+
         let events = change.events;
         self.forget_deleted(&events);
         self.retire_ids(&events);
@@ -177,6 +181,7 @@ impl State {
         self.update_annotations(&events);
         debug_assert!(result.is_ok() || events.is_empty(), "a rejected command has no events");
 
+        // Extend the audit chain, unless this is the servers' routine work.
         let is_routine =
             level >= Level::FOURTH && result.is_ok() && events.is_empty() && is_routine(proposal);
         let audit = (!is_routine).then(|| {
@@ -189,14 +194,17 @@ impl State {
             self.audit_head = audited.head;
             Box::new(audited)
         });
+
         let answer = Answer { index, result };
         self.requests.remember(proposal.request, answer.clone());
         self.publish(&events);
+
         if cfg!(debug_assertions)
             && let Err(broken) = invariants::check_sampled(self)
         {
             panic!("after {:?} at index {index}: {broken}", proposal.command);
         }
+
         Applied { answer, events, audit }
     }
 

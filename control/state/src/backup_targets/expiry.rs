@@ -39,8 +39,8 @@ fn retained<'a>(
             own.push(entry);
         }
     }
-
     own.reverse();
+
     let ranges: Vec<_> = own.iter().map(|entry| (entry.backup.earliest(), entry.backup.at)).collect();
     settings
         .retention
@@ -87,6 +87,7 @@ impl State {
             return abandoned(&history, now);
         }
 
+        // The horizon is the time of the city's oldest retained backup.
         let settings = &target.settings;
         let city = self.backup_history(&RepositoryKey { target: key.target.clone(), project: None });
         let horizon =
@@ -97,12 +98,14 @@ impl State {
             deleted_at.is_some_and(is_past) && self.saved_object(subject).is_none()
         };
 
+        // Keep what the retained backups and the last backup of each object need for a restore.
         let mut kept: Vec<&CatalogEntry> = Vec::new();
         for subject in
             history.objects().into_iter().map(|object| object.subject).filter(|subject| !has_ended(*subject))
         {
             let mut own = retained(&history, subject, settings, now);
             let last = history.entries(subject).last().copied();
+
             // A volume that was attached to a VM is saved in that VM's backups. No newer backups of its own
             // displace the old ones, so expire those by age.
             if last.is_some_and(|entry| entry.backup.item.subject != subject) {
@@ -116,10 +119,10 @@ impl State {
                     .filter_map(|object| history.point_in(entry, object.subject, entry.backup.at));
                 kept.extend(points.flat_map(|point| point.entries()));
             }
-
             kept.extend(history.point(subject, None).into_iter().flat_map(|entry| entry.entries()));
         }
 
+        // Keep the last backup that has each image.
         let with_images = history.intact(key.owner());
         for image in self.images_to_back_up(key.project) {
             kept.extend(

@@ -134,9 +134,9 @@ impl Tree {
             return Err(invalid());
         }
 
+        // Walk down the path, and add a directory for each name that is missing.
         let mut at = 0;
         let existing = self.nodes.len();
-
         for name in path.split('/') {
             let next = self.nodes.len();
             let Node::Directory(children) = &mut self.nodes[at] else { return Err(invalid()) };
@@ -146,6 +146,7 @@ impl Tree {
             }
         }
 
+        // The last node must be a new one, which is then replaced.
         if at < existing {
             return Err(invalid());
         }
@@ -241,6 +242,7 @@ fn memory_file(path: &str, contents: Bytes) -> Node {
     let hash: [u8; 32] = Sha256::digest(&contents).into();
     let nanos = u64::from_be_bytes(*hash.first_chunk().expect("SHA-256 has 32 bytes")) >> 4;
     let stat = Stat { size: contents.len() as u64, modified: Duration::from_nanos(nanos) };
+
     let open: Open = Box::new(move || stream::once(future::ready(io::Result::Ok(contents.clone()))).boxed());
     Node::File { path: path.to_owned(), stat, open }
 }

@@ -167,7 +167,7 @@ async fn bind(server: &Server, endpoint: &Endpoint) -> io::Result<TcpListener> {
         sockopt::set_ip_freebind(&socket, true)?;
     } else {
         sockopt::set_ipv6_freebind(&socket, true)?;
-        // Listen on IPv6 only, because IPv4 has its own socket, which a router of release 0.3 hands over.
+        // Listen on IPv6 only, because IPv4 has its own socket.
         sockopt::set_ipv6_v6only(&socket, true)?;
     }
 

@@ -121,6 +121,7 @@ fn may_place(state: &State, app: AppRecord<'_>, number: u64, job: Job, node: Nod
     let is_placed = |job: Job| {
         status.instances.values().any(|instance| instance.job == job && instance.release == number)
     };
+
     let is_due = match job {
         Job::Web(_) => matches!(release.phase, ReleasePhase::Starting | ReleasePhase::Live),
         Job::Build => release.phase == ReleasePhase::Building && !is_placed(job),
@@ -135,12 +136,12 @@ fn may_place(state: &State, app: AppRecord<'_>, number: u64, job: Job, node: Nod
     let template = &release.template;
     let is_persistent =
         |number| status.releases.get(number).is_some_and(|release| release.template.persistence.is_some());
-
     let mut rivals =
         status.instances.values().filter(|instance| instance.release != number && instance.job.merges());
     let is_due = is_due
         && !(job.merges() && is_persistent(&number) && rivals.any(|rival| is_persistent(&rival.release)))
         && local_share_of(template, job).is_none_or(|share| state.server_of(share) == Some(node));
+
     let node = state.nodes.get(&node).filter(|_| is_due).ok_or_else(|| stale("no such instance is due"))?;
     match feasibility::obstacle_of_job(state, app.resource.id, template, job, node, Room::of(state, node)) {
         Some(obstacle) => Err(unfit(format!("app {}", app.resource.name), node, obstacle)),
@@ -176,7 +177,6 @@ fn run_cron(change: &mut Change<'_>, step: &StepApp, job: &Name, due: Timestamp)
         active.len() >= TASKS_ACTIVE_MAX || active.iter().any(|task| task.cron.as_ref() == Some(job));
     let command = app.spec.cron.get(job).filter(|_| !is_busy).map(|job| job.command.clone());
     change.app_status(step.app).cron_handled.insert(job.clone(), due);
-
     if let Some(command) = command {
         change.add_task(step.app, None, Some(job.clone()), command, false, None);
     }

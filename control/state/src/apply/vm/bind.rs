@@ -23,10 +23,10 @@ impl Effect for BindVm {
         let Some(node) = state.nodes.get(&self.node) else {
             return Err(stale(format!("{} is gone", Subject::Node(self.node))));
         };
+
         if vm.status.phase != VmPhase::Pending {
             return Err(stale(format!("vm {} is not pending but {:?}", vm.spec.name, vm.status.phase)));
         }
-
         if vm.generation != self.basis {
             return Err(stale(format!(
                 "it was made for generation {}, this is {}",
@@ -39,14 +39,12 @@ impl Effect for BindVm {
             let node = &holdout.profile.name;
             return Err(stale(format!("node {node} has not yet removed vm {vm}")));
         }
-
         if let Some(volume) = state.lost_volume(vm.id) {
             return Err(stale(format!(
                 "no node that is up has the latest contents of volume {}",
                 volume.name
             )));
         }
-
         if let Some(holdout) = state.old_copy_on(vm.id) {
             let vm = &vm.spec.name;
             let node = &holdout.profile.name;

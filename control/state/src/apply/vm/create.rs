@@ -56,6 +56,7 @@ impl Create for CreateVm {
         let id = self.id;
         let spec = &self.spec;
         let subject = Subject::Vm(id);
+
         if let Some(vm) = change.state.compute.vms.get(&id) {
             return if same(&vm.spec, spec) { Ok(()) } else { Err(Rejection::IdTaken { subject }) };
         }
@@ -66,8 +67,10 @@ impl Create for CreateVm {
         if change.state.is_id_kept(subject) {
             return Err(Rejection::IdTaken { subject });
         }
+
         spec_is_acceptable(change.state.level, spec)?;
         super::hardware::is_acceptable(change.state, spec, None)?;
+
         match &self.attachments {
             // The VM boots from an existing volume, so skip the disk quota and the image check. The volume
             // already counts against the quota, and retains its image even if that has been deleted since.
@@ -99,6 +102,7 @@ impl Create for CreateVm {
         if flavor.is_some_and(|flavor| change.state.compute.nesting.contains(flavor)) {
             change.state.compute.nesting.insert(subject);
         }
+
         let kind = EventKind::VmCreated { name: spec.name.clone() };
         change.event(subject, Some(spec.project), kind);
         Ok(())
@@ -114,11 +118,9 @@ pub(in crate::apply) fn may_exist(state: &State, spec: &VmSpec) -> Verdict {
 
     room_for("VMs", state.compute.vms.len(), VMS_MAX)?;
     let quota = state.known_project(spec.project)?.quota;
-
     if scp_mutant::on("quota-ignored") {
         return Ok(());
     }
-
     quota_suffices(quota, state.charged_usage(spec.project), spec.resources)
 }
 

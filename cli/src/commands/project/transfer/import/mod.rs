@@ -72,6 +72,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     let authority = args.ca.as_ref().map(|path| files::text(path, CERTIFICATE_BYTES_MAX)).transpose()?;
     let export = Verified::read(&args.dir, authority.as_deref(), &args.without, app.out);
     let export = export.map_err(|error| error.because("nothing was created"))?;
+
     let said = &export.statement;
     let description = &export.description;
     app.out.talk(format!(
@@ -79,7 +80,6 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         description.project.name, said.city.name, said.country, said.exported_by, said.answered_at
     ));
     said.controller.iter().for_each(|controller| app.out.talk(format!("Controller: {controller}")));
-
     if authority.is_none() {
         app.out.talk("warning: its origin is not verified. For that, get that city's CA certificate, and add --ca FILE");
     }
@@ -101,6 +101,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
             return Err(error
                 .remedy("repeat this command, which continues; --without KIND/NAME leaves an object out"));
         }
+
         let differences = count(report.differences.len(), "difference");
         app.out.talk(format!("The project {} is imported, with {differences}.", report.project));
     }

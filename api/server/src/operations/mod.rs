@@ -11,9 +11,6 @@
 //! # Guarantees
 //! - Steps run with the actor's current roles, quotas and approvals, and are audited under the actor's name.
 //! - An attempt stops within a second after this node has applied a cancellation or a reassignment.
-//!
-//! # Caveats
-//! A city below level 4 cannot store the record. There the same steps run inside the request, and end with it.
 
 pub(crate) mod files;
 mod host;

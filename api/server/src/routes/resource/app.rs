@@ -281,9 +281,7 @@ fn change_persistence(look: &Look<'_>, template: &mut Template, body: &v1::AppCh
         template.persistence.is_some() && program.runtime == Runtime::Java && program.command.is_none();
 }
 
-/// Applies the changes to the application's serving rules. Below format level 4 the rules are dropped, so
-/// that a push still works during a city upgrade. Rules that require a login are
-/// kept, so that the state refuses a push that it cannot protect.
+/// Applies the changes to the application's serving rules.
 fn change_serving(program: &mut Program, body: &v1::AppChange, invalid: &mut Invalid) {
     let serving =
         body.serving.clone().and_then(|serving| invalid.take("serving", Serving::try_from(serving)));

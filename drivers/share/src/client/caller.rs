@@ -3,7 +3,10 @@
 use std::{fs, time::Duration};
 
 use fuser::Request;
-use tokio::time::{Instant, sleep};
+use tokio::{
+    task::spawn_blocking,
+    time::{Instant, sleep},
+};
 
 const SIGNAL_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum time that an exiting process waits for its last writes, because it can no longer be interrupted by
@@ -33,7 +36,7 @@ impl Caller {
             let ending = if began.elapsed() < EXIT_WAIT { PF_SIGNALED } else { PF_EXITING };
             // Checking for SIGKILL suffices, because the kernel turns every fatal signal into a SIGKILL for each thread.
             if signals(&self.read("status"), "SigPnd:") & 1 << (libc::SIGKILL - 1) != 0
-                || self.has_flag(ending)
+                || self.has_flag(ending).await
             {
                 return;
             }
@@ -61,9 +64,11 @@ impl Caller {
         self.read("syscall").split(' ').next().and_then(|number| number.parse().ok()) == Some(libc::SYS_flock)
     }
 
-    fn has_flag(self, flag: u64) -> bool {
+    async fn has_flag(self, flag: u64) -> bool {
+        // This read waits while the caller is in `exec`, where it may be waiting for us to close one of its files.
+        let stat = spawn_blocking(move || self.read("stat")).await.unwrap_or_default();
+
         // The flags are field 9. The second field, in parentheses, may contain spaces.
-        let stat = self.read("stat");
         let flags = stat.rsplit_once(") ").and_then(|(_, rest)| rest.split(' ').nth(6)?.parse::<u64>().ok());
         flags.is_some_and(|flags| flags & flag != 0)
     }

@@ -37,9 +37,11 @@ impl Processes {
 
 /// A process's group. `None` for a kernel thread, whose group 0 rustix's `getpgid` cannot return.
 fn group_of(pid: Pid) -> Option<Pid> {
-    // The group is field 5. The second field, in parentheses, may contain spaces.
-    let stat = fs::read(format!("/proc/{}/stat", pid.as_raw_nonzero())).ok()?;
-    let group: u32 = String::from_utf8_lossy(&stat).rsplit_once(") ")?.1.split(' ').nth(2)?.parse().ok()?;
+    // Reading `stat` would wait for a process in `exec`, which may be waiting for us to close one of its files.
+    let status = fs::read(format!("/proc/{}/status", pid.as_raw_nonzero())).ok()?;
+    let status = String::from_utf8_lossy(&status);
+    let groups = status.lines().find_map(|line| line.strip_prefix("NSpgid:"))?;
+    let group: u32 = groups.split_whitespace().next()?.parse().ok()?;
     Pid::from_raw(group.try_into().ok()?)
 }
 

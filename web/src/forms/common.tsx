@@ -30,8 +30,7 @@ export function deletion(place: Place, item: Named, loses: string, query = ""): 
 function Retention({ project }: { project?: string }) {
   const { data } = useGet<Api["TrashSettings"]>(`/v1/projects/${project}/trash-settings`);
   if (!data) return null;
-  if (data.retention_s === 0)
-    return <strong>{t("This project has no trash: the deletion is final.")}</strong>;
+  if (data.retention_s === 0) return <strong>{t("This project has no trash: the deletion is final.")}</strong>;
   return <>{t("You can restore it from the trash for {time}.", { time: duration(data.retention_s) })}</>;
 }
 

@@ -80,13 +80,13 @@ async function dropArchive(admin, version) {
 }
 
 async function opensAs(admin, version) {
-  const [opened] = await Promise.all([
-    admin.page.context().waitForEvent("page"),
-    admin.main.locator("a[target=_blank]").first().click(),
-  ]);
+  const link = admin.main.locator("a[target=_blank]").first();
+  const [opened] = await Promise.all([admin.page.context().waitForEvent("page"), link.click()]);
+  const url = await link.getAttribute("href");
   await until(`the application shows version ${version}`, async () => {
-    await opened.reload();
-    return (await opened.locator("body").innerText()) === `Guestbook ${version} of Rita`;
+    // Chromium cannot reload a page that has failed to load, so each attempt opens the address again.
+    const response = await opened.goto(url).catch(() => null);
+    return response && (await opened.locator("body").innerText()) === `Guestbook ${version} of Rita`;
   });
   await opened.close();
 }

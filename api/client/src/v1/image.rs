@@ -103,7 +103,7 @@ pub struct Image {
     /// `CITY:IMAGE`, if the image is a copy of another city's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<String>,
-    /// `public`, `internal`, `personal` or `special`. Release 0.2 does not report it.
+    /// `public`, `internal`, `personal` or `special`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data_class: Option<String>,
     /// User-defined labels.

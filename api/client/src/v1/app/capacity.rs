@@ -37,7 +37,7 @@ pub struct CapacityQuery {
 pub struct AppCapacity {
     /// Only one server of the city runs workloads, so a database's commits cannot wait for a replica.
     pub single_server: bool,
-    /// The city can run persistent applications: all servers are upgraded, and one serves shares.
+    /// The city can run persistent applications, because a server serves shares.
     #[serde(default)]
     pub persistent: bool,
     /// The city can create private shares: all servers have release 0.5.

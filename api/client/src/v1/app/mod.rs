@@ -266,7 +266,7 @@ pub struct AppChange {
     /// Origin of the package. Setting another package without an origin removes it.
     pub origin: Option<AppOriginSet>,
     pub program: Option<AppProgram>,
-    /// Send `{}` to deny private files. It has no effect until all servers have release 0.4.
+    /// Send `{}` to deny private files.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub serving: Option<AppServing>,
     /// The settings that the user stated explicitly, for later pushes. Replaces the previous set.

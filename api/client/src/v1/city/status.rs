@@ -41,7 +41,7 @@ pub struct Status {
     /// `health`.
     pub sentence: String,
     pub health: Health,
-    /// The results of real requests to the services. Absent from earlier releases.
+    /// The results of real requests to the services.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub services: Option<crate::v1::Services>,
     /// The volumes, shares and databases for which no backup outside the servers is known.
@@ -80,11 +80,10 @@ pub struct Status {
     /// The overcommit ratios included in `offered`; absent for a caller who may not see nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overcommit: Option<Overcommit>,
-    /// Encryption of tenant traffic between nodes; absent in earlier releases.
+    /// Encryption of tenant traffic between nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tunnel_encryption: Option<crate::v1::TunnelEncryption>,
-    /// The format level that all servers can read. It rises automatically when the last one is upgraded. 0 if
-    /// reported by a release without levels.
+    /// The format level that all servers can read. It rises automatically when the last one is upgraded.
     #[serde(default)]
     pub level: u32,
     /// Time of the last change.

@@ -66,7 +66,7 @@ pub struct AuditEntry {
     /// Why the request was refused or failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refused: Option<String>,
-    /// Absent in answers and exports of release 0.2.
+    /// Absent in exports of release 0.2.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outcome: Option<AuditOutcome>,
     /// The hash of the chain after this entry.

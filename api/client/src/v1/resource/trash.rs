@@ -105,11 +105,11 @@ pub struct Protection {
     pub protected: bool,
 }
 
-/// Query parameters of a creation. Unknown parameters are ignored, as release 0.3 ignores all of them.
+/// Query parameters of a creation. Unknown parameters are ignored.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize, IntoParams)]
 #[serde(default)]
 #[into_params(parameter_in = Query)]
 pub struct CreateQuery {
-    /// Protect the new object against deletion. Ignored until every server runs release 0.4: check `protected` in the response.
+    /// Protect the new object against deletion.
     pub protected: Option<bool>,
 }

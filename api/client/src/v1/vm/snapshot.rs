@@ -81,7 +81,7 @@ pub struct ReplicaDifferences {
     /// Where to continue. Absent at the end of the volume.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_offset: Option<u64>,
-    /// Nothing was compared, because a server or a replica's process may be of release 0.3.
+    /// Nothing was compared, because a replica is not converted yet, or its process is from before an upgrade.
     #[serde(default)]
     pub skipped: bool,
 }

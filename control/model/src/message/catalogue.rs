@@ -12,20 +12,9 @@ pub struct MessageTemplate {
     pub text: &'static str,
 }
 
-macro_rules! catalogue {
-    ($($code:ident($($name:ident),*) = $text:literal;)*) => {
-        pub const TEMPLATES: &[MessageTemplate] = &[$(
-            MessageTemplate { code: stringify!($code), parameters: &[$(stringify!($name)),*], text: $text }
-        ),*];
+crate::catalogue! {
+    stored:
 
-        $(pub fn $code($($name: impl std::fmt::Display),*) -> Message {
-            let parameters = [$((stringify!($name).to_owned(), $name.to_string())),*];
-            Message { code: stringify!($code).to_owned(), parameters: parameters.into() }
-        })*
-    };
-}
-
-catalogue! {
     // Validation errors that apply to any field.
     required() = "is needed";
     too_long(bytes, limit) = "has {bytes} bytes, at most {limit} fit";

@@ -1,16 +1,43 @@
-//! Messages: sentences that are stored as a code with parameters, and worded only when somebody reads them.
+//! Messages: a sentence is a code with parameters where it arises, and its English is one line of a [`catalogue!`](crate::catalogue).
 //!
-//! Every server must store the same bytes for a command, so a stored sentence could never be improved or translated. The
-//! templates in `catalogue.rs` are neither stored nor hashed. Messages can be stored from level 4 on.
+//! - A [`Text`] is a message that is already worded, for an error or a response. Each crate has its catalogues in `texts/`.
+//! - A [`Message`] is stored, and worded only when somebody reads it. Every server must store the same bytes for a command, so
+//!   a stored sentence could never be improved. The templates in `catalogue.rs` are neither stored nor hashed.
+//! - [`Codes`] accompany English that is serialised, so that the console can translate it.
 
 mod catalogue;
+mod codes;
+mod text;
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::catalogue::*;
+pub use self::{catalogue::*, codes::Codes, text::Text};
 use crate::{Rejection, rejection::RejectionKind};
+
+/// Defines a function for each entry `code(parameter, …) = "English with {parameter}";`. It returns a [`Text`].
+///
+/// A code is unique in the workspace, and is the key of its translations in `web/src/i18n/coded`. An argument that is a text,
+/// or an error that displays one, keeps its own code.
+#[macro_export]
+macro_rules! catalogue {
+    (stored: $($code:ident($($name:ident),*) = $text:literal;)*) => {
+        pub const TEMPLATES: &[MessageTemplate] = &[$(
+            MessageTemplate { code: stringify!($code), parameters: &[$(stringify!($name)),*], text: $text }
+        ),*];
+
+        $(pub fn $code($($name: impl std::fmt::Display),*) -> Message {
+            let parameters = [$((stringify!($name).to_owned(), $name.to_string())),*];
+            Message { code: stringify!($code).to_owned(), parameters: parameters.into() }
+        })*
+    };
+    ($($code:ident($($name:ident),*) = $text:literal;)*) => {
+        $(pub fn $code($($name: &dyn std::fmt::Display),*) -> $crate::Text {
+            $crate::Text::from_template(stringify!($code), $text, &[$((stringify!($name), $name)),*])
+        })*
+    };
+}
 
 /// A message code with parameters. It deliberately lacks `Display`, so that its wording, which may change, is
 /// not stored in the replicated state by accident.
@@ -22,24 +49,24 @@ pub struct Message {
 }
 
 impl Message {
-    /// Renders the message in English; without a matching template, as its code and parameters.
-    pub fn english(&self) -> String {
-        self.filled_template().unwrap_or_else(|| {
-            let parameters = self.parameters.iter().map(|(name, value)| format!(", {name}: {value}"));
-            std::iter::once(self.code.replace('_', " ")).chain(parameters).collect()
-        })
+    /// Words the message; without a matching template, as its code and parameters.
+    pub fn text(&self) -> Text {
+        let template = TEMPLATES.iter().find(|template| template.code == self.code);
+        let english = template.and_then(|template| fill(template.text, &self.parameters));
+        let english = english.unwrap_or_else(|| self.unworded());
+
+        let mut codes = Codes::default();
+        codes.insert(english.clone(), self.clone());
+        Text::with_codes(english, codes)
     }
 
-    fn filled_template(&self) -> Option<String> {
-        let mut parts = TEMPLATES.iter().find(|template| template.code == self.code)?.text.split('{');
-        let mut text = parts.next()?.to_owned();
-        for part in parts {
-            let (name, rest) = part.split_once('}')?;
-            text.push_str(self.parameters.get(name)?);
-            text.push_str(rest);
-        }
+    pub fn english(&self) -> String {
+        self.text().into()
+    }
 
-        Some(text)
+    fn unworded(&self) -> String {
+        let parameters = self.parameters.iter().map(|(name, value)| format!(", {name}: {value}"));
+        std::iter::once(self.code.replace('_', " ")).chain(parameters).collect()
     }
 
     pub fn invalid(self, field: &str) -> Rejection {
@@ -55,10 +82,23 @@ impl Message {
     }
 }
 
+/// Replaces each `{name}` in `template`. Returns `None` if a parameter is missing.
+fn fill(template: &str, parameters: &BTreeMap<String, String>) -> Option<String> {
+    let mut parts = template.split('{');
+    let mut text = parts.next()?.to_owned();
+    for part in parts {
+        let (name, rest) = part.split_once('}')?;
+        text.push_str(parameters.get(name)?);
+        text.push_str(rest);
+    }
+
+    Some(text)
+}
+
 /// Renders `messages` in English, or returns the plain text `prose` if there are none.
 pub fn english_or(messages: &[Message], prose: &str) -> String {
-    let sentences: Vec<String> = messages.iter().map(Message::english).collect();
-    if sentences.is_empty() { prose.to_owned() } else { sentences.join("; ") }
+    let sentences: Vec<Text> = messages.iter().map(Message::text).collect();
+    if sentences.is_empty() { prose.to_owned() } else { Text::clauses(&sentences).into() }
 }
 
 #[cfg(test)]

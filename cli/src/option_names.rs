@@ -76,7 +76,7 @@ pub fn in_error(mut error: CliError, command: &Command) -> CliError {
 
     let as_typed = |field: &InvalidField| InvalidField {
         field: option(command, &field.field),
-        why: why(field),
+        why: why(field).into(),
         ..field.clone()
     };
     let renamed = Problem::invalid(problem.invalid.iter().map(as_typed).collect());
@@ -86,8 +86,8 @@ pub fn in_error(mut error: CliError, command: &Command) -> CliError {
     lines.zip(&renamed.invalid).for_each(|(line, invalid)| *line = problem::field_line(invalid));
 
     // Replace the summary too, unless it says more than the list of fields.
-    if error.what == Problem::invalid(problem.invalid).detail {
-        error.what = renamed.detail;
+    if Problem::invalid(problem.invalid).detail == error.what {
+        error.what = renamed.detail.into();
     }
 
     error
@@ -98,12 +98,12 @@ fn why(invalid: &InvalidField) -> String {
     let shown: fn(u64) -> String = match invalid.field.rsplit_once('_') {
         Some((_, "mib")) => |mib| output::mib(mib).replace(' ', ""),
         Some((name, "s")) if !name.ends_with("_mib") => seconds,
-        _ => return invalid.why.clone(),
+        _ => return invalid.why.to_string(),
     };
 
     match invalid.min.zip(invalid.max) {
         Some((min, max)) => format!("must be between {} and {}", shown(min), shown(max)),
-        None => invalid.why.clone(),
+        None => invalid.why.to_string(),
     }
 }
 
@@ -139,7 +139,7 @@ mod tests {
     }
 
     fn outside(field: &str) -> InvalidField {
-        let why = "in any words".to_owned();
+        let why = "in any words".into();
         InvalidField { field: field.into(), why, min: Some(60), max: Some(604_800), remedy: None }
     }
 

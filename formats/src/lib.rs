@@ -38,6 +38,7 @@ pub mod push;
 mod read;
 pub mod restrictions;
 mod root;
+pub mod texts;
 pub mod time_zone;
 mod tree;
 mod workspace;

@@ -30,4 +30,5 @@ mod outbound;
 pub mod peers;
 mod server_health;
 pub mod startup;
+pub mod texts;
 pub mod workloads;

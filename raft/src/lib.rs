@@ -63,6 +63,7 @@ mod snapshot;
 pub mod status;
 #[cfg(test)]
 mod store_test;
+pub mod texts;
 mod ticks;
 mod types;
 mod wire;

@@ -15,6 +15,7 @@ pub mod requests;
 pub mod restore;
 pub mod server_health;
 mod subjects;
+pub mod texts;
 pub mod upgrade;
 
 use std::{collections::BTreeMap, net::SocketAddr, pin::Pin, sync::Arc};

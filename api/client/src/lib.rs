@@ -8,6 +8,7 @@ pub mod problem;
 pub mod routes;
 pub mod shell;
 pub mod signed;
+pub mod texts;
 pub mod v1;
 
 pub use scp_model::health;

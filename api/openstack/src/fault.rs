@@ -158,7 +158,7 @@ impl From<Problem> for Fault {
         // Include the problem's remedy only for these statuses. Remedies for other statuses mention headers and routes of `/v1`.
         let remedy = if matches!(problem.status, 403 | 409 | 507) { problem.remedy.as_ref() } else { None };
         let message = match (code, remedy) {
-            (Some(Code::Failed), _) => problem.detail.clone(),
+            (Some(Code::Failed), _) => problem.detail.to_string(),
             (Some(Code::RouteUnknown | Code::MethodNotAllowed), _) => {
                 format!("This cloud does not implement the request: {}.", problem.detail)
             }

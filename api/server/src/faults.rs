@@ -131,7 +131,11 @@ pub(super) fn all(mut body: Value, parser: &mut Parser<'_>) -> Vec<InvalidField>
         if found.iter().any(|known| known.field == field) {
             break;
         }
-        found.push(InvalidField { field, why: in_plain_words(&fault.message), ..InvalidField::default() });
+        found.push(InvalidField {
+            field,
+            why: in_plain_words(&fault.message).into(),
+            ..InvalidField::default()
+        });
         match mended(&body, &fault, parser) {
             Some(better) => body = better,
             None => break,

@@ -198,6 +198,6 @@ pub async fn foreign(response: &mut Response) -> Problem {
 
     Problem {
         status: status.as_u16(),
-        ..Problem::new(code, if text.is_empty() { code.title().into() } else { text })
+        ..Problem::new(code, if text.is_empty() { code.title() } else { text.into() })
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{fmt::Display, ops::RangeInclusive, str::FromStr};
 
-use scp_model::{Name, NodeId};
+use scp_model::{Name, NodeId, Text};
 use uuid::Uuid;
 
 use crate::v1::{InvalidField, Problem};
@@ -17,14 +17,14 @@ pub trait Cause {
 
 impl<T: Display> Cause for T {
     fn of_field(self, field: String) -> InvalidField {
-        InvalidField { field, why: self.to_string(), ..InvalidField::default() }
+        InvalidField { field, why: Text::of(&self), ..InvalidField::default() }
     }
 }
 
 /// A validation error for a field that names something missing or unusable, with the remedy.
 pub struct Unusable {
-    pub why: String,
-    remedy: Option<String>,
+    pub why: Text,
+    remedy: Option<Text>,
 }
 
 impl Unusable {
@@ -39,15 +39,21 @@ impl From<Problem> for Unusable {
     }
 }
 
+impl From<Text> for Unusable {
+    fn from(why: Text) -> Self {
+        Self { why, remedy: None }
+    }
+}
+
 impl From<String> for Unusable {
     fn from(why: String) -> Self {
-        Self { why, remedy: None }
+        Text::from(why).into()
     }
 }
 
 impl From<&str> for Unusable {
     fn from(why: &str) -> Self {
-        why.to_owned().into()
+        Text::from(why).into()
     }
 }
 

@@ -67,6 +67,7 @@ pub mod ssh_keys;
 pub mod staff;
 mod staging;
 mod tag;
+pub mod texts;
 mod throttle;
 pub mod token;
 pub mod token_scope;

@@ -82,7 +82,7 @@ impl Asked {
         let taken = Problem::from(Rejection::NameTaken { kind, name });
         let detail =
             format!("there is {other} already, and {} differs from it by capital letters alone", self.name);
-        Err(Problem { detail, ..taken })
+        Err(Problem { detail: detail.into(), ..taken })
     }
 
     /// The project in which the name is requested.

@@ -3,7 +3,7 @@
 
 use scp_client::shell::quoted;
 use scp_model::{
-    ImageId, Kind, Name, ProjectId, Rejection, ResourceKey, Subject,
+    ImageId, Kind, Name, ProjectId, Rejection, ResourceKey, Subject, Text,
     app::App,
     message,
     rejection::QuotaResource,
@@ -235,8 +235,8 @@ fn volume_in_use(state: &State, key: ResourceKey, rejection: Rejection) -> Probl
     let subject = Subject::Resource(key);
     let problem = with_name(state, subject, rejection);
     if let Some((detail, stop)) = problem.detail.split_once(", which runs: ") {
-        let detail = format!("{detail}, which runs");
-        let remedy = Some(format!("Stop it first: {stop}"));
+        let detail = format!("{detail}, which runs").into();
+        let remedy = Some(format!("Stop it first: {stop}").into());
         return Problem { detail, remedy, ..problem };
     }
 
@@ -257,7 +257,7 @@ fn volume_in_use(state: &State, key: ResourceKey, rejection: Rejection) -> Probl
             false => format!("Unmount it in the guest, then: scpctl volume detach {name}"),
         })
     };
-    Problem { remedy: remedy().or(problem.remedy.clone()), ..problem }
+    Problem { remedy: remedy().map(Text::from).or(problem.remedy.clone()), ..problem }
 }
 
 /// Rewords the problem for a share, and adds the commands that unmount it from the application that the
@@ -276,8 +276,8 @@ fn share_in_use(state: &State, key: ResourceKey, problem: Problem) -> Problem {
 
     let remedy =
         state.users_of(key).find_map(unmount).map(|commands| format!("Unmount it first: {commands}"));
-    let detail = problem.detail.replacen("volume", "share", 1);
-    Problem { detail, remedy: remedy.or(problem.remedy.clone()), ..problem }
+    let detail = problem.detail.replacen("volume", "share", 1).into();
+    Problem { detail, remedy: remedy.map(Text::from).or(problem.remedy.clone()), ..problem }
 }
 
 /// Builds the problem for a database in use, with the command that unbinds it from an application.
@@ -313,7 +313,9 @@ fn name_taken(
 
     let problem = Problem::from(rejection.clone());
     match kind.contains('_') {
-        true => Problem { detail: rejection.to_string().replace(kind, &kind.replace('_', " ")), ..problem },
+        true => {
+            Problem { detail: rejection.to_string().replace(kind, &kind.replace('_', " ")).into(), ..problem }
+        }
         false => problem,
     }
 }
@@ -347,6 +349,6 @@ fn with_name(state: &State, subject: Subject, rejection: Rejection) -> Problem {
     let problem = Problem::from(rejection);
     let name = if subject != Subject::City { state.name_of(subject) } else { None };
     let (id, Some(name)) = (subject.id(), name) else { return problem };
-    let named = |text: String| text.replace(&id, name.as_str());
+    let named = |text: Text| text.with_replaced(&id, name.as_str());
     Problem { detail: named(problem.detail), remedy: problem.remedy.map(named), ..problem }
 }

@@ -23,6 +23,7 @@ pub mod project;
 pub mod push;
 pub mod restart;
 pub mod text;
+pub mod texts;
 pub mod upgrade;
 pub mod wait;
 

@@ -29,8 +29,8 @@ pub fn from_problem(problem: Problem) -> Error {
     error.why.extend(problem.reason.iter().flat_map(|reason| reason.lines()).map(String::from));
     error.why.extend(problem.invalid.iter().map(field_line));
 
-    let of_field = || problem.invalid.iter().find_map(|invalid| invalid.remedy.clone());
-    let remedy = own_remedy(&problem.code).or_else(|| problem.remedy.clone());
+    let of_field = || problem.invalid.iter().find_map(|invalid| invalid.remedy.as_ref().map(String::from));
+    let remedy = own_remedy(&problem.code).or_else(|| problem.remedy.as_ref().map(String::from));
     error.remedy = remedy.or_else(of_field).or_else(|| default_remedy(problem.status));
     error.request = Some(problem.request_id.as_str()).filter(|id| !id.is_empty()).map(Into::into);
     error.problem = Some(Box::new(problem));
@@ -161,8 +161,8 @@ impl From<Error> for Problem {
         };
 
         let code = if error.exit == Exit::Failed { similar.text().into() } else { error.code.into() };
-        let reason = Some(error.why.join("\n")).filter(|why| !why.is_empty());
-        Self { code, reason, remedy: error.remedy, ..Self::new(similar, error.what) }
+        let reason = Some(error.why.join("\n")).filter(|why| !why.is_empty()).map(Into::into);
+        Self { code, reason, remedy: error.remedy.map(Into::into), ..Self::new(similar, error.what) }
     }
 }
 

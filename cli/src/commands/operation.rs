@@ -278,8 +278,8 @@ pub(crate) fn show(operation: &Operation) -> String {
         ),
         ("notes", Some(operation.report.notes.join("\n")).filter(|text| !text.is_empty())),
         ("error", error.map(ToString::to_string)),
-        ("why", error.and_then(|error| error.reason.clone())),
-        ("remedy", error.and_then(|error| error.remedy.clone())),
+        ("why", error.and_then(|error| error.reason.as_ref().map(String::from))),
+        ("remedy", error.and_then(|error| error.remedy.as_ref().map(String::from))),
         ("created", Some(created(operation)).filter(|text| !text.is_empty())),
     ];
 

@@ -56,6 +56,7 @@ mod remedy;
 mod replicated;
 mod residency;
 mod routing;
+pub mod texts;
 mod trash;
 mod updates;
 mod view;

@@ -58,6 +58,7 @@ mod roots;
 mod runtime;
 mod spool;
 mod supervisor;
+pub mod texts;
 mod tool;
 mod tree;
 mod visitors;

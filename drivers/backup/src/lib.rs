@@ -19,4 +19,5 @@ pub mod rest;
 pub mod restic;
 pub mod s3;
 pub mod scratch;
+pub mod texts;
 pub mod vault;

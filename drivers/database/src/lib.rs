@@ -49,6 +49,7 @@ mod session;
 mod shutdown;
 pub mod silence;
 mod storage;
+pub mod texts;
 mod tls;
 mod usage;
 mod version;

@@ -37,6 +37,7 @@ pub mod replaced;
 pub mod shredder;
 pub mod space;
 pub mod supervisor;
+pub mod texts;
 pub mod tripwire;
 pub mod watchdog;
 

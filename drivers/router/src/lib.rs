@@ -43,6 +43,7 @@ mod serve;
 pub mod staff;
 mod stats;
 mod supervisor;
+pub mod texts;
 
 use std::io;
 

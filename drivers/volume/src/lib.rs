@@ -42,6 +42,7 @@ mod sealed;
 pub mod snapshots;
 mod stamp;
 pub mod store;
+pub mod texts;
 mod write;
 
 pub use driver::{Config, Volumes};

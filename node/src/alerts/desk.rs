@@ -72,8 +72,8 @@ mod tests {
     fn status(health: Health) -> v1::Status {
         let warning = |id: &str, project: Option<u128>| v1::Warning {
             id: id.to_owned(),
-            message: format!("{id} is so"),
-            remedy: Some(format!("See it: scpctl node show {id}")),
+            message: format!("{id} is so").into(),
+            remedy: Some(format!("See it: scpctl node show {id}").into()),
             severity: v1::Severity::Critical,
             project: project.map(|number| ProjectId::from_u128(number).to_string()),
             ..v1::Warning::default()

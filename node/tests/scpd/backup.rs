@@ -78,7 +78,7 @@ async fn begin_again(
     let order = LocalBeginAgain { passphrase: passphrase.map(str::to_owned), ..Default::default() };
     match server.client().local_begin_again(&order, backup).await {
         Ok(begun) => Ok(begun),
-        Err(ClientError::Problem(problem)) => Err(problem.detail),
+        Err(ClientError::Problem(problem)) => Err(problem.detail.into()),
         Err(other) => panic!("{other}"),
     }
 }

@@ -395,9 +395,9 @@ pub(super) fn worth_repeating(status: StatusCode) -> bool {
 pub(super) fn problem(status: StatusCode, body: &[u8]) -> Problem {
     serde_json::from_slice(body).unwrap_or_else(|_| Problem {
         type_uri: "/errors/http".into(),
-        title: status.canonical_reason().unwrap_or("unknown status").to_owned(),
+        title: status.canonical_reason().unwrap_or("unknown status").into(),
         status: status.as_u16(),
-        detail: format!("the node answered {status} without saying why"),
+        detail: format!("the node answered {status} without saying why").into(),
         code: "http".into(),
         reason: None,
         remedy: None,

@@ -10,11 +10,15 @@ pub use rejection::quota_command;
 
 use axum_core::response::{IntoResponse, Response};
 use http::{HeaderValue, StatusCode, header};
+use scp_model::Text;
 
-use crate::v1::{InvalidField, Problem};
+use crate::{
+    texts,
+    v1::{InvalidField, Problem},
+};
 
 macro_rules! codes {
-    ($($code:ident = $text:literal, $status:literal, $title:literal;)*) => {
+    ($($code:ident = $text:literal, $status:literal, $title:expr;)*) => {
         /// The kinds of problems. Their texts are part of the API: clients match on them.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
         pub enum Code { $($code,)* }
@@ -30,7 +34,7 @@ macro_rules! codes {
                 match self { $(Self::$code => $status,)* }
             }
 
-            pub const fn title(self) -> &'static str {
+            pub fn title(self) -> Text {
                 match self { $(Self::$code => $title,)* }
             }
         }
@@ -38,66 +42,66 @@ macro_rules! codes {
 }
 
 codes! {
-    MalformedRequest = "malformed_request", 400, "The request cannot be read";
-    Unauthenticated = "unauthenticated", 401, "An access token is needed";
-    TokenRefused = "token_refused", 401, "The access token is not accepted";
-    LoginFailed = "login_failed", 401, "The user name or the password is wrong";
-    TotpRequired = "totp_required", 401, "A code from the authenticator is needed";
-    TotpRefused = "totp_refused", 401, "The code is not accepted";
-    FreshLoginRequired = "fresh_login_required", 403, "A recent login with a code is needed";
-    SecondFactorRequired = "second_factor_required", 403, "The user must enable a second factor first";
-    CrossOrigin = "cross_origin", 403, "The session cannot be used from another origin";
-    Forbidden = "forbidden", 403, "Not permitted";
-    ApprovalNeeded = "approval_needed", 403, "Two people must agree first";
-    NoTreaty = "no_treaty", 403, "No treaty allows it";
-    NotFound = "not_found", 404, "Not found";
-    RouteUnknown = "route_unknown", 404, "There is no such route";
-    MethodNotAllowed = "method_not_allowed", 405, "The route does not know this method";
-    Ambiguous = "ambiguous", 409, "The name is not unique";
-    NameTaken = "name_taken", 409, "The name is taken";
-    IdTaken = "id_taken", 409, "The id is taken";
-    InUse = "in_use", 409, "It is in use";
-    WrongState = "wrong_state", 409, "Its state does not allow this";
-    QuotaExceeded = "quota_exceeded", 409, "The quota is exceeded";
-    LimitReached = "limit_reached", 409, "A limit of the platform is reached";
-    Stale = "stale", 409, "The request is based on outdated state";
-    NotInitialised = "not_initialised", 409, "This server belongs to no city yet";
-    AlreadyInitialised = "already_initialised", 409, "The city exists already";
-    JoinTokenRefused = "join_token_refused", 409, "The join token is not accepted";
-    ProtocolTooFar = "protocol_too_far", 409, "The software versions are too far apart";
-    LevelTooLow = "level_too_low", 409, "Not all servers are upgraded yet";
-    BrakeEngaged = "brake_engaged", 409, "Too many nodes are unreachable at the same time";
-    DataForbidden = "data_forbidden", 409, "The data may not be there";
-    NoRoom = "no_room", 409, "No node has enough capacity";
-    SecretTold = "secret_told", 409, "The secret was already shown";
-    SlowBody = "slow_body", 408, "The body did not arrive in time";
-    LengthRequired = "length_required", 411, "The length of the body is needed";
-    Changed = "changed", 412, "It was changed since it was read";
-    TooLarge = "too_large", 413, "The body is too large";
-    MediaType = "media_type", 415, "The body has an unsupported media type";
-    Invalid = "invalid", 422, "Some fields are not valid";
-    BadContent = "bad_content", 422, "The bytes are not what they should be";
-    Failed = "failed", 422, "The work was tried, and has failed";
-    CityUnreachable = "city_unreachable", 424, "Another city does not answer";
-    DirectoryUnavailable = "directory_unavailable", 424, "The directory cannot be used";
-    KeyReused = "key_reused", 422, "The idempotency key belongs to another request";
-    TooManyLogins = "too_many_logins", 429, "Too many failed logins";
-    TooManyQuestions = "too_many_questions", 429, "Too many queries from another city";
-    HeadersTooLarge = "headers_too_large", 431, "The request's headers are too large";
-    Internal = "internal", 500, "Internal error";
-    NodeUnreachable = "node_unreachable", 502, "A node cannot be reached";
-    NoQuorum = "no_quorum", 503, "The city has no quorum";
-    ReadOnly = "read_only", 503, "This node is read-only";
-    Overloaded = "overloaded", 503, "Too many requests are in progress";
-    DiskFull = "disk_full", 507, "The node's disk is full";
-    Timeout = "timeout", 504, "There was no answer in time";
+    MalformedRequest = "malformed_request", 400, texts::request_cannot_be_read();
+    Unauthenticated = "unauthenticated", 401, texts::access_token_needed();
+    TokenRefused = "token_refused", 401, texts::access_token_not_accepted();
+    LoginFailed = "login_failed", 401, texts::user_name_or_password_wrong();
+    TotpRequired = "totp_required", 401, texts::code_from_authenticator_needed();
+    TotpRefused = "totp_refused", 401, texts::code_not_accepted();
+    FreshLoginRequired = "fresh_login_required", 403, texts::recent_login_with_code_needed();
+    SecondFactorRequired = "second_factor_required", 403, texts::user_must_enable_second_factor();
+    CrossOrigin = "cross_origin", 403, texts::session_cannot_be_used_from();
+    Forbidden = "forbidden", 403, texts::not_permitted();
+    ApprovalNeeded = "approval_needed", 403, texts::two_people_must_agree_first();
+    NoTreaty = "no_treaty", 403, texts::no_treaty_allows();
+    NotFound = "not_found", 404, texts::not_found();
+    RouteUnknown = "route_unknown", 404, texts::there_no_such_route();
+    MethodNotAllowed = "method_not_allowed", 405, texts::route_does_not_know_method();
+    Ambiguous = "ambiguous", 409, texts::name_not_unique();
+    NameTaken = "name_taken", 409, texts::name_taken();
+    IdTaken = "id_taken", 409, texts::id_taken();
+    InUse = "in_use", 409, texts::in_use();
+    WrongState = "wrong_state", 409, texts::state_does_not_allow();
+    QuotaExceeded = "quota_exceeded", 409, texts::quota_exceeded();
+    LimitReached = "limit_reached", 409, texts::limit_platform_reached();
+    Stale = "stale", 409, texts::request_based_on_outdated_state();
+    NotInitialised = "not_initialised", 409, texts::server_belongs_to_no_city();
+    AlreadyInitialised = "already_initialised", 409, texts::city_exists_already();
+    JoinTokenRefused = "join_token_refused", 409, texts::join_token_not_accepted();
+    ProtocolTooFar = "protocol_too_far", 409, texts::software_versions_too_far_apart();
+    LevelTooLow = "level_too_low", 409, scp_model::texts::not_all_servers_upgraded_yet().capitalised();
+    BrakeEngaged = "brake_engaged", 409, texts::too_many_nodes_unreachable_at();
+    DataForbidden = "data_forbidden", 409, texts::data_may_not_be_there();
+    NoRoom = "no_room", 409, texts::no_node_has_enough_capacity();
+    SecretTold = "secret_told", 409, texts::secret_already_shown();
+    SlowBody = "slow_body", 408, texts::body_did_not_arrive_in();
+    LengthRequired = "length_required", 411, texts::length_body_needed();
+    Changed = "changed", 412, texts::changed_since_read();
+    TooLarge = "too_large", 413, texts::body_too_large();
+    MediaType = "media_type", 415, texts::body_has_unsupported_media_type();
+    Invalid = "invalid", 422, texts::some_fields_not_valid();
+    BadContent = "bad_content", 422, texts::bytes_not_what_they_should();
+    Failed = "failed", 422, texts::work_tried_has_failed();
+    CityUnreachable = "city_unreachable", 424, texts::another_city_does_not_answer();
+    DirectoryUnavailable = "directory_unavailable", 424, texts::directory_cannot_be_used();
+    KeyReused = "key_reused", 422, texts::idempotency_key_belongs_to_another();
+    TooManyLogins = "too_many_logins", 429, texts::too_many_failed_logins();
+    TooManyQuestions = "too_many_questions", 429, texts::too_many_queries_from_another();
+    HeadersTooLarge = "headers_too_large", 431, texts::request_headers_too_large();
+    Internal = "internal", 500, scp_model::texts::internal_error();
+    NodeUnreachable = "node_unreachable", 502, texts::node_cannot_be_reached();
+    NoQuorum = "no_quorum", 503, texts::city_has_no_quorum();
+    ReadOnly = "read_only", 503, texts::node_read_only();
+    Overloaded = "overloaded", 503, texts::too_many_requests_in_progress();
+    DiskFull = "disk_full", 507, texts::node_disk_full();
+    Timeout = "timeout", 504, texts::there_no_answer_in_time();
 }
 
 impl Problem {
-    pub fn new(code: Code, detail: impl Into<String>) -> Self {
+    pub fn new(code: Code, detail: impl Into<Text>) -> Self {
         Self {
             type_uri: format!("/errors/{}", code.text()),
-            title: code.title().to_owned(),
+            title: code.title(),
             status: code.status(),
             detail: detail.into(),
             code: code.text().to_owned(),
@@ -110,12 +114,12 @@ impl Problem {
         }
     }
 
-    pub fn reason(mut self, reason: impl Into<String>) -> Self {
+    pub fn reason(mut self, reason: impl Into<Text>) -> Self {
         self.reason = Some(reason.into());
         self
     }
 
-    pub fn remedy(mut self, remedy: impl Into<String>) -> Self {
+    pub fn remedy(mut self, remedy: impl Into<Text>) -> Self {
         self.remedy = Some(remedy.into());
         self
     }
@@ -126,7 +130,7 @@ impl Problem {
         Self { invalid, ..Self::new(Code::Invalid, detail) }
     }
 
-    pub fn invalid_field(field: &str, why: impl Into<String>) -> Self {
+    pub fn invalid_field(field: &str, why: impl Into<Text>) -> Self {
         Self::invalid(vec![InvalidField {
             field: field.to_owned(),
             why: why.into(),
@@ -144,7 +148,7 @@ impl Problem {
             kind => format!("{} list", noun(kind)),
         };
         Self::new(Code::NotFound, format!("there is no {word} {}", shown(asked)))
-            .remedy(format!("See what there is: scpctl {command}"))
+            .remedy(scp_model::texts::see_what_there().colon(&format!("scpctl {command}")))
     }
 }
 

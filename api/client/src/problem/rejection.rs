@@ -2,18 +2,18 @@
 //! has a remedy.
 
 use scp_model::{
-    Rejection, Subject,
+    Rejection, Subject, Text,
     compliance::approval::{ApprovalNeed, Guarded},
     message::Message,
     rejection::{QuotaResource, RejectionKind},
 };
 
 use super::{Code, noun};
-use crate::v1::Problem;
+use crate::{texts, v1::Problem};
 
 impl From<Rejection> for Problem {
     fn from(rejection: Rejection) -> Self {
-        let detail = rejection.to_string();
+        let detail = Text::of(&rejection);
         match rejection {
             Rejection::NotInitialised => Problem::new(Code::NotInitialised, detail)
                 .remedy("Create a city on this server (scpctl init --city NAME --country CC) or join one (scpctl join ADDRESS TOKEN)."),
@@ -27,10 +27,7 @@ impl From<Rejection> for Problem {
                 Problem::new(Code::IdTaken, detail).remedy("Leave the id out, or send another one.")
             }
             Rejection::QuotaExceeded { resource, used, asked, .. } => {
-                Problem::new(Code::QuotaExceeded, detail).remedy(format!(
-                    "Delete something, or ask an administrator for a larger quota: {}",
-                    quota_command("PROJECT", resource, used.saturating_add(asked))
-                ))
+                Problem::new(Code::QuotaExceeded, detail).remedy(scp_model::texts::delete_something_or_ask_administrator(&quota_command("PROJECT", resource, used.saturating_add(asked))))
             }
             Rejection::InUse { subject, .. } => Problem::new(Code::InUse, detail).remedy(release(&subject)),
             Rejection::Invalid { field, why } => Problem::invalid_field(&field, why),
@@ -39,7 +36,7 @@ impl From<Rejection> for Problem {
                 Problem::new(Code::Stale, detail).remedy("Nothing: the newer placement goes on.")
             }
             Rejection::WrongState { subject, .. } => Problem::new(Code::WrongState, detail)
-                .remedy(format!("See its status: {}", see(subject.kind(), &subject.id()))),
+                .remedy(scp_model::texts::see_status().colon(&see(subject.kind(), &subject.id()))),
             Rejection::TokenUnknown | Rejection::TokenExpired | Rejection::TokenUsed => {
                 Problem::new(Code::JoinTokenRefused, detail)
                     .remedy("Make a new one on a node of the city: scpctl token create")
@@ -52,7 +49,7 @@ impl From<Rejection> for Problem {
             Rejection::Forbidden { why } => Problem::new(Code::Forbidden, detail).reason(why),
             Rejection::LimitReached { .. } => limit_reached(detail),
             Rejection::DataForbidden { .. } => Problem::new(Code::DataForbidden, detail).remedy(
-                "See the project's policy, which an administrator can change: scpctl project policy PROJECT",
+                texts::see_project_policy_which_administrator().colon(&"scpctl project policy PROJECT"),
             ),
             Rejection::DataMisplaced { .. } => misplaced(detail),
             Rejection::DiskNeeded { volume, is_faulty, .. } => {
@@ -70,36 +67,36 @@ impl From<Rejection> for Problem {
                 .reason("a key names one request: nothing was changed by this one")
                 .remedy("Send a new Idempotency-Key with each new request."),
             Rejection::Protected { subject } => Problem::new(Code::WrongState, detail)
-                .remedy(format!("If it is to be deleted, remove the protection first: {}", unprotect(&subject))),
+                .remedy(texts::if_to_be_deleted_remove(&unprotect(&subject))),
             Rejection::ApprovalNeeded { need } => unapproved(detail, &need),
             Rejection::Coded { kind, message } => coded(detail, kind, &message),
             Rejection::NoRoom { .. } => Problem::new(Code::NoRoom, detail).remedy(
-                "Choose a smaller size, or see what servers and their disks have: scpctl node list; scpctl storage list",
+                texts::choose_smaller_size_or_see().colon(&"scpctl node list; scpctl storage list"),
             ),
         }
     }
 }
 
-fn coded(detail: String, kind: RejectionKind, message: &Message) -> Problem {
+fn coded(detail: Text, kind: RejectionKind, message: &Message) -> Problem {
     let problem = match kind {
-        RejectionKind::Invalid { field } => Problem::invalid_field(&field, message.english()),
-        RejectionKind::StalePlan => stale(detail, message.english()),
+        RejectionKind::Invalid { field } => Problem::invalid_field(&field, message),
+        RejectionKind::StalePlan => stale(detail, message),
         RejectionKind::LimitReached => limit_reached(detail),
     };
     Problem { messages: vec![message.into()], ..problem }
 }
 
-fn stale(detail: String, why: String) -> Problem {
-    Problem::new(Code::Stale, detail).reason(why).remedy("Repeat it.")
+fn stale(detail: Text, why: impl Into<Text>) -> Problem {
+    Problem::new(Code::Stale, detail).reason(why).remedy(scp_model::texts::repeat().period())
 }
 
-fn limit_reached(detail: String) -> Problem {
-    Problem::new(Code::LimitReached, detail).remedy("Delete what is no longer needed.")
+fn limit_reached(detail: Text) -> Problem {
+    Problem::new(Code::LimitReached, detail).remedy(texts::delete_what_no_longer_needed().period())
 }
 
-fn unapproved(detail: String, need: &ApprovalNeed) -> Problem {
+fn unapproved(detail: Text, need: &ApprovalNeed) -> Problem {
     let remedy = match need.project.filter(|_| need.action == Guarded::Access) {
-        Some(project) => format!("Request access: scpctl approval request {project}"),
+        Some(project) => texts::request_access().colon(&format!("scpctl approval request {project}")),
         None => {
             "Repeat it with scpctl, which opens a request. See the open ones: scpctl approval list".into()
         }
@@ -109,7 +106,7 @@ fn unapproved(detail: String, need: &ApprovalNeed) -> Problem {
     Problem { messages, ..Problem::new(Code::ApprovalNeeded, detail).remedy(remedy) }
 }
 
-fn misplaced(detail: String) -> Problem {
+fn misplaced(detail: Text) -> Problem {
     let remedy = match detail.contains("transferred to the city") {
         true => {
             "Have that city erase it, then: scpctl where --confirm-erased NUMBER. With --move the policy waits for that."
@@ -161,36 +158,32 @@ fn see(kind: &str, name: &str) -> String {
     }
 }
 
-fn rename(kind: &str, name: &str) -> String {
+fn rename(kind: &str, name: &str) -> Text {
     match kind {
         // Suggest no `show` command for a snapshot, because that command also needs the VM's name.
-        "snapshot" => "Choose another name.".to_owned(),
-        kind => format!("Choose another name, or see it: {}", see(kind, name)),
+        "snapshot" => texts::choose_another_name().period(),
+        kind => texts::choose_another_name_or_see(&see(kind, name)),
     }
 }
 
 /// Returns the remedy for an object that cannot be deleted because it is in use.
-fn release(subject: &Subject) -> String {
+fn release(subject: &Subject) -> Text {
     let id = subject.id();
     match subject {
-        Subject::City => "Nothing: the city stays.".to_owned(),
-        Subject::Node(_) => format!("See what is still there: scpctl node show {id}"),
-        Subject::Department(_) => "Delete its projects first: scpctl project list".to_owned(),
-        Subject::Project(_) => "Delete its applications, databases, VMs and other objects first.".to_owned(),
+        Subject::City => "Nothing: the city stays.".into(),
+        Subject::Node(_) => texts::see_what_still_there().colon(&format!("scpctl node show {id}")),
+        Subject::Department(_) => texts::delete_projects_first().colon(&"scpctl project list"),
+        Subject::Project(_) => texts::delete_vms_images_keypairs_first().period(),
         Subject::Image(_) => {
-            "Delete the VMs and volumes created from it first: scpctl vm list; scpctl volume list".to_owned()
+            texts::delete_vms_volumes_created_from().colon(&"scpctl vm list; scpctl volume list")
         }
-        Subject::User(_) => "Give another user the role first: scpctl user list".to_owned(),
-        Subject::Resource(key) => {
-            format!("Delete what uses it first, or take it out of it: {}", see(key.kind.word(), &id))
-        }
+        Subject::User(_) => texts::give_another_user_role_first().colon(&"scpctl user list"),
+        Subject::Resource(key) => texts::delete_what_uses_first_or(&see(key.kind.word(), &id)),
         Subject::JoinToken(_)
         | Subject::ApiToken(_)
         | Subject::Keypair(_)
         | Subject::Flavor(_)
-        | Subject::Vm(_) => {
-            format!("Delete what uses it first: {}", see(subject.kind(), &id))
-        }
+        | Subject::Vm(_) => texts::delete_what_uses_first(&see(subject.kind(), &id)),
     }
 }
 

@@ -1,5 +1,6 @@
 //! Error responses: RFC 9457 problem details.
 
+use scp_model::{Text, texts};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -15,18 +16,22 @@ pub struct Problem {
     #[serde(rename = "type")]
     pub type_uri: String,
     /// The kind of problem, in words that do not change.
-    pub title: String,
+    #[schema(value_type = String)]
+    pub title: Text,
     pub status: u16,
     /// This occurrence of the problem, with its numbers and names.
-    pub detail: String,
+    #[schema(value_type = String)]
+    pub detail: Text,
     /// Machine-readable kind, `snake_case`.
     pub code: String,
     /// The cause, if `detail` does not give it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub reason: Option<String>,
+    #[schema(value_type = Option<String>)]
+    pub reason: Option<Text>,
     /// What to do next, as a sentence or a command.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub remedy: Option<String>,
+    #[schema(value_type = Option<String>)]
+    pub remedy: Option<Text>,
     /// Identifies this request in the logs.
     #[serde(default)]
     pub request_id: String,
@@ -43,8 +48,9 @@ pub struct Problem {
 
 impl std::fmt::Display for Problem {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.detail)?;
-        self.invalid.iter().try_for_each(|field| write!(f, "; {}: {}", field.field, field.why))
+        let fields = self.invalid.iter().map(|field| texts::explanation(&field.field, &field.why));
+        let clauses: Vec<Text> = std::iter::once(self.detail.clone()).chain(fields).collect();
+        write!(f, "{}", Text::clauses(&clauses))
     }
 }
 
@@ -53,7 +59,8 @@ impl std::fmt::Display for Problem {
 pub struct InvalidField {
     /// Path in the body, or name of the parameter.
     pub field: String,
-    pub why: String,
+    #[schema(value_type = String)]
+    pub why: Text,
     /// The least and the greatest valid value, where the field is a number outside them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub min: Option<u64>,
@@ -61,5 +68,6 @@ pub struct InvalidField {
     pub max: Option<u64>,
     /// What to do about this field, as a sentence or a command.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub remedy: Option<String>,
+    #[schema(value_type = Option<String>)]
+    pub remedy: Option<Text>,
 }

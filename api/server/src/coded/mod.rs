@@ -3,8 +3,8 @@
 //! A request with `X-Scp-Messages: coded` gets one more member, `coded`, in a JSON object. It maps English sentences of that
 //! response to their codes and parameters. A parameter that is a phrase itself has an entry of its own.
 //!
-//! The codes are found by matching templates, because many sentences exist only as text: the state of release 0.3 stores them,
-//! and servers report them to each other. `web/test/coded.mjs` checks the templates against the sources and the translations.
+//! The codes are those of the texts that the handler wrote out ([`Codes::record`]). A sentence without a code is matched against
+//! `templates/`.
 
 pub(crate) mod matcher;
 
@@ -17,6 +17,7 @@ use axum::{
     middleware::Next,
     response::{IntoResponse, Response},
 };
+use scp_model::message::{Codes, Message};
 use serde_json::Value;
 
 use crate::v1::PROBLEM_JSON;
@@ -36,8 +37,13 @@ const PROSE_FIELDS: &[&str] = &[
 
 pub(crate) async fn add_codes(request: Request, next: Next) -> Response {
     let is_requested = request.headers().get(MESSAGES_HEADER).is_some_and(|value| value == "coded");
-    let response = next.run(request).await;
-    if !is_requested || !is_small_json(&response) {
+    if !is_requested {
+        return next.run(request).await;
+    }
+
+    let mut written = Codes::default();
+    let response = written.record_future(next.run(request)).await;
+    if !is_small_json(&response) {
         return response;
     }
 
@@ -47,7 +53,7 @@ pub(crate) async fn add_codes(request: Request, next: Next) -> Response {
     };
 
     let json = plain.clone();
-    let Ok(Some(coded)) = tokio::task::spawn_blocking(move || with_codes(&json)).await else {
+    let Ok(Some(coded)) = tokio::task::spawn_blocking(move || with_codes(&json, &written)).await else {
         return Response::from_parts(parts, Body::from(plain));
     };
 
@@ -63,17 +69,13 @@ fn is_small_json(response: &Response) -> bool {
 
 /// Appends the message codes as a new field, so that the rest of the JSON stays byte for byte the same.
 /// Returns `None` if there is nothing to add.
-fn with_codes(json: &[u8]) -> Option<Vec<u8>> {
+fn with_codes(json: &[u8], written: &Codes) -> Option<Vec<u8>> {
     let mut body = json.strip_suffix(b"}")?.to_vec();
     let value: Value = serde_json::from_slice(json).ok()?;
-    let mut sentences = BTreeSet::new();
-    collect_sentences("", &value, &mut sentences);
 
-    let mut coded = BTreeMap::new();
-    for sentence in sentences.into_iter().take(SENTENCES_MAX) {
-        matcher::recognize(sentence, &mut coded);
-    }
-
+    // The handler may have written texts that this caller must not see, so take only those of the response.
+    let mut coded = written.of(strings(&value));
+    match_the_rest(&value, &mut coded);
     if coded.is_empty() {
         return None;
     }
@@ -82,6 +84,36 @@ fn with_codes(json: &[u8]) -> Option<Vec<u8>> {
     serde_json::to_writer(&mut body, &coded).ok()?;
     body.push(b'}');
     Some(body)
+}
+
+fn strings(value: &Value) -> Vec<&str> {
+    match value {
+        Value::String(text) => vec![text.as_str()],
+        Value::Array(items) => items.iter().flat_map(strings).collect(),
+        Value::Object(members) => members.values().flat_map(strings).collect(),
+        Value::Null | Value::Bool(_) | Value::Number(_) => Vec::new(),
+    }
+}
+
+/// Matches the sentences and phrases that have no code against the templates.
+fn match_the_rest(value: &Value, coded: &mut Codes) {
+    let known = coded.clone();
+    let parameters = known.messages().flat_map(|message| message.parameters.values());
+    let mut sentences: BTreeSet<&str> =
+        parameters.map(String::as_str).filter(|parameter| parameter.contains(' ')).collect();
+    collect_sentences("", value, &mut sentences);
+    sentences.retain(|sentence| known.get(sentence).is_none());
+
+    let mut matched = BTreeMap::new();
+    for sentence in sentences.into_iter().take(SENTENCES_MAX) {
+        matcher::recognize(sentence, &mut matched);
+    }
+
+    for (english, found) in matched {
+        if known.get(english).is_none() {
+            coded.insert(english.to_owned(), Message { code: found.code, parameters: found.parameters });
+        }
+    }
 }
 
 fn collect_sentences<'a>(field: &str, value: &'a Value, found: &mut BTreeSet<&'a str>) {
@@ -105,10 +137,26 @@ mod tests {
 
     fn coded(message: &str) -> Value {
         let plain = json!({ "warnings": [{ "message": message }] });
-        let Some(body) = with_codes(plain.to_string().as_bytes()) else { return Value::Null };
+        let Some(body) = with_codes(plain.to_string().as_bytes(), &Codes::default()) else {
+            return Value::Null;
+        };
         let body: Value = serde_json::from_slice(&body).unwrap();
         assert_eq!(body["warnings"], plain["warnings"]);
         body["coded"].clone()
+    }
+
+    #[test]
+    fn only_the_texts_of_the_response_have_codes() {
+        let shown = scp_model::message::node_is_up("n1");
+        let hidden = scp_model::message::node_is_up("n2");
+        let mut written = Codes::default();
+        let plain = written.record(|| {
+            drop(hidden.english());
+            json!({ "anything": [shown.text()] }).to_string()
+        });
+
+        let body: Value = serde_json::from_slice(&with_codes(plain.as_bytes(), &written).unwrap()).unwrap();
+        assert_eq!(body["coded"], json!({ "node n1 is up": shown }));
     }
 
     #[test]

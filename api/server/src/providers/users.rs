@@ -205,7 +205,7 @@ async fn recheck(server: &Server, state: &State, name: &str) -> Result<(), Strin
         if let Some(change) = change
             && let Err(problem) = commit(cluster, Actor::Leader(cluster.node()), change).await
         {
-            outcome = Err(problem.detail);
+            outcome = Err(problem.detail.into());
         }
     }
 

@@ -136,10 +136,10 @@ fn of_guest(call: &Call, id: VmId, error: impl Into<Problem>) -> Problem {
     let Some(vm) = call.state.compute.vms.get(&id) else { return problem };
     let name = &vm.spec.name;
     problem.detail = match problem.code == Code::NotFound.text() {
-        true => format!("VM {name} has not started on its server yet"),
-        false => problem.detail.replace(&id.to_string(), name.as_str()),
+        true => format!("VM {name} has not started on its server yet").into(),
+        false => problem.detail.with_replaced(&id.to_string(), name.as_str()),
     };
-    problem.remedy.get_or_insert_with(|| format!("See its status: scpctl vm show {name}"));
+    problem.remedy.get_or_insert_with(|| format!("See its status: scpctl vm show {name}").into());
     problem
 }
 

@@ -82,7 +82,7 @@ pub(crate) async fn create(mut call: Call, Body(body): Body<v1::ProjectCreate>) 
         None if call.state.tenancy.departments.len() == 1 => {
             Ok(*call.state.tenancy.departments.keys().next().expect("there is exactly one"))
         }
-        None => Err("is needed: there is not exactly one".to_owned()),
+        None => Err("is needed: there is not exactly one".into()),
     };
 
     let department = invalid.take("department", department);

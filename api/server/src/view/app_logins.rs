@@ -80,10 +80,10 @@ pub(crate) fn any_login_warnings(state: &State, apps: &[AppRecord<'_>], names: N
                 code: CODE.into(),
                 message: format!(
                     "app {name}: the database {database} accepts any login from it, until all that it uses are found in its files"
-                ),
+).into(),
                 remedy: Some(format!(
                     "The application's warnings name the missing logins. To check logins now: scpctl app bind {name} {database} --any-login=false"
-                )),
+).into()),
                 id: format!("{CODE}:{id}:{}", binding.database),
                 ..Default::default()
             });

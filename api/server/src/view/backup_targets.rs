@@ -94,7 +94,7 @@ pub(crate) fn target(
         saves_audit_log: state.audit_withheld_through(name, now) == 0,
         run: view.run(),
         city_saved_at: city.map(|city| city.at.into()),
-        warnings: warnings.list.into_iter().map(|warning| warning.message).collect(),
+        warnings: warnings.list.into_iter().map(|warning| warning.message.into()).collect(),
         deleting,
         removal_losses,
     }

@@ -1,7 +1,7 @@
 //! Operations as the API shows them. Also converts their stored errors to messages.
 
 use scp_model::{
-    Actor, Subject,
+    Actor, Subject, Text,
     operation::{
         CopySource, Operation, OperationChange, OperationError, OperationKind, OperationPhase,
         OperationUpdate, Work,
@@ -78,8 +78,7 @@ pub(crate) fn error(call: &Call, operation: &Operation) -> Option<Problem> {
     let mut problem = cause(call, operation)?;
     if let Some(drained) = &operation.drained {
         let node = name(&call.state, Subject::Node(drained.node));
-        let earlier = problem.reason.take().map(|reason| reason + "\n").unwrap_or_default();
-        problem.reason = Some(format!("{earlier}{node} stays cordoned until: scpctl node uncordon {node}"));
+        add_reason(&mut problem, format!("{node} stays cordoned until: scpctl node uncordon {node}").into());
     }
 
     let is_explained = problem
@@ -94,11 +93,17 @@ pub(crate) fn error(call: &Call, operation: &Operation) -> Option<Problem> {
     {
         let remains =
             what_remains(checkpoint, Attempt { operation: operation.id.0, number: operation.attempts });
-        problem.reason =
-            Some(problem.reason.take().map(|reason| reason + "\n").unwrap_or_default() + &remains);
+        add_reason(&mut problem, remains.into());
     }
 
     Some(problem)
+}
+
+fn add_reason(problem: &mut Problem, line: Text) {
+    problem.reason = Some(match &problem.reason {
+        Some(earlier) => format!("{earlier}\n{line}").into(),
+        None => line,
+    });
 }
 
 fn cause(call: &Call, operation: &Operation) -> Option<Problem> {

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, fmt::Display};
 
 use scp_backend::{Agreement, ServerCopy};
 use scp_model::{
-    Kind, NodeId, ProjectId, Timestamp,
+    Kind, NodeId, ProjectId, Text, Timestamp,
     image::Image,
     message::Message,
     node::{Compute, Liveness, Node},
@@ -54,16 +54,17 @@ pub(super) struct Warnings {
 pub(super) struct Added<'a>(&'a mut Warnings);
 
 impl Warnings {
-    pub(super) fn add(&mut self, code: &str, message: String, remedy: impl Into<String>) -> Added<'_> {
+    pub(super) fn add(&mut self, code: &str, message: impl Into<Text>, remedy: impl Into<Text>) -> Added<'_> {
         let id = code.to_owned();
+        let message = message.into();
         let remedy = Some(remedy.into());
         self.list.push(v1::Warning { code: code.to_owned(), message, remedy, id, ..Default::default() });
         Added(self)
     }
 
     /// Adds a warning that clients can translate.
-    pub(super) fn add_coded(&mut self, code: &str, message: &Message, remedy: &str) -> Added<'_> {
-        let mut added = self.add(code, message.english(), remedy);
+    pub(super) fn add_coded(&mut self, code: &str, message: &Message, remedy: impl Into<Text>) -> Added<'_> {
+        let mut added = self.add(code, message, remedy);
         added.it().messages.push(message.into());
         added
     }

@@ -151,7 +151,7 @@ async fn recent_events(client: &Client) -> client::Result<Vec<v1::Event>> {
 /// address, and the relay's reply repeats the recipient.
 fn omit_recipient(warning: &mut v1::Warning) {
     if warning.code.starts_with("alert_") {
-        warning.message = format!("alerts are not delivered to {}", redact::MARK);
+        warning.message = format!("alerts are not delivered to {}", redact::MARK).into();
         warning.messages.clear();
         warning.remedy = None;
     }

@@ -35,6 +35,10 @@ impl Codes {
         self.0.get(english)
     }
 
+    pub fn messages(&self) -> impl Iterator<Item = &Message> {
+        self.0.values()
+    }
+
     pub fn insert(&mut self, english: String, message: Message) {
         self.0.insert(english, message);
     }
@@ -51,6 +55,17 @@ impl Codes {
             }
         }
         found
+    }
+
+    pub(super) fn with_replaced(self, old: &str, new: &str) -> Self {
+        let mut replaced = Self::default();
+        for (english, mut message) in self.0 {
+            for value in message.parameters.values_mut() {
+                *value = value.replace(old, new);
+            }
+            replaced.insert(english.replace(old, new), message);
+        }
+        replaced
     }
 
     /// Runs `work`, and adds the codes of the texts that it displays, serialises or turns into strings.

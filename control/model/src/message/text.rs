@@ -74,6 +74,26 @@ impl Text {
         }
     }
 
+    /// `SELF: REST`
+    pub fn colon(&self, rest: &dyn fmt::Display) -> Self {
+        texts::explanation(self, rest)
+    }
+
+    /// `SELF; REST`
+    pub fn semicolon(&self, rest: &dyn fmt::Display) -> Self {
+        texts::clauses(self, rest)
+    }
+
+    /// `SELF. REST`
+    pub fn then(&self, rest: &dyn fmt::Display) -> Self {
+        texts::sentences(self, rest)
+    }
+
+    /// `SELF.`
+    pub fn period(&self) -> Self {
+        texts::sentence(self)
+    }
+
     /// The same message, as the start of a sentence.
     pub fn capitalised(&self) -> Self {
         let mut letters = self.english.chars();
@@ -85,6 +105,11 @@ impl Text {
             codes.insert(english.clone(), message);
         }
         Self::with_codes(english, codes)
+    }
+
+    /// The same messages with another word in their parameters, such as a name in place of an id.
+    pub fn with_replaced(&self, old: &str, new: &str) -> Self {
+        Self::with_codes(self.english.replace(old, new), self.codes().with_replaced(old, new))
     }
 
     pub fn as_str(&self) -> &str {

@@ -153,7 +153,11 @@ fn records_max(warning: &Warning) -> usize {
 }
 
 fn line(warning: &Warning) -> NoticeWarning {
-    NoticeWarning { id: warning.id.clone(), text: warning.message.clone(), remedy: warning.remedy.clone() }
+    NoticeWarning {
+        id: warning.id.clone(),
+        text: warning.message.to_string(),
+        remedy: warning.remedy.as_ref().map(String::from),
+    }
 }
 
 impl Queue {

@@ -13,7 +13,7 @@ fn warning(text: &str) -> Warning {
     let (id, message) = text.split_once('=').unwrap_or((text, text));
     let code = id.split(':').next().unwrap_or_default().to_owned();
     let project = code.starts_with("app_").then(String::new);
-    Warning { project, code, id: id.to_owned(), message: message.to_owned(), severity, ..Warning::default() }
+    Warning { project, code, id: id.to_owned(), message: message.into(), severity, ..Warning::default() }
 }
 
 /// A recipient, with the records that the state has for it.

@@ -252,7 +252,7 @@ impl Run {
 
             let why = problem.map_or_else(
                 || "the operation has not succeeded".to_owned(),
-                |problem| problem.reason.unwrap_or(problem.detail),
+                |problem| problem.reason.unwrap_or(problem.detail).into(),
             );
             return Err(failed(format!("{why}. See: scpctl operation show {id}")));
         }

@@ -1,5 +1,6 @@
 //! The city's status summary.
 
+use scp_model::Text;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -129,12 +130,14 @@ pub enum Severity {
 pub struct Warning {
     /// The warning's code, such as `node_down` or `image_under_replicated`.
     pub code: String,
-    pub message: String,
+    #[schema(value_type = String)]
+    pub message: Text,
     /// `message` in translatable form, where it has one.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub messages: Vec<CodedMessage>,
     /// The suggested remedy.
-    pub remedy: Option<String>,
+    #[schema(value_type = Option<String>)]
+    pub remedy: Option<Text>,
     /// An id that stays the same while the warning lasts, even if its message changes: `node_down:n2`.
     #[serde(default)]
     pub id: String,

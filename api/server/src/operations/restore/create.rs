@@ -168,9 +168,11 @@ impl Creation {
             if is_optional(record) {
                 note(run, format!("warning: {detail}{why}"));
             } else if problem.code == Code::NameTaken.text() {
-                return Err(Problem { detail, ..problem }.remedy("Choose another name with --as."));
+                return Err(
+                    Problem { detail: detail.into(), ..problem }.remedy("Choose another name with --as.")
+                );
             } else {
-                return Err(Problem { detail, ..problem });
+                return Err(Problem { detail: detail.into(), ..problem });
             }
         }
 

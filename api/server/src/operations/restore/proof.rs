@@ -31,13 +31,15 @@ pub(super) async fn record(
     run.update(OperationUpdate::Progress(Default::default())).await?;
 
     let outcome = outcome.map_err(|error| match error.code == Code::NoRoom.text() {
-        true => Problem { detail: format!("the city has no room for the test: {}", error.detail), ..error },
+        true => {
+            Problem { detail: format!("the city has no room for the test: {}", error.detail).into(), ..error }
+        }
         false => error,
     });
 
     let failure = outcome.as_ref().err().map(|error| match &error.reason {
         Some(reason) => format!("{}: {reason}", error.detail),
-        None => error.detail.clone(),
+        None => error.detail.to_string(),
     });
 
     let state = &run.call.state;

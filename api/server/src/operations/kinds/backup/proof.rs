@@ -45,7 +45,11 @@ pub(crate) async fn start_due(server: Server) {
     loop {
         sleep(INTERVAL).await;
         if let Err(problem) = start_next(&server).await {
-            tracing::warn!(code = problem.code, detail = problem.detail, "a test restore cannot start");
+            tracing::warn!(
+                code = problem.code,
+                detail = problem.detail.as_str(),
+                "a test restore cannot start"
+            );
         }
     }
 }

@@ -24,7 +24,7 @@ pub(super) fn source<'a>(
 ) -> Result<(&'a Database, Restore), String> {
     let to = body.at.map(|at| at.0);
     let aside = body.aside.map(|at| at.0);
-    let of = look.find(Kind::Database, text).map_err(|missing| missing.why)?;
+    let of = look.find(Kind::Database, text).map_err(|missing| String::from(missing.why))?;
     let source = look.state.spec_of::<Database>(of).ok_or("it is gone")?;
 
     let key = ResourceKey { kind: Kind::Database, id: of };

@@ -1,0 +1,39 @@
+//! What can be wrong with any request.
+
+scp_model::catalogue! {
+    release_would_publish_files(number) = "release {number} would publish the files that the application has written, because its runtime or document root differs";
+    push_package_again_or_return() = "Push its package again, or return to its data too";
+
+    no_node_in_zone() = "no node is in this zone";
+    needed_no_size_has_disk() = "is needed: no size has a disk as large as the image";
+    has_at_most_bytes_before(user_data_bytes_max) = "has at most {user_data_bytes_max} bytes before base64";
+
+    needs(needs) = "this needs {needs}";
+    role_in_project(role, project) = "the role {role} in project {project}";
+    city_role(role) = "the city role {role}";
+
+    there_no_answer_within_s(value) = "there was no answer within {value} s";
+    change_may_have_happened_repeat() = "A change may have happened: repeat it with the same Idempotency-Key";
+
+    looks_like_id_choose_name() = "looks like an id; choose a name that does not";
+    must_be_between(min, max) = "must be between {min} and {max}";
+
+    city_did_not_answer_in_time() = "the city did not answer in time";
+
+    choose_smaller_size_or_purge() = "Choose a smaller size, or purge entries; those of other projects need an administrator";
+    purge_what_no_longer_needed() = "Purge what is no longer needed";
+    vm_had_name_still_being(name) = "the VM {name} that had this name is still being deleted";
+    stop_first(stop) = "Stop it first: {stop}";
+    vm_boots_from_goes_with() = "The VM boots from it, and it goes with the VM";
+    unmount_in_guest_then() = "Unmount it in the guest, then";
+    unbind_first() = "Unbind it first";
+    delete_volumes_or_files_or_ask(project, command) = "Delete volumes, or files such as images and old packages (scpctl project files {project}), or ask an administrator for a larger quota: {command}";
+    purge_trash_or_ask_for_quota(project, command) = "Deleted objects keep their packages and images. Purge them (scpctl trash list --project {project}; scpctl trash purge NAME), or ask an administrator for a larger quota: {command}";
+    ask_for_space_or_delete_files() = "Ask an administrator for more space, or delete some of the project's files";
+
+    root_on_server() = "root on a server";
+    no_quorum_cannot_check_access() = "this server has no quorum, so it cannot check that your access is still valid";
+    use_another_server_or_stale() = "Use another server. If none has a quorum, repeat the command with --stale as root on a server";
+
+    wait_s(seconds) = "Wait {seconds} s";
+}

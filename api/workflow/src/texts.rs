@@ -1,0 +1,17 @@
+//! The sentences of this crate that reach users.
+
+scp_model::catalogue! {
+    program_ended_with_error(program) = "{program} ended with an error";
+
+    database_on_two_servers(name) = "the database {name} is on two servers, so it takes no writes while either of them is off";
+    third_server_prevents_that() = "A third server prevents that";
+    before_you_switch_one_off() = "Otherwise, before you switch one off";
+
+    namesake_of_other_app(kind, name, app) = "the {kind} {name} exists, with the data of an earlier or other application {app}";
+    namesake_not_created_for_app(kind, name) = "the {kind} {name} exists, and was not created for this application";
+    app_inherits_staff_rule(name) = "{name} is staff-only, because it has the data of a staff-only application. To open it to everybody";
+
+    event_did_not_shut_down_switched(subject) = "{subject} did not shut down, and was switched off by force";
+
+    release(number, state) = "release {number} is {state}";
+}

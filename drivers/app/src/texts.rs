@@ -1,0 +1,16 @@
+//! The sentences of this crate that reach users.
+
+scp_model::catalogue! {
+    share_not_mounted() = "its share is not mounted";
+
+    supervisor_has_ended() = "its supervisor has ended";
+    process_exited(status) = "the process exited with status {status}";
+
+    serve_such_file_push_with() = "To serve such a file, push with --allow-private PATH";
+
+    process_does_not_listen_at(port) = "the process does not listen at port {port} (the variable PORT)";
+
+    task_interrupted() = "the command was interrupted, by a restart of its server for example, and is not run again";
+
+    task_terminal_closed() = "the user's terminal was closed before the command ended";
+}

@@ -1,0 +1,51 @@
+//! The sentences of this crate that reach users.
+
+scp_model::catalogue! {
+    event_deleted(subject) = "{subject} was deleted";
+
+    location_does_not_answer_check() = "the location does not answer. Check that the server can reach it";
+
+    leadership_changing() = "leadership is changing hands";
+    leads_no_more(node) = "{node} leads no more";
+    the_leader(what) = "the leader {what}";
+
+    vault_server_does_not_answer() = "the server with the vault does not answer";
+
+    url_invalid(error) = "the URL is invalid: {error}";
+    no_response_within_s(value) = "no response within {value} s";
+    url_has_no_host() = "the URL has no host";
+    cannot_connect() = "cannot connect";
+    response_has_status(status) = "the response has status {status}";
+
+    relay_did_not_respond_in() = "the relay did not respond in time";
+    relay_refuses_sender() = "the relay refuses the sender";
+    relay_url_invalid() = "the relay's URL is invalid";
+    cannot_connect_relay() = "cannot connect to the relay";
+    cannot_start_tls_with_relay() = "cannot start TLS with the relay";
+    cannot_get_oauth_token() = "cannot get an OAuth token";
+    cannot_log_in_relay() = "cannot log in to the relay";
+
+    members_not_checked_yet() = "its members have not been checked yet";
+    router_address_unreachable(address) = "the router's address {address} is unreachable";
+    router_does_not_listen_at(port) = "the router does not listen at port {port}";
+    address_unreachable(address) = "its address {address} is unreachable";
+    networks_server_with_address_fail(address) = "the networks of the server with its address {address} fail";
+    router_reaches_no_instance() = "the router reaches no instance";
+    tls_with_instance_failed() = "TLS with an instance failed";
+    process_not_running() = "its process is not running";
+    nfs_server_not_running() = "its NFS server is not running";
+    iscsi_target_not_running() = "its iSCSI target is not running";
+
+    uplink_server_down() = "the uplink of its server is down";
+    server_has_not_configured_or() = "its server has not configured it, or another machine uses it";
+
+    has_had_no_answer_for(what, seconds) = "{what} has had no answer for {seconds} s";
+    request_to_libvirt() = "a request to libvirt";
+    test_write() = "a test write";
+    request_to_volume() = "a request to its volume";
+    test_request() = "a test request";
+
+    guest_has_not_written_yet() = "the guest has not written yet";
+    no_guest_agent_answers() = "no guest agent answers";
+    router_serves_former_release() = "a router still serves the former release";
+}

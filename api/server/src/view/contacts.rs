@@ -12,7 +12,7 @@ use scp_state::State;
 use super::{
     Names,
     status::{Quorum, Seen},
-    warnings::{WARNINGS_EACH, Warnings, may_be_off, plural},
+    warnings::{Noun, WARNINGS_EACH, Warnings, may_be_off, plural},
 };
 use crate::health;
 
@@ -115,7 +115,7 @@ fn temporary_files_stopped(
 fn service_fails(node: &str, service: &ServiceHealth, out: &mut Warnings) {
     let name = &service.name;
     let why = service.error.as_deref().unwrap_or_default();
-    let times = plural(service.failures_in_a_row, "time");
+    let times = plural(service.failures_in_a_row, Noun::Time);
     let message = format!("the service {name} on {node} failed {times} in a row: {why}");
     let remedy = format!("It is retried. On {node}, read its log: journalctl -u scpd --grep {name}");
     out.add("service_failing", message, remedy).about(format!("{node}:{name}"));
@@ -169,7 +169,9 @@ fn fails(state: &State, node: &str, failing: &Failing, names: Names, out: &mut W
         }
     };
 
-    let message =
-        format!("{node} failed {} in a row with {what}; last error: {why}", plural((*tries).into(), "time"));
+    let message = format!(
+        "{node} failed {} in a row with {what}; last error: {why}",
+        plural((*tries).into(), Noun::Time)
+    );
     out.add("keeps_failing", message, format!("See it: {remedy}")).about(format!("{node}:{id}"));
 }

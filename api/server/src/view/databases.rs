@@ -7,7 +7,7 @@ use scp_model::{
 use scp_state::State;
 
 use super::Names;
-use super::warnings::{WARNINGS_EACH, Warnings, plural};
+use super::warnings::{Noun, WARNINGS_EACH, Warnings, plural};
 
 /// Replication lag above which a warning is raised. A large transaction delays a replica for a few seconds.
 const LAG_S_MAX: u64 = 30;
@@ -85,7 +85,7 @@ fn warn_of_members(
         }
 
         if member.oom_killed_at.is_some_and(|at| state.time.since_ms(at) < OOM_KILL_SHOWN_FOR_MS) {
-            let kills = plural(health.oom_kills, "kill");
+            let kills = plural(health.oom_kills, Noun::Kill);
             let message = format!(
                 "database {name} ran out of memory on {server} within the last hour ({kills} in total)"
             );

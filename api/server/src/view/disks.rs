@@ -14,7 +14,7 @@ use scp_state::State;
 use super::{
     node_reference,
     status::Seen,
-    warnings::{WARNINGS_EACH, Warnings, named, plural},
+    warnings::{Noun, WARNINGS_EACH, Warnings, named, plural},
 };
 
 /// Usage from which a disk is reported as nearly full. Guests' disks are thinly provisioned and keep growing,
@@ -30,7 +30,7 @@ fn old_heads(state: &State, seen: &Seen, out: &mut Warnings) {
         state.nodes_up().filter_map(|node| seen.live.get(&node.id)).map(|live| live.old_heads).sum();
     if count > 0 {
         let message =
-            format!("{} still served by the binary from before the upgrade", plural(count, "volume"));
+            format!("{} still served by the binary from before the upgrade", plural(count, Noun::Volume));
         let remedy =
             "Wait: each switches when all its replicas are in sync. See which are not: scpctl volume list";
         out.add("old_volume_heads", message, remedy);
@@ -100,7 +100,7 @@ pub(super) fn warn(state: &State, seen: &Seen, out: &mut Warnings) {
     }
 
     if !lost.is_empty() {
-        let count = plural(lost.len() as u64, "volume");
+        let count = plural(lost.len() as u64, Noun::Volume);
         let message = format!("{count} whose in-sync replicas are all down: {}", named(&lost));
         let servers: Vec<String> = needed.into_iter().map(|node| node_reference(state, node).name).collect();
         let remedy = format!("Bring back the servers or disks that have them: {}", named(&servers));
@@ -108,7 +108,7 @@ pub(super) fn warn(state: &State, seen: &Seen, out: &mut Warnings) {
     }
 
     if !gone.is_empty() {
-        let count = plural(gone.len() as u64, "volume");
+        let count = plural(gone.len() as u64, Noun::Volume);
         let message = format!("{count} lost with the servers that had it: {}", named(&gone));
         let remedy = "Restore them from backups (scpctl backup list, scpctl backup vault list). Delete and recreate only those without one: scpctl volume list";
         out.add("volume_lost", message, super::backup_targets::remedy_for_loss(state).unwrap_or(remedy))
@@ -116,7 +116,7 @@ pub(super) fn warn(state: &State, seen: &Seen, out: &mut Warnings) {
     }
 
     if !state.compute.file_disks.is_empty() {
-        let count = plural(state.compute.file_disks.len() as u64, "VM");
+        let count = plural(state.compute.file_disks.len() as u64, Noun::Vm);
         let vms = state.compute.file_disks.iter().filter_map(|vm| state.compute.vms.get(vm));
         let names: Vec<String> = vms.map(|vm| seen.names.of(&vm.spec.name, vm.id)).collect();
         let message =
@@ -255,7 +255,10 @@ fn damaged_blocks(state: &State, seen: &Seen, out: &mut Warnings) {
         let status = state.storage.volumes.get(&volume.id)?;
         let replicas = status.replicas.iter().filter(|(_, replica)| replica.storage.damaged_blocks > 0);
         let places = replicas.map(|(node, replica)| {
-            let blocks = plural(replica.storage.damaged_blocks, "damaged block");
+            let blocks = match replica.storage.damaged_blocks {
+                1 => "1 damaged block".to_owned(),
+                count => format!("{count} damaged blocks"),
+            };
             format!("{blocks} on {}", node_reference(state, *node).name)
         });
         let places: Vec<String> = places.collect();

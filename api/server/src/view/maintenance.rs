@@ -3,7 +3,7 @@
 use scp_model::{Timestamp, unit::sandbox::Power};
 use scp_state::State;
 
-use super::warnings::{WARNINGS_EACH, Warnings, plural};
+use super::warnings::{Noun, WARNINGS_EACH, Warnings, plural};
 use crate::health::duration_ms;
 
 pub(super) fn warn(state: &State, now: Timestamp, out: &mut Warnings) {
@@ -20,7 +20,7 @@ pub(super) fn warn(state: &State, now: Timestamp, out: &mut Warnings) {
         let count = state.vms_on(node.id).filter(|vm| vm.spec.power == Power::Running).count();
         if count > 0 {
             let name = &node.profile.name;
-            let message = format!("{name} has {} whose {hold}", plural(count as u64, "VM"));
+            let message = format!("{name} has {} whose {hold}", plural(count as u64, Noun::Vm));
             let remedy = format!("Start the server or repair its link, then see: scpctl node show {name}");
             out.add("evacuation_held", message, remedy).about(name);
         }

@@ -13,7 +13,7 @@ use scp_state::{State, residency::WARNING_MS};
 
 use super::{
     Period,
-    warnings::{Warnings, plural},
+    warnings::{Noun, Warnings, plural},
 };
 use crate::v1;
 
@@ -106,7 +106,7 @@ pub(crate) fn ending_transfers(
     }
 
     let sentence = |((city, cause), count): ((&Name, String), u64)| {
-        format!("{cause}, and {city} has data under it: {}", plural(count, "transfer"))
+        format!("{cause}, and {city} has data under it: {}", plural(count, Noun::Transfer))
     };
     affected.into_iter().map(sentence).collect()
 }
@@ -139,7 +139,7 @@ pub(super) fn warn(state: &State, now: Timestamp, out: &mut Warnings) {
     if let count @ 1.. = forbidden.count() as u64 {
         let message = format!(
             "{} where a policy forbids it, and the city cannot move it",
-            plural(count, "outside holding")
+            plural(count, Noun::OutsideHolding)
         );
         let remedy = match state.backups.targets.is_empty() {
             true => remedy.to_owned(),

@@ -20,7 +20,7 @@ use super::{
     impact::{command_line, title, why_it_stops},
     node_reference,
     status::Seen,
-    warnings::{Warnings, named, plural},
+    warnings::{Noun, Warnings, named, plural},
 };
 
 /// Grace period for placing a new volume's replicas. No warning is needed meanwhile, because the volume holds no data yet.
@@ -143,7 +143,7 @@ fn warn_of_volumes(state: &State, seen: &Seen, out: &mut Warnings) {
     let Some((first, _)) = few.first() else { return };
 
     let volumes: Vec<String> = few.iter().map(|(name, cause)| format!("{name} ({cause})")).collect();
-    let count = plural(few.len() as u64, "volume");
+    let count = plural(few.len() as u64, Noun::Volume);
     let message = format!("{count} on fewer servers than wanted: {}", named(&volumes));
     let remedy = format!(
         "Keep the other servers running, and fix any warning above. If this persists, see why: scpctl volume explain {first}"
@@ -177,7 +177,7 @@ fn warn_of_databases(state: &State, seen: &Seen, out: &mut Warnings) {
     let names: Vec<String> = few.map(|(resource, _)| seen.names.of(&resource.name, resource.id)).collect();
     let Some(first) = names.first() else { return };
 
-    let count = plural(names.len() as u64, "database");
+    let count = plural(names.len() as u64, Noun::Database);
     let message = format!("{count} on fewer servers than wanted: {}", named(&names));
     let remedy = format!(
         "Keep the other servers running, and fix any warning above. If this persists, see why: scpctl db explain {first}"

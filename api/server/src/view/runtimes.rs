@@ -164,7 +164,7 @@ fn listed<'a>(services: impl Iterator<Item = &'a Service<'a>>, names: Names) -> 
     let all = services.map(|service| {
         format!("{} ({})", names.of(&service.resource.name, service.resource.id), service.root)
     });
-    Some(named(&all.collect::<Vec<_>>())).filter(|list| !list.is_empty())
+    Some(named(&all.collect::<Vec<_>>()).to_string()).filter(|list| !list.is_empty())
 }
 
 fn revision_age_ms(state: &State, root: &RootSpec) -> u64 {
@@ -276,7 +276,7 @@ pub(super) fn notes(state: &State, seen: &Seen) -> Vec<String> {
         let titles: Vec<String> = concerned
             .filter_map(|service| Some(format!("{} ({})", seen.name_of(service.resource)?, service.root)))
             .collect();
-        (!titles.is_empty()).then(|| named(&titles))
+        (!titles.is_empty()).then(|| named(&titles).into())
     };
 
     let when = match settings.update_window_h {

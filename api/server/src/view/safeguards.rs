@@ -12,7 +12,7 @@ use scp_state::State;
 
 use super::{
     status::Seen,
-    warnings::{named, plural},
+    warnings::{Noun, named, plural},
 };
 use crate::probes::{Outcomes, plan};
 
@@ -81,10 +81,10 @@ pub(super) fn notes(state: &State, seen: &Seen) -> Vec<String> {
         false => "See the targets: scpctl backup target list",
     };
 
-    let backup_note = |kind: Kind| {
+    let backup_note = |kind: Kind, noun: Noun| {
         let keys = seen.without_outside_backup.iter().filter(|key| key.kind == kind);
         let names: Vec<String> = keys.filter_map(|key| seen.name_of(state.resources.get(key)?)).collect();
-        let count = plural(names.len() as u64, kind.word());
+        let count = plural(names.len() as u64, noun);
         (!names.is_empty()).then(|| {
             format!("no backup outside the servers is known for {count}: {}. {remedy}", named(&names))
         })
@@ -92,8 +92,8 @@ pub(super) fn notes(state: &State, seen: &Seen) -> Vec<String> {
 
     let alerts = "no alert address is set, so nobody is notified of a failure: scpctl alert add --help";
     let notes = [
-        backup_note(Kind::Volume),
-        backup_note(Kind::Database),
+        backup_note(Kind::Volume, Noun::Volume),
+        backup_note(Kind::Database, Noun::Database),
         (seen.nodes_shown() && !has_alert_address(state)).then(|| alerts.to_owned()),
     ];
     notes.into_iter().flatten().collect()

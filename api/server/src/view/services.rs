@@ -7,7 +7,7 @@ use scp_model::verdict::{Concern, ServiceKind, ServiceState};
 
 use super::{
     Names, verdict,
-    warnings::{WARNINGS_EACH, Warnings, named, plural},
+    warnings::{Noun, WARNINGS_EACH, Warnings, named, plural},
 };
 use crate::{
     health::ServiceFacts,
@@ -108,7 +108,7 @@ pub(super) fn warn(services: &[Checked], names: Names, out: &mut Warnings) {
     if !unchecked.is_empty() {
         let list: Vec<String> = unchecked.iter().map(describe).collect();
         let message =
-            format!("{} could not be checked: {}", plural(list.len() as u64, "service"), named(&list));
+            format!("{} could not be checked: {}", plural(list.len() as u64, Noun::Service), named(&list));
         let remedy = match unchecked.iter().all(|checked| checked.result.needs_upgrade) {
             true => "Finish the upgrade. See each server's release: scpctl node list",
             false => "Fix any warning about their servers, then check again: scpctl status",

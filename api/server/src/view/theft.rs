@@ -65,7 +65,7 @@ fn step(code: &str, what: impl Into<String>, remedy: impl Into<String>) -> v1::E
 /// Formats names as "a, b and 3 more", or returns `None` if there are none.
 fn listed(names: impl Iterator<Item = String>) -> Option<String> {
     let names: Vec<String> = names.collect();
-    (!names.is_empty()).then(|| named(&names))
+    (!names.is_empty()).then(|| named(&names).into())
 }
 
 fn name(state: &State, resource: &Resource) -> String {

@@ -21,7 +21,7 @@ pub(crate) const INSTALL: &str = "There, as root: apt-get install wireguard-tool
 fn names<'a>(nodes: impl Iterator<Item = &'a Node>) -> Option<String> {
     let mut names: Vec<String> = nodes.map(|node| node.profile.name.to_string()).collect();
     names.sort();
-    (!names.is_empty()).then(|| named(&names))
+    (!names.is_empty()).then(|| named(&names).into())
 }
 
 pub(crate) fn without_wireguard(state: &State) -> Option<String> {

@@ -13,7 +13,7 @@ use scp_state::State;
 
 use super::{
     Names, node_reference, project_reference,
-    warnings::{Warnings, named, plural},
+    warnings::{Noun, Warnings, named, plural},
 };
 use crate::v1;
 
@@ -156,7 +156,7 @@ pub(super) fn warn(state: &State, now: Timestamp, names: Names, out: &mut Warnin
         if let Some((last, first)) = last.and_then(|run| Some((run, run.failures.first()?))) {
             let why = match names {
                 Names::Told => failure(state, first),
-                Names::Withheld => plural(last.failed, "failure"),
+                Names::Withheld => plural(last.failed, Noun::Failure).into(),
             };
             let message = format!("the backup in {partner} failed, and {since}: {why}");
             let warning =

@@ -9,6 +9,7 @@ use scp_model::{
     image::Image,
     message::Message,
     node::{Compute, Liveness, Node},
+    texts as terms,
     vm::{Vm, VmPhase},
 };
 use scp_state::State;
@@ -32,15 +33,46 @@ pub(super) const WARNINGS_EACH: usize = 20;
 /// Maximum number of objects named in one warning.
 const NAMED_MAX: usize = 3;
 
-pub(super) fn plural(count: u64, word: &str) -> String {
-    format!("{count} {word}{}", if count == 1 { "" } else { "s" })
+/// What a warning counts.
+#[derive(Clone, Copy)]
+pub(super) enum Noun {
+    Database,
+    Failure,
+    Image,
+    Instance,
+    Kill,
+    OutsideHolding,
+    Service,
+    Time,
+    Transfer,
+    Vm,
+    Volume,
+    Voter,
+}
+
+pub(super) fn plural(count: u64, noun: Noun) -> Text {
+    let (one, several) = match noun {
+        Noun::Database => (terms::one_database(), terms::count_databases(&count)),
+        Noun::Failure => (terms::one_failure(), terms::count_failures(&count)),
+        Noun::Image => (terms::one_image(), terms::count_images(&count)),
+        Noun::Instance => (terms::one_instance(), terms::count_instances(&count)),
+        Noun::Kill => (terms::one_kill(), terms::count_kills(&count)),
+        Noun::OutsideHolding => (terms::one_outside_holding(), terms::count_outside_holdings(&count)),
+        Noun::Service => (terms::one_service(), terms::count_services(&count)),
+        Noun::Time => (terms::one_time(), terms::count_times(&count)),
+        Noun::Transfer => (terms::one_transfer(), terms::count_transfers(&count)),
+        Noun::Vm => (terms::one_vm(), terms::count_vms(&count)),
+        Noun::Volume => (terms::one_volume(), terms::count_volumes(&count)),
+        Noun::Voter => (terms::one_voter(), terms::count_voters(&count)),
+    };
+    if count == 1 { one } else { several }
 }
 
 /// Formats the first few names, and how many more there are.
-pub(super) fn named(names: &[String]) -> String {
+pub(super) fn named(names: &[impl Display]) -> Text {
     let (first, more) = names.split_at(names.len().min(NAMED_MAX));
-    let first = first.join(", ");
-    if more.is_empty() { first } else { format!("{first} and {} more", more.len()) }
+    let first = Text::list(first);
+    if more.is_empty() { first } else { terms::more(&first, &more.len()) }
 }
 
 #[derive(Default)]
@@ -299,7 +331,7 @@ fn copy_warning(state: &State, copy: ServerCopy, out: &mut Warnings) {
 fn node_warnings(state: &State, agreement: &Agreement, out: &mut Warnings) {
     let up = state.nodes_up().count();
     if up >= 3 && agreement.voters.len() < 3 {
-        let message = format!("only {} among {up} nodes", plural(agreement.voters.len() as u64, "voter"));
+        let message = format!("only {} among {up} nodes", plural(agreement.voters.len() as u64, Noun::Voter));
         out.add("few_voters", message, "Wait a minute: voters are chosen automatically.");
     }
 
@@ -315,7 +347,7 @@ fn node_warnings(state: &State, agreement: &Agreement, out: &mut Warnings) {
         let name = &node.profile.name;
         let message = format!(
             "node {name} has {} that the city does not manage",
-            plural(node.orphans.len() as u64, "instance")
+            plural(node.orphans.len() as u64, Noun::Instance)
         );
         out.add("orphans", message, format!("See them: scpctl node show {name}")).about(name);
     }
@@ -334,14 +366,15 @@ fn image_warnings(state: &State, names: Names, out: &mut Warnings) {
 
     let lost = held_by(0);
     if !lost.is_empty() {
-        let message = format!("{} on no node: {}", plural(lost.len() as u64, "image"), named(&lost));
+        let message = format!("{} on no node: {}", plural(lost.len() as u64, Noun::Image), named(&lost));
         let remedy = "Bring back a node that has them, or upload them again: scpctl image list";
         out.add("image_unavailable", message, remedy).critical();
     }
 
     let alone = if state.nodes.len() > 1 { held_by(1) } else { Vec::new() };
     if !alone.is_empty() {
-        let message = format!("{} on one node only: {}", plural(alone.len() as u64, "image"), named(&alone));
+        let message =
+            format!("{} on one node only: {}", plural(alone.len() as u64, Noun::Image), named(&alone));
         let remedy = "Wait: they are being copied. If it stays: scpctl image list";
         out.add("image_under_replicated", message, remedy);
     }
@@ -360,14 +393,15 @@ fn vm_warnings(state: &State, shown: Names, out: &mut Warnings) {
     pending.retain(|vm| state.fill_of_vm(vm.id).is_none());
 
     if let Some(first) = pending.first() {
-        let message = format!("{} without a node: {}", plural(pending.len() as u64, "VM"), names(&pending));
+        let message =
+            format!("{} without a node: {}", plural(pending.len() as u64, Noun::Vm), names(&pending));
         let remedy = format!("See why: scpctl explain {}", name(first));
         out.add("vm_pending", message, remedy).since(since(&pending)).critical();
     }
 
     let crashed = late(VmPhase::Crashed, 0);
     if !crashed.is_empty() {
-        let message = format!("{} crashed: {}", plural(crashed.len() as u64, "VM"), names(&crashed));
+        let message = format!("{} crashed: {}", plural(crashed.len() as u64, Noun::Vm), names(&crashed));
         let remedy = "See them: scpctl vm list --phase crashed";
         out.add("vm_crashed", message, remedy).since(since(&crashed)).critical();
     }

@@ -8,7 +8,8 @@
 //! A head sends `open VOLUME EPOCH`; `look VOLUME EPOCH` for an extra connection beside the one that it writes through; or
 //! `ping`, which echoes each byte to show that this server is alive. A snapshot's reader sends `freeze VOLUME` and then reads:
 //! see [`frozen`]. `marks VOLUME EPOCH` goes to [`marks`]. `switching VOLUME` asks whether the replica's
-//! absence is planned and short. `migration` goes to [`relay`], `snapshot` and `snapshots` to [`crate::snapshots`],
+//! absence is planned and short, and `replaced VOLUME` whether it runs the new program after an upgrade.
+//! `migration` goes to [`relay`], `snapshot` and `snapshots` to [`crate::snapshots`],
 //! and all other requests go to [`Others`].
 
 use std::{
@@ -37,6 +38,7 @@ use tokio::{
 
 use crate::{
     copy, marks,
+    native::replace,
     paths::{Paths, volumes_in},
     snapshots::protocol::Call,
     store::{self, ReplicaStore},
@@ -129,6 +131,7 @@ enum Hello {
     Look(ResourceId, Epoch),
     Marks(ResourceId, Epoch),
     Switching(ResourceId),
+    Replaced(ResourceId),
     Snapshot(Call),
     Other(String),
 }
@@ -140,6 +143,7 @@ async fn hello(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Hello> {
         ["ping"] => Ok(Hello::Ping),
         ["freeze", volume] => Ok(Hello::Freeze(volume.parse().map_err(|_| unknown())?)),
         ["switching", volume] => Ok(Hello::Switching(volume.parse().map_err(|_| unknown())?)),
+        ["replaced", volume] => Ok(Hello::Replaced(volume.parse().map_err(|_| unknown())?)),
         [how @ ("open" | "look" | "marks"), volume, epoch] => {
             let epoch = epoch.parse().map(Epoch).map_err(|_| unknown())?;
             let volume = volume.parse().map_err(|_| unknown())?;
@@ -172,7 +176,7 @@ impl Gate {
                 return;
             }
             Ok(
-                Hello::Ping | Hello::Look(..) | Hello::Switching(_) | Hello::Snapshot(_) | Hello::Other(_),
+                Hello::Ping | Hello::Look(..) | Hello::Switching(_) | Hello::Replaced(_) | Hello::Snapshot(_) | Hello::Other(_),
             ) => Ok(()),
             Err(error) => Err(error),
         };
@@ -196,6 +200,7 @@ impl Gate {
             Hello::Switching(volume) => {
                 reply(&mut stream, &fs::metadata(self.config.paths.switching(volume)).map(drop)).await
             }
+            Hello::Replaced(volume) => reply(&mut stream, &replace::ensure_done(&self.config.paths, volume)).await,
             Hello::Freeze(volume) => self.show(volume, stream).await,
             Hello::Marks(volume, epoch) => {
                 marks::serve(stream, &self.config.paths, volume, (node, epoch)).await

@@ -13,6 +13,7 @@
 //! - An acknowledged write is on every replica that the city records as in sync: see [`core`].
 //! - A replica accepts writes from one head only, the newest that was assigned to it: see [`copy`].
 //! - All three processes outlive `scpd`, and a new `scpd` adopts them. A head is never started twice with the same epoch.
+//! - After an upgrade all three are replaced, a volume's replicas one at a time and without a resync.
 //!
 //! # Failure paths
 //! - A replica's process exits: the head waits and asks the city to continue without it; the process restarts within a second.

@@ -53,7 +53,7 @@ pub fn open(paths: Paths, bases: PathBuf) -> Box<dyn ReplicaStore> {
 }
 
 /// Runs a future that blocks on a disk, without occupying the threads that run Raft. Dropping the result cancels it.
-async fn off_runtime<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> T {
+pub(crate) async fn off_runtime<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> T {
     let runtime = tokio::runtime::Handle::current();
     let (_alive, cancelled) = tokio::sync::oneshot::channel::<()>();
     let until_cancelled = Box::pin(async {

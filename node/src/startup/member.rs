@@ -61,7 +61,7 @@ use crate::{
         system_disk::{DiskAccounts, DiskReserves},
         volume_backups::VolumeBackups,
         volume_checks::ImageRepair,
-        volumes::{BackgroundBudget, ProcessWatchdog, VolumeProcesses},
+        volumes::{BackgroundBudget, OldReplicas, ProcessWatchdog, VolumeProcesses},
     },
 };
 
@@ -455,6 +455,7 @@ fn start_workload_services(server: &Server, core: &Core, issuer: &Arc<Issuer>, a
         core.start_service(SnapshotUpkeep::new(proposer, &server.engines, fresh.clone(), core.live.clone()));
         let published = published.clone();
         let fresh = fresh.clone();
+        core.start_service(OldReplicas { volumes: volumes.clone(), published: published.clone(), fresh: fresh.clone() });
         core.start_service(VolumeProcesses { volumes, published, fresh, replaced_at: Instant::now() });
     }
 }

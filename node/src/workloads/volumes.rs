@@ -1,4 +1,4 @@
-//! Supervises volume processes between the agent's ops: replaces those that exited or hang, and heads from before an upgrade.
+//! Supervises volume processes between the agent's ops: replaces those that exited or hang, and those from before an upgrade.
 
 use std::{path::Path, sync::Arc, time::Duration};
 
@@ -7,9 +7,9 @@ use scp_host::{
     background, process,
     watchdog::{PROBE_INTERVAL, Watchdog},
 };
-use scp_model::ResourceId;
+use scp_model::{Level, NodeId, ResourceId};
 use scp_state::State;
-use scp_volume::Volumes;
+use scp_volume::{Volumes, snapshots::Peer};
 use tokio::{
     sync::watch,
     time::{Instant, Interval},
@@ -21,7 +21,7 @@ use crate::{
 };
 
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// Delay between replacing two outdated heads, so that the first one's guest has resumed before the next is
+/// Delay between replacing two outdated heads or replicas, so that the first one's guest has resumed before the next is
 /// paused.
 const REPLACE_EVERY: Duration = Duration::from_secs(5);
 const ROTATE_INTERVAL: Duration = Duration::from_secs(5);
@@ -84,6 +84,65 @@ impl Service for VolumeProcesses {
 
     async fn wait(&mut self) {
         tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
+/// Replaces replicas' processes from before an upgrade, one in each round. It is a service of its own because it waits
+/// for other nodes, which must not delay [`VolumeProcesses`].
+pub struct OldReplicas {
+    pub volumes: Arc<Volumes>,
+    pub published: Published,
+    pub fresh: watch::Receiver<Option<Instant>>,
+}
+
+impl OldReplicas {
+    /// Returns the nodes whose replicas are replaced before this node's, or `None` if the volume has to wait.
+    fn earlier_peers(&self, volume: ResourceId) -> Option<Vec<Peer>> {
+        // Wait for the last server's upgrade: a gateway of release 0.4 cannot say whether its replica was replaced.
+        let state = self.published.state();
+        if state.level < Level::FIFTH || !freshness::is_caught_up(&self.fresh) {
+            return None;
+        }
+
+        let status = state.storage.volumes.get(&volume)?;
+        let is_sound =
+            status.replicas.iter().all(|(node, replica)| status.is_current(*node) && state.is_there(*node, replica));
+        let has_key = state.key_of_volume(volume).is_none_or(|key| self.volumes.keys().volume_key(key).is_ok());
+        let me = self.volumes.node();
+        if !is_sound || !has_key || !status.replicas.contains_key(&me) {
+            return None;
+        }
+
+        let peer = |node: &NodeId| Some((*node, state.nodes.get(node)?.profile.mesh_address.ip()));
+        status.replicas.keys().filter(|node| **node < me).map(peer).collect()
+    }
+}
+
+impl Service for OldReplicas {
+    const NAME: &str = "old-replicas";
+    const FINISHES_ROUND: bool = true;
+
+    async fn ready(&mut self) {
+        self.wait().await;
+    }
+
+    async fn reconcile(&mut self) -> Result<()> {
+        for volume in self.volumes.old_replicas() {
+            let Some(earlier) = self.earlier_peers(volume) else { continue };
+            match self.volumes.replace_replica(volume, &earlier).await {
+                Ok(()) => {
+                    tracing::info!(%volume, "a replica's process from before the upgrade is replaced");
+                    break;
+                }
+                Err(error) => tracing::debug!(%volume, %error, "a replica's process is not replaced yet"),
+            }
+        }
+
+        Ok(())
+    }
+
+    async fn wait(&mut self) {
+        tokio::time::sleep(REPLACE_EVERY).await;
     }
 }
 

@@ -80,7 +80,7 @@ pub enum Part {
     Upgrade,
     /// A city of the newest release is upgraded under load: WordPress, cron jobs, a public database, a load balancer, a staff site and mail
     ReleaseUpgrade,
-    /// A city of release 0.3 with a VM, a volume and a database is stopped, upgraded and started
+    /// A city of release 0.3 with a VM, a volume, a database and a site is stopped, upgraded and started
     StoppedUpgrade,
     /// WordPress, PostgreSQL and a VM with slow disks, busy processors, a switch that restarts, full disks and a power cut
     Hardship,

@@ -48,8 +48,8 @@ pub(crate) enum Request {
     StopTracking,
     /// Stores all checksums, before the process is ended.
     Clean,
-    /// Hands the replica over to the current head's process. The head sends this while holding the replica's
-    /// lock; the daemon responds with its [`Opening`], and exits.
+    /// Hands the replica over to the current head's process, or to a new one after an upgrade. The sender holds the
+    /// replica's lock; the daemon responds with its [`Opening`], and exits.
     HandOver(Epoch),
     /// Stops a daemon that runs inside a head's process, where SIGKILL would kill the head too.
     End,

@@ -70,8 +70,8 @@ pub(crate) struct Config {
 /// All that is needed to open the replica. Not `Debug`, because of the key.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Opening {
-    config: Config,
-    key: Option<Vec<u8>>,
+    pub(crate) config: Config,
+    pub(crate) key: Option<Vec<u8>>,
 }
 
 struct Daemon {
@@ -267,7 +267,7 @@ impl Daemon {
         Ok(())
     }
 
-    /// Cuts the head off and stores everything, so that the head can open the file itself.
+    /// Cuts the head off and stores everything, so that another process can open the file.
     async fn hand_over(&self, head: Epoch) -> io::Result<Opening> {
         let serves_snapshot = self.replica.snapshot().is_some() || Rc::strong_count(&self.snapshot_users) > 1;
         if self.head.get() != Some(head) || serves_snapshot || self.replica.is_tracking() {

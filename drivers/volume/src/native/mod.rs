@@ -5,6 +5,7 @@ pub(crate) mod convert;
 pub(crate) mod flatten;
 mod image;
 pub(crate) mod image_checksums;
+pub(crate) mod replace;
 mod source;
 mod status;
 
@@ -35,7 +36,7 @@ use crate::{
     copy::{Copies, DISK},
     core::proof::Trust,
     daemon::{
-        self,
+        self, Opening,
         control::{self, Request},
     },
     disks::place,
@@ -124,6 +125,23 @@ pub(crate) async fn request(paths: &Paths, volume: ResourceId, request: Request)
 pub(crate) fn is_hosted(paths: &Paths, volume: ResourceId) -> bool {
     process::find(&paths.copy_pid(volume))
         .is_some_and(|pid| Some(pid) == process::find(&paths.head_pid(volume)))
+}
+
+/// Starts a replica's process, and has it open its file. The caller holds the replica's lock.
+async fn start_process(paths: &Paths, volume: ResourceId, program: &Path, opening: Opening) -> io::Result<()> {
+    let Opening { config, key } = opening;
+    let replica = Supervised::at(paths.copy_pid(volume));
+    replica.start(Command::new(program).arg(STORE).arg(serde_json::to_string(&config)?))?;
+
+    let listens = replica.until_listening(POLL_INTERVAL, &config.control);
+    // If the daemon does not start listening, the request below fails.
+    let _ = scp_host::patience::timeout(UP_WITHIN, listens).await;
+    let opened = request(paths, volume, Request::Open { key }).await;
+    if opened.is_err() {
+        replica.kill().await?;
+    }
+
+    opened.map_err(|error| io::Error::other(format!("the replica cannot be opened: {error}")))
 }
 
 /// Stops the daemon of a replica in any format. A head that hosts the replica keeps running, unless it hangs.
@@ -217,18 +235,8 @@ impl Copies {
         let is_trusted = files.trusts_snapshots(&snapshots::files::path(&dir, header.snapshot_file))?;
         snapshots::files::remove_except(&dir, if is_trusted { header.snapshot_file } else { 0 })?;
 
-        let replica = Supervised::at(paths.copy_pid(volume));
-        replica.start(Command::new(&self.native.program).arg(STORE).arg(serde_json::to_string(&config)?))?;
-
-        let listens = replica.until_listening(POLL_INTERVAL, &config.control);
-        // If the daemon does not start listening, the request below fails.
-        let _ = scp_host::patience::timeout(UP_WITHIN, listens).await;
-        let opened = request(paths, volume, Request::Open { key: key.map(|key| key.bytes().to_vec()) }).await;
-        if opened.is_err() {
-            replica.kill().await?;
-        }
-
-        opened.map_err(|error| io::Error::other(format!("the replica cannot be opened: {error}")))
+        let key = key.map(|key| key.bytes().to_vec());
+        start_process(paths, volume, &self.native.program, Opening { config, key }).await
     }
 
     /// Starts the scrub and the format conversion that `order` requests, and cancels a conversion that it does not request.

@@ -5,6 +5,7 @@ mod backup;
 mod compare;
 mod hardship;
 mod snapshots;
+mod upgrade;
 mod witnesses;
 
 use std::{

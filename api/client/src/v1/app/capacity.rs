@@ -37,7 +37,7 @@ pub struct CapacityQuery {
 pub struct AppCapacity {
     /// Only one server of the city runs workloads, so a database's commits cannot wait for a replica.
     pub single_server: bool,
-    /// The city can run persistent applications, because a server serves shares.
+    /// Always true. Without it, `scpctl` 0.4 would push applications that discard what they write.
     #[serde(default)]
     pub persistent: bool,
     /// The city can create private shares: all servers have release 0.5.

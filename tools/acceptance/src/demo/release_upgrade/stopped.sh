@@ -3,7 +3,7 @@
 # play_stopped COMMIT SCPD: the release's commit, and the path of its program.
 play_stopped() {
     pack "$@"
-    scenes found store_data check_refusal stop_and_install check_data check_changes count_checks
+    scenes found store_data check_refusal stop_and_install check_processes check_data check_changes count_checks
 }
 
 # The guest counts its starts on its disk.
@@ -20,6 +20,9 @@ store_data() {
     scpctl db create ledger --engine postgres --memory 256MiB --storage 1GiB --public | awk '$1 == "password" { print $2 }' >ledger.password
     eventually ledger_address >ledger-address
     eventually ledger -c 'CREATE TABLE IF NOT EXISTS entries AS SELECT generate_series(1, 1000) AS number'
+
+    mkdir -p site && echo hello >site/index.html
+    scpctl app push site --name site --memory 128MiB
 
     eventually has_started 1
     eventually has_noise
@@ -41,8 +44,30 @@ check_refusal() {
 stop_and_install() {
     local server
     for server in "${SERVERS[@]}"; do on "$server" systemctl stop scpd; done
+    for server in "${SERVERS[@]}"; do on "$server" bash "$0" platform_processes >"$server.old-processes"; done
     for server in "${SERVERS[@]}"; do on "$server" dpkg --install packages/{scpctl,scpd}_2.deb; done
     eventually status_is '.nodes_up == 3 and .level > 4'
+}
+
+# On a server: the id and the arguments of each of its processes that runs scpd, also a replaced one.
+platform_processes() {
+    local process
+    for process in /proc/[0-9]*; do
+        if [ "$process/ns/uts" -ef /proc/self/ns/uts ] && [[ $(readlink "$process/exe") == /usr/bin/scpd* ]]; then
+            echo "${process#/proc/} $(tr '\0' ' ' <"$process/cmdline")"
+        fi
+    done
+}
+
+has_no_old_process() {
+    on "$1" bash "$0" platform_processes >"$1.processes" && ! grep -Fxf "$1.old-processes" "$1.processes" >&2
+}
+check_processes() {
+    local server
+    expect 'replicas of the release outlived its scpd' grep -q volume-store n{1,2,3}.old-processes
+    for server in "${SERVERS[@]}"; do
+        expect "no process of the release remains on $server" eventually has_no_old_process "$server"
+    done
 }
 
 check_data() {

@@ -295,8 +295,7 @@ impl Copies {
             stamp::drop_cached(&self.paths.copy(volume, order.epoch));
         }
 
-        // Have a running daemon rewrite the damaged header from memory. A daemon of release 0.3 fails
-        // instead.
+        // Have a running daemon rewrite the damaged header from memory. If it cannot, it is started again.
         if files.has_damaged_header()
             && native::request(&self.paths, volume, Request::Checkpoint).await.is_err()
         {

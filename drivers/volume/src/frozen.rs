@@ -58,8 +58,7 @@ fn saved_file(paths: &Paths, volume: ResourceId) -> io::Result<PathBuf> {
 
 /// Exports the replica's current contents under [`EXPORT`], until [`thaw`].
 pub async fn freeze(paths: &Paths, volume: ResourceId) -> io::Result<()> {
-    // Wait for unverified blocks to be resolved. Ignore errors: older replica processes do not know this
-    // request, and the freeze checks the condition again.
+    // Wait for unverified blocks to be resolved. Ignore errors, because the freeze checks the condition again.
     let _ = native::request(paths, volume, Request::AwaitSettled(SETTLED_WITHIN)).await;
     let _turn = Turn::take(paths, volume).await?;
 

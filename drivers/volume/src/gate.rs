@@ -176,7 +176,12 @@ impl Gate {
                 return;
             }
             Ok(
-                Hello::Ping | Hello::Look(..) | Hello::Switching(_) | Hello::Replaced(_) | Hello::Snapshot(_) | Hello::Other(_),
+                Hello::Ping
+                | Hello::Look(..)
+                | Hello::Switching(_)
+                | Hello::Replaced(_)
+                | Hello::Snapshot(_)
+                | Hello::Other(_),
             ) => Ok(()),
             Err(error) => Err(error),
         };
@@ -200,7 +205,9 @@ impl Gate {
             Hello::Switching(volume) => {
                 reply(&mut stream, &fs::metadata(self.config.paths.switching(volume)).map(drop)).await
             }
-            Hello::Replaced(volume) => reply(&mut stream, &replace::ensure_done(&self.config.paths, volume)).await,
+            Hello::Replaced(volume) => {
+                reply(&mut stream, &replace::ensure_done(&self.config.paths, volume)).await
+            }
             Hello::Freeze(volume) => self.show(volume, stream).await,
             Hello::Marks(volume, epoch) => {
                 marks::serve(stream, &self.config.paths, volume, (node, epoch)).await

@@ -4,7 +4,7 @@
 //!  head ── "marks VOLUME EPOCH" ──▶ gateway       ◀── the proof and the recorded witnesses, as one line of JSON
 //!       ── flush number, 8 bytes ──▶              ◀── one byte, once the mark is durable      (repeated)
 //! ```
-//! The gateway closes the connection at any error. A gateway of release 0.2 answers the request with `ok` or `no`.
+//! The gateway closes the connection at any error.
 
 use std::{fs, io};
 
@@ -33,13 +33,12 @@ pub(crate) struct Greeting {
     pub(crate) witnesses: WitnessRecord,
 }
 
-/// Requests the replica's report of what data it holds. Returns `None` if the gateway is too old to support
-/// marks (numbered flushes).
+/// Requests the replica's report of what data it holds.
 pub(crate) async fn request_proof(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     volume: ResourceId,
     epoch: Epoch,
-) -> io::Result<Option<Greeting>> {
+) -> io::Result<Greeting> {
     stream.write_all(format!("marks {volume} {}\n", epoch.0).as_bytes()).await?;
     stream.flush().await?;
 
@@ -50,11 +49,8 @@ pub(crate) async fn request_proof(
     if line.is_empty() {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
-    if line == "ok\n" || line.starts_with("no ") {
-        return Ok(None);
-    }
 
-    Ok(Some(serde_json::from_str(&line)?))
+    Ok(serde_json::from_str(&line)?)
 }
 
 /// Has the replica store a mark (flush number), and returns when that is durable. The replica must already have flushed.

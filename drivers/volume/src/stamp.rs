@@ -401,7 +401,7 @@ impl ReplicaFiles {
             Proof { mark, trust: Trust::Running | Trust::Restarted } => {
                 write_stamp(&self.stamp_path(), &file_in(&self.dir), mark)
             }
-            Proof { trust: Trust::Modified | Trust::Accepted | Trust::Unknown, .. } => Ok(()),
+            Proof { trust: Trust::Modified | Trust::Accepted, .. } => Ok(()),
         }
     }
 

@@ -455,7 +455,11 @@ fn start_workload_services(server: &Server, core: &Core, issuer: &Arc<Issuer>, a
         core.start_service(SnapshotUpkeep::new(proposer, &server.engines, fresh.clone(), core.live.clone()));
         let published = published.clone();
         let fresh = fresh.clone();
-        core.start_service(OldReplicas { volumes: volumes.clone(), published: published.clone(), fresh: fresh.clone() });
+        core.start_service(OldReplicas {
+            volumes: volumes.clone(),
+            published: published.clone(),
+            fresh: fresh.clone(),
+        });
         core.start_service(VolumeProcesses { volumes, published, fresh, replaced_at: Instant::now() });
     }
 }

@@ -105,9 +105,12 @@ impl OldReplicas {
         }
 
         let status = state.storage.volumes.get(&volume)?;
-        let is_sound =
-            status.replicas.iter().all(|(node, replica)| status.is_current(*node) && state.is_there(*node, replica));
-        let has_key = state.key_of_volume(volume).is_none_or(|key| self.volumes.keys().volume_key(key).is_ok());
+        let is_sound = status
+            .replicas
+            .iter()
+            .all(|(node, replica)| status.is_current(*node) && state.is_there(*node, replica));
+        let has_key =
+            state.key_of_volume(volume).is_none_or(|key| self.volumes.keys().volume_key(key).is_ok());
         let me = self.volumes.node();
         if !is_sound || !has_key || !status.replicas.contains_key(&me) {
             return None;

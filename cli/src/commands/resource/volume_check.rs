@@ -114,8 +114,8 @@ pub(super) async fn run(app: &App, name: &str) -> Result<()> {
     app.out.talk(match is_compared {
         true => "The replicas in sync are identical.",
         false => {
-            "The replicas were not compared, and an image under them may be unchecked. Both need a finished upgrade to \
-             0.4, and a reboot of their servers since."
+            "The replicas were not compared, and an image under them may be unchecked. Repeat the check after the \
+             upgrade to 0.5."
         }
     });
 

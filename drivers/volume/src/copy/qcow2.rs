@@ -1,5 +1,5 @@
-//! Creates and starts qcow2 replicas, which `qemu-storage-daemon` serves. New ones are created only while release 0.2 is in the
-//! city, and from the file of a VM whose disk was no volume.
+//! Creates and starts qcow2 replicas, which `qemu-storage-daemon` serves. New ones are created only from the file
+//! of a VM whose disk was no volume.
 
 use std::{
     fs, io,

@@ -25,7 +25,6 @@ pub(super) struct Evidence {
     pub(super) mark: Mark,
     /// The replica's report of what data it holds, while it is connected but not yet admitted to serve requests.
     pub(super) offer: Option<Proof>,
-    pub(super) stores_marks: bool,
     pub(super) is_away: bool,
     pub(super) is_superseded: bool,
     pub(super) is_refused: bool,
@@ -49,7 +48,6 @@ impl Evidence {
             // file can still have the empty mark.
             mark: if Mark::EMPTY.covers(required) { Mark::EMPTY } else { required },
             offer: None,
-            stores_marks: false,
             is_away: false,
             is_superseded: false,
             is_refused: false,
@@ -142,7 +140,7 @@ impl Core {
             let proof = evidence.offer.take().expect("only an offer is admitted");
             self.review_witnesses(node, proof);
             let evidence = &mut self.replicas.get_mut(&node).expect("it was just listed").evidence;
-            (evidence.mark, evidence.stores_marks) = (proof.mark, proof.trust != Trust::Unknown);
+            evidence.mark = proof.mark;
             self.marking.is_due = true;
             self.connected(node);
         }

@@ -29,20 +29,15 @@ pub enum Trust {
     Modified,
     /// An administrator accepts the replica, whatever it lacks.
     Accepted,
-    /// The replica's server runs release 0.2, which does not record marks (numbered flushes).
-    Unknown,
 }
 
 impl Proof {
-    pub const UNKNOWN: Self = Self { mark: Mark::UNMARKED, trust: Trust::Unknown };
-
     /// Whether the replica holds all data up to the numbered flush `expected`, without needing a peer to confirm it.
     pub(super) fn is_valid(self, expected: Mark) -> bool {
         match self.trust {
             Trust::Running | Trust::Restarted => {
                 self.mark >= expected || scp_mutant::on("older-replica-admitted")
             }
-            Trust::Unknown => true,
             Trust::Modified | Trust::Accepted => false,
         }
     }
@@ -173,7 +168,6 @@ mod tests {
             (lost, offer(4, Accepted), Away, ["used", "resynced"]),
             (lost, offer(4, Accepted), offer(7, Restarted), ["resynced", "used"]),
             (closed, offer(7, Restarted), offer(7, Restarted), ["used", "used"]),
-            (closed, offer(7, Restarted), Offered(Proof::UNKNOWN), ["used", "used"]),
             (closed, offer(6, Restarted), offer(7, Restarted), ["resynced", "used"]),
             (None, Admitted, offer(5, Restarted), ["-", "used"]),
             (None, Admitted, offer(4, Restarted), ["-", "resynced"]),

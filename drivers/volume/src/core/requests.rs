@@ -271,7 +271,7 @@ impl Core {
         request.forget(node);
 
         if let Some((mark, Replica { evidence, .. })) = request.mark.zip(self.replicas.get_mut(&node))
-            && evidence.stores_marks
+            && evidence.admitted.is_some()
         {
             evidence.mark = evidence.mark.max(mark);
         }

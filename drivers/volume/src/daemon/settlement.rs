@@ -15,8 +15,7 @@ use crate::nbd::Kind;
 /// After this long without a request about unverified blocks, the head is assumed to have resolved all that
 /// it can. A head that is retrying after a failure pauses for less.
 const QUIET_AFTER: Duration = Duration::from_secs(10);
-/// If no head has opened the replica within this time, assume that none will. An upgrade from 0.3 or a policy
-/// can prevent the grant of a head.
+/// If no head has opened the replica within this time, assume that none will. A policy can prevent the grant of a head.
 const HEAD_WITHIN: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 

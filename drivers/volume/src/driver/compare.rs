@@ -64,7 +64,7 @@ impl Replicas {
 impl Volumes {
     /// Compares replicas from `offset` on, for some seconds. The volume's head, if it has one, must be on this node. Returns
     /// the offsets of the first differing blocks, and the offset at which to continue unless the end was reached.
-    /// Fails with `Unsupported` if release 0.3 started a replica or its gateway.
+    /// Fails with `Unsupported` for a qcow2 replica, and for a process of release 0.3 that is not replaced yet.
     pub async fn compare_replicas(
         &self,
         volume: ResourceId,

@@ -50,7 +50,8 @@ impl Volumes {
         for peer in earlier {
             let asked = Box::pin(self.ensure_replaced_on(*peer, volume));
             let answer = patience::timeout(ANSWERED_WITHIN, asked).await?;
-            answer.map_err(|error| io::Error::other(format!("the replica on {} is first: {error}", peer.0)))?;
+            answer
+                .map_err(|error| io::Error::other(format!("the replica on {} is first: {error}", peer.0)))?;
         }
 
         let paths = self.paths().clone();

@@ -10,7 +10,7 @@ use std::{
 use bytes::Bytes;
 use scp_host::patience::timeout;
 use scp_model::{Epoch, NodeId, ResourceId, volume::Mark};
-use scp_replica_file::{NO_WITNESSES, WitnessRecord};
+use scp_replica_file::WitnessRecord;
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, BufWriter},
     net::UnixStream,
@@ -107,8 +107,8 @@ struct Connection {
     data: Data,
     /// Connection for pinging the replica's server, if that is another node.
     ping: Option<Box<dyn Stream>>,
-    /// Connection over which the replica is told to store marks (flush numbers). `None` if its server runs release 0.2.
-    marks: Option<Box<dyn Stream>>,
+    /// Connection over which the replica is told to store marks (flush numbers).
+    marks: Box<dyn Stream>,
     /// Size of the replica, in bytes.
     size: u64,
     proof: Proof,
@@ -241,10 +241,8 @@ impl Link {
         // Request the proof (the replica's report of what data it holds) last. If the storage daemon is
         // replaced in between, the data connection breaks, so it is never used with another daemon's proof.
         let mut marks = self.gateway().await?;
-        let greeting = marks::request_proof(&mut marks, self.volume, self.epoch).await?;
-        let marks = greeting.is_some().then_some(marks);
-        let (proof, witnesses) =
-            greeting.map_or((Proof::UNKNOWN, NO_WITNESSES), |greeting| (greeting.proof, greeting.witnesses));
+        let marks::Greeting { proof, witnesses } =
+            marks::request_proof(&mut marks, self.volume, self.epoch).await?;
         Ok(Connection { data, ping, marks, size, proof, witnesses })
     }
 
@@ -367,15 +365,13 @@ impl Link {
     /// complete. The guest's requests do not wait for this.
     async fn store_marks(
         &self,
-        mut marks: Option<Box<dyn Stream>>,
+        mut marks: Box<dyn Stream>,
         in_flight: &InFlight,
         events: &mpsc::UnboundedSender<Event>,
         mut flushed: mpsc::UnboundedReceiver<(Ticket, Mark)>,
     ) -> io::Result<()> {
         while let Some((ticket, mark)) = flushed.recv().await {
-            if let Some(marks) = &mut marks {
-                marks::store(marks, mark).await?;
-            }
+            marks::store(&mut marks, mark).await?;
             in_flight.lock().record(ticket, None);
             in_flight.lock().pending.remove(&ticket);
             if events.send(Event::Answered { node: self.node, ticket, result: Ok(Bytes::new()) }).is_err() {

@@ -32,11 +32,11 @@ enum Told {
     /// after [`Told::Release`] if the hold has lasted until then.
     Hold,
     Release,
-    /// Requests the guest's I/O counters ([`Traffic`]). A head of release 0.2 closes the connection instead.
+    /// Requests the guest's I/O counters ([`Traffic`]).
     Count,
     /// Zeroes blocks that no replica has intact. Answered with their offsets, or an error.
     ZeroDamaged,
-    /// Checks that the volume works. Answered with success or a [`Fault`]. A head of release 0.3 closes the connection instead.
+    /// Checks that the volume works. Answered with success or a [`Fault`].
     Probe,
 }
 
@@ -180,8 +180,6 @@ pub(crate) async fn zero_damaged(socket: &Path) -> io::Result<Vec<u64>> {
 pub(crate) async fn probe(socket: &Path) -> io::Result<()> {
     match tell::<Result<(), Fault>>(socket, &Told::Probe, 2 * ANSWERED_WITHIN).await {
         Ok(outcome) => Ok(outcome?),
-        // A head of release 0.3 does not know this request, and closes the connection.
-        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => ensure_connected(socket).await,
         Err(_) => Err(io::Error::other("the volume's head does not answer")),
     }
 }

@@ -128,7 +128,12 @@ pub(crate) fn is_hosted(paths: &Paths, volume: ResourceId) -> bool {
 }
 
 /// Starts a replica's process, and has it open its file. The caller holds the replica's lock.
-async fn start_process(paths: &Paths, volume: ResourceId, program: &Path, opening: Opening) -> io::Result<()> {
+async fn start_process(
+    paths: &Paths,
+    volume: ResourceId,
+    program: &Path,
+    opening: Opening,
+) -> io::Result<()> {
     let Opening { config, key } = opening;
     let replica = Supervised::at(paths.copy_pid(volume));
     replica.start(Command::new(program).arg(STORE).arg(serde_json::to_string(&config)?))?;

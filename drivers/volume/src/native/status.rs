@@ -17,7 +17,7 @@ pub(crate) struct Status {
     /// Offsets of the first damaged blocks, in bytes from the start of the volume.
     #[serde(default)]
     pub(crate) damaged_offsets: Vec<u64>,
-    /// `None` if the process belongs to release 0.3.
+    /// `None` if the process belongs to release 0.3, and is not replaced yet.
     #[serde(default)]
     pub(crate) snapshots: Option<Vec<HeldSnapshot>>,
     /// Tags of the complete snapshots, in the order of their serials.

@@ -1,5 +1,4 @@
-//! The gateway's two requests for durable snapshots. A gateway of release 0.3 answers any request with `ok` or `no`, so these
-//! have other answers: `done`, `unsupported`, or `failed` with a reason.
+//! The gateway's two requests for durable snapshots. It answers with `done`, `unsupported`, or `failed` with a reason.
 
 use std::{io, net::SocketAddr, path::Path};
 
@@ -58,7 +57,7 @@ impl Call {
 
         match line.split_once([' ', '\n']) {
             Some(("done", _)) => Ok(()),
-            Some(("unsupported" | "ok" | "no", _)) => Err(unsupported()),
+            Some(("unsupported", _)) => Err(unsupported()),
             Some((_, why)) => Err(io::Error::other(why.trim_end().to_owned())),
             None => Err(io::Error::other("the gateway closed the connection")),
         }
@@ -93,8 +92,7 @@ async fn lock(paths: &Paths, volume: ResourceId) -> io::Result<Turn> {
 }
 
 pub(crate) async fn take(paths: &Paths, volume: ResourceId, tag: SnapshotTag) -> io::Result<()> {
-    // Wait for unverified blocks to be resolved. Ignore errors: older replica processes do not know this
-    // request, and `TakeSnapshot` checks the condition again.
+    // Wait for unverified blocks to be resolved. Ignore errors, because `TakeSnapshot` checks the condition again.
     let _ = native::request(paths, volume, Request::AwaitSettled(HOLD_MAX / 2)).await;
     let _turn = lock(paths, volume).await?;
     native::request(paths, volume, Request::TakeSnapshot(tag)).await

@@ -360,11 +360,8 @@ pub(crate) async fn compare_replicas(
     let volume = call.find_resource(Kind::Volume, &name, query.project.as_deref())?;
     call.may(Action::ResourceManage, scope(volume.project))?;
 
-    // A volume with one replica has nothing to compare. Run the check for a clone anyway, to find out whether
-    // its replica's process is too old to verify the base image.
-    let is_clone = call.state.base_image_of(volume.id).is_some();
-    let status =
-        call.state.storage.volumes.get(&volume.id).filter(|status| is_clone || status.in_sync().count() > 1);
+    // A volume with one replica has nothing to compare.
+    let status = call.state.storage.volumes.get(&volume.id).filter(|status| status.in_sync().count() > 1);
     let node = status.and_then(|status| status.head.map(|head| head.node).or(status.in_sync().next()));
     let Some((status, node)) = status.zip(node) else { return call.ok(&v1::ReplicaDifferences::default()) };
 

@@ -89,7 +89,9 @@ async fn old_replicas_are_replaced_in_turn_and_keep_every_write() {
     assert!(mirror.sync().await.lost.is_empty());
 
     assert_eq!(mirror.check(1).await, [0, 0]);
-    assert!(mirror.reads_from_second_replica(&["read -P 1 0 1M", "read -P 2 1M 1M", "read -P 3 2M 1M"]).await);
+    assert!(
+        mirror.reads_from_second_replica(&["read -P 1 0 1M", "read -P 2 1M 1M", "read -P 3 2M 1M"]).await
+    );
 }
 
 #[tokio::test]

@@ -435,7 +435,7 @@ impl SimulatedCity {
     /// Whether a healed city can fail a command with this error. The simulator's small log segments allow so few bytes in
     /// flight that one round of the scheduler can use them all, and a lossy link can lose a message of every attempt.
     fn is_worth_a_retry(&self, error: &str) -> bool {
-        let no_quorum = ClusterError::NoQuorum { why: String::new() }.to_string();
+        let no_quorum = ClusterError::NoQuorum { why: "".into() }.to_string();
         error == ClusterError::Overloaded.to_string()
             || (self.options.link.loss_permille > 0 && error.starts_with(&no_quorum))
     }

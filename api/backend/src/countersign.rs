@@ -33,7 +33,7 @@ pub async fn statement(
     id: ResourceId,
     held: Option<AuditPoint>,
 ) -> Result<String, ClusterError> {
-    let refused = |why: &str| ClusterError::refused(why.to_owned());
+    let refused = |why: &str| ClusterError::refused(why);
     let state = cluster.read(Consistency::Linearizable).await?.state;
     let treaty = state.spec_of::<Treaty>(id).filter(|treaty| treaty.is_in_force(cluster.now()));
     let (treaty, city) = treaty.zip(state.city.as_ref()).ok_or_else(|| refused("no treaty is in force"))?;

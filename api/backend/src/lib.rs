@@ -29,7 +29,7 @@ pub use scp_model::backup::{
     vault::protocol as vault,
 };
 use scp_model::{
-    Digest, DiskId, Level, Name, NodeId, ResourceId, Timestamp, image::Image, node::disk::DiskSeen,
+    Digest, DiskId, Level, Name, NodeId, ResourceId, Text, Timestamp, image::Image, node::disk::DiskSeen,
     op::Failing, vm::Vm,
 };
 use scp_state::State;
@@ -263,24 +263,24 @@ pub enum LeftVms {
 pub enum ClusterError {
     /// There is no leader, or it did not respond in time. The write may or may not have happened: retry with
     /// the same request id.
-    #[error("the city has no quorum: {why}")]
-    NoQuorum { why: String },
+    #[error("{}", scp_model::texts::city_has_no_quorum_why(why))]
+    NoQuorum { why: Text },
     /// The local disk is full or failing; reads continue.
-    #[error("this node is read-only: {why}")]
-    ReadOnly { why: String },
+    #[error("{}", scp_model::texts::node_read_only_why(why))]
+    ReadOnly { why: Text },
     /// There is no space for the upload; none of it is stored.
     #[error("{why}")]
-    DiskFull { why: String },
+    DiskFull { why: Text },
     /// The change is larger than an entry of the Raft log can be. Nothing was written.
-    #[error("this change has {bytes} bytes when it is stored, at most {limit} fit")]
+    #[error("{}", texts::change_too_large(bytes, limit))]
     TooLarge { bytes: usize, limit: usize },
     /// No server of another city answers.
-    #[error("{city} does not answer: {why}")]
-    CityUnreachable { city: Name, why: String },
-    #[error("{node} cannot be reached: {why}")]
-    NodeUnreachable { node: NodeId, why: String },
+    #[error("{}", scp_model::texts::does_not_answer(city).colon(why))]
+    CityUnreachable { city: Name, why: Text },
+    #[error("{}", scp_model::texts::node_cannot_be_reached_why(node, why))]
+    NodeUnreachable { node: NodeId, why: Text },
     /// Another snapshot, clone, export or backup is reading the volume, and a replica serves only one such reader at a time.
-    #[error("the volume is being read for a snapshot, clone, export or backup")]
+    #[error("{}", texts::volume_being_read())]
     VolumeBusy,
     #[error("too many requests are in progress")]
     Overloaded,
@@ -289,20 +289,20 @@ pub enum ClusterError {
     LevelTooLow { needed: Level, level: Level, behind: Vec<String> },
     /// The data is not what it claims to be, such as an invalid image.
     #[error("{why}")]
-    BadContent { code: &'static str, why: String },
+    BadContent { code: &'static str, why: Text },
     #[error("{why}")]
-    NotFound { why: String },
+    NotFound { why: Text },
     /// A server refused the request. `why` says who can fix the cause.
     #[error("{why}")]
-    Refused { why: String },
+    Refused { why: Text },
     #[error("{why}")]
     Internal { why: String },
 }
 
 impl ClusterError {
     /// Wraps a node's reason for refusing a request.
-    pub fn refused(why: String) -> Self {
-        Self::Refused { why }
+    pub fn refused(why: impl Into<Text>) -> Self {
+        Self::Refused { why: why.into() }
     }
 }
 
@@ -314,7 +314,7 @@ fn because_of(behind: &[String]) -> String {
 pub fn node_of(vm: &Vm) -> Result<NodeId, ClusterError> {
     let name = &vm.spec.name;
     vm.node().ok_or_else(|| ClusterError::NotFound {
-        why: format!("VM {name} is on no node yet; see what it waits for: scpctl explain {name}"),
+        why: format!("VM {name} is on no node yet; see what it waits for: scpctl explain {name}").into(),
     })
 }
 

@@ -1,35 +1,34 @@
 //! Converts cluster errors to API problems. The match is exhaustive, as for rejections: see `scp_client::problem`.
 
 use scp_client::{problem::Code, v1::Problem};
+use scp_model::Text;
 
-use crate::ClusterError;
+use crate::{ClusterError, texts};
 
 impl From<ClusterError> for Problem {
     fn from(error: ClusterError) -> Self {
-        let detail = error.to_string();
+        let detail = Text::of(&error);
         match error {
             ClusterError::NoQuorum { why } => Problem::new(Code::NoQuorum, detail).reason(why).remedy(
-                "Bring back a majority of the voters (scpctl status --stale names them). \
-                 A change may have happened: repeat it with the same Idempotency-Key. \
-                 Reads with consistency=stale still work.",
+                texts::bring_back_majority_voters_scpctl().period(),
             ),
             ClusterError::ReadOnly { why } => Problem::new(Code::ReadOnly, detail)
                 .reason(why)
-                .remedy("Free space on the node's disk; it recovers automatically. Or use another node."),
+                .remedy(texts::free_space_it_recovers().period()),
             ClusterError::DiskFull { .. } => Problem::new(Code::DiskFull, detail)
                 .remedy("Free space on the node's disk, or send it to another node: --node ADDRESS."),
-            ClusterError::TooLarge { .. } => Problem::new(Code::TooLarge, detail).remedy("Shorten its largest values."),
+            ClusterError::TooLarge { .. } => Problem::new(Code::TooLarge, detail).remedy(texts::shorten_largest_values().period()),
             ClusterError::NodeUnreachable { node, why } => Problem::new(Code::NodeUnreachable, detail)
                 .reason(why)
-                .remedy(format!("See its status: scpctl node show {node}")),
+                .remedy(scp_model::texts::see_status().colon(&format!("scpctl node show {node}"))),
             ClusterError::CityUnreachable { city, why } => Problem::new(Code::CityUnreachable, detail)
                 .reason(why)
                 .remedy(format!("What it may be: scpctl federate show {city}")),
             ClusterError::VolumeBusy => {
-                Problem::new(Code::InUse, detail).remedy("Try again when that has finished.")
+                Problem::new(Code::InUse, detail).remedy(texts::try_again_when_finished().period())
             }
             ClusterError::Overloaded => {
-                Problem::new(Code::Overloaded, detail).remedy("Try again in a second.")
+                Problem::new(Code::Overloaded, detail).remedy(texts::try_again_in_second().period())
             }
             ClusterError::LevelTooLow { behind, .. } => Problem::new(Code::LevelTooLow, detail).remedy(
                 match behind.is_empty() {
@@ -52,8 +51,8 @@ impl From<ClusterError> for Problem {
 /// An internal error. Its cause goes to the log, not into the response.
 pub fn internal(why: &str) -> Problem {
     tracing::error!(why, "request failed by a fault of the platform");
-    Problem::new(Code::Internal, "the platform failed; the log has the cause under this request's id")
-        .remedy("Give the request_id to an operator.")
+    Problem::new(Code::Internal, texts::platform_failed_log_has_cause())
+        .remedy(texts::give_request_id_to_operator().period())
 }
 
 #[cfg(test)]

@@ -108,7 +108,7 @@ pub trait Credentials: Send + Sync + 'static {
     /// unchanged.
     fn open_secret(&self, _key: KeyName, value: &[u8]) -> Result<Vec<u8>, ClusterError> {
         match scp_model::encryption::secret::is_sealed(value) {
-            true => Err(ClusterError::refused("this server holds no keys".into())),
+            true => Err(ClusterError::refused("this server holds no keys")),
             false => Ok(value.to_vec()),
         }
     }
@@ -183,7 +183,7 @@ pub trait Storage: Send + Sync + 'static {
         _node: NodeId,
         _request: FilesRequest,
     ) -> Result<ByteStream, ClusterError> {
-        Err(ClusterError::refused("this server reads no backups".into()))
+        Err(ClusterError::refused("this server reads no backups"))
     }
     /// Reads a backup, and returns its bytes with their length.
     async fn read_backup(

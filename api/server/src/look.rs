@@ -141,11 +141,11 @@ impl Call {
         };
 
         if is_copy {
-            return Err(ClusterError::NoQuorum { why }.into());
+            return Err(ClusterError::NoQuorum { why: why.into() }.into());
         }
         if access.abroad.is_some() {
             let why = format!("a query between cities must be recorded in the audit log first: {why}");
-            return Err(ClusterError::NoQuorum { why }.into());
+            return Err(ClusterError::NoQuorum { why: why.into() }.into());
         }
 
         self.may_read(access.access, access.subject).await?;

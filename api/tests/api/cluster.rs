@@ -226,7 +226,7 @@ impl TestCluster {
 }
 
 fn lacks<T>(what: &str) -> Result<T, ClusterError> {
-    Err(ClusterError::NotFound { why: format!("this server has no {what}; ask another one") })
+    Err(ClusterError::NotFound { why: format!("this server has no {what}; ask another one").into() })
 }
 
 #[async_trait]
@@ -256,7 +256,7 @@ impl Consensus for TestCluster {
         }
 
         let fault = self.fault.lock().expect("no panic").take();
-        let why = || "the test wants it".to_owned();
+        let why = || "the test wants it".into();
         match fault {
             None => Ok(self.apply(proposal)),
             Some(Fault::AnswerLost) => {

@@ -10,7 +10,7 @@ use scp_backend::{
     VmCapture,
 };
 use scp_model::{
-    Actor, Command, Digest, ImageId, Report, ResourceId, ResourceKey, VmId,
+    Actor, Command, Digest, ImageId, Report, ResourceId, ResourceKey, Text, VmId,
     command::AssignReplica,
     fact::ReportBatch,
     image::{CHUNK_BYTES, Firmware, Image, ImageContent, ImageFormat},
@@ -76,7 +76,7 @@ impl Storage for TestCluster {
         while let Some(chunk) = body.next().await {
             let broken = |error: std::io::Error| ClusterError::BadContent {
                 code: "broken_off",
-                why: error.to_string(),
+                why: Text::of(&error),
             };
             bytes.extend_from_slice(&chunk.map_err(broken)?);
         }
@@ -85,7 +85,7 @@ impl Storage for TestCluster {
             return Err(ClusterError::DiskFull { why: "the disk is full".into() });
         }
         if bytes.starts_with(b"lies") {
-            let why = "has a backing file, which could be any file of the server".to_owned();
+            let why = "has a backing file, which could be any file of the server".into();
             return Err(ClusterError::BadContent { code: "backing_file", why });
         }
 
@@ -164,7 +164,7 @@ impl Storage for TestCluster {
             "/mnt/backup" => {
                 Ok(OpenedFolder { repository: Digest([8; 32]), key: "the key".into(), wrapped_key: None })
             }
-            other => Err(ClusterError::Refused { why: format!("no server has the folder {other}") }),
+            other => Err(ClusterError::Refused { why: format!("no server has the folder {other}").into() }),
         }
     }
 

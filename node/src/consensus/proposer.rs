@@ -16,7 +16,7 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use scp_backend::{ClusterError, requests::Request};
 use scp_mesh::{MeshError, Transport};
-use scp_model::{Actor, Answer, Command, NodeId, Proposal, RequestId};
+use scp_model::{Actor, Answer, Command, NodeId, Proposal, RequestId, Text};
 use scp_raft::{Raft, WriteError};
 use scp_state::State;
 use tokio::time::Instant;
@@ -106,7 +106,7 @@ impl Proposer {
             };
 
             if Instant::now() + PAUSE >= deadline {
-                return Err(ClusterError::NoQuorum { why });
+                return Err(ClusterError::NoQuorum { why: why.into() });
             }
             self.pause().await;
         }
@@ -120,7 +120,7 @@ impl Proposer {
             // Catch up with the leader first: the city's format level may have risen without this node
             // knowing yet.
             let known = self.raft.linearizable().await;
-            known.map_err(|error| ClusterError::NoQuorum { why: error.to_string() })?;
+            known.map_err(|error| ClusterError::NoQuorum { why: Text::of(&error) })?;
             state = self.published.state();
             admitted(&state)?;
         }
@@ -179,7 +179,7 @@ impl Proposer {
                     Ok(answer) => Some(Ok(answer)),
                     Err(Try::Never(error)) => Some(Err(error)),
                     Err(Try::Again(why) | Try::NotAMember(why)) if last => {
-                        Some(Err(ClusterError::NoQuorum { why }))
+                        Some(Err(ClusterError::NoQuorum { why: why.into() }))
                     }
                     Err(Try::Again(_) | Try::NotAMember(_)) => {
                         again.push((place, entry));
@@ -295,7 +295,7 @@ fn judge(proposed: Proposed) -> Result<Answer, Try> {
         }
         Proposed::NotLeader(_) => Err(Try::Again("leadership is changing hands".into())),
         Proposed::Unknown(why) => Err(Try::Again(why)),
-        Proposed::ReadOnly(why) => Err(Try::Never(ClusterError::ReadOnly { why })),
+        Proposed::ReadOnly(why) => Err(Try::Never(ClusterError::ReadOnly { why: why.into() })),
         Proposed::Overloaded => Err(Try::Never(ClusterError::Overloaded)),
     }
 }

@@ -33,7 +33,8 @@ use scp_backend::{CityQuestion, ClusterError, CutLink, NO_TREATY_HERE};
 use scp_client::v1;
 use scp_mesh::{CityLink, Duplex, Mesh, city::Vouching};
 use scp_model::{
-    Actor, Command, Kind, ResourceId, ResourceKey, command::ChangeResource, resource::Spec, treaty::Treaty,
+    Actor, Command, Kind, ResourceId, ResourceKey, Text, command::ChangeResource, resource::Spec,
+    treaty::Treaty,
 };
 use scp_server::FromCity;
 use scp_state::State;
@@ -279,7 +280,8 @@ impl Cities {
 
         let deleted = || ClusterError::NotFound { why: "the treaty was deleted during this request".into() };
         let (resource, treaty) = known.ok_or_else(deleted)?;
-        let unreachable = |why| ClusterError::CityUnreachable { city: resource.name.clone(), why };
+        let unreachable =
+            |why: String| ClusterError::CityUnreachable { city: resource.name.clone(), why: why.into() };
         let asked = timeout(ANSWER_TIMEOUT, self.ask_any_server(&state, treaty, &outgoing)).await;
         let answer = asked.unwrap_or_else(|_| Err("no answer in time".into()));
         answer.map_err(unreachable)
@@ -377,7 +379,7 @@ impl Cities {
             Err(error) => {
                 let why = match error {
                     ClusterError::CityUnreachable { why, .. } => why,
-                    other => other.to_string(),
+                    other => Text::of(&other),
                 };
                 let why = why.chars().filter(|c| !c.is_control()).take(WHY_CHARACTERS_MAX).collect();
                 lock(&self.cut).entry(treaty).or_insert(CutLink { since, why: String::new() }).why = why;

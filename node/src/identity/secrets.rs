@@ -169,7 +169,7 @@ pub(crate) async fn sealed(proposer: &Proposer, command: &Command) -> Result<Opt
     // Validate here, because the state machine sees only ciphertext.
     let is_text = !matches!(holder, SecretHolder::Vm(_) | SecretHolder::User(_));
     if is_text && new.iter().any(|value| value.contains(&0)) {
-        return Err(ClusterError::refused("a variable or password cannot contain a NUL character".into()));
+        return Err(ClusterError::refused("a variable or password cannot contain a NUL character"));
     }
 
     Box::pin(await_project_key(proposer, custody, key.project)).await;

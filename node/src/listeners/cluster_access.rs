@@ -22,7 +22,7 @@ use scp_backend::{
 };
 use scp_mesh::{Identity, Lane, NodeKey};
 use scp_model::{
-    Answer, Command, Digest, JoinTokenId, NodeId, Proposal, ResourceId, ResourceKey, Timestamp, VmId,
+    Answer, Command, Digest, JoinTokenId, NodeId, Proposal, ResourceId, ResourceKey, Text, Timestamp, VmId,
     app::InstanceKey,
     command::{AddDisk, RemoveDisk, RemoveNode},
     encryption::keys::KeyName,
@@ -117,7 +117,9 @@ impl ClusterAccess {
     /// The node on which a VM runs.
     fn node_of(&self, vm: VmId) -> Result<NodeId, ClusterError> {
         let state = self.proposer.published.state();
-        let missing = || ClusterError::NotFound { why: format!("VM {vm} does not exist") };
+        let missing = || ClusterError::NotFound {
+            why: scp_model::texts::does_not_exist(&scp_model::texts::named_virtual_machine(&vm)),
+        };
         node_of(state.compute.vms.get(&vm).ok_or_else(missing)?)
     }
 
@@ -152,7 +154,7 @@ impl Consensus for ClusterAccess {
         // Refuse if the local log cannot be written. Another node could commit the proposal, but the caller
         // would not see the result here.
         if let Some(why) = self.proposer.raft.stuck() {
-            return Err(ClusterError::ReadOnly { why });
+            return Err(ClusterError::ReadOnly { why: why.into() });
         }
 
         if self.awaits_encryption(&proposal.command) {
@@ -315,7 +317,9 @@ impl Placement for ClusterAccess {
 
     async fn explain(&self, state: &State, vm: VmId) -> Result<Explanation, ClusterError> {
         let explained = scp_scheduler::explain(state, vm, self.now());
-        explained.ok_or_else(|| ClusterError::NotFound { why: format!("VM {vm} does not exist") })
+        explained.ok_or_else(|| ClusterError::NotFound {
+            why: scp_model::texts::does_not_exist(&scp_model::texts::named_virtual_machine(&vm)),
+        })
     }
 
     fn explain_copies(&self, state: &State, key: ResourceKey) -> Result<CopiesExplanation, ClusterError> {
@@ -324,7 +328,7 @@ impl Placement for ClusterAccess {
             _ => scp_scheduler::explain_copies(&state.at(self.now()), key),
         };
         explained.ok_or_else(|| ClusterError::NotFound {
-            why: format!("{} {} does not exist", key.kind.word(), key.id),
+            why: scp_model::texts::does_not_exist(&format!("{} {}", key.kind.word(), key.id)),
         })
     }
 }
@@ -403,7 +407,7 @@ impl Connections for ClusterAccess {
         let node = self.node_of(vm)?;
         if node == self.me() {
             let opened = self.engines.connections.open(vm, port).await;
-            return Ok(Box::new(opened.map_err(|error| ClusterError::NotFound { why: error.to_string() })?));
+            return Ok(Box::new(opened.map_err(|error| ClusterError::NotFound { why: Text::of(&error) })?));
         }
 
         let opening = wire::pack(&Opening::Connection { vm, port }).map_err(internal)?;
@@ -422,7 +426,7 @@ impl Connections for ClusterAccess {
             && node == self.me()
         {
             let opened = apps.terminal(instance).await;
-            return Ok(Box::new(opened.map_err(|error| ClusterError::NotFound { why: error.to_string() })?));
+            return Ok(Box::new(opened.map_err(|error| ClusterError::NotFound { why: Text::of(&error) })?));
         }
 
         let opening = wire::pack(&Opening::Terminal { instance }).map_err(internal)?;
@@ -451,7 +455,7 @@ impl Federation for ClusterAccess {
     ) -> Result<SignedTreaty, ClusterError> {
         let identity = self.identity()?;
         let signed = treaty::accept(document, controller, &self.signer(&identity, by)?);
-        signed.map_err(|error| ClusterError::BadContent { code: "treaty", why: error.to_string() })
+        signed.map_err(|error| ClusterError::BadContent { code: "treaty", why: Text::of(&error) })
     }
 
     async fn ask_city(&self, question: CityQuestion) -> Result<http::Response<Body>, ClusterError> {

@@ -2,7 +2,7 @@
 
 use scp_backend::ClusterError;
 use scp_mesh::{MeshError, Refusal, RefusalKind};
-use scp_model::{Name, NodeId, ResourceId};
+use scp_model::{Name, NodeId, ResourceId, Text};
 use scp_raft::ReadError;
 use scp_vm::{DriverError, console::ConsoleError, images::TakeError};
 
@@ -22,18 +22,19 @@ pub(crate) struct ReplicaReadError {
 
 pub(crate) fn not_taken(error: TakeError) -> ClusterError {
     match error {
-        TakeError::BadContent { code, why } => ClusterError::BadContent { code, why },
+        TakeError::BadContent { code, why } => ClusterError::BadContent { code, why: why.into() },
         TakeError::Broken(error) if error.get_ref().is_some_and(|cause| cause.is::<FolderError>()) => {
-            ClusterError::BadContent { code: "broken_off", why: error.to_string() }
+            ClusterError::BadContent { code: "broken_off", why: Text::of(&error) }
         }
         TakeError::Broken(error) if error.get_ref().is_some_and(|cause| cause.is::<ReplicaReadError>()) => {
-            ClusterError::refused(error.to_string())
+            ClusterError::refused(Text::of(&error))
         }
-        broken @ TakeError::Broken(_) => {
-            ClusterError::BadContent { code: "broken_off", why: format!("{broken}; repeat the upload") }
-        }
+        broken @ TakeError::Broken(_) => ClusterError::BadContent {
+            code: "broken_off",
+            why: Text::of(&broken).semicolon(&"repeat the upload"),
+        },
         TakeError::Failed(full @ DriverError::DiskFull { .. }) => {
-            ClusterError::DiskFull { why: full.to_string() }
+            ClusterError::DiskFull { why: Text::of(&full) }
         }
         TakeError::Failed(error) => ClusterError::Internal { why: error.to_string() },
     }
@@ -44,15 +45,15 @@ pub(crate) fn internal(error: impl std::fmt::Display) -> ClusterError {
 }
 
 pub(crate) fn no_quorum(error: ReadError) -> ClusterError {
-    ClusterError::NoQuorum { why: error.to_string() }
+    ClusterError::NoQuorum { why: Text::of(&error) }
 }
 
 pub(crate) fn console_error(error: ConsoleError) -> ClusterError {
     match error {
         ConsoleError::NotHere { .. } | ConsoleError::NotRunning { .. } => {
-            ClusterError::NotFound { why: error.to_string() }
+            ClusterError::NotFound { why: Text::of(&error) }
         }
-        ConsoleError::NoScreen { .. } => ClusterError::refused(error.to_string()),
+        ConsoleError::NoScreen { .. } => ClusterError::refused(Text::of(&error)),
         ConsoleError::TooManyViewers { .. } => ClusterError::Overloaded,
         ConsoleError::Failed { .. } => internal(error),
     }
@@ -71,7 +72,7 @@ pub(crate) fn screen_error(node: NodeId, error: MeshError) -> ClusterError {
 pub(crate) fn refused(refusal: Refusal) -> ClusterError {
     match refusal.kind {
         RefusalKind::Busy => ClusterError::Overloaded,
-        RefusalKind::NotFound | RefusalKind::NotHere => ClusterError::NotFound { why: refusal.why },
+        RefusalKind::NotFound | RefusalKind::NotHere => ClusterError::NotFound { why: refusal.why.into() },
         RefusalKind::Invalid | RefusalKind::Forbidden | RefusalKind::Failed => internal(refusal.why),
     }
 }
@@ -80,7 +81,7 @@ pub(crate) fn unreachable(node: NodeId, error: MeshError) -> ClusterError {
     match error {
         MeshError::Refused { refusal, .. } => refused(refusal),
         MeshError::Busy { .. } => ClusterError::Overloaded,
-        other => ClusterError::NodeUnreachable { node, why: other.to_string() },
+        other => ClusterError::NodeUnreachable { node, why: Text::of(&other) },
     }
 }
 

@@ -92,7 +92,7 @@ pub async fn freeze(
         let name = state.compute.vms.get(&vm).map_or_else(|| vm.to_string(), |vm| vm.spec.name.to_string());
         let why =
             format!("the disks of VM {name} cannot be taken at one instant: {error}; see: scpctl status");
-        ClusterError::Refused { why }
+        ClusterError::refused(why)
     })
 }
 

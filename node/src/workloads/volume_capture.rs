@@ -11,7 +11,8 @@ use std::{io, time::Duration};
 use futures::TryStreamExt;
 use scp_backend::{ByteStream, ClusterError, requests::QUICK};
 use scp_model::{
-    NodeId, ResourceId, Timestamp, message, node::Node, vm::snapshot::SnapshotConsistency, volume::Volume,
+    NodeId, ResourceId, Text, Timestamp, message, node::Node, vm::snapshot::SnapshotConsistency,
+    volume::Volume,
 };
 use scp_state::State;
 use scp_volume::{FrozenVolume, Lineage};
@@ -180,10 +181,10 @@ fn settled_sources(state: &State, me: NodeId, volume: ResourceId) -> Result<Vec<
 fn sources(state: &State, me: NodeId, volume: ResourceId) -> Result<Vec<&Node>, ClusterError> {
     let status = state.storage.volumes.get(&volume).ok_or_else(|| not_found("the volume does not exist"))?;
     if let Some(fill) = status.fill {
-        return Err(ClusterError::refused(message::volume_is_restoring(fill.operation).english()));
+        return Err(ClusterError::refused(message::volume_is_restoring(fill.operation)));
     }
     if status.reverting.is_some() {
-        return Err(ClusterError::refused(message::volume_is_reverting(volume).english()));
+        return Err(ClusterError::refused(message::volume_is_reverting(volume)));
     }
 
     if status.is_lost() {
@@ -242,9 +243,9 @@ async fn freeze_replica(
     frozen.map_err(|error| match error.kind() {
         io::ErrorKind::ResourceBusy => ClusterError::VolumeBusy,
         _ if is_being_created(state, volume, node.id) => {
-            ClusterError::refused(message::volume_is_being_created(volume).english())
+            ClusterError::refused(message::volume_is_being_created(volume))
         }
-        _ => ClusterError::NodeUnreachable { node: node.id, why: error.to_string() },
+        _ => ClusterError::NodeUnreachable { node: node.id, why: Text::of(&error) },
     })
 }
 

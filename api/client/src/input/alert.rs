@@ -3,9 +3,10 @@
 use std::net::IpAddr;
 
 use reqwest::Url;
-use scp_model::login_url::LoginUrl;
+use scp_model::{Text, login_url::LoginUrl};
 
 use super::text::plain;
+use crate::texts;
 
 /// An address to which warnings can be sent.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -15,16 +16,18 @@ pub enum Destination {
 }
 
 /// Parses a destination. The error says why the text is invalid, and what was probably meant.
-pub fn read(text: &str) -> Result<Destination, String> {
+pub fn read(text: &str) -> Result<Destination, Text> {
     let text = plain(text);
     let Some((scheme, rest)) = text.split_once(':').filter(|(scheme, _)| !scheme.contains(['@', '/', '.']))
     else {
         return Err(match (text.contains('@'), text.contains('.')) {
-            (true, _) => format!("it has no beginning; did you mean mailto:{text}?"),
-            (false, true) => {
-                format!("it has no beginning; did you mean https://{}?", text.trim_start_matches('/'))
-            }
-            (false, false) => "it begins with mailto: or https://".to_owned(),
+            (true, _) => texts::has_no_beginning()
+                .semicolon(&scp_model::texts::did_you_mean(&format!("mailto:{text}"))),
+            (false, true) => texts::has_no_beginning().semicolon(&scp_model::texts::did_you_mean(&format!(
+                "https://{}",
+                text.trim_start_matches('/')
+            ))),
+            (false, false) => texts::begins_with_mailto_or_https(),
         });
     };
 
@@ -32,25 +35,26 @@ pub fn read(text: &str) -> Result<Destination, String> {
         "mailto" => mail(rest).map(Destination::Mail),
         "https" | "http" => hook(&text, rest).map(Destination::Hook),
         "mail" | "email" | "mailt" | "mailo" => {
-            Err(format!("it begins with {scheme}:; did you mean mailto:{rest}?"))
+            Err(format!("it begins with {scheme}:; did you mean mailto:{rest}?").into())
         }
-        _ => Err(format!("it begins with {scheme}:, and only mailto: and https:// can be sent to")),
+        _ => Err(format!("it begins with {scheme}:, and only mailto: and https:// can be sent to").into()),
     }
 }
 
-fn mail(text: &str) -> Result<String, String> {
+fn mail(text: &str) -> Result<String, Text> {
     if text.starts_with('/') {
         return Err(format!(
             "a mail address has no slashes; did you mean mailto:{}?",
             text.trim_start_matches('/')
-        ));
+        )
+        .into());
     }
 
     if text.contains([',', ';', '?']) {
-        return Err("it is one mail address and nothing else; add another alert for each further one".into());
+        return Err(texts::one_mail_address_nothing_else());
     }
     let Some((who, domain)) = text.rsplit_once('@') else {
-        return Err(format!("{text:?} has no @: write it as mailto:ops@town.example"));
+        return Err(texts::has_no_write_as_mailto(&format!("{text:?}")));
     };
 
     let is_word = |word: &str| {
@@ -59,30 +63,30 @@ fn mail(text: &str) -> Result<String, String> {
     let is_label = |label: &str| !label.is_empty() && label.chars().all(|c| c.is_alphanumeric() || c == '-');
 
     if !is_word(who) || who.starts_with('-') {
-        return Err(format!("{who:?} before the @ is nobody's name"));
+        return Err(texts::before_nobody_name(&format!("{who:?}")));
     }
     if !domain.split('.').all(is_label) {
-        return Err(format!("{domain:?} after the @ is no name of a mail server"));
+        return Err(texts::after_no_name_mail_server(&format!("{domain:?}")));
     }
 
     Ok(text.to_owned())
 }
 
-fn hook(text: &str, rest: &str) -> Result<Url, String> {
+fn hook(text: &str, rest: &str) -> Result<Url, Text> {
     let meant = format!("https://{}", rest.trim_start_matches('/'));
     let meant = LoginUrl::read(&meant).masked_login();
     if !rest.starts_with("//") || rest.starts_with("///") {
-        return Err(format!("two slashes follow the colon; did you mean {meant}?"));
+        return Err(format!("two slashes follow the colon; did you mean {meant}?").into());
     }
 
-    let text = LoginUrl::read(text).escaped().map_err(|error| error.to_string())?;
-    let url = Url::parse(&text).map_err(|error| format!("it is no link: {error}"))?;
+    let text = LoginUrl::read(text).escaped().map_err(|error| Text::of(&error))?;
+    let url = Url::parse(&text).map_err(|error| Text::from(format!("it is no link: {error}")))?;
     let server = server_of(&url);
     let address = server.trim_matches(['[', ']']).parse::<IpAddr>();
     let is_here = server == "localhost" || address.is_ok_and(|address| address.is_loopback());
     // Allow plain HTTP only for a webhook on the server itself, because loopback traffic cannot be eavesdropped.
     if url.scheme() == "http" && !is_here {
-        return Err(format!("everybody on the way could read it; did you mean {meant}?"));
+        return Err(texts::everybody_on_way_could_read().semicolon(&scp_model::texts::did_you_mean(&meant)));
     }
     Ok(url)
 }
@@ -114,14 +118,13 @@ pub fn origin(text: &str) -> Option<String> {
 }
 
 /// Validates the address of a mail relay, and returns it with an escaped login.
-pub fn relay(text: &str) -> Result<String, String> {
-    let text = LoginUrl::read(&plain(text)).escaped().map_err(|error| error.to_string())?;
-    let url = Url::parse(&text)
-        .map_err(|error| format!("it is no address like smtp://mail.town.example: {error}"))?;
+pub fn relay(text: &str) -> Result<String, Text> {
+    let text = LoginUrl::read(&plain(text)).escaped().map_err(|error| Text::of(&error))?;
+    let url = Url::parse(&text).map_err(|error| texts::no_address_like_smtp_mail(&error))?;
     match (url.scheme(), server_of(&url).is_empty()) {
         ("smtp" | "smtps", false) => Ok(url.to_string()),
-        ("smtp" | "smtps", true) => Err("it names no server: write it as smtp://mail.town.example".into()),
-        (other, _) => Err(format!("it begins with {other}:, and a mail server's with smtp:// or smtps://")),
+        ("smtp" | "smtps", true) => Err(texts::names_no_server_write_as()),
+        (other, _) => Err(texts::begins_with_mail_server_with(&other)),
     }
 }
 

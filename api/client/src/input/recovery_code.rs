@@ -11,8 +11,10 @@ use std::{fmt, str::FromStr};
 
 use data_encoding::BASE32_NOPAD;
 use ed25519_dalek::{SigningKey, VerifyingKey};
-use scp_model::{Digest, PublicKey};
+use scp_model::{Digest, PublicKey, Text};
 use sha2::{Digest as _, Sha256};
+
+use crate::texts;
 
 const RANDOM_BYTES: usize = 20;
 const CHECK_BYTES: usize = 5;
@@ -52,9 +54,9 @@ impl fmt::Debug for RecoveryCode {
 
 /// Case, blanks and dashes do not matter, and 0, 1 and 8 stand for O, I and B. An error never quotes the text.
 impl FromStr for RecoveryCode {
-    type Err = String;
+    type Err = Text;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, Text> {
         let letter = |typed: char| match typed {
             '0' => b'O',
             '1' => b'I',
@@ -64,17 +66,14 @@ impl FromStr for RecoveryCode {
 
         let letters: Vec<u8> = text.chars().filter(|c| c.is_alphanumeric()).map(letter).collect();
         if letters.len() != CHARACTERS {
-            return Err(format!(
-                "a recovery code has {CHARACTERS} letters and digits; this has {}",
-                letters.len()
-            ));
+            return Err(texts::recovery_code_has_letters_digits(&CHARACTERS, &letters.len()));
         }
 
         let checked = BASE32_NOPAD.decode(&letters).ok().and_then(|bytes| {
             let (random, check) = bytes.split_first_chunk::<RANDOM_BYTES>()?;
             Some(Self(*random)).filter(|code| code.public_key().0.starts_with(check))
         });
-        checked.ok_or_else(|| "the recovery code has a typing mistake".into())
+        checked.ok_or_else(texts::recovery_code_has_typing_mistake)
     }
 }
 

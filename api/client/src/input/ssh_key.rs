@@ -7,6 +7,7 @@
 
 use data_encoding::BASE64;
 use ed25519_dalek::SigningKey;
+use scp_model::Text;
 use ssh_key::{
     LineEnding, PrivateKey, PublicKey,
     private::{Ed25519Keypair, Ed25519PrivateKey},
@@ -14,6 +15,7 @@ use ssh_key::{
 };
 
 use super::text::{beginning, plain};
+use crate::texts;
 
 /// Key types that OpenSSH 9 accepts in `authorized_keys`.
 const TYPES: [&str; 7] = [
@@ -38,27 +40,27 @@ const OPTIONS: [&str; 4] = ["no-", "restrict", "cert-authority", "agent-forwardi
 /// Why a text is not a public key. Each message completes the sentence "it …".
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
-    #[error("it is empty")]
+    #[error("{}", scp_model::texts::empty_term())]
     Empty,
-    #[error("it holds a private key, which stays with you")]
+    #[error("{}", texts::holds_private_key_which_stays())]
     Private,
-    #[error("it holds {0} keys: create one keypair for each")]
+    #[error("{}", texts::holds_keys_create_one_keypair(.0))]
     Several(usize),
     #[error("options stand in front of the key: leave them out")]
     Options,
     #[error("it is a server's key, from known_hosts")]
     ServersKey,
-    #[error("it is a key in the format {0}, which SSH does not read")]
+    #[error("{}", texts::key_in_format_which_ssh(.0))]
     Pem(String),
     #[error("its type {0:?} is none that servers accept: {types}", types = TYPES.join(", "))]
     Type(String),
-    #[error("it begins with {0:?}, where a public key is one line: its type, the key in base64, a comment")]
+    #[error("{}", texts::begins_with_where_public_key(&format!("{:?}", .0)))]
     Other(String),
-    #[error("the key in it is damaged: it is cut short, or a letter is wrong")]
+    #[error("{}", texts::key_in_damaged_cut_short())]
     Damaged,
     #[error("it says that it is {said}, and the key in it is {is}")]
     OtherType { said: String, is: String },
-    #[error("an RSA key of {0} bits is too short: servers accept none below {RSA_BITS_MIN}")]
+    #[error("{}", texts::rsa_key_bits_too_short(.0, &RSA_BITS_MIN))]
     Weak(usize),
     #[error("a control character stands in its comment")]
     ControlCharacter,
@@ -66,11 +68,11 @@ pub enum KeyError {
 
 impl KeyError {
     /// Advice on what to do next with this file.
-    pub fn remedy(&self, file: &str) -> String {
+    pub fn remedy(&self, file: &str) -> Text {
         match self {
             Self::Pem(kind) => {
                 let format = if kind.starts_with("RSA") { "PEM" } else { "PKCS8" };
-                format!("convert it: ssh-keygen -i -m {format} -f {file} > key.pub; then give key.pub")
+                format!("convert it: ssh-keygen -i -m {format} -f {file} > key.pub; then give key.pub").into()
             }
             Self::Damaged => "copy it again, whole; ssh-keygen -y -f PRIVATE_KEY prints it again".into(),
             Self::Type(_) | Self::Weak(_) => "make a new pair: ssh-keygen -t ed25519".into(),
@@ -83,9 +85,7 @@ impl KeyError {
             | Self::ServersKey
             | Self::Other(_)
             | Self::OtherType { .. }
-            | Self::ControlCharacter => {
-                "give the file that ends in .pub, for example ~/.ssh/id_ed25519.pub".into()
-            }
+            | Self::ControlCharacter => texts::give_file_ends_in_pub(),
         }
     }
 }

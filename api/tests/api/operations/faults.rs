@@ -109,7 +109,7 @@ impl Run {
                 cluster.apply(proposal);
                 let _ = reply.send(Err(ClusterError::NoQuorum { why: "an election".into() }));
             }
-            Trouble::Fail => drop(reply.send(Err(ClusterError::refused("the step fails".into())))),
+            Trouble::Fail => drop(reply.send(Err(ClusterError::refused("the step fails")))),
             Trouble::Cancel => {
                 cluster.must(self.record().command(OperationChange::Cancel));
                 let _ = reply.send(Ok(cluster.apply(proposal)));

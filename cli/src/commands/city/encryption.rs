@@ -69,7 +69,8 @@ pub fn read_code(file: Option<&Path>, app: &App) -> Result<RecoveryCode> {
         Some(file) => terminal::password("Recovery code", Some(file), app.out)?,
         None => terminal::secret("Recovery code", "--recovery-code-file FILE")?,
     };
-    text.parse().map_err(|why: String| CliError::usage(why).remedy("compare it with what you wrote down"))
+    text.parse::<RecoveryCode>()
+        .map_err(|why| CliError::usage(why).remedy("compare it with what you wrote down"))
 }
 
 fn id(key: &str) -> &str {

@@ -39,7 +39,7 @@ use tokio::{
 use super::{TestCluster, name};
 
 fn lacks<T>(what: &str) -> Result<T, ClusterError> {
-    Err(ClusterError::NotFound { why: format!("this server has no {what}; ask another one") })
+    Err(ClusterError::NotFound { why: format!("this server has no {what}; ask another one").into() })
 }
 
 #[async_trait]
@@ -181,7 +181,7 @@ impl Storage for TestCluster {
         }
 
         if bytes.starts_with(b"lies") {
-            let why = "the image has a backing file, which could be any file of the server".to_owned();
+            let why = "the image has a backing file, which could be any file of the server".into();
             return Err(ClusterError::BadContent { code: "backing_file", why });
         }
 

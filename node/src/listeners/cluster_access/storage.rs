@@ -59,7 +59,7 @@ impl Storage for ClusterAccess {
 
         let ask = wire::pack(&WantChunk { digest: piece, bytes_max }).map_err(internal)?;
         let mut failure =
-            ClusterError::NotFound { why: format!("no server has all of image {}", image.name) };
+            ClusterError::NotFound { why: format!("no server has all of image {}", image.name).into() };
         for node in image.holders().filter(|node| *node != self.me()) {
             match self.proposer.transport.request(node, Lane::Bulk, ask.clone(), ASK_TIMEOUT).await {
                 Ok(bytes) if is_intact(node, &bytes) => return Ok(bytes),

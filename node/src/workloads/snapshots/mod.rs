@@ -12,7 +12,7 @@ use std::{io, time::Duration};
 use futures::future::{BoxFuture, try_join_all};
 use scp_backend::ClusterError;
 use scp_model::{
-    Actor, Command, ImageId, NodeId, Report, ResourceId, Subject, Unit, VmId,
+    Actor, Command, ImageId, NodeId, Report, ResourceId, Subject, Text, Unit, VmId,
     app::InstanceKey,
     fact::ReportBatch,
     vm::{VmPhase, snapshot::SnapshotConsistency},
@@ -126,7 +126,7 @@ impl Snapshots {
     /// Opens a snapshot for reading, from the first node that has it and responds. This node is tried first.
     pub(crate) async fn open(&self, volume: ResourceId, id: ImageId) -> Result<FrozenVolume, ClusterError> {
         let state = self.proposer.published.state();
-        let volumes = driver(&self.engines).map_err(|error| ClusterError::refused(error.to_string()))?;
+        let volumes = driver(&self.engines).map_err(|error| ClusterError::refused(Text::of(&error)))?;
         let status = state.storage.volumes.get(&volume);
         let mut holders = status
             .and_then(|status| Some(state.snapshot_sources(status, status.snapshot(id)?)))
@@ -137,9 +137,7 @@ impl Snapshots {
         for from in peers(&state, &holders) {
             match volumes.read_snapshot(lineage(&state, volume), id.0.as_u128(), from).await {
                 Ok(frozen) => return Ok(frozen),
-                Err(error) => {
-                    failure = ClusterError::NodeUnreachable { node: from.0, why: error.to_string() }
-                }
+                Err(error) => failure = ClusterError::NodeUnreachable { node: from.0, why: Text::of(&error) },
             }
         }
         Err(failure)

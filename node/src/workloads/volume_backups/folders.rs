@@ -11,7 +11,7 @@ use scp_backup::{
 use scp_host::keys::Keyring;
 use scp_keys::Custody;
 use scp_mesh::{Duplex, MeshError, Refusal, RefusalKind};
-use scp_model::{Digest, Name, NodeId, ResourceId, backup::schedule::BackupSchedule};
+use scp_model::{Digest, Name, NodeId, ResourceId, Text, backup::schedule::BackupSchedule};
 use scp_state::State;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -120,15 +120,15 @@ async fn ask<R: Request>(
 ) -> Result<R::Reply, ClusterError> {
     wire::call(&*proposer.transport, node, request, timeout).await.map_err(|error| match error {
         CallError::Mesh(MeshError::Refused { refusal, .. }) => refused(refusal),
-        CallError::Mesh(error) => ClusterError::NodeUnreachable { node, why: error.to_string() },
+        CallError::Mesh(error) => ClusterError::NodeUnreachable { node, why: Text::of(&error) },
         CallError::Format(refusal) => ClusterError::Internal { why: refusal.why },
     })
 }
 
 fn refused(Refusal { kind, why, .. }: Refusal) -> ClusterError {
     match kind {
-        RefusalKind::NotHere => ClusterError::NotFound { why },
-        _ => ClusterError::Refused { why },
+        RefusalKind::NotHere => ClusterError::NotFound { why: why.into() },
+        _ => ClusterError::refused(why),
     }
 }
 
@@ -164,7 +164,7 @@ async fn find_and_prepare(
     keyring: &Keyring,
     order: OpenFolder,
 ) -> Result<(Digest, String), ClusterError> {
-    let refused = |why: String| ClusterError::Refused { why };
+    let refused = |why: String| ClusterError::Refused { why: why.into() };
     let folder = order.folder;
     let servers = servers(proposer, &proposer.published.state());
     let looks = servers.iter().map(async |node| {
@@ -261,7 +261,7 @@ fn unseen(state: &State, schedule: ResourceId) -> ClusterError {
     let folder = state.spec_of::<BackupSchedule>(schedule).map_or("", |schedule| &schedule.folder);
     let why =
         format!("no server that is up has the backups in {folder}; mount the disk there, and repeat it");
-    ClusterError::Refused { why }
+    ClusterError::refused(why)
 }
 
 /// Reads a backup from a server that can access it.

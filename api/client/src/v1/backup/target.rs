@@ -143,8 +143,8 @@ impl BackupTargetAddress {
     /// Builds the backup target's location from the request. Absent fields keep their values from `before`.
     pub fn location(&self, before: Option<&TargetLocation>) -> Result<TargetLocation, Problem> {
         let parsed = self.url.as_deref().map(TargetLocation::from_url).or_else(|| before.cloned().map(Ok));
-        let mut location =
-            parsed.unwrap_or(Err("is needed")).map_err(|why| Problem::invalid_field("url", why))?;
+        let parsed = parsed.ok_or_else(|| Problem::invalid_field("url", scp_model::texts::needed_term()))?;
+        let mut location = parsed.map_err(|why| Problem::invalid_field("url", why))?;
         if let TargetLocation::Sftp { host_keys, .. } = &mut location {
             *host_keys = match before {
                 Some(TargetLocation::Sftp { host_keys, .. }) if self.host_keys.is_empty() => {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use scp_model::Text;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -13,12 +14,12 @@ pub const PASSWORD_CHARS_MIN: usize = 15;
 pub const PASSWORD_BYTES_MAX: usize = 1024;
 
 /// Checks the requirements for a new password, wherever it is set.
-pub fn password_is_acceptable(password: &str) -> Result<(), String> {
+pub fn password_is_acceptable(password: &str) -> Result<(), Text> {
     if password.chars().count() < PASSWORD_CHARS_MIN {
-        return Err(format!("has at least {PASSWORD_CHARS_MIN} characters; a sentence is good"));
+        return Err(format!("has at least {PASSWORD_CHARS_MIN} characters; a sentence is good").into());
     }
     if password.len() > PASSWORD_BYTES_MAX {
-        return Err(format!("has at most {PASSWORD_BYTES_MAX} bytes"));
+        return Err(scp_model::texts::has_at_most_bytes(&PASSWORD_BYTES_MAX));
     }
     Ok(())
 }

@@ -124,7 +124,7 @@ async fn admit(run: &Run, work: &SnapshotVm) -> Result<(Vec<SourceVolume>, Vec<A
 
     if call.state.root_of(work.vm).is_none() {
         let why = "the VM's disk is a file of its server, which has no snapshots".to_owned();
-        let problem = Problem::from(ClusterError::Refused { why });
+        let problem = Problem::from(ClusterError::refused(why));
         return Err(problem.remedy("Its other disks can be taken singly: scpctl volume snapshot VOLUME NAME"));
     }
 

@@ -36,6 +36,7 @@ use scp_model::{
     operation::OperationKind,
     resource::Spec,
     tenancy::ProjectRole,
+    texts,
     treaty::Treaty,
 };
 
@@ -70,12 +71,7 @@ impl State {
             return self.coded_need(Some(project), Guarded::Access, subject, messages);
         }
 
-        self.need(
-            Some(project),
-            Guarded::Access,
-            subject,
-            format!("access the data of {}", self.title(subject)),
-        )
+        self.need(Some(project), Guarded::Access, subject, texts::access_data(&self.title(subject)).into())
     }
 
     /// The actor's unexpired request, approval or emergency access that matches `need`, with its number. One

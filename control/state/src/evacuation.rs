@@ -6,6 +6,7 @@ use scp_model::{
     Timestamp,
     health::duration_ms,
     node::{Liveness, Node},
+    texts,
 };
 
 use crate::State;
@@ -28,11 +29,11 @@ pub struct EvacuationHold {
 impl fmt::Display for EvacuationHold {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let reason = match self.reason {
-            HoldReason::Outage => "the node has not been seen since the city regained its quorum",
-            HoldReason::Delay => "the city has an evacuation delay",
-            HoldReason::Maintenance => "the city is in maintenance",
+            HoldReason::Outage => texts::node_has_not_been_seen(),
+            HoldReason::Delay => texts::city_has_evacuation_delay(),
+            HoldReason::Maintenance => texts::city_in_maintenance(),
         };
-        write!(f, "evacuation is on hold for another {}, because {reason}", duration_ms(self.remaining_ms))
+        write!(f, "{}", texts::evacuation_on_hold_for_another(&duration_ms(self.remaining_ms), &reason))
     }
 }
 

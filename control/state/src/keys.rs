@@ -7,6 +7,7 @@ use scp_model::{
     encryption::{keys::KeyName, secret},
     image::Firmware,
     resource::{Resource, Spec},
+    texts,
     vm::Vm,
 };
 
@@ -105,8 +106,10 @@ impl State {
 
     /// Checks that the city can encrypt new data.
     pub(crate) fn can_encrypt(&self) -> Result<(), Rejection> {
-        let why = "the city has no recovery code yet. An administrator creates one: scpctl encryption enable";
-        let refused = || Rejection::Invalid { field: "encrypted".into(), why: why.into() };
+        let refused = || {
+            let why = texts::city_has_no_recovery_code().colon(&"scpctl encryption enable");
+            Rejection::Invalid { field: "encrypted".into(), why: why.into() }
+        };
         self.keys.is_enabled().then_some(()).ok_or_else(refused)
     }
 }

@@ -69,6 +69,7 @@ mod secrets;
 pub mod snapshot;
 mod stored;
 mod tags;
+mod titles;
 mod transit;
 pub mod trash;
 pub mod treaty;

@@ -1,8 +1,9 @@
 //! Queries on live migrations: which are in progress, and whether a VM can move live.
 
 use scp_model::{
-    Epoch, Level, NodeId, Resources, Subject, Timestamp, Unit, VmId,
+    Epoch, Level, NodeId, Resources, Subject, Text, Timestamp, Unit, VmId,
     node::{Node, processor::GuestCpu},
+    texts,
     unit::sandbox::Power,
     vm::{
         Vm, VmPhase,
@@ -51,24 +52,24 @@ impl State {
     }
 
     /// Why a VM cannot move live to any node.
-    pub fn why_not_live(&self, vm: &Vm) -> Option<&'static str> {
+    pub fn why_not_live(&self, vm: &Vm) -> Option<Text> {
         let node = vm.node().and_then(|node| self.nodes.get(&node));
         let has_head = |volume| node.is_some_and(|node| self.grant(Unit::Head(volume), node.id).is_some());
         Some(match () {
-            () if self.level < Level::THIRD => "not all servers are upgraded yet",
+            () if self.level < Level::THIRD => texts::not_all_servers_upgraded_yet(),
             () if vm.spec.power != Power::Running || vm.status.phase != VmPhase::Running => {
-                "it is not running"
+                texts::not_running()
             }
-            () if !node.is_some_and(Node::is_up) => "its server is down",
-            () if self.root_of(vm.id).is_none() => "its disk is a file of its server",
-            () if self.compute.nesting.contains(&Subject::Vm(vm.id)) => "it has nested virtualisation",
-            () if self.compute.sizes.contains_key(&vm.id) => "it was resized, and has not restarted since",
-            () if vm.status.observed_generation != vm.generation => "a change of it is in progress",
+            () if !node.is_some_and(Node::is_up) => texts::server_down(),
+            () if self.root_of(vm.id).is_none() => texts::disk_file_server(),
+            () if self.compute.nesting.contains(&Subject::Vm(vm.id)) => texts::has_nested_virtualisation(),
+            () if self.compute.sizes.contains_key(&vm.id) => texts::resized_has_not_restarted_since(),
+            () if vm.status.observed_generation != vm.generation => texts::change_in_progress(),
             () if vm.control.cpu.is_none() => {
-                "it has not been stopped and started since its server was upgraded"
+                "it has not been stopped and started since its server was upgraded".into()
             }
             () if !self.volumes_of(vm.id).all(|(volume, _)| has_head(volume.id)) => {
-                "a volume of it is not open"
+                "a volume of it is not open".into()
             }
             () => return None,
         })
@@ -113,7 +114,7 @@ impl State {
             let lack =
                 |node: &Node| Some(format!("{} {}", node.profile.name, self.migration_obstacle(vm, node)?));
             let lacks: Vec<String> = others().filter_map(lack).take(NODES_NAMED_MAX).collect();
-            if lacks.is_empty() { "there is no other node".into() } else { lacks.join("; ") }
+            if lacks.is_empty() { texts::there_no_other_node().into() } else { lacks.join("; ") }
         })
     }
 

@@ -12,6 +12,7 @@ use scp_model::{
     database::Database,
     node::Node,
     resource::Resource,
+    texts,
     treaty::{Question, Treaty},
 };
 
@@ -55,10 +56,10 @@ impl State {
         match self.each::<Treaty>().find(|(resource, _)| resource.name == *city) {
             None => Err(format!("there is no treaty with {city}")),
             Some((_, treaty)) if !treaty.questions.contains(&Question::Backups) => {
-                Err(format!("the treaty with {city} does not allow backups"))
+                Err(texts::treaty_with_does_not_allow(&city).into())
             }
             Some((_, treaty)) if !treaty.is_in_force(now) => {
-                Err(format!("the treaty with {city} is suspended or has ended"))
+                Err(texts::treaty_with_suspended_or_has(&city).into())
             }
             Some(found) => Ok(found),
         }

@@ -3,10 +3,11 @@
 use std::ops::Bound;
 
 use scp_model::{
-    Kind, NodeId, ResourceId, ResourceKey, Unit, VmId,
+    Kind, NodeId, ResourceId, ResourceKey, Text, Unit, VmId,
     node::Node,
     op::Serves,
     resource::{Of, Resource},
+    texts,
     volume::{Contents, Volume, VolumeStatus},
 };
 
@@ -118,13 +119,14 @@ impl State {
         let describe = |node: NodeId| {
             let name = &self.nodes.get(&node)?.profile.name;
             Some(match status.replicas.get(&node)?.defect {
-                Some(defect) => format!("the replica on {name} {defect}"),
+                Some(defect) => texts::replica_on(&name, &defect),
                 None if status.refused.contains(&node) => {
-                    format!("the replica on {name} was restored or modified and may lack acknowledged writes")
+                    texts::replica_on(name, &"was restored or modified and may lack acknowledged writes")
                 }
-                None => format!("the replica on {name} is unreachable"),
+                None => texts::replica_on(&name, &texts::unreachable()),
             })
         };
-        Some(status.in_sync().filter_map(describe).collect::<Vec<_>>().join(", and "))
+        let faults: Vec<Text> = status.in_sync().filter_map(describe).collect();
+        Some(Text::joined(&faults, texts::and_also).into())
     }
 }

@@ -46,7 +46,7 @@ pub(crate) fn preview(state: &State, node: NodeId, impact: &Impact, names: Names
     let restart = |vm: &&Vm| {
         let why = state.migration_target(vm).err()?;
         // Filter the placement error through `names`, because it may name VMs that the caller may not see.
-        let why = state.why_not_live(vm).unwrap_or_else(|| names.words(&why)).to_owned();
+        let why = state.why_not_live(vm).map_or_else(|| names.words(&why).to_owned(), String::from);
         Some(v1::StayingVm { vm: vm_reference(vm, names), why })
     };
 

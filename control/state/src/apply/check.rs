@@ -1,10 +1,11 @@
 //! Checks that several commands share.
 
 use scp_model::{
-    Name, NodeId, ProjectId, Rejection, Resources, Subject, VmId, control_character, message,
+    Name, NodeId, ProjectId, Rejection, Resources, Subject, Text, VmId, control_character, message,
     node::Node,
     rejection::QuotaResource,
     tenancy::Project,
+    texts,
     unit::explain::Obstacle,
     vm::{
         Vm,
@@ -26,7 +27,7 @@ pub(super) fn stale(why: impl Into<String>) -> Rejection {
 /// Checks that a field is not empty and at most `limit` bytes long.
 pub(super) fn bytes_within(field: &str, length: usize, limit: usize) -> Verdict {
     match length {
-        0 => Err(invalid(field, "is needed")),
+        0 => Err(invalid(field, texts::needed_term())),
         length if length > limit => Err(invalid(field, format!("has {length} bytes, at most {limit} fit"))),
         _ => Ok(()),
     }
@@ -97,14 +98,14 @@ impl QuotaRow {
 
 /// Builds the rejection for placing `what` on a node: either its data may not be there, or the scheduler's
 /// plan is stale.
-pub(super) fn unfit(what: String, node: &Node, obstacle: Obstacle) -> Rejection {
+pub(super) fn unfit(what: impl Into<String>, node: &Node, obstacle: Obstacle) -> Rejection {
     let node = node.profile.name.clone();
     match obstacle {
         Obstacle::Residency { country, forbidden } => {
-            Rejection::DataForbidden { what, node, country, forbidden }
+            Rejection::DataForbidden { what: what.into(), node, country, forbidden }
         }
         Obstacle::NoRoot { root } => message::node_lacks_runtime(node, root).stale(),
-        obstacle => stale(format!("node {node} {obstacle}")),
+        obstacle => stale(texts::node(&node, &obstacle)),
     }
 }
 
@@ -150,6 +151,10 @@ pub(super) fn counted(count: u64, what: &str) -> String {
         1 => format!("1 {what}"),
         _ => format!("{count} {what}s"),
     }
+}
+
+pub(super) fn counted_vms(count: u64) -> Text {
+    if count == 1 { texts::one_vm() } else { texts::count_vms(&count) }
 }
 
 /// Truncates `text` to `limit` bytes at a character boundary, adding an ellipsis if anything was cut.

@@ -9,6 +9,7 @@ use scp_model::{
         spec::{Port, Subnet},
     },
     resource::Of,
+    texts,
 };
 
 use super::{bridged, invalid, network::subnets};
@@ -71,7 +72,7 @@ pub(super) fn of_port(
 ) -> Result<BTreeSet<IpAddr>, Rejection> {
     let all: Vec<&Subnet> = subnets(state, asked.network).collect();
     if let Some(stray) = asked.addresses.iter().find(|at| subnet_with(&all, **at).is_none()) {
-        return Err(invalid("addresses", format!("{stray} is in no subnet of the network")));
+        return Err(invalid("addresses", texts::in_no_subnet_network(&stray)));
     }
     if asked.options.has_exact_addresses {
         return exact(state, asked, own, &all);
@@ -140,7 +141,7 @@ pub(super) fn is_free(state: &State, subnet: &Subnet, wanted: IpAddr) -> Result<
                 .resources
                 .get(key)
                 .map_or_else(|| key.to_string(), |resource| resource.name.to_string());
-            Err(invalid("addresses", format!("{wanted} is given to {by}")))
+            Err(invalid("addresses", texts::given_wanted_by(&wanted, &by)))
         }
     }
 }

@@ -6,6 +6,7 @@ use scp_model::{
     message,
     resource::{Of, Resource},
     tenancy::CityRole,
+    texts,
 };
 
 use super::{Draft, invalid};
@@ -29,7 +30,7 @@ impl State {
 pub(super) fn alert(draft: &Draft<'_>, asked: Alert) -> Result<Alert, Rejection> {
     let is_sendable = asked.address.starts_with("mailto:") || asked.address.starts_with("http");
     if !is_sendable {
-        return Err(invalid("address", "begins with neither mailto: nor https://"));
+        return Err(invalid("address", texts::begins_with_neither_mailto_nor()));
     }
     if draft.project.is_some() && asked.relay.is_some() {
         return Err(message::project_alert_has_no_relay().invalid("relay"));

@@ -17,6 +17,7 @@ use scp_model::{
     message,
     resource::Spec,
     site::check_url_path,
+    texts,
     unit::{
         root::{self, Recipe, Software},
         sandbox::Power,
@@ -39,7 +40,7 @@ pub(super) fn app(state: &State, draft: &Draft<'_>, mut asked: App) -> Result<Ap
     let before = draft.own::<App>();
     let Scale { min, max } = asked.scale;
     if !(1..=max).contains(&min) || max > INSTANCES_MAX {
-        let why = format!("are from 1 to {INSTANCES_MAX}, and the minimum is at most the maximum");
+        let why = texts::from_1_to_minimum_at(&INSTANCES_MAX);
         return Err(invalid("instances", why));
     }
 
@@ -51,7 +52,7 @@ pub(super) fn app(state: &State, draft: &Draft<'_>, mut asked: App) -> Result<Ap
         template(state, draft.project, &asked.template)?;
         persistence(state, draft.id, &asked.template)?;
         if state.apps.statuses.get(&draft.id).is_some_and(|status| status.releases.len() >= RELEASES_MAX) {
-            return Err(invalid("template", "too many releases are still draining: try again in a minute"));
+            return Err(invalid("template", texts::too_many_releases_still_draining()));
         }
     }
 
@@ -67,7 +68,7 @@ pub(super) fn app(state: &State, draft: &Draft<'_>, mut asked: App) -> Result<Ap
 
     let network = before.and_then(|before| before.network).or(asked.network);
     if asked.network.is_some_and(|asked| Some(asked) != network) {
-        return Err(invalid("network", "cannot change: push the package as another application"));
+        return Err(invalid("network", texts::cannot_change_push_package_as()));
     }
 
     let groups = asked.groups.clone().or_else(|| before.and_then(|before| before.groups.clone()));
@@ -114,7 +115,9 @@ pub(super) fn restored(
         let word = gone.kind.word();
         let name = state.name_of(Subject::Resource(gone));
         return Err(match name {
-            Some(name) => invalid(word, format!("{name} is in the trash too: scpctl trash restore {name}")),
+            Some(name) => {
+                invalid(word, texts::in_trash_too(&name).colon(&format!("scpctl trash restore {name}")))
+            }
             None => invalid(word, "that the application used is deleted: push the package again"),
         });
     }
@@ -133,10 +136,7 @@ fn publication(state: &State, draft: &Draft<'_>, asked: &Publication) -> Result<
     uploaded(state, draft.project, asked.package)?;
     let description = &asked.description;
     if description.chars().count() > DESCRIPTION_CHARS_MAX || control_character(description).is_some() {
-        return Err(invalid(
-            "description",
-            format!("is one line of at most {DESCRIPTION_CHARS_MAX} characters"),
-        ));
+        return Err(invalid("description", texts::one_line_at_most_characters(&DESCRIPTION_CHARS_MAX)));
     }
 
     let name = state.name_of(Subject::Resource(ResourceKey { kind: Kind::App, id: draft.id }));
@@ -179,10 +179,7 @@ fn template(state: &State, project: Option<ProjectId>, asked: &Template) -> Resu
 
     if let Some((name, _)) = asked.env.iter().find(|(name, value)| !is_variable(name) || value.contains('\0'))
     {
-        return Err(invalid(
-            "env",
-            format!("{name:?} is not a variable such as SITE_NAME, or its value has a NUL"),
-        ));
+        return Err(invalid("env", texts::not_variable_such_as_site(&format!("{name:?}"))));
     }
 
     program(state, &asked.program)?;
@@ -223,9 +220,8 @@ fn program(state: &State, asked: &Program) -> Result<(), Rejection> {
     if let Some(root) =
         asked.root.iter().chain(&asked.default_root).find(|root| !is_added(root) && !is_built(root))
     {
-        let why = format!(
-            "{root} is not installed in this city; an administrator adds it: scpctl app runtime add {root}"
-        );
+        let why = texts::not_installed_in_city_administrator(&root)
+            .colon(&format!("scpctl app runtime add {root}"));
         return Err(invalid("runtime", why));
     }
 
@@ -254,7 +250,7 @@ fn program(state: &State, asked: &Program) -> Result<(), Rejection> {
 
     match (1..=3600).contains(&asked.health.timeout_s) {
         true => Ok(()),
-        false => Err(invalid("health_timeout_s", "is from 1 to 3600")),
+        false => Err(invalid("health_timeout_s", texts::from_least_most(&1, &3600))),
     }
 }
 
@@ -270,7 +266,7 @@ fn mounts(state: &State, asked: &Template) -> Result<(), Rejection> {
             || mount.directory.starts_with('/')
             || !paths.insert(&mount.path)
         {
-            return Err(invalid("mounts", format!("{:?} must be one directory, named once", mount.path)));
+            return Err(invalid("mounts", texts::must_be_one_directory_named(&format!("{:?}", mount.path))));
         }
 
         if !state.is_share_in_use(mount.share) {
@@ -304,7 +300,7 @@ fn persistence(state: &State, app: ResourceId, asked: &Template) -> Result<(), R
 
 fn directory(field: &str, path: &str) -> Result<(), Rejection> {
     match control_character(path).is_some() || path.split('/').any(|part| part == "..") {
-        true => Err(invalid(field, format!("{path:?} has \"..\" or a control character"))),
+        true => Err(invalid(field, texts::has_or_control_character(&format!("{path:?}")))),
         false => Ok(()),
     }
 }

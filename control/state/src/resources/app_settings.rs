@@ -1,6 +1,8 @@
 //! Validates the city's settings for applications.
 
-use scp_model::{Level, Name, Rejection, app::settings::AppSettings, site::check_host, unit::root::Recipe};
+use scp_model::{
+    Level, Name, Rejection, app::settings::AppSettings, site::check_host, texts, unit::root::Recipe,
+};
 
 use super::{
     Draft,
@@ -26,15 +28,12 @@ pub(super) fn settings(
     check_host(&asked.domain).map_err(|why| invalid("domain", why))?;
     let mut hosts = state.derived.resources.hosts.iter().map(|(host, ..)| host);
     if let Some(host) = hosts.find(|host| is_below(host, &asked.domain)) {
-        return Err(invalid(
-            "domain",
-            format!("a project uses {host}, and the city assigns all names below its domain"),
-        ));
+        return Err(invalid("domain", texts::project_uses_city_assigns_all(&host)));
     }
 
     for (port, former) in [(asked.http_port, before.http_port), (asked.https_port, before.https_port)] {
         if port != former && is_port_taken(state, port) || asked.http_port == asked.https_port {
-            return Err(invalid("port", format!("{port} is in use")));
+            return Err(invalid("port", texts::in_use_port(&port)));
         }
     }
 

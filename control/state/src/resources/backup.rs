@@ -7,6 +7,7 @@ use scp_model::{
     control_character,
     encryption::keys::Wrapped,
     resource::Resource,
+    texts,
     volume::Volume,
 };
 
@@ -34,7 +35,7 @@ pub(super) fn schedule(
         return Err(invalid("at_minute", format!("is below {}", asked.every.minutes())));
     }
     if !(1..=KEEP_MAX).contains(&asked.keep) {
-        return Err(invalid("keep", format!("{} is not within 1 to {KEEP_MAX}", asked.keep)));
+        return Err(invalid("keep", texts::not_within(&asked.keep, &KEEP_MAX)));
     }
 
     let is_path = asked.folder.starts_with('/') && control_character(&asked.folder).is_none();

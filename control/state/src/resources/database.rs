@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use scp_model::{
     Digest, Kind, Level, Rejection, ResourceId, ResourceKey, Resources,
     database::{Database, Encryption, MEMBERS_MAX, NAMES_MAX, Outside, RESOURCES_MIN},
-    message,
+    message, texts,
 };
 
 use super::{
@@ -25,12 +25,12 @@ const VERIFIER_BYTES_MAX: usize = 512;
 pub(super) fn database(state: &State, draft: &Draft<'_>, asked: Database) -> Result<Database, Rejection> {
     let before = draft.own::<Database>();
     if !(1..=MEMBERS_MAX).contains(&asked.members) {
-        return Err(invalid("members", format!("{} is not within 1 to {MEMBERS_MAX}", asked.members)));
+        return Err(invalid("members", texts::not_within(&asked.members, &MEMBERS_MAX)));
     }
 
     let Resources { vcpus, memory_mib, disk_mib } = RESOURCES_MIN;
     if !asked.resources.holds(RESOURCES_MIN) {
-        let why = format!("at least {vcpus} vCPU, {memory_mib} MiB of memory and {disk_mib} MiB of disk");
+        let why = texts::at_least_vcpu_mib_memory(&vcpus, &memory_mib, &disk_mib);
         return Err(invalid("resources", why));
     }
 
@@ -67,7 +67,7 @@ pub(super) fn database(state: &State, draft: &Draft<'_>, asked: Database) -> Res
         }
         if asked.resources.disk_mib < before.resources.disk_mib {
             let has = before.resources.disk_mib;
-            return Err(invalid("disk_mib", format!("it has {has} MiB; a database can only grow")));
+            return Err(invalid("disk_mib", texts::has_mib_database_can_only(&has)));
         }
     }
 
@@ -128,7 +128,7 @@ fn has_room_to_grow(
     let Some(database) = database else { return Ok(()) };
 
     Err(Rejection::NoRoom {
-        what: format!("database {}", database.name),
+        what: texts::named_database(&database.name).into(),
         why: format!("its members grow where they are, and {}", lacks.join(", and ")),
     })
 }
@@ -180,7 +180,7 @@ fn outside(state: &State, before: Option<&Outside>, asked: &Outside) -> Result<O
 }
 
 fn addresses(state: &State, network: Option<ResourceId>) -> Result<BTreeSet<std::net::IpAddr>, Rejection> {
-    let network = network.ok_or_else(|| invalid("network", "is needed"))?;
+    let network = network.ok_or_else(|| invalid("network", texts::needed_term()))?;
     one_of_each_family(state, network, &BTreeSet::new())
 }
 
@@ -198,10 +198,7 @@ fn names_fit(asked: &Database) -> Result<(), Rejection> {
 
     let mut names = asked.users.keys().chain(&asked.schemas);
     if let Some(name) = names.find(|name| scp_model::database::names::is_reserved(name.as_str())) {
-        return Err(invalid(
-            "name",
-            format!("{name} is for the platform or the engine; choose another name"),
-        ));
+        return Err(invalid("name", texts::for_platform_or_engine_choose(&name)));
     }
 
     match asked.users.values().any(|verifier| verifier.len() > VERIFIER_BYTES_MAX) {

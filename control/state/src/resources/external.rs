@@ -6,6 +6,7 @@ use scp_model::{
     Kind, Rejection, ResourceId, ResourceKey, Subject,
     network::spec::{ExternalNetwork, FloatingIp, Port},
     resource::Of,
+    texts,
 };
 
 use super::{Draft, bridged, forward, invalid};
@@ -25,7 +26,7 @@ pub(super) fn network(
         return Err(invalid("range", format!("stays {}: delete it and make another", before.range)));
     }
     if !asked.range.is_ipv4() || asked.range.prefix() < 8 {
-        return Err(invalid("range", format!("{} is not one of IPv4, from /8 to /32", asked.range)));
+        return Err(invalid("range", texts::not_one_ipv4_from(&asked.range)));
     }
 
     if asked.excluded.len() > EXCLUDED_MAX {
@@ -43,15 +44,15 @@ pub(super) fn network(
     };
 
     if let Some(name) = asked.interface.as_ref().filter(|name| !is_name(name)) {
-        return Err(invalid("interface", format!("{name:?} is not the name of an interface, as eth0 is")));
+        return Err(invalid("interface", texts::not_name_interface_as_eth0(&format!("{name:?}"))));
     }
     if asked.vlan.is_some_and(|vlan| !(1..=4094).contains(&vlan)) {
-        return Err(invalid("vlan", "is a number from 1 to 4094"));
+        return Err(invalid("vlan", texts::number_from()));
     }
 
     let mut others = state.each::<ExternalNetwork>().filter(|(other, _)| other.id != draft.id);
     if let Some((other, _)) = others.find(|(_, other)| other.range.overlaps(asked.range)) {
-        return Err(invalid("range", format!("{} overlaps that of {}", asked.range, other.name)));
+        return Err(invalid("range", texts::overlaps_value_other(&asked.range, &other.name)));
     }
 
     Ok(asked)
@@ -71,7 +72,7 @@ pub(super) fn floating_ip(
     if let Some(port) = asked.port {
         can_be_reached(state, draft, port)?;
         if state.derived.resources.floating_of.get(&port).is_some_and(|other| *other != draft.id) {
-            return Err(invalid("port", "has a floating address already"));
+            return Err(invalid("port", texts::has_floating_address_already()));
         }
     }
 
@@ -115,9 +116,9 @@ pub(crate) fn external_with_room(state: &State) -> Result<ResourceId, Rejection>
     let mut known: Vec<_> = state.each::<ExternalNetwork>().collect();
     known.sort_by_key(|(network, _)| (network.created_at, network.id));
     let with_room = known.iter().find(|(network, _)| free_address(state, network.id, None).is_ok());
-    let why = "no external network has a free address; an operator makes one: scpctl external-network create outside --range \
-               203.0.113.0/24";
-    with_room.map(|(network, _)| network.id).ok_or_else(|| invalid("public", why))
+    let command = "scpctl external-network create outside --range 203.0.113.0/24";
+    let why = || texts::no_external_network_has_free().colon(&command);
+    with_room.map(|(network, _)| network.id).ok_or_else(|| invalid("public", why()))
 }
 
 pub(super) fn free_address(

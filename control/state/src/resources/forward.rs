@@ -16,6 +16,7 @@ use scp_model::{
     },
     node::Node,
     resource::{Of, Resource},
+    texts,
 };
 
 use super::{Draft, external::can_be_reached, invalid};
@@ -50,12 +51,12 @@ pub(super) fn check(state: &State, draft: &Draft<'_>, asked: &FloatingIp) -> Res
         return Err(Rejection::LimitReached { what, limit: FORWARDS_MAX as u64 });
     }
     if asked.forwards.iter().any(|forward| forward.number == 0 || forward.to_number == 0) {
-        return Err(invalid("forward", "ports are numbers from 1 to 65535"));
+        return Err(invalid("forward", texts::ports_numbers_from_1_to()));
     }
 
     let own: BTreeSet<_> = asked.forwards.iter().map(|forward| (forward.protocol, forward.number)).collect();
     if own.len() < asked.forwards.len() {
-        return Err(invalid("forward", "a port leads to one VM only"));
+        return Err(invalid("forward", texts::port_leads_one_vm_only()));
     }
 
     asked.forwards.iter().try_for_each(|forward| can_be_reached(state, draft, forward.port))?;

@@ -15,6 +15,7 @@ use scp_model::{
         spec::{Port, Router},
     },
     resource::Of,
+    texts,
 };
 
 use super::{Draft, bridged, invalid};
@@ -42,7 +43,7 @@ impl State {
             ));
         }
 
-        self.range_conflict(range).map(|conflict| format!("{range} overlaps {conflict}"))
+        self.range_conflict(range).map(|conflict| texts::overlaps(&range, &conflict).into())
     }
 }
 

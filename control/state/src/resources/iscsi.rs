@@ -3,6 +3,7 @@
 use scp_model::{
     Kind, Rejection, ResourceId, ResourceKey, Subject,
     resource::{Of, Resource},
+    texts,
     volume::{Share, Volume, iscsi::IscsiExport},
 };
 
@@ -58,7 +59,7 @@ fn is_unused(state: &State, id: ResourceId) -> Result<(), Rejection> {
     }
 
     match volume.vm.and_then(|vm| state.compute.vms.get(&vm)) {
-        Some(vm) => Err(Rejection::InUse { subject, by: format!("vm {}", vm.spec.name) }),
+        Some(vm) => Err(Rejection::InUse { subject, by: texts::named_vm(&vm.spec.name).into() }),
         None => is_not_exported(state, id),
     }
 }
@@ -66,7 +67,7 @@ fn is_unused(state: &State, id: ResourceId) -> Result<(), Rejection> {
 pub(super) fn is_not_exported(state: &State, id: ResourceId) -> Result<(), Rejection> {
     let Some((export, _)) = state.export_of(id) else { return Ok(()) };
     let subject = Subject::Resource(ResourceKey { kind: Kind::Volume, id });
-    Err(Rejection::InUse { subject, by: format!("iscsi export {}", export.name) })
+    Err(Rejection::InUse { subject, by: texts::named_iscsi_export(&export.name).into() })
 }
 
 impl State {

@@ -38,6 +38,7 @@ use scp_model::{
     Kind, Name, ProjectId, Rejection, ResourceId, ResourceKey, Resources, Subject, VmId,
     rejection::QuotaResource,
     resource::{Of, Resource, Spec},
+    texts,
 };
 
 use crate::{NameScope, State, Usage};
@@ -111,7 +112,7 @@ pub(crate) fn held_by(state: &State, resource: &Resource) -> Option<String> {
                     .map(|resource| &**resource)
             });
             let forwarding = || state.forwarded_by(resource.id).map(|(floating, _)| floating).next();
-            whole.or_else(forwarding).map(|floating| format!("floating ip {}", floating.name))
+            whole.or_else(forwarding).map(|floating| texts::named_floating_ip(&floating.name).into())
         }
         Spec::Router(router) => {
             let floating = forward::parted(state, &router.networks, &BTreeSet::new())?;
@@ -121,7 +122,7 @@ pub(crate) fn held_by(state: &State, resource: &Resource) -> Option<String> {
         Spec::Volume(volume) if volume.share.is_some() => app::live_user_of(state, resource.key()),
         Spec::Volume(volume) => {
             let vm = state.compute.vms.get(&volume.vm?)?;
-            Some(format!("vm {}", vm.spec.name))
+            Some(texts::named_vm(&vm.spec.name).into())
         }
         _ => None,
     }

@@ -10,6 +10,7 @@ use scp_model::{
         spec::{Network, Port, Router, Subnet},
     },
     resource::{Of, Resource},
+    texts,
 };
 
 use super::{Draft, bridged, forward, inside, invalid};
@@ -47,9 +48,7 @@ pub(super) fn no_overlap(
     let mut ranges = others.flat_map(|network| subnets(state, network));
     match ranges.find(|other| other.range.overlaps(range)) {
         None => Ok(()),
-        Some(other) => {
-            Err(invalid("range", format!("{range} overlaps {}, behind the same router", other.range)))
-        }
+        Some(other) => Err(invalid("range", texts::overlaps_behind_same_router(&range, &other.range))),
     }
 }
 

@@ -10,6 +10,7 @@ use scp_model::{
         spec::{ExternalNetwork, Subnet},
     },
     node::Node,
+    texts,
 };
 
 use crate::State;
@@ -25,8 +26,10 @@ pub enum RangeConflict {
 impl fmt::Display for RangeConflict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Servers(range) => write!(f, "the servers' network {range}"),
-            Self::External { name, range } => write!(f, "external network {name} ({range})"),
+            Self::Servers(range) => write!(f, "{}", texts::servers_network(&range)),
+            Self::External { name, range } => {
+                write!(f, "{}", texts::remark(&texts::named_external_network(&name), &range))
+            }
         }
     }
 }

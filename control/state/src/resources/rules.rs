@@ -11,6 +11,7 @@ use scp_model::{
         rule::{GroupRule, IpFamily, RuleDirection},
         spec::SecurityGroup,
     },
+    texts,
 };
 
 use super::invalid;
@@ -93,7 +94,7 @@ pub(super) fn security_group(asked: SecurityGroup) -> Result<SecurityGroup, Reje
         }
 
         if matches!(rule.peer, Some(Source::Range(range)) if IpFamily::of(range) != rule.family) {
-            return Err(invalid("rules", "a range is of another address family than its rule"));
+            return Err(invalid("rules", texts::range_another_address_family_than()));
         }
     }
 

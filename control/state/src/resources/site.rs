@@ -8,6 +8,7 @@ use scp_model::{
         check_host, check_url_path,
         staff::{AccessRule, LOGIN_LABEL},
     },
+    texts,
     volume::Share,
 };
 
@@ -15,6 +16,7 @@ use super::{Draft, invalid, vip, volume::share_address};
 use crate::{
     State,
     limits::{CA_BYTES_MAX, MESSAGE_BYTES_MAX},
+    titles::titled,
 };
 
 const ROUTES_MAX: usize = 100;
@@ -117,8 +119,8 @@ fn route_is_free(
     let mut others = state.takers_of(&route.host).filter(|(_, other)| other.key() != key);
     match others.find(|(path, _)| *path == Some(route.path.as_str())) {
         Some((_, other)) => {
-            let word = other.spec.kind().word().replace('_', " ");
-            Err(invalid("route", format!("{route} leads to {word} {}: remove it there first", other.name)))
+            let what = titled(other.spec.kind().word(), &other.name);
+            Err(invalid("route", texts::leads_remove_there_first(&route, &what)))
         }
         None => Ok(()),
     }
@@ -133,24 +135,18 @@ fn host_is_free(state: &State, project: Option<ProjectId>, host: &str) -> Result
     check_host(host).map_err(|why| invalid("host", why))?;
     let domain = &state.app_settings().domain;
     if is_below(host, domain) {
-        return Err(invalid(
-            "host",
-            format!("the city assigns the names below {domain}: choose another domain"),
-        ));
+        return Err(invalid("host", texts::city_assigns_names_below_choose(&domain)));
     }
 
     // Refuse these names, because the router's certificate for them would also be valid for a server or a
     // database of the city.
     if !host.contains('.') || is_below(host, "internal") || is_below(host, "db") {
-        return Err(invalid(
-            "host",
-            format!("{host} is reserved for the city's own names: use a name of your domain"),
-        ));
+        return Err(invalid("host", texts::reserved_for_city_own_names(&host)));
     }
 
     match state.takers_of(host).map(|(_, other)| other.project).find(|owner| *owner != project) {
-        Some(Some(_)) => Err(invalid("host", format!("{host} belongs to another project"))),
-        Some(None) => Err(invalid("host", format!("{host} is the name of the city's console"))),
+        Some(Some(_)) => Err(invalid("host", texts::belongs_to_another_project(&host))),
+        Some(None) => Err(invalid("host", texts::name_city_console(&host))),
         None => Ok(()),
     }
 }
@@ -164,15 +160,15 @@ pub(super) fn certificate(
         Some(before) if before.host == asked.host => {}
         // A project's certificate is named after its host, so the host cannot change. The console's
         // certificate, which has no project, is exempt.
-        Some(_) if draft.project.is_some() => return Err(invalid("host", "cannot change")),
+        Some(_) if draft.project.is_some() => return Err(invalid("host", texts::cannot_change())),
         Some(_) | None => host_is_free(state, draft.project, &asked.host)?,
     }
 
     if state.certificate_of(&asked.host).is_some_and(|(other, _)| other.id != draft.id) {
-        return Err(invalid("host", format!("{} has a certificate already", asked.host)));
+        return Err(invalid("host", texts::has_certificate_already(&asked.host)));
     }
     if !asked.is_acme && asked.issued.is_none() {
-        return Err(invalid("chain", "is needed, with its key, unless ACME is to issue the certificate"));
+        return Err(invalid("chain", texts::needed_with_key_unless_acme()));
     }
 
     let texts = asked.challenge.iter().flat_map(|(token, answer)| [token, answer]);
@@ -201,7 +197,7 @@ pub(super) fn load_balancer(
     asked: LoadBalancer,
 ) -> Result<LoadBalancer, Rejection> {
     if asked.member_port == 0 {
-        return Err(invalid("member_port", "is from 1 to 65535"));
+        return Err(invalid("member_port", texts::from_least_most(&1, &65535)));
     }
     if asked.members.len() > MEMBERS_MAX || asked.selector.len() > crate::limits::LABELS_MAX {
         return Err(Rejection::LimitReached { what: "members".into(), limit: MEMBERS_MAX as u64 });
@@ -213,7 +209,7 @@ pub(super) fn load_balancer(
     let is_path =
         |path: &str| path.starts_with('/') && path.len() <= 200 && path.bytes().all(|c| c.is_ascii_graphic());
     if asked.health_path.as_deref().is_some_and(|path| !is_path(path)) {
-        return Err(invalid("health_path", "is a path such as /health"));
+        return Err(invalid("health_path", texts::path_such_as_health()));
     }
 
     asked.monitor.iter().try_for_each(monitor_fits)?;
@@ -228,10 +224,10 @@ pub(super) fn load_balancer(
         (None | Some(Front::Closed), Front::Tcp(port)) => Front::Tcp(Some(free_port(state, port)?)),
         (None | Some(Front::Closed | Front::Tcp(_)), Front::Closed) => Front::Closed,
         (_, Front::Private(PrivateFront { port: Some(0), .. })) => {
-            return Err(invalid("port", "is from 1 to 65535"));
+            return Err(invalid("port", texts::from_least_most(&1, &65535)));
         }
         (_, Front::Private(PrivateFront { port: Some(53), .. })) => {
-            return Err(invalid("port", "53 is that of the network's DNS server; choose another"));
+            return Err(invalid("port", texts::network_dns_server_choose_another()));
         }
         (None, Front::Private(front)) => Front::Private(private_front(state, front)?),
         (Some(Front::Private(before)), Front::Private(front))
@@ -267,9 +263,7 @@ fn private_front(state: &State, front: PrivateFront) -> Result<PrivateFront, Rej
     .address;
 
     match front.address.filter(|wanted| Some(*wanted) != address) {
-        Some(wanted) => {
-            Err(invalid("address", format!("{wanted} is in use, or not in the network's subnet")))
-        }
+        Some(wanted) => Err(invalid("address", texts::in_use_or_not_in(&wanted))),
         None => Ok(PrivateFront { address, ..front }),
     }
 }
@@ -312,7 +306,7 @@ fn free_port(state: &State, wanted: Option<u16>) -> Result<u16, Rejection> {
     };
     match wanted {
         Some(port) if is_free(&port) => Ok(port),
-        Some(port) => Err(invalid("port", format!("{port} is in use: leave it out to get a free one"))),
+        Some(port) => Err(invalid("port", texts::in_use_leave_out_get(&port))),
         None => BALANCER_PORTS.into_iter().find(is_free).ok_or_else(|| invalid("port", "none is free")),
     }
 }

@@ -6,6 +6,7 @@ use scp_model::{
     Kind, Level, Rejection, ResourceKey,
     network::{IpRange, options::AddressPool, spec::Subnet},
     resource::{Resource, Spec},
+    texts,
 };
 
 use super::{
@@ -79,7 +80,7 @@ fn host_in(range: IpRange, gateway: IpAddr) -> Result<IpAddr, Rejection> {
     // In IPv4, the first and the last address are the network and broadcast addresses.
     let is_edge = range.is_ipv4() && (gateway == range.first() || gateway == range.last());
     if !range.contains(gateway) || is_edge {
-        return Err(invalid("gateway", format!("{gateway} is not an address of a host in {range}")));
+        return Err(invalid("gateway", texts::not_address_host_in(&gateway, &range)));
     }
     Ok(gateway)
 }
@@ -88,9 +89,12 @@ fn check_range(state: &State, asked: &Subnet) -> Result<(), Rejection> {
     let range = asked.range;
     let sizes = if range.is_ipv4() { 8..=29 } else { 64..=64 };
     if !sizes.contains(&range.prefix()) {
-        let fit =
-            if range.is_ipv4() { "from /8 to /29" } else { "a /64, so that guests find their addresses" };
-        return Err(invalid("range", format!("{range} does not fit: {fit}")));
+        let fit = if range.is_ipv4() {
+            texts::from_term()
+        } else {
+            "a /64, so that guests find their addresses".into()
+        };
+        return Err(invalid("range", texts::does_not_fit(&range, &fit)));
     }
 
     if let Some((_, why)) = taken().into_iter().find(|(taken, _)| taken.overlaps(range)) {
@@ -100,8 +104,8 @@ fn check_range(state: &State, asked: &Subnet) -> Result<(), Rejection> {
     if state.level >= Level::THIRD
         && let Some(conflict) = state.subnet_conflict(asked)
     {
-        let why = "floating IPs would not answer clients from there; choose another range";
-        return Err(invalid("range", format!("{range} overlaps {conflict}: {why}")));
+        let why = texts::floating_ips_would_not_answer();
+        return Err(invalid("range", texts::overlaps(&range, &conflict).colon(&why)));
     }
 
     let same_family = |subnet: &&Subnet| subnet.range.is_ipv4() == range.is_ipv4();
@@ -113,7 +117,7 @@ fn check_range(state: &State, asked: &Subnet) -> Result<(), Rejection> {
     }
 
     if let Some(other) = subnets(state, asked.network).find(|other| other.range.overlaps(range)) {
-        let why = format!("{range} overlaps with another subnet of the network, {}", other.range);
+        let why = texts::overlaps_with_another_subnet_network(&range, &other.range);
         return Err(invalid("range", why));
     }
 

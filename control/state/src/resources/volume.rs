@@ -3,11 +3,12 @@
 use std::net::IpAddr;
 
 use scp_model::{
-    Kind, Level, ProjectId, Rejection, ResourceId, ResourceKey, Resources, Subject, Unit, VmId,
+    Kind, Level, ProjectId, Rejection, ResourceId, ResourceKey, Resources, Subject, Text, Unit, VmId,
     compliance::holding::Holding,
     message,
     node::Node,
     resource::Resource,
+    texts,
     unit::sandbox::Power,
     vm::{VmPhase, hardware::DiskBus},
     volume::{REPLICAS_MAX, SIZE_MIB_MAX, Share, Volume},
@@ -26,10 +27,10 @@ const VOLUMES_OF_VM_MAX: usize = 16;
 pub(super) fn volume(state: &State, draft: &Draft<'_>, asked: Volume) -> Result<Volume, Rejection> {
     let before = draft.own::<Volume>();
     if !(1..=SIZE_MIB_MAX).contains(&asked.size_mib) {
-        return Err(invalid("size_mib", format!("{} is not within 1 to {SIZE_MIB_MAX}", asked.size_mib)));
+        return Err(invalid("size_mib", texts::not_within(&asked.size_mib, &SIZE_MIB_MAX)));
     }
     if !(1..=REPLICAS_MAX).contains(&asked.replicas) {
-        return Err(invalid("replicas", format!("{} is not within 1 to {REPLICAS_MAX}", asked.replicas)));
+        return Err(invalid("replicas", texts::not_within(&asked.replicas, &REPLICAS_MAX)));
     }
 
     if let Some(before) = before {
@@ -48,10 +49,7 @@ pub(super) fn volume(state: &State, draft: &Draft<'_>, asked: Volume) -> Result<
         }
 
         if asked.size_mib < before.size_mib {
-            return Err(invalid(
-                "size_mib",
-                format!("it has {} MiB; a volume can only grow", before.size_mib),
-            ));
+            return Err(invalid("size_mib", texts::has_mib_volume_can_only(&before.size_mib)));
         }
     } else {
         image_fits(state, draft.project, &asked)?;
@@ -67,7 +65,7 @@ pub(super) fn volume(state: &State, draft: &Draft<'_>, asked: Volume) -> Result<
     if asked.vm != old_vm {
         asked.vm.into_iter().try_for_each(|vm| takes_volumes(state, draft.project, vm))?;
         if before.is_some_and(|before| before.is_root) {
-            return Err(invalid("vm", "boots from it; delete the VM instead"));
+            return Err(invalid("vm", texts::boots_from_delete_vm_instead()));
         }
 
         let has_sata = |vm: &VmId| {
@@ -135,7 +133,7 @@ fn has_no_running_app(state: &State, id: ResourceId) -> Result<(), Rejection> {
         state.apps.statuses.get(&user.id).is_some_and(|status| !status.instances.is_empty())
     };
     let Some(Resource { name, .. }) = state.users_of(key).find(is_running) else { return Ok(()) };
-    let by = format!("app {name}, which runs: scpctl app stop {name} --wait");
+    let by = running(&texts::named_app(name), &format!("scpctl app stop {name} --wait"));
     Err(Rejection::InUse { subject: Subject::Resource(key), by })
 }
 
@@ -155,7 +153,7 @@ fn share(state: &State, draft: &Draft<'_>, asked: &Volume) -> Result<Option<Shar
     }
 
     if asked.size_mib < SHARE_MIB_MIN {
-        return Err(invalid("size_mib", format!("a share has at least {SHARE_MIB_MIN} MiB")));
+        return Err(invalid("size_mib", texts::share_has_at_least_mib(&SHARE_MIB_MIN)));
     }
 
     // Reverting a share requires its applications to be stopped, unless the share is lost, in which case no
@@ -173,7 +171,7 @@ fn share(state: &State, draft: &Draft<'_>, asked: &Volume) -> Result<Option<Shar
 
 /// Assigns the share an IPv4 address in its network, preferring the requested address if it is free.
 pub(super) fn share_address(state: &State, share: Share) -> Result<Share, Rejection> {
-    let network = share.network.ok_or_else(|| invalid("network", "is needed"))?;
+    let network = share.network.ok_or_else(|| invalid("network", texts::needed_term()))?;
     let family = families(state, network).into_iter().find(|family| family[0].range.is_ipv4());
     let family =
         family.ok_or_else(|| invalid("network", "has no IPv4 subnet, in which VMs could reach a share"))?;
@@ -188,14 +186,14 @@ pub(super) fn share_address(state: &State, share: Share) -> Result<Share, Reject
 /// Checks that each replica can grow on its current disk.
 fn has_room_to_grow(state: &State, id: ResourceId, growth_mib: u64) -> Result<(), Rejection> {
     let copies = state.storage.volumes.get(&id).into_iter().flat_map(|status| &status.replicas);
-    let lacks: Vec<String> = copies
+    let lacks: Vec<Text> = copies
         .filter_map(|(node, replica)| {
             let node = state.nodes.get(node)?;
             let trash_mib =
                 if state.level < Level::FIFTH { state.reclaimable_mib(node, replica.disk) } else { 0 };
             let free = state.free_on(node, replica.disk) + trash_mib;
             let name = &node.profile.name;
-            (free < growth_mib).then(|| format!("the disk of its copy on {name} has {free} MiB left"))
+            (free < growth_mib).then(|| texts::disk_copy_on_has_mib(&name, &free))
         })
         .collect();
 
@@ -206,8 +204,8 @@ fn has_room_to_grow(state: &State, id: ResourceId, growth_mib: u64) -> Result<()
     let Some(volume) = volume else { return Ok(()) };
 
     Err(Rejection::NoRoom {
-        what: format!("volume {}", volume.name),
-        why: format!("it would grow by {growth_mib} MiB, and {}", lacks.join(", and ")),
+        what: texts::named_volume(&volume.name).into(),
+        why: texts::would_grow_by_mib(&growth_mib, &Text::joined(&lacks, texts::and_also)).into(),
     })
 }
 
@@ -229,7 +227,13 @@ pub(crate) fn is_stopped(state: &State, id: ResourceId, vm: VmId) -> Result<(), 
     let Some(vm) = runs else { return Ok(()) };
     let subject = Subject::Resource(ResourceKey { kind: Kind::Volume, id });
     let name = &vm.spec.name;
-    Err(Rejection::InUse { subject, by: format!("vm {name}, which runs: scpctl vm stop {name} --wait") })
+    let by = running(&texts::named_vm(name), &format!("scpctl vm stop {name} --wait"));
+    Err(Rejection::InUse { subject, by })
+}
+
+/// Describes a running user of a volume, with the command that stops it.
+fn running(user: &Text, stop: &str) -> String {
+    texts::list(user, &texts::which_runs()).colon(&stop).into()
 }
 
 /// Checks that the residency rules allow the volume's data on its VM's node, because the VM is not moved. The

@@ -1,6 +1,11 @@
-//! The state stores no new prose, and rewords none that a release has stored. `formats/prose.txt` lists the phrases in its sources.
+//! The state stores no new prose, and rewords none that a release has stored. `formats/prose.txt` lists the phrases in its sources
+//! and in the catalogue entries that it quotes.
 
-use std::{collections::BTreeSet, fs, path::Path};
+use std::{
+    collections::BTreeSet,
+    fs,
+    path::{Path, PathBuf},
+};
 
 use scp_model::{Actor, Command, command::SettingsChange};
 
@@ -8,6 +13,9 @@ use crate::support::World;
 
 /// The texts of these files describe a damaged state, and are never stored.
 const EXEMPT: [&str; 3] = ["derived.rs", "invariants.rs", "src/snapshot.rs"];
+
+/// The catalogues of the model in which no entry may be reworded.
+const FROZEN: [&str; 2] = ["frozen.rs", "joins.rs"];
 
 /// The string literals with a space, outside comments, tests and `expect`.
 fn phrases(source: &str) -> Vec<String> {
@@ -20,20 +28,41 @@ fn phrases(source: &str) -> Vec<String> {
     literals.map(|at| format!("\"{}\"", parts[at])).filter(|it| it.contains(' ')).collect()
 }
 
-fn phrases_below(path: &Path) -> Vec<String> {
+/// The path and the contents of each Rust file below `path`.
+fn sources_below(path: &Path) -> Vec<(PathBuf, String)> {
     if path.is_dir() {
         let entries = fs::read_dir(path).expect("the sources are readable");
-        entries.flat_map(|entry| phrases_below(&entry.expect("an entry").path())).collect()
+        entries.flat_map(|entry| sources_below(&entry.expect("an entry").path())).collect()
     } else if path.extension().is_some_and(|it| it == "rs") && !EXEMPT.iter().any(|it| path.ends_with(it)) {
-        phrases(&fs::read_to_string(path).expect("the sources are readable"))
+        vec![(path.to_owned(), fs::read_to_string(path).expect("the sources are readable"))]
     } else {
         Vec::new()
     }
 }
 
+/// The phrases in the state's sources, in the frozen catalogues, and in any other entry that the state calls.
+fn all_phrases() -> Vec<String> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let sources = sources_below(&root.join("src"));
+    let mut found: Vec<String> = sources.iter().flat_map(|(_, source)| phrases(source)).collect();
+
+    let is_called = |entry: &str| {
+        let Some((code, _)) = entry.trim().split_once('(') else { return false };
+        let call = format!("texts::{code}(");
+        sources.iter().any(|(_, source)| source.contains(&call))
+    };
+    for (path, catalogue) in sources_below(&root.join("../model/src/texts")) {
+        let is_frozen = FROZEN.iter().any(|name| path.ends_with(name));
+        let entries = catalogue.lines().filter(|entry| is_frozen || is_called(entry));
+        found.extend(entries.flat_map(phrases));
+    }
+
+    found
+}
+
 #[test]
 fn the_state_has_no_new_or_reworded_prose() {
-    let found = phrases_below(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"));
+    let found = all_phrases();
     let found: BTreeSet<&str> = found.iter().map(String::as_str).collect();
     let listed: BTreeSet<&str> =
         include_str!("../formats/prose.txt").lines().filter(|it| it.starts_with('"')).collect();

@@ -13,6 +13,7 @@ use scp_model::{
     image::{ImageContent, Visibility},
     network::spec::Port,
     resource::Spec,
+    texts,
 };
 
 use super::{KNOWN, advance, prune_releases, restart_waiting};
@@ -169,11 +170,9 @@ impl Change<'_> {
 
         self.remove_instance(key);
         match job {
-            Job::Web(_) => {
-                self.fail_release(key.app, release, format!("{} did not start: {why}", job.label()))
-            }
-            Job::Build => self.fail_release(key.app, release, format!("the build failed: {why}")),
-            Job::Release => self.fail_release(key.app, release, format!("the release command failed: {why}")),
+            Job::Web(_) => self.fail_release(key.app, release, texts::did_not_start(&job.label(), &why)),
+            Job::Build => self.fail_release(key.app, release, texts::build_failed(&why)),
+            Job::Release => self.fail_release(key.app, release, texts::release_command_failed(&why)),
             Job::Task(number) => self.fail_task(key.app, number, &why, exit_code),
             Job::Stage => self.fail_release(key.app, release, why),
         }

@@ -205,7 +205,8 @@ impl Change<'_> {
     }
 
     /// Marks a release as failed, if it is being rolled out.
-    pub(super) fn fail_release(&mut self, id: ResourceId, number: u64, why: String) {
+    pub(super) fn fail_release(&mut self, id: ResourceId, number: u64, why: impl Into<String>) {
+        let why: String = why.into();
         let status = self.app_status(id);
         if status.next.take_if(|next| *next == number).is_none() {
             return;

@@ -14,6 +14,7 @@ use scp_model::{
         status::{AppEvent, Job, ReleasePhase, TaskPhase},
     },
     command::{AppStep, StepApp},
+    texts,
     unit::sandbox::Power,
 };
 
@@ -144,7 +145,7 @@ fn may_place(state: &State, app: AppRecord<'_>, number: u64, job: Job, node: Nod
 
     let node = state.nodes.get(&node).filter(|_| is_due).ok_or_else(|| stale("no such instance is due"))?;
     match feasibility::obstacle_of_job(state, app.resource.id, template, job, node, Room::of(state, node)) {
-        Some(obstacle) => Err(unfit(format!("app {}", app.resource.name), node, obstacle)),
+        Some(obstacle) => Err(unfit(texts::named_app(&app.resource.name), node, obstacle)),
         None => Ok(()),
     }
 }

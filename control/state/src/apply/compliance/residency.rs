@@ -17,6 +17,7 @@ use crate::{
         check::{at_most, invalid},
     },
     residency::Misplaced,
+    titles::titled,
 };
 
 impl Effect for SetDataRules {
@@ -206,10 +207,7 @@ impl State {
 
     /// The subject's display name, such as `vm shop`, or its id if it no longer exists.
     pub fn title(&self, subject: Subject) -> String {
-        self.name_of(subject).map_or_else(
-            || subject.to_string(),
-            |name| format!("{} {name}", subject.kind().replace('_', " ")),
-        )
+        self.name_of(subject).map_or_else(|| subject.to_string(), |name| titled(subject.kind(), name).into())
     }
 
     /// Describes a misplaced holding: `copy of volume shop on n3 (clause 1: …)`.

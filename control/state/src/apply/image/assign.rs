@@ -5,6 +5,7 @@ use scp_model::{
     command::AssignImage,
     compliance::holding::Holding,
     image::{Image, ReplicaStatus},
+    texts,
 };
 
 use crate::{
@@ -33,7 +34,7 @@ impl Effect for AssignImage {
             (true, Some(ReplicaStatus::Assigned | ReplicaStatus::Held)) | (false, None) => return Ok(()),
             (true, None | Some(ReplicaStatus::Failed { .. })) => {
                 if let Some(obstacle) = feasibility::obstacle_of_image(change.state, self.image, node) {
-                    return Err(unfit(format!("image {}", image.name), node, obstacle));
+                    return Err(unfit(texts::named_image(&image.name), node, obstacle));
                 }
                 image_mut(change, self).replicas.insert(self.node, ReplicaStatus::Assigned);
                 change.state.begin_holding(Holding::Image(self.image), self.node);

@@ -5,6 +5,7 @@ use scp_model::{
     command::{ChangeImage, FillImage, ImageChange, RegisterImage},
     compliance::holding::Holding,
     image::{Firmware, Image, Pending},
+    texts,
     vm::flavor::RESOURCES_MAX,
 };
 
@@ -56,7 +57,7 @@ impl Effect for FillImage {
 
         let node = change.state.known_node(self.held_by)?;
         if let Some(obstacle) = feasibility::ban(change.state, Holding::Image(self.id), node) {
-            return Err(unfit(format!("image {}", image.name), node, obstacle));
+            return Err(unfit(texts::named_image(&image.name), node, obstacle));
         }
 
         let project = image.project;
@@ -107,7 +108,7 @@ fn is_still(image: &Image, basis: &Pending) -> Verdict {
 }
 
 fn within(field: &str, value: u64, limit: u64) -> Result<u64, Rejection> {
-    if value > limit { Err(invalid(field, format!("is at most {limit}"))) } else { Ok(value) }
+    if value > limit { Err(invalid(field, texts::at_most(&limit))) } else { Ok(value) }
 }
 
 /// Applies one change to an image. After a rejection the caller must roll the state back.
@@ -167,7 +168,7 @@ fn replicas_may_stay(state: &State, id: ImageId) -> Verdict {
     let image = state.known_image(id)?;
     let mut nodes = image.replicas.keys().filter_map(|node| state.nodes.get(node));
     match nodes.find_map(|node| Some((node, feasibility::ban(state, Holding::Image(id), node)?))) {
-        Some((node, obstacle)) => Err(unfit(format!("image {}", image.name), node, obstacle)),
+        Some((node, obstacle)) => Err(unfit(texts::named_image(&image.name), node, obstacle)),
         None => Ok(()),
     }
 }

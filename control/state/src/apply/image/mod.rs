@@ -12,13 +12,14 @@ use scp_model::{
     image::{Firmware, IMAGE_BYTES_MAX, Image, ImageContent, Pending, ReplicaStatus, Visibility},
     rejection::QuotaResource,
     resource::{Of, Resource},
+    texts,
     vm::flavor::RESOURCES_MAX,
     volume::{Flattening, Volume},
 };
 
 use super::{
     Change, Effect, Verdict,
-    check::{QuotaRow, counted, invalid, room_for, unfit},
+    check::{QuotaRow, counted_vms, invalid, room_for, unfit},
 };
 use crate::{NameScope, State, derived, feasibility, limits::IMAGES_MAX};
 
@@ -54,7 +55,7 @@ fn insert(create: &CreateImage, change: &mut Change<'_>) -> Verdict {
     if let Some(obstacle) =
         feasibility::ban_of_new_image(change.state, create.project, create.visibility, node)
     {
-        return Err(unfit(format!("image {}", create.name), node, obstacle));
+        return Err(unfit(texts::named_image(&create.name), node, obstacle));
     }
 
     if let Some(class) = create.origin.as_ref().and_then(|origin| origin.class) {
@@ -120,13 +121,13 @@ impl Change<'_> {
 
 pub(super) fn sizes_are_possible(content: &ImageContent) -> Verdict {
     if !(1..=IMAGE_BYTES_MAX).contains(&content.size_bytes) {
-        let why = format!("{} is not within 1 to {IMAGE_BYTES_MAX}", content.size_bytes);
+        let why = texts::not_within(&content.size_bytes, &IMAGE_BYTES_MAX);
         return Err(invalid("content.size_bytes", why));
     }
 
     let limit = RESOURCES_MAX.disk_mib << 20;
     if !(1..=limit).contains(&content.virtual_size_bytes) {
-        let why = format!("{} is not within 1 to {limit}", content.virtual_size_bytes);
+        let why = texts::not_within(&content.virtual_size_bytes, &limit);
         return Err(invalid("content.virtual_size_bytes", why));
     }
 
@@ -139,7 +140,7 @@ impl Effect for DeleteImage {
         let subject = Subject::Image(self.id);
         change.state.known_image(self.id)?;
         if let Some(users) = change.state.derived.image_users.get(&self.id) {
-            return Err(Rejection::InUse { subject, by: counted(*users, "VM") });
+            return Err(Rejection::InUse { subject, by: counted_vms(*users).into() });
         }
 
         // A volume that is being flattened (copying the image's data into its replicas) does not block the
@@ -152,7 +153,7 @@ impl Effect for DeleteImage {
         };
 
         if let Some(volume) = change.state.volumes_from(self.id).find(is_obstacle) {
-            return Err(Rejection::InUse { subject, by: format!("volume {}", volume.name) });
+            return Err(Rejection::InUse { subject, by: texts::named_volume(&volume.name).into() });
         }
 
         RetireImage { id: self.id }.apply(change)

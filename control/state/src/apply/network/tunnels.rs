@@ -5,6 +5,7 @@ use scp_model::{
     command::SetTunnelEncryption,
     network::tunnel::{NodeTunnels, TunnelEncryption},
     node::{Compute, Node},
+    texts,
 };
 
 use crate::{
@@ -79,7 +80,7 @@ impl Effect for SetTunnelEncryption {
             && change.state.tunnel_encryption() != TunnelEncryption::On
             && let Some(node) = change.state.nodes_without_wireguard().next()
         {
-            return Err(invalid("encrypted", format!("node {} has no WireGuard", node.profile.name)));
+            return Err(invalid("encrypted", texts::node(&node.profile.name, &texts::has_no(&"WireGuard"))));
         }
 
         change.set_tunnel_encryption(if self.is_on { TunnelEncryption::On } else { TunnelEncryption::Off });

@@ -2,12 +2,17 @@
 
 use scp_model::{
     DiskId, EventKind, NodeId, Rejection, Subject, Unit, command::RemoveNode, compliance::holding::Holding,
-    node::Node,
+    node::Node, texts,
 };
 
 use crate::{
     Hold, NameScope, State,
-    apply::{Change, Effect, Verdict, check::counted, database::only_member_on, volume::only_copy_on},
+    apply::{
+        Change, Effect, Verdict,
+        check::{counted, counted_vms},
+        database::only_member_on,
+        volume::only_copy_on,
+    },
     derived,
 };
 
@@ -18,7 +23,7 @@ impl Effect for RemoveNode {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let node = change.state.known_node(self.node)?;
         if change.state.nodes.len() == 1 {
-            return Err(Rejection::Forbidden { why: "the last node of a city stays".into() });
+            return Err(Rejection::Forbidden { why: texts::last_node_city_stays().into() });
         }
         match (self.force, node.is_up()) {
             (true, false) => {}
@@ -30,17 +35,11 @@ impl Effect for RemoveNode {
             (false, _) => nothing_depends_on(change.state, node)?,
         }
         if let Some(volume) = only_copy_on(change.state, self.node) {
-            let by = format!(
-                "volume {}, whose only current copy it holds: delete that first, if it may be lost",
-                volume.name
-            );
+            let by = texts::volume_whose_only_current_copy(&volume.name).into();
             return Err(Rejection::InUse { subject: Subject::Node(self.node), by });
         }
         if let Some(database) = only_member_on(change.state, self.node) {
-            let by = format!(
-                "database {}, whose only current member it has: delete that first, if it may be lost",
-                database.name
-            );
+            let by = texts::database_whose_only_current_member(&database.name).into();
             return Err(Rejection::InUse { subject: Subject::Node(self.node), by });
         }
         let name = node.profile.name.clone();
@@ -58,7 +57,7 @@ impl Effect for RemoveNode {
                 Unit::Replica(volume) => change.drop_replica(volume, self.node),
                 Unit::Head(volume) => change.settle_head(volume),
                 Unit::Member(database) => change.lose_member(database, self.node),
-                Unit::Instance(key) => change.abandon_instance(key, "its server was removed"),
+                Unit::Instance(key) => change.abandon_instance(key, &texts::server_removed()),
             }
         }
         let evicted: Vec<Unit> = change.state.evictions_on(self.node).map(|eviction| eviction.unit).collect();
@@ -83,10 +82,10 @@ impl Effect for RemoveNode {
 fn nothing_depends_on(state: &State, node: &Node) -> Verdict {
     let by = match state.hold(node.id) {
         None => return Ok(()),
-        Some(Hold::Vms(placed)) => format!("{} placed on it: drain it first", counted(placed, "VM")),
+        Some(Hold::Vms(placed)) => texts::placed_on_drain_first(&counted_vms(placed)).into(),
         Some(Hold::Replicas(replicas)) => {
-            let copies = if replicas == 1 { "1 copy".into() } else { format!("{replicas} copies") };
-            format!("{copies} of volumes on it: drain it first")
+            let copies = if replicas == 1 { texts::one_copy() } else { texts::count_copies(&replicas) };
+            texts::volumes_on_drain_first(&copies).into()
         }
         Some(Hold::Members(members)) => {
             format!("{} of databases on it: drain it first", counted(members, "member"))
@@ -105,7 +104,10 @@ fn nothing_depends_on(state: &State, node: &Node) -> Verdict {
 
     let by = match state.trash_on(node.id).count() {
         0 => by,
-        count => format!("{by}; the trash has {count} of its copies and members (scpctl trash list -A)"),
+        count => {
+            let trash = format!("the trash has {count} of its copies and members (scpctl trash list -A)");
+            texts::clauses(&by, &trash).into()
+        }
     };
     Err(Rejection::InUse { subject: Subject::Node(node.id), by })
 }

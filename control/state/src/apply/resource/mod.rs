@@ -28,6 +28,7 @@ use crate::{
     NameScope, State,
     limits::{PROJECT_ALERTS_MAX, RESOURCES_MAX},
     resources::{self, Draft},
+    titles::titled,
 };
 
 impl Effect for CreateResource {
@@ -150,7 +151,7 @@ fn user_of(state: &State, resource: &Resource) -> Option<String> {
     // A security group's rules may refer to the group itself, which does not block its deletion.
     let is_itself = |user: &Resource| user.key() == resource.key() && state.level >= scp_model::Level::THIRD;
     let mut users = state.users_of(resource.key()).filter(|user| !is_part(user) && !is_itself(user));
-    let by = users.next().map(|user| format!("{} {}", user.spec.kind().word().replace('_', " "), user.name));
+    let by = users.next().map(|user| titled(user.spec.kind().word(), &user.name).into());
     by.or_else(|| resources::held_by(state, resource))
 }
 

@@ -9,6 +9,7 @@ use scp_model::{
         Resource, Spec,
         trash::{DeletedVm, TrashEvent},
     },
+    texts,
     vm::VmSpec,
     volume::Volume,
 };
@@ -50,7 +51,7 @@ impl Change<'_> {
         if key.kind == Kind::Database
             && let Some(why) = self.state.obstacle_to_waking(key.id)
         {
-            return Err(Rejection::NoRoom { what: format!("database {name}"), why });
+            return Err(Rejection::NoRoom { what: texts::named_database(&name).into(), why });
         }
         restored::forget_lost_networks(self.state, project, &mut resource.spec);
         self.reunite_with_data(&mut resource, project)?;

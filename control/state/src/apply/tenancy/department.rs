@@ -4,6 +4,7 @@ use scp_model::{
     EventKind, Name, ProjectId, Rejection, Subject,
     command::{CreateDepartment, DeleteDepartment},
     tenancy::Department,
+    texts,
 };
 
 use crate::{
@@ -39,7 +40,7 @@ impl Effect for DeleteDepartment {
             return Err(Rejection::NotFound { subject });
         };
         if let Some(project) = a_project_of(change.state, self) {
-            return Err(Rejection::InUse { subject, by: format!("project {project}") });
+            return Err(Rejection::InUse { subject, by: texts::named_project(&project).into() });
         }
 
         let name = department.name.clone();

@@ -7,6 +7,7 @@ use scp_model::{
     command::ChangeDirectory,
     encryption::secret::counted_len,
     tenancy::directory::{Entry, EntryKey, EntryKind, Registered, Target},
+    texts,
 };
 
 use crate::{
@@ -45,7 +46,7 @@ impl Effect for ChangeDirectory {
             if key.kind == EntryKind::Region
                 && let Some(user) = state.referring_to(&target).first()
             {
-                return Err(Rejection::Forbidden { why: format!("{key} is in use by {user}") });
+                return Err(Rejection::Forbidden { why: texts::in_use_by(&key, &user).into() });
             }
             state.tenancy.directory.remove(key);
             state.drop_entries_of(&target);
@@ -87,7 +88,7 @@ fn check_bounds(state: &State, key: &EntryKey, entry: &Entry) -> Verdict {
 
 fn check_references(state: &State, key: &EntryKey, entry: &Entry) -> Verdict {
     match entry.targets().into_iter().find(|target| !state.has_target(target)) {
-        Some(Target::Entry(key)) => return Err(invalid(key.kind.word(), format!("{key} does not exist"))),
+        Some(Target::Entry(key)) => return Err(invalid(key.kind.word(), texts::does_not_exist(&key))),
         Some(Target::User(user)) => return Err(Rejection::NotFound { subject: Subject::User(user) }),
         Some(Target::Project(id)) => return Err(Rejection::NotFound { subject: Subject::Project(id) }),
         None => {}

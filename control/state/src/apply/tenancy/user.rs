@@ -5,6 +5,7 @@ use scp_model::{
     command::{CreateUser, DeleteUser, UpdateUser},
     message,
     tenancy::{CityRole, User, directory::Target, provider::Person},
+    texts,
 };
 
 use crate::{
@@ -186,5 +187,5 @@ fn admin_remains(state: &State, user: &User, after: Option<&User>) -> Verdict {
         return Err(message::last_local_admin().invalid("user"));
     }
 
-    Err(Rejection::Forbidden { why: "the city keeps at least one enabled admin".into() })
+    Err(Rejection::Forbidden { why: texts::city_keeps_at_least_one().into() })
 }

@@ -7,7 +7,7 @@
 //! - No VM runs twice: a VM is not granted again while a node that is up may still run it.
 //! - The VM's volumes are opened with it: see [`volume`](crate::apply::volume).
 
-use scp_model::{Subject, command::BindVm, vm::VmPhase};
+use scp_model::{Subject, command::BindVm, texts, vm::VmPhase};
 
 use crate::apply::{
     Change, Effect, Verdict,
@@ -52,7 +52,7 @@ impl Effect for BindVm {
         }
 
         if let Some(obstacle) = state.obstacle(vm, node) {
-            return Err(unfit(format!("vm {}", vm.spec.name), node, obstacle));
+            return Err(unfit(texts::named_vm(&vm.spec.name), node, obstacle));
         }
 
         change.grant(self.vm, self.node);

@@ -19,6 +19,7 @@ use scp_model::{
     command::{ChangeVm, VmSize},
     compliance::holding::Holding,
     resource::Spec,
+    texts,
     unit::{explain::Obstacle, sandbox::Power},
     vm::{Vm, VmPhase},
     volume::Volume,
@@ -98,7 +99,7 @@ impl Change<'_> {
         resources_within_bounds(size.resources)?;
         if size.resources.disk_mib < vm.spec.resources.disk_mib {
             let has = vm.spec.resources.disk_mib;
-            return Err(invalid("disk_mib", format!("it has {has} MiB; a disk can only grow")));
+            return Err(invalid("disk_mib", texts::has_mib_disk_can_only(&has)));
         }
 
         let had = self.state.size(&vm);
@@ -122,7 +123,7 @@ impl Change<'_> {
         if !had.holds(size.resources)
             && let Some(why) = no_room(self.state, vm)
         {
-            return Err(Rejection::NoRoom { what: format!("vm {}", vm.spec.name), why });
+            return Err(Rejection::NoRoom { what: texts::named_vm(&vm.spec.name).into(), why });
         }
 
         if is_off && in_place(self.state, vm).is_none() {

@@ -7,6 +7,7 @@ use scp_model::{
     command::{CreateVm, VmAttachments},
     rejection::QuotaResource,
     tenancy::Quota,
+    texts,
     vm::{GuestSetup, SSH_KEYS_MAX, USER_DATA_BYTES_MAX, Vm, VmPhase, VmSpec, VmStatus, hardware::StoreKind},
     volume::VmDisk,
 };
@@ -170,16 +171,14 @@ pub(in crate::apply) fn image_fits(state: &State, spec: &VmSpec) -> Verdict {
     let has = spec.resources.memory_mib;
     let needs = image.settings.min_memory_mib;
     if needs > has {
-        let why =
-            format!("image {} needs {needs} MiB, and the VM has {has}; take a larger flavor", image.name);
+        let why = texts::image_needs_mib_vm_has(&image.name, &needs, &has);
         return Err(invalid("memory_mib", why));
     }
 
     let needs = image.disk_mib_min();
     if needs > spec.resources.disk_mib {
         let has = spec.resources.disk_mib;
-        let why =
-            format!("{has} MiB are less than the {needs} MiB of image {}; take a larger flavor", image.name);
+        let why = texts::mib_less_than_mib_image(&has, &needs, &image.name);
         return Err(invalid("disk_mib", why));
     }
 

@@ -7,6 +7,7 @@ use scp_model::{
         spec::{NewPort, Port, SecurityGroup},
     },
     resource::{Of, Resource, Spec},
+    texts,
     vm::{Vm, control::OwnGroup},
     volume::{AttachedVolume, Volume},
 };
@@ -45,7 +46,7 @@ impl State {
 
     fn is_unattached(&self, key: ResourceKey, vm: Option<VmId>) -> Verdict {
         let Some(vm) = vm.and_then(|vm| self.compute.vms.get(&vm)) else { return Ok(()) };
-        Err(Rejection::InUse { subject: Subject::Resource(key), by: format!("vm {}", vm.spec.name) })
+        Err(Rejection::InUse { subject: Subject::Resource(key), by: texts::named_vm(&vm.spec.name).into() })
     }
 
     fn completed(&self, resource: &Resource, spec: Spec) -> Result<Spec, Rejection> {

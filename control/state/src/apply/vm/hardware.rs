@@ -12,7 +12,7 @@ use scp_model::{
     Epoch, EventKind, ImageId, Level, NodeId, Subject, Unit, VmId,
     compliance::holding::Holding,
     image::{Firmware, ImageFormat},
-    message,
+    message, texts,
     unit::sandbox::Power,
     vm::{
         Vm, VmPhase, VmSpec,
@@ -73,10 +73,7 @@ impl Change<'_> {
         let is_stopped = vm.spec.power == Power::Stopped && vm.status.phase == VmPhase::Stopped;
         if needs_stop && vm.placement.is_some() && !is_stopped {
             let name = &spec.name;
-            let why = format!(
-                "firmware, Secure Boot, TPM and disk bus change only while the VM is stopped: \
-                 scpctl vm stop {name} --wait"
-            );
+            let why = texts::firmware_secure_boot_tpm_disk().colon(&format!("scpctl vm stop {name} --wait"));
             return Err(invalid("hardware", why));
         }
 

@@ -11,6 +11,7 @@ use scp_model::{
     Epoch, NodeId, ResourceId, Resources, Unit, VmId,
     compliance::holding::Holding,
     node::processor::{GuestCpu, NAMES_MAX, Processor},
+    texts,
     unit::sandbox::Placement,
     vm::{
         Vm, VmPhase,
@@ -56,7 +57,7 @@ impl Change<'_> {
             return Err(wrong_state(vm, "being migrated"));
         }
         if let Some(why) = state.why_not_live(vm) {
-            return Err(invalid("vm", format!("{} cannot move live: {why}", vm.spec.name)));
+            return Err(invalid("vm", texts::cannot_move_live(&vm.spec.name, &why)));
         }
         if let Some(why) = state.migration_obstacle(vm, node) {
             return Err(invalid("to", format!("{} {why}", node.profile.name)));
@@ -246,7 +247,7 @@ fn broken_premise(state: &State, vm: &Vm, migration: &Migration) -> Option<Strin
     };
 
     if !from.is_up() {
-        return Some(format!("{} is down", from.profile.name));
+        return Some(texts::down(&from.profile.name).into());
     }
     if vm.generation != migration.generation || state.takes(vm) != migration.takes {
         return Some("the VM was changed".into());

@@ -4,6 +4,7 @@
 use scp_model::{
     EventKind, Kind, Rejection, ResourceKey, Subject,
     command::AcceptReplica,
+    texts,
     volume::{Defect, Volume},
 };
 
@@ -22,7 +23,8 @@ impl Effect for AcceptReplica {
         let ((volume, status), name) =
             known.zip(state.name_of(subject)).ok_or(Rejection::NotFound { subject })?;
         let node = &state.known_node(self.node)?.profile.name;
-        let refuse = |why: String| Err(invalid("node", format!("{why}; see: scpctl volume show {name}")));
+        let see = format!("see: scpctl volume show {name}");
+        let refuse = |why: String| Err(invalid("node", texts::clauses(&why, &see)));
         if state.data_loss(self.volume).is_none() {
             return refuse(format!("volume {name} does not wait because of a damaged replica"));
         }
@@ -31,7 +33,7 @@ impl Effect for AcceptReplica {
             return refuse(format!("{node} has no replica of volume {name} that was in sync"));
         };
         if !state.is_there(self.node, replica) {
-            return refuse(format!("the replica on {node} is unreachable"));
+            return refuse(texts::replica_on(&node, &texts::unreachable()).into());
         }
         if replica.defect == Some(Defect::Missing) {
             return refuse(format!("the replica on {node} is missing, so there is nothing to continue with"));

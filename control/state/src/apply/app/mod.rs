@@ -311,7 +311,7 @@ impl Change<'_> {
             self.remove_instances(id);
             self.app_status(id).failures = None;
             status.tasks.keys().for_each(|number| self.fail_task(id, *number, WHY, None));
-            status.next.into_iter().for_each(|number| self.fail_release(id, number, WHY.into()));
+            status.next.into_iter().for_each(|number| self.fail_release(id, number, WHY));
         }
     }
 

@@ -11,6 +11,7 @@ use crate::{
     compliance::residency::DataClass,
     node::{Evidence, disk::DiskChange},
     resource::trash::TrashEvent,
+    texts,
     unit::sandbox::Power,
     vm::VmPhase,
 };
@@ -87,8 +88,20 @@ impl Subject {
 impl fmt::Display for Subject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::City => f.write_str("the city"),
-            other => write!(f, "{} {}", other.kind(), other.id()),
+            Self::City => write!(f, "{}", texts::city()),
+            Self::Node(id) => write!(f, "{}", texts::named_node(id)),
+            Self::Department(id) => write!(f, "{}", texts::named_department(id)),
+            Self::Project(id) => write!(f, "{}", texts::named_project(id)),
+            Self::User(id) => write!(f, "{}", texts::named_user(id)),
+            Self::Keypair(id) => write!(f, "{}", texts::named_keypair(id)),
+            Self::Flavor(id) => write!(f, "{}", texts::named_flavor(id)),
+            Self::Image(id) => write!(f, "{}", texts::named_image(id)),
+            Self::Vm(id) => write!(f, "{}", texts::named_vm(id)),
+            Self::Resource(key) if !key.kind.word().contains('_') => write!(f, "{key}"),
+            // Stored sentences have these kinds with their underscore, unlike the catalogue.
+            Self::Resource(_) | Self::JoinToken(_) | Self::ApiToken(_) => {
+                write!(f, "{} {}", self.kind(), self.id())
+            }
         }
     }
 }

@@ -10,6 +10,8 @@ use std::{
 
 use serde::{Deserialize, Serialize, Serializer};
 
+use crate::texts;
+
 /// The longest name, as a DNS label (RFC 1035).
 pub const NAME_BYTES_MAX: usize = 63;
 
@@ -41,13 +43,13 @@ const SHORT_BYTES_MAX: usize = 22;
 /// Why a string is not a valid name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
-    #[error("a name is needed")]
+    #[error("{}", texts::name_needed())]
     Empty,
-    #[error("a name has at most {NAME_BYTES_MAX} characters, this one has {0}")]
+    #[error("{}", texts::name_has_at_most_characters(&NAME_BYTES_MAX, .0))]
     TooLong(usize),
-    #[error("{0:?} may not stand in a name; use letters, digits, '-', '_' and '.'")]
+    #[error("{}", texts::may_not_stand_in_name(&format!("{:?}", .0)))]
     Character(char),
-    #[error("a name begins and ends with a letter or a digit")]
+    #[error("{}", texts::name_begins_ends_with_letter())]
     Edge,
 }
 
@@ -222,7 +224,7 @@ pub struct Country([u8; 2]);
 
 /// The text is not two upper-case letters.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("a country is two upper-case letters (ISO 3166-1), for example PT")]
+#[error("{}", texts::country_two_upper_case_letters())]
 pub struct CountryError;
 
 impl Country {
@@ -232,11 +234,11 @@ impl Country {
 
     /// For a commonly mistaken code that ISO 3166-1 assigns to no country, returns the correct code. Parsing
     /// still accepts such codes, because stored values may have them.
-    pub fn misnomer(self) -> Option<&'static str> {
+    pub fn misnomer(self) -> Option<crate::Text> {
         match &self.0 {
-            b"UK" => Some("the code of the United Kingdom is GB"),
-            b"EL" => Some("the code of Greece is GR"),
-            b"EU" => Some("EU is no country; name the member state, or in a policy the place eea"),
+            b"UK" => Some(texts::code_united_kingdom_gb()),
+            b"EL" => Some(texts::code_greece_gr()),
+            b"EU" => Some(texts::eu_no_country_name_member()),
             _ => None,
         }
     }

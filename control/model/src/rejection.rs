@@ -4,7 +4,8 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Country, CountryError, Kind, Name, NameError, Subject, compliance::residency::Forbidden, message::Message,
+    Country, CountryError, Kind, Name, NameError, Subject, Text, compliance::residency::Forbidden,
+    message::Message, texts,
 };
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -13,25 +14,25 @@ pub enum Rejection {
     NotInitialised,
     #[error("the city is initialised already")]
     AlreadyInitialised,
-    #[error("{subject} does not exist")]
+    #[error("{}", texts::does_not_exist(subject))]
     NotFound { subject: Subject },
-    #[error("the name {name} is taken by another {kind}")]
+    #[error("{}", texts::name_taken_by_another(name, kind))]
     NameTaken { kind: String, name: String },
     #[error("{subject} exists already with other contents")]
     IdTaken { subject: Subject },
-    #[error("the project may have {limit} {resource}, has {used} and asked for {asked} more")]
+    #[error("{}", texts::project_may_have_has_asked(limit, resource, used, asked))]
     QuotaExceeded { resource: QuotaResource, limit: u64, used: u64, asked: u64 },
-    #[error("{subject} is in use by {by}")]
+    #[error("{}", texts::in_use_by(subject, by))]
     InUse { subject: Subject, by: String },
-    #[error("{field}: {why}")]
+    #[error("{}", texts::explanation(field, why))]
     Invalid { field: String, why: String },
     /// The state changed between planning and applying; the planner plans again.
-    #[error("the plan is stale: {why}")]
+    #[error("{}", texts::plan_stale(why))]
     StalePlan { why: String },
     /// The sender no longer owns the unit that it reports about.
     #[error("epoch {got} is no longer granted, {granted} is")]
     StaleEpoch { got: u64, granted: u64 },
-    #[error("{subject} is {state}, which does not allow this")]
+    #[error("{}", texts::which_does_not_allow(subject, state))]
     WrongState { subject: Subject, state: String },
     #[error("the join token is unknown in this city")]
     TokenUnknown,
@@ -45,15 +46,15 @@ pub enum Rejection {
     /// is suspended.
     #[error("{silent} of {nodes} nodes are silent at once: nothing is evacuated until that is explained")]
     BrakeEngaged { silent: u64, nodes: u64 },
-    #[error("not permitted: {why}")]
+    #[error("{}", texts::not_permitted_why(why))]
     Forbidden { why: String },
-    #[error("{what}: at most {limit}")]
+    #[error("{}", texts::explanation(what, &texts::at_most_ssh_keys_max(limit)))]
     LimitReached { what: String, limit: u64 },
     /// The project's policy does not allow this data on that node.
-    #[error("{what} may not be on node {node} in {country}: {forbidden}")]
+    #[error("{}", texts::may_not_be_on_node(what, node, country, forbidden))]
     DataForbidden { what: String, node: Name, country: Country, forbidden: Forbidden },
     /// Data is in a place that the requested rules forbid.
-    #[error("data would be where it may not be: {first}{}", more(*count))]
+    #[error("{}", texts::data_would_be_where_may().colon(&misplaced(first, *count)))]
     DataMisplaced {
         count: u64,
         /// Human-readable list of the first misplaced items.
@@ -63,7 +64,7 @@ pub enum Rejection {
     #[error("disk {disk} has the only current copy of volume {volume}, {}", stays(*is_faulty))]
     DiskNeeded { disk: String, volume: Name, is_faulty: bool },
     /// No node has capacity for the requested size.
-    #[error("{what} has room nowhere with that size: {why}")]
+    #[error("{}", texts::has_room_nowhere_with_size(what, why))]
     NoRoom {
         what: String,
         /// What each node lacks.
@@ -75,14 +76,14 @@ pub enum Rejection {
     /// Two concurrent requests had the same idempotency key, and this one came second.
     #[error("another request with the same Idempotency-Key was carried out")]
     KeyReused,
-    #[error("{subject} is protected against deletion")]
+    #[error("{}", texts::event_protected_against_deletion(subject))]
     Protected { subject: Subject },
     /// The command needs the approval of two people (the two-person rule).
-    #[error("two approvers must agree before you {}", need.english())]
+    #[error("{}", texts::two_approvers_must_agree_before(&need.english()))]
     ApprovalNeeded { need: Box<crate::compliance::approval::ApprovalNeed> },
     /// A reason given as a coded message. From format level 4 on, it is used for every new reason that needs
     /// an explanatory sentence.
-    #[error("{}{}", kind.prefix(), message.english())]
+    #[error("{}", kind.worded(message))]
     Coded { kind: RejectionKind, message: Message },
 }
 
@@ -95,11 +96,12 @@ pub enum RejectionKind {
 }
 
 impl RejectionKind {
-    fn prefix(&self) -> String {
+    fn worded(&self, message: &Message) -> Text {
+        let why = message.text();
         match self {
-            Self::Invalid { field } => format!("{field}: "),
-            Self::StalePlan => "the plan is stale: ".into(),
-            Self::LimitReached => String::new(),
+            Self::Invalid { field } => texts::explanation(field, &why),
+            Self::StalePlan => texts::plan_stale(&why),
+            Self::LimitReached => why,
         }
     }
 }
@@ -111,10 +113,10 @@ fn stays(is_faulty: bool) -> &'static str {
 /// Maximum number of items that a rejection lists as violating the requested data rules.
 pub const MISPLACED_NAMED_MAX: usize = 5;
 
-fn more(count: u64) -> String {
+fn misplaced(first: &str, count: u64) -> Text {
     match count.saturating_sub(MISPLACED_NAMED_MAX as u64) {
-        0 => String::new(),
-        more => format!("; and {more} more"),
+        0 => first.into(),
+        more => texts::more(&format!("{first};"), &more),
     }
 }
 
@@ -131,15 +133,15 @@ pub enum QuotaResource {
 
 impl std::fmt::Display for QuotaResource {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            Self::Vms => "VMs",
-            Self::Vcpus => "vCPUs",
-            Self::MemoryMib => "MiB of memory",
-            Self::DiskMib => "MiB of disk",
-            Self::Images => "images",
-            Self::Keypairs => "keypairs",
-            Self::Of(kind) => return write!(f, "{}s", kind.word().replace('_', " ")),
-        })
+        match self {
+            Self::Vms => f.write_str("VMs"),
+            Self::Vcpus => f.write_str("vCPUs"),
+            Self::MemoryMib => write!(f, "{}", texts::mib_memory()),
+            Self::DiskMib => write!(f, "{}", texts::mib_disk()),
+            Self::Images => f.write_str("images"),
+            Self::Keypairs => f.write_str("keypairs"),
+            Self::Of(kind) => write!(f, "{}s", kind.word().replace('_', " ")),
+        }
     }
 }
 

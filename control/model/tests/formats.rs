@@ -61,13 +61,24 @@ fn words(text: &str) -> impl Iterator<Item = &str> {
     text.split(|c: char| !c.is_alphanumeric() && c != '_')
 }
 
+/// The name of a field's type. A `Text` is stored as a `String`.
+fn stored_as(field_type: &syn::Type) -> String {
+    let name = text(field_type).replace("crate::Text", "Text").replace("scp_model::Text", "Text");
+    let parts = name.split_inclusive(|c: char| !c.is_alphanumeric() && c != '_');
+    let stored = |part: &str| match words(part).next() {
+        Some("Text") => part.replacen("Text", "String", 1),
+        _ => part.to_owned(),
+    };
+    parts.map(stored).collect()
+}
+
 /// Lists the fields, except those added after level `released`, which do not change that release's bytes.
 fn fields(fields: &Fields, released: u32) -> Vec<Member> {
     let unreleased: Vec<_> =
         (released + 1..=Level::KNOWN.0).map(|level| format!("Since::<{level}>")).collect();
     let member = |field: &syn::Field| Member {
         name: field.ident.as_ref().map_or_else(|| "_".to_owned(), text),
-        shape: text(&field.ty) + &serde_attributes(&field.attrs),
+        shape: stored_as(&field.ty) + &serde_attributes(&field.attrs),
     };
     let is_released = |member: &Member| !unreleased.iter().any(|mark| member.shape.contains(mark));
     fields.iter().map(member).filter(is_released).collect()

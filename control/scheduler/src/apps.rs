@@ -35,7 +35,7 @@ use crate::{
     Round,
     board::{Board, Slot},
     placeable::Placeable,
-    routing,
+    routing, texts,
 };
 
 /// How long a draining instance keeps its network before it is removed. Routers stop sending it new requests
@@ -230,11 +230,11 @@ impl<'a> Plan<'_, 'a> {
 
             let is_overdue = instance.run == InstanceRun::Starting && self.age_ms(instance.since) >= limit_ms;
             let why = match () {
-                () if self.round.is_lost(node) => format!("its server {} was lost", node.profile.name),
-                () if is_overdue => format!("it took more than {} minutes", limit_ms / MINUTE_MS),
+                () if self.round.is_lost(node) => texts::server_lost(&node.profile.name),
+                () if is_overdue => texts::took_more_than_minutes(&(limit_ms / MINUTE_MS)),
                 () => return None,
             };
-            Some(AppStep::Abandon { epoch, why })
+            Some(AppStep::Abandon { epoch, why: why.into() })
         })
     }
 

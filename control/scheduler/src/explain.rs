@@ -5,11 +5,12 @@
 //! own allocation is released first, so its node is feasible unless something changed.
 
 use scp_model::{
-    ResourceId, ResourceKey, Subject, Timestamp, VmId,
+    ResourceId, ResourceKey, Subject, Text, Timestamp, VmId,
     app::status::{Job, ReleasePhase},
     compliance::holding::Holding,
     database::MemberPhase,
     node::Node,
+    texts as common,
     unit::{
         explain::{CopiesExplanation, Explanation, NodeVerdict, Obstacle},
         sandbox::Power,
@@ -28,6 +29,7 @@ use crate::{
     placeable::Placeable,
     remedy::{purge_trash, remedy, start_server},
     replicated::{Data, Replicated},
+    texts,
 };
 
 /// Explains why a VM is on its node, or unplaced. Returns `None` if the VM does not exist.
@@ -42,8 +44,8 @@ pub fn explain(state: &State, vm: VmId, now: Timestamp) -> Option<Explanation> {
     let cure = || purge_trash(state, Subject::Vm(vm.id)).unwrap_or_else(|| remedy(state, &board, vm));
     Some(Explanation {
         vm: vm.id,
-        summary: summary(state, vm, feasible, now),
-        remedy: helpless.then(cure).or_else(|| hold_remedy(state, vm, now)),
+        summary: summary(state, vm, feasible, now).into(),
+        remedy: helpless.then(cure).or_else(|| hold_remedy(state, vm, now)).map(sentence),
         nodes,
     })
 }
@@ -64,7 +66,16 @@ pub fn explain_copies(state: &State, key: ResourceKey) -> Option<CopiesExplanati
     });
 
     let (summary, remedy) = judge_copies(&board, copies, &nodes);
-    Some(CopiesExplanation { summary, nodes, remedy })
+    Some(explained(summary, nodes, remedy))
+}
+
+/// `remedy` lacks its final period.
+fn explained(summary: Text, nodes: Vec<NodeVerdict>, remedy: Option<Text>) -> CopiesExplanation {
+    CopiesExplanation { summary: summary.into(), nodes, remedy: remedy.map(sentence) }
+}
+
+fn sentence(text: Text) -> String {
+    text.period().into()
 }
 
 /// Explains where an application's instances are, and why a needed one has no node.
@@ -74,15 +85,15 @@ pub fn explain_app(state: &State, id: ResourceId) -> Option<CopiesExplanation> {
     let name = &app.resource.name;
     let status = app.status;
     let Some((number, release)) = status.next.or(status.live).zip(status.newest()) else {
-        let summary = format!("{name} has no release that works.");
-        let remedy = Some(format!("See `scpctl app releases {name}` and `scpctl app logs {name}`."));
-        return Some(CopiesExplanation { summary, nodes: Vec::new(), remedy });
+        let summary = texts::has_no_release_works(name).period();
+        let remedy = Some(texts::see_scpctl_app_releases_scpctl(name));
+        return Some(explained(summary, Vec::new(), remedy));
     };
 
     if let Some(awaited) = state.awaited_data(release) {
-        let summary = format!("Release {number} of {name} cannot start: {}.", awaited.english());
-        let remedy = Some("It starts when its data is restored. See `scpctl operation list`.".to_owned());
-        return Some(CopiesExplanation { summary, nodes: Vec::new(), remedy });
+        let summary = texts::release_cannot_start(&number, name, &awaited.text()).period();
+        let remedy = Some(texts::starts_when_data_restored_see());
+        return Some(explained(summary, Vec::new(), remedy));
     }
 
     let (job, wanted) = match release.phase {
@@ -102,21 +113,25 @@ pub fn explain_app(state: &State, id: ResourceId) -> Option<CopiesExplanation> {
         placed.filter(|instance| instance.job == job || instance.is_web() && matches!(job, Job::Web(_)));
     let places: Vec<&str> =
         placed.filter_map(|instance| Some(state.nodes.get(&instance.node)?.profile.name.as_str())).collect();
-    let on = if places.is_empty() { String::new() } else { format!(", on {}", places.join(", ")) };
 
     let phase = release.phase.word();
     let count = places.len();
-    let mut summary =
-        format!("Release {number} of {name} is {phase}, with {count} of {wanted} instances{on}.");
+    let mut summary = if places.is_empty() {
+        common::release_with_instances(&number, name, &phase, &count, &wanted)
+    } else {
+        common::release_with_instances_on(&number, name, &phase, &count, &wanted, &places.join(", "))
+    };
+
     let is_stuck = count < wanted && nodes.iter().all(|verdict| verdict.obstacle.is_some());
     if is_stuck {
-        summary.push_str(" No node is feasible for another one.");
+        summary = summary.then(&texts::no_node_feasible_for_another());
     }
-    if let Some(failures) = &status.failures {
-        summary = format!("{summary} The last instance did not start: {}", failures.why);
-    }
+    let summary = match &status.failures {
+        Some(failures) => summary.then(&texts::last_instance_did_not_start().colon(&failures.why)),
+        None => summary.period(),
+    };
 
-    Some(CopiesExplanation { summary, nodes, remedy: is_stuck.then(|| remedy(state, &board, new)) })
+    Some(explained(summary, nodes, is_stuck.then(|| remedy(state, &board, new))))
 }
 
 /// Returns a summary of where a volume's replicas or a database's members are, and the suggested remedy.
@@ -124,68 +139,71 @@ fn judge_copies<'a>(
     board: &Board<'a>,
     copies: Replicated<'a>,
     nodes: &[NodeVerdict],
-) -> (String, Option<String>) {
+) -> (Text, Option<Text>) {
     let state = board.state();
     let name = &copies.resource.name;
     let wanted = copies.wanted();
 
-    let (is_lost, word) = match copies.data {
-        Data::Volume(_, status) => (status.is_lost(), "copies"),
-        Data::Database(_, status) => (status.is_lost(), "members"),
+    let is_lost = match copies.data {
+        Data::Volume(_, status) => status.is_lost(),
+        Data::Database(_, status) => status.is_lost(),
     };
     if is_lost {
-        return (format!("{name} was lost with the servers that had it."), None);
+        return (texts::was_lost_with_servers_had(name).period(), None);
     }
 
     if let Some(vm) = copies.first_beside(state).filter(|vm| vm.placement.is_none()) {
         let vm = &vm.spec.name;
         return (
-            format!("{name} is made when VM {vm} has a node."),
-            Some(format!("See `scpctl explain {vm}`.")),
+            texts::made_when_vm_has_node(name, vm).period(),
+            Some(texts::see_command(&format!("scpctl explain {vm}"))),
         );
     }
 
     let (holders, others): (Vec<_>, Vec<_>) = nodes.iter().partition(|node| copies.has_copy_on(node.node));
     let is_stale = |node| matches!(copies.data, Data::Volume(_, status) if !status.is_current(node));
     let places = holders.iter().map(|holder| match &holder.obstacle {
-        None if is_stale(holder.node) => format!("{} (which is not in sync)", holder.name),
-        None => holder.name.to_string(),
-        Some(obstacle) => format!("{} (which {obstacle})", holder.name),
+        None if is_stale(holder.node) => texts::which_name_why(&holder.name, &texts::not_in_sync_replica()),
+        None => holder.name.as_str().into(),
+        Some(obstacle) => texts::which_name_why(&holder.name, obstacle),
     });
 
-    let places = if holders.is_empty() { "no node".into() } else { places.collect::<Vec<_>>().join(", ") };
+    let places = if holders.is_empty() { texts::no_node() } else { Text::list(&places.collect::<Vec<_>>()) };
     if let Some((working, causes)) = failing_members(copies, &holders) {
         return (
-            format!("{name} is on {places}: {working} of {wanted} members working.{causes}"),
-            Some(format!("A member restarts by itself when the cause is gone. See `scpctl db show {name}`.")),
+            texts::on_members_working(name, &places, &working, &wanted).then(&causes).period(),
+            Some(texts::member_restarts_by_itself_when(name)),
         );
     }
 
     let current = holders.iter().filter(|holder| !is_stale(holder.node)).count();
-    let placed = format!("{name} is on {places}: {current} of {wanted} {word}.");
+    let placed = match copies.data {
+        Data::Volume(..) => common::on_copies(name, &places, &current, &wanted),
+        Data::Database(..) => common::on_members(name, &places, &current, &wanted),
+    };
     let feasible = |nodes: &[&NodeVerdict]| nodes.iter().filter(|node| node.obstacle.is_none()).count();
     if feasible(&holders) >= wanted {
-        return (placed, None);
+        return (placed.period(), None);
     }
 
     let down = holders.iter().find(|holder| holder.obstacle == Some(Obstacle::Down));
     let restart = down.map(|holder| start_server(&holder.name));
     match feasible(&others) {
         0 => (
-            format!("{placed} No further node is feasible."),
+            placed.then(&texts::no_further_node_feasible()).period(),
             restart
                 .or_else(|| purge_trash(state, copies.unit().subject()))
                 .or_else(|| Some(remedy(state, board, copies))),
         ),
-        count => (format!("{placed} Further nodes that are feasible: {count}."), restart),
+        count => (placed.then(&texts::further_nodes_feasible().colon(&count)).period(), restart),
     }
 }
 
 /// If members of a database fail on nodes that are up: how many members work, and a sentence for each failure.
-fn failing_members(copies: Replicated<'_>, holders: &[&NodeVerdict]) -> Option<(usize, String)> {
+fn failing_members(copies: Replicated<'_>, holders: &[&NodeVerdict]) -> Option<(usize, Text)> {
     let Data::Database(_, status) = copies.data else { return None };
     let mut working = 0;
-    let mut causes = String::new();
+    let mut causes = Vec::new();
     for holder in holders.iter().filter(|holder| holder.obstacle != Some(Obstacle::Down)) {
         let member = status.members.get(&holder.node)?;
         match member.phase {
@@ -193,12 +211,12 @@ fn failing_members(copies: Replicated<'_>, holders: &[&NodeVerdict]) -> Option<(
             MemberPhase::Starting => {}
             MemberPhase::Failing => {
                 let cause = member.message.as_deref().unwrap_or_default();
-                causes += &format!(" The member on {} is failing: {cause}.", holder.name);
+                causes.push(texts::member_on_failing(&holder.name, &cause));
             }
         }
     }
 
-    (!causes.is_empty()).then_some((working, causes))
+    (!causes.is_empty()).then(|| (working, Text::sentences(&causes)))
 }
 
 fn verdicts<'a>(board: &Board<'a>, obstacle: impl Fn(&Slot<'a>) -> Option<Obstacle>) -> Vec<NodeVerdict> {
@@ -221,21 +239,23 @@ fn hold_of<'a>(state: &'a State, vm: &Vm, now: Timestamp) -> Option<(&'a Node, E
     Some((node, state.evacuation_hold(node, now)?))
 }
 
-fn hold_remedy(state: &State, vm: &Vm, now: Timestamp) -> Option<String> {
+fn hold_remedy(state: &State, vm: &Vm, now: Timestamp) -> Option<Text> {
     let (node, hold) = hold_of(state, vm, now)?;
     let start = start_server(&node.profile.name);
     Some(match hold.reason {
         HoldReason::Outage => start,
-        HoldReason::Delay => format!("{start} Or evacuate now: `scpctl settings set --evacuation-delay 0s`."),
-        HoldReason::Maintenance => format!("{start} Or end the maintenance: `scpctl maintenance end`."),
+        HoldReason::Delay => {
+            start.then(&texts::or_evacuate_now(&"scpctl settings set --evacuation-delay 0s"))
+        }
+        HoldReason::Maintenance => start.then(&texts::or_end_maintenance(&"scpctl maintenance end")),
     })
 }
 
-fn summary(state: &State, vm: &Vm, feasible: usize, now: Timestamp) -> String {
+fn summary(state: &State, vm: &Vm, feasible: usize, now: Timestamp) -> Text {
     let name = &vm.spec.name;
     let for_long = lasting(now.since_ms(vm.status.since));
     if vm.is_deleting() {
-        return format!("{name} is being deleted (for {for_long}).");
+        return texts::being_deleted_for(name, &for_long).period();
     }
 
     if let Some(placement) = vm.placement {
@@ -243,44 +263,44 @@ fn summary(state: &State, vm: &Vm, feasible: usize, now: Timestamp) -> String {
         let on = node.map_or_else(|| placement.node.to_string(), |node| node.profile.name.to_string());
         let since = lasting(now.since_ms(placement.since));
 
-        let phase = phase_word(vm.status.phase);
-        let why = vm.status.message.as_deref().map_or_else(String::new, |why| format!(": {why}"));
         if feasible > 0
             && let Some((_, hold)) = hold_of(state, vm, now)
         {
-            return format!("{name} is placed on {on}, which is down; its {hold}.");
+            return texts::placed_on_which_down(name, &on, &hold).period();
         }
 
         return match node.is_some_and(|node| node.is_up()) {
-            true => format!("{name} is placed on {on} (for {since}) and is {phase}{why}."),
-            false if feasible == 0 => {
-                format!("{name} is placed on {on}, which is down, and no other node is feasible.")
+            true => {
+                let placed = texts::placed_on_for(name, &on, &since, &phase_word(vm.status.phase));
+                match &vm.status.message {
+                    Some(why) => placed.colon(why).period(),
+                    None => placed.period(),
+                }
             }
-            false => format!("{name} is placed on {on}, which is down; {feasible} other nodes are feasible."),
+            false if feasible == 0 => texts::placed_on_which_down_no(name, &on).period(),
+            false => texts::placed_on_which_down_other(name, &on, &feasible).period(),
         };
     }
 
     if let Some(node) = state.holdout(vm.id) {
         let node = &node.profile.name;
-        return format!("{name} has waited {for_long} for {node} to confirm its removal.");
+        return texts::has_waited_for_confirm_removal(name, &for_long, node).period();
     }
 
     let subject = Subject::Vm(vm.id);
     let holder = state.held_by_operation(subject).map(|operation| operation.id);
     if let Some(operation) = state.fill_of_vm(vm.id).map(|fill| fill.operation).or(holder) {
-        return format!("{name} waits for the restore of its disks: scpctl operation show {operation}");
+        return texts::waits_for_restore_disks(name).colon(&format!("scpctl operation show {operation}"));
     }
 
     if let Some(node) = state.old_copy_on(vm.id) {
         let node = &node.profile.name;
-        return format!(
-            "{name} has waited {for_long} for {node} to remove an outdated replica of its volume."
-        );
+        return texts::has_waited_for_remove_outdated(name, &for_long, node).period();
     }
 
     if let Some(volume) = state.lost_volume(vm.id) {
         if let Some(why) = state.data_loss(volume.id) {
-            return format!("{name} has waited {for_long} for its volume {}: {why}.", volume.name);
+            return texts::has_waited_for_volume(name, &for_long, &volume.name, &why).period();
         }
 
         let holders = state.storage.volumes.get(&volume.id).into_iter().flat_map(|status| status.in_sync());
@@ -289,19 +309,17 @@ fn summary(state: &State, vm: &Vm, feasible: usize, now: Timestamp) -> String {
         let holders = holders.collect::<Vec<_>>().join(", ");
         if holders.is_empty() {
             let lost = &volume.name;
-            return format!("{name} cannot start: its volume {lost} was lost with the servers that had it.");
+            return texts::cannot_start_volume_was_lost(name, lost).period();
         }
 
-        return format!(
-            "{name} has waited {for_long} for its volume {}: all in-sync replicas are down ({holders}).",
-            volume.name
-        );
+        let why = common::remark(&texts::all_in_sync_replicas_down(), &holders);
+        return texts::has_waited_for_volume(name, &for_long, &volume.name, &why).period();
     }
 
     let nodes = state.nodes.len();
     match feasible {
-        0 => format!("{name} has waited {for_long} for a node: none of {nodes} is feasible."),
-        _ => format!("{name} is about to be placed: {feasible} of {nodes} nodes are feasible."),
+        0 => texts::has_waited_for_node_none(name, &for_long, &nodes).period(),
+        _ => texts::about_be_placed_nodes_feasible(name, &feasible, &nodes).period(),
     }
 }
 
@@ -319,11 +337,11 @@ fn phase_word(phase: VmPhase) -> &'static str {
 }
 
 /// Formats a duration in its largest unit.
-fn lasting(ms: u64) -> String {
+fn lasting(ms: u64) -> Text {
     match ms / 1000 {
-        s @ 0..120 => format!("{s} s"),
-        s @ 120..7_200 => format!("{} min", s / 60),
-        s @ 7_200..172_800 => format!("{} h", s / 3_600),
-        s => format!("{} days", s / 86_400),
+        s @ 0..120 => format!("{s} s").into(),
+        s @ 120..7_200 => format!("{} min", s / 60).into(),
+        s @ 7_200..172_800 => format!("{} h", s / 3_600).into(),
+        s => common::count_days(&(s / 86_400)),
     }
 }

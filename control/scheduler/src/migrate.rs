@@ -4,7 +4,7 @@
 //! [`LIVE_TRIES`] failures, and whenever no node can continue the guest, the VM is shut down and started elsewhere.
 
 use scp_model::{
-    Command, NodeId,
+    Command, NodeId, texts,
     vm::{
         Vm,
         migration::{MigrateVm, MigrationStep},
@@ -62,7 +62,7 @@ pub(crate) fn cancel_overdue(round: &Round<'_>) -> Vec<Command> {
     let overdue = round.state.migrations().filter(|(_, migration)| migration.deadline().is_some_and(is_due));
     overdue
         .map(|(vm, migration)| {
-            let step = MigrationStep::Cancel { epoch: migration.epoch, why: "it took too long".into() };
+            let step = MigrationStep::Cancel { epoch: migration.epoch, why: texts::took_too_long().into() };
             Command::MigrateVm(MigrateVm { vm: vm.id, step })
         })
         .collect()

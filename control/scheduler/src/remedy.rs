@@ -7,18 +7,22 @@
 
 use std::cmp::Reverse;
 
-use scp_model::{Name, ProjectId, Resources, Subject, node::Node, unit::explain::Obstacle, vm::Vm};
+use scp_model::{
+    Name, ProjectId, Resources, Subject, Text, node::Node, texts as common, unit::explain::Obstacle, vm::Vm,
+};
 use scp_state::State;
 
 use crate::{
     board::{Board, Slot},
     placeable::Placeable,
+    texts,
 };
 
 /// The most VMs that one remedy suggests deleting. Beyond that, adding a node is the cheaper advice.
 const DELETIONS_MAX: usize = 3;
 
-pub(crate) fn remedy<'a>(state: &State, board: &Board<'a>, unit: impl Placeable<'a>) -> String {
+/// The remedy, without its final period.
+pub(crate) fn remedy<'a>(state: &State, board: &Board<'a>, unit: impl Placeable<'a>) -> Text {
     reopen(board, unit)
         .or_else(|| free_up(state, board, unit))
         .or_else(|| bring_back(board, unit))
@@ -28,9 +32,8 @@ pub(crate) fn remedy<'a>(state: &State, board: &Board<'a>, unit: impl Placeable<
 }
 
 /// Suggests purging the trash, if that would suffice. It names no entry, because most may belong to other projects.
-pub(crate) fn purge_trash(state: &State, subject: Subject) -> Option<String> {
-    let remedy = "Deleted objects in the trash hold the space. See `scpctl trash list -A`, then `scpctl trash purge NAME`.";
-    state.is_blocked_by_trash(subject).then(|| remedy.to_owned())
+pub(crate) fn purge_trash(state: &State, subject: Subject) -> Option<Text> {
+    state.is_blocked_by_trash(subject).then(texts::deleted_objects_hold_space)
 }
 
 /// The obstacle that would remain for the unit on this node after the given fix is applied to the node.
@@ -61,15 +64,19 @@ pub(crate) fn node_to_reopen<'a>(
     helps.min_by_key(|slot| (slot.node.draining, unit.rank(board, slot))).map(|slot| slot.node)
 }
 
-fn reopen<'a>(board: &Board<'a>, unit: impl Placeable<'a>) -> Option<String> {
+fn reopen<'a>(board: &Board<'a>, unit: impl Placeable<'a>) -> Option<Text> {
     let node = node_to_reopen(board, unit, |_| true)?;
     let name = &node.profile.name;
-    let doing = if node.draining { "End the drain of" } else { "Uncordon" };
-    Some(format!("{doing} {name}: `scpctl node uncordon {name}`."))
+    let command = format!("scpctl node uncordon {name}");
+    Some(if node.draining {
+        texts::end_drain(name, &command)
+    } else {
+        common::uncordon_name_command(name, &command)
+    })
 }
 
 /// Finds the node on which the fewest and smallest VMs would have to be removed to make the unit fit.
-fn free_up<'a>(state: &State, board: &Board<'a>, unit: impl Placeable<'a>) -> Option<String> {
+fn free_up<'a>(state: &State, board: &Board<'a>, unit: impl Placeable<'a>) -> Option<Text> {
     let offers = unit.candidates(board).filter_map(|slot| {
         let obstacle = unit.obstacle(board, slot)?;
         let victims = match obstacle {
@@ -102,7 +109,7 @@ fn free_up<'a>(state: &State, board: &Board<'a>, unit: impl Placeable<'a>) -> Op
     let commands: Vec<String> =
         victims.iter().map(|victim| format!("`scpctl vm delete {}`", victim.spec.name)).collect();
     let node = &slot.node.profile.name;
-    Some(format!("Free {missing} on {node}; the least that suffices: {}.", commands.join(", ")))
+    Some(texts::free_on_least_suffices(&missing, node, &commands.join(", ")))
 }
 
 /// The project's VMs on the node whose deletion makes room: the smallest single one that suffices, or else the
@@ -126,11 +133,19 @@ fn victims<'a>(
     (2..=DELETIONS_MAX.min(here.len())).map(|count| here[..count].to_vec()).find(|vms| enough(vms))
 }
 
-fn missing_text(missing: Resources) -> String {
-    let parts =
-        [(missing.vcpus, "vCPUs"), (missing.memory_mib, "MiB of memory"), (missing.disk_mib, "MiB of disk")];
-    let parts = parts.iter().filter(|(amount, _)| *amount > 0);
-    parts.map(|(amount, unit)| format!("{amount} {unit}")).collect::<Vec<_>>().join(" and ")
+fn missing_text(missing: Resources) -> Text {
+    let space = match (missing.memory_mib, missing.disk_mib) {
+        (0, 0) => None,
+        (memory_mib, 0) => Some(common::mib_memory_placement(&memory_mib)),
+        (0, disk_mib) => Some(common::mib_disk_placement(&disk_mib)),
+        (memory_mib, disk_mib) => Some(common::mib_memory_mib_disk(&memory_mib, &disk_mib)),
+    };
+
+    match (missing.vcpus, space) {
+        (0, space) => space.unwrap_or_default(),
+        (vcpus, None) => format!("{vcpus} vCPUs").into(),
+        (vcpus, Some(space)) => common::vcpus_count_rest(&vcpus, &space),
+    }
 }
 
 /// The best of the `eligible` nodes that would take the unit if it were up and open.
@@ -148,16 +163,16 @@ pub(crate) fn node_to_revive<'a>(
     helps.min_by_key(|slot| (slot.node.is_up(), unit.rank(board, slot))).map(|slot| slot.node)
 }
 
-fn bring_back<'a>(board: &Board<'a>, unit: impl Placeable<'a>) -> Option<String> {
+fn bring_back<'a>(board: &Board<'a>, unit: impl Placeable<'a>) -> Option<Text> {
     Some(start_server(&node_to_revive(board, unit, |_| true)?.profile.name))
 }
 
-pub(crate) fn start_server(name: &Name) -> String {
-    format!("Bring {name} back: start the server, then see `scpctl node show {name}`.")
+pub(crate) fn start_server(name: &Name) -> Text {
+    texts::bring_back_start_server_then(name)
 }
 
 /// Suggests adding a disk, for a volume or a VM on a volume that lacks nothing else.
-fn add_disk<'a>(board: &Board<'a>, unit: impl Placeable<'a>) -> Option<String> {
+fn add_disk<'a>(board: &Board<'a>, unit: impl Placeable<'a>) -> Option<Text> {
     let lacks_disk = |slot: &&Slot<'_>| {
         matches!(unit.obstacle(board, slot), Some(Obstacle::Disk { .. } | Obstacle::OneDisk { .. }))
     };
@@ -166,59 +181,54 @@ fn add_disk<'a>(board: &Board<'a>, unit: impl Placeable<'a>) -> Option<String> {
     let name = &best.node.profile.name;
 
     let needs = unit.needs(board).disk_mib;
-    Some(format!(
-        "Add a disk with room for {needs} MiB to {name}. Those that it has and does not use: `scpctl storage add {name}`."
-    ))
+    Some(texts::add_disk_with_room_for(&needs, name))
 }
 
 /// Suggests installing the engine on a node that has capacity for the database member.
-fn install_engine<'a>(board: &Board<'a>, unit: impl Placeable<'a>) -> Option<String> {
+fn install_engine<'a>(board: &Board<'a>, unit: impl Placeable<'a>) -> Option<Text> {
     unit.candidates(board).filter(|slot| slot.free.holds(unit.needs(board))).find_map(|slot| {
         let engine = match unit.obstacle(board, slot)? {
             Obstacle::NoEngine { engine } => engine,
             Obstacle::OtherVersion { engine, needs, .. } => format!("{engine} {needs}"),
             Obstacle::NoRoot { root } => {
-                return Some(format!("See the build of {root}: `scpctl app runtime list`."));
+                return Some(texts::see_build_scpctl_app_runtime(&root));
             }
             _ => return None,
         };
 
         let name = &slot.node.profile.name;
-        Some(format!("Install {engine} on {name}, then see `scpctl node show {name}`."))
+        Some(texts::install_on_then_see_scpctl(&engine, name))
     })
 }
 
-fn add_node<'a, P: Placeable<'a>>(board: &Board<'a>, unit: P) -> String {
+fn add_node<'a, P: Placeable<'a>>(board: &Board<'a>, unit: P) -> Text {
     let needs = unit.needs(board);
     let size = match needs {
-        Resources { vcpus: 0, memory_mib: 0, disk_mib } => format!("{disk_mib} MiB of disk to give"),
-        Resources { vcpus: 0, memory_mib, disk_mib: 0 } => format!("{memory_mib} MiB of memory to give"),
+        Resources { vcpus: 0, memory_mib: 0, disk_mib } => texts::mib_disk_give(&disk_mib),
+        Resources { vcpus: 0, memory_mib, disk_mib: 0 } => texts::mib_memory_give(&memory_mib),
         Resources { vcpus, memory_mib, disk_mib } => {
-            format!("{vcpus} vCPUs, {memory_mib} MiB of memory and {disk_mib} MiB of disk to give")
+            texts::vcpus_mib_memory_mib_disk(&vcpus, &memory_mib, &disk_mib)
         }
     };
 
-    let zone = unit.zone().map_or_else(String::new, |zone| format!(" in zone {zone}"));
+    let mut wanted = texts::with_scpctl_token_create_here(&size);
     let is_banned = |slot| matches!(unit.obstacle(board, slot), Some(Obstacle::Residency { .. }));
-    let zone =
-        if board.slots.iter().any(is_banned) { format!("{zone} where its data may be,") } else { zone };
-    let join = "`scpctl token create` here, `scpctl join ADDRESS TOKEN` there";
+    if board.slots.iter().any(is_banned) {
+        wanted = common::list(&common::where_data_may_be(), &wanted);
+    }
+    if let Some(zone) = unit.zone() {
+        wanted = common::in_zone(&zone, &wanted);
+    }
 
     let largest = board.slots.iter().filter(|slot| slot.node.profile.compute.runs_vms());
     let too_large = !largest.clone().any(|slot| slot.offered.holds(needs));
     match largest.max_by_key(|slot| (slot.offered.memory_mib, slot.offered.vcpus)) {
         Some(slot) if too_large => {
             let name = &slot.node.profile.name;
-            let offered = slot.offered;
-            format!(
-                "No node is that large: {name} has {} vCPUs, {} MiB of memory and {} MiB of disk in all. \
-                 Choose a smaller {}, or add a node{zone} with {size}: {join}.",
-                offered.vcpus,
-                offered.memory_mib,
-                offered.disk_mib,
-                P::SIZE_WORD
-            )
+            let Resources { vcpus, memory_mib, disk_mib } = slot.offered;
+            texts::no_node_large_has_vcpus(name, &vcpus, &memory_mib, &disk_mib)
+                .then(&common::choose_smaller_or_add_node(&P::SIZE_WORD, &wanted))
         }
-        Some(_) | None => format!("Add a node{zone} with {size}: {join}."),
+        Some(_) | None => texts::add_node(&wanted),
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use scp_model::{
-    Country, Kind, ProjectId, Rejection, Subject, Timestamp, Unit,
+    Country, Kind, ProjectId, Rejection, Subject, Text, Timestamp, Unit,
     backup::schedule::BackupSchedule,
     compliance::{
         holding::Holding,
@@ -136,7 +136,7 @@ impl State {
 
     /// If `country` is a common mistake for a country code, such as `UK`, returns advice on what to use
     /// instead. A wrong code that the city, a server or a partner already has stays usable.
-    pub fn misnomer(&self, country: Country) -> Option<&'static str> {
+    pub fn misnomer(&self, country: Country) -> Option<Text> {
         country.misnomer().filter(|_| !self.countries().contains(&country))
     }
 }

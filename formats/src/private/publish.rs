@@ -3,7 +3,10 @@
 use std::{collections::BTreeSet, io::Read};
 
 use scp_client::input::text::decode_lossy;
-use scp_model::app::{Program, serving::Private};
+use scp_model::{
+    Text,
+    app::{Program, serving::Private},
+};
 
 use super::{
     archive, beginning, by_marks, has_rows, is_archive, is_in_library, is_listed, is_public_format, password,
@@ -50,7 +53,7 @@ pub struct Privacy {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Omitted {
     pub path: String,
-    pub reason: &'static str,
+    pub reason: Text,
 }
 
 fn covers<'a>(paths: impl IntoIterator<Item = &'a String>, name: &str) -> bool {
@@ -87,7 +90,7 @@ impl DataDirectory {
 
 enum Verdict {
     Publish,
-    Omit(&'static str),
+    Omit(Text),
     /// The application probably needs the file, so only the publisher can decide.
     HasPassword,
 }
@@ -146,13 +149,13 @@ impl<'a> Review<'a> {
         let directory = self.directories.iter().find(|directory| directory.contains(name));
 
         Some(Verdict::Omit(match (directory, Private::by_name(own)) {
-            _ if covers(omit, name) => "named by --omit",
+            _ if covers(omit, name) => "named by --omit".into(),
             _ if covers(keep, name) => return Some(Verdict::Publish),
-            _ if covers(&program.overlays, name) => "a local file that was laid over the package",
-            (Some(directory), _) => directory.reason,
+            _ if covers(&program.overlays, name) => "a local file that was laid over the package".into(),
+            (Some(directory), _) => directory.reason.into(),
             _ if is_in_library(name) => return Some(Verdict::Publish),
-            _ if is_env && !TEMPLATE_ENDINGS.contains(&&*extension) => "environment variables",
-            _ if is_closed => CLOSED,
+            _ if is_env && !TEMPLATE_ENDINGS.contains(&&*extension) => "environment variables".into(),
+            _ if is_closed => CLOSED.into(),
             _ if name.split('/').any(|part| [".git", ".svn", ".ssh"].contains(&part)) => {
                 Private::Hidden.description()
             }

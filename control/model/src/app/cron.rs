@@ -5,7 +5,7 @@
 
 use std::{ops::RangeInclusive, str::FromStr};
 
-use crate::Timestamp;
+use crate::{Timestamp, texts};
 
 pub const MINUTE_MS: u64 = 60_000;
 const MONTHS: [&str; 12] =
@@ -78,9 +78,7 @@ impl FromStr for Schedule {
         };
 
         let [minute, hour, day, month, weekday] = expanded.split_whitespace().collect::<Vec<_>>()[..] else {
-            return Err(format!(
-                "{text:?} is not a schedule: write minute, hour, day, month and weekday, as in \"30 2 * * *\", or @daily"
-            ));
+            return Err(texts::not_schedule_write_minute_hour(&format!("{text:?}")).into());
         };
 
         let weekdays = field(weekday, "weekday", 0..=7, &WEEKDAYS)?;
@@ -99,9 +97,7 @@ impl FromStr for Schedule {
 fn field(text: &str, what: &str, range: RangeInclusive<u8>, names: &[&str]) -> Result<u64, String> {
     let least = *range.start();
     let most = *range.end();
-    let wrong = || {
-        format!("{text:?} is no valid {what}: use *, numbers from {least} to {most}, ranges, lists and steps")
-    };
+    let wrong = || String::from(texts::no_valid_use_numbers_from(&format!("{text:?}"), &what, &least, &most));
     let number = |word: &str| {
         let named = (least..).zip(names).find(|(_, name)| **name == word).map(|(number, _)| number);
         named.or_else(|| word.parse().ok()).filter(|number| range.contains(number)).ok_or_else(wrong)

@@ -6,6 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::{Text, texts};
+
 /// The only directory starting with a dot that is served to clients.
 const WELL_KNOWN: &str = ".well-known";
 /// Suffixes that may follow a private file's extension, as in `shop.sql.gz`, `debug.log.1` and `shop.db-wal`.
@@ -112,20 +114,20 @@ impl Private {
         listed.map(|it| it.0).or(is_backup.then_some(Self::Backup)).or(is_hidden.then_some(Self::Hidden))
     }
 
-    pub const fn description(self) -> &'static str {
+    pub fn description(self) -> Text {
         match self {
-            Self::Dump => "a database dump",
-            Self::Database => "a database",
-            Self::Key => "a private key",
-            Self::Logins => "logins",
-            Self::Archive => "an archive with code or private files",
-            Self::UnreadableArchive => "an archive that cannot be checked",
-            Self::Password => "a settings file with a password",
-            Self::Script => "a script that nothing runs",
-            Self::Backup => "a backup copy",
-            Self::Configuration => "configuration",
-            Self::Log => "a log",
-            Self::Hidden => "a dot file",
+            Self::Dump => texts::database_dump(),
+            Self::Database => texts::database_term(),
+            Self::Key => texts::private_key(),
+            Self::Logins => "logins".into(),
+            Self::Archive => texts::archive_with_code(),
+            Self::UnreadableArchive => texts::archive_cannot_be_checked(),
+            Self::Password => texts::settings_file_with_password(),
+            Self::Script => texts::script_nothing_runs(),
+            Self::Backup => texts::backup_copy(),
+            Self::Configuration => "configuration".into(),
+            Self::Log => texts::log_term(),
+            Self::Hidden => texts::dot_file(),
         }
     }
 }

@@ -1,5 +1,7 @@
 //! The locales by which a database sorts text. PostgreSQL uses ICU's rules, and MariaDB the collation that is closest to them.
 
+use crate::texts;
+
 /// PostgreSQL's name for the order of code points.
 pub const CODE_POINTS: &str = "C";
 
@@ -51,8 +53,7 @@ pub fn has_default_order(locale: &str) -> bool {
 
 /// Like [`parse`], with a message for users.
 pub fn checked(text: &str) -> Result<String, String> {
-    parse(text)
-        .ok_or_else(|| format!("is unknown. Write pt-PT or pt, with one of: {}", languages().join(", ")))
+    parse(text).ok_or_else(|| texts::unknown_write_pt_pt_or(&languages().join(", ")).into())
 }
 
 fn languages() -> Vec<&'static str> {

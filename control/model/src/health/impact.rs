@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    Name, NodeId, ResourceId, Subject, Unit,
+    Name, NodeId, ResourceId, Subject, Text, Unit, texts,
     unit::explain::{Obstacle, Staying},
 };
 
@@ -117,10 +117,12 @@ impl Obstacles {
 impl std::fmt::Display for Obstacles {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         if self.0.is_empty() {
-            return f.write_str("there is no other node");
+            return write!(f, "{}", texts::there_no_other_node());
         }
-        let named = self.0.iter().take(NODES_NAMED_MAX).map(|(node, obstacle)| format!("{node} {obstacle}"));
-        write!(f, "no other node takes it: {}", named.collect::<Vec<_>>().join("; "))
+
+        let first = self.0.iter().take(NODES_NAMED_MAX);
+        let named: Vec<Text> = first.map(|(node, obstacle)| texts::node_obstacle(node, obstacle)).collect();
+        write!(f, "{}", texts::no_other_node_takes(&Text::clauses(&named)))
     }
 }
 

@@ -4,6 +4,8 @@ use std::{fmt, net::IpAddr, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 
+use crate::texts;
+
 /// A range of addresses. The bits after the prefix are zero.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct IpRange {
@@ -14,7 +16,7 @@ pub struct IpRange {
 /// Why a string, or an address with a prefix length, is not a valid IP range.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RangeError {
-    #[error("{0:?} is not a range of addresses, as 10.0.0.0/24 or fd00::/64 is")]
+    #[error("{}", texts::not_range_addresses_as_10(&format!("{:?}", .0)))]
     Text(String),
     #[error("/{prefix} is longer than the {bits} bits of an address")]
     Prefix { prefix: u8, bits: u8 },

@@ -17,13 +17,14 @@ use serde::{Deserialize, Serialize};
 
 use self::trash::Trashed;
 use crate::{
-    Name, ProjectId, ResourceId, Since, Timestamp, VmId,
+    Name, ProjectId, ResourceId, Since, Text, Timestamp, VmId,
     app::{App, LastApp, settings::AppSettings},
     backup::schedule::BackupSchedule,
     database::Database,
     health::alert::Alert,
     network::spec::{ExternalNetwork, FloatingIp, Network, Port, Router, SecurityGroup, Subnet},
     site::{Certificate, Front, LoadBalancer, Site},
+    texts,
     treaty::Treaty,
     vm::control::ServerGroup,
     volume::{Volume, iscsi::IscsiExport},
@@ -69,7 +70,7 @@ pub struct ResourceKey {
 
 impl fmt::Display for ResourceKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}", self.kind.word().replace('_', " "), self.id)
+        write!(f, "{}", self.kind.named(&self.id))
     }
 }
 
@@ -154,6 +155,30 @@ const fn of_city(word: &'static str) -> About {
 impl Kind {
     pub const fn word(self) -> &'static str {
         self.about().word
+    }
+
+    /// A resource of this kind, as in `floating ip web`.
+    pub fn named(self, name: &dyn fmt::Display) -> Text {
+        match self {
+            Self::ExternalNetwork => texts::named_external_network(name),
+            Self::Network => texts::named_network(name),
+            Self::Subnet => texts::named_subnet(name),
+            Self::Router => texts::named_router(name),
+            Self::SecurityGroup => texts::named_security_group(name),
+            Self::Port => texts::named_port(name),
+            Self::FloatingIp => texts::named_floating_ip(name),
+            Self::Volume => texts::named_volume(name),
+            Self::Database => texts::named_database(name),
+            Self::Treaty => texts::named_treaty(name),
+            Self::Alert => texts::named_alert(name),
+            Self::BackupSchedule => texts::named_backup_schedule(name),
+            Self::App => texts::named_app(name),
+            Self::LoadBalancer => texts::named_load_balancer(name),
+            Self::Certificate => texts::named_certificate(name),
+            Self::AppSettings => texts::named_app_settings(name),
+            Self::ServerGroup => texts::named_server_group(name),
+            Self::IscsiExport => texts::named_iscsi_export(name),
+        }
     }
 
     pub fn from_word(word: &str) -> Option<Self> {

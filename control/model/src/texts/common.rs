@@ -11,7 +11,6 @@ crate::catalogue! {
     on_value(value) = "on {value}";
     damaged_blocks_on(count, node) = "{count} damaged blocks on {node}";
     ends_on(what, day) = "{what} ends on {day}";
-    truncated() = "is truncated";
     does_not_respond_disk(disk) = "{disk} does not respond";
     share_uses_space(name, percent) = "share {name} uses {percent} % of its space";
     count_of(count, total) = "{count} of {total}";

@@ -2,6 +2,37 @@
 //! translations are free.
 
 crate::catalogue! {
+    missing() = "is missing";
+    older_than_last_acknowledged_write() = "is older than the last acknowledged write";
+    changed_by_another_program() = "was changed by another program";
+    has_damaged_metadata() = "has damaged metadata";
+    truncated() = "is truncated";
+
+    not_schedule_write_minute_hour(text) = "{text} is not a schedule: write minute, hour, day, month and weekday, as in \"30 2 * * *\", or @daily";
+    no_valid_use_numbers_from(text, what, least, most) = "{text} is no valid {what}: use *, numbers from {least} to {most}, ranges, lists and steps";
+
+    level(number) = "level {number}";
+
+    name_needed() = "a name is needed";
+    name_has_at_most_characters(name_bytes_max, value) = "a name has at most {name_bytes_max} characters, this one has {value}";
+    may_not_stand_in_name(what) = "{what} may not stand in a name; use letters, digits, '-', '_' and '.'";
+    name_begins_ends_with_letter() = "a name begins and ends with a letter or a digit";
+    country_two_upper_case_letters() = "a country is two upper-case letters (ISO 3166-1), for example PT";
+
+    down_text() = "is down";
+    cordoned() = "is cordoned";
+    draining() = "is draining";
+    runs_no_vms(reason) = "runs no VMs: {reason}";
+    in_zone_vm_asks_for(has, wants) = "is in zone {has}, the VM asks for {wants}";
+    holds_same_anti_affinity_group(vm, group) = "holds {vm} of the same anti-affinity group {group}";
+    has_vcpus_free_needed(free, total, needs) = "has {free} vCPUs free of {total}, {needs} needed";
+    has_mib_memory_free_needed(free, total, needs) = "has {free} MiB of memory free of {total}, {needs} needed";
+    has_mib_disk_free_needed(free, total, needs) = "has {free} MiB of disk free of {total}, {needs} needed";
+    has_mib_free_on_one(free, needs) = "has {free} MiB free on one disk at most, {needs} needed";
+    has_mib_free_on_system(free, needs) = "has {free} MiB free on its system disk, {needs} needed";
+    in_where_data_may_not(country, forbidden) = "is in {country}, where its data may not be: {forbidden}";
+    keeps_last_memory_for_others(free) = "keeps its last {free} MiB of memory for other projects, until a build or task of this one ends";
+
     not_all_servers_upgraded_yet() = "not all servers are upgraded yet";
     event_at_all_servers_upgraded(subject, level) = "{subject} is at {level}: all servers are upgraded";
 

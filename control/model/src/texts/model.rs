@@ -1,9 +1,6 @@
 //! The model's own explanations and validation errors.
 
 crate::catalogue! {
-    not_schedule_write_minute_hour(text) = "{text} is not a schedule: write minute, hour, day, month and weekday, as in \"30 2 * * *\", or @daily";
-    no_valid_use_numbers_from(text, what, least, most) = "{text} is no valid {what}: use *, numbers from {least} to {most}, ranges, lists and steps";
-
     archive_with_code() = "an archive with code or private files";
     archive_cannot_be_checked() = "an archive that cannot be checked";
     settings_file_with_password() = "a settings file with a password";
@@ -34,15 +31,7 @@ crate::catalogue! {
     no_other_node_takes(detail) = "no other node takes it: {detail}";
 
     partly_down(name) = "{name} is partly down";
-    down_text() = "is down";
 
-    level(number) = "level {number}";
-
-    name_needed() = "a name is needed";
-    name_has_at_most_characters(name_bytes_max, value) = "a name has at most {name_bytes_max} characters, this one has {value}";
-    may_not_stand_in_name(what) = "{what} may not stand in a name; use letters, digits, '-', '_' and '.'";
-    name_begins_ends_with_letter() = "a name begins and ends with a letter or a digit";
-    country_two_upper_case_letters() = "a country is two upper-case letters (ISO 3166-1), for example PT";
     code_united_kingdom_gb() = "the code of the United Kingdom is GB";
     code_greece_gr() = "the code of Greece is GR";
     eu_no_country_name_member() = "EU is no country; name the member state, or in a policy the place eea";
@@ -57,19 +46,6 @@ crate::catalogue! {
     two_approvers_must_agree_before(what) = "two approvers must agree before you {what}";
     not_permitted_why(why) = "not permitted: {why}";
     data_would_be_where_may() = "data would be where it may not be";
-
-    cordoned() = "is cordoned";
-    draining() = "is draining";
-    runs_no_vms(reason) = "runs no VMs: {reason}";
-    in_zone_vm_asks_for(has, wants) = "is in zone {has}, the VM asks for {wants}";
-    holds_same_anti_affinity_group(vm, group) = "holds {vm} of the same anti-affinity group {group}";
-    has_vcpus_free_needed(free, total, needs) = "has {free} vCPUs free of {total}, {needs} needed";
-    has_mib_memory_free_needed(free, total, needs) = "has {free} MiB of memory free of {total}, {needs} needed";
-    has_mib_disk_free_needed(free, total, needs) = "has {free} MiB of disk free of {total}, {needs} needed";
-    has_mib_free_on_one(free, needs) = "has {free} MiB free on one disk at most, {needs} needed";
-    has_mib_free_on_system(free, needs) = "has {free} MiB free on its system disk, {needs} needed";
-    in_where_data_may_not(country, forbidden) = "is in {country}, where its data may not be: {forbidden}";
-    keeps_last_memory_for_others(free) = "keeps its last {free} MiB of memory for other projects, until a build or task of this one ends";
 
     runs_release_cannot_probe_services(value) = "{value} runs a release that cannot probe services";
     file_system_full() = "its file system is full";
@@ -87,9 +63,4 @@ crate::catalogue! {
     database_inner_limit(schema) = "its inner database {schema} has reached its own connection limit";
     database_inner_read_only(schema) = "its inner database {schema} was made read-only";
     database_user_read_only(user) = "its user {user} was made read-only";
-
-    missing() = "is missing";
-    older_than_last_acknowledged_write() = "is older than the last acknowledged write";
-    changed_by_another_program() = "was changed by another program";
-    has_damaged_metadata() = "has damaged metadata";
 }

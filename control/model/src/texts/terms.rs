@@ -1,4 +1,4 @@
-//! Named objects and counts.
+//! Named objects and counts. The state quotes named objects, so they are as frozen as its own sentences.
 
 crate::catalogue! {
     named_vm(name) = "vm {name}";

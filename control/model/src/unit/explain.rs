@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Country, Name, NodeId, Unit, VmId, compliance::residency::Forbidden};
+use crate::{Country, Name, NodeId, Unit, VmId, compliance::residency::Forbidden, texts};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Explanation {
@@ -41,31 +41,31 @@ pub struct NodeVerdict {
 /// Why a node cannot host a workload: the placement check that failed, with the amounts involved.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Obstacle {
-    #[error("is down")]
+    #[error("{}", texts::down_text())]
     Down,
-    #[error("is cordoned")]
+    #[error("{}", texts::cordoned())]
     Cordoned,
-    #[error("is draining")]
+    #[error("{}", texts::draining())]
     Draining,
-    #[error("runs no VMs: {reason}")]
+    #[error("{}", texts::runs_no_vms(reason))]
     NoCompute { reason: String },
-    #[error("is in zone {has}, the VM asks for {wants}")]
+    #[error("{}", texts::in_zone_vm_asks_for(has, wants))]
     Zone { wants: Name, has: Name },
-    #[error("holds {vm} of the same anti-affinity group {group}")]
+    #[error("{}", texts::holds_same_anti_affinity_group(vm, group))]
     AntiAffinity { group: Name, vm: Name },
-    #[error("has {free} vCPUs free of {total}, {needs} needed")]
+    #[error("{}", texts::has_vcpus_free_needed(free, total, needs))]
     Vcpus { needs: u64, free: u64, total: u64 },
-    #[error("has {free} MiB of memory free of {total}, {needs} needed")]
+    #[error("{}", texts::has_mib_memory_free_needed(free, total, needs))]
     Memory { needs: u64, free: u64, total: u64 },
-    #[error("has {free} MiB of disk free of {total}, {needs} needed")]
+    #[error("{}", texts::has_mib_disk_free_needed(free, total, needs))]
     Disk { needs: u64, free: u64, total: u64 },
     /// All disks together have enough space, but no single one does.
-    #[error("has {free} MiB free on one disk at most, {needs} needed")]
+    #[error("{}", texts::has_mib_free_on_one(free, needs))]
     OneDisk { needs: u64, free: u64 },
     /// The system disk, which holds everything except volumes, is too full.
-    #[error("has {free} MiB free on its system disk, {needs} needed")]
+    #[error("{}", texts::has_mib_free_on_system(free, needs))]
     SystemDisk { needs: u64, free: u64 },
-    #[error("has no {engine}")]
+    #[error("{}", texts::has_no(engine))]
     NoEngine { engine: String },
     #[error("has {engine} {has}, {needs} needed")]
     OtherVersion { engine: String, has: String, needs: String },
@@ -73,12 +73,12 @@ pub enum Obstacle {
     /// root file system that provides it.
     #[error("has no {root} until the city has built that runtime")]
     NoRoot { root: String },
-    #[error("is in {country}, where its data may not be: {forbidden}")]
+    #[error("{}", texts::in_where_data_may_not(country, forbidden))]
     Residency { country: Country, forbidden: Forbidden },
     #[error("does not hold {vm} of the same affinity group {group}")]
     Affinity { group: Name, vm: Name },
     /// The project's builds and tasks hold their [share](crate::fair) of the node's memory.
-    #[error("keeps its last {free} MiB of memory for other projects, until a build or task of this one ends")]
+    #[error("{}", texts::keeps_last_memory_for_others(free))]
     ShareUsed { free: u64 },
 }
 

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     DiskId, Epoch, Kind, NodeId, ResourceId, ResourceKey, Resources, Subject, Timestamp, VmId,
-    app::InstanceKey,
+    app::InstanceKey, texts,
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -49,7 +49,7 @@ impl Unit {
 impl fmt::Display for Unit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Vm(vm) => write!(f, "vm {vm}"),
+            Self::Vm(vm) => write!(f, "{}", texts::named_vm(vm)),
             Self::Replica(volume) => write!(f, "a copy of volume {volume}"),
             Self::Head(volume) => write!(f, "the head of volume {volume}"),
             Self::Member(database) => write!(f, "a member of database {database}"),

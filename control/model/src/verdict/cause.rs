@@ -6,7 +6,7 @@ use super::{
     DatabaseRefusal, ServiceKind, ServiceState,
     traffic::{Failing, Fault, Slowness},
 };
-use crate::{Name, message};
+use crate::{Name, Text, message, texts};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Cause {
@@ -66,7 +66,7 @@ pub enum Concern {
 impl Concern {
     pub fn english(&self) -> String {
         match self {
-            Self::PagesRemoved(failing) => message::pages_removed(requests_in_english(failing)).english(),
+            Self::PagesRemoved(failing) => message::pages_removed(failing_requests(failing)).english(),
             Self::Slow(Slowness { slow, requests }) => message::pages_slow(slow, requests).english(),
         }
     }
@@ -236,32 +236,34 @@ impl Cause {
     }
 
     pub fn english(&self) -> String {
+        self.text().into()
+    }
+
+    pub fn text(&self) -> Text {
         match self {
-            Self::Check(words) => words.clone(),
-            Self::ServerDown(server) => format!("{server} is down"),
-            Self::OldRelease(server) => format!("{server} runs a release that cannot probe services"),
-            Self::NoInstance(None) => "it has no healthy instance".into(),
-            Self::NoInstance(Some(why)) => format!("it has no healthy instance: {why}"),
-            Self::DatabaseRefuses(refusal) => refusal.english(),
-            Self::NoMember => message::no_healthy_member().english(),
-            Self::ShareFull { .. } => "its file system is full".into(),
-            Self::NoInode { .. } => "its file system has no free inode".into(),
+            Self::Check(words) => words.into(),
+            Self::ServerDown(server) => texts::down(server),
+            Self::OldRelease(server) => texts::runs_release_cannot_probe_services(server),
+            Self::NoInstance(None) => texts::has_no_healthy_instance(),
+            Self::NoInstance(Some(why)) => texts::has_no_healthy_instance().colon(why),
+            Self::DatabaseRefuses(refusal) => refusal.text(),
+            Self::NoMember => message::no_healthy_member().text(),
+            Self::ShareFull { .. } => texts::file_system_full(),
+            Self::NoInode { .. } => texts::file_system_has_no_free(),
             Self::PortBlocked { address, from } => {
-                message::port_blocked(from, address.port(), address.ip()).english()
+                message::port_blocked(from, address.port(), address.ip()).text()
             }
-            Self::RouterCutOff(server) => message::router_cut_off(server).english(),
-            Self::CertificateExpired { host } => message::served_certificate_expired(host).english(),
-            Self::CertificateUnfit { host } => message::served_certificate_unfit(host).english(),
-            Self::DirectoryUnavailable(name) => message::staff_directory_unavailable(name).english(),
-            Self::NoDirectory => message::staff_directory_missing().english(),
-            Self::Maintenance => message::maintenance_page().english(),
-            Self::Requests(failing) => requests_in_english(failing),
-            Self::PagesLost(failing) => message::pages_lost(requests_in_english(failing)).english(),
-            Self::Dependency { kind, name, cause, .. } => {
-                format!("{} {name}: {}", kind.noun(), cause.english())
-            }
+            Self::RouterCutOff(server) => message::router_cut_off(server).text(),
+            Self::CertificateExpired { host } => message::served_certificate_expired(host).text(),
+            Self::CertificateUnfit { host } => message::served_certificate_unfit(host).text(),
+            Self::DirectoryUnavailable(name) => message::staff_directory_unavailable(name).text(),
+            Self::NoDirectory => message::staff_directory_missing().text(),
+            Self::Maintenance => message::maintenance_page().text(),
+            Self::Requests(failing) => failing_requests(failing),
+            Self::PagesLost(failing) => message::pages_lost(failing_requests(failing)).text(),
+            Self::Dependency { kind, name, cause, .. } => kind.named(name).colon(&cause.text()),
             Self::Planned(reason, cause) => {
-                let why = cause.english();
+                let why = cause.text();
                 let message = match reason {
                     Planned::Creation => message::paused_for_creation(why),
                     Planned::Start => message::paused_for_start(why),
@@ -269,13 +271,13 @@ impl Cause {
                     Planned::Update => message::paused_for_update(why),
                     Planned::Move => message::paused_for_move(why),
                 };
-                message.english()
+                message.text()
             }
         }
     }
 }
 
-fn requests_in_english(failing: &Failing) -> String {
+fn failing_requests(failing: &Failing) -> Text {
     let Failing { failures, requests, method, path, fault } = failing;
     let why = match fault {
         Fault::Status(status) => message::page_returns(method, path, status),
@@ -285,5 +287,5 @@ fn requests_in_english(failing: &Failing) -> String {
         Fault::Hang => message::page_hangs(method, path),
         Fault::Unreachable => message::page_unreachable(),
     };
-    message::requests_fail(failures, requests, why.english()).english()
+    message::requests_fail(failures, requests, why.text()).text()
 }

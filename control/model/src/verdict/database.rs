@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::{Text, texts};
+
 /// This type is sent between releases: a new variant goes last.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DatabaseRefusal {
@@ -55,28 +57,24 @@ pub enum DatabaseRefusal {
 
 impl DatabaseRefusal {
     pub fn english(&self) -> String {
+        self.text().into()
+    }
+
+    pub fn text(&self) -> Text {
         match self {
-            Self::DiskFull { percent, .. } => format!("its disk is {percent} % full and takes no writes"),
-            Self::DiskWasFull { .. } => {
-                "its disk was full within the last minute, so large writes fail".into()
-            }
-            Self::NoConnections { max, .. } => format!("all {max} of its connections are taken"),
+            Self::DiskFull { percent, .. } => texts::database_disk_full(percent),
+            Self::DiskWasFull { .. } => texts::database_disk_was_full(),
+            Self::NoConnections { max, .. } => texts::database_connections_taken(max),
             Self::OtherPassword { user } | Self::RestrictedPassword { user } => {
-                format!("the password of its user {user} was changed inside the engine")
+                texts::database_password_changed(user)
             }
-            Self::Disabled { user } => format!("its user {user} was disabled inside the engine"),
-            Self::UserLimit { user } => {
-                format!("its user {user} has reached a connection limit that was set inside the engine")
-            }
-            Self::Dropped { schema } => format!("its inner database {schema} was dropped"),
-            Self::Closed { schema } => {
-                format!("its inner database {schema} was closed to connections inside the engine")
-            }
-            Self::SchemaLimit { schema } => {
-                format!("its inner database {schema} has reached its own connection limit")
-            }
-            Self::ReadOnlySchema { schema, .. } => format!("its inner database {schema} was made read-only"),
-            Self::ReadOnlyUser { user, .. } => format!("its user {user} was made read-only"),
+            Self::Disabled { user } => texts::database_user_disabled(user),
+            Self::UserLimit { user } => texts::database_user_limit(user),
+            Self::Dropped { schema } => texts::database_inner_dropped(schema),
+            Self::Closed { schema } => texts::database_inner_closed(schema),
+            Self::SchemaLimit { schema } => texts::database_inner_limit(schema),
+            Self::ReadOnlySchema { schema, .. } => texts::database_inner_read_only(schema),
+            Self::ReadOnlyUser { user, .. } => texts::database_user_read_only(user),
         }
     }
 }

@@ -25,7 +25,7 @@ pub use self::{
     database::DatabaseRefusal,
     error_text::error_text,
 };
-use crate::{Name, Timestamp};
+use crate::{Name, Text, Timestamp, texts};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ServiceKind {
@@ -46,6 +46,17 @@ impl ServiceKind {
             Self::Share => "share",
             Self::Vm => "VM",
             Self::LoadBalancer => "load balancer",
+        }
+    }
+
+    /// A service of this kind, as in `application shop`.
+    pub fn named(self, name: &dyn std::fmt::Display) -> Text {
+        match self {
+            Self::Application => texts::named_application(name),
+            Self::Database => texts::named_database(name),
+            Self::Share => texts::named_share(name),
+            Self::Vm => texts::named_virtual_machine(name),
+            Self::LoadBalancer => texts::named_load_balancer(name),
         }
     }
 }

@@ -24,7 +24,7 @@ use self::{
     snapshot::{Revert, RevertFault, VolumeSnapshot},
 };
 use crate::{
-    DiskId, Epoch, ImageId, NodeId, ResourceId, Since, Timestamp, VmId, unit::sandbox::Placement,
+    DiskId, Epoch, ImageId, NodeId, ResourceId, Since, Timestamp, VmId, texts, unit::sandbox::Placement,
     vm::hardware::KeptFirmware,
 };
 
@@ -288,13 +288,14 @@ pub enum Defect {
 
 impl std::fmt::Display for Defect {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            Self::Missing => "is missing",
-            Self::Truncated => "is truncated",
-            Self::Outdated => "is older than the last acknowledged write",
-            Self::Overwritten => "was changed by another program",
-            Self::Corrupt => "has damaged metadata",
-        })
+        let text = match self {
+            Self::Missing => texts::missing(),
+            Self::Truncated => texts::truncated(),
+            Self::Outdated => texts::older_than_last_acknowledged_write(),
+            Self::Overwritten => texts::changed_by_another_program(),
+            Self::Corrupt => texts::has_damaged_metadata(),
+        };
+        write!(f, "{text}")
     }
 }
 

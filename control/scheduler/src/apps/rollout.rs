@@ -5,7 +5,7 @@
 //! A release of which no instance can be placed fails after [`PLACEMENT_MINUTES_MAX`].
 
 use scp_model::{
-    Subject,
+    Subject, Text,
     app::{
         PLACEMENT_MINUTES_MAX,
         cron::MINUTE_MS,
@@ -21,6 +21,7 @@ use super::{NewInstance, Placed, Plan, UNHEALTHY_MS};
 use crate::{
     board::{Board, Slot},
     placeable::Placeable,
+    texts,
 };
 
 /// Maximum number of causes in the message of a release that found no node. `scpctl app explain` lists all.
@@ -77,19 +78,18 @@ impl<'a> Plan<'_, 'a> {
 
         let new = NewInstance::of(self.app, number, job)?;
         let cause = |slot: &Slot<'a>| match new.obstacle(board, slot) {
-            Some(obstacle) => format!("{} {obstacle}", slot.node.profile.name),
+            Some(obstacle) => scp_model::texts::node_obstacle(&slot.node.profile.name, &obstacle),
             None if local_share_of(new.template, job).is_some() => {
-                format!("{} does not serve its share", slot.node.profile.name)
+                texts::does_not_serve_share(&slot.node.profile.name)
             }
-            None => format!("{} does not answer", slot.node.profile.name),
+            None => scp_model::texts::does_not_answer(&slot.node.profile.name),
         };
 
-        let causes: Vec<String> = board.slots.iter().take(CAUSES_MAX).map(cause).collect();
+        let causes: Vec<Text> = board.slots.iter().take(CAUSES_MAX).map(cause).collect();
         let label = job.label();
-        let causes = causes.join("; ");
-        let why =
-            format!("no node could take its instance {label} for {PLACEMENT_MINUTES_MAX} minutes: {causes}");
-        Some(AppStep::FailRollout { why })
+        let causes = Text::clauses(&causes);
+        let why = texts::no_node_could_take_instance(&label, &PLACEMENT_MINUTES_MAX, &causes);
+        Some(AppStep::FailRollout { why: why.into() })
     }
 
     fn switch_over(&self, board: &mut Board<'a>, number: u64) -> Option<AppStep> {

@@ -21,6 +21,7 @@ use crate::{
     migrate::{self, Way},
     place,
     placeable::Placeable,
+    texts,
 };
 
 impl<'a> Rehearsal<'a> {
@@ -46,12 +47,12 @@ impl<'a> Rehearsal<'a> {
         let state = self.round.state;
         let unit = Unit::Vm(vm.id);
         if let Some(volume) = state.lost_volume(vm.id) {
-            self.stay(unit, format!("all in-sync replicas of its volume {} are down", volume.name));
+            self.stay(unit, texts::all_in_sync_replicas_volume(&volume.name).into());
             return false;
         }
         let is_mate = |other: &&Vm| group_of(vm).is_some() && group_of(other) == group_of(vm);
         if let Some(mate) = evacuate::silent_mate(state, vm).or_else(|| state.pending_vms().find(is_mate)) {
-            self.stay(unit, format!("{} of the same anti-affinity group does not run", mate.spec.name));
+            self.stay(unit, texts::same_anti_affinity_group_does(&mate.spec.name).into());
             return false;
         }
 

@@ -141,7 +141,9 @@ async fn written_paths(source: &Application, app: &App) -> Result<Vec<String>> {
 
 fn summary(omitted: &[Omitted]) -> Vec<String> {
     let mut by_reason: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    omitted.iter().for_each(|omitted| by_reason.entry(omitted.reason).or_default().push(&omitted.path));
+    omitted
+        .iter()
+        .for_each(|omitted| by_reason.entry(omitted.reason.as_str()).or_default().push(&omitted.path));
 
     let mut lines = Vec::new();
     for (reason, paths) in by_reason {

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use time::OffsetDateTime;
 
 use super::{DAY_MS, EPOCH_AFTER_MONDAY_MS, HOUR_MS, WEEK_MS};
-use crate::Timestamp;
+use crate::{Text, Timestamp, texts};
 
 const MONTH_MS: u64 = 31 * DAY_MS;
 /// Longest retention: ten years of monthly backups.
@@ -113,24 +113,24 @@ impl BackupRetention {
 }
 
 impl FromStr for BackupRetention {
-    type Err = &'static str;
+    type Err = Text;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        const FORM: &str = "write days, weeks and months, each at most once: for example 30d or 14d,8w,12m";
+        let form = texts::write_days_weeks_months_each;
 
         let mut retention = Self { days: 0, weeks: 0, months: 0 };
         for part in text.split(',').map(str::trim) {
-            let (number, unit) = part.split_at(part.find(|c: char| !c.is_ascii_digit()).ok_or(FORM)?);
+            let (number, unit) = part.split_at(part.find(|c: char| !c.is_ascii_digit()).ok_or_else(form)?);
             let (field, scale) = match unit.trim().to_ascii_lowercase().as_str() {
                 "d" | "days" => (&mut retention.days, 1),
                 "w" | "weeks" => (&mut retention.weeks, 1),
                 "m" | "months" => (&mut retention.months, 1),
                 "y" | "years" => (&mut retention.months, 12),
-                _ => return Err(FORM),
+                _ => return Err(form()),
             };
 
             let count = number.parse::<u16>().ok().and_then(|count| count.checked_mul(scale));
-            *field = count.filter(|count| *count > 0 && *field == 0).ok_or(FORM)?;
+            *field = count.filter(|count| *count > 0 && *field == 0).ok_or_else(form)?;
         }
         Ok(retention)
     }

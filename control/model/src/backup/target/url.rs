@@ -3,39 +3,39 @@
 use std::net::{IpAddr, Ipv6Addr};
 
 use super::TargetLocation;
-use crate::{Name, control_character};
+use crate::{Name, Text, control_character, texts};
 
 /// Maximum URL length. It is limited because two-person approval requests contain the URL.
 const URL_BYTES_MAX: usize = 512;
 const SSH_PORT: u16 = 22;
-const FORMS: &str = "write /FOLDER, sftp://USER@HOST/PATH, s3://HOST/BUCKET/PREFIX or partner:CITY";
-const HAS_SECRET: &str = "must not contain a password or key; use --password-file or --credentials-file";
 
 impl TargetLocation {
     /// Parses a target's URL. The SSH host keys and the CA are not part of a URL, and are left empty.
-    pub fn from_url(url: &str) -> Result<Self, &'static str> {
-        const MOUNT: &str =
-            "mount this share on the servers and name the folder, or use sftp://USER@HOST/PATH";
-
+    pub fn from_url(url: &str) -> Result<Self, Text> {
         if url.len() > URL_BYTES_MAX || control_character(url).is_some() {
-            return Err("must be one line of at most 512 bytes");
+            return Err(texts::must_be_one_line_at());
         }
         if url.starts_with("//") || url.starts_with(r"\\") {
-            return Err(MOUNT);
+            return Err(texts::mount_share_on_servers_name());
         }
 
         if url.starts_with('/') {
             let path =
-                Some(normalised(url)?).filter(|it| !it.is_empty()).ok_or("must be a folder below /")?;
+                Some(normalised(url)?).filter(|it| !it.is_empty()).ok_or_else(texts::must_be_folder_below)?;
             return Ok(Self::Folder { path: format!("/{path}") });
         }
 
         if let Some(city) = url.strip_prefix("partner:") {
-            return Name::new(city).map(|city| Self::Partner { city }).map_err(|_| "write partner:CITY");
+            return Name::new(city)
+                .map(|city| Self::Partner { city })
+                .map_err(|_| texts::write_partner_city());
         }
         let Some((scheme, rest)) = url.split_once("://") else {
-            let scp = "write sftp://USER@HOST/PATH, or sftp://USER@HOST/~/PATH below the user's home";
-            return Err(if url.contains('@') { scp } else { FORMS });
+            return Err(if url.contains('@') {
+                texts::write_sftp_user_host_path()
+            } else {
+                texts::write_folder_sftp_user_host()
+            });
         };
 
         let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
@@ -43,8 +43,8 @@ impl TargetLocation {
             "sftp" | "ssh" => sftp(authority, &normalised(path)?),
             "s3" | "https" | "s3:https" => s3("https", authority, &normalised(path)?),
             "http" | "s3:http" => s3("http", authority, &normalised(path)?),
-            "smb" | "cifs" | "nfs" => Err(MOUNT),
-            _ => Err(FORMS),
+            "smb" | "cifs" | "nfs" => Err(texts::mount_share_on_servers_name()),
+            _ => Err(texts::write_folder_sftp_user_host()),
         }
     }
 
@@ -92,9 +92,9 @@ impl TargetLocation {
 }
 
 /// Removes empty components and leading and trailing slashes.
-fn normalised(path: &str) -> Result<String, &'static str> {
+fn normalised(path: &str) -> Result<String, Text> {
     let parts: Vec<&str> = path.split('/').filter(|segment| !matches!(*segment, "" | ".")).collect();
-    if parts.contains(&"..") { Err("must not contain ..") } else { Ok(parts.join("/")) }
+    if parts.contains(&"..") { Err(texts::must_not_contain()) } else { Ok(parts.join("/")) }
 }
 
 /// Whether `text` is a plain word, which no program can mistake for an option.
@@ -104,32 +104,34 @@ fn is_word(text: &str, punctuation: &str) -> bool {
         && text.chars().all(|c| c.is_ascii_alphanumeric() || punctuation.contains(c))
 }
 
-fn host_and_port(text: &str) -> Result<(&str, Option<u16>), &'static str> {
-    const FORM: &str = "write the host as NAME, NAME:PORT or [IPV6]:PORT, and a slash before the path";
+fn host_and_port(text: &str) -> Result<(&str, Option<u16>), Text> {
+    let form = texts::write_host_as_name_name;
 
     let (host, port) = match text.rsplit_once(':').filter(|_| !text.ends_with(']')) {
-        Some((host, port)) => (host, Some(port.parse::<u16>().ok().filter(|port| *port > 0).ok_or(FORM)?)),
+        Some((host, port)) => {
+            (host, Some(port.parse::<u16>().ok().filter(|port| *port > 0).ok_or_else(form)?))
+        }
         None => (text, None),
     };
 
     match host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
         Some(address) if address.parse::<Ipv6Addr>().is_ok() => Ok((address, port)),
         None if is_word(host, ".-_") => Ok((host, port)),
-        Some(_) | None => Err(FORM),
+        Some(_) | None => Err(form()),
     }
 }
 
-fn sftp(authority: &str, path: &str) -> Result<TargetLocation, &'static str> {
-    const FORM: &str = "needs a user and a folder: sftp://USER@HOST/PATH";
+fn sftp(authority: &str, path: &str) -> Result<TargetLocation, Text> {
+    let form = || texts::needs_user_folder().colon(&"sftp://USER@HOST/PATH");
 
-    let (user, address) = authority.rsplit_once('@').ok_or(FORM)?;
+    let (user, address) = authority.rsplit_once('@').ok_or_else(form)?;
     if user.contains(':') {
-        return Err(HAS_SECRET);
+        return Err(texts::must_not_contain_password_or());
     }
 
     let (host, port) = host_and_port(address)?;
     if !is_word(user, ".-_@") || matches!(path, "" | "~") {
-        return Err(FORM);
+        return Err(form());
     }
 
     Ok(TargetLocation::Sftp {
@@ -141,16 +143,16 @@ fn sftp(authority: &str, path: &str) -> Result<TargetLocation, &'static str> {
     })
 }
 
-fn s3(scheme: &str, authority: &str, path: &str) -> Result<TargetLocation, &'static str> {
+fn s3(scheme: &str, authority: &str, path: &str) -> Result<TargetLocation, Text> {
     if authority.contains('@') || path.contains(['@', '?']) {
-        return Err(HAS_SECRET);
+        return Err(texts::must_not_contain_password_or());
     }
 
     let authority = authority.to_ascii_lowercase();
     let (host, _) = host_and_port(&authority)?;
     let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
     if !is_word(bucket, ".-_") {
-        return Err("needs a host and a bucket: s3://HOST/BUCKET/PREFIX");
+        return Err(texts::needs_host_bucket().colon(&"s3://HOST/BUCKET/PREFIX"));
     }
 
     // Infer the region from the host name, which is `s3.REGION.DOMAIN.TLD` at many providers.

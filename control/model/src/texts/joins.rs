@@ -8,6 +8,5 @@ crate::catalogue! {
     list(first, rest) = "{first}, {rest}";
     and_also(first, rest) = "{first}, and {rest}";
     remark(text, remark) = "{text} ({remark})";
-    node_obstacle(node, obstacle) = "{node} {obstacle}";
     more(first, value) = "{first} and {value} more";
 }

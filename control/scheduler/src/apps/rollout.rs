@@ -78,7 +78,7 @@ impl<'a> Plan<'_, 'a> {
 
         let new = NewInstance::of(self.app, number, job)?;
         let cause = |slot: &Slot<'a>| match new.obstacle(board, slot) {
-            Some(obstacle) => scp_model::texts::node_obstacle(&slot.node.profile.name, &obstacle),
+            Some(obstacle) => format!("{} {obstacle}", slot.node.profile.name).into(),
             None if local_share_of(new.template, job).is_some() => {
                 texts::does_not_serve_share(&slot.node.profile.name)
             }

@@ -6,6 +6,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use scp_model::texts;
+
 use crate::{
     Error, ErrorKind, Files, Result, Upload, Workspace, detect, path,
     private::ReadSeek,
@@ -171,7 +173,9 @@ impl Package {
         let mut package = Self::empty(workspace, bad_links);
         match unpacked.and_then(|unpacked| package.adopt(unpacked, name, 0)) {
             Ok(()) => Ok(package),
-            Err(error) if error.kind == ErrorKind::Package => Err(Error::package(format!("{name}: {error}"))),
+            Err(error) if error.kind == ErrorKind::Package => {
+                Err(Error::package(texts::explanation(&name, &error)))
+            }
             Err(error) => Err(error),
         }
     }
@@ -394,7 +398,7 @@ impl Package {
         }
 
         if let Some((name, file)) = self.wrapped_archive().filter(|_| depth < NESTING_MAX) {
-            let within = |error: Error| Error { message: format!("{name}: {error}"), ..error };
+            let within = |error: Error| Error { message: texts::explanation(&name, &error).into(), ..error };
             let unpacked = read::archive(&file, &self.workspace).map_err(within)?;
             return self.adopt(unpacked, &name, depth + 1).map_err(within);
         }

@@ -6,8 +6,6 @@ scp_model::catalogue! {
     supervisor_has_ended() = "its supervisor has ended";
     process_exited(status) = "the process exited with status {status}";
 
-    serve_such_file_push_with() = "To serve such a file, push with --allow-private PATH";
-
     process_does_not_listen_at(port) = "the process does not listen at port {port} (the variable PORT)";
 
     task_interrupted() = "the command was interrupted, by a restart of its server for example, and is not run again";

@@ -15,7 +15,7 @@ use scp_model::{
 use super::{FILES, Project, database::Databases, mounts::PACKAGE, scalars::split_tag};
 use crate::{
     Error, ErrorKind, Kind, Package, Prepared, Result, Settings, advisor::Observation,
-    config::FILE_BYTES_MAX, path, read,
+    config::FILE_BYTES_MAX, path, read, texts,
 };
 
 /// If one of these files is present, the Compose file is probably only for development.
@@ -70,13 +70,11 @@ impl Prepared {
                 self.stated.compose.variables.append(&mut self.vars);
                 self.compose(before)?;
             }
-            Some(file) if before.is_none() => self.warnings.push(format!(
-                "{file} is not used, because the package has code. To run its services, name that file"
-            )),
+            Some(file) if before.is_none() => {
+                self.warnings.push(texts::not_used_because_package_has(&file).into())
+            }
             None if has_options => {
-                return Err(Error::settings(
-                    "there are options for a Compose file, but the package has no compose.yaml",
-                ));
+                return Err(Error::settings(texts::there_options_for_compose_file()));
             }
             Some(_) | None => {}
         }
@@ -113,8 +111,8 @@ impl Prepared {
         record.extend(web.map(|web| (WEB_KEY.to_owned(), web.clone())));
 
         if project.services.is_empty() {
-            let remedy = "List the application's containers under the key services, or add their --profile";
-            project.report.refuse(&project.place, "the file has no service to run", remedy);
+            let remedy = texts::list_application_containers_under_key();
+            project.report.refuse(&project.place, texts::file_has_no_service_run(), remedy);
         }
 
         let mounts = project.services.values().flat_map(|service| service.spec.mounts.values());
@@ -142,9 +140,9 @@ impl Prepared {
             Some(folder) => {
                 let real = folder.join(name).canonicalize().map_err(unreadable)?;
                 if !real.starts_with(folder) {
-                    return Err(Error::settings(format!(
-                        "{name:?} is a link that leaves its folder. Replace it with a copy"
-                    )));
+                    return Err(Error::settings(texts::link_leaves_folder_replace_with(&format!(
+                        "{name:?}"
+                    ))));
                 }
                 Some(read::local_file(&real, &real.metadata().map_err(unreadable)?))
             }
@@ -181,20 +179,15 @@ impl Project {
                 let place = &service.place;
                 let source = &mount.source;
                 let is_missing = !tree.entries.contains_key(source);
-                let missing =
-                    format!("./{source} is not among the pushed files, and starts as an empty folder");
+                let missing = texts::not_among_pushed_files_starts(&source);
                 if tree.resolve(source).as_ref() != Ok(source) {
                     self.report.refuse(
                         place,
-                        format!("./{source} leads through a symbolic link"),
-                        "Mount the link's target",
+                        texts::leads_through_symbolic_link(&source),
+                        texts::mount_link_target(),
                     );
                 } else if is_missing && (mount.read_only || !path::extension(source).is_empty()) {
-                    self.report.warn(
-                        place,
-                        missing,
-                        "If the vendor supplies it, put it beside the Compose file",
-                    );
+                    self.report.warn(place, missing, texts::if_vendor_supplies_put_beside());
                 } else if is_missing {
                     self.report.note(place, missing);
                 }
@@ -202,12 +195,8 @@ impl Project {
         }
 
         for file in self.sources.iter().filter(|source| tree.file(source).is_some()) {
-            let message = format!("{file} is mounted, so it is stored in the package, which is not sealed");
-            self.report.warn(
-                &self.place,
-                message,
-                "If it has secrets and no service reads it, list it in .scpignore",
-            );
+            let message = texts::mounted_so_stored_in_package(&file);
+            self.report.warn(&self.place, message, texts::if_has_secrets_no_service());
         }
     }
 
@@ -220,8 +209,12 @@ impl Project {
                 if let Some((_, digest)) = image.split_once('@') {
                     *image = format!("{}@{digest}", split_tag(image).0);
                 }
-                let route = spec.http_port.map(|port| format!(", and its port {port} gets the route"));
-                self.report.note(&service.place, format!("it runs {image}{}", route.unwrap_or_default()));
+                let runs = texts::runs_image(image);
+                let message = match spec.http_port {
+                    Some(port) => scp_model::texts::list(&runs, &texts::port_gets_route(&port)),
+                    None => runs,
+                };
+                self.report.note(&service.place, message);
             }
 
             all.env.extend(service.env.into_iter().map(|(key, value)| (format!("{name}/{key}"), value)));

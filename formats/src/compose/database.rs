@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use scp_client::v1::{self, ComposeOptions};
 use scp_model::{
-    Name,
+    Name, Text,
     app::DATABASE_MEMORY_MIB,
     database::{Engine, settings},
     login_url::LoginUrl,
@@ -19,7 +19,7 @@ use super::{
     mounts::{PACKAGE, TMPFS},
     scalars::split_tag,
 };
-use crate::{Database, path};
+use crate::{Database, path, texts};
 
 /// Variables of the official database images, without their prefixes, that do not prevent replacement by a
 /// managed database.
@@ -208,8 +208,8 @@ impl Project {
         all.record.retain(|key, _| key.starts_with("database."));
         for name in options.managed.iter().chain(&options.containers) {
             if self.services.get(name).and_then(Service::engine).is_none() {
-                let message = format!("{name} is not a service that runs PostgreSQL, MariaDB or MySQL");
-                self.report.refuse(&self.place, message, "Correct --managed-db or --container-db");
+                let message = texts::not_service_runs_postgresql_mariadb(&name);
+                self.report.refuse(&self.place, message, texts::correct_managed_db_or_container());
             }
         }
         let names: Vec<String> = self.services.keys().cloned().collect();
@@ -224,8 +224,8 @@ impl Project {
             }
 
             if all.managed.iter().any(|database| database.engine == Some(engine)) {
-                let message = format!("an application has only one managed {}", engine.product());
-                self.report.refuse(&service.place, message, "Name the other service with --container-db");
+                let message = texts::application_has_only_one_managed(&engine.product());
+                self.report.refuse(&service.place, message, texts::name_other_service_with_container());
             }
             all.managed.push(managed(service, engine, before, read_file));
             all.hosts.extend(service.spec.aliases.iter().chain([name]).cloned());
@@ -263,37 +263,28 @@ impl Project {
         if stated.is_some_and(|stated| stated != form)
             || earlier.is_some_and(|it| it.0 == Form::Managed && it.1 != engine)
         {
-            let remedy = "Push the file under another --name, and move the data with a dump";
-            report.refuse(place, "its data is in another kind of database, and would stay behind", remedy);
+            let remedy = texts::push_file_under_another_name();
+            report.refuse(place, texts::data_in_another_kind_database(), remedy);
         } else if form == Form::Managed {
             let product = engine.product();
-            let message = format!(
-                "it is a managed {product} database with failover and PITR, and without a superuser. Its volumes, ports, \
-                 limits and health check are ignored"
-            );
+            let message = texts::managed_database_with_failover_pitr(&product);
             report.note(place, message);
 
             if let Some(obstacle) = obstacle {
                 report.warn(
                     place,
-                    format!("it is a managed database although {obstacle}"),
-                    "Check that the application works",
+                    texts::managed_database_although(&obstacle),
+                    texts::check_application_works(),
                 );
             }
         } else {
             let (why, remedy) = match (earlier, stated, obstacle) {
-                (None, None, Some(why)) => {
-                    (why, format!("For a managed database, add --managed-db {name} to the first push"))
-                }
-                (None, ..) => ("--container-db names it".to_owned(), String::new()),
-                (Some(_), ..) => ("its data is there".to_owned(), String::new()),
+                (None, None, Some(why)) => (why, texts::for_managed_database_add_managed(&name)),
+                (None, ..) => (texts::container_db_names(), Text::default()),
+                (Some(_), ..) => (texts::data_there(), Text::default()),
             };
 
-            report.warn(
-                place,
-                format!("it stays a container, without PITR or a standby, because {why}"),
-                &remedy,
-            );
+            report.warn(place, texts::stays_container_without_pitr_or(&why), remedy);
         }
 
         Some((form, engine))
@@ -336,7 +327,7 @@ impl Project {
     }
 
     /// Returns a reason why a managed database might not be able to replace the container, if there is one.
-    fn obstacle(&self, name: &str, engine: Engine, has_files: &dyn Fn(&str) -> bool) -> Option<String> {
+    fn obstacle(&self, name: &str, engine: Engine, has_files: &dyn Fn(&str) -> bool) -> Option<Text> {
         let service = &self.services[name];
         let (repository, tag) = service.image();
         let schema = service.schema(engine);
@@ -344,11 +335,11 @@ impl Project {
             .iter()
             .any(|suffix| format!("/{repository}").ends_with(suffix))
         {
-            return Some("its image is not the stock PostgreSQL, PostGIS or MariaDB".to_owned());
+            return Some(texts::image_not_stock_postgresql_postgis());
         }
 
         if service.version(engine).is_none() {
-            return Some(format!("no managed version matches the tag {tag:?}"));
+            return Some(texts::no_managed_version_matches_tag(&format!("{tag:?}")));
         }
 
         for (variable, value) in &service.env {
@@ -362,16 +353,16 @@ impl Project {
             let is_default = value.is_empty() || *value == engine.port().to_string();
             let is_locale = variable == "LANG" || variable == "TZ" && service.time_zone(engine).is_none();
             if !is_default && (is_locale || rest.is_some_and(|rest| !is_listed(PLAIN_VARIABLES, rest))) {
-                return Some(format!("it sets {variable}"));
+                return Some(texts::sets_variable(&variable));
             }
         }
 
         for (target, mount) in service.spec.mounts.iter().filter(|it| it.1.kind != TMPFS) {
             if !DATA_DIRECTORIES.iter().any(|directory| path::is_within(target, directory)) {
-                return Some(format!("it mounts {target}"));
+                return Some(texts::mounts_target(&target));
             }
             if mount.kind == PACKAGE && !target.starts_with("/run/") && has_files(&mount.source) {
-                return Some(format!("./{} has data already", mount.source));
+                return Some(texts::has_data_already(&mount.source));
             }
         }
 
@@ -390,22 +381,22 @@ impl Project {
         let obstacles = [
             (
                 service.spec.entrypoint.is_some() || service.settings(engine).is_none(),
-                "its command has options that a managed database lacks",
+                texts::command_has_options_managed_database(),
             ),
-            (schema.is_none(), "it names no database of its own, so the application may create some"),
+            (schema.is_none(), texts::names_no_database_own_so()),
             (
                 engine == Engine::Mysql && (!has_user || values().any(|value| value == "root")),
-                "the application logs in as root",
+                texts::application_logs_in_as_root(),
             ),
-            (values().any(is_other), "another service uses a second database in it"),
-            (others().any(|other| service.shares_data(&other.spec)), "another service mounts its data"),
+            (values().any(is_other), texts::another_service_uses_second_database()),
+            (others().any(|other| service.shares_data(&other.spec)), texts::another_service_mounts_data()),
             (
                 others().any(|other| other.engine() == Some(engine)),
-                "the file has several databases of this engine",
+                texts::file_has_several_databases_engine(),
             ),
         ];
 
-        obstacles.iter().find(|it| it.0).map(|it| it.1.to_owned())
+        obstacles.into_iter().find_map(|(applies, why)| applies.then_some(why))
     }
 }
 

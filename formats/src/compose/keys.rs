@@ -1,41 +1,41 @@
 //! Tables of the Compose keys that are not implemented. A key that is in none of them is refused.
 
+use scp_model::Text;
+
 use self::Treatment::{Ignored, Refused, Warned};
 use super::{Map, Report};
+use crate::texts;
 
 pub(super) enum Treatment {
     /// The key is ignored; holds the reason.
-    Ignored(&'static str),
+    Ignored(fn() -> Text),
     /// Ignored, although the service may behave differently.
-    Warned(&'static str),
+    Warned(fn() -> Text),
     /// The key is refused; holds the remedy.
-    Refused(&'static str),
+    Refused(fn() -> Text),
 }
 
 /// A table of key treatments. Each entry's keys are separated by spaces.
 type Table = &'static [(&'static str, Treatment)];
 
-pub(super) const NEEDS_VM: &str = "Remove it if the service works without it, or run the software in a VM";
-const OWN_ADDRESSES: Treatment = Ignored("the city gives the services their addresses");
-const DOCKER_ONLY: Treatment = Ignored("only Docker uses it");
-const LIMITS: Treatment = Ignored("a service has only a memory limit, and the application's --vcpus");
-const FLATTEN: Treatment = Refused(
-    "Push the file that this command writes: `docker compose config --no-path-resolution -o flat.yaml`",
-);
+const OWN_ADDRESSES: Treatment = Ignored(texts::city_gives_services_addresses);
+const DOCKER_ONLY: Treatment = Ignored(texts::only_docker_uses);
+const LIMITS: Treatment = Ignored(texts::service_has_only_memory_limit);
+const FLATTEN: Treatment = Refused(texts::push_file_command_writes_docker);
 
 pub(super) const TOP: Table = &[
-    ("version", Ignored("it is obsolete")),
-    ("name", Ignored("the application is named by --name, or after the folder")),
+    ("version", Ignored(texts::obsolete_term)),
+    ("name", Ignored(texts::application_named_by_name_or)),
     ("include", FLATTEN),
-    ("models", Refused(NEEDS_VM)),
+    ("models", Refused(texts::remove_if_service_works_without)),
 ];
 
 pub(super) const SERVICE: Table = &[
     ("labels annotations attach develop stdin_open tty isolation", DOCKER_ONLY),
-    ("expose", Ignored("services reach all ports of each other")),
-    ("logging", Ignored("the output goes to the application's log")),
-    ("pull_policy pull_refresh_after", Ignored("each push pulls the images")),
-    ("platform", Ignored("images are pulled for the servers' processors")),
+    ("expose", Ignored(texts::services_reach_all_ports_each)),
+    ("logging", Ignored(texts::output_goes_application_log)),
+    ("pull_policy pull_refresh_after", Ignored(texts::each_push_pulls_images)),
+    ("platform", Ignored(texts::images_pulled_for_servers_processors)),
     ("domainname mac_address", OWN_ADDRESSES),
     (
         "cpus cpu_count cpu_percent cpu_period cpu_quota cpu_rt_period cpu_rt_runtime cpu_shares cpuset blkio_config \
@@ -44,39 +44,37 @@ pub(super) const SERVICE: Table = &[
     ),
     (
         "cap_drop security_opt ulimits sysctls shm_size group_add",
-        Warned("all sandboxes have the same restrictions"),
+        Warned(texts::all_sandboxes_have_same_restrictions),
     ),
-    ("dns dns_opt dns_search", Warned("services use the DNS of the project's network")),
+    ("dns dns_opt dns_search", Warned(texts::services_use_dns_project_network)),
     ("extends", FLATTEN),
-    ("external_links", Refused("Remove it, and give the service an address or a name in DNS")),
-    ("network_mode", Refused("Remove it: services reach each other by name")),
-    ("volumes_from", Refused("Mount the same named volumes in both services")),
-    (
-        "pre_start post_start pre_stop",
-        Refused("Move the command into the entrypoint, or into a service of its own"),
-    ),
+    ("external_links", Refused(texts::remove_give_service_address_or)),
+    ("network_mode", Refused(texts::remove_services_reach_each_other)),
+    ("volumes_from", Refused(texts::mount_same_named_volumes_in)),
+    ("pre_start post_start pre_stop", Refused(texts::move_command_into_entrypoint_or)),
     (
         "privileged devices device_cgroup_rules gpus pid ipc uts userns_mode cgroup cgroup_parent runtime \
          credential_spec use_api_socket provider models",
-        Refused(NEEDS_VM),
+        Refused(texts::remove_if_service_works_without),
     ),
 ];
 
 pub(super) const DEPLOY: Table = &[
     ("mode labels placement update_config rollback_config endpoint_mode", DOCKER_ONLY),
-    ("restart_policy", Warned("only the service's key restart counts")),
+    ("restart_policy", Warned(texts::only_service_key_restart_counts)),
 ];
-pub(super) const RESOURCES: Table =
-    &[("cpus pids memory", LIMITS), ("devices generic_resources", Refused(NEEDS_VM))];
+pub(super) const RESOURCES: Table = &[
+    ("cpus pids memory", LIMITS),
+    ("devices generic_resources", Refused(texts::remove_if_service_works_without)),
+];
 pub(super) const HEALTHCHECK: Table = &[("start_interval", DOCKER_ONLY)];
-pub(super) const DEPENDENCY: Table = &[("restart", Ignored("each release restarts all services"))];
-pub(super) const ENV_FILE: Table =
-    &[("format", Refused("Remove it, and put the file's values in single quotes"))];
+pub(super) const DEPENDENCY: Table = &[("restart", Ignored(texts::each_release_restarts_all_services))];
+pub(super) const ENV_FILE: Table = &[("format", Refused(texts::remove_put_file_values_in))];
 pub(super) const PORT: Table = &[("name mode app_protocol", DOCKER_ONLY)];
 
 pub(super) const NETWORK: Table = &[
-    ("external", Warned("the containers of other Compose files cannot be reached by name")),
-    ("ipv4_address ipv6_address link_local_ips", Warned("services must reach each other by name")),
+    ("external", Warned(texts::containers_other_compose_files_cannot)),
+    ("ipv4_address ipv6_address link_local_ips", Warned(texts::services_must_reach_each_other)),
     (
         "driver driver_opts ipam attachable enable_ipv4 enable_ipv6 labels mac_address priority gw_priority interface_name",
         OWN_ADDRESSES,
@@ -85,21 +83,18 @@ pub(super) const NETWORK: Table = &[
 
 pub(super) const VOLUME: Table = &[
     ("name labels", DOCKER_ONLY),
-    (
-        "external driver driver_opts",
-        Refused("Remove it: the volume is then created on the application's share"),
-    ),
+    ("external driver driver_opts", Refused(texts::remove_volume_then_created_on)),
 ];
 pub(super) const MOUNT: Table = &[
     ("consistency bind labels", DOCKER_ONLY),
-    ("tmpfs", Ignored("a tmpfs takes no options")),
-    ("uid gid mode", Ignored("every user of the service can read the file")),
+    ("tmpfs", Ignored(texts::tmpfs_takes_no_options)),
+    ("uid gid mode", Ignored(texts::every_user_service_can_read)),
 ];
 pub(super) const FILE: Table = &[
     ("name labels", DOCKER_ONLY),
     (
         "external environment content driver driver_opts template_driver",
-        Refused("Put the value into a file beside the Compose file, and write `file: ./NAME`"),
+        Refused(texts::put_value_into_file_beside),
     ),
 ];
 
@@ -110,12 +105,10 @@ impl Report {
             let place = &node.place;
             match table.iter().find(|row| row.0.split(' ').any(|listed| listed == key)).map(|row| &row.1) {
                 Some(Refused(_) | Warned(_)) if node.is_off() => {}
-                Some(Ignored(why)) => self.note(place, format!("ignored, because {why}")),
-                Some(Warned(why)) => self.warn(place, format!("ignored, and {why}"), ""),
-                Some(Refused(remedy)) => self.refuse(place, "this key is not supported", remedy),
-                None => {
-                    self.refuse(place, "this key is not known here", "Check its spelling and its indentation")
-                }
+                Some(Ignored(why)) => self.note(place, texts::ignored_because(&why())),
+                Some(Warned(why)) => self.warn(place, texts::ignored_why(&why()), ""),
+                Some(Refused(remedy)) => self.refuse(place, texts::key_not_supported(), remedy()),
+                None => self.refuse(place, texts::key_not_known_here(), texts::check_spelling_indentation()),
             }
         }
     }

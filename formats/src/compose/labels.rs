@@ -9,6 +9,7 @@ use super::{Map, Place, Project, Reader, report::items, yaml::Value};
 use crate::{
     detect::index::pattern,
     restrictions::{Admits, Scope, from_pcre, matching},
+    texts,
 };
 
 /// Kinds of Traefik's middlewares that admit every client.
@@ -40,7 +41,7 @@ impl Reader<'_> {
             match self.file(item.text().unwrap_or_default()) {
                 Ok(text) => labels.extend(text.lines().map(|line| entry(&item.place, line))),
                 Err(error) => {
-                    self.report.refuse(&item.place, error.message, "Put the file beside the Compose file")
+                    self.report.refuse(&item.place, error.message, texts::put_file_beside_compose_file())
                 }
             }
         }

@@ -33,7 +33,7 @@ use self::{
     variables::Variables,
     yaml::{Map, Node},
 };
-use crate::{Error, Result, advisor::Observation, config, path};
+use crate::{Error, Result, advisor::Observation, config, path, texts};
 
 /// File names, in Docker Compose's order of preference.
 const FILES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
@@ -113,11 +113,7 @@ pub fn read(read_file: ReadFile<'_>, name: &str, options: &ComposeOptions) -> Re
     let mut services = BTreeMap::new();
     for (name, place, keys) in reader.active(top.remove("services"), options) {
         if services.len() == SERVICES_MAX {
-            reader.report.refuse(
-                &place,
-                format!("there are more than {SERVICES_MAX} services"),
-                "Split the file",
-            );
+            reader.report.refuse(&place, texts::there_more_than_services(&SERVICES_MAX), texts::split_file());
             break;
         }
 
@@ -141,7 +137,7 @@ impl Reader<'_> {
     fn optional_file(&mut self, name: &str) -> Result<Option<String>> {
         let name = path::normalise(name).map_err(|fault| Error::settings(format!("{name:?} {fault}")))?;
         if self.bytes_left == 0 {
-            return Err(Error::settings("the files exceed 4 MiB together with their variables"));
+            return Err(Error::settings(texts::files_exceed_mib_together_with()));
         }
         let Some(bytes) = (self.read_file)(&name)? else { return Ok(None) };
         self.bytes_left = self.bytes_left.saturating_sub(bytes.len());
@@ -154,7 +150,7 @@ impl Reader<'_> {
     }
 
     fn file(&mut self, name: &str) -> Result<String> {
-        let missing = || Error::settings(format!("{name:?} is not a file in the Compose file's folder"));
+        let missing = || Error::settings(texts::not_file_in_compose_file(&format!("{name:?}")));
         self.optional_file(name)?.ok_or_else(missing)
     }
 
@@ -162,9 +158,7 @@ impl Reader<'_> {
     fn load(&mut self, name: &str, options: &ComposeOptions) -> Result<Node> {
         let main = options.file.as_deref().unwrap_or(FILES[0]);
         if main.contains(['/', '\\']) || options.overrides.len() > OVERRIDES_MAX {
-            return Err(Error::settings(format!(
-                "the Compose file must be at the top of its package, with at most {OVERRIDES_MAX} override files"
-            )));
+            return Err(Error::settings(texts::compose_file_must_be_at(&OVERRIDES_MAX)));
         }
 
         let mut root = yaml::parse(main, &self.file(main)?)?;
@@ -178,8 +172,8 @@ impl Reader<'_> {
         let mut overrides = options.overrides.clone();
         let listed = if overrides.is_empty() { self.variables.get("COMPOSE_FILE") } else { None };
         if listed.is_some_and(|variable| variable != main) {
-            let remedy = "Push the first of its files, and name the others with --compose-file";
-            self.report.refuse(&root.place, "the variable COMPOSE_FILE names other files", remedy);
+            let remedy = texts::push_first_files_name_others();
+            self.report.refuse(&root.place, texts::variable_compose_file_names_other(), remedy);
         }
 
         let has_default = listed.is_none() && FILES.contains(&main);
@@ -223,7 +217,7 @@ impl Reader<'_> {
             {
                 active.push((name, place, keys));
             } else {
-                self.report.note(&place, format!("this service starts only with --profile {}", profiles[0]));
+                self.report.note(&place, texts::service_starts_only_with_profile(&profiles[0]));
             }
         }
         active

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use scp_client::v1::AppServiceMount;
 
 use super::{Map, Node, Place, Reader, keys, report::items};
-use crate::path;
+use crate::{path, texts};
 
 pub(super) const VOLUME: &str = "volume";
 pub(super) const PACKAGE: &str = "package";
@@ -28,17 +28,13 @@ impl Reader<'_> {
         for (name, node) in report.map(top.remove("volumes")) {
             if name.starts_with('.') || !name.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))
             {
-                report.expected(&node.place, "a volume's name with letters, digits, - and _");
+                report.expected(&node.place, texts::volume_name_with_letters_digits());
             }
 
             if let Some(other) =
                 node.text_of("name").and_then(|text| names.insert(text.to_owned(), name.clone()))
             {
-                report.refuse(
-                    &node.place,
-                    format!("it has the same name as {other}"),
-                    "Use only one of the two",
-                );
+                report.refuse(&node.place, texts::has_same_name_as(&other), texts::use_only_one_two());
             }
 
             let mut keys = report.map(Some(node));
@@ -57,8 +53,8 @@ impl Reader<'_> {
         }
 
         if let Some(node) = top.get("secrets") {
-            let message = "their files are stored in the package, which is not sealed as variables are";
-            report.warn(&node.place, message, "Prefer variables if the images take them");
+            let message = texts::their_files_stored_in_package();
+            report.warn(&node.place, message, texts::prefer_variables_if_images_take());
         }
 
         for (kind, _) in FILE_KINDS {
@@ -87,7 +83,7 @@ impl Reader<'_> {
             let text = item.text().unwrap_or_default();
             let (target, options) = text.split_once(':').unwrap_or((text, ""));
             if !options.is_empty() {
-                self.report.note(&item.place, "its options are ignored");
+                self.report.note(&item.place, texts::options_ignored());
             }
             stated.push((item.place.clone(), Some((target.to_owned(), mount(TMPFS, "")))));
         }
@@ -106,9 +102,7 @@ impl Reader<'_> {
                 Ok(path) if target.starts_with('/') && !path.is_empty() => {
                     last.insert(format!("/{path}"), (place, mount));
                 }
-                _ => {
-                    self.report.expected(&place, "an absolute path as the target, such as data:/var/lib/data")
-                }
+                _ => self.report.expected(&place, texts::absolute_path_as_target_such()),
             }
         }
 
@@ -126,7 +120,7 @@ impl Reader<'_> {
             [source, target] if !source.is_empty() => (source, target, "rw"),
             [source, target, options] if !source.is_empty() => (source, target, options),
             _ => {
-                self.report.expected(place, "SOURCE:TARGET or SOURCE:TARGET:ro, and set the variables in it");
+                self.report.expected(place, texts::source_target_or_source_target());
                 return None;
             }
         };
@@ -136,7 +130,7 @@ impl Reader<'_> {
             match option {
                 "ro" | "rw" => mount.read_only = option == "ro",
                 "nocopy" => mount.no_copy = true,
-                _ => self.report.note(place, format!("the option {option} is ignored")),
+                _ => self.report.note(place, texts::option_ignored(&option)),
             }
         }
 
@@ -150,8 +144,9 @@ impl Reader<'_> {
             ["type", "source", "target"].map(|key| report.text(keys.remove(key)).unwrap_or_default());
 
         let mut options = report.map(keys.remove(VOLUME));
-        let subpath = report
-            .parsed(options.remove("subpath"), "a path within the volume", |text| path::normalise(text).ok());
+        let subpath = report.parsed(options.remove("subpath"), texts::path_within_volume(), |text| {
+            path::normalise(text).ok()
+        });
         let mount = AppServiceMount {
             kind,
             source: path::join(&source, &subpath.unwrap_or_default()),
@@ -172,9 +167,8 @@ impl Reader<'_> {
         self.report.remaining(keys, keys::MOUNT);
 
         let Some(file) = self.files.get(&format!("{kind}/{name}")) else {
-            let remedy =
-                format!("Create the file, and declare it under the top-level key {kind} with `file: ./NAME`");
-            self.report.refuse(&place, format!("{name} has no file in the Compose file's folder"), &remedy);
+            let remedy = texts::create_file_declare_under_top(&kind);
+            self.report.refuse(&place, texts::has_no_file_in_compose(&name), remedy);
             return None;
         };
 
@@ -193,36 +187,34 @@ impl Reader<'_> {
         let volume = source.split('/').next().unwrap_or_default();
         match (mount.kind.as_str(), inside) {
             (BIND, None) if matches!(target, "/etc/localtime" | "/etc/timezone") => {
-                report.note(place, "ignored, because each service has the application's time zone");
+                report.note(place, texts::ignored_because(&texts::each_service_has_time_zone()));
             }
             (TMPFS, _) if is_run || target == "/dev/shm" => {
-                report.note(place, format!("{target} is ignored, because it is temporary in every sandbox"));
+                report.note(place, texts::ignored_because_temporary_in_every(&target));
             }
-            _ if is_system || is_run => {
-                report.refuse(place, format!("nothing can be mounted at {target}"), keys::NEEDS_VM)
-            }
+            _ if is_system || is_run => report.refuse(
+                place,
+                texts::nothing_can_be_mounted_at(&target),
+                texts::remove_if_service_works_without(),
+            ),
             (TMPFS, _) => return Some(AppServiceMount { source: String::new(), ..mount }),
             (VOLUME, Some(source)) if self.volumes.contains(volume) => {
                 return Some(AppServiceMount { source, ..mount });
             }
             (VOLUME, _) if source.is_empty() => return Some(mount),
-            (VOLUME, _) => report.refuse(
-                place,
-                format!("the volume {source} is not declared"),
-                "Add it to the top-level key volumes, or start a folder's path with ./",
-            ),
+            (VOLUME, _) => {
+                report.refuse(place, texts::volume_not_declared(&source), texts::add_top_level_key_volumes())
+            }
             (BIND, Some(source)) => return Some(AppServiceMount { kind: PACKAGE.into(), source, ..mount }),
-            (BIND, None) if source.ends_with(".sock") => report.refuse(
-                place,
-                format!("{source} is a socket of the server"),
-                "Remove the mount or its service: the city routes requests and restarts services itself",
-            ),
+            (BIND, None) if source.ends_with(".sock") => {
+                report.refuse(place, texts::socket_server(&source), texts::remove_mount_or_service_city())
+            }
             (BIND, None) => report.refuse(
                 place,
-                format!("{source:?} is outside the Compose file's folder"),
-                "Use a named volume for data. Copy other files into the folder, and write ./NAME",
+                texts::outside_compose_file_folder(&format!("{source:?}")),
+                texts::use_named_volume_for_data(),
             ),
-            _ => report.expected(place, "volume, bind or tmpfs as its type"),
+            _ => report.expected(place, texts::volume_bind_or_tmpfs_as()),
         }
 
         None

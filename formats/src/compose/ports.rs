@@ -6,6 +6,7 @@ use scp_client::v1;
 use scp_model::app::service::INTERNAL_VARIABLE;
 
 use super::{Node, Place, Project, Report, keys, report::items};
+use crate::texts;
 
 /// Ports of TLS, mail, databases, queues and other protocols that are not plain HTTP, so the router cannot
 /// forward to them.
@@ -60,7 +61,7 @@ pub(super) fn read(node: Option<Node>, report: &mut Report) -> Vec<Port> {
                 let address = address.trim_matches(['[', ']']).to_owned();
                 ports.push(Port { first, last, published, address, protocol, place });
             }
-            None => report.expected(&place, "PORT or PUBLISHED:PORT, such as 8080:80"),
+            None => report.expected(&place, texts::port_or_published_port_such()),
         }
     }
     ports
@@ -84,9 +85,8 @@ impl Project {
             for Port { first, last, protocol, place, .. } in &service.ports {
                 if service.spec.http_port != Some(*first) || protocol != "tcp" || first != last {
                     let end = if first == last { String::new() } else { format!("-{last}") };
-                    let message = format!(
-                        "{first}{end}/{protocol} of {name} is not published; the other services reach it"
-                    );
+                    let message =
+                        texts::not_published_other_services_reach(&format!("{first}{end}/{protocol}"), &name);
                     self.report.note(place, message);
                 }
             }
@@ -97,8 +97,8 @@ impl Project {
         let port = stated.split_once(':').and_then(|it| Some((it.0.to_owned(), it.1.parse::<u16>().ok()?)));
         let port = port.filter(|it| it.1 > 0 && self.services.contains_key(&it.0));
         if port.is_none() && stated != "none" {
-            let remedy = "Write SERVICE:PORT with the port inside the container, or none";
-            self.report.refuse(&self.place, format!("--web {stated} names no port of a service"), remedy);
+            let remedy = texts::write_service_port_with_port();
+            self.report.refuse(&self.place, texts::web_names_no_port_service(&stated), remedy);
         }
         port
     }
@@ -137,13 +137,9 @@ impl Project {
         {
             let address = &port.address;
             let first = port.first;
-            let remedy =
-                format!("To publish it, add --web {name}:{first}. To restrict it, add --staff-network CIDR");
-            self.report.warn(
-                &port.place,
-                format!("this port is bound to {address}, and gets no route"),
-                &remedy,
-            );
+            let remedy = texts::publish_add_web(&format!("{name}:{first}"))
+                .then(&texts::restrict_add_staff_network_cidr());
+            self.report.warn(&port.place, texts::port_bound_gets_no_route(&address), remedy);
 
             return None;
         } else if !self.is_staff_only {
@@ -155,23 +151,19 @@ impl Project {
         }
         let mut distinct: BTreeSet<(String, u16)> =
             candidates.iter().map(|it| (it.0.clone(), it.1.first)).collect();
-        const REMEDY: &str = "Name the service and its HTTP port with --web SERVICE:PORT";
+        let remedy = texts::name_service_http_port_with();
         match distinct.len() {
             1 => return distinct.pop_first(),
             0 if earlier.is_some() => {
-                self.report.refuse(&self.place, "the route's port is no longer published", REMEDY)
+                self.report.refuse(&self.place, texts::route_port_no_longer_published(), remedy)
             }
-            0 => self.report.warn(
-                &self.place,
-                "no HTTP port is published, so the application gets no requests",
-                REMEDY,
-            ),
+            0 => self.report.warn(&self.place, texts::no_http_port_published_so(), remedy),
             _ => {
                 let all: Vec<String> = distinct.iter().map(|it| format!("{}:{}", it.0, it.1)).collect();
                 self.report.refuse(
                     &candidates[0].1.place,
-                    format!("only one of {} can get the route", all.join(", ")),
-                    REMEDY,
+                    texts::only_one_can_get_route(&all.join(", ")),
+                    remedy,
                 );
             }
         }

@@ -1,9 +1,12 @@
 //! Collects findings, and takes values of an expected shape. A fault does not end the reading, so that one run shows all.
 
-use std::sync::Arc;
+use std::{fmt::Display, sync::Arc};
 
 use super::yaml::{Map, Node, Value};
-use crate::advisor::{MigrationPath, Observation, Severity, Subject};
+use crate::{
+    advisor::{MigrationPath, Observation, Severity, Subject},
+    texts,
+};
 
 /// Maximum number of findings per severity.
 const FINDINGS_MAX: usize = 200;
@@ -22,22 +25,24 @@ pub(super) struct Report {
 }
 
 impl Report {
-    pub fn refuse(&mut self, place: &Place, message: impl AsRef<str>, remedy: &str) {
-        self.add(Severity::Blocker, place, message.as_ref(), remedy);
+    pub fn refuse(&mut self, place: &Place, message: impl Display, remedy: impl Display) {
+        self.add(Severity::Blocker, place, &message, &remedy);
     }
 
-    pub fn warn(&mut self, place: &Place, message: impl AsRef<str>, remedy: &str) {
-        self.add(Severity::Warning, place, message.as_ref(), remedy);
+    pub fn warn(&mut self, place: &Place, message: impl Display, remedy: impl Display) {
+        self.add(Severity::Warning, place, &message, &remedy);
     }
 
-    pub fn note(&mut self, place: &Place, message: impl AsRef<str>) {
-        self.add(Severity::Note, place, message.as_ref(), "");
+    pub fn note(&mut self, place: &Place, message: impl Display) {
+        self.add(Severity::Note, place, &message, &"");
     }
 
     /// Adds a finding. Duplicates only increase a count, except for blockers, which are listed once per source line.
-    fn add(&mut self, severity: Severity, place: &Place, message: &str, remedy: &str) {
-        let separator = if place.key.is_empty() { "" } else { ": " };
-        let message = format!("{:.200}{separator}{message:.600}", place.key);
+    fn add(&mut self, severity: Severity, place: &Place, message: &dyn Display, remedy: &dyn Display) {
+        let key = format!("{:.200}", place.key);
+        let message = format!("{message:.600}");
+        let message =
+            if key.is_empty() { message } else { scp_model::texts::explanation(&key, &message).into() };
         let line = Some(place.line);
         let is_same = |observation: &Observation| {
             observation.message == message && (severity != Severity::Blocker || observation.line == line)
@@ -51,7 +56,7 @@ impl Report {
                 severity,
                 is_suspected: false,
                 message,
-                advice: remedy.to_owned(),
+                advice: remedy.to_string(),
                 file: Some(place.file.to_string()),
                 line,
                 count: 1,
@@ -60,15 +65,15 @@ impl Report {
         }
     }
 
-    pub fn expected(&mut self, place: &Place, form: &str) {
-        self.refuse(place, "the value is not valid", &format!("Write {form}"));
+    pub fn expected(&mut self, place: &Place, form: impl Display) {
+        self.refuse(place, texts::value_not_valid(), texts::write_form(&form));
     }
 
     pub fn map(&mut self, node: Option<Node>) -> Map {
         match node {
             Some(Node { value: Value::Map(map), .. }) => return map,
             None | Some(Node { value: Value::Null, .. }) => {}
-            Some(node) => self.expected(&node.place, "lines of `key: value`, indented and without dashes"),
+            Some(node) => self.expected(&node.place, texts::lines_key_value_indented_without()),
         }
         Map::new()
     }
@@ -79,7 +84,12 @@ impl Report {
     }
 
     /// Returns `None` for an absent, empty or refused value. `form` describes what `parse` accepts.
-    pub fn parsed<T>(&mut self, node: Option<Node>, form: &str, parse: fn(&str) -> Option<T>) -> Option<T> {
+    pub fn parsed<T>(
+        &mut self,
+        node: Option<Node>,
+        form: impl Display,
+        parse: fn(&str) -> Option<T>,
+    ) -> Option<T> {
         let node = node.filter(|node| !matches!(node.value, Value::Null) && node.text() != Some(""))?;
         let value = node.text().and_then(parse);
         if value.is_none() {
@@ -89,9 +99,7 @@ impl Report {
     }
 
     pub fn text(&mut self, node: Option<Node>) -> Option<String> {
-        self.parsed(node, "a single value, in quotation marks if it has a colon", |text| {
-            Some(text.to_owned())
-        })
+        self.parsed(node, texts::single_value_in_quotation_marks(), |text| Some(text.to_owned()))
     }
 
     pub fn texts(&mut self, node: Option<Node>) -> Vec<String> {
@@ -99,7 +107,7 @@ impl Report {
     }
 
     pub fn flag(&mut self, node: Option<Node>) -> Option<bool> {
-        self.parsed(node, "true or false", |text| match text.to_lowercase().as_str() {
+        self.parsed(node, scp_model::texts::true_or_false(), |text| match text.to_lowercase().as_str() {
             "true" | "yes" | "y" | "on" => Some(true),
             "false" | "no" | "n" | "off" => Some(false),
             _ => None,

@@ -15,19 +15,17 @@ use super::{
     Map, Node, Place, Reader, Report, Service, Variables, keys, report::items, scalars,
     variables::is_variable, yaml::Value,
 };
+use crate::texts;
 
 const CONDITIONS: [&str; 3] = ["service_started", "service_healthy", "service_completed_successfully"];
 /// Capabilities that the root user of every sandbox has.
 const CAPABILITIES: [&str; 9] =
     ["CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "KILL", "SETGID", "SETUID", "SETPCAP", "NET_BIND_SERVICE"];
-const DURATION: &str = "a duration such as 1m30s";
-const BUILD_ELSEWHERE: &str = "On another computer run `docker build -t REGISTRY/NAME:TAG FOLDER` and \
-    `docker push REGISTRY/NAME:TAG`, and give the service `image: REGISTRY/NAME:TAG`";
 
 impl Reader<'_> {
     pub(super) fn service(&mut self, name: &str, place: Place, mut keys: Map) -> Service {
         if let Err(error) = Name::new(name) {
-            self.report.refuse(&place, error.to_string(), "Rename the service");
+            self.report.refuse(&place, error, texts::rename_service());
         }
 
         let mut env = self.environment(&mut keys);
@@ -75,7 +73,11 @@ impl Reader<'_> {
         for item in items(keys.remove("cap_add")) {
             let name = item.text().unwrap_or_default().to_uppercase();
             if !CAPABILITIES.contains(&name.trim_start_matches("CAP_")) {
-                report.refuse(&item.place, format!("no sandbox has the capability {name}"), keys::NEEDS_VM);
+                report.refuse(
+                    &item.place,
+                    texts::no_sandbox_has_capability(&name),
+                    texts::remove_if_service_works_without(),
+                );
             }
         }
 
@@ -90,7 +92,7 @@ impl Reader<'_> {
 
         for (name, node) in self.report.map(keys.remove("environment")) {
             if !is_variable(&name) {
-                self.report.expected(&node.place, "a variable's name with letters, digits and underscores");
+                self.report.expected(&node.place, texts::variable_name_with_letters_digits());
             }
 
             let value = match node.value {
@@ -119,7 +121,7 @@ impl Reader<'_> {
                 Ok(_) if !files.insert(file.clone()) => {}
                 Ok(text) => self.dotenv(&file, &text, &stated, &mut all),
                 Err(error) => {
-                    self.report.refuse(&place, error.message, "Put the file beside the Compose file")
+                    self.report.refuse(&place, error.message, texts::put_file_beside_compose_file())
                 }
             }
 
@@ -177,27 +179,28 @@ pub(super) fn separate(services: &mut BTreeMap<String, Service>, managed: &BTree
 fn image(place: &Place, keys: &mut Map, report: &mut Report) -> Option<String> {
     let image = keys.remove("image").filter(|image| !image.is_off());
     match (keys.remove("build"), &image) {
-        (Some(build), None) => report.refuse(&build.place, "the city builds no Dockerfile", BUILD_ELSEWHERE),
+        (Some(build), None) => report.refuse(
+            &build.place,
+            texts::city_builds_no_dockerfile(),
+            texts::on_another_computer_run_docker(),
+        ),
         (Some(build), Some(_)) => report.warn(
             &build.place,
-            "ignored, and the service's image is pulled",
-            "If the vendor does not publish that image, build it elsewhere and name your own registry",
+            texts::ignored_service_image_pulled(),
+            texts::if_vendor_does_not_publish(),
         ),
         (None, None) if !keys.contains_key("extends") => {
-            report.refuse(place, "the service has no image", "Add `image: REGISTRY/NAME:TAG`");
+            report.refuse(place, texts::service_has_no_image(), texts::add_image_registry_name_tag());
         }
         (None, _) => {}
     }
 
-    report.parsed(image, "NAME:TAG or REGISTRY/NAME:TAG, and set the variables in it", scalars::image)
+    report.parsed(image, texts::name_tag_or_registry_name(), scalars::image)
 }
 
 /// Converts `extra_hosts` into an environment variable, whose entries the server adds to the service's
 /// `/etc/hosts`.
 fn extra_hosts(node: Option<Node>, report: &mut Report) -> Option<(String, String)> {
-    const FORM: &str =
-        "NAME=ADDRESS with a fixed IP address; no service reaches its server, as host-gateway asks";
-
     fn parse(text: &str) -> Option<String> {
         let (name, address) = text.split_once(['=', ':'])?;
         let address: IpAddr = address.trim_matches(['[', ']']).parse().ok()?;
@@ -205,8 +208,10 @@ fn extra_hosts(node: Option<Node>, report: &mut Report) -> Option<(String, Strin
         (is_name && !name.is_empty()).then(|| format!("{name}={address}"))
     }
 
-    let hosts: Vec<String> =
-        items(node).into_iter().filter_map(|item| report.parsed(Some(item), FORM, parse)).collect();
+    let hosts: Vec<String> = items(node)
+        .into_iter()
+        .filter_map(|item| report.parsed(Some(item), texts::name_address_with_fixed_ip(), parse))
+        .collect();
     (!hosts.is_empty()).then(|| ("SCP_EXTRA_HOSTS".to_owned(), hosts.join(" ")))
 }
 
@@ -214,13 +219,13 @@ fn command(node: Option<Node>, report: &mut Report) -> Option<Vec<String>> {
     let node = node.filter(|node| !matches!(node.value, Value::Null))?;
     let Some(text) = node.text() else { return Some(report.texts(Some(node))) };
     let Some((arguments, operator)) = scalars::arguments(text) else {
-        report.expected(&node.place, "a closing quotation mark");
+        report.expected(&node.place, texts::closing_quotation_mark());
         return None;
     };
 
     if let Some(operator) = operator {
-        let message = format!("no shell runs it, so it ends before the {operator}, as in Docker");
-        report.warn(&node.place, message, "To run all of it, write `sh -c '…'`");
+        let message = texts::no_shell_runs_so_ends(&operator);
+        report.warn(&node.place, message, texts::run_all_write_sh_c());
     }
 
     Some(arguments)
@@ -237,7 +242,7 @@ fn healthcheck(node: Option<Node>, report: &mut Report) -> AppServiceCheck {
             (None, _) | (Some("NONE"), 1) | (Some("CMD"), 2..) | (Some("CMD-SHELL"), 2) => {}
             // Docker passes the further items to the shell as its parameters.
             (Some("CMD-SHELL"), 3..) => drop(test.splice(..1, ["CMD", "/bin/sh", "-c"].map(String::from))),
-            _ => report.expected(&place, "a command, or a list that starts with CMD or CMD-SHELL"),
+            _ => report.expected(&place, texts::command_or_list_starts_with()),
         }
     }
 
@@ -245,10 +250,13 @@ fn healthcheck(node: Option<Node>, report: &mut Report) -> AppServiceCheck {
         test = vec!["NONE".to_owned()];
     }
 
-    let [interval_ms, timeout_ms, start_period_ms] = ["interval", "timeout", "start_period"]
-        .map(|key| report.parsed(keys.remove(key), DURATION, scalars::duration_ms).unwrap_or_default());
+    let [interval_ms, timeout_ms, start_period_ms] = ["interval", "timeout", "start_period"].map(|key| {
+        report
+            .parsed(keys.remove(key), texts::duration_such_as_m30s(), scalars::duration_ms)
+            .unwrap_or_default()
+    });
     let retries = report
-        .parsed(keys.remove("retries"), "a number", |text| text.parse::<u32>().ok())
+        .parsed(keys.remove("retries"), scp_model::texts::number_term(), |text| text.parse::<u32>().ok())
         .unwrap_or_default();
     report.remaining(keys, keys::HEALTHCHECK);
     AppServiceCheck { test, interval_ms, timeout_ms, start_period_ms, retries }
@@ -257,11 +265,11 @@ fn healthcheck(node: Option<Node>, report: &mut Report) -> AppServiceCheck {
 fn restart(node: Option<Node>, report: &mut Report) -> Option<String> {
     let node = node?;
     if node.text().is_some_and(|text| text.starts_with("on-failure:")) {
-        report.note(&node.place, "the number of attempts is ignored");
+        report.note(&node.place, texts::number_attempts_ignored());
         return Some("on-failure".to_owned());
     }
 
-    report.parsed(Some(node), "always, unless-stopped, on-failure or no", |text| match text {
+    report.parsed(Some(node), texts::always_unless_stopped_on_failure(), |text| match text {
         "unless-stopped" => Some("always".to_owned()),
         "always" | "on-failure" | "no" => Some(text.to_owned()),
         _ => None,
@@ -270,9 +278,9 @@ fn restart(node: Option<Node>, report: &mut Report) -> Option<String> {
 
 fn stop_grace_s(node: Option<Node>, report: &mut Report) -> Option<u32> {
     let place = node.as_ref()?.place.clone();
-    let seconds = report.parsed(node, DURATION, scalars::duration_ms)?.div_ceil(1000);
+    let seconds = report.parsed(node, texts::duration_such_as_m30s(), scalars::duration_ms)?.div_ceil(1000);
     if seconds > STOP_GRACE_S_MAX {
-        report.warn(&place, format!("it is shortened to the limit of {STOP_GRACE_S_MAX} seconds"), "");
+        report.warn(&place, texts::shortened_limit_seconds(&STOP_GRACE_S_MAX), "");
     }
     Some(seconds.min(STOP_GRACE_S_MAX))
 }
@@ -282,8 +290,8 @@ fn resources(keys: &mut Map, report: &mut Report) -> Option<u64> {
     let mut deploy = report.map(keys.remove("deploy"));
     for count in [keys.remove("scale"), deploy.remove("replicas")].into_iter().flatten() {
         if count.text() != Some("1") {
-            let remedy = "Remove this key. To turn the service off, give it a profile";
-            report.refuse(&count.place, "each service runs exactly once", remedy);
+            let remedy = texts::remove_key_turn_service_off();
+            report.refuse(&count.place, texts::each_service_runs_exactly_once(), remedy);
         }
     }
 
@@ -298,7 +306,7 @@ fn resources(keys: &mut Map, report: &mut Report) -> Option<u64> {
     }
 
     let parse = |text: &str| scalars::size_mib(text).filter(|mib| matches!(mib, 0 | 32..=65_536));
-    report.parsed(memory, "a size from 32m to 64g", parse).filter(|mib| *mib > 0)
+    report.parsed(memory, texts::size_from_m_g(), parse).filter(|mib| *mib > 0)
 }
 
 fn dependencies(keys: &mut Map, service: &mut Service, report: &mut Report) {
@@ -311,7 +319,7 @@ fn dependencies(keys: &mut Map, service: &mut Service, report: &mut Report) {
     for (other, node) in report.map(keys.remove("depends_on")) {
         let mut keys = report.map(Some(node));
         let parse = |text: &str| CONDITIONS.iter().position(|condition| *condition == text);
-        let condition = report.parsed(keys.remove("condition"), &CONDITIONS.join(" or "), parse);
+        let condition = report.parsed(keys.remove("condition"), CONDITIONS.join(" or "), parse);
         if report.flag(keys.remove("required")) == Some(false) {
             service.optional.insert(other.clone());
         }
@@ -331,9 +339,9 @@ pub(super) fn connect(services: &mut BTreeMap<String, Service>, report: &mut Rep
         for alias in std::mem::take(&mut spec.aliases).into_iter().chain(linked) {
             match hosts.get(&alias) {
                 Some(owner) if owner == name => {}
-                Some(owner) => report.warn(place, format!("its host name {alias} leads only to {owner}"), ""),
+                Some(owner) => report.warn(place, texts::host_name_leads_only(&alias, &owner), ""),
                 None if alias == "localhost" || Name::new(alias.as_str()).is_err() => {
-                    report.note(place, format!("its host name {alias:?} is ignored"));
+                    report.note(place, texts::host_name_ignored(&format!("{alias:?}")));
                 }
                 None => {
                     hosts.insert(alias.clone(), name.clone());
@@ -347,8 +355,8 @@ pub(super) fn connect(services: &mut BTreeMap<String, Service>, report: &mut Rep
             .keys()
             .filter(|dependency| !names.contains(*dependency) && !optional.contains(*dependency))
         {
-            let message = format!("it depends on {other}, which is not an active service");
-            report.refuse(place, message, "Correct the name, or add that service's --profile");
+            let message = texts::depends_on_which_not_active(&other);
+            report.refuse(place, message, texts::correct_name_or_add_service());
         }
 
         spec.depends_on.retain(|other, _| names.contains(other));
@@ -366,8 +374,8 @@ pub(super) fn connect(services: &mut BTreeMap<String, Service>, report: &mut Rep
     for name in &waiting {
         report.refuse(
             &services[name].place,
-            "its dependencies form a cycle",
-            "Remove one from depends_on or links",
+            texts::dependencies_form_cycle(),
+            texts::remove_one_from_depends_on(),
         );
     }
 }

@@ -8,13 +8,12 @@ use super::{
     Place, Reader,
     yaml::{Node, Value},
 };
-use crate::{Result, config::line_at};
+use crate::{Result, config::line_at, texts};
 
 pub(super) type Variables = BTreeMap<String, String>;
 
 /// Maximum nesting of defaults within defaults.
 const DEPTH_MAX: usize = 16;
-const SET_IT: &str = "Set it in .env, or with --var NAME=VALUE";
 
 /// Where a substitution happens, and the variables to fall back on if the project does not define one.
 struct Scope<'a> {
@@ -62,7 +61,8 @@ impl Reader<'_> {
                 let Some((end, value)) =
                     end.and_then(|end| Some((end, self.braced(&inside[..end], scope, depth)?)))
                 else {
-                    self.report.expected(scope.place, "${NAME} or ${NAME:-default}, or $$ for a dollar sign");
+                    self.report
+                        .expected(scope.place, texts::or_or_for_dollar_sign(&"{NAME}", &"{NAME:-default}"));
                     return result;
                 };
                 result += &value;
@@ -74,8 +74,8 @@ impl Reader<'_> {
                     // contains `$`.
                     None => self.report.warn(
                         scope.place,
-                        "the $NAME in this value is not set, and is left out",
-                        "Set it in .env, or write $$ for a dollar sign",
+                        texts::name_in_value_not_set(),
+                        texts::set_in_env_or_write(),
                     ),
                 }
                 rest = &after[length..];
@@ -96,8 +96,8 @@ impl Reader<'_> {
             if value.is_none() {
                 self.report.warn(
                     &place,
-                    format!("the variable {name} is not set, and counts as empty"),
-                    SET_IT,
+                    texts::variable_not_set_counts_as(&name),
+                    texts::set_in_env_or_with(),
                 );
             }
             return Some(value.unwrap_or_default());
@@ -109,8 +109,10 @@ impl Reader<'_> {
             ("-", None) | ("+", Some(_)) => Some(self.substitute(argument, scope, depth + 1)),
             ("+", None) => Some(String::new()),
             ("?", None) => {
-                let message = format!("the variable {name} is required: {argument}");
-                self.report.refuse(&place, message.trim_end_matches([':', ' ']), SET_IT);
+                let required = texts::variable_required(&name);
+                let why = argument.trim_end_matches([':', ' ']);
+                let message = if why.is_empty() { required } else { required.colon(&why) };
+                self.report.refuse(&place, message, texts::set_in_env_or_with());
                 Some(String::new())
             }
             _ => None,
@@ -127,8 +129,8 @@ impl Reader<'_> {
         if self.bytes_left == 0 {
             self.report.refuse(
                 scope.place,
-                "the variables expand to more than 4 MiB",
-                "Mount large values as files",
+                texts::variables_expand_more_than_mib(),
+                texts::mount_large_values_as_files(),
             );
             return Some(String::new());
         }
@@ -172,7 +174,7 @@ impl Reader<'_> {
                         Some(self.substitute(&template, &scope, 0))
                     }
                     Some(None) => {
-                        self.report.expected(&place, "a closing quotation mark");
+                        self.report.expected(&place, texts::closing_quotation_mark());
                         return;
                     }
                 };

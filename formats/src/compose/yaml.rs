@@ -10,7 +10,7 @@ use serde::de::{
 };
 
 use super::Place;
-use crate::{Error, Result, config};
+use crate::{Error, Result, config, texts};
 
 pub(super) type Map = BTreeMap<String, Node>;
 
@@ -42,7 +42,7 @@ pub(super) fn parse(file: &str, text: &str) -> Result<Node> {
     let seed = Seed { text, breaks: &breaks, place: Place { file: file.into(), line: 1, key: "".into() } };
     seed.deserialize(serde_yaml_ng::Deserializer::from_str(text)).map_err(|error| {
         let cause = error.to_string().replace(char::is_control, "?");
-        Error::settings(format!("{file} is not valid YAML: {cause}{}", config::paste_hint(text)))
+        Error::settings(texts::not_valid_yaml(&file).colon(&format!("{cause}{}", config::paste_hint(text))))
     })
 }
 
@@ -58,7 +58,7 @@ fn check_anchors(file: &str, text: &str) -> Result<()> {
             {
                 redefined.insert(name, number);
             } else if let Some(number) = word.strip_prefix('*').and_then(|anchor| redefined.get(anchor)) {
-                return Err(config::at_line(file, *number, "this anchor is defined twice. Rename it"));
+                return Err(config::at_line(file, *number, texts::anchor_defined_twice_rename()));
             }
         }
     }
@@ -133,9 +133,9 @@ impl<'de> Visitor<'de> for Seed<'_> {
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> std::result::Result<Node, A::Error> {
         let mut map = Map::new();
         while let Some(Node { mut place, value, .. }) = entries.next_key_seed(self.clone())? {
-            let Value::Text(key) = value else { return Err(de::Error::custom("a key must be a text")) };
+            let Value::Text(key) = value else { return Err(de::Error::custom(texts::key_must_be_text())) };
             if map.contains_key(&key) {
-                return Err(de::Error::custom(format!("line {} repeats a key of the mapping", place.line)));
+                return Err(de::Error::custom(texts::line_repeats_key_mapping(&place.line)));
             }
             place.key = format!("{key:.80}").into();
             let node = entries.next_value_seed(Seed { place: place.clone(), ..self.clone() })?;
@@ -143,7 +143,7 @@ impl<'de> Visitor<'de> for Seed<'_> {
         }
 
         for base in map.remove("<<").map(Node::into_items).unwrap_or_default() {
-            let Value::Map(base) = base.value else { return Err(de::Error::custom("<< takes mappings")) };
+            let Value::Map(base) = base.value else { return Err(de::Error::custom(texts::takes_mappings())) };
             for (key, node) in base {
                 map.entry(key).or_insert(node);
             }
@@ -157,7 +157,7 @@ impl<'de> Visitor<'de> for Seed<'_> {
         let tag = match name.as_str() {
             "reset" => Tag::Reset,
             "override" => Tag::Override,
-            _ => return Err(de::Error::custom("a value that starts with ! needs quotation marks")),
+            _ => return Err(de::Error::custom(texts::value_starts_with_needs_quotation())),
         };
         Ok(Node { tag: Some(tag), ..content.newtype_variant_seed(self)? })
     }

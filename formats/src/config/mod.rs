@@ -8,7 +8,7 @@ mod settings;
 mod values;
 pub(crate) mod yaml_limits;
 
-use std::{fs::File, io::Read, path::Path};
+use std::{fmt::Display, fs::File, io::Read, path::Path};
 
 pub use dotenv::{parse_dotenv, value_of_file};
 pub(crate) use manifest::parse_vars;
@@ -20,6 +20,7 @@ pub use values::parse_health;
 pub(crate) use values::{directory as shared_directory, prefix};
 
 use scp_client::input::text::{self, TextError};
+use scp_model::texts;
 
 use crate::{Error, Result};
 
@@ -78,8 +79,8 @@ pub(crate) fn paste_hint(text: &str) -> String {
     }
 }
 
-pub(crate) fn at_line(file: &str, line: usize, message: &str) -> Error {
-    Error::settings(format!("{file}, line {line}: {message}"))
+pub(crate) fn at_line(file: &str, line: usize, message: impl Display) -> Error {
+    Error::settings(texts::explanation(&format!("{file}, line {line}"), &message))
 }
 
 /// Returns the known word that an unknown one is probably a misspelling of.

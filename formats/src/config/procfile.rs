@@ -21,7 +21,7 @@ pub fn parse_procfile(text: &str) -> Result<Parsed> {
             continue;
         }
 
-        let invalid = |fault: String| at_line(FILE, number, &fault);
+        let invalid = |fault: String| at_line(FILE, number, fault);
         let is_type =
             |kind: &str| !kind.is_empty() && kind.chars().all(|c| c.is_alphanumeric() || "_-".contains(c));
         let (kind, command) = line

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, ops::Range};
 
-use scp_model::{app::HealthKind, database::Engine};
+use scp_model::{app::HealthKind, database::Engine, texts};
 use toml::{
     Spanned, Table, Value,
     de::{DeTable, DeValue},
@@ -65,7 +65,7 @@ pub fn parse_toml(file: &str, text: &str) -> Result<Parsed> {
         at_line(
             file,
             line,
-            &format!("invalid TOML: {}{}", error.message().trim_end(), super::paste_hint(&text)),
+            format!("invalid TOML: {}{}", error.message().trim_end(), super::paste_hint(&text)),
         )
     })?;
 
@@ -203,7 +203,7 @@ struct Node<'a> {
 
 impl<'a> Node<'a> {
     fn error(&self, fault: &str) -> Error {
-        at_line(self.file, line_at(self.text, self.start), &format!("{}: {fault}", self.label))
+        at_line(self.file, line_at(self.text, self.start), texts::explanation(&self.label, &fault))
     }
 
     fn checked<T>(&self, result: Checked<T>) -> Result<T> {
@@ -270,10 +270,10 @@ impl<'a> Node<'a> {
         let synonym = SYNONYMS.iter().find(|(word, key)| *word == unknown.key && known.contains(key));
         let advice = match synonym.map(|(_, key)| *key).or_else(|| nearest(unknown.key, known)) {
             _ if KEYS.contains(&unknown.key) => "Move it above all tables".to_owned(),
-            Some(key) => format!("Did you mean {key}?"),
+            Some(key) => texts::did_you_mean(&key).capitalised().into(),
             None => format!("The keys are: {}", known.join(", ")),
         };
-        Err(unknown.error(&format!("unknown key. {advice}")))
+        Err(unknown.error(&String::from(texts::sentences(&"unknown key", &advice))))
     }
 
     fn required<'f>(&self, fields: &'f [Self], key: &str) -> Result<&'f Self> {

@@ -1,45 +1,42 @@
 //! The configuration files of Cloud Foundry's and Heroku's buildpacks. Each is obeyed, or named in a warning.
 
 use scp_client::shell::quoted;
-use scp_model::app::Runtime;
+use scp_model::{Text, app::Runtime};
 use serde_json::Value;
 
 use super::{Detection, Topic, has_command, index::Index};
-use crate::{Error, Result, Settings, advisor::PHP_EXTENSIONS, path};
+use crate::{Error, Result, Settings, advisor::PHP_EXTENSIONS, path, texts};
 
 const STATICFILE: &str = "Staticfile";
 const LOGIN_FILE: &str = "Staticfile.auth";
 const PHP_OPTIONS: &str = ".bp-config/options.json";
 /// Scripts that PHP's buildpack runs without a web server, in order of preference.
 const PHP_WORKERS: [&str; 4] = ["app.php", "main.php", "run.php", "start.php"];
-const RULES: &str = "Write its rules, above all those that restrict access, into .htaccess";
-const AT_START: &str = "Run it in --command, or set its variables with --env";
-const IN_BUILD: &str = "Set build in scp.toml to run it";
-const PACKAGES: &str = "List the Debian packages that it needs under packages in scp.toml";
-/// For an application that has got the excluded files since its first push.
-const AS_DIRECTORY: &str = "Unpack the archive, and push its directory";
-const OTHER: &str = "Put what the application needs of it into scp.toml";
 /// The configuration of other web servers, from which only [restrictions](crate::restrictions) are taken.
 const SERVER_FILES: [&str; 6] =
     ["nginx.conf", "nginx/conf", "httpd.conf", "static.json", ".bp-config/httpd", ".bp-config/nginx"];
+
+type Remedy = fn() -> Text;
+
 /// Buildpack files and directories in the package's root that are ignored here, each with its replacement.
-const IGNORED: [(&str, &str); 16] = [
-    ("mime.types", "Use AddType in .htaccess"),
-    (".extensions", IN_BUILD),
-    ("bin/pre_compile", IN_BUILD),
-    ("bin/post_compile", IN_BUILD),
-    (".profile", AT_START),
-    (".profile.d", AT_START),
-    ("Aptfile", PACKAGES),
-    ("apt.yml", PACKAGES),
-    ("environment.yml", "List Python's dependencies in requirements.txt"),
-    (".slugignore", AS_DIRECTORY),
-    (".cfignore", AS_DIRECTORY),
-    (".scpignore", AS_DIRECTORY),
-    ("buildpack.yml", OTHER),
-    (".buildpacks", OTHER),
-    ("project.toml", OTHER),
-    ("heroku.yml", OTHER),
+const IGNORED: [(&str, Remedy); 16] = [
+    ("mime.types", texts::use_addtype_in_htaccess),
+    (".extensions", texts::set_build_in_scp_toml),
+    ("bin/pre_compile", texts::set_build_in_scp_toml),
+    ("bin/post_compile", texts::set_build_in_scp_toml),
+    (".profile", texts::run_in_command_or_set),
+    (".profile.d", texts::run_in_command_or_set),
+    ("Aptfile", texts::list_debian_packages_needs_under),
+    ("apt.yml", texts::list_debian_packages_needs_under),
+    ("environment.yml", texts::list_python_dependencies_in_requirements),
+    // These three are for an application that has got the excluded files since its first push.
+    (".slugignore", texts::unpack_archive_push_directory),
+    (".cfignore", texts::unpack_archive_push_directory),
+    (".scpignore", texts::unpack_archive_push_directory),
+    ("buildpack.yml", texts::put_what_application_needs_into),
+    (".buildpacks", texts::put_what_application_needs_into),
+    ("project.toml", texts::put_what_application_needs_into),
+    ("heroku.yml", texts::put_what_application_needs_into),
 ];
 
 pub(super) fn inspect(
@@ -56,13 +53,10 @@ pub(super) fn inspect(
         matches!(runtime, Runtime::Php | Runtime::Static) && !has_command(&found.settings_under(stated));
     if index.has(LOGIN_FILE) {
         if !has_apache {
-            return Err(Error::detection(format!(
-                "{LOGIN_FILE} asks for a login, which only the web server of the runtimes static and php can require. Push \
-                 with --runtime static and no command, or remove the file if the application checks logins itself"
-            )));
+            return Err(Error::detection(texts::asks_for_login_which_only(&LOGIN_FILE)));
         }
         found.serving.login_file = Some(LOGIN_FILE.to_owned());
-        found.note(Topic::Static, LOGIN_FILE, "every request needs one of its logins");
+        found.note(Topic::Static, LOGIN_FILE, texts::every_request_needs_one_logins());
     }
 
     staticfile(index, has_apache.then_some(runtime), found);
@@ -70,14 +64,14 @@ pub(super) fn inspect(
     for name in SERVER_FILES {
         if let Some(file) = find(name) {
             let reason =
-                format!("{name} is read only for its restrictions. Write its other rules into .htaccess");
+                texts::read_only_for_restrictions(&name).then(&texts::write_other_rules_into_htaccess());
             found.note(Topic::Warning, file, reason);
         }
     }
 
     for (name, remedy) in IGNORED {
         if let Some(file) = find(name) {
-            found.note(Topic::Warning, file, format!("{name} has no effect here. {remedy}"));
+            found.note(Topic::Warning, file, texts::has_no_effect_here(&name).then(&remedy()));
         }
     }
 
@@ -106,32 +100,23 @@ fn staticfile(index: &Index<'_>, server: Option<Runtime>, found: &mut Detection)
             // These need no setting: the router already redirects to HTTPS, and speaks HTTP/2.
             "force_https" | "enable_http2" => continue,
             "root" if is_root() => continue,
-            "root" => "Set document_root in scp.toml",
+            "root" => texts::set_document_root_in_scp(),
             "pushstate" if server == Some(Runtime::Static) => {
                 found.serving.fallback_page = Some("index.html".to_owned());
-                found.note_at(
-                    Topic::Static,
-                    STATICFILE,
-                    line,
-                    "pushstate: index.html answers for paths that are no files",
-                );
+                found.note_at(Topic::Static, STATICFILE, line, texts::pushstate_index_html_answers_for());
                 continue;
             }
-            "host_dot_files" => "Name the files with --allow-private",
-            "directory" => "Write Options +Indexes into .htaccess",
-            _ => RULES,
+            "host_dot_files" => texts::name_files_with_allow_private(),
+            "directory" => texts::write_options_indexes_into_htaccess(),
+            _ => texts::write_rules_above_all_those(),
         };
-        found.note_at(Topic::Warning, STATICFILE, line, format!("the key {key} is ignored. {remedy}"));
+        found.note_at(Topic::Warning, STATICFILE, line, texts::key_ignored(&key).then(&remedy));
     }
 }
 
 fn php_options(index: &Index<'_>, stated: &Settings, found: &mut Detection) {
     let Ok(Value::Object(options)) = serde_json::from_str(&index.text(PHP_OPTIONS)) else {
-        return found.note(
-            Topic::Warning,
-            PHP_OPTIONS,
-            "it is not a JSON object, and is ignored. Correct it",
-        );
+        return found.note(Topic::Warning, PHP_OPTIONS, texts::not_json_object_ignored_correct());
     };
 
     for (key, value) in &options {
@@ -141,18 +126,13 @@ fn php_options(index: &Index<'_>, stated: &Settings, found: &mut Detection) {
                 match named.or_else(|| index.first_of(&PHP_WORKERS)) {
                     Some(script) => {
                         let command = format!("php {}", quoted(script));
-                        let reason = format!(
-                            "WEB_SERVER is none, so the command is `{command}`. If it serves nothing, it needs --health-check process"
-                        );
+                        let reason = texts::web_server_none_so_command(&command);
                         found.note(Topic::Command, PHP_OPTIONS, reason);
                         found.settings.command = Some(command);
                         continue;
                     }
                     None if has_command(stated) => continue,
-                    None => {
-                        "WEB_SERVER is none, but there is no app.php to run. State the script with --command"
-                            .to_owned()
-                    }
+                    None => texts::web_server_none_but_there(),
                 }
             }
             ("WEB_SERVER", Some("httpd")) | ("APP_START_CMD", _) => continue,
@@ -167,12 +147,9 @@ fn php_options(index: &Index<'_>, stated: &Settings, found: &mut Detection) {
                     continue;
                 }
 
-                format!(
-                    "{key} lists {}, which the runtime lacks. If the code needs that, name its Debian package with --package",
-                    missing.join(", ")
-                )
+                texts::lists_which_runtime_lacks_if(&key, &missing.join(", "))
             }
-            _ => format!("the key {key} is ignored. {OTHER}"),
+            _ => texts::key_ignored(&key).then(&texts::put_what_application_needs_into()),
         };
         found.note(Topic::Warning, PHP_OPTIONS, warning);
     }

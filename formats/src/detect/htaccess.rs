@@ -8,7 +8,7 @@ use super::{
     Detection, Topic,
     index::{Index, pattern},
 };
-use crate::{config, path};
+use crate::{config, path, texts};
 
 static TESTS_TLS: LazyLock<Regex> = LazyLock::new(|| {
     pattern(
@@ -29,8 +29,7 @@ pub(super) fn inspect(index: &Index<'_>, root: &str, found: &mut Detection) {
             && found.settings.inner_tls.is_none()
         {
             found.settings.inner_tls = Some(true);
-            let reason =
-                "this rule tests for HTTPS without X-Forwarded-Proto, so the instance uses TLS itself";
+            let reason = texts::rule_tests_for_https_without_x();
             found.note_at(Topic::InnerTls, file, *number, reason);
         }
 
@@ -44,12 +43,7 @@ pub(super) fn inspect(index: &Index<'_>, root: &str, found: &mut Detection) {
             // a URL prefix.
             && !index.directories.contains(&path::join(root, &prefix[1..]))
         {
-            found.note_at(
-                Topic::Prefix,
-                file,
-                number,
-                format!("RewriteBase shows that it is served below {prefix}"),
-            );
+            found.note_at(Topic::Prefix, file, number, texts::rewritebase_shows_served_below(&prefix));
             found.settings.prefix = Some(prefix);
         }
     }

@@ -6,7 +6,7 @@ use scp_model::app::pull::REFERENCE_FILE;
 use serde_json::Value;
 
 use super::{Detection, Topic, index::Index};
-use crate::{SharedDirectory, path};
+use crate::{SharedDirectory, path, texts};
 
 /// Maximum nesting depth of indexes, since an index can name another index.
 const INDEX_DEPTH_MAX: usize = 4;
@@ -30,11 +30,7 @@ pub(super) fn inspect(index: &Index<'_>, found: &mut Detection) {
     for volume in volumes.iter().filter(|volume| !volume.is_empty()) {
         let others = volumes.iter().map(String::as_str).filter(|other| other != volume && !other.is_empty());
         if !others.chain(TEMPORARY).any(|other| path::is_within(volume, other)) {
-            found.note(
-                Topic::Shared,
-                &file,
-                format!("the image declares the VOLUME /{volume}, whose files are kept"),
-            );
+            found.note(Topic::Shared, &file, texts::image_declares_volume_whose_files(&volume));
             shared.push(SharedDirectory { path: format!("/{volume}"), share: None });
         }
     }

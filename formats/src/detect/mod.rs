@@ -19,13 +19,17 @@ pub(crate) mod source;
 
 use std::{fmt, io::Cursor};
 
-use scp_model::app::{Program, Runtime, serving::Serving};
+use scp_model::{
+    Text,
+    app::{Program, Runtime, serving::Serving},
+};
 
 use self::index::Index;
 use crate::{
     Error, Kind, Result, Settings,
     private::ReadSeek,
     restrictions::{Restriction, Scope},
+    texts,
 };
 
 /// The files of a package.
@@ -130,7 +134,9 @@ impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let line = self.line.map(|line| format!(":{line}")).unwrap_or_default();
         // Replace control characters, so that text from a package cannot control the terminal.
-        f.write_str(&format!("{}{line}: {}", self.file, self.reason).replace(char::is_control, "?"))
+        let place = format!("{}{line}", self.file).replace(char::is_control, "?");
+        let reason = self.reason.replace(char::is_control, "?");
+        write!(f, "{}", scp_model::texts::explanation(&place, &reason))
     }
 }
 
@@ -183,15 +189,18 @@ fn has_command(stated: &Settings) -> bool {
     stated.command.as_ref().is_some_and(|command| !command.trim().is_empty())
 }
 
+/// The error for a package that does not show its command. `example` is quoted for a shell.
+fn no_command(why: &Text, example: &str) -> Error {
+    let remedy = texts::state_for_example_with_command(&example);
+    Error::detection(texts::no_command_was_detected().colon(why).then(&remedy))
+}
+
 fn check_java(index: &Index<'_>, stated: &Settings) -> Result<()> {
     match runtime::kind(index).0 {
         _ if has_command(stated) => Ok(()),
         Kind::War => Ok(()),
         Kind::Jar if runtime::has_main_class(index) => Ok(()),
-        Kind::Jar => Err(Error::detection(
-            "the JAR cannot be started: META-INF/MANIFEST.MF has no Main-Class. Push the executable JAR, or state \
-             the command with --command 'java -cp app.jar CLASS'",
-        )),
+        Kind::Jar => Err(Error::detection(texts::jar_cannot_be_started_meta())),
         Kind::Files | Kind::Oci => Err(runtime::java_advice(index)),
     }
 }

@@ -7,10 +7,11 @@ use serde_json::Value;
 use super::{
     Detection, Topic, has_command,
     index::Index,
+    no_command,
     runtime::{self, Candidate, Strength},
     shared::{self, Written},
 };
-use crate::{Error, Result, Settings, path};
+use crate::{Error, Result, Settings, path, texts};
 
 const FILE: &str = "package.json";
 const SERVERS: [&str; 9] =
@@ -87,10 +88,7 @@ pub(super) fn check_front_end(index: &Index<'_>, stated: &Settings) -> Result<()
         start_script(&manifest).is_none() && stated.build.is_none() && runtime::built_root(index).is_none();
     match BUNDLERS.into_iter().find(uses) {
         Some(bundler) if is_unbuilt && index.own_with_extension(&["php"]).is_empty() => {
-            Err(Error::detection(format!(
-                "the package holds the sources of a browser application ({FILE} uses {bundler}), but not the built \
-             files. Run `npm install && npm run build`, and push again"
-            )))
+            Err(Error::detection(texts::package_holds_sources_browser_application(&FILE, &bundler)))
         }
         _ => Ok(()),
     }
@@ -108,7 +106,7 @@ pub(super) fn inspect(index: &Index<'_>, stated: &Settings, found: &mut Detectio
     let is_installed = index.below("node_modules").next().is_some();
     if (has_dependencies || manifest["scripts"]["build"].is_string()) && !is_installed {
         found.needs_build = true;
-        found.note(Topic::Dependencies, FILE, "the package has no node_modules/, so it is built with npm");
+        found.note(Topic::Dependencies, FILE, texts::package_has_no_node_modules());
     }
 
     let main = main_file(index, &manifest);
@@ -120,15 +118,13 @@ pub(super) fn inspect(index: &Index<'_>, stated: &Settings, found: &mut Detectio
         (false, Some(main)) => (format!("node {}", quoted(main)), main.as_str()),
         (false, None) if has_command(stated) => (String::new(), FILE),
         (false, None) => {
-            return Err(Error::detection(format!(
-                "no command was detected: there is neither a start script in {FILE} nor a main file. State it, \
-                 for example with --command 'node src/server.js'"
-            )));
+            let why = texts::there_neither_start_script_in(&FILE);
+            return Err(no_command(&why, "'node src/server.js'"));
         }
     };
 
     if !command.is_empty() {
-        found.note(Topic::Command, file, format!("the command is `{command}`"));
+        found.note(Topic::Command, file, texts::command_command(&command));
         found.settings.command = Some(command);
     }
 

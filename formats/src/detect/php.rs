@@ -13,7 +13,7 @@ use super::{
     index::{Index, pattern},
     shared::Written,
 };
-use crate::{Settings, path};
+use crate::{Settings, path, texts};
 
 /// Maximum number of findings about legacy code. More examples do not change the advice.
 const LEGACY_FINDINGS_MAX: usize = 3;
@@ -79,8 +79,8 @@ pub(super) fn inspect(
 /// never do, because running without security updates must be the user's decision.
 fn warn_of_version(found: &mut Detection) {
     let (removed_in, advice) = match found.php.need {
-        Need::Php74 => (8, "If the application fails, push it with --runtime php7.4"),
-        Need::Older => (7, "No runtime has its version of PHP; `scpctl app analyse` shows the options"),
+        Need::Php74 => (8, texts::if_application_fails_push_with()),
+        Need::Older => (7, texts::no_runtime_has_version_php()),
         Need::Current | Need::Later => return,
     };
 
@@ -96,7 +96,11 @@ fn warn_of_version(found: &mut Detection) {
     let constructs = found.php.constructs.iter().filter(|construct| construct.removed_in == removed_in);
     found.findings.extend(constructs.take(LEGACY_FINDINGS_MAX).map(|construct| Finding {
         line: construct.line,
-        ..Finding::new(Topic::Warning, &construct.file, format!("{}. {advice}", construct.description))
+        ..Finding::new(
+            Topic::Warning,
+            &construct.file,
+            scp_model::texts::sentences(&construct.description, &advice),
+        )
     }));
 }
 
@@ -108,7 +112,7 @@ fn composer(index: &Index<'_>, manifest: &Value, found: &mut Detection) {
     let vendor = vendor.unwrap_or_else(|| "vendor".to_owned());
     if has_requirements && !index.below(&vendor).any(|file| file.ends_with(".php")) {
         found.needs_build = true;
-        let reason = format!("the package has no {vendor}/, so Composer installs its dependencies");
+        let reason = texts::package_has_no_so_composer(&vendor);
         found.note(Topic::Dependencies, "composer.json", reason);
     }
 }
@@ -119,7 +123,7 @@ fn product_directories(index: &Index<'_>, root: &str) -> Vec<Written> {
     let products = in_root.into_iter().chain([("artisan".to_owned(), "Laravel", "storage/app".to_owned())]);
 
     let written = |(file, product, directory): (String, &str, String)| {
-        let evidence = format!("{product} stores uploads there");
+        let evidence = texts::stores_uploads_there(&product);
         index.has(&file).then_some(Written { directory, file, line: None, evidence, is_certain: true })
     };
     products.filter_map(written).collect()
@@ -169,14 +173,10 @@ fn directories_in(index: &Index<'_>, root: &str, file: &str, text: &str) -> Vec<
         let has_parent =
             |place: &&String| !place.contains('/') || index.directories.contains(path::parent(place));
         if !is_absolute && let Some(directory) = existing.or(places.first().filter(has_parent)) {
-            let evidence = if call.is_some() {
-                "this line writes to it"
-            } else {
-                "the code writes files, and this line names it"
-            };
+            let evidence =
+                if call.is_some() { texts::line_writes() } else { texts::code_writes_files_line_names() };
             let directory = directory.clone();
             let file = file.to_owned();
-            let evidence = evidence.to_owned();
             written.push(Written { directory, file, line: Some(number), evidence, is_certain: false });
         }
     }

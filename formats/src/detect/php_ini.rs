@@ -8,6 +8,7 @@ use super::{Detection, Topic, index::Index};
 use crate::{
     path,
     restrictions::{Restriction, Scope},
+    texts,
 };
 
 const USER_FILE: &str = ".user.ini";
@@ -74,7 +75,7 @@ fn read(index: &Index<'_>, file: &str, guarded: Scope, found: &mut Detection) ->
                 }),
             }
         } else if has_path(name, value) {
-            let reason = format!("{name} has no effect here. Put its settings under [php] in scp.toml");
+            let reason = texts::has_no_effect_here(&name).then(&texts::put_settings_under_php_in());
             found.note_at(Topic::Warning, file, line, reason);
         } else if !value.is_empty() {
             adopted.insert(name.to_owned(), value.to_owned());

@@ -2,9 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use scp_model::app::{
-    Program, Runtime,
-    serving::{Private, Serving},
+use scp_model::{
+    Text,
+    app::{
+        Program, Runtime,
+        serving::{Private, Serving},
+    },
 };
 
 use super::{Detection, Finding, Topic, index::Index};
@@ -12,6 +15,7 @@ use crate::{
     Error, Result, path,
     private::{self, is_in_library, is_public_format, is_script, is_worth_naming, served_directories},
     restrictions::{self, Restriction, Scope},
+    texts,
 };
 
 /// The number of file names that a finding lists for each kind of private file.
@@ -54,28 +58,31 @@ pub(super) fn inspect(index: &Index<'_>, program: &Program, found: &mut Detectio
     if found.serving.denied.len() > DENIED_MAX
         && let Some(last) = found.serving.denied.last()
     {
-        return Err(Error::detection(format!(
-            "more than {DENIED_MAX} dumps, archives or keys with ordinary names would be served, such as {last:?}. \
-             Remove them from the package, or allow their directory with --allow-private"
-        )));
+        return Err(Error::detection(texts::more_than_dumps_databases_or(&DENIED_MAX, &format!("{last:?}"))));
     }
 
     for (kind, files) in by_kind {
-        let shown = &files[1..files.len().min(NAMES_MAX)];
-        let mut others =
-            if shown.is_empty() { String::new() } else { format!("; nor is {}", shown.join(", ")) };
-        if files.len() > NAMES_MAX {
-            others += &format!(", and {} more", files.len() - NAMES_MAX);
-        }
-
-        let reason = format!(
-            "it looks like {}, and is not served{others}. To serve such a file, push with --allow-private PATH",
-            kind.description()
-        );
+        let reason = not_served(kind, &files[1..]).then(&texts::serve_such_file_push_with());
         found.note(Topic::Private, files[0], reason);
     }
 
     Ok(())
+}
+
+/// Says why a file is not served, and names the `others` of its kind.
+fn not_served(kind: Private, others: &[&str]) -> Text {
+    let reason = scp_model::texts::looks_like_not_served(&kind.description());
+    if others.is_empty() {
+        return reason;
+    }
+
+    let (shown, more) = others.split_at(others.len().min(NAMES_MAX - 1));
+    let shown = shown.join(", ");
+    let files = match more.len() {
+        0 => shown.into(),
+        count => scp_model::texts::more(&format!("{shown},"), &count),
+    };
+    reason.semicolon(&scp_model::texts::nor_files(&files))
 }
 
 fn by_content(index: &Index<'_>, program: &Program, file: &str) -> Option<Private> {
@@ -107,6 +114,6 @@ impl Restriction {
     pub(crate) fn finding(&self) -> Finding {
         let topic = if matches!(self.scope, Scope::Path { .. }) { Topic::Private } else { Topic::Warning };
         let (message, remedy) = self.scope.consequence();
-        Finding { line: self.line, ..Finding::new(topic, &self.file, format!("{message}. {remedy}")) }
+        Finding { line: self.line, ..Finding::new(topic, &self.file, message.then(&remedy)) }
     }
 }

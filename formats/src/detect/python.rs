@@ -11,10 +11,11 @@ use scp_model::app::Runtime;
 use super::{
     Detection, Topic, has_command,
     index::{Index, depth, pattern},
+    no_command,
     runtime::{Candidate, Strength},
     shared::{self, Written},
 };
-use crate::{Error, Result, Settings, config::line_at, path};
+use crate::{Result, Settings, config::line_at, path, texts};
 
 const DEPENDENCY_FILES: [&str; 4] = ["requirements.txt", "pyproject.toml", "setup.py", "Pipfile"];
 /// Module names, in order of preference.
@@ -103,17 +104,11 @@ pub(super) fn candidate(index: &Index<'_>) -> Option<Candidate> {
 pub(super) fn inspect(index: &Index<'_>, stated: &Settings, found: &mut Detection) -> Result<Vec<Written>> {
     found.needs_build = true;
     match index.first_of(&DEPENDENCY_FILES) {
-        Some(file @ "Pipfile") => found.note(
-            Topic::Warning,
-            file,
-            "builds do not read it. Run `pipenv requirements > requirements.txt`, and push again",
-        ),
-        Some(file) => found.note(Topic::Dependencies, file, "its dependencies are installed with pip"),
-        None => found.note(
-            Topic::Warning,
-            "requirements.txt",
-            "it is missing, so the application's dependencies are not installed",
-        ),
+        Some(file @ "Pipfile") => found.note(Topic::Warning, file, texts::builds_do_not_read_run()),
+        Some(file) => found.note(Topic::Dependencies, file, texts::dependencies_installed_with_pip()),
+        None => {
+            found.note(Topic::Warning, "requirements.txt", texts::missing_so_application_dependencies_not())
+        }
     }
 
     let mut written = shared::upload_settings(index, &["py"]);
@@ -121,27 +116,16 @@ pub(super) fn inspect(index: &Index<'_>, stated: &Settings, found: &mut Detectio
         written.extend(django::inspect(index, manage, stated, found));
     } else if let Some(application) = application(index) {
         let command = server_command(index, &application);
-        found.note_at(
-            Topic::Command,
-            &application.file,
-            application.line,
-            format!("the command is `{command}`"),
-        );
+        found.note_at(Topic::Command, &application.file, application.line, texts::command_command(&command));
         found.settings.command = Some(command);
     } else if let Some(file) = index.first_of(&USUAL_MODULES[2..]) {
-        found.note(
-            Topic::Command,
-            file,
-            format!("the command is `python {file}`, which must listen on $PORT"),
-        );
+        found.note(Topic::Command, file, texts::command_python_which_must_listen(&file));
         found.settings.command = Some(format!("python {file}"));
     }
 
     if found.settings.command.is_none() && !has_command(stated) {
-        return Err(Error::detection(
-            "no command was detected: no Django, Flask or FastAPI application was found. State it, for example with \
-             --command 'gunicorn --bind 0.0.0.0:$PORT module:app'",
-        ));
+        let example = "'gunicorn --bind 0.0.0.0:$PORT module:app'";
+        return Err(no_command(&texts::no_django_flask_or_fastapi(), example));
     }
     Ok(written)
 }

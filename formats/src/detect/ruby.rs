@@ -5,9 +5,10 @@ use scp_model::app::Runtime;
 use super::{
     Detection, Topic, has_command,
     index::Index,
+    no_command,
     runtime::{Candidate, Strength},
 };
-use crate::{Error, Result, Settings};
+use crate::{Result, Settings, texts};
 
 const RACKUP: &str = "config.ru";
 
@@ -22,12 +23,12 @@ pub(super) fn candidate(index: &Index<'_>) -> Option<Candidate> {
 pub(super) fn inspect(index: &Index<'_>, stated: &Settings, found: &mut Detection) -> Result<()> {
     if index.has("Gemfile") {
         found.needs_build = true;
-        found.note(Topic::Dependencies, "Gemfile", "its gems are installed with Bundler");
+        found.note(Topic::Dependencies, "Gemfile", texts::gems_installed_with_bundler());
     }
 
     if !index.has(RACKUP) {
-        let why = "no command was detected: the package has no config.ru. State it, for example with --command 'ruby app.rb'";
-        return if has_command(stated) { Ok(()) } else { Err(Error::detection(why)) };
+        let error = no_command(&texts::package_has_no_config_ru(), "'ruby app.rb'");
+        return if has_command(stated) { Ok(()) } else { Err(error) };
     }
 
     let has_puma = ["Gemfile", "Gemfile.lock"].into_iter().any(|file| index.text(file).contains("puma"));
@@ -37,7 +38,7 @@ pub(super) fn inspect(index: &Index<'_>, stated: &Settings, found: &mut Detectio
         (true, false) => "bundle exec rackup --host 0.0.0.0 --port $PORT",
     };
 
-    found.note(Topic::Command, RACKUP, format!("the command is `{command}`"));
+    found.note(Topic::Command, RACKUP, texts::command_command(&command));
     found.settings.command = Some(command.into());
     Ok(())
 }

@@ -1,13 +1,13 @@
 //! Which runtime a package needs, and what a web server serves of it.
 
-use scp_model::app::Runtime;
+use scp_model::{Text, app::Runtime};
 
 use super::{
     Detection, Topic, buildpack, has_command,
     index::{Index, depth},
     node, python, ruby,
 };
-use crate::{Error, Kind, Result, Settings, path};
+use crate::{Error, Kind, Result, Settings, path, texts};
 
 /// Candidate document roots, in order of preference.
 const PHP_ROOTS: [&str; 9] =
@@ -16,8 +16,10 @@ const STATIC_ROOTS: [&str; 11] =
     ["dist", "build", "_site", "out", "public", "public_html", "htdocs", "httpdocs", "www", "html", "site"];
 const INDEX_PAGES: [&str; 2] = ["index.html", "index.htm"];
 const JAVA_BUILD_FILES: [&str; 4] = ["pom.xml", "build.gradle", "build.gradle.kts", "build.xml"];
-const OTHER_LANGUAGES: [(&str, &str); 3] =
-    [("go.mod", "Go"), ("Cargo.toml", "Rust"), ("Dockerfile", "a container image")];
+const OTHER_LANGUAGES: [(&str, Language); 3] =
+    [("go.mod", || "Go".into()), ("Cargo.toml", || "Rust".into()), ("Dockerfile", texts::container_image)];
+
+type Language = fn() -> Text;
 
 /// How strongly a file indicates the runtime.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -67,24 +69,19 @@ pub(super) fn choose(index: &Index<'_>, stated: &Settings, found: &mut Detection
     let wanted = stated.runtime.as_ref().map(|choice| choice.runtime);
     let (runtime, nature, file) = match kind(index) {
         (Kind::Files, _) if wanted == Some(Runtime::Oci) => {
-            return Err(Error::detection(
-                "the package is not an image archive: it has neither oci-layout nor the manifest.json of `docker \
-                 save`. Save the image with `docker save -o image.tar IMAGE`, and push that file",
-            ));
+            return Err(Error::detection(texts::package_not_image_archive_has()));
         }
         (Kind::Files, _) => return wanted.map_or_else(|| from_files(index, stated, found), Ok),
-        (Kind::War, file) => (Runtime::Java, "a Java web application (WAR)", file),
-        (Kind::Jar, file) => (Runtime::Java, "a Java archive (JAR)", file),
-        (Kind::Oci, file) => (Runtime::Oci, "an OCI image", file),
+        (Kind::War, file) => (Runtime::Java, texts::java_web_application_war(), file),
+        (Kind::Jar, file) => (Runtime::Java, texts::java_archive_jar(), file),
+        (Kind::Oci, file) => (Runtime::Oci, texts::oci_image(), file),
     };
 
     if let Some(wanted) = wanted.filter(|wanted| *wanted != runtime) {
-        return Err(Error::detection(format!(
-            "the package is {nature}, as {file} shows, and cannot run on the runtime {wanted}. Use --runtime {runtime}"
-        )));
+        return Err(Error::detection(texts::package_as_shows_cannot_run(&nature, &file, &wanted, &runtime)));
     }
 
-    found.note(Topic::Runtime, file, format!("the package is {nature}"));
+    found.note(Topic::Runtime, file, texts::package_what(&nature));
     Ok(runtime)
 }
 
@@ -116,19 +113,24 @@ fn from_files(index: &Index<'_>, stated: &Settings, found: &mut Detection) -> Re
     match &candidates[..] {
         [] => Err(unrecognised(index)),
         [Candidate { runtime, file, .. }] => {
-            found.note(Topic::Runtime, file, format!("the runtime is {runtime}"));
+            found.note(Topic::Runtime, file, texts::runtime_runtime(&runtime));
             Ok(*runtime)
         }
-        several => {
-            let list =
-                |form: fn(&Candidate) -> String| several.iter().map(form).collect::<Vec<_>>().join(" or ");
-            Err(Error::detection(format!(
-                "the runtime is ambiguous: it could be {}. Choose with {}",
-                list(|candidate| format!("{} ({})", candidate.runtime, candidate.file.escape_debug())),
-                list(|candidate| format!("--runtime {}", candidate.runtime))
-            )))
-        }
+        [others @ .., last] => Err(ambiguous(others, last)),
     }
+}
+
+/// The error for several candidates of the same strength.
+fn ambiguous(others: &[Candidate], last: &Candidate) -> Error {
+    let mut evidence = scp_model::texts::remark(&last.runtime, &last.file.escape_debug());
+    for other in others.iter().rev() {
+        evidence =
+            scp_model::texts::or_runtime_file_rest(&other.runtime, &other.file.escape_debug(), &evidence);
+    }
+
+    let runtimes: Vec<String> = others.iter().map(|other| other.runtime.to_string()).collect();
+    let options = scp_model::texts::runtime_or_runtime(&runtimes.join(" or --runtime "), &last.runtime);
+    Error::detection(texts::runtime_ambiguous_could_be_choose(&evidence, &options))
 }
 
 fn runtime_of_command(command: &str) -> Option<Runtime> {
@@ -243,14 +245,10 @@ pub(super) fn document_root(index: &Index<'_>, runtime: Runtime, found: &mut Det
 
     match &root {
         Some(root) if root.is_empty() => {}
-        Some(root) => found.note(
-            Topic::DocumentRoot,
-            &format!("{root}/"),
-            "it has the index page, and is the document root",
-        ),
-        None => {
-            found.note(Topic::DocumentRoot, "./", "no index page was found, so the whole package is served")
+        Some(root) => {
+            found.note(Topic::DocumentRoot, &format!("{root}/"), texts::has_index_page_document_root())
         }
+        None => found.note(Topic::DocumentRoot, "./", texts::no_index_page_was_found()),
     }
 
     let root = root.unwrap_or_default();
@@ -265,10 +263,8 @@ pub(super) fn java_advice(index: &Index<'_>) -> Error {
     archives.truncate(5);
 
     Error::detection(match archives[..] {
-        [] => "the package has no WAR or JAR, and Java sources are not compiled here. Build the project, for example \
-               with `mvn package`, and push the WAR or JAR"
-            .to_owned(),
-        _ => format!("the package is not a WAR or JAR itself. Push the one to run by its own path: {archives:?}"),
+        [] => texts::package_has_no_war_or(),
+        _ => texts::package_not_war_or_jar(&format!("{archives:?}")),
     })
 }
 
@@ -278,20 +274,14 @@ fn unrecognised(index: &Index<'_>) -> Error {
     }
 
     if let Some((file, language)) = OTHER_LANGUAGES.into_iter().find(|(file, _)| index.has(file)) {
-        return Error::detection(format!(
-            "no runtime fits the package: {file} shows that it is the source of {language}. Build an image, save it \
-             with `docker save -o image.tar IMAGE`, and push that file"
-        ));
+        return Error::detection(texts::no_runtime_fits_package_shows(&file, &language()));
     }
 
     let markers = ["package.json", "requirements.txt", "web.xml", "oci-layout"];
     let nested = index.own(|file| markers.contains(&path::file_name(file)));
-    let hint =
-        nested.first().map(|file| format!(" There is {file:?}: push the application's own directory."));
-
-    Error::detection(format!(
-        "no runtime was detected: the package's root has no index.php, requirements.txt, package.json, WEB-INF or \
-         index.html.{} To choose one, use --runtime with php, python, node, java, ruby or static",
-        hint.unwrap_or_default()
-    ))
+    let mut sentences = vec![texts::no_runtime_was_detected_package()];
+    sentences
+        .extend(nested.first().map(|file| texts::there_push_application_own_directory(&format!("{file:?}"))));
+    sentences.push(texts::choose_one_use_runtime_with());
+    Error::detection(Text::sentences(&sentences))
 }

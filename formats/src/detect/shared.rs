@@ -6,12 +6,13 @@
 use std::sync::LazyLock;
 
 use regex::Regex;
+use scp_model::Text;
 
 use super::{
     Detection, Finding, Topic,
     index::{Index, depth, is_foreign, pattern},
 };
-use crate::{SharedDirectory, config, path};
+use crate::{SharedDirectory, config, path, texts};
 
 const USUAL: [&str; 14] = [
     "uploads",
@@ -73,7 +74,7 @@ pub(super) struct Written {
     pub directory: String,
     pub file: String,
     pub line: Option<usize>,
-    pub evidence: String,
+    pub evidence: Text,
     /// The directory is for uploads by definition, so scripts in it are not the application's code.
     pub is_certain: bool,
 }
@@ -95,16 +96,13 @@ pub(super) fn inspect(index: &Index<'_>, mut written: Vec<Written>, found: &mut 
 
         if !is_certain && let Some(code) = code_in(index, &directory) {
             if holds_uploads(index, &directory) {
-                let reason = format!(
-                    "{directory}/ is not shared, because this file is code. If the application stores uploads \
-                     there, list it under shared in scp.toml"
-                );
+                let reason = texts::not_shared_because_file_code(&directory);
                 found.note(Topic::DisposableWarning, code, reason);
             }
             continue;
         }
 
-        let reason = format!("{directory}/ is shared between instances: {evidence}");
+        let reason = texts::shared_between_instances(&directory, &evidence).into();
         found.findings.push(Finding { topic: Topic::Shared, file, line, reason });
 
         let is_sqlite = |file: &&str| ["sqlite", "sqlite3", "db"].contains(&&*path::extension(file));
@@ -139,7 +137,7 @@ fn by_name(index: &Index<'_>, directory: &str) -> Option<Written> {
             directory: directory.to_owned(),
             file: format!("{directory}/"),
             line: None,
-            evidence: "its name suggests that the application writes to it".to_owned(),
+            evidence: texts::name_suggests_application_writes(),
             is_certain: false,
         },
     )
@@ -182,7 +180,7 @@ pub(super) fn upload_settings(index: &Index<'_>, extensions: &[&str]) -> Vec<Wri
         };
 
         let line = Some(config::line_at(&text, setting.get(0)?.start()));
-        let evidence = "this line sets it as the directory for uploads".to_owned();
+        let evidence = texts::line_sets_as_directory_for();
         let is_temporary = directory == "/tmp";
         (!is_temporary).then(|| Written {
             directory,

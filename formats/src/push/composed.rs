@@ -16,6 +16,7 @@ use crate::{
     Error, Finding, Prepared, Result, Settings, Topic,
     advisor::{Observation, Severity},
     compose::{Composition, is_composed},
+    texts,
 };
 
 /// Health timeout of a composed application. Vendors' images migrate their databases at the first start.
@@ -106,13 +107,10 @@ impl Plan {
                 self.findings.push(Finding::new(
                     Topic::Command,
                     "Procfile",
-                    format!("{name} runs beside the web process"),
+                    texts::runs_beside_web_process(&name),
                 ));
             } else {
-                let reason = format!(
-                    "the process type {name} is not started, because workers need a persistent web application with one \
-                     instance. Push it as an application of its own, with its command and the health check \"process\""
-                );
+                let reason = texts::process_type_not_started_because(&name);
                 self.findings.push(Finding::new(Topic::Warning, "Procfile", reason));
             }
         }
@@ -186,7 +184,7 @@ fn finding(observation: &Observation) -> Finding {
         reason: if observation.advice.is_empty() {
             observation.message.clone()
         } else {
-            format!("{}. {}", observation.message, observation.advice)
+            scp_model::texts::sentences(&observation.message, &observation.advice).into()
         },
     }
 }
@@ -212,10 +210,7 @@ fn check_settings(stated: &Settings) -> Result<()> {
         return Ok(());
     }
 
-    Err(Error::settings(format!(
-        "these settings do not apply to a Compose file: {}. Remove them from the options, scp.toml or manifest.yml",
-        keys.join(", ")
-    )))
+    Err(Error::settings(texts::these_settings_do_not_apply(&keys.join(", "))))
 }
 
 /// Records the flags that affect the Compose file's meaning, and checks that all such flags of the previous
@@ -244,10 +239,7 @@ fn repeated_options(
         return Ok(record);
     }
 
-    Err(Error::settings(format!(
-        "the last push had {}. Repeat that, or add --reset compose",
-        missing.join(" ")
-    )))
+    Err(Error::settings(texts::last_push_had_repeat_or(&missing.join(" "))))
 }
 
 fn changes(before: &v1::AppProgram, now: &v1::AppProgram) -> Vec<String> {
@@ -259,7 +251,7 @@ fn changes(before: &v1::AppProgram, now: &v1::AppProgram) -> Vec<String> {
         };
 
         if let Some((from, to)) = old.image.as_ref().zip(new.image.as_ref()).filter(|it| it.0 != it.1) {
-            lines.push(format!("the image of {name} changes from {from} to {to}"));
+            lines.push(texts::image_changes_from(&name, &from, &to).into());
         }
 
         for (target, mount) in old.mounts.iter().filter(|it| !it.1.read_only && it.1.kind != "tmpfs") {
@@ -268,7 +260,7 @@ fn changes(before: &v1::AppProgram, now: &v1::AppProgram) -> Vec<String> {
                 .get(target)
                 .is_none_or(|other| other.kind != mount.kind || other.source != mount.source)
             {
-                lines.push(format!("{name} no longer has its present files at {target}"));
+                lines.push(texts::no_longer_has_present_files(&name, &target).into());
             }
         }
     }

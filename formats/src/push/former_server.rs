@@ -9,6 +9,7 @@ use super::Plan;
 use crate::{
     Error, Prepared, Result,
     advisor::hosts::{FormerServer, former_server},
+    texts,
 };
 
 impl Plan {
@@ -36,7 +37,7 @@ impl Plan {
                  Change that address to localhost. To keep using that server, push without a database"
             )));
         }
-        self.changes.push(format!("the host name {host} leads to the bound database"));
+        self.changes.push(texts::host_name_leads_to_database(&host).into());
         self.program.database_hosts = vec![host];
         Ok(())
     }

@@ -35,10 +35,8 @@ use crate::{
     detect::requirement::Requirement,
     logins,
     restrictions::{Restriction, Scope},
+    texts,
 };
-
-pub const NEEDS_PERSISTENCE: &str =
-    "the city cannot run a Compose file until all of its servers are upgraded and one serves shares";
 
 /// Why a push cannot continue.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -72,10 +70,7 @@ pub struct Plan {
 impl Plan {
     pub fn new(prepared: &Prepared, before: Option<&v1::App>) -> Result<Self> {
         if before.is_some_and(|before| is_composed(&before.program) != prepared.is_composed()) {
-            return Err(Error::settings(
-                "an application cannot change between a Compose file and another kind of package, because its files would \
-                 stay behind. Push under another --name",
-            ));
+            return Err(Error::settings(texts::application_cannot_change_between_compose()));
         }
 
         if let Some(composition) = &prepared.composition {
@@ -118,7 +113,7 @@ impl Plan {
 
             settings.shared = stated.shared;
             if prepared.stated.disposable == Some(true) {
-                changes.push("it stays persistent. To change that: scpctl app mode NAME disposable".into());
+                changes.push(texts::stays_persistent().colon(&"scpctl app mode NAME disposable").into());
             }
         }
 
@@ -162,9 +157,8 @@ impl Plan {
         if self.is_newly_persistent() && !self.is_composed() {
             self.mode = Mode::Disposable;
             let workers = std::mem::take(&mut self.program.services).into_keys();
-            self.changes.extend(
-                workers.map(|name| format!("{name} is not started, because workers need persistence")),
-            );
+            self.changes
+                .extend(workers.map(|name| texts::not_started_because_workers_need(&name)).map(String::from));
         }
         self
     }

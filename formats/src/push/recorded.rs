@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use scp_client::{shell::quoted, v1};
 use scp_model::app::Program;
 
-use crate::{Error, Prepared, Result, RuntimeChoice, Settings, SharedDirectory, ignored::RECORD_KEY};
+use crate::{Error, Prepared, Result, RuntimeChoice, Settings, SharedDirectory, ignored::RECORD_KEY, texts};
 
 /// The settings that `--reset` takes.
 pub const RESETTABLE: [&str; 16] = [
@@ -89,10 +89,7 @@ impl Record {
         keys.dedup();
 
         let first = keys.first()?;
-        Some(format!(
-            "kept from an earlier push: {}. To drop one, add for example --reset {first}",
-            keys.join(", ")
-        ))
+        Some(texts::kept_from_earlier_push_drop(&keys.join(", "), &first).into())
     }
 }
 

@@ -16,7 +16,7 @@ use scp_model::{
 };
 
 use super::Refusal;
-use crate::SharedDirectory;
+use crate::{SharedDirectory, texts};
 
 const DATABASE_STORAGE_MIB: u64 = 2048;
 
@@ -220,7 +220,7 @@ impl<'a> Owner<'a> {
         match found {
             Some(found) if found.engine == engine => Ok(None),
             Some(found) => Err(Refusal {
-                what: format!("the database {name} exists, and is {} instead of {engine}", found.engine),
+                what: texts::database_exists_instead(&name, &found.engine, &engine).into(),
                 remedy: format!(
                     "create another, and name it with --db: scpctl db create {name}-{engine} --engine {engine}"
                 ),

@@ -7,7 +7,7 @@ use scp_client::v1;
 use scp_model::{app::Runtime, unit::root::Software};
 
 use super::{Plan, Refusal};
-use crate::{Finding, Topic, detect::requirement::Requirement};
+use crate::{Finding, Topic, detect::requirement::Requirement, texts};
 
 /// Extracts the version series from a runtime's name, such as `8.4` from `php8.4`.
 fn series<'a>(language: &str, name: &'a str) -> Option<&'a str> {
@@ -60,17 +60,13 @@ impl Plan {
                     self.program.root.take().or(before.and_then(|before| before.program.root.clone()))
             }
             Some(kept) if self.is_version_stated || !needs_later(&kept) => {
-                let reason = format!(
-                    "it requires version {}, and {kept} stays. To change that: --runtime NAME",
-                    required.constraint
-                );
+                let reason = texts::requires_version_stays_change_runtime(&required.constraint, &kept);
                 self.findings.push(Finding::new(Topic::Warning, &required.file, reason));
             }
             kept => {
                 let name = select(&language, &required, city)?;
                 if kept.is_some() || name != default.name {
-                    let reason =
-                        format!("it requires version {}, so the runtime is {name}", required.constraint);
+                    let reason = texts::requires_version_so_runtime(&required.constraint, &name);
                     self.findings.push(Finding::new(Topic::Runtime, &required.file, reason));
                     self.program.root = Some(name.to_owned());
                 }
@@ -99,16 +95,9 @@ fn select<'a>(language: &str, required: &Requirement, city: &'a v1::AppSettings)
         .max_by_key(|(_, series)| numbers(series))
         .map_or(language, |(runtime, _)| &runtime.name);
     Err(Refusal {
-        what: format!(
-            "{} requires {language} {}, and the city has {}",
-            required.file,
-            required.constraint,
-            names.join(", ")
-        ),
-        remedy: format!(
-            "to run it on another version all the same, add --runtime {newest}. An administrator can add a version from an \
-             image: scpctl app runtime add --help"
-        ),
+        what: texts::requires_city_has(&required.file, &language, &required.constraint, &names.join(", "))
+            .into(),
+        remedy: texts::run_on_another_version_all(&newest).colon(&"scpctl app runtime add --help").into(),
     })
 }
 
@@ -117,7 +106,7 @@ fn select<'a>(language: &str, required: &Requirement, city: &'a v1::AppSettings)
 pub fn check_runtime(program: &v1::AppProgram, city: &v1::AppSettings) -> Result<(), Refusal> {
     match &program.root {
         Some(root) if !city.runtimes.iter().any(|runtime| runtime.name == *root) => Err(Refusal {
-            what: format!("the city has no runtime {root}"),
+            what: texts::city_has_no_runtime(&root).into(),
             remedy: format!(
                 "see those that it has: scpctl app runtime list. An administrator adds it: scpctl app runtime add {root}"
             ),

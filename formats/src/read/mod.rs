@@ -17,7 +17,7 @@ use std::{
 };
 
 use crate::{
-    Error, Limits, Result, Workspace, path,
+    Error, Limits, Result, Workspace, path, texts,
     tree::{Content, Entry, FileEntry, Location, Tree},
 };
 
@@ -44,8 +44,6 @@ const UNSUPPORTED: [(&[u8], &str); 5] = [
     (b"Rar!\x1a\x07", "RAR"),
     (b"\x04\x22\x4d\x18", "LZ4"),
 ];
-const FORMATS: &str = "A package is a directory, a ZIP, a tar archive (plain, gzip or zstd), a WAR, a JAR or an OCI \
-    image archive";
 
 pub(crate) struct Unpacked {
     pub tree: Tree,
@@ -82,7 +80,7 @@ pub(crate) fn archive(file: &FileEntry, workspace: &Workspace) -> Result<Unpacke
     let mut builder = Builder::new(workspace);
     let mut original = None;
     if head.is_empty() {
-        return Err(Error::package("the file is empty. Copy or create it again"));
+        return Err(Error::package(texts::file_empty_copy_or_create()));
     } else if tar::is_tar(&head) {
         tar::read(reader, &mut builder)?;
     } else if head.starts_with(b"\x1f\x8b") {
@@ -90,9 +88,10 @@ pub(crate) fn archive(file: &FileEntry, workspace: &Workspace) -> Result<Unpacke
     } else if matches!(head[..], [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..]) {
         tar::read(zstd::Decoder::with_buffer(reader).map_err(unreadable)?, &mut builder)?;
     } else if let Some((_, format)) = UNSUPPORTED.iter().find(|(magic, _)| head.starts_with(magic)) {
-        return Err(Error::package(format!(
-            "the {format} format is not supported. Unpack the file and push the directory. {FORMATS}"
-        )));
+        return Err(Error::package(
+            texts::format_not_supported_unpack_file(&format)
+                .then(&texts::package_directory_zip_tar_archive()),
+        ));
     } else if zip::has_end_record(&mut reader).map_err(unreadable)? {
         zip::read(reader, &mut builder)?;
         original = Some(file.clone()).filter(|_| builder.is_verbatim);
@@ -102,10 +101,14 @@ pub(crate) fn archive(file: &FileEntry, workspace: &Workspace) -> Result<Unpacke
         let is_page = head.trim_ascii_start().get(..5).is_some_and(|start| {
             start.eq_ignore_ascii_case(b"<!doc") || start.eq_ignore_ascii_case(b"<html")
         });
-        let nature = if is_page { "an HTML page, not an archive" } else { "not an archive" };
-        return Err(Error::package(format!(
-            "the file is {nature}. {FORMATS}; to push a single file, push its directory"
-        )));
+        let nature = if is_page {
+            "the file is an HTML page, not an archive".into()
+        } else {
+            scp_model::texts::file_not_archive()
+        };
+        let remedy =
+            texts::package_directory_zip_tar_archive().semicolon(&texts::push_single_file_push_directory());
+        return Err(Error::package(scp_model::texts::sentences(&nature, &remedy)));
     }
 
     Ok(Unpacked { tree: builder.tree, original, warnings: builder.warnings })

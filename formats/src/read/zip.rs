@@ -15,7 +15,7 @@ use super::{
     special_file,
 };
 use crate::{
-    Error, Result, path,
+    Error, Result, path, texts,
     tree::{self, Entry, FileEntry},
 };
 
@@ -92,9 +92,7 @@ fn check_directory(archive: &mut ZipArchive<impl Read + Seek>, builder: &Builder
         let file = archive.by_index_raw(index).map_err(|error| Error::damaged(place, error))?;
         let name = entry_name(&file, CodePage::default());
         if file.encrypted() {
-            return Err(Error::package(format!(
-                "{name:?} is encrypted. Unpack the archive with its password, and push the directory"
-            )));
+            return Err(Error::package(texts::encrypted_unpack_archive_with_password(&format!("{name:?}"))));
         }
 
         if !matches!(file.compression(), CompressionMethod::Stored | CompressionMethod::Deflated) {

@@ -13,9 +13,9 @@ use std::{collections::BTreeSet, fs::File, io::Read, path::Path};
 
 use regex::{Regex, RegexBuilder};
 use scp_client::input::text::decode_lossy;
-use scp_model::app::serving::ClosedPath;
+use scp_model::{Text, app::serving::ClosedPath};
 
-use crate::{detect::index::is_foreign, path, private::is_in_library};
+use crate::{detect::index::is_foreign, path, private::is_in_library, texts};
 
 /// Maximum number of closed paths of an application. Each is tested for each request.
 const CLOSED_PATHS_MAX: usize = 100;
@@ -74,24 +74,16 @@ impl Scope {
     }
 
     /// What the rule means for a push, and the remedy.
-    pub(crate) fn consequence(&self) -> (String, &'static str) {
+    pub(crate) fn consequence(&self) -> (Text, Text) {
         match self {
-            Self::Path { shown, .. } => (
-                format!("this rule restricts {shown}, so that path is closed"),
-                "To open it, remove the rule",
-            ),
-            Self::Site => (
-                "this rule restricts the whole site".to_owned(),
-                "Push with --staff-group or --staff-network, or remove the rule",
-            ),
-            Self::Unknown => (
-                "the paths that this rule restricts cannot be determined".to_owned(),
-                "Name them in a simpler rule, or remove it",
-            ),
-            Self::Missing(file) => (
-                format!("the included file {file} is not in the package, and may restrict access"),
-                "Add it to the package, or remove the line",
-            ),
+            Self::Path { shown, .. } => {
+                (texts::rule_restricts_path_closed(&shown), texts::open_remove_rule())
+            }
+            Self::Site => (texts::rule_restricts_whole_site(), texts::push_with_staff_or_remove_rule()),
+            Self::Unknown => (texts::rule_paths_cannot_be_determined(), texts::name_them_in_simpler_rule()),
+            Self::Missing(file) => {
+                (texts::included_file_missing(&file), texts::add_included_file_or_remove_line())
+            }
         }
     }
 }

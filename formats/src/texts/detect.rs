@@ -53,6 +53,7 @@ scp_model::catalogue! {
 
     put_settings_under_php_in() = "Put its settings under [php] in scp.toml";
 
+    serve_such_file_push_with() = "To serve such a file, push with --allow-private PATH";
     more_than_dumps_databases_or(denied_max, last) = "more than {denied_max} dumps, archives or keys with ordinary names would be served, such as {last}. Remove them from the package, or allow their directory with --allow-private";
 
     no_django_flask_or_fastapi() = "no Django, Flask or FastAPI application was found";

@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, sync::LazyLock};
 
 use regex::Regex;
+use scp_model::Text;
 
 use crate::{
     detect::{
@@ -10,7 +11,7 @@ use crate::{
         index::{Index, pattern},
         source::{Source, Syntax, before},
     },
-    path,
+    path, texts,
 };
 
 pub(crate) const CURRENT: Version = [8, 2, 99];
@@ -108,10 +109,16 @@ impl Evidence {
         }
     }
 
-    fn push(&mut self, source: &Source<'_>, offset: usize, removed_in: u8, description: String) {
+    fn push(&mut self, source: &Source<'_>, offset: usize, removed_in: u8, description: Text) {
         let file = source.file.to_owned();
         let line = source.line(offset);
-        self.constructs.push(Construct { file, line, removed_in, description, function: String::new() });
+        self.constructs.push(Construct {
+            file,
+            line,
+            removed_in,
+            description: description.into(),
+            function: String::new(),
+        });
     }
 
     fn add_constructors(&mut self, source: &Source<'_>) {
@@ -126,10 +133,7 @@ impl Evidence {
             if let Some(old) =
                 named(&class[1]).filter(|old| old.get(1).is_none() && named("__construct").is_none())
             {
-                let description = format!(
-                    "PHP 8 does not call the constructor of {}, which is named like its class",
-                    &class[1]
-                );
+                let description = texts::php_does_not_call_constructor(&&class[1]);
                 self.push(source, body.start + old.get_match().start(), 8, description);
             }
         }
@@ -152,7 +156,7 @@ impl Evidence {
                     file: source.file.to_owned(),
                     line: source.line(offset),
                     removed_in,
-                    description: format!("{function}() does not exist in PHP {version}"),
+                    description: texts::does_not_exist_in_php(&function, &version).into(),
                     function: function.to_owned(),
                 });
             }
@@ -161,14 +165,14 @@ impl Evidence {
 
     fn add_syntax(&mut self, source: &Source<'_>) {
         let kinds = [
-            (7, "`=& new` is a syntax error in PHP 7.4 and 8"),
-            (8, "an offset in braces, as in $text{0}, is a syntax error in PHP 8"),
-            (8, "PHP 8 refuses __autoload()"),
+            (7, texts::new_syntax_error_in_php()),
+            (8, texts::offset_in_braces_as_in(&"{0}")),
+            (8, texts::php_refuses_autoload()),
         ];
 
         for (group, (removed_in, description)) in (1..).zip(kinds) {
             if let Some(found) = SYNTAX.captures_iter(&source.code).find_map(|found| found.get(group)) {
-                self.push(source, found.start(), removed_in, description.to_owned());
+                self.push(source, found.start(), removed_in, description);
             }
         }
     }

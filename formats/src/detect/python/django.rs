@@ -15,7 +15,7 @@ use crate::{
         shared::Written,
         source::{Source, Syntax},
     },
-    path,
+    path, texts,
 };
 
 const MODULE_VARIABLE: &str = "DJANGO_SETTINGS_MODULE";
@@ -66,24 +66,24 @@ pub(super) fn inspect(
 
     let manage_command = |task: &str| format!("python {} {task} --noinput", quoted(manage));
     found.settings.release = Some(manage_command("migrate"));
-    found.note(Topic::Release, manage, "each release runs `migrate` first");
+    found.note(Topic::Release, manage, texts::each_release_runs_migrate_first());
 
     // Run `collectstatic` only if `STATIC_ROOT` is set, because it fails otherwise.
     if let Some(root) = settings.get("STATIC_ROOT") {
         found.settings.build = Some(manage_command("collectstatic"));
-        found.note_at(Topic::Build, &root.file, root.line, "the build runs `collectstatic`");
+        found.note_at(Topic::Build, &root.file, root.line, texts::build_runs_collectstatic());
     }
     serve(&settings, "STATIC", found);
 
     match media_view(index, &settings) {
-        Some(file) => found.note(Topic::Static, file, "its own view answers for the files of MEDIA_ROOT"),
+        Some(file) => found.note(Topic::Static, file, texts::own_view_answers_for_media()),
         None => serve(&settings, "MEDIA", found),
     }
     warn(index, &settings, found);
 
     let media = settings.get("MEDIA_ROOT")?;
     let file = media.file.clone();
-    let evidence = "it is Django's MEDIA_ROOT".to_owned();
+    let evidence = texts::django_media_root();
     Some(Written {
         directory: media.path.clone()?,
         file,
@@ -171,7 +171,7 @@ fn command(index: &Index<'_>, base: &str, settings: &Assignments, found: &mut De
 
     if let Some((file, target)) = named.or_else(by_file) {
         let command = gunicorn(index, base, &target);
-        found.note(Topic::Command, &file, format!("the command is `{command}`"));
+        found.note(Topic::Command, &file, texts::command_command(&command));
         found.settings.command = Some(command);
     }
 }
@@ -203,19 +203,11 @@ fn serve(settings: &Assignments, family: &str, found: &mut Detection) {
     let directory = root.and_then(|root| config::shared_directory(root).ok());
     match (literal(url).map(config::prefix), directory) {
         (Some(Ok(prefix)), Some(directory)) if !prefix.is_empty() => {
-            found.note_at(
-                Topic::Static,
-                &url.file,
-                url.line,
-                format!("{prefix}/ is served from {directory}/"),
-            );
+            found.note_at(Topic::Static, &url.file, url.line, texts::served_from(&prefix, &directory));
             found.settings.static_dirs.insert(prefix, directory);
         }
         (Some(Ok(prefix)), None) => {
-            let reason = format!(
-                "{family}_ROOT is not set to a plain path, so {prefix}/ is not served. Set it, or name the directory \
-                 under [static] in scp.toml"
-            );
+            let reason = texts::root_not_set_plain_path(&family, &prefix);
             found.note_at(Topic::Warning, &url.file, url.line, reason);
         }
         _ => {}

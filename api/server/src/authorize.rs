@@ -24,9 +24,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::cities::Visitor;
 use scp_model::{
-    Actor, ApiTokenId, NodeId, ProjectId, UserId,
+    Actor, ApiTokenId, NodeId, ProjectId, Text, UserId,
     tenancy::{CityRole, ProjectRole, TokenLimits, User},
 };
+
+use crate::texts;
 
 /// An API token, and its limits on its owner's permissions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -214,10 +216,10 @@ impl Action {
 
 /// A refusal of permission.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("this needs {needs}")]
+#[error("{}", texts::needs(needs))]
 pub struct Denial {
     /// Describes who is permitted.
-    pub needs: String,
+    pub needs: Text,
     /// The caller is permitted, but not with this API token.
     pub by_token: bool,
 }
@@ -307,7 +309,7 @@ pub fn authorize(identity: &Identity, action: Action, scope: Scope) -> Result<()
     }
 
     let permitted = token.map_or(Ok(()), |token| token.permits(action, &rule, scope));
-    permitted.map_err(|needs| Denial { needs, by_token: true })
+    permitted.map_err(|needs| Denial { needs: needs.into(), by_token: true })
 }
 
 /// Authorises a user of another city. Their roles apply as in their own city, except that they see only the
@@ -322,13 +324,13 @@ fn visit(visitor: &Visitor, rule: &Rule, scope: Scope) -> Result<(), Denial> {
     if has_role && is_open { Ok(()) } else { Err(Denial { needs: needs(rule, scope), by_token: false }) }
 }
 
-fn needs(rule: &Rule, scope: Scope) -> String {
+fn needs(rule: &Rule, scope: Scope) -> Text {
     let mut ways = Vec::new();
     if let (Some(role), Scope::Project(project)) = (rule.project, scope) {
-        ways.push(format!("the role {role:?} in project {project}").to_lowercase());
+        ways.push(texts::role_in_project(&format!("{role:?}").to_lowercase(), &project));
     }
-    ways.extend(rule.city.iter().map(|role| format!("the city role {role:?}").to_lowercase()));
-    ways.join(", or ")
+    ways.extend(rule.city.iter().map(|role| texts::city_role(&format!("{role:?}").to_lowercase())));
+    Text::joined(&ways, texts::one_way_or_another)
 }
 
 #[cfg(test)]

@@ -23,6 +23,7 @@ use scp_model::{
         keys::KeyName,
         secret::{self, HasSecrets},
     },
+    message::Codes,
     operation::OperationFence,
     resource::{annotation::AnnotationChange, label::LabelChanges},
 };
@@ -50,7 +51,10 @@ use super::{
     session, tag,
     view::Names,
 };
-use crate::v1::{self, Problem};
+use crate::{
+    texts,
+    v1::{self, Problem},
+};
 
 /// How long to wait for this node to apply a committed command. After that, the state is read through the
 /// leader instead.
@@ -225,10 +229,10 @@ pub fn derived(from: Uuid, parts: &[&[u8]]) -> Uuid {
 /// The problem that is returned to a caller who lacks a permission.
 pub(crate) fn forbidden(denial: &Denial) -> Problem {
     let remedy = match denial.by_token {
-        true => "Use another token, or make one that may: scpctl token create NAME".to_owned(),
-        false => format!("Ask an administrator for {}.", denial.needs),
+        true => "Use another token, or make one that may: scpctl token create NAME".into(),
+        false => texts::ask_administrator_for(&denial.needs).period(),
     };
-    Problem::new(Code::Forbidden, format!("you may not do this: {denial}")).remedy(remedy)
+    Problem::new(Code::Forbidden, texts::you_may_not_do_this(denial)).remedy(remedy)
 }
 
 impl Call {
@@ -428,6 +432,7 @@ impl Call {
 
         let command = self.amended(command)?;
         let proposal = Proposal { request, actor: self.actor(), time: cluster.now(), command };
+        let for_codes = Codes::are_recorded().then(|| proposal.clone());
         let answer = match &self.proposals {
             Some(proposals) => proposals.propose(proposal).await?,
             None => cluster.propose(proposal).await?,
@@ -436,7 +441,12 @@ impl Call {
         match answer.result.inspect_err(|_| attempts::note_rejection()) {
             Ok(()) => {}
             Err(Rejection::ApprovalNeeded { need }) => return Err(self.unapproved(*need).await),
-            Err(rejection) => return Err(self.refused(name.as_ref(), project, rejection)),
+            Err(rejection) => {
+                if let Some(proposal) = &for_codes {
+                    self.report_codes_of_rejection(proposal);
+                }
+                return Err(self.refused(name.as_ref(), project, rejection));
+            }
         }
 
         let mut applied = cluster.applied();
@@ -457,6 +467,12 @@ impl Call {
         self.state = state;
         self.age_ms = age_ms;
         Ok(())
+    }
+
+    /// A rejection is replicated with its English alone. Applying the proposal to a copy of the state words it again, which
+    /// reports its [`Codes`]. The rejection stays in English if this request's state gives another result.
+    fn report_codes_of_rejection(&self, proposal: &Proposal) {
+        State::clone(&self.state).apply(self.state.index + 1, proposal);
     }
 
     /// Applies a command to a copy of the state, to find out whether it would be refused.

@@ -3,6 +3,7 @@
 //! serde stops at the first error. This module therefore substitutes a value of an accepted type and parses the body again,
 //! until no error remains or no substitution helps.
 
+use scp_model::Text;
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Deserializer, Value, de::SliceRead, json};
 
@@ -131,11 +132,7 @@ pub(super) fn all(mut body: Value, parser: &mut Parser<'_>) -> Vec<InvalidField>
         if found.iter().any(|known| known.field == field) {
             break;
         }
-        found.push(InvalidField {
-            field,
-            why: in_plain_words(&fault.message).into(),
-            ..InvalidField::default()
-        });
+        found.push(InvalidField { field, why: in_plain_words(&fault.message), ..InvalidField::default() });
         match mended(&body, &fault, parser) {
             Some(better) => body = better,
             None => break,
@@ -189,9 +186,9 @@ fn mended(body: &Value, Fault { place, message }: &Fault, parser: &mut Parser<'_
     })
 }
 
-pub(super) fn in_plain_words(message: &str) -> String {
+pub(super) fn in_plain_words(message: &str) -> Text {
     if message.starts_with("missing field") {
-        return "is needed".into();
+        return scp_model::texts::needed_term();
     }
 
     if let Some((_, known)) =
@@ -200,18 +197,18 @@ pub(super) fn in_plain_words(message: &str) -> String {
         let known = known.replace('`', "");
         let is_field = message.starts_with("unknown field");
         return if is_field {
-            format!("is not known here; there are: {known}")
+            format!("is not known here; there are: {known}").into()
         } else {
-            format!("is one of: {known}")
+            format!("is one of: {known}").into()
         };
     }
 
-    let Some((is, expected)) = message.split_once(", expected ") else { return message.to_owned() };
+    let Some((is, expected)) = message.split_once(", expected ") else { return message.into() };
     let needed =
         KINDS.iter().find(|(kind, _)| expected.starts_with(kind)).map_or(expected, |(_, words)| words);
     let is = is.trim_start_matches("invalid type: ").trim_start_matches("invalid value: ").replace('`', "");
     let is = is.replacen("integer ", "", 1).replacen("floating point ", "", 1).replacen("string ", "", 1);
-    format!("is {is}, and has to be {needed}")
+    format!("is {is}, and has to be {needed}").into()
 }
 
 #[cfg(test)]

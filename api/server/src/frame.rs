@@ -15,7 +15,10 @@ use tracing::Instrument;
 use uuid::Uuid;
 
 use super::{Door, Server, attempts, errors::internal, problem::Code, revocation::PermitSlot};
-use crate::v1::{PROBLEM_JSON, Problem, REQUEST_ID};
+use crate::{
+    texts,
+    v1::{PROBLEM_JSON, Problem, REQUEST_ID},
+};
 
 /// Maximum total size of the headers and the request target. It is many times what a token and a cookie need.
 const HEADER_BYTES_MAX: usize = 32 << 10;
@@ -118,8 +121,8 @@ async fn bounded(
     match done {
         Ok(Ok(response)) => response,
         Ok(Err(_)) => internal("a request panicked").into_response(),
-        Err(_) => Problem::new(Code::Timeout, format!("there was no answer within {} s", limit.as_secs()))
-            .remedy("A change may have happened: repeat it with the same Idempotency-Key.")
+        Err(_) => Problem::new(Code::Timeout, texts::there_no_answer_within_s(&limit.as_secs()))
+            .remedy(texts::change_may_have_happened_repeat().period())
             .into_response(),
     }
 }

@@ -5,7 +5,10 @@ use std::{fmt::Display, ops::RangeInclusive, str::FromStr};
 use scp_model::{Name, NodeId, Text};
 use uuid::Uuid;
 
-use crate::v1::{InvalidField, Problem};
+use crate::{
+    texts,
+    v1::{InvalidField, Problem},
+};
 
 #[derive(Default)]
 pub struct Invalid(Vec<InvalidField>);
@@ -85,7 +88,7 @@ impl Invalid {
     pub fn name(&mut self, field: &str, text: &str) -> Option<Name> {
         let name = self.take(field, Name::new(text))?;
         let like_id = Uuid::try_parse(text).is_ok() || NodeId::from_str(text).is_ok();
-        self.check(!like_id, field, "looks like an id; choose a name that does not");
+        self.check(!like_id, field, texts::looks_like_id_choose_name());
         Some(name)
     }
 
@@ -113,7 +116,7 @@ impl Invalid {
     pub(crate) fn within(&mut self, field: &str, value: u64, range: RangeInclusive<u64>) {
         if !range.contains(&value) {
             let (min, max) = range.into_inner();
-            let invalid = format!("must be between {min} and {max}").of_field(field.to_owned());
+            let invalid = texts::must_be_between(&min, &max).of_field(field.to_owned());
             self.0.push(InvalidField { min: Some(min), max: Some(max), ..invalid });
         }
     }

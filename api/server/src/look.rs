@@ -9,14 +9,14 @@ use std::time::Duration;
 
 use scp_backend::ClusterError;
 use scp_model::{
-    Command, ProjectId, Proposal, Rejection, RequestId, Subject,
+    Command, ProjectId, Proposal, Rejection, RequestId, Subject, Text,
     command::{Abroad, Access, RecordAccess},
 };
 use tokio::time::timeout;
 use uuid::Uuid;
 
 use super::{attempts, authorize::Identity, call::Call, derived, revocation::needs_quorum};
-use crate::v1::Problem;
+use crate::{texts, v1::Problem};
 
 /// Timeout for recording an access: longer than an election, and shorter than clients wait.
 const WRITTEN_WITHIN: Duration = Duration::from_secs(5);
@@ -135,17 +135,18 @@ impl Call {
                 error @ (ClusterError::NoQuorum { .. }
                 | ClusterError::ReadOnly { .. }
                 | ClusterError::LevelTooLow { .. }),
-            )) => error.to_string(),
+            )) => Text::of(&error),
             Ok(Err(error)) => return Err(error.into()),
-            Err(_) => "the city did not answer in time".to_owned(),
+            Err(_) => texts::city_did_not_answer_in_time(),
         };
 
         if is_copy {
-            return Err(ClusterError::NoQuorum { why: why.into() }.into());
+            return Err(ClusterError::NoQuorum { why }.into());
         }
         if access.abroad.is_some() {
-            let why = format!("a query between cities must be recorded in the audit log first: {why}");
-            return Err(ClusterError::NoQuorum { why: why.into() }.into());
+            let why =
+                Text::from("a query between cities must be recorded in the audit log first").colon(&why);
+            return Err(ClusterError::NoQuorum { why }.into());
         }
 
         self.may_read(access.access, access.subject).await?;
@@ -153,7 +154,7 @@ impl Call {
             return Err(needs_quorum("an export or a database connection must be recorded first").reason(why));
         }
 
-        tracing::warn!(who = self.who(), ?access, why, "access was allowed without an audit log entry");
+        tracing::warn!(who = self.who(), ?access, %why, "access was allowed without an audit log entry");
         Ok(())
     }
 }

@@ -20,18 +20,16 @@ use super::{
     problem::{Code, quota_command},
     resolve::Scoped,
 };
-use crate::v1::Problem;
+use crate::{texts, v1::Problem};
 
 /// Maximum number of objects that are named; further ones are only counted.
 const NAMED_MAX: usize = 3;
 
 impl Call {
     /// The remedy for a project whose files have reached its share of a server's disk.
-    pub(crate) fn how_to_free_space(&self, project: ProjectId) -> String {
+    pub(crate) fn how_to_free_space(&self, project: ProjectId) -> Text {
         let project = project_name(&self.state, project).unwrap_or_else(|| project.to_string());
-        format!(
-            "Ask an administrator for more space, or delete some of the project's files: scpctl project files {project}"
-        )
+        texts::ask_for_space_or_delete_files().colon(&format!("scpctl project files {project}"))
     }
 
     /// Turns a rejection into a problem, using the requested name and the project of the object, if given.
@@ -54,15 +52,13 @@ impl Call {
                 let command = quota_command(project.as_deref().unwrap_or("PROJECT"), *resource, wanted);
                 let is_trash_at_fault = trashed_mib >= wanted.saturating_sub(*limit).max(1);
                 let remedy = match project {
-                    Some(project) if *resource == QuotaResource::DiskMib && is_trash_at_fault => format!(
-                        "Deleted objects keep their packages and images. Purge them (scpctl trash list --project {project}; \
-                         scpctl trash purge NAME), or ask an administrator for a larger quota: {command}"
-                    ),
-                    Some(project) if *resource == QuotaResource::DiskMib => format!(
-                        "Delete volumes, or files such as images and old packages (scpctl project files {project}), or ask \
-                         an administrator for a larger quota: {command}"
-                    ),
-                    _ => format!("Delete something, or ask an administrator for a larger quota: {command}"),
+                    Some(project) if *resource == QuotaResource::DiskMib && is_trash_at_fault => {
+                        texts::purge_trash_or_ask_for_quota(&project, &command)
+                    }
+                    Some(project) if *resource == QuotaResource::DiskMib => {
+                        texts::delete_volumes_or_files_or_ask(&project, &command)
+                    }
+                    _ => scp_model::texts::delete_something_or_ask_administrator(&command),
                 };
                 Problem::from(rejection).remedy(remedy)
             }
@@ -70,12 +66,13 @@ impl Call {
                 trash_holds_space()
             }
             Rejection::Coded { message, .. } if *message == message::trash_is_full() => {
-                Problem::from(rejection)
-                    .remedy("Purge what is no longer needed: scpctl trash list; scpctl trash purge NAME")
+                Problem::from(rejection).remedy(
+                    texts::purge_what_no_longer_needed().colon(&"scpctl trash list; scpctl trash purge NAME"),
+                )
             }
             Rejection::InUse { subject: Subject::Image(image), .. } => self.image_in_use(*image, rejection),
-            Rejection::InUse { subject: Subject::Resource(key), .. } if key.kind == Kind::Volume => {
-                volume_in_use(state, *key, rejection)
+            Rejection::InUse { subject: Subject::Resource(key), by } if key.kind == Kind::Volume => {
+                volume_in_use(state, *key, by)
             }
             Rejection::InUse { subject: Subject::Resource(key), .. } if key.kind == Kind::Database => {
                 database_in_use(state, *key, rejection)
@@ -217,10 +214,8 @@ impl Call {
 
 /// The refusal of something that would fit if the trash were empty. It names no entry, because most may belong to other projects.
 pub(crate) fn trash_holds_space() -> Problem {
-    Problem::new(Code::NoRoom, message::trash_holds_space().english()).remedy(
-        "Choose a smaller size, or purge entries; those of other projects need an administrator: \
-         scpctl trash list -A; scpctl trash purge NAME",
-    )
+    Problem::new(Code::NoRoom, message::trash_holds_space())
+        .remedy(texts::choose_smaller_size_or_purge().colon(&"scpctl trash list -A; scpctl trash purge NAME"))
 }
 
 /// Whether resources of any project can use the subject.
@@ -231,21 +226,23 @@ fn is_shared(subject: Subject) -> bool {
 
 /// Builds the problem for a volume in use. If only its VM uses it, the remedy has the command that detaches
 /// it.
-fn volume_in_use(state: &State, key: ResourceKey, rejection: Rejection) -> Problem {
+fn volume_in_use(state: &State, key: ResourceKey, by: &str) -> Problem {
     let subject = Subject::Resource(key);
-    let problem = with_name(state, subject, rejection);
-    if let Some((detail, stop)) = problem.detail.split_once(", which runs: ") {
-        let detail = format!("{detail}, which runs").into();
-        let remedy = Some(format!("Stop it first: {stop}").into());
-        return Problem { detail, remedy, ..problem };
+    if let Some((vm, stop)) = by.split_once(", which runs: ") {
+        let by = scp_model::texts::list(&vm, &scp_model::texts::which_runs()).into();
+        return with_name(state, subject, Rejection::InUse { subject, by }).remedy(texts::stop_first(&stop));
     }
 
+    let problem = with_name(state, subject, Rejection::InUse { subject, by: by.to_owned() });
     if let Some((export, _)) = state.export_of(key.id) {
         return problem
             .remedy(format!("Log the initiator out, then: scpctl iscsi-export delete {}", export.name));
     }
     if state.is_share_in_use(key.id) {
-        return share_in_use(state, key, problem);
+        let name = state.name_of(subject).map_or_else(|| subject.id(), Name::to_string);
+        let share = scp_model::texts::named_share(&name);
+        let detail = scp_model::texts::in_use_by(&share, &by);
+        return share_in_use(state, key, Problem { detail, ..problem });
     }
 
     let remedy = || {
@@ -253,15 +250,14 @@ fn volume_in_use(state: &State, key: ResourceKey, rejection: Rejection) -> Probl
         let name = state.name_of(subject)?;
         let vm = &state.compute.vms.get(&volume.vm?)?.spec.name;
         problem.detail.ends_with(&format!("by vm {vm}")).then(|| match volume.is_root {
-            true => format!("The VM boots from it, and it goes with the VM: scpctl vm delete {vm}"),
-            false => format!("Unmount it in the guest, then: scpctl volume detach {name}"),
+            true => texts::vm_boots_from_goes_with().colon(&format!("scpctl vm delete {vm}")),
+            false => texts::unmount_in_guest_then().colon(&format!("scpctl volume detach {name}")),
         })
     };
-    Problem { remedy: remedy().map(Text::from).or(problem.remedy.clone()), ..problem }
+    Problem { remedy: remedy().or(problem.remedy.clone()), ..problem }
 }
 
-/// Rewords the problem for a share, and adds the commands that unmount it from the application that the
-/// problem names.
+/// Adds the commands that unmount a share from the application that the problem names.
 fn share_in_use(state: &State, key: ResourceKey, problem: Problem) -> Problem {
     let unmount = |user: &Resource| {
         let template = &App::of(&user.spec)?.template;
@@ -276,8 +272,7 @@ fn share_in_use(state: &State, key: ResourceKey, problem: Problem) -> Problem {
 
     let remedy =
         state.users_of(key).find_map(unmount).map(|commands| format!("Unmount it first: {commands}"));
-    let detail = problem.detail.replacen("volume", "share", 1).into();
-    Problem { detail, remedy: remedy.map(Text::from).or(problem.remedy.clone()), ..problem }
+    Problem { remedy: remedy.map(Text::from).or(problem.remedy.clone()), ..problem }
 }
 
 /// Builds the problem for a database in use, with the command that unbinds it from an application.
@@ -285,9 +280,8 @@ fn database_in_use(state: &State, key: ResourceKey, rejection: Rejection) -> Pro
     let problem = with_name(state, Subject::Resource(key), rejection);
     let app = state.users_of(key).find(|user| App::of(&user.spec).is_some());
     match app.zip(state.name_of(Subject::Resource(key))) {
-        Some((app, name)) => {
-            problem.remedy(format!("Unbind it first: scpctl app unbind {} {name} --wait", app.name))
-        }
+        Some((app, name)) => problem
+            .remedy(texts::unbind_first().colon(&format!("scpctl app unbind {} {name} --wait", app.name))),
         None => problem,
     }
 }
@@ -300,11 +294,9 @@ fn name_taken(
     rejection: &Rejection,
 ) -> Problem {
     if is_going(state, asked, name) {
-        return Problem::new(
-            Code::NameTaken,
-            format!("the VM {name} that had this name is still being deleted"),
-        )
-        .remedy(format!("Repeat this when it is gone; this waits for it: scpctl vm delete {name} --wait"));
+        return Problem::new(Code::NameTaken, texts::vm_had_name_still_being(&name)).remedy(format!(
+            "Repeat this when it is gone; this waits for it: scpctl vm delete {name} --wait"
+        ));
     }
     if kind == Kind::IscsiExport.word() {
         return Problem::new(Code::NameTaken, format!("the iSCSI export {name} exists already"))
@@ -313,9 +305,7 @@ fn name_taken(
 
     let problem = Problem::from(rejection.clone());
     match kind.contains('_') {
-        true => {
-            Problem { detail: rejection.to_string().replace(kind, &kind.replace('_', " ")).into(), ..problem }
-        }
+        true => Problem { detail: problem.detail.with_replaced(kind, &kind.replace('_', " ")), ..problem },
         false => problem,
     }
 }

@@ -15,14 +15,14 @@ use std::{
 
 use futures::{StreamExt, stream};
 use scp_backend::{ByteStream, Consistency, Snapshot};
-use scp_model::{Actor, Command, Rejection, Timestamp};
+use scp_model::{Actor, Command, Rejection, Text, Timestamp};
 
 use super::{
     Server,
     authorize::{Action, Scope, authorize},
     call::{Check, Proof, forbidden, identify},
 };
-use crate::{Code, v1::Problem};
+use crate::{Code, texts, v1::Problem};
 
 /// Interval between permission checks. Connections must end within five seconds, and a follower applies a
 /// revocation slightly after the leader.
@@ -91,7 +91,7 @@ impl Permit {
         {
             return Ok(());
         }
-        Err(needs_quorum("this server has no quorum, so it cannot check that your access is still valid"))
+        Err(needs_quorum(texts::no_quorum_cannot_check_access()))
     }
 
     async fn check(&self, expiry: Expiry) -> Result<(), Problem> {
@@ -138,10 +138,8 @@ impl Permit {
 }
 
 /// The error for an access that, without a quorum, is allowed only to root.
-pub(crate) fn needs_quorum(detail: &str) -> Problem {
-    Problem::new(Code::NoQuorum, detail).remedy(
-        "Use another server. If none has a quorum, repeat the command with --stale as root on a server.",
-    )
+pub(crate) fn needs_quorum(detail: impl Into<Text>) -> Problem {
+    Problem::new(Code::NoQuorum, detail).remedy(texts::use_another_server_or_stale().period())
 }
 
 impl PermitSlot {

@@ -30,7 +30,7 @@ use axum::{
 use data_encoding::BASE64URL_NOPAD;
 use scp_backend::Consistency;
 use scp_model::{
-    Actor, Command, Proposal, RequestId, SessionId, command::EndSession, site::routing::SESSION_COOKIE,
+    Actor, Command, Proposal, RequestId, SessionId, Text, command::EndSession, site::routing::SESSION_COOKIE,
 };
 use sha2::{Digest, Sha256, Sha512};
 use tokio::{
@@ -46,7 +46,10 @@ use super::{
     problem::Code,
     token::{self, Purpose, TokenError},
 };
-use crate::v1::{self, Problem};
+use crate::{
+    texts,
+    v1::{self, Problem},
+};
 
 const BROWSER_KEY: &str = "x-scp-browser-key";
 /// Replaces the dot before the signature in a masked token.
@@ -185,7 +188,7 @@ impl Logouts {
 
 /// Ends a session on this node immediately, and on all nodes once the logout is committed. If the commit is
 /// delayed, returns the reason.
-pub async fn log_out(server: &Server, actor: Actor, end: EndSession) -> Result<Option<String>, Problem> {
+pub async fn log_out(server: &Server, actor: Actor, end: EndSession) -> Result<Option<Text>, Problem> {
     {
         let mut pending = server.shared.logouts.pending();
         if pending.len() >= PENDING_MAX {
@@ -207,7 +210,7 @@ pub async fn log_out(server: &Server, actor: Actor, end: EndSession) -> Result<O
         };
 
         if let Err(error) = store(&server, actor, end.clone()).await {
-            reason = format!("{reason}; a restart of this node would undo the logout: {error}");
+            reason = reason.semicolon(&format!("a restart of this node would undo the logout: {error}"));
         }
 
         let _ = report.send(Some(reason));
@@ -273,7 +276,7 @@ async fn retry(server: Server, request: RequestId, actor: Actor, end: EndSession
 }
 
 /// Succeeds when this node has applied the logout. The only rejection is that the user is gone, which ends the session too.
-async fn commit(server: &Server, request: RequestId, actor: Actor, end: &EndSession) -> Result<(), String> {
+async fn commit(server: &Server, request: RequestId, actor: Actor, end: &EndSession) -> Result<(), Text> {
     let cluster = &server.shared.cluster;
     let proposal =
         Proposal { request, actor, time: cluster.now(), command: Command::EndSession(end.clone()) };
@@ -283,7 +286,7 @@ async fn commit(server: &Server, request: RequestId, actor: Actor, end: &EndSess
     };
 
     match timeout(COMMIT_WITHIN, applied).await {
-        Ok(applied) => applied.map(drop).map_err(|error| error.to_string()),
-        Err(_) => Err("the city did not answer in time".into()),
+        Ok(applied) => applied.map(drop).map_err(|error| Text::of(&error)),
+        Err(_) => Err(texts::city_did_not_answer_in_time()),
     }
 }

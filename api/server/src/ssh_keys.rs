@@ -2,14 +2,15 @@
 
 use data_encoding::{BASE64, BASE64_NOPAD};
 use scp_client::input::ssh_key;
+use scp_model::Text;
 use scp_state::limits::SSH_KEY_BYTES_MAX;
 use sha2::{Digest, Sha256};
 
 /// Validates a public key, and normalises it to one line.
-pub fn public_key(text: &str) -> Result<String, String> {
-    let line = ssh_key::read(text).map_err(|error| format!("{error}; {}", error.remedy("FILE")))?;
+pub fn public_key(text: &str) -> Result<String, Text> {
+    let line = ssh_key::read(text).map_err(|error| Text::of(&error).semicolon(&error.remedy("FILE")))?;
     if line.len() > SSH_KEY_BYTES_MAX {
-        return Err(format!("has at most {SSH_KEY_BYTES_MAX} bytes"));
+        return Err(scp_model::texts::has_at_most_bytes(&SSH_KEY_BYTES_MAX));
     }
     Ok(line)
 }

@@ -22,6 +22,7 @@ use super::{
 };
 use crate::{
     slots::{Holder, Slot, Slots},
+    texts,
     v1::Problem,
 };
 
@@ -128,7 +129,7 @@ impl Staging {
             }
             Failure::Content(why) => Problem::new(Code::BadContent, why),
             Failure::Timeout => Problem::new(Code::Timeout, format!("the file is refused: {failure}"))
-                .remedy("Push it from your computer: scpctl app push FILE"),
+                .remedy(texts::push_from_your_computer().colon(&"scpctl app push FILE")),
         })
     }
 }

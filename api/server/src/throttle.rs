@@ -17,7 +17,7 @@ use scp_model::{backoff::Backoff, tenancy::SecondFactor};
 use tokio::time::Instant;
 
 use super::problem::Code;
-use crate::v1::Problem;
+use crate::{texts, v1::Problem};
 
 const FREE: u32 = 5;
 const WAIT_MIN: Duration = Duration::from_secs(1);
@@ -72,7 +72,7 @@ pub(crate) fn login_failed() -> Problem {
 pub(crate) fn too_many(what: &str, wait: Duration) -> Problem {
     let seconds = wait.as_secs_f64().ceil();
     let problem = Problem::new(Code::TooManyLogins, format!("too many {what}: wait {seconds} s"))
-        .remedy(format!("Wait {seconds} s."));
+        .remedy(texts::wait_s(&seconds).period());
     Problem { retry_after_s: Some(seconds as u64), ..problem }
 }
 

@@ -22,6 +22,7 @@ use scp_model::{
     Actor, Command, Proposal, RequestId, Timestamp, UserId,
     command::{UseSecondFactor, UsedCode},
     encryption::secret,
+    message,
     tenancy::{SecondFactor, TotpSecret, User},
 };
 use sha2::{Digest, Sha256};
@@ -113,7 +114,7 @@ fn reset_hint(user: &User) -> String {
 }
 
 fn used_already() -> Problem {
-    Problem::new(Code::TotpRefused, "the code was used already")
+    Problem::new(Code::TotpRefused, message::login_code_used())
         .remedy("Wait for the next code, which takes at most 30 s.")
 }
 

@@ -147,7 +147,7 @@ impl Problem {
             "join_token" | "api_token" => "token list".to_owned(),
             kind => format!("{} list", noun(kind)),
         };
-        Self::new(Code::NotFound, format!("there is no {word} {}", shown(asked)))
+        Self::new(Code::NotFound, texts::there_is_no(&format!("{word} {}", shown(asked))))
             .remedy(scp_model::texts::see_what_there().colon(&format!("scpctl {command}")))
     }
 }

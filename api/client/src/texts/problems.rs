@@ -53,6 +53,8 @@ scp_model::catalogue! {
     node_disk_full() = "The node's disk is full";
     there_no_answer_in_time() = "There was no answer in time";
 
+    there_is_no(what) = "there is no {what}";
+
     see_project_policy_which_administrator() = "See the project's policy, which an administrator can change";
     if_to_be_deleted_remove(detail) = "If it is to be deleted, remove the protection first: {detail}";
     choose_smaller_size_or_see() = "Choose a smaller size, or see what servers and their disks have";

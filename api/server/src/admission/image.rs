@@ -110,7 +110,7 @@ pub(crate) fn worth_sending(call: &Call, about: &About, images: u64) -> Result<(
 pub fn may_be_here(call: &Call, about: &About) -> Result<(), Problem> {
     let Some(node) = call.state.nodes.get(&call.cluster().node()) else { return Ok(()) };
     let ban = feasibility::ban_of_new_image(&call.state, about.project, about.visibility, node);
-    refuse_here(ban, format!("image {}", about.name), node)
+    refuse_here(ban, scp_model::texts::named_image(&about.name).into(), node)
 }
 
 /// Checks that the data residency policy allows a volume's data on this node. This covers the volume's base

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, net::IpAddr};
 
 use scp_model::{
-    Kind, ResourceId,
+    Kind, ResourceId, Text,
     network::{
         IpRange,
         node::{Mac, Rule, Source},
@@ -15,8 +15,8 @@ use scp_model::{
 use super::resource::Look;
 use crate::{invalid::Invalid, v1};
 
-pub(crate) fn address(text: &str) -> Result<IpAddr, String> {
-    text.trim().parse().map_err(|_| format!("{text:?} is not an address"))
+pub(crate) fn address(text: &str) -> Result<IpAddr, Text> {
+    text.trim().parse().map_err(|_| scp_model::texts::not_address(&format!("{text:?}")))
 }
 
 /// Parses a MAC address such as `02:00:00:00:00:01`, also with dashes.

@@ -27,9 +27,11 @@ pub(crate) fn have_not_failed(state: &State, volumes: &[ResourceId]) -> Result<(
     let (why, remedy) = match fault {
         RevertFault::NoSpace => (
             "a replica's disk needs free space for twice the data that has changed",
-            "Free some space: scpctl storage list",
+            "Free some space: scpctl storage list".into(),
         ),
-        RevertFault::Unreachable => ("a snapshot or a replica cannot be reached", "See why: scpctl status"),
+        RevertFault::Unreachable => {
+            ("a snapshot or a replica cannot be reached", scp_model::texts::see_why().colon(&"scpctl status"))
+        }
     };
 
     Err(Problem::new(Code::WrongState, format!("the revert of {noun} {} {outcome}", names.join(", ")))

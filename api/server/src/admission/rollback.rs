@@ -4,14 +4,16 @@
 
 use scp_formats::push::publishes_written_files;
 use scp_model::{
-    Kind, ResourceKey,
+    Kind, ResourceKey, Text,
     app::{App, Template, status::Release},
     database::Database,
 };
 use scp_state::{State, apps::AppRecord};
 
+use crate::texts;
+
 /// The template after a rollback to a release; 0 stands for the previous one.
-pub(crate) fn template(state: &State, app: &App, number: u64) -> Result<Template, String> {
+pub(crate) fn template(state: &State, app: &App, number: u64) -> Result<Template, Text> {
     let key = app.site.subdomain.as_ref().and_then(|label| state.derived.resources.subdomains.get(label));
     let record = key.and_then(|key| state.app(key.id)).ok_or("a new application has no releases")?;
     let (number, template) = choose(state, record, &app.template, number)?;
@@ -22,9 +24,9 @@ pub(crate) fn template(state: &State, app: &App, number: u64) -> Result<Template
         .is_some_and(|writer| publishes_written_files(&(&writer.program).into(), &(&template.program).into()))
     {
         let name = &record.resource.name;
-        return Err(format!(
-            "release {number} would publish the files that the application has written, because its runtime or document \
-             root differs. Push its package again, or return to its data too: scpctl app rollback {name} {number} --with-data"
+        return Err(texts::release_would_publish_files(&number).then(
+            &texts::push_package_again_or_return()
+                .colon(&format!("scpctl app rollback {name} {number} --with-data")),
         ));
     }
 

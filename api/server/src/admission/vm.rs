@@ -2,7 +2,7 @@
 
 use data_encoding::BASE64;
 use scp_model::{
-    ImageId, Kind, ProjectId, Resources, VmId,
+    ImageId, Kind, ProjectId, Resources, Text, VmId,
     command::{CreateVm, VmAttachments},
     image::Image,
     network::spec::{NewPortId, Port, VmNetwork},
@@ -24,7 +24,7 @@ use crate::{
     call::Call,
     input,
     invalid::{Invalid, Unusable, valid},
-    labels,
+    labels, texts,
     v1::{self, Problem},
 };
 
@@ -67,7 +67,7 @@ fn command_from_request(call: &Call, body: v1::VmCreate, mut invalid: Invalid) -
     let name = invalid.name("name", &body.name);
     let zone = body.zone.as_deref().and_then(|zone| invalid.name("zone", zone));
     let known = |zone: &scp_model::Name| call.state.nodes.values().any(|node| node.profile.zone == *zone);
-    invalid.check(zone.as_ref().is_none_or(known), "zone", "no node is in this zone");
+    invalid.check(zone.as_ref().is_none_or(known), "zone", texts::no_node_in_zone());
 
     let anti_affinity = body.anti_affinity.as_deref().and_then(|group| invalid.name("anti_affinity", group));
     let user_data =
@@ -210,7 +210,7 @@ fn flavor<'a>(state: &'a State, text: &str, image: Option<&Image>) -> Result<&'a
     };
 
     let found = state.find_flavor("small").filter(fits).or_else(smallest);
-    found.ok_or_else(|| "is needed: no size has a disk as large as the image".into())
+    found.ok_or_else(|| texts::needed_no_size_has_disk().into())
 }
 
 pub(crate) fn starts_with(flavor: Option<&Flavor>, invalid: &mut Invalid) {
@@ -218,9 +218,9 @@ pub(crate) fn starts_with(flavor: Option<&Flavor>, invalid: &mut Invalid) {
     invalid.check(flavor.is_none_or(|flavor| flavor.resources.vcpus <= VCPUS_MAX), "flavor", why);
 }
 
-fn user_data(base64: Option<&str>) -> Result<Vec<u8>, String> {
+fn user_data(base64: Option<&str>) -> Result<Vec<u8>, Text> {
     let Some(base64) = base64 else { return Ok(Vec::new()) };
-    let too_large = || format!("has at most {USER_DATA_BYTES_MAX} bytes before base64");
+    let too_large = || texts::has_at_most_bytes_before(&USER_DATA_BYTES_MAX);
     if base64.len() > USER_DATA_BYTES_MAX.div_ceil(3) * 4 {
         return Err(too_large());
     }
@@ -231,7 +231,11 @@ fn user_data(base64: Option<&str>) -> Result<Vec<u8>, String> {
 }
 
 fn ssh_keys(state: &State, project: ProjectId, keypairs: &[String], invalid: &mut Invalid) -> Vec<String> {
-    invalid.check(keypairs.len() <= SSH_KEYS_MAX, "keypairs", format!("at most {SSH_KEYS_MAX}"));
+    invalid.check(
+        keypairs.len() <= SSH_KEYS_MAX,
+        "keypairs",
+        scp_model::texts::at_most_ssh_keys_max(&SSH_KEYS_MAX),
+    );
     let mut lines: Vec<String> = Vec::new();
     for (at, text) in keypairs.iter().take(SSH_KEYS_MAX).enumerate() {
         let keypair = state.find_keypair(project, text).ok_or_else(|| Unusable::missing("keypair", text));

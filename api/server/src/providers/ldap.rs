@@ -10,9 +10,10 @@ use rustls::{
     ClientConfig, RootCertStore,
     pki_types::{CertificateDer, pem::PemObject},
 };
-use scp_model::Timestamp;
+use scp_model::{Text, Timestamp};
 
 use super::{Account, Opened, lockout::Policy, password};
+use crate::texts;
 
 /// Timeout for connecting, and for each response.
 const TIMEOUT: Duration = Duration::from_secs(4);
@@ -140,13 +141,13 @@ fn escaped(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("\\{byte:02x}")).collect::<Vec<_>>().concat()
 }
 
-pub(crate) fn roots(pem: &str) -> Result<RootCertStore, String> {
+pub(crate) fn roots(pem: &str) -> Result<RootCertStore, Text> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(CertificateDer::pem_slice_iter(pem.as_bytes()).flatten());
-    if roots.is_empty() { Err("has no certificate in PEM format".into()) } else { Ok(roots) }
+    if roots.is_empty() { Err(texts::has_no_certificate_in_pem()) } else { Ok(roots) }
 }
 
-async fn connect(url: &str, ca: &str) -> Result<Ldap, String> {
+async fn connect(url: &str, ca: &str) -> Result<Ldap, Text> {
     // Ignore the error, which only means that a crypto provider is already installed.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let mut settings = LdapConnSettings::new().set_conn_timeout(TIMEOUT).set_starttls(true);
@@ -157,10 +158,10 @@ async fn connect(url: &str, ca: &str) -> Result<Ldap, String> {
 
     let (connection, ldap) = LdapConnAsync::with_settings(settings, url).await.map_err(|error| {
         let advice = match error.to_string().contains("certificate") {
-            true => "Give its CA with --ca. The certificate needs the URL's host as a subject alternative name, and must not use SHA-1 or be a CA itself",
-            false => "Check the host, the port and the firewall, and that the server has a certificate",
+            true => texts::give_ca_with_ca_certificate(),
+            false => texts::check_host_port_firewall_server(),
         };
-        format!("no TLS connection to {url}: {error}. {advice}")
+        texts::no_tls_connection(&url).colon(&Text::of(&error).then(&advice))
     })?;
 
     // The task that drives the connection ends when the `ldap` handle is dropped.
@@ -183,7 +184,7 @@ pub(crate) struct Connection {
 
 impl Connection {
     /// Connects to the first LDAP server that works.
-    pub(crate) async fn open(provider: &Opened) -> Result<Self, String> {
+    pub(crate) async fn open(provider: &Opened) -> Result<Self, Text> {
         let mut errors = Vec::new();
         for url in &provider.settings.urls {
             match Self::open_at(provider, url, &mut Vec::new()).await {
@@ -191,18 +192,14 @@ impl Connection {
                 Err(error) => errors.push(error),
             }
         }
-        Err(errors.join("; "))
+        Err(Text::clauses(&errors))
     }
 
     /// Connects to one server, and appends a description of each successful step to `steps`.
-    pub(crate) async fn open_at(
-        provider: &Opened,
-        url: &str,
-        steps: &mut Vec<String>,
-    ) -> Result<Self, String> {
+    pub(crate) async fn open_at(provider: &Opened, url: &str, steps: &mut Vec<Text>) -> Result<Self, Text> {
         let settings = &provider.settings;
         let ldap = connect(url, &settings.ca).await?;
-        steps.push(format!("connected to {url} with TLS"));
+        steps.push(texts::connected_with_tls(&url));
 
         let mut this = Self {
             ldap,
@@ -217,15 +214,15 @@ impl Connection {
         let account = &settings.account;
         match this.bind(account, &settings.secret.0).await? {
             Password::Accepted => {}
-            Password::MustChange => return Err(format!("{account}: {}", super::PASSWORD_MUST_CHANGE)),
+            Password::MustChange => {
+                return Err(Text::from(account).colon(&texts::directory_password_must_change()));
+            }
             Password::Refused => {
-                return Err(format!(
-                    "{url} refuses the service account {account}. Check its password, and give its DN or NAME@DOMAIN"
-                ));
+                return Err(texts::refuses_service_account_check_password(&url, &account));
             }
         }
 
-        steps.push(format!("logged in as {account}"));
+        steps.push(texts::logged_in_as(&account));
         let wanted = &["supportedCapabilities", "defaultNamingContext", "namingContexts"];
         if let Some(root) = search(&mut this.ldap, "", Scope::Base, ANY, wanted).await?.pop() {
             this.is_active_directory =
@@ -239,25 +236,27 @@ impl Connection {
         }
 
         this.check_bases().await?;
-        let kind = if this.is_active_directory { "Active Directory" } else { "an LDAP directory" };
-        steps.push(format!("read {} in {kind}", this.base));
+        steps.push(match this.is_active_directory {
+            true => scp_model::texts::read_in_active_directory(&this.base),
+            false => scp_model::texts::read_in_ldap_directory(&this.base),
+        });
         Ok(this)
     }
 
     /// Checks that the service account can read the search bases. If it could not, searches would find
     /// nobody, and every user would appear to be deleted.
-    pub(crate) async fn check_bases(&mut self) -> Result<(), String> {
+    pub(crate) async fn check_bases(&mut self) -> Result<(), Text> {
         for base in [&self.base, &self.group_base] {
             let found = search(&mut self.ldap, base, Scope::Base, ANY, &["1.1"]).await;
-            let advice = "Check --base, --group-base and the service account's permissions";
-            if found.map_err(|error| format!("{error}. {advice}"))?.is_empty() || base.is_empty() {
-                return Err(format!("the subtree {base:?} is not readable. {advice}"));
+            let advice = texts::check_base_group_base_service();
+            if found.map_err(|error| error.then(&advice))?.is_empty() || base.is_empty() {
+                return Err(texts::subtree_not_readable(&format!("{base:?}"), &advice));
             }
         }
         Ok(())
     }
 
-    async fn bind(&mut self, dn: &str, password: &str) -> Result<Password, String> {
+    async fn bind(&mut self, dn: &str, password: &str) -> Result<Password, Text> {
         // Refuse an empty password, because servers treat it as an anonymous bind and report success.
         if password.is_empty() || password.contains('\0') {
             return Ok(Password::Refused);
@@ -266,12 +265,12 @@ impl Connection {
         match self.ldap.with_timeout(TIMEOUT).simple_bind(dn, password).await {
             Ok(result) if result.rc == 0 => Ok(Password::Accepted),
             Ok(result) if REFUSED.contains(&result.rc) => Ok(Password::of_refusal(&result.text)),
-            Ok(result) => Err(format!("the bind failed: {result}")),
-            Err(error) => Err(format!("the bind failed: {error}")),
+            Ok(result) => Err(texts::bind_failed(&result)),
+            Err(error) => Err(texts::bind_failed(&error)),
         }
     }
 
-    pub(crate) async fn check_password(mut self, entry: &Entry, password: &str) -> Result<Password, String> {
+    pub(crate) async fn check_password(mut self, entry: &Entry, password: &str) -> Result<Password, Text> {
         self.bind(entry.dn(), password).await
     }
 
@@ -296,7 +295,7 @@ impl Connection {
     }
 
     /// Reads the password settings object that applies to a person, or else the domain.
-    async fn resultant_policy(&mut self, entry: &Entry) -> Result<Vec<Entry>, String> {
+    async fn resultant_policy(&mut self, entry: &Entry) -> Result<Vec<Entry>, Text> {
         let wanted = &["msDS-ResultantPSO"];
         let person = search(&mut self.ldap, entry.dn(), Scope::Base, ANY, wanted).await?.pop();
         let own = person.map(|person| person.text(wanted)).filter(|dn| !dn.is_empty());
@@ -304,7 +303,7 @@ impl Connection {
             .await
     }
 
-    async fn people(&mut self, condition: &str) -> Result<Vec<Entry>, String> {
+    async fn people(&mut self, condition: &str) -> Result<Vec<Entry>, Text> {
         let class = match self.is_active_directory {
             true => "(objectCategory=person)(objectClass=user)",
             false => "(|(objectClass=person)(objectClass=posixAccount))",
@@ -315,7 +314,7 @@ impl Connection {
 
     /// Finds the one person with this account name, `DOMAIN\name` or principal name, or failing that, with
     /// this mail address.
-    pub(crate) async fn find(&mut self, typed: &str) -> Result<Option<Entry>, String> {
+    pub(crate) async fn find(&mut self, typed: &str) -> Result<Option<Entry>, Text> {
         let name = ldap_escape(typed.split_once('\\').map_or(typed, |(_, name)| name));
         if name.is_empty() {
             return Ok(None);
@@ -341,20 +340,20 @@ impl Connection {
         HEXLOWER.encode(&entry.values(self.subject_attribute()).concat())
     }
 
-    pub(crate) async fn find_subject(&mut self, subject: &str) -> Result<Option<Entry>, String> {
+    pub(crate) async fn find_subject(&mut self, subject: &str) -> Result<Option<Entry>, Text> {
         let Ok(bytes) = HEXLOWER.decode(subject.as_bytes()) else { return Ok(None) };
         let condition = format!("({}={})", self.subject_attribute(), escaped(&bytes));
         Ok(self.people(&condition).await?.pop())
     }
 
     /// Looks up an account again. Returns `None` if it is disabled, expired or deleted.
-    pub(crate) async fn recheck(&mut self, subject: &str, now: Timestamp) -> Result<Option<Account>, String> {
+    pub(crate) async fn recheck(&mut self, subject: &str, now: Timestamp) -> Result<Option<Account>, Text> {
         let Some(entry) = self.find_subject(subject).await? else { return Ok(None) };
         self.account(&entry, now).await
     }
 
     /// Builds the account of an LDAP entry. Returns `None` if it is disabled or expired.
-    pub(crate) async fn account(&mut self, entry: &Entry, now: Timestamp) -> Result<Option<Account>, String> {
+    pub(crate) async fn account(&mut self, entry: &Entry, now: Timestamp) -> Result<Option<Account>, Text> {
         if entry.is_disabled(now) {
             return Ok(None);
         }
@@ -365,7 +364,7 @@ impl Connection {
             .chain([self.subject_attribute()])
             .find(|attribute| entry.values(attribute).is_empty())
         {
-            return Err(format!("the service account cannot read {name} of {}", entry.dn()));
+            return Err(texts::service_account_cannot_read(&name, &entry.dn()));
         }
 
         let groups = match self.is_active_directory {
@@ -382,13 +381,13 @@ impl Connection {
         }))
     }
 
-    async fn groups(&mut self, alternatives: &[String]) -> Result<Vec<Entry>, String> {
+    async fn groups(&mut self, alternatives: &[String]) -> Result<Vec<Entry>, Text> {
         let filter = format!("(|{})", alternatives.concat());
         search(&mut self.ldap, &self.group_base, Scope::Subtree, &filter, &["sAMAccountName", "cn"]).await
     }
 
     /// Reads `tokenGroups`, which unlike `memberOf` includes nested groups and the primary group.
-    async fn token_groups(&mut self, entry: &Entry) -> Result<Vec<Entry>, String> {
+    async fn token_groups(&mut self, entry: &Entry) -> Result<Vec<Entry>, Text> {
         let mut sids = Vec::new();
         for found in search(&mut self.ldap, entry.dn(), Scope::Base, ANY, &["tokenGroups"]).await? {
             sids.extend(
@@ -398,15 +397,13 @@ impl Connection {
 
         if sids.is_empty() {
             let dn = entry.dn();
-            return Err(format!(
-                "the service account cannot read the groups of {dn}. Add it to the Windows Authorization Access Group"
-            ));
+            return Err(texts::service_account_cannot_read_groups(&dn));
         }
 
         self.groups(&sids).await
     }
 
-    async fn nested_groups(&mut self, entry: &Entry) -> Result<Vec<Entry>, String> {
+    async fn nested_groups(&mut self, entry: &Entry) -> Result<Vec<Entry>, Text> {
         let has_member = |dn: &str| format!("(member={0})(uniqueMember={0})", ldap_escape(dn));
         let mut next = vec![has_member(entry.dn())];
         next.extend(entry.values("uid").first().map(|uid| format!("(memberUid={})", escaped(uid))));
@@ -430,7 +427,7 @@ impl Connection {
         &mut self,
         mut groups: Vec<Entry>,
         own_dns: &BTreeSet<String>,
-    ) -> Result<Vec<Entry>, String> {
+    ) -> Result<Vec<Entry>, Text> {
         let names = groups.iter().map(Entry::group_name).filter(|name| !name.is_empty());
         let names =
             names.map(|name| format!("(cn={})", escaped(name.as_bytes()))).collect::<Vec<_>>().concat();
@@ -447,9 +444,7 @@ impl Connection {
             }
 
             if self.mapped.contains(&name) && groups.iter().any(|group| group.group_name() == name) {
-                return Err(format!(
-                    "several groups are named {name}, among them {dn}. Rename one, or exclude it with --group-base"
-                ));
+                return Err(texts::several_groups_named_among_them(&name, &dn));
             }
 
             groups.retain(|group| group.group_name() != name);
@@ -466,12 +461,12 @@ async fn search(
     scope: Scope,
     filter: &str,
     wanted: &[&str],
-) -> Result<Vec<Entry>, String> {
+) -> Result<Vec<Entry>, Text> {
     let wanted: Vec<String> = wanted.iter().map(|name| (*name).to_owned()).collect();
     let result = ldap.with_timeout(TIMEOUT).search::<String, _>(base, scope, filter, wanted).await;
     let (entries, _) = result
         .and_then(|result| result.success())
-        .map_err(|error| format!("the search in {base:?} failed: {error}"))?;
+        .map_err(|error| texts::search_in_failed(&format!("{base:?}"), &error))?;
     Ok(entries.into_iter().map(|entry| Entry(SearchEntry::construct(entry))).collect())
 }
 

@@ -30,15 +30,13 @@ use scp_state::State;
 use tokio::{sync::Semaphore, time::timeout};
 
 use self::ldap::{Connection, Entry, Password};
-use crate::{Code, Server, frame::overloaded, input::text, throttle::login_failed, v1::Problem};
+use crate::{Code, Server, frame::overloaded, input::text, texts, throttle::login_failed, v1::Problem};
 
 /// Maximum concurrent directory logins on one node, so that an unresponsive directory cannot use up all of
 /// the API's request slots.
 const LOGINS_MAX: usize = 64;
 /// Timeout of a login, which is below the time limits of the API and the router.
 const LOGIN_WITHIN: Duration = Duration::from_secs(18);
-pub(crate) const PASSWORD_MUST_CHANGE: &str =
-    "the password has expired or was reset, and must first be changed in Windows";
 
 pub(crate) struct Limits {
     logins: Semaphore,
@@ -62,7 +60,7 @@ pub(crate) async fn limited<T>(
 }
 
 pub(crate) async fn timed<T>(work: impl Future<Output = Result<T, Problem>>) -> Result<T, Problem> {
-    let late = |_| Problem::new(Code::DirectoryUnavailable, "the directory did not answer in time");
+    let late = |_| Problem::new(Code::DirectoryUnavailable, texts::directory_did_not_answer_in());
     timeout(LOGIN_WITHIN, Box::pin(work)).await.map_err(late)?
 }
 
@@ -90,9 +88,9 @@ impl Opened {
     pub(crate) fn unavailable(&self, cause: &str) -> Problem {
         let name = &self.name;
         tracing::warn!(directory = %name, cause, "a login could not be checked");
-        Problem::new(Code::DirectoryUnavailable, format!("the directory {name} could not check the login"))
-            .reason("the cause is in the server's log")
-            .remedy(format!("Try again. Local users can still log in, and an administrator can run: scpctl directory test {name}"))
+        Problem::new(Code::DirectoryUnavailable, texts::directory_could_not_check_login(&name))
+            .reason(texts::cause_in_server_log())
+            .remedy(texts::try_again_local_users_can().colon(&format!("scpctl directory test {name}")))
     }
 
     pub(crate) fn link(&self, account: &Account) -> ExternalAccount {
@@ -236,6 +234,6 @@ async fn bind(
     match lockout::counted(server, &account.subject, policy, check).await? {
         Password::Accepted => Ok(account),
         Password::Refused => Err(login_failed()),
-        Password::MustChange => Err(Problem::new(Code::Forbidden, PASSWORD_MUST_CHANGE)),
+        Password::MustChange => Err(Problem::new(Code::Forbidden, texts::directory_password_must_change())),
     }
 }

@@ -13,12 +13,12 @@ use openidconnect::{
     url::form_urlencoded,
 };
 use reqwest::{RequestBuilder, StatusCode, Url, header, redirect::Policy};
-use scp_model::{Name, tenancy::provider::Provider};
+use scp_model::{Name, Text, tenancy::provider::Provider};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
 use super::{Account, Opened};
-use crate::Server;
+use crate::{Server, texts};
 
 /// Timeout for each of a login's three requests.
 const TIMEOUT: Duration = Duration::from_secs(6);
@@ -51,13 +51,13 @@ pub(crate) fn parameter(query: &str, name: &str) -> Option<String> {
 }
 
 /// The authorization code in a callback's query, if this browser has started the login.
-pub(crate) fn code_of(query: &str, pending: &str) -> Result<String, String> {
+pub(crate) fn code_of(query: &str, pending: &str) -> Result<String, Text> {
     if pending.is_empty() || parameter(query, "state") != Some(derived("state", pending)) {
-        return Err("the login has expired, or was started in another browser".into());
+        return Err(texts::login_has_expired_or_was());
     }
     parameter(query, "code").ok_or_else(|| {
         let error = parameter(query, "error_description").or_else(|| parameter(query, "error"));
-        format!("the provider has refused the login: {}", super::printable(&error.unwrap_or_default()))
+        format!("the provider has refused the login: {}", super::printable(&error.unwrap_or_default())).into()
     })
 }
 
@@ -67,15 +67,16 @@ fn with_causes(error: &dyn Error) -> String {
 }
 
 /// Sends a request, and returns the status and the JSON body. A body that is not JSON is returned as null.
-async fn fetch(request: RequestBuilder) -> Result<(StatusCode, Value), String> {
-    let failed =
-        |error: reqwest::Error| format!("{}. Check the URL, --ca and the city's proxy", with_causes(&error));
+async fn fetch(request: RequestBuilder) -> Result<(StatusCode, Value), Text> {
+    let failed = |error: reqwest::Error| {
+        scp_model::texts::sentences(&with_causes(&error), &texts::check_url_ca_city_proxy())
+    };
     let mut response = request.send().await.map_err(failed)?;
     let mut body = Vec::new();
     while let Some(chunk) = response.chunk().await.map_err(failed)? {
         body.extend_from_slice(&chunk);
         if body.len() > RESPONSE_BYTES_MAX {
-            return Err(format!("the response of {} is too large", response.url()));
+            return Err(format!("the response of {} is too large", response.url()).into());
         }
     }
 
@@ -123,7 +124,7 @@ pub(crate) struct Issuer {
 }
 
 impl Issuer {
-    pub(crate) async fn discover(server: &Server, provider: &Opened) -> Result<Self, String> {
+    pub(crate) async fn discover(server: &Server, provider: &Opened) -> Result<Self, Text> {
         let settings = provider.settings.clone();
         let issuer = settings.issuer().ok_or("it is not an OpenID provider")?.trim_end_matches('/');
         let builder = server.shared.options.http_client.ok_or("this server has no HTTP client")?;
@@ -135,11 +136,9 @@ impl Issuer {
         let url = format!("{issuer}/.well-known/openid-configuration");
         let (status, metadata) = fetch(http.get(&url)).await?;
         match text(&metadata, &["issuer"]).trim_end_matches('/') {
-            "" => return Err(format!("{url} answers {status} without metadata. Give the issuer's URL")),
+            "" => return Err(texts::answers_without_metadata_give_issuer(&url, &status)),
             named if named != issuer => {
-                return Err(format!(
-                    "the provider's issuer is {named:?}. Give that URL; for Entra ID, with the tenant's id"
-                ));
+                return Err(texts::provider_issuer_give_url_for(&format!("{named:?}")));
             }
             _ => {}
         }
@@ -147,9 +146,9 @@ impl Issuer {
         Ok(Self { http, settings, metadata })
     }
 
-    fn endpoint(&self, name: &str) -> Result<Url, String> {
+    fn endpoint(&self, name: &str) -> Result<Url, Text> {
         let url = Url::parse(text(&self.metadata, &[name])).ok().filter(|url| url.scheme() == "https");
-        url.ok_or_else(|| format!("the provider's {name} is not an https URL"))
+        url.ok_or_else(|| format!("the provider's {name} is not an https URL").into())
     }
 
     fn supports(&self, list: &str, item: &str) -> bool {
@@ -162,7 +161,7 @@ impl Issuer {
         redirect_uri: &str,
         pending: &str,
         optional: &[&str],
-    ) -> Result<String, String> {
+    ) -> Result<String, Text> {
         let mut scopes = vec!["openid", "profile", "email"];
         scopes.extend(optional.iter().copied().filter(|scope| self.supports("scopes_supported", scope)));
 
@@ -184,13 +183,13 @@ impl Issuer {
         Ok(url.into())
     }
 
-    pub(crate) async fn keys(&self) -> Result<CoreJsonWebKeySet, String> {
+    pub(crate) async fn keys(&self) -> Result<CoreJsonWebKeySet, Text> {
         let (status, keys) = fetch(self.http.get(self.endpoint("jwks_uri")?)).await?;
         serde_json::from_value(keys)
-            .map_err(|error| format!("the signing keys are unreadable ({status}): {error}"))
+            .map_err(|error| format!("the signing keys are unreadable ({status}): {error}").into())
     }
 
-    fn token_request(&self, grant: &[(&str, &str)]) -> Result<RequestBuilder, String> {
+    fn token_request(&self, grant: &[(&str, &str)]) -> Result<RequestBuilder, Text> {
         let id = &self.settings.account;
         let secret = &self.settings.secret.0;
         let mut request = self.http.post(self.endpoint("token_endpoint")?);
@@ -209,22 +208,22 @@ impl Issuer {
     }
 
     /// Requests tokens. The inner error means that the provider has rejected the grant itself.
-    async fn tokens(&self, grant: &[(&str, &str)]) -> Result<Result<Value, String>, String> {
+    async fn tokens(&self, grant: &[(&str, &str)]) -> Result<Result<Value, String>, Text> {
         let (status, body) = fetch(self.token_request(grant)?).await?;
         let error = super::printable(text(&body, &["error_description", "error"]));
         match (status.as_u16(), text(&body, &["error"])) {
             (200, "") if body.is_object() => Ok(Ok(body.clone())),
-            (401, _) | (_, "invalid_client" | "unauthorized_client") => Err(format!(
-                "the provider refuses the client: {error}. Check its id, and whether its secret has expired"
-            )),
+            (401, _) | (_, "invalid_client" | "unauthorized_client") => {
+                Err(texts::provider_refuses_client_check_id(&error))
+            }
             (400 | 403, _) => Ok(Err(error)),
-            _ => Err(format!("the token endpoint answers {status} {error}")),
+            _ => Err(format!("the token endpoint answers {status} {error}").into()),
         }
     }
 
     /// Tests the client secret by redeeming a code that does not exist. Most providers check the secret
     /// first.
-    pub(crate) async fn check_client(&self, redirect_uri: &str) -> Result<(), String> {
+    pub(crate) async fn check_client(&self, redirect_uri: &str) -> Result<(), Text> {
         let grant = [("grant_type", "authorization_code"), ("code", "test"), ("redirect_uri", redirect_uri)];
         self.tokens(&grant).await.map(drop)
     }
@@ -235,7 +234,7 @@ impl Issuer {
         redirect_uri: &str,
         code: &str,
         pending: &str,
-    ) -> Result<(Account, String), String> {
+    ) -> Result<(Account, String), Text> {
         let verifier = derived("verifier", pending);
         let grant = [
             ("grant_type", "authorization_code"),
@@ -285,7 +284,7 @@ impl Issuer {
     /// Uses the refresh token to fetch a new ID token, authenticated by TLS, and returns the person's current
     /// groups. Returns `None` if the provider does not confirm the account. A new access token alone is not
     /// enough, because the Glewlwyd provider also issues one for a disabled account.
-    pub(crate) async fn refresh(&self, token: &str) -> Result<Option<BTreeSet<String>>, String> {
+    pub(crate) async fn refresh(&self, token: &str) -> Result<Option<BTreeSet<String>>, Text> {
         let grant = [("grant_type", "refresh_token"), ("refresh_token", token)];
         let claims = self.tokens(&grant).await?.ok().and_then(|tokens| claims_of(&tokens));
         Ok(claims.map(|claims| groups_of(&claims, &self.settings.groups_claim)))

@@ -4,7 +4,7 @@ use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use scp_backend::{Consensus, Consistency};
 use scp_model::{
-    Actor, Command, Level, Name, Proposal, RequestId, Timestamp, UserId,
+    Actor, Command, Level, Name, Proposal, RequestId, Text, Timestamp, UserId,
     tenancy::{User, provider::ChangeLogins},
 };
 use scp_state::State;
@@ -13,7 +13,7 @@ use unicode_normalization::UnicodeNormalization;
 use uuid::Uuid;
 
 use super::{Account, Opened, ldap::Connection};
-use crate::{Code, Server, v1::Problem};
+use crate::{Code, Server, texts, v1::Problem};
 
 /// Commit timeout, longer than an election takes.
 const COMMIT_WITHIN: Duration = Duration::from_secs(5);
@@ -51,7 +51,7 @@ pub(crate) async fn commit(
 
     timeout(COMMIT_WITHIN, applied).await.map_err(|_| {
         Problem::new(Code::NoQuorum, "a first login and changed roles need a quorum")
-            .remedy("Log in as a local user.")
+            .remedy(texts::log_in_as_local_user().period())
     })?
 }
 
@@ -112,11 +112,10 @@ pub(crate) async fn admit(
 
     if !has_role {
         let name = &provider.name;
-        return Err(Problem::new(
-            Code::Forbidden,
-            format!("no group of {} has a role in this city", account.login),
-        )
-        .remedy(format!("An administrator can map one: scpctl directory set {name} --map GROUP=auditor")));
+        return Err(Problem::new(Code::Forbidden, texts::no_group_has_role_in(&account.login)).remedy(
+            texts::administrator_can_map_one()
+                .colon(&format!("scpctl directory set {name} --map GROUP=auditor")),
+        ));
     }
 
     let user = current.tenancy.users.get(&id).filter(|user| user.enabled).cloned();
@@ -124,18 +123,12 @@ pub(crate) async fn admit(
 }
 
 pub(crate) fn disabled(login: &str) -> Problem {
-    Problem::new(Code::Forbidden, format!("{login} is disabled in this city")).remedy("Ask an administrator.")
+    Problem::new(Code::Forbidden, texts::disabled_in_city(&login)).remedy("Ask an administrator.")
 }
 
 /// Fails if new LDAP settings would exclude all users, or any user who has an API token. The next periodic
 /// LDAP check would delete their tokens, and correcting the settings would not restore them.
-pub(crate) async fn check_exclusions(state: &State, provider: &Opened, now: Timestamp) -> Result<(), String> {
-    let refusal = |name: &Name| {
-        format!(
-            "these settings would end the sessions and API tokens of {name}. If that is intended, disable that user first"
-        )
-    };
-
+pub(crate) async fn check_exclusions(state: &State, provider: &Opened, now: Timestamp) -> Result<(), Text> {
     let mut connection = Connection::open(provider).await?;
     let mut outcome = Ok(());
     let mut includes_anybody = false;
@@ -152,9 +145,9 @@ pub(crate) async fn check_exclusions(state: &State, provider: &Opened, now: Time
             outcome = Ok(());
             includes_anybody = true;
         } else if has_token {
-            return Err(refusal(&user.name));
+            return Err(texts::settings_would_end_sessions(&user.name));
         } else {
-            outcome = Err(refusal(&user.name));
+            outcome = Err(texts::settings_would_end_sessions(&user.name));
         }
     }
 
@@ -197,7 +190,7 @@ async fn recheck(server: &Server, state: &State, name: &str) -> Result<(), Strin
             Err(error) => {
                 // Test the connection. If it still works, skip only this account; otherwise stop checking this directory's users.
                 connection.check_bases().await?;
-                outcome = Err(error);
+                outcome = Err(error.into());
                 None
             }
         };

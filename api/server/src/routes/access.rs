@@ -21,6 +21,7 @@ use crate::{
     invalid::Invalid,
     json_text,
     providers::{self, Claimant},
+    texts,
     throttle::{login_failed, too_many},
     token::{self, CheckedLogin, Claims, Purpose},
     v1::{self, Problem, TOKEN_LIFETIME_S_DEFAULT, TOKEN_LIFETIME_S_MAX},
@@ -53,7 +54,7 @@ pub(super) async fn authenticate(
     let mut invalid = Invalid::default();
     let lifetime_s =
         invalid.number("lifetime_s", login.lifetime_s, TOKEN_LIFETIME_S_DEFAULT, 1..=TOKEN_LIFETIME_S_MAX);
-    invalid.check(login.password.len() <= v1::PASSWORD_BYTES_MAX, "password", "is too long");
+    invalid.check(login.password.len() <= v1::PASSWORD_BYTES_MAX, "password", texts::too_long_text());
     invalid.finish()?;
 
     let Snapshot { state, .. } = freshest(server).await?;

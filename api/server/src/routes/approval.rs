@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use axum::extract::Path;
 use scp_backend::Consistency;
 use scp_model::{
-    Command, ProjectId, Proposal, Rejection, RequestId, Subject, Timestamp,
+    Command, ProjectId, Proposal, Rejection, RequestId, Subject, Text, Timestamp,
     command::{Access, DecideApproval, OpenEmergencyAccess, RecordAccess, RequestApproval, SetTwoPersonRule},
     compliance::approval::{APPROVERS_MAX, Approval, ApprovalNeed},
 };
@@ -15,7 +15,7 @@ use crate::{
     authorize::{Action, Identity, Scope},
     body::{Body, Params},
     call::{Answer, Call},
-    problem::shown,
+    texts,
     v1::{self, Problem},
     view::approvals as view,
 };
@@ -135,16 +135,16 @@ pub(crate) async fn set_two_person_rule(
     let project = project_of(&call, &query)?;
     call.may(Action::GrantManage, project.map_or(Scope::City, Scope::Project))?;
 
-    let invalid = |why: String| Problem::invalid_field("approvers", why);
+    let invalid = |why: Text| Problem::invalid_field("approvers", why);
     if body.approvers.len() > APPROVERS_MAX {
-        return Err(invalid(format!("are at most {APPROVERS_MAX}")));
+        return Err(invalid(texts::at_most_forms(&APPROVERS_MAX)));
     }
 
     let user = |text: &String| {
         call.state
             .find_user(text)
             .map(|user| user.id)
-            .ok_or_else(|| invalid(format!("there is no user {}", shown(text))))
+            .ok_or_else(|| invalid(Problem::not_found("user", text).detail))
     };
     let approvers: BTreeSet<_> = body.approvers.iter().map(user).collect::<Result<_, _>>()?;
     if approvers.len() == 1 {

@@ -139,7 +139,9 @@ fn of_guest(call: &Call, id: VmId, error: impl Into<Problem>) -> Problem {
         true => format!("VM {name} has not started on its server yet").into(),
         false => problem.detail.with_replaced(&id.to_string(), name.as_str()),
     };
-    problem.remedy.get_or_insert_with(|| format!("See its status: scpctl vm show {name}").into());
+    problem
+        .remedy
+        .get_or_insert_with(|| scp_model::texts::see_status().colon(&format!("scpctl vm show {name}")));
     problem
 }
 

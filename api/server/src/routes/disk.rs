@@ -18,6 +18,7 @@ use crate::{
     body::Body,
     call::{Answer, Call},
     invalid::Invalid,
+    texts,
     v1::{self, Problem},
     view,
 };
@@ -80,7 +81,7 @@ fn source(body: &v1::DiskAdd, invalid: &mut Invalid) -> Option<DiskSource> {
             && !group.starts_with(['-', '.'])
             && group.bytes().all(|c| c.is_ascii_alphanumeric() || b"+_.-".contains(&c));
         invalid.check(is_name, "lvm.group", "is not the name of a volume group");
-        invalid.check(size_mib >= SIZE_MIB_MIN, "lvm.size_mib", format!("is at least {SIZE_MIB_MIN} MiB"));
+        invalid.check(size_mib >= SIZE_MIB_MIN, "lvm.size_mib", texts::at_least_mib(&SIZE_MIB_MIN));
         return Some(DiskSource::LogicalVolume { group, size_mib });
     }
 

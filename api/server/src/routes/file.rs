@@ -14,7 +14,7 @@ use crate::{
     body::Params,
     call::{Answer, Call},
     operations::files,
-    staging,
+    staging, texts,
     upload::{content_length, receive},
     v1::{self, Problem},
     view,
@@ -108,14 +108,11 @@ pub(crate) async fn delete_project_file(
     let list = format!("scpctl project files {}", project.name);
     let archive = call.state.files_of(project.id).find(|file| file.is_archive && file.id.to_string() == id);
     let archive =
-        archive.ok_or_else(|| Problem::not_found("file", &id).remedy(format!("See them: {list}")))?;
+        archive.ok_or_else(|| Problem::not_found("file", &id).remedy(texts::see_them().colon(&list)))?;
     let shown = view::files::of_project(&call.state, project.id).into_iter().find(|file| file.id == id);
     if shown.as_ref().is_some_and(|file| file.is_needed) {
-        return Err(Problem::new(
-            Code::InUse,
-            "a current release, the trash or a running operation needs this file",
-        )
-        .remedy(format!("See them: {list}")));
+        return Err(Problem::new(Code::InUse, texts::release_or_operation_needs_file())
+            .remedy(texts::see_them().colon(&list)));
     }
     let is_own = matches!(&call.identity, Identity::User { id, .. } if archive.uploaded_by == Some(*id));
     if !is_own && shown.is_some_and(|file| file.releases.is_empty()) {

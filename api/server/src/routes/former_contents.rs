@@ -20,6 +20,7 @@ use crate::{
     Code,
     admission::image::{About, copy_keeps_policy, worth_sending},
     call::{Call, derived},
+    texts,
     v1::Problem,
 };
 
@@ -64,15 +65,15 @@ pub(super) async fn keep(call: &Call, replaced: Replaced<'_>, command: &Command)
 }
 
 fn not_kept() -> Problem {
-    Problem::new(Code::WrongState, "the present contents cannot be kept, so nothing was changed")
-        .remedy("Remove the cause, or add --purge to give them up.")
+    Problem::new(Code::WrongState, texts::present_contents_cannot_be_kept())
+        .remedy(texts::remove_cause_or_add_purge().period())
 }
 
 /// Checks the protection of a volume, and of the VM that is reverted or boots from it.
 fn is_unprotected(state: &State, vm: Option<VmId>, id: ResourceId) -> Result<(), Problem> {
     let refusal = |name: &Name, unprotect: String| {
-        Problem::new(Code::WrongState, format!("{name} is protected, so its contents cannot be replaced"))
-            .remedy(format!("Remove the protection first: {unprotect}"))
+        Problem::new(Code::WrongState, texts::protected_contents_not_replaced(&name))
+            .remedy(texts::remove_the_protection_first().colon(&unprotect))
     };
 
     let Subject::Resource(key) = Unit::Replica(id).subject() else { return Ok(()) };

@@ -29,6 +29,7 @@ use crate::{
     invalid::{Invalid, Unusable, valid},
     operations::{self, Prefer},
     page::{ByProject, Filter},
+    texts,
     upload::{Format, NewFile, content_length, receive, store},
     v1::{self, Problem},
     view,
@@ -189,8 +190,8 @@ async fn take_body(
     });
 
     store(call, file, Box::pin(body)).await.map_err(|error| match differs.load(Ordering::Relaxed) {
-        true => Problem::new(Code::BadContent, "the file does not match its checksum")
-            .remedy("Copy or export it again."),
+        true => Problem::new(Code::BadContent, texts::file_does_not_match_checksum())
+            .remedy(texts::copy_or_export_again().period()),
         false => error,
     })
 }
@@ -306,9 +307,7 @@ pub fn is_in_no_vm_snapshot(state: &scp_state::State, image: &Image) -> Result<(
 
     let snapshot = &part.name;
     let vm = &vm.spec.name;
-    Err(Problem::new(
-        Code::InUse,
-        format!("image {} is a disk of snapshot {snapshot} of VM {vm}", image.name),
-    )
-    .remedy(format!("Delete the snapshot with all of its disks: scpctl vm delete-snapshot {vm} {snapshot}")))
+    Err(Problem::new(Code::InUse, texts::image_is_disk_of_snapshot(&image.name, &snapshot, &vm)).remedy(
+        texts::delete_snapshot_with_all_disks().colon(&format!("scpctl vm delete-snapshot {vm} {snapshot}")),
+    ))
 }

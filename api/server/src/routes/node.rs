@@ -21,6 +21,7 @@ use crate::{
     invalid::{Invalid, valid},
     page::{ByProject, Filter, NoPhase},
     probes::{Prober, plan},
+    texts,
     v1::{self, JOIN_TOKEN_LIFETIME_S_DEFAULT, JOIN_TOKEN_LIFETIME_S_MAX, Problem},
     view,
 };
@@ -147,16 +148,14 @@ async fn check_mail_queue(call: &Call, id: NodeId) -> Result<(), Problem> {
     let name = &node.profile.name;
     let (detail, first) = match queue {
         Some((0, _)) => return Ok(()),
-        Some((total, _)) => {
-            (format!("{name} has undelivered mail: {total} in its queue"), "Repair the delivery")
-        }
+        Some((total, _)) => (texts::has_undelivered_mail_in_queue(&name, &total), texts::repair_delivery()),
         None if call.state.app_settings().mail.is_none() => return Ok(()),
-        None => (format!("{name} does not respond, and may have undelivered mail"), "Bring it back"),
+        None => (texts::does_not_respond_may_have(&name), "Bring it back".into()),
     };
 
-    Err(Problem::new(Code::InUse, detail).remedy(format!(
-        "{first}, and wait until `scpctl mail queue` is empty. To rely on its replicas, switch the server off, then: scpctl node remove {name} --force"
-    )))
+    Err(Problem::new(Code::InUse, detail).remedy(
+        texts::wait_until_scpctl_mail_queue(&first).colon(&format!("scpctl node remove {name} --force")),
+    ))
 }
 
 pub(crate) async fn remove(

@@ -26,6 +26,7 @@ use crate::{
     },
     page::{ByProject, Filter},
     routes::resource::{app::deploy::check_claims, database::import::check_password},
+    texts,
     v1::{self, Problem},
     view::operation as view,
 };
@@ -145,7 +146,7 @@ pub(crate) async fn cancel_operation(mut call: Call, Path(id): Path<String>) -> 
                 .remedy(format!("See what it has created: scpctl operation show {id}")))
         }
         it @ Operation { id, phase: OperationPhase::Running, .. } if !it.may_cancel() => {
-            Err(Problem::new(Code::WrongState, "the operation can no longer be undone")
+            Err(Problem::new(Code::WrongState, texts::operation_can_no_longer_be())
                 .remedy(format!("Wait for its end: scpctl operation wait {id}")))
         }
         operation => call.ok(&view::operation(&call, operation)),

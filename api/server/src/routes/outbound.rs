@@ -12,7 +12,7 @@ use scp_backend::{
     requests::{GetMailQueue, QUICK, SLOW, TestOutbound},
 };
 use scp_model::{
-    Kind, NodeId, ResourceKey, Subject,
+    Kind, NodeId, ResourceKey, Subject, Text,
     app::settings::{MailOauth, MailRelay},
     backup::target::TargetLocation,
     health::alert::Alert,
@@ -27,7 +27,7 @@ use crate::{
     call::{Answer, Call},
     input::alert::{self, Destination},
     invalid::Invalid,
-    v1,
+    texts, v1,
     view::node_reference,
 };
 
@@ -38,8 +38,7 @@ pub(crate) async fn test_outbound(call: Call, Body(body): Body<v1::OutboundTest>
     let mut all = destinations(&call.state);
     let mut invalid = Invalid::default();
     if let Some(url) = &body.url {
-        let url =
-            invalid.take("url", alert::origin(url).ok_or("must begin with https://, http:// or sftp://"));
+        let url = invalid.take("url", alert::origin(url).ok_or_else(texts::must_begin_with_https_http));
         all = url.into_iter().map(|url| (url.clone(), all.get(&url).cloned().flatten())).collect();
     }
 
@@ -155,7 +154,7 @@ pub(super) fn changed_proxy(
 
     if let Some(login) = &change.login {
         let is_valid = login.is_empty() || login.contains(':') && !login.contains(char::is_control);
-        invalid.check(is_valid, "outbound_proxy.login", "must be USER:PASSWORD");
+        invalid.check(is_valid, "outbound_proxy.login", texts::must_be_user_password());
         proxy.login = (!login.is_empty()).then(|| login.clone());
     }
 
@@ -172,17 +171,17 @@ pub(super) fn changed_proxy(
     Some(proxy)
 }
 
-fn proxy_url(text: &str) -> Result<String, &'static str> {
+fn proxy_url(text: &str) -> Result<String, Text> {
     let place = text.trim().trim_start_matches("http://").trim_end_matches('/');
     if place.contains('@') {
-        return Err("cannot contain a login; give the user and the password separately");
+        return Err(texts::cannot_contain_login_give_user());
     }
     let has_port = place.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
     let url = alert::origin(&format!("http://{place}")).filter(|_| has_port && !place.contains('/'));
-    url.ok_or("must be http://HOST:PORT, which also serves HTTPS; PAC files and SOCKS are not supported")
+    url.ok_or_else(texts::must_be_http_host_port)
 }
 
-fn hosts(list: &[String]) -> Result<Vec<String>, String> {
+fn hosts(list: &[String]) -> Result<Vec<String>, Text> {
     let is_label = |label: &str| {
         !label.is_empty() && label.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c))
     };
@@ -191,7 +190,7 @@ fn hosts(list: &[String]) -> Result<Vec<String>, String> {
         let is_domain = host.split('.').all(is_label) && host.contains(char::is_alphabetic);
         match host == "*" || is_domain || block(&host).is_some() {
             true => Ok(host),
-            false => Err(format!("{text:?} is not a domain, an address, or a CIDR block such as 10.0.0.0/8")),
+            false => Err(texts::not_domain_address_or_cidr(&format!("{text:?}"))),
         }
     };
     list.iter().map(|item| item.trim()).filter(|item| !item.is_empty()).map(read).collect()
@@ -199,18 +198,22 @@ fn hosts(list: &[String]) -> Result<Vec<String>, String> {
 
 /// Validates the proxy's CA certificate; returns `None` for an empty text. A private key is rejected, because every tenant can
 /// read this setting. Including one is an easy mistake, since Squid stores the certificate and key in one file.
-fn authority(pem: &str) -> Result<Option<String>, &'static str> {
+fn authority(pem: &str) -> Result<Option<String>, Text> {
     if pem.is_empty() {
         return Ok(None);
     }
     if pem.contains("PRIVATE KEY") {
-        return Err("contains a private key; give only the certificate");
+        return Err(texts::contains_private_key_give_only());
     }
 
     let mut roots = RootCertStore::empty();
     let is_valid = CertificateDer::pem_slice_iter(pem.as_bytes())
         .all(|parsed| parsed.is_ok_and(|certificate| roots.add(certificate).is_ok()));
-    if is_valid && !roots.is_empty() { Ok(Some(pem.to_owned())) } else { Err("must be certificates in PEM") }
+    if is_valid && !roots.is_empty() {
+        Ok(Some(pem.to_owned()))
+    } else {
+        Err(texts::must_be_certificates_in_pem())
+    }
 }
 
 pub(super) fn set_mail_options(
@@ -235,15 +238,15 @@ pub(super) fn set_mail_options(
     }
 }
 
-fn oauth(client: v1::MailOauth) -> Result<Option<MailOauth>, &'static str> {
+fn oauth(client: v1::MailOauth) -> Result<Option<MailOauth>, Text> {
     let v1::MailOauth { token_url, client_id, client_secret, scope } = client;
     match alert::read(&token_url) {
         _ if token_url.is_empty() && client_id.is_empty() => Ok(None),
-        _ if client_id.is_empty() || client_secret.is_empty() => Err("needs a client id and its secret"),
+        _ if client_id.is_empty() || client_secret.is_empty() => Err(texts::needs_client_id_secret()),
         Ok(Destination::Hook(url)) if !url.authority().contains('@') => {
             let scope = scope.unwrap_or_else(|| MICROSOFT_SCOPE.to_owned());
             Ok(Some(MailOauth { token_url: url.to_string(), client_id, client_secret, scope }))
         }
-        Ok(_) | Err(_) => Err("needs the https:// URL of the token endpoint, without a login"),
+        Ok(_) | Err(_) => Err(texts::needs_https_url_token_endpoint()),
     }
 }

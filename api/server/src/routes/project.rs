@@ -14,6 +14,7 @@ use crate::{
     invalid::{Invalid, valid},
     page::{ByProject, Filter, NoPhase},
     problem::Code,
+    texts,
     v1::{self, Problem, QUOTA_MAX, QuotaSet},
     view,
 };
@@ -122,7 +123,7 @@ pub(crate) async fn delete(
     call.may(Action::ProjectManage, Scope::City)?;
 
     if query.purge != Some(true) && call.state.trash_of(id).next().is_some() {
-        let problem = Problem::new(Code::InUse, "the project's trash has entries that would be lost");
+        let problem = Problem::new(Code::InUse, texts::project_trash_would_be_lost());
         return Err(problem.remedy(format!(
             "To purge them with the project, add ?purge=true to the request, or run: scpctl project delete {id}"
         )));

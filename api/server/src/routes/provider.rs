@@ -3,7 +3,7 @@
 use axum::extract::Path;
 use reqwest::Url;
 use scp_model::{
-    Command, Level, Name, control_character,
+    Command, Level, Name, Text, control_character,
     encryption::secret,
     tenancy::{
         CityRole, ProjectRole,
@@ -24,6 +24,7 @@ use crate::{
         ldap::{self, Connection},
         oidc::Issuer,
     },
+    texts,
     v1::{self, Problem},
     view,
 };
@@ -53,15 +54,13 @@ fn mapped_role(call: &Call, mapping: &v1::GroupRole) -> Result<(String, MappedRo
         (Some(id), "member") => MappedRole::Project(id, ProjectRole::Member),
         (Some(id), "manager") => MappedRole::Project(id, ProjectRole::Manager),
         _ => {
-            return Err(
-                "a role is admin, operator or auditor; or with a project reader, member or manager".into()
-            );
+            return Err(texts::role_admin_operator_or_auditor().into());
         }
     };
 
     let group = providers::folded(&mapping.group);
     if group.is_empty() || control_character(&group).is_some() {
-        return Err("needs a group's name".into());
+        return Err(texts::needs_group_name().into());
     }
     Ok((group, role))
 }
@@ -113,7 +112,7 @@ pub(crate) async fn add_login_directory(
     call.may(Action::UserManage, Scope::City)?;
     if find(&call.state, &name).is_ok() && call.repeated().is_none() {
         return Err(Problem::new(Code::NameTaken, format!("the directory {name} exists already"))
-            .remedy(format!("See it: scpctl directory show {name}")));
+            .remedy(texts::see().colon(&format!("scpctl directory show {name}"))));
     }
 
     let has_staff_names = call.state.level >= Level::FIFTH;
@@ -147,7 +146,7 @@ fn merged(
     ] {
         if let Some(given) = given {
             given.trim().clone_into(stored);
-            invalid.check(control_character(stored).is_none(), field, "must be one line");
+            invalid.check(control_character(stored).is_none(), field, texts::must_be_one_line());
         }
     }
 
@@ -162,7 +161,7 @@ fn merged(
         let group = providers::folded(group);
         let count = provider.roles.len();
         provider.roles.retain(|(mapped, _)| *mapped != group);
-        invalid.check(provider.roles.len() < count, "unmap", format!("the group {group:?} has no role"));
+        invalid.check(provider.roles.len() < count, "unmap", texts::group_has_no_role(&format!("{group:?}")));
     }
 
     provider.roles.extend(body.map.iter().filter_map(|role| invalid.take("map", mapped_role(call, role))));
@@ -183,38 +182,30 @@ fn validate(provider: &mut Provider, invalid: &mut Invalid) {
     let (schemes, limit) = if is_oidc { (&["https"][..], 1) } else { (&["ldaps", "ldap"][..], URLS_MAX) };
     let fits = (1..=limit).contains(&provider.urls.len())
         && provider.urls.iter().all(|url| parsed(url, schemes).is_some());
-    invalid.check(fits, "urls", "give up to three ldaps:// or ldap:// servers, or one https:// issuer");
-    invalid.check(
-        !provider.account.is_empty(),
-        "account",
-        "is needed: the service account, or the client id",
-    );
+    invalid.check(fits, "urls", texts::give_up_to_three_ldaps());
+    invalid.check(!provider.account.is_empty(), "account", texts::needed_service_account_or_client());
 
     if !provider.ca.is_empty() {
         invalid.take("ca", ldap::roots(&provider.ca));
-        invalid.check(!provider.ca.contains("PRIVATE KEY"), "ca", "must not contain a private key");
+        invalid.check(!provider.ca.contains("PRIVATE KEY"), "ca", texts::must_not_contain_private_key());
     }
 
     let filter = &provider.user_filter;
     let is_filter = !is_oidc && filter.starts_with('(') && ldap3::parse_filter(filter).is_ok();
-    invalid.check(
-        filter.is_empty() || is_filter,
-        "user_filter",
-        "is an LDAP filter in parentheses, for LDAP only",
-    );
+    invalid.check(filter.is_empty() || is_filter, "user_filter", texts::ldap_filter_in_parentheses_for());
 
     invalid.check(
         is_oidc || !provider.has_second_factor,
         "has_second_factor",
-        "applies only to OpenID providers",
+        texts::applies_only_openid_providers(),
     );
 
     let has_domain = provider.roles.iter().any(|role| role.0.contains('\\'));
-    invalid.check(is_oidc || !has_domain, "map", "give the group's name without its domain");
+    invalid.check(is_oidc || !has_domain, "map", texts::give_group_name_without_domain());
 
     if is_oidc {
         let url = parsed(&provider.console_url, &["https"])
-            .ok_or("is needed, for example https://cloud.town.example:8443");
+            .ok_or(texts::needed_for_example(&"https://cloud.town.example:8443"));
         provider.console_url = invalid
             .take("console_url", url)
             .map(|url| url.origin().ascii_serialization())
@@ -238,7 +229,7 @@ async fn store(mut call: Call, text: &str, before: Provider, body: v1::Directory
     let is_same_server = provider.urls == before.urls && provider.ca == before.ca;
     let has_secret =
         body.secret.as_ref().map_or(is_same_server, |secret| secret::is_clear(secret.as_bytes()));
-    invalid.check(has_secret, "secret", "is needed for a new URL or CA");
+    invalid.check(has_secret, "secret", texts::needed_for_new_url_or());
     invalid.finish()?;
 
     let name = valid(name);
@@ -258,7 +249,7 @@ async fn store(mut call: Call, text: &str, before: Provider, body: v1::Directory
 
         tested.map_err(|failure| {
             Problem::new(Code::DirectoryUnavailable, failure)
-                .remedy("Nothing was changed. Correct the settings, or add --skip-test.")
+                .remedy(texts::nothing_was_changed_correct_settings().period())
         })?;
     }
 
@@ -287,45 +278,40 @@ pub(crate) async fn test_login_directory(
     call.may(Action::UserManage, Scope::City)?;
     let provider = Opened::named(&call.server, &call.state, &name)?;
     let mut steps = Vec::new();
-    let failure = test(&call, &provider, body.user.as_deref(), &mut steps).await.err();
-    call.ok(&v1::DirectoryTest { steps, failure })
+    let failure = test(&call, &provider, body.user.as_deref(), &mut steps).await.err().map(String::from);
+    call.ok(&v1::DirectoryTest { steps: steps.into_iter().map(String::from).collect(), failure })
 }
 
-async fn test(
-    call: &Call,
-    provider: &Opened,
-    user: Option<&str>,
-    steps: &mut Vec<String>,
-) -> Result<(), String> {
+async fn test(call: &Call, provider: &Opened, user: Option<&str>, steps: &mut Vec<Text>) -> Result<(), Text> {
     if let Some(url) = provider.settings.issuer() {
         let issuer = Issuer::discover(&call.server, provider).await?;
-        steps.push(format!("read the metadata of {url}"));
+        steps.push(texts::read_metadata(&url));
         issuer.keys().await?;
-        steps.push("read the signing keys".into());
+        steps.push(texts::read_signing_keys());
         issuer.check_client(&redirect_uri(&provider.settings)).await?;
-        steps.push(format!("the token endpoint does not refuse the client {}", provider.settings.account));
-        return user
-            .map_or(Ok(()), |_| Err("an OpenID provider describes people only when they log in".into()));
+        steps.push(texts::token_endpoint_does_not_refuse(&provider.settings.account));
+        return user.map_or(Ok(()), |_| Err(texts::openid_provider_describes_people_only()));
     }
 
     for url in &provider.settings.urls {
         let mut connection = Connection::open_at(provider, url, steps).await?;
         let Some(user) = user else { continue };
-        let missing = || {
-            format!("nobody, or more than one person, has the name {user:?}. Check --base and --user-filter")
-        };
+        let missing = || texts::nobody_or_more_than_one(&format!("{user:?}"));
         let entry = connection.find(user).await?.ok_or_else(missing)?;
-        steps.push(format!("found {}", entry.dn()));
+        steps.push(match entry.dn().split_once('=') {
+            Some((attribute, rest)) => scp_model::texts::found_attribute_rest(&attribute, &rest),
+            None => format!("found {}", entry.dn()).into(),
+        });
 
         let account = connection.account(&entry, call.cluster().now()).await?;
-        let groups = account.ok_or("the account is disabled or has expired")?.groups;
+        let groups = account.ok_or_else(texts::account_disabled_or_has_expired)?.groups;
         let mut roles = shown(&call.state, &provider.name, &provider.settings).roles;
         roles.retain(|role| groups.contains(&role.group));
-        steps.push(format!("groups: {}", Vec::from_iter(groups).join(", ")));
-        steps.extend(roles.iter().map(|role| format!("role: {role}")));
+        steps.push(texts::groups_groups(&Vec::from_iter(groups).join(", ")));
+        steps.extend(roles.iter().map(|role| texts::role_role(&role)));
 
         if roles.is_empty() {
-            steps.push("no group has a role: this person can log in only to staff-only applications".into());
+            steps.push(texts::no_group_has_role_person());
         }
     }
 

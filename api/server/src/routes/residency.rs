@@ -17,6 +17,7 @@ use crate::{
     call::{Answer, Call},
     invalid::{Invalid, valid},
     problem::Code,
+    texts,
     v1::{self, Problem, WHERE_ENTRIES_MAX},
     view,
 };
@@ -233,7 +234,7 @@ pub(super) async fn said(call: &Call, query: &v1::WhereQuery) -> Result<v1::Wher
 
     let at = valid(at).map_or(now, |at| at.0);
     if at > now {
-        return Err(Problem::invalid_field("at", "is in the future"));
+        return Err(Problem::invalid_field("at", texts::in_future()));
     }
 
     let period = view::Period { now, at, since: valid(since).map(|since| since.0) };

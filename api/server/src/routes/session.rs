@@ -71,7 +71,9 @@ pub(crate) async fn delete_session(State(server): State<Server>, mut parts: Part
     let (call, end) = of_cookie(&server, &mut parts).await?;
     let mut response = match session::log_out(&server, call.actor(), end).await? {
         None => StatusCode::NO_CONTENT.into_response(),
-        Some(reason) => (StatusCode::ACCEPTED, Json(v1::LogoutPending { reason })).into_response(),
+        Some(reason) => {
+            (StatusCode::ACCEPTED, Json(v1::LogoutPending { reason: reason.into() })).into_response()
+        }
     };
     response.headers_mut().insert(header::SET_COOKIE, session::clear_cookie());
     Ok(response)

@@ -15,7 +15,7 @@ use crate::{
     body::Body,
     call::{Answer, Call},
     invalid::{Invalid, valid},
-    totp,
+    texts, totp,
     v1::{self, Problem},
     view,
 };
@@ -52,13 +52,13 @@ pub(crate) async fn enable_totp(
     let now = call.cluster().now();
     let step = secret.as_ref().and_then(|secret| totp::step_of(secret, &body.code, now));
     let fits = secret.is_none() || step.is_some();
-    invalid.check(fits, "code", "is not the current code of this secret; check the authenticator's clock");
-    invalid.check(body.password.len() <= v1::PASSWORD_BYTES_MAX, "password", "is too long");
+    invalid.check(fits, "code", texts::not_current_code_secret_check());
+    invalid.check(body.password.len() <= v1::PASSWORD_BYTES_MAX, "password", texts::too_long_text());
     invalid.finish()?;
 
     // Avoid 401, which would make clients log in again.
     let wrong = |problem: Problem| match problem.code == Code::LoginFailed.text() {
-        true => Problem::invalid_field("password", "is wrong"),
+        true => Problem::invalid_field("password", texts::wrong()),
         false => problem,
     };
 

@@ -21,6 +21,7 @@ use crate::{
     page::{ByProject, Filter, NoPhase},
     problem::{Code, shown},
     refusal::trash_holds_space,
+    texts,
     v1::{self, Problem},
     view::project_reference,
 };
@@ -119,7 +120,7 @@ impl Call {
         match found[..] {
             [entry] => Ok(entry),
             [] => Err(Problem::new(Code::NotFound, format!("there is no {} in the trash", shown(text)))
-                .remedy("See what there is: scpctl trash list")),
+                .remedy(scp_model::texts::see_what_there().colon(&"scpctl trash list"))),
             [..] => Err(Problem::new(
                 Code::Ambiguous,
                 format!("{} entries of the trash are called {}", found.len(), shown(text)),
@@ -217,9 +218,10 @@ pub(crate) async fn restore_trash_entry(
 fn with_remedy(problem: Problem, subject: Subject, name: &str) -> Problem {
     let id = subject.id();
     if problem.code == Code::NameTaken.text() {
-        problem.remedy(format!(
-            "Restore it under another name: scpctl trash restore {id} --name {name}-restored"
-        ))
+        problem.remedy(
+            texts::restore_under_another_name()
+                .colon(&format!("scpctl trash restore {id} --name {name}-restored")),
+        )
     } else if problem.code == Code::NoRoom.text() {
         problem.remedy(format!("Delete or shrink something on that server, then: scpctl trash restore {id}"))
     } else if problem.invalid.iter().any(|invalid| invalid.field == "persistent_share") {

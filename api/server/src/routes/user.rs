@@ -22,7 +22,7 @@ use crate::{
     invalid::{Invalid, Unusable, valid},
     labels,
     page::{ByProject, Filter, NoPhase},
-    providers,
+    providers, texts,
     v1::{self, PASSWORD_BYTES_MAX, Problem},
     view,
 };
@@ -88,12 +88,12 @@ pub(super) fn project_role(role: v1::ProjectRole) -> ProjectRole {
 fn person(invalid: &mut Invalid, full_name: &str, email: &str) -> Person {
     let full_name = full_name.trim().to_owned();
     let email = providers::folded(email);
-    invalid.check(control_character(&full_name).is_none(), "full_name", "must be one line");
+    invalid.check(control_character(&full_name).is_none(), "full_name", texts::must_be_one_line());
 
     let is_address =
         email.split_once('@').is_some_and(|(name, domain)| !name.is_empty() && !domain.is_empty())
             && !email.contains(|c: char| c.is_whitespace() || c.is_control());
-    invalid.check(email.is_empty() || is_address, "email", "is not a mail address");
+    invalid.check(email.is_empty() || is_address, "email", texts::not_mail_address());
     Person { full_name, email }
 }
 
@@ -212,18 +212,18 @@ pub(crate) async fn set_password(
     invalid.check(
         !own || body.current_password.is_some(),
         "current_password",
-        "is needed to change your own",
+        texts::needed_change_your_own(),
     );
 
     let bounded = body.current_password.as_ref().is_none_or(|password| password.len() <= PASSWORD_BYTES_MAX);
-    invalid.check(bounded, "current_password", "is too long");
+    invalid.check(bounded, "current_password", texts::too_long_text());
     invalid.finish()?;
 
     if own && let Some(current) = body.current_password {
         // Check the current password with throttling, so that a stolen token cannot be used to guess it.
         // Report a wrong password as 403, because the token is valid and 401 would make clients log in again.
         let wrong = |problem: Problem| match problem.code == Code::LoginFailed.text() {
-            true => Problem::new(Code::Forbidden, "the current password is wrong"),
+            true => Problem::new(Code::Forbidden, texts::current_password_wrong()),
             false => problem,
         };
         check_password(&call.server, name.as_str(), IpAddr::V4(Ipv4Addr::UNSPECIFIED), Some(hash), current)

@@ -22,6 +22,7 @@ use crate::{
     authorize::{Action, Scope},
     body::{Body, Params},
     call::{Answer, Call},
+    texts,
     v1::{self, Problem},
     view::vaults as view,
 };
@@ -126,7 +127,7 @@ pub(crate) async fn set_vault(
             Code::WrongState,
             "the city has no recovery code, which alone could open these backups",
         )
-        .remedy("Create one: scpctl encryption enable"));
+        .remedy(texts::create_one().colon(&"scpctl encryption enable")));
     }
 
     change(call, city, VaultChange::Set(settings)).await

@@ -127,7 +127,8 @@ fn own_group(state: &State, vm: &Vm, allow: &[v1::SecurityRule], invalid: &mut I
 }
 
 fn size(state: &State, vm: &Vm, flavor: Option<&str>, invalid: &mut Invalid) -> Option<VmSize> {
-    let text = invalid.take("flavor", flavor.ok_or_else(|| Unusable::from("is needed")))?;
+    let text =
+        invalid.take("flavor", flavor.ok_or_else(|| Unusable::from(scp_model::texts::needed_term())))?;
     let flavor =
         invalid.take("flavor", state.find_flavor(text).ok_or_else(|| Unusable::missing("flavor", text)))?;
     starts_with(Some(flavor), invalid);

@@ -5,6 +5,7 @@ use scp_formats::ovf::descriptor;
 use scp_model::{
     Command, ImageId, Kind, Name, ProjectId, Rejection, ResourceId, ResourceKey, Subject, VmId,
     image::Image,
+    message::Codes,
     operation::{SnapshotVm, Workflow},
     vm::Vm,
 };
@@ -73,8 +74,14 @@ pub(crate) async fn import_vm(mut call: Call, prefer: Prefer, Body(mut body): Bo
 
         // Run in a separate task, so that it continues if the client disconnects: replication can take
         // minutes, and needs nothing more from the client.
-        let started = tokio::spawn(start(call, project, import)).await;
-        call = started.map_err(|error| internal(&error.to_string()))??;
+        let task = tokio::spawn(async move {
+            let mut codes = Codes::default();
+            let started = codes.record_future(start(call, project, import)).await;
+            (started, codes)
+        });
+        let (started, codes) = task.await.map_err(|error| internal(&error.to_string()))?;
+        codes.report();
+        call = started?;
     }
 
     if call.state.operations.get(operation).is_some() {

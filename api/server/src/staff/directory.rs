@@ -11,7 +11,7 @@ use ring::{
     hmac,
 };
 use scp_model::{
-    Kind, Level, Name,
+    Kind, Level, Name, Text,
     site::staff::{Login, Methods, Person, Redirect, Refusal},
 };
 use scp_state::State;
@@ -24,6 +24,7 @@ use crate::{
         ldap::Connection,
         oidc::{self, Issuer},
     },
+    texts,
     throttle::login_failed,
     v1::Problem,
 };
@@ -70,7 +71,7 @@ pub(super) fn refusal(problem: Problem) -> Refusal {
         code if code == Code::LoginFailed.text() || code == Code::NotFound.text() => Refusal::Denied,
         code if code == Code::TooManyLogins.text() => Refusal::Throttled,
         code if code == Code::TotpRequired.text() || code == Code::TotpRefused.text() => Refusal::WrongCode,
-        _ if problem.detail == providers::PASSWORD_MUST_CHANGE => Refusal::PasswordMustChange,
+        _ if problem.detail == texts::directory_password_must_change() => Refusal::PasswordMustChange,
         code if code == Code::Forbidden.text() => Refusal::Denied,
         _ => Refusal::Unavailable,
     }
@@ -108,7 +109,7 @@ fn password_time_ms(account: &Account) -> u64 {
 async fn exchange<T>(
     server: &Server,
     provider: &Opened,
-    work: impl Future<Output = Result<T, String>>,
+    work: impl Future<Output = Result<T, Text>>,
 ) -> Result<T, Problem> {
     let logged = async { work.await.map_err(|cause| provider.unavailable(&cause)) };
     providers::limited(server, logged).await
@@ -118,7 +119,7 @@ async fn exchange<T>(
 /// user could exhaust to fake an outage and stay logged in. The router limits the number of these checks instead.
 async fn rechecked<T>(
     provider: &Opened,
-    work: impl Future<Output = Result<Option<T>, String>>,
+    work: impl Future<Output = Result<Option<T>, Text>>,
 ) -> Result<T, Refusal> {
     let logged = async { work.await.map_err(|cause| provider.unavailable(&cause)) };
     providers::timed(logged).await.map_err(refusal)?.ok_or(Refusal::Denied)
@@ -209,7 +210,7 @@ pub(super) async fn finish_oidc(
         let reusable = check_reusable(state, &issuer, &token).await.inspect_err(|cause| {
             tracing::warn!(directory = %provider.name, cause, "a staff login lasts only five minutes");
         });
-        Ok::<_, String>((account, reusable.ok().map(|()| token)))
+        Ok::<_, Text>((account, reusable.ok().map(|()| token)))
     };
     let (account, token) = exchange(server, &provider, work).await?;
     member.subject.clone_from(&account.subject);

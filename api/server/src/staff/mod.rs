@@ -78,8 +78,8 @@ impl StaffLogins {
         let provider =
             Opened::named(&self.server, &state, name.as_str()).map_err(|problem| problem.detail)?;
         match provider.settings.issuer() {
-            Some(_) => Issuer::discover(&self.server, &provider).await.map(drop),
-            None => Connection::open(&provider).await.map(drop),
+            Some(_) => Issuer::discover(&self.server, &provider).await.map(drop).map_err(String::from),
+            None => Connection::open(&provider).await.map(drop).map_err(String::from),
         }
     }
 

@@ -8,6 +8,9 @@ scp_model::catalogue! {
     needed_no_size_has_disk() = "is needed: no size has a disk as large as the image";
     has_at_most_bytes_before(user_data_bytes_max) = "has at most {user_data_bytes_max} bytes before base64";
 
+    you_may_not_do_this(why) = "you may not do this: {why}";
+    ask_administrator_for(needs) = "Ask an administrator for {needs}";
+    one_way_or_another(first, rest) = "{first}, or {rest}";
     needs(needs) = "this needs {needs}";
     role_in_project(role, project) = "the role {role} in project {project}";
     city_role(role) = "the city role {role}";

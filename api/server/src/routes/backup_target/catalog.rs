@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use scp_model::{
-    Name, ProjectId, Subject,
+    Name, ProjectId, Subject, Text,
     backup::target::{SavedKind, TargetChange},
 };
 use scp_state::{
@@ -18,6 +18,7 @@ use crate::{
     body::{Body, Params},
     call::{Answer, Call},
     problem::shown,
+    texts,
     v1::{self, Problem},
     view::backup_catalog as view,
 };
@@ -54,15 +55,30 @@ pub(crate) fn restore_point<'a>(
     point_in(&call.state, query)
 }
 
+fn named(kind: SavedKind, name: &str) -> Text {
+    match kind {
+        SavedKind::App => scp_model::texts::named_app(&name),
+        SavedKind::Share => scp_model::texts::named_share(&name),
+        SavedKind::Database => scp_model::texts::named_database(&name),
+        SavedKind::Vm => scp_model::texts::named_vm(&name),
+        SavedKind::Volume => scp_model::texts::named_volume(&name),
+        SavedKind::Project => scp_model::texts::named_project(&name),
+        SavedKind::City => scp_model::texts::named_city(&name),
+    }
+}
+
 fn point_in<'a>(state: &'a State, query: &RestoreQuery<'_>) -> Result<RestorePoint<'a>, Problem> {
-    let what = format!("{} {}", query.kind.word(), shown(query.name));
+    let what = named(query.kind, &shown(query.name));
     state.restore_point(query).map_err(|why| match why {
-        Unresolved::NoBackup => Problem::new(Code::NotFound, format!("there is no backup of {what}"))
-            .remedy("See what has backups: scpctl backup list --all-projects"),
+        Unresolved::NoBackup => Problem::new(Code::NotFound, texts::there_no_backup(&what))
+            .remedy(texts::see_what_has_backups().colon(&"scpctl backup list --all-projects")),
         Unresolved::NoPoint => {
-            let by = query.to.map(|to| format!(" from {} or earlier", v1::Time(to))).unwrap_or_default();
-            Problem::new(Code::NotFound, format!("there is no complete backup of {what}{by}"))
-                .remedy(format!("See its restore points: scpctl backup list {}", query.name))
+            let wanted = match query.to {
+                Some(to) => texts::from_or_earlier(&what, &v1::Time(to)),
+                None => what.clone(),
+            };
+            Problem::new(Code::NotFound, texts::there_no_complete_backup(&wanted))
+                .remedy(texts::see_restore_points().colon(&format!("scpctl backup list {}", query.name)))
         }
         Unresolved::Ambiguous(points) => {
             let choices = points.iter().map(|point| {
@@ -74,8 +90,8 @@ fn point_in<'a>(state: &'a State, query: &RestoreQuery<'_>) -> Result<RestorePoi
                 let mib = backup.data_bytes.div_ceil(1 << 20);
                 format!("{} (project {project}, {fate}, {mib} MiB at {at})", subject.id())
             });
-            Problem::new(Code::Ambiguous, format!("several objects with backups are or were called {what}"))
-                .remedy(format!("Use one of their ids: {}", choices.collect::<Vec<_>>().join("; ")))
+            Problem::new(Code::Ambiguous, texts::several_objects_with_backups_or(&what))
+                .remedy(texts::use_one_their_ids(&choices.collect::<Vec<_>>().join("; ")))
         }
     })
 }

@@ -22,6 +22,7 @@ use crate::{
     body::Params,
     call::{Answer, Call},
     problem::shown,
+    texts,
     v1::{self, Problem},
 };
 
@@ -32,11 +33,8 @@ pub(crate) async fn read_backup_files(call: Call, Params(query): Params<v1::Back
 
     // Refuse a deleted project: the access could be neither audited nor checked against the project's rules.
     if !call.state.tenancy.projects.contains_key(&project) {
-        return Err(Problem::new(
-            Code::WrongState,
-            format!("the project of {} is deleted", point.object.name),
-        )
-        .remedy(format!("Restore it first: scpctl restore project {project}")));
+        return Err(Problem::new(Code::WrongState, texts::project_deleted(&point.object.name))
+            .remedy(texts::restore_first().colon(&format!("scpctl restore project {project}"))));
     }
 
     let request = FilesRequest {
@@ -100,14 +98,14 @@ fn find_point<'a>(call: &'a Call, query: &v1::BackupFilesQuery) -> Result<Restor
             Code::Ambiguous,
             format!("several objects with backups are called {}", shown(name)),
         )
-        .remedy(format!("Use one of their ids: {}", ids.join("; "))));
+        .remedy(texts::use_one_their_ids(&ids.join("; "))));
     }
 
     let unknown = Problem::new(
         Code::NotFound,
         format!("there is no backup of an application, share, VM or volume {}", shown(name)),
     )
-    .remedy("See what has backups: scpctl backup list --all-projects");
+    .remedy(texts::see_what_has_backups().colon(&"scpctl backup list --all-projects"));
     points.pop().ok_or(missing.unwrap_or(unknown))
 }
 
@@ -139,8 +137,8 @@ fn volumes(
     }
 
     if volumes.is_empty() {
-        return Err(Problem::new(Code::NotFound, format!("the backup of {name} has no share or volume"))
-            .remedy("Restore a copy of it instead: scpctl restore --help"));
+        return Err(Problem::new(Code::NotFound, texts::backup_has_no_share_or(&name))
+            .remedy(texts::restore_copy_instead().colon(&"scpctl restore --help")));
     }
     let Some(disk) = query.disk.as_deref() else { return Ok(volumes) };
 
@@ -153,10 +151,7 @@ fn volumes(
     });
 
     if volumes.is_empty() {
-        return Err(Problem::invalid_field(
-            "disk",
-            format!("is not in the backup, which has {}", names.join(", ")),
-        ));
+        return Err(Problem::invalid_field("disk", texts::not_in_backup_which_has(&names.join(", "))));
     }
 
     Ok(volumes)
@@ -183,11 +178,10 @@ async fn open(call: &Call, request: FilesRequest) -> Result<ByteStream, Problem>
     nodes.sort_by_key(|node| Some(*node) != worker);
 
     let mut problem =
-        Problem::new(Code::NodeUnreachable, format!("no permitted server reaches the target {}", key.target))
-            .remedy(format!(
-                "Choose another target with --from, or see why: scpctl backup target show {}",
-                key.target
-            ));
+        Problem::new(Code::NodeUnreachable, texts::no_permitted_server_reaches_target(&key.target)).remedy(
+            texts::choose_another_target_with_from()
+                .colon(&format!("scpctl backup target show {}", key.target)),
+        );
 
     for node in nodes {
         match call.cluster().read_backup_files(node, request.clone()).await {

@@ -15,7 +15,7 @@ use scp_backend::{
     requests::{GetBackupPassword, GetBackupProgress, QUICK},
 };
 use scp_model::{
-    Command, Name,
+    Command, Name, Text,
     backup::target::{ChangeTarget, TargetChange},
 };
 
@@ -25,6 +25,7 @@ use crate::{
     authorize::{Action, Scope},
     body::{Body, Params},
     call::{Answer, Call},
+    texts,
     v1::{self, Problem},
     view::backup_targets as view,
 };
@@ -119,13 +120,13 @@ pub(crate) async fn remove_backup_target(
     let name = find(&call, &name)?;
     let v1::BackupTarget { deleting, removal_losses: mut losses, .. } = shown(&call, &name)?;
     if deleting > 0 {
-        losses.push("backups that are still being deleted stay in the target".into());
+        losses.push(texts::backups_still_being_deleted_stay().into());
     }
 
     if !query.force && !losses.is_empty() {
-        return Err(Problem::new(Code::InUse, format!("the backup target {name} is still needed"))
-            .reason(format!("after its removal, {}", losses.join("; ")))
-            .remedy(format!("To accept that: scpctl backup target remove {name} --force")));
+        return Err(Problem::new(Code::InUse, texts::backup_target_still_needed(&name))
+            .reason(texts::after_removal(&Text::clauses(&losses)))
+            .remedy(texts::accept_term().colon(&format!("scpctl backup target remove {name} --force"))));
     }
 
     call.commit(command(&name, TargetChange::Remove)).await?;

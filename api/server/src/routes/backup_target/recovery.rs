@@ -15,6 +15,7 @@ use crate::{
     body::Body,
     call::{Answer, Call},
     operations::{Steps, kinds::city::recovery::CityRecoverySteps, workflow},
+    texts,
     v1::{self, Problem},
     view::operation as view,
 };
@@ -24,7 +25,7 @@ pub(crate) async fn start_recovery(mut call: Call, Body(body): Body<v1::Recovery
     let from = body.from.as_deref().map(|target| find(&call, target)).transpose()?;
 
     if call.state.backups.targets.is_empty() {
-        return Err(Problem::new(Code::WrongState, "the city has no backup target to restore from")
+        return Err(Problem::new(Code::WrongState, texts::city_has_no_backup_target())
             .remedy("Add the one that has its backups: scpctl backup target add NAME URL"));
     }
 

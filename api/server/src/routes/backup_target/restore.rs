@@ -22,6 +22,7 @@ use crate::{
         restore::{Purpose, Request, authorize, lost_parts},
         workflow,
     },
+    texts,
     v1::{self, Problem},
     view,
 };
@@ -78,8 +79,10 @@ async fn admit_when_listed(call: &mut Call, body: &v1::BackupRestore, purpose: P
             return admit_later_object(call, body, purpose).unwrap_or(admitted);
         }
         if Instant::now() >= deadline {
-            return Err(Problem::new(Code::WrongState, "the rebuilt city is still listing its backups")
-                .remedy("Repeat the restore in a few minutes. See what is listed so far: scpctl backup list --all-projects"));
+            return Err(Problem::new(Code::WrongState, texts::rebuilt_city_still_listing()).remedy(
+                texts::repeat_restore_few_minutes()
+                    .then(&texts::see_what_listed_so_far().colon(&"scpctl backup list --all-projects")),
+            ));
         }
 
         sleep(LISTING_POLL_INTERVAL).await;
@@ -144,8 +147,8 @@ fn admit(call: &Call, body: &v1::BackupRestore, purpose: Purpose) -> Admitted {
             is_newest_copy(call, &point, body)?;
         }
         Purpose::Proof if work.project.is_none() => {
-            return Err(Problem::new(Code::WrongState, "a service of a deleted project cannot be tested")
-                .remedy("Restore the project instead: scpctl restore project --help"));
+            return Err(Problem::new(Code::WrongState, texts::service_deleted_project_cannot_be())
+                .remedy(texts::restore_project_instead().colon(&"scpctl restore project --help")));
         }
         Purpose::Copy(_) | Purpose::Proof => {}
     }
@@ -153,13 +156,9 @@ fn admit(call: &Call, body: &v1::BackupRestore, purpose: Purpose) -> Admitted {
     let work = Work::Workflow(work);
     let target = &point.repository.target;
     if !call.state.nodes_up().any(|node| call.state.may_run(&work, node)) {
-        return Err(Problem::new(
-            Code::WrongState,
-            format!("no server that may see the data reaches {target}"),
-        )
-        .remedy(format!(
-            "Choose another target with --from, or see why: scpctl backup target show {target}"
-        )));
+        return Err(Problem::new(Code::WrongState, texts::no_server_may_see_data(&target)).remedy(
+            texts::choose_another_target_with_from().colon(&format!("scpctl backup target show {target}")),
+        ));
     }
 
     Ok((request, point.repository.owner()))
@@ -172,7 +171,7 @@ fn is_newest_copy(call: &Call, point: &RestorePoint<'_>, body: &v1::BackupRestor
         return Ok(());
     }
     let Some(entry) = call.state.trashed(subject) else { return Ok(()) };
-    Err(Problem::new(Code::WrongState, format!("the trash has {} with newer data than its backup", entry.trash_name()))
+    Err(Problem::new(Code::WrongState, texts::trash_has_newer_data(&entry.trash_name()))
         .remedy(format!(
             "For the backup, add --to with its time, or --as with a new name. For the newer data: scpctl trash restore {}",
             subject.id()
@@ -215,9 +214,8 @@ fn overwrites_nothing(
     let options: String =
         options.into_iter().filter_map(|(flag, value)| Some(format!(" {flag} {}", value?))).collect();
     let command = ["scpctl restore", object.kind.word(), body.name.as_str()].join(" ");
-    Err(Problem::new(
-        Code::NameTaken,
-        format!("{} exists, and a restore never overwrites data", state.title(intact)),
-    )
-    .remedy(format!("Restore a copy beside it: {command}{options} --as {}-restored", object.name)))
+    Err(Problem::new(Code::NameTaken, texts::exists_restore_never_overwrites_data(&state.title(intact)))
+        .remedy(
+            texts::restore_copy_beside().colon(&format!("{command}{options} --as {}-restored", object.name)),
+        ))
 }

@@ -9,7 +9,7 @@ use scp_backend::{
     requests::TestBackupTarget,
 };
 use scp_model::{
-    Country, Level, Name, NodeId, RequestId,
+    Country, Level, Name, NodeId, RequestId, Text,
     backup::target::{
         BackupRetention, BackupTarget, TargetAccess, TargetChange, TargetLocation, TargetProtection,
         TargetSettings, TargetSetup,
@@ -23,6 +23,7 @@ use super::{command, password, shown};
 use crate::{
     Code,
     call::{Answer, Call},
+    texts,
     v1::{self, Problem},
     view::node_reference,
 };
@@ -46,14 +47,14 @@ impl Intent {
     }
 }
 
-fn invalid(field: &str, error: impl ToString) -> Problem {
-    Problem::invalid_field(field, error.to_string())
+fn invalid(field: &str, error: impl std::fmt::Display) -> Problem {
+    Problem::invalid_field(field, Text::of(&error))
 }
 
 pub(super) async fn set_up(mut call: Call, name: Name, body: v1::BackupTargetSet, intent: Intent) -> Answer {
     if !call.state.keys.is_enabled() {
-        return Err(Problem::new(Code::WrongState, message::target_needs_recovery_code().english())
-            .remedy("Create one: scpctl encryption enable"));
+        return Err(Problem::new(Code::WrongState, message::target_needs_recovery_code())
+            .remedy(texts::create_one().colon(&"scpctl encryption enable")));
     }
 
     let id = body
@@ -68,10 +69,9 @@ pub(super) async fn set_up(mut call: Call, name: Name, body: v1::BackupTargetSet
     let mut setup = draft(&call, &body, before.as_ref()).await?;
     let known_url = before.as_ref().map(|target| target.access.location.url());
     if let Some(url) = known_url.filter(|url| intent == Intent::Add && *url != setup.access.location.url()) {
-        return Err(Problem::new(Code::NameTaken, format!("the backup target {name} exists, at {url}"))
-            .remedy(format!(
-                "Choose another name. If it has moved: scpctl backup target set {name} --url URL"
-            )));
+        return Err(Problem::new(Code::NameTaken, texts::backup_target_exists_at(&name, &url)).remedy(
+            texts::choose_another_name_if_has().colon(&format!("scpctl backup target set {name} --url URL")),
+        ));
     }
 
     call.state.accepts_target(&name, &setup)?;
@@ -93,9 +93,7 @@ pub(super) async fn set_up(mut call: Call, name: Name, body: v1::BackupTargetSet
             return call.answer(StatusCode::ACCEPTED, &result);
         };
 
-        let identity = found
-            .identity
-            .ok_or_else(|| invalid("url", "has no backups, and a paused target is only read"))?;
+        let identity = found.identity.ok_or_else(|| invalid("url", texts::has_no_backups_paused_target()))?;
         let location = found.location;
         let protection = found.protection;
         let rotation = found.rotation;
@@ -188,16 +186,13 @@ fn country(call: &Call, text: Option<&str>, location: &TargetLocation) -> Result
         return if given.is_none() || given == agreed {
             Ok(agreed)
         } else {
-            Err(invalid("country", "is set by the treaty"))
+            Err(invalid("country", texts::set_by_treaty()))
         };
     }
 
     let country = given.or(state.city.as_ref().map(|city| city.country).filter(|_| location.is_on_site()));
     if country.is_none() && state.residency.projects.keys().any(|project| state.has_policy(*project)) {
-        return Err(invalid(
-            "country",
-            "is needed, because a project's policy restricts where its data may be",
-        ));
+        return Err(invalid("country", texts::needed_because_project_policy_restricts()));
     }
     Ok(country)
 }
@@ -237,9 +232,7 @@ async fn test(
                 Some(Ok(tested)) if identity.is_empty() || tested.identity.as_ref() == Some(&identity) => {
                     usable.push((node, tested))
                 }
-                Some(Ok(_)) => {
-                    failures.push((node, "the location does not hold this target's backups".to_owned()))
-                }
+                Some(Ok(_)) => failures.push((node, texts::location_does_not_hold_target())),
                 Some(Err(why)) => failures.push((node, why)),
             }
         }
@@ -264,16 +257,20 @@ async fn test(
     Ok(prepared.map_err(|why| unusable(call, &test.location, vec![(node, why)]))?.map(|it| (node, it)))
 }
 
-async fn poll(call: &Call, node: NodeId, test: TargetTest) -> Option<Result<TargetFindings, String>> {
+async fn poll(call: &Call, node: NodeId, test: TargetTest) -> Option<Result<TargetFindings, Text>> {
     let reply = call.cluster().call(node, TestBackupTarget { test }, POLL_WITHIN).await;
-    reply.unwrap_or_else(|error| Some(Err(error.to_string())))
+    match reply {
+        Ok(outcome) => Some(outcome?.map_err(Text::from)),
+        Err(error) => Some(Err(Text::of(&error))),
+    }
 }
 
-fn unusable(call: &Call, location: &TargetLocation, mut failures: Vec<(NodeId, String)>) -> Problem {
+fn unusable(call: &Call, location: &TargetLocation, mut failures: Vec<(NodeId, Text)>) -> Problem {
     failures.dedup_by(|a, b| a.1 == b.1);
-    let reasons =
-        failures.iter().map(|(node, why)| format!("on {}: {why}", node_reference(&call.state, *node).name));
-    Problem::new(Code::WrongState, format!("{} cannot be used as a backup target", location.url()))
-        .reason(reasons.collect::<Vec<_>>().join("; "))
-        .remedy("Fix that, and repeat the command. The city's settings are unchanged.")
+    let reasons = failures
+        .iter()
+        .map(|(node, why)| scp_model::texts::on_value(&node_reference(&call.state, *node).name).colon(&why));
+    Problem::new(Code::WrongState, texts::cannot_be_used_as_backup(&location.url()))
+        .reason(Text::clauses(&reasons.collect::<Vec<_>>()))
+        .remedy(texts::fix_repeat_command_city_settings().period())
 }

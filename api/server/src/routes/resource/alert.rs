@@ -19,6 +19,7 @@ use crate::{
     call::{Answer, Call},
     input::alert,
     invalid::Invalid,
+    texts,
     throttle::too_many,
     v1::{self, NewResource, Problem},
 };
@@ -65,7 +66,7 @@ impl Made for Alert {
         let address = invalid.take("address", alert::read(&body.address));
         let relay = body.relay.as_deref().map(|text| invalid.take("relay", alert::relay(text)));
         if let (Some(alert::Destination::Hook(_)), Some(_)) = (&address, &relay) {
-            invalid.add("relay", "is for mail; a webhook is called directly");
+            invalid.add("relay", texts::for_mail_webhook_called_directly());
         }
 
         if look.project.is_some()

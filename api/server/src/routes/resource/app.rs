@@ -38,6 +38,7 @@ use crate::{
     admission::rollback,
     call::Call,
     invalid::Invalid,
+    texts,
     v1::{self, NewResource},
     view,
 };
@@ -187,7 +188,7 @@ fn change_template(look: &Look<'_>, template: &mut Template, body: &v1::AppChang
     change_serving(&mut template.program, body, invalid);
 
     for (name, value) in &body.env {
-        invalid.check(name != "PORT" || value.is_none(), "env", "the platform sets PORT");
+        invalid.check(name != "PORT" || value.is_none(), "env", texts::platform_sets_port());
         match value {
             Some(value) => template.env.insert(name.clone(), value.clone()),
             None => template.env.remove(name),
@@ -298,9 +299,9 @@ fn bind(look: &Look<'_>, template: &mut Template, asked: &v1::AppBind, invalid: 
     let before = template.databases.get(&database.engine).filter(|before| before.database == id);
     let mut existing = |field: &str, asked: Option<&str>, before: Option<&Name>, known: BTreeSet<&Name>| {
         let name =
-            asked.or(before.map(Name::as_str)).ok_or_else(|| "is needed".to_owned()).and_then(|name| {
+            asked.or(before.map(Name::as_str)).ok_or_else(scp_model::texts::needed_term).and_then(|name| {
                 let found = known.into_iter().find(|it| it.as_str() == name).cloned();
-                found.ok_or_else(|| format!("the database has no {name}"))
+                found.ok_or_else(|| format!("the database has no {name}").into())
             });
         invalid.take(field, name)
     };
@@ -336,7 +337,7 @@ fn bind(look: &Look<'_>, template: &mut Template, asked: &v1::AppBind, invalid: 
     let logins = logins::of_binding(look.state, asked, before, template.databases.get(&database.engine));
     let binding = Binding {
         database: id,
-        password: invalid.take("bind.password", password.ok_or("is needed"))?,
+        password: invalid.take("bind.password", password.ok_or_else(scp_model::texts::needed_term))?,
         user: user?,
         schema: schema?,
         accepts_any_login: logins::accepts_any(asked, before, logins.as_ref()),
@@ -381,11 +382,7 @@ pub(super) fn change_site(
 ) {
     for text in remove {
         let Some(route) = invalid.take("remove_routes", text.parse::<Route>()) else { continue };
-        invalid.check(
-            site.routes.remove(&route),
-            "remove_routes",
-            format!("{route} is not one of its own routes"),
-        );
+        invalid.check(site.routes.remove(&route), "remove_routes", texts::not_one_own_routes(&route));
     }
 
     site.routes.extend(add.iter().filter_map(|text| invalid.take("add_routes", text.parse::<Route>())));

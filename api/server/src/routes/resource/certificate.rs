@@ -4,7 +4,7 @@ pub(crate) mod formats;
 
 use scp_backend::requests::QUICK;
 use scp_model::{
-    Command, Kind, Name, ResourceId, ResourceKey, Subject,
+    Command, Kind, Name, ResourceId, ResourceKey, Subject, Text,
     command::{ChangeResource, CreateResource},
     resource::{Resource, Spec},
     site::{Certificate, Issued, check_host},
@@ -19,12 +19,14 @@ use crate::{
     call::{Answer, Call},
     invalid::{Invalid, Unusable, valid},
     labels::{self, Labelled},
+    texts,
     v1::{self, Problem},
     view::certificates,
 };
 
-pub(super) const NEEDS_FILES: &str =
-    "are needed, because the city has no ACME; an administrator sets it: scpctl app settings set --help";
+pub(super) fn needs_files() -> Text {
+    texts::needed_because_city_has_no().colon(&"scpctl app settings set --help")
+}
 
 impl Served for Certificate {
     type View = v1::Certificate;
@@ -62,19 +64,19 @@ pub(super) async fn inspected(
     let found = call.cluster().call(call.cluster().node(), request, QUICK).await?;
 
     let wildcard = host.split_once('.').map(|(_, parent)| format!("*.{parent}"));
-    let checked = found.and_then(|(issued, hosts)| match () {
+    let checked = found.map_err(Text::from).and_then(|(issued, hosts)| match () {
         () if !hosts.iter().any(|covered| covered == host || Some(covered) == wildcard.as_ref()) => {
-            Err(format!("the certificate is for {}, and not for {host}", hosts.join(", ")))
+            Err(texts::certificate_for_not_for(&hosts.join(", "), &host))
         }
         () if issued.not_after <= call.cluster().now() => {
-            Err(format!("the certificate expired at {}", v1::Time::from(issued.not_after)))
+            Err(texts::certificate_expired_at_time(&v1::Time::from(issued.not_after)))
         }
         () => Ok(issued),
     });
 
     let mut invalid = Invalid::default();
     let is_about_key =
-        |why: &String| ["the private key", "the key file"].iter().any(|start| why.starts_with(start));
+        |why: &Text| ["the private key", "the key file"].iter().any(|start| why.starts_with(start));
     let field = if checked.as_ref().is_err_and(is_about_key) { "key" } else { "chain" };
     let issued = invalid.take(field, checked);
     invalid.finish().map(|()| valid(issued))
@@ -113,7 +115,7 @@ pub(super) async fn set(mut call: Call, Body(body): Body<Labelled<v1::Certificat
     invalid.take("name", check_host(&host));
 
     let has_acme = body.files.is_some() || call.state.app_settings().acme.is_some();
-    invalid.check(has_acme, "files", NEEDS_FILES);
+    invalid.check(has_acme, "files", needs_files());
     call.labels = labels::changes(&labels, &mut invalid);
     invalid.finish()?;
 

@@ -9,7 +9,7 @@ use scp_model::{
 
 use super::{
     Served,
-    certificate::{NEEDS_FILES, replacement},
+    certificate::{needs_files, replacement},
 };
 use crate::{
     Code,
@@ -43,7 +43,7 @@ pub(crate) async fn set_console_certificate(
     let host = body.host.trim_end_matches('.').to_ascii_lowercase();
     let mut invalid = Invalid::default();
     invalid.take("host", check_host(&host));
-    invalid.check(body.files.is_some() || call.state.app_settings().acme.is_some(), "files", NEEDS_FILES);
+    invalid.check(body.files.is_some() || call.state.app_settings().acme.is_some(), "files", needs_files());
     invalid.finish()?;
 
     let before = call.state.console_certificate();

@@ -20,7 +20,7 @@ use axum::{
 };
 use scp_backend::requests::{CheckRestore, GetDatabaseLog, QUICK};
 use scp_model::{
-    Command, Digest, Kind, Level, Name, NodeId, ResourceId, Resources, Subject, Timestamp,
+    Command, Digest, Kind, Level, Name, NodeId, ResourceId, Resources, Subject, Text, Timestamp,
     command::{Access, ReplacePrimary},
     database::{
         Aside, Database, DatabaseStatus, Durability, Encryption, Engine, Member, MemberPhase, Outside,
@@ -44,6 +44,7 @@ use crate::{
     invalid::Invalid,
     problem::Code,
     routes::console,
+    texts,
     v1::{self, NewResource, Problem},
     view::{encryption, node_reference},
 };
@@ -141,7 +142,7 @@ fn product(state: &State, database: &Database, status: &DatabaseStatus) -> Strin
 
 /// Explains why a database's missing member cannot be placed. Returns `None` if no member is missing, or if
 /// some node can take it.
-fn obstacle(state: &State, id: ResourceId, database: &Database, status: &DatabaseStatus) -> Option<String> {
+fn obstacle(state: &State, id: ResourceId, database: &Database, status: &DatabaseStatus) -> Option<Text> {
     if status.members.len() >= usize::from(database.members) {
         return None;
     }
@@ -150,14 +151,14 @@ fn obstacle(state: &State, id: ResourceId, database: &Database, status: &Databas
     let obstacles = others.map(|node| {
         let room = Room { offered: state.offered(node), free: state.free(node) };
         let obstacle = feasibility::obstacle_of_member(state, id, database, status, node, room)?;
-        Some(format!("{} {obstacle}", node.profile.name))
+        Some(scp_model::texts::node_obstacle(&node.profile.name, &obstacle))
     });
 
     // If any node has no obstacle, a member will be placed there shortly.
     let obstacles = obstacles.collect::<Option<Vec<_>>>()?;
     Some(match obstacles.is_empty() {
-        true => "the city has no further server".into(),
-        false => obstacles.join("; "),
+        true => texts::city_has_no_further_server(),
+        false => Text::clauses(&obstacles),
     })
 }
 
@@ -205,7 +206,7 @@ impl Served for Database {
             wanted_members: self.members,
             members: members.collect(),
             primary: status.primary.map(|node| node_reference(state, node)),
-            obstacle: obstacle(state, resource.id, self, &status),
+            obstacle: obstacle(state, resource.id, self, &status).map(String::from),
             ready: is_ready(resource, self, &status) && state.is_configured(resource.id),
             vcpus: self.resources.vcpus,
             memory_mib: self.resources.memory_mib,
@@ -444,7 +445,7 @@ pub(crate) async fn log(
             call.state.find_node(text).map(|node| node.id).ok_or_else(|| Problem::not_found("node", text))?
         }
         None => primary.ok_or_else(|| {
-            Problem::new(Code::NotFound, format!("database {name} has no primary at the moment"))
+            Problem::new(Code::NotFound, texts::database_has_no_primary_at(&name))
                 .remedy(format!("Name a server: scpctl db logs {name} --server SERVER"))
         })?,
     };
@@ -476,14 +477,13 @@ pub(crate) async fn switchover(
     let starting = members.filter(|(_, member)| member.is_confirmed && member.phase == MemberPhase::Starting);
     if let Some(node) = starting.filter_map(|(node, _)| call.state.nodes.get(node)).find(|node| node.is_up())
     {
-        let why = format!("the replica on {} does not follow yet", node.profile.name);
-        return Err(
-            Problem::new(Code::WrongState, why).remedy(format!("Repeat it: scpctl db switchover {id}"))
-        );
+        let why = texts::replica_does_not_follow_yet(&node.profile.name);
+        return Err(Problem::new(Code::WrongState, why)
+            .remedy(scp_model::texts::repeat().colon(&format!("scpctl db switchover {id}"))));
     }
 
     if status.is_some_and(DatabaseStatus::has_unlogged_tables) {
-        return Err(Problem::new(Code::WrongState, message::primary_has_unlogged_tables().english())
+        return Err(Problem::new(Code::WrongState, message::primary_has_unlogged_tables())
             .remedy(format!("See what their conversion waits for: scpctl db show {id}")));
     }
 

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, net::Ipv4Addr};
 
 use scp_model::{
-    Kind, ResourceId,
+    Kind, ResourceId, Text,
     network::{
         IpRange,
         node::{ForwardProtocol, Protocol},
@@ -16,6 +16,7 @@ use scp_state::State;
 use super::{Look, Made, Served, reference, vm_reference};
 use crate::{
     invalid::{Invalid, Unusable},
+    texts,
     v1::{self, NewResource},
 };
 
@@ -122,13 +123,12 @@ fn one_port(text: &str) -> Result<(ForwardProtocol, u16), String> {
 }
 
 /// Why a port cannot be forwarded to a second VM.
-fn taken(state: &State, floating: &FloatingIp, forward: &PortForward) -> String {
+fn taken(state: &State, floating: &FloatingIp, forward: &PortForward) -> Text {
     let v1::PortForward { port, vm, .. } = forward_shown(state, forward);
     let vm = vm.map(|vm| vm.name).unwrap_or_default();
     let address = floating.address.map(|address| address.to_string()).unwrap_or_default();
-    format!(
-        "{port} already leads to VM {vm}; remove that forward first: scpctl floating-ip forward {address} --remove {port}"
-    )
+    texts::port_already_leads_to_vm(&port, &vm)
+        .colon(&format!("scpctl floating-ip forward {address} --remove {port}"))
 }
 
 /// The forwards of a floating IP after a change.

@@ -19,7 +19,7 @@ use scp_state::{
 use super::{Look, port::protocol_text, reference};
 use crate::{
     invalid::{Invalid, Unusable},
-    v1,
+    texts, v1,
 };
 
 /// Parses a range that may have host bits set, such as `10.0.0.5/24`.
@@ -44,9 +44,7 @@ pub fn parse_rule(look: &Look<'_>, asked: &v1::GroupRule) -> Result<Vec<GroupRul
         (None, _) => None,
         (Some(_), Some(range)) => Some(Source::Range(range)),
         (Some(text), None) if text.contains(['/', ':']) => {
-            return Err(
-                format!("{text:?} is not a range of addresses, as 10.0.0.0/24 or fd00::/64 is").into()
-            );
+            return Err(scp_model::texts::not_range_addresses_as_10(&format!("{text:?}")).into());
         }
         (Some(text), None) => Some(Source::Group(look.find(Kind::SecurityGroup, text)?)),
     };
@@ -108,11 +106,7 @@ pub(super) fn changed(
         invalid.check(asked.id.is_none(), "add_rules", "the platform chooses the id of a rule");
         let mut rules = invalid.take("add_rules", parse_rule(look, asked))?;
         rules.retain(|rule| !has(&group, rule));
-        invalid.check(
-            !rules.is_empty(),
-            "add_rules",
-            format!("the group has this rule for {} already", asked.allow),
-        );
+        invalid.check(!rules.is_empty(), "add_rules", texts::group_has_rule_for_already(&asked.allow));
         group.rules_by_id.extend(rules.into_iter().map(|rule| (rule_id(id, &rule), rule)));
     }
 

@@ -107,7 +107,7 @@ impl Made for IscsiExport {
         let address = match body.address.as_deref().map(str::parse::<Ipv4Addr>) {
             None => None,
             Some(parsed) => {
-                Some(invalid.take("address", parsed.map_err(|_| "is not an IPv4 address".to_owned()))?)
+                Some(invalid.take("address", parsed.map_err(|_| scp_model::texts::not_ipv4_address()))?)
             }
         };
         let external = match body.external_network.as_deref() {

@@ -172,7 +172,7 @@ impl Made for LoadBalancer {
         invalid.check(
             body.settings.member_port.is_some() || body.protocol != "tcp",
             "member_port",
-            "is needed",
+            scp_model::texts::needed_term(),
         );
 
         let has_sources = body.settings.allow.is_some() || !matches!(front, Front::Tcp(_));

@@ -15,6 +15,7 @@ use crate::{
     authorize::{Action, Scope},
     call::Call,
     invalid::Invalid,
+    texts,
     v1::{self, NewResource, Problem},
 };
 
@@ -182,8 +183,8 @@ fn is_closed(state: &State, network: ResourceId) -> Result<(), Problem> {
     let refusal = |entrance: &Resource, command: String| {
         let network = reference(state, Kind::Network, network).name;
         let name = &entrance.name;
-        Problem::new(Code::InUse, format!("network {network} would stay open to the outside through {name}"))
-            .remedy(format!("Close that entrance first: {command}"))
+        Problem::new(Code::InUse, texts::network_would_stay_open(&network, &name))
+            .remedy(texts::close_that_entrance_first().colon(&command))
     };
 
     let is_inside =

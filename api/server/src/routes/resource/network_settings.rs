@@ -3,7 +3,7 @@
 use std::fmt::Display;
 
 use scp_model::{
-    Kind,
+    Kind, Text,
     network::{
         node::Mac,
         options::{AddressPair, AddressPool, RouterOptions, StaticRoute, SubnetOptions},
@@ -23,22 +23,22 @@ pub fn mac_text(mac: Mac) -> String {
     mac.map(|byte| format!("{byte:02x}")).join(":")
 }
 
-fn pool(text: &str) -> Result<AddressPool, String> {
+fn pool(text: &str) -> Result<AddressPool, Text> {
     let (first, last) =
         text.split_once('-').ok_or_else(|| format!("{text:?} is not a pool, as 10.1.0.100-10.1.0.199 is"))?;
     Ok(AddressPool { first: address(first)?, last: address(last)? })
 }
 
-fn route(text: &str) -> Result<StaticRoute, String> {
+fn route(text: &str) -> Result<StaticRoute, Text> {
     let (to, via) =
         text.split_once('=').ok_or_else(|| format!("{text:?} is not a route, as 10.9.0.0/16=10.1.0.5 is"))?;
-    Ok(StaticRoute { to: to.parse().map_err(|error| format!("{error}"))?, via: address(via)? })
+    Ok(StaticRoute { to: to.parse().map_err(|error| Text::of(&error))?, via: address(via)? })
 }
 
 fn pair(text: &str) -> Result<AddressPair, String> {
     let (range, given) = text.split_once('=').map_or((text, None), |(range, mac)| (range, Some(mac)));
     Ok(AddressPair {
-        range: range.parse().map_err(|error| format!("{error}"))?,
+        range: range.parse().map_err(|error| Text::of(&error))?,
         mac: given.map(mac).transpose()?,
     })
 }

@@ -12,7 +12,7 @@ use scp_model::{
 };
 use scp_state::level::knows;
 
-use crate::{Code, call::Call, v1::Problem};
+use crate::{Code, call::Call, texts, v1::Problem};
 
 /// Timeout of a node's answer. It is short, because `share show` waits for it too.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -59,9 +59,6 @@ pub(super) async fn is_unmounted(call: &Call, volume: &Resource) -> Result<(), P
     let vms = mounting_vms(call, volume).await?;
     let names: Vec<&str> = vms.iter().map(|vm| vm.spec.name.as_str()).collect();
     let Some(first) = names.first() else { return Ok(()) };
-    Err(Problem::new(
-        Code::InUse,
-        format!("share {} is mounted in these VMs: {}", volume.name, names.join(", ")),
-    )
-    .remedy(format!("Unmount it in each guest, or stop the VM: scpctl vm stop {first} --wait")))
+    Err(Problem::new(Code::InUse, texts::share_mounted_in_vms(&volume.name, &names.join(", ")))
+        .remedy(texts::unmount_in_each_guest().colon(&format!("scpctl vm stop {first} --wait"))))
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use scp_backend::{SignedTreaty, TreatyTerms};
 use scp_model::{
-    Command, Kind, Name, ResourceId, ResourceKey,
+    Command, Kind, Name, ResourceId, ResourceKey, Text,
     command::{ChangeResource, CreateResource},
     compliance::residency::Day,
     resource::{Resource, Spec},
@@ -18,6 +18,7 @@ use crate::{
     body::Body,
     call::{Answer, Call},
     invalid::{Invalid, valid},
+    texts,
     v1::{self, Problem},
 };
 
@@ -90,7 +91,7 @@ pub(crate) async fn offer(call: Call, Body(body): Body<v1::TreatyOffer>) -> Answ
 
     let until = invalid.take("until", body.until.trim().parse::<Day>()).map(Day::begins);
     if until.is_some_and(|until| until <= call.cluster().now()) {
-        invalid.add("until", "has passed");
+        invalid.add("until", texts::has_passed());
     }
     invalid.finish()?;
 
@@ -107,7 +108,7 @@ pub(crate) async fn offer(call: Call, Body(body): Body<v1::TreatyOffer>) -> Answ
 }
 
 /// Validates the name of the data controller (GDPR), which must be one line of printable text.
-pub(crate) fn controller(text: &str) -> Result<String, String> {
+pub(crate) fn controller(text: &str) -> Result<String, Text> {
     const CHARACTERS_MAX: usize = scp_model::compliance::outside::CONTROLLER_CHARACTERS_MAX;
 
     let text = crate::input::text::plain(text).replace('\n', " ");
@@ -117,7 +118,7 @@ pub(crate) fn controller(text: &str) -> Result<String, String> {
                 .into())
         }
         1..=CHARACTERS_MAX if !text.chars().any(char::is_control) => Ok(text),
-        _ => Err(format!("is one line of at most {CHARACTERS_MAX} characters")),
+        _ => Err(scp_model::texts::one_line_at_most_characters(&CHARACTERS_MAX)),
     }
 }
 

@@ -22,6 +22,7 @@ use crate::{
     call::{Answer, Call},
     invalid::{Invalid, Unusable},
     operations::{kinds::project::download::renewing, restore::volume::holder_of},
+    texts,
     v1::{self, NewResource, Problem},
     view::{encryption, last_app, node_reference},
 };
@@ -173,7 +174,7 @@ impl Served for Volume {
             });
 
         if !body.force && image.snapshot.as_ref().map_or(is_foreign, |part| !is_own(part)) {
-            let why = format!("{name} is a snapshot of another volume than {volume}");
+            let why = texts::snapshot_another_volume_than(&name, &volume);
             let remedy = format!(
                 "To overwrite {volume} with it, add --force. For a new volume from it: scpctl volume create {name} --from-image {name}"
             );
@@ -254,9 +255,8 @@ impl Made for Volume {
         invalid.check(has_server, "share", why);
 
         let least = image.map(|image| image.content.virtual_size_bytes.div_ceil(1 << 20));
-        let size =
-            body.size_mib.or(least).ok_or("is needed: without an image nothing says how large it is to be");
-        let size_mib = invalid.take("size_mib", size.map_err(str::to_owned))?;
+        let size = body.size_mib.or(least).ok_or_else(texts::needed_without_image_nothing_says);
+        let size_mib = invalid.take("size_mib", size)?;
 
         let replicas = body.replicas.unwrap_or(REPLICAS);
         Some(Spec::Volume(Self {

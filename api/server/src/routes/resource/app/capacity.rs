@@ -6,8 +6,8 @@
 use std::cmp::Reverse;
 
 use scp_model::{
-    Kind, Level, ProjectId, Rejection, Resources, image::Visibility, node::Node, rejection::QuotaResource,
-    unit::explain::Obstacle,
+    Kind, Level, ProjectId, Rejection, Resources, Text, image::Visibility, node::Node,
+    rejection::QuotaResource, unit::explain::Obstacle,
 };
 use scp_state::{
     State,
@@ -23,6 +23,7 @@ use crate::{
     call::{Answer, Call},
     problem::Code,
     refusal::trash_holds_space,
+    texts,
     v1::{self, CapacityQuery, Problem},
 };
 
@@ -78,13 +79,14 @@ fn fits(
         Resources { vcpus: 1, memory_mib: query.database_memory_mib, disk_mib: query.database_storage_mib };
     let members = if single_server { 1 } else { MEMBERS_MIN }..=MEMBERS;
     if query.database_memory_mib > 0 {
-        trial.place("its database", members, |node| state.member_needs(size, Some(node.id)))?;
+        trial.place(texts::database(), members, |node| state.member_needs(size, Some(node.id)))?;
     }
-    trial.place("its share", 1..=1, |_| Resources { disk_mib: query.share_mib, ..Resources::default() })?;
+    trial
+        .place(texts::share(), 1..=1, |_| Resources { disk_mib: query.share_mib, ..Resources::default() })?;
     if query.instances > 0 || resized.is_some() {
         let memory_mib = query.instance_memory_mib.max(if query.needs_build { BUILD_MEMORY_MIB } else { 0 });
         let needs = Resources { memory_mib, ..Resources::default() }.plus(state.sandbox_overhead());
-        trial.place("an instance", 1..=1, |_| needs)?;
+        trial.place(scp_model::texts::instance(), 1..=1, |_| needs)?;
     }
     let private_shares = state.level >= Level::FIFTH;
     // Also if no server serves shares: a push then fails at its share, instead of discarding what is written.
@@ -129,7 +131,7 @@ impl Trial<'_> {
     /// Places as many units as `count` allows, each on its own node.
     fn place(
         &mut self,
-        what: &str,
+        what: Text,
         count: std::ops::RangeInclusive<usize>,
         needs: impl Fn(&Node) -> Resources,
     ) -> Result<(), Problem> {
@@ -157,13 +159,15 @@ impl Trial<'_> {
         let causes = obstacles
             .iter()
             .take(NODES_NAMED_MAX)
-            .map(|(node, obstacle)| format!("{} {obstacle}", node.profile.name));
+            .map(|(node, obstacle)| scp_model::texts::node_obstacle(&node.profile.name, obstacle));
 
-        let detail =
-            format!("the application was not deployed: too few servers have the capacity for {what}");
+        let detail = texts::application_not_deployed_too_few(&what);
         let first = obstacles.iter().find_map(|(node, obstacle)| remedy(self.state, node, obstacle));
-        Err(Problem::new(Code::NoRoom, detail).reason(causes.collect::<Vec<_>>().join("; ")).remedy(
-            first.unwrap_or_else(|| "Have an administrator add a server: scpctl token create".into()),
+        Err(Problem::new(Code::NoRoom, detail).reason(Text::clauses(&causes.collect::<Vec<_>>())).remedy(
+            first.map_or_else(
+                || texts::have_administrator_add_server().colon(&"scpctl token create"),
+                Text::from,
+            ),
         ))
     }
 }

@@ -40,6 +40,7 @@ use crate::{
     problem::Code,
     reader::jobs::Job,
     routes::image::About,
+    texts,
     v1::{self, AppChange, Problem},
     view,
 };
@@ -107,7 +108,7 @@ async fn plan(
     let name = body.name.as_str();
     let existing = find::<App>(&call.state, project, name);
     if body.create_only && existing.is_some() {
-        return Err(Problem::invalid_field("name", format!("the application {name} exists already")));
+        return Err(Problem::invalid_field("name", texts::application_exists_already(&name)));
     }
 
     let before = existing.as_ref().map(|app| &app.spec);
@@ -162,7 +163,7 @@ fn databases(
             first.dump = dump;
             first.user = body.database_user.clone();
         }
-        None if dump.is_some() => return Err(Problem::invalid_field("database", "is needed for a dump")),
+        None if dump.is_some() => return Err(Problem::invalid_field("database", texts::needed_for_dump())),
         None if body.database_user.is_some() => {
             return Err(Problem::invalid_field("database", "is needed for a database user"));
         }

@@ -3,12 +3,13 @@
 //! Pushes, deployments, bindings and mounts all change the application through this rule. What a request states is applied afterwards.
 
 use scp_model::{
+    Text,
     app::{App, LastApp, Template},
     site::staff::AccessRule,
 };
 
 use super::Look;
-use crate::v1;
+use crate::{texts, v1};
 
 /// Gives a public application the rule of the data that it has gained since `before`. Fails if the rules differ, and the request states none.
 pub(super) fn apply(
@@ -16,7 +17,7 @@ pub(super) fn apply(
     before: &Template,
     app: &mut App,
     body: &v1::AppChange,
-) -> Result<(), String> {
+) -> Result<(), Text> {
     let state = look.state;
     let sources = state.staff_only_sources(before, &app.template);
     let Some(first) = sources.first() else { return Ok(()) };
@@ -36,8 +37,6 @@ pub(super) fn apply(
         |source: &&LastApp| Some(source.id) != look.changed && state.rule_in_force(&source.access) != rule;
     match sources.iter().find(differs).map(|source| &source.name) {
         None => Ok(()),
-        Some(source) => Err(format!(
-            "it would get the data of {source}, which admits other staff. State the rule with --staff-group, --staff-network or --no-staff-only"
-        )),
+        Some(source) => Err(texts::data_admits_different_staff(&source).then(&texts::state_staff_rule())),
     }
 }

@@ -7,7 +7,7 @@ use std::net::Ipv4Addr;
 use axum::{http::header, response::IntoResponse};
 use scp_backend::requests::LimitAuthority;
 use scp_model::{
-    Command, ImageId, Kind, Name, ResourceKey,
+    Command, ImageId, Kind, Name, ResourceKey, Text,
     app::settings::{AddedRoot, AppSettings, MailRelay},
     command::{ChangeResource, CreateResource},
     login_url::LoginUrl,
@@ -24,6 +24,7 @@ use crate::{
     input::alert,
     invalid::Invalid,
     routes::{authority::ask_a_voter, outbound, resource::certificate::inspected},
+    texts,
     v1::{self, Problem},
     view,
 };
@@ -54,7 +55,7 @@ fn town_domains(call: &Call, given: &str) -> Result<Vec<String>, Problem> {
     let domains: Vec<String> =
         std::iter::once(call.state.app_settings().domain.clone()).chain(given).collect();
     let mut invalid = Invalid::default();
-    invalid.check(domains.len() <= DOMAINS_MAX, "domains", format!("are at most {DOMAINS_MAX}"));
+    invalid.check(domains.len() <= DOMAINS_MAX, "domains", texts::at_most_forms(&DOMAINS_MAX));
 
     for domain in &domains {
         invalid.take("domains", check_host(domain));
@@ -91,11 +92,7 @@ pub(crate) async fn change_app_settings(mut call: Call, Body(body): Body<v1::App
     if let Some(proxies) = &body.trusted_proxies {
         settings.trusted_proxies = super::ranges("trusted_proxies", proxies, &mut invalid);
         let is_limited = settings.trusted_proxies.iter().all(|proxy| proxy.prefix() > 0);
-        invalid.check(
-            is_limited,
-            "trusted_proxies",
-            "would let every client choose its address: name only the proxies",
-        );
+        invalid.check(is_limited, "trusted_proxies", texts::would_let_every_client_choose());
     }
 
     if let Some(text) = &body.address {
@@ -131,18 +128,18 @@ pub(crate) async fn change_app_settings(mut call: Call, Body(body): Body<v1::App
     call.ok(&view::app_settings(&call.state))
 }
 
-fn set_address(state: &State, settings: &mut AppSettings, text: &str) -> Result<(), String> {
+fn set_address(state: &State, settings: &mut AppSettings, text: &str) -> Result<(), Text> {
     settings.wants_address = !matches!(text, "none" | "");
     if !settings.wants_address || text == "auto" {
         return Ok(());
     }
 
     let address: Ipv4Addr =
-        text.parse().map_err(|_| format!("{text:?} is not an IPv4 address, auto or none"))?;
+        text.parse().map_err(|_| texts::not_ipv4_address_auto_or(&format!("{text:?}")))?;
     let external =
         state.each::<ExternalNetwork>().find(|(_, network)| network.range.contains(address.into()));
     let (external, _) = external
-        .ok_or_else(|| format!("{address} is in no external network: scpctl external-network list"))?;
+        .ok_or_else(|| texts::in_no_external_network(&address).colon(&"scpctl external-network list"))?;
     settings.address = Some((external.id, address));
     Ok(())
 }
@@ -152,20 +149,18 @@ fn optional(asked: Option<&str>, before: Option<&str>) -> Option<String> {
     asked.or(before).filter(|text| !text.is_empty()).map(str::to_owned)
 }
 
-fn mail_address(text: &str) -> Result<String, String> {
+fn mail_address(text: &str) -> Result<String, Text> {
     match alert::read(&format!("mailto:{}", text.trim().trim_start_matches("mailto:"))) {
         Ok(alert::Destination::Mail(address)) => Ok(address),
-        Ok(alert::Destination::Hook(_)) | Err(_) => {
-            Err("is a mail address such as noreply@example.org".into())
-        }
+        Ok(alert::Destination::Hook(_)) | Err(_) => Err(texts::mail_address_such_as_noreply()),
     }
 }
 
-fn url(text: &str, schemes: &[&str]) -> Result<String, String> {
-    let text = LoginUrl::read(text).escaped().map_err(|error| error.to_string())?;
+fn url(text: &str, schemes: &[&str]) -> Result<String, Text> {
+    let text = LoginUrl::read(text).escaped().map_err(|error| Text::of(&error))?;
     let is_url =
         schemes.iter().any(|scheme| text.starts_with(scheme)) && text.bytes().all(|c| c.is_ascii_graphic());
-    if is_url { Ok(text) } else { Err(format!("is a URL that begins with {}", schemes.join(" or "))) }
+    if is_url { Ok(text) } else { Err(texts::url_begins_with(&schemes.join(" or "))) }
 }
 
 fn set_mail(settings: &mut AppSettings, body: &v1::AppSettingsChange, invalid: &mut Invalid) {
@@ -175,16 +170,15 @@ fn set_mail(settings: &mut AppSettings, body: &v1::AppSettingsChange, invalid: &
     else {
         let has_options =
             body.mail_oauth.is_some() || body.mail_ca.is_some() || body.mail_rewrite_from.is_some();
-        invalid.check(!has_options, "mail_relay", "is needed for the other settings of mail");
+        invalid.check(!has_options, "mail_relay", texts::needed_for_other_settings_mail());
         return invalid.check(
             body.mail_sender.as_deref().is_none_or(str::is_empty),
             "mail_relay",
-            "is needed for a sender",
+            texts::needed_for_sender(),
         );
     };
 
-    let sender =
-        sender.ok_or_else(|| "is needed with a relay".to_owned()).and_then(|sender| mail_address(&sender));
+    let sender = sender.ok_or_else(texts::needed_with_relay).and_then(|sender| mail_address(&sender));
     let url = invalid.take("mail_relay", alert::relay(&relay));
     let sender = invalid.take("mail_sender", sender);
     settings.mail = url.zip(sender).map(|(url, sender)| MailRelay::new(url, sender));
@@ -204,7 +198,7 @@ fn set_sources(settings: &mut AppSettings, body: &v1::AppSettingsChange, invalid
             // Refuse a login in the mirror's URL, because every tenant can read a root file system's apt
             // sources.
             "debian" if text.contains('@') => {
-                return invalid.add("registries", "a Debian mirror cannot have a login");
+                return invalid.add("registries", texts::debian_mirror_cannot_have_login());
             }
             "debian" => &mut settings.registries.debian,
             _ => return invalid.add("registries", "there are pypi, npm, composer and debian"),

@@ -4,9 +4,10 @@ use data_encoding::BASE64;
 use p12_keystore::{Pkcs12Archive, Pkcs12Limits, error::Error};
 use rustls::pki_types::PrivateKeyDer;
 use scp_backend::requests::InspectCertificate;
+use scp_model::Text;
 use tokio::sync::Semaphore;
 
-use crate::v1::CertificateFiles;
+use crate::{texts, v1::CertificateFiles};
 
 /// Maximum number of files: enough for a leaf, a key and a long chain.
 const FILES_MAX: usize = 8;
@@ -14,7 +15,7 @@ const FILES_MAX: usize = 8;
 /// arbitrarily slow.
 static CONVERSIONS: Semaphore = Semaphore::const_new(1);
 
-pub(super) async fn as_pem(files: CertificateFiles) -> Result<InspectCertificate, String> {
+pub(super) async fn as_pem(files: CertificateFiles) -> Result<InspectCertificate, Text> {
     if files.encoded.is_empty() {
         return Ok(InspectCertificate { chain: files.chain, key: files.key });
     }
@@ -24,13 +25,13 @@ pub(super) async fn as_pem(files: CertificateFiles) -> Result<InspectCertificate
         let _permit = permit;
         convert(files)
     });
-    converted.await.map_err(|_| "a file is damaged".to_owned())?
+    converted.await.map_err(|_| scp_model::texts::file_damaged())?
 }
 
-pub(crate) fn convert(files: CertificateFiles) -> Result<InspectCertificate, String> {
+pub(crate) fn convert(files: CertificateFiles) -> Result<InspectCertificate, Text> {
     let CertificateFiles { mut chain, mut key, encoded, password } = files;
     if encoded.len() > FILES_MAX {
-        return Err(format!("at most {FILES_MAX} files can be uploaded"));
+        return Err(texts::at_most_files_can_be(&FILES_MAX));
     }
     for file in encoded {
         let bytes = BASE64.decode(file.as_bytes()).map_err(|_| "a file is not in Base64")?;
@@ -42,7 +43,7 @@ pub(crate) fn convert(files: CertificateFiles) -> Result<InspectCertificate, Str
             chain = format!("{chain}\n{text}\n");
         } else if is_pfx(&bytes) {
             if !key.is_empty() {
-                return Err("a PFX file has its own key: upload no other".into());
+                return Err(texts::pfx_file_has_own_key());
             }
             let archive = open_pfx(&bytes, password.as_deref())?;
             chain.extend(archive.certs.iter().map(|cert| pem("CERTIFICATE", cert.cert.as_der())));
@@ -55,9 +56,7 @@ pub(crate) fn convert(files: CertificateFiles) -> Result<InspectCertificate, Str
     }
 
     match key.is_empty() {
-        true => {
-            Err("no file has the private key: add the key's file, or export a PFX file with the key".into())
-        }
+        true => Err(texts::no_file_has_private_key()),
         false => Ok(InspectCertificate { chain, key }),
     }
 }
@@ -68,28 +67,23 @@ fn is_pfx(bytes: &[u8]) -> bool {
     rest.get(usize::from(length - 0x80)..).is_some_and(|bytes| bytes.starts_with(&[2, 1, 3]))
 }
 
-fn open_pfx(bytes: &[u8], password: Option<&str>) -> Result<Pkcs12Archive, String> {
+fn open_pfx(bytes: &[u8], password: Option<&str>) -> Result<Pkcs12Archive, Text> {
     // Disallow scrypt, whose parameters in an uploaded file could demand a gigabyte of memory.
     let limits = Pkcs12Limits::default().allow_scrypt(false);
     let opened = Pkcs12Archive::from_pkcs12_with_limits(bytes, password.unwrap_or_default(), &limits);
     opened.map_err(|error| match error {
-        Error::MacError(_) if password.is_none() => "the PFX file needs its password (--pfx-password-file)".into(),
-        Error::MacError(_) => "the password of the PFX file is wrong".into(),
-        other => format!(
-            "the PFX file cannot be read ({other}): convert it with `openssl pkcs12 -legacy -nodes -in FILE -out site.pem`"
-        ),
+        Error::MacError(_) if password.is_none() => texts::pfx_file_needs_password_pfx(),
+        Error::MacError(_) => texts::password_pfx_file_wrong(),
+        other => texts::pfx_file_cannot_be_read(&other),
     })
 }
 
-fn key_label(bytes: &[u8]) -> Result<&'static str, &'static str> {
+fn key_label(bytes: &[u8]) -> Result<&'static str, Text> {
     match PrivateKeyDer::try_from(bytes) {
         Ok(PrivateKeyDer::Pkcs1(_)) => Ok("RSA PRIVATE KEY"),
         Ok(PrivateKeyDer::Sec1(_)) => Ok("EC PRIVATE KEY"),
         Ok(_) => Ok("PRIVATE KEY"),
-        Err(_) => Err(
-            "a file is not a certificate or key in PEM, DER or PFX: convert a .p7b file with `openssl pkcs7 -inform der \
-             -print_certs -in FILE`, and an encrypted key with `openssl pkey -in FILE`",
-        ),
+        Err(_) => Err(texts::file_not_certificate_or_key()),
     }
 }
 

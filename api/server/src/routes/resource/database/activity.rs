@@ -5,7 +5,7 @@ use std::time::Duration;
 use axum::{Json, extract::Path, response::IntoResponse};
 use futures::future::join_all;
 use scp_backend::requests::{GetDatabaseActivity, QUICK};
-use scp_model::{Kind, NodeId, ResourceId, database::Activity};
+use scp_model::{Kind, NodeId, ResourceId, Text, database::Activity};
 use tokio::time::timeout;
 
 use crate::{
@@ -38,16 +38,16 @@ async fn ask(call: &Call, database: ResourceId, node: NodeId) -> v1::DatabaseAct
             match timeout(ANSWERS_WITHIN, call.cluster().call(node, GetDatabaseActivity { database }, QUICK))
                 .await
             {
-                Ok(said) => said.map_err(|error| error.to_string()),
-                Err(_) => Err("it does not answer".into()),
+                Ok(said) => said.map_err(|error| Text::of(&error)),
+                Err(_) => Err(scp_model::texts::does_not_answer_text()),
             }
         }
-        false => Err("its server is down".into()),
+        false => Err(scp_model::texts::server_down()),
     };
 
     let (activity, message) = match said {
         Ok(activity) => (activity, None),
-        Err(why) => (Activity::default(), Some(why)),
+        Err(why) => (Activity::default(), Some(why.into())),
     };
     let Activity { connections, connections_max, behind_ms, used_mib, storage_mib } = activity;
 

@@ -3,7 +3,7 @@
 use scp_model::{Kind, resource::Spec};
 use scp_workflow::dump::DatabaseLogin;
 
-use crate::{Code, call::Call, v1::Problem};
+use crate::{Code, call::Call, texts, v1::Problem};
 
 /// Refuses a wrong password before the dump is uploaded. An unknown user passes this check, and is reported
 /// later by the database proxy.
@@ -17,11 +17,9 @@ pub(crate) fn check_password(call: &Call, login: &DatabaseLogin) -> Result<(), P
 
     match user.zip(login.password.as_deref()) {
         Some(((user, stored), password)) if !super::users::accepts(database.engine, stored, password) => {
-            Err(Problem::new(Code::Failed, format!("the password of user {user} in {name} is wrong"))
-                .reason("nothing was imported")
-                .remedy(
-                    "Repeat the command with the right password, or set a new one: scpctl db user --help",
-                ))
+            Err(Problem::new(Code::Failed, texts::password_user_in_wrong(&user, &name))
+                .reason(scp_model::texts::nothing_imported())
+                .remedy(texts::repeat_command_with_right_password().colon(&"scpctl db user --help")))
         }
         _ => Ok(()),
     }

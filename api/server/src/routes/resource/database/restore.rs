@@ -1,14 +1,14 @@
 //! Databases that start from the backups of another one.
 
 use scp_model::{
-    Kind, Name, NodeId, ResourceId, ResourceKey, Timestamp,
+    Kind, Name, NodeId, ResourceId, ResourceKey, Text, Timestamp,
     database::{Database, DatabaseStatus, Engine, Member, MemberPhase, Restore},
     resource::Resource,
 };
 use scp_state::State;
 
 use super::Look;
-use crate::v1;
+use crate::{texts, v1};
 
 /// Maximum lag between the real end of the WAL or binlog archive and the end recorded in the state: the log
 /// is archived every minute, but the state is updated only every five. A restore time within this margin is
@@ -21,10 +21,10 @@ pub(super) fn source<'a>(
     engine: Engine,
     text: &str,
     body: &v1::DatabaseCreate,
-) -> Result<(&'a Database, Restore), String> {
+) -> Result<(&'a Database, Restore), Text> {
     let to = body.at.map(|at| at.0);
     let aside = body.aside.map(|at| at.0);
-    let of = look.find(Kind::Database, text).map_err(|missing| String::from(missing.why))?;
+    let of = look.find(Kind::Database, text).map_err(|missing| missing.why)?;
     let source = look.state.spec_of::<Database>(of).ok_or("it is gone")?;
 
     let key = ResourceKey { kind: Kind::Database, id: of };
@@ -32,34 +32,32 @@ pub(super) fn source<'a>(
     let backup =
         look.state.storage.databases.get(&of).map(|status| status.backup.clone()).unwrap_or_default();
     if source.engine != engine {
-        return Err(format!("{text} is {}", source.engine.product()));
+        return Err(format!("{text} is {}", source.engine.product()).into());
     }
 
     match (backup.full_at, aside) {
         (Timestamp(0), _)
             if source.former_versions.last().is_none_or(|former| former.until < source.restored_at) =>
         {
-            Err(format!("{text} has no backup yet. One is made now by: scpctl db backup {text} --wait"))
+            Err(texts::has_no_backup_yet_one(&text).colon(&format!("scpctl db backup {text} --wait")))
         }
         (_, Some(_)) if to.is_some() => {
             Err("diverged transactions are restored as a whole, not to a point in time".into())
         }
         (_, Some(at)) if !backup.aside.iter().any(|aside| aside.at == at) => {
-            Err(format!("nothing of {text} was set aside then. See what was: scpctl db show {text}"))
+            Err(format!("nothing of {text} was set aside then. See what was: scpctl db show {text}").into())
         }
-        _ if to.is_some_and(|to| to > backup.until.plus_ms(UNTIL_LAGS_MS)) => Err(format!(
-            "that point in time is past the end of the backups, which reach until {}. Restore all there is: scpctl db restore {text}",
-            v1::Time(backup.until)
-        )),
-        _ if to.is_some_and(|to| to < resource.created_at) => Err(format!(
-            "that point in time is before {} was created, at {}. Choose a later one",
-            resource.name,
-            v1::Time(resource.created_at)
-        )),
-        _ if to.is_some_and(|to| to < source.restored_at) => Err(format!(
-            "that point in time is before {text} was restored, at {}. Earlier moments are in the backup targets: scpctl backup list",
-            v1::Time(source.restored_at)
-        )),
+        _ if to.is_some_and(|to| to > backup.until.plus_ms(UNTIL_LAGS_MS)) => {
+            Err(texts::point_in_time_past_end(&v1::Time(backup.until))
+                .colon(&format!("scpctl db restore {text}")))
+        }
+        _ if to.is_some_and(|to| to < resource.created_at) => {
+            Err(texts::point_in_time_before_created(&resource.name, &v1::Time(resource.created_at)))
+        }
+        _ if to.is_some_and(|to| to < source.restored_at) => {
+            Err(texts::point_in_time_before_was(&text, &v1::Time(source.restored_at))
+                .colon(&"scpctl backup list"))
+        }
         (_, aside) => {
             let mut periods = source.periods().into_iter().map(|(_, period)| period);
 

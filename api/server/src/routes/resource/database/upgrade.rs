@@ -2,7 +2,7 @@
 
 use axum::{extract::Path, http::StatusCode};
 use scp_model::{
-    Command, Kind, Subject,
+    Command, Kind, Subject, Text,
     command::{DatabaseStep, StepDatabase},
     database::{
         Database, DatabaseStatus, Engine,
@@ -19,12 +19,13 @@ use crate::{
     body::{Body, Params},
     call::{Answer, Call},
     operations::{Steps, kinds::database::upgrade::DatabaseUpgradeSteps, workflow},
+    texts,
     v1::{self, Problem},
 };
 
 /// Returns the engine version to store for a new database. `None` stands for the version of release 0.3,
 /// which is the only choice until the city's format level can store a version.
-pub(super) fn version(state: &State, engine: Engine, stated: Option<&str>) -> Result<Option<String>, String> {
+pub(super) fn version(state: &State, engine: Engine, stated: Option<&str>) -> Result<Option<String>, Text> {
     let software = Software::Engine(engine);
     let recipe = match stated {
         None => state.default_recipe(software),
@@ -32,8 +33,7 @@ pub(super) fn version(state: &State, engine: Engine, stated: Option<&str>) -> Re
     };
 
     let offered = || software.recipes().map(|recipe| recipe.version).collect::<Vec<_>>().join(" and ");
-    let recipe =
-        recipe.ok_or_else(|| format!("{} is offered in the versions {}", engine.product(), offered()))?;
+    let recipe = recipe.ok_or_else(|| texts::offered_in_versions(&engine.product(), &offered()))?;
     Ok((Some(recipe) != software.original()).then(|| recipe.version.to_owned()))
 }
 

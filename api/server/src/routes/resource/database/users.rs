@@ -5,14 +5,14 @@ use std::{collections::BTreeMap, num::NonZeroU32};
 use data_encoding::{BASE64, HEXUPPER};
 use ring::{digest, hmac, pbkdf2};
 use scp_model::{
-    Kind, Name, ResourceId,
+    Kind, Name, ResourceId, Text,
     app::Binding,
     database::{Database, DatabaseStatus, Engine, verifiers},
 };
 use scp_state::State;
 use sha1::{Digest as _, Sha1};
 
-use crate::{invalid::Invalid, routes::resource::reference, v1};
+use crate::{invalid::Invalid, routes::resource::reference, texts, v1};
 
 const PASSWORD_CHARACTERS_MIN: usize = 12;
 /// The same iteration count as PostgreSQL's.
@@ -20,9 +20,9 @@ const ROUNDS: NonZeroU32 = NonZeroU32::new(4096).expect("it is not 0");
 
 /// Computes a password verifier in the engine's stored format. `beside` is another verifier that must be
 /// valid at the same time, during a password rotation.
-pub(super) fn verifier(engine: Engine, password: &str, beside: Option<&str>) -> Result<String, String> {
+pub(super) fn verifier(engine: Engine, password: &str, beside: Option<&str>) -> Result<String, Text> {
     if password.chars().count() < PASSWORD_CHARACTERS_MIN {
-        return Err(format!("at least {PASSWORD_CHARACTERS_MIN} characters are needed"));
+        return Err(texts::at_least_characters_needed(&PASSWORD_CHARACTERS_MIN));
     }
 
     Ok(match engine {
@@ -124,10 +124,8 @@ pub(super) fn check_bindings(
 
         let app = &app.resource.name;
         let name = reference(state, Kind::Database, id).name;
-        let why = format!(
-            "{user} is the login of the application {app}, which would lose its database. \
-             Choose another user, or unbind the database first: scpctl app unbind {app} {name}"
-        );
+        let why = texts::login_user_of_app(&user, &app)
+            .then(&texts::login_choose_other_user().colon(&format!("scpctl app unbind {app} {name}")));
         for (field, changed) in changes {
             invalid.check(changed.is_none_or(|changed| changed != user.as_str()), field, why.clone());
         }
@@ -139,7 +137,7 @@ fn stored<'a>(database: &'a mut Database, user: &str) -> Result<&'a mut String, 
     database.users.get_mut(&user).ok_or_else(|| format!("there is no user {user}"))
 }
 
-fn rotate(database: &mut Database, user: &v1::DatabaseUser) -> Result<(), String> {
+fn rotate(database: &mut Database, user: &v1::DatabaseUser) -> Result<(), Text> {
     let engine = database.engine;
     let stored = stored(database, &user.name)?;
     let new = verifier(engine, &user.password, Some(stored))?;
@@ -149,10 +147,7 @@ fn rotate(database: &mut Database, user: &v1::DatabaseUser) -> Result<(), String
         [first, ..] if first == new => {}
         [only] => *stored = format!("{new} {only}"),
         _ => {
-            return Err(format!(
-                "{} has two passwords already; finish or cancel that rotation first",
-                user.name
-            ));
+            return Err(texts::has_two_passwords_already_finish(&user.name));
         }
     }
 

@@ -12,6 +12,7 @@ use super::{mail_address, optional, url};
 use crate::{
     call::Call,
     invalid::{Invalid, Unusable},
+    texts,
     v1::AppSettingsChange,
 };
 
@@ -35,7 +36,7 @@ pub(super) fn set(call: &Call, settings: &mut AppSettings, body: &AppSettingsCha
         let is_partial =
             texts.into_iter().flatten().chain(body.acme_names.values()).any(|text| !text.is_empty())
                 || body.acme_wildcard == Some(true);
-        return invalid.check(!is_partial, "acme_directory", "is needed for the other settings of ACME");
+        return invalid.check(!is_partial, "acme_directory", texts::needed_for_other_settings_acme());
     };
     let Some(directory) = invalid.take("acme_directory", url(&directory, &["https://"])) else { return };
     let contact = optional(body.acme_contact.as_deref(), before.contact.as_deref());
@@ -54,7 +55,7 @@ pub(super) fn set(call: &Call, settings: &mut AppSettings, body: &AppSettingsCha
         let name = name.trim_end_matches('.').to_ascii_lowercase();
         invalid.take("acme_name", check_host(&name));
         if project.is_empty() {
-            invalid.check(names.remove(&name).is_some(), "acme_name", format!("{name} is not assigned"));
+            invalid.check(names.remove(&name).is_some(), "acme_name", texts::not_assigned(&name));
         } else if let Some(project) =
             invalid.take("acme_name", call.find_project(project).map_err(Unusable::from))
         {
@@ -78,7 +79,7 @@ pub(super) fn set(call: &Call, settings: &mut AppSettings, body: &AppSettingsCha
     invalid.check(
         wildcard.is_none() || has_server,
         "acme_dns_server",
-        "is needed for a wildcard certificate by ACME",
+        texts::needed_for_wildcard_certificate_by(),
     );
     settings.acme = Some(Acme { directory, contact, root, account, external_account, dns, names, wildcard });
 }
@@ -92,12 +93,14 @@ fn external_account(
         (None, None) => before,
         (Some(""), _) => None,
         (Some(id), Some(key)) => {
-            let secret = base64_secret(key).ok_or("is the CA's HMAC key, in Base64");
+            let secret = base64_secret(key).ok_or_else(texts::ca_hmac_key_in_base64);
             Some(MacKey { id: id.into(), secret: invalid.take("acme_eab_key", secret)? })
         }
-        (Some(id), None) => invalid
-            .take("acme_eab_key", before.filter(|key| key.id == id).ok_or("is needed with a key identifier")),
-        (None, Some(_)) => invalid.take("acme_eab_id", Err("is needed with a key")),
+        (Some(id), None) => invalid.take(
+            "acme_eab_key",
+            before.filter(|key| key.id == id).ok_or_else(texts::needed_with_key_identifier),
+        ),
+        (None, Some(_)) => invalid.take("acme_eab_id", Err(texts::needed_with_key())),
     }
 }
 
@@ -109,15 +112,16 @@ fn dns_updates(
     let server = match (body.acme_dns_server.as_deref(), &body.acme_dns_key) {
         (None, None) => return before,
         (Some(""), _) => return None,
-        (Some(text), _) => dns_server(text).ok_or("is a host name or an address, with an optional port"),
-        (None, Some(_)) => {
-            before.as_ref().map(|updates| (updates.host.clone(), updates.port)).ok_or("is needed with a key")
-        }
+        (Some(text), _) => dns_server(text).ok_or_else(texts::host_name_or_address_with),
+        (None, Some(_)) => before
+            .as_ref()
+            .map(|updates| (updates.host.clone(), updates.port))
+            .ok_or_else(texts::needed_with_key),
     };
 
     let key = match &body.acme_dns_key {
-        Some(text) => tsig_key(text).ok_or("is the output of tsig-keygen, or hmac-sha256:NAME:SECRET"),
-        None => before.map(|updates| updates.key).ok_or("is needed with a DNS server"),
+        Some(text) => tsig_key(text).ok_or_else(texts::output_tsig_keygen_or_hmac),
+        None => before.map(|updates| updates.key).ok_or_else(texts::needed_with_dns_server),
     };
     let ((host, port), key) =
         invalid.take("acme_dns_server", server).zip(invalid.take("acme_dns_key", key))?;

@@ -71,7 +71,13 @@ pub(super) fn inspect(index: &Index<'_>, program: &Program, found: &mut Detectio
 
 /// Says why a file is not served, and names the `others` of its kind.
 fn not_served(kind: Private, others: &[&str]) -> Text {
-    let reason = scp_model::texts::looks_like_not_served(&kind.description());
+    let reason = if kind == Private::Logins {
+        scp_model::texts::looks_like_logins_not_served()
+    } else if kind == Private::Configuration {
+        scp_model::texts::looks_like_configuration_not_served()
+    } else {
+        scp_model::texts::looks_like_not_served(&kind.description())
+    };
     if others.is_empty() {
         return reason;
     }

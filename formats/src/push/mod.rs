@@ -38,6 +38,9 @@ use crate::{
     texts,
 };
 
+pub const NEEDS_PERSISTENCE: &str =
+    "the city cannot run a Compose file until all of its servers are upgraded and one serves shares";
+
 /// Why a push cannot continue.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Refusal {

@@ -10,7 +10,6 @@ scp_model::catalogue! {
 
     host_name_leads_to_database(host) = "the host name {host} leads to the bound database";
 
-    city_cannot_run_compose_file() = "the city cannot run a Compose file until all of its servers are upgraded and one serves shares";
     application_cannot_change_between_compose() = "an application cannot change between a Compose file and another kind of package, because its files would stay behind. Push under another --name";
     not_started_because_workers_need(name) = "{name} is not started, because workers need persistence";
     stays_persistent() = "it stays persistent. To change that";

@@ -9,7 +9,7 @@ use scp_client::{
 };
 use scp_formats::{
     Instances, Prepared, Request, RuntimeChoice, Settings, SharedDirectory, Topic,
-    push::{CertificateSource, Mode, Owner, Plan, RESETTABLE, check_runtime},
+    push::{CertificateSource, Mode, NEEDS_PERSISTENCE, Owner, Plan, RESETTABLE, check_runtime},
 };
 use scp_model::{
     Name,
@@ -301,8 +301,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     check_routes(&owner, plan.settings.routes.as_deref().unwrap_or_default(), app).await?;
     owner.city = check_capacity(&owner, &databases, plan.demand(&name, before), app).await?;
     if plan.is_composed() && before.is_none() && !owner.city.persistent {
-        return Err(CliError::failed(scp_formats::texts::city_cannot_run_compose_file())
-            .remedy("see the servers: scpctl status"));
+        return Err(CliError::failed(NEEDS_PERSISTENCE).remedy("see the servers: scpctl status"));
     }
 
     let plan = settle_files(plan, &owner, before, app);

@@ -39,13 +39,20 @@ use super::{
     errors::internal,
     problem::{Code, shown},
 };
-use crate::v1::{self, Problem};
+use crate::{
+    coded,
+    v1::{self, Problem},
+};
 
 /// Header that identifies the caller in requests between two cities.
 const ASKER: HeaderName = HeaderName::from_static("x-scp-asker");
 /// Request headers that are forwarded to another city, because they mean the same there.
-const PASSED_ON: [HeaderName; 3] =
-    [header::ACCEPT, HeaderName::from_static(v1::CONSISTENCY), HeaderName::from_static(v1::REQUEST_ID)];
+const PASSED_ON: [HeaderName; 4] = [
+    header::ACCEPT,
+    HeaderName::from_static(v1::CONSISTENCY),
+    HeaderName::from_static(v1::REQUEST_ID),
+    HeaderName::from_static(coded::MESSAGES_HEADER),
+];
 /// Maximum number of this city's server addresses sent to a partner city. Sending many lets the partner reach
 /// this city as long as one address is still valid.
 const ADDRESSES_MAX: usize = 32;
@@ -190,8 +197,9 @@ async fn pass_on(server: &Server, city: &HeaderValue, request: Request) -> Resul
 pub(crate) async fn refusal(answer: Response) -> Problem {
     const BYTES_MAX: usize = 64 << 10;
     let silent = || Problem::new(Code::CityUnreachable, "the other city refuses, and does not say why");
-    let body = to_bytes(answer.into_body(), BYTES_MAX).await;
-    body.ok().and_then(|body| serde_json::from_slice(&body).ok()).unwrap_or_else(silent)
+    let Ok(body) = to_bytes(answer.into_body(), BYTES_MAX).await else { return silent() };
+    coded::report_codes_in(&body);
+    serde_json::from_slice(&body).unwrap_or_else(|_| silent())
 }
 
 /// Returns the treaty with a city, if it is in force now. The request's own snapshot of the state may be

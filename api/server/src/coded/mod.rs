@@ -22,7 +22,7 @@ use serde_json::Value;
 
 use crate::v1::PROBLEM_JSON;
 
-const MESSAGES_HEADER: &str = "x-scp-messages";
+pub(crate) const MESSAGES_HEADER: &str = "x-scp-messages";
 /// Maximum size of a response that gets message codes. Larger responses and streams pass unchanged.
 const BODY_BYTES_MAX: usize = 1 << 20;
 /// Maximum sentences matched in one response, to bound the work.
@@ -46,6 +46,9 @@ pub(crate) async fn add_codes(request: Request, next: Next) -> Response {
     if !is_small_json(&response) {
         return response;
     }
+    if let Some(of_another_task) = response.extensions().get::<Codes>() {
+        written.record(|| of_another_task.report());
+    }
 
     let (mut parts, body) = response.into_parts();
     let Ok(plain) = to_bytes(body, BODY_BYTES_MAX).await else {
@@ -61,6 +64,26 @@ pub(crate) async fn add_codes(request: Request, next: Next) -> Response {
     Response::from_parts(parts, Body::from(coded))
 }
 
+/// Runs a route that is spawned as a task of its own, and attaches its codes to the response.
+pub(crate) async fn carrying_codes(route: impl Future<Output = Response>) -> Response {
+    let mut codes = Codes::default();
+    let mut response = codes.record_future(route).await;
+    response.extensions_mut().insert(codes);
+    response
+}
+
+/// Reports the codes that another city has added to its response.
+pub(crate) fn report_codes_in(json: &[u8]) {
+    #[derive(serde::Deserialize)]
+    struct Coded {
+        coded: Codes,
+    }
+
+    if let Ok(Coded { coded }) = serde_json::from_slice(json) {
+        coded.report();
+    }
+}
+
 fn is_small_json(response: &Response) -> bool {
     let media = response.headers().get(header::CONTENT_TYPE);
     media.is_some_and(|value| value == "application/json" || value == PROBLEM_JSON)
@@ -72,6 +95,10 @@ fn is_small_json(response: &Response) -> bool {
 fn with_codes(json: &[u8], written: &Codes) -> Option<Vec<u8>> {
     let mut body = json.strip_suffix(b"}")?.to_vec();
     let value: Value = serde_json::from_slice(json).ok()?;
+    // The response of another city has its codes already.
+    if value.get("coded").is_some() {
+        return None;
+    }
 
     // The handler may have written texts that this caller must not see, so take only those of the response.
     let mut coded = written.of(strings(&value));

@@ -57,13 +57,13 @@ impl Call {
                     .valid_from
                     .map(|at| format!(" (or from {at} on, unless one of them closes it)"))
                     .unwrap_or_default();
-                Problem { detail: format!("{}; request {number} is open", problem.detail).into(), ..problem }
+                Problem { detail: problem.detail.semicolon(&format!("request {number} is open")), ..problem }
                     .remedy(format!(
                         "Repeat it after {count} of {}{notice} ran: scpctl approval approve {number}",
                         others.join(", ")
                     ))
             }
-            Err(failure) => problem.reason(format!("no request was opened: {}", failure.detail)),
+            Err(failure) => problem.reason(Text::from("no request was opened").colon(&failure.detail)),
         }
     }
 

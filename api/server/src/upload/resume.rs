@@ -36,7 +36,9 @@ use tokio::{
 use uuid::Uuid;
 
 use crate::{
-    Code, Door, Server, frame, session,
+    Code, Door, Server,
+    coded::carrying_codes,
+    frame, session,
     v1::{self, Problem},
 };
 
@@ -155,7 +157,7 @@ pub(crate) async fn resumable(State(server): State<Server>, mut request: Request
     let relay =
         Relay { status, output: Some(output), part: Some(first), idle: server.shared.options.idle_timeout };
     tokio::spawn(async move {
-        relay.run(next.run(request), later).await;
+        relay.run(carrying_codes(next.run(request)), later).await;
         // Remove only our own session: a retry of the first request may have replaced it.
         if let Entry::Occupied(entry) = server.shared.resumable.all().entry(key)
             && entry.get().status.same_channel(&own)

@@ -276,7 +276,7 @@ pub(super) fn notes(state: &State, seen: &Seen) -> Vec<String> {
         let titles: Vec<String> = concerned
             .filter_map(|service| Some(format!("{} ({})", seen.name_of(service.resource)?, service.root)))
             .collect();
-        (!titles.is_empty()).then(|| named(&titles).into())
+        (!titles.is_empty()).then(|| named(&titles))
     };
 
     let when = match settings.update_window_h {

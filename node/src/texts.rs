@@ -1,5 +1,12 @@
 //! The sentences of this crate that reach users.
 
+use scp_model::Text;
+
+/// An error with its causes, as `{error:#}` writes it.
+pub(crate) fn explained(error: &anyhow::Error) -> Text {
+    Text::joined(&Vec::from_iter(error.chain()), scp_model::texts::explanation)
+}
+
 scp_model::catalogue! {
     event_deleted(subject) = "{subject} was deleted";
 

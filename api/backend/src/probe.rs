@@ -7,7 +7,9 @@ use std::{
     time::Duration,
 };
 
-use scp_model::{Digest, Name, ResourceId, VmId, app::InstanceKey, site::Route, verdict::traffic::Traffic};
+use scp_model::{
+    Digest, Name, ResourceId, Text, VmId, app::InstanceKey, site::Route, verdict::traffic::Traffic,
+};
 use serde::{Deserialize, Serialize};
 
 /// Timeout of a probe. It is short enough that the API can still answer its client afterwards.
@@ -97,9 +99,9 @@ impl Recency {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
     Passed,
-    Failed(String),
+    Failed(Text),
     /// The probe could not determine whether the target works.
-    Unknown(String),
+    Unknown(Text),
     /// The node's release has no probes.
     Unsupported,
     Share(ShareUsage),

@@ -4,18 +4,18 @@
 //! that only nodes send are declared with the same macro in `scp_node::peers::wire`; both lists share one range of tags.
 //!
 //! ```text
-//! request:  | tag u32 | its fields |        reply:  | its reply type |
+//! request:  | tag u32 | its fields |        reply:  | its reply type | codes, in a frame of their own |
 //! ```
 //! Tags, fields and reply types are the format that two releases exchange during an upgrade. A release refuses a tag that it
-//! does not know.
+//! does not know. The [`Codes`] of a reply's sentences follow it only if there are any, and only from level 5 on.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use scp_client::v1::HistoryRange;
-use scp_codec::CodecError;
+use scp_codec::{CodecError, PAYLOAD_BYTES_MAX};
 use scp_model::{
-    DiskId, Name, NodeId, ResourceId, VmId,
+    DiskId, Level, Name, NodeId, ResourceId, VmId,
     app::{
         InstanceKey,
         order::{LogFilter, LogLine},
@@ -23,6 +23,7 @@ use scp_model::{
     },
     command::ReplaceAuthority,
     database::{Activity, upgrade::Period},
+    message::Codes,
     node::disk::{Device, DiskSource},
     site::Issued,
 };
@@ -46,6 +47,9 @@ pub const QUICK: Duration = Duration::from_secs(10);
 /// client afterwards.
 pub const SLOW: Duration = Duration::from_secs(25);
 
+/// Maximum size of the codes that follow a reply, which keeps it below a mesh frame.
+const CODES_BYTES_MAX: usize = 16 << 10;
+
 /// The offsets of blocks in which replicas differ, and the offset at which the comparison continues.
 pub type Differences = (Vec<u64>, Option<u64>);
 
@@ -61,6 +65,28 @@ pub trait Request: Send + Sync {
     fn reply(&self, reply: &Self::Reply) -> Result<Bytes, CodecError> {
         scp_codec::encode(VERSION, reply).map(Bytes::from)
     }
+}
+
+/// Appends the codes of its sentences to an encoded reply, unless a server of release 0.4 may get it.
+pub fn with_codes(reply: Bytes, codes: &Codes, level: Level) -> Result<Bytes, CodecError> {
+    if codes.is_empty() || level < Level::FIFTH {
+        return Ok(reply);
+    }
+
+    let codes = scp_codec::encode(VERSION, &codes.within(CODES_BYTES_MAX))?;
+    Ok([&reply[..], &codes[..]].concat().into())
+}
+
+/// Decodes a reply, and [reports](Codes::report) the codes that follow it.
+pub fn decode_reply<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
+    let (_, _, codes) = scp_codec::unframe(bytes, PAYLOAD_BYTES_MAX)?;
+    let reply = &bytes[..bytes.len() - codes.len()];
+    if !codes.is_empty() {
+        let codes: Codes = scp_codec::decode(VERSION, codes, PAYLOAD_BYTES_MAX)?;
+        codes.report();
+    }
+
+    scp_codec::decode(VERSION, reply, PAYLOAD_BYTES_MAX)
 }
 
 /// Declares requests: a struct for each, and an enum of all. A tag is one number, or two for a family of requests.
@@ -221,5 +247,25 @@ requests! {
         [247] GetBackupProgress { target: Name } -> Vec<BackupProgress>;
         /// The services of an instance on the node.
         [250] GetAppServices { key: InstanceKey } -> Vec<ServiceFact>;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use scp_model::message;
+
+    use super::*;
+
+    #[test]
+    fn codes_follow_a_reply_only_from_level_5_on() {
+        let why = message::node_is_up("n1").text();
+        let reply = GetBootId {}.reply(&Err(String::from(&why))).unwrap();
+        assert_eq!(with_codes(reply.clone(), &why.codes(), Level::FOURTH).unwrap(), reply);
+
+        let sent = with_codes(reply, &why.codes(), Level::FIFTH).unwrap();
+        let mut received = Codes::default();
+        let decoded: Result<String, String> = received.record(|| decode_reply(&sent)).unwrap();
+        assert_eq!(decoded.unwrap_err(), why.as_str());
+        assert_eq!(received, why.codes());
     }
 }

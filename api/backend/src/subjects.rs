@@ -261,7 +261,6 @@ impl dyn Cluster {
         NodeRequest: From<R>,
     {
         let reply = self.send(node, request.into(), timeout).await?;
-        let decoded = scp_codec::decode(requests::VERSION, &reply, scp_codec::PAYLOAD_BYTES_MAX);
-        decoded.map_err(|error| ClusterError::Internal { why: error.to_string() })
+        requests::decode_reply(&reply).map_err(|error| ClusterError::Internal { why: error.to_string() })
     }
 }

@@ -120,6 +120,6 @@ fn assemble(server: Server, console: Option<Bundle>) -> Router {
         .layer(middleware::from_fn_with_state(server.clone(), cities::doorkeeper))
         .merge(translated.unwrap_or_default())
         .layer(middleware::from_fn_with_state(server.clone(), frame::frame))
-        .layer(middleware::from_fn_with_state(server, upload::resumable))
-        .layer(middleware::from_fn(crate::coded::add_codes))
+        .layer(middleware::from_fn_with_state(server.clone(), upload::resumable))
+        .layer(middleware::from_fn_with_state(server, crate::coded::add_codes))
 }

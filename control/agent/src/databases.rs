@@ -53,6 +53,10 @@ impl Round<'_> {
         let Some(epoch) = self.state.grant(Unit::Member(id), me) else { return };
 
         let fact = self.world.members.get(&(id, epoch));
+        if let Some(MemberRun::Failing(why)) = fact.map(|fact| &fact.run) {
+            why.codes().report();
+        }
+
         let readable = fact.cloned().map(|mut fact| {
             fact.health.is_outdated &= self.state.level >= Level::FOURTH;
             fact.health.refused_root.take_if(|_| self.state.level < Level::FOURTH);

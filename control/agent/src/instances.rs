@@ -89,14 +89,14 @@ impl Round<'_> {
             .failure
             .as_ref()
             .filter(|failure| failure.class == FailureClass::Terminal || pace.attempts >= START_TRIES)?;
-        Some(InstanceRun::Failed { why: failure.message.clone(), exit_code: None })
+        Some(InstanceRun::Failed { why: String::from(&failure.message), exit_code: None })
     }
 }
 
 /// Truncates the message in `run` to the length that the state stores.
 fn clipped(run: InstanceRun) -> InstanceRun {
     match run {
-        InstanceRun::Unhealthy(why) => InstanceRun::Unhealthy(report::message(why)),
+        InstanceRun::Unhealthy(why) => InstanceRun::Unhealthy(report::message(why).into()),
         InstanceRun::Degraded(why) => InstanceRun::Degraded(report::message(why)),
         InstanceRun::Failed { why, exit_code } => {
             InstanceRun::Failed { why: report::message(why), exit_code }

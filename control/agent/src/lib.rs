@@ -66,7 +66,7 @@ mod volumes;
 mod world;
 
 use scp_model::{
-    Fact, NodeId, Op, Report, Timestamp,
+    Fact, NodeId, Op, Report, Text, Timestamp,
     fact::RunState,
     op::{Failing, OpSubject},
 };
@@ -131,7 +131,7 @@ pub struct Plan {
 pub struct Failure {
     pub class: FailureClass,
     /// Human-readable reason. It must not vary between attempts, or every attempt is reported.
-    pub message: String,
+    pub message: Text,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use scp_model::{
-    DiskId, Epoch, Fact, ImageId, NodeId, Op, Report, ResourceId, Timestamp, Unit, VmId,
+    DiskId, Epoch, Fact, ImageId, NodeId, Op, Report, ResourceId, Text, Timestamp, Unit, VmId,
     fact::{RunState, VmFact},
     op::{EnsureMember, Failing, OpSubject},
     vm::{Vm, VmPhase, migration::MigrationOp},
@@ -297,8 +297,8 @@ impl Memory {
     }
 
     /// The error message of the last op on this object, if it failed.
-    pub(crate) fn failure(&self, subject: OpSubject) -> Option<&str> {
-        Some(self.paces.get(&subject)?.failure.as_ref()?.message.as_str())
+    pub(crate) fn failure(&self, subject: OpSubject) -> Option<&Text> {
+        Some(&self.paces.get(&subject)?.failure.as_ref()?.message)
     }
 
     /// Subjects whose latest `tries` or more attempts all failed.
@@ -381,6 +381,7 @@ enum ReportKey {
     Migration(VmId),
     Cpu(VmId),
     Processor,
+    Codes,
 }
 
 impl ReportKey {
@@ -410,6 +411,7 @@ impl ReportKey {
             Report::Migration { vm, .. } | Report::Arrived { vm, .. } => Self::Migration(*vm),
             Report::GuestCpu { vm, .. } => Self::Cpu(*vm),
             Report::Processor(_) => Self::Processor,
+            Report::Codes(_) => Self::Codes,
             Report::Orphans { .. } => Self::Orphans,
             Report::NetworkRepaired { .. }
             | Report::Interfaces(_)

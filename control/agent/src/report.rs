@@ -2,14 +2,22 @@
 //! compare equal to the state.
 
 use scp_model::{
-    Epoch, Unit,
+    Epoch, Text, Unit,
     node::{Orphan, disk::DiskSeen},
 };
 use scp_state::limits;
 
 /// Truncates a message to the length that the state stores.
-pub(crate) fn message(text: String) -> String {
-    cut(text, limits::MESSAGE_BYTES_MAX)
+pub(crate) fn message(text: impl Into<String>) -> String {
+    cut(text.into(), limits::MESSAGE_BYTES_MAX)
+}
+
+/// `WHAT: CAUSE`, or only `what` if no cause is known.
+pub(crate) fn with_cause(what: Text, cause: Option<&Text>) -> Text {
+    match cause {
+        Some(cause) => what.colon(cause),
+        None => what,
+    }
 }
 
 /// Truncates the texts in a report about an orphan (a unit unknown to the state) to the lengths that the state stores.

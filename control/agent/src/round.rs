@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use scp_model::{
-    Epoch, ImageId, Level, NodeId, Op, ProjectId, Report, ResourceId, Subject, Timestamp, Unit, VmId,
+    Epoch, ImageId, Level, NodeId, Op, ProjectId, Report, ResourceId, Subject, Text, Timestamp, Unit, VmId,
     fact::{REPORTS_MAX, RunState, VmFact},
     fair::{self, Occupancy},
     op::OpSubject,
@@ -17,6 +17,7 @@ use crate::{
     Plan, Standing,
     claim::{Claim, claim},
     memory::{Leave, Memory},
+    texts,
     world::World,
 };
 
@@ -62,7 +63,7 @@ pub(crate) struct Round<'a> {
     /// Whether this node's copy of the state has caught up.
     pub(crate) caught_up: bool,
     /// Why this node may not start units or fetch images now, for users to read; `None` if it may.
-    pub(crate) hold: Option<&'static str>,
+    pub(crate) hold: Option<Text>,
     /// Whether this node may start or reconfigure replicas, heads, database members and instances: it is up,
     /// and has caught up with the Raft log. Pending removals do not prevent that.
     pub(crate) may_serve: bool,
@@ -112,9 +113,9 @@ impl<'a> Round<'a> {
         let held_up = round.removals(place);
         let up = round.state.nodes.get(&round.me).is_some_and(|node| node.is_up());
         round.hold = match (round.caught_up, up, held_up) {
-            (false, _, _) => Some("waits until the node has caught up with the Raft log"),
-            (true, false, _) => Some("waits until the node is declared up"),
-            (true, true, true) => Some("waits until the node removed what it no longer owns"),
+            (false, _, _) => Some(texts::vm_waits_for_log()),
+            (true, false, _) => Some(texts::vm_waits_for_server()),
+            (true, true, true) => Some(texts::vm_waits_for_removals()),
             (true, true, false) => None,
         };
         round.may_serve = round.caught_up && up;

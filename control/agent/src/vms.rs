@@ -1,7 +1,7 @@
 //! Reconciles the VMs placed on this node: issues the ops that each needs, and reports its phase.
 
 use scp_model::{
-    Epoch, ImageId, Op, Report, Subject, Unit,
+    Epoch, ImageId, Op, Report, Subject, Text, Unit,
     fact::{RunState, VmFact},
     image::Image,
     node::processor::GuestCpu,
@@ -14,6 +14,7 @@ use crate::{
     memory::VmMemory,
     report,
     round::{NewerIsHere, Round},
+    texts,
     vm::{self, Intent},
 };
 
@@ -24,7 +25,7 @@ struct Here<'a> {
     fact: Option<&'a VmFact>,
     intent: Intent,
     /// Why the VM has not been started although it should run.
-    waits_for: Option<String>,
+    waits_for: Option<Text>,
 }
 
 impl<'a> Round<'a> {
@@ -106,7 +107,7 @@ impl<'a> Round<'a> {
     }
 
     /// Issues the ops for the action that was chosen for the VM. Returns what the VM is waiting for, if anything.
-    fn carry_out(&mut self, here: &Here<'a>) -> Option<String> {
+    fn carry_out(&mut self, here: &Here<'a>) -> Option<Text> {
         match here.intent {
             Intent::Rest | Intent::Leave | Intent::TellShutdown => None,
             Intent::Stop => {
@@ -142,16 +143,16 @@ impl<'a> Round<'a> {
         }
     }
 
-    fn begin(&mut self, here: &Here<'a>) -> Option<String> {
+    fn begin(&mut self, here: &Here<'a>) -> Option<Text> {
         if self.is_removing(Unit::Vm(here.vm.id)) {
-            return Some("waits until its earlier instance here is removed".into());
+            return Some(texts::vm_waits_for_earlier_instance());
         }
 
         // A VM that has just migrated here is paused and its clients are waiting, so resume it even while
         // other starts on this node are blocked. Its volume heads queue its I/O until they are ready.
         let is_urgent = here.intent == Intent::Resume && self.is_arriving(here.vm) && self.may_serve;
-        if !is_urgent && let Some(hold) = self.hold {
-            return Some(hold.into());
+        if !is_urgent && let Some(hold) = &self.hold {
+            return Some(hold.clone());
         }
 
         // Keep the CPU model of a running guest, so that the VM's definition still matches the driver's
@@ -167,7 +168,7 @@ impl<'a> Round<'a> {
             return Some(waits_for);
         }
         if self.is_probing_kvm {
-            return Some("waits until its server has tested KVM".into());
+            return Some(texts::vm_waits_for_kvm_test());
         }
 
         self.ask(Op::EnsureVm(Box::new(vm::order(here.vm, here.epoch, parts))));
@@ -175,7 +176,7 @@ impl<'a> Round<'a> {
     }
 
     /// Returns the components of a VM, or a description of what is still missing.
-    pub(crate) fn parts(&mut self, vm: &Vm, cpu: Option<GuestCpu>) -> Result<vm::Parts, String> {
+    pub(crate) fn parts(&mut self, vm: &Vm, cpu: Option<GuestCpu>) -> Result<vm::Parts, Text> {
         let volumes = self
             .state
             .volumes_of(vm.id)
@@ -205,10 +206,11 @@ impl<'a> Round<'a> {
         })
     }
 
-    fn devices(&mut self, vm: &Vm, cpu: Option<GuestCpu>) -> Result<VmDevices, String> {
+    fn devices(&mut self, vm: &Vm, cpu: Option<GuestCpu>) -> Result<VmDevices, Text> {
         let hardware = vm.spec.hardware;
         let stores = vm.control.stores.clone();
-        let eject = |why| format!("{why}. To go on without its CD: scpctl vm eject {}", vm.spec.name);
+        let eject =
+            |why: Text| why.then(&format!("To go on without its CD: scpctl vm eject {}", vm.spec.name));
         let cd = hardware.cd_drive.image().map(|id| self.local_image(id).map_err(eject)).transpose()?;
 
         let tpm_key = stores.tpm.is_encrypted.then(|| vm.key_name());
@@ -224,13 +226,13 @@ impl<'a> Round<'a> {
     }
 
     /// Returns an image that a VM reads from this node's image store, and has it fetched if it is missing.
-    fn local_image(&mut self, id: ImageId) -> Result<&'a Image, String> {
+    fn local_image(&mut self, id: ImageId) -> Result<&'a Image, Text> {
         let state = self.state;
         let Some(image) = state.compute.images.get(&id) else {
-            return Err(format!("its image {id} does not exist"));
+            return Err(format!("its image {id} does not exist").into());
         };
         if image.is_in_replicas() {
-            return Err(format!("waits for a copy of snapshot {}", image.name));
+            return Err(format!("waits for a copy of snapshot {}", image.name).into());
         }
 
         if !self.world.images.contains(&id) {
@@ -239,19 +241,19 @@ impl<'a> Round<'a> {
                 return Err(format!(
                     "its image {} is on no server any more: recreate the VM from another one",
                     image.name
-                ));
+                )
+                .into());
             }
 
             let why = self.memory.failure(OpSubject::Image(id));
-            let why = why.map_or_else(String::new, |why| format!(": {why}"));
-            return Err(format!("waits for image {}{why}", image.name));
+            return Err(report::with_cause(texts::vm_waits_for_image(&image.name), why));
         }
 
         Ok(image)
     }
 
     /// The root disk of a VM without a volume: an overlay on its image, which must be on this node.
-    fn local_disk(&mut self, vm: &Vm) -> Result<RootDisk, String> {
+    fn local_disk(&mut self, vm: &Vm) -> Result<RootDisk, Text> {
         let image = self.local_image(vm.spec.image)?;
         let content = &image.content;
         Ok(RootDisk {
@@ -296,10 +298,10 @@ impl<'a> Round<'a> {
         }
     }
 
-    fn phase(&self, here: &Here<'_>) -> (VmPhase, Option<String>) {
+    fn phase(&self, here: &Here<'_>) -> (VmPhase, Option<Text>) {
         let starting =
             self.memory.is_in_flight(here.vm.id, |op| matches!(op, Op::EnsureVm(_) | Op::RebootVm { .. }));
-        let failure = self.memory.failure(OpSubject::Unit(Unit::Vm(here.vm.id))).map(str::to_owned);
+        let failure = self.memory.failure(OpSubject::Unit(Unit::Vm(here.vm.id))).cloned();
         let waits_for = here.waits_for.clone();
 
         match here.intent {
@@ -309,18 +311,12 @@ impl<'a> Round<'a> {
                     // guest can be observed as running before that op has cleared the flag.
                     let is_started = self.memory.is_in_flight(here.vm.id, |op| matches!(op, Op::EnsureVm(_)));
                     let forced = !is_started && self.memory.forced.contains(&(here.vm.id, here.epoch));
-                    (
-                        VmPhase::Running,
-                        forced.then(|| "it did not shut down, and was rebooted by force".into()),
-                    )
+                    (VmPhase::Running, forced.then(texts::vm_rebooted_by_force))
                 }
                 Power::Stopped => {
                     let forced =
                         here.fact.is_some_and(|fact| fact.was_forced) && !here.vm.control.is_stop_forced;
-                    (
-                        VmPhase::Stopped,
-                        forced.then(|| "it did not shut down, and was switched off by force".into()),
-                    )
+                    (VmPhase::Stopped, forced.then(scp_model::texts::vm_switched_off_by_force))
                 }
             },
             Intent::Refresh | Intent::Reboot => (VmPhase::Running, failure.or(waits_for)),
@@ -332,7 +328,7 @@ impl<'a> Round<'a> {
             },
             Intent::Restart if starting => (VmPhase::Starting, failure),
             Intent::Restart => {
-                let pause = || "exited unexpectedly; it is restarted with backoff".to_owned();
+                let pause = || texts::vm_exited().semicolon(&texts::vm_is_restarted());
                 (VmPhase::Crashed, Some(failure.or(waits_for).unwrap_or_else(pause)))
             }
             // This pause is not an error. The driver pauses a guest during its start until it is connected, and while a
@@ -344,14 +340,11 @@ impl<'a> Round<'a> {
                 }
             }
             Intent::Resume => {
-                let paused =
-                    || "paused by its hypervisor, as on a disk error; it is resumed with backoff".to_owned();
-                (VmPhase::Crashed, Some(failure.unwrap_or_else(paused)))
+                (VmPhase::Crashed, Some(failure.unwrap_or_else(texts::vm_paused_by_hypervisor)))
             }
-            Intent::Leave => (
-                VmPhase::Crashed,
-                Some("exited unexpectedly; its restart policy does not restart it".to_owned()),
-            ),
+            Intent::Leave => {
+                (VmPhase::Crashed, Some(texts::vm_exited().semicolon(&texts::vm_is_not_restarted())))
+            }
             Intent::TellShutdown => (VmPhase::Stopped, None),
         }
     }

@@ -1,13 +1,13 @@
 //! Reconciles this node's volume replicas, and the heads (volume frontends) that write to replicas.
 
 use scp_model::{
-    Epoch, Level, NodeId, Op, Report, ResourceId, Unit, VmId,
+    Epoch, Level, NodeId, Op, Report, ResourceId, Text, Unit, VmId,
     fact::{HeadRun, HeadSync, ReplicaFile},
     op::{EnsureHead, EnsureReplica, HeadReplica, OpSubject, StorageOrder},
     volume::{Flattening, Replica, ReplicaFormat, Volume, VolumeStatus},
 };
 
-use crate::round::Round;
+use crate::{report, round::Round, texts};
 
 impl Round<'_> {
     pub(crate) fn volumes(&mut self) {
@@ -202,11 +202,11 @@ impl Round<'_> {
     }
 
     /// What a VM has to wait for before it can use its volumes.
-    pub(crate) fn unready_volume(&self, vm: VmId) -> Option<String> {
+    pub(crate) fn unready_volume(&self, vm: VmId) -> Option<Text> {
         if let Some((volume, _)) =
             self.state.volumes_of(vm).find(|(resource, _)| self.state.is_reverting(resource.id))
         {
-            return Some(format!("waits for volume {}, whose data is being written", volume.name));
+            return Some(texts::vm_waits_for_volume_data(&volume.name));
         }
 
         let is_ready = |id: ResourceId, size_mib: u64| {
@@ -220,9 +220,8 @@ impl Round<'_> {
         let (volume, _) = volumes.find(|(volume, spec)| !is_ready(volume.id, spec.size_mib))?;
         let why = [Unit::Head(volume.id), Unit::Replica(volume.id)].map(OpSubject::Unit);
         let why = why.into_iter().find_map(|subject| self.memory.failure(subject));
-        let why = self.state.data_loss(volume.id).or(why.map(str::to_owned));
-        let why = why.map_or_else(String::new, |why| format!(": {why}"));
-        Some(format!("waits for volume {}{why}", volume.name))
+        let why = self.state.data_loss(volume.id).map(|loss| Text::of(&loss)).or(why.cloned());
+        Some(report::with_cause(texts::vm_waits_for_volume(&volume.name), why.as_ref()))
     }
 }
 

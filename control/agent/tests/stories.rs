@@ -360,6 +360,7 @@ impl Story {
             | Report::Instance(_)
             | Report::Built { .. }
             | Report::Root { .. }
+            | Report::Codes(_)
             | Report::Snapshot { .. }
             | Report::AppSupport(_) => format!("{report:?}"),
             Report::Vm { vm, observed_generation, phase, message, failures, .. } => {

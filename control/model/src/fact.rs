@@ -5,10 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    DiskId, Epoch, ImageId, NodeId, ResourceId, Timestamp, Unit, VmId,
+    DiskId, Epoch, ImageId, NodeId, ResourceId, Text, Timestamp, Unit, VmId,
     app::{InstanceKey, order::InstanceFact, settings::AppSupport},
     database::{Backup, Engine, MemberHealth, Position},
     image::ImageContent,
+    message::Codes,
     network::egress::InterfaceAddress,
     node::{
         Orphan,
@@ -185,7 +186,7 @@ pub enum MemberRun {
     /// The member neither replicates nor accepts writes.
     Halted(Position),
     /// The member is failing, for the given reason.
-    Failing(String),
+    Failing(Text),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -385,6 +386,8 @@ pub enum Report {
         id: ImageId,
         report: crate::volume::snapshot::SnapshotReport,
     },
+    /// The codes of the sentences that the node currently reports about its workloads; replaces the previous ones.
+    Codes(Codes),
 }
 
 /// Maximum number of reports in one command, so that a batch stays well below the size limit of a mesh frame.

@@ -55,6 +55,15 @@ pub enum Hold {
 }
 
 impl State {
+    /// [Reports](scp_model::message::Codes::report) the codes of the sentences that nodes have sent about their workloads and
+    /// about backup targets.
+    pub fn report_codes(&self) {
+        self.nodes.values().for_each(|node| node.codes.report());
+
+        let reaches = self.backups.targets.values().flat_map(|target| target.reach.values());
+        reaches.filter_map(|reach| reach.fault.as_ref()).for_each(|fault| fault.codes.report());
+    }
+
     /// A copy of the state with its time advanced to `now`. The state's own time advances only with commands.
     pub fn at(&self, now: Timestamp) -> Self {
         Self { time: self.time.max(now), ..self.clone() }

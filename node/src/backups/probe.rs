@@ -9,7 +9,7 @@ use anyhow::{Context, Result, bail, ensure};
 use futures::FutureExt;
 use scp_backup::engine::{Error, Target};
 use scp_model::{
-    Actor, Command, Name, Timestamp,
+    Actor, Command, Level, Name, Timestamp,
     backoff::Backoff,
     backup::target::{
         BackupTarget, KeyDirectory, ReportTarget, RepositoryKey, TargetAccess, TargetFault, TargetFaultKind,
@@ -17,14 +17,14 @@ use scp_model::{
     },
     message,
 };
-use scp_state::State;
+use scp_state::{State, limits::CODES_BYTES_MAX};
 use tokio::{
     sync::Mutex,
     time::{Instant, sleep},
 };
 
 use super::{Backups, connect::Remote, rebuild::revive_identity, setup::protection};
-use crate::identity::secrets::Unreadable;
+use crate::{identity::secrets::Unreadable, texts::explained};
 
 const INTERVAL: Duration = Duration::from_secs(600);
 const RETRY_BACKOFF: Backoff = Backoff { first: Duration::from_secs(5), longest: INTERVAL };
@@ -185,7 +185,11 @@ impl TargetHandle {
             Err(error) => {
                 let pause = RETRY_BACKOFF.after(pause.filter(|_| !self.is_awaited()));
                 let (kind, valid_for) = classify(error, started.elapsed(), pause);
-                (Some(TargetFault { kind, why: format!("{error:#}") }), valid_for)
+                let why = explained(error);
+                let keeps_codes = self.backups.state().level >= Level::FIFTH;
+                let codes =
+                    if keeps_codes { why.codes().within(CODES_BYTES_MAX) } else { Default::default() };
+                (Some(TargetFault { kind, why: why.into(), codes }), valid_for)
             }
         };
 

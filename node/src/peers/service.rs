@@ -9,7 +9,7 @@ use scp_backend::{
     VmStats,
     audit::AuditCheck,
     probe::Outcome,
-    requests::{NodeRequest, Request, RunProbes},
+    requests::{NodeRequest, Request, RunProbes, with_codes},
 };
 use scp_database::Databases;
 use scp_keys::Custody;
@@ -17,7 +17,7 @@ use scp_mesh::{
     CityLink, Duplex, JoinRefusal, JoinReply, JoinRequest, Lane, Observer, Refusal, RefusalKind, Service,
     Stranger, StreamHandler, renew,
 };
-use scp_model::{NodeId, ResourceId, VmId};
+use scp_model::{NodeId, ResourceId, VmId, message::Codes};
 use scp_vm::console::ConsoleError;
 
 use super::share_clients;
@@ -371,6 +371,14 @@ impl Parts {
     }
 
     async fn answer_api(&self, request: NodeRequest) -> Result<Bytes, Refusal> {
+        let mut codes = Codes::default();
+        let reply = codes.record_future(Box::pin(self.reply_to(request))).await?;
+
+        let level = self.admitter.proposer.published.state().level;
+        with_codes(reply, &codes, level).map_err(|error| wire::unreadable(&error))
+    }
+
+    async fn reply_to(&self, request: NodeRequest) -> Result<Bytes, Refusal> {
         let proposer = &self.admitter.proposer;
         let engines = &self.engines;
         let volumes = || engines.volumes.as_ref().ok_or_else(|| not_found("this server has no volumes"));

@@ -163,7 +163,7 @@ pub async fn call<R: Request>(
 ) -> Result<R::Reply, CallError> {
     let packed = pack(&R::List::from(request)).map_err(CallError::Format)?;
     let reply = transport.request(node, Lane::Forward, packed, timeout).await?;
-    unpack(Lane::Forward, &reply).map_err(CallError::Format)
+    scp_backend::requests::decode_reply(&reply).map_err(|error| CallError::Format(unreadable(&error)))
 }
 
 /// Serialises a message.

@@ -14,8 +14,9 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use scp_agent::{Agent, Failure, FailureClass, Standing};
 use scp_model::{
-    Actor, Command, Fact, Op, Report, Timestamp,
-    fact::ReportBatch,
+    Actor, Command, Fact, Level, Op, Report, Text, Timestamp,
+    fact::{REPORTS_MAX, ReportBatch},
+    message::Codes,
     op::{Failing, OpSubject, Role},
     vm::migration::MigrationOp,
 };
@@ -124,7 +125,8 @@ impl AgentLoop {
             planned = self.proposer.published.state();
             standing = self.standing();
 
-            let plan = self.plan(&mut agent, &planned, standing);
+            let mut codes = Codes::default();
+            let mut plan = codes.record(|| self.plan(&mut agent, &planned, standing));
             waits.retain(|subject, wait| !wait.is_closed() && !plan.cancelled.contains(subject));
             plan.ops.into_iter().for_each(|op| self.carry_out(&mut running, &mut waits, op));
 
@@ -134,6 +136,9 @@ impl AgentLoop {
                 agent.not_sent(&plan.reports);
             } else if !plan.reports.is_empty() {
                 reporting = true;
+                if plan.reports.len() < REPORTS_MAX {
+                    plan.reports.extend(self.codes_report(&planned, &codes));
+                }
                 self.report(&mut running, plan.reports);
             }
 
@@ -151,6 +156,14 @@ impl AgentLoop {
         let stage = *self.stage.borrow();
         agent.is_shutting_down = stage > Stage::Running;
         if stage < Stage::Storage { agent.plan(state, standing, self.now()) } else { Default::default() }
+    }
+
+    /// Reports the codes of a plan's sentences unless the state has them. A changed sentence is a report itself, so
+    /// they need no batch of their own.
+    fn codes_report(&self, state: &scp_state::State, codes: &Codes) -> Option<Report> {
+        let known = &state.nodes.get(&self.proposer.me())?.codes;
+        let codes = codes.within(scp_state::limits::CODES_BYTES_MAX);
+        (state.level >= Level::FIFTH && *known != codes).then_some(Report::Codes(codes))
     }
 
     fn now(&self) -> Timestamp {
@@ -244,7 +257,7 @@ fn failure(error: &DriverError) -> Failure {
         DriverError::Terminal { .. } => FailureClass::Terminal,
         DriverError::Fenced { .. } => FailureClass::Fenced,
     };
-    Failure { class, message: error.to_string() }
+    Failure { class, message: Text::of(error) }
 }
 
 /// Summarises an op in one line, without its cloud-init seed and its keys, which must not reach a log.

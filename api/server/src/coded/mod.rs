@@ -12,15 +12,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use axum::{
     body::{Body, HttpBody, to_bytes},
-    extract::Request,
+    extract::{Request, State},
     http::{StatusCode, header},
     middleware::Next,
     response::{IntoResponse, Response},
 };
+use scp_backend::Consistency;
 use scp_model::message::{Codes, Message};
 use serde_json::Value;
 
-use crate::v1::PROBLEM_JSON;
+use crate::{shared::Server, v1::PROBLEM_JSON};
 
 pub(crate) const MESSAGES_HEADER: &str = "x-scp-messages";
 /// Maximum size of a response that gets message codes. Larger responses and streams pass unchanged.
@@ -35,7 +36,7 @@ const PROSE_FIELDS: &[&str] = &[
     "staying_apps", "steps", "summary", "title", "unknown", "waits_for", "warnings", "why", "write_error",
 ];
 
-pub(crate) async fn add_codes(request: Request, next: Next) -> Response {
+pub(crate) async fn add_codes(State(server): State<Server>, request: Request, next: Next) -> Response {
     let is_requested = request.headers().get(MESSAGES_HEADER).is_some_and(|value| value == "coded");
     if !is_requested {
         return next.run(request).await;
@@ -48,6 +49,10 @@ pub(crate) async fn add_codes(request: Request, next: Next) -> Response {
     }
     if let Some(of_another_task) = response.extensions().get::<Codes>() {
         written.record(|| of_another_task.report());
+    }
+
+    if let Ok(local) = server.shared.cluster.read(Consistency::Stale).await {
+        written.record(|| local.state.report_codes());
     }
 
     let (mut parts, body) = response.into_parts();

@@ -163,8 +163,8 @@ impl Outcomes {
             }
             (_, Outcome::Refused(refusal)) => Finding::Failed(Cause::DatabaseRefuses(refusal.clone())),
             (_, Outcome::Maintenance) => Finding::Failed(Cause::Maintenance),
-            (_, Outcome::Failed(why)) => Finding::Failed(Cause::Check(why.clone())),
-            (_, Outcome::Unknown(why)) => Finding::Unknown(Cause::Check(why.clone())),
+            (_, Outcome::Failed(why)) => Finding::Failed(Cause::Check(why.into())),
+            (_, Outcome::Unknown(why)) => Finding::Unknown(Cause::Check(why.into())),
             (_, Outcome::Unsupported) => Finding::Unknown(Cause::OldRelease(server())),
             // These outcomes do not answer a probe of this target.
             (

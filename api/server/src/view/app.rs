@@ -237,7 +237,7 @@ fn instance(state: &State, epoch: Epoch, instance: &Instance) -> v1::AppInstance
         InstanceRun::Healthy(Load::Normal) => ("healthy", Some("normal"), None),
         InstanceRun::Healthy(Load::High) => ("healthy", Some("high"), None),
         InstanceRun::Degraded(why) => ("degraded", None, Some(why.clone())),
-        InstanceRun::Unhealthy(why) => ("unhealthy", None, Some(why.clone())),
+        InstanceRun::Unhealthy(why) => ("unhealthy", None, Some(why.into())),
         InstanceRun::Failed { why, .. } => ("failed", None, Some(why.clone())),
     };
 

@@ -11,7 +11,7 @@ use super::{
     settings::Registries,
 };
 use crate::{
-    Digest, Name, ResourceId,
+    Digest, Name, ResourceId, Text,
     database::Engine,
     network::{IpRange, node::Mac},
 };
@@ -124,7 +124,7 @@ pub enum InstanceRun {
     Starting,
     Healthy(Load),
     /// A web instance that was healthy and no longer is, with the reason. Its node restarts the process.
-    Unhealthy(String),
+    Unhealthy(Text),
     /// A build or task has ended with status 0.
     Succeeded,
     /// A build or task has failed, or a web instance did not become healthy. It is not started again.

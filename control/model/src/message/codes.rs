@@ -57,6 +57,21 @@ impl Codes {
         found
     }
 
+    /// The entries that fit in `bytes_max`. The sentences of the others stay English.
+    pub fn within(&self, bytes_max: usize) -> Self {
+        let mut kept = Self::default();
+        let mut room = bytes_max;
+        for (english, message) in &self.0 {
+            let parameters = message.parameters.iter().map(|(name, value)| name.len() + value.len());
+            let bytes = english.len() + message.code.len() + parameters.sum::<usize>();
+            if let Some(rest) = room.checked_sub(bytes) {
+                room = rest;
+                kept.insert(english.clone(), message.clone());
+            }
+        }
+        kept
+    }
+
     pub(super) fn with_replaced(self, old: &str, new: &str) -> Self {
         let mut replaced = Self::default();
         for (english, mut message) in self.0 {
@@ -126,6 +141,13 @@ mod tests {
         assert_eq!(json, r#"["node n2 is up"]"#);
         assert_eq!(codes, message::node_is_up("n2").text().codes());
         assert!(!Codes::are_recorded());
+    }
+
+    #[test]
+    fn a_long_sentence_leaves_room_for_the_others() {
+        let short = texts::sentence(&"b");
+        let both = texts::clauses(&texts::sentence(&"a".repeat(100)), &short);
+        assert_eq!(both.codes().within(100), short.codes());
     }
 
     #[test]

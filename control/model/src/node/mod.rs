@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Country, Name, NodeId, PublicKey, Resources, Since, Timestamp,
+    message::Codes,
     network::{
         egress::InterfaceAddress,
         tunnel::{NodeTunnels, WireGuardKey},
@@ -151,6 +152,9 @@ pub struct Node {
     /// The node's uplinks by external network, as last reported.
     #[serde(default, with = "Since::<4>")]
     pub uplinks: Uplinks,
+    /// The codes of the sentences that the node last reported about its workloads.
+    #[serde(default, with = "Since::<5>")]
+    pub codes: Codes,
 }
 
 impl Node {
@@ -172,6 +176,7 @@ impl Node {
             keeps_data: false,
             outage_hold: None,
             uplinks: Uplinks::default(),
+            codes: Codes::default(),
         }
     }
 

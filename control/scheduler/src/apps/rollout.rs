@@ -140,7 +140,7 @@ impl<'a> Plan<'_, 'a> {
     pub(super) fn relapsed(&self, new: &[Placed<'a>]) -> Option<AppStep> {
         new.iter().find_map(|(epoch, instance)| match &instance.run {
             InstanceRun::Unhealthy(why) if self.age_ms(instance.since) >= UNHEALTHY_MS => {
-                Some(AppStep::Abandon { epoch: *epoch, why: why.clone() })
+                Some(AppStep::Abandon { epoch: *epoch, why: why.into() })
             }
             _ => None,
         })

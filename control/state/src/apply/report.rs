@@ -23,7 +23,10 @@ use super::{
 };
 use crate::{
     derived,
-    limits::{INTERFACES_MAX, MESSAGE_BYTES_MAX, ORPHAN_NAME_BYTES_MAX, ORPHANS_MAX, SOFTWARE_BYTES_MAX},
+    limits::{
+        CODES_BYTES_MAX, INTERFACES_MAX, MESSAGE_BYTES_MAX, ORPHAN_NAME_BYTES_MAX, ORPHANS_MAX,
+        SOFTWARE_BYTES_MAX,
+    },
 };
 
 impl Effect for ReportBatch {
@@ -109,6 +112,10 @@ fn take(change: &mut Change<'_>, node: NodeId, report: &Report) {
         Report::Tunnels(seen) => change.tunnels_seen(node, seen),
         Report::Uplinks(found) => change.state.record_uplinks(node, found),
         Report::Disks(found) => disks_seen(change, node, found),
+        Report::Codes(codes) => {
+            let known = change.state.nodes.get_mut(&node).expect("the batch's node is known");
+            known.codes = codes.within(CODES_BYTES_MAX);
+        }
         Report::Interfaces(found) => {
             let known = change.state.nodes.get_mut(&node).expect("the batch's node is known");
             known.interfaces = found.iter().take(INTERFACES_MAX).copied().collect();

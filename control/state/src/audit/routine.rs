@@ -54,5 +54,6 @@ fn is_progress(report: &Report) -> bool {
             | Report::Instance(_)
             | Report::UnitGone { unit: Unit::Instance(_), .. }
             | Report::Firmware { .. }
+            | Report::Codes(_)
     )
 }

@@ -6,9 +6,10 @@ use anyhow::{Context, Result, bail, ensure};
 use scp_backend::probe::{HttpCheck, Outcome, ShareUsage};
 use scp_host::gateway::Stream;
 use scp_model::{
-    Name, ResourceId,
+    Name, ResourceId, Text,
     app::{InstanceKey, order::InstanceRun},
     message,
+    texts::{get_got_no_response, get_returned},
     verdict::{
         error_text,
         redirects::{Trail, Turn, announces_maintenance},
@@ -19,6 +20,7 @@ use scp_router::probe::Page;
 use tokio::net::TcpStream;
 
 use super::Applications;
+use crate::texts;
 
 /// Maximum number of records in a reply about traffic, which keeps it below a mesh frame.
 const TRAFFIC_RECORDS_MAX: usize = 4_000;
@@ -28,10 +30,10 @@ impl Applications {
         if let Some(address) = address {
             let networks = self.networks.as_ref().context("the router's server has no tenant networks")?;
             let checked = networks.check_address(None, address).map_err(anyhow::Error::msg);
-            checked.with_context(|| format!("the router's address {address} is unreachable"))?;
+            checked.with_context(|| texts::router_address_unreachable(&address))?;
         }
         let connected = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await;
-        connected.map(drop).with_context(|| format!("the router does not listen at port {port}"))
+        connected.map(drop).with_context(|| texts::router_does_not_listen_at(&port))
     }
 
     /// The release to which this node's router sends an application's requests.
@@ -42,20 +44,18 @@ impl Applications {
     pub(crate) fn probe_entrance(&self, external: ResourceId, address: Ipv4Addr) -> Result<Outcome> {
         let networks = self.networks.as_ref().context("the server of its address has no tenant networks")?;
         let checked = networks.check_address(Some(external), address).map_err(anyhow::Error::msg);
-        checked.with_context(|| format!("its address {address} is unreachable"))?;
+        checked.with_context(|| texts::address_unreachable(&address))?;
 
         // If this node could not apply its network configuration, report the outcome as unknown, not as a
         // failure: the error may concern an unrelated virtual router.
-        let unknown = |why| {
-            Outcome::Unknown(format!("the networks of the server with its address {address} fail: {why}"))
-        };
+        let unknown = |why| Outcome::Unknown(texts::networks_server_with_address_fail(&address).colon(&why));
         Ok(networks.trouble().map_or(Outcome::Passed, unknown))
     }
 
     pub(crate) async fn probe_application(&self, pool: &str, http: Option<&HttpCheck>) -> Result<()> {
         let Some(http) = http else { return self.open_pool(pool).await.map(drop) };
         let status = self.get(pool, http, &Trail::new(&http.host, &http.path, Vec::new())).await?.status;
-        ensure!(status.as_u16() < http.failure_status_min, "GET {} returned {status}", http.path);
+        ensure!(status.as_u16() < http.failure_status_min, get_returned(&http.path, &status));
         Ok(())
     }
 
@@ -71,7 +71,7 @@ impl Applications {
             if status.is_success()
                 && let Some(phrase) = error_text(&body)
             {
-                bail!(message::page_shows_error(trail.path(), phrase).english());
+                bail!(message::page_shows_error(trail.path(), phrase).text());
             }
 
             // A redirect may lead to a login page, which refuses the request with a 4xx status.
@@ -80,10 +80,10 @@ impl Applications {
             } else {
                 status.is_server_error()
             };
-            ensure!(!has_failed, "GET {} returned {status}", trail.path());
+            ensure!(!has_failed, get_returned(&trail.path(), &status));
             match page.turn(&mut trail) {
                 Some(Turn::Follow) => {}
-                Some(Turn::Loop) => bail!(message::page_redirects_endlessly(&http.path).english()),
+                Some(Turn::Loop) => bail!(message::page_redirects_endlessly(&http.path).text()),
                 Some(Turn::Leave) | None => return Ok(Outcome::Passed),
             }
         }
@@ -91,24 +91,23 @@ impl Applications {
 
     async fn open_pool(&self, pool: &str) -> Result<Box<dyn Stream>> {
         let opened = scp_router::open_pool(&self.router_run, pool).await;
-        Ok(Box::new(opened.context("the router reaches no instance")?))
+        Ok(Box::new(opened.with_context(texts::router_reaches_no_instance)?))
     }
 
     async fn get(&self, pool: &str, http: &HttpCheck, trail: &Trail) -> Result<Page> {
         let mut stream = self.open_pool(pool).await?;
         if http.has_inner_tls {
-            stream = scp_router::probe::start_tls(stream).await.context("TLS with an instance failed")?;
+            stream =
+                scp_router::probe::start_tls(stream).await.with_context(texts::tls_with_instance_failed)?;
         }
-        scp_router::probe::get(stream, trail)
-            .await
-            .with_context(|| format!("GET {} got no response", trail.path()))
+        scp_router::probe::get(stream, trail).await.with_context(|| get_got_no_response(&trail.path()))
     }
 
     pub(crate) async fn probe_member(&self, pool: &str, backend: &str) -> Outcome {
         match self.backend_health(pool, backend).await {
             Some(true) => Outcome::Passed,
-            Some(false) => Outcome::Failed(message::no_healthy_member().english()),
-            None => Outcome::Unknown("its members have not been checked yet".into()),
+            Some(false) => Outcome::Failed(message::no_healthy_member().text()),
+            None => Outcome::Unknown(texts::members_not_checked_yet()),
         }
     }
 
@@ -116,7 +115,10 @@ impl Applications {
         let Some(logins) = scp_host::lock(&self.staff_logins).upgrade() else {
             return Outcome::Unknown("this node is starting".into());
         };
-        logins.check_directory(name).await.map_or_else(Outcome::Failed, |()| Outcome::Passed)
+        logins
+            .check_directory(name)
+            .await
+            .map_or_else(|why| Outcome::Failed(Text::of(&why)), |()| Outcome::Passed)
     }
 
     /// The router's records of visitors' requests. If they do not fit a reply, the longest are shortened, so that
@@ -140,21 +142,21 @@ impl Applications {
     pub(crate) async fn probe_worker(self: &Arc<Self>, key: InstanceKey) -> Result<()> {
         let facts = self.instance_facts().await?;
         let runs = facts.iter().any(|fact| fact.key == key && matches!(fact.run, InstanceRun::Healthy(_)));
-        ensure!(runs, "its process is not running");
+        ensure!(runs, texts::process_not_running());
         Ok(())
     }
 
     pub(crate) async fn probe_share(&self, volume: ResourceId) -> Result<ShareUsage> {
         // Read the volume's size before the file system's usage. If the NFS server restarts on a grown volume
         // in between, the usage is then never from a smaller volume than reported.
-        let volume_bytes = self.shares.served_bytes(volume).context("its NFS server is not running")?;
+        let volume_bytes = self.shares.served_bytes(volume).with_context(texts::nfs_server_not_running)?;
         let scp_share::Usage { used_bytes, total_bytes, used_inodes, total_inodes } =
             self.shares.probe(volume).await?;
         Ok(ShareUsage { used_bytes, total_bytes, used_inodes, total_inodes, volume_bytes })
     }
 
     pub(crate) fn probe_iscsi_target(&self, volume: ResourceId) -> Result<()> {
-        ensure!(self.iscsi.is_ready(volume), "its iSCSI target is not running");
+        ensure!(self.iscsi.is_ready(volume), texts::iscsi_target_not_running());
         Ok(())
     }
 }

@@ -9,7 +9,7 @@ use std::{
 
 use scp_backend::server_health::ServerProblem;
 use scp_model::{
-    NodeId, Report, ResourceId,
+    NodeId, Report, ResourceId, Text,
     network::{
         node::Uplink,
         spec::ExternalNetwork,
@@ -26,6 +26,7 @@ use super::{TenantNetworks, report};
 use crate::{
     consensus::{freshness, proposer::Proposer},
     startup::services::Service,
+    texts,
 };
 
 pub struct NetworkProbes {
@@ -97,7 +98,7 @@ impl TenantNetworks {
 
     /// Fails unless this node serves a floating IP of an external network. If `external` is `None`, the
     /// address is that of the applications' router.
-    pub fn check_address(&self, external: Option<ResourceId>, address: Ipv4Addr) -> Result<(), String> {
+    pub fn check_address(&self, external: Option<ResourceId>, address: Ipv4Addr) -> Result<(), Text> {
         let published = self.published.read().unwrap_or_else(PoisonError::into_inner).clone();
         let fault = published.and_then(|published| {
             let state = published.state();
@@ -106,9 +107,9 @@ impl TenantNetworks {
         });
 
         match fault {
-            Some(_) => Err("the uplink of its server is down".into()),
+            Some(_) => Err(texts::uplink_server_down()),
             None if self.driver.holds(address) => Ok(()),
-            None => Err("its server has not configured it, or another machine uses it".into()),
+            None => Err(texts::server_has_not_configured_or()),
         }
     }
 

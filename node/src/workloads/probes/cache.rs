@@ -10,12 +10,14 @@ use std::{
 };
 
 use scp_backend::probe::{Outcome, Recency, TIMEOUT, Target};
+use scp_model::Text;
 use tokio::{
     sync::watch,
     time::{Instant, timeout, timeout_at},
 };
 
 use super::visit::Reached;
+use crate::texts;
 
 /// How long a probe's outcome is reused for `status`. Reuse matters because the console polls after every
 /// event.
@@ -122,13 +124,13 @@ fn is_failure(outcome: &Outcome) -> bool {
 }
 
 fn unanswered(target: &Target, time: Duration) -> Outcome {
-    let why = |what: &str| format!("{what} has had no answer for {} s", time.as_secs());
+    let why = |what: Text| texts::has_had_no_answer_for(&what, &time.as_secs());
     let outcome = if time < DOWN_AFTER { Outcome::Unknown } else { Outcome::Failed };
     match target {
-        Target::Guests(_) => Outcome::Unknown(why("a request to libvirt")),
-        Target::Database(_) => outcome(why("a test write")),
-        Target::Volume(_) => outcome(why("a request to its volume")),
-        _ => outcome(why("a test request")),
+        Target::Guests(_) => Outcome::Unknown(why(texts::request_to_libvirt())),
+        Target::Database(_) => outcome(why(texts::test_write())),
+        Target::Volume(_) => outcome(why(texts::request_to_volume())),
+        _ => outcome(why(texts::test_request())),
     }
 }
 

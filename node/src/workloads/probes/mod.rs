@@ -13,11 +13,14 @@ use scp_backend::{
     requests::RunProbes,
 };
 use scp_database::BoundLogin;
-use scp_model::{Fact, Level, VmId, fact::RunState, verdict::redirects::Trail};
+use scp_model::{Fact, Level, Text, VmId, fact::RunState, verdict::redirects::Trail};
 use scp_state::State;
 
 pub use self::cache::ProbeCache;
-use crate::workloads::chunks::Engines;
+use crate::{
+    texts::{self, explained},
+    workloads::chunks::Engines,
+};
 
 /// Returns an outcome for each target, in their order.
 pub(crate) async fn answer(
@@ -34,7 +37,7 @@ pub(crate) async fn answer(
         let probe = async move {
             run(&engines, &reached, own, &bound)
                 .await
-                .unwrap_or_else(|error| Outcome::Failed(format!("{error:#}")))
+                .unwrap_or_else(|error| Outcome::Failed(explained(&error)))
         };
         cache.outcome(target, request.recency, probe)
     });
@@ -42,7 +45,7 @@ pub(crate) async fn answer(
 
     let readable = |outcome| match outcome {
         // Release 0.4 cannot read this variant.
-        Outcome::Refused(refusal) if state.level < Level::FIFTH => Outcome::Failed(refusal.english()),
+        Outcome::Refused(refusal) if state.level < Level::FIFTH => Outcome::Failed(refusal.english().into()),
         other => other,
     };
     outcomes.into_iter().map(readable).collect()
@@ -82,7 +85,7 @@ async fn run(
         Target::Traffic => return Ok(Outcome::Traffic(apps()?.visitors().await)),
         Target::Release { app, live } => ensure!(
             engines.apps.as_ref().is_none_or(|apps| apps.routed_release(app) == Some(live)),
-            "a router still serves the former release"
+            texts::router_serves_former_release()
         ),
         Target::Worker(instance) => apps()?.probe_worker(instance).await?,
         Target::Database(id) => {
@@ -96,11 +99,11 @@ async fn run(
         Target::GuestBoot(vm) => {
             ensure!(
                 engines.hypervisor.stats(vm).await?.disk_write_bytes > 0,
-                "the guest has not written yet"
+                texts::guest_has_not_written_yet()
             );
         }
         Target::GuestAgent(vm) => {
-            engines.hypervisor.freeze(vm).await.context("no guest agent answers")?.thaw().await;
+            engines.hypervisor.freeze(vm).await.with_context(texts::no_guest_agent_answers)?.thaw().await;
         }
         Target::Share(id) => return apps()?.probe_share(id).await.map(Outcome::Share),
         Target::Guests(vms) => return Ok(halted_guests(engines, vms).await),
@@ -116,7 +119,7 @@ async fn halted_guests(engines: &Engines, mut vms: BTreeSet<VmId>) -> Outcome {
     let facts = match engines.hypervisor.observe().await {
         Ok(facts) => facts,
         // The outcome is unknown, because guests keep running while libvirt is down.
-        Err(error) => return Outcome::Unknown(error.to_string()),
+        Err(error) => return Outcome::Unknown(Text::of(&error)),
     };
 
     for fact in facts {

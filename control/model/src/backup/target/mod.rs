@@ -19,7 +19,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 pub use self::{catalog::*, commands::*, location::*, retention::*, status::*};
-use crate::{CityId, Country, Name, NodeId, ResourceKey, Timestamp, compliance::residency::DataClass};
+use crate::{
+    CityId, Country, Name, NodeId, ResourceKey, Since, Timestamp, compliance::residency::DataClass,
+    message::Codes,
+};
 
 pub const MINUTE_MS: u64 = 60_000;
 pub const HOUR_MS: u64 = 60 * MINUTE_MS;
@@ -156,6 +159,9 @@ pub struct TargetReach {
 pub struct TargetFault {
     pub kind: TargetFaultKind,
     pub why: String,
+    /// The codes of `why`.
+    #[serde(default, with = "Since::<5>")]
+    pub codes: Codes,
 }
 
 /// Why a node cannot use a backup target. Ordered from problems of the node to problems of the target itself.

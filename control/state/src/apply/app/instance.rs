@@ -208,7 +208,7 @@ impl Change<'_> {
                 if !matches!(before, InstanceRun::Unhealthy(_)) {
                     self.app_event(key.app, AppEvent::InstanceUnhealthy { job, node, why: why.clone() });
                 }
-                self.set_run(key, InstanceRun::Unhealthy(why));
+                self.set_run(key, InstanceRun::Unhealthy(why.into()));
             }
             (InstanceRun::Degraded(why), Job::Web(_)) => {
                 self.set_run(key, InstanceRun::Degraded(clipped(why, MESSAGE_BYTES_MAX)));

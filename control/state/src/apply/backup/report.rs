@@ -27,7 +27,7 @@ use crate::{
         check::{clipped, coded_bytes_within},
     },
     backup_targets::Repository,
-    limits::MESSAGE_BYTES_MAX,
+    limits::{CODES_BYTES_MAX, MESSAGE_BYTES_MAX},
 };
 
 /// Size limit of a catalog entry, which must fit in one row of a snapshot of the state.
@@ -50,6 +50,7 @@ impl Effect for ReportTarget {
                 let fault = fault.as_ref().map(|fault| TargetFault {
                     kind: fault.kind,
                     why: clipped(&fault.why, MESSAGE_BYTES_MAX),
+                    codes: fault.codes.within(CODES_BYTES_MAX),
                 });
                 let before =
                     target.reach.get(&self.node).filter(|reach| reach.fault.is_some() == fault.is_some());

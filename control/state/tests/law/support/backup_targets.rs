@@ -47,10 +47,11 @@ pub fn command(world: &mut World, line: &Line<'_>, root: Actor) -> Option<(Comma
             objects: vec![volume(world, line.subject(0))],
         },
         "reach" => {
-            let fault = line
-                .subjects
-                .first()
-                .map(|why| TargetFault { kind: TargetFaultKind::Full, why: (*why).into() });
+            let fault = line.subjects.first().map(|why| TargetFault {
+                kind: TargetFaultKind::Full,
+                why: (*why).into(),
+                codes: Default::default(),
+            });
             return Some(reported(world, TargetReport::Reach(fault)));
         }
         verb => {

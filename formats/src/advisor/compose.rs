@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use scp_model::app::Runtime;
 
 use super::{Analysis, DatabaseNeed, Findings, Input, Level, Observation, Severity, Subject, verdict};
-use crate::{Prepared, Settings, compose::Composition, push::Plan};
+use crate::{Prepared, Settings, compose::Composition, push::Plan, texts};
 
 pub(super) fn analyse(prepared: &Prepared, composition: &Composition, input: &Input<'_>) -> Analysis {
     let mut findings = Findings::default();
@@ -32,17 +32,15 @@ pub(super) fn analyse(prepared: &Prepared, composition: &Composition, input: &In
     });
 
     let reason = if is_refused {
-        "A push refuses this Compose file as it is."
+        texts::push_refuses_compose_file_as().period()
     } else {
-        "A push accepts this Compose file."
+        texts::push_accepts_compose_file().period()
     };
 
     Analysis {
-        reasons: vec![reason.to_owned()],
+        reasons: vec![reason],
         effort: if is_refused { Level::Medium } else { Level::Low },
-        unknown: vec![
-            "Whether the images exist and work, and how much memory they need: none was pulled.".to_owned(),
-        ],
+        unknown: vec![texts::whether_images_exist_work_how().period()],
         settings: Settings { name: Some(input.name.clone()), ..prepared.stated.clone() },
         ..verdict::conclude(input, Some(Runtime::Oci.word().to_owned()), database, sizes, findings)
     }

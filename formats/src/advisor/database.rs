@@ -8,7 +8,7 @@ use scp_model::{app::Runtime, database::Engine};
 use super::{
     Dump, Input, Scope,
     dependencies::dependencies,
-    report::{DatabaseNeed, Findings, Observation, SourceLine, Subject},
+    report::{DatabaseNeed, Findings, Observation, SourceLine, Subject, Wording},
     verdict,
 };
 use crate::{
@@ -17,6 +17,7 @@ use crate::{
         index::pattern,
         source::{Source, Syntax},
     },
+    texts,
 };
 
 /// Maximum number of bytes that detection reads of a file.
@@ -73,13 +74,13 @@ const PRODUCTS: [Product; 6] = [
 ];
 /// Object-relational mappers. An application that uses one chooses its database engine by configuration.
 const MAPPERS: &str = "django wagtail sqlalchemy flask-sqlalchemy sequelize knex typeorm laravel/framework doctrine/dbal hibernate-core rails";
-const SERVICES: [(&str, &str); 3] = [
-    ("Redis", "redis ioredis django-redis predis/predis jedis bull bullmq"),
+const SERVICES: [(Wording, &str); 3] = [
+    (|| "Redis".into(), "redis ioredis django-redis predis/predis jedis bull bullmq"),
     (
-        "Elasticsearch or Solr",
+        texts::elasticsearch_or_solr,
         "elasticsearch @elastic/elasticsearch elasticsearch/elasticsearch pysolr solr-solrj",
     ),
-    ("a message broker", "celery pika amqplib php-amqplib/php-amqplib kafkajs"),
+    (texts::message_broker, "celery pika amqplib php-amqplib/php-amqplib kafkajs"),
 ];
 /// Weight of a declared driver. One use in the code has weight 1.
 const DRIVER_WEIGHT: usize = 20;
@@ -124,9 +125,8 @@ impl Engines {
             if let Some(product) = PRODUCTS.iter().position(|product| is_in(product.drivers)) {
                 engines.count(product, DRIVER_WEIGHT, || place);
             } else if let Some((service, _)) = SERVICES.iter().find(|(_, clients)| is_in(clients)) {
-                let message =
-                    format!("the application may need {service}, which the platform does not manage");
-                let advice = "If it does, run that in a VM of the same project";
+                let message = texts::application_may_need_which_platform(&service());
+                let advice = texts::if_does_run_in_vm();
                 engines
                     .services
                     .push(Observation::warning(Subject::Database, message, advice).suspected().at(place));
@@ -188,10 +188,7 @@ impl Engines {
         if let Some(dump) = dump {
             merge(dump.findings.clone(), findings);
             if dump.tables == 0 {
-                findings.note_unknown(format!(
-                    "The tables: {} creates none. Check that it is a dump in SQL.",
-                    dump.name
-                ));
+                findings.note_unknown(texts::tables_creates_none_check_dump(&dump.name).period());
             }
         }
 
@@ -203,10 +200,10 @@ impl Engines {
         for name in
             all_stated().filter(|stated| stated.engine.is_none()).filter_map(|stated| stated.name.as_ref())
         {
-            let message =
-                format!("the configuration binds the service {name}, which has to be a database here");
+            let message = texts::configuration_binds_service_which_has(&name);
             let engine = engine_in_name(name.as_str()).map_or("ENGINE", Engine::word);
-            let advice = format!("Create it before the push: scpctl db create {name} --engine {engine}");
+            let advice =
+                texts::create_before_push().colon(&format!("scpctl db create {name} --engine {engine}"));
             findings.add(Observation::warning(Subject::Database, message, advice));
         }
 
@@ -225,10 +222,9 @@ impl Engines {
         let stays =
             product.name == SQLITE && has_one_instance && verdict::is_persistent(input, settings, findings);
         let observation = match stays {
-            true => Observation::note(
-                Subject::Database,
-                "the database is SQLite, which a persistent application keeps",
-            ),
+            true => {
+                Observation::note(Subject::Database, texts::database_sqlite_which_persistent_application())
+            }
             false => self.describe(product),
         };
 
@@ -252,9 +248,8 @@ impl Engines {
     fn unknown_engine(&self, settings: &Settings, findings: &mut Findings) -> Option<DatabaseNeed> {
         let warning = match &self.variable {
             Some((name, place)) => {
-                let message =
-                    format!("the application reads {name}, so it needs a database; the engine is unknown");
-                let advice = "Look the engine up in its manual, and push with --db postgres or --db mysql";
+                let message = texts::application_reads_so_needs_database(&name);
+                let advice = texts::look_engine_up_in_manual();
                 Some(Observation::warning(Subject::Database, message, advice).at(place.clone()))
             }
             None if settings.databases.as_ref().is_some_and(|all| !all.is_empty()) => None,
@@ -262,7 +257,7 @@ impl Engines {
         };
 
         warning.into_iter().for_each(|finding| findings.add(finding));
-        findings.note_unknown("Which engine the database has. A dump settles that.");
+        findings.note_unknown(texts::which_engine_database_has_dump().period());
         Some(DatabaseNeed { engine: None, product: DatabaseNeed::UNKNOWN, extensions: Default::default() })
     }
 
@@ -280,9 +275,7 @@ impl Engines {
 
             found.findings.unknown.retain(|unknown| !unknown.starts_with("The rest of"));
             if is_cut {
-                findings.note_unknown(format!(
-                    "What follows the first MiB of {file}. Name the file as the dump."
-                ));
+                findings.note_unknown(texts::what_follows_first_mib_name(&file).period());
             }
 
             if let Some((engine, line)) = found.engine {
@@ -306,8 +299,8 @@ impl Engines {
             let product = &PRODUCTS[position(engine)];
             let place = SourceLine { file: dump.name.clone(), line: Some(line) };
             if !has(engine) && Engine::ALL.into_iter().any(has) {
-                let message = format!("the dump is of {}, but the code uses another engine", product.name);
-                let advice = "Check that the dump belongs to this application";
+                let message = texts::dump_but_code_uses_another(&product.name);
+                let advice = texts::check_dump_belongs_to_application();
                 findings.add(Observation::warning(Subject::Database, message, advice).at(place.clone()));
             }
             return Some((product, Some(place)));
@@ -324,9 +317,7 @@ impl Engines {
         let least = weights[0].min(weights[1]);
         let most = weights[0].max(weights[1]);
         if least * CLEAR_LEAD > most {
-            findings.note_unknown(
-                "Which engine you use: the code supports MySQL and PostgreSQL. A dump settles that.",
-            );
+            findings.note_unknown(texts::which_engine_you_use_code().period());
             let usual = position(if self.is_php { Engine::Mysql } else { Engine::Postgres });
             return Some((&PRODUCTS[usual], self.evidence.get(&usual).map(|it| it.1.clone())));
         }
@@ -334,7 +325,7 @@ impl Engines {
         if self.evidence.is_empty()
             && let Some(place) = self.pdo.as_ref()
         {
-            findings.note_unknown("Which engine PDO connects to: MySQL is assumed. A dump settles that.");
+            findings.note_unknown(texts::which_engine_pdo_connects_to().period());
             return Some((&PRODUCTS[position(Engine::Mysql)], Some(place.clone())));
         }
 
@@ -348,28 +339,26 @@ impl Engines {
 
     fn describe(&self, product: &Product) -> Observation {
         match (product.engine, product.name) {
-            (Some(Engine::Mysql), _) => Observation::note(
-                Subject::Database,
-                "the database is MySQL; the managed one is MariaDB 10.11",
-            ),
-            (Some(Engine::Postgres), _) => Observation::note(
-                Subject::Database,
-                "the database is PostgreSQL; the managed one is version 15",
-            ),
+            (Some(Engine::Mysql), _) => {
+                Observation::note(Subject::Database, texts::database_mysql_managed_one_mariadb())
+            }
+            (Some(Engine::Postgres), _) => {
+                Observation::note(Subject::Database, texts::database_postgresql_managed_one_version())
+            }
             (None, SQLITE) if self.has_mapper => Observation::warning(
                 Subject::Database,
-                "the database is SQLite, which is lost with a disposable instance",
-                "Read DATABASE_URL in the settings, add a driver for PostgreSQL, and move the data",
+                texts::database_sqlite_which_lost_with(),
+                texts::read_database_url_in_settings(),
             ),
             (None, SQLITE) => Observation::needs_own_database(
                 Subject::Database,
-                "the database is a file of SQLite, which has no managed form",
-                "Run one persistent instance or one VM, or port the application to PostgreSQL",
+                texts::database_file_sqlite_which_has(),
+                texts::run_one_persistent_instance_or(),
             ),
             (None, name) => Observation::needs_own_database(
                 Subject::Database,
-                format!("the database is {name}, and the platform manages only PostgreSQL and MariaDB"),
-                "Install it in the VM, and check its licence",
+                texts::database_platform_manages_only_postgresql(&name),
+                texts::install_in_vm_check_licence(),
             ),
         }
     }

@@ -22,6 +22,7 @@ use crate::{
         lexer::{self, Kind, Syntax},
         script::{Piece, Script},
     },
+    texts,
 };
 
 /// Number of bytes at the start of a file from which its SQL dialect and line endings are detected.
@@ -112,10 +113,10 @@ impl Dump {
         if let Err(error) = scanner.scan() {
             let why = match error {
                 DumpError::Read(error) => return Err(error),
-                DumpError::TooLong { .. } => "it has a statement that is too long for any engine",
-                _ => "it ends inside a statement, so it may be truncated",
+                DumpError::TooLong { .. } => texts::has_statement_too_long_for(),
+                _ => texts::ends_inside_statement_so_may(),
             };
-            scanner.dump.findings.note_unknown(format!("The rest of {name}: {why}."));
+            scanner.dump.findings.note_unknown(texts::rest(&name, &why).period());
             let rest = Excerpt::of(scanner.script.rest(), scanner.script.syntax);
             scanner.examine(&rest, scanner.line());
         }
@@ -339,17 +340,15 @@ impl Scanner<'_> {
     fn check_password(&mut self, table: &str, value: &str, place: impl FnOnce() -> SourceLine) {
         self.count_rows(table, 1);
         if logins::is_default(value) || logins::is_hash_of_default(value) {
-            let message = format!("an account in the table {table} has a well-known default password");
+            let message = texts::account_in_table_has_well(&table);
             let warning = Observation::warning(
                 Subject::Password,
                 message,
-                "Change it before the application is reachable",
+                texts::change_before_application_reachable(),
             );
             self.dump.findings.add(warning.at(place()));
         } else if value.starts_with('$') || value.contains("pbkdf2") {
-            self.dump
-                .findings
-                .note_unknown("Whether passwords that are stored as salted hashes are defaults.");
+            self.dump.findings.note_unknown(texts::whether_passwords_stored_as_salted().period());
         }
     }
 }

@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 
 use regex::Regex;
 use scp_client::shell::quoted;
-use scp_model::Name;
+use scp_model::{Name, Text};
 
 use super::{
     Scope,
@@ -16,7 +16,7 @@ use crate::{
         index::{depth, pattern},
         source::{Source, Syntax, before},
     },
-    path,
+    path, texts,
 };
 
 static PHP_MAIL: LazyLock<Regex> =
@@ -70,10 +70,10 @@ pub(super) fn visit(scope: &Scope<'_>, source: &Source<'_>, findings: &mut Findi
     };
 
     if let Some(mail) = mail {
-        let advice = "On PaaS it goes to the city's relay, which an administrator sets".to_owned();
+        let advice = texts::on_paas_goes_to_city();
         add(
             mail.start(),
-            Observation { advice, ..Observation::note(Subject::Mail, "the application sends mail") },
+            Observation { advice, ..Observation::note(Subject::Mail, texts::application_sends_mail()) },
         );
     }
 
@@ -82,17 +82,14 @@ pub(super) fn visit(scope: &Scope<'_>, source: &Source<'_>, findings: &mut Findi
     }
 
     if let Some(scheduler) = SCHEDULER.find(&source.text) {
-        let message = "the application schedules jobs itself, so each instance would run them";
-        add(
-            scheduler.start(),
-            Observation::warning(Subject::Cron, message, "Make them cron jobs, or run one instance"),
-        );
+        let message = texts::application_schedules_jobs_itself_so();
+        add(scheduler.start(), Observation::warning(Subject::Cron, message, texts::make_them_cron_jobs_or()));
     }
 
     for write in ABSOLUTE_WRITE.captures_iter(&source.text).filter(|write| !write[1].starts_with("/var/tmp"))
     {
-        let message = format!("the code writes to {}, outside the package", &write[1]);
-        let advice = "List the directory under writable in scp.toml, or under shared for several instances";
+        let message = texts::code_writes_to_outside_package(&&write[1]);
+        let advice = texts::list_directory_under_writable_in();
         add(write.get_match().start(), Observation::warning(Subject::Files, message, advice));
     }
 
@@ -100,15 +97,8 @@ pub(super) fn visit(scope: &Scope<'_>, source: &Source<'_>, findings: &mut Findi
         && let Some(test) = OWN_TLS_TEST.find(&source.code)
         && !PROXY_AWARE.is_match(&source.text)
     {
-        let message = "this redirect tests the connection itself, so behind the router it would never end";
-        add(
-            test.start(),
-            Observation::warning(
-                Subject::Https,
-                message,
-                "Set 'trust proxy', or remove it: the router redirects",
-            ),
-        );
+        let message = texts::redirect_tests_connection_itself_so();
+        add(test.start(), Observation::warning(Subject::Https, message, texts::set_trust_proxy_or_remove()));
     }
 
     if (source.file.contains("conf") || source.file.contains("sett") || source.file.contains("application."))
@@ -116,10 +106,7 @@ pub(super) fn visit(scope: &Scope<'_>, source: &Source<'_>, findings: &mut Findi
     {
         let offset = base.get_match().start();
         if !before(&source.text, offset, 1).ends_with('_') {
-            add(
-                offset,
-                Observation::note(Subject::Prefix, format!("this setting expects the URL path {}", &base[1])),
-            );
+            add(offset, Observation::note(Subject::Prefix, texts::setting_expects_url_path(&&base[1])));
         }
     }
 }
@@ -131,17 +118,13 @@ pub(super) fn windows(scope: &Scope<'_>, source: &Source<'_>, findings: &mut Fin
         return;
     }
 
-    let mut warn = |offset: usize, message: String, advice: &str| {
+    let mut warn = |offset: usize, message: Text, advice: Text| {
         findings
             .add(Observation::warning(Subject::Settings, message, advice).at(SourceLine::of(source, offset)));
     };
 
     for (offset, _) in source.strings_from(0).filter(|(_, string)| DRIVE.is_match(string)) {
-        warn(
-            offset,
-            "this path is on a drive of Windows".to_owned(),
-            "Replace it with a path in the package",
-        );
+        warn(offset, texts::path_on_drive_windows(), texts::replace_with_path_in_package());
     }
 
     if source.syntax == Syntax::Php {
@@ -160,12 +143,8 @@ pub(super) fn windows(scope: &Scope<'_>, source: &Source<'_>, findings: &mut Fin
                 .iter()
                 .find(|file| places.iter().any(|place| place.eq_ignore_ascii_case(file)))
             {
-                let message = format!("only Windows finds {file} under the name that this line includes");
-                warn(
-                    include.get_match().start(),
-                    message,
-                    "Use forward slashes, and the capitals of the file's name",
-                );
+                let message = texts::only_windows_finds_under_name(&file);
+                warn(include.get_match().start(), message, texts::use_forward_slashes_capitals_file());
             }
         }
     }
@@ -175,9 +154,8 @@ pub(super) fn uploads(source: &Source<'_>, settings: &Settings, findings: &mut F
     if let Some(upload) = UPLOAD.find(&source.code)
         && settings.shared.as_ref().is_none_or(Vec::is_empty)
     {
-        let message = "the code stores uploads, but their directory was not found, so with several instances they would be lost";
-        let warning =
-            Observation::warning(Subject::Files, message, "List the directory under shared in scp.toml");
+        let message = texts::code_stores_uploads_but_their();
+        let warning = Observation::warning(Subject::Files, message, texts::list_directory_under_shared_in());
         findings.unless_persistent.push(warning.at(SourceLine::of(source, upload.start())));
     }
 }
@@ -205,17 +183,14 @@ pub(super) fn scheduled_jobs(scope: &Scope<'_>, settings: &mut Settings, finding
             let job = job(scope, &schedule, &entry[2], jobs.len()).filter(|_| is_crontab(file));
             let observation = match (&job, &settings.cron) {
                 (Some(job), _) => Observation {
-                    advice: "Schedules are in the application's time zone".to_owned(),
-                    ..Observation::note(
-                        Subject::Cron,
-                        format!("the cron job {} runs at \"{schedule}\"", job.name),
-                    )
+                    advice: texts::schedules_in_application_time_zone(),
+                    ..Observation::note(Subject::Cron, texts::cron_job_runs_at(&job.name, &schedule))
                 },
                 (None, Some(_)) => continue,
                 (None, None) => Observation::warning(
                     Subject::Cron,
-                    format!("a cron job runs at \"{schedule}\""),
-                    "Add it yourself: under [[cron]] in scp.toml, or to the VM's crontab",
+                    texts::cron_job_runs_at_schedule(&schedule),
+                    texts::add_yourself_under_cron_in(),
                 ),
             };
 
@@ -229,9 +204,8 @@ pub(super) fn scheduled_jobs(scope: &Scope<'_>, settings: &mut Settings, finding
     if let Some(file) = scope.index.own(|file| is_script(file) && depth(file) <= 1).first()
         && !findings.has(Subject::Cron)
     {
-        let advice = "Check the present server's crontab".to_owned();
-        let note =
-            Observation::note(Subject::Cron, "its name suggests that cron runs this script").suspected();
+        let advice = texts::check_present_server_crontab();
+        let note = Observation::note(Subject::Cron, texts::name_suggests_cron_runs_script()).suspected();
         findings.add(Observation { advice, ..note.at(SourceLine::file(file)) });
     }
 

@@ -14,7 +14,7 @@ use crate::{
         index::{depth, pattern},
         source::{Source, Syntax, before},
     },
-    path,
+    path, texts,
 };
 
 const DEFAULTS: &str = "admin root password pass 1234 12345 123456 12345678 changeme changeit admin123 demo test secret \
@@ -36,8 +36,6 @@ const PASSWORD_WORDS: [&str; 10] = [
     "clave",
     "κωδικοσπροσβασησ",
 ];
-const ON_THE_PRESENT_SERVER: &str =
-    "Change it on the present server. A managed database gets a password of its own";
 pub(crate) const SETTINGS_FILES: [&str; 9] =
     ["conf", "setting", "database", "db", "conn", "conex", ".env", "context.xml", "persistence"];
 pub(crate) const SAMPLES: [&str; 6] = ["schema", "sample", "example", ".dist", "default", "template"];
@@ -132,11 +130,9 @@ pub(super) fn visit(scope: &Scope<'_>, source: &Source<'_>, findings: &mut Findi
         string.starts_with("django-insecure-") || *string == "put your unique phrase here"
     };
     if let Some((offset, _)) = source.strings_from(0).find(is_unsafe_key) {
-        let advice = "Production needs a new, random key. Check which settings it uses";
-        report.add(
-            offset,
-            Observation::warning(Subject::Password, "a secret key is still that of the template", advice),
-        );
+        let advice = texts::production_needs_new_random_key();
+        report
+            .add(offset, Observation::warning(Subject::Password, texts::secret_key_still_template(), advice));
     }
 }
 
@@ -217,11 +213,8 @@ impl<'a> Report<'a> {
                 match service(source, offset, key) {
                     Service::Database => self.password(offset, value),
                     _ if is_default(value) && !name.ends_with(&value.to_lowercase()) => {
-                        let message = format!(
-                            "the setting {} has a well-known default password",
-                            tables::plain_name(key)
-                        );
-                        let advice = "Change it before the application is reachable";
+                        let message = texts::setting_has_well_known_default(&tables::plain_name(key));
+                        let advice = texts::change_before_application_reachable();
                         self.add(offset, Observation::warning(Subject::Password, message, advice));
                     }
                     _ => {}
@@ -245,13 +238,11 @@ impl<'a> Report<'a> {
         self.hosts.push(host.to_ascii_lowercase());
 
         let observation = match is_local(host) {
-            true => {
-                Observation::note(Subject::Login, format!("the database's address is hard-coded as {host}"))
-            }
+            true => Observation::note(Subject::Login, texts::database_address_hard_coded_as(&host)),
             false => Observation::warning(
                 Subject::Login,
-                format!("the database's address is hard-coded as {host}"),
-                "A first push leads a single host name to the new database. Otherwise change it to localhost, or read DB_HOST",
+                texts::database_address_hard_coded_as(&host),
+                texts::first_push_leads_host_name().then(&texts::otherwise_change_to_localhost()),
             ),
         };
         self.add(offset, observation);
@@ -259,8 +250,8 @@ impl<'a> Report<'a> {
 
     fn mail_server(&mut self, offset: usize, address: &str) {
         if let Some(host) = host_name(address).filter(|host| !is_local(host) && host.contains('.')) {
-            let message = format!("mail is sent through the server {host}");
-            let advice = "Use localhost:25 on PaaS, or have an administrator open that destination";
+            let message = texts::mail_sent_through_server(&host);
+            let advice = texts::use_localhost_25_on_paas();
             self.add(offset, Observation::warning(Subject::Mail, message, advice));
         }
     }
@@ -271,15 +262,12 @@ impl<'a> Report<'a> {
         if !user.is_empty() && !is_computed(user) {
             self.has_user = true;
             let whose = if ["root", "postgres", "sa"].contains(&user) {
-                "the server's administrator"
+                texts::server_administrator()
             } else {
-                "a user"
+                texts::user()
             };
 
-            self.add(
-                offset,
-                Observation::note(Subject::Login, format!("the database login of {whose} is hard-coded")),
-            );
+            self.add(offset, Observation::note(Subject::Login, texts::database_login_hard_coded(&whose)));
         }
     }
 
@@ -288,18 +276,18 @@ impl<'a> Report<'a> {
             _ if is_computed(password) => return,
             "" => Observation::warning(
                 Subject::Password,
-                "the database password is empty",
-                ON_THE_PRESENT_SERVER,
+                texts::database_password_empty(),
+                texts::change_on_present_server_managed(),
             ),
             _ if is_default(password) => Observation::warning(
                 Subject::Password,
-                "the database password is a well-known default",
-                ON_THE_PRESENT_SERVER,
+                texts::database_password_well_known_default(),
+                texts::change_on_present_server_managed(),
             ),
             _ => Observation::warning(
                 Subject::Login,
-                "a database password is written in the package",
-                "Everybody who has the package knows it. Retire it with the present server",
+                texts::database_password_written_in_package(),
+                texts::everybody_who_has_package_knows(),
             ),
         };
         self.add(offset, observation);

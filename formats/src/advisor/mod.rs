@@ -48,7 +48,7 @@ use crate::{
         index::{Index, depth},
         source::{Source, Syntax},
     },
-    path,
+    path, texts,
 };
 
 /// A package with more source files than this counts as a product: it has features that an installation may
@@ -56,8 +56,6 @@ use crate::{
 const SMALL_FILES_MAX: usize = 150;
 /// In a large off-the-shelf application, code nested deeper than this many directories counts as a library or a module.
 const CORE_DEPTH_MAX: usize = 1;
-const REFUSED: &str = "a push would refuse the package as it is";
-const BAD_LINK: &str = "this symbolic link leads to nothing inside the package, so it is left out";
 const OPTIONAL_DIRECTORIES: [&str; 12] = [
     "plugins",
     "extensions",
@@ -144,8 +142,10 @@ pub fn analyse(input: &Input<'_>) -> Result<Analysis> {
     let mut findings = Findings::default();
     let detection = detect_or_guess(input, &index, &mut findings)?;
     for link in input.omitted_links {
-        let advice = format!("A push refuses it. {}", crate::tree::LINK_REMEDY);
-        findings.add(Observation::warning(Subject::Settings, BAD_LINK, advice).at(SourceLine::file(link)));
+        let advice = texts::push_refuses(&crate::tree::LINK_REMEDY);
+        let warning =
+            Observation::warning(Subject::Settings, texts::symbolic_link_leads_to_nothing(), advice);
+        findings.add(warning.at(SourceLine::file(link)));
     }
     let mut settings = detection.settings_under(input.stated);
     settings.name = Some(input.name.clone());
@@ -204,9 +204,7 @@ fn detect_or_guess(input: &Input<'_>, index: &Index<'_>, findings: &mut Findings
     let count = |extension: &str| index.own_with_extension(&[extension]).len();
     let main = LANGUAGES.into_iter().filter(|it| count(it.0) > 0).max_by_key(|it| count(it.0));
     if main.is_some_and(|it| it.2 == Some(Runtime::Ruby)) {
-        findings.note_unknown(
-            "What the code needs, and the risks in it: Ruby is not read, except for its Gemfile.".to_owned(),
-        );
+        findings.note_unknown(texts::what_code_needs_risks_in().period());
     }
 
     let refusal = match detect(input.files, input.stated) {
@@ -220,11 +218,11 @@ fn detect_or_guess(input: &Input<'_>, index: &Index<'_>, findings: &mut Findings
     let runtime = match main {
         Some((extension, language, None)) => {
             let place = SourceLine::file(index.own_with_extension(&[extension])[0]);
-            let message = format!("the application is written in {language}, for which there is no runtime");
-            findings.add(Observation::needs_vm(Subject::Runtime, message, native::IMAGE_ADVICE).at(place));
-            findings.note_unknown(format!(
-                "What the code needs, and the risks in it: {language} is not read. A dump shows its database."
-            ));
+            let message = texts::application_written_in_for_which(&language);
+            findings.add(
+                Observation::needs_vm(Subject::Runtime, message, texts::install_in_vm_oci_image()).at(place),
+            );
+            findings.note_unknown(texts::what_code_needs_risks_in_not(&language).period());
             return Ok(Detection::default());
         }
         Some((_, _, Some(runtime))) => runtime,
@@ -234,7 +232,7 @@ fn detect_or_guess(input: &Input<'_>, index: &Index<'_>, findings: &mut Findings
     };
 
     let message = refusal.map(|error| error.message).unwrap_or_default();
-    findings.add(Observation::warning(Subject::Runtime, REFUSED, message));
+    findings.add(Observation::warning(Subject::Runtime, texts::push_would_refuse_package_as(), message));
 
     let stated = Settings { runtime: Some(runtime.into()), ..input.stated.clone() };
     let mut detection = detect(input.files, &stated).unwrap_or_default();
@@ -259,12 +257,12 @@ fn adopt(detection: &Detection, stated: &Settings, findings: &mut Findings) {
             }
             Topic::InnerTls => Observation::warning(
                 Subject::Https,
-                "this rule tests for HTTPS without X-Forwarded-Proto, so behind the router it would redirect for ever",
-                "A push sets inner_tls, which avoids that. In a VM, make the rule test that header",
+                texts::rule_tests_for_https_without(),
+                texts::push_sets_inner_tls_which(),
             ),
             Topic::Private => {
                 let (message, advice) = reason.rsplit_once(". ").unwrap_or((reason, ""));
-                Observation { advice: advice.to_owned(), ..Observation::note(Subject::PrivateFiles, message) }
+                Observation { advice: advice.into(), ..Observation::note(Subject::PrivateFiles, message) }
             }
             Topic::Shared if reason.contains("suggests") => {
                 Observation::note(Subject::Files, reason).suspected()

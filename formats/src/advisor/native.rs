@@ -8,7 +8,7 @@ use std::{
 };
 
 use regex::Regex;
-use scp_model::app::Runtime;
+use scp_model::{Text, app::Runtime};
 
 pub(crate) use self::known::PHP_EXTENSIONS;
 use self::known::{COMPILED_DRIVERS, HARMLESS_PROGRAMS, PHP_USES, PROGRAMS, WRAPPERS};
@@ -22,11 +22,9 @@ use crate::{
         index::pattern,
         source::{Source, Syntax, before},
     },
-    path,
+    path, texts,
 };
 
-pub(super) const IMAGE_ADVICE: &str =
-    "Install it in a VM. An OCI image that includes it would also run on PaaS";
 /// A feature test within this many bytes before a call is assumed to guard the call.
 const GUARD_BYTES: usize = 1500;
 /// A feature that is used in this many non-optional files counts as required, even if the code tests for it.
@@ -78,7 +76,7 @@ impl Native {
                 && !file.ends_with(".css.map")
                 && MAPFILE.is_match(&scope.index.text(file))
             {
-                let message = "the application needs the native map server MapServer, which no runtime has";
+                let message = texts::application_needs_native_map_server();
                 native.need(scope, message, "cgi-mapserver", SourceLine::file(file));
             }
         }
@@ -88,14 +86,12 @@ impl Native {
         if scope.runtime != Some(Runtime::Oci) {
             for file in scope.index.own(is_binary) {
                 let (message, advice) = match scope.index.bytes(file)[..] {
-                    [0x7f, b'E', b'L', b'F', ..] => (
-                        "the package has a native program or library",
-                        "It runs only if Debian 12's runtime has the libraries that it is linked with",
-                    ),
-                    [b'M', b'Z', ..] => (
-                        "the package has a program for Windows",
-                        "It cannot run here. Check whether it is used",
-                    ),
+                    [0x7f, b'E', b'L', b'F', ..] => {
+                        (texts::package_has_native_program_or(), texts::runs_only_if_debian_12())
+                    }
+                    [b'M', b'Z', ..] => {
+                        (texts::package_has_program_for_windows(), texts::cannot_run_here_check_whether())
+                    }
                     _ => continue,
                 };
 
@@ -117,25 +113,23 @@ impl Native {
                 self.needs.push((lacks_extension(extension).at(place), format!("php-{extension}")));
             }
         } else if let Some((_, package)) = WRAPPERS.iter().find(|(wrapper, _)| *wrapper == name) {
-            let message =
-                format!("the dependency {name} needs native software ({package}), which no runtime has");
+            let message = texts::dependency_needs_native_software_which(&name, &package);
             self.needs.push((
-                Observation::needs_vm(Subject::Native, message, IMAGE_ADVICE).at(place),
+                Observation::needs_vm(Subject::Native, message, texts::install_in_vm_oci_image()).at(place),
                 (*package).into(),
             ));
         } else if let Some((_, other)) = COMPILED_DRIVERS.iter().find(|(driver, _)| *driver == name) {
-            let message = format!(
-                "the dependency {name} is compiled when it is installed, and builds have no compiler"
-            );
-            let advice = format!("Use {other}, or include a wheel in wheels/");
+            let message = texts::dependency_compiled_when_installed_builds(&name);
+            let advice = texts::use_or_include_wheel_in(&other);
             self.needs
                 .push((Observation::warning(Subject::Native, message, advice).at(place), String::new()));
         }
     }
 
-    fn need(&mut self, scope: &Scope<'_>, message: &str, package: &str, place: SourceLine) {
+    fn need(&mut self, scope: &Scope<'_>, message: Text, package: &str, place: SourceLine) {
         let is_optional = scope.is_optional(&place.file);
-        let blocker = Observation::needs_vm(Subject::Native, message, IMAGE_ADVICE).at(place);
+        let blocker =
+            Observation::needs_vm(Subject::Native, message, texts::install_in_vm_oci_image()).at(place);
         self.needs.push((if is_optional { blocker.optional() } else { blocker }, package.to_owned()));
     }
 
@@ -160,10 +154,8 @@ impl Native {
                     .lines()
                     .flat_map(|line| line.split('#').next().unwrap_or(line).split_whitespace());
                 for name in words.filter(is_package) {
-                    let message = format!(
-                        "the application asks for the system package {name}, which builds do not install"
-                    );
-                    self.need(scope, &message, name, scope.place_of(source.file, name));
+                    let message = texts::application_asks_for_system_package(&name);
+                    self.need(scope, message, name, scope.place_of(source.file, name));
                 }
             }
             Syntax::Plain | Syntax::Xml => {}
@@ -183,9 +175,9 @@ impl Native {
 
         let is_settings = source.syntax == Syntax::Python && source.file.contains("settings");
         if is_settings && let Some(offset) = source.text.find("django.contrib.gis") {
-            let message = "GeoDjango needs the native libraries GDAL and GEOS, which no runtime has";
+            let message = texts::geodjango_needs_native_libraries_gdal();
             self.needs.push((
-                Observation::needs_vm(Subject::Native, message, IMAGE_ADVICE)
+                Observation::needs_vm(Subject::Native, message, texts::install_in_vm_oci_image())
                     .at(SourceLine::of(source, offset)),
                 "gdal-bin".into(),
             ));
@@ -299,8 +291,7 @@ impl Native {
             "convert" | "identify" => "imagemagick",
             "gs" => "ghostscript",
             "mysqldump" | "mariadb-dump" | "pg_dump" => {
-                let advice =
-                    "A managed database has automatic backups, so this is probably not needed".to_owned();
+                let advice = texts::managed_database_has_automatic_backups();
                 let warning = Observation { advice, ..lacks_program(name).optional() };
                 return self.needs.push((warning.at(SourceLine::of(source, offset)), String::new()));
             }
@@ -334,7 +325,7 @@ impl Native {
         }
 
         for (name, usage) in self.extension_uses {
-            let advice = "The code tests for it first. Check whether it works without it".to_owned();
+            let advice = texts::code_tests_for_first_check();
             let is_tested = self.tested.iter().any(|tested| tested.starts_with(stem(name)));
             let package = extension_package(name);
             self.needs
@@ -350,16 +341,14 @@ impl Native {
 
         if let Some(SourceLine { file, line }) = self.computed_command {
             let line = line.map(|line| format!(":{line}")).unwrap_or_default();
-            findings.note_unknown(format!(
-                "Which programs are run by commands that the code computes, as at {file}{line}."
-            ));
+            findings.note_unknown(texts::which_programs_run_by_commands(&format!("{file}{line}")).period());
         }
     }
 }
 
 fn lacks_program(name: &str) -> Observation {
-    let message = format!("the code runs the program {name}, which no runtime has");
-    Observation::needs_vm(Subject::Native, message, IMAGE_ADVICE)
+    let message = texts::code_runs_program_which_no(&name);
+    Observation::needs_vm(Subject::Native, message, texts::install_in_vm_oci_image())
 }
 
 fn extension_package(name: &str) -> String {
@@ -372,8 +361,8 @@ fn stem(extension: &str) -> &str {
 }
 
 fn lacks_extension(name: &str) -> Observation {
-    let message = format!("the code uses the PHP extension {name}, which the runtimes lack");
-    Observation::needs_vm(Subject::Extension, message, IMAGE_ADVICE)
+    let message = texts::code_uses_php_extension_which(&name);
+    Observation::needs_vm(Subject::Extension, message, texts::install_in_vm_oci_image())
 }
 
 /// The program that a command starts with, unless it is a file of the package.

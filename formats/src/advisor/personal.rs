@@ -1,44 +1,78 @@
 //! Columns whose names suggest personal data, in English, Portuguese, Spanish and Greek.
 
-/// The categories of article 9 of the GDPR.
-pub(super) const SPECIAL: &str = "special category";
+use scp_model::{Text, texts as common};
+
+use crate::texts;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Category {
+    /// The categories of article 9 of the GDPR.
+    Special,
+    Email,
+    IpAddress,
+    IdentityNumber,
+    Name,
+    Telephone,
+    PostalAddress,
+    BirthOrOrigin,
+    BankAccount,
+}
+
+impl Category {
+    /// Names a column of this category, as in `nif (identity number)`.
+    pub fn label(self, column: &str) -> Text {
+        let category = match self {
+            Self::Name => return common::name(&column),
+            Self::Special => texts::special_category(),
+            Self::Email => texts::e_mail_address(),
+            Self::IpAddress => texts::ip_address(),
+            Self::IdentityNumber => texts::identity_number(),
+            Self::Telephone => texts::telephone_number(),
+            Self::PostalAddress => texts::postal_address(),
+            Self::BirthOrOrigin => texts::birth_or_origin(),
+            Self::BankAccount => texts::bank_account(),
+        };
+        common::remark(&column, &category)
+    }
+}
+
 /// Categories of personal data, each with its search terms. A term matches one whole word of a column name,
 /// or several consecutive words concatenated.
-const CATEGORIES: [(&str, &str); 9] = [
+const CATEGORIES: [(Category, &str); 9] = [
     (
-        SPECIAL,
+        Category::Special,
         "diagnosis disability illness medical allergies bloodtype religion ethnicity biometric criminalrecord \
          diagnostico deficiencia doenca saude religiao etnia discapacidad minusvalia enfermedad salud \
          διαγνωση αναπηρια υγεια υγειας θρησκευμα θρησκεια diagnosi anapiria ygeia thriskevma",
     ),
-    ("e-mail address", "email correo correio"),
-    ("IP address", "ip ipaddress ipaddr remoteaddr"),
+    (Category::Email, "email correo correio"),
+    (Category::IpAddress, "ip ipaddress ipaddr remoteaddr"),
     (
-        "identity number",
+        Category::IdentityNumber,
         "ssn passport nationalid idcard taxid taxnumber socialsecurity nino nif niss cpf contribuinte cartaocidadao \
          passaporte dni nie pasaporte seguridadsocial αφμ αμκα αδτ ταυτοτητα ταυτοτητας διαβατηριο afm amka adt taftotita",
     ),
     (
-        "name",
+        Category::Name,
         "firstname lastname surname fullname givenname familyname middlename realname forename maidenname fname lname \
          apelido sobrenome nomecompleto primeironome apellido apellidos nombrecompleto \
          επωνυμο επιθετο ονοματεπωνυμο πατρωνυμο μητρωνυμο eponymo eponimo epitheto onomateponymo patronymo patronimo",
     ),
     (
-        "telephone number",
+        Category::Telephone,
         "phone telephone tel cellphone mobile telefone telemovel celular telefono movil τηλεφωνο κινητο tilefono kinito",
     ),
     (
-        "postal address",
+        Category::PostalAddress,
         "address street postcode postalcode zipcode morada endereco codigopostal direccion domicilio \
          διευθυνση οδος diefthinsi diefthynsi dieuthinsi dieythynsi",
     ),
     (
-        "birth or origin",
+        Category::BirthOrOrigin,
         "birth birthday birthdate dob gender sex nationality nascimento sexo nacionalidade nacimiento nacionalidad \
          γεννηση γεννησης φυλο υπηκοοτητα gennisi gennisis fylo",
     ),
-    ("bank account", "iban creditcard cardnumber bankaccount nib contabancaria cuentabancaria ιβαν"),
+    (Category::BankAccount, "iban creditcard cardnumber bankaccount nib contabancaria cuentabancaria ιβαν"),
 ];
 /// Words for "name". They count as personal data only in a table that has other personal data.
 const NAMES: [&str; 5] = ["name", "nome", "nombre", "ονομα", "onoma"];
@@ -71,7 +105,7 @@ pub(super) fn is_name(column: &str) -> bool {
     matches!(&words(column)[..], [word] if NAMES.contains(&&**word))
 }
 
-pub(super) fn category(column: &str) -> Option<&'static str> {
+pub(super) fn category(column: &str) -> Option<Category> {
     static TERMS: std::sync::LazyLock<Vec<Vec<String>>> =
         std::sync::LazyLock::new(|| CATEGORIES.iter().map(|(_, terms)| words(terms)).collect());
 
@@ -81,9 +115,9 @@ pub(super) fn category(column: &str) -> Option<&'static str> {
     let position = TERMS.iter().position(|terms| runs.iter().any(|run| terms.contains(run)))?;
     let category = CATEGORIES[position].0;
     let is_other = |word: &String| match &**word {
-        "date" | "at" if category == "birth or origin" => false,
-        "type" | "status" | "has" if category == SPECIAL => false,
-        "id" => category != "identity number",
+        "date" | "at" if category == Category::BirthOrOrigin => false,
+        "type" | "status" | "has" if category == Category::Special => false,
+        "id" => category != Category::IdentityNumber,
         word => OTHERS.split_whitespace().any(|other| other == word),
     };
     (!words.iter().any(is_other)).then_some(category)

@@ -2,16 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use scp_model::database::Engine;
+use scp_model::{Text, database::Engine};
 use serde::{Serialize, Serializer};
 
-use crate::{Settings, detect::source::Source};
+use crate::{Settings, detect::source::Source, texts};
 
 #[derive(Debug, Clone, Serialize)]
 pub struct Analysis {
     pub name: String,
     pub path: MigrationPath,
-    pub reasons: Vec<String>,
+    pub reasons: Vec<Text>,
     /// The runtime as `--runtime` accepts it; `None` if none fits.
     pub runtime: Option<String>,
     pub database: Option<DatabaseNeed>,
@@ -21,7 +21,7 @@ pub struct Analysis {
     /// Findings, the most severe first.
     pub findings: Vec<Observation>,
     /// What the analysis cannot determine.
-    pub unknown: Vec<String>,
+    pub unknown: Vec<Text>,
     #[serde(skip)]
     pub(super) settings: Settings,
     /// Debian packages that a VM needs in addition to those for the application's language.
@@ -171,6 +171,9 @@ impl Subject {
     }
 }
 
+/// An entry of the catalogue, in a constant table.
+pub(super) type Wording = fn() -> Text;
+
 /// One finding.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Observation {
@@ -181,9 +184,9 @@ pub struct Observation {
     /// effort.
     #[serde(rename = "suspected")]
     pub is_suspected: bool,
-    pub message: String,
+    pub message: Text,
     /// Advice for the user, or empty if there is nothing to do.
-    pub advice: String,
+    pub advice: Text,
     /// The file with the evidence; `None` if the finding is about the entire package.
     pub file: Option<String>,
     /// Line number, starting at 1; `None` if the finding is about the entire file.
@@ -211,11 +214,11 @@ impl SourceLine {
 }
 
 impl Observation {
-    pub(super) fn note(subject: Subject, message: impl Into<String>) -> Self {
+    pub(super) fn note(subject: Subject, message: impl Into<Text>) -> Self {
         Self { severity: Severity::Note, ..Self::warning(subject, message, "") }
     }
 
-    pub(super) fn warning(subject: Subject, message: impl Into<String>, advice: impl Into<String>) -> Self {
+    pub(super) fn warning(subject: Subject, message: impl Into<Text>, advice: impl Into<Text>) -> Self {
         let message = message.into();
         let advice = advice.into();
         let severity = Severity::Warning;
@@ -232,15 +235,15 @@ impl Observation {
         }
     }
 
-    pub(super) fn needs_vm(subject: Subject, message: impl Into<String>, advice: impl Into<String>) -> Self {
+    pub(super) fn needs_vm(subject: Subject, message: impl Into<Text>, advice: impl Into<Text>) -> Self {
         let warning = Self::warning(subject, message, advice);
         Self { severity: Severity::Blocker, requires: MigrationPath::IaasDbaas, ..warning }
     }
 
     pub(super) fn needs_own_database(
         subject: Subject,
-        message: impl Into<String>,
-        advice: impl Into<String>,
+        message: impl Into<Text>,
+        advice: impl Into<Text>,
     ) -> Self {
         Self { requires: MigrationPath::Iaas, ..Self::needs_vm(subject, message, advice) }
     }
@@ -250,16 +253,13 @@ impl Observation {
         if self.severity != Severity::Blocker {
             return self;
         }
-        let advice = "This looks like an optional feature. Check whether you use it".to_owned();
+        let advice = texts::looks_like_optional_feature_check();
         Self { severity: Severity::Warning, requires: MigrationPath::Paas, advice, ..self.suspected() }
     }
 
     /// Downgrades a blocker in conditional code, which runs only depending on a feature or version check.
     pub(super) fn fallback(self) -> Self {
-        Self {
-            advice: "The code tests first whether it needs this, so it is probably unused".to_owned(),
-            ..self.unlikely()
-        }
+        Self { advice: texts::code_tests_first_whether_needs(), ..self.unlikely() }
     }
 
     pub(super) fn suspected(self) -> Self {
@@ -288,10 +288,10 @@ impl Observation {
 #[derive(Debug, Clone, Default)]
 pub(super) struct Findings {
     pub all: Vec<Observation>,
-    positions: BTreeMap<String, usize>,
+    positions: BTreeMap<Text, usize>,
     /// Findings that apply only if the application is not persistent.
     pub unless_persistent: Vec<Observation>,
-    pub unknown: BTreeSet<String>,
+    pub unknown: BTreeSet<Text>,
     /// Debian packages that a VM needs.
     pub packages: BTreeSet<String>,
     /// Required PostgreSQL extensions.
@@ -320,16 +320,14 @@ impl Findings {
             self.positions.insert(new.message.clone(), self.all.len());
             self.all.push(new);
         } else {
-            self.note_unknown(format!(
-                "All findings about \"{}\": only {} are listed.",
-                new.subject.title(),
-                Self::MAX
-            ));
+            self.note_unknown(
+                texts::all_findings_about_only_listed(&new.subject.title(), &Self::MAX).period(),
+            );
         }
     }
 
-    pub fn note_unknown(&mut self, what: impl Into<String>) {
-        self.unknown.insert(what.into());
+    pub fn note_unknown(&mut self, what: Text) {
+        self.unknown.insert(what);
     }
 
     pub fn has(&self, subject: Subject) -> bool {
@@ -347,11 +345,13 @@ pub(super) fn size(mib: u64) -> String {
 }
 
 /// Capitalises `text` and adds a full stop.
-pub(super) fn sentence(text: &str) -> String {
-    let first = text.split(' ').next().unwrap_or_default();
+pub(super) fn sentence(text: &Text) -> Text {
     // Capitalise only a plain lower-case word, so that identifiers from the analysed code keep their case.
-    let split = usize::from(!first.is_empty() && first.bytes().all(|byte| byte.is_ascii_lowercase()));
+    let first = text.split(' ').next().unwrap_or_default();
+    let is_plain = first.bytes().all(|byte| byte.is_ascii_lowercase());
+    let capitalised = if is_plain { text.capitalised() } else { text.clone() };
+
     // Add no full stop after a command, because users would paste it too.
-    let stop = if text.is_empty() || text.ends_with('.') || text.contains(": scpctl") { "" } else { "." };
-    format!("{}{}{stop}", text[..split].to_uppercase(), &text[split..])
+    let is_complete = text.is_empty() || text.ends_with('.') || text.contains(": scpctl");
+    if is_complete { capitalised } else { capitalised.period() }
 }

@@ -3,51 +3,41 @@
 use std::sync::LazyLock;
 
 use regex::{Captures, Regex};
-use scp_model::database::{Engine, extensions, settings};
+use scp_model::{
+    Text,
+    database::{Engine, extensions, settings},
+};
 
 use super::{
     Scope,
-    report::{Findings, Observation, SourceLine, Subject},
+    report::{Findings, Observation, SourceLine, Subject, Wording},
 };
-use crate::detect::{
-    index::pattern,
-    source::{Source, Syntax, before},
+use crate::{
+    detect::{
+        index::pattern,
+        source::{Source, Syntax, before},
+    },
+    texts,
 };
 
 /// SQL statements that need privileges which a managed database does not grant, each with a description.
-const WITHHELD: [(&str, &str); 9] = [
-    (
-        r"INTO\s+(?:OUTFILE|DUMPFILE)\s*(?:\\?['\x22?%:$]|\{)",
-        "INTO OUTFILE writes a file on the database server",
-    ),
-    (r"LOAD_FILE\s*\(", "LOAD_FILE() reads a file on the database server"),
-    (
-        r"LOAD\s+DATA\s+INFILE\s*(?:\\?['\x22?%:$]|\{)",
-        "LOAD DATA without LOCAL reads a file on the database server",
-    ),
-    (
-        r"INSTALL\s+(?:PLUGIN\s+\S+\s+)?SONAME|SONAME\s*\\?['\x22]",
-        "a plugin is loaded into the database server",
-    ),
-    (r"GRANT\s+(?:[A-Z\s]+,\s*)*(?:SUPER|FILE)\b[A-Z\s,]*\sON\s+\*", "a user is granted SUPER or FILE"),
-    (
-        r"COPY\s[^;]{1,400}\s(?:FROM|TO)\s+PROGRAM\s*\\?['%$]",
-        "COPY with PROGRAM runs a command on the database server",
-    ),
+const WITHHELD: [(&str, Wording); 9] = [
+    (r"INTO\s+(?:OUTFILE|DUMPFILE)\s*(?:\\?['\x22?%:$]|\{)", texts::into_outfile_writes_file_on),
+    (r"LOAD_FILE\s*\(", texts::load_file_reads_file_on),
+    (r"LOAD\s+DATA\s+INFILE\s*(?:\\?['\x22?%:$]|\{)", texts::load_data_without_local_reads),
+    (r"INSTALL\s+(?:PLUGIN\s+\S+\s+)?SONAME|SONAME\s*\\?['\x22]", texts::plugin_loaded_into_database_server),
+    (r"GRANT\s+(?:[A-Z\s]+,\s*)*(?:SUPER|FILE)\b[A-Z\s,]*\sON\s+\*", texts::user_granted_super_or_file),
+    (r"COPY\s[^;]{1,400}\s(?:FROM|TO)\s+PROGRAM\s*\\?['%$]", texts::copy_with_program_runs_command),
     (
         r"COPY\s+(?:[\w.\x22]+\s*(?:\([^;)]*\))?|\([^;]*\))\s*(?:FROM|TO)\s+'|pg_read_(?:binary_)?file\s*\(|pg_ls_dir\s*\(",
-        "a statement uses a file on the database server",
+        texts::statement_uses_file_on_database,
     ),
-    (
-        r"LANGUAGE\s+(?:plpython[23]?u|plperlu|pltclu|plsh)\b",
-        "a function is written in an untrusted language",
-    ),
-    (r"ALTER\s+SYSTEM\s+SET\s+shared_preload_libraries", "a library is loaded into the database server"),
+    (r"LANGUAGE\s+(?:plpython[23]?u|plperlu|pltclu|plsh)\b", texts::function_written_in_untrusted_language),
+    (r"ALTER\s+SYSTEM\s+SET\s+shared_preload_libraries", texts::library_loaded_into_database_server),
 ];
 /// Extensions that an import leaves out, or whose job the platform does.
 const REPLACED_EXTENSIONS: [&str; 5] = ["adminpack", "pg_buffercache", "pg_repack", "pgaudit", "pgstattuple"];
 const REPLACED_SETTINGS: [&str; 4] = ["gtid_purged", "gtid_slave_pos", "event_scheduler", "slow_query_log"];
-const ADVICE: &str = "Run the database in the VM, or remove this use and analyse the package again";
 
 /// A cheap prefilter that runs before the expensive patterns.
 static SUSPECT: LazyLock<Regex> = LazyLock::new(|| {
@@ -86,7 +76,7 @@ pub(super) fn in_sql(
         // Skip psql's `\copy`, which uses the client's files, not the server's.
         let offsets =
             statement.find_iter(sql).map(|found| found.start()).filter(|at| !sql[..*at].ends_with('\\'));
-        found.extend(offsets.filter(|at| is_statement(*at)).map(|at| (at, withheld(effect))));
+        found.extend(offsets.filter(|at| is_statement(*at)).map(|at| (at, withheld(&effect()))));
     }
 
     let start = |captures: &Captures<'_>| captures.get_match().start();
@@ -98,15 +88,13 @@ pub(super) fn in_sql(
     for extension in EXTENSION.captures_iter(sql).filter(|captures| is_statement(start(captures))) {
         let name = extension[1].to_lowercase();
         if extensions::built_in().any(|allowed| allowed == name) && name != "plpgsql" {
-            let note =
-                Observation::note(Subject::Database, format!("the extension {name} is on the allow list"));
+            let note = Observation::note(Subject::Database, texts::extension_on_allow_list(&name));
             found.push((start(&extension), note));
             findings.extensions.insert(name);
         } else if !REPLACED_EXTENSIONS.contains(&&*name) && !["plpgsql", "if"].contains(&&*name) {
-            let message = format!("the extension {name} is not on the allow list of managed databases");
-            let advice = format!(
-                "A managed database fits if an administrator allows it: scpctl db allow-extension {name}"
-            );
+            let message = texts::extension_not_on_allow_list(&name);
+            let advice = texts::managed_database_fits_if_administrator()
+                .colon(&format!("scpctl db allow-extension {name}"));
             found.push((
                 start(&extension),
                 Observation::needs_own_database(Subject::DatabaseRights, message, advice),
@@ -117,9 +105,9 @@ pub(super) fn in_sql(
     found
 }
 
-fn withheld(effect: &str) -> Observation {
-    let message = format!("{effect}, which a managed database does not allow");
-    Observation::needs_own_database(Subject::DatabaseRights, message, ADVICE)
+fn withheld(effect: &Text) -> Observation {
+    let message = texts::which_managed_database_does_not(effect);
+    Observation::needs_own_database(Subject::DatabaseRights, message, texts::run_database_in_vm_or())
 }
 
 fn server_setting(engine: Engine, name: &str) -> Option<Observation> {
@@ -131,10 +119,10 @@ fn server_setting(engine: Engine, name: &str) -> Option<Observation> {
     Some(match settings::find(engine, name) {
         Some(_) => Observation::warning(
             Subject::DatabaseRights,
-            format!("a managed database refuses {statement} {name}, but has that setting"),
-            format!("Remove the statement, and set it once: scpctl db set NAME {name}=VALUE"),
+            texts::managed_database_refuses_but_has(&statement, &name),
+            texts::remove_statement_set_once().colon(&format!("scpctl db set NAME {name}=VALUE")),
         ),
-        None => withheld(&format!("{statement} {name} changes the whole database server")),
+        None => withheld(&texts::changes_whole_database_server(&statement, &name)),
     })
 }
 
@@ -151,10 +139,7 @@ pub(super) fn visit(scope: &Scope<'_>, source: &Source<'_>, findings: &mut Findi
         let options =
             SERVER_OPTION.captures_iter(&source.text).filter(|captures| &captures[1] != "pg_stat_statements");
         found.extend(options.map(|captures| {
-            (
-                captures.get_match().start(),
-                withheld(&format!("the database server loads the plugin {}", &captures[1])),
-            )
+            (captures.get_match().start(), withheld(&texts::database_server_loads_plugin(&&captures[1])))
         }));
     }
 

@@ -3,14 +3,19 @@
 use std::sync::LazyLock;
 
 use regex::Regex;
+use scp_model::Text;
 
 use super::{
-    logins, personal,
+    logins,
+    personal::{self, Category},
     report::{Findings, Observation, SourceLine, Subject},
 };
-use crate::detect::{
-    index::pattern,
-    source::{Source, Syntax},
+use crate::{
+    detect::{
+        index::pattern,
+        source::{Source, Syntax},
+    },
+    texts,
 };
 
 /// Maximum length of a table's or a column's name in a finding.
@@ -110,29 +115,24 @@ impl Table {
     /// The finding about the table's personal data, and the offset of the first such column.
     pub fn personal_data(&self) -> Option<(usize, Observation)> {
         let categories: Vec<_> = self.columns.iter().map(|column| personal::category(&column.name)).collect();
-        let counts = |(column, category): &(&Column, &Option<&str>)| {
-            !column.is_flag || **category == Some(personal::SPECIAL)
+        let counts = |(column, category): &(&Column, &Option<Category>)| {
+            !column.is_flag || **category == Some(Category::Special)
         };
         let all = || self.columns.iter().zip(&categories).filter(counts);
         // A postal address alone does not count as personal data, because it is just as often that of a
         // building.
-        all().find(|(_, category)| category.is_some_and(|category| category != "postal address"))?;
+        all().find(|(_, category)| category.is_some_and(|category| category != Category::PostalAddress))?;
 
-        let found: Vec<(&Column, &str)> = all()
+        let found: Vec<(&Column, Category)> = all()
             .filter_map(|(column, category)| {
-                Some((column, category.or(personal::is_name(&column.name).then_some("name"))?))
+                Some((column, category.or(personal::is_name(&column.name).then_some(Category::Name))?))
             })
             .collect();
 
-        let list: Vec<String> =
-            found.iter().map(|(column, category)| format!("{} ({category})", column.name)).collect();
-        let message = format!("the table {} may hold personal data: {}", self.name, list.join(", "));
-        let observation = match found.iter().any(|(_, category)| *category == personal::SPECIAL) {
-            true => Observation::warning(
-                Subject::PersonalData,
-                message,
-                "Article 9 of the GDPR may apply. Consult your data protection officer before the trial",
-            ),
+        let list: Vec<Text> = found.iter().map(|(column, category)| category.label(&column.name)).collect();
+        let message = texts::table_may_hold_personal_data(&self.name, &Text::list(&list));
+        let observation = match found.iter().any(|(_, category)| *category == Category::Special) {
+            true => Observation::warning(Subject::PersonalData, message, texts::article_9_gdpr_may_apply()),
             false => Observation::note(Subject::PersonalData, message),
         };
         Some((found.first()?.0.offset, observation))

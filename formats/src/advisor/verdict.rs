@@ -1,6 +1,7 @@
 //! Derives the migration path, effort, risk and capacity from the findings.
 
 use scp_model::{
+    Text,
     app::{DATABASE_MEMORY_MIB, Runtime},
     database::Engine,
 };
@@ -12,7 +13,7 @@ use super::{
         sentence, size,
     },
 };
-use crate::Settings;
+use crate::{Settings, texts};
 
 /// The defaults of `app push`.
 const INSTANCES: u64 = 2;
@@ -84,79 +85,54 @@ fn add_unknowns(
     settings: &Settings,
     findings: &mut Findings,
 ) {
-    findings.note_unknown(
-        "Whether the application works, and under what load: no code was run. A trial shows that.",
-    );
+    findings.note_unknown(texts::whether_application_works_under_what().period());
     if settings.runtime == Some(Runtime::Static.into()) {
         return;
     }
 
-    findings.note_unknown(
-        "What exists only on the present server: its crontab, its settings and uploaded files.",
-    );
+    findings.note_unknown(texts::what_exists_only_on_present().period());
 
     if !pushes_persistent(input, settings) {
-        findings.note_unknown(
-            "Directories whose names the code computes. On PaaS, files outside shared directories are lost.",
-        );
+        findings.note_unknown(texts::directories_whose_names_code_computes().period());
     }
 
-    findings.note_unknown(
-        "What third-party code needs beyond what the package declares: vendor/ and the like are not read.",
-    );
+    findings.note_unknown(texts::what_third_party_code_needs().period());
 
     if database.is_some_and(|database| database.engine == Some(Engine::Mysql)) {
-        findings.note_unknown(
-            "Whether it relies on MySQL's lenient mode. If rows are refused in the trial, empty sql_mode.",
-        );
+        findings.note_unknown(texts::whether_relies_on_mysql_lenient().period());
     }
 
     match (database, input.dump) {
-        (Some(_), None) => {
-            findings.note_unknown("The size of the database, and its present tables: no dump was given.")
-        }
-        (None, _) => findings.note_unknown("Whether it uses a database: no sign of one was found."),
-        (Some(_), Some(_)) => {
-            findings.note_unknown("Personal data in free text: only the names of columns are compared.")
-        }
+        (Some(_), None) => findings.note_unknown(texts::size_database_present_tables_no().period()),
+        (None, _) => findings.note_unknown(texts::whether_uses_database_no_sign().period()),
+        (Some(_), Some(_)) => findings.note_unknown(texts::personal_data_in_free_text().period()),
     }
 }
 
-fn reasons(analysis: &Analysis) -> Vec<String> {
+fn reasons(analysis: &Analysis) -> Vec<Text> {
     let blockers = analysis.findings.iter().filter(|finding| finding.severity == Severity::Blocker);
-    let mut reasons: Vec<String> =
+    let mut reasons: Vec<Text> =
         blockers.take(REASONS_MAX).map(|finding| sentence(&finding.message)).collect();
     if let (MigrationPath::Paas, Some(runtime)) = (analysis.path, &analysis.runtime) {
-        reasons.push(format!(
-            "The runtime {runtime} fits, and nothing was found that needs a server of its own."
-        ));
+        reasons.push(texts::runtime_fits_nothing_found_needs(&runtime).period());
     }
 
-    if analysis
-        .findings
-        .iter()
-        .any(|finding| [super::REFUSED, super::BAD_LINK].contains(&finding.message.as_str()))
-    {
-        reasons.push(
-            "This advice is provisional: the package is not ready to run. Analyse it again when it is."
-                .to_owned(),
-        );
+    let unready = [texts::push_would_refuse_package_as(), texts::symbolic_link_leads_to_nothing()];
+    if analysis.findings.iter().any(|finding| unready.contains(&finding.message)) {
+        reasons.push(texts::advice_provisional_package_not_ready().period());
     }
 
     match (&analysis.database, analysis.path) {
-        (Some(database), _) if database.product == DatabaseNeed::UNKNOWN => reasons.push(
-            "It needs a database, whose engine the package does not show. PostgreSQL and MySQL can be managed.".to_owned(),
-        ),
+        (Some(database), _) if database.product == DatabaseNeed::UNKNOWN => {
+            reasons.push(texts::needs_database_whose_engine_package().period())
+        }
         (Some(database), MigrationPath::Paas) if database.engine.is_none() => {
-            reasons.push(format!("Its database is a file of {}, which stays on its share.", database.product));
+            reasons.push(texts::database_file_which_stays_on(&database.product).period());
         }
         (Some(database), MigrationPath::Paas | MigrationPath::IaasDbaas) => {
-            reasons.push(format!(
-                "Its database can be a managed {}: nothing was found that needs more rights.",
-                database.product
-            ));
+            reasons.push(texts::database_can_be_managed_nothing(&database.product).period());
         }
-        (None, _) => reasons.push("No database was found in the package's own code and settings.".to_owned()),
+        (None, _) => reasons.push(texts::no_database_found_in_package().period()),
         (Some(_), MigrationPath::Iaas) => {}
     }
 

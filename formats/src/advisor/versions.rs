@@ -4,6 +4,7 @@ use std::sync::LazyLock;
 
 use regex::Regex;
 use scp_model::{
+    Text,
     app::Runtime,
     unit::root::{Recipe, Software},
 };
@@ -11,7 +12,6 @@ use serde_json::Value;
 
 use super::{
     Scope,
-    native::IMAGE_ADVICE,
     report::{Findings, Observation, SourceLine, Subject},
 };
 use crate::{
@@ -21,6 +21,7 @@ use crate::{
         php::version::{Need, Versions},
         requirement::Requirement,
     },
+    texts,
 };
 
 /// Deployment descriptors of other application servers, which Tomcat does not read.
@@ -55,7 +56,7 @@ pub(super) fn inspect(
         Runtime::Php => php(scope, &detection.php, settings, findings),
         Runtime::Python => python(scope, findings),
         Runtime::Java => java(scope, findings),
-        Runtime::Oci => findings.note_unknown("What is inside the image: its layers are not read."),
+        Runtime::Oci => findings.note_unknown(texts::what_inside_image_layers_not().period()),
         Runtime::Static | Runtime::Node | Runtime::Ruby => {}
     }
 
@@ -70,17 +71,19 @@ pub(super) fn inspect(
         .and_then(|name| Recipe::named(name.as_str()))
         .map_or("", |recipe| recipe.version);
     let provided = match runtime {
-        Runtime::Php => format!("PHP {version} in Apache"),
-        Runtime::Python => format!("Python {version}"),
-        Runtime::Node => format!("Node {version}"),
-        Runtime::Ruby => format!("Ruby {version} with Puma"),
-        Runtime::Java => format!("Java {version} with Tomcat 10 for a WAR"),
+        Runtime::Php => texts::php_in_apache(&version),
+        Runtime::Python => texts::python(&version),
+        Runtime::Node => texts::node_version(&version),
+        Runtime::Ruby => texts::ruby_with_puma(&version),
+        Runtime::Java => texts::java_with_tomcat_10_for(&version),
         Runtime::Static => "Apache".into(),
-        Runtime::Oci => "the image's own software".into(),
+        Runtime::Oci => texts::image_own_software(),
     };
 
-    let provided = provided.split_whitespace().collect::<Vec<_>>().join(" ");
-    let note = Observation::note(Subject::Runtime, format!("the runtime {choice} fits: {provided}"));
+    // An empty version leaves a surplus space.
+    let words: Vec<&str> = provided.split_whitespace().collect();
+    let provided = Text::with_codes(words.join(" "), provided.codes());
+    let note = Observation::note(Subject::Runtime, texts::runtime_fits(&choice, &provided));
     let evidence = detection.findings.iter().find(|finding| finding.topic == Topic::Runtime);
     findings.add(Observation { file: evidence.map(|finding| finding.file.clone()), ..note });
     Some(choice.to_string())
@@ -101,7 +104,7 @@ fn select_version(
         return;
     }
 
-    let message = format!("the package requires {runtime} {}", required.constraint);
+    let message = texts::package_requires(&runtime, &required.constraint);
     let observation = match recipes().rfind(|recipe| required.admits(recipe.version)) {
         Some(recipe) => {
             settings.runtime = recipe.name().as_str().parse().ok();
@@ -109,24 +112,21 @@ fn select_version(
         }
         None => {
             let versions: Vec<&str> = recipes().map(|recipe| recipe.version).collect();
-            let message = format!("{message}, and the runtimes have {}", versions.join(", "));
-            Observation::needs_vm(Subject::Runtime, message, IMAGE_ADVICE)
+            let message = texts::runtimes_have(&message, &versions.join(", "));
+            Observation::needs_vm(Subject::Runtime, message, texts::install_in_vm_oci_image())
         }
     };
     findings.add(observation.at(scope.place_of(&required.file, &required.constraint)));
 }
 
 fn php(scope: &Scope<'_>, found: &Versions, settings: &mut Settings, findings: &mut Findings) {
-    const REPLACE: &str = "Replace it, and analyse the package again: PaaS may then fit";
-    const UNUSED: &str = "The rest of the code suggests that this is unused. Check that in the trial";
-
     if scope.index.has("composer.json")
         && serde_json::from_str::<Value>(&scope.index.text("composer.json")).is_err()
     {
         let warning = Observation::warning(
             Subject::Settings,
-            "it is not valid JSON, so its requirements are unknown",
-            "Correct it",
+            texts::not_valid_json_so_requirements(),
+            texts::correct(),
         );
         findings.add(warning.at(SourceLine::file("composer.json")));
     }
@@ -137,22 +137,22 @@ fn php(scope: &Scope<'_>, found: &Versions, settings: &mut Settings, findings: &
 
     let is_old = settings.runtime.as_ref().is_some_and(|choice| choice.to_string() == "php7.4");
     if found.need == Need::Older {
-        findings.note_unknown("Where to get a PHP that is old enough: the oldest runtime is 7.4.");
+        findings.note_unknown(texts::where_to_get_php_old().period());
     }
 
     for construct in &found.constructs {
         // Omit the class's name, so that all old-style constructors merge into one finding.
         let is_constructor = construct.description.contains("constructor of");
-        let message = if is_constructor {
-            "PHP 8 does not call a constructor that is named like its class"
-        } else {
-            &construct.description
-        };
+        let message =
+            if is_constructor { texts::php_8_does_not_call() } else { construct.description.clone() };
 
         let observation = match (construct.removed_in, found.need) {
-            (7, Need::Older) => Observation::needs_vm(Subject::Runtime, message, REPLACE),
+            (7, Need::Older) => {
+                Observation::needs_vm(Subject::Runtime, message, texts::replace_analyse_package_again_paas())
+            }
             (8, _) if is_old || found.need == Need::Older => Observation::note(Subject::Runtime, message),
-            _ => Observation::warning(Subject::Runtime, message, UNUSED).suspected(),
+            _ => Observation::warning(Subject::Runtime, message, texts::rest_code_suggests_unused_check())
+                .suspected(),
         };
         findings.add(observation.at(SourceLine { file: construct.file.clone(), line: construct.line }));
     }
@@ -161,8 +161,8 @@ fn php(scope: &Scope<'_>, found: &Versions, settings: &mut Settings, findings: &
         let first = found.constructs.iter().find(|construct| construct.removed_in == 8);
         let warning = Observation::warning(
             Subject::Runtime,
-            "the application needs PHP 7.4, which gets no security updates",
-            "Plan an upgrade to PHP 8",
+            texts::application_needs_php_7_4(),
+            texts::plan_upgrade_to_php_8(),
         );
 
         findings.add(Observation {
@@ -187,9 +187,9 @@ fn python(scope: &Scope<'_>, findings: &mut Findings) {
 
     for place in files.iter().filter_map(old_syntax) {
         let is_optional = scope.is_optional(&place.file);
-        let advice = "Port it to Python 3, and analyse the package again";
+        let advice = texts::port_to_python_3_analyse();
         let blocker =
-            Observation::needs_vm(Subject::Runtime, "the code is written for Python 2", advice).at(place);
+            Observation::needs_vm(Subject::Runtime, texts::code_written_for_python_2(), advice).at(place);
         findings.add(if is_optional { blocker.optional() } else { blocker });
     }
 }
@@ -197,14 +197,13 @@ fn python(scope: &Scope<'_>, findings: &mut Findings) {
 fn java(scope: &Scope<'_>, findings: &mut Findings) {
     for (name, feature) in APPLICATION_SERVERS {
         if let Some(file) = scope.index.own_named(name).first() {
-            let message = format!("the application uses {feature}, which Tomcat lacks");
-            let advice = "Install its application server in the VM";
+            let message = texts::application_uses_which_tomcat_lacks(&feature);
+            let advice = texts::install_application_server_in_vm();
             findings.add(Observation::needs_vm(Subject::Runtime, message, advice).at(SourceLine::file(file)));
         }
     }
 
     if scope.index.files.iter().any(|file| file.ends_with(".jar") || file.ends_with(".war")) {
-        findings
-            .note_unknown("What the JAR and WAR files inside the package need: only their names are read.");
+        findings.note_unknown(texts::what_jar_war_files_inside().period());
     }
 }

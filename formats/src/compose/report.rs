@@ -2,6 +2,8 @@
 
 use std::{fmt::Display, sync::Arc};
 
+use scp_model::Text;
+
 use super::yaml::{Map, Node, Value};
 use crate::{
     advisor::{MigrationPath, Observation, Severity, Subject},
@@ -42,7 +44,7 @@ impl Report {
         let key = format!("{:.200}", place.key);
         let message = format!("{message:.600}");
         let message =
-            if key.is_empty() { message } else { scp_model::texts::explanation(&key, &message).into() };
+            if key.is_empty() { message.into() } else { scp_model::texts::explanation(&key, &message) };
         let line = Some(place.line);
         let is_same = |observation: &Observation| {
             observation.message == message && (severity != Severity::Blocker || observation.line == line)
@@ -56,7 +58,7 @@ impl Report {
                 severity,
                 is_suspected: false,
                 message,
-                advice: remedy.to_string(),
+                advice: Text::of(remedy),
                 file: Some(place.file.to_string()),
                 line,
                 count: 1,

@@ -182,7 +182,7 @@ fn finding(observation: &Observation) -> Finding {
         file: observation.file.clone().unwrap_or_default(),
         line: observation.line,
         reason: if observation.advice.is_empty() {
-            observation.message.clone()
+            observation.message.to_string()
         } else {
             scp_model::texts::sentences(&observation.message, &observation.advice).into()
         },

@@ -50,7 +50,7 @@ pub(crate) struct Construct {
     pub line: Option<usize>,
     /// The major version that removed the construct: 7 or 8.
     pub removed_in: u8,
-    pub description: String,
+    pub description: Text,
     /// The called function, or empty if the construct is not a call.
     function: String,
 }
@@ -112,13 +112,7 @@ impl Evidence {
     fn push(&mut self, source: &Source<'_>, offset: usize, removed_in: u8, description: Text) {
         let file = source.file.to_owned();
         let line = source.line(offset);
-        self.constructs.push(Construct {
-            file,
-            line,
-            removed_in,
-            description: description.into(),
-            function: String::new(),
-        });
+        self.constructs.push(Construct { file, line, removed_in, description, function: String::new() });
     }
 
     fn add_constructors(&mut self, source: &Source<'_>) {
@@ -156,7 +150,7 @@ impl Evidence {
                     file: source.file.to_owned(),
                     line: source.line(offset),
                     removed_in,
-                    description: texts::does_not_exist_in_php(&function, &version).into(),
+                    description: texts::does_not_exist_in_php(&function, &version),
                     function: function.to_owned(),
                 });
             }

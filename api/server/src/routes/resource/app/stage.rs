@@ -28,7 +28,7 @@ use crate::{
     operations::files,
     problem::{Code, shown},
     reader::jobs::{Analysis, Job},
-    staging,
+    staging, texts,
     upload::{content_length, receive},
     v1::{self, Problem, STAGED_BYTES_MAX},
     view::{self, project_reference},
@@ -69,8 +69,8 @@ pub(crate) async fn stage_package(
     staging::may_be_on(&call.state, call.cluster().node(), project, &file_name)?;
     let length = content_length(&request)?;
     if length > STAGED_BYTES_MAX {
-        return Err(Problem::new(Code::TooLarge, format!("an archive has at most {STAGED_BYTES_MAX} bytes"))
-            .remedy("Push it from your computer: scpctl app push FILE"));
+        return Err(Problem::new(Code::TooLarge, texts::archive_has_at_most_bytes(&STAGED_BYTES_MAX))
+            .remedy(texts::push_from_your_computer().colon(&"scpctl app push FILE")));
     }
     call.state
         .may_store(project, length)
@@ -130,9 +130,9 @@ fn stored<'a>(call: &'a Call, id: &str) -> Option<&'a Image> {
 /// Copies one of the caller's staged archives to this node.
 pub(super) async fn fetch(call: &Call, id: &str) -> Result<Staged, Problem> {
     let missing = || {
-        Problem::new(Code::NotFound, format!("the package {} is not staged", shown(id)))
-            .reason("a package waits for an hour, for the user who uploaded it")
-            .remedy("Upload it again.")
+        Problem::new(Code::NotFound, texts::package_not_staged(&shown(id)))
+            .reason(texts::package_waits_for_hour_for())
+            .remedy(texts::upload_again().period())
     };
 
     let archive = stored(call, id).ok_or_else(missing)?;
@@ -182,7 +182,7 @@ fn response(analysis: Analysis, state: &State, project: ProjectId) -> Result<v1:
     let plan = plan.and_then(|mut plan| {
         match plan.select_version(existing.as_ref().map(|app| &app.spec), &view::app_settings(state)) {
             Ok(()) => Ok(plan),
-            Err(refusal) => Err(format!("{}; {}", refusal.what, refusal.remedy)),
+            Err(refusal) => Err(scp_model::texts::clauses(&refusal.what, &refusal.remedy).into()),
         }
     });
 

@@ -118,7 +118,7 @@ fn with_codes(json: &[u8], written: &Codes) -> Option<Vec<u8>> {
     Some(body)
 }
 
-fn strings(value: &Value) -> Vec<&str> {
+pub(crate) fn strings(value: &Value) -> Vec<&str> {
     match value {
         Value::String(text) => vec![text.as_str()],
         Value::Array(items) => items.iter().flat_map(strings).collect(),

@@ -28,11 +28,11 @@ pub fn main() -> io::Result<()> {
 
     let mut order: ChildInput = serde_json::from_slice(&order)?;
     let files = Files { input: Some(file(&io::stdin())?), output: Some(file(&io::stderr())?) };
-    let result = match confine(&mut order) {
+    let outcome = match confine(&mut order) {
         Ok(()) => order.execute(files),
-        Err(error) => Err(Failure::Io(format!("the reader cannot enter its sandbox: {error}"))),
+        Err(error) => Failure::Io(format!("the reader cannot enter its sandbox: {error}")).into(),
     };
-    socket.write_all(&serde_json::to_vec(&result)?)
+    socket.write_all(&outcome.into_json()?)
 }
 
 fn confine(order: &mut ChildInput) -> io::Result<()> {

@@ -24,6 +24,7 @@ use scp_host::{
     fscrypt::{self, TemporaryDisk},
     program::{Limit, wait},
 };
+use scp_model::message::Codes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -34,6 +35,7 @@ use tokio::{
 
 pub use self::child::{COMMAND, main};
 use self::jobs::Job;
+use crate::coded::strings;
 
 /// Time limit for reading a package. WordPress takes seconds.
 const READ_WITHIN: Duration = Duration::from_secs(120);
@@ -53,6 +55,38 @@ struct ChildInput {
     bytes_max: u64,
     /// An empty directory that serves as the child process's root directory and holds its temporary files.
     directory: PathBuf,
+}
+
+/// What a job returns to the server.
+#[derive(Serialize, Deserialize)]
+struct Outcome {
+    /// The job's result as JSON.
+    result: Result<String, Failure>,
+    /// The codes of the sentences in the result.
+    codes: Codes,
+}
+
+impl Outcome {
+    /// The outcome as JSON, without the codes if they would make it too large.
+    fn into_json(self) -> serde_json::Result<Vec<u8>> {
+        let json = serde_json::to_vec(&self)?;
+        if json.len() as u64 <= RESULT_BYTES_MAX {
+            return Ok(json);
+        }
+        serde_json::to_vec(&Self { codes: Codes::default(), ..self })
+    }
+
+    /// Reports the codes to the request's recording, and returns the result.
+    fn report(self) -> Result<String, Failure> {
+        self.codes.report();
+        self.result
+    }
+}
+
+impl From<Failure> for Outcome {
+    fn from(failure: Failure) -> Self {
+        Self { result: Err(failure), codes: Codes::default() }
+    }
 }
 
 /// Why a job has no result.
@@ -123,7 +157,7 @@ impl Reader {
     ) -> Result<T, Failure> {
         let Some(program) = self.program else {
             let order = ChildInput { job, bytes_max, directory: self.directory.clone() };
-            let result = on_thread(move || order.execute(files)).await??;
+            let result = on_thread(move || order.execute(files)).await?.report()?;
             return Ok(serde_json::from_str(&result).map_err(io::Error::other)?);
         };
 
@@ -131,7 +165,7 @@ impl Reader {
         let disk = on_thread(move || reader.temporary_disk()).await??;
         let directory = disk.as_ref().map_or_else(|| self.directory.clone(), TemporaryDisk::path);
         let output = files.output.as_ref().map(File::try_clone).transpose()?;
-        let result = in_child(program, ChildInput { job, bytes_max, directory }, files).await?;
+        let result = in_child(program, ChildInput { job, bytes_max, directory }, files).await?.report()?;
 
         // A full server fails the writes to a temporary disk only now.
         let flush = move || {
@@ -144,13 +178,20 @@ impl Reader {
 }
 
 impl ChildInput {
-    /// Executes the job and returns its result as JSON.
-    fn execute(self, files: Files) -> Result<String, Failure> {
+    fn execute(self, files: Files) -> Outcome {
         let limits = Limits { bytes: self.bytes_max, ..Limits::default() };
-        self.job.execute(
-            files,
-            scp_formats::Workspace { limits, directory: Some(self.directory), ..Default::default() },
-        )
+        let workspace =
+            scp_formats::Workspace { limits, directory: Some(self.directory), ..Default::default() };
+
+        let mut written = Codes::default();
+        let result = written.record(|| self.job.execute(files, workspace));
+
+        // Reading words many sentences that do not reach the result.
+        let codes = match &result {
+            Ok(json) => written.of(strings(&serde_json::from_str(json).unwrap_or_default())),
+            Err(failure) => written.of([failure.to_string().as_str()]),
+        };
+        Outcome { result, codes }
     }
 }
 
@@ -159,7 +200,7 @@ async fn on_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static)
     Ok(ended.map_err(io::Error::other)?)
 }
 
-async fn in_child(program: Program, order: ChildInput, files: Files) -> Result<String, Failure> {
+async fn in_child(program: Program, order: ChildInput, files: Files) -> Result<Outcome, Failure> {
     let order = serde_json::to_vec(&order).map_err(io::Error::other)?;
     let (mut socket, theirs) = UnixStream::pair()?;
     let theirs = theirs.into_std()?;
@@ -188,10 +229,38 @@ async fn in_child(program: Program, order: ChildInput, files: Files) -> Result<S
             _ => Failure::from(error),
         })?;
 
-    if let Ok(result) = serde_json::from_slice(&result) {
-        return result;
+    if let Ok(outcome) = serde_json::from_slice(&result) {
+        return Ok(outcome);
     }
 
     tracing::warn!(status = %output.status, "the reader of a tenant's file ended without a result");
     Err(Failure::Content(format!("it cannot be read within {MEMORY_MIB_MAX} MiB of memory")))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Seek, Write};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn the_codes_of_an_analysis_reach_the_request() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut file = tempfile::tempfile().unwrap();
+        file.write_all(b"services:\n  web:\n    image: nginx\n    ports: [\"80:80\"]\n").unwrap();
+        file.rewind().unwrap();
+
+        let reader = Reader { program: None, directory: directory.path().to_owned() };
+        let job = Job::Analyse {
+            file_name: "compose.yaml".into(),
+            flags: Box::default(),
+            apps: Default::default(),
+        };
+        let run = reader.run::<jobs::Analysis>(job, Files { input: Some(file), output: None }, 1 << 20);
+        let mut codes = Codes::default();
+        let analysis = codes.record_future(run).await.unwrap();
+
+        let sentence = codes.get(analysis.advice["unknown"][0].as_str().unwrap()).unwrap();
+        assert_eq!(codes.get(&sentence.parameters["text"]).unwrap().code, "whether_images_exist_work_how");
+    }
 }

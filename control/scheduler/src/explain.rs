@@ -10,7 +10,7 @@ use scp_model::{
     compliance::holding::Holding,
     database::MemberPhase,
     node::Node,
-    texts as common,
+    texts as terms,
     unit::{
         explain::{CopiesExplanation, Explanation, NodeVerdict, Obstacle},
         sandbox::Power,
@@ -117,9 +117,9 @@ pub fn explain_app(state: &State, id: ResourceId) -> Option<CopiesExplanation> {
     let phase = release.phase.word();
     let count = places.len();
     let mut summary = if places.is_empty() {
-        common::release_with_instances(&number, name, &phase, &count, &wanted)
+        terms::release_with_instances(&number, name, &phase, &count, &wanted)
     } else {
-        common::release_with_instances_on(&number, name, &phase, &count, &wanted, &places.join(", "))
+        terms::release_with_instances_on(&number, name, &phase, &count, &wanted, &places.join(", "))
     };
 
     let is_stuck = count < wanted && nodes.iter().all(|verdict| verdict.obstacle.is_some());
@@ -178,8 +178,8 @@ fn judge_copies<'a>(
 
     let current = holders.iter().filter(|holder| !is_stale(holder.node)).count();
     let placed = match copies.data {
-        Data::Volume(..) => common::on_copies(name, &places, &current, &wanted),
-        Data::Database(..) => common::on_members(name, &places, &current, &wanted),
+        Data::Volume(..) => terms::on_copies(name, &places, &current, &wanted),
+        Data::Database(..) => terms::on_members(name, &places, &current, &wanted),
     };
     let feasible = |nodes: &[&NodeVerdict]| nodes.iter().filter(|node| node.obstacle.is_none()).count();
     if feasible(&holders) >= wanted {
@@ -312,7 +312,7 @@ fn summary(state: &State, vm: &Vm, feasible: usize, now: Timestamp) -> Text {
             return texts::cannot_start_volume_was_lost(name, lost).period();
         }
 
-        let why = common::remark(&texts::all_in_sync_replicas_down(), &holders);
+        let why = terms::remark(&texts::all_in_sync_replicas_down(), &holders);
         return texts::has_waited_for_volume(name, &for_long, &volume.name, &why).period();
     }
 
@@ -342,6 +342,6 @@ fn lasting(ms: u64) -> Text {
         s @ 0..120 => format!("{s} s").into(),
         s @ 120..7_200 => format!("{} min", s / 60).into(),
         s @ 7_200..172_800 => format!("{} h", s / 3_600).into(),
-        s => common::count_days(&(s / 86_400)),
+        s => terms::count_days(&(s / 86_400)),
     }
 }

@@ -8,7 +8,7 @@
 use std::cmp::Reverse;
 
 use scp_model::{
-    Name, ProjectId, Resources, Subject, Text, node::Node, texts as common, unit::explain::Obstacle, vm::Vm,
+    Name, ProjectId, Resources, Subject, Text, node::Node, texts as terms, unit::explain::Obstacle, vm::Vm,
 };
 use scp_state::State;
 
@@ -71,7 +71,7 @@ fn reopen<'a>(board: &Board<'a>, unit: impl Placeable<'a>) -> Option<Text> {
     Some(if node.draining {
         texts::end_drain(name, &command)
     } else {
-        common::uncordon_name_command(name, &command)
+        terms::uncordon_name_command(name, &command)
     })
 }
 
@@ -136,15 +136,15 @@ fn victims<'a>(
 fn missing_text(missing: Resources) -> Text {
     let space = match (missing.memory_mib, missing.disk_mib) {
         (0, 0) => None,
-        (memory_mib, 0) => Some(common::mib_memory_placement(&memory_mib)),
-        (0, disk_mib) => Some(common::mib_disk_placement(&disk_mib)),
-        (memory_mib, disk_mib) => Some(common::mib_memory_mib_disk(&memory_mib, &disk_mib)),
+        (memory_mib, 0) => Some(terms::mib_memory_placement(&memory_mib)),
+        (0, disk_mib) => Some(terms::mib_disk_placement(&disk_mib)),
+        (memory_mib, disk_mib) => Some(terms::mib_memory_mib_disk(&memory_mib, &disk_mib)),
     };
 
     match (missing.vcpus, space) {
         (0, space) => space.unwrap_or_default(),
         (vcpus, None) => format!("{vcpus} vCPUs").into(),
-        (vcpus, Some(space)) => common::vcpus_count_rest(&vcpus, &space),
+        (vcpus, Some(space)) => terms::vcpus_count_rest(&vcpus, &space),
     }
 }
 
@@ -214,10 +214,10 @@ fn add_node<'a, P: Placeable<'a>>(board: &Board<'a>, unit: P) -> Text {
     let mut wanted = texts::with_scpctl_token_create_here(&size);
     let is_banned = |slot| matches!(unit.obstacle(board, slot), Some(Obstacle::Residency { .. }));
     if board.slots.iter().any(is_banned) {
-        wanted = common::list(&common::where_data_may_be(), &wanted);
+        wanted = terms::list(&terms::where_data_may_be(), &wanted);
     }
     if let Some(zone) = unit.zone() {
-        wanted = common::in_zone(&zone, &wanted);
+        wanted = terms::in_zone(&zone, &wanted);
     }
 
     let largest = board.slots.iter().filter(|slot| slot.node.profile.compute.runs_vms());
@@ -227,7 +227,7 @@ fn add_node<'a, P: Placeable<'a>>(board: &Board<'a>, unit: P) -> Text {
             let name = &slot.node.profile.name;
             let Resources { vcpus, memory_mib, disk_mib } = slot.offered;
             texts::no_node_large_has_vcpus(name, &vcpus, &memory_mib, &disk_mib)
-                .then(&common::choose_smaller_or_add_node(&P::SIZE_WORD, &wanted))
+                .then(&terms::choose_smaller_or_add_node(&P::SIZE_WORD, &wanted))
         }
         Some(_) | None => texts::add_node(&wanted),
     }

@@ -1,6 +1,6 @@
 //! Columns whose names suggest personal data, in English, Portuguese, Spanish and Greek.
 
-use scp_model::{Text, texts as common};
+use scp_model::{Text, texts as terms};
 
 use crate::texts;
 
@@ -22,7 +22,7 @@ impl Category {
     /// Names a column of this category, as in `nif (identity number)`.
     pub fn label(self, column: &str) -> Text {
         let category = match self {
-            Self::Name => return common::name(&column),
+            Self::Name => return terms::name(&column),
             Self::Special => texts::special_category(),
             Self::Email => texts::e_mail_address(),
             Self::IpAddress => texts::ip_address(),
@@ -32,7 +32,7 @@ impl Category {
             Self::BirthOrOrigin => texts::birth_or_origin(),
             Self::BankAccount => texts::bank_account(),
         };
-        common::remark(&column, &category)
+        terms::remark(&column, &category)
     }
 }
 

@@ -14,7 +14,7 @@ use std::{pin::Pin, task, time::Duration};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use scp_model::NodeId;
+use scp_model::{NodeId, texts};
 use serde::{Deserialize, Serialize};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
@@ -163,10 +163,10 @@ pub enum RefusalKind {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MeshError {
     /// No connection could be made, for the given reason. Nothing was sent.
-    #[error("{peer} cannot be reached: {why}")]
+    #[error("{}", texts::node_cannot_be_reached_why(peer, why))]
     Unreachable { peer: NodeId, why: String },
     /// No response arrived in time. The request may have been executed.
-    #[error("{peer} did not answer within {timeout_ms} ms")]
+    #[error("{}", texts::node_did_not_answer_within_ms(peer, timeout_ms))]
     Timeout { peer: NodeId, timeout_ms: u64 },
     /// The connection broke while the request was in progress, so it may have been executed.
     #[error("the connection to {peer} broke: {why}")]

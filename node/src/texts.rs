@@ -1,10 +1,17 @@
 //! The sentences of this crate that reach users.
 
-use scp_model::Text;
+use scp_model::{Text, message::Codes};
 
 /// An error with its causes, as `{error:#}` writes it.
 pub(crate) fn explained(error: &anyhow::Error) -> Text {
     Text::joined(&Vec::from_iter(error.chain()), scp_model::texts::explanation)
+}
+
+/// As [`explained`], for an error that holds texts as strings. `codes` were recorded while it arose.
+pub(crate) fn explained_with(error: &anyhow::Error, mut codes: Codes) -> Text {
+    let english = codes.record(|| String::from(explained(error)));
+    let codes = codes.of([english.as_str()]);
+    Text::with_codes(english, codes)
 }
 
 scp_model::catalogue! {

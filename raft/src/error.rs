@@ -1,8 +1,8 @@
 //! The errors returned to callers.
 
-use scp_model::NodeId;
+use scp_model::{NodeId, Text};
 
-use crate::{disk::DiskError, log::LogError};
+use crate::{disk::DiskError, log::LogError, texts};
 
 /// Why a write was not confirmed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -11,7 +11,7 @@ pub enum WriteError {
     #[error("this node is not the leader")]
     NotLeader { leader: Option<NodeId> },
     /// Nothing was written; this node's disk accepts no more data.
-    #[error("this node is read-only: {why}")]
+    #[error("{}", scp_model::texts::node_read_only_why(why))]
     ReadOnly { why: String },
     /// Nothing was written; too many writes are in progress. Retry after a pause.
     #[error("too many writes are in progress")]
@@ -21,7 +21,7 @@ pub enum WriteError {
     TooLarge { bytes: usize, limit: usize },
     /// The write may or may not be committed later: retry it with the same request id.
     #[error("the outcome is unknown: {why}")]
-    Unknown { why: String },
+    Unknown { why: Text },
     #[error("this node's Raft is stopped")]
     Stopped,
 }
@@ -29,14 +29,14 @@ pub enum WriteError {
 /// Why no linearizable read is possible here and now.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    #[error("no leader is known")]
+    #[error("{}", scp_model::texts::no_leader_known())]
     NoLeader,
-    #[error("the leader {leader} did not confirm: {why}")]
+    #[error("{}", texts::leader_did_not_confirm(leader, why))]
     Leader { leader: NodeId, why: String },
-    #[error("no quorum confirmed this leader")]
+    #[error("{}", texts::no_quorum_confirmed_leader())]
     NoQuorum,
     /// This node did not apply the log up to the needed index in time.
-    #[error("this node is behind: applied {applied}, needed {needed}")]
+    #[error("{}", texts::node_behind(applied, needed))]
     Behind { applied: u64, needed: u64 },
     #[error("this node's Raft is stopped")]
     Stopped,

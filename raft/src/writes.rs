@@ -17,6 +17,7 @@ use openraft::{
     errors::{ClientWriteError, Fatal},
     raft::WriteResult,
 };
+use scp_model::Text;
 use tokio::{
     sync::{mpsc, oneshot},
     time::timeout,
@@ -27,6 +28,7 @@ use crate::{
     core::Core,
     error::WriteError,
     raft::{Applied, Inner, Raft},
+    texts,
     types::{Command, Types},
 };
 
@@ -88,14 +90,14 @@ impl Raft {
         self.writes.try_send(Waiting { commands, answer }).map_err(|_| WriteError::Overloaded)?;
         match timeout(inner.parts.config.write_timeout, answered).await {
             Ok(Ok(written)) => written,
-            Ok(Err(_)) => Ok(unknown(count, "agreement stopped")),
-            Err(_) => Ok(unknown(count, "no quorum confirmed it in time")),
+            Ok(Err(_)) => Ok(unknown(count, &"agreement stopped".into())),
+            Err(_) => Ok(unknown(count, &texts::no_quorum_confirmed_in_time())),
         }
     }
 }
 
-fn unknown(count: usize, why: &str) -> Vec<Written> {
-    (0..count).map(|_| Err(WriteError::Unknown { why: why.into() })).collect()
+fn unknown(count: usize, why: &Text) -> Vec<Written> {
+    (0..count).map(|_| Err(WriteError::Unknown { why: why.clone() })).collect()
 }
 
 /// Collects waiting commands into batches, and submits each batch to the `Core`.
@@ -141,7 +143,7 @@ async fn within_time(inner: &Arc<Inner>, commands: Vec<Bytes>) -> Result<Vec<Wri
     let core = inner.core().ok_or(WriteError::Stopped)?;
     let count = commands.len();
     let written = timeout(inner.parts.config.write_timeout, submit(inner, &core, commands)).await;
-    written.unwrap_or_else(|_| Ok(unknown(count, "no quorum confirmed it in time")))
+    written.unwrap_or_else(|_| Ok(unknown(count, &texts::no_quorum_confirmed_in_time())))
 }
 
 /// Delivers to each caller the outcome of its commands.
@@ -164,7 +166,7 @@ async fn submit(inner: &Arc<Inner>, core: &Core, commands: Vec<Bytes>) -> Result
         }
 
         let submitted = core.raft.client_write_many(commands.iter().cloned().map(Command)).await;
-        let answers = submitted.map_err(|error| WriteError::Unknown { why: error.to_string() })?;
+        let answers = submitted.map_err(|error| WriteError::Unknown { why: Text::of(&error) })?;
         let mut written: Vec<Written> = answers.map(outcome).collect().await;
 
         // The core stopped halfway, so no more results will come.
@@ -182,7 +184,7 @@ async fn submit(inner: &Arc<Inner>, core: &Core, commands: Vec<Bytes>) -> Result
 }
 
 fn outcome(answer: Result<WriteResult<Types>, Fatal<Types>>) -> Written {
-    let stopped = |error: &dyn std::fmt::Display| Err(WriteError::Unknown { why: error.to_string() });
+    let stopped = |error: &dyn std::fmt::Display| Err(WriteError::Unknown { why: Text::of(&error) });
     match answer {
         Ok(Ok(response)) => Ok(Applied { index: response.log_id.index, answer: response.response.0 }),
         Ok(Err(ClientWriteError::ForwardToLeader(to))) => Err(WriteError::NotLeader { leader: to.leader_id }),

@@ -20,13 +20,14 @@ use scp_host::{
     watchdog::{PROBE_INTERVAL, Watchdog},
 };
 use scp_model::{
-    Digest, ResourceId,
+    Digest, ResourceId, Text,
     app::{
         InstanceKey, Mount,
         logins::LoginScan,
         order::{EnsureInstance, InstanceFact, InstanceRun, LogLine, Work},
         service::ServiceFact,
     },
+    message::Codes,
 };
 use scp_sandbox::IDS;
 use tokio::{
@@ -479,6 +480,11 @@ fn state(paths: &Paths) -> io::Result<Option<InstanceRun>> {
 fn state_with(paths: &Paths, supervisor: Option<rustix::process::Pid>) -> io::Result<Option<InstanceRun>> {
     match read_json(&paths.state())? {
         Some(ended @ (InstanceRun::Succeeded | InstanceRun::Failed { .. })) => Ok(Some(ended)),
+        Some(InstanceRun::Unhealthy(why)) if supervisor.is_some() => {
+            // Ignore errors: without its codes, the sentence only stays English.
+            let codes: Codes = read_json(&paths.state_codes()).ok().flatten().unwrap_or_default();
+            Ok(Some(InstanceRun::Unhealthy(Text::with_codes(why.as_str(), codes.of([why.as_str()])))))
+        }
         run if supervisor.is_some() => Ok(run.or(Some(InstanceRun::Starting))),
         _ => read_json(&paths.outcome()),
     }

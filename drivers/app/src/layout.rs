@@ -36,6 +36,8 @@ use scp_model::{
 use scp_sandbox::{Sandboxes, USER};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
+use crate::texts;
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Config {
     /// The program that calls [`crate::run`].
@@ -185,7 +187,7 @@ impl Spec {
     pub(crate) fn share_dir(&self, share: ResourceId) -> io::Result<PathBuf> {
         let local = (self.order.local_share() == Some(share)).then(|| self.paths().local_share());
         let dir = local.or_else(|| self.inputs.shares.get(&share).cloned());
-        dir.ok_or_else(|| io::Error::other("its share is not mounted"))
+        dir.ok_or_else(|| io::Error::other(texts::share_not_mounted()))
     }
 
     /// The home directory in the sandbox.
@@ -262,6 +264,11 @@ impl Paths {
 
     pub(crate) fn state(&self) -> PathBuf {
         self.run.join("state")
+    }
+
+    /// The codes of the sentence in the state of an unhealthy instance.
+    pub(crate) fn state_codes(&self) -> PathBuf {
+        self.run.join("state-codes")
     }
 
     pub(crate) fn service_facts(&self) -> PathBuf {

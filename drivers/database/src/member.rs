@@ -63,7 +63,7 @@ use crate::{
     engine::{Engine, Mode, Seen, Site, engine_of},
     engine_log,
     place::{MemberHome, Note},
-    proof, storage,
+    proof, storage, texts,
 };
 
 /// A primary whose crash recovery takes longer reports that it fails, so that a replica takes over. Its recovery continues.
@@ -340,7 +340,7 @@ impl RunningMember {
         self.pace.disturb();
         self.sync_disk().await?;
 
-        let is_recovering = |_| io::Error::other("its engine is still recovering");
+        let is_recovering = |_| io::Error::other(texts::engine_still_recovering());
         tokio::time::timeout(RECOVERY_AWAITED_FOR, engine.start(mode)).await.map_err(is_recovering)??;
         self.pace.disturb();
         self.keep(|note| note.restarts = order.restarts)

@@ -12,14 +12,14 @@ use std::{
     time::Duration,
 };
 
-use scp_model::{ResourceId, verdict::DatabaseRefusal};
+use scp_model::{ResourceId, Text, verdict::DatabaseRefusal};
 use tokio::{
     net::UnixListener,
     sync::Mutex,
     time::{Instant, sleep, timeout},
 };
 
-use crate::{engine::Engine, paths::running, proxy, usage::LastFull};
+use crate::{engine::Engine, paths::running, proxy, texts, usage::LastFull};
 
 /// Timeout of a probe. A commit of MariaDB takes about eight syncs in a row, and may have to wait for the
 /// commit before it.
@@ -37,7 +37,7 @@ pub(crate) struct Probe {
     /// What the last check of the clients' admission has reported. A requested restart ends it.
     pub(crate) refusal: std::sync::Mutex<Option<DatabaseRefusal>>,
     /// The end time and result of the last probe write. Locked during a write.
-    last: Mutex<Option<(Instant, Result<(), String>)>>,
+    last: Mutex<Option<(Instant, Result<(), Text>)>>,
 }
 
 impl Probe {
@@ -62,7 +62,7 @@ impl Probe {
 
         tokio::select! {
             biased;
-            () = replica_is_gone => Err(io::Error::other("commits wait, because no synchronous replica is connected")),
+            () = replica_is_gone => Err(io::Error::other(texts::commits_wait_because_no_synchronous())),
             written = self.clone().share_write(engine) => written,
         }
     }
@@ -78,8 +78,8 @@ impl Probe {
             }
 
             let outcome = match timeout(TIMEOUT, self.write(&*engine)).await {
-                Ok(written) => written.map_err(|error| format!("a test write failed: {error}")),
-                Err(_) => Err(format!("a test write did not commit within {} s", TIMEOUT.as_secs())),
+                Ok(written) => written.map_err(|error| texts::test_write_failed().colon(&error)),
+                Err(_) => Err(texts::test_write_did_not_commit(&TIMEOUT.as_secs())),
             };
             *last = Some((Instant::now(), outcome.clone()));
             outcome

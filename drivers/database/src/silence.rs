@@ -4,6 +4,8 @@ use std::{io, time::Duration};
 
 use tokio::time::timeout;
 
+use crate::texts;
+
 /// A proxy that answers no request for this long is hung, and is replaced.
 const SILENT_S_MAX: u32 = 8;
 
@@ -31,6 +33,6 @@ impl ProxySilence {
             self.0 = 0;
         }
 
-        Err(io::Error::other("the proxy does not answer"))
+        Err(io::Error::other(texts::proxy_does_not_answer()))
     }
 }

@@ -24,7 +24,7 @@ use tokio::{
     time::Instant,
 };
 
-use crate::{keepalive::Socket, lock, patience::timeout};
+use crate::{keepalive::Socket, lock, patience::timeout, texts};
 
 /// Timeout of each step before data flows: the handshake, the request and the response.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -163,7 +163,7 @@ pub async fn answer(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<()> {
     let mut reader = BufReader::with_capacity(1, stream);
     timeout(STEP_TIMEOUT, reader.read_line(&mut line))
         .await
-        .map_err(|_| io::Error::other("the gate does not answer"))??;
+        .map_err(|_| io::Error::other(texts::gate_does_not_answer()))??;
 
     match line.trim_end().split_once(' ') {
         None if line == "ok\n" => Ok(()),

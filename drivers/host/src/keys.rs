@@ -19,6 +19,8 @@ use scp_model::{
 use tokio::sync::watch;
 use zeroize::Zeroizing;
 
+use crate::texts;
+
 /// The bytes of an unwrapped project key.
 pub type ProjectKeyBytes = Zeroizing<[u8; 32]>;
 
@@ -28,7 +30,8 @@ pub struct Locked;
 
 impl fmt::Display for Locked {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("its encryption key is not available on this server yet. See why: scpctl encryption show")
+        let remedy = scp_model::texts::see_why().colon(&"scpctl encryption show");
+        write!(f, "{}", texts::key_not_on_server_yet().then(&remedy))
     }
 }
 

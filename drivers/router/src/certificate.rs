@@ -7,10 +7,12 @@ use rustls::{
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
     sign::CertifiedKey,
 };
-use scp_model::Timestamp;
+use scp_model::{Text, Timestamp};
 use x509_parser::{
     certificate::X509Certificate, extensions::GeneralName, parse_x509_certificate, time::ASN1Time,
 };
+
+use crate::texts;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CertificateInfo {
@@ -38,9 +40,7 @@ pub(crate) fn describe(chain: &[CertificateDer<'static>]) -> io::Result<Certific
     let hosts: Vec<String> =
         names.iter().flat_map(|name| &name.value.general_names).filter_map(host).collect();
     if hosts.is_empty() {
-        return Err(invalid(
-            "the certificate names no host: browsers require a subject alternative name (SAN), so request one that has it",
-        ));
+        return Err(invalid(texts::certificate_names_no_host_browsers()));
     }
 
     let timestamp = |time: ASN1Time| Timestamp(u64::try_from(time.timestamp()).unwrap_or(0) * 1000);
@@ -56,15 +56,15 @@ pub(crate) fn describe(chain: &[CertificateDer<'static>]) -> io::Result<Certific
 /// Loads a certificate and its key. The resulting chain starts with the key's certificate.
 pub fn load(chain: &str, key: &str) -> io::Result<CertifiedKey> {
     let certificates = read_certificates(chain)?;
-    let key = any_supported_type(&read_key(key)?).map_err(|_| {
-        invalid("the private key is damaged or of an unsupported type: use RSA with 2048 to 4096 bits, ECDSA P-256 or P-384, or Ed25519")
-    })?;
+    let key = any_supported_type(&read_key(key)?)
+        .map_err(|_| invalid(texts::private_key_damaged_or_unsupported()))?;
     let parsed = certificates.iter().map(parse).collect::<io::Result<Vec<_>>>()?;
 
     let public = key.public_key();
-    let leaf = parsed.iter().position(|certificate| public.as_deref() == Some(certificate.public_key().raw)).ok_or_else(|| {
-        invalid("the private key does not belong to the certificate: use the key with which the certificate was requested")
-    })?;
+    let leaf = parsed
+        .iter()
+        .position(|certificate| public.as_deref() == Some(certificate.public_key().raw))
+        .ok_or_else(|| invalid(texts::private_key_does_not_belong()))?;
     let mut rest: Vec<usize> =
         (0..parsed.len()).filter(|index| certificates[*index] != certificates[leaf]).collect();
 
@@ -85,11 +85,9 @@ pub fn load(chain: &str, key: &str) -> io::Result<CertifiedKey> {
 pub(crate) fn read_certificates(pem: &str) -> io::Result<Vec<CertificateDer<'static>>> {
     let certificates = CertificateDer::pem_slice_iter(tidy(pem).as_bytes())
         .collect::<Result<Vec<_>, _>>()
-        .map_err(|_| invalid("the certificate file is damaged or incomplete: it is not valid PEM"))?;
+        .map_err(|_| invalid(texts::certificate_file_damaged_or_incomplete()))?;
     if certificates.is_empty() {
-        return Err(invalid(
-            "the certificate file has no \"BEGIN CERTIFICATE\" block: convert it to PEM, with `openssl x509 -inform der`, `openssl pkcs7 -print_certs` or `openssl pkcs12 -nodes`",
-        ));
+        return Err(invalid(texts::certificate_file_has_no_begin()));
     }
 
     Ok(certificates)
@@ -97,12 +95,10 @@ pub(crate) fn read_certificates(pem: &str) -> io::Result<Vec<CertificateDer<'sta
 
 fn read_key(pem: &str) -> io::Result<PrivateKeyDer<'static>> {
     if pem.contains("BEGIN ENCRYPTED PRIVATE KEY") || pem.contains("Proc-Type: 4,ENCRYPTED") {
-        return Err(invalid(
-            "the private key is protected by a passphrase: remove it with `openssl pkey -in KEY_FILE -out plain.key`",
-        ));
+        return Err(invalid(texts::private_key_protected_by_passphrase()));
     }
     PrivateKeyDer::from_pem_slice(tidy(pem).as_bytes())
-        .map_err(|_| invalid("the key file has no complete \"BEGIN PRIVATE KEY\" block in PEM"))
+        .map_err(|_| invalid(texts::key_file_has_no_complete()))
 }
 
 /// Removes byte order marks and indentation, and separates files that were joined without a line break.
@@ -117,7 +113,7 @@ fn tidy(pem: &str) -> String {
 
 fn parse<'a>(der: &'a CertificateDer<'_>) -> io::Result<X509Certificate<'a>> {
     let parsed = parse_x509_certificate(der);
-    Ok(parsed.map_err(|error| invalid(&format!("a certificate in the file is damaged: {error}")))?.1)
+    Ok(parsed.map_err(|error| invalid(texts::certificate_in_file_damaged(&error)))?.1)
 }
 
 fn host(name: &GeneralName<'_>) -> Option<String> {
@@ -138,6 +134,7 @@ pub(crate) fn to_pem(der: &CertificateDer<'_>) -> String {
     format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n")
 }
 
-fn invalid(text: &str) -> io::Error {
+fn invalid(text: impl Into<Text>) -> io::Error {
+    let text: Text = text.into();
     io::Error::new(io::ErrorKind::InvalidData, text)
 }

@@ -110,7 +110,7 @@ pub fn disk_error(doing: &str, error: &io::Error) -> DriverError {
     match error.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => DriverError::DiskFull {
             doing: doing.to_owned(),
-            why: "the disk of this node is full: free space on it, or drain the node".to_owned(),
+            why: "the disk of this node is full: free space on it, or drain the node".into(),
         },
         io::ErrorKind::CrossesDevices => DriverError::terminal(
             doing,

@@ -47,7 +47,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 pub use scp_host::process;
-use scp_model::{Fact, NodeId, Op, Timestamp};
+use scp_model::{Fact, NodeId, Op, Text, Timestamp, texts};
 use tokio::sync::mpsc;
 
 pub use connections::Connections;
@@ -83,26 +83,26 @@ pub trait Driver: Send + Sync + 'static {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DriverError {
     /// A transient failure. Retry with backoff.
-    #[error("{doing}: {why}")]
-    Retryable { doing: String, why: String },
+    #[error("{}", texts::explanation(doing, why))]
+    Retryable { doing: String, why: Text },
     /// The node's disk is full. The op is retried like any other, and an uploader gets the error immediately.
-    #[error("{doing}: {why}")]
-    DiskFull { doing: String, why: String },
+    #[error("{}", texts::explanation(doing, why))]
+    DiskFull { doing: String, why: Text },
     /// A retry will not help. `why` says what a person has to do.
-    #[error("{doing}: {why}")]
-    Terminal { doing: String, why: String },
+    #[error("{}", texts::explanation(doing, why))]
+    Terminal { doing: String, why: Text },
     /// The node has a unit with a higher epoch.
     #[error("{doing}: fenced, epoch {granted} is here and the order has {got}")]
     Fenced { doing: String, got: u64, granted: u64 },
 }
 
 impl DriverError {
-    pub fn retryable(doing: impl Into<String>, why: impl ToString) -> Self {
-        Self::Retryable { doing: doing.into(), why: why.to_string() }
+    pub fn retryable(doing: impl Into<String>, why: impl std::fmt::Display) -> Self {
+        Self::Retryable { doing: doing.into(), why: Text::of(&why) }
     }
 
-    pub fn terminal(doing: impl Into<String>, why: impl ToString) -> Self {
-        Self::Terminal { doing: doing.into(), why: why.to_string() }
+    pub fn terminal(doing: impl Into<String>, why: impl std::fmt::Display) -> Self {
+        Self::Terminal { doing: doing.into(), why: Text::of(&why) }
     }
 }
 

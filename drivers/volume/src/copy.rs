@@ -237,7 +237,9 @@ impl Copies {
         }
 
         self.make(order, &dir).await.map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound => DriverError::retryable(&doing, "its image is not on this node yet"),
+            io::ErrorKind::NotFound => {
+                DriverError::retryable(&doing, scp_model::texts::image_not_on_node_yet())
+            }
             _ => disk_error(&doing, &error),
         })?;
 

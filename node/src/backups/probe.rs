@@ -16,6 +16,7 @@ use scp_model::{
         TargetProtection, TargetReport, TargetSettings,
     },
     message,
+    message::Codes,
 };
 use scp_state::{State, limits::CODES_BYTES_MAX};
 use tokio::{
@@ -24,7 +25,7 @@ use tokio::{
 };
 
 use super::{Backups, connect::Remote, rebuild::revive_identity, setup::protection};
-use crate::{identity::secrets::Unreadable, texts::explained};
+use crate::{identity::secrets::Unreadable, texts::explained_with};
 
 const INTERVAL: Duration = Duration::from_secs(600);
 const RETRY_BACKOFF: Backoff = Backoff { first: Duration::from_secs(5), longest: INTERVAL };
@@ -171,13 +172,14 @@ impl TargetHandle {
     /// Probes the target. `pause` is the delay after the previous probe, if that one failed.
     async fn measure(&self, target: &BackupTarget, pause: Option<Duration>) -> Probed {
         let mut started = Instant::now();
-        let mut found = self.attempt(&target.settings).await;
+        let mut recorded = Codes::default();
+        let mut found = recorded.record_future(Box::pin(self.attempt(&target.settings))).await;
         // Confirm a first failure with another attempt, because a fault raises a warning and cancels this
         // node's jobs.
         if found.is_err() && pause.is_none() && target.is_reached_by(self.backups.proposer.me()) {
             sleep(RETRY_BACKOFF.first).await;
             started = Instant::now();
-            found = self.attempt(&target.settings).await;
+            found = recorded.record_future(Box::pin(self.attempt(&target.settings))).await;
         }
 
         let (fault, valid_for) = match &found {
@@ -185,10 +187,9 @@ impl TargetHandle {
             Err(error) => {
                 let pause = RETRY_BACKOFF.after(pause.filter(|_| !self.is_awaited()));
                 let (kind, valid_for) = classify(error, started.elapsed(), pause);
-                let why = explained(error);
+                let why = explained_with(error, recorded);
                 let keeps_codes = self.backups.state().level >= Level::FIFTH;
-                let codes =
-                    if keeps_codes { why.codes().within(CODES_BYTES_MAX) } else { Default::default() };
+                let codes = if keeps_codes { why.codes().within(CODES_BYTES_MAX) } else { Codes::default() };
                 (Some(TargetFault { kind, why: why.into(), codes }), valid_for)
             }
         };

@@ -10,7 +10,11 @@ use futures::{
 use scp_backend::backup_targets::{TargetFindings, TargetTest, TargetTestStep};
 use scp_backup::engine::{self, Error, FolderInfo, Medium, Target};
 use scp_host::{lock, patience};
-use scp_model::backup::target::{BackupRetention, DAY_MS, TargetLocation, TargetProtection};
+use scp_model::{
+    Text,
+    backup::target::{BackupRetention, DAY_MS, TargetLocation, TargetProtection},
+    message::Codes,
+};
 use tokio::time::{Instant, timeout};
 
 use super::{
@@ -18,6 +22,7 @@ use super::{
     connect::{Connection, Remote},
     rebuild::revive_identity,
 };
+use crate::texts::{self, explained_with};
 
 const REPLY_WITHIN: Duration = Duration::from_millis(1500);
 const TEST_TIMEOUT: Duration = Duration::from_secs(120);
@@ -26,7 +31,7 @@ const RESULT_RETAINED: Duration = Duration::from_secs(600);
 /// pruned data occupies space for this long.
 const LOCK_MS_MAX: u64 = 90 * DAY_MS;
 
-type Outcome = Result<TargetFindings, String>;
+type Outcome = Result<TargetFindings, Text>;
 
 #[derive(Default)]
 pub(crate) struct Tests(Mutex<Vec<StartedTest>>);
@@ -60,8 +65,9 @@ impl Backups {
     }
 
     /// Starts or polls the test of a backup location. Returns `None` while the test is still running.
-    pub async fn test(&self, test: &TargetTest) -> Option<Outcome> {
-        timeout(REPLY_WITHIN, self.outcome_of(test)).await.ok()
+    pub async fn test(&self, test: &TargetTest) -> Option<Result<TargetFindings, String>> {
+        let outcome = timeout(REPLY_WITHIN, self.outcome_of(test)).await.ok()?;
+        Some(outcome.map_err(String::from))
     }
 
     fn outcome_of(&self, test: &TargetTest) -> Shared<BoxFuture<'static, Outcome>> {
@@ -77,13 +83,14 @@ impl Backups {
 
         let work = execute(self.clone(), test.clone()).boxed();
         let task = tokio::spawn(async move {
-            let ended = patience::timeout(TEST_TIMEOUT, work).await.ok();
-            let found = ended.context("the location does not answer. Check that the server can reach it");
-            found.and_then(|it| it).map_err(|error| format!("{error:#}"))
+            let mut codes = Codes::default();
+            let ended = patience::timeout(TEST_TIMEOUT, codes.record_future(work)).await.ok();
+            let found = ended.with_context(texts::location_does_not_answer_check);
+            found.and_then(|it| it).map_err(|error| explained_with(&error, codes))
         });
 
         let outcome =
-            task.map(|joined| joined.unwrap_or_else(|error| Err(error.to_string()))).boxed().shared();
+            task.map(|joined| joined.unwrap_or_else(|error| Err(Text::of(&error)))).boxed().shared();
         tests.push(StartedTest { test: test.clone(), at: Instant::now(), outcome: outcome.clone() });
         outcome
     }

@@ -30,6 +30,7 @@ use crate::{
     },
     peers::wire::{self, CallError, Propose, ProposeMany, Proposed},
     startup::release::Release,
+    texts,
 };
 
 /// Total time for which a write is retried. A lost leader is replaced in about a second, so a longer wait
@@ -58,10 +59,10 @@ pub struct Proposer {
 pub enum Try {
     /// A retry may succeed.
     #[error("{0}")]
-    Again(String),
+    Again(Text),
     /// The leader does not consider this node a member: not yet, or no longer.
     #[error("{0}")]
-    NotAMember(String),
+    NotAMember(Text),
     /// A retry would fail in the same way.
     #[error("{0}")]
     Never(ClusterError),
@@ -106,7 +107,7 @@ impl Proposer {
             };
 
             if Instant::now() + PAUSE >= deadline {
-                return Err(ClusterError::NoQuorum { why: why.into() });
+                return Err(ClusterError::NoQuorum { why });
             }
             self.pause().await;
         }
@@ -145,7 +146,7 @@ impl Proposer {
     pub async fn attempt(&self, entry: Bytes) -> Result<Answer, Try> {
         let leader = self.raft.status().borrow().leader;
         let proposed = match leader {
-            None => return Err(Try::Again("no leader is known".into())),
+            None => return Err(Try::Again(scp_model::texts::no_leader_known())),
             Some(leader) if leader == self.me() => propose_here(&self.raft, entry).await,
             Some(leader) => ask_leader(&self.raft, &*self.transport, leader, Propose { entry }).await?,
         };
@@ -179,7 +180,7 @@ impl Proposer {
                     Ok(answer) => Some(Ok(answer)),
                     Err(Try::Never(error)) => Some(Err(error)),
                     Err(Try::Again(why) | Try::NotAMember(why)) if last => {
-                        Some(Err(ClusterError::NoQuorum { why: why.into() }))
+                        Some(Err(ClusterError::NoQuorum { why }))
                     }
                     Err(Try::Again(_) | Try::NotAMember(_)) => {
                         again.push((place, entry));
@@ -223,7 +224,7 @@ pub(crate) async fn attempt_many(
     let count = entries.len();
     let leader = raft.status().borrow().leader;
     let proposed = match leader {
-        None => Err(Try::Again("no leader is known".into())),
+        None => Err(Try::Again(scp_model::texts::no_leader_known())),
         Some(leader) if leader == transport.node() => Ok(propose_many_here(raft, entries).await),
         Some(leader) => ask_leader(raft, transport, leader, ProposeMany { entries }).await,
     };
@@ -232,10 +233,10 @@ pub(crate) async fn attempt_many(
         Ok(proposed) => proposed,
         Err(Try::Never(error)) if count == 1 => return vec![Err(Try::Never(error))],
         Err(failure) => {
-            let why = failure.to_string();
+            let why = Text::of(&failure);
             let same = |_| match failure {
                 Try::Never(ClusterError::Overloaded) => Err(Try::Never(ClusterError::Overloaded)),
-                Try::Never(_) => Err(Try::Never(ClusterError::Internal { why: why.clone() })),
+                Try::Never(_) => Err(Try::Never(ClusterError::Internal { why: String::from(&why) })),
                 Try::Again(_) | Try::NotAMember(_) => Err(Try::Again(why.clone())),
             };
             return (0..count).map(same).collect();
@@ -262,14 +263,14 @@ async fn ask_leader<R: Request>(
     // later.
     let reply = tokio::select! {
         reply = wire::call(transport, leader, request, TRY_TIMEOUT) => reply,
-        () = replaced(raft, leader) => return Err(Try::Again(format!("{leader} leads no more"))),
+        () = replaced(raft, leader) => return Err(Try::Again(texts::leads_no_more(&leader))),
     };
 
     reply.map_err(|error| match error {
         CallError::Format(_) | CallError::Mesh(MeshError::TooLarge { .. }) => Try::Never(internal(&error)),
         CallError::Mesh(MeshError::Busy { .. }) => Try::Never(ClusterError::Overloaded),
-        CallError::Mesh(error @ MeshError::NotAMember { .. }) => Try::NotAMember(error.to_string()),
-        CallError::Mesh(error) => Try::Again(format!("the leader {error}")),
+        CallError::Mesh(error @ MeshError::NotAMember { .. }) => Try::NotAMember(Text::of(&error)),
+        CallError::Mesh(error) => Try::Again(texts::the_leader(&error)),
     })
 }
 
@@ -293,7 +294,7 @@ fn judge(proposed: Proposed) -> Result<Answer, Try> {
         Proposed::Unknown(_) if scp_mutant::on("unknown-is-success") => {
             Ok(Answer { index: 0, result: Ok(()) })
         }
-        Proposed::NotLeader(_) => Err(Try::Again("leadership is changing hands".into())),
+        Proposed::NotLeader(_) => Err(Try::Again(texts::leadership_changing())),
         Proposed::Unknown(why) => Err(Try::Again(why)),
         Proposed::ReadOnly(why) => Err(Try::Never(ClusterError::ReadOnly { why: why.into() })),
         Proposed::Overloaded => Err(Try::Never(ClusterError::Overloaded)),
@@ -322,7 +323,7 @@ fn outcome(written: scp_raft::Written) -> Proposed {
         Err(WriteError::Overloaded) => Proposed::Overloaded,
         Err(error @ WriteError::TooLarge { .. }) => Proposed::ReadOnly(error.to_string()),
         Err(WriteError::Unknown { why }) => Proposed::Unknown(why),
-        Err(error @ WriteError::Stopped) => Proposed::Unknown(error.to_string()),
+        Err(error @ WriteError::Stopped) => Proposed::Unknown(Text::of(&error)),
     }
 }
 

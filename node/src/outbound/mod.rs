@@ -16,6 +16,7 @@ use tokio::{net::TcpStream, time::timeout};
 use crate::{
     consensus::machine::Published,
     identity::secrets::{self, Unreadable},
+    texts::{self, explained},
 };
 
 /// Timeout of an outbound connection test. It is shorter than the time for which the API waits for a node.
@@ -41,23 +42,23 @@ fn unseal(state: &State, keyring: &Keyring, secret: &str) -> Result<String, Unre
 pub(crate) async fn test(request: &TestOutbound) -> (Option<String>, Result<(), String>) {
     let url = match Url::parse(&request.url) {
         Ok(url) => url,
-        Err(error) => return (None, Err(format!("the URL is invalid: {error}"))),
+        Err(error) => return (None, Err(texts::url_invalid(&error).into())),
     };
 
     let outcome = match timeout(TEST_TIMEOUT, Box::pin(reach(&url, request.authority.as_deref()))).await {
-        Ok(outcome) => outcome.map_err(|error| format!("{error:#}")),
-        Err(_) => Err(format!("no response within {} s", TEST_TIMEOUT.as_secs())),
+        Ok(outcome) => outcome.map_err(|error| explained(&error)),
+        Err(_) => Err(texts::no_response_within_s(&TEST_TIMEOUT.as_secs())),
     };
-    (outbound::proxy_for(&url).map(|proxy| proxy.url), outcome)
+    (outbound::proxy_for(&url).map(|proxy| proxy.url), outcome.map_err(String::from))
 }
 
 async fn reach(url: &Url, authority: Option<&str>) -> Result<()> {
-    let host = url.host_str().context("the URL has no host")?;
+    let host = url.host_str().with_context(texts::url_has_no_host)?;
     let port = url.port_or_known_default().unwrap_or(22);
     match outbound::proxy_for(url) {
         Some(_) if url.scheme() == "http" => {}
         Some(proxy) => drop(outbound::connect(&proxy, host, port).await?),
-        None => drop(TcpStream::connect(format!("{host}:{port}")).await.context("cannot connect")?),
+        None => drop(TcpStream::connect(format!("{host}:{port}")).await.with_context(texts::cannot_connect)?),
     }
 
     if url.scheme() == "sftp" {
@@ -72,7 +73,7 @@ async fn reach(url: &Url, authority: Option<&str>) -> Result<()> {
     // example, refuses an unsigned request.
     let is_from_proxy =
         matches!(status.as_u16(), 407 | 502..=504) || response.headers().contains_key("x-squid-error");
-    ensure!(!is_from_proxy, "the response has status {status}");
+    ensure!(!is_from_proxy, texts::response_has_status(&status));
 
     Ok(())
 }

@@ -13,7 +13,7 @@ use scp_mesh::{
     HttpsPapers, JoinRefusal, JoinReply, JoinRequest, Lane, MeshError, Refusal, RefusalKind, Transport,
 };
 use scp_model::{
-    Digest, NodeId, PublicKey, ResourceId, Timestamp, VmId,
+    Digest, NodeId, PublicKey, ResourceId, Text, Timestamp, VmId,
     volume::snapshot::{SnapshotOwner, TakenSnapshot},
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -94,7 +94,7 @@ pub enum Proposed {
     /// Nothing was written, because the leader is overloaded.
     Overloaded,
     /// The proposal may or may not have been written.
-    Unknown(String),
+    Unknown(Text),
 }
 
 /// A request on the bulk channel for content, by its digest.

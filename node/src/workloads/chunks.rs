@@ -42,7 +42,10 @@ impl MeshChunks {
 #[async_trait]
 impl ChunkSource for MeshChunks {
     async fn fetch(&self, from: NodeId, digest: Digest, bytes_max: u64) -> Result<Bytes, DriverError> {
-        let failed = |why: String| DriverError::Retryable { doing: format!("fetching chunk {digest}"), why };
+        let failed = |why: String| DriverError::Retryable {
+            doing: format!("fetching chunk {digest}"),
+            why: why.into(),
+        };
         let Some(transport) = self.transport() else {
             return Err(failed("this server belongs to no city".into()));
         };

@@ -249,6 +249,6 @@ async fn receive<T: DeserializeOwned>(stream: &mut (impl AsyncRead + Unpin)) -> 
         stream.read_exact(&mut packed).await.map(|_| packed)
     };
     let packed = timeout(ANSWER_TIMEOUT, received).await.ok().and_then(Result::ok);
-    let packed = packed.ok_or_else(|| failed("its server does not answer"))?;
+    let packed = packed.ok_or_else(|| io::Error::other(scp_model::texts::its_server_does_not_answer()))?;
     wire::unpack::<Result<T, String>>(Lane::Forward, &packed).map_err(failed)?.map_err(failed)
 }

@@ -7,9 +7,11 @@ use http_body_util::{BodyExt, Empty};
 use hyper::{HeaderMap, Request, StatusCode, header};
 use hyper_util::rt::TokioIo;
 use scp_model::{
+    Text,
     app::{HealthKind, PORT, Runtime, persistence::FRONT_PORT},
     message,
     site::Route,
+    texts::{get_got_no_response, get_returned},
     verdict::redirects::{Trail, Turn},
 };
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -19,7 +21,7 @@ use super::{
     net::{self, TcpState},
     relay,
 };
-use crate::runtime::url_path;
+use crate::{runtime::url_path, texts};
 
 /// How long a worker must run to count as started.
 pub(super) const PROCESS_SETTLES_AFTER: Duration = Duration::from_secs(2);
@@ -31,11 +33,11 @@ const NEXT_FRAME_WITHIN: Duration = Duration::from_millis(100);
 pub(super) enum Verdict {
     Good,
     /// The instance responded with an error. That shows that it is alive, but is not enough for a new instance to become healthy.
-    Bad(String),
+    Bad(Text),
     /// The check returned status 500. Unlike 502 or 503, that suggests a broken application rather than one
     /// that is still starting.
-    Broken(String),
-    Silent(String),
+    Broken(Text),
+    Silent(Text),
 }
 
 struct Answer {
@@ -110,7 +112,7 @@ pub(super) async fn check(instance: &Instance, prepared: &Prepared, depth: Depth
         match trail.turn(location, cookies) {
             Turn::Follow => {}
             Turn::Leave => return Verdict::Good,
-            Turn::Loop => return Verdict::Broken(message::page_redirects_endlessly(&path).english()),
+            Turn::Loop => return Verdict::Broken(message::page_redirects_endlessly(&path).text()),
         }
     }
 }
@@ -135,16 +137,16 @@ fn check_answer(instance: &Instance, trail: &Trail, answer: &Answer) -> Verdict 
     let path = trail.path();
     let is_automatic = program.health.kind == HealthKind::Automatic;
     if status == StatusCode::INTERNAL_SERVER_ERROR {
-        Verdict::Broken(format!("GET {path} returned {status}"))
+        Verdict::Broken(get_returned(&path, &status))
     } else if status.is_server_error() {
-        Verdict::Bad(format!("GET {path} returned {status}"))
+        Verdict::Bad(get_returned(&path, &status))
     } else if !trail.is_at_start() {
         // A redirect may lead to a login page, which refuses the request.
         Verdict::Good
     } else if status.is_client_error() && !is_automatic {
-        Verdict::Bad(format!("GET {path} returned {status}"))
+        Verdict::Bad(get_returned(&path, &status))
     } else if is_automatic && program.runtime == Runtime::Php && status == StatusCode::OK && is_empty {
-        Verdict::Bad(format!("GET {path} returned an empty page, as code for an older PHP often does"))
+        Verdict::Bad(format!("GET {path} returned an empty page, as code for an older PHP often does").into())
     } else {
         Verdict::Good
     }
@@ -158,13 +160,13 @@ fn not_listening(prepared: &Prepared) -> Verdict {
             && ![PORT, FRONT_PORT, crate::neighbours::NEIGHBOUR_PORT, prepared.launch.port].contains(port)
     });
 
-    let instead = others
-        .first()
-        .map(|port| format!(", but at port {port}; make it listen on 0.0.0.0:$PORT"))
-        .unwrap_or_default();
-
-    let port = prepared.launch.port;
-    Verdict::Silent(format!("the process does not listen at port {port} (the variable PORT){instead}"))
+    let why = texts::process_does_not_listen_at(&prepared.launch.port);
+    Verdict::Silent(match others.first() {
+        Some(port) => {
+            Text::list(&[why, format!("but at port {port}; make it listen on 0.0.0.0:$PORT").into()])
+        }
+        None => why,
+    })
 }
 
 async fn get(instance: &Instance, prepared: &Prepared, trail: &Trail) -> Result<Answer, Verdict> {
@@ -175,7 +177,7 @@ async fn get(instance: &Instance, prepared: &Prepared, trail: &Trail) -> Result<
             None => request(stream, trail).await,
         }
     };
-    answer.await.map_err(|error| Verdict::Silent(format!("GET {} got no response: {error}", trail.path())))
+    answer.await.map_err(|error| Verdict::Silent(get_got_no_response(&trail.path()).colon(&error)))
 }
 
 async fn request(stream: impl AsyncRead + AsyncWrite + Unpin, trail: &Trail) -> io::Result<Answer> {

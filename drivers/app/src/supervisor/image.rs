@@ -215,7 +215,7 @@ impl Check {
         }
 
         self.last.set(Some((Instant::now(), why.clone())));
-        why.map_or(Verdict::Good, Verdict::Silent)
+        why.map_or(Verdict::Good, |why| Verdict::Silent(why.into()))
     }
 }
 

@@ -42,9 +42,12 @@ use rustix::process::{
     setrlimit, umask,
 };
 use scp_host::file::{replace, sync_dir};
-use scp_model::app::{
-    CODE_DIR,
-    order::{InstanceRun, Work},
+use scp_model::{
+    Text,
+    app::{
+        CODE_DIR,
+        order::{InstanceRun, Work},
+    },
 };
 use tokio::{
     signal::unix::{SignalKind, signal},
@@ -375,6 +378,16 @@ impl Instance {
         let temporary = self.paths.state().with_extension("new");
         fs::write(&temporary, serde_json::to_vec(run)?)?;
         fs::rename(temporary, self.paths.state())
+    }
+
+    /// The state of an unhealthy instance, without its secrets. Also leaves the codes of `why` for the driver.
+    fn unhealthy(&self, why: &Text) -> InstanceRun {
+        let masked = self.log.mask(why);
+        if let Ok(codes) = serde_json::to_vec(&why.codes().of([masked.as_str()])) {
+            // Ignore errors: without its codes, the sentence only stays English.
+            let _ = fs::write(self.paths.state_codes(), codes);
+        }
+        InstanceRun::Unhealthy(masked.into())
     }
 
     /// Records durably that a task or terminal has started. The driver then never treats it as absent, so it does not run twice.

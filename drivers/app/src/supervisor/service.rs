@@ -3,9 +3,12 @@
 use std::{convert::Infallible, io, sync::atomic::Ordering::Relaxed, time::Duration};
 
 use rustix::process::Signal;
-use scp_model::app::{
-    order::{EnsureInstance, InstanceRun, Load},
-    service::{ARGUMENT_PREFIX, STOP_GRACE_S, Service},
+use scp_model::{
+    Text,
+    app::{
+        order::{EnsureInstance, InstanceRun, Load},
+        service::{ARGUMENT_PREFIX, STOP_GRACE_S, Service},
+    },
 };
 use tokio::time::{Instant, sleep, timeout};
 
@@ -71,10 +74,10 @@ async fn measure(instance: &Instance, prepared: &Prepared) -> Infallible {
     }
 }
 
-fn report(instance: &Instance, failure: Option<&str>) {
+fn report(instance: &Instance, failure: Option<&Text>) {
     instance.is_starting.store(false, Relaxed);
     instance.log.note(&failure.map_or("healthy".into(), |why| format!("unhealthy: {why}")));
-    let run = failure.map(|why| InstanceRun::Unhealthy(instance.log.mask(why)));
+    let run = failure.map(|why| instance.unhealthy(why));
     // If /run is full, the previously reported state remains.
     let _ = instance.report(&run.unwrap_or(InstanceRun::Healthy(Load::Normal)));
 }
@@ -98,7 +101,7 @@ async fn watch(instance: &Instance, prepared: &Prepared) -> Infallible {
         let is_enough: fn(&Verdict) -> bool = if is_first { is_good } else { is_answer };
         let depth = if is_first { Depth::Redirects } else { Depth::FirstResponse };
         let limit = if is_first { web::start_timeout(instance, prepared) } else { tolerance };
-        let mut why = "it does not respond".to_owned();
+        let mut why = Text::from("it does not respond");
         let is_late = tokio::select! {
             () = pass(instance, prepared, is_enough, depth, &mut why) => false,
             () = patience::used_up(prepared.sandbox.group(), limit) => true,
@@ -146,7 +149,7 @@ async fn pass(
     prepared: &Prepared,
     is_enough: fn(&Verdict) -> bool,
     depth: Depth,
-    why: &mut String,
+    why: &mut Text,
 ) {
     let mut pause = SILENT_INTERVAL;
     loop {
@@ -165,7 +168,7 @@ async fn pass(
 async fn check(instance: &Instance, prepared: &Prepared, depth: Depth) -> Verdict {
     let port = prepared.launch.port;
     if prepared.front.is_some() && instance.network.connect(port).await.is_err() {
-        return Verdict::Silent(format!("the process does not listen at 0.0.0.0:{port}"));
+        return Verdict::Silent(format!("the process does not listen at 0.0.0.0:{port}").into());
     }
 
     match prepared.entry_point.as_ref().and_then(|entry_point| entry_point.check.as_ref()) {

@@ -14,6 +14,7 @@ use std::{
 
 use rustix::process::Signal;
 use scp_model::{
+    Text,
     app::{
         HealthCheck, HealthKind, PORT,
         order::{InstanceRun, Work},
@@ -28,9 +29,9 @@ use super::{
     load::Meter,
     net::{self, TcpState},
     patience,
-    sandbox::Running,
+    sandbox::{Exit, Running},
 };
-use crate::layout::read_json;
+use crate::{layout::read_json, texts};
 
 /// Intervals between checks: while nothing listens, and while the responses are bad.
 pub(super) const SILENT_INTERVAL: Duration = Duration::from_millis(50);
@@ -57,16 +58,19 @@ pub(super) async fn serve(instance: &Instance, prepared: &Prepared) -> io::Resul
     let running = loop {
         let mut running = sandbox.start(process).await?;
         let (why, exit_code) = tokio::select! {
-            exit = running.exit() => (format!("the process {}", exit.description), Some(exit.code)),
+            exit = running.exit() => (process_ended(&exit), Some(exit.code)),
             started = watch.start() => {
                 let Err(why) = started else { break running };
-                let memory = running.ran_out_of_memory().then(|| format!("; it {}", instance.out_of_memory()));
-                (why + &memory.unwrap_or_default(), None)
+                if running.ran_out_of_memory() {
+                    (why.semicolon(&format!("it {}", instance.out_of_memory())), None)
+                } else {
+                    (why, None)
+                }
             }
         };
 
         if !instance.spec.order.waits_for_services {
-            return Ok(InstanceRun::Failed { why, exit_code });
+            return Ok(InstanceRun::Failed { why: why.into(), exit_code });
         }
 
         watch.end_and_pause(&why, &mut backoff).await;
@@ -79,6 +83,12 @@ pub(super) async fn serve(instance: &Instance, prepared: &Prepared) -> io::Resul
         never = super::unshared::watch(instance) => never,
     };
     match never {}
+}
+
+fn process_ended(exit: &Exit) -> Text {
+    let english = format!("the process {}", exit.description);
+    let plain_exit = texts::process_exited(&exit.code);
+    if plain_exit == english { plain_exit } else { english.into() }
 }
 
 async fn before<T>(deadline: impl Future<Output = ()>, work: impl Future<Output = T>) -> Result<T, ()> {
@@ -100,7 +110,7 @@ pub(super) fn start_timeout(instance: &Instance, prepared: &Prepared) -> Duratio
     check.map_or(stated, |check| stated.max(check.start_within))
 }
 
-async fn become_healthy(instance: &Instance, prepared: &Prepared) -> Result<(), String> {
+async fn become_healthy(instance: &Instance, prepared: &Prepared) -> Result<(), Text> {
     // A worker's health check just waits for a fixed time, which the start timeout must not cut short.
     let is_worker = instance.spec.order.program.health.kind == HealthKind::Process;
     let limit = start_timeout(instance, prepared);
@@ -109,7 +119,7 @@ async fn become_healthy(instance: &Instance, prepared: &Prepared) -> Result<(), 
     let mut deadline = pin!(patience::used_up(prepared.sandbox.group(), allowed));
     let is_patient = instance.spec.order.program.health.timeout_s > HealthCheck::default().timeout_s;
 
-    let mut last = String::new();
+    let mut last = Text::default();
     let mut broken = 0;
     let cause = loop {
         let asked_at = Instant::now();
@@ -119,7 +129,7 @@ async fn become_healthy(instance: &Instance, prepared: &Prepared) -> Result<(), 
         let (why, pause) = match verdict {
             Ok(Verdict::Good) => return Ok(()),
             Ok(Verdict::Broken(why)) if broken >= BROKEN_CHECKS_MAX && !is_patient => {
-                return Err(format!("{why}, {broken} times in a row"));
+                return Err(Text::list(&[why, format!("{broken} times in a row").into()]));
             }
             Ok(Verdict::Bad(why) | Verdict::Broken(why)) => {
                 if why != last {
@@ -140,7 +150,7 @@ async fn become_healthy(instance: &Instance, prepared: &Prepared) -> Result<(), 
         }
     };
 
-    Err(format!("it was not healthy within {} s: {cause}", limit.as_secs()))
+    Err(Text::from(format!("it was not healthy within {} s", limit.as_secs())).colon(&cause))
 }
 
 /// Watches the process, and reports its state.
@@ -166,14 +176,14 @@ impl<'a> Watch<'a> {
         }
     }
 
-    fn unhealthy(&self, why: &str) {
+    fn unhealthy(&self, why: &Text) {
         self.is_healthy.set(false);
-        self.report(&InstanceRun::Unhealthy(self.instance.log.mask(why)));
+        self.report(&self.instance.unhealthy(why));
     }
 
     /// Waits for the process to become healthy. If it may be waiting for its database or share, responses
     /// with status 500 extend the wait instead of causing a restart.
-    async fn start(&self) -> Result<(), String> {
+    async fn start(&self) -> Result<(), Text> {
         let Err(why) = become_healthy(self.instance, self.prepared).await else { return Ok(()) };
         if !self.instance.spec.order.waits_for_services {
             return Err(why);
@@ -194,7 +204,7 @@ impl<'a> Watch<'a> {
         }
     }
 
-    async fn end_and_pause(&self, why: &str, backoff: &mut Duration) {
+    async fn end_and_pause(&self, why: &Text, backoff: &mut Duration) {
         self.unhealthy(why);
         self.instance.is_starting.store(true, Relaxed);
         self.prepared.sandbox.kill_processes().await;
@@ -216,10 +226,10 @@ impl<'a> Watch<'a> {
             let start = Instant::now();
             let why = match started {
                 Ok(mut running) => tokio::select! {
-                    exit = running.exit() => format!("the process {}", exit.description),
+                    exit = running.exit() => process_ended(&exit),
                     why = self.until_hung() => why,
                 },
-                Err(error) => io::Error::to_string(&error),
+                Err(error) => Text::from(io::Error::to_string(&error)),
             };
 
             if start.elapsed() > STABLE_AFTER {
@@ -231,7 +241,7 @@ impl<'a> Watch<'a> {
     }
 
     /// Returns when the process has not responded to health checks for too long.
-    async fn until_hung(&self) -> String {
+    async fn until_hung(&self) -> Text {
         let silence = self.instance.spec.config.limits.silence;
         let interval = silence / CHECKS_IN_SILENCE;
         let mut deadline = Instant::now() + silence.max(start_timeout(self.instance, self.prepared));
@@ -271,9 +281,9 @@ impl<'a> Watch<'a> {
         }
     }
 
-    fn silent_for(&self, time: Duration) -> String {
+    fn silent_for(&self, time: Duration) -> Text {
         if self.prepared.entry_point.as_ref().is_some_and(|entry_point| entry_point.check.is_some()) {
-            return format!("the image's HEALTHCHECK has not succeeded for {} s", time.as_secs());
+            return format!("the image's HEALTHCHECK has not succeeded for {} s", time.as_secs()).into();
         }
 
         let hint = match self.instance.spec.order.program.health.kind {
@@ -283,11 +293,11 @@ impl<'a> Watch<'a> {
             HealthKind::Http { .. } => " to its health check",
             HealthKind::Port | HealthKind::Process => "",
         };
-        format!("the process has not responded for {} s{hint}", time.as_secs())
+        format!("the process has not responded for {} s{hint}", time.as_secs()).into()
     }
 
     /// Repeats the health check until the process responds. Returns the reason if the response is unhealthy.
-    async fn answer(&self) -> Option<String> {
+    async fn answer(&self) -> Option<Text> {
         let mut pause = SILENT_INTERVAL;
         loop {
             match health::check(self.instance, self.prepared, Depth::FirstResponse).await {

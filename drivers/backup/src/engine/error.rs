@@ -2,7 +2,7 @@
 
 use std::io;
 
-use crate::vault::VaultError;
+use crate::{texts, vault::VaultError};
 
 const DETAIL_CHARS_MAX: usize = 400;
 pub(super) const DATA_LOST: &str = "its data on the target is damaged or lost";
@@ -12,54 +12,37 @@ pub type Result<T> = std::result::Result<T, Error>;
 /// An error of the backup engine. The messages do not name the target or the server; the caller adds both.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    #[error("{0} is not installed on the server. Install it: apt-get install {0}")]
+    #[error("{}", texts::not_installed_on_server_install(.0).colon(&format!("apt-get install {}", .0)))]
     NotInstalled(&'static str),
-    #[error("the target does not answer ({0}). Check that it is running, and that the server can reach it")]
+    #[error("{}", texts::target_does_not_answer_check(.0))]
     Unreachable(String),
-    #[error("the target refused the login ({0}). Check the account, and its password or key")]
+    #[error("{}", texts::target_refused_login_check_account(.0))]
     LoginRefused(String),
-    #[error(
-        "the target's SSH host key is not the pinned one: the host was reinstalled, or another host answers at its address. \
-         Before you accept a new key, print its fingerprint on the host: ssh-keygen -l -f /etc/ssh/ssh_host_ed25519_key.pub"
-    )]
+    #[error("{}", texts::target_ssh_host_key_not(&"ssh-keygen -l -f /etc/ssh/ssh_host_ed25519_key.pub"))]
     HostKeyChanged,
-    #[error(
-        "the target's TLS certificate is not trusted ({0}). Check its name, its expiry and the target's CA"
-    )]
+    #[error("{}", texts::target_tls_certificate_not_trusted(.0))]
     Untrusted(String),
-    #[error(
-        "the target denied access ({0}). Check the account's permissions and the path. An SFTP account that is confined to a \
-         directory sees that directory as /"
-    )]
+    #[error("{}", texts::target_denied_access_check_account(.0))]
     Denied(String),
-    #[error("the target is full ({0}). Add space or quota there, or shorten the retention")]
+    #[error("{}", texts::target_full_add_space_or(.0))]
     Full(String),
-    #[error("{0} is listed in /etc/fstab, but is not mounted. Mount it: mount --all")]
+    #[error("{}", texts::listed_in_etc_fstab_but(.0))]
     NotMounted(String),
-    #[error(
-        "the backups are not at the target's location. Check the path, and that its disk or share is mounted: findmnt"
-    )]
+    #[error("{}", texts::backups_not_at_target_location())]
     Missing,
-    #[error(
-        "the location holds other backups than when the target was added. Check which disk or share is mounted: findmnt"
-    )]
+    #[error("{}", texts::location_holds_other_backups_than())]
     Replaced,
-    #[error(
-        "the repository was deleted in the bucket, and exists only as earlier versions. Recover it before their locks end: \
-         scpctl backup target run NAME --undelete"
-    )]
+    #[error("{}", texts::repository_was_deleted_in_bucket().colon(&"scpctl backup target run NAME --undelete"))]
     Hidden,
-    #[error("the location holds the backups of another city. Choose an empty folder or prefix")]
+    #[error("{}", texts::location_holds_backups_another_city())]
     OtherCity,
-    #[error("the password does not open the repository. Check that the backups belong to this city")]
+    #[error("{}", texts::password_does_not_open_repository())]
     WrongPassword,
-    #[error(
-        "the repository is in use ({0}). Try again later; the lock of a lost server expires after 30 minutes"
-    )]
+    #[error("{}", texts::repository_in_use_try_again(.0))]
     Busy(String),
-    #[error("the repository is damaged ({0}). Check the target's disks")]
+    #[error("{}", texts::repository_damaged_check_target_disks(.0))]
     Damaged(String),
-    #[error("{path} cannot be read from the backup ({why}). For other backups, see: scpctl backup list")]
+    #[error("{}", texts::cannot_be_read_from_backup(path, why).colon(&"scpctl backup list"))]
     Unreadable { path: String, why: String },
     /// Reading the data to be backed up failed. The backup target is not at fault.
     #[error("no backup was saved, because {path} cannot be read: {why}")]

@@ -6,6 +6,7 @@ use serde::Deserialize;
 use tokio::process::Command;
 
 use super::{Error, Result, process::run_tool};
+use crate::texts;
 
 const NETWORK_FILE_SYSTEMS: [&str; 10] = [
     "nfs",
@@ -59,9 +60,7 @@ pub async fn inspect_folder(folder: &str) -> Result<FolderInfo> {
     let mount = match found {
         Ok(mut stacked) => stacked.pop().ok_or(Error::Missing)?,
         Err(Error::Failed(why)) => {
-            return Err(Error::Invalid(format!(
-                "{folder} is not a folder on the server ({why}). Mount or create it"
-            )));
+            return Err(Error::Invalid(texts::not_folder_on_server_mount(&folder, &why).into()));
         }
         Err(error) => return Err(error),
     };

@@ -13,6 +13,7 @@ use sha2::{Digest, Sha256};
 use tokio::process::Command;
 
 use super::{Error, Result, access::MemoryFile, process::run_tool};
+use crate::texts;
 
 const PACKAGE: &str = "openssh-client";
 /// Time limit of `ssh-keyscan`. It is longer than the timeout that the program is given.
@@ -72,7 +73,7 @@ impl Sftp {
                 ("publickey", file.path(), "/dev/null".to_owned(), file)
             }
             TargetCredentials::None | TargetCredentials::S3 { .. } => {
-                return Err(Error::Invalid("an SFTP target needs a password or a private key".into()));
+                return Err(Error::Invalid(texts::sftp_target_needs_password_or().into()));
             }
         };
 
@@ -158,10 +159,10 @@ pub async fn fetch_host_keys(host: &str, port: u16) -> Result<Vec<String>> {
     keys.sort();
 
     match keys.is_empty() {
-        true if tunnel.is_some() => Err(Error::Unreachable(format!(
-            "no SSH server was found through the outbound proxy. See why: scpctl proxy test sftp://{host}:{port}"
-        ))),
-        true => Err(Error::Unreachable(format!("no SSH server was found at {host}, port {port}"))),
+        true if tunnel.is_some() => Err(Error::Unreachable(
+            texts::no_ssh_server_was_found().colon(&format!("scpctl proxy test sftp://{host}:{port}")).into(),
+        )),
+        true => Err(Error::Unreachable(texts::no_ssh_server_was_found_at(&host, &port).into())),
         false => Ok(keys),
     }
 }

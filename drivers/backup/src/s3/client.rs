@@ -6,12 +6,16 @@ use data_encoding::BASE64;
 use md5::{Digest as _, Md5};
 use reqwest::{RequestBuilder, Response, StatusCode, Url, header, redirect::Policy};
 use rusty_s3::{Credentials, Method, UrlStyle, signing::sign};
-use scp_model::backup::target::{TargetCredentials, TargetLocation};
+use scp_model::{
+    Text,
+    backup::target::{TargetCredentials, TargetLocation},
+};
 use serde::{Deserialize, de::DeserializeOwned};
 use time::OffsetDateTime;
 
 use crate::{
     rest::{RepositoryFile, Result},
+    texts,
     vault::{VaultError, failed},
 };
 
@@ -96,7 +100,7 @@ impl Bucket {
             TargetCredentials::S3 { access_key, secret_key },
         ) = (location, credentials)
         else {
-            return Err(failed("an S3 target needs a bucket, an access key and a secret key"));
+            return Err(failed(texts::s3_target_needs_bucket_access()));
         };
 
         let prefix = if prefix.is_empty() { String::new() } else { format!("{prefix}/") };
@@ -106,7 +110,7 @@ impl Bucket {
                 .split_terminator('/')
                 .any(|segment| matches!(segment, "" | "." | ".."))
         {
-            return Err(failed(format!("{bucket}/{prefix} is not a valid bucket and prefix")));
+            return Err(failed(texts::not_valid_bucket_prefix(&format!("{bucket}/{prefix}"))));
         }
 
         let address = Url::parse(endpoint)
@@ -161,20 +165,15 @@ impl Bucket {
 
         let cause = format!("{status} {code} {message}");
         let cause: String = cause.chars().filter(|c| !c.is_control()).take(MESSAGE_CHARACTERS_MAX).collect();
-        let text = format!(
-            "s3:{} failed in the bucket {} ({})",
-            request.action,
-            self.address.name(),
-            cause.trim_end()
-        );
+        let text = texts::s3_failed_in_bucket(&request.action, &self.address.name(), &cause.trim_end());
 
         if status == StatusCode::TOO_MANY_REQUESTS
             || status.is_server_error() && status != StatusCode::NOT_IMPLEMENTED
         {
-            return Err(VaultError::Unreachable(text));
+            return Err(VaultError::Unreachable(text.into()));
         }
 
-        Err(failed(format!("{text}. {}", remedy(&code))))
+        Err(failed(text.then(&remedy(&code))))
     }
 
     fn signed(&self, request: &Request) -> Result<RequestBuilder> {
@@ -198,24 +197,24 @@ impl Bucket {
     }
 }
 
-fn remedy(code: &str) -> &'static str {
+fn remedy(code: &str) -> Text {
     match code {
-        "InvalidAccessKeyId" | "SignatureDoesNotMatch" => "Check the access key and the secret key",
-        "AccessDenied" => "Grant that permission to the access key, and check this server's clock",
-        "RequestTimeTooSkewed" => "Check this server's clock",
+        "InvalidAccessKeyId" | "SignatureDoesNotMatch" => texts::check_access_key_secret_key(),
+        "AccessDenied" => texts::grant_permission_access_key_check(),
+        "RequestTimeTooSkewed" => texts::check_server_clock(),
         "PermanentRedirect" | "AuthorizationQueryParametersError" | "IllegalLocationConstraintException" => {
-            "Use the bucket's region and that region's endpoint"
+            texts::use_bucket_region_region_endpoint()
         }
-        "BucketAlreadyExists" | "InvalidBucketName" => "Choose another name for the bucket",
-        _ => "Check the endpoint and the bucket's settings",
+        "BucketAlreadyExists" | "InvalidBucketName" => texts::choose_another_name_for_bucket(),
+        _ => texts::check_endpoint_bucket_settings(),
     }
 }
 
 pub(super) fn transport_error(error: reqwest::Error) -> VaultError {
     let error = error.without_url();
     let causes = std::iter::successors(error.source(), |&cause| cause.source());
-    let text = format!("the connection to the S3 server failed: {error}");
-    VaultError::Unreachable(causes.fold(text, |text, cause| format!("{text}: {cause}")))
+    let text = texts::connection_s3_server_failed(&error);
+    VaultError::Unreachable(causes.fold(text, |text, cause| text.colon(&cause)).into())
 }
 
 pub(super) async fn small_body(mut response: Response) -> Result<Vec<u8>> {

@@ -11,7 +11,7 @@ use super::{
     Bucket, DAY_S, XML_NAMESPACE,
     client::{Request, xml},
 };
-use crate::{rest::Result, vault::failed};
+use crate::{rest::Result, texts, vault::failed};
 
 const ENABLED: &str = "Enabled";
 pub(super) const COMPLIANCE: &str = "COMPLIANCE";
@@ -65,17 +65,11 @@ impl BucketStatus {
     /// Fails unless the bucket can protect backups from an intruder.
     pub fn require_lock(&self) -> Result<()> {
         if !self.has_object_lock || !self.is_versioned {
-            return Err(failed(
-                "the bucket has no object lock, so anybody with the city's access key can destroy the backups. Enable versioning \
-                 and object lock, or name a bucket that does not exist: it is then created with both",
-            ));
+            return Err(failed(texts::bucket_has_no_object_lock()));
         }
 
         if self.default_retention.as_ref().is_some_and(|retention| retention.mode != COMPLIANCE) {
-            return Err(failed(
-                "the bucket's default retention has the mode GOVERNANCE, which privileged users can bypass. Remove the default \
-                 retention, or change its mode to COMPLIANCE",
-            ));
+            return Err(failed(texts::bucket_default_retention_has_mode()));
         }
 
         Ok(())
@@ -129,12 +123,7 @@ impl Bucket {
 
     pub(super) async fn status(&self) -> Result<BucketStatus> {
         let status = self.inspect().await?;
-        status.ok_or_else(|| {
-            failed(format!(
-                "the bucket {} does not exist. Check its name and the endpoint",
-                self.address.name()
-            ))
-        })
+        status.ok_or_else(|| failed(texts::bucket_does_not_exist_check(&self.address.name())))
     }
 }
 

@@ -17,6 +17,7 @@ use super::RunningMember;
 use crate::{
     secrets::Secrets,
     storage::{self, Disk, Mounted, encrypted, health},
+    texts,
 };
 
 /// Delay before a failed encryption or resize of the disk is retried. It is long, because each attempt stops
@@ -60,7 +61,7 @@ impl RunningMember {
     pub(super) async fn sync_disk(&mut self) -> io::Result<()> {
         let synced = health::sync(&self.place.paths.mounted(self.place.database)).await;
         self.disk.has_lost_writes |= synced.is_err();
-        synced.map_err(|error| io::Error::other(format!("a write to its disk has failed: {error}")))
+        synced.map_err(|error| io::Error::other(texts::disk_write_failed_error(&error)))
     }
 
     /// Kills the engine and unmounts a file system that has failed. To the database that is a power cut.

@@ -7,7 +7,7 @@
 use std::io;
 
 use scp_model::{
-    Fact,
+    Fact, Text,
     fact::{MemberFact, MemberRun},
     op::{EnsureMember, Role},
 };
@@ -21,7 +21,7 @@ pub(super) fn reason(place: &MemberHome, role: &Role) -> Option<MemberRun> {
     match role {
         Role::Dormant => Some(MemberRun::Starting),
         Role::Primary { .. } | Role::Replica { .. } | Role::Halted => {
-            place.require_disk().err().map(|error| MemberRun::Failing(error.to_string()))
+            place.require_disk().err().map(|error| MemberRun::Failing(Text::of(&error)))
         }
     }
 }

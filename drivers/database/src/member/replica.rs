@@ -18,7 +18,7 @@ use super::{PAUSE, RunningMember};
 use crate::{
     backup::{Standby, aside, catch_up},
     engine::{Engine, Mode, Replay, SHUTDOWN_TIMEOUT, Seen, vitals::Vitals},
-    storage,
+    storage, texts,
 };
 
 /// A replica that neither follows nor replays for this long has diverged from its primary.
@@ -279,7 +279,7 @@ impl RunningMember {
             }
 
             let left = vitals.while_working(SHUTDOWN_TIMEOUT, engine.left_over()).await;
-            let left = left.unwrap_or_else(|| Err(io::Error::other("the primary does not answer")));
+            let left = left.unwrap_or_else(|| Err(io::Error::other(texts::primary_does_not_answer())));
             let keys = site.backup_keys();
             let saved = match left {
                 Ok(Some(left)) => aside::put_by(&self.place.aside(), keys, &left).await,
@@ -339,7 +339,7 @@ impl RunningMember {
         if let Err(error) = engine.copy().await {
             let is_early = engine.reach().await.is_err();
             return Err(if is_early {
-                io::Error::other("it waits for the primary to answer")
+                io::Error::other(texts::waits_for_primary_to_answer())
             } else {
                 error
             });

@@ -6,7 +6,7 @@ use std::sync::{
 };
 
 use scp_model::{
-    Fact,
+    Fact, Text,
     fact::{MemberFact, MemberRun},
     op::{EnsureMember, Role},
 };
@@ -15,9 +15,8 @@ use tokio::{sync::watch, time::sleep};
 use super::{
     PAUSE, RunningMember, Tells, dormant, is_same_role,
     pace::{ExitWatch, HURRIED},
-    thread::DISK_HANGS,
 };
-use crate::place::MemberHome;
+use crate::{place::MemberHome, texts};
 
 /// Runs a member until its channel of requests closes.
 pub(super) async fn run(
@@ -69,8 +68,10 @@ pub(super) async fn run(
             None => continue,
             // A successful poll does not prove that the disk works, because the engine answers polls from
             // memory.
-            Some(Ok(_)) if is_disk_hung.load(Ordering::Relaxed) => MemberRun::Failing(DISK_HANGS.into()),
-            Some(turn) => turn.unwrap_or_else(|error| MemberRun::Failing(error.to_string())),
+            Some(Ok(_)) if is_disk_hung.load(Ordering::Relaxed) => {
+                MemberRun::Failing(texts::disk_completed_no_request())
+            }
+            Some(turn) => turn.unwrap_or_else(|error| MemberRun::Failing(Text::of(&error))),
         };
 
         let holds_clients = member.held_since.is_some() && matches!(run, MemberRun::Serving { .. });

@@ -9,7 +9,7 @@ use scp_model::op::{EnsureMember, Role};
 use tokio::time::Instant;
 
 use super::RunningMember;
-use crate::{engine::Engine, witness::Witnesses};
+use crate::{engine::Engine, texts, witness::Witnesses};
 
 /// With this file in a member's directory, an administrator forces stale data to be used.
 const ACCEPT_STALE: &str = "accept-older-data";
@@ -93,7 +93,7 @@ impl RunningMember {
     /// Fails unless the member still has all the data that it has acknowledged.
     pub(super) fn require_data(&mut self, order: &EnsureMember) -> io::Result<()> {
         if !self.note().is_made || self.note().is_rewinding || self.has_former_data(order) {
-            return Err(io::Error::other("its data is missing or incomplete, so it cannot be the primary"));
+            return Err(io::Error::other(texts::data_missing_cannot_be_primary()));
         }
 
         if self.is_stale {

@@ -14,9 +14,8 @@ use scp_model::{Fact, fact::MemberRun, op::EnsureMember};
 use tokio::{runtime, sync::watch, task::AbortHandle, time::sleep};
 
 use super::Tells;
-use crate::{place::MemberHome, storage::health};
+use crate::{place::MemberHome, storage::health, texts};
 
-pub(super) const DISK_HANGS: &str = "its disk has completed no request for a minute";
 const CLEANUP_POLL: Duration = Duration::from_secs(1);
 
 /// The thread that runs a member until this is dropped. The engine keeps running afterwards.
@@ -48,7 +47,7 @@ impl MemberThread {
         let disk_watch = tokio::spawn(health::watch_for_hang(at, move |is_hung| {
             is_disk_hung.store(is_hung, Ordering::Relaxed);
             if is_hung {
-                said.send_modify(|fact| fact.run = MemberRun::Failing(DISK_HANGS.into()));
+                said.send_modify(|fact| fact.run = MemberRun::Failing(texts::disk_completed_no_request()));
                 let _ = facts.try_send(Fact::Member(said.borrow().clone()));
             }
         }));

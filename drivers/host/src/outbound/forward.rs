@@ -16,6 +16,7 @@ use tokio::{
 };
 
 use super::CONNECT_TIMEOUT;
+use crate::texts;
 
 const HEAD_BYTES_MAX: usize = 32 << 10;
 /// Maximum number of headers in a request, as in hyper.
@@ -60,10 +61,10 @@ async fn exchange(proxy: &OutboundProxy, head: &str) -> io::Result<(TcpStream, u
             .split_whitespace()
             .nth(1)
             .and_then(|word| word.parse::<u16>().ok());
-        io::Result::Ok((stream, status.ok_or_else(|| io::Error::other("its response is not HTTP"))?, head))
+        io::Result::Ok((stream, status.ok_or_else(|| io::Error::other(texts::response_not_http()))?, head))
     };
 
-    exchanged.await.map_err(|error| io::Error::other(format!("cannot use the proxy {}: {error}", proxy.url)))
+    exchanged.await.map_err(|error| io::Error::other(texts::cannot_use_proxy(&proxy.url, &error)))
 }
 
 /// Opens a tunnel with `CONNECT`.
@@ -74,12 +75,12 @@ pub async fn connect(proxy: &OutboundProxy, host: &str, port: u16) -> io::Result
         exchange(proxy, &format!("CONNECT {target} HTTP/1.1\r\nHost: {target}\r\n")).await?;
     let why = match status {
         200..300 => return Ok(stream),
-        407 if proxy.login.is_some() => "refuses the login".to_owned(),
-        407 => "needs a login".to_owned(),
-        403 | 405 => format!("forbids connections to {target}"),
-        _ => format!("cannot reach {target}"),
+        407 if proxy.login.is_some() => texts::refuses_login(),
+        407 => texts::needs_login(),
+        403 | 405 => texts::forbids_connections(&target),
+        _ => texts::cannot_reach(&target),
     };
-    Err(io::Error::other(format!("the proxy {} {why} (status {status})", proxy.url)))
+    Err(io::Error::other(texts::proxy_status(&proxy.url, &why, &status)))
 }
 
 /// Responds with an error. Most clients show only its status line.

@@ -369,7 +369,11 @@ impl Shares {
         let usage = self.query_usage(volume, &mut None).await;
         let usage =
             usage.map_err(|error| verdict(&files, Err(error)).expect_err("an error stays an error"))?;
-        files.export().ping().await.map_err(|_| io::Error::other("the share's export has ended"))?;
+        files
+            .export()
+            .ping()
+            .await
+            .map_err(|_| io::Error::other(scp_model::texts::share_export_has_ended()))?;
         Ok(usage)
     }
 
@@ -382,7 +386,7 @@ impl Shares {
     /// Queries ganesha, through the connection in `kept` if that works.
     async fn query_usage(&self, volume: ResourceId, kept: &mut Option<Probe>) -> io::Result<Usage> {
         if !self.server_files(volume).device().exists() {
-            return Err(io::Error::other("its file system is not mounted yet"));
+            return Err(io::Error::other(scp_model::texts::file_system_not_mounted_yet()));
         }
 
         let probe = match kept.take().filter(|probe| !probe.connection.is_closed()) {

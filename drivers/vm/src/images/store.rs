@@ -222,17 +222,15 @@ pub fn disk_error(doing: &str, dir: &Path, error: &io::Error) -> DriverError {
     match error.kind() {
         io::ErrorKind::QuotaExceeded => DriverError::DiskFull {
             doing: doing.to_owned(),
-            why: "its share of the system disk is full: the server keeps the rest for volumes, databases and other \
-                  projects; nothing half-written was kept"
-                .into(),
+            why: scp_model::texts::share_of_system_disk_full(),
         },
         io::ErrorKind::StorageFull => DriverError::DiskFull {
             doing: doing.to_owned(),
             why: format!(
                 "the disk that holds {} is full; free space there (`scpctl image delete IMAGE`, or a larger disk); \
                  nothing half-written was kept",
-                dir.display()
-            ),
+dir.display()
+).into(),
         },
         _ => DriverError::retryable(doing, format!("{}: {error}", dir.display())),
     }

@@ -131,7 +131,9 @@ impl Files {
         let seed = crate::seed::build(order).map_err(|error| DriverError::terminal(&doing, error))?;
         let prepared = tokio::task::spawn_blocking(move || files.place_base_and_seed(&wanted, &seed)).await;
         prepared.expect("preparing a disk does not panic").map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound => DriverError::retryable(&doing, "its image is not on this node yet"),
+            io::ErrorKind::NotFound => {
+                DriverError::retryable(&doing, scp_model::texts::image_not_on_node_yet())
+            }
             _ => disk_error(&doing, &error),
         })?;
 

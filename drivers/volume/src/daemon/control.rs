@@ -19,7 +19,7 @@ use tokio::{
 };
 
 use super::{Daemon, Opening, snapshots::Wanted};
-use crate::snapshots::SnapshotTag;
+use crate::{snapshots::SnapshotTag, texts};
 
 /// Timeout of a request, which takes milliseconds unless the disk hangs.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(20);
@@ -71,7 +71,7 @@ pub(crate) async fn send(socket: &Path, request: &Request) -> io::Result<Option<
     };
 
     let answered = scp_host::patience::timeout(ANSWERED_WITHIN, exchange).await;
-    answered.map_err(|_| io::Error::other("the replica's process does not answer"))?
+    answered.map_err(|_| io::Error::other(texts::replica_process_does_not_answer()))?
 }
 
 async fn receive(stream: &mut UnixStream) -> io::Result<Request> {

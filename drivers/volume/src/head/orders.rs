@@ -12,6 +12,7 @@ use tokio::{
 };
 
 use super::{Config, Event, HOLD_MAX, Traffic, probe::Fault, zero_damaged};
+use crate::texts;
 
 /// Response timeout for a live head. A flush may take longer.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(5);
@@ -158,7 +159,7 @@ async fn tell<T: DeserializeOwned>(socket: &Path, told: &Told, within: Duration)
         let line = line.ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))?;
         Ok(serde_json::from_str(&line)?)
     };
-    timeout(within, answer).await.map_err(|_| io::Error::other("the head does not answer"))?
+    timeout(within, answer).await.map_err(|_| io::Error::other(texts::head_does_not_answer()))?
 }
 
 pub async fn order(socket: &Path, order: &EnsureHead) -> io::Result<Said> {
@@ -180,7 +181,7 @@ pub(crate) async fn zero_damaged(socket: &Path) -> io::Result<Vec<u64>> {
 pub(crate) async fn probe(socket: &Path) -> io::Result<()> {
     match tell::<Result<(), Fault>>(socket, &Told::Probe, 2 * ANSWERED_WITHIN).await {
         Ok(outcome) => Ok(outcome?),
-        Err(_) => Err(io::Error::other("the volume's head does not answer")),
+        Err(_) => Err(io::Error::other(texts::volume_head_does_not_answer())),
     }
 }
 
@@ -243,7 +244,7 @@ async fn request(lines: &mut Lines<BufReader<UnixStream>>, told: &Told, refused:
     match timeout(HOLD_MAX, answer).await {
         Ok(Ok(Some(line))) => Ok(serde_json::from_str(&line)?),
         Ok(Ok(None) | Err(_)) => Err(io::Error::other(refused)),
-        Err(_) => Err(io::Error::other("its head does not answer")),
+        Err(_) => Err(io::Error::other(texts::its_head_does_not_answer())),
     }
 }
 

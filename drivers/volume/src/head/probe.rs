@@ -7,7 +7,10 @@ use serde::{Deserialize, Serialize};
 use tokio::{sync::oneshot, time::Instant};
 
 use super::{Event, Head, guest::Answers};
-use crate::core::{Command, Errno, Range};
+use crate::{
+    core::{Command, Errno, Range},
+    texts,
+};
 
 /// `ENOSPC` of `errno.h`.
 pub(super) const NO_SPACE: Errno = 28;
@@ -19,11 +22,11 @@ const REFUSAL_LASTS: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Serialize, Deserialize, thiserror::Error)]
 pub(super) enum Fault {
-    #[error("writes wait because the disk of a replica is full")]
+    #[error("{}", texts::writes_wait_because_disk_replica())]
     Full,
-    #[error("requests wait for a replica or its disk")]
+    #[error("{}", texts::requests_wait_for_replica_or())]
     Waiting,
-    #[error("a request has failed: {}", io::Error::from_raw_os_error(.0.cast_signed()))]
+    #[error("{}", texts::request_has_failed().colon(&io::Error::from_raw_os_error(.0.cast_signed())))]
     Failed(Errno),
 }
 

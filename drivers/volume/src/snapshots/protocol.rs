@@ -18,6 +18,7 @@ use crate::{
     head::HOLD_MAX,
     native::{self, Status},
     nbd::pipeline::REPLY_TIMEOUT,
+    texts,
 };
 
 /// Prefix of a snapshot's NBD export name, followed by the snapshot's id.
@@ -101,7 +102,7 @@ pub(crate) async fn take(paths: &Paths, volume: ResourceId, tag: SnapshotTag) ->
 pub(crate) async fn connect(paths: &Paths, volume: ResourceId) -> io::Result<UnixStream> {
     let _turn = lock(paths, volume).await?;
     let connected = UnixStream::connect(paths.copy_socket(volume)).await;
-    connected.map_err(|error| io::Error::other(format!("the replica's process does not answer: {error}")))
+    connected.map_err(|error| io::Error::other(texts::replica_process_does_not_answer().colon(&error)))
 }
 
 pub(crate) fn ensure_supported(paths: &Paths, volume: ResourceId) -> io::Result<()> {

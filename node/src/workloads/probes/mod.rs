@@ -45,7 +45,7 @@ pub(crate) async fn answer(
 
     let readable = |outcome| match outcome {
         // Release 0.4 cannot read this variant.
-        Outcome::Refused(refusal) if state.level < Level::FIFTH => Outcome::Failed(refusal.english().into()),
+        Outcome::Refused(refusal) if state.level < Level::FIFTH => Outcome::Failed(refusal.text()),
         other => other,
     };
     outcomes.into_iter().map(readable).collect()

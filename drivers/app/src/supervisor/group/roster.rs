@@ -160,7 +160,7 @@ impl Roster {
             // Ignore the health of a one-shot service: a migration often uses a web server's image, and so
             // inherits its health check.
             InstanceRun::Unhealthy(why) if !member.is_one_shot => {
-                member.last_failure = why;
+                member.last_failure = why.into();
                 member.enter(Phase::Unhealthy, now);
             }
             InstanceRun::Healthy(_) | InstanceRun::Degraded(_) | InstanceRun::Unhealthy(_) => {
@@ -263,7 +263,7 @@ impl Roster {
             self.members.iter().filter(|it| self.routed.as_ref().is_none_or(|name| name == it.0));
         let Some((_, serving)) = essential.find(|it| it.1.meets(StartCondition::Healthy)) else {
             let why = trouble.or(unready.filter(|_| self.has_served));
-            return why.map_or(InstanceRun::Starting, InstanceRun::Unhealthy);
+            return why.map_or(InstanceRun::Starting, |why| InstanceRun::Unhealthy(why.into()));
         };
         self.has_served |= self.has_started || trouble.is_some() || serving.is_settled(now);
 

@@ -158,7 +158,7 @@ fn explained(mut error: CliError, operation: &Operation) -> CliError {
     }
 
     if let Some(late) = operation.error.as_ref().filter(|error| error.code == "timeout") {
-        (error.exit, error.remedy) = (Exit::Timeout, late.remedy.clone());
+        (error.exit, error.remedy) = (Exit::Timeout, late.remedy.as_ref().map(String::from));
     }
 
     match operation.created.is_empty() {

@@ -3,12 +3,12 @@
 //! cloud-init silently ignores user data that it does not recognise, and the VM runs without it. This module therefore checks
 //! the data before anything is created, and warns the user. The data is sent anyway, because not every image uses cloud-init.
 
-use std::path::Path;
+use std::{collections::BTreeMap, path::Path};
 
 use data_encoding::BASE64;
-use saphyr_parser::{Event, Parser};
 use scp_client::input::{text::beginning, user_data};
 use scp_model::vm::USER_DATA_BYTES_MAX;
+use serde::de::IgnoredAny;
 
 use crate::{error::Result, files, output::Out};
 
@@ -91,32 +91,20 @@ fn ignored(bytes: &[u8]) -> Option<String> {
 
 /// Describes where a `#cloud-config` is not valid YAML, or not a list of settings.
 fn fault_in_config(text: &str) -> Option<String> {
-    let mut settings = false;
-    let mut depth = 0u32;
-    for event in Parser::new_from_str(text) {
-        match event {
-            Err(error) => {
-                let line = error.marker().line();
-                let tab = text
-                    .lines()
-                    .nth(line.saturating_sub(1))
-                    .is_some_and(|line| line.trim_start_matches(' ').starts_with('\t'));
-                let why = if tab { "a tab stands where YAML has spaces" } else { error.info() };
-                return Some(format!("line {line} is not YAML: {why}"));
-            }
-            Ok((Event::MappingStart(..), _)) if depth == 0 => (settings, depth) = (true, 1),
-            Ok((Event::MappingStart(..) | Event::SequenceStart(..), _)) => depth += 1,
-            Ok((Event::MappingEnd | Event::SequenceEnd, _)) => depth = depth.saturating_sub(1),
-            // Accept an empty YAML document, such as a file with only comments.
-            Ok((Event::Scalar(value, ..), _)) if depth == 0 && (value.is_empty() || value == "~") => {
-                settings = true
-            }
-            Ok(_) => {}
+    if let Err(error) = serde_yaml_ng::from_str::<IgnoredAny>(text) {
+        let Some(line) = error.location().map(|location| location.line()) else {
+            return Some(format!("it is not YAML: {error}"));
+        };
+        let faulty = text.lines().nth(line.saturating_sub(1)).unwrap_or_default();
+        if faulty.trim_start_matches(' ').starts_with('\t') {
+            return Some(format!("line {line} is not YAML: a tab stands where YAML has spaces"));
         }
+        return Some(format!("line {line} is not YAML: {error}"));
     }
 
-    let is_blank = text.lines().all(|line| line.trim().is_empty() || line.starts_with('#'));
-    (!settings && !is_blank).then(|| "below #cloud-config it has no settings (NAME: VALUE)".into())
+    // An empty document is accepted, such as a file with only comments.
+    let settings = serde_yaml_ng::from_str::<Option<BTreeMap<String, IgnoredAny>>>(text);
+    settings.is_err().then(|| "below #cloud-config it has no settings (NAME: VALUE)".into())
 }
 
 #[cfg(test)]
@@ -129,6 +117,7 @@ mod tests {
             "#cloud-config\n# Olá\nruncmd:\n  - [sh, -c, \"echo a\"]\n",
             "#cloud-config\n",
             "#cloud-config\n{}\n",
+            "#cloud-config\nruncmd:\n  - [wget, -O, -, http://10.0.0.1/a]\n",
             "#cloud-config\nusers:\n- default\n- name: ana\n  ssh_authorized_keys: [a, b]\nwrite_files:\n- content: |\n    a: [\n  path: /x\n",
             "#!/bin/sh\n\techo a\n",
             "## template: jinja\n#cloud-config\nruncmd:\n  - echo {{ v1.local_hostname }}\n",

@@ -15,7 +15,6 @@ pub(crate) fn explained_with(error: &anyhow::Error, mut codes: Codes) -> Text {
 }
 
 scp_model::catalogue! {
-    event_deleted(subject) = "{subject} was deleted";
 
     location_does_not_answer_check() = "the location does not answer. Check that the server can reach it";
 

@@ -287,8 +287,9 @@ fn refusal_to_leave(daemon: &Daemon, error: LifeError) -> Failure {
     let impact = crate::identity::removal::impact(&member.proposer, &state, node, Departure::Removal);
     let is_held = matches!(error, LifeError::Leave(Rejection::InUse { .. }));
     let advice = if is_held { advise_leaving(&state, node, &impact) } else { None };
-    let (detail, held) =
-        advice.map_or((None, None), |RemovalAdvice { detail, remedy }| (detail, Some(remedy)));
+    let (detail, held) = advice.map_or((None, None), |RemovalAdvice { detail, remedy }| {
+        (detail.map(String::from), Some(remedy.into()))
+    });
     // The state's rejections have the node's id.
     let detail = detail.unwrap_or_else(|| error.to_string().replace(&node.to_string(), &name));
     Failure { error, detail, held }

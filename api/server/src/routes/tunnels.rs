@@ -22,7 +22,7 @@ pub(crate) async fn set_tunnels(mut call: Call, Body(body): Body<v1::TunnelsChan
     let is_switched_on = body.encrypted && call.state.tunnel_encryption() != TunnelEncryption::On;
     if is_switched_on && let Some(nodes) = view::tunnels::without_wireguard(&call.state) {
         let detail = format!("tunnels cannot be encrypted: there is no WireGuard on {nodes}");
-        return Err(Problem::new(Code::WrongState, detail).remedy(view::tunnels::INSTALL));
+        return Err(Problem::new(Code::WrongState, detail).remedy(view::tunnels::how_to_install()));
     }
 
     call.commit(Command::SetTunnelEncryption(SetTunnelEncryption { is_on: body.encrypted })).await?;

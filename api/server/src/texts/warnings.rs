@@ -146,6 +146,7 @@ scp_model::catalogue! {
     to_continue_with_damaged_replica() = "To continue with the damaged replica and lose the writes that it lacks, stop its VM, then";
     blocks_intact_on_another_replica() = "Blocks that are intact on another replica are repaired automatically; a VM that reads any other block is paused. Examine the disk, and see what is left and how to continue";
     volume_has(name, places) = "volume {name} has {places}";
+    both(first, rest) = "{first} and {rest}";
     disk_cannot_be_used_volumes(name, on, why, copies) = "disk {name} of {on} cannot be used: {why}; {copies} of volumes on it";
     bring_back_or_replace_after() = "Bring it back, or replace it. After ten minutes its replicas are recreated elsewhere. If it is gone for good, give up the replicas on it";
     disk_full_guests_whose_disks_there(name, on, percent) = "disk {name} of {on} is {percent} % full; guests whose disks are there pause";

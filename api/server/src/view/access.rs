@@ -1,13 +1,16 @@
 //! Warnings about expiring tokens, servers that wait to join, and about networks that overlap the servers' or an external one; and the events
 //! of the two-person rule.
 
-use scp_model::{Kind, compliance::approval::ApprovalEvent, message::english_or, network::spec::Subnet};
+use scp_model::{
+    Kind, Text, compliance::approval::ApprovalEvent, message::english_or, network::spec::Subnet,
+};
 use scp_state::State;
 
 use super::{
     Names,
     warnings::{WARNINGS_EACH, Warnings},
 };
+use crate::{texts, v1};
 
 /// Warns of long-lived tokens that are about to expire, because people forget them. Short-lived tokens are
 /// rotated by programs, and need no warning.
@@ -24,22 +27,21 @@ fn warn_of_expiring_tokens(state: &State, names: Names, out: &mut Warnings) {
 
     for (token, end) in expiring.take(WARNINGS_EACH) {
         let name = names.of(&token.name, token.id);
-        let end = crate::v1::Time(end);
+        let end = v1::Time(end);
         let remedy =
-            format!("Its owner gives the program a new token, then: scpctl token revoke {}", token.id);
-        out.add("token_expiring", format!("API token {name} is in use, and expires at {end}"), remedy)
-            .about(token.id);
+            texts::owner_gives_program_new_token().colon(&format!("scpctl token revoke {}", token.id));
+        out.add("token_expiring", texts::api_token_in_use_expires(&name, &end), remedy).about(token.id);
     }
 }
 
 pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
     warn_of_expiring_tokens(state, names, out);
     for (token, server) in state.applicants().take(WARNINGS_EACH) {
-        let message = format!("server {} waits for an administrator's approval to join", server.name);
-        let remedy = format!(
-            "If its root may be an administrator: scpctl node approve {}. Otherwise: scpctl token revoke {}",
-            server.node, token.id
-        );
+        let message = texts::server_waits_for_administrator_approval(&server.name);
+        let approve =
+            texts::if_root_may_be_administrator().colon(&format!("scpctl node approve {}", server.node));
+        let revoke = texts::otherwise().colon(&format!("scpctl token revoke {}", token.id));
+        let remedy = approve.then(&revoke);
         out.add("join_waiting", message, remedy).about(token.id);
     }
 
@@ -48,15 +50,10 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
         subnets.filter_map(|(resource, subnet)| Some((resource, subnet, state.subnet_conflict(subnet)?)));
     for (resource, subnet, conflict) in overlapping.take(WARNINGS_EACH) {
         let name = names.of(&resource.name, resource.id);
-        let message = format!(
-            "subnet {name} ({}) overlaps {conflict}: floating IPs behind its router do not answer clients from there",
-            subnet.range
-        );
+        let message = texts::subnet_overlaps_floating_ips_behind(&name, &subnet.range, &conflict);
 
-        let remedy = format!(
-            "Move its VMs to a network with another range, then: scpctl subnet delete {}",
-            resource.id
-        );
+        let remedy =
+            texts::move_vms_to_network_with().colon(&format!("scpctl subnet delete {}", resource.id));
         let added = out.add("range_overlap", message, remedy).about(resource.id);
         if resource.project.is_some_and(|project| state.count_of(project, Kind::FloatingIp) > 0) {
             added.failure(format!("subnet {name} cuts off floating IPs"));
@@ -66,9 +63,9 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
 
 /// Returns the `status` notice that tells an upgraded city about join approval. It is shown until an
 /// administrator turns that setting on or off.
-pub(super) fn join_approval_note(state: &State) -> Option<&'static str> {
+pub(super) fn join_approval_note(state: &State) -> Option<Text> {
     let is_undecided = state.city.as_ref().is_some_and(|city| city.requires_join_approval.is_none());
-    let note = "an operator can add a server, and root on a server is an administrator; recommended: scpctl node approval on";
+    let note = texts::operator_can_add_server_root().colon(&"scpctl node approval on");
     is_undecided.then_some(note)
 }
 
@@ -83,21 +80,23 @@ pub(super) fn approval_word(event: &ApprovalEvent) -> &'static str {
     }
 }
 
-pub(super) fn approval_clause(event: &ApprovalEvent) -> String {
+pub(super) fn approval_sentence(subject: &Text, event: &ApprovalEvent) -> Text {
     match event {
-        ApprovalEvent::RuleSet { approvers: 0 } => "no longer has a two-person rule of its own".into(),
-        ApprovalEvent::RuleSet { approvers } => format!("has a two-person rule with {approvers} approvers"),
+        ApprovalEvent::RuleSet { approvers: 0 } => texts::event_no_longer_has_two_person(subject),
+        ApprovalEvent::RuleSet { approvers } => texts::event_has_two_person_rule_with(subject, approvers),
         ApprovalEvent::Requested { number, what, messages } => {
-            format!("has the new request {number}: {}", english_or(messages, what))
+            texts::event_has_new_request(subject, number, &english_or(messages, what))
         }
-        ApprovalEvent::Agreed { number, is_approved: true } => format!("has approved request {number}"),
+        ApprovalEvent::Agreed { number, is_approved: true } => {
+            texts::event_has_approved_request(subject, number)
+        }
         ApprovalEvent::Agreed { number, is_approved: false } => {
-            format!("has one of two approvals for request {number}")
+            texts::event_has_one_two_approvals_for(subject, number)
         }
-        ApprovalEvent::Closed { number } => format!("has closed request {number}"),
-        ApprovalEvent::Used { number } => format!("has used approval {number}"),
+        ApprovalEvent::Closed { number } => texts::event_has_closed_request(subject, number),
+        ApprovalEvent::Used { number } => texts::event_has_used_approval(subject, number),
         ApprovalEvent::EmergencyAccess { who, reason, until, .. } => {
-            format!("is open to {who} in an emergency until {}: {reason}", crate::v1::Time(*until))
+            texts::event_open_to_in_emergency_until(subject, who, &v1::Time(*until), reason)
         }
     }
 }

@@ -1,9 +1,10 @@
 //! Events and warnings of applications and certificates.
 
 use scp_model::{
-    Timestamp,
+    Text, Timestamp,
     app::status::AppEvent,
     site::{Certificate, Issued},
+    texts as terms,
     unit::sandbox::Power,
 };
 use scp_state::{State, apps::AppRecord};
@@ -16,7 +17,7 @@ use super::{
     verdict::certificate_replacement,
     warnings::{WARNINGS_EACH, Warnings},
 };
-use crate::v1;
+use crate::{texts, v1};
 
 /// Time within which a service is expected to recover. Replacing an instance takes seconds.
 const RECOVERED_WITHIN_MS: u64 = 60_000;
@@ -37,25 +38,29 @@ pub(super) fn word(event: &AppEvent) -> &'static str {
     }
 }
 
-pub(super) fn clause(state: &State, event: &AppEvent) -> String {
+pub(super) fn sentence(state: &State, subject: &Text, event: &AppEvent) -> Text {
     let name = |node| node_reference(state, node).name;
     match event {
-        AppEvent::ReleaseCreated { release } => format!("has the new release {release}"),
-        AppEvent::ReleaseLive { release } => format!("serves release {release}"),
-        AppEvent::ReleaseFailed { release, why } => format!("could not roll out release {release}: {why}"),
+        AppEvent::ReleaseCreated { release } => texts::event_has_new_release(subject, release),
+        AppEvent::ReleaseLive { release } => texts::event_serves_release(subject, release),
+        AppEvent::ReleaseFailed { release, why } => {
+            texts::event_could_not_roll_out_release(subject, release, why)
+        }
         AppEvent::InstancePlaced { job, release, node } => {
-            format!("starts {} of release {release} on node {}", job.label(), name(*node))
+            terms::event_starts_release_on_node(subject, &job.label(), release, &name(*node))
         }
         AppEvent::InstanceUnhealthy { job, node, why } => {
-            format!("has the unhealthy instance {} on node {}: {why}", job.label(), name(*node))
+            texts::event_has_unhealthy_instance_on_node(subject, &job.label(), &name(*node), why)
         }
         AppEvent::InstanceFailed { job, node, why } => {
-            format!("lost {} on node {}: {why}", job.label(), name(*node))
+            terms::event_lost_on_node(subject, &job.label(), &name(*node), why)
         }
-        AppEvent::TaskCreated { task } => format!("has the new task {task}"),
-        AppEvent::TaskEnded { task, failure: None } => format!("has finished task {task}"),
-        AppEvent::TaskEnded { task, failure: Some(why) } => format!("could not finish task {task}: {why}"),
-        AppEvent::Scaled { instances } => format!("scales to {instances} instances because of its load"),
+        AppEvent::TaskCreated { task } => texts::event_has_new_task(subject, task),
+        AppEvent::TaskEnded { task, failure: None } => texts::event_has_finished_task(subject, task),
+        AppEvent::TaskEnded { task, failure: Some(why) } => {
+            texts::event_could_not_finish_task(subject, task, why)
+        }
+        AppEvent::Scaled { instances } => texts::event_scales_to_instances_because_load(subject, instances),
     }
 }
 

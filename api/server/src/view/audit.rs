@@ -8,7 +8,7 @@ use scp_backend::{
     countersign::shown,
 };
 use scp_model::{
-    Actor, Command, Rejection, Subject,
+    Actor, Command, Rejection, Subject, Text,
     backup::vault::{VaultChange, VaultReport},
     command::{Access, Attempt, AuditConflict, RecordAccess, RecordAttempt},
     unit::sandbox::Power,
@@ -16,7 +16,10 @@ use scp_model::{
 use scp_state::State;
 
 use super::{audit_changes::changes, project_reference, warnings::Warnings};
-use crate::v1::{self, AuditOutcome};
+use crate::{
+    texts,
+    v1::{self, AuditOutcome},
+};
 
 /// Converts audit entries, keeping their order. A failed access is shown with the outcome that a later entry
 /// records for it.
@@ -392,39 +395,34 @@ pub(crate) fn countersignatures(state: &State) -> Vec<v1::AuditCountersignature>
         signed_at: witness.signed_at.into(),
         ours: witness.ours.map(shown),
         theirs: shown(witness.theirs),
-        conflict: witness.conflict.map(|found| conflict(treaty.name.as_str(), found)),
+        conflict: witness.conflict.map(|found| conflict(treaty.name.as_str(), found).into()),
         document: witness.document.clone(),
     });
     all.collect()
 }
 
-fn conflict(city: &str, conflict: AuditConflict) -> String {
+fn conflict(city: &str, conflict: AuditConflict) -> Text {
     match conflict {
-        AuditConflict::Ours(it) => {
-            format!("this city's audit log lacks entry {} as {city} countersigned it", it.index)
-        }
-        AuditConflict::Theirs(it) => {
-            format!("the audit log of {city} lacks entry {} as this city countersigned it", it.index)
-        }
+        AuditConflict::Ours(it) => texts::city_audit_log_lacks_entry(&it.index, &city),
+        AuditConflict::Theirs(it) => texts::audit_log_lacks_entry_as(&city, &it.index),
     }
 }
 
 pub(super) fn warn(state: &State, out: &mut Warnings) {
     for (treaty, witness) in state.audit_witnesses() {
         let Some(found) = witness.conflict else { continue };
-        let message = format!("{}: it was rewritten or rolled back", conflict(treaty.name.as_str(), found));
-        let remedy = "Save the evidence in both cities: scpctl audit verify --output json";
+        let message = texts::rewritten_or_rolled_back(&conflict(treaty.name.as_str(), found));
+        let remedy = texts::save_evidence_in_both_cities().colon(&"scpctl audit verify --output json");
         out.add("audit_log_conflict", message, remedy).about(&treaty.name);
     }
 }
 
 pub(super) fn warn_of_files(node: &str, service: &ServiceHealth, out: &mut Warnings) {
-    let message =
-        format!("the audit log on {node} fails its check: {}", service.error.as_deref().unwrap_or_default());
+    let message = texts::audit_log_on_fails_check(&node, &service.error.as_deref().unwrap_or_default());
     out.add(
         "audit_log_changed",
         message,
-        "See which servers have it intact: scpctl audit verify --all-nodes",
+        texts::see_which_servers_have_intact().colon(&"scpctl audit verify --all-nodes"),
     )
     .about(node);
 }

@@ -1,13 +1,14 @@
 //! Clock warnings: a server's clock is wrong, or the city's time is ahead of all servers' clocks.
 
 use scp_backend::{Contact, Standing};
+use scp_model::texts as terms;
 use scp_state::State;
 
 use super::{
     status::Seen,
     warnings::{WARNINGS_EACH, Warnings},
 };
-use crate::health;
+use crate::{health, texts};
 
 /// How far the city's time may be ahead of the servers' clocks without a warning. Some lead is normal,
 /// because the city's time is the latest time that any node has proposed.
@@ -28,16 +29,19 @@ pub(super) fn warn(state: &State, seen: &Seen, out: &mut Warnings) {
 
     for (name, ahead_s) in off {
         let by = health::duration_ms(ahead_s.unsigned_abs() * 1000);
-        let way = if ahead_s > 0 { "ahead of" } else { "behind" };
-        let message = format!("the clock of {name} is {by} {way} the city's time, and is not followed");
-        out.add("clock_off", message, format!("On {name}: timedatectl set-ntp true")).about(name);
+        let message = if ahead_s > 0 {
+            terms::clock_ahead_city_time_not(name, &by)
+        } else {
+            terms::clock_behind_city_time_not(name, &by)
+        };
+        out.add("clock_off", message, texts::on(&name).colon(&"timedatectl set-ntp true")).about(name);
     }
 
     let ahead_ms = state.time.since_ms(seen.at);
     if ahead_ms > AHEAD_MS_MAX {
         let by = health::duration_ms(ahead_ms);
-        let message = format!("the city's time is {by} ahead of its servers' clocks: one of them was wrong");
-        out.add("time_ahead", message, "Wait a minute: it is corrected automatically");
+        let message = texts::city_time_ahead_servers_clocks(&by);
+        out.add("time_ahead", message, texts::wait_minute_corrected_automatically());
     }
 }
 
@@ -57,7 +61,7 @@ fn apart(state: &State, seen: &Seen, out: &mut Warnings) {
         };
         let name = &node.profile.name;
         let by = health::duration_ms(there.0.abs_diff(here.0));
-        let message = format!("the clocks of {me} and {name} are {by} apart");
-        out.add("clock_off", message, "On the one that is wrong: timedatectl set-ntp true").about(name);
+        let message = texts::clocks_apart(&me, &name, &by);
+        out.add("clock_off", message, texts::on_one_wrong().colon(&"timedatectl set-ntp true")).about(name);
     }
 }

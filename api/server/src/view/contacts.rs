@@ -5,6 +5,7 @@ use scp_model::{
     Kind, ProjectId, ResourceKey, Timestamp, Unit,
     node::Node,
     op::{Failing, OpSubject},
+    texts as terms,
     volume::Volume,
 };
 use scp_state::State;
@@ -14,7 +15,7 @@ use super::{
     status::{Quorum, Seen},
     warnings::{Noun, WARNINGS_EACH, Warnings, may_be_off, plural},
 };
-use crate::health;
+use crate::{health, texts};
 
 /// Maximum time since a node last confirmed that its state is current. A healthy node does so every second;
 /// the margin allows for a busy node.
@@ -52,9 +53,8 @@ fn failures(state: &State, node: &str, standing: &Standing, names: Names, out: &
             super::audit::warn_of_files(node, service, out);
         } else if service.name == scp_backend::audit::RETENTION_SERVICE {
             let why = service.error.as_deref().unwrap_or_default();
-            let message = format!("the audit log on {node} will lose entries before they expire: {why}");
-            let remedy =
-                format!("Copy /var/lib/scp/audit from {node}. See what fills it: scpctl audit list --nodes");
+            let message = texts::audit_log_on_will_lose(&node, &why);
+            let remedy = texts::copy_var_lib_scp_audit(&node).colon(&"scpctl audit list --nodes");
             out.add("audit_log_full", message, remedy).about(node.to_owned());
         } else if service.name == scp_backend::MAIL_SERVICE {
             let message =
@@ -62,7 +62,7 @@ fn failures(state: &State, node: &str, standing: &Standing, names: Names, out: &
             out.add_coded(
                 "mail_queue_stuck",
                 &message,
-                "Delivery is retried. List the mail: scpctl mail queue",
+                texts::delivery_retried_list_mail().colon(&"scpctl mail queue"),
             )
             .about(node);
         } else if service.name == scp_backend::STOPPED_DISKS_SERVICE {
@@ -83,8 +83,8 @@ fn failures(state: &State, node: &str, standing: &Standing, names: Names, out: &
 
 fn silent(state: &State, node: &Node, since: Option<Timestamp>, now: Timestamp, out: &mut Warnings) {
     let name = &node.profile.name;
-    let message = format!("{name} does not answer");
-    let remedy = format!("See whether it runs and is connected. On {name}: systemctl status scpd");
+    let message = terms::does_not_answer(&name);
+    let remedy = texts::see_whether_runs_connected().then(&texts::on(&name).colon(&"systemctl status scpd"));
 
     // Give this warning the id of the `node_down` warning, so that both count as one issue when the node is
     // marked down a moment later.
@@ -106,9 +106,8 @@ fn temporary_files_stopped(
 
     let project = names.of(&project.name, project.id);
     let message = scp_model::message::temporary_files_stopped(&project, node);
-    let remedy = format!(
-        "End its tasks, or restart the application that has written the files: scpctl app list --project {project}"
-    );
+    let remedy =
+        texts::end_tasks_or_restart_application().colon(&format!("scpctl app list --project {project}"));
     out.add_coded("temporary_files_stopped", &message, &remedy).about(node);
 }
 
@@ -116,15 +115,14 @@ fn service_fails(node: &str, service: &ServiceHealth, out: &mut Warnings) {
     let name = &service.name;
     let why = service.error.as_deref().unwrap_or_default();
     let times = plural(service.failures_in_a_row, Noun::Time);
-    let message = format!("the service {name} on {node} failed {times} in a row: {why}");
-    let remedy = format!("It is retried. On {node}, read its log: journalctl -u scpd --grep {name}");
+    let message = texts::service_on_failed_in_row(&name, &node, &times, &why);
+    let remedy = texts::retried_on_read_log(&node).colon(&format!("journalctl -u scpd --grep {name}"));
     out.add("service_failing", message, remedy).about(format!("{node}:{name}"));
 }
 
 fn starts_guests(name: &str, out: &mut Warnings) {
-    let message =
-        format!("libvirt-guests on {name} would start VMs by itself, also those that run elsewhere by then");
-    let remedy = format!("On {name}: echo ON_BOOT=ignore >> /etc/default/libvirt-guests");
+    let message = texts::libvirt_guests_on_would_start(&name);
+    let remedy = texts::on(&name).colon(&"echo ON_BOOT=ignore >> /etc/default/libvirt-guests");
     out.add("libvirt_starts_guests", message, remedy).about(name);
 }
 
@@ -132,13 +130,13 @@ fn follows(node: &Node, standing: &Standing, seen: &Seen, out: &mut Warnings) {
     let name = &node.profile.name;
     let uptime_ms = || Some(seen.live.get(&node.id)?.uptime_s? * 1000);
     if let Some(why) = &standing.read_only {
-        let remedy = format!("Free space on its disk, or replace the disk. On {name}: df -h /var/lib/scp");
-        let message = format!("{name} is read-only: {why}");
-        out.add("read_only", message, remedy).about(name).failure(format!("{name} is read-only"));
+        let remedy = texts::free_space_on_disk_or().then(&texts::on(&name)).colon(&"df -h /var/lib/scp");
+        let message = terms::read_only(&name).colon(&why);
+        out.add("read_only", message, remedy).about(name).failure(terms::read_only(&name));
     } else if let Some(ms) = standing.current_ms_ago.or_else(uptime_ms).filter(|ms| *ms > CURRENT_MS_MAX) {
         let lasting = health::duration_ms(ms);
-        let message = format!("{name} answers, but has not replicated the Raft log for {lasting}");
-        let remedy = format!("On {name}, read its log and start it again: systemctl restart scpd");
+        let message = texts::answers_but_has_not_replicated(&name, &lasting);
+        let remedy = texts::on_read_log_start_again(&name).colon(&"systemctl restart scpd");
         let since = Timestamp(seen.at.0.saturating_sub(ms));
         let added = out.add("agreement_stands_still", message, remedy).about(name).since(Some(since));
         added.failure(format!("{name} does not replicate the Raft log"));
@@ -154,24 +152,21 @@ fn fails(state: &State, node: &str, failing: &Failing, names: Names, out: &mut W
         OpSubject::Image(id) => {
             let Some(image) = state.compute.images.get(id) else { return };
             let name = names.of(&image.name, image.id);
-            (id.to_string(), format!("image {name}"), format!("scpctl image show {name}"))
+            (id.to_string(), terms::named_image(&name), format!("scpctl image show {name}"))
         }
         OpSubject::Unit(Unit::Replica(id) | Unit::Head(id)) => {
             let Some(volume) = volume(*id) else { return };
             let name = names.of(&volume.name, volume.id);
-            (id.to_string(), format!("volume {name}"), format!("scpctl volume show {name}"))
+            (id.to_string(), terms::named_volume(&name), format!("scpctl volume show {name}"))
         }
         OpSubject::Unit(Unit::Vm(_) | Unit::Member(_) | Unit::Instance(_)) => return,
         OpSubject::Disk(id) => {
             let disk = state.storage.disks.iter().find(|((_, known), _)| known == id);
             let Some((_, disk)) = disk else { return };
-            (id.to_string(), format!("disk {}", disk.seen.name), "scpctl storage list".to_owned())
+            (id.to_string(), terms::named_disk(&disk.seen.name), "scpctl storage list".to_owned())
         }
     };
 
-    let message = format!(
-        "{node} failed {} in a row with {what}; last error: {why}",
-        plural((*tries).into(), Noun::Time)
-    );
-    out.add("keeps_failing", message, format!("See it: {remedy}")).about(format!("{node}:{id}"));
+    let message = texts::failed_in_row_with_last(&node, &plural((*tries).into(), Noun::Time), &what, &why);
+    out.add("keeps_failing", message, texts::see().colon(&remedy)).about(format!("{node}:{id}"));
 }

@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 
 use scp_backend::{LiveNode, full_disks::percent_full};
 use scp_model::{
-    DiskId, Kind, NodeId, message,
+    DiskId, Kind, NodeId, Text, message,
     node::disk::Disk,
     resource::Resource,
+    texts as terms,
     volume::{Defect, snapshot::RevertFault},
 };
 use scp_state::State;
@@ -16,6 +17,7 @@ use super::{
     status::Seen,
     warnings::{Noun, WARNINGS_EACH, Warnings, named, plural},
 };
+use crate::texts;
 
 /// Usage from which a disk is reported as nearly full. Guests' disks are thinly provisioned and keep growing,
 /// so the warning must leave time to react.
@@ -29,10 +31,8 @@ fn old_heads(state: &State, seen: &Seen, out: &mut Warnings) {
     let count: u64 =
         state.nodes_up().filter_map(|node| seen.live.get(&node.id)).map(|live| live.old_heads).sum();
     if count > 0 {
-        let message =
-            format!("{} still served by the binary from before the upgrade", plural(count, Noun::Volume));
-        let remedy =
-            "Wait: each switches when all its replicas are in sync. See which are not: scpctl volume list";
+        let message = texts::still_served_by_binary_from(&plural(count, Noun::Volume));
+        let remedy = texts::wait_each_switches_when_all().colon(&"scpctl volume list");
         out.add("old_volume_heads", message, remedy);
     }
 }
@@ -48,25 +48,23 @@ fn system_disks(state: &State, seen: &Seen, out: &mut Warnings) {
     for (node, percent) in nodes.into_iter().take(WARNINGS_EACH) {
         let name = &node.profile.name;
         let mut remedy = match can_move {
-            true => format!(
-                "Free space outside /var/lib/scp, add a disk (scpctl storage add {name}), or move VMs: scpctl node drain {name}"
-            ),
-            false => format!("Free space outside /var/lib/scp, or add a disk: scpctl storage add {name}"),
+            true => texts::free_space_outside_var_lib(&name).colon(&format!("scpctl node drain {name}")),
+            false => texts::free_space_outside_var_lib_scp().colon(&format!("scpctl storage add {name}")),
         };
 
         if seen.nodes_shown()
             && matches!(seen.names, super::Names::Told)
             && let Some(users) = super::files::largest_users(state, node.id)
         {
-            remedy = format!("{users} {remedy}");
+            remedy = users.then(&remedy);
         }
 
-        let message = format!("the disk of {name} is {percent} % full; guests whose disks are there pause");
+        let message = texts::disk_full_guests_whose_disks(&name, &percent);
         if percent >= FULL_PERCENT {
             let added = out.add("disk_full", message, remedy).about(name);
             added.failure(format!("the disk of {name} is full"));
         } else {
-            out.add("disk_fills_up", format!("{message} when it is full"), remedy).about(name);
+            out.add("disk_fills_up", texts::when_full(&message), remedy).about(name);
         }
     }
 }
@@ -101,31 +99,33 @@ pub(super) fn warn(state: &State, seen: &Seen, out: &mut Warnings) {
 
     if !lost.is_empty() {
         let count = plural(lost.len() as u64, Noun::Volume);
-        let message = format!("{count} whose in-sync replicas are all down: {}", named(&lost));
+        let message = texts::whose_in_sync_replicas_all(&count, &named(&lost));
         let servers: Vec<String> = needed.into_iter().map(|node| node_reference(state, node).name).collect();
-        let remedy = format!("Bring back the servers or disks that have them: {}", named(&servers));
+        let remedy = texts::bring_back_servers_or_disks(&named(&servers));
         out.add("volume_unavailable", message, remedy).critical();
     }
 
     if !gone.is_empty() {
         let count = plural(gone.len() as u64, Noun::Volume);
-        let message = format!("{count} lost with the servers that had it: {}", named(&gone));
-        let remedy = "Restore them from backups (scpctl backup list, scpctl backup vault list). Delete and recreate only those without one: scpctl volume list";
-        out.add("volume_lost", message, super::backup_targets::remedy_for_loss(state).unwrap_or(remedy))
-            .critical();
+        let message = texts::lost_with_servers_had(&count, &named(&gone));
+        let remedy = texts::restore_them_from_backups_scpctl().colon(&"scpctl volume list");
+        out.add(
+            "volume_lost",
+            message,
+            super::backup_targets::remedy_for_loss(state).map_or(remedy, Text::from),
+        )
+        .critical();
     }
 
     if !state.compute.file_disks.is_empty() {
         let count = plural(state.compute.file_disks.len() as u64, Noun::Vm);
         let vms = state.compute.file_disks.iter().filter_map(|vm| state.compute.vms.get(vm));
         let names: Vec<String> = vms.map(|vm| seen.names.of(&vm.spec.name, vm.id)).collect();
-        let message =
-            format!("{count} of an earlier release with a disk on one server alone: {}", named(&names));
+        let message = texts::earlier_release_with_disk_on(&count, &named(&names));
 
         let first = names.first().map_or("", String::as_str);
-        let remedy = format!(
-            "Its disk becomes a volume when it starts again: scpctl vm stop {first} --wait && scpctl vm start {first}"
-        );
+        let remedy = texts::disk_becomes_volume_when_starts()
+            .colon(&format!("scpctl vm stop {first} --wait && scpctl vm start {first}"));
         out.add("disk_on_one_server", message, remedy);
     }
 }
@@ -134,10 +134,8 @@ fn sans_and_exports(state: &State, seen: &Seen, out: &mut Warnings) {
     for (resource, san) in state.on_one_san().take(WARNINGS_EACH) {
         let kind = resource.key().kind.word();
         let name = seen.names.of(&resource.name, resource.id);
-        let message = format!(
-            "{kind} {name} has all its current replicas on SAN {san}, and would not survive its loss"
-        );
-        let remedy = "Make room on a disk outside that SAN, then add a replica and remove one. See the disks: scpctl storage list";
+        let message = texts::has_all_current_replicas_on(&kind, &name, &san);
+        let remedy = texts::make_room_on_disk_outside().colon(&"scpctl storage list");
         out.add("replicas_on_one_san", message, remedy).about(resource.id);
     }
 
@@ -149,11 +147,9 @@ fn sans_and_exports(state: &State, seen: &Seen, out: &mut Warnings) {
 
     for (resource, export) in exports.take(WARNINGS_EACH) {
         let name = seen.names.of(&resource.name, resource.id);
-        let message = format!("iSCSI export {name} has no server at the moment, and its initiators wait");
-        let remedy = format!(
-            "A server needs the package tgt and a current replica to read: scpctl volume explain {}",
-            export.volume
-        );
+        let message = texts::iscsi_export_has_no_server(&name);
+        let remedy = texts::server_needs_package_tgt_current()
+            .colon(&format!("scpctl volume explain {}", export.volume));
         out.add("iscsi_export_unavailable", message, remedy).about(resource.id).critical();
     }
 }
@@ -166,7 +162,7 @@ fn restoring(state: &State, seen: &Seen, out: &mut Warnings) {
         .filter(|resource| state.fill_of(resource.id).is_some_and(|fill| !fill.is_new));
     let names: Vec<String> = volumes.map(|volume| seen.names.of(&volume.name, volume.id)).collect();
     if !names.is_empty() {
-        let remedy = "Wait. See the progress: scpctl operation list";
+        let remedy = texts::wait_see_progress().colon(&"scpctl operation list");
         out.add_coded("volume_restoring", &message::volumes_restoring(named(&names)), remedy);
     }
 }
@@ -186,11 +182,11 @@ fn snapshots(state: &State, seen: &Seen, out: &mut Warnings) {
     }
 
     if !lost.is_empty() {
-        let remedy = "Check the free space, take new snapshots, and delete these: scpctl image list";
+        let remedy = texts::check_free_space_take_new().colon(&"scpctl image list");
         out.add_coded("snapshot_lost", &message::snapshots_lost(named(&lost)), remedy);
     }
     if !alone.is_empty() {
-        let remedy = "Wait: they are being copied. If it stays, check the free space: scpctl storage list";
+        let remedy = texts::wait_they_being_copied_if().colon(&"scpctl storage list");
         out.add_coded("snapshot_under_replicated", &message::snapshots_on_one_server(named(&alone)), remedy);
     }
 }
@@ -208,15 +204,14 @@ fn blocked_reverts(state: &State, seen: &Seen, out: &mut Warnings) {
         let id = volume.id;
         let (text, cure) = match fault {
             RevertFault::NoSpace => {
-                (message::revert_lacks_space(name), "there is space; deleting other snapshots frees some")
+                (message::revert_lacks_space(name), texts::there_space_deleting_other_snapshots())
             }
-            RevertFault::Unreachable => (message::revert_lacks_source(name), "the servers are back"),
+            RevertFault::Unreachable => (message::revert_lacks_source(name), texts::servers_back()),
         };
 
-        let remedy = format!(
-            "It continues when {cure}. Otherwise restore a backup under a new name, or take another snapshot or image: scpctl volume revert {id} IMAGE"
-        );
-        out.add_coded("revert_blocked", &text, &remedy).critical();
+        let remedy = texts::continues_when_otherwise_restore_backup(&cure)
+            .colon(&format!("scpctl volume revert {id} IMAGE"));
+        out.add_coded("revert_blocked", &text, remedy).critical();
     }
 }
 
@@ -227,8 +222,7 @@ fn data_loss(state: &State, seen: &Seen, out: &mut Warnings) {
     for (volume, why) in damaged.take(WARNINGS_EACH) {
         let name = seen.names.of(&volume.name, volume.id);
         let id = volume.id;
-        let message = format!("volume {name} has no usable replica: {why}");
-        let mut remedy = "Bring back the server or the file with the newest data.".to_owned();
+        let message = texts::volume_has_no_usable_replica(&name, &why);
 
         let mut replicas = state.storage.volumes.get(&id).into_iter().flat_map(|status| &status.replicas);
         let acceptable = replicas.find(|(node, replica)| {
@@ -237,13 +231,14 @@ fn data_loss(state: &State, seen: &Seen, out: &mut Warnings) {
                 && state.is_there(**node, replica)
         });
 
-        if let Some((node, _)) = acceptable {
-            let node = node_reference(state, *node).name;
-            remedy += &format!(
-                " To continue with the damaged replica and lose the writes that it lacks, stop its VM, then: \
-                 scpctl volume accept {id} {node}"
-            );
-        }
+        let bring_back = texts::bring_back_server_or_file();
+        let remedy = match acceptable {
+            Some((node, _)) => {
+                let accept = format!("scpctl volume accept {id} {}", node_reference(state, *node).name);
+                bring_back.then(&texts::to_continue_with_damaged_replica().colon(&accept))
+            }
+            None => bring_back.period(),
+        };
 
         out.add("volume_replica_damaged", message, remedy).about(id).critical();
     }
@@ -255,24 +250,21 @@ fn damaged_blocks(state: &State, seen: &Seen, out: &mut Warnings) {
         let status = state.storage.volumes.get(&volume.id)?;
         let replicas = status.replicas.iter().filter(|(_, replica)| replica.storage.damaged_blocks > 0);
         let places = replicas.map(|(node, replica)| {
-            let blocks = match replica.storage.damaged_blocks {
-                1 => "1 damaged block".to_owned(),
-                count => format!("{count} damaged blocks"),
-            };
-            format!("{blocks} on {}", node_reference(state, *node).name)
+            let node = node_reference(state, *node).name;
+            match replica.storage.damaged_blocks {
+                1 => terms::one_damaged_block_on(&node),
+                count => terms::damaged_blocks_on(&count, &node),
+            }
         });
-        let places: Vec<String> = places.collect();
-        (!places.is_empty()).then(|| (volume, places.join(" and ")))
+        let places: Vec<Text> = places.collect();
+        (!places.is_empty()).then(|| (volume, Text::joined(&places, texts::both)))
     });
 
     for (volume, places) in damaged.take(WARNINGS_EACH) {
         let name = seen.names.of(&volume.name, volume.id);
         let id = volume.id;
-        let remedy = format!(
-            "Blocks that are intact on another replica are repaired automatically; a VM that reads any other block is \
-             paused. Examine the disk, and see what is left and how to continue: scpctl volume check {id}"
-        );
-        out.add("volume_blocks_damaged", format!("volume {name} has {places}"), remedy).about(id).critical();
+        let remedy = texts::blocks_intact_on_another_replica().colon(&format!("scpctl volume check {id}"));
+        out.add("volume_blocks_damaged", texts::volume_has(&name, &places), remedy).about(id).critical();
     }
 }
 
@@ -282,11 +274,9 @@ fn added_disk(state: &State, node: NodeId, id: DiskId, disk: &Disk, seen: &Seen,
     let name = &disk.seen.name;
     if let Some((why, since)) = disk.seen.fault.as_ref().zip(disk.faulty_since) {
         let copies = plural_copies(state.copies_on(node, id).count());
-        let message = format!("disk {name} of {on} cannot be used: {why}; {copies} of volumes on it");
-        let remedy = format!(
-            "Bring it back, or replace it. After ten minutes its replicas are recreated elsewhere. If it is gone for good, give up the replicas on it: \
-             scpctl storage remove {on} {name}"
-        );
+        let message = texts::disk_cannot_be_used_volumes(&name, &on, &why, &copies);
+        let remedy =
+            texts::bring_back_or_replace_after().colon(&format!("scpctl storage remove {on} {name}"));
         out.add("disk_faulty", message, remedy).about(id).since(Some(since)).critical();
         return;
     }
@@ -294,20 +284,20 @@ fn added_disk(state: &State, node: NodeId, id: DiskId, disk: &Disk, seen: &Seen,
     let free = seen.live.get(&node).and_then(|said| said.disks_mib_free.get(&LiveNode::short(id)));
     let Some(percent) = free.map(|free| percent_full(*free, disk.seen.size_mib)) else { return };
     if percent >= NEARLY_FULL_PERCENT {
-        let message = format!("disk {name} of {on} is {percent} % full; guests whose disks are there pause");
-        let remedy = format!("Add a disk: scpctl storage add {on}");
+        let message = texts::disk_full_guests_whose_disks_there(&name, &on, &percent);
+        let remedy = texts::add_disk().colon(&format!("scpctl storage add {on}"));
         let is_full = percent >= FULL_PERCENT;
         let code = if is_full { "disk_full" } else { "disk_fills_up" };
-        let when = if is_full { "" } else { " when it is full" };
-        let added = out.add(code, format!("{message}{when}"), remedy).about(id);
+        let message = if is_full { message } else { texts::when_full(&message) };
+        let added = out.add(code, message, remedy).about(id);
         if is_full {
             added.failure(format!("disk {name} of {on} is full"));
         }
     }
 }
 
-fn plural_copies(count: usize) -> String {
-    if count == 1 { "1 copy".into() } else { format!("{count} copies") }
+fn plural_copies(count: usize) -> Text {
+    if count == 1 { terms::one_copy() } else { terms::count_copies(&count) }
 }
 
 /// Classifies a volume by its up-to-date replicas on servers that are up.

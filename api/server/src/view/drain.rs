@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use scp_model::{
-    EventKind, Kind, NodeId, ResourceKey, Subject, Timestamp, Unit,
+    EventKind, Kind, NodeId, ResourceKey, Subject, Text, Timestamp, Unit,
     health::impact::{Cause, Departure, Effect, Impact, Pause, Remedy},
     image::Image,
-    message,
+    message, texts as terms,
     unit::sandbox::Power,
     vm::Vm,
 };
@@ -17,7 +17,7 @@ use super::{
     impact::{affected, command_line, title},
     warnings::named,
 };
-use crate::{probes::Checked, v1};
+use crate::{probes::Checked, texts, v1};
 
 /// Maximum number of commands in the remedy of a refused removal.
 const COMMANDS_MAX: usize = 10;
@@ -32,12 +32,13 @@ pub(crate) fn preview(state: &State, node: NodeId, impact: &Impact, names: Names
     let mut staying_databases = Vec::new();
     let mut staying_apps = Vec::new();
     for stay in staying {
-        let Some((kind, unit)) = reference(state, stay.unit, names) else { continue };
+        let Some((_, unit)) = reference(state, stay.unit, names) else { continue };
         let why = names.words(&stay.why).to_owned();
         match stay.unit {
             Unit::Vm(_) => staying_vms.push(v1::StayingVm { vm: unit, why }),
             Unit::Member(_) => staying_databases.push(v1::StayingDatabase { database: unit, why }),
-            Unit::Instance(_) | Unit::Head(_) => staying_apps.push(format!("{kind} {}: {why}", unit.name)),
+            Unit::Instance(_) => staying_apps.push(terms::named_app(&unit.name).colon(&why).into()),
+            Unit::Head(_) => staying_apps.push(terms::named_volume(&unit.name).colon(&why).into()),
             Unit::Replica(_) => {}
         }
     }
@@ -60,7 +61,7 @@ pub(crate) fn preview(state: &State, node: NodeId, impact: &Impact, names: Names
         staying_databases,
         staying_apps,
         disks_lost: vms.iter().filter(loses_its_disk).map(|vm| vm_reference(vm, names)).collect(),
-        only_copies: only_copies(state, node, names),
+        only_copies: only_copies(state, node, names).into_iter().map(String::from).collect(),
         loses_quorum: impact.loses_quorum,
         affected: affected(state, impact, names),
         fewer_replicas: surplus.map(|copy| title(state, copy.unit.subject(), names)).collect(),
@@ -140,8 +141,8 @@ pub(crate) fn unanswered(mut services: Vec<Checked>, names: Names) -> Vec<v1::Se
 /// Why a node's removal was refused, and how to go on.
 pub struct RemovalAdvice {
     /// Replaces the text of the state's rejection, which knows nothing of a drain and always advises one.
-    pub detail: Option<String>,
-    pub remedy: String,
+    pub detail: Option<Text>,
+    pub remedy: Text,
 }
 
 /// Advises root on the server itself, given the `impact` of the node's removal. `None` if nothing is on the node.
@@ -157,21 +158,25 @@ pub(crate) fn advise_removal(
 ) -> Option<RemovalAdvice> {
     let known = state.nodes.get(&node)?;
     let name = &known.profile.name;
-    let drain = |first: &str| format!("{first}: scpctl node drain {name} --wait. Then repeat it.");
+    let then_repeat = |first: Text| first.then(&texts::then_repeat()).period();
+    let drain = |first: Text| then_repeat(first.colon(&format!("scpctl node drain {name} --wait")));
     let remedy = match state.hold(node)? {
-        Hold::OnlyCopy(image) => format!(
-            "Wait until another node has a copy (scpctl image show {image}), or, if nobody needs the image, \
-             delete it: scpctl image delete {image}. Then repeat it."
-        ),
+        Hold::OnlyCopy(image) => {
+            let wait = format!(
+                "Wait until another node has a copy (scpctl image show {image}), or, if nobody needs the image, \
+                 delete it: scpctl image delete {image}"
+            );
+            then_repeat(wait.into())
+        }
         _ if !known.is_up() => {
-            format!("{}: scpctl node remove {name} --force", message::start_server_or_force().english())
+            message::start_server_or_force().text().colon(&format!("scpctl node remove {name} --force"))
         }
         _ if known.draining => return Some(advise_drained(state, name.as_str(), impact, names)),
         Hold::Evictions(_) => return Some(advise_waiting(name.as_str(), state.evictions_on(node).count())),
-        Hold::Vms(_) => drain("Move its VMs away first"),
-        Hold::Replicas(_) => drain("Move its volumes away first"),
-        Hold::Members(_) => drain("Move its databases away first"),
-        Hold::Instances(_) => drain("Move its applications away first"),
+        Hold::Vms(_) => drain(texts::move_vms_away_first()),
+        Hold::Replicas(_) => drain(texts::move_volumes_away_first()),
+        Hold::Members(_) => drain(texts::move_databases_away_first()),
+        Hold::Instances(_) => drain(texts::move_applications_away_first()),
     };
 
     Some(RemovalAdvice { detail: None, remedy })
@@ -191,22 +196,22 @@ fn advise_drained(state: &State, name: &str, impact: &Impact, names: Names) -> R
     let remedies: Vec<Remedy> =
         remedies.copied().collect::<BTreeSet<_>>().into_iter().take(COMMANDS_MAX).collect();
     let commands = command_line(state, &remedies, names).unwrap_or_else(|| "scpctl token create".to_owned());
-    let held: Vec<String> = held.into_iter().map(|service| title(state, service, names)).collect();
+    let held: Vec<_> = held.into_iter().map(|service| title(state, service, names)).collect();
     RemovalAdvice {
-        detail: Some(message::drained_server_keeps(name, named(&held)).english()),
-        remedy: format!("{}: {commands}", message::run_this_then_repeat().english()),
+        detail: Some(message::drained_server_keeps(name, named(&held)).text()),
+        remedy: message::run_this_then_repeat().text().colon(&commands),
     }
 }
 
 fn advise_waiting(name: &str, count: usize) -> RemovalAdvice {
     RemovalAdvice {
-        detail: Some(message::drained_server_hands_over(name, count).english()),
-        remedy: format!("{}: scpctl node show {name}", message::wait_for_hand_over().english()),
+        detail: Some(message::drained_server_hands_over(name, count).text()),
+        remedy: message::wait_for_hand_over().text().colon(&format!("scpctl node show {name}")),
     }
 }
 
 /// The volumes, databases and images whose current data no other node has.
-pub(super) fn only_copies(state: &State, node: NodeId, names: Names) -> Vec<String> {
+pub(super) fn only_copies(state: &State, node: NodeId, names: Names) -> Vec<Text> {
     let volumes =
         state.resources_and_trash_of(Kind::Volume).filter(|volume| state.is_only_copy(volume.id, node));
 
@@ -216,8 +221,8 @@ pub(super) fn only_copies(state: &State, node: NodeId, names: Names) -> Vec<Stri
     };
     let images = state.compute.images.values().filter(is_alone_here);
     // An application's package, its build and its dump are images with one name.
-    let images: BTreeSet<String> =
-        images.map(|image| format!("image {}", names.of(&image.name, image.id))).collect();
+    let images: BTreeSet<Text> =
+        images.map(|image| terms::named_image(&names.of(&image.name, image.id))).collect();
 
     let databases = state.resources_and_trash_of(Kind::Database).filter(|database| {
         state.storage.databases.get(&database.id).is_some_and(|status| {
@@ -226,8 +231,8 @@ pub(super) fn only_copies(state: &State, node: NodeId, names: Names) -> Vec<Stri
         })
     });
     let data = volumes.chain(databases).map(|resource| {
-        let trash = if resource.is_trashed() { " (in the trash)" } else { "" };
-        format!("{} {}{trash}", resource.key().kind.word(), names.of(&resource.name, resource.id))
+        let title = resource.key().kind.named(&names.of(&resource.name, resource.id));
+        if resource.is_trashed() { terms::remark(&title, &terms::in_trash()) } else { title }
     });
     data.chain(images).collect()
 }

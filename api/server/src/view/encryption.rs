@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use scp_backend::{Contact, KeyStanding, Standing, UNLOCK_SERVICE};
 use scp_model::{
-    Kind, NodeId, ResourceId,
+    Kind, NodeId, ResourceId, Text,
     database::{Database, Encryption},
     image::Visibility,
     resource::Of,
@@ -19,6 +19,7 @@ use super::{
 };
 use crate::{
     input::recovery_code::key_text,
+    texts,
     v1::{self, EncryptionState},
 };
 
@@ -111,34 +112,29 @@ pub(crate) fn of_city(state: &State, answers: &BTreeMap<NodeId, KeyStanding>) ->
 }
 
 /// Returns the `status` notice for a city with unencrypted data, which a lost or stolen disk would reveal.
-pub(super) fn note(state: &State) -> Option<&'static str> {
+pub(super) fn note(state: &State) -> Option<Text> {
     [Kind::Volume, Kind::Database].into_iter().find_map(|kind| state.resources_of(kind).next())?;
     let Some(dealing) = &state.keys.dealing else {
-        return Some(
-            "data is not encrypted at rest until the city has a recovery code: scpctl encryption enable",
-        );
+        return Some(texts::data_not_encrypted_at_rest().colon(&"scpctl encryption enable"));
     };
 
     let is_plain = state.each::<Volume>().any(|(_, volume)| !volume.is_encrypted)
         || state.each::<Database>().any(|(_, database)| !database.encryption.is_on());
     let holders_up = state.nodes_up().filter(|node| dealing.holders.contains_key(&node.id)).count();
-    if holders_up < usize::from(dealing.threshold) {
-        Some(
-            "after a restart the city would need its recovery code, because too few servers with a share are up. Start or remove the others: scpctl encryption show",
-        )
+    let note = if holders_up < usize::from(dealing.threshold) {
+        texts::after_restart_city_would_need()
     } else if dealing.threshold == 1 {
-        Some(
-            "with fewer than three servers, encryption does not protect a stolen system disk: scpctl encryption show",
-        )
+        texts::with_fewer_than_three_servers()
     } else if dealing.holders.keys().any(|node| !state.nodes.contains_key(node)) {
-        Some("a removed server still has a valid share of the city's secret: scpctl encryption show")
+        texts::removed_server_still_has_valid()
     } else if is_plain {
-        Some("some volumes or databases are not encrypted: scpctl encryption show")
+        texts::some_volumes_or_databases_not()
+    } else if on_private_images(state) > 0 {
+        texts::some_volumes_began_as_private()
     } else {
-        (on_private_images(state) > 0).then_some(
-            "some volumes began as private images, such as snapshots or restored backups, which are not encrypted: scpctl encryption show",
-        )
-    }
+        return None;
+    };
+    Some(note.colon(&"scpctl encryption show"))
 }
 
 /// Warns of a node that lacks the city's secret, or cannot use its share of the secret.
@@ -149,10 +145,8 @@ pub(super) fn warn(state: &State, seen: &Seen, node: &str, standing: &Standing, 
     if service.is_some() || (standing.keys.is_locked && !state.keys.projects.is_empty()) {
         let why = service
             .and_then(|service| service.error.as_deref())
-            .unwrap_or("it is asking the others for their shares");
-        let message = format!(
-            "{node} is locked, so encrypted volumes, shares and databases, and iSCSI exports, do not start there: {why}"
-        );
+            .map_or_else(texts::asking_others_for_their_shares, Text::from);
+        let message = texts::locked_so_encrypted_volumes_shares(&node, &why);
         let added = out.add("locked", message, how_to_unlock(state, seen, node)).about(node);
         if service.is_some() {
             added.failure(format!("{node} is locked"));
@@ -160,19 +154,15 @@ pub(super) fn warn(state: &State, seen: &Seen, node: &str, standing: &Standing, 
     }
 
     if let Some(fault) = &standing.keys.share_fault {
-        let message = format!(
-            "the share of the city's secret on {node} is {fault}, and does not count after a restart"
-        );
-        let remedy = format!(
-            "Check the system disk of {node}. It gets a new share when it is unlocked and enough servers are up: scpctl encryption show"
-        );
+        let message = texts::share_city_secret_on_does(&node, &fault);
+        let remedy = texts::check_system_disk_gets_new(&node).colon(&"scpctl encryption show");
         out.add("key_share_unusable", message, remedy).about(node);
     }
 }
 
-fn how_to_unlock(state: &State, seen: &Seen, node: &str) -> String {
-    let with_code = format!("enter the recovery code on {node}, as root: scpctl encryption unlock");
-    let Some(dealing) = &state.keys.dealing else { return format!("If this persists, {with_code}") };
+fn how_to_unlock(state: &State, seen: &Seen, node: &str) -> Text {
+    let with_code = texts::enter_recovery_code_on_as(&node).colon(&"scpctl encryption unlock");
+    let Some(dealing) = &state.keys.dealing else { return texts::if_persists(&with_code) };
     let holders = dealing.holders.keys().filter_map(|holder| state.nodes.get(holder));
 
     let mut absent = Vec::new();
@@ -191,10 +181,10 @@ fn how_to_unlock(state: &State, seen: &Seen, node: &str) -> String {
     absent.sort();
 
     if intact >= needed || seen.contacts.values().any(is_unlocked) {
-        format!("Wait: it unlocks as soon as it reaches the others. If this persists, {with_code}")
+        texts::wait_unlocks_as_soon_as(&with_code)
     } else if intact + absent.len() >= needed {
-        format!("Start {}. If that is not possible, {with_code}", named(&absent))
+        texts::start_if_not_possible(&named(&absent), &with_code)
     } else {
-        format!("Too few intact shares are left, so {with_code}")
+        texts::too_few_intact_shares_left(&with_code)
     }
 }

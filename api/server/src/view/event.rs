@@ -1,10 +1,11 @@
 //! API view of an event: a keyword, a sentence and details.
 
 use scp_model::{
-    Actor, Event, EventKind, NodeId, Subject,
+    Actor, Event, EventKind, NodeId, Subject, Text,
     compliance::approval::ApprovalEvent,
     message::english_or,
     node::{Evidence, disk::DiskChange},
+    texts as terms,
     unit::sandbox::Power,
     vm::VmPhase,
 };
@@ -12,10 +13,9 @@ use scp_state::State;
 use serde_json::{Map, Value, json};
 
 use super::{app_notices, node_reference, trash, vm_phase};
-use crate::v1;
+use crate::{texts, v1};
 
 pub(crate) fn event(state: &State, event: &Event) -> v1::Event {
-    let what = subject_text(state, &event.subject);
     let details = match details(state, &event.kind) {
         Value::Object(details) => details,
         _ => Map::new(),
@@ -37,7 +37,7 @@ pub(crate) fn event(state: &State, event: &Event) -> v1::Event {
         subject: v1::Subject { kind: event.subject.kind().to_owned(), id: event.subject.id() },
         actor: actor(event.actor),
         project: event.project.map(|project| project.to_string()),
-        message: format!("{what} {}", clause(state, &event.kind)),
+        message: sentence(state, event).into(),
         details,
         messages,
     }
@@ -53,10 +53,22 @@ fn actor(actor: Actor) -> v1::Actor {
     v1::Actor { kind: kind.to_owned(), id }
 }
 
-/// Describes the subject, by its current name if it still exists.
-fn subject_text(state: &State, subject: &Subject) -> String {
-    let name = state.name_of(*subject).map_or_else(|| subject.id(), ToString::to_string);
-    format!("{} {}", subject.kind().replace('_', " "), name)
+/// The kind and the name of a subject: `vm web`.
+fn named(subject: Subject, name: &str) -> Text {
+    match subject {
+        Subject::City => terms::named_city(&name),
+        Subject::Node(_) => terms::named_node(&name),
+        Subject::JoinToken(_) => terms::named_join_token(&name),
+        Subject::Department(_) => terms::named_department(&name),
+        Subject::Project(_) => terms::named_project(&name),
+        Subject::User(_) => terms::named_user(&name),
+        Subject::Keypair(_) => terms::named_keypair(&name),
+        Subject::Flavor(_) => terms::named_flavor(&name),
+        Subject::Image(_) => terms::named_image(&name),
+        Subject::Vm(_) => terms::named_vm(&name),
+        Subject::Resource(key) => key.kind.named(&name),
+        Subject::ApiToken(_) => terms::named_api_token(&name),
+    }
 }
 
 /// The name of the event kind.
@@ -159,25 +171,33 @@ fn disk_word(to: &DiskChange) -> &'static str {
     }
 }
 
-/// Describes what happened, as the clause that follows the subject.
-fn clause(state: &State, kind: &EventKind) -> String {
+/// Describes what happened. The subject has its current name if it still exists.
+fn sentence(state: &State, event: &Event) -> Text {
+    let subject_name = state.name_of(event.subject).map_or_else(|| event.subject.id(), ToString::to_string);
+    let subject = &named(event.subject, &subject_name);
     let node = |id: &NodeId| node_reference(state, *id).name;
-    match kind {
-        EventKind::CityInitialised { .. } => "was founded".into(),
-        EventKind::SettingsChanged => "has new settings".into(),
-        EventKind::NodeAdmitted { .. } => "joined".into(),
-        EventKind::NodeChanged => "has a new profile".into(),
-        EventKind::NodeSchedulableSet { schedulable } => cordon_clause(*schedulable).into(),
-        EventKind::NodeDrainStarted => "is draining: its VMs move away".into(),
-        EventKind::NodeDown { evidence } => down_clause(evidence),
-        EventKind::NodeUp => "is up again".into(),
-        EventKind::NodeRemoved { name } => format!("left the city; its name was {name}"),
-        EventKind::JoinTokenUsed { node: id } => format!("was used by node {}", node(id)),
-        EventKind::JoinRequested { name } => format!("was presented by server {name}, which needs approval"),
-        EventKind::JoinApproved { name } => format!("was approved for server {name}"),
-        EventKind::JoinTokenRevoked | EventKind::ApiTokenRevoked => "was revoked".into(),
-        EventKind::ProjectQuotaSet => "has a new quota".into(),
-        EventKind::UserChanged | EventKind::ResourceChanged | EventKind::ImageChanged => "was changed".into(),
+
+    match &event.kind {
+        EventKind::CityInitialised { .. } => texts::event_founded(subject),
+        EventKind::SettingsChanged => texts::event_has_new_settings(subject),
+        EventKind::NodeAdmitted { .. } => terms::event_joined(subject),
+        EventKind::NodeChanged => texts::event_has_new_profile(subject),
+        EventKind::NodeSchedulableSet { schedulable: true } => texts::event_takes_new_vms(subject),
+        EventKind::NodeSchedulableSet { schedulable: false } => {
+            texts::event_cordoned_takes_no_new_vms(subject)
+        }
+        EventKind::NodeDrainStarted => texts::event_draining_vms_move_away(subject),
+        EventKind::NodeDown { evidence } => down_sentence(subject, evidence),
+        EventKind::NodeUp => texts::event_up_again(subject),
+        EventKind::NodeRemoved { name } => terms::event_left_city_name(subject, name),
+        EventKind::JoinTokenUsed { node: id } => texts::event_used_by_node(subject, &node(id)),
+        EventKind::JoinRequested { name } => texts::event_presented_by_server_which_needs(subject, name),
+        EventKind::JoinApproved { name } => texts::event_approved_for_server(subject, name),
+        EventKind::JoinTokenRevoked | EventKind::ApiTokenRevoked => terms::event_revoked(subject),
+        EventKind::ProjectQuotaSet => texts::event_has_new_quota(subject),
+        EventKind::UserChanged | EventKind::ResourceChanged | EventKind::ImageChanged => {
+            terms::event_changed(subject)
+        }
         EventKind::JoinTokenCreated
         | EventKind::ApiTokenCreated { .. }
         | EventKind::DepartmentCreated { .. }
@@ -187,117 +207,121 @@ fn clause(state: &State, kind: &EventKind) -> String {
         | EventKind::FlavorCreated { .. }
         | EventKind::ImageCreated { .. }
         | EventKind::VmCreated { .. }
-        | EventKind::ResourceCreated { .. } => "was created".into(),
+        | EventKind::ResourceCreated { .. } => texts::event_created(subject),
         EventKind::DepartmentDeleted
         | EventKind::ProjectDeleted
         | EventKind::UserDeleted
         | EventKind::KeypairDeleted
         | EventKind::FlavorDeleted
         | EventKind::ImageDeleted
-        | EventKind::VmDeleted => "was deleted".into(),
-        EventKind::ResourceDeleted { name } => format!("was deleted; its name was {name}"),
-        EventKind::ImageAssigned { node: id } => format!("is being copied to node {}", node(id)),
-        EventKind::ImageReplicated { node: id } => format!("was replicated to node {}", node(id)),
+        | EventKind::VmDeleted => texts::event_deleted(subject),
+        EventKind::ResourceDeleted { name } => texts::event_deleted_name(subject, name),
+        EventKind::ImageAssigned { node: id } => texts::event_being_copied_to_node(subject, &node(id)),
+        EventKind::ImageReplicated { node: id } => texts::event_replicated_to_node(subject, &node(id)),
         EventKind::ImageReplicaFailed { node: id, message } => {
-            format!("could not be copied to node {}: {message}", node(id))
+            texts::event_could_not_be_copied_to(subject, &node(id), message)
         }
-        EventKind::ImageUnassigned { node: id } => format!("is being removed from node {}", node(id)),
-        EventKind::ImageReplicaGone { node: id } => format!("was removed from node {}", node(id)),
-        EventKind::VmBound { node: id, .. } => format!("was placed on node {}", node(id)),
-        EventKind::VmEvacuated { node: id, .. } => format!("was evacuated from node {}", node(id)),
-        EventKind::VmPowerSet { power } => format!("is to be {}", power_word(*power)),
-        EventKind::VmRebootAsked => "is to be rebooted".into(),
-        EventKind::VmRenamed { name } => format!("was renamed to {name}"),
-        EventKind::VmResized { flavor } => format!("was resized to {flavor}, effective at its next start"),
-        EventKind::Labelled => "has new labels".into(),
-        EventKind::Annotated => "has new annotations".into(),
-        EventKind::VmSnapshotTaken { name } => format!("has the new snapshot {name}"),
-        EventKind::VmReverted { name } => format!("was reverted to snapshot {name}"),
-        EventKind::ReplicaAccepted { node: id } => format!("accepts its damaged replica on {}", node(id)),
-        EventKind::VmPhaseChanged { to, message, .. } => phase_clause(*to, message.as_deref()),
-        EventKind::VmDeletionStarted => "is being deleted".into(),
-        EventKind::Trash(event) => trash::clause(event),
-        EventKind::Approval(event) => super::access::approval_clause(event),
-        EventKind::ProjectErasureStarted => "is being erased".into(),
+        EventKind::ImageUnassigned { node: id } => texts::event_being_removed_from_node(subject, &node(id)),
+        EventKind::ImageReplicaGone { node: id } => texts::event_removed_from_node(subject, &node(id)),
+        EventKind::VmBound { node: id, .. } => texts::event_placed_on_node(subject, &node(id)),
+        EventKind::VmEvacuated { node: id, .. } => texts::event_evacuated_from_node(subject, &node(id)),
+        EventKind::VmPowerSet { power: Power::Running } => texts::event_to_be_running(subject),
+        EventKind::VmPowerSet { power: Power::Stopped } => terms::event_to_be_stopped(subject),
+        EventKind::VmRebootAsked => texts::event_to_be_rebooted(subject),
+        EventKind::VmRenamed { name } => texts::event_renamed_to(subject, name),
+        EventKind::VmResized { flavor } => texts::event_resized_to_effective_at_next(subject, flavor),
+        EventKind::Labelled => texts::event_has_new_labels(subject),
+        EventKind::Annotated => texts::event_has_new_annotations(subject),
+        EventKind::VmSnapshotTaken { name } => texts::event_has_new_snapshot(subject, name),
+        EventKind::VmReverted { name } => texts::event_reverted_to_snapshot(subject, name),
+        EventKind::ReplicaAccepted { node: id } => {
+            texts::event_accepts_damaged_replica_on(subject, &node(id))
+        }
+        EventKind::VmPhaseChanged { to, message, .. } => {
+            phase_sentence(&subject_name, *to, message.as_deref())
+        }
+        EventKind::VmDeletionStarted => terms::event_being_deleted(subject),
+        EventKind::Trash(event) => trash::sentence(subject, event),
+        EventKind::Approval(event) => super::access::approval_sentence(subject, event),
+        EventKind::ProjectErasureStarted => texts::event_being_erased(subject),
         EventKind::Rerouted { changes } => {
-            format!("is affected by a new setting of the city: {}", english_or(changes, ""))
+            texts::event_affected_by_new_setting_city(subject, &english_or(changes, ""))
         }
-        EventKind::AuthorityReplaced => "has a new CA".into(),
-        EventKind::RecoveryCodeUsed => "logged in with a recovery code".into(),
-        EventKind::Vm(event) => super::vm_control::event_clause(event),
-        EventKind::App(event) => app_notices::clause(state, event),
+        EventKind::AuthorityReplaced => texts::event_has_new_ca(subject),
+        EventKind::RecoveryCodeUsed => texts::event_logged_in_with_recovery_code(subject),
+        EventKind::Vm(event) => super::vm_control::event_sentence(subject, event),
+        EventKind::App(event) => app_notices::sentence(state, subject, event),
         EventKind::RouterAddressMoved { node } => {
-            format!("has its router's address on node {}", node_reference(state, *node).name)
+            texts::event_has_router_address_on_node(subject, &node_reference(state, *node).name)
         }
-        EventKind::VmForcedOff { .. } => "did not shut down, and was switched off by force".into(),
-        EventKind::GuestForcedOff { vm } => format!("switched VM {vm} off by force"),
-        EventKind::EvictionFulfilled { node: id } => format!("was removed from node {}", node(id)),
-        EventKind::NetworkRepaired { what } => format!("had its networks repaired: {what}"),
-        EventKind::VolumeOpened { node: id, .. } => format!("was opened for writing on node {}", node(id)),
-        EventKind::ReplicaAssigned { node: id } => format!("was assigned a replica on node {}", node(id)),
-        EventKind::ReplicaInSync { node: id } => format!("has an in-sync replica on node {}", node(id)),
-        EventKind::ReplicaStale { node: id } => format!("has a stale replica on node {}", node(id)),
-        EventKind::ReplicaUnassigned { node: id } => format!("no longer has a replica on node {}", node(id)),
-        EventKind::MemberAssigned { node: id } => format!("was assigned a member on node {}", node(id)),
-        EventKind::MemberConfirmed { node: id } => format!("has an in-sync replica on node {}", node(id)),
+        EventKind::VmForcedOff { .. } => texts::event_did_not_shut_down_switched(subject),
+        EventKind::GuestForcedOff { vm } => terms::event_switched_vm_off_by_force(subject, vm),
+        EventKind::EvictionFulfilled { node: id } => texts::event_removed_from_node(subject, &node(id)),
+        EventKind::NetworkRepaired { what } => texts::event_had_networks_repaired(subject, what),
+        EventKind::VolumeOpened { node: id, .. } => {
+            texts::event_opened_for_writing_on_node(subject, &node(id))
+        }
+        EventKind::ReplicaAssigned { node: id } => texts::event_assigned_replica_on_node(subject, &node(id)),
+        EventKind::ReplicaInSync { node: id } => texts::event_has_in_sync_replica_on(subject, &node(id)),
+        EventKind::ReplicaStale { node: id } => texts::event_has_stale_replica_on_node(subject, &node(id)),
+        EventKind::ReplicaUnassigned { node: id } => {
+            texts::event_no_longer_has_replica_on(subject, &node(id))
+        }
+        EventKind::MemberAssigned { node: id } => texts::event_assigned_member_on_node(subject, &node(id)),
+        EventKind::MemberConfirmed { node: id } => texts::event_has_in_sync_replica_on(subject, &node(id)),
         EventKind::MemberUnconfirmed { node: id } => {
-            format!("has a stale replica on node {}, and commits do not wait for it", node(id))
+            texts::event_has_stale_replica_on_node_commits(subject, &node(id))
         }
-        EventKind::MemberUnassigned { node: id } => format!("no longer has a member on node {}", node(id)),
+        EventKind::MemberUnassigned { node: id } => texts::event_no_longer_has_member_on(subject, &node(id)),
         EventKind::PrimaryHalted { node: id, is_planned: true } => {
-            format!("started a switchover from its primary on node {}", node(id))
+            texts::event_started_switchover_from_primary_on(subject, &node(id))
         }
         EventKind::PrimaryHalted { node: id, is_planned: false } => {
-            format!("lost its primary on node {}: failover started", node(id))
+            texts::event_lost_primary_on_node_failover(subject, &node(id))
         }
-        EventKind::PrimaryChosen { node: id } => format!("has its primary on node {}", node(id)),
-        EventKind::DiskChanged { disk, to } => disk_clause(disk, to),
-        EventKind::LevelRaised { level } => format!("is at {level}: all servers are upgraded"),
-        EventKind::TimeCorrected { .. } => {
-            "had its time set back, which was ahead of its servers' clocks".into()
-        }
-        EventKind::DataRulesSet { is_in_force: true } => {
-            "has new rules for its data, which are in force".into()
-        }
-        EventKind::DataRulesSet { is_in_force: false } => {
-            "gets new rules for its data, which is moved first".into()
-        }
-        EventKind::DataClassSet { class: Some(class) } => format!("holds {class} data"),
-        EventKind::DataClassSet { class: None } => "inherits its project's data class".into(),
-        EventKind::LegalBasisSet { country } => format!("has another legal basis for data in {country}"),
+        EventKind::PrimaryChosen { node: id } => texts::event_has_primary_on_node(subject, &node(id)),
+        EventKind::DiskChanged { disk, to } => disk_sentence(subject, disk, to),
+        EventKind::LevelRaised { level } => terms::event_at_all_servers_upgraded(subject, level),
+        EventKind::TimeCorrected { .. } => texts::event_had_time_set_back_which(subject),
+        EventKind::DataRulesSet { is_in_force: true } => texts::event_has_new_rules_for_data(subject),
+        EventKind::DataRulesSet { is_in_force: false } => texts::event_gets_new_rules_for_data(subject),
+        EventKind::DataClassSet { class: Some(class) } => terms::event_holds_data(subject, class),
+        EventKind::DataClassSet { class: None } => texts::event_inherits_project_data_class(subject),
+        EventKind::LegalBasisSet { country } => texts::event_has_another_legal_basis_for(subject, country),
         EventKind::CityBegunAgain { backup_of } => {
-            format!("was restored from a backup of {}", v1::Time::from(*backup_of))
+            texts::event_restored_from_backup(subject, &v1::Time::from(*backup_of))
         }
     }
 }
 
-fn cordon_clause(schedulable: bool) -> &'static str {
-    if schedulable { "takes new VMs" } else { "is cordoned: it takes no new VMs" }
-}
-
-fn disk_clause(disk: &str, to: &DiskChange) -> String {
+fn disk_sentence(subject: &Text, disk: &str, to: &DiskChange) -> Text {
     match to {
-        DiskChange::Added => format!("added disk {disk} for volumes"),
-        DiskChange::Leaving => format!("is draining disk {disk}"),
-        DiskChange::Removed => format!("no longer uses disk {disk}"),
-        DiskChange::Failed { why } => format!("cannot use disk {disk}: {why}"),
-        DiskChange::Back => format!("can use disk {disk} again"),
+        DiskChange::Added => terms::event_added_disk_for_volumes(subject, &disk),
+        DiskChange::Leaving => texts::event_draining_disk(subject, &disk),
+        DiskChange::Removed => texts::event_no_longer_uses_disk(subject, &disk),
+        DiskChange::Failed { why } => texts::event_cannot_use_disk(subject, &disk, why),
+        DiskChange::Back => texts::event_can_use_disk_again(subject, &disk),
     }
 }
 
-fn down_clause(evidence: &Evidence) -> String {
+fn down_sentence(subject: &Text, evidence: &Evidence) -> Text {
     let silent = evidence.observers.iter().filter(|(_, silence)| silence.is_some()).count();
-    format!(
-        "was declared down: silent for {} ms at the leader, and at {silent} of {} observers",
-        evidence.leader_silence_ms,
-        evidence.observers.len()
+    texts::event_declared_down_silent_for_ms(
+        subject,
+        &evidence.leader_silence_ms,
+        &silent,
+        &evidence.observers.len(),
     )
 }
 
-fn phase_clause(phase: VmPhase, message: Option<&str>) -> String {
+fn phase_sentence(name: &str, phase: VmPhase, message: Option<&str>) -> Text {
     let word = json!(vm_phase(phase));
-    let why = message.map(|message| format!(": {message}")).unwrap_or_default();
-    format!("is {}{why}", word.as_str().unwrap_or_default())
+    let is_in_phase = terms::vm(&name, &word.as_str().unwrap_or_default());
+    match message {
+        Some(why) if phase == VmPhase::Crashed => terms::vm_is_crashed(&name, &why),
+        Some(why) => is_in_phase.colon(&why),
+        None => is_in_phase,
+    }
 }
 
 fn power_word(power: Power) -> &'static str {

@@ -3,11 +3,12 @@
 use std::{cmp::Reverse, collections::BTreeMap};
 
 use scp_host::space::COPIES;
-use scp_model::{ImageId, NodeId, ProjectId, image::Image};
+use scp_model::{ImageId, NodeId, ProjectId, Text, image::Image};
 use scp_state::State;
 
 use crate::{
     operations::files::{NAME, STAGED_NAME},
+    texts,
     v1::{StoredFile, StoredFileKind},
 };
 
@@ -58,7 +59,7 @@ fn is_built(state: &State, archive: ImageId) -> bool {
 }
 
 /// A sentence that names the projects with the most files on a server, and how to see those files.
-pub(super) fn largest_users(state: &State, node: NodeId) -> Option<String> {
+pub(super) fn largest_users(state: &State, node: NodeId) -> Option<Text> {
     let mut sizes: BTreeMap<ProjectId, u64> = BTreeMap::new();
     for image in state.compute.images.values().filter(|image| image.holders().any(|holder| holder == node)) {
         *sizes.entry(image.project).or_default() += image.content.size_bytes * COPIES;
@@ -72,8 +73,5 @@ pub(super) fn largest_users(state: &State, node: NodeId) -> Option<String> {
     let shown = users.iter().take(LARGEST_USERS);
     let shown: Vec<String> =
         shown.map(|(name, bytes)| format!("{name} ({})", scp_workflow::text::bytes(*bytes))).collect();
-    Some(format!(
-        "The projects with the most files there are {} (scpctl project files {largest}).",
-        shown.join(", ")
-    ))
+    Some(texts::projects_with_most_files(&shown.join(", "), largest))
 }

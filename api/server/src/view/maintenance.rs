@@ -4,15 +4,12 @@ use scp_model::{Timestamp, unit::sandbox::Power};
 use scp_state::State;
 
 use super::warnings::{Noun, WARNINGS_EACH, Warnings, plural};
-use crate::health::duration_ms;
+use crate::{health::duration_ms, texts};
 
 pub(super) fn warn(state: &State, now: Timestamp, out: &mut Warnings) {
     if let Some(end) = state.settings.maintenance_until.filter(|end| now < *end) {
-        let message = format!(
-            "the city is in maintenance for another {}: VMs do not fail over, and replicas are not rebuilt",
-            duration_ms(end.since_ms(now))
-        );
-        out.add("maintenance", message, "When the work is done: scpctl maintenance end");
+        let message = texts::city_in_maintenance_for_another(&duration_ms(end.since_ms(now)));
+        out.add("maintenance", message, texts::when_work_done().colon(&"scpctl maintenance end"));
     }
 
     let held = state.nodes.values().filter_map(|node| Some((node, state.evacuation_hold(node, now)?)));
@@ -20,8 +17,8 @@ pub(super) fn warn(state: &State, now: Timestamp, out: &mut Warnings) {
         let count = state.vms_on(node.id).filter(|vm| vm.spec.power == Power::Running).count();
         if count > 0 {
             let name = &node.profile.name;
-            let message = format!("{name} has {} whose {hold}", plural(count as u64, Noun::Vm));
-            let remedy = format!("Start the server or repair its link, then see: scpctl node show {name}");
+            let message = texts::has_whose(&name, &plural(count as u64, Noun::Vm), &hold);
+            let remedy = texts::start_server_or_repair_link().colon(&format!("scpctl node show {name}"));
             out.add("evacuation_held", message, remedy).about(name);
         }
     }

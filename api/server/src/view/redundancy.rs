@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use scp_model::{
-    NodeId, ProjectId, Subject,
+    NodeId, ProjectId, Subject, Text,
     database::{Database, DatabaseStatus, MemberPhase},
     health::{
         WeakestNode,
@@ -12,6 +12,7 @@ use scp_model::{
     },
     message,
     node::Node,
+    texts as terms,
     volume::{Contents, Volume, VolumeStatus},
 };
 use scp_state::State;
@@ -22,6 +23,7 @@ use super::{
     status::Seen,
     warnings::{Noun, Warnings, named, plural},
 };
+use crate::texts;
 
 /// Grace period for placing a new volume's replicas. No warning is needed meanwhile, because the volume holds no data yet.
 const PLACED_WITHIN_MS: u64 = 60_000;
@@ -78,7 +80,7 @@ pub(super) fn weakest(state: &State, seen: &Seen) -> Option<WeakestNode> {
 
 /// Says why a loss would stop a service, and what prevents that. These are notes, because the owner may have chosen
 /// the cause; a missing replica and a lack of capacity also have warnings.
-pub(super) fn notes(state: &State, seen: &Seen) -> Vec<String> {
+pub(super) fn notes(state: &State, seen: &Seen) -> Vec<Text> {
     let mut noted = BTreeSet::new();
     let causes =
         seen.exposed.iter().filter(|exposed| !exposed.is_consequence() && noted.insert(exposed.service));
@@ -87,18 +89,18 @@ pub(super) fn notes(state: &State, seen: &Seen) -> Vec<String> {
     let note = |Exposed { node, service, stop }: &Exposed| {
         let service = title(state, *service, seen.service_names());
         if !seen.nodes_shown() {
-            return message::loss_would_stop_own(service).english();
+            return message::loss_would_stop_own(service).text();
         }
 
         let (_, why) = why_it_stops(state, &stop.cause, seen.names);
-        let loss = message::loss_would_stop(node_reference(state, *node).name, service, why).english();
+        let loss = message::loss_would_stop(node_reference(state, *node).name, service, why).text();
         match command_line(state, &stop.remedies, seen.names) {
-            Some(command) => format!("{loss}. {}: {command}", message::to_prevent_that().english()),
+            Some(command) => loss.then(&message::to_prevent_that().text().colon(&command)),
             None => loss,
         }
     };
     let more = causes.len().saturating_sub(NOTES_MAX);
-    let more = (more > 0).then(|| message::loss_would_stop_more(more).english());
+    let more = (more > 0).then(|| message::loss_would_stop_more(more).text());
     causes.into_iter().take(NOTES_MAX).map(note).chain(more).collect()
 }
 
@@ -108,7 +110,7 @@ pub(super) fn warn_of_capacity(state: &State, seen: &Seen, out: &mut Warnings) {
     let Some(Exposed { node, service, .. }) = seen.exposed.iter().find(lacks_capacity) else { return };
     let message =
         message::loss_lacks_capacity(node_reference(state, *node).name, title(state, *service, seen.names));
-    out.add_coded("no_spare_room", &message, "Shrink VMs, or add a server: scpctl token create");
+    out.add_coded("no_spare_room", &message, texts::shrink_vms_or_add_server().colon(&"scpctl token create"));
 }
 
 fn current_replicas<'a>(state: &'a State, status: &'a VolumeStatus) -> impl Iterator<Item = NodeId> + 'a {
@@ -139,30 +141,28 @@ fn warn_of_volumes(state: &State, seen: &Seen, out: &mut Warnings) {
         (is_short && !is_new).then(|| (seen.names.of(&resource.name, resource.id), cause(state, status)))
     });
 
-    let few: Vec<(String, String)> = few.collect();
+    let few: Vec<(String, Text)> = few.collect();
     let Some((first, _)) = few.first() else { return };
 
-    let volumes: Vec<String> = few.iter().map(|(name, cause)| format!("{name} ({cause})")).collect();
+    let volumes: Vec<Text> = few.iter().map(|(name, cause)| terms::remark(name, cause)).collect();
     let count = plural(few.len() as u64, Noun::Volume);
-    let message = format!("{count} on fewer servers than wanted: {}", named(&volumes));
-    let remedy = format!(
-        "Keep the other servers running, and fix any warning above. If this persists, see why: scpctl volume explain {first}"
-    );
+    let message = texts::on_fewer_servers_than_wanted(&count, &named(&volumes));
+    let remedy = texts::keep_other_servers_running_fix().colon(&format!("scpctl volume explain {first}"));
     out.add("volume_under_replicated", message, remedy);
 }
 
 /// Why a volume lacks a replica.
-fn cause(state: &State, status: &VolumeStatus) -> String {
+fn cause(state: &State, status: &VolumeStatus) -> Text {
     let mut causes = status.replicas.iter().filter_map(|(node, replica)| {
         let why = match replica.defect {
-            Some(defect) => defect.to_string(),
-            None if !state.is_there(*node, replica) => "is unreachable".to_owned(),
-            None if !status.is_current(*node) => "is not in sync yet".to_owned(),
+            Some(defect) => Text::of(&defect),
+            None if !state.is_there(*node, replica) => terms::unreachable(),
+            None if !status.is_current(*node) => texts::not_in_sync_yet(),
             None => return None,
         };
-        Some(format!("the replica on {} {why}", node_reference(state, *node).name))
+        Some(terms::replica_on(&node_reference(state, *node).name, &why))
     });
-    causes.next().unwrap_or_else(|| "a replica has no server yet".to_owned())
+    causes.next().unwrap_or_else(texts::replica_has_no_server_yet)
 }
 
 fn warn_of_databases(state: &State, seen: &Seen, out: &mut Warnings) {
@@ -178,9 +178,7 @@ fn warn_of_databases(state: &State, seen: &Seen, out: &mut Warnings) {
     let Some(first) = names.first() else { return };
 
     let count = plural(names.len() as u64, Noun::Database);
-    let message = format!("{count} on fewer servers than wanted: {}", named(&names));
-    let remedy = format!(
-        "Keep the other servers running, and fix any warning above. If this persists, see why: scpctl db explain {first}"
-    );
+    let message = texts::on_fewer_servers_than_wanted(&count, &named(&names));
+    let remedy = texts::keep_other_servers_running_fix().colon(&format!("scpctl db explain {first}"));
     out.add("database_under_replicated", message, remedy);
 }

@@ -3,10 +3,12 @@
 use std::collections::BTreeSet;
 
 use scp_model::{
-    Level, NodeId, Timestamp,
+    Level, NodeId, Text, Timestamp,
     node::{Node, NodeProfile},
 };
 use scp_state::{State, level};
+
+use crate::texts;
 
 /// Returns a sort key in which later releases are greater: by format level, then by version numbers.
 fn release(profile: &NodeProfile) -> (u32, Vec<u32>) {
@@ -15,13 +17,13 @@ fn release(profile: &NodeProfile) -> (u32, Vec<u32>) {
 }
 
 /// Formats a node's name with the release that it runs.
-fn named(node: &Node) -> String {
+fn named(node: &Node) -> Text {
     let NodeProfile { name, software, protocol, .. } = &node.profile;
-    format!("node {name} (release {software}, {})", Level(*protocol))
+    texts::node_release(&name, &software, &Level(*protocol))
 }
 
 /// Each node that runs an older release than another node: its name, the problem, and the remedy.
-pub(super) fn behind(state: &State, now: Timestamp) -> Vec<(String, String, String)> {
+pub(super) fn behind(state: &State, now: Timestamp) -> Vec<(String, Text, Text)> {
     let Some(newest) = state.nodes.values().max_by_key(|node| release(&node.profile)) else {
         return Vec::new();
     };
@@ -32,14 +34,13 @@ pub(super) fn behind(state: &State, now: Timestamp) -> Vec<(String, String, Stri
         let name = &node.profile.name;
         let ahead = &newest.profile.name;
 
-        let so = match (level::knows(node, state.level), held_back.contains(&node.id)) {
-            (false, _) => format!("; it is too old for the city, which is at {}", state.level),
-            (true, true) => format!("; the city stays at {} until it is upgraded", state.level),
-            (true, false) => String::new(),
+        let behind = texts::behind(&named(node), &named(newest));
+        let message = match (level::knows(node, state.level), held_back.contains(&node.id)) {
+            (false, _) => behind.semicolon(&texts::too_old_for_city_which(&state.level)),
+            (true, true) => behind.semicolon(&texts::city_stays_at_until_upgraded(&state.level)),
+            (true, false) => behind,
         };
-        let message = format!("{} is behind {}{so}", named(node), named(newest));
-        let remedy =
-            format!("Install the scpd that {ahead} runs on {name}, then there: systemctl restart scpd");
+        let remedy = texts::install_scpd_runs_on_then(&ahead, &name).colon(&"systemctl restart scpd");
         (name.to_string(), message, remedy)
     };
 

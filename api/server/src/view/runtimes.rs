@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 
 use scp_model::{
-    Level, Timestamp,
+    Level, Text, Timestamp,
     app::{Runtime, status::ReleasePhase},
     database::Database,
     message,
     node::Node,
     resource::Resource,
+    texts as terms,
     unit::{
         root::{RECIPES, RootSpec},
         sandbox::Power,
@@ -21,7 +22,7 @@ use super::{
     status::Seen,
     warnings::{WARNINGS_EACH, Warnings, named},
 };
-use crate::v1;
+use crate::{texts, v1};
 
 const DAY_MS: u64 = 24 * 3_600_000;
 /// Time after which a runtime update is overdue. It allows for a package mirror being unreachable for a
@@ -122,7 +123,7 @@ pub(super) fn list(state: &State, now: Timestamp) -> Vec<v1::AppRuntime> {
             building: due.contains(root) && !lacks_builder,
             failure: built
                 .and_then(|root| Some(root.failure.as_ref()?.why.clone()))
-                .or_else(|| lacks_builder.then(|| NO_BUILDER.into())),
+                .or_else(|| lacks_builder.then(|| texts::no_server_up_has_mmdebstrap().into())),
             outdated: users().filter(|user| user.is_outdated || user.obstacle.is_some()).count() as u64,
             failed_updates: users().filter(|user| user.has_failed).count() as u64,
             ..describe(state, root)
@@ -131,8 +132,6 @@ pub(super) fn list(state: &State, now: Timestamp) -> Vec<v1::AppRuntime> {
 
     own.chain(named).collect()
 }
-
-const NO_BUILDER: &str = "no server that is up has mmdebstrap";
 
 fn describe(state: &State, root: &RootSpec) -> v1::AppRuntime {
     let is_plain = root.packages.is_empty();
@@ -160,11 +159,11 @@ fn describe(state: &State, root: &RootSpec) -> v1::AppRuntime {
 }
 
 /// Lists the services' names, each with the name of its root file system.
-fn listed<'a>(services: impl Iterator<Item = &'a Service<'a>>, names: Names) -> Option<String> {
+fn listed<'a>(services: impl Iterator<Item = &'a Service<'a>>, names: Names) -> Option<Text> {
     let all = services.map(|service| {
         format!("{} ({})", names.of(&service.resource.name, service.resource.id), service.root)
     });
-    Some(named(&all.collect::<Vec<_>>()).to_string()).filter(|list| !list.is_empty())
+    Some(named(&all.collect::<Vec<_>>())).filter(|list| !list.is_empty())
 }
 
 fn revision_age_ms(state: &State, root: &RootSpec) -> u64 {
@@ -178,11 +177,11 @@ pub(super) fn warn(state: &State, names: Names, now: Timestamp, out: &mut Warnin
 
     if let Some(list) = listed(services.iter().filter(|service| is_end_of_life(state, &service.root)), names)
     {
-        let message = format!("applications run on a runtime that gets no security updates: {list}");
+        let message = texts::applications_run_on_runtime_gets(&list);
         out.add(
             "runtime_end_of_life",
             message,
-            "Port them to a current runtime. See those: scpctl app runtime list",
+            texts::port_them_to_current_runtime().colon(&"scpctl app runtime list"),
         );
     }
 
@@ -192,12 +191,9 @@ pub(super) fn warn(state: &State, names: Names, now: Timestamp, out: &mut Warnin
     if let Some(list) =
         listed(services.iter().filter(|service| service.obstacle.is_none()).filter(is_overdue), names)
     {
-        let remedy = "If a restart has failed, see why: scpctl app show NAME. Then restart them: scpctl app runtime update";
-        out.add(
-            "runtime_outdated",
-            format!("services lack security updates that the city has: {list}"),
-            remedy,
-        );
+        let see_why = texts::if_restart_has_failed_see().colon(&"scpctl app show NAME");
+        let remedy = see_why.then(&texts::then_restart_them().colon(&"scpctl app runtime update"));
+        out.add("runtime_outdated", texts::services_lack_security_updates_city(&list), remedy);
     }
 
     let is_stale = |service: &&Service<'_>| {
@@ -209,13 +205,11 @@ pub(super) fn warn(state: &State, names: Names, now: Timestamp, out: &mut Warnin
     };
 
     if let Some(list) = listed(services.iter().filter(is_stale), names) {
-        let message = format!(
-            "services run on a runtime that was added more than 90 days ago, and gets no updates: {list}"
-        );
+        let message = texts::services_run_on_runtime_added(&list);
         out.add(
             "runtime_stale",
             message,
-            "Add a current one under the same name: scpctl app runtime add --help",
+            texts::add_current_one_under_same().colon(&"scpctl app runtime add --help"),
         );
     }
 
@@ -228,30 +222,30 @@ fn warn_of_databases(services: &[Service<'_>], names: Names, out: &mut Warnings)
     if let Some(list) =
         listed(services.iter().filter(|service| service.obstacle == Some(UpdateObstacle::Refused)), names)
     {
-        let message = format!(
-            "databases are not updated, because the city's runtime lacks their engine or one of their extensions: {list}"
-        );
-        let remedy = "Replace the runtime, with the Debian package of each extension: scpctl app runtime add RUNTIME --package \
-            PACKAGE. Debian has the extension vector only for PostgreSQL 17: scpctl db upgrade NAME --to 17";
+        let message = texts::databases_not_updated_because_city(&list);
+        let remedy = texts::replace_runtime_with_debian_package()
+            .colon(&"scpctl app runtime add RUNTIME --package PACKAGE")
+            .then(&texts::debian_has_extension_vector_only().colon(&"scpctl db upgrade NAME --to 17"));
         out.add("runtime_incomplete", message, remedy);
     }
 
     if let Some(list) =
         listed(services.iter().filter(|service| service.obstacle == Some(UpdateObstacle::Failing)), names)
     {
-        let remedy = "See why: scpctl db show NAME. Then repeat the update: scpctl app runtime update";
-        out.add(
-            "runtime_update_failed",
-            format!("members of databases fail during an update: {list}"),
-            remedy,
-        );
+        let remedy = terms::see_why()
+            .colon(&"scpctl db show NAME")
+            .then(&texts::then_repeat_update().colon(&"scpctl app runtime update"));
+        out.add("runtime_update_failed", texts::members_databases_fail_during_update(&list), remedy);
     }
 }
 
 fn warn_of_build(state: &State, root: &RootSpec, names: Names, out: &mut Warnings) {
     let known = state.apps.roots.get(root);
-    let why = known.and_then(|root| Some(names.words(&root.failure.as_ref()?.why)));
-    let Some(why) = why.or_else(|| state.builder_of(root).is_none().then_some(NO_BUILDER)) else { return };
+    let why = known.and_then(|root| Some(Text::from(names.words(&root.failure.as_ref()?.why))));
+    let Some(why) = why.or_else(|| state.builder_of(root).is_none().then(texts::no_server_up_has_mmdebstrap))
+    else {
+        return;
+    };
     let message = match known.filter(|_| state.root_archive(root).is_some()) {
         None => message::runtime_missing(root, why),
         Some(built)
@@ -263,12 +257,13 @@ fn warn_of_build(state: &State, root: &RootSpec, names: Names, out: &mut Warning
         Some(_) => return,
     };
 
-    let remedy = "Let the servers reach a Debian mirror, or name one: scpctl app settings set --registry debian=URL. Without \
-        one, build it on another machine: scpctl app runtime build --help";
+    let remedy = texts::let_servers_reach_debian_mirror()
+        .colon(&"scpctl app settings set --registry debian=URL")
+        .then(&texts::without_one_build_on_another().colon(&"scpctl app runtime build --help"));
     out.add_coded("runtime_build", &message, remedy).about(root);
 }
 
-pub(super) fn notes(state: &State, seen: &Seen) -> Vec<String> {
+pub(super) fn notes(state: &State, seen: &Seen) -> Vec<Text> {
     let services = services(state, seen.at);
     let settings = state.settings;
     let shown = |is_concerned: &dyn Fn(&Service<'_>) -> bool| {
@@ -280,12 +275,11 @@ pub(super) fn notes(state: &State, seen: &Seen) -> Vec<String> {
     };
 
     let when = match settings.update_window_h {
-        0 => "The update window is off".to_owned(),
-        _ => format!("They restart from {:02}:00 UTC", settings.update_hour),
+        0 => texts::update_window_off(),
+        _ => texts::they_restart_from_00_utc(&format!("{:02}", settings.update_hour)),
     };
-    let outdated = shown(&|service| service.is_outdated && !service.has_failed).map(|list| {
-        format!("services wait for a restart with security updates: {list}. {when}; to restart them now: scpctl app runtime update")
-    });
+    let outdated = shown(&|service| service.is_outdated && !service.has_failed)
+        .map(|list| texts::services_wait_for_restart_with(&list, &when).colon(&"scpctl app runtime update"));
     let month = v1::Time::from(state.time).to_string();
     let is_unmaintained = |service: &Service<'_>| {
         let has_ended = service
@@ -294,15 +288,14 @@ pub(super) fn notes(state: &State, seen: &Seen) -> Vec<String> {
             .is_some_and(|recipe| month.get(..recipe.upstream_end.len()) > Some(recipe.upstream_end));
         has_ended && !is_end_of_life(state, &service.root)
     };
-    let unmaintained = shown(&is_unmaintained).map(|list| {
-        format!("only Debian still maintains the versions of {list}. See newer ones: scpctl app runtime list")
-    });
+    let unmaintained = shown(&is_unmaintained)
+        .map(|list| texts::only_debian_still_maintains_versions(&list).colon(&"scpctl app runtime list"));
     let vms = state
         .compute
         .vms
         .values()
         .filter(|vm| vm.control.stores.variables.lacks_2023_cas && seen.nodes_shown());
     let vms: Vec<String> = vms.map(|vm| seen.names.of(&vm.spec.name, vm.id)).collect();
-    let secure_boot = (!vms.is_empty()).then(|| format!("{}: {}", named(&vms), super::hardware::OLD_CAS));
+    let secure_boot = (!vms.is_empty()).then(|| named(&vms).colon(&super::hardware::OLD_CAS));
     [outdated, unmaintained, secure_boot].into_iter().flatten().collect()
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use scp_backend::probe::{FolderPlace, Outcome};
 use scp_model::{
-    Kind, ProjectId, ResourceId, Subject, Timestamp,
+    Kind, ProjectId, ResourceId, Subject, Text, Timestamp,
     backup::{schedule::BackupSchedule, target::TargetProtection},
     resource::Resource,
 };
@@ -14,7 +14,10 @@ use super::{
     status::Seen,
     warnings::{Noun, named, plural},
 };
-use crate::probes::{Outcomes, plan};
+use crate::{
+    probes::{Outcomes, plan},
+    texts,
+};
 
 /// The volumes, shares and databases that would be lost with the city's servers.
 pub(crate) fn without_outside_backup(
@@ -75,26 +78,24 @@ pub(super) fn has_alert_address(state: &State) -> bool {
     state.resources_of(Kind::Alert).any(|alert| alert.project.is_none())
 }
 
-pub(super) fn notes(state: &State, seen: &Seen) -> Vec<String> {
+pub(super) fn notes(state: &State, seen: &Seen) -> Vec<Text> {
     let remedy = match state.backups.targets.is_empty() {
-        true => "Back up everything to a NAS, a USB disk or S3: scpctl backup target add --help",
-        false => "See the targets: scpctl backup target list",
+        true => texts::back_up_everything_to_nas().colon(&"scpctl backup target add --help"),
+        false => texts::see_targets().colon(&"scpctl backup target list"),
     };
 
     let backup_note = |kind: Kind, noun: Noun| {
         let keys = seen.without_outside_backup.iter().filter(|key| key.kind == kind);
         let names: Vec<String> = keys.filter_map(|key| seen.name_of(state.resources.get(key)?)).collect();
         let count = plural(names.len() as u64, noun);
-        (!names.is_empty()).then(|| {
-            format!("no backup outside the servers is known for {count}: {}. {remedy}", named(&names))
-        })
+        (!names.is_empty()).then(|| texts::no_backup_outside_servers_known(&count, &named(&names), &remedy))
     };
 
-    let alerts = "no alert address is set, so nobody is notified of a failure: scpctl alert add --help";
+    let alerts = texts::no_alert_address_set_so().colon(&"scpctl alert add --help");
     let notes = [
         backup_note(Kind::Volume, Noun::Volume),
         backup_note(Kind::Database, Noun::Database),
-        (seen.nodes_shown() && !has_alert_address(state)).then(|| alerts.to_owned()),
+        (seen.nodes_shown() && !has_alert_address(state)).then_some(alerts),
     ];
     notes.into_iter().flatten().collect()
 }

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use scp_backend::{LiveNode, server_health::ServerProblem};
 use scp_model::{
-    DiskId,
+    DiskId, Text,
     network::{
         egress::TUNNEL_PORT,
         spec::ExternalNetwork,
@@ -12,6 +12,7 @@ use scp_model::{
         uplink::UplinkState,
     },
     node::Node,
+    texts as terms,
 };
 use scp_state::State;
 
@@ -19,6 +20,7 @@ use super::{
     status::Seen,
     warnings::{WARNINGS_EACH, Warnings, named},
 };
+use crate::texts;
 
 pub(super) fn warn(state: &State, seen: &Seen, out: &mut Warnings) {
     let mut problems = Vec::new();
@@ -42,24 +44,22 @@ pub(super) fn warn(state: &State, seen: &Seen, out: &mut Warnings) {
 }
 
 /// What `storage list` shows for a disk that hangs or is slow.
-pub(super) fn disk_warning(live: Option<&LiveNode>, id: Option<DiskId>) -> Option<String> {
+pub(super) fn disk_warning(live: Option<&LiveNode>, id: Option<DiskId>) -> Option<Text> {
     let wanted = id.map(LiveNode::short);
     live?.problems.iter().find_map(|problem| match problem {
-        ServerProblem::HungDisk { disk } if *disk == wanted => Some("does not respond".to_owned()),
-        ServerProblem::SlowDisk { disk, sync_ms } if *disk == wanted => {
-            Some(format!("a sync takes {sync_ms} ms"))
-        }
+        ServerProblem::HungDisk { disk } if *disk == wanted => Some(texts::does_not_respond()),
+        ServerProblem::SlowDisk { disk, sync_ms } if *disk == wanted => Some(texts::sync_takes_ms(&sync_ms)),
         _ => None,
     })
 }
 
 /// Returns a disk's name for messages, and its key for warning ids. Returns `None` for a faulty disk, which
 /// already has a warning.
-fn disk_names(state: &State, node: &Node, disk: Option<u32>) -> Option<(String, String)> {
+fn disk_names(state: &State, node: &Node, disk: Option<u32>) -> Option<(Text, String)> {
     let name = &node.profile.name;
-    let Some(short) = disk else { return Some((format!("the system disk of {name}"), name.to_string())) };
+    let Some(short) = disk else { return Some((texts::system_disk(&name), name.to_string())) };
     let (id, disk) = state.disks_on(node.id).find(|(id, _)| LiveNode::short(*id) == short)?;
-    disk.faulty_since.is_none().then(|| (format!("disk {} of {name}", disk.seen.name), id.to_string()))
+    disk.faulty_since.is_none().then(|| (texts::disk(&disk.seen.name, &name), id.to_string()))
 }
 
 /// Adds the warning about a problem of one server.
@@ -74,83 +74,71 @@ fn of_server(state: &State, node: &Node, problem: &ServerProblem, out: &mut Warn
     };
 
     let inspect = |chain: &str| match chain.strip_prefix("iptables-legacy ") {
-        Some(chain) => format!("To see the rules, on {name}: iptables-legacy -S {chain}"),
-        None => format!("To see the rules, on {name}: nft list chain {chain}"),
+        Some(chain) => texts::to_see_rules_on(&name).colon(&format!("iptables-legacy -S {chain}")),
+        None => texts::to_see_rules_on(&name).colon(&format!("nft list chain {chain}")),
     };
 
     match problem {
         ServerProblem::HungDisk { disk } => {
             let Some((disk, id)) = disk_names(state, node, *disk) else { return };
-            let message = format!("{disk} does not respond");
+            let message = terms::does_not_respond_disk(&disk);
             let remedy =
-                format!("Check the disk, its cable and its controller. On {name}: dmesg --level err,warn");
+                texts::check_disk_cable_controller().then(&texts::on(&name)).colon(&"dmesg --level err,warn");
             out.add("disk_hung", message.clone(), remedy).about(id).failure(message);
         }
         ServerProblem::SlowDisk { disk, sync_ms } => {
             let Some((disk, id)) = disk_names(state, node, *disk) else { return };
-            let message =
-                format!("{disk} is slow: a sync takes {sync_ms} ms, and every commit on it waits for one");
-            let remedy = format!(
-                "Reduce its load, or use an SSD. To look for disk errors, on {name}: dmesg --level err,warn"
-            );
+            let message = texts::slow_sync_takes_ms_every(&disk, &sync_ms);
+            let remedy = texts::reduce_load_or_use_ssd(&name).colon(&"dmesg --level err,warn");
             out.add("slow_disk", message, remedy).about(id);
         }
         ServerProblem::SmartFailing { device, device_type } => {
-            let message = format!("disk {device} of {name} reports through SMART that it is failing");
-            let remedy = format!(
-                "Check your backups, then replace the disk. For its serial number, on {name}: smartctl -a -d {device_type} {device}"
-            );
+            let message = texts::disk_reports_through_smart_failing(&device, &name);
+            let remedy = texts::check_your_backups_then_replace(&name)
+                .colon(&format!("smartctl -a -d {device_type} {device}"));
             out.add("smart_failing", message, remedy).about(format!("{name}:{device}:{device_type}"));
         }
         ServerProblem::RaidDegraded { array } => {
-            let message = format!("RAID array {array} of {name} is degraded");
-            let remedy = format!(
-                "See which disk is missing, or how far the rebuild is. On {name}: mdadm --detail /dev/{array}"
-            );
+            let message = texts::raid_array_degraded(&array, &name);
+            let remedy = texts::see_which_disk_missing_or()
+                .then(&texts::on(&name))
+                .colon(&format!("mdadm --detail /dev/{array}"));
             out.add("raid_degraded", message, remedy).about(format!("{name}:{array}"));
         }
         ServerProblem::BondDegraded { bond, member } => {
-            let message = format!("bond {bond} of {name} is degraded: {member} has no link");
-            let remedy =
-                format!("Check the cable and the switch port. On {name}: cat /proc/net/bonding/{bond}");
+            let message = texts::bond_degraded_has_no_link(&bond, &name, &member);
+            let remedy = texts::check_cable_switch_port()
+                .then(&texts::on(&name).colon(&format!("cat /proc/net/bonding/{bond}")));
             out.add("bond_degraded", message, remedy).about(format!("{name}:{member}"));
         }
         ServerProblem::ForwardingBlocked { chain } => {
-            let message = format!(
-                "a firewall on {name} (chain {chain}) does not forward the traffic of VMs and applications"
-            );
-            let remedy = format!("Allow forwarding from and to the interfaces scpr*. {}", inspect(chain));
+            let message = texts::firewall_on_chain_does_not(&name, &chain);
+            let remedy = texts::allow_forwarding_from_to_interfaces(&inspect(chain));
             out.add("firewall_blocks", message, remedy).about(format!("{name}:forwarding")).critical();
         }
         ServerProblem::ResolverBlocked { chain } => {
-            let message = format!(
-                "a firewall on {name} (chain {chain}) blocks the DNS queries of VMs and applications"
-            );
-            let remedy = format!(
-                "Allow input from the interfaces scpr*, which scpd filters itself. {}",
-                inspect(chain)
-            );
+            let message = texts::firewall_on_chain_blocks_dns(&name, &chain);
+            let remedy = texts::allow_input_from_interfaces_scpr(&inspect(chain));
             out.add("firewall_blocks", message, remedy).about(format!("{name}:resolver")).critical();
         }
         ServerProblem::TunnelBlocked { from, chain } => {
             let Some(peer) = peer(from) else { return };
-            let suspect =
-                chain.as_ref().map(|chain| format!("; chain {chain} may drop it")).unwrap_or_default();
-            let message =
-                format!("the traffic of tenant networks from {peer} does not arrive at {name}{suspect}");
+            let mut message = texts::traffic_tenant_networks_from_does(&peer, &name);
+            if let Some(chain) = chain {
+                message = message.semicolon(&texts::chain_may_drop(chain));
+            }
 
             let between =
                 if state.tunnel_encryption() == TunnelEncryption::On { WIREGUARD_PORT } else { TUNNEL_PORT };
-            let inspect = chain.as_deref().map_or_else(|| format!("On {peer}: nft list ruleset"), inspect);
-            let remedy = format!(
-                "Allow UDP ports {TUNNEL_PORT} and {WIREGUARD_PORT} on both servers, and {between} in the network between them. {inspect}"
-            );
+            let inspect =
+                chain.as_deref().map_or_else(|| texts::on(&peer).colon(&"nft list ruleset"), inspect);
+            let remedy = texts::allow_udp_ports_on_both(&TUNNEL_PORT, &WIREGUARD_PORT, &between, &inspect);
             out.add("tunnel_blocked", message, remedy).about(name).critical();
         }
         ServerProblem::TunnelMtu { from } => {
             let Some(peer) = peer(from) else { return };
-            let message = format!("full-size packets of tenant networks from {peer} do not arrive at {name}");
-            let remedy = "Set an MTU of at least 1500 on both servers and the switches between them. On each server: ip link";
+            let message = texts::full_size_packets_tenant_networks(&peer, &name);
+            let remedy = texts::set_mtu_at_least_1500().colon(&"ip link");
             out.add("tunnel_blocked", message, remedy).about(name).critical();
         }
         // `city_wide` warns of these once for all servers.
@@ -175,21 +163,14 @@ fn city_wide(problems: &[(&ServerProblem, &Node)], out: &mut Warnings) {
     }
 
     if elections > 0 {
-        let message = format!(
-            "the leader changed {elections} times in ten minutes; changes and failovers wait for each election"
-        );
-        let remedy =
-            "Look for overloaded servers, slow disks and packet loss between the voters: scpctl node list";
+        let message = texts::leader_changed_times_in_ten(&elections);
+        let remedy = texts::look_for_overloaded_servers_slow().colon(&"scpctl node list");
         out.add("frequent_elections", message, remedy);
     }
 
     if let Some(name) = first {
-        let message =
-            format!("KVM does not work on {}: VMs there are emulated, which is slow", named(&emulating));
-        let remedy = format!(
-            "Enable virtualisation in the firmware, or accept emulation with scpd's --accelerator tcg. To test KVM again, on \
-             {name}: systemctl restart scpd"
-        );
+        let message = texts::kvm_does_not_work_on(&named(&emulating));
+        let remedy = texts::enable_virtualisation_in_firmware_or(&name).colon(&"systemctl restart scpd");
         out.add("emulation", message, remedy);
     }
 }
@@ -202,19 +183,19 @@ fn uplinks(state: &State, out: &mut Warnings) {
             let name = &node.profile.name;
             let network = &resource.name;
             let cause = match external.gateway.filter(|_| fault == UplinkState::GatewaySilent) {
-                Some(gateway) => format!("gateway {gateway} answers only other servers"),
-                None => format!(
-                    "{} is missing or has no carrier",
-                    external.interface.as_deref().unwrap_or("its interface")
-                ),
+                Some(gateway) => texts::gateway_answers_only_other_servers(&gateway),
+                None => {
+                    let interface = external.interface.as_deref().map_or_else(texts::interface, Text::from);
+                    texts::missing_or_has_no_carrier(&interface)
+                }
             };
 
-            let message = format!("{name} is cut off from external network {network}: {cause}");
+            let message = texts::cut_off_from_external_network(&name, &network, &cause);
             let next = match state.must_avoid_uplink(node.id, resource.id) {
-                true => format!("A VM's own floating IP moves only with the VM: scpctl node drain {name}"),
-                false => format!("On {name}: ip link"),
+                true => texts::vm_own_floating_ip_moves().colon(&format!("scpctl node drain {name}")),
+                false => texts::on(&name).colon(&"ip link"),
             };
-            let remedy = format!("Check the cable, the switch port and its VLANs. {next}");
+            let remedy = texts::check_cable_switch_port_vlans(&next);
             out.add("uplink_down", message, remedy).about(format!("{name}:{network}")).critical();
         }
     }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use scp_backend::{Agreement, Contact, LiveNode, ServerCopy};
 use scp_model::{
-    Kind, NodeId, ProjectId, ResourceKey, Resources, Timestamp,
+    Kind, NodeId, ProjectId, ResourceKey, Resources, Text, Timestamp,
     node::{GRACE_MS, Liveness, Node},
     resource::Resource,
     unit::explain::Staying,
@@ -19,7 +19,7 @@ use super::{
 use crate::{
     health::{self, Facts, NodeFacts},
     probes::Checked,
-    v1,
+    texts, v1,
 };
 
 /// Minimum time for which a VM must be unplaced to count as waiting. Normal placement takes less.
@@ -133,7 +133,7 @@ pub(crate) fn status(state: &State, agreement: &Agreement, quorum: Quorum, seen:
             None => warnings.list,
             Some(projects) => own_warnings(state, &seen, projects),
         },
-        notes: notes(state, &seen),
+        notes: notes(state, &seen).into_iter().map(String::from).collect(),
         vms: counts(state),
         offered: resources(sum(&|node| {
             if node.profile.compute.runs_vms() { state.offered(node) } else { Resources::default() }
@@ -146,18 +146,18 @@ pub(crate) fn status(state: &State, agreement: &Agreement, quorum: Quorum, seen:
     }
 }
 
-fn notes(state: &State, seen: &Seen) -> Vec<String> {
+fn notes(state: &State, seen: &Seen) -> Vec<Text> {
     let is_alone = state.nodes.len() == 1 && state.resources_of(Kind::Volume).next().is_some();
-    let alone = "disks of VMs are on this server only, until another one joins: scpctl token create";
+    let alone = texts::disks_vms_on_server_only().colon(&"scpctl token create");
+    let diverged = super::databases::diverged_notes(state, seen.names);
     let notes = [super::tunnels::note(state), is_alone.then_some(alone), access::join_approval_note(state)];
     notes
         .into_iter()
         .chain([super::encryption::note(state)])
         .flatten()
-        .map(str::to_owned)
         .chain(super::theft::note(state))
         .chain(super::theft::old_keys_note(state))
-        .chain(super::databases::diverged_notes(state, seen.names).into_iter().filter(|_| seen.nodes_shown()))
+        .chain(diverged.into_iter().filter(|_| seen.nodes_shown()).map(Text::from))
         .chain(redundancy::notes(state, seen))
         .chain(super::runtimes::notes(state, seen))
         .chain(safeguards::notes(state, seen))

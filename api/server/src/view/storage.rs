@@ -2,7 +2,7 @@
 
 use scp_backend::LiveNode;
 use scp_model::{
-    DiskId, Kind, NodeId, ResourceId, ResourceKey, Unit,
+    DiskId, Kind, NodeId, ResourceId, ResourceKey, Text, Unit,
     node::{
         Node,
         disk::{Device, DeviceUse, Disk},
@@ -12,7 +12,7 @@ use scp_model::{
 use scp_state::State;
 
 use super::{Names, node_reference, server_health::disk_warning};
-use crate::v1;
+use crate::{texts, v1};
 
 /// Maximum number of replicas that are listed individually.
 const WAITS_MAX: usize = 20;
@@ -40,7 +40,7 @@ fn system(state: &State, node: &Node, said: Option<&LiveNode>) -> v1::Disk {
         name: "system disk".into(),
         phase: v1::DiskPhase::InUse,
         fault: None,
-        warning: disk_warning(said.filter(|_| node.is_up()), None),
+        warning: disk_warning(said.filter(|_| node.is_up()), None).map(String::from),
         size_mib: node.profile.capacity.disk_mib,
         offered_mib: state.offered_by_system(node).disk_mib,
         allocated_mib: allocated.saturating_sub(on_added),
@@ -77,26 +77,26 @@ pub(crate) fn added(
         name: disk.seen.name.clone(),
         phase,
         fault: disk.seen.fault.clone(),
-        warning: disk_warning(said.filter(|_| state.nodes.get(&node).is_some_and(Node::is_up)), Some(id)),
+        warning: disk_warning(said.filter(|_| state.nodes.get(&node).is_some_and(Node::is_up)), Some(id))
+            .map(String::from),
         size_mib: disk.seen.size_mib,
         offered_mib: state.offered_on(disk),
         allocated_mib: state.promised_on(node, id),
         unused_mib: said.and_then(|said| said.disks_mib_free.get(&LiveNode::short(id)).copied()),
         copies: state.copies_on(node, id).count() as u64,
-        waits_for: waits.collect(),
+        waits_for: waits.map(String::from).collect(),
         database_members: state.members_on(node, Some(id)).count() as u64,
         san: disk.san.as_ref().map(ToString::to_string),
     }
 }
 
-fn member_waits_for(state: &State, id: ResourceId, names: Names) -> String {
+fn member_waits_for(state: &State, id: ResourceId, names: Names) -> Text {
     let known = state.resources.get(&ResourceKey { kind: Kind::Database, id });
     let name = known.map_or_else(|| id.to_string(), |database| names.of(&database.name, id));
-    let waits = format!("database {name}: its member is removed as soon as commits do not need it");
+    let waits = texts::database_member_removed_as_soon(&name);
     match state.nodes.len() {
-        2 => format!(
-            "{waits}. With two servers, reduce the database to one member meanwhile: scpctl db resize {id} --members 1"
-        ),
+        2 => waits
+            .then(&texts::with_two_servers_reduce_database(&format!("scpctl db resize {id} --members 1"))),
         _ => waits,
     }
 }
@@ -109,26 +109,21 @@ pub(crate) fn iscsi_server(state: &State, export: &IscsiExport) -> Option<NodeId
 }
 
 /// What has to happen before a replica can be removed.
-fn waits_for(state: &State, node: NodeId, id: ResourceId, status: &VolumeStatus, names: Names) -> String {
+fn waits_for(state: &State, node: NodeId, id: ResourceId, status: &VolumeStatus, names: Names) -> Text {
     let known = state.resources.get(&ResourceKey { kind: Kind::Volume, id });
     let name = known.map_or_else(|| id.to_string(), |volume| names.of(&volume.name, id));
     let others = || status.replicas.iter().filter(|(other, _)| **other != node);
     if let Some((other, _)) = others().find(|(other, replica)| !state.is_there(**other, replica)) {
-        return format!(
-            "volume {name}: its replica on {} cannot be reached",
-            node_reference(state, *other).name
-        );
+        return texts::volume_replica_on_unreachable(&name, &node_reference(state, *other).name);
     }
 
     let behind = others().find(|(_, replica)| !replica.is_in_sync);
     match behind {
         Some((other, _)) => {
-            format!("volume {name}: its replica on {} is being resynced", node_reference(state, *other).name)
+            texts::volume_replica_on_being_resynced(&name, &node_reference(state, *other).name)
         }
-        None if others().next().is_some() => {
-            format!("volume {name}: a replica is about to be created elsewhere")
-        }
-        None => format!("volume {name}: this is its only replica until another disk or server takes one"),
+        None if others().next().is_some() => texts::volume_replica_about_to_be(&name),
+        None => texts::volume_only_replica_until_another(&name),
     }
 }
 
@@ -136,7 +131,7 @@ pub fn device(device: Device) -> v1::Device {
     let Device { path, name, model, size_mib, in_use } = device;
     let (disk, in_use, empty_with) = match in_use {
         None => (None, None, None),
-        Some(DeviceUse::Volumes(disk)) => (Some(disk.to_string()), Some("holds volumes".to_owned()), None),
+        Some(DeviceUse::Volumes(disk)) => (Some(disk.to_string()), Some(texts::holds_volumes().into()), None),
         Some(DeviceUse::Other { what, empty_with }) => (None, Some(what), empty_with),
     };
     v1::Device { path, name, model, size_mib, disk, in_use, empty_with }

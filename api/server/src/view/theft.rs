@@ -1,7 +1,7 @@
 //! What a stolen system disk or a replaced recovery code discloses, and what people must change afterwards.
 
 use scp_model::{
-    Kind, NodeId, ProjectId, Subject,
+    Kind, NodeId, ProjectId, Subject, Text,
     backup::schedule::BackupSchedule,
     database::{Database, Encryption},
     login_url::LoginUrl,
@@ -14,7 +14,7 @@ use scp_model::{
 use scp_state::State;
 
 use super::{node_reference, warnings::named};
-use crate::{signed, v1};
+use crate::{signed, texts, v1};
 
 /// How long `status` shows a reminder after the city's CA was replaced.
 const NOTED_FOR_MS: u64 = 14 * 24 * 3_600_000;
@@ -29,14 +29,10 @@ pub fn authority(state: &State) -> v1::Authority {
     }
 }
 
-pub(super) fn note(state: &State) -> Option<String> {
+pub(super) fn note(state: &State) -> Option<Text> {
     let at = state.city.as_ref()?.former_authorities.first()?.replaced_at;
-    (state.time.since_ms(at) < NOTED_FOR_MS).then(|| {
-        format!(
-            "the city's CA was replaced on {}, and clients need the new one: scpctl encryption exposure",
-            v1::Time(at)
-        )
-    })
+    (state.time.since_ms(at) < NOTED_FOR_MS)
+        .then(|| texts::city_ca_replaced_on_clients(&v1::Time(at)).colon(&"scpctl encryption exposure"))
 }
 
 /// Describes what a theft has exposed. `current` are the nodes whose certificates are all from the present
@@ -191,9 +187,9 @@ fn data(state: &State, city: &City) -> Vec<v1::ExposureStep> {
     steps
 }
 
-pub(super) fn old_keys_note(state: &State) -> Option<String> {
+pub(super) fn old_keys_note(state: &State) -> Option<Text> {
     (state.keys.rotation() > 0 && !data_with_old_keys(state).is_empty())
-        .then(|| message::old_keys_remain().english())
+        .then(|| message::old_keys_remain().text())
 }
 
 /// Builds a remediation step that lists all affected objects in `names`; `None` if there are none.

@@ -1,14 +1,15 @@
 //! Events and warnings of the trash.
 
 use scp_model::{
-    EventKind, Timestamp,
+    EventKind, Text, Timestamp,
     resource::trash::{PurgeReason, TrashEvent},
+    texts as terms,
 };
 use scp_state::State;
 use serde_json::{Value, json};
 
 use super::warnings::Warnings;
-use crate::{health::duration_ms, v1};
+use crate::{health::duration_ms, texts, v1};
 
 /// How long `status` reports an early purge: a day, so that the next shift sees it too.
 const EARLY_PURGE_SHOWN_MS: u64 = 24 * 3_600_000;
@@ -42,32 +43,32 @@ pub(super) fn word(event: &TrashEvent) -> &'static str {
 }
 
 /// The reason as a machine-readable code and as human-readable text.
-fn words(reason: PurgeReason) -> (&'static str, &'static str) {
+fn words(reason: PurgeReason) -> (&'static str, Text) {
     match reason {
-        PurgeReason::Requested => ("requested", "on request"),
-        PurgeReason::Expired => ("expired", "because its retention ended"),
-        PurgeReason::SpaceNeeded => ("space_needed", "early, because its disk space is needed"),
-        PurgeReason::TooMany => ("too_many", "early, because the project's trash is full"),
-        PurgeReason::ProjectDeleted => ("project_deleted", "because its project was deleted"),
-        PurgeReason::StorageRemoved => ("storage_removed", "because its only server or disk was removed"),
+        PurgeReason::Requested => ("requested", texts::on_request()),
+        PurgeReason::Expired => ("expired", texts::because_retention_ended()),
+        PurgeReason::SpaceNeeded => ("space_needed", texts::early_because_disk_space_needed()),
+        PurgeReason::TooMany => ("too_many", texts::early_because_project_trash_full()),
+        PurgeReason::ProjectDeleted => ("project_deleted", texts::because_project_deleted()),
+        PurgeReason::StorageRemoved => ("storage_removed", texts::because_only_server_or_disk()),
     }
 }
 
-pub(super) fn clause(event: &TrashEvent) -> String {
+pub(super) fn sentence(subject: &Text, event: &TrashEvent) -> Text {
     match event {
         TrashEvent::Entered { expires_at } => {
-            format!("is in the trash until {}", v1::Time::from(*expires_at))
+            texts::event_in_trash_until(subject, &v1::Time::from(*expires_at))
         }
-        TrashEvent::Restored => "was restored from the trash".into(),
+        TrashEvent::Restored => texts::event_restored_from_trash(subject),
         TrashEvent::Purged { name, reason } => {
-            format!("was purged from the trash {}; its name was {name}", words(*reason).1)
+            texts::event_purged_from_trash_name(subject, &words(*reason).1, name)
         }
-        TrashEvent::RetentionSet { retention_s: 0 } => "has no trash: deletions are final".into(),
+        TrashEvent::RetentionSet { retention_s: 0 } => texts::event_has_no_trash_deletions_final(subject),
         TrashEvent::RetentionSet { retention_s } => {
-            format!("keeps what is deleted for {}", duration_ms(retention_s.saturating_mul(1000)))
+            texts::event_keeps_what_deleted_for(subject, &duration_ms(retention_s.saturating_mul(1000)))
         }
-        TrashEvent::ProtectionSet { is_protected: true } => "is protected against deletion".into(),
-        TrashEvent::ProtectionSet { is_protected: false } => "is not protected any more".into(),
+        TrashEvent::ProtectionSet { is_protected: true } => terms::event_protected_against_deletion(subject),
+        TrashEvent::ProtectionSet { is_protected: false } => texts::event_not_protected_any_more(subject),
     }
 }
 

@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 
 use data_encoding::BASE64;
 use scp_model::{
-    Kind,
+    Kind, Text,
     network::tunnel::{TunnelBackEnd, TunnelEncryption},
     node::Node,
 };
@@ -14,23 +14,25 @@ use super::{
     node_reference,
     warnings::{Warnings, named},
 };
-use crate::v1;
+use crate::{texts, v1};
 
-pub(crate) const INSTALL: &str = "There, as root: apt-get install wireguard-tools && modprobe wireguard";
-
-fn names<'a>(nodes: impl Iterator<Item = &'a Node>) -> Option<String> {
-    let mut names: Vec<String> = nodes.map(|node| node.profile.name.to_string()).collect();
-    names.sort();
-    (!names.is_empty()).then(|| named(&names).into())
+pub(crate) fn how_to_install() -> Text {
+    texts::there_as_root().colon(&"apt-get install wireguard-tools && modprobe wireguard")
 }
 
-pub(crate) fn without_wireguard(state: &State) -> Option<String> {
+fn names<'a>(nodes: impl Iterator<Item = &'a Node>) -> Option<Text> {
+    let mut names: Vec<String> = nodes.map(|node| node.profile.name.to_string()).collect();
+    names.sort();
+    (!names.is_empty()).then(|| named(&names))
+}
+
+pub(crate) fn without_wireguard(state: &State) -> Option<Text> {
     names(state.nodes_without_wireguard())
 }
 
 /// Names the nodes that may still send unencrypted traffic. A node that is down counts, because its server
 /// may keep running without `scpd`.
-fn unconfirmed(state: &State) -> Option<String> {
+fn unconfirmed(state: &State) -> Option<Text> {
     names(
         state
             .tunnel_nodes()
@@ -81,36 +83,40 @@ pub(super) fn warn(state: &State, out: &mut Warnings) {
     }
 
     if let Some(nodes) = names(state.nodes_without_wireguard().filter(|node| node.tunnels.is_some())) {
-        let message = format!(
-            "tunnels are encrypted, and there is no WireGuard on {nodes}: VMs there reach no other server's"
-        );
+        let message = texts::tunnels_encrypted_there_no_wireguard(&nodes);
         let remedy =
-            format!("{INSTALL}. Or switch the whole city to clear text: scpctl network encryption off");
+            texts::or_switch_whole_city_to(&how_to_install()).colon(&"scpctl network encryption off");
         out.add("no_wireguard", message, remedy).critical();
     }
 
     if let Some(nodes) = unconfirmed(state) {
-        let message = format!("the encryption of tunnels is not confirmed by {nodes}");
-        out.add("tunnels_unconfirmed", message, "Wait a few seconds. If it stays: scpctl node list");
+        let message = texts::encryption_tunnels_not_confirmed_by(&nodes);
+        out.add(
+            "tunnels_unconfirmed",
+            message,
+            texts::wait_few_seconds_if_stays().colon(&"scpctl node list"),
+        );
     }
 }
 
-pub(super) fn note(state: &State) -> Option<&'static str> {
+pub(super) fn note(state: &State) -> Option<Text> {
     let has_tunnels = state.nodes.len() > 1 && state.resources_of(Kind::Port).next().is_some();
     let can_encrypt = state.tunnel_nodes().next().is_some() && without_wireguard(state).is_none();
     let is_copied = |node: &Node| {
         node.tunnels.as_ref().is_some_and(|tunnels| tunnels.mirror.is_some() || tunnels.sflow.is_some())
     };
     match state.tunnel_encryption() {
-        TunnelEncryption::On => state.nodes.values().any(is_copied).then_some(
-            "some servers copy the traffic of VMs in clear text to a mirror port or by sFlow: scpctl network encryption",
-        ),
+        TunnelEncryption::On => state
+            .nodes
+            .values()
+            .any(is_copied)
+            .then(|| texts::some_servers_copy_traffic_vms().colon(&"scpctl network encryption")),
         _ if !has_tunnels => None,
         TunnelEncryption::Off | TunnelEncryption::Undecided if can_encrypt => {
-            Some("traffic between VMs on different servers is not encrypted: scpctl network encryption on")
+            Some(texts::traffic_between_vms_on_different().colon(&"scpctl network encryption on"))
         }
-        TunnelEncryption::Off | TunnelEncryption::Undecided => {
-            Some("traffic between VMs on different servers is not encrypted: restrict access to the servers' network")
-        }
+        TunnelEncryption::Off | TunnelEncryption::Undecided => Some(
+            texts::traffic_between_vms_on_different().colon(&texts::restrict_access_to_servers_network()),
+        ),
     }
 }

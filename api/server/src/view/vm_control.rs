@@ -1,14 +1,17 @@
 //! The actions on VMs, as events and in the audit log.
 
-use scp_model::vm::{
-    control::{VmAction, VmEvent},
-    migration::{Migration, MigrationPhase, MigrationStep},
+use scp_model::{
+    Text,
+    vm::{
+        control::{VmAction, VmEvent},
+        migration::{Migration, MigrationPhase, MigrationStep},
+    },
 };
 use scp_state::State;
 use serde_json::{Value, json};
 
 use super::node_reference;
-use crate::v1;
+use crate::{texts, v1};
 
 pub(super) fn migration(state: &State, migration: &Migration) -> v1::VmMigration {
     let (phase, error) = match &migration.phase {
@@ -47,20 +50,20 @@ pub(super) fn event_word(event: &VmEvent) -> &'static str {
     }
 }
 
-pub(super) fn event_clause(event: &VmEvent) -> String {
+pub(super) fn event_sentence(subject: &Text, event: &VmEvent) -> Text {
     match event {
-        VmEvent::Paused => "is to be paused".into(),
-        VmEvent::Unpaused => "is to be resumed".into(),
-        VmEvent::Locked => "was locked".into(),
-        VmEvent::Unlocked => "was unlocked".into(),
-        VmEvent::Rebuilt { image } => format!("is rebuilt from image {image}"),
-        VmEvent::ResizeConfirmed => "keeps its new size".into(),
-        VmEvent::ResizeReverted => "returns to its previous size".into(),
-        VmEvent::HardwareChanged => "has other hardware, or another CD".into(),
-        VmEvent::MigrationStarted { to } => format!("is being migrated to {to}"),
-        VmEvent::Migrated { from: Some(from), to } => format!("has moved live from {from} to {to}"),
-        VmEvent::Migrated { from: None, to } => format!("has moved live to {to}"),
-        VmEvent::MigrationFailed { why } => format!("has not moved live: {why}"),
+        VmEvent::Paused => texts::event_to_be_paused(subject),
+        VmEvent::Unpaused => texts::event_to_be_resumed(subject),
+        VmEvent::Locked => texts::event_locked(subject),
+        VmEvent::Unlocked => texts::event_unlocked(subject),
+        VmEvent::Rebuilt { image } => texts::event_rebuilt_from_image(subject, image),
+        VmEvent::ResizeConfirmed => texts::event_keeps_new_size(subject),
+        VmEvent::ResizeReverted => texts::event_returns_to_previous_size(subject),
+        VmEvent::HardwareChanged => texts::event_has_other_hardware_or_another(subject),
+        VmEvent::MigrationStarted { to } => texts::event_being_migrated_to(subject, to),
+        VmEvent::Migrated { from: Some(from), to } => texts::event_has_moved_live_from_to(subject, from, to),
+        VmEvent::Migrated { from: None, to } => texts::event_has_moved_live_to(subject, to),
+        VmEvent::MigrationFailed { why } => texts::event_has_not_moved_live(subject, why),
     }
 }
 

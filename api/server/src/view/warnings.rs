@@ -19,7 +19,7 @@ use super::{
     residency,
     status::{Quorum, Seen, grace_left_ms},
 };
-use crate::{health, v1};
+use crate::{health, texts, v1};
 
 /// A VM that has waited this long for a node is worth a warning.
 const PENDING_MS_MAX: u64 = 30_000;
@@ -137,9 +137,9 @@ impl Added<'_> {
     }
 
     /// Makes the warning critical, and marks the city as degraded.
-    pub(super) fn failure(self, in_short: String) -> Self {
+    pub(super) fn failure(self, in_short: impl Into<String>) -> Self {
         let added = self.critical();
-        added.0.failures.push(in_short);
+        added.0.failures.push(in_short.into());
         added
     }
 }
@@ -174,7 +174,7 @@ pub(super) fn warnings(state: &State, agreement: &Agreement, quorum: Quorum, see
     access::warn(state, seen.names, &mut out);
 
     for (place, (code, message)) in residency::matters(state, seen.at).into_iter().enumerate() {
-        out.add(code, message, "See what is where: scpctl where").about(place);
+        out.add(code, message, texts::see_what_where().colon(&"scpctl where")).about(place);
     }
     super::outside::warn(state, seen.at, &mut out);
     super::approvals::warn(state, seen.at, seen.names, &mut out);
@@ -225,10 +225,11 @@ fn no_quorum(state: &State, agreement: &Agreement, seen: &Seen, out: &mut Warnin
 
     let silent: Vec<String> = agreement.voters.iter().filter(silent).map(|id| name_of(state, *id)).collect();
     let message = match silent.len() {
-        0 => "the voters have no quorum".to_owned(),
-        _ => format!("the voters have no quorum; no answer from {}", named(&silent)),
+        0 => texts::voters_have_no_quorum(),
+        _ => texts::voters_have_no_quorum_no(&named(&silent)),
     };
-    out.add("no_quorum", message, "Bring back a majority of the voters: scpctl node list --stale").critical();
+    out.add("no_quorum", message, texts::bring_back_majority_voters().colon(&"scpctl node list --stale"))
+        .critical();
 }
 
 fn down_warnings(state: &State, seen: &Seen, out: &mut Warnings) {
@@ -243,16 +244,13 @@ fn down_warnings(state: &State, seen: &Seen, out: &mut Warnings) {
         let (message, remedy) = match left_ms {
             Some(left_ms) => {
                 let left = health::duration_ms(left_ms);
-                let message = format!(
-                    "scpd does not answer on {name}, but the server does: its VMs keep running, and fail over in \
-                     {left}"
-                );
-                (message, format!("On {name}: systemctl restart scpd"))
+                let message = texts::scpd_does_not_answer_on(&name, &left);
+                (message, texts::on(&name).colon(&"systemctl restart scpd"))
             }
             None if node.draining => {
-                (scp_model::message::node_off_for_maintenance(name).english(), down_remedy(state, node, seen))
+                (scp_model::message::node_off_for_maintenance(name).text(), down_remedy(state, node, seen))
             }
-            None => (format!("node {name} is down"), down_remedy(state, node, seen)),
+            None => (texts::node_down(&name), down_remedy(state, node, seen)),
         };
 
         let added = out.add("node_down", message, remedy).about(name).since(Some(since));
@@ -264,12 +262,12 @@ fn down_warnings(state: &State, seen: &Seen, out: &mut Warnings) {
 
 /// Returns the remedy for a node that is down. Removing the node is irreversible, so that is suggested only
 /// once it has been down for longer than a reboot takes, together with the data that would be lost.
-fn down_remedy(state: &State, node: &Node, seen: &Seen) -> String {
+fn down_remedy(state: &State, node: &Node, seen: &Seen) -> Text {
     let name = &node.profile.name;
     let check = if node.draining {
-        format!("{}.", scp_model::message::start_drained_node(name).english())
+        scp_model::message::start_drained_node(name).text()
     } else {
-        format!("Check the power and the cables of {name}, and start it; it rejoins automatically.")
+        texts::check_power_cables_start_rejoins(&name)
     };
 
     let only_here = drain::only_copies(state, node.id, seen.names);
@@ -279,12 +277,10 @@ fn down_remedy(state: &State, node: &Node, seen: &Seen) -> String {
     let data = named(&only_here);
     let remove = format!("scpctl node remove {name} --force");
     match (only_here.is_empty(), is_recent || has_only_replica(state, node.id)) {
-        (true, true) => check,
-        (false, true) => format!("{check} Only {name} has the current data of {data}."),
-        (true, false) => format!(
-            "{check} If it will never return, remove it; other servers have its volumes and databases: {remove}"
-        ),
-        (false, false) => format!("{check} If it will never return, removing it loses {data}: {remove}"),
+        (true, true) => check.period(),
+        (false, true) => check.then(&texts::only_has_current_data(&name, &data)).period(),
+        (true, false) => check.then(&texts::if_will_never_return_remove().colon(&remove)),
+        (false, false) => check.then(&texts::if_will_never_return_removing(&data).colon(&remove)),
     }
 }
 
@@ -298,30 +294,29 @@ fn copy_warning(state: &State, copy: ServerCopy, out: &mut Warnings) {
     match copy {
         ServerCopy::Second { node, first, second } => {
             let name = name_of(state, node);
-            out.add(
-                "second_server",
-                format!("two servers claim to be {name}, at {first} and at {second}; the second is excluded"),
-                "Switch the second off. Making it a server of its own erases all its replicas, databases and backups; on it: systemctl stop scpd; rm -r /var/lib/scp; systemctl start scpd; then join it",
-            ).about(name)
+            let message = texts::two_servers_claim_to_be(&name, &first, &second);
+            let erase = "systemctl stop scpd; rm -r /var/lib/scp; systemctl start scpd";
+            let remedy =
+                texts::switch_second_off_making_server().colon(&erase).semicolon(&texts::then_join());
+            out.add("second_server", message, remedy).about(name)
         }
         ServerCopy::Old { node, has, is_level: true, .. } => {
             let name = name_of(state, node);
             out.add(
                 "old_copy_mended",
-                format!(
-                    "{name} started with an outdated Raft log (was its disk restored?) and has resynced ({has} changes)"
-                ),
-                "If nobody restored it on purpose, check its disk.",
+                texts::started_with_outdated_raft_log(&name, &has),
+                texts::if_nobody_restored_on_purpose().period(),
             )
             .about(name)
         }
         ServerCopy::Old { node, has, confirmed, is_level: false } => {
-            let of = confirmed.map_or(String::new(), |confirmed| format!(" of {confirmed}"));
+            let changes =
+                confirmed.map_or_else(|| Text::of(&has), |confirmed| terms::count_of(&has, &confirmed));
             let name = name_of(state, node);
             out.add(
                 "old_copy",
-                format!("{name} started with an outdated Raft log ({has}{of} changes) and does not vote yet"),
-                "Wait: it resyncs as soon as the other voters are up. See who is missing: scpctl node list",
+                texts::started_with_outdated_raft_log_changes(&name, &changes),
+                texts::wait_resyncs_as_soon_as().colon(&"scpctl node list"),
             )
             .about(name)
         }
@@ -331,25 +326,24 @@ fn copy_warning(state: &State, copy: ServerCopy, out: &mut Warnings) {
 fn node_warnings(state: &State, agreement: &Agreement, out: &mut Warnings) {
     let up = state.nodes_up().count();
     if up >= 3 && agreement.voters.len() < 3 {
-        let message = format!("only {} among {up} nodes", plural(agreement.voters.len() as u64, Noun::Voter));
-        out.add("few_voters", message, "Wait a minute: voters are chosen automatically.");
+        let message = texts::only_among_nodes(&plural(agreement.voters.len() as u64, Noun::Voter), &up);
+        out.add("few_voters", message, texts::wait_minute_voters_chosen_automatically().period());
     }
 
     // Warn only of nodes that are unable to run VMs, not of those on which VMs were deliberately disabled.
     let failed = |node: &&Node| matches!(node.profile.compute, Compute::None { .. });
     for node in state.nodes_up().filter(failed).take(WARNINGS_EACH) {
         let name = &node.profile.name;
-        let message = format!("node {name} runs no VMs");
-        out.add("no_compute", message, format!("See why: scpctl node show {name}")).about(name);
+        let message = texts::node_runs_no_vms(&name);
+        out.add("no_compute", message, terms::see_why().colon(&format!("scpctl node show {name}")))
+            .about(name);
     }
 
     for node in state.nodes.values().filter(|node| !node.orphans.is_empty()).take(WARNINGS_EACH) {
         let name = &node.profile.name;
-        let message = format!(
-            "node {name} has {} that the city does not manage",
-            plural(node.orphans.len() as u64, Noun::Instance)
-        );
-        out.add("orphans", message, format!("See them: scpctl node show {name}")).about(name);
+        let message =
+            texts::node_has_city_does_not(&name, &plural(node.orphans.len() as u64, Noun::Instance));
+        out.add("orphans", message, texts::see_them().colon(&format!("scpctl node show {name}"))).about(name);
     }
 
     for (name, message, remedy) in release::behind(state, state.time).into_iter().take(WARNINGS_EACH) {
@@ -366,16 +360,15 @@ fn image_warnings(state: &State, names: Names, out: &mut Warnings) {
 
     let lost = held_by(0);
     if !lost.is_empty() {
-        let message = format!("{} on no node: {}", plural(lost.len() as u64, Noun::Image), named(&lost));
-        let remedy = "Bring back a node that has them, or upload them again: scpctl image list";
+        let message = texts::on_no_node(&plural(lost.len() as u64, Noun::Image), &named(&lost));
+        let remedy = texts::bring_back_node_has_them().colon(&"scpctl image list");
         out.add("image_unavailable", message, remedy).critical();
     }
 
     let alone = if state.nodes.len() > 1 { held_by(1) } else { Vec::new() };
     if !alone.is_empty() {
-        let message =
-            format!("{} on one node only: {}", plural(alone.len() as u64, Noun::Image), named(&alone));
-        let remedy = "Wait: they are being copied. If it stays: scpctl image list";
+        let message = texts::on_one_node_only(&plural(alone.len() as u64, Noun::Image), &named(&alone));
+        let remedy = texts::wait_they_being_copied_if_stays().colon(&"scpctl image list");
         out.add("image_under_replicated", message, remedy);
     }
 }
@@ -393,16 +386,15 @@ fn vm_warnings(state: &State, shown: Names, out: &mut Warnings) {
     pending.retain(|vm| state.fill_of_vm(vm.id).is_none());
 
     if let Some(first) = pending.first() {
-        let message =
-            format!("{} without a node: {}", plural(pending.len() as u64, Noun::Vm), names(&pending));
-        let remedy = format!("See why: scpctl explain {}", name(first));
+        let message = texts::without_node(&plural(pending.len() as u64, Noun::Vm), &names(&pending));
+        let remedy = terms::see_why().colon(&format!("scpctl explain {}", name(first)));
         out.add("vm_pending", message, remedy).since(since(&pending)).critical();
     }
 
     let crashed = late(VmPhase::Crashed, 0);
     if !crashed.is_empty() {
-        let message = format!("{} crashed: {}", plural(crashed.len() as u64, Noun::Vm), names(&crashed));
-        let remedy = "See them: scpctl vm list --phase crashed";
+        let message = texts::crashed(&plural(crashed.len() as u64, Noun::Vm), &names(&crashed));
+        let remedy = texts::see_them().colon(&"scpctl vm list --phase crashed");
         out.add("vm_crashed", message, remedy).since(since(&crashed)).critical();
     }
 
@@ -417,8 +409,8 @@ fn vm_warnings(state: &State, shown: Names, out: &mut Warnings) {
         let name = name(vm);
         let status = &vm.status;
         let why = shown.words(status.message.as_deref().unwrap_or_default());
-        let message = format!("VM {name} failed {} times in a row; last error: {why}", status.failures);
-        let remedy = format!("See where it is and why: scpctl explain {name}");
+        let message = texts::vm_failed_times_in_row(&name, &status.failures, &why);
+        let remedy = texts::see_where_why().colon(&format!("scpctl explain {name}"));
         out.add("vm_failing", message, remedy).about(vm.id).since(Some(status.since)).critical();
     }
 }
@@ -429,10 +421,10 @@ fn drain_warnings(state: &State, seen: &Seen, out: &mut Warnings) {
         let name = name_of(state, *node);
         let all = staying.iter().filter_map(|staying| {
             let (kind, unit) = drain::reference(state, staying.unit, seen.names)?;
-            Some(format!("{kind} {} stays: {}", unit.name, seen.names.words(&staying.why)))
+            Some(texts::stays(&kind, &unit.name, &seen.names.words(&staying.why)))
         });
-        let message = format!("the drain of {name} cannot end: {}", named(&all.collect::<Vec<_>>()));
-        let remedy = format!("Free capacity elsewhere, or end the drain: scpctl node uncordon {name}");
+        let message = texts::drain_cannot_end(&name, &named(&all.collect::<Vec<_>>()));
+        let remedy = texts::free_capacity_elsewhere_or_end().colon(&format!("scpctl node uncordon {name}"));
         out.add("drain_stuck", message, remedy).about(name);
     }
 }

@@ -104,7 +104,7 @@ fn application(analysis: &Analysis) -> Markup {
             ul { @for reason in &analysis.reasons { li { (reason) } } }
             @if !risks.is_empty() {
                 h3 { "Risks" }
-                ul { @for risk in risks { li { (sentence(risk)) } } }
+                ul { @for risk in risks { li { (sentence(&risk.into())) } } }
             }
             @if !subjects.is_empty() {
                 h3 { "Work before going live" }

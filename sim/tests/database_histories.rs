@@ -12,7 +12,7 @@ use proptest::prelude::*;
 use scp_agent::{Agent, Standing};
 use scp_model::{
     Actor, Command, NodeId, Op, ResourceId, Unit,
-    command::{CreateResource, DrainNode, MarkNodeUp, ReplacePrimary, SetNodeSchedulable, UpdateNode},
+    command::{CreateResource, DrainNode, MarkNodeUp, ReplacePrimary, SetNodeSchedulable},
     database::{Database, Engine},
     fact::ReportBatch,
     op::OpSubject,
@@ -73,18 +73,7 @@ struct DatabaseRig {
 
 impl DatabaseRig {
     fn new(members: u8) -> Self {
-        let mut town = Town::new(&town::node(NODES[0]));
-        NODES[1..].iter().for_each(|name| town.join(&town::node(name)));
-
-        for name in NODES {
-            let node = town.node(name);
-            let profile =
-                scp_model::node::NodeProfile { protocol: 2, ..town.state.nodes[&node].profile.clone() };
-            town.lead(Command::UpdateNode(Box::new(UpdateNode { node, profile }))).expect("a new release");
-        }
-
-        let (node, profile) = (town.node("n1"), town.state.nodes[&town.node("n1")].profile.clone());
-        town.lead(Command::UpdateNode(Box::new(UpdateNode { node, profile }))).expect("the level rises");
+        let mut town = Town::of(&NODES);
 
         let (name, project, spec) = (town::name("shop"), Some(town::PROJECT), database_of(members));
         let create = CreateResource { id: SHOP, name, project, spec };

@@ -9,10 +9,10 @@ use scp_model::{
     Kind, Level, NodeId, Op, Report, ResourceId, ResourceKey, Subject, Unit,
     compliance::holding::Holding,
     database::{
-        Database, DatabaseStatus, Durability, MemberHealth, MemberPhase,
+        Database, DatabaseStatus, Durability, MemberPhase,
         endpoint::{Endpoint, Endpoints, NodeAddress},
     },
-    fact::{MemberFact, MemberRun},
+    fact::MemberFact,
     network::node::NetNumber,
     node::Node,
     op::{EnsureMember, Role},
@@ -41,7 +41,7 @@ impl Round<'_> {
         }
 
         let known = state.storage.engines.get(&self.me);
-        if state.level >= Level::RESOURCES && known != Some(&self.world.engines) {
+        if known != Some(&self.world.engines) {
             self.queue_report(Report::Engines(self.world.engines.clone()));
         }
     }
@@ -58,14 +58,11 @@ impl Round<'_> {
         }
 
         let readable = fact.cloned().map(|mut fact| {
-            fact.health.is_outdated &= self.state.level >= Level::FOURTH;
-            fact.health.refused_root.take_if(|_| self.state.level < Level::FOURTH);
-            fact.health.root.take_if(|_| self.state.level < Level::FOURTH);
             if self.state.level < Level::FIFTH {
                 fact.health.has_unlogged_tables = false;
                 fact.health.row_security.clear();
             }
-            if self.state.level >= Level::THIRD { fact } else { as_of_second_level(fact) }
+            fact
         });
 
         if let Some(fact) = readable.filter(|fact| self.state.is_news(me, fact)) {
@@ -128,19 +125,11 @@ impl Round<'_> {
 }
 
 fn built_versions(state: &State, database: &Database) -> BTreeSet<String> {
-    let recipes = Software::Engine(database.engine).recipes().filter(|_| state.level >= Level::FOURTH);
+    let recipes = Software::Engine(database.engine).recipes();
     recipes
         .filter(|recipe| state.root_archive(&(*recipe).into()).is_some())
         .map(|recipe| recipe.version.into())
         .collect()
-}
-
-/// Clears those fields of a database member's status that release 0.2 (format level 2) cannot read.
-fn as_of_second_level(mut fact: MemberFact) -> MemberFact {
-    if let MemberRun::Serving { backup, .. } = &mut fact.run {
-        backup.size_mib = 0;
-    }
-    MemberFact { sequence: 0, health: MemberHealth::default(), ..fact }
 }
 
 /// The endpoints at which guests, replicas and the API reach databases on this node.

@@ -5,7 +5,7 @@ mod environment;
 use std::{collections::BTreeMap, net::IpAddr};
 
 use scp_model::{
-    ImageId, Level, Op, Report, Subject, Unit,
+    ImageId, Op, Report, Subject, Unit,
     app::{
         InstanceKey, Template,
         order::{CardAddress, EnsureInstance, InstanceCard, InstanceFact, InstanceRun, Work},
@@ -34,9 +34,9 @@ impl Round<'_> {
         }
 
         let known = state.nodes.get(&self.me).map(|node| &node.app_support);
-        let support = self.world.app_support.clone().readable_at(state.level);
-        if state.level >= Level::THIRD && known.is_some_and(|known| *known != support) {
-            self.queue_report(Report::AppSupport(support));
+        let support = &self.world.app_support;
+        if known.is_some_and(|known| known != support) {
+            self.queue_report(Report::AppSupport(support.clone()));
         }
     }
 

@@ -10,7 +10,7 @@
 use std::collections::BTreeSet;
 
 use scp_model::{
-    Epoch, Level, Op, Report, ResourceId, Unit,
+    Epoch, Op, Report, ResourceId, Unit,
     fact::{HeadRun, RunState, VmFact},
     node::processor::{GuestCpu, Processor},
     op::{EnsureHead, OpSubject},
@@ -31,10 +31,8 @@ impl<'a> Round<'a> {
         let world = self.world;
 
         let known = state.nodes.get(&self.me).and_then(|node| node.processor.as_deref());
-        if let Some(processor) = self.processor().filter(|processor| Some(processor) != known)
-            && state.level >= Level::THIRD
-        {
-            self.queue_report(Report::Processor(processor));
+        if let Some(processor) = world.processor.as_ref().filter(|processor| Some(*processor) != known) {
+            self.queue_report(Report::Processor(processor.clone()));
         }
 
         for (&(vm, epoch), run) in &world.migrations {
@@ -185,9 +183,9 @@ impl<'a> Round<'a> {
 
     /// The CPU model of a guest that starts now.
     pub(crate) fn cpu_to_start(&self) -> Option<GuestCpu> {
-        let own = self.processor()?;
-        let is_reported = self.state.nodes.get(&self.me)?.processor.as_deref() == Some(&own);
-        if is_reported { self.state.cpu_on(self.me) } else { Some(self.unreported_cpu(&own)) }
+        let own = self.world.processor.as_ref()?;
+        let is_reported = self.state.nodes.get(&self.me)?.processor.as_deref() == Some(own);
+        if is_reported { self.state.cpu_on(self.me) } else { Some(self.unreported_cpu(own)) }
     }
 
     /// Computes a guest's CPU model from this node's observed processor. Used while the state does not have
@@ -199,14 +197,10 @@ impl<'a> Round<'a> {
         if own.machine.is_some() { own.common(others) } else { own.host() }
     }
 
-    fn processor(&self) -> Option<Processor> {
-        Some(self.world.processor.as_ref()?.readable_at(self.state.level))
-    }
-
     pub(crate) fn report_cpu(&mut self, vm: &Vm, epoch: Epoch, fact: Option<&VmFact>) {
         let Some(fact) = fact.filter(|fact| fact.run == RunState::Running) else { return };
         let known = vm.control.cpu.as_deref();
-        if fact.cpu == known.map(GuestCpu::fingerprint) || self.state.level < Level::THIRD {
+        if fact.cpu == known.map(GuestCpu::fingerprint) {
             return;
         }
 

@@ -311,7 +311,7 @@ impl<'a> Round<'a> {
         let moves = self.state.compute.vms.get(&vm).is_some_and(|vm| {
             vm.spec.power == Power::Running && (!vm.is_deleting() || self.leaves_volumes(vm))
         });
-        moves && self.state.level >= Level::RESOURCES && self.memory.forced.contains(&(vm, epoch))
+        moves && self.memory.forced.contains(&(vm, epoch))
     }
 
     fn tell_gone(&mut self) {

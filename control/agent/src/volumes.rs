@@ -1,7 +1,7 @@
 //! Reconciles this node's volume replicas, and the heads (volume frontends) that write to replicas.
 
 use scp_model::{
-    Epoch, Level, NodeId, Op, Report, ResourceId, Text, Unit, VmId,
+    Epoch, NodeId, Op, Report, ResourceId, Text, Unit, VmId,
     fact::{HeadRun, HeadSync, ReplicaFile},
     op::{EnsureHead, EnsureReplica, HeadReplica, OpSubject, StorageOrder},
     volume::{Flattening, Replica, ReplicaFormat, Volume, VolumeStatus},
@@ -54,7 +54,6 @@ impl Round<'_> {
         let checked = fact.filter(|fact| fact.is_running || fact.defect.is_some());
         if let Some(defect) = checked.map(|fact| fact.defect).filter(|defect| *defect != replica.defect)
             && replica.is_in_sync
-            && self.state.level >= Level::THIRD
         {
             self.queue_report(Report::ReplicaChecked { volume: id, revision: status.revision, defect });
         }
@@ -62,17 +61,9 @@ impl Round<'_> {
         let accepted = replica.accepted;
         let storage = self.storage_order(id, volume, status);
 
-        let mut file = fact.filter(|fact| fact.is_running).map(|fact| fact.file);
-        if self.state.level < Level::FOURTH
-            && let Some(file) = file.as_mut()
-        {
-            file.storage.converted_percent = 0;
-            file.storage.is_unsettled = false;
-        }
-
+        let file = fact.filter(|fact| fact.is_running).map(|fact| fact.file);
         if let Some(storage) = file.map(|file| file.storage).filter(|storage| *storage != replica.storage)
             && storage.format.is_some()
-            && self.state.level >= Level::THIRD
         {
             self.queue_report(Report::ReplicaStorage { volume: id, epoch, storage });
         }
@@ -126,8 +117,6 @@ impl Round<'_> {
     /// converted one at a time, in node id order, and only while all are in sync and undamaged.
     fn storage_order(&self, id: ResourceId, volume: &Volume, status: &VolumeStatus) -> StorageOrder {
         let format = match self.state.key_of_volume(id) {
-            // Keep qcow2 while a downgrade to release 0.2 is possible, because that release cannot open other formats.
-            _ if self.state.level < Level::THIRD => ReplicaFormat::Qcow2,
             Some(_) => ReplicaFormat::Encrypted,
             None => ReplicaFormat::Plain,
         };
@@ -154,7 +143,7 @@ impl Round<'_> {
             Some(HeadRun::Closed) => self.queue_report(Report::HeadClosed { volume: id, epoch }),
             Some(HeadRun::Running(sync)) if sync.revision == status.revision => {
                 let is_proved = sync.mark.epoch == epoch && sync.mark > status.mark;
-                if (is_proved || sync.refused != status.refused) && self.state.level >= Level::THIRD {
+                if is_proved || sync.refused != status.refused {
                     let mark = sync.mark;
                     let refused = sync.refused.clone();
                     self.queue_report(Report::VolumeProof { volume: id, epoch, mark, refused });

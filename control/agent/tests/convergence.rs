@@ -125,7 +125,7 @@ fn stranger() -> Instance {
 
 impl Life {
     fn new() -> Self {
-        let mut town = Town::of(&["n1", "n2"], 1);
+        let mut town = Town::of(&["n1", "n2"]);
         town.image("cirros", "n2");
 
         let me = town.node("n1");

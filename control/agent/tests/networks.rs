@@ -25,7 +25,7 @@ const NODES: [&str; 3] = ["n1", "n2", "n3"];
 
 /// A city in which `web` runs on `n1`, and a floating IP forwards a port to it.
 fn town() -> Town {
-    let mut town = Town::of(&NODES, 1);
+    let mut town = Town::of(&NODES);
     town.image("cirros", "n1");
     town.create(&town::vm("other"));
     let other = town.vm("other").spec.clone();
@@ -144,7 +144,6 @@ fn the_floating_ip_of_a_reserved_address_leads_to_the_guest_that_has_it_as_a_pai
 #[test]
 fn one_node_leads_the_floating_ip_of_a_vip_port_to_all_its_load_balancers() {
     let mut town = town();
-    (2..=4).for_each(|protocol| town.rise_to(protocol));
     let (resource, port) = town.state.ports_of(WEB).next().expect("it is connected");
     let (project, network, vip) = (resource.project, port.network, ResourceId::from_u128(3));
     make(&mut town, vip, project, Spec::Port(Port::in_network(network)));

@@ -17,7 +17,7 @@ const COPY: ImageId = ImageId::from_u128(1 << 64);
 
 /// A city in which `n2` runs an operation.
 fn town() -> Town {
-    let mut town = Town::of(&["n1", "n2", "n3"], 4);
+    let mut town = Town::of(&["n1", "n2", "n3"]);
     town.image("cirros", "n1");
 
     let work = Work::CopyImage(CopyImage {

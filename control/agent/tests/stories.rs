@@ -15,7 +15,6 @@
 //! power-cut                               the server restarts
 //! behind | caught-up                      whether the local state is up to date
 //! probing | probed                        whether the server still tests KVM
-//! upgrade                                 the city rises to the third level
 //! wait 1000                               milliseconds pass
 //! plan                                    prints ops and reports; reports reach the state
 //! done | fails retryable disk is full     completes the oldest op that is in progress
@@ -74,7 +73,9 @@ fn stories() {
 
 impl Story {
     fn new() -> Self {
-        let town = Town::of(&["n1", "n2"], 1);
+        let mut town = Town::of(&["n1", "n2"]);
+        town.report("n1", vec![Report::Engines([].into())]);
+
         let mut agent = Agent::new(town.node("n1"));
         agent.observed(Vec::new());
         let server = Server { now: town.now, ..Server::default() };
@@ -110,7 +111,6 @@ impl Story {
                 self.server.now = self.town.now;
             }
             ["behind"] => self.behind = Some(self.town.state.clone()),
-            ["upgrade"] => [2, 3].into_iter().for_each(|protocol| self.town.rise_to(protocol)),
             ["probing"] => self.agent.is_probing_kvm = true,
             ["probed"] => self.agent.is_probing_kvm = false,
             ["caught-up"] => self.behind = None,

@@ -26,7 +26,11 @@ const DATA: ResourceId = ResourceId::from_u128(2);
 
 /// A city in which `n1` runs `web`, with a root and a data volume, and `other`, without volumes.
 fn town() -> Town {
-    let mut town = Town::of(&["n1", "n2", "n3"], 2);
+    town_at(Level::KNOWN)
+}
+
+fn town_at(level: Level) -> Town {
+    let mut town = Town::before_upgrade(&["n1", "n2", "n3"], level);
     town.image("cirros", "n1");
     town.create(&town::vm("other"));
 
@@ -169,8 +173,6 @@ fn a_reboot_powers_a_guest_off_if_it_lacks_an_attached_volume() {
 #[test]
 fn a_deleted_guest_shuts_down_for_the_volumes_that_remain_until_it_is_forced() {
     let mut town = town();
-    town.rise_to(Level::THIRD.0);
-    town.rise_to(Level::FOURTH.0);
 
     let (mut agent, other) = (Agent::new(town.node("n1")), town.vm_id("other"));
     agent.observed(observed(&town, 0));
@@ -197,9 +199,6 @@ fn a_deleted_guest_shuts_down_for_the_volumes_that_remain_until_it_is_forced() {
 fn a_deleted_guest_gets_a_short_time_to_shut_down_for_the_trash_unless_it_is_forced() {
     for is_forced in [false, true] {
         let mut town = town();
-        for level in [Level::THIRD, Level::FOURTH, Level::FIFTH] {
-            town.rise_to(level.0);
-        }
         let mut agent = Agent::new(town.node("n1"));
         agent.observed(observed(&town, 0));
         let root = town.state.root_of(WEB).expect("its disk is a volume");
@@ -223,7 +222,6 @@ fn a_deleted_guest_gets_a_short_time_to_shut_down_for_the_trash_unless_it_is_for
 #[test]
 fn a_guest_that_is_rebuilt_keeps_its_old_disk_until_it_has_flushed_its_other_volumes() {
     let mut town = town();
-    town.rise_to(Level::THIRD.0);
     let (node, epoch) = (town.node("n1"), epoch(&town, WEB));
     let mut agent = Agent::new(node);
     agent.observed(observed(&town, 0));
@@ -397,7 +395,6 @@ fn a_resized_guest_is_not_taken_from_a_node_that_is_down_by_a_reboot() {
 #[test]
 fn the_only_replica_is_kept_when_it_has_lost_data_and_its_vm_waits_for_it() {
     let mut town = town();
-    town.rise_to(Level::THIRD.0);
 
     let head = town.state.storage.volumes[&DATA].epoch;
     let mark = Mark { epoch: head, flush: 7 };
@@ -425,25 +422,24 @@ fn the_only_replica_is_kept_when_it_has_lost_data_and_its_vm_waits_for_it() {
 }
 
 #[test]
-fn the_progress_of_a_conversion_is_reported_only_from_level_4_on() {
-    let (mut town, format) = (town(), Some(scp_model::volume::ReplicaFormat::Plain));
-    for (level, percent) in [(Level::THIRD, 0), (Level::FOURTH, 40)] {
-        town.rise_to(level.0);
-        let mut facts = observed(&town, 0);
-        for fact in &mut facts {
-            if let Fact::Replica(ReplicaFact { file, .. }) = fact {
-                (file.storage.format, file.storage.converted_percent) = (format, 40);
-            }
+fn the_progress_of_a_conversion_is_reported() {
+    let mut town = town();
+    let format = Some(scp_model::volume::ReplicaFormat::Plain);
+    let mut facts = observed(&town, 0);
+    for fact in &mut facts {
+        if let Fact::Replica(ReplicaFact { file, .. }) = fact {
+            file.storage.format = format;
+            file.storage.converted_percent = 40;
         }
-
-        let mut agent = Agent::new(town.node("n1"));
-        agent.observed(facts);
-        let plan = agent.plan(&town.state, Standing::CaughtUp, town.now);
-        town.report("n1", plan.reports);
-
-        let stored = town.state.storage.volumes[&DATA].replicas[&town.node("n1")].storage;
-        assert_eq!((stored.format, stored.converted_percent), (format, percent));
     }
+
+    let mut agent = Agent::new(town.node("n1"));
+    agent.observed(facts);
+    let plan = agent.plan(&town.state, Standing::CaughtUp, town.now);
+    town.report("n1", plan.reports);
+
+    let stored = town.state.storage.volumes[&DATA].replicas[&town.node("n1")].storage;
+    assert_eq!((stored.format, stored.converted_percent), (format, 40));
 }
 
 #[test]
@@ -451,7 +447,6 @@ fn replicas_are_converted_one_at_a_time_and_only_while_all_are_intact() {
     use scp_model::volume::{ReplicaFormat::*, ReplicaStorage};
 
     let mut town = town();
-    town.rise_to(Level::THIRD.0);
 
     let volume = ResourceId::from_u128(3);
     let spec = Spec::Volume(Volume { vm: None, replicas: 2, ..*town.state.spec_of::<Volume>(DATA).unwrap() });
@@ -492,8 +487,6 @@ fn replicas_are_converted_one_at_a_time_and_only_while_all_are_intact() {
 #[test]
 fn a_drained_guest_has_its_whole_timeout_unless_its_owner_forces_it_off() {
     let mut town = town();
-    town.rise_to(Level::THIRD.0);
-    town.rise_to(Level::FOURTH.0);
 
     let control = |action| Command::ControlVm(Box::new(ControlVm { vm: WEB, action }));
     let (node, epoch) = (town.node("n1"), epoch(&town, WEB));
@@ -532,9 +525,9 @@ fn a_guest_that_a_full_disk_pauses_is_resumed_every_few_seconds() {
 
 #[test]
 fn a_volumes_progress_is_audited_only_below_the_fourth_level() {
-    let mut town = town();
+    let mut town = town_at(Level::THIRD);
     for (level, is_audited) in [(Level::THIRD, true), (Level::FOURTH, false)] {
-        town.rise_to(level.0);
+        town.rise_to(level);
         let (head, status) = (town.state.audit_head, &town.state.storage.volumes[&DATA]);
         let proof =
             Report::VolumeProof { volume: DATA, epoch: status.epoch, mark: status.mark, refused: [].into() };

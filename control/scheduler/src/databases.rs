@@ -12,7 +12,7 @@
 //!   is recreated on another disk of its node, provided that commits do not need it meanwhile, or that its disk has failed.
 
 use scp_model::{
-    Command, Kind, Level, NodeId, ResourceId, ResourceKey, Unit,
+    Command, Kind, NodeId, ResourceId, ResourceKey, Unit,
     command::{DatabaseStep, ReplacePrimary, SetDormant, StepDatabase},
     compliance::holding::Holding,
     database::{Database, DatabaseStatus, Member, MemberPhase},
@@ -308,8 +308,7 @@ fn moves_within(round: &Round<'_>, database: &Database, status: &DatabaseStatus,
     let has_room = state.nodes.get(&node).is_some_and(has_room);
 
     // A member on a failed disk acknowledges nothing, so commits wait until it is replaced.
-    let is_replaceable = state.level >= Level::FOURTH
-        && is_faulty(node)
+    let is_replaceable = is_faulty(node)
         && has_room
         && status.primary.is_some_and(|primary| has_phase(status, primary, MemberPhase::Serving));
 

@@ -7,7 +7,7 @@
 //! - If no node fits, the existing replicas stay. `status` counts these cases, and `explain` gives the reason.
 
 use scp_model::{
-    Command, Level, NodeId, ProjectId, ResourceKey, Resources, Unit,
+    Command, NodeId, ProjectId, ResourceKey, Resources, Unit,
     command::{AssignMember, AssignReplica},
     database::{Database, DatabaseStatus},
     resource::{Of, Resource},
@@ -237,19 +237,8 @@ impl<'a> Placeable<'a> for Replicated<'a> {
         }
     }
 
-    fn uses_added_disks(self, board: &Board<'a>) -> bool {
-        // Below level 4, a member's reserve for test restores is on the system disk.
-        let needs = |slot: &Slot<'_>| self.needs_on(board.state(), Some(slot.node.id)).disk_mib;
-        let has_reserve =
-            |slot: &Slot<'_>, size_mib| board.state().free_on_system(slot.node) + size_mib >= needs(slot);
-        match self.data {
-            Data::Volume(..) => true,
-            Data::Database(..) if board.state().level >= Level::FOURTH => true,
-            Data::Database(database, _) => {
-                board.state().level >= Level::THIRD
-                    && self.candidates(board).any(|slot| has_reserve(slot, database.resources.disk_mib))
-            }
-        }
+    fn uses_added_disks(self, _: &Board<'a>) -> bool {
+        true
     }
 
     fn has_copy_on(self, node: NodeId) -> bool {

@@ -22,9 +22,6 @@ const RETRY_MS: u64 = 20 * 3_600_000;
 
 pub(crate) fn updates(round: &Round<'_>, room: usize) -> Vec<Command> {
     let state = round.state;
-    if state.level < Level::FOURTH {
-        return Vec::new();
-    }
     if !state.settings.allows_updates(round.view.now) {
         let is_urgent = |app: AppRecord<'_>| is_unguarded(round, app) && has_served_files(app);
         if room == 0 || state.settings.is_in_maintenance(round.view.now) {

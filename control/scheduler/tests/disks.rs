@@ -5,7 +5,7 @@ mod town;
 use std::collections::{BTreeMap, BTreeSet};
 
 use scp_model::{
-    Command, DiskId, Epoch, Kind, Level, ProjectId, Rejection, Report, ResourceId, ResourceKey, Resources,
+    Command, DiskId, Epoch, Kind, ProjectId, Rejection, Report, ResourceId, ResourceKey, Resources,
     app::settings::AppSupport,
     command::{AddDisk, ChangeResource, DrainNode, RemoveDisk},
     health::impact::Departure,
@@ -26,7 +26,7 @@ fn seen(size_mib: u64, fault: Option<&str>) -> DiskSeen {
 
 /// A city whose servers each have an added disk, and a written volume with two replicas.
 fn city(names: &[&str]) -> Town {
-    let mut town = Town::of(names, 2);
+    let mut town = Town::of(names);
     for name in names {
         let add = AddDisk { node: town.node(name), disk: FIRST, seen: seen(200_000, None), san: None };
         town.lead(Command::AddDisk(Box::new(add))).expect("a disk");
@@ -304,8 +304,6 @@ fn a_replica_goes_to_a_node_with_room_outside_the_san_of_the_first() {
 #[test]
 fn a_share_leaves_a_server_that_cannot_start_it_unless_none_can() {
     let (mut town, id) = (city(&["n1", "n2"]), ResourceId::from_u128(8));
-    town.rise_to(Level::THIRD.0);
-    town.rise_to(Level::FOURTH.0);
 
     let support = |unserved| {
         vec![Report::AppSupport(AppSupport { serves_shares: true, unserved, ..Default::default() })]
@@ -329,8 +327,6 @@ fn a_share_leaves_a_server_that_cannot_start_it_unless_none_can() {
 #[test]
 fn a_share_blocks_a_drain_until_another_node_can_serve_it() {
     let (mut town, id) = (city(&["n1", "n2"]), ResourceId::from_u128(8));
-    town.rise_to(Level::THIRD.0);
-    town.rise_to(Level::FOURTH.0);
 
     let support = || vec![Report::AppSupport(AppSupport { serves_shares: true, ..Default::default() })];
     town.report("n1", support());

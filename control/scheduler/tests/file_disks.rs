@@ -3,7 +3,7 @@
 mod town;
 
 use scp_model::{
-    Command, Epoch, NodeId, Report, ResourceId,
+    Command, Epoch, Level, NodeId, Report, ResourceId,
     command::{BindVm, EvacuateVm, SetVmPower},
     unit::sandbox::Power,
     vm::VmPhase,
@@ -13,14 +13,14 @@ use town::Town;
 
 /// A city with a VM on `n1` that was created before the upgrade.
 fn city() -> (Town, NodeId) {
-    let mut town = Town::of(&["n1", "n2"], 1);
+    let mut town = Town::before_upgrade(&["n1", "n2"], Level::FIRST);
     town.image("cirros", "n1");
     town.create(&town::vm("web"));
 
     let (vm, node) = (town.vm_id("web"), town.node("n1"));
     bind(&mut town, node);
     seen(&mut town, VmPhase::Running);
-    town.rise();
+    town.rise_to(Level::KNOWN);
     assert_eq!(town.state.root_of(vm), None, "it runs, and goes on as it is");
 
     (town, node)

@@ -15,7 +15,7 @@ use town::{NodeShape, Town, VmShape};
 const MINUTE_MS: u64 = 60_000;
 
 fn city(names: &[&str]) -> Town {
-    let mut town = Town::of(names, 4);
+    let mut town = Town::of(names);
     town.image("cirros", names[0]);
     town
 }

@@ -127,7 +127,9 @@ fn oracle(state: &State, id: VmId) -> Option<NodeId> {
             |node_id: NodeId| state.nodes.get(&node_id).map(|n| &n.profile.zone) == Some(&node.profile.zone);
         let mates =
             state.compute.vms.values().filter(mate).filter(|mate| mate.node().is_some_and(in_zone)).count();
-        let (free, offered) = (state.free(node).minus(vm.spec.resources), state.offered(node));
+        let needs = vm.spec.resources.plus(state.vm_overhead(vm));
+        let free = state.free(node).minus(needs);
+        let offered = state.offered(node);
         let taken = |free: u64, offered: u64| (offered - free) * 1_000_000 / offered;
         let memory = taken(free.memory_mib, offered.memory_mib);
 

@@ -21,19 +21,16 @@ use town::{PROJECT, Town, VmShape};
 /// Four servers, of which two are in the United Kingdom.
 fn city() -> Town {
     let names = ["porto1", "porto2", "leeds1", "leeds2"];
-    let mut town = Town::of(&names, 1);
+    let mut town = Town::of(&names);
     for name in names {
         let node = town.node(name);
         let country = if name.starts_with("leeds") { "GB" } else { "PT" };
         let country = country.parse().expect("a country");
-        let profile = NodeProfile { protocol: 2, country, ..town.state.nodes[&node].profile.clone() };
+        let profile = NodeProfile { country, ..town.state.nodes[&node].profile.clone() };
         let update = Command::UpdateNode(Box::new(UpdateNode { node, profile }));
-        town.propose(Actor::Node(node), update).expect("it is one release ahead");
+        town.propose(Actor::Node(node), update).expect("it is its own profile");
     }
 
-    let first = town.node("porto1");
-    let raise = town.state.raise_level(first, town.now).expect("all are upgraded");
-    town.propose(Actor::Leader(first), raise).expect("it is the leader's own profile");
     town.image("cirros", "porto1");
     town
 }

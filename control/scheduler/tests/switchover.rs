@@ -116,7 +116,6 @@ fn a_slow_switchover_has_more_time_than_one_that_is_stuck() {
 #[test]
 fn an_outdated_primary_hands_over_after_its_replicas_have_restarted() {
     let (mut town, primary, [replica, _]) = serving();
-    town.rise_to(4);
 
     let outdated = MemberHealth { is_outdated: true, ..MemberHealth::default() };
     let (level, lost, backup) = Default::default();
@@ -132,8 +131,6 @@ fn an_outdated_primary_hands_over_after_its_replicas_have_restarted() {
 #[test]
 fn a_primary_with_unlogged_tables_hands_over_only_after_their_conversion() {
     let (mut town, primary, _) = serving();
-    town.rise_to(4);
-    town.rise_to(5);
     let (level, lost, backup) = Default::default();
     let run = MemberRun::Serving { settled: 1, warning: None, level, lost, backup };
     let outdated = MemberHealth { is_outdated: true, ..MemberHealth::default() };
@@ -166,7 +163,6 @@ fn unverified() -> MemberHealth {
 #[test]
 fn a_primary_that_may_be_restored_continues_only_if_no_replica_is_ahead() {
     let (mut town, former, [first, second]) = serving();
-    town.rise_to(4);
 
     // Report twice. The first report starts the choice of a new primary, and with it a new revision; only the
     // second report is valid for that revision.
@@ -191,7 +187,6 @@ fn a_primary_that_may_be_restored_continues_only_if_no_replica_is_ahead() {
 #[test]
 fn replicas_that_may_be_restored_wait_for_a_former_primary_that_is_up() {
     let (mut town, former, replicas) = serving();
-    town.rise_to(4);
     report_health(&mut town, former, halted(6), unverified());
     report(&mut town, former, MemberRun::Starting);
 
@@ -207,7 +202,6 @@ fn replicas_that_may_be_restored_wait_for_a_former_primary_that_is_up() {
 #[test]
 fn replicas_stay_confirmed_if_their_primary_continues_ahead_of_all() {
     let (mut town, former, [first, second]) = serving();
-    town.rise_to(4);
     report_health(&mut town, former, halted(6), unverified());
     report_health(&mut town, former, halted(6), unverified());
     report(&mut town, first, halted(5));

@@ -144,7 +144,7 @@ fn a_lost_replica_takes_space_from_the_trash() {
 
 #[test]
 fn a_volume_does_not_grow_into_the_trash() {
-    let mut town = Town::of(&["n1"], 5);
+    let mut town = Town::of(&["n1"]);
     (1..=2).for_each(|number| _ = create_and_delete(&mut town, number, volume(30_000)));
 
     let id = create(&mut town, 3, volume(30_000)).id;
@@ -246,7 +246,6 @@ fn members_leave_removed_disks_one_at_a_time_also_without_another_node() {
 #[test]
 fn the_only_replica_of_a_database_is_replaced_after_its_disk_has_failed() {
     let (mut town, disk) = (Town::with_postgres(&["n1", "n2"]), DiskId::from_u128(1));
-    town.rise_to(4);
 
     let seen = DiskSeen { name: "ata-1".into(), size_mib: 20_000, fault: None };
     for node in [town.node("n1"), town.node("n2")] {
@@ -266,7 +265,7 @@ fn the_only_replica_of_a_database_is_replaced_after_its_disk_has_failed() {
 
 #[test]
 fn the_unused_disks_of_an_import_expire_a_day_after_its_last_upload() {
-    let mut town = Town::of(&["n1"], 4);
+    let mut town = Town::of(&["n1"]);
     let left = |town: &mut Town, hours: u64| {
         town.pass_ms(hours * 3_600_000);
         town.schedule(town.leader());
@@ -298,7 +297,7 @@ fn the_unused_disks_of_an_import_expire_a_day_after_its_last_upload() {
 
 #[test]
 fn an_image_that_expires_is_deleted_then_unless_it_is_protected() {
-    let mut town = Town::of(&["n1"], 5);
+    let mut town = Town::of(&["n1"]);
     for (name, is_protected) in [("former", false), ("wanted", true)] {
         town.image(name, "n1");
         let changes =

@@ -21,7 +21,6 @@ fn database() -> Spec {
 #[test]
 fn thirty_applications_with_databases_fit_on_three_servers_of_two_cores_and_24_gib() {
     let mut city = ControlPlane::with_shop(|app| app.template.memory_mib = MEMORY_MIB);
-    city.town.rise_to(4);
     city.ask(Command::SetQuota(SetQuota { project: PROJECT, quota: Quota::default().into() }));
     // A server with 24 GiB of memory, of which the kernel reports slightly less.
     let capacity = Resources { vcpus: 2, memory_mib: 23_500, disk_mib: 200_000 };

@@ -45,7 +45,10 @@ pub struct ControlPlane {
 impl ControlPlane {
     /// Creates a city of nodes with 4 GiB of memory each.
     pub fn of(names: &[&str]) -> Self {
-        let town = Town::of(names, 3);
+        Self::of_town(Town::of(names))
+    }
+
+    pub fn of_town(town: Town) -> Self {
         let agents = town.state.nodes.keys().map(|node| (*node, Agent::new(*node))).collect();
         let (sandboxes, images, off, bad, started) = <(Instances, _, _, _, _)>::default();
         sandboxes.install();

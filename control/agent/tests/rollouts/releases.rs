@@ -1,7 +1,7 @@
 //! Tests applications' releases, scaling, tasks and the trash.
 
 use scp_model::{
-    Command, ResourceId, Subject,
+    Command, Level, ResourceId, Subject,
     app::{
         App, CronJob, InstanceKey, PORT, Scale,
         order::{InstanceRun, Load},
@@ -168,7 +168,7 @@ fn a_release_that_fits_nowhere_fails_after_ten_minutes_in_which_the_application_
     city.settle();
 
     let ReleasePhase::Failed(why) = city.phase(2) else { panic!("{:?}", city.phase(2)) };
-    assert!(why.contains("for 10 minutes") && why.contains("5000 needed"), "{why}");
+    assert!(why.contains("for 10 minutes") && why.contains("5016 needed"), "{why}");
     assert_eq!((city.status().live, city.serving().len(), city.app().template.memory_mib), (Some(1), 2, 512));
 }
 
@@ -303,7 +303,9 @@ fn archives_that_no_kept_release_uses_are_deleted_after_an_hour() {
 
 #[test]
 fn an_upgrade_replaces_the_instances_that_serve_private_files_without_a_gap() {
-    let mut city = ControlPlane::with_shop(|_| {});
+    let mut city = ControlPlane::of_town(town::Town::before_upgrade(&["n1", "n2", "n3"], Level::FOURTH));
+    city.create(|_| {});
+
     let ports = |city: &ControlPlane| {
         let routing = scp_agent::routing::routing(&city.town.state, city.town.node("n1"));
         routing
@@ -313,13 +315,12 @@ fn an_upgrade_replaces_the_instances_that_serve_private_files_without_a_gap() {
             .map(|backend| backend.address.port())
             .collect::<Vec<_>>()
     };
-    city.town.rise_to(4);
     city.town.state.settings.update_window_h = 0;
     city.settle();
     assert_eq!((city.status().live, ports(&city)), (Some(1), vec![PORT; 2]));
 
     city.fewest = 2;
-    city.town.rise_to(5);
+    city.town.rise_to(Level::FIFTH);
     city.settle();
     assert_eq!((city.status().live, city.fewest, ports(&city)), (Some(2), 2, vec![FRONT_PORT; 2]));
 }

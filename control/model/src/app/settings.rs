@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Program, Runtime};
 use crate::{
-    Epoch, ImageId, Level, Name, ProjectId, ResourceId, Since, Timestamp,
+    Epoch, ImageId, Name, ProjectId, ResourceId, Since, Timestamp,
     network::IpRange,
     settings::outbound::OutboundProxy,
     site::Issued,
@@ -237,14 +237,6 @@ pub struct AppSupport {
 }
 
 impl AppSupport {
-    /// Clears the fields that servers at format level `level` cannot read.
-    #[must_use]
-    pub fn readable_at(self, level: Level) -> Self {
-        let Self { runtimes, serves_shares, serves_iscsi, .. } = self.clone();
-        let released = Self { runtimes, serves_shares, serves_iscsi, ..Self::default() };
-        if level >= Level::FOURTH { self } else { released }
-    }
-
     pub fn is_of(&self, suite: Suite) -> bool {
         self.suite.as_deref().unwrap_or(Suite::Bookworm.codename()) == suite.codename()
     }

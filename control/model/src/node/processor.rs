@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Level, Since};
+use crate::Since;
 
 /// Maximum number of names in each list of a [`Processor`].
 pub const NAMES_MAX: usize = 512;
@@ -81,12 +81,6 @@ pub enum GuestCpu {
 }
 
 impl Processor {
-    /// Returns a copy without the fields that servers at format level `level` cannot read.
-    #[must_use]
-    pub fn readable_at(&self, level: Level) -> Self {
-        Self { machine: if level >= Level::FOURTH { self.machine } else { None }, ..self.clone() }
-    }
-
     /// The guest CPU model that exposes this host processor unchanged.
     pub fn host(&self) -> GuestCpu {
         let accelerator = if self.is_emulated { "tcg" } else { "kvm" };

@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 
 use scp_model::{
-    Actor, CityId, Command, DepartmentId, Digest, ImageId, JoinTokenId, Name, NodeId, ProjectId, Proposal,
-    PublicKey, Rejection, Report, RequestId, ResourceId, Resources, Timestamp, UserId, VmId,
+    Actor, CityId, Command, DepartmentId, Digest, ImageId, JoinTokenId, Level, Name, NodeId, ProjectId,
+    Proposal, PublicKey, Rejection, Report, RequestId, ResourceId, Resources, Timestamp, UserId, VmId,
     command::{
         AdmitNode, CreateImage, CreateJoinToken, CreateResource, CreateUser, CreateVm, InitCity,
         MarkNodeDown, SetQuota, UpdateNode,
@@ -77,6 +77,12 @@ pub struct Town {
 impl Town {
     /// A city of one node.
     pub fn new(first: &NodeShape<'_>) -> Self {
+        let mut town = Self::at_first_level(first);
+        town.rise_to(Level::KNOWN);
+        town
+    }
+
+    fn at_first_level(first: &NodeShape<'_>) -> Self {
         let mut town = Self {
             state: State::default(),
             now: Timestamp(1_000_000),
@@ -125,17 +131,22 @@ impl Town {
         scp_scheduler::impact(&self.state, &voters, self.node(node), departure, self.now)
     }
 
-    /// A city of default nodes at a format level.
-    pub fn of(names: &[&str], level: u32) -> Self {
-        let mut town = Self::new(&node(names[0]));
+    /// A city of default nodes.
+    pub fn of(names: &[&str]) -> Self {
+        Self::before_upgrade(names, Level::KNOWN)
+    }
+
+    /// A city of default nodes at an earlier format level, for tests of its upgrade.
+    pub fn before_upgrade(names: &[&str], level: Level) -> Self {
+        let mut town = Self::at_first_level(&node(names[0]));
+        town.rise_to(level);
         names[1..].iter().for_each(|name| town.join(&node(name)));
-        (2..=level).for_each(|protocol| town.rise_to(protocol));
         town
     }
 
-    /// A city at level 3 whose nodes have PostgreSQL.
+    /// A city whose nodes have PostgreSQL.
     pub fn with_postgres(names: &[&str]) -> Self {
-        let mut town = Self::of(names, 3);
+        let mut town = Self::of(names);
         for name in names {
             town.report(name, vec![Report::Engines([(Engine::Postgres, "15".into())].into())]);
         }
@@ -262,13 +273,15 @@ impl Town {
         count
     }
 
-    /// Upgrades all nodes and the city to level 2.
-    pub fn rise(&mut self) {
-        self.rise_to(2);
+    /// Upgrades all nodes and the city, one release at a time.
+    pub fn rise_to(&mut self, level: Level) {
+        while self.state.level < level {
+            self.rise_once();
+        }
     }
 
-    /// Upgrades all nodes to `protocol`, which is the next protocol version, and raises the city's format level to match.
-    pub fn rise_to(&mut self, protocol: u32) {
+    fn rise_once(&mut self) {
+        let protocol = self.state.level.0 + 1;
         for node in self.state.nodes.values().cloned().collect::<Vec<_>>() {
             let profile = NodeProfile { protocol, ..node.profile };
             let update = Command::UpdateNode(Box::new(UpdateNode { node: node.id, profile }));

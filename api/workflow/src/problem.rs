@@ -8,6 +8,7 @@ use scp_client::{
     v1::{InvalidField, PROBLEM_JSON, Problem},
 };
 use scp_formats::{ErrorKind, ovf};
+use scp_model::texts as terms;
 
 use crate::error::{Error, Exit};
 
@@ -26,7 +27,8 @@ fn exit(status: u16) -> Exit {
 pub fn from_problem(problem: Problem) -> Error {
     let exit = if problem.code == Code::Failed.text() { Exit::Failed } else { exit(problem.status) };
     let mut error = Error::new(exit, &problem.code, sentence(&problem));
-    error.why.extend(problem.reason.iter().flat_map(|reason| reason.lines()).map(String::from));
+    let reason = problem.reason.as_ref().map(String::from).unwrap_or_default();
+    error.why.extend(reason.lines().map(String::from));
     error.why.extend(problem.invalid.iter().map(field_line));
 
     let of_field = || problem.invalid.iter().find_map(|invalid| invalid.remedy.as_ref().map(String::from));
@@ -38,7 +40,7 @@ pub fn from_problem(problem: Problem) -> Error {
 }
 
 pub fn field_line(invalid: &InvalidField) -> String {
-    format!("{}: {}", invalid.field, invalid.why)
+    terms::explanation(&invalid.field, &invalid.why).into()
 }
 
 /// Replaces the API's remedy for codes where it mentions headers or parameters that `scpctl` sets itself.
@@ -60,7 +62,7 @@ fn own_remedy(code: &str) -> Option<String> {
 /// Returns the problem's detail, or its title if it has no detail.
 fn sentence(problem: &Problem) -> String {
     let text = if problem.detail.is_empty() { &problem.title } else { &problem.detail };
-    text.trim_end_matches('.').to_owned()
+    String::from(text).trim_end_matches('.').to_owned()
 }
 
 fn default_remedy(status: u16) -> Option<String> {

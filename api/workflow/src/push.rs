@@ -14,7 +14,7 @@ use scp_client::{
     },
 };
 use scp_formats::push::{Binding, CertificateSource, Owner, ShareStep, WantedDatabase, is_default_user};
-use scp_model::{database::Engine, site::Route};
+use scp_model::{database::Engine, site::Route, texts as terms};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -26,7 +26,7 @@ use crate::{
     dump::{self, DatabaseLogin, DefaultOwner, Dump, DumpRegion},
     problem::found,
     text::mib,
-    wait,
+    texts, wait,
 };
 
 /// Creates an application, or a release of one. The result has `app` and `release`.
@@ -449,10 +449,10 @@ pub async fn warn_of_two_servers(database: &Resource<Database>, host: &dyn Host)
     let feasible = placement.nodes.iter().filter(|verdict| verdict.feasible).count();
     if feasible == 2 || feasible == 0 && placement.nodes.len() == 2 {
         let name = &database.name;
-        host.say(format!(
-            "warning: the database {name} is on two servers, so it takes no writes while either of them is off. \
-             A third server prevents that. Otherwise, before you switch one off: scpctl db resize {name} --members 1"
-        ));
+        let warning = terms::warning_text(&texts::database_on_two_servers(name));
+        let shrink =
+            texts::before_you_switch_one_off().colon(&format!("scpctl db resize {name} --members 1"));
+        host.say(warning.then(&texts::third_server_prevents_that()).then(&shrink).into());
     }
     Ok(())
 }
@@ -538,7 +538,7 @@ pub async fn provide_certificate(
     let set = client.create_resource::<Certificate>(&order).await?;
 
     for warning in set.spec.issued.iter().flat_map(|issued| &issued.warnings) {
-        host.say(format!("warning: {warning}"));
+        host.say(terms::warning_text(&warning).into());
     }
     if set.spec.acme {
         host.say(format!("A certificate is ordered by ACME: scpctl certificate show {}", set.name));

@@ -11,6 +11,7 @@ scp_model::catalogue! {
     namesake_not_created_for_app(kind, name) = "the {kind} {name} exists, and was not created for this application";
     app_inherits_staff_rule(name) = "{name} is staff-only, because it has the data of a staff-only application. To open it to everybody";
 
+    event_did_not_shut_down_switched(subject) = "{subject} did not shut down, and was switched off by force";
 
     release(number, state) = "release {number} is {state}";
 }

@@ -101,6 +101,7 @@ pub use operations::OperationTables;
 pub use queries::{EventsGap, Hold, node_id_of, use_is_due};
 pub use requests::{BODY_BYTES, Requests};
 pub use snapshot::{Frames, Part, Restore, SnapshotError};
+pub use titles::titled;
 
 /// The replicated state of one city.
 #[derive(Debug, Clone, Default, PartialEq)]

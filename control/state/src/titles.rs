@@ -1,14 +1,17 @@
 //! How an object is named in a sentence.
 
-use scp_model::{Name, Text, texts};
+use std::fmt::Display;
 
-/// The kind and the name of an object, such as `floating ip shop`. `kind` is a word of [`scp_model::Subject::kind`].
-pub(crate) fn titled(kind: &str, name: &Name) -> Text {
+use scp_model::{Text, texts};
+
+/// The kind and the name of an object, such as `floating ip shop`. `kind` is a word of [`scp_model::Subject::kind`], or `share`.
+pub fn titled(kind: &str, name: &dyn Display) -> Text {
     match kind {
         "vm" => texts::named_vm(name),
         "app" => texts::named_app(name),
         "database" => texts::named_database(name),
         "volume" => texts::named_volume(name),
+        "share" => texts::named_share(name),
         "image" => texts::named_image(name),
         "node" => texts::named_node(name),
         "city" => texts::named_city(name),

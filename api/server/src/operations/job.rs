@@ -215,7 +215,10 @@ impl Served<'_> {
                 });
             }
             Ask::Say(text) => self.run.say(text),
-            Ask::End(outcome) => drop(self.outcome.set(outcome?)),
+            Ask::End(outcome, codes) => {
+                codes.report();
+                drop(self.outcome.set(outcome?));
+            }
             Ask::Save(checkpoint) => {
                 if checkpoint.publishes {
                     self.run.update(OperationUpdate::Publish).await?;

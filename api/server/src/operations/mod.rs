@@ -12,6 +12,7 @@
 //! - Steps run with the actor's current roles, quotas and approvals, and are audited under the actor's name.
 //! - An attempt stops within a second after this node has applied a cancellation or a reassignment.
 
+pub(crate) mod codes;
 pub(crate) mod files;
 mod host;
 pub(crate) mod job;

@@ -1,21 +1,26 @@
 //! The context that an operation's steps use during one attempt.
 
-use std::{io, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
 use futures::{StreamExt, stream};
 use scp_backend::{ByteStream, Consensus};
 use scp_model::{
     Actor, Command, ImageId, Proposal, RequestId,
+    message::Codes,
     operation::{Operation, OperationChange, OperationFence, OperationProgress, OperationUpdate},
 };
+use scp_state::limits::OPERATION_REPORT_BYTES_MAX;
+use serde_json::Value;
 use tokio::{
     sync::watch,
     time::{sleep, timeout},
 };
 use uuid::Uuid;
 
+use super::codes;
 use crate::{
     call::Call,
+    texts,
     v1::{OperationReport, Problem},
 };
 
@@ -34,6 +39,22 @@ pub(crate) struct Live {
     /// Why the runner cannot commit at the moment.
     pub(crate) obstacle: Option<Problem>,
     pub(crate) report: OperationReport,
+    /// The codes of the sentences that the operation has written.
+    pub(super) codes: Arc<Codes>,
+}
+
+impl Live {
+    /// The report, whose codes are [reported](Codes::report).
+    pub(crate) fn shown_report(&self) -> OperationReport {
+        let sentences = self.report.notes.iter().chain(&self.report.waiting_for);
+        self.codes.of(sentences.map(String::as_str)).report();
+        self.report.clone()
+    }
+
+    /// `report` as it is stored.
+    pub(super) fn stored(&self, report: &OperationReport) -> Value {
+        codes::attached(report, &self.codes, OPERATION_REPORT_BYTES_MAX)
+    }
 }
 
 pub struct Run {
@@ -108,11 +129,8 @@ impl Run {
             return Ok(());
         }
 
-        Err(Problem::new(
-            crate::Code::Failed,
-            "the snapshot was interrupted, and the disks may have changed since it was requested",
-        )
-        .remedy("Take a new snapshot."))
+        Err(Problem::new(crate::Code::Failed, texts::snapshot_was_interrupted())
+            .remedy(texts::take_new_snapshot().period()))
     }
 
     /// Returns a `Call` whose commands count as steps of this operation. The same holds for its [sub-requests](Call::step).

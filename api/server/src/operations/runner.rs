@@ -17,6 +17,7 @@ use scp_backend::{Cluster, Consistency};
 use scp_model::{
     Epoch, OperationId,
     backoff::Backoff,
+    message::Codes,
     operation::{ATTEMPTS_MAX, Operation, OperationChange, OperationError, OperationUpdate, Work},
 };
 use scp_state::{State, limits::OPERATION_ERROR_BYTES_MAX};
@@ -26,9 +27,9 @@ use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
 use super::{
-    POLL_INTERVAL,
+    POLL_INTERVAL, codes,
     run::{Live, Run, persist, propose},
-    workflow::{open, seal},
+    workflow::seal,
 };
 use crate::{
     Code, Server, attempts,
@@ -196,9 +197,12 @@ impl Runner {
     /// Commits the operation's report (its messages for the user) if it differs from `committed`.
     async fn report(&self, committed: &mut OperationReport) {
         let report = self.live.borrow().report.clone();
-        if std::mem::replace(committed, report.clone()) != report
-            && let Ok(sealed) = seal(self.cluster(), self.operation.work.project(), &report).await
-        {
+        if std::mem::replace(committed, report.clone()) == report {
+            return;
+        }
+
+        let stored = self.live.borrow().stored(&report);
+        if let Ok(sealed) = seal(self.cluster(), self.operation.work.project(), &stored).await {
             self.update(OperationUpdate::Report(sealed)).await;
         }
     }
@@ -211,9 +215,11 @@ impl Runner {
             problem = Problem { status: problem.status, ..Problem::new(Code::WrongState, detail) };
         }
 
+        let stored = codes::attached(&problem, &self.live.borrow().codes, OPERATION_ERROR_BYTES_MAX);
+
         // Encryption fails on a server that lacks the city's secret. In that case store the encryption error
         // instead, which contains no tenant data.
-        let sealed = seal(self.cluster(), self.operation.work.project(), &problem).await;
+        let sealed = seal(self.cluster(), self.operation.work.project(), &stored).await;
         let error = OperationError::Step(sealed.unwrap_or_else(|locked| json!(locked).to_string()));
         let Operation { epoch, runner, .. } = *self.operation;
         self.propose(OperationChange::Fail { epoch, runner, error }).await.map(drop)
@@ -227,15 +233,18 @@ impl Runner {
         self.operation =
             state.operations.running.get(&id).filter(|operation| operation.epoch == epoch)?.clone();
 
-        let stored: Result<OperationReport, _> =
-            open(self.cluster(), self.operation.work.project(), &self.operation.report);
+        let mut known = Codes::clone(&self.live.borrow().codes);
+        let stored: Result<OperationReport, _> = known
+            .record(|| codes::open(self.cluster(), self.operation.work.project(), &self.operation.report));
         self.live.send_modify(|live| {
             let notes = std::cmp::max_by_key(
                 stored.unwrap_or_default().notes,
                 take(&mut live.report.notes),
                 Vec::len,
             );
-            *live = Live { report: OperationReport { notes, ..Default::default() }, ..Live::default() };
+            let codes = Arc::new(known.of(notes.iter().map(String::as_str)));
+            *live =
+                Live { report: OperationReport { notes, ..Default::default() }, codes, ..Live::default() };
         });
 
         Some(state)
@@ -244,7 +253,8 @@ impl Runner {
     /// Runs an attempt, and returns its error. A failed read of private data is audited just as for a
     /// request.
     async fn audited_attempt(&self, state: Arc<State>) -> Option<Problem> {
-        let attempt = AssertUnwindSafe(self.attempt(state)).catch_unwind();
+        let attempt =
+            AssertUnwindSafe(codes::recorded(self.live.clone(), self.attempt(state))).catch_unwind();
         let response = attempt.map(|attempt| {
             attempt.unwrap_or_else(|_| Err(internal("an operation panicked"))).into_response()
         });

@@ -13,7 +13,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::{Prefer, Run, kinds};
+use super::{Prefer, Run, codes, kinds};
 use crate::{
     call::Call,
     errors::internal,
@@ -90,7 +90,8 @@ pub(super) async fn execute(run: &mut Run, work: &Workflow) -> Result<(), Proble
         sleep(Duration::from_secs(1)).await;
     }
 
-    let result = kinds::run(run, work).await?;
+    let result = codes::recorded(run.live.clone(), kinds::run(run, work)).await?;
     let report = OperationReport { result, ..run.live.borrow().report.clone() };
-    run.update(OperationUpdate::Succeed(seal(run.call.cluster(), work.project, &report).await?)).await
+    let stored = run.live.borrow().stored(&report);
+    run.update(OperationUpdate::Succeed(seal(run.call.cluster(), work.project, &stored).await?)).await
 }

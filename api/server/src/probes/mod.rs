@@ -23,7 +23,7 @@ use scp_backend::{
     requests::RunProbes,
 };
 use scp_model::{
-    Name, NodeId, ProjectId, Timestamp,
+    Name, NodeId, ProjectId, Timestamp, texts as terms,
     verdict::{Cause, Finding, Pause, ServiceKind, Verdict},
 };
 use scp_state::State;
@@ -31,7 +31,7 @@ use tokio::time::timeout;
 
 pub(crate) use self::outcomes::Outcomes;
 use super::view::{self, Names, node_reference};
-use crate::v1;
+use crate::{texts, v1};
 
 /// Time allowed for a request and its reply to cross the network.
 const TRANSIT_TIME: Duration = Duration::from_secs(1);
@@ -148,7 +148,7 @@ impl<'a> Prober<'a> {
         let check = |service: Service| {
             let mut evidence = outcomes.evidence(self.state, &service, now);
             if is_isolated {
-                let why = "its server reaches no other server, and may be cut off from clients";
+                let why = texts::server_reaches_no_other_server();
                 evidence.checks.push(Finding::Unknown(Cause::Check(why.into())));
             }
             let verdict = evidence.verdict();
@@ -194,7 +194,7 @@ impl<'a> Prober<'a> {
     /// Runs probes on a node. An `Err` is the finding that applies to all targets.
     async fn query(&self, node: NodeId, request: RunProbes) -> Result<Vec<Outcome>, Finding> {
         let name = node_reference(self.state, node).name;
-        let no_answer = Finding::Unknown(Cause::Check(format!("{name} does not answer")));
+        let no_answer = Finding::Unknown(Cause::Check(terms::does_not_answer(&name).into()));
         if self.lost.contains(&node) {
             return Err(Finding::Failed(Cause::ServerDown(name)));
         }

@@ -11,7 +11,7 @@ use scp_model::{
 use scp_state::State;
 
 use super::{Probe, Service};
-use crate::view::node_reference;
+use crate::{texts, view::node_reference};
 
 /// Free space below which a share counts as full. ext4 rejects a write that does not fit as a whole, so a
 /// full share can have some blocks left.
@@ -41,7 +41,7 @@ impl Outcomes {
             for vm in vms {
                 let own = match &outcome {
                     Outcome::HaltedGuests(halted) if halted.contains(vm) => {
-                        Outcome::Failed("its guest is off, or paused because of a disk error".into())
+                        Outcome::Failed(texts::guest_off_or_paused_because().into())
                     }
                     Outcome::HaltedGuests(_) => Outcome::Passed,
                     other => other.clone(),
@@ -139,7 +139,7 @@ impl Outcomes {
     fn finding(&self, state: &State, probe: &Probe) -> Finding {
         let (node, target) = probe;
         let server = || node_reference(state, *node).name;
-        let no_result = || Finding::Unknown(Cause::Check(format!("{} returned no result", server())));
+        let no_result = || Finding::Unknown(Cause::Check(texts::returned_no_result(&server()).into()));
         let Some(outcome) = self.get(probe) else {
             return self.absent.get(node).cloned().unwrap_or_else(no_result);
         };
@@ -147,7 +147,7 @@ impl Outcomes {
         match (target, outcome) {
             (_, Outcome::Passed) => Finding::Passed,
             (Target::Share(id), Outcome::Share(usage)) => share(state, *id, usage),
-            (Target::GuestBoot(_), _) => Finding::Pending(Cause::Check("its guest is booting".into())),
+            (Target::GuestBoot(_), _) => Finding::Pending(Cause::Check(texts::guest_booting().into())),
             (Target::Directory(name), Outcome::Failed(_)) => {
                 Finding::Failed(Cause::DirectoryUnavailable(name.clone()))
             }
@@ -189,7 +189,7 @@ fn share(state: &State, id: ResourceId, usage: &ShareUsage) -> Finding {
     } else if usage.used_inodes >= usage.total_inodes {
         Finding::Failed(Cause::NoInode { volume_mib })
     } else if state.spec_of::<Volume>(id).is_some_and(|volume| volume.size_mib << 20 > usage.volume_bytes) {
-        Finding::Pending(Cause::Check("its file system is being enlarged".into()))
+        Finding::Pending(Cause::Check(texts::file_system_being_enlarged().into()))
     } else {
         Finding::Passed
     }

@@ -4,18 +4,18 @@ use std::collections::BTreeSet;
 
 use scp_backend::probe::{HttpCheck, Target};
 use scp_model::{
-    Kind, Level, Name, ProjectId, ResourceId, ResourceKey, Timestamp, Unit,
+    Kind, Level, Name, ProjectId, ResourceId, ResourceKey, Text, Timestamp, Unit,
     app::{HealthKind, InstanceKey, Program},
     backup::schedule::BackupSchedule,
     compliance::holding::Holding,
     database::{Database, DatabaseStatus, MemberPhase},
-    health::count,
     node::Node,
     resource::Resource,
     site::{
         Front, LoadBalancer, Route, Site,
         routing::{member_id, pool_name},
     },
+    texts as terms,
     unit::sandbox::Power,
     verdict::{Cause, Finding, ServiceKind},
     vm::{Vm, VmPhase},
@@ -27,7 +27,7 @@ use super::{
     Probe, Service, pauses,
     ways::{self, Entrance},
 };
-use crate::view;
+use crate::{texts, view};
 
 /// Some guests never write to their boot disk. They count as booted after this time.
 const BOOTED_WITHIN_MS: u64 = 60_000;
@@ -96,7 +96,7 @@ fn application(state: &State, app: AppRecord<'_>, now: Timestamp) -> Option<Serv
     let mut service = Service::of(ServiceKind::Application, app.resource);
     let Some(live) = app.status.live else {
         // Do not report an application whose first release has failed as down: it has never had clients.
-        service.probes = Err(Finding::Pending(Cause::Check("its first release is being deployed".into())));
+        service.probes = Err(Finding::Pending(Cause::Check(texts::first_release_being_deployed().into())));
         return app.status.next.map(|_| service);
     };
 
@@ -147,7 +147,7 @@ fn add_web_probes(
     if let Some(floating) = floating
         && state.apps.router_node.is_none()
     {
-        service.probes = Err(failed(format!("no server has the router's address {floating}")));
+        service.probes = Err(failed(texts::no_server_has_router_address(&floating)));
         return;
     }
     let Some((first, others)) = entrances.split_first() else { return };
@@ -253,7 +253,7 @@ fn database(state: &State, resource: &Resource, now: Timestamp) -> Option<Servic
         service.account = why_no_writes(state, status);
     }
     let Some(primary) = status.primary else {
-        let why = if status.is_lost() { "it was lost with its servers" } else { "it has no primary" };
+        let why = if status.is_lost() { texts::lost_with_servers() } else { texts::has_no_primary() };
         service.probes = Err(failed(why));
         return Some(service);
     };
@@ -273,25 +273,28 @@ fn database(state: &State, resource: &Resource, now: Timestamp) -> Option<Servic
 /// Why a database takes no writes, as far as its members have reported it.
 fn why_no_writes(state: &State, status: &DatabaseStatus) -> Option<Cause> {
     let upgrade = status.upgrade_in_progress();
-    let mut causes = Vec::from_iter(
-        upgrade.map(|upgrade| format!("its upgrade to {} is {}", upgrade.to, upgrade.phase.word())),
-    );
+    let mut causes =
+        Vec::from_iter(upgrade.map(|upgrade| texts::upgrade_to(&upgrade.to, &upgrade.phase.word())));
     for (id, member) in &status.members {
         let Some(node) = state.nodes.get(id) else { continue };
         let name = &node.profile.name;
         if !node.is_up() {
-            causes.push(format!("{name} is down"));
+            causes.push(terms::down(&name));
         } else if member.phase == MemberPhase::Failing {
-            causes.extend(member.message.iter().map(|message| format!("on {name}, {message}")));
+            causes
+                .extend(member.message.iter().map(|message| terms::list(&terms::on_value(&name), &message)));
         } else if status.primary == Some(*id) {
-            causes.extend(member.health.write_error.clone());
-            let waiting = member.health.waiting_commits as usize;
-            causes.extend((waiting > 0).then(|| count(waiting, "waiting commit")));
+            causes.extend(member.health.write_error.iter().map(Text::from));
+            causes.extend(match member.health.waiting_commits {
+                0 => None,
+                1 => Some(terms::one_waiting_commit()),
+                several => Some(terms::count_waiting_commits(&several)),
+            });
         }
     }
 
     (!causes.is_empty())
-        .then(|| Cause::Check(format!("it takes no writes at the moment: {}", causes.join("; "))))
+        .then(|| Cause::Check(texts::takes_no_writes_now().colon(&Text::clauses(&causes)).into()))
 }
 
 /// Plans the probes of a share, or of a volume that is exported over iSCSI.
@@ -306,9 +309,9 @@ fn served_volume(state: &State, resource: &Resource, now: Timestamp) -> Option<S
     };
 
     let probes = match head(state, id) {
-        _ if state.fill_of(id).is_some() => Err(failed("it is being restored")),
+        _ if state.fill_of(id).is_some() => Err(failed(texts::being_restored())),
         Some((node, volume)) => Ok(vec![(node, volume), (node, server)]),
-        None => Err(failed("it has no server")),
+        None => Err(failed(texts::has_no_server())),
     };
 
     let pause = pauses::of_share(state, resource, now);
@@ -328,17 +331,17 @@ pub(crate) fn vm(state: &State, vm: &Vm, now: Timestamp) -> Option<Service> {
     let status = &vm.status;
     let age_ms = now.since_ms(vm.status.since);
     let fill = state.fill_of_vm(vm.id);
-    let probes: Result<Vec<Probe>, String> = match vm.node().filter(|_| status.phase == VmPhase::Running) {
+    let probes: Result<Vec<Probe>, Text> = match vm.node().filter(|_| status.phase == VmPhase::Running) {
         Some(node) => {
             let disks = state.volumes_of(vm.id).map(|(volume, _)| {
-                head(state, volume.id).ok_or_else(|| format!("its volume {} is not open", volume.name))
+                head(state, volume.id).ok_or_else(|| texts::volume_not_open(&volume.name))
             });
             let boot = (age_ms < BOOTED_WITHIN_MS).then_some(Target::GuestBoot(vm.id));
             let guest = [Target::Guests([vm.id].into())].into_iter().chain(boot);
             disks.chain(guest.map(|target| Ok((node, target)))).collect()
         }
-        None if fill.is_some() => Err("its disks are being restored".into()),
-        None => Err(status.message.clone().unwrap_or_else(|| "its guest is not running".into())),
+        None if fill.is_some() => Err(texts::disks_being_restored()),
+        None => Err(status.message.as_ref().map_or_else(texts::guest_not_running, Text::from)),
     };
 
     let service = Service::new(ServiceKind::Vm, vm.id.to_string(), &vm.spec.name, Some(vm.spec.project));

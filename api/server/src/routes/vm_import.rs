@@ -89,7 +89,7 @@ pub(crate) async fn import_vm(mut call: Call, prefer: Prefer, Body(mut body): Bo
             return Ok(accepted);
         }
         let sealed = &call.made(call.state.operations.get(operation))?.report;
-        let report: v1::OperationReport = workflow::open(call.cluster(), Some(project), sealed)?;
+        let report: v1::OperationReport = operations::codes::open(call.cluster(), Some(project), sealed)?;
         notes = serde_json::from_value(report.result["notes"].clone()).unwrap_or_default();
     }
 

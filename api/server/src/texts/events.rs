@@ -7,7 +7,6 @@ scp_model::catalogue! {
 
     event_created(subject) = "{subject} was created";
     event_deleted(subject) = "{subject} was deleted";
-    event_did_not_shut_down_switched(subject) = "{subject} did not shut down, and was switched off by force";
 
     event_affected_by_new_setting_city(subject, detail) = "{subject} is affected by a new setting of the city: {detail}";
     event_has_new_ca(subject) = "{subject} has a new CA";

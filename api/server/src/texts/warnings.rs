@@ -35,6 +35,7 @@ scp_model::catalogue! {
     gets_no_security_updates_any(root) = "{root} gets no security updates any more";
     release_failed(number, why) = "release {number} failed: {why}";
     instance_did_not_start(detail) = "an instance did not start: {detail}";
+    release_waits_for_build(number, root) = "release {number} waits until the city has built {root}";
     waits_until_city_has_built(root) = "waits until the city has built {root}";
     unhealthy(value, why) = "{value} is unhealthy: {why}";
 

@@ -5,6 +5,7 @@ use scp_model::{Kind, ResourceKey, message};
 use scp_state::State;
 
 use super::{Names, project_reference, status::Seen, warnings::Warnings};
+use crate::texts;
 
 pub(super) fn warn(state: &State, seen: &Seen, names: Names, out: &mut Warnings) {
     let standings = seen.contacts.values().filter_map(|contact| match contact {
@@ -15,10 +16,10 @@ pub(super) fn warn(state: &State, seen: &Seen, names: Names, out: &mut Warnings)
         let Some(alert) = state.resources.get(&ResourceKey { kind: Kind::Alert, id: *id }) else { continue };
         let (name, why, argument) = match alert.project {
             Some(_) => (names.of(&alert.name, id), names.words(why), id.to_string()),
-            None => (alert.name.to_string(), why.as_str(), alert.name.to_string()),
+            None => (alert.name.to_string(), why.into(), alert.name.to_string()),
         };
-        let message = format!("alerts are not delivered to {name}: {why}");
-        let remedy = format!("Fix it, then try: scpctl alert test {argument}");
+        let message = texts::alerts_not_delivered_to(&name, &why);
+        let remedy = texts::fix_then_try().colon(&format!("scpctl alert test {argument}"));
         out.add("alert_undelivered", message, remedy).about(id).of_project(alert.project);
     }
 
@@ -26,8 +27,7 @@ pub(super) fn warn(state: &State, seen: &Seen, names: Names, out: &mut Warnings)
         let Some(project) = alert.project else { continue };
         let message =
             message::alert_paused(names.of(&alert.name, alert.id), project_reference(state, project).name);
-        let remedy =
-            format!("Remove it, and add it again if it is still needed: scpctl alert remove {}", alert.id);
+        let remedy = texts::remove_paused_alert().colon(&format!("scpctl alert remove {}", alert.id));
         out.add_coded("alert_paused", &message, &remedy).about(alert.id).of_project(alert.project);
     }
 }

@@ -16,7 +16,7 @@ use scp_model::{
 use scp_state::{State, apps::AppRecord};
 
 use super::node_reference;
-use crate::v1;
+use crate::{texts, v1};
 
 pub(super) fn reference(state: &State, kind: Kind, id: ResourceId) -> v1::Reference {
     let name = state.name_of(Subject::Resource(ResourceKey { kind, id }));
@@ -38,7 +38,7 @@ pub fn router_addresses(state: &State) -> Vec<String> {
 fn warnings(state: &State, record: AppRecord<'_>) -> Vec<String> {
     let root = record.spec.template.program.root_spec();
     root.filter(|root| super::runtimes::is_end_of_life(state, root))
-        .map(|root| format!("{root} gets no security updates any more"))
+        .map(|root| texts::gets_no_security_updates_any(&root).into())
         .into_iter()
         .chain(super::app_logins::unknown_logins(state, record))
         .collect()
@@ -179,13 +179,13 @@ pub(super) fn standing(state: &State, app: AppRecord<'_>) -> (v1::AppPhase, Opti
     let healthy = healthy(state, app);
     let failed = status.releases.iter().next_back().and_then(|(number, release)| match &release.phase {
         ReleasePhase::Failed(why) => {
-            Some(format!("release {number} failed: {}", release_failure(state, app, why)))
+            Some(texts::release_failed(&number, &release_failure(state, app, why)).into())
         }
         _ => None,
     });
 
     let trouble = unhealthy(app).or_else(|| {
-        status.failures.as_ref().map(|failures| format!("an instance did not start: {}", failures.why))
+        status.failures.as_ref().map(|failures| texts::instance_did_not_start(&failures.why).into())
     });
     match (app.spec.power, status.next.zip(status.newest())) {
         (Power::Stopped, _) if status.instances.values().any(Instance::is_web) => {
@@ -193,10 +193,11 @@ pub(super) fn standing(state: &State, app: AppRecord<'_>) -> (v1::AppPhase, Opti
         }
         (Power::Stopped, _) => (v1::AppPhase::Stopped, None),
         (Power::Running, Some((number, next))) => {
-            let awaited =
-                state.awaited_root(app).map(|root| format!("waits until the city has built {root}"));
-            let doing = awaited.unwrap_or_else(|| format!("is {}", next.phase.word()));
-            (v1::AppPhase::Deploying, Some(format!("release {number} {doing}")))
+            let doing = match state.awaited_root(app) {
+                Some(root) => texts::release_waits_for_build(&number, &root),
+                None => scp_workflow::texts::release(&number, &next.phase.word()),
+            };
+            (v1::AppPhase::Deploying, Some(doing.into()))
         }
         (Power::Running, None) if status.live.is_none() => (v1::AppPhase::Failed, failed),
         (Power::Running, None) if healthy == 0 => (v1::AppPhase::Unavailable, trouble),
@@ -222,7 +223,7 @@ pub(crate) fn why_unavailable(state: &State, app: AppRecord<'_>) -> Option<Strin
 /// Why an instance is unhealthy, if one is.
 pub(super) fn unhealthy(app: AppRecord<'_>) -> Option<String> {
     app.status.instances.values().find_map(|instance| match &instance.run {
-        InstanceRun::Unhealthy(why) => Some(format!("{} is unhealthy: {why}", instance.job.label())),
+        InstanceRun::Unhealthy(why) => Some(texts::unhealthy(&instance.job.label(), &why).into()),
         _ => None,
     })
 }

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use scp_model::{Kind, Level, Timestamp, app::logins::UnknownAttempt};
+use scp_model::{Kind, Level, Timestamp, app::logins::UnknownAttempt, texts as terms};
 use scp_state::{State, apps::AppRecord};
 
 use super::{Names, app::reference};
-use crate::v1;
+use crate::{texts, v1};
 
 /// How long a refused login is shown.
 const SHOWN_MS: u64 = 7 * 24 * 3_600_000;
@@ -42,18 +42,20 @@ pub(super) fn unknown_logins(state: &State, app: AppRecord<'_>) -> Vec<String> {
     let is_observed = app.observed_bindings().next().is_some();
     let warning = |(number, unknown): (&u64, &UnknownAttempt)| {
         let subject = match (&unknown.attempt.login, &unknown.attempt.name) {
-            (Some(login), Some(name)) => format!("a login as {:?} to the database {name:?}", login.user),
-            (Some(login), None) => format!("a login as {:?}", login.user),
-            (None, name) => format!("the database name {:?}", name.as_deref().unwrap_or_default()),
+            (Some(login), Some(name)) => {
+                texts::login_as_to_database(&format!("{:?}", login.user), &format!("{name:?}"))
+            }
+            (Some(login), None) => texts::login_as_user(&format!("{:?}", login.user)),
+            (None, name) => texts::login_database_name(&format!("{:?}", name.as_deref().unwrap_or_default())),
         };
 
         let finding = match is_observed {
-            true => format!("{subject} is in use, and is not found in the application's files"),
-            false => format!("{subject} was refused"),
+            true => texts::login_not_found(&subject),
+            false => texts::login_was_refused(&subject),
         };
 
         let command = format!("scpctl app login accept {} {number}", app.resource.name);
-        format!("{finding}. If it is the application's own, let it reach the live data: {command}")
+        finding.then(&texts::login_let_reach_data().colon(&command)).into()
     };
 
     recent(app, state.time).map(warning).collect()
@@ -76,17 +78,16 @@ pub(crate) fn any_login_warnings(state: &State, apps: &[AppRecord<'_>], names: N
                     Names::Withheld => (id.to_string(), binding.database.to_string()),
                 };
 
+                let command = format!("scpctl app bind {name} {database} --any-login=false");
                 warnings.push(v1::Warning {
-                code: CODE.into(),
-                message: format!(
-                    "app {name}: the database {database} accepts any login from it, until all that it uses are found in its files"
-).into(),
-                remedy: Some(format!(
-                    "The application's warnings name the missing logins. To check logins now: scpctl app bind {name} {database} --any-login=false"
-).into()),
-                id: format!("{CODE}:{id}:{}", binding.database),
-                ..Default::default()
-            });
+                    code: CODE.into(),
+                    message: terms::named_app(&name).colon(&texts::login_any_accepted(&database)),
+                    remedy: Some(
+                        texts::login_warnings_name_missing().then(&texts::login_check_now()).colon(&command),
+                    ),
+                    id: format!("{CODE}:{id}:{}", binding.database),
+                    ..Default::default()
+                });
             }
         }
     }

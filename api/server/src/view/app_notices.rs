@@ -1,5 +1,7 @@
 //! Events and warnings of applications and certificates.
 
+use std::fmt::Display;
+
 use scp_model::{
     Text, Timestamp,
     app::status::AppEvent,
@@ -105,14 +107,18 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
         let failure = certificate.failure.as_ref();
         let is_renewed = certificate.is_acme && state.app_settings().acme.is_some();
         let message = match failure.filter(|_| is_renewed) {
-            Some((_, why)) => Some(format!("ACME issued no certificate for {host}: {}", names.words(why))),
-            None => expiry(state.time, certificate.issued.as_ref(), is_renewed, host),
+            Some((_, why)) => {
+                Some(Text::from(format!("ACME issued no certificate for {host}")).colon(&names.words(why)))
+            }
+            None => expiry(state.time, certificate.issued.as_ref(), is_renewed, &host),
         };
 
         if let Some(message) = message {
             let remedy = match is_renewed {
-                _ if resource.project.is_none() => "See it, or replace it: scpctl certificate console".into(),
-                true => "See the routes' certificates: scpctl certificate list".into(),
+                _ if resource.project.is_none() => {
+                    texts::see_or_replace().colon(&"scpctl certificate console")
+                }
+                true => texts::see_routes_certificates().colon(&"scpctl certificate list"),
                 false => certificate_replacement(&certificate.host, resource.project, names),
             };
 
@@ -135,10 +141,14 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
         out.add_coded(
             "route_certificate",
             &message,
-            "Order it again: scpctl app settings set --acme-wildcard --wait",
+            texts::order_again().colon(&"scpctl app settings set --acme-wildcard --wait"),
         );
     } else if let Some(message) = expiry(state.time, settings.wildcard.as_ref(), order.is_some(), &host) {
-        out.add("route_certificate", message, "Upload a new one: scpctl app settings set --help");
+        out.add(
+            "route_certificate",
+            message,
+            texts::upload_new_one().colon(&"scpctl app settings set --help"),
+        );
     }
 }
 
@@ -155,17 +165,24 @@ fn warn_of_app(state: &State, app: AppRecord<'_>, names: Names, out: &mut Warnin
     let healthy = healthy(state, app);
     let wanted = app.status.wanted;
     let name = names.of(&app.resource.name, id);
-    let why = why_unavailable(state, app).map_or_else(String::new, |why| format!(": {}", names.words(&why)));
-    let message = format!("app {name} has {healthy} of {wanted} healthy instances{why}");
-    let remedy = format!("See why: scpctl app explain {name}");
+    let shortage = texts::app_has_healthy_instances(&name, &healthy, &wanted);
+    let message = match why_unavailable(state, app) {
+        Some(why) => shortage.colon(&names.words(why)),
+        None => shortage,
+    };
+
+    let remedy = terms::see_why().colon(&format!("scpctl app explain {name}"));
     out.add("app_degraded", message, remedy).about(id).of_project(app.resource.project);
 }
 
 /// Returns a warning if a certificate has expired or is about to. ACME certificates get no advance notice,
 /// because they may last only days, and are renewed in time.
-fn expiry(now: Timestamp, issued: Option<&Issued>, is_acme: bool, host: &str) -> Option<String> {
+fn expiry(now: Timestamp, issued: Option<&Issued>, is_acme: bool, host: &dyn Display) -> Option<Text> {
     let notice_ms = if is_acme { 0 } else { EXPIRY_NOTICE_MS };
     let end = issued.map(|issued| issued.not_after).filter(|end| end.since_ms(now) <= notice_ms)?;
-    let verb = if end <= now { "expired" } else { "expires" };
-    Some(format!("the certificate of {host} {verb} at {}", v1::Time::from(end)))
+    let time = v1::Time::from(end);
+    Some(match end <= now {
+        true => terms::certificate_expired_at(host, &time),
+        false => terms::certificate_expires_at(host, &time),
+    })
 }

@@ -3,6 +3,7 @@
 use scp_model::{
     ProjectId, Subject, Timestamp, UserId,
     compliance::approval::{AGREEMENTS, Approval},
+    texts as terms,
 };
 use scp_state::State;
 
@@ -10,7 +11,10 @@ use super::{
     Names, project_reference,
     warnings::{WARNINGS_EACH, Warnings},
 };
-use crate::v1::{self, ApprovalStatus};
+use crate::{
+    texts,
+    v1::{self, ApprovalStatus},
+};
 
 fn user(state: &State, id: UserId) -> v1::Reference {
     let name = state.name_of(Subject::User(id)).map_or_else(|| id.to_string(), ToString::to_string);
@@ -18,7 +22,7 @@ fn user(state: &State, id: UserId) -> v1::Reference {
 }
 
 fn requester(state: &State, approval: &Approval) -> String {
-    approval.requester.map_or_else(|| "root on a server".into(), |id| user(state, id).name)
+    approval.requester.map_or_else(|| texts::root_on_server().into(), |id| user(state, id).name)
 }
 
 pub(crate) fn rule(state: &State, project: Option<ProjectId>) -> v1::TwoPersonRule {
@@ -77,17 +81,16 @@ fn warn_of_exceptions(
             true => {
                 let until = v1::Time(approval.expires_at);
                 let reason = names.words(&approval.reason);
-                let message =
-                    format!("emergency access: {who} may {what} from {from} until {until}: {reason}");
-                ("emergency_access", message, "An approver reviews the audit log, and then closes it")
+                let message = texts::emergency_access_may_from_until(&who, &what, &from, &until, &reason);
+                ("emergency_access", message, texts::approver_reviews_audit_log_then())
             }
             false => {
-                let message = format!("{who} can {} without approval from {from} on", names.words(what));
-                ("rule_change_announced", message, "An approver can prevent it")
+                let message = texts::can_without_approval_from_on(&who, &names.words(what), &from);
+                ("rule_change_announced", message, texts::approver_can_prevent())
             }
         };
 
-        out.add(code, message, format!("{remedy}: scpctl approval close {number}"))
+        out.add(code, message, remedy.colon(&format!("scpctl approval close {number}")))
             .about(number)
             .since(Some(approval.requested_at));
     }
@@ -111,11 +114,10 @@ pub(super) fn warn(state: &State, now: Timestamp, names: Names, out: &mut Warnin
         state.tenancy.approvers.iter().filter(|(_, ids)| ids.iter().filter(is_enabled).count() < AGREEMENTS);
     for (project, _) in short.take(WARNINGS_EACH) {
         let id = project.map(|id| id.to_string()).unwrap_or_default();
-        let owner = project.map_or("the city".into(), |id| state.title(Subject::Project(id)));
-        let message = format!(
-            "the two-person rule of {owner} has fewer than two enabled approvers, so nothing can be approved"
-        );
-        let remedy = format!("Enable them, or let root on a server name others: scpctl approval rule {id}");
-        out.add("approvers_missing", message, remedy.trim_end()).about(id);
+        let owner = project.map_or_else(terms::city, |id| state.title(Subject::Project(id)).into());
+        let message = texts::two_person_rule_has_fewer(&owner);
+        let command = format!("scpctl approval rule {id}");
+        let remedy = texts::enable_them_or_let_root().colon(&command.trim_end());
+        out.add("approvers_missing", message, remedy).about(id);
     }
 }

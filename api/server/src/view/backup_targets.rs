@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use scp_model::{
-    Name, Subject, Timestamp,
+    Name, Subject, Text, Timestamp,
     backup::{
         target::{
             BackupTarget, ChangeTarget, DAY_MS, MINUTE_MS, RepositoryKey, RepositoryReport, RepositoryTask,
@@ -12,17 +12,19 @@ use scp_model::{
         vault::FAILURES_MAX,
     },
     message::{self, Message},
+    texts as terms,
 };
 use scp_state::{
     State,
     backup_targets::{ItemStanding, Repository},
+    titled,
 };
 
 use super::{
     Names, node_reference, project_reference,
     warnings::{WARNINGS_EACH, Warnings, named},
 };
-use crate::{health::duration_ms, v1};
+use crate::{health::duration_ms, texts, v1};
 
 /// How long the servers get to reach a newly added target, as in a rebuilt city, before a warning is raised.
 const FIRST_REACH_MS: u64 = 10 * MINUTE_MS;
@@ -31,8 +33,8 @@ const VANISHED_SHOWN_MS: u64 = 4 * DAY_MS;
 
 pub(crate) fn title(state: &State, subject: Subject, names: Names) -> String {
     match (subject, state.saved_object(subject)) {
-        (Subject::City, _) => "the city's state".into(),
-        (_, Some(object)) => format!("{} {}", object.kind.word(), names.of(&object.name, subject.id())),
+        (Subject::City, _) => texts::city_state().into(),
+        (_, Some(object)) => titled(object.kind.word(), &names.of(&object.name, subject.id())).into(),
         (_, None) => subject.to_string(),
     }
 }
@@ -102,20 +104,17 @@ pub(crate) fn target(
 
 fn protection(protection: &TargetProtection) -> (v1::BackupProtection, String) {
     match protection {
-        TargetProtection::OwnDisk { device } => (
-            v1::BackupProtection::OwnDisk,
-            format!("No protection: the folder is on a server's own disk ({device}). Is the NAS mounted?"),
-        ),
-        TargetProtection::Deletable => (
-            v1::BackupProtection::Deletable,
-            "An intruder who controls a server can delete these backups. S3 with object lock or a partner city prevents that.".into(),
-        ),
+        TargetProtection::OwnDisk { device } => {
+            (v1::BackupProtection::OwnDisk, texts::no_protection_folder_on_server(&device).into())
+        }
+        TargetProtection::Deletable => {
+            (v1::BackupProtection::Deletable, texts::intruder_who_controls_server_can().period().into())
+        }
         TargetProtection::Locked { lock_s } => (
             v1::BackupProtection::Locked,
-            format!(
-                "Backups that an intruder deletes stay recoverable for {}. The storage's owner can still destroy them.",
-                duration_ms(lock_s.saturating_mul(1000))
-            ),
+            texts::backups_intruder_deletes_stay_recoverable(&duration_ms(lock_s.saturating_mul(1000)))
+                .period()
+                .into(),
         ),
     }
 }
@@ -135,7 +134,7 @@ impl TargetView<'_> {
             if !repository.catalog.is_empty()
                 && let Some(project) = key.project.and_then(|id| deleted.get(&id))
             {
-                losses.push(format!("the deleted project {project} can no longer be restored from this target, even if it is added again"));
+                losses.push(texts::deleted_project_can_no_longer(&project).into());
             }
 
             if state.has_pending_deletions(key, self.now) {
@@ -149,9 +148,7 @@ impl TargetView<'_> {
         }
 
         if is_stuck {
-            losses.push(
-                "forgotten, erased or expired backups that cannot be deleted now stay in the target".into(),
-            );
+            losses.push(texts::forgotten_erased_or_expired_backups().into());
         }
         (deleting, losses)
     }
@@ -204,11 +201,8 @@ impl TargetView<'_> {
         };
 
         let failures = self.items.iter().filter_map(|standing| {
-            Some(format!(
-                "{}: {}",
-                self.title(standing.item),
-                self.names.words(&standing.status.failure.as_ref()?.why)
-            ))
+            let why = self.names.words(&standing.status.failure.as_ref()?.why);
+            Some(String::from(terms::explanation(&self.title(standing.item), &why)))
         });
 
         let skipped = self.state.skipped_by_backups(self.name, self.now);
@@ -234,8 +228,8 @@ impl TargetView<'_> {
 
     fn warn(&self, out: &mut Warnings) {
         let name = self.name;
-        let show = format!("See its state: scpctl backup target show {name}");
-        let again = format!("Fix that, then: scpctl backup target run {name} --wait");
+        let show = texts::see_state().colon(&format!("scpctl backup target show {name}"));
+        let again = texts::fix_then().colon(&format!("scpctl backup target run {name} --wait"));
 
         if self.state.backups.lineage.recovery.is_none()
             && let Some(hold) = self.hold()
@@ -245,7 +239,7 @@ impl TargetView<'_> {
 
         self.warn_of_reach(&again, out);
         if let TargetProtection::OwnDisk { device } = &self.target.access.protection {
-            let remedy = "Use a NAS, a USB disk or S3 instead: scpctl backup target add --help";
+            let remedy = texts::use_nas_usb_disk_or().colon(&"scpctl backup target add --help");
             out.add_coded("backup_target_own_disk", &message::target_on_own_disk(name, device), remedy)
                 .about(name);
         }
@@ -278,7 +272,7 @@ impl TargetView<'_> {
 
     /// Warns if no server can reach the backup target. A single server with access is enough, because a
     /// folder target may exist on only one server.
-    fn warn_of_reach(&self, remedy: &str, out: &mut Warnings) {
+    fn warn_of_reach(&self, remedy: &Text, out: &mut Warnings) {
         let Self { state, name, target, now, .. } = *self;
         let is_reached = state.nodes_up().any(|node| target.is_reached_by(node.id));
         let reports = state.nodes_up().filter_map(|node| target.reach.get(&node.id));
@@ -297,22 +291,22 @@ impl TargetView<'_> {
     }
 
     /// Returns the warning message and remedy for backup snapshots whose data is incomplete.
-    fn broken(&self, owner: &str, repository: &Repository) -> (Message, String) {
+    fn broken(&self, owner: &str, repository: &Repository) -> (Message, Text) {
         let name = self.name;
         let broken = &repository.status.broken;
         let items =
             broken.keys().map(|id| match repository.catalog.get(id).map(|entry| &entry.backup.item) {
                 Some(object) => {
-                    format!("{} {}", object.kind.word(), self.names.of(&object.name, object.subject.id()))
+                    titled(object.kind.word(), &self.names.of(&object.name, object.subject.id())).into()
                 }
                 None => "unlisted snapshots".to_owned(),
             });
 
         let items: Vec<String> = items.collect::<BTreeSet<_>>().into_iter().collect();
-        let remedy = format!(
-            "If the target's files can be brought back, do that, then: scpctl backup target run {name} --wait. Otherwise these \
-             backups are deleted after a week. The last backup of a lost object stays until: scpctl backup forget --help"
-        );
+        let repair =
+            texts::if_target_files_can_be().colon(&format!("scpctl backup target run {name} --wait"));
+        let remedy = repair
+            .then(&texts::otherwise_these_backups_deleted_after().colon(&"scpctl backup forget --help"));
         (message::backups_broken(broken.len(), owner, name, named(&items)), remedy)
     }
 
@@ -322,7 +316,8 @@ impl TargetView<'_> {
         let status = &repository.status;
         let about = |subject: Subject| format!("{name}:{}", subject.id());
 
-        let remedy = format!("Check the target's storage, then: scpctl backup target run {name} --wait");
+        let remedy =
+            texts::check_target_storage_then().colon(&format!("scpctl backup target run {name} --wait"));
         if let Some((at, why)) = &status.damage {
             let (message, remedy) = match status.broken.is_empty() {
                 true => (message::backups_damaged(&owner, name, names.words(why)), remedy.clone()),
@@ -337,10 +332,10 @@ impl TargetView<'_> {
         if let Some((at, count)) = status.vanished.filter(|it| now.since_ms(it.0) < VANISHED_SHOWN_MS) {
             let remedy = match self.target.access.protection {
                 TargetProtection::Locked { .. } => {
-                    "Find out who deleted them, and recover them: scpctl backup target run NAME --undelete"
+                    texts::find_out_who_deleted_them().colon(&"scpctl backup target run NAME --undelete")
                 }
                 TargetProtection::OwnDisk { .. } | TargetProtection::Deletable => {
-                    "Find out who deleted them. See what is left: scpctl backup list --all-projects"
+                    texts::find_out_who_deleted_them_see().colon(&"scpctl backup list --all-projects")
                 }
             };
 
@@ -361,10 +356,8 @@ impl TargetView<'_> {
                 && self.state.saved_object(*subject).is_some()
             {
                 let message = message::proof_failed(self.title(*subject), name, names.words(&failure.why));
-                let remedy = format!(
-                    "The test is repeated daily. See the backups: scpctl backup list {}",
-                    subject.id()
-                );
+                let remedy = texts::test_repeated_daily_see_backups()
+                    .colon(&format!("scpctl backup list {}", subject.id()));
                 out.add_coded("backup_proof_failed", &message, &remedy).about(about(*subject));
             }
         }
@@ -374,9 +367,9 @@ impl TargetView<'_> {
 pub(super) fn warn(state: &State, now: Timestamp, names: Names, out: &mut Warnings) {
     let targets = &state.backups.targets;
     if let Some(target) = &state.backups.lineage.recovery {
-        let remedy = format!(
-            "Restore what is lost: scpctl restore city. To go on without it: scpctl backup target set {target} --end-recovery"
-        );
+        let give_up =
+            texts::to_go_on_without().colon(&format!("scpctl backup target set {target} --end-recovery"));
+        let remedy = texts::restore_what_lost().colon(&"scpctl restore city").then(&give_up);
         out.add_coded("recovery_pending", &message::recovery_pending(target), &remedy);
     }
 
@@ -393,15 +386,15 @@ pub(super) fn warn(state: &State, now: Timestamp, names: Names, out: &mut Warnin
 
     let left_out: Vec<String> = left_out.map(|id| title(state, Subject::Project(id), names)).collect();
     if !left_out.is_empty() {
-        let remedy = format!("See why: scpctl backup target show {first}");
+        let remedy = terms::see_why().colon(&format!("scpctl backup target show {first}"));
         out.add_coded("backup_project_left_out", &message::projects_left_out(named(&left_out)), &remedy);
     }
 }
 
 /// Returns the remedy for lost volumes and databases, if the city has a backup target.
-pub(super) fn remedy_for_loss(state: &State) -> Option<&'static str> {
+pub(super) fn remedy_for_loss(state: &State) -> Option<Text> {
     (!state.backups.targets.is_empty())
-        .then_some("Restore all that is lost, with its settings: scpctl restore city")
+        .then(|| texts::restore_all_lost_with_settings().colon(&"scpctl restore city"))
 }
 
 pub(super) fn change_verb(change: &TargetChange) -> &'static str {

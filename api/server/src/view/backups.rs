@@ -5,6 +5,7 @@ use scp_state::State;
 
 use super::Names;
 use super::warnings::{WARNINGS_EACH, Warnings};
+use crate::texts;
 
 pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
     let mut missing = Vec::new();
@@ -18,23 +19,21 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
         let known = schedule.volumes.get(&volume.id);
         let failure = known.and_then(|known| known.failure.as_ref());
         let why = match failure {
-            Some(failure) => names.words(&failure.why).to_string(),
-            None => format!("no server sees the backups in {}", names.words(&schedule.folder)),
+            Some(failure) => names.words(&failure.why),
+            None => texts::no_server_sees_backups_in(&names.words(&schedule.folder)),
         };
 
         let of = names.of(&volume.name, volume.id);
         let message = match known.and_then(|known| known.last) {
             Some(last) if failure.is_some_and(|failure| last.at >= schedule.last_turn(failure.at)) => {
-                format!("volume {of} was backed up at {}, but {why}", crate::v1::Time::from(last.at))
+                texts::volume_backed_up_at_but(&of, &crate::v1::Time::from(last.at), &why)
             }
-            Some(last) => {
-                format!("volume {of} has no backup since {}: {why}", crate::v1::Time::from(last.at))
-            }
-            None => format!("volume {of} has no backup yet: {why}"),
+            Some(last) => texts::volume_has_no_backup_since(&of, &crate::v1::Time::from(last.at), &why),
+            None => texts::volume_has_no_backup_yet(&of, &why),
         };
 
         let schedule = names.of(&resource.name, resource.id);
-        let remedy = format!("Fix that, then: scpctl backup run {schedule}");
+        let remedy = texts::fix_then().colon(&format!("scpctl backup run {schedule}"));
         out.add("backup_missing", message, remedy).about(volume.id);
     }
 

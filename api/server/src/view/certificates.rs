@@ -10,7 +10,7 @@ use scp_model::{
 };
 use x509_parser::{certificate::X509Certificate, parse_x509_certificate};
 
-use crate::v1;
+use crate::{texts, v1};
 
 /// MD5 with RSA, SHA-1 with RSA, and SHA-1 with ECDSA.
 const WEAK_SIGNATURES: [&str; 3] = ["1.2.840.113549.1.1.4", "1.2.840.113549.1.1.5", "1.2.840.10045.4.1"];
@@ -72,9 +72,7 @@ fn chain_warnings(chain: &str, now: Timestamp) -> Vec<String> {
         let subject = certificate.subject();
         let issuer = certificate.issuer();
         if subject == issuer {
-            warnings.extend((depth == 0).then(|| {
-                "the certificate is self-signed, so clients refuse it unless it is installed there".to_owned()
-            }));
+            warnings.extend((depth == 0).then(|| String::from(texts::certificate_self_signed_so_clients())));
             break;
         }
 
@@ -86,10 +84,7 @@ fn chain_warnings(chain: &str, now: Timestamp) -> Vec<String> {
         }
 
         if all.get(depth + 1).is_none_or(|next| next.subject() != issuer) {
-            warnings.push(format!(
-                "the chain lacks its issuer {issuer}, which is not a public root CA. Clients refuse the chain unless they \
-                 trust that issuer directly. Get the issuer's certificate from the CA, and upload it with the others"
-            ));
+            warnings.push(texts::chain_lacks_issuer_which_not(&issuer).into());
             break;
         }
     }

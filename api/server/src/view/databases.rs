@@ -3,11 +3,13 @@
 use scp_model::{
     database::{Aside, Database, DatabaseStatus},
     resource::Resource,
+    texts as terms,
 };
 use scp_state::State;
 
 use super::Names;
 use super::warnings::{Noun, WARNINGS_EACH, Warnings, plural};
+use crate::texts;
 
 /// Replication lag above which a warning is raised. A large transaction delays a replica for a few seconds.
 const LAG_S_MAX: u64 = 30;
@@ -19,11 +21,9 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
         let Some(status) = state.storage.databases.get(&resource.id) else { continue };
         if status.is_lost() {
             let name = names.of(&resource.name, resource.id);
-            let message = format!("database {name} was lost with the servers that had it");
-            let remedy = format!(
-                "Restore it from a partner city's vault (scpctl backup vault list), or import a dump into a new database. Deleting it also discards its users, settings and backups: scpctl db delete {name}"
-            );
-            let remedy = super::backup_targets::remedy_for_loss(state).unwrap_or(remedy.as_str());
+            let message = texts::database_lost_with_servers_had(&name);
+            let remedy = texts::restore_from_partner_city_vault().colon(&format!("scpctl db delete {name}"));
+            let remedy = super::backup_targets::remedy_for_loss(state).unwrap_or(remedy);
             out.add("database_lost", message, remedy)
                 .about(resource.id)
                 .of_project(resource.project)
@@ -34,8 +34,8 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
         let primary = status.primary.and_then(|primary| Some((primary, status.members.get(&primary)?)));
         if let Some(message) = primary.and_then(|(_, member)| member.message.as_ref()) {
             let name = names.of(&resource.name, resource.id);
-            let remedy = format!("See its members: scpctl db show {name}");
-            let message = format!("database {name}: {}", names.words(message));
+            let remedy = texts::see_members().colon(&format!("scpctl db show {name}"));
+            let message = terms::named_database(&name).colon(&names.words(message));
             out.add("database_needs_help", message, remedy).about(resource.id).of_project(resource.project);
         }
 
@@ -57,7 +57,7 @@ pub(super) fn diverged_notes(state: &State, names: Names) -> Vec<String> {
 
     let notes = diverged.take(WARNINGS_EACH).map(|(resource, _)| {
         let name = names.of(&resource.name, resource.id);
-        format!("database {name} lacks transactions of the last week that a returned server had: scpctl db show {name}")
+        String::from(texts::database_lacks_transactions(&name).colon(&format!("scpctl db show {name}")))
     });
     notes.collect()
 }
@@ -77,20 +77,18 @@ fn warn_of_members(
         let Some(node) = state.nodes.get(id).filter(|node| node.is_up()) else { continue };
         let server = &node.profile.name;
         let health = &member.health;
-        let remedy = format!("See its log: scpctl db logs {name} --server {server}");
+        let remedy = texts::see_log().colon(&format!("scpctl db logs {name} --server {server}"));
         let about = format!("{}:{id}", resource.id);
         if health.lag_s > LAG_S_MAX {
-            let message = format!("database {name}: the replica on {server} is {} s behind", health.lag_s);
+            let message = texts::database_replica_on_s_behind(&name, &server, &health.lag_s);
             out.add("database_replica_lagging", message, &remedy).about(&about);
         }
 
         if member.oom_killed_at.is_some_and(|at| state.time.since_ms(at) < OOM_KILL_SHOWN_FOR_MS) {
             let kills = plural(health.oom_kills, Noun::Kill);
-            let message = format!(
-                "database {name} ran out of memory on {server} within the last hour ({kills} in total)"
-            );
-            let remedy =
-                format!("{remedy}; for more memory: scpctl db resize {name} --memory {}MiB", memory_mib * 2);
+            let message = texts::database_ran_out_memory_on(&name, &server, &kills);
+            let remedy = texts::for_more_memory(&remedy)
+                .colon(&format!("scpctl db resize {name} --memory {}MiB", memory_mib * 2));
             out.add("database_out_of_memory", message, &remedy).about(&about).of_project(resource.project);
         }
     }

@@ -109,12 +109,8 @@ pub(super) fn warn(state: &State, seen: &Seen, out: &mut Warnings) {
         let count = plural(gone.len() as u64, Noun::Volume);
         let message = texts::lost_with_servers_had(&count, &named(&gone));
         let remedy = texts::restore_them_from_backups_scpctl().colon(&"scpctl volume list");
-        out.add(
-            "volume_lost",
-            message,
-            super::backup_targets::remedy_for_loss(state).map_or(remedy, Text::from),
-        )
-        .critical();
+        out.add("volume_lost", message, super::backup_targets::remedy_for_loss(state).unwrap_or(remedy))
+            .critical();
     }
 
     if !state.compute.file_disks.is_empty() {

@@ -33,7 +33,7 @@ pub(crate) fn preview(state: &State, node: NodeId, impact: &Impact, names: Names
     let mut staying_apps = Vec::new();
     for stay in staying {
         let Some((_, unit)) = reference(state, stay.unit, names) else { continue };
-        let why = names.words(&stay.why).to_owned();
+        let why = String::from(names.words(&stay.why));
         match stay.unit {
             Unit::Vm(_) => staying_vms.push(v1::StayingVm { vm: unit, why }),
             Unit::Member(_) => staying_databases.push(v1::StayingDatabase { database: unit, why }),
@@ -47,7 +47,7 @@ pub(crate) fn preview(state: &State, node: NodeId, impact: &Impact, names: Names
     let restart = |vm: &&Vm| {
         let why = state.migration_target(vm).err()?;
         // Filter the placement error through `names`, because it may name VMs that the caller may not see.
-        let why = state.why_not_live(vm).map_or_else(|| names.words(&why).to_owned(), String::from);
+        let why = state.why_not_live(vm).map_or_else(|| names.words(&why).into(), String::from);
         Some(v1::StayingVm { vm: vm_reference(vm, names), why })
     };
 

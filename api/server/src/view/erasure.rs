@@ -24,7 +24,10 @@ use super::{
     residency::APP_LOGS,
     warnings::{WARNINGS_EACH, Warnings},
 };
-use crate::v1::{self, ErasedData, RemainingData};
+use crate::{
+    texts,
+    v1::{self, ErasedData, RemainingData},
+};
 
 const DAY_MS: u64 = 24 * 3600 * 1000;
 /// Maximum time for which audit entries are kept. A file covers up to 30 days, and is removed when its last
@@ -353,8 +356,8 @@ pub(super) fn warn(state: &State, now: Timestamp, out: &mut Warnings) {
         erasure.removed_at.is_none() && now.since_ms(erasure.started_at) > EXPECTED_WITHIN_MS
     });
     for (id, record) in slow.take(WARNINGS_EACH) {
-        let message = format!("the erasure of project {} has not finished", record.name);
-        let remedy = format!("See what it waits for: scpctl project erasure {id}");
+        let message = texts::erasure_project_has_not_finished(&record.name);
+        let remedy = texts::see_what_waits_for().colon(&format!("scpctl project erasure {id}"));
         out.add("erasure_waits", message, remedy).about(id).since(Some(record.started_at));
     }
 }

@@ -254,7 +254,7 @@ fn sentence(state: &State, event: &Event) -> Text {
         EventKind::RouterAddressMoved { node } => {
             texts::event_has_router_address_on_node(subject, &node_reference(state, *node).name)
         }
-        EventKind::VmForcedOff { .. } => texts::event_did_not_shut_down_switched(subject),
+        EventKind::VmForcedOff { .. } => scp_workflow::texts::event_did_not_shut_down_switched(subject),
         EventKind::GuestForcedOff { vm } => terms::event_switched_vm_off_by_force(subject, vm),
         EventKind::EvictionFulfilled { node: id } => texts::event_removed_from_node(subject, &node(id)),
         EventKind::NetworkRepaired { what } => texts::event_had_networks_repaired(subject, what),

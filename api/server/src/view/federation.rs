@@ -14,6 +14,7 @@ use super::{
     status::Seen,
     warnings::{WARNINGS_EACH, Warnings},
 };
+use crate::texts;
 
 /// Warns of partner cities that are unreachable. The leader maintains the connections to them, and reports
 /// those that have failed.
@@ -21,12 +22,10 @@ pub(super) fn warn_of_links(state: &State, seen: &Seen, out: &mut Warnings) {
     for (city, _) in state.each::<Treaty>().filter(|(_, treaty)| treaty.has_new_authority).take(WARNINGS_EACH)
     {
         let city = &city.name;
-        out.add(
-            "partner_replaced_ca",
-            format!("{city} has replaced its CA, as after a theft, and the treaty still trusts the old one"),
-            format!("Telephone its administrator, and accept a new treaty: scpctl federate accept FILE. Until then: scpctl federate suspend {city}"),
-        )
-        .about(city);
+        let accept = texts::telephone_administrator_accept_new_treaty().colon(&"scpctl federate accept FILE");
+        let suspend = texts::until_then().colon(&format!("scpctl federate suspend {city}"));
+        out.add("partner_replaced_ca", texts::has_replaced_ca_as_after(&city), accept.then(&suspend))
+            .about(city);
     }
 
     let standings = seen.contacts.values().filter_map(|contact| match contact {
@@ -43,13 +42,13 @@ pub(super) fn warn_of_links(state: &State, seen: &Seen, out: &mut Warnings) {
         let added = match why.contains(NO_TREATY_HERE) {
             true => out.add(
                 "partner_left",
-                format!("{city} has left the treaty, or has not accepted it yet"),
-                format!("Ask its administrator. To end the treaty here too: scpctl federate leave {city}"),
+                texts::has_left_treaty_or_has(&city),
+                texts::ask_administrator_to_end_treaty().colon(&format!("scpctl federate leave {city}")),
             ),
             false => out.add(
                 "partner_unreachable",
-                format!("there is no link to {city}: {why}"),
-                format!("Ask its administrator, and check UDP 7600 between the cities. To test: scpctl --city {city} status"),
+                texts::there_no_link_to(&city, &why),
+                texts::ask_administrator_check_udp_7600().colon(&format!("scpctl --city {city} status")),
             ),
         };
         added.about(city).since(Some(*since));
@@ -63,12 +62,8 @@ pub(super) fn warn_of_countries(state: &State, out: &mut Warnings) {
         state.countries().into_iter().filter(|country| !state.residency.legal_bases.contains_key(country))
     {
         let Some(meant) = country.misnomer() else { continue };
-        let message = format!(
-            "this city, a server or a partner city is in {country}, which has no legal basis: {meant}"
-        );
-        let remedy = format!(
-            "Correct --country on the server, or set the legal basis: scpctl node law {country} BASIS"
-        );
+        let message = texts::city_server_or_partner_city(&country, &meant);
+        let remedy = texts::correct_country_on_server_or().colon(&format!("scpctl node law {country} BASIS"));
         out.add("country_unknown", message, remedy).about(country);
     }
 
@@ -78,11 +73,8 @@ pub(super) fn warn_of_countries(state: &State, out: &mut Warnings) {
         for (country, meant) in
             named.into_iter().filter_map(|country| Some((country, state.misnomer(country)?)))
         {
-            let message = format!(
-                "the policy of project {} names {country}, which matches no server: {meant}",
-                project.name
-            );
-            let remedy = format!("Set its clauses again. To see them: scpctl project policy {id}");
+            let message = texts::policy_project_names_which_matches(&project.name, &country, &meant);
+            let remedy = texts::set_clauses_again_to_see().colon(&format!("scpctl project policy {id}"));
             out.add("country_unknown", message, remedy).about(format!("{country}:{id}"));
         }
     }

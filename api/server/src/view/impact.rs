@@ -3,7 +3,7 @@
 use scp_model::{
     Kind, ResourceId, ResourceKey, Subject,
     health::impact::{Cause, Effect, Impact, Pause, Remedy},
-    message,
+    message, texts as terms,
 };
 use scp_state::State;
 
@@ -50,7 +50,13 @@ fn reference(state: &State, service: Subject, names: Names) -> v1::Reference {
 
 /// The kind and the name of a service: `database shop`.
 pub(super) fn title(state: &State, service: Subject, names: Names) -> String {
-    format!("{} {}", kind(state, service), reference(state, service, names).name)
+    let name = reference(state, service, names).name;
+    let title = match service {
+        Subject::Vm(_) => terms::named_virtual_machine(&name),
+        Subject::Resource(ResourceKey { kind: Kind::App, .. }) => terms::named_application(&name),
+        other => scp_state::titled(kind(state, other), &name),
+    };
+    title.into()
 }
 
 fn why_it_pauses(state: &State, pause: Pause, names: Names) -> (EffectCause, String) {
@@ -73,7 +79,7 @@ pub(super) fn why_it_stops(state: &State, cause: &Cause, names: Names) -> (Effec
         Cause::Maintenance => (EffectCause::Maintenance, message::stops_for_maintenance()),
         Cause::Needs(used) => (EffectCause::Dependency, message::stops_with(title(state, *used, names))),
         Cause::NoPlace(obstacles) => {
-            return (EffectCause::NoPlace, names.words(&obstacles.to_string()).to_owned());
+            return (EffectCause::NoPlace, names.words(obstacles.to_string()).into());
         }
     };
     (cause, why.english())

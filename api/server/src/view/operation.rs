@@ -6,6 +6,7 @@ use scp_model::{
         CopySource, Operation, OperationChange, OperationError, OperationKind, OperationPhase,
         OperationUpdate, Work,
     },
+    texts as terms,
 };
 use scp_state::State;
 use scp_workflow::{Attempt, dump::what_remains};
@@ -14,7 +15,8 @@ use super::{Names, node_reference, project_reference};
 use crate::{
     Action, Code, Scope,
     call::Call,
-    operations::workflow::open,
+    operations::codes::open,
+    texts,
     v1::{self, Problem},
 };
 
@@ -81,10 +83,9 @@ pub(crate) fn error(call: &Call, operation: &Operation) -> Option<Problem> {
         add_reason(&mut problem, format!("{node} stays cordoned until: scpctl node uncordon {node}").into());
     }
 
-    let is_explained = problem
-        .reason
-        .as_ref()
-        .is_some_and(|reason| reason.contains("nothing was imported") || reason.contains("is incomplete"));
+    let is_explained = problem.reason.as_ref().is_some_and(|reason| {
+        reason.contains(terms::nothing_imported().as_str()) || reason.contains("is incomplete")
+    });
     if let Some(checkpoint) = operation
         .checkpoints
         .values()
@@ -107,15 +108,16 @@ fn add_reason(problem: &mut Problem, line: Text) {
 }
 
 fn cause(call: &Call, operation: &Operation) -> Option<Problem> {
-    let ended = |why: String| Problem::new(Code::WrongState, why);
+    let ended = |why: Text| Problem::new(Code::WrongState, why);
     let servers = "Check the servers, and repeat the command: scpctl status";
     Some(match &operation.phase {
         OperationPhase::Running | OperationPhase::Succeeded => return None,
         OperationPhase::Cancelled => {
-            ended("the operation was cancelled".into()).remedy("See by whom: scpctl audit list")
+            ended(texts::operation_cancelled()).remedy(texts::see_by_whom().colon(&"scpctl audit list"))
         }
         OperationPhase::Failed(OperationError::TooManyAttempts) => {
-            ended(format!("the operation was interrupted {} times", operation.attempts)).remedy(servers)
+            ended(format!("the operation was interrupted {} times", operation.attempts).into())
+                .remedy(servers)
         }
         OperationPhase::Failed(OperationError::NoRunner) => {
             ended("the operation's server has failed, and no other server is up that may see the data".into())
@@ -150,10 +152,10 @@ pub(crate) fn operation(call: &Call, operation: &Operation) -> v1::Operation {
     let progress = Some(live.as_ref().map_or(operation.progress, |live| live.progress));
 
     let stored = || open(call.cluster(), operation.work.project(), &operation.report).unwrap_or_default();
-    let mut report: v1::OperationReport = live.as_ref().map_or_else(stored, |live| live.report.clone());
+    let mut report: v1::OperationReport = live.as_ref().map_or_else(stored, |live| live.shown_report());
     if operation.checkpoints.contains_key(scp_model::operation::CANCEL_REQUESTED) {
         let what = report.waiting_for.take().unwrap_or_default();
-        report.waiting_for = Some(format!("cancelled, and ends after this server. {what}"));
+        report.waiting_for = Some(terms::sentences(&"cancelled, and ends after this server", &what).into());
     }
     report.waiting_for.take_if(|_| !is_running);
 

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 
 use scp_model::{
-    Country, Name, ProjectId, Timestamp,
+    Country, Name, ProjectId, Text, Timestamp,
     compliance::{
         outside::{CopyPlace, OutsideCopy},
         residency::{DataClass, Day, LegalBasis},
     },
+    texts as terms,
 };
 use scp_state::{State, residency::WARNING_MS};
 
@@ -15,7 +16,7 @@ use super::{
     Period,
     warnings::{Noun, Warnings, plural},
 };
-use crate::v1;
+use crate::{texts, v1};
 
 fn owner(copy: &OutsideCopy) -> Option<ProjectId> {
     copy.project.as_ref().map(|(project, _)| *project)
@@ -93,7 +94,7 @@ pub(crate) fn ending_transfers(
     now: Timestamp,
     shows: impl Fn(Option<ProjectId>) -> bool,
 ) -> Vec<String> {
-    let mut affected = BTreeMap::<(&Name, String), u64>::new();
+    let mut affected = BTreeMap::<(&Name, Text), u64>::new();
     for (_, copy) in state.outside_copies().filter(|(_, copy)| shows(owner(copy))) {
         let (CopyPlace::City { name } | CopyPlace::Vault { name, .. }, Some(country)) =
             (&copy.place, copy.country)
@@ -105,45 +106,47 @@ pub(crate) fn ending_transfers(
         }
     }
 
-    let sentence = |((city, cause), count): ((&Name, String), u64)| {
-        format!("{cause}, and {city} has data under it: {}", plural(count, Noun::Transfer))
+    let sentence = |((city, cause), count): ((&Name, Text), u64)| {
+        String::from(texts::has_data_under(&cause, &city, &plural(count, Noun::Transfer)))
     };
     affected.into_iter().map(sentence).collect()
 }
 
-fn ends(what: &str, at: Timestamp, now: Timestamp) -> Option<String> {
-    let verb = if at > now { "ends" } else { "ended" };
-    (at.since_ms(now) <= WARNING_MS).then(|| format!("{what} {verb} on {}", Day::of(at)))
+fn ends(what: &Text, at: Timestamp, now: Timestamp) -> Option<Text> {
+    let day = Day::of(at);
+    (at.since_ms(now) <= WARNING_MS).then(|| match at > now {
+        true => terms::ends_on(what, &day),
+        false => format!("{what} ended on {day}").into(),
+    })
 }
 
 /// Returns a warning if the treaty that a transferred copy relies on ends soon or has ended. Public data
 /// needs no treaty.
-fn treaty_ends(state: &State, copy: &OutsideCopy, city: &Name, now: Timestamp) -> Option<String> {
+fn treaty_ends(state: &State, copy: &OutsideCopy, city: &Name, now: Timestamp) -> Option<Text> {
     state.class_of_outside(copy).filter(|class| *class > DataClass::Public)?;
     match state.treaty_with(city) {
-        Some((_, treaty)) => ends(&format!("the treaty with {city}"), treaty.until, now),
-        None => Some(format!("this city has left the treaty with {city}")),
+        Some((_, treaty)) => ends(&texts::treaty_with(&city), treaty.until, now),
+        None => Some(texts::city_has_left_treaty_with(&city)),
     }
 }
 
-fn decision_ends(state: &State, copy: &OutsideCopy, country: Country, now: Timestamp) -> Option<String> {
+fn decision_ends(state: &State, copy: &OutsideCopy, country: Country, now: Timestamp) -> Option<Text> {
     let LegalBasis::Adequacy { ends: Some(day) } = state.law_in(country).basis else { return None };
     let relies_on_it = state.class_of_outside(copy) >= Some(DataClass::Personal)
         || state.forbids_outside(copy, day.begins()).is_some();
-    if relies_on_it { ends(&format!("the adequacy decision for {country}"), day.begins(), now) } else { None }
+    if relies_on_it { ends(&texts::adequacy_decision_for(&country), day.begins(), now) } else { None }
 }
 
 pub(super) fn warn(state: &State, now: Timestamp, out: &mut Warnings) {
-    let remedy = "Have it erased there, and confirm that. For the list and its numbers: scpctl where";
+    let remedy = texts::have_erased_there_confirm_for().colon(&"scpctl where");
     let forbidden = state.outside_copies().filter(|(_, copy)| state.forbids_outside(copy, now).is_some());
     if let count @ 1.. = forbidden.count() as u64 {
-        let message = format!(
-            "{} where a policy forbids it, and the city cannot move it",
-            plural(count, Noun::OutsideHolding)
-        );
+        let message = texts::where_policy_forbids_city_cannot(&plural(count, Noun::OutsideHolding));
         let remedy = match state.backups.targets.is_empty() {
-            true => remedy.to_owned(),
-            false => format!("{remedy}. In a backup target: scpctl backup forget project NAME --from TARGET"),
+            true => remedy,
+            false => {
+                texts::in_backup_target(&remedy).colon(&"scpctl backup forget project NAME --from TARGET")
+            }
         };
         out.add("outside_copy_forbidden", message, remedy);
     }

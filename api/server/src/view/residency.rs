@@ -13,7 +13,7 @@ use scp_model::{
 use scp_state::State;
 
 use super::{node_reference, project_reference};
-use crate::{health::count, v1};
+use crate::{health::count, texts, v1};
 
 /// The `kind` of the data location entries for the logs of applications and load balancers. The state has no
 /// holdings for these logs.
@@ -237,10 +237,7 @@ pub(super) fn matters(state: &State, now: Timestamp) -> Vec<(&'static str, Strin
     let misplaced = state.misplaced(now).len();
     let misplaced = (misplaced > 0).then(|| {
         let what = count(misplaced, "holding");
-        (
-            "data_misplaced",
-            format!("{what} where a policy forbids it: data is moved as far as there is capacity"),
-        )
+        ("data_misplaced", String::from(texts::where_policy_forbids_data_moved(&what)))
     });
 
     let ending = warnings(state, now).into_iter().map(|message| ("data_law_ends", message));
@@ -257,11 +254,7 @@ pub(crate) fn warnings(state: &State, now: Timestamp) -> Vec<String> {
             LegalBasis::Eea | LegalBasis::Adequacy { ends: None } | LegalBasis::None => String::new(),
         };
 
-        format!(
-            "the adequacy decision for {country} ends on {ends}: by then {} copies of data have to be elsewhere, and \
-             will be moved as far as there is capacity",
-            affected.len()
-        )
+        String::from(texts::adequacy_decision_for_ends_on(&country, &ends, &affected.len()))
     });
 
     ending.collect()

@@ -241,7 +241,7 @@ fn warn_of_databases(services: &[Service<'_>], names: Names, out: &mut Warnings)
 
 fn warn_of_build(state: &State, root: &RootSpec, names: Names, out: &mut Warnings) {
     let known = state.apps.roots.get(root);
-    let why = known.and_then(|root| Some(Text::from(names.words(&root.failure.as_ref()?.why))));
+    let why = known.and_then(|root| Some(names.words(&root.failure.as_ref()?.why)));
     let Some(why) = why.or_else(|| state.builder_of(root).is_none().then(texts::no_server_up_has_mmdebstrap))
     else {
         return;

@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 
 use scp_backend::probe::ShareUsage;
-use scp_model::verdict::{Concern, ServiceKind, ServiceState};
+use scp_model::{
+    Text, texts as terms,
+    verdict::{Concern, ServiceKind, ServiceState},
+};
 
 use super::{
     Names, verdict,
@@ -12,7 +15,7 @@ use super::{
 use crate::{
     health::ServiceFacts,
     probes::{Checked, Service},
-    v1,
+    texts, v1,
 };
 
 /// Maximum number of problems listed, which bounds the size of the status when a large city fails.
@@ -88,8 +91,10 @@ fn of_each_project<'a>(services: impl Iterator<Item = &'a Checked>) -> impl Iter
 /// Adds a warning for each service whose clients are not served.
 pub(super) fn warn(services: &[Checked], names: Names, out: &mut Warnings) {
     // Warn of full shares first, because the remedy for a full share also fixes the services that are down because of it.
-    let is_filling =
-        |checked: &&Checked| checked.usage.is_some_and(|usage| fullest(&usage).0 >= NEARLY_FULL_PERCENT);
+    let is_filling = |checked: &&Checked| {
+        let (space, inodes) = checked.usage.as_ref().map(percentages).unwrap_or_default();
+        space.max(inodes) >= NEARLY_FULL_PERCENT
+    };
     for checked in of_each_project(services.iter().filter(is_filling)) {
         warn_of_usage(&checked.service, &checked.usage.unwrap_or_default(), names, out);
     }
@@ -103,15 +108,14 @@ pub(super) fn warn(services: &[Checked], names: Names, out: &mut Warnings) {
         services.iter().filter(|checked| checked.verdict.state == ServiceState::Unchecked).collect();
     let describe = |Checked { service, result, .. }: &&Checked| {
         let name = names.of(&service.name, &service.id);
-        format!("{} {name} ({})", service.kind.noun(), names.words(&result.reason))
+        terms::remark(&service.kind.named(&name), &names.words(&result.reason))
     };
     if !unchecked.is_empty() {
-        let list: Vec<String> = unchecked.iter().map(describe).collect();
-        let message =
-            format!("{} could not be checked: {}", plural(list.len() as u64, Noun::Service), named(&list));
+        let list: Vec<Text> = unchecked.iter().map(describe).collect();
+        let message = texts::could_not_be_checked(&plural(list.len() as u64, Noun::Service), &named(&list));
         let remedy = match unchecked.iter().all(|checked| checked.result.needs_upgrade) {
-            true => "Finish the upgrade. See each server's release: scpctl node list",
-            false => "Fix any warning about their servers, then check again: scpctl status",
+            true => texts::finish_upgrade_see_each_server().colon(&"scpctl node list"),
+            false => texts::fix_any_warning_about_their().colon(&"scpctl status"),
         };
         out.add("services_unchecked", message, remedy);
     }
@@ -133,8 +137,17 @@ fn warn_of_failure(checked: &Checked, names: Names, out: &mut Warnings) {
     }
 
     let result = verdict::result(&checked.service, &checked.verdict, names);
-    let message =
-        format!("{} {} is {}: {}", kind.noun(), names.of(name, id), result.state.words(), result.reason);
+    let service = kind.named(&names.of(name, id));
+    let failure = match checked.verdict.state {
+        ServiceState::Down => terms::down(&service),
+        ServiceState::Degraded => terms::partly_down(&service),
+        ServiceState::Maintenance => terms::service_in_maintenance(&service),
+        ServiceState::Unchecked | ServiceState::Paused | ServiceState::Starting | ServiceState::Working => {
+            return;
+        }
+    };
+
+    let message = failure.colon(&result.reason);
     let added = out.add(code, message, result.remedy).about(id).of_project(*project);
     if !is_in_maintenance {
         added.critical();
@@ -149,23 +162,28 @@ fn warn_of_concern(checked: &Checked, names: Names, out: &mut Warnings) {
         Concern::Slow(_) => "pages_slow",
     };
 
-    let message = format!("{} {}: {}", kind.noun(), names.of(name, id), names.words(&concern.english()));
+    let message = kind.named(&names.of(name, id)).colon(&names.words(concern.english()));
     out.add(code, message, verdict::remedy(&concern.step(), *kind, id, *project, names))
         .about(id)
         .of_project(*project);
 }
 
-/// Returns a share's usage in percent, for bytes or inodes, whichever is fuller, and that resource's name.
-fn fullest(usage: &ShareUsage) -> (u64, &'static str) {
+/// A share's usage of its bytes and of its inodes, in percent.
+fn percentages(usage: &ShareUsage) -> (u64, u64) {
     let percent = |used: u64, total: u64| used.saturating_mul(100) / total.max(1);
-    let inodes = (percent(usage.used_inodes, usage.total_inodes), "inodes (one for each file)");
-    inodes.max((percent(usage.used_bytes, usage.total_bytes), "space"))
+    (percent(usage.used_bytes, usage.total_bytes), percent(usage.used_inodes, usage.total_inodes))
 }
 
 fn warn_of_usage(share: &Service, usage: &ShareUsage, names: Names, out: &mut Warnings) {
-    let (percent, what) = fullest(usage);
     let id = &share.id;
-    let message = format!("share {} uses {percent} % of its {what}", names.of(&share.name, id));
-    let remedy = format!("Enlarge it: scpctl share resize {id} {}MiB", 2 * (usage.volume_bytes >> 20));
+    let name = names.of(&share.name, id);
+    let (space, inodes) = percentages(usage);
+    let message = match inodes > space {
+        true => texts::share_uses_inodes_one_for(&name, &inodes),
+        false => terms::share_uses_space(&name, &space),
+    };
+
+    let remedy =
+        texts::enlarge().colon(&format!("scpctl share resize {id} {}MiB", 2 * (usage.volume_bytes >> 20)));
     out.add("share_fills_up", message, remedy).about(id).of_project(share.project);
 }

@@ -22,11 +22,11 @@ pub(super) fn warn(state: &State, now: Timestamp, out: &mut Warnings) {
         matches!(event.kind, EventKind::Trash(TrashEvent::Purged { reason: PurgeReason::SpaceNeeded, .. }))
     });
     if let Some(last) = purges.next() {
-        let message = "entries of the trash were purged early, to keep live data safe".to_owned();
+        let message = texts::trash_purged_early();
         out.add(
             "trash_purged_early",
             message,
-            "See which, and add disk space: scpctl events; scpctl storage list",
+            texts::see_which_and_add_disk_space().colon(&"scpctl events; scpctl storage list"),
         )
         .since(Some(last.time));
     }

@@ -8,6 +8,7 @@ use scp_model::{
     backup::vault::{HostedVault, Vault, VaultFailure, VaultRun},
     compliance::outside::{CopyContent, CopyPlace},
     resource::Spec,
+    texts as terms,
 };
 use scp_state::State;
 
@@ -15,7 +16,7 @@ use super::{
     Names, node_reference, project_reference,
     warnings::{Noun, Warnings, named, plural},
 };
-use crate::v1;
+use crate::{texts, v1};
 
 pub(crate) fn vault(state: &State, partner: &Name, vault: &Vault, now: Timestamp) -> v1::Vault {
     let left_out = state.left_out_of_vault(partner, now).into_iter();
@@ -50,14 +51,15 @@ fn run(state: &State, run: &VaultRun) -> v1::VaultRun {
 fn failure(state: &State, VaultFailure { subject, why }: &VaultFailure) -> String {
     match subject {
         None => why.clone(),
-        Some(Subject::City) => format!("the city's state: {why}"),
+        Some(Subject::City) => texts::city_state().colon(&why).into(),
         Some(subject) => {
             let project = state.project_of(*subject).map(|project| project_reference(state, project).name);
-            format!(
-                "{}{}: {why}",
-                state.title(*subject),
-                project.map(|it| format!(" of {it}")).unwrap_or_default()
-            )
+            let title = state.title(*subject);
+            let object = match project {
+                Some(project) => format!("{title} of {project}"),
+                None => title,
+            };
+            terms::explanation(&object, why).into()
         }
     }
 }
@@ -147,18 +149,18 @@ pub(crate) fn contents(owner: Option<&State>, listing: &Listing) -> v1::VaultCon
 
 pub(super) fn warn(state: &State, now: Timestamp, names: Names, out: &mut Warnings) {
     for (partner, vault) in &state.residency.vaults {
-        let since = vault.complete_at.map_or("there is no complete one yet".into(), |at| {
-            format!("the last complete one is from {}", v1::Time(at))
-        });
+        let since = vault
+            .complete_at
+            .map_or_else(texts::there_no_complete_one_yet, |at| texts::last_complete_one_from(&v1::Time(at)));
 
-        let remedy = format!("Fix that, then: scpctl backup vault run {partner} --wait");
+        let remedy = texts::fix_then().colon(&format!("scpctl backup vault run {partner} --wait"));
         let last = vault.last_backup.as_ref();
         if let Some((last, first)) = last.and_then(|run| Some((run, run.failures.first()?))) {
             let why = match names {
                 Names::Told => failure(state, first),
                 Names::Withheld => plural(last.failed, Noun::Failure).into(),
             };
-            let message = format!("the backup in {partner} failed, and {since}: {why}");
+            let message = texts::backup_in_failed(&partner, &since, &why);
             let warning =
                 out.add("partner_backup_failed", message, remedy).about(partner).since(Some(last.ended_at));
 
@@ -168,9 +170,13 @@ pub(super) fn warn(state: &State, now: Timestamp, names: Names, out: &mut Warnin
                 warning.critical();
             }
         } else if vault.is_overdue(now) {
-            let message = format!("the backup in {partner} is overdue: {since}");
-            out.add("partner_backup_overdue", message, "See its progress: scpctl backup vault list")
-                .about(partner);
+            let message = texts::backup_in_overdue(&partner, &since);
+            out.add(
+                "partner_backup_overdue",
+                message,
+                texts::see_progress().colon(&"scpctl backup vault list"),
+            )
+            .about(partner);
         }
 
         warn_of_dropped(state, partner, now, names, out);
@@ -178,10 +184,9 @@ pub(super) fn warn(state: &State, now: Timestamp, names: Names, out: &mut Warnin
 
     for (city, vault) in &state.residency.hosted_vaults {
         if !state.nodes.contains_key(&vault.node) && state.vault_treaty(city, now).is_ok() {
-            let message = format!("the backups of {city} were on a server that was removed");
-            let remedy = format!(
-                "Inform that city, and start a new vault: scpctl backup vault host {city} --quota SIZE"
-            );
+            let message = texts::backups_were_on_server_removed(&city);
+            let remedy = texts::inform_city_start_new_vault()
+                .colon(&format!("scpctl backup vault host {city} --quota SIZE"));
             out.add("hosted_vault_lost", message, remedy).about(city);
         }
     }
@@ -217,7 +222,8 @@ fn warn_of_dropped(state: &State, partner: &Name, now: Timestamp, names: Names, 
 
     if !dropped.is_empty() {
         let projects = named(&Vec::from_iter(dropped));
-        let message = format!("these projects are no longer backed up in {partner}: {projects}");
-        out.add("partner_backup_stopped", message, "See why: scpctl backup vault list").about(partner);
+        let message = texts::these_projects_no_longer_backed(&partner, &projects);
+        out.add("partner_backup_stopped", message, terms::see_why().colon(&"scpctl backup vault list"))
+            .about(partner);
     }
 }

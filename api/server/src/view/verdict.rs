@@ -1,12 +1,12 @@
 //! API view of a service's verdict: its cause and its next step in words.
 
 use scp_model::{
-    ProjectId, message,
+    ProjectId, Text, message, texts as terms,
     verdict::{DatabaseRefusal, ServiceKind, Step, Verdict},
 };
 
 use super::Names;
-use crate::{probes::Service, v1};
+use crate::{probes::Service, texts, v1};
 
 pub(crate) fn result(service: &Service, verdict: &Verdict, names: Names) -> v1::ProbeResult {
     let mut result = v1::ProbeResult { answers: verdict.answers, ..bare_result(verdict.state.into()) };
@@ -15,8 +15,8 @@ pub(crate) fn result(service: &Service, verdict: &Verdict, names: Names) -> v1::
     let names = if cause.is_of_city() { Names::Told } else { names };
     result.needs_upgrade = cause.is_old_release();
     result.cause = cause.code().to_owned();
-    result.reason = names.words(&cause.english()).to_owned();
-    result.remedy = remedy(&cause.step(), service.kind, &service.id, service.project, names);
+    result.reason = names.words(cause.text()).into();
+    result.remedy = remedy(&cause.step(), service.kind, &service.id, service.project, names).into();
     result
 }
 
@@ -39,71 +39,68 @@ pub(super) fn remedy(
     id: &str,
     project: Option<ProjectId>,
     names: Names,
-) -> String {
+) -> Text {
     match step {
-        Step::Wait => "Wait: it continues by itself. See its progress: scpctl status".into(),
+        Step::Wait => texts::wait_continues_by_itself().colon(&"scpctl status"),
         Step::Inspect => inspection(kind, id),
-        Step::FindPages => format!("{}. {}", message::look_for_lost_pages().english(), inspection(kind, id)),
-        Step::ExplainInstances => format!("See why: scpctl app explain {id}"),
-        Step::StartServer(server) => format!("Start {server}, or wait for the failover: scpctl status"),
-        Step::FinishUpgrade => "Finish the upgrade. See each server's release: scpctl node list".into(),
-        Step::Enlarge { to_mib } => format!("Enlarge it: scpctl share resize {id} {to_mib}MiB"),
+        Step::FindPages => message::look_for_lost_pages().text().then(&inspection(kind, id)),
+        Step::ExplainInstances => terms::see_why().colon(&format!("scpctl app explain {id}")),
+        Step::StartServer(server) => texts::start_or_wait_for_failover(&server).colon(&"scpctl status"),
+        Step::FinishUpgrade => texts::finish_upgrade_see_each_server().colon(&"scpctl node list"),
+        Step::Enlarge { to_mib } => texts::enlarge().colon(&format!("scpctl share resize {id} {to_mib}MiB")),
         Step::AdmitClients(refusal) => admission(refusal, id),
-        Step::OpenPort(port) => format!(
-            "Let the firewalls admit visitors and the other servers to TCP port {port}. See a server's rules on it: nft list ruleset"
-        ),
-        Step::CheckNetwork(server) => format!(
-            "Check the links and firewalls between the servers, also for TCP. See the server: scpctl node show {server}"
-        ),
+        Step::OpenPort(port) => texts::let_firewalls_admit(&port).colon(&"nft list ruleset"),
+        Step::CheckNetwork(server) => {
+            texts::check_links_between_servers().colon(&format!("scpctl node show {server}"))
+        }
         Step::ReplaceCertificate { host } => certificate_replacement(host, project, names),
-        Step::TestDirectory(name) => format!("See why: scpctl directory test {name}"),
-        Step::AddDirectory => "An administrator connects one: scpctl directory add --help".into(),
+        Step::TestDirectory(name) => terms::see_why().colon(&format!("scpctl directory test {name}")),
+        Step::AddDirectory => texts::administrator_connects_one().colon(&"scpctl directory add --help"),
         Step::EndMaintenance => {
-            format!("End the maintenance in the application itself. See its log: scpctl app logs {id}")
+            texts::end_maintenance_in_application().colon(&format!("scpctl app logs {id}"))
         }
         Step::Of { kind, id, step } => remedy(step, *kind, id, project, names),
     }
 }
 
-pub(super) fn certificate_replacement(host: &str, project: Option<ProjectId>, names: Names) -> String {
+pub(super) fn certificate_replacement(host: &str, project: Option<ProjectId>, names: Names) -> Text {
     let host = if names == Names::Told { host } else { "HOST" };
     let within = project.map(|project| format!(" --project {project}")).unwrap_or_default();
-    format!("Replace it: scpctl certificate set {host}{within} --certificate FILE --key FILE")
+    texts::replace().colon(&format!("scpctl certificate set {host}{within} --certificate FILE --key FILE"))
 }
 
-fn admission(refusal: &DatabaseRefusal, id: &str) -> String {
+fn admission(refusal: &DatabaseRefusal, id: &str) -> Text {
     use DatabaseRefusal as Refusal;
 
     let restart = format!("scpctl db restart {id}");
     match refusal {
         Refusal::DiskFull { disk_mib, .. } | Refusal::DiskWasFull { disk_mib } => {
-            format!("Enlarge it: scpctl db resize {id} --storage {}MiB", 2 * disk_mib)
+            texts::enlarge().colon(&format!("scpctl db resize {id} --storage {}MiB", 2 * disk_mib))
         }
-        Refusal::NoConnections { max, allowed } if allowed > max => {
-            format!("To allow more: scpctl db set {id} max_connections={}", (2 * max).min(*allowed))
-        }
-        Refusal::NoConnections { .. } => format!("To end them: {restart}"),
+        Refusal::NoConnections { max, allowed } if allowed > max => texts::database_allow_more()
+            .colon(&format!("scpctl db set {id} max_connections={}", (2 * max).min(*allowed))),
+        Refusal::NoConnections { .. } => texts::database_end_connections().colon(&restart),
         Refusal::OtherPassword { .. } | Refusal::RestrictedPassword { .. } => {
-            format!("To set it back: {restart}")
+            texts::database_set_password_back().colon(&restart)
         }
-        Refusal::Disabled { .. } => format!("To enable it: {restart}"),
-        Refusal::UserLimit { .. } | Refusal::SchemaLimit { .. } => format!("To remove the limit: {restart}"),
-        Refusal::Closed { .. } => format!("To open it again: {restart}"),
-        Refusal::Dropped { .. } => format!("See how far its backups reach: scpctl db show {id}"),
+        Refusal::Disabled { .. } => texts::database_enable_user().colon(&restart),
+        Refusal::UserLimit { .. } | Refusal::SchemaLimit { .. } => {
+            texts::database_remove_limit().colon(&restart)
+        }
+        Refusal::Closed { .. } => texts::database_open_inner().colon(&restart),
+        Refusal::Dropped { .. } => texts::database_see_backups_reach().colon(&format!("scpctl db show {id}")),
         Refusal::ReadOnlySchema { .. } | Refusal::ReadOnlyUser { .. } => {
-            format!("To allow writes again: {restart}")
+            texts::database_allow_writes().colon(&restart)
         }
     }
 }
 
-fn inspection(kind: ServiceKind, id: &str) -> String {
+fn inspection(kind: ServiceKind, id: &str) -> Text {
     match kind {
-        ServiceKind::Application => format!("See its log: scpctl app logs {id}"),
-        ServiceKind::Database => format!("See its members: scpctl db show {id}"),
-        ServiceKind::Share => format!("See its replicas: scpctl volume explain {id}"),
-        ServiceKind::Vm => format!(
-            "Fix any warning about disks and servers; a waiting guest then continues. See the VM: scpctl vm show {id}"
-        ),
-        ServiceKind::LoadBalancer => format!("See its members: scpctl lb show {id}"),
+        ServiceKind::Application => texts::see_log().colon(&format!("scpctl app logs {id}")),
+        ServiceKind::Database => texts::see_members().colon(&format!("scpctl db show {id}")),
+        ServiceKind::Share => texts::see_replicas().colon(&format!("scpctl volume explain {id}")),
+        ServiceKind::Vm => texts::fix_any_warning_about_disks().colon(&format!("scpctl vm show {id}")),
+        ServiceKind::LoadBalancer => texts::see_members().colon(&format!("scpctl lb show {id}")),
     }
 }

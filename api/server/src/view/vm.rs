@@ -2,7 +2,7 @@
 
 use scp_backend::VmStats;
 use scp_model::{
-    Name, Subject,
+    Name, Subject, Text,
     network::spec::FloatingIp,
     resource::Of,
     unit::{
@@ -14,7 +14,7 @@ use scp_model::{
 use scp_state::State;
 
 use super::{annotations_of, hardware, labels_of, node_reference, project_reference, resources};
-use crate::v1;
+use crate::{texts, v1};
 
 pub(crate) fn vm_phase(phase: VmPhase) -> v1::VmPhase {
     match phase {
@@ -172,10 +172,10 @@ impl Names {
 
     /// Returns a message about a tenant's object, or withholds it if the caller may not see names, because it
     /// may name the tenant's other objects.
-    pub(super) fn words(self, words: &str) -> &str {
+    pub(super) fn words(self, words: impl Into<Text>) -> Text {
         match self {
-            Self::Told => words,
-            Self::Withheld => "for a reason that its owner and administrators see",
+            Self::Told => words.into(),
+            Self::Withheld => texts::for_reason_owner_administrators_see(),
         }
     }
 }

@@ -102,7 +102,7 @@ impl FakeJobs {
             Job::UnpackShare(id) => self.loaded.lock().expect("no panic").push(id),
         }
 
-        socket.request(Ask::End(Ok(Outcome::default()))).await
+        socket.request(Ask::End(Ok(Outcome::default()), Default::default())).await
     }
 
     /// Simulates a PostgreSQL import, including its checkpoints. If the runner loses those checkpoints, the dump is loaded twice.

@@ -15,7 +15,7 @@ use super::{
     load::{SETTING_COMMENT, postgres_settings},
     programs::{self, Login, Target},
 };
-use crate::{Error, Result};
+use crate::{Error, Result, texts};
 
 /// Query for the tables with `FORCE ROW LEVEL SECURITY`, which hides rows even from the owner. For each it
 /// returns `table (columns)` for use in `COPY`, and the table's name.
@@ -143,7 +143,10 @@ fn export_mariadb(target: &Target, mut output: &File) -> Result<()> {
             for warning in copied.map_err(io_failed)? {
                 target.context.say(&format!("warning: {warning}"));
             }
-            status.success().then_some(()).ok_or_else(|| Error::failed("mariadb-dump ended with an error"))
+            status
+                .success()
+                .then_some(())
+                .ok_or_else(|| Error::failed(texts::program_ended_with_error(&"mariadb-dump")))
         });
 
     relay.abort();
@@ -255,7 +258,7 @@ impl Session {
             line.clear();
         }
 
-        Err(Error::failed("psql ended with an error"))
+        Err(Error::failed(texts::program_ended_with_error(&"psql")))
     }
 
     fn query(&mut self, sql: &str) -> Result<String> {

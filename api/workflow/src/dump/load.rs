@@ -15,11 +15,12 @@ use std::{
 };
 
 use scp_formats::dump::{Engine, Report, postgres_program};
+use scp_model::texts::nothing_imported;
 use serde::{Deserialize, Serialize};
 
 use super::{
     DefaultOwner, Dump, Login, Target,
-    send::{INCOMPLETE, Import, NOTHING},
+    send::{INCOMPLETE, Import},
 };
 use crate::{
     Attempt, Error, Result,
@@ -209,7 +210,7 @@ impl Import<'_> {
             }
 
             self.announce();
-            if !target.has_contents().map_err(|error| error.because(NOTHING))? {
+            if !target.has_contents().map_err(|error| error.because(nothing_imported()))? {
                 is_empty = true;
                 self.adopt_sort_order(&report.region)?;
             }
@@ -269,13 +270,14 @@ impl Import<'_> {
         }
 
         self.announce();
-        self.restrict_accounts(&report.accounts).map_err(|error| error.because(NOTHING))?;
+        self.restrict_accounts(&report.accounts).map_err(|error| error.because(nothing_imported()))?;
 
         if load.dump.replace_data {
             self.clear()?;
         }
 
-        let is_empty = is_seed || !target.has_contents().map_err(|error| error.because(NOTHING))?;
+        let is_empty =
+            is_seed || !target.has_contents().map_err(|error| error.because(nothing_imported()))?;
         if is_empty {
             self.adopt_sort_order(&report.region)?;
         }

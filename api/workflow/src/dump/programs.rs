@@ -7,7 +7,7 @@ use scp_formats::dump::{Engine, postgres_program, program_name};
 use serde::{Deserialize, Serialize};
 
 use super::DatabaseLogin;
-use crate::{Error, Exit, Result, job::Context};
+use crate::{Error, Exit, Result, job::Context, texts};
 
 /// Messages with which the client programs report a lost session, for example in a failover.
 const LOST_CONNECTION: [&str; 6] = [
@@ -220,7 +220,7 @@ impl<'a> Target<'a> {
         let status = wait(&mut self.spawn(command)?)?;
         match status.success() {
             true => Ok(()),
-            false => Err(Error::failed(format!("{} ended with an error", program_name(command)))),
+            false => Err(Error::failed(texts::program_ended_with_error(&program_name(command)))),
         }
     }
 }

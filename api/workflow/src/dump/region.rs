@@ -2,13 +2,10 @@
 
 use scp_client::v1::{Database, DatabaseChange};
 use scp_formats::dump::{Engine, Region, Report, SortOrder};
-use scp_model::database::locale::CODE_POINTS;
+use scp_model::{database::locale::CODE_POINTS, texts::nothing_imported};
 use serde::{Deserialize, Serialize};
 
-use super::{
-    Login, Purpose,
-    send::{Import, NOTHING},
-};
+use super::{Login, Purpose, send::Import};
 use crate::{Host, Result};
 
 /// Query for the ICU locale of the logical database, which is empty for the order of code points. PostgreSQL 17 has renamed the column.
@@ -49,7 +46,7 @@ impl Import<'_> {
             }
         };
 
-        let present = self.target.query(ICU_LOCALE).map_err(|error| error.because(NOTHING))?;
+        let present = self.target.query(ICU_LOCALE).map_err(|error| error.because(nothing_imported()))?;
         let present = if present.is_empty() { CODE_POINTS } else { present.as_str() };
         Ok((!present.eq_ignore_ascii_case(wanted)).then(|| wanted.to_owned()))
     }

@@ -4,12 +4,10 @@ use std::collections::BTreeSet;
 
 use data_encoding::HEXLOWER;
 use scp_formats::dump::{Attributes, Engine, Membership, Report, RoleSetting, Roles};
+use scp_model::texts::nothing_imported;
 use serde::{Deserialize, Serialize};
 
-use super::{
-    Purpose,
-    send::{Import, NOTHING},
-};
+use super::{Purpose, send::Import};
 use crate::{Error, Exit, Result};
 
 /// An application whose database user acts as the tables' owner, because nobody has stated its role with `--db-user`.
@@ -92,7 +90,7 @@ impl Import<'_> {
         };
         Err(Error::new(Exit::Refused, "wrong_state", what)
             .because("grants need release 0.5 on all servers")
-            .because(NOTHING)
+            .because(nothing_imported())
             .remedy(format!(
                 "if all users may do everything, make the dump {without}. Otherwise finish the upgrade first: scpctl status"
             )))
@@ -113,7 +111,7 @@ impl Import<'_> {
             return Err(refusal);
         }
         let login = self.target.login;
-        Err(refusal.because(NOTHING).remedy(format!(
+        Err(refusal.because(nothing_imported()).remedy(format!(
             "name the role that the application had on the old server, even if that is the owner, and import again: \
              scpctl app bind {} {} --db-user ROLE",
             owner.app, login.name

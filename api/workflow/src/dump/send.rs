@@ -10,13 +10,14 @@ use std::{
 
 use scp_client::shell::quoted;
 use scp_formats::dump::{self, DumpError, Engine, Options, Report};
+use scp_model::texts::nothing_imported;
 
 use super::{
     Load, Purpose,
     programs::{self, Target},
     roles,
 };
-use crate::{Error, Result, text::count};
+use crate::{Error, Result, text::count, texts};
 
 /// Marker lines that the database client is made to print, so that its output shows how far the import got.
 const STARTED: &str = "scp-import-started";
@@ -28,7 +29,6 @@ const PSQL_SQL_ERROR: i32 = 3;
 /// strict mode.
 const VALUE_WARNINGS: [u16; 6] = [1048, 1264, 1265, 1292, 1366, 1406];
 const WARNINGS_SHOWN_MAX: usize = 5;
-pub(super) const NOTHING: &str = "nothing was imported";
 pub(super) const INCOMPLETE: &str =
     "the import is incomplete: MariaDB does not undo the statements that it has already committed";
 
@@ -89,7 +89,7 @@ impl Import<'_> {
     /// Checks the whole dump without sending anything to the database.
     pub(super) fn check(&self) -> Result<Report> {
         self.target.context.say(&format!("Checking {}.", self.shown()));
-        self.translate(None, &mut io::sink()).map_err(|error| self.refusal(error).because(NOTHING))
+        self.translate(None, &mut io::sink()).map_err(|error| self.refusal(error).because(nothing_imported()))
     }
 
     /// Loads the dump with psql in one transaction. `COMMIT` is sent only after the last statement has run
@@ -142,12 +142,12 @@ impl Import<'_> {
                 if self.load.purpose == Purpose::Import && !self.load.dump.replace_data {
                     remedy += ". If its objects exist already and the dump is to replace all present data, add --replace-data";
                 }
-                Error::failed("psql ended with an error").remedy(remedy)
+                Error::failed(texts::program_ended_with_error(&"psql")).remedy(remedy)
             }
             Err(error) => self.refusal(error),
         };
 
-        Err(error.because(NOTHING))
+        Err(error.because(nothing_imported()))
     }
 
     pub(super) fn send_to_mariadb(&self, first: &str, report: &Report) -> Result<()> {
@@ -182,14 +182,14 @@ impl Import<'_> {
 
         let error = match translated {
             Ok(()) if status.success() => return Ok(()),
-            Ok(()) | Err(DumpError::Write(_)) => Error::failed("mariadb ended with an error")
+            Ok(()) | Err(DumpError::Write(_)) => Error::failed(texts::program_ended_with_error(&"mariadb"))
                 .remedy("fix the error that mariadb printed above, then import again; mysqldump's dumps replace existing tables. LOAD DATA LOCAL needs --direct"),
             Err(error) => self.refusal(error),
         };
 
         Err(error.because(match progress.has_started {
-            true => INCOMPLETE,
-            false => NOTHING,
+            true => INCOMPLETE.into(),
+            false => nothing_imported(),
         }))
     }
 

@@ -13,6 +13,7 @@ use std::{
 };
 
 pub use scp_formats::dump::ROOTS;
+use scp_model::message::Codes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::net::TcpListener;
 
@@ -41,7 +42,7 @@ pub enum Ask {
     /// Saves a checkpoint. The runner acknowledges this request, `Say` and `End` with JSON `null`.
     Save(Checkpoint),
     Say(String),
-    End(Result<Outcome>),
+    End(Result<Outcome>, Codes),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -70,7 +71,8 @@ pub fn main() -> io::Result<()> {
     runtime.spawn(forward(listener));
 
     let sandbox = Sandbox { port, input_bytes, errors, printed: Mutex::default() };
-    let ended = job.run(&sandbox);
+    let mut codes = Codes::default();
+    let ended = codes.record(|| job.run(&sandbox));
     let errors = sandbox.last_errors()?;
     let ended = match ended {
         Ok(outcome) => {
@@ -86,7 +88,13 @@ pub fn main() -> io::Result<()> {
         }
     };
 
-    request(&Ask::End(ended))
+    let sentences = ended
+        .as_ref()
+        .err()
+        .into_iter()
+        .flat_map(|error| [&error.what].into_iter().chain(&error.why).chain(&error.remedy));
+    let codes = codes.of(sentences.map(String::as_str)).within(TEXT_BYTES_MAX);
+    request(&Ask::End(ended, codes))
 }
 
 async fn forward(listener: TcpListener) -> io::Result<()> {

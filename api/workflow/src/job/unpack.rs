@@ -10,7 +10,7 @@ use std::{
 };
 
 use super::{Context, Job, Outcome};
-use crate::{Error, Host, Result, wait};
+use crate::{Error, Host, Result, texts, wait};
 
 /// Mount point of the share in the job's sandbox.
 pub const MOUNT: &str = "/run/share";
@@ -60,7 +60,7 @@ fn unpack(context: &dyn Context) -> io::Result<()> {
     let copied = io::copy(&mut archive, &mut child.stdin.take().expect("its input is a pipe"));
 
     if !child.wait()?.success() {
-        return Err(io::Error::other("tar ended with an error"));
+        return Err(io::Error::other(texts::program_ended_with_error(&"tar")));
     }
     copied?;
 

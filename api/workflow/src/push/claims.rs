@@ -13,9 +13,10 @@ use scp_client::{
     v1::{self, Database, LastApp, Resource, ResourceKind, Volume},
 };
 use scp_formats::push::{Owner, is_numbered, numbered};
+use scp_model::texts as terms;
 
 use super::AppPush;
-use crate::{Error, Exit, Host, Result};
+use crate::{Error, Exit, Host, Result, texts};
 
 /// The label of a share or database whose application does not exist yet. Its value is the application's name.
 /// An operation needs none, because it deletes what it has created when it fails.
@@ -69,10 +70,8 @@ pub fn inherited_rule_warning(
     let name = &after.name;
 
     (was_public && !is_stated && after.spec.staff_only.is_some()).then(|| {
-        format!(
-            "warning: {name} is staff-only, because it has the data of a staff-only application. \
-             To open it to everybody: scpctl app set {name} --no-staff-only"
-        )
+        let command = format!("scpctl app set {name} --no-staff-only");
+        terms::warning_text(&texts::app_inherits_staff_rule(name)).colon(&command).into()
     })
 }
 
@@ -101,10 +100,8 @@ impl Existing {
     fn describe(&self, kind: &str) -> String {
         let name = &self.name;
         match &self.last_app {
-            Some(LastApp { name: app, .. }) => {
-                format!("the {kind} {name} exists, with the data of an earlier or other application {app}")
-            }
-            None => format!("the {kind} {name} exists, and was not created for this application"),
+            Some(LastApp { name: app, .. }) => texts::namesake_of_other_app(&kind, &name, &app).into(),
+            None => texts::namesake_not_created_for_app(&kind, &name).into(),
         }
     }
 }

@@ -1,9 +1,10 @@
 //! Waits for a node to be emptied.
 
 use scp_client::{client::Client, v1};
+use scp_model::texts as terms;
 
 use super::{SLOW_WORK_S, until};
-use crate::{Host, Result, text::count};
+use crate::{Host, Result, text::count, texts};
 
 /// Waits until a node has no VMs, instances, shares or database primaries left.
 pub async fn drained(host: &dyn Host, client: &Client, id: &str) -> Result<v1::Node> {
@@ -54,7 +55,8 @@ pub async fn warn_of_forced_stops(host: &dyn Host, client: &Client, node: &str) 
     for id in forced {
         // Fall back to the id, because an operator may not be allowed to see the names of tenants' VMs.
         let name = client.get_vm(id, None).await.map_or_else(|_| id.to_owned(), |vm| vm.name);
-        host.say(format!("warning: VM {name} did not shut down, and was switched off by force."));
+        let forced = texts::event_did_not_shut_down_switched(&terms::named_virtual_machine(&name));
+        host.say(terms::warning_text(&forced).period().into());
     }
 
     Ok(())

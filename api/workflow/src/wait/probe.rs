@@ -6,6 +6,7 @@ use scp_client::{
     client::{Client, ClientError},
     v1::{ProbeResult, Resource, ResourceKind, ServiceState},
 };
+use scp_model::texts as terms;
 use tokio::time::Instant;
 
 use crate::{Error, Exit, Host, Result};
@@ -84,7 +85,8 @@ pub async fn works<T: ResourceKind>(host: &dyn Host, client: &Client, resource: 
 
     let ProbeResult { state, reason, remedy, .. } = found;
     if state < ServiceState::Unchecked {
-        host.say(format!("warning: {} is {}: {reason}. {remedy}", resource.name, state.words()));
+        let failure = terms::warning_text(&format!("{} is {}", resource.name, state.words()));
+        host.say(failure.colon(&reason).then(&remedy).into());
     }
     Ok(())
 }

@@ -9,13 +9,13 @@ use scp_client::{
     client::Client,
     v1::{self, AppLogQuery, AppPhase, ResourceKind},
 };
-use scp_model::app::PLACEMENT_MINUTES_MAX;
+use scp_model::{app::PLACEMENT_MINUTES_MAX, texts as terms};
 use tokio::time::{Instant, sleep};
 
 use crate::{
     Error, Exit, Host, Result,
     logs::{self, Tail},
-    wait,
+    texts, wait,
 };
 
 type Application = v1::Resource<v1::App>;
@@ -86,7 +86,7 @@ fn judge(app: &v1::App, release: Option<u64>) -> Verdict {
             Some(runtime) => {
                 format!("the city builds {runtime} from Debian's packages, which takes some minutes once")
             }
-            None => format!("release {number} is {phase}"),
+            None => texts::release(&number, &phase).into(),
         }),
     }
 }
@@ -168,8 +168,13 @@ pub async fn follow(changed: Application, host: &dyn Host) -> Result<Application
 
 fn warn_if_degraded(now: &Application, host: &dyn Host) {
     if matches!(now.spec.phase, AppPhase::Degraded | AppPhase::Unavailable) {
-        let why = now.spec.message.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
-        host.say(format!("warning: {}{why}. See why: scpctl app explain {}", health(&now.spec), now.name));
+        let shortage = terms::warning_text(&health(&now.spec));
+        let warning = match &now.spec.message {
+            Some(why) => shortage.colon(why),
+            None => shortage,
+        };
+        let remedy = terms::see_why().colon(&format!("scpctl app explain {}", now.name));
+        host.say(warning.then(&remedy).into());
     }
 }
 

@@ -8,6 +8,7 @@ use super::{app, city, database, project};
 use crate::{
     call::Call,
     operations::{Run, Runner},
+    texts,
     v1::Problem,
 };
 
@@ -43,7 +44,8 @@ pub(super) fn archive(call: &Call, project: Option<ProjectId>, id: &str) -> Resu
     let found = id.parse().ok().and_then(|id: ImageId| call.state.compute.images.get(&id));
     let own = found.filter(|image| image.is_archive && Some(image.project) == project).map(|image| image.id);
     own.ok_or_else(|| {
-        Problem::not_found("file", id).remedy("Upload it again: a file waits an hour for its operation.")
+        Problem::not_found("file", id)
+            .remedy(texts::upload_again().colon(&"a file waits an hour for its operation."))
     })
 }
 

@@ -1,11 +1,5 @@
 //! Adapts saved settings for a restore in place, a restored copy or a test restore.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    mem::take,
-    net::{IpAddr, Ipv4Addr},
-};
-
 use scp_model::{
     Digest, ImageId, Kind, Level, Name, OperationId, ProjectId, ResourceId, ResourceKey, Subject, VmId,
     app::{App, HealthKind, Scale},
@@ -23,9 +17,14 @@ use scp_model::{
     vm::{VmSpec, hardware::CdDrive},
     volume::Flattening,
 };
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    mem::take,
+    net::{IpAddr, Ipv4Addr},
+};
 
 use super::{Purpose, Request, data::unreadable, load::Loaded, note, select::title};
-use crate::{Code, call::derived, operations::Run, v1::Problem};
+use crate::{Code, call::derived, operations::Run, texts, v1::Problem};
 
 pub(super) struct Adapter<'a> {
     pub run: &'a Run,
@@ -50,7 +49,7 @@ impl Adapter<'_> {
         !self.is_proof() && !self.request.is_of_project()
     }
 
-    fn say(&self, text: String) {
+    fn say(&self, text: impl Into<String>) {
         if !self.is_proof() {
             note(self.run, text);
         }
@@ -100,13 +99,9 @@ impl Adapter<'_> {
             return Ok(());
         };
 
-        Err(Problem::new(Code::NotFound, format!("{} cannot be copied", title(record)))
-            .reason(format!(
-                "it uses {} {}, which the backups of that time lack",
-                shared.kind.word(),
-                shared.id
-            ))
-            .remedy("Choose another backup with --to or --from: scpctl backup list"))
+        Err(Problem::new(Code::NotFound, texts::cannot_be_copied(&title(record)))
+            .reason(texts::uses_which_backups_time_lack(&shared.kind.word(), &shared.id))
+            .remedy(texts::choose_another_backup_with_or().colon(&"scpctl backup list")))
     }
 
     pub fn make_copy(&self, record: &mut SavedRecord) -> Result<(), Problem> {
@@ -150,9 +145,7 @@ impl Adapter<'_> {
                 database.kept_moments.clear();
                 database.addresses.retain(|_| !self.shares_networks());
                 database.members = if self.is_proof() { 1 } else { database.members };
-                self.say(format!(
-                    "Database {name} has the users, passwords and inner databases of its original."
-                ));
+                self.say(texts::database_has_users_passwords_inner(&name).period());
                 self.pause_events(name, subject, database);
             }
             SavedSpec::Resource(Spec::LoadBalancer(balancer)) => match &mut balancer.front {
@@ -198,9 +191,7 @@ impl Adapter<'_> {
             spec.affinity = None;
             spec.anti_affinity = None;
         }
-        self.say(format!(
-            "VM {name} stays stopped, because it would run the jobs of its original: scpctl vm start {name}"
-        ));
+        self.say(texts::vm_stays_stopped_because_would(&name).colon(&format!("scpctl vm start {name}")));
     }
 
     fn copy_port(&self, port: &mut Port) {
@@ -254,13 +245,13 @@ impl Adapter<'_> {
         if !app.template.program.is_composed() {
             for worker in take(&mut app.template.program.services).into_keys() {
                 app.template.env.retain(|variable, _| !variable.contains('/'));
-                self.say(format!("App {name} does not get the worker {worker}. A push adds it again."));
+                self.say(texts::app_does_not_get_worker(&name, &worker).period());
             }
         } else if app.template.program.services.len() > 1 {
             app.power = Power::Stopped;
-            self.say(format!(
-                "App {name} stays stopped, because its services may repeat the original's jobs and mail: scpctl app start {name}"
-            ));
+            self.say(
+                texts::app_stays_stopped_because_services(&name).colon(&format!("scpctl app start {name}")),
+            );
         }
     }
 
@@ -271,10 +262,10 @@ impl Adapter<'_> {
         app.site = Site { omits_default_route, ..copy_site(&app.site) };
 
         for (job, cron_job) in take(&mut app.cron) {
-            self.say(format!(
-                "App {name} does not get the cron job {job} ({}): scpctl app cron add --help",
-                cron_job.schedule
-            ));
+            self.say(
+                texts::app_does_not_get_cron(&name, &job, &cron_job.schedule)
+                    .colon(&"scpctl app cron add --help"),
+            );
         }
 
         if self.is_proof() {
@@ -290,14 +281,12 @@ impl Adapter<'_> {
         let originals = self.addresses_of_databases();
         if !originals.is_empty() && app.template.databases.is_empty() && app.power == Power::Running {
             app.power = Power::Stopped;
-            self.say(format!(
-                "warning: app {name} stays stopped: it has no bound database, so it may write to its original's. Check its settings, then: scpctl app start {name}"
-            ));
+            self.say(texts::warning_app_stays_stopped_has(&name).colon(&format!("scpctl app start {name}")));
         } else if !originals.is_empty()
             && !app.template.databases.is_empty()
             && !app.template.program.is_composed()
         {
-            self.say(format!("App {name} reaches its databases at localhost. The addresses of the original databases are blocked."));
+            self.say(texts::app_reaches_databases_at_localhost(&name).period());
         }
 
         let project = self.loaded.records.get(&Subject::Project(self.request.project));
@@ -323,16 +312,14 @@ impl Adapter<'_> {
             record.class = state.residency.data_classes.get(&subject).copied();
         }
         if self.request.purpose == Purpose::Return && state.trashed(subject).is_some() {
-            self.say(format!("The trash has {title} as it was at its deletion: scpctl trash list"));
+            self.say(texts::trash_has_as_was_at(&title).colon(&"scpctl trash list"));
         }
 
         if let SavedSpec::Resource(spec) = &record.spec
             && spec.site().is_some_and(|site| site.access.is_public())
             && state.name_of(subject).is_none()
         {
-            self.say(format!(
-                "warning: {title} is public, as in its backup. If it became staff-only later, set --staff-group or --staff-network again"
-            ));
+            self.say(texts::warning_public_as_in_backup(&title));
         }
 
         if let Some(annotations) = &mut record.annotations {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use scp_model::{
-    Command, DepartmentId, Kind, Level, Name, ProjectId, ResourceKey, Subject,
+    Command, DepartmentId, Kind, Level, Name, ProjectId, ResourceKey, Subject, Text,
     app::LastApp,
     backup::saved::{Restoration, RestoredDetails, SavedProject, SavedRecord, SavedSpec},
     command::{
@@ -17,6 +17,7 @@ use scp_model::{
         Spec,
         annotation::{AnnotationChange, Annotations},
     },
+    texts as terms,
 };
 use scp_state::{NameScope, audit::subject_of};
 
@@ -32,6 +33,7 @@ use crate::{
     errors::internal,
     naming::Asked,
     operations::Run,
+    texts,
     v1::Problem,
 };
 
@@ -163,16 +165,19 @@ impl Creation {
         let is_created = |subject| run.call.state.project_of(subject) == Some(selection.project);
         for record in selection.new.iter().filter(|record| !is_created(record.subject)) {
             let Err(problem) = creation.create(run, record, selection, loaded) else { continue };
-            let why = problem.reason.as_ref().map(|reason| format!(" ({reason})")).unwrap_or_default();
-            let detail = format!("{} cannot be restored: {}", title(record), problem.detail);
+            let detail = Text::from(format!("{} cannot be restored", title(record))).colon(&problem.detail);
             if is_optional(record) {
-                note(run, format!("warning: {detail}{why}"));
+                let explained = match &problem.reason {
+                    Some(reason) => terms::remark(&detail, reason),
+                    None => detail,
+                };
+                note(run, terms::warning_text(&explained));
             } else if problem.code == Code::NameTaken.text() {
                 return Err(
-                    Problem { detail: detail.into(), ..problem }.remedy("Choose another name with --as.")
+                    Problem { detail, ..problem }.remedy(texts::choose_another_name_with_as().period())
                 );
             } else {
-                return Err(Problem { detail: detail.into(), ..problem });
+                return Err(Problem { detail, ..problem });
             }
         }
 

@@ -12,7 +12,7 @@ use scp_backend::{
     restore::{BackupReader, Extents, OpenBackup, Restores, VolumeSize},
 };
 use scp_model::{
-    Command, Digest, DiskId, Epoch, ImageId, Kind, NodeId, ResourceId, Subject, Timestamp, VmId,
+    Command, Digest, DiskId, Epoch, ImageId, Kind, NodeId, ResourceId, Subject, Text, Timestamp, VmId,
     backup::target::{CatalogEntry, RepositoryKey},
     command::ControlVm,
     database::Database,
@@ -34,6 +34,7 @@ use crate::{
         run::persist,
         runner::DEBOUNCE,
     },
+    texts,
     v1::Problem,
 };
 
@@ -93,11 +94,11 @@ pub fn unreadable(error: io::Error) -> Problem {
     let (code, remedy) = match error.kind() {
         io::ErrorKind::StorageFull => return unwritable(error),
         io::ErrorKind::HostUnreachable => {
-            (Code::NodeUnreachable, "Check the target: scpctl backup target list")
+            (Code::NodeUnreachable, Text::from("Check the target: scpctl backup target list"))
         }
-        _ => (Code::Failed, "Choose another backup with --to or --from: scpctl backup list"),
+        _ => (Code::Failed, texts::choose_another_backup_with_or().colon(&"scpctl backup list")),
     };
-    Problem::new(code, "the backup cannot be read").reason(error.to_string()).remedy(remedy)
+    Problem::new(code, texts::backup_cannot_be_read()).reason(Text::of(&error)).remedy(remedy)
 }
 
 fn unwritable(error: io::Error) -> Problem {
@@ -106,9 +107,9 @@ fn unwritable(error: io::Error) -> Problem {
         io::ErrorKind::ConnectionAborted | io::ErrorKind::TimedOut => Code::Stale,
         _ => Code::Failed,
     };
-    Problem::new(code, "the restored data cannot be stored")
-        .reason(error.to_string())
-        .remedy("Check the disks, and repeat the restore: scpctl storage list")
+    Problem::new(code, texts::restored_data_cannot_be_stored())
+        .reason(Text::of(&error))
+        .remedy(texts::check_disks_repeat_restore().colon(&"scpctl storage list"))
 }
 
 /// Reloads the state, so that it includes all commits so far.
@@ -131,8 +132,10 @@ pub fn check_space(call: &Call, id: ResourceId, saved: VolumeSize) -> Result<(),
     let size_mib = call.made(call.state.spec_of::<Volume>(id))?.size_mib;
     let saved_mib = saved.size_bytes.div_ceil(1 << 20);
     if size_mib < saved_mib {
-        let why = format!("volume {name} has {size_mib} MiB, and had {saved_mib} MiB in its backup");
-        return Err(Problem::new(Code::WrongState, why).remedy("Restore it under another name, with --as."));
+        let why = texts::volume_has_mib_had_mib(&name, &size_mib, &saved_mib);
+        return Err(
+            Problem::new(Code::WrongState, why).remedy(texts::restore_under_another_name_with().period())
+        );
     }
 
     let live = call.cluster().live_nodes();
@@ -143,7 +146,8 @@ pub fn check_space(call: &Call, id: ResourceId, saved: VolumeSize) -> Result<(),
 
     let checked = call.state.check_space_for_fill(id, name, size_mib, saved.data_bytes, measured);
     checked.map_err(|why| {
-        Problem::new(Code::NoRoom, why.to_string()).remedy("Free space, or add a disk: scpctl storage list")
+        Problem::new(Code::NoRoom, Text::of(&why))
+            .remedy(texts::free_space_or_add_disk().colon(&"scpctl storage list"))
     })
 }
 

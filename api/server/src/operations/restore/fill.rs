@@ -20,6 +20,7 @@ use crate::{
     admission::may_mount_foreign,
     call::Call,
     operations::Run,
+    texts,
     v1::{Problem, Time},
 };
 
@@ -109,7 +110,7 @@ impl Fills {
                 _ => of_service(trial, subject, selection.original(subject), loaded)?,
             };
 
-            let why = format!("the backups of that time in {} lack {}", request.target, state.title(subject));
+            let why = texts::backups_time_in_lack(&request.target, &state.title(subject));
             match fill {
                 Some(fill) => fills.push(fill),
                 None if matches!(subject, Subject::Vm(_)) => {}
@@ -118,7 +119,7 @@ impl Fills {
                 }
                 None => {
                     return Err(Problem::new(Code::NotFound, why)
-                        .remedy("Choose another backup with --to or --from: scpctl backup list"));
+                        .remedy(texts::choose_another_backup_with_or().colon(&"scpctl backup list")));
                 }
             }
         }
@@ -260,8 +261,8 @@ fn check_total(trial: &Call, fills: &[Fill]) -> Result<(), Problem> {
         return Ok(());
     };
 
-    let why = format!("the restore needs {needs} MiB of disk, and all servers have {free} MiB free");
-    Err(Problem::new(Code::NoRoom, why).remedy("Free space, or add a disk: scpctl storage list"))
+    let why = texts::restore_needs_mib_disk_all(&needs, &free);
+    Err(Problem::new(Code::NoRoom, why).remedy(texts::free_space_or_add_disk().colon(&"scpctl storage list")))
 }
 
 /// Checks that some server has the memory and the disk for a database's primary.
@@ -275,6 +276,6 @@ fn check_member(trial: &Call, subject: Subject, id: ResourceId) -> Result<(), Pr
 
     let Resources { memory_mib, disk_mib, .. } = needs;
     let title = state.title(subject);
-    let why = format!("no server has {memory_mib} MiB of memory and {disk_mib} MiB of disk free for {title}");
-    Err(Problem::new(Code::NoRoom, why).remedy("Free some, or add a server: scpctl node list"))
+    let why = texts::no_server_has_mib_memory(&memory_mib, &disk_mib, &title);
+    Err(Problem::new(Code::NoRoom, why).remedy(texts::free_some_or_add_server().colon(&"scpctl node list")))
 }

@@ -40,6 +40,7 @@ use crate::{
     Code,
     authorize::{Action, Scope},
     call::Call,
+    texts,
     v1::{self, Problem},
     view::project_reference,
 };
@@ -196,7 +197,7 @@ async fn steps(run: &mut Run, request: &Request) -> Result<Subject, Problem> {
     let state = &run.call.state;
     if state.residency.erasures.contains_key(&request.project) {
         return Err(Problem::new(Code::WrongState, "the project was erased meanwhile")
-            .remedy("See what has backups: scpctl backup list --all-projects"));
+            .remedy(texts::see_what_has_backups().colon(&"scpctl backup list --all-projects")));
     }
 
     let has_created_project = run.record().is_some_and(|record| record.created.contains(&owner));
@@ -219,12 +220,12 @@ async fn steps(run: &mut Run, request: &Request) -> Result<Subject, Problem> {
             && run.record().is_some_and(|record| record.attempts == 1)
         {
             let name = &request.object.name;
-            return Err(Problem::new(
-                Code::NameTaken,
-                format!("project {name} has all that the backup could restore"),
-            )
-            .reason("a restore never overwrites data")
-            .remedy(format!("Restore a copy: scpctl restore project {name} --as {name}-restored")));
+            return Err(Problem::new(Code::NameTaken, texts::project_has_all_backup_could(&name))
+                .reason("a restore never overwrites data")
+                .remedy(
+                    texts::restore_copy()
+                        .colon(&format!("scpctl restore project {name} --as {name}-restored")),
+                ));
         }
 
         waiting(run, None);
@@ -251,7 +252,8 @@ async fn steps(run: &mut Run, request: &Request) -> Result<Subject, Problem> {
 }
 
 /// Adds a message for the user to the operation's report, unless an earlier attempt has already added it.
-fn note(run: &Run, text: String) {
+fn note(run: &Run, text: impl Into<String>) {
+    let text = text.into();
     let is_known = run.live.borrow().report.notes.contains(&text);
     if !is_known {
         run.say(text);

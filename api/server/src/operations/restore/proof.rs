@@ -11,6 +11,7 @@ use super::{Request, data};
 use crate::{
     Code,
     operations::{Run, run::propose, runner::WORKFLOW_ATTEMPTS_MAX},
+    texts,
     v1::Problem,
 };
 
@@ -31,14 +32,12 @@ pub(super) async fn record(
     run.update(OperationUpdate::Progress(Default::default())).await?;
 
     let outcome = outcome.map_err(|error| match error.code == Code::NoRoom.text() {
-        true => {
-            Problem { detail: format!("the city has no room for the test: {}", error.detail).into(), ..error }
-        }
+        true => Problem { detail: texts::city_has_no_room_for(&error.detail), ..error },
         false => error,
     });
 
     let failure = outcome.as_ref().err().map(|error| match &error.reason {
-        Some(reason) => format!("{}: {reason}", error.detail),
+        Some(reason) => String::from(error.detail.colon(reason)),
         None => error.detail.to_string(),
     });
 

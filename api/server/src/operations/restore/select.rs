@@ -14,7 +14,7 @@ use scp_state::{NameScope, State, apply::root_volume_id};
 use uuid::Uuid;
 
 use super::{Purpose, Request, adapt::Adapter, fill::lacks_data, load::Loaded, note};
-use crate::{call::derived, operations::Run, v1::Problem};
+use crate::{call::derived, operations::Run, texts, v1::Problem};
 
 /// Length of the part of a volume's id that a guest sees as the disk's serial number.
 const SERIAL_BYTES: usize = 10;
@@ -42,7 +42,7 @@ fn volume(id: ResourceId) -> Subject {
 }
 
 pub(super) fn title(record: &SavedRecord) -> String {
-    format!("{} {}", record.subject.kind().replace('_', " "), record.name)
+    scp_state::titled(record.subject.kind(), &record.name).into()
 }
 
 impl Selection {
@@ -75,7 +75,7 @@ impl Selection {
             .filter(|record| record.is_service() && record.subject != root && !request.is_of_project())
         {
             if operation.attempts == 1 && !lacks_data(state, record.subject) {
-                note(run, format!("warning: {} exists, and keeps its present data", title(record)));
+                note(run, texts::warning_exists_keeps_present_data(&title(record)));
             }
         }
 
@@ -121,10 +121,7 @@ fn leave_out_unsaved(run: &Run, loaded: &Loaded, new: &mut Vec<SavedRecord>) {
         let is_ephemeral = matches!(&record.spec, SavedSpec::Vm { control, .. } if control.root.is_none());
         let is_saved = !record.is_service() || is_ephemeral || loaded.sources.contains_key(&record.subject);
         if !is_saved {
-            note(
-                run,
-                format!("warning: {} is not restored: it has no complete backup by that time", title(record)),
-            );
+            note(run, texts::warning_not_restored_has_no(&title(record)));
         }
         is_saved
     });

@@ -8,8 +8,8 @@ use scp_backend::{
     requests::{GetVmStats, QUICK},
 };
 use scp_model::{
-    Kind, NodeId, ResourceKey, Subject, VmId, app::order::InstanceRun, unit::sandbox::Power, verdict::Cause,
-    vm::VmPhase,
+    Kind, NodeId, ResourceKey, Subject, VmId, app::order::InstanceRun, texts as terms, unit::sandbox::Power,
+    verdict::Cause, vm::VmPhase,
 };
 use scp_state::apps::AppRecord;
 use tokio::time::{Instant, sleep};
@@ -19,6 +19,7 @@ use crate::{
     Code,
     operations::{POLL_INTERVAL, Run},
     probes::{Prober, plan},
+    texts,
     v1::Problem,
 };
 
@@ -98,7 +99,7 @@ async fn await_service(
             }
             Some(Obstacle::Starting(why)) if started_at.elapsed() > limit => break (Code::Failed, why),
             Some(Obstacle::Unplaced(why) | Obstacle::Starting(why)) => {
-                waiting(run, Some(format!("{title}: {why}")))
+                waiting(run, Some(terms::explanation(&title, &why).into()))
             }
         }
 
@@ -106,12 +107,10 @@ async fn await_service(
         data::renew(run).await?;
     };
 
-    let detail = format!("the data is restored, but {title} was not seen to work: {why}");
+    let detail = texts::data_restored_but_was_not(&title, &why);
     Err(Problem::new(code, detail).remedy(match request.purpose {
-        Purpose::Proof => "Examine a copy, which --as creates: scpctl restore --help",
-        Purpose::Return | Purpose::Copy(_) => {
-            "The restored objects stay. See what does not work: scpctl status"
-        }
+        Purpose::Proof => "Examine a copy, which --as creates: scpctl restore --help".into(),
+        Purpose::Return | Purpose::Copy(_) => texts::restored_objects_stay_see_what().colon(&"scpctl status"),
     }))
 }
 
@@ -133,8 +132,8 @@ async fn obstacle(run: &Run, purpose: &Purpose, subject: Subject) -> Option<Obst
                 return Some(Obstacle::Unplaced("no server has taken it".into()));
             };
             if vm.status.phase != VmPhase::Running {
-                let why = vm.status.message.as_deref().unwrap_or("its guest is not running");
-                return Some(Obstacle::Starting(why.into()));
+                let why = vm.status.message.clone().unwrap_or_else(|| texts::guest_not_running().into());
+                return Some(Obstacle::Starting(why));
             }
             return if is_proof { boot_obstacle(run, id, node).await } else { None };
         }
@@ -174,11 +173,11 @@ fn app_obstacle(app: AppRecord<'_>) -> Option<Obstacle> {
         _ if instances.values().any(|instance| matches!(instance.run, InstanceRun::Healthy(_))) => {
             return None;
         }
-        _ if app.status.newest().is_none() => Obstacle::Failed("its first release has failed".into()),
+        _ if app.status.newest().is_none() => Obstacle::Failed(texts::first_release_has_failed().into()),
         Some(failures) if failures.count >= FAILURES_MAX => Obstacle::Failed(failures.why.clone()),
         Some(failures) => Obstacle::Starting(failures.why.clone()),
         None if instances.is_empty() => Obstacle::Unplaced("no server has taken its instance".into()),
-        None => Obstacle::Starting("it has not passed its health check".into()),
+        None => Obstacle::Starting(texts::has_not_passed_health_check().into()),
     })
 }
 

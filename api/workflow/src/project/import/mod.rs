@@ -28,6 +28,7 @@ use scp_client::{
     client::{Client, ClientError},
     v1::{self, Resource, ResourceKind},
 };
+use scp_model::texts as terms;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use utoipa::ToSchema;
@@ -191,7 +192,10 @@ impl<T: ResourceKind> ResourceKind for Labelled<T> {
 
 fn within(kind: &str, name: &str) -> impl FnOnce(Error) -> Error {
     let object = format!("{kind} {name}");
-    move |error| Error { what: format!("{object} cannot be imported: {}", error.what), ..error }
+    move |error| Error {
+        what: terms::explanation(&format!("{object} cannot be imported"), &error.what).into(),
+        ..error
+    }
 }
 
 impl<'a> Import<'a> {
@@ -289,7 +293,7 @@ impl<'a> Import<'a> {
     /// Warns immediately that an imported object differs from the export. A later attempt skips completed
     /// objects, and would not find the difference again.
     fn warn(&self, text: String) {
-        self.host.say(format!("warning: {text}"));
+        self.host.say(terms::warning_text(&text).into());
         self.note(text);
     }
 

@@ -10,7 +10,7 @@ use std::{collections::BTreeMap, time::Duration};
 use async_trait::async_trait;
 use scp_backend::Consensus;
 use scp_model::{
-    Actor, Command, Digest, ImageId, Kind, Name, Proposal, Report, RequestId, ResourceId, ResourceKey,
+    Actor, Command, Digest, ImageId, Kind, Name, Proposal, Report, RequestId, ResourceId, ResourceKey, Text,
     Timestamp, Unit,
     app::{App, Template},
     command::{CancelTask, ChangeResource, CreateResource, DeleteResource},
@@ -36,6 +36,7 @@ use crate::{
     admission::{resource::scope, revert::have_not_failed, rollback},
     authorize::Action,
     operations::{Run, Runner, Steps, restore::data::renew},
+    texts,
     v1::{self, Problem},
 };
 
@@ -60,8 +61,12 @@ pub(crate) struct Plan {
 }
 
 fn refused(name: &Name, why: &str) -> Problem {
-    Problem::new(Code::WrongState, format!("app {name} {why}"))
-        .remedy(format!("See its state: scpctl app show {name}"))
+    wrong_state(name, format!("app {name} {why}").into())
+}
+
+fn wrong_state(name: &Name, detail: Text) -> Problem {
+    Problem::new(Code::WrongState, detail)
+        .remedy(texts::see_state().colon(&format!("scpctl app show {name}")))
 }
 
 fn next_number(app: AppRecord<'_>) -> u64 {
@@ -98,13 +103,13 @@ impl Plan {
         };
 
         let plan = find().ok_or_else(|| {
-            refused(name, "has no snapshot of that release on a server that is up")
-                .reason("a persistent application keeps the snapshots from before its last three pushes, for seven days")
-                .remedy("Restore a backup instead: scpctl backup list")
+            wrong_state(name, texts::app_has_no_snapshot_release(name))
+                .reason(texts::persistent_application_keeps_snapshots_from())
+                .remedy(texts::restore_backup_instead().colon(&"scpctl backup list"))
         })?;
 
         if app.status.next.is_some() {
-            return Err(refused(name, "is rolling out a release"));
+            return Err(wrong_state(name, texts::app_rolling_out_release(name)));
         }
 
         let exists = |id: ResourceId| {

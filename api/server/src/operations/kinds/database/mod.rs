@@ -8,6 +8,7 @@ pub(crate) mod upgrade;
 use scp_model::{
     Kind, Subject,
     operation::{OperationKind, Workflow},
+    texts as terms,
 };
 use scp_workflow::dump::DatabaseLogin;
 
@@ -29,7 +30,7 @@ pub(super) fn on_database(
     call.may(Action::ResourceManage, found.project.map_or(Scope::City, Scope::Project))?;
     call.may_pass_here(Subject::Resource(found.key()))?;
     if login.user.is_some() && login.password.is_none() {
-        return Err(Problem::invalid_field("password", "is needed"));
+        return Err(Problem::invalid_field("password", terms::needed_term()));
     }
 
     // Refuse names that the database's client programs would parse as options or as a connection string.

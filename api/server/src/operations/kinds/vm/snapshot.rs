@@ -10,6 +10,7 @@ use scp_model::{
     command::{Access, CreateImage, RecordVmSnapshot},
     image::Visibility,
     operation::{BackupReference, SnapshotVm},
+    texts as terms,
     vm::snapshot::{SnapshotConsistency, SourceVolume},
     volume::snapshot::{SnapshotOwner, TakenSnapshot},
 };
@@ -89,7 +90,7 @@ fn images(run: &Run, work: &SnapshotVm, sources: &[SourceVolume]) -> Result<Vec<
     let image = |source: &SourceVolume| {
         let name = format!("{}-{}", work.name, source.name);
         let name = Name::new(&name)
-            .map_err(|error| Problem::invalid_field("name", format!("image {name}: {error}")))?;
+            .map_err(|error| Problem::invalid_field("name", terms::named_image(&name).colon(&error)))?;
         let about =
             About { id: run.image_id(), project: work.project, name, visibility: Visibility::Private };
         worth_sending(call, &about, sources.len() as u64).map(|()| about)

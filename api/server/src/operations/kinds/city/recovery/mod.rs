@@ -36,6 +36,7 @@ use crate::{
         POLL_INTERVAL, Run, Steps,
         restore::data::{is_temporary, renew},
     },
+    texts,
     v1::{Problem, Time},
 };
 
@@ -199,9 +200,7 @@ impl Recovery<'_> {
         let state = self.run.call.state.clone();
         let now = self.run.call.cluster().now();
         match &object.source {
-            RecoverySource::Missing => {
-                Outcome::Failed("it has no intact backup for the chosen time and target".into())
-            }
+            RecoverySource::Missing => Outcome::Failed(texts::has_no_intact_backup_for().into()),
             RecoverySource::Empty(key) => match object::restart_empty(self.run, *key).await {
                 Ok(()) => Outcome::Done,
                 Err(problem) => Outcome::Failed(report::text(&problem)),

@@ -4,9 +4,10 @@ use std::{collections::BTreeMap, time::Duration};
 
 use scp_backend::probe::Recency;
 use scp_model::{
-    Subject, Timestamp,
+    Subject, Text, Timestamp,
     backup::target::{RecoveryChoice, RepositoryKey, TargetLocation},
     operation::{OperationKind, OperationPhase},
+    texts as terms,
     unit::sandbox::Power,
 };
 use scp_state::{State, backup_targets::ChosenBackup};
@@ -15,7 +16,7 @@ use tokio::time::{Instant, sleep};
 use super::show_wait;
 use crate::{
     Code,
-    operations::{POLL_INTERVAL, Run, restore::data::renew, workflow},
+    operations::{POLL_INTERVAL, Run, codes, restore::data::renew},
     probes::{Prober, Service, plan},
     v1::{OperationReport, Problem, Time},
 };
@@ -37,7 +38,10 @@ pub(super) fn title(state: &State, subject: Subject) -> String {
 }
 
 pub(super) fn text(problem: &Problem) -> String {
-    problem.reason.as_ref().map_or_else(|| problem.to_string(), |reason| format!("{problem}: {reason}"))
+    problem
+        .reason
+        .as_ref()
+        .map_or_else(|| problem.to_string(), |reason| Text::of(problem).colon(reason).into())
 }
 
 /// Why no node can read a repository.
@@ -142,9 +146,9 @@ pub(super) async fn conclude(
     }
 
     let remedy = match lost {
-        0 => "See why: scpctl status. Then check again: scpctl restore city",
+        0 => terms::see_why().colon(&"scpctl status").then(&"Then check again: scpctl restore city"),
         _ => {
-            "What is restored stays. Remove the cause, or choose other backups with --to or --from, and repeat: scpctl restore city"
+            "What is restored stays. Remove the cause, or choose other backups with --to or --from, and repeat: scpctl restore city".into()
         }
     };
     Err(Problem::new(Code::Failed, detail).reason(reason.trim_end()).remedy(remedy))
@@ -166,7 +170,7 @@ fn note_the_rest(run: &Run) {
         earlier.filter(|operation| is_silent && operation.phase == OperationPhase::Succeeded)
     {
         let report: OperationReport =
-            workflow::open(run.call.cluster(), None, &earlier.report).unwrap_or_default();
+            codes::open(run.call.cluster(), None, &earlier.report).unwrap_or_default();
         return report.notes.into_iter().for_each(|note| run.say(note));
     }
 
@@ -226,7 +230,9 @@ async fn await_services(run: &mut Run, mut awaited: Vec<Subject>) -> Result<Vec<
                 answered_at = Instant::now();
             } else {
                 awaited.push(subject);
-                silent.push(format!("{} does not answer: {}", title(state, subject), checked.result.reason));
+                silent.push(
+                    terms::does_not_answer(&title(state, subject)).colon(&checked.result.reason).into(),
+                );
             }
         }
 

@@ -12,7 +12,7 @@ use scp_model::{
         Database, DatabaseStatus, Durability, MemberPhase,
         endpoint::{Endpoint, Endpoints, NodeAddress},
     },
-    fact::MemberFact,
+    fact::{MemberFact, MemberRun},
     network::node::NetNumber,
     node::Node,
     op::{EnsureMember, Role},

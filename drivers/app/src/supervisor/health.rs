@@ -11,7 +11,6 @@ use scp_model::{
     app::{HealthKind, PORT, Runtime, persistence::FRONT_PORT},
     message,
     site::Route,
-    texts::{get_got_no_response, get_returned},
     verdict::redirects::{Trail, Turn},
 };
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -137,14 +136,14 @@ fn check_answer(instance: &Instance, trail: &Trail, answer: &Answer) -> Verdict 
     let path = trail.path();
     let is_automatic = program.health.kind == HealthKind::Automatic;
     if status == StatusCode::INTERNAL_SERVER_ERROR {
-        Verdict::Broken(get_returned(&path, &status))
+        Verdict::Broken(scp_model::texts::get_returned(&path, &status))
     } else if status.is_server_error() {
-        Verdict::Bad(get_returned(&path, &status))
+        Verdict::Bad(scp_model::texts::get_returned(&path, &status))
     } else if !trail.is_at_start() {
         // A redirect may lead to a login page, which refuses the request.
         Verdict::Good
     } else if status.is_client_error() && !is_automatic {
-        Verdict::Bad(get_returned(&path, &status))
+        Verdict::Bad(scp_model::texts::get_returned(&path, &status))
     } else if is_automatic && program.runtime == Runtime::Php && status == StatusCode::OK && is_empty {
         Verdict::Bad(format!("GET {path} returned an empty page, as code for an older PHP often does").into())
     } else {
@@ -177,7 +176,9 @@ async fn get(instance: &Instance, prepared: &Prepared, trail: &Trail) -> Result<
             None => request(stream, trail).await,
         }
     };
-    answer.await.map_err(|error| Verdict::Silent(get_got_no_response(&trail.path()).colon(&error)))
+    answer
+        .await
+        .map_err(|error| Verdict::Silent(scp_model::texts::get_got_no_response(&trail.path()).colon(&error)))
 }
 
 async fn request(stream: impl AsyncRead + AsyncWrite + Unpin, trail: &Trail) -> io::Result<Answer> {

@@ -9,7 +9,6 @@ use scp_model::{
     Name, ResourceId, Text,
     app::{InstanceKey, order::InstanceRun},
     message,
-    texts::{get_got_no_response, get_returned},
     verdict::{
         error_text,
         redirects::{Trail, Turn, announces_maintenance},
@@ -55,7 +54,10 @@ impl Applications {
     pub(crate) async fn probe_application(&self, pool: &str, http: Option<&HttpCheck>) -> Result<()> {
         let Some(http) = http else { return self.open_pool(pool).await.map(drop) };
         let status = self.get(pool, http, &Trail::new(&http.host, &http.path, Vec::new())).await?.status;
-        ensure!(status.as_u16() < http.failure_status_min, get_returned(&http.path, &status));
+        ensure!(
+            status.as_u16() < http.failure_status_min,
+            scp_model::texts::get_returned(&http.path, &status)
+        );
         Ok(())
     }
 
@@ -80,7 +82,7 @@ impl Applications {
             } else {
                 status.is_server_error()
             };
-            ensure!(!has_failed, get_returned(&trail.path(), &status));
+            ensure!(!has_failed, scp_model::texts::get_returned(&trail.path(), &status));
             match page.turn(&mut trail) {
                 Some(Turn::Follow) => {}
                 Some(Turn::Loop) => bail!(message::page_redirects_endlessly(&http.path).text()),
@@ -100,7 +102,9 @@ impl Applications {
             stream =
                 scp_router::probe::start_tls(stream).await.with_context(texts::tls_with_instance_failed)?;
         }
-        scp_router::probe::get(stream, trail).await.with_context(|| get_got_no_response(&trail.path()))
+        scp_router::probe::get(stream, trail)
+            .await
+            .with_context(|| scp_model::texts::get_got_no_response(&trail.path()))
     }
 
     pub(crate) async fn probe_member(&self, pool: &str, backend: &str) -> Outcome {

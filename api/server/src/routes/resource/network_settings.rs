@@ -35,7 +35,7 @@ fn route(text: &str) -> Result<StaticRoute, Text> {
     Ok(StaticRoute { to: to.parse().map_err(|error| Text::of(&error))?, via: address(via)? })
 }
 
-fn pair(text: &str) -> Result<AddressPair, String> {
+fn pair(text: &str) -> Result<AddressPair, Text> {
     let (range, given) = text.split_once('=').map_or((text, None), |(range, mac)| (range, Some(mac)));
     Ok(AddressPair {
         range: range.parse().map_err(|error| Text::of(&error))?,
@@ -48,7 +48,7 @@ fn replace<T, L: FromIterator<T>>(
     list: &mut L,
     field: &str,
     texts: Option<&[String]>,
-    parse: fn(&str) -> Result<T, String>,
+    parse: fn(&str) -> Result<T, Text>,
     invalid: &mut Invalid,
 ) {
     if let Some(texts) = texts {

@@ -61,7 +61,7 @@ impl Mirror {
     fn runs_installed_program(&self, node: usize) -> bool {
         let config = &self.nodes[node].config;
         let pid = process::find(&config.paths.copy_pid(VOLUME));
-        pid.is_some_and(|pid| !scp_host::process::is_outdated(pid, &config.program))
+        pid.is_some_and(|pid| !process::is_outdated(pid, &config.program))
     }
 
     async fn reads_from_second_replica(&mut self, reads: &[&str]) -> bool {

@@ -116,7 +116,7 @@ fn ends(what: &Text, at: Timestamp, now: Timestamp) -> Option<Text> {
     let day = Day::of(at);
     (at.since_ms(now) <= WARNING_MS).then(|| match at > now {
         true => terms::ends_on(what, &day),
-        false => format!("{what} ended on {day}").into(),
+        false => scp_client::texts::ended_on(what, &day),
     })
 }
 
@@ -143,7 +143,7 @@ pub(super) fn warn(state: &State, now: Timestamp, out: &mut Warnings) {
     if let count @ 1.. = forbidden.count() as u64 {
         let message = texts::where_policy_forbids_city_cannot(&plural(count, Noun::OutsideHolding));
         let remedy = match state.backups.targets.is_empty() {
-            true => remedy,
+            true => remedy.clone(),
             false => {
                 texts::in_backup_target(&remedy).colon(&"scpctl backup forget project NAME --from TARGET")
             }
@@ -152,6 +152,6 @@ pub(super) fn warn(state: &State, now: Timestamp, out: &mut Warnings) {
     }
 
     for (place, message) in ending_transfers(state, now, |_| true).into_iter().enumerate() {
-        out.add("transfer_basis_ends", message, remedy).about(place);
+        out.add("transfer_basis_ends", message, &remedy).about(place);
     }
 }

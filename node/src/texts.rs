@@ -15,14 +15,11 @@ pub(crate) fn explained_with(error: &anyhow::Error, mut codes: Codes) -> Text {
 }
 
 scp_model::catalogue! {
-
     location_does_not_answer_check() = "the location does not answer. Check that the server can reach it";
 
     leadership_changing() = "leadership is changing hands";
     leads_no_more(node) = "{node} leads no more";
     the_leader(what) = "the leader {what}";
-
-    vault_server_does_not_answer() = "the server with the vault does not answer";
 
     url_invalid(error) = "the URL is invalid: {error}";
     no_response_within_s(value) = "no response within {value} s";

@@ -1,11 +1,8 @@
 //! Entry points for `tools/fuzz`. Each returns whether it has accepted its input.
 
-use std::collections::BTreeMap;
-
 use data_encoding::BASE64;
 
 use crate::{
-    coded::matcher,
     credential::Credential,
     routes::resource::certificate::formats,
     token::{self, Purpose},
@@ -20,13 +17,6 @@ pub fn access_token(text: &str) -> bool {
         token::parse_scoped(text).is_ok(),
     ];
     accepted.contains(&true)
-}
-
-/// Finds the templates of a sentence, which can quote what a user has typed.
-pub fn sentence(text: &str) -> bool {
-    let mut coded = BTreeMap::new();
-    matcher::recognize(text, &mut coded);
-    !coded.is_empty()
 }
 
 /// Converts an uploaded file to PEM, and returns whether it has a private key.

@@ -59,7 +59,6 @@ pub mod network;
 mod report;
 mod round;
 pub mod routing;
-pub mod texts;
 mod vm;
 mod vms;
 mod volumes;

@@ -7,6 +7,7 @@ use scp_model::{
     fact::{REPORTS_MAX, RunState, VmFact},
     fair::{self, Occupancy},
     op::OpSubject,
+    texts,
     unit::sandbox::Power,
     vm::{Vm, VmPhase, control::VmTask},
     volume::Volume,
@@ -17,7 +18,6 @@ use crate::{
     Plan, Standing,
     claim::{Claim, claim},
     memory::{Leave, Memory},
-    texts,
     world::World,
 };
 

@@ -6,6 +6,7 @@ use scp_model::{
     image::Image,
     node::processor::GuestCpu,
     op::{OpSubject, Root, RootDisk, VmDevices, VolumeDisk},
+    texts,
     unit::sandbox::Power,
     vm::{Vm, VmPhase},
 };
@@ -14,7 +15,6 @@ use crate::{
     memory::VmMemory,
     report,
     round::{NewerIsHere, Round},
-    texts,
     vm::{self, Intent},
 };
 
@@ -316,7 +316,7 @@ impl<'a> Round<'a> {
                 Power::Stopped => {
                     let forced =
                         here.fact.is_some_and(|fact| fact.was_forced) && !here.vm.control.is_stop_forced;
-                    (VmPhase::Stopped, forced.then(scp_model::texts::vm_switched_off_by_force))
+                    (VmPhase::Stopped, forced.then(texts::vm_switched_off_by_force))
                 }
             },
             Intent::Refresh | Intent::Reboot => (VmPhase::Running, failure.or(waits_for)),

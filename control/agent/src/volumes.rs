@@ -4,10 +4,11 @@ use scp_model::{
     Epoch, NodeId, Op, Report, ResourceId, Text, Unit, VmId,
     fact::{HeadRun, HeadSync, ReplicaFile},
     op::{EnsureHead, EnsureReplica, HeadReplica, OpSubject, StorageOrder},
+    texts,
     volume::{Flattening, Replica, ReplicaFormat, Volume, VolumeStatus},
 };
 
-use crate::{report, round::Round, texts};
+use crate::{report, round::Round};
 
 impl Round<'_> {
     pub(crate) fn volumes(&mut self) {

@@ -24,6 +24,7 @@ use scp_model::{
     backoff::Backoff,
     command::{AppStep, CancelTask, StepApp},
     fair::Occupancy,
+    texts,
     unit::{Eviction, explain::Obstacle, sandbox::Power},
 };
 use scp_state::{
@@ -35,7 +36,7 @@ use crate::{
     Round,
     board::{Board, Slot},
     placeable::Placeable,
-    routing, texts,
+    routing,
 };
 
 /// How long a draining instance keeps its network before it is removed. Routers stop sending it new requests

@@ -1,9 +1,6 @@
 //! The sentences of this crate that reach users.
 
 scp_model::catalogue! {
-    server_lost(node) = "its server {node} was lost";
-    took_more_than_minutes(minutes) = "it took more than {minutes} minutes";
-
     does_not_serve_share(value) = "{value} does not serve its share";
     no_node_could_take_instance(label, placement_minutes_max, causes) = "no node could take its instance {label} for {placement_minutes_max} minutes: {causes}";
 

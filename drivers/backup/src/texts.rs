@@ -1,7 +1,6 @@
 //! The sentences of this crate that reach users.
 
 scp_model::catalogue! {
-    data_on_target_damaged_or() = "its data on the target is damaged or lost";
     not_installed_on_server_install(program) = "{program} is not installed on the server. Install it";
     target_does_not_answer_check(detail) = "the target does not answer ({detail}). Check that it is running, and that the server can reach it";
     target_refused_login_check_account(detail) = "the target refused the login ({detail}). Check the account, and its password or key";

@@ -3,9 +3,7 @@
 scp_model::catalogue! {
     engine_still_recovering() = "its engine is still recovering";
 
-    disk_not_encrypted_yet_cause(cause) = "its disk is not encrypted yet: {cause}";
     disk_write_failed_error(error) = "a write to its disk has failed: {error}";
-    disk_not_grown() = "its disk has not grown, because another process has it mounted";
 
     primary_does_not_answer() = "the primary does not answer";
     waits_for_primary_to_answer() = "it waits for the primary to answer";

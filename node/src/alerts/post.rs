@@ -144,14 +144,20 @@ pub fn on_trial(city: String, sent_by: String, link: String, now: Timestamp) -> 
 async fn by_relay(relay: MailRelay, to: &str, message: Message) -> Result<(), String> {
     let sender = message.envelope().from().map(ToString::to_string).unwrap_or_default();
     let relay = MailRelay { sender, rewrites_from: false, ..relay };
-    let mut session = Session::open(&relay).await.map_err(|error| format!("{error:#}"))?;
+    let mut session = Session::open(&relay).await.map_err(explained)?;
     let refused = session.send(&[to.to_owned()], &message.formatted()).await;
     session.close().await;
 
-    match refused.map_err(|error| format!("{error:#}"))?.pop() {
+    match refused.map_err(explained)?.pop() {
         Some((_, refusal)) => Err(format!("the relay refuses it: {} {}", refusal.code, refusal.text)),
         None => Ok(()),
     }
+}
+
+/// The error and its causes, joined with colons.
+fn explained(error: anyhow::Error) -> String {
+    let causes: Vec<_> = error.chain().collect();
+    scp_model::Text::joined(&causes, scp_model::texts::explanation).into()
 }
 
 fn mail(from: Option<&str>, to: &str, notice: &Notice) -> Result<Message, String> {

@@ -17,6 +17,7 @@ use scp_state::State;
 use tokio::time::timeout;
 
 use super::oauth;
+use crate::texts;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
@@ -41,7 +42,6 @@ const FINAL_PHRASES: [&str; 9] = [
     "message size",
     "too large",
 ];
-const SILENT: &str = "the relay did not respond in time";
 
 /// Returns the city's mail relay with its OAuth client secret decrypted. It stays encrypted if this node lacks the city's secret.
 pub(crate) fn city_relay(state: &State, keyring: &Keyring) -> Option<MailRelay> {
@@ -101,13 +101,17 @@ pub(crate) struct Session {
 
 impl Session {
     pub(crate) async fn open(relay: &MailRelay) -> Result<Self> {
-        let connection = timeout(COMMAND_TIMEOUT, Box::pin(connect(relay))).await.context(SILENT)??;
+        let connection = timeout(COMMAND_TIMEOUT, Box::pin(connect(relay)))
+            .await
+            .with_context(texts::relay_did_not_respond_in)??;
         Ok(Self { connection, relay: relay.clone(), needs_reset: false })
     }
 
     async fn command(&mut self, line: &str) -> Result<Option<Refusal>> {
         refusal(
-            timeout(COMMAND_TIMEOUT, self.connection.command(format!("{line}\r\n"))).await.context(SILENT)?,
+            timeout(COMMAND_TIMEOUT, self.connection.command(format!("{line}\r\n")))
+                .await
+                .with_context(texts::relay_did_not_respond_in)?,
         )
     }
 
@@ -132,7 +136,7 @@ impl Session {
         }
 
         if let Some(Refusal { code, text }) = self.command(&start).await? {
-            bail!("the relay refuses the sender: {code} {text}");
+            bail!(texts::relay_refuses_sender().colon(&format!("{code} {text}")));
         }
 
         let mut accepted = Vec::new();
@@ -173,7 +177,7 @@ impl Session {
         let message = rewritten.as_deref().unwrap_or(message);
         // Strip the final line ending, because lettre adds its own.
         let sent = self.connection.message(message.strip_suffix(b"\r\n").unwrap_or(message));
-        refusal(timeout(MESSAGE_TIMEOUT, sent).await.context(SILENT)?)
+        refusal(timeout(MESSAGE_TIMEOUT, sent).await.with_context(texts::relay_did_not_respond_in)?)
     }
 
     pub(crate) async fn close(mut self) {
@@ -218,7 +222,7 @@ impl Encryption {
 }
 
 async fn connect(relay: &MailRelay) -> Result<AsyncSmtpConnection> {
-    let url = Url::parse(&LoginUrl::read(&relay.url).escaped()?).context("the relay's URL is invalid")?;
+    let url = Url::parse(&LoginUrl::read(&relay.url).escaped()?).with_context(texts::relay_url_invalid)?;
     let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
     let (encryption, port) = Encryption::of(&url, relay);
     let name = greeting(&url, &relay.sender);
@@ -227,7 +231,7 @@ async fn connect(relay: &MailRelay) -> Result<AsyncSmtpConnection> {
         let address = (host.to_owned(), port);
         let connected =
             AsyncSmtpConnection::connect_tokio1(address, Some(CONNECT_TIMEOUT), &name, implicit_tls, None);
-        connected.await.map_err(flat).context("cannot connect to the relay")
+        connected.await.map_err(flat).with_context(texts::cannot_connect_relay)
     };
     let parameters = || tls(relay, host, encryption);
     let mut connection = open((encryption == Encryption::Implicit).then(parameters).transpose()?).await?;
@@ -239,7 +243,7 @@ async fn connect(relay: &MailRelay) -> Result<AsyncSmtpConnection> {
     };
     if starts_tls && let Err(error) = connection.starttls(parameters()?, &name).await {
         if encryption != Encryption::BestEffort {
-            return Err(flat(error).context("cannot start TLS with the relay"));
+            return Err(flat(error).context(texts::cannot_start_tls_with_relay()));
         }
         tracing::warn!(%error, "the mail relay offers TLS, but it fails; sending without it");
         connection = open(None).await?;
@@ -247,7 +251,7 @@ async fn connect(relay: &MailRelay) -> Result<AsyncSmtpConnection> {
 
     let (mechanisms, credentials) = match (&relay.oauth, login_of(&url)) {
         (Some(client), login) => {
-            let token = oauth::token(client).await.context("cannot get an OAuth token")?;
+            let token = oauth::token(client).await.with_context(texts::cannot_get_oauth_token)?;
             let mailbox = login.map_or_else(|| relay.sender.clone(), |(user, _)| user);
             (vec![Mechanism::Xoauth2], Credentials::new(mailbox, token))
         }
@@ -257,7 +261,7 @@ async fn connect(relay: &MailRelay) -> Result<AsyncSmtpConnection> {
         (None, _) => return Ok(connection),
     };
     let login = connection.auth(&mechanisms, &credentials).await.inspect_err(|_| oauth::forget_token());
-    login.map_err(flat).context("cannot log in to the relay")?;
+    login.map_err(flat).with_context(texts::cannot_log_in_relay)?;
     Ok(connection)
 }
 

@@ -2,8 +2,6 @@
 
 scp_model::catalogue! {
     event_to_be_running(subject) = "{subject} is to be running";
-    task_exited(status) = "the command exited with status {status}";
-    build_exited(status) = "the build exited with status {status}";
 
     event_created(subject) = "{subject} was created";
     event_deleted(subject) = "{subject} was deleted";

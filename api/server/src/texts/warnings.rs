@@ -36,7 +36,6 @@ scp_model::catalogue! {
     release_failed(number, why) = "release {number} failed: {why}";
     instance_did_not_start(detail) = "an instance did not start: {detail}";
     release_waits_for_build(number, root) = "release {number} waits until the city has built {root}";
-    waits_until_city_has_built(root) = "waits until the city has built {root}";
     unhealthy(value, why) = "{value} is unhealthy: {why}";
 
     login_as_to_database(user, name) = "a login as {user} to the database {name}";

@@ -39,6 +39,7 @@ mod server_health;
 pub(crate) mod services;
 mod status;
 mod storage;
+mod stored;
 mod tenancy;
 pub(crate) mod theft;
 mod trash;

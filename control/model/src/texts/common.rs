@@ -17,7 +17,6 @@ crate::catalogue! {
     does_not_answer_text() = "it does not answer";
     get_returned(path, status) = "GET {path} returned {status}";
     get_got_no_response(path) = "GET {path} got no response";
-    there_no_dev_kvm_virtualisation() = "there is no /dev/kvm; is virtualisation switched on in the firmware?";
     took_too_long() = "it took too long";
     its_server_does_not_answer() = "its server does not answer";
     share_export_has_ended() = "the share's export has ended";
@@ -59,7 +58,6 @@ crate::catalogue! {
     read_in_ldap_directory(base) = "read {base} in an LDAP directory";
     found_attribute_rest(attribute, rest) = "found {attribute}={rest}";
     file_damaged() = "a file is damaged";
-    connection_refused() = "Connection refused";
     did_you_mean(text) = "did you mean {text}?";
     empty_term() = "it is empty";
     number_term() = "a number";

@@ -62,6 +62,5 @@ crate::catalogue! {
     count_waiting_commits(count) = "{count} waiting commits";
     one_copy() = "1 copy";
     count_copies(count) = "{count} copies";
-    one_day() = "1 day";
     count_days(count) = "{count} days";
 }

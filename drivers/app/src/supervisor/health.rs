@@ -11,6 +11,7 @@ use scp_model::{
     app::{HealthKind, PORT, Runtime, persistence::FRONT_PORT},
     message,
     site::Route,
+    texts,
     verdict::redirects::{Trail, Turn},
 };
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -20,7 +21,7 @@ use super::{
     net::{self, TcpState},
     relay,
 };
-use crate::{runtime::url_path, texts};
+use crate::runtime::url_path;
 
 /// How long a worker must run to count as started.
 pub(super) const PROCESS_SETTLES_AFTER: Duration = Duration::from_secs(2);
@@ -136,14 +137,14 @@ fn check_answer(instance: &Instance, trail: &Trail, answer: &Answer) -> Verdict 
     let path = trail.path();
     let is_automatic = program.health.kind == HealthKind::Automatic;
     if status == StatusCode::INTERNAL_SERVER_ERROR {
-        Verdict::Broken(scp_model::texts::get_returned(&path, &status))
+        Verdict::Broken(texts::get_returned(&path, &status))
     } else if status.is_server_error() {
-        Verdict::Bad(scp_model::texts::get_returned(&path, &status))
+        Verdict::Bad(texts::get_returned(&path, &status))
     } else if !trail.is_at_start() {
         // A redirect may lead to a login page, which refuses the request.
         Verdict::Good
     } else if status.is_client_error() && !is_automatic {
-        Verdict::Bad(scp_model::texts::get_returned(&path, &status))
+        Verdict::Bad(texts::get_returned(&path, &status))
     } else if is_automatic && program.runtime == Runtime::Php && status == StatusCode::OK && is_empty {
         Verdict::Bad(format!("GET {path} returned an empty page, as code for an older PHP often does").into())
     } else {
@@ -176,9 +177,7 @@ async fn get(instance: &Instance, prepared: &Prepared, trail: &Trail) -> Result<
             None => request(stream, trail).await,
         }
     };
-    answer
-        .await
-        .map_err(|error| Verdict::Silent(scp_model::texts::get_got_no_response(&trail.path()).colon(&error)))
+    answer.await.map_err(|error| Verdict::Silent(texts::get_got_no_response(&trail.path()).colon(&error)))
 }
 
 async fn request(stream: impl AsyncRead + AsyncWrite + Unpin, trail: &Trail) -> io::Result<Answer> {

@@ -392,7 +392,7 @@ impl Instance {
 
     /// Records durably that a task or terminal has started. The driver then never treats it as absent, so it does not run twice.
     fn record_start(&self) -> io::Result<()> {
-        let why = "the command was interrupted, by a restart of its server for example, and is not run again";
+        let why = scp_model::texts::task_interrupted();
         replace(&self.paths.outcome(), &serde_json::to_vec(&failed(why.into()))?)?;
         self.paths.data.ancestors().skip(1).take(3).try_for_each(sync_dir)
     }

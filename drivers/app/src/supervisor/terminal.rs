@@ -87,7 +87,7 @@ pub(super) async fn serve(instance: &Instance, prepared: &Prepared) -> io::Resul
         exit = running.exit() => exit,
         never = async { (&mut output).await; is_flushed = true; std::future::pending().await } => never,
         never = input => never,
-        () = hangup => return Err(io::Error::other("the user's terminal was closed before the command ended")),
+        () = hangup => return Err(io::Error::other(scp_model::texts::task_terminal_closed())),
     };
     prepared.sandbox.kill_processes().await;
     if !is_flushed {

@@ -20,6 +20,7 @@ use scp_model::{
         order::{InstanceRun, Work},
     },
     backoff::Backoff,
+    texts,
 };
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -31,7 +32,7 @@ use super::{
     patience,
     sandbox::{Exit, Running},
 };
-use crate::{layout::read_json, texts};
+use crate::layout::read_json;
 
 /// Intervals between checks: while nothing listens, and while the responses are bad.
 pub(super) const SILENT_INTERVAL: Duration = Duration::from_millis(50);

@@ -44,11 +44,6 @@ pub const V1: Target = Target {
                     .into()
             },
         ),
-        Parser::new(
-            "sentence",
-            |bytes| as_text(bytes, scp_server::fuzz::sentence),
-            || seeds::literals("api/server/src/coded/mod.rs"),
-        ),
     ],
 };
 

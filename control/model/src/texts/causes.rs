@@ -1,6 +1,7 @@
-//! The sentences of this crate that reach users.
+//! Causes that the state stores as English, in events, releases and tasks. The API words them again for their codes, so a
+//! cause that was stored before its entry was reworded stays English.
 
-scp_model::catalogue! {
+crate::catalogue! {
     vm_waits_for_log() = "waits until the node has caught up with the Raft log";
     vm_waits_for_removals() = "waits until the node removed what it no longer owns";
     vm_waits_for_server() = "waits until the node is declared up";
@@ -16,4 +17,14 @@ scp_model::catalogue! {
 
     vm_waits_for_volume(name) = "waits for volume {name}";
     vm_waits_for_volume_data(name) = "waits for volume {name}, whose data is being written";
+
+    server_lost(node) = "its server {node} was lost";
+    took_more_than_minutes(minutes) = "it took more than {minutes} minutes";
+
+    process_exited(status) = "the process exited with status {status}";
+    process_does_not_listen_at(port) = "the process does not listen at port {port} (the variable PORT)";
+    task_exited(status) = "the command exited with status {status}";
+    build_exited(status) = "the build exited with status {status}";
+    task_interrupted() = "the command was interrupted, by a restart of its server for example, and is not run again";
+    task_terminal_closed() = "the user's terminal was closed before the command ended";
 }

@@ -3,12 +3,7 @@
 //! A request with `X-Scp-Messages: coded` gets one more member, `coded`, in a JSON object. It maps English sentences of that
 //! response to their codes and parameters. A parameter that is a phrase itself has an entry of its own.
 //!
-//! The codes are those of the texts that the handler wrote out ([`Codes::record`]). A sentence without a code is matched against
-//! `templates/`.
-
-pub(crate) mod matcher;
-
-use std::collections::{BTreeMap, BTreeSet};
+//! The codes are those of the texts that the handler wrote out ([`Codes::record`]). A sentence without a code stays English.
 
 use axum::{
     body::{Body, HttpBody, to_bytes},
@@ -18,7 +13,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use scp_backend::Consistency;
-use scp_model::message::{Codes, Message};
+use scp_model::message::Codes;
 use serde_json::Value;
 
 use crate::{shared::Server, v1::PROBLEM_JSON};
@@ -26,15 +21,6 @@ use crate::{shared::Server, v1::PROBLEM_JSON};
 pub(crate) const MESSAGES_HEADER: &str = "x-scp-messages";
 /// Maximum size of a response that gets message codes. Larger responses and streams pass unchanged.
 const BODY_BYTES_MAX: usize = 1 << 20;
-/// Maximum sentences matched in one response, to bound the work.
-const SENTENCES_MAX: usize = 500;
-/// The JSON fields whose values are human-readable sentences.
-#[rustfmt::skip]
-const PROSE_FIELDS: &[&str] = &[
-    "advice", "build_failure", "changes", "compute_reason", "detail", "disk_fault", "error", "failure", "fault", "fewer_replicas", "in_use",
-    "message", "notes", "obstacle", "only_copies", "protection", "reason", "reasons", "refusal", "refused", "remedy",
-    "staying_apps", "steps", "summary", "title", "unknown", "waits_for", "warnings", "why", "write_error",
-];
 
 pub(crate) async fn add_codes(State(server): State<Server>, request: Request, next: Next) -> Response {
     let is_requested = request.headers().get(MESSAGES_HEADER).is_some_and(|value| value == "coded");
@@ -106,8 +92,7 @@ fn with_codes(json: &[u8], written: &Codes) -> Option<Vec<u8>> {
     }
 
     // The handler may have written texts that this caller must not see, so take only those of the response.
-    let mut coded = written.of(strings(&value));
-    match_the_rest(&value, &mut coded);
+    let coded = written.of(strings(&value));
     if coded.is_empty() {
         return None;
     }
@@ -127,51 +112,23 @@ pub(crate) fn strings(value: &Value) -> Vec<&str> {
     }
 }
 
-/// Matches the sentences and phrases that have no code against the templates.
-fn match_the_rest(value: &Value, coded: &mut Codes) {
-    let known = coded.clone();
-    let parameters = known.messages().flat_map(|message| message.parameters.values());
-    let mut sentences: BTreeSet<&str> =
-        parameters.map(String::as_str).filter(|parameter| parameter.contains(' ')).collect();
-    collect_sentences("", value, &mut sentences);
-    sentences.retain(|sentence| known.get(sentence).is_none());
-
-    let mut matched = BTreeMap::new();
-    for sentence in sentences.into_iter().take(SENTENCES_MAX) {
-        matcher::recognize(sentence, &mut matched);
-    }
-
-    for (english, found) in matched {
-        if known.get(english).is_none() {
-            coded.insert(english.to_owned(), Message { code: found.code, parameters: found.parameters });
-        }
-    }
-}
-
-fn collect_sentences<'a>(field: &str, value: &'a Value, found: &mut BTreeSet<&'a str>) {
-    match value {
-        Value::String(text) if PROSE_FIELDS.contains(&field) => {
-            found.insert(text.as_str());
-        }
-        Value::Array(items) => items.iter().for_each(|item| collect_sentences(field, item, found)),
-        Value::Object(members) => {
-            members.iter().for_each(|(name, value)| collect_sentences(name, value, found))
-        }
-        _ => {}
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::fmt::Display;
+
+    use scp_model::texts;
     use serde_json::json;
 
     use super::*;
 
-    fn coded(message: &str) -> Value {
-        let plain = json!({ "warnings": [{ "message": message }] });
-        let Some(body) = with_codes(plain.to_string().as_bytes(), &Codes::default()) else {
+    /// The member `coded` of a response whose handler has written `message`.
+    fn coded(message: &dyn Display) -> Value {
+        let mut written = Codes::default();
+        let plain = written.record(|| json!({ "warnings": [{ "message": message.to_string() }] }));
+        let Some(body) = with_codes(plain.to_string().as_bytes(), &written) else {
             return Value::Null;
         };
+
         let body: Value = serde_json::from_slice(&body).unwrap();
         assert_eq!(body["warnings"], plain["warnings"]);
         body["coded"].clone()
@@ -193,34 +150,29 @@ mod tests {
 
     #[test]
     fn nested_phrases_have_codes_and_names_have_none() {
-        let list = "volume (the replica on n2 is unreachable), b (a replica has no server yet) and 3 more";
-        let message = format!("5 volumes on fewer servers than wanted: {list}");
-        let found = coded(&message);
+        let found = coded(&texts::count_volumes(&5).colon(&"volume"));
         assert_eq!(found["5 volumes"], json!({ "code": "count_volumes", "parameters": { "count": "5" } }));
-        assert_eq!(found["is unreachable"]["code"], "unreachable");
         assert_eq!(found["volume"], Value::Null);
     }
 
     #[test]
     fn a_missing_quorum_and_its_cause_have_codes() {
-        let why = "the leader 7f3a did not answer within 3000 ms";
-        let error = scp_backend::ClusterError::NoQuorum { why: why.into() }.to_string();
+        let why = texts::took_too_long();
+        let error = scp_backend::ClusterError::NoQuorum { why: why.clone() };
+
         let found = coded(&error);
-        assert_eq!(found[&error]["code"], "city_has_no_quorum_why");
-        assert_eq!(found[why]["code"], "the_leader");
-        assert_eq!(found["7f3a did not answer within 3000 ms"]["code"], "node_did_not_answer_within_ms");
+        assert_eq!(found[error.to_string()]["code"], "city_has_no_quorum_why");
+        assert_eq!(found[why.as_str()]["code"], "took_too_long");
     }
 
     #[test]
-    fn a_message_of_the_catalogue_keeps_its_code() {
+    fn a_stored_message_keeps_its_code() {
         let message = scp_model::message::target_full("nas", "δίσκος: no space, 0 bytes");
-        assert_eq!(coded(&message.english())[message.english()], json!(message));
+        assert_eq!(coded(&message.text())[message.english()], json!(message));
     }
 
     #[test]
-    fn unknown_and_highly_ambiguous_texts_get_no_code() {
-        for text in [String::new(), "Ωμέγα: one, two.".into(), "é, (: ; ".repeat(100)] {
-            assert_eq!(coded(&text), Value::Null);
-        }
+    fn a_string_has_no_code_even_if_it_reads_like_a_text() {
+        assert_eq!(coded(&"5 volumes"), Value::Null);
     }
 }

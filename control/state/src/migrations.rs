@@ -111,10 +111,11 @@ impl State {
         let others = || self.nodes.values().filter(|node| vm.node() != Some(node.id));
         let best = others().filter(|node| self.migration_obstacle(vm, node).is_none()).max_by_key(rank);
         best.map(|node| node.id).ok_or_else(|| {
-            let lack =
-                |node: &Node| Some(format!("{} {}", node.profile.name, self.migration_obstacle(vm, node)?));
-            let lacks: Vec<String> = others().filter_map(lack).take(NODES_NAMED_MAX).collect();
-            if lacks.is_empty() { texts::there_no_other_node().into() } else { lacks.join("; ") }
+            let lack = |node: &Node| {
+                Some(texts::node_with_obstacle(&node.profile.name, &self.migration_obstacle(vm, node)?))
+            };
+            let lacks: Vec<Text> = others().filter_map(lack).take(NODES_NAMED_MAX).collect();
+            if lacks.is_empty() { texts::there_no_other_node().into() } else { Text::clauses(&lacks).into() }
         })
     }
 

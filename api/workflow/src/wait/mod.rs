@@ -175,7 +175,7 @@ impl<'a> Progress<'a> {
     pub fn say(&mut self, what: &str) {
         if self.last != what {
             what.clone_into(&mut self.last);
-            self.host.waiting(Some(format!("{}: {what}", self.name)));
+            self.host.waiting(Some(scp_model::texts::explanation(&self.name, &what).into()));
         }
     }
 

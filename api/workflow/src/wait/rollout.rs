@@ -224,12 +224,9 @@ async fn failure(now: &Application, release: Option<u64>, why: String, client: &
 /// The error for a wait that ended because no node is feasible.
 fn unplaceable(what: String, explanation: &v1::CopiesExplanation) -> Error {
     let mut error = Error::new(Exit::Refused, "unplaceable", what).because(&explanation.summary);
-    error.why.extend(
-        explanation
-            .nodes
-            .iter()
-            .filter_map(|node| Some(format!("{} {}", node.node.name, node.why.as_ref()?))),
-    );
+    error.why.extend(explanation.nodes.iter().filter_map(|node| {
+        Some(String::from(terms::node_with_obstacle(&node.node.name, node.why.as_ref()?)))
+    }));
     Error { remedy: explanation.remedy.clone(), ..error }
 }
 
@@ -261,7 +258,7 @@ impl<'a> Progress<'a> {
         // messages, and the space is needed for warnings.
         if self.host.attempt().is_some() {
             let what = if let Verdict::Waiting(what) = verdict { Some(what) } else { None };
-            return self.host.waiting(what.map(|what| format!("{}: {what}", now.name)));
+            return self.host.waiting(what.map(|what| terms::explanation(&now.name, what).into()));
         }
 
         let release = now.spec.releases.iter().find(|release| Some(release.number) == self.release);

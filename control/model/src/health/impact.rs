@@ -121,7 +121,8 @@ impl std::fmt::Display for Obstacles {
         }
 
         let first = self.0.iter().take(NODES_NAMED_MAX);
-        let named: Vec<String> = first.map(|(node, obstacle)| format!("{node} {obstacle}")).collect();
+        let named: Vec<Text> =
+            first.map(|(node, obstacle)| texts::node_with_obstacle(node, obstacle)).collect();
         write!(f, "{}", texts::no_other_node_takes(&Text::clauses(&named)))
     }
 }

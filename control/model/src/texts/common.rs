@@ -2,6 +2,7 @@
 
 crate::catalogue! {
     does_not_answer(name) = "{name} does not answer";
+    node_with_obstacle(node, obstacle) = "{node} {obstacle}";
     see_why() = "See why";
     certificate_expired_at(host, time) = "the certificate of {host} expired at {time}";
     certificate_expires_at(host, time) = "the certificate of {host} expires at {time}";

@@ -204,8 +204,11 @@ fn may_be_here(trial: &Call, selection: &Selection) -> Result<(), Problem> {
     let here = trial.made(trial.state.nodes.get(&trial.cluster().node()))?;
     let ban = feasibility::ban_of_new_image(&trial.state, selection.project, Visibility::Private, here);
     let Some(obstacle) = ban else { return Ok(()) };
-    Err(Problem::new(Code::DataForbidden, format!("{} {obstacle}", here.profile.name))
-        .remedy("Repeat the restore with --node and a server where the data may be: scpctl node list"))
+    Err(Problem::new(
+        Code::DataForbidden,
+        scp_model::texts::node_with_obstacle(&here.profile.name, &obstacle),
+    )
+    .remedy("Repeat the restore with --node and a server where the data may be: scpctl node list"))
 }
 
 /// Plans the restore of one service's data. Returns `None` if the backups lack the service.

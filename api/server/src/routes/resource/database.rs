@@ -151,7 +151,7 @@ fn obstacle(state: &State, id: ResourceId, database: &Database, status: &Databas
     let obstacles = others.map(|node| {
         let room = Room { offered: state.offered(node), free: state.free(node) };
         let obstacle = feasibility::obstacle_of_member(state, id, database, status, node, room)?;
-        Some(format!("{} {obstacle}", node.profile.name))
+        Some(scp_model::texts::node_with_obstacle(&node.profile.name, &obstacle))
     });
 
     // If any node has no obstacle, a member will be placed there shortly.

@@ -159,7 +159,7 @@ impl Trial<'_> {
         let causes = obstacles
             .iter()
             .take(NODES_NAMED_MAX)
-            .map(|(node, obstacle)| format!("{} {obstacle}", node.profile.name));
+            .map(|(node, obstacle)| scp_model::texts::node_with_obstacle(&node.profile.name, obstacle));
 
         let detail = texts::application_not_deployed_too_few(&what);
         let first = obstacles.iter().find_map(|(node, obstacle)| remedy(self.state, node, obstacle));

@@ -134,7 +134,10 @@ pub(super) fn check_bindings(
 
 fn stored<'a>(database: &'a mut Database, user: &str) -> Result<&'a mut String, String> {
     let user = Name::new(user).map_err(|error| error.to_string())?;
-    database.users.get_mut(&user).ok_or_else(|| format!("there is no user {user}"))
+    database
+        .users
+        .get_mut(&user)
+        .ok_or_else(|| scp_client::texts::there_is_no(&scp_model::texts::named_user(&user)).into())
 }
 
 fn rotate(database: &mut Database, user: &v1::DatabaseUser) -> Result<(), Text> {

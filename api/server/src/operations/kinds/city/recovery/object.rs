@@ -162,7 +162,9 @@ fn check_database(state: &State, id: ResourceId, choice: &RecoveryChoice) -> Res
         match obstacle_of_member(state, id, database, status, node, Room::of(state, node)) {
             // Ignore a missing root file system for the engine, because the city builds it when a database needs it.
             None | Some(Obstacle::NoRoot { .. }) => return Ok(()),
-            Some(obstacle) => first = first.or(Some(format!("{} {obstacle}", node.profile.name))),
+            Some(obstacle) => {
+                first = first.or(Some(scp_model::texts::node_with_obstacle(&node.profile.name, &obstacle)))
+            }
         }
     }
 

@@ -45,11 +45,11 @@ const WITH_A_WORD: &[fn(&dyn Display) -> Text] = &[
 /// No known cause has its parameter after this many words.
 const WORDS_MAX: usize = 8;
 
-/// A stored cause, with its codes if it is a known one. A detail after a colon stays English.
+/// A stored cause, with its codes if it is a known one. It may be followed by a colon and its own cause.
 pub(super) fn cause(stored: &str) -> Text {
     let with_detail = || {
         let (what, detail) = stored.split_once(": ")?;
-        Some(known(what)?.colon(&detail))
+        Some(known(what)?.colon(&cause(detail)))
     };
     known(stored).or_else(with_detail).unwrap_or_else(|| stored.into())
 }
@@ -88,8 +88,10 @@ mod tests {
     fn every_known_cause_gets_its_codes_back() {
         let fixed = FIXED.iter().map(|entry| entry());
         let with_a_word = WITH_A_WORD.iter().map(|entry| entry(&"n2"));
-        let others =
-            [texts::get_returned(&"/", &500), texts::vm_waits_for_image(&"debian").colon(&"no space")];
+        let others = [
+            texts::get_returned(&"/", &500),
+            texts::vm_waits_for_image(&"debian").colon(&texts::took_too_long()),
+        ];
 
         for text in fixed.chain(with_a_word).chain(others) {
             assert_eq!(cause(text.as_str()).codes(), text.codes());

@@ -41,7 +41,7 @@ impl Outcomes {
             for vm in vms {
                 let own = match &outcome {
                     Outcome::HaltedGuests(halted) if halted.contains(vm) => {
-                        Outcome::Failed(texts::guest_off_or_paused_because().into())
+                        Outcome::Failed(texts::guest_off_or_paused_because())
                     }
                     Outcome::HaltedGuests(_) => Outcome::Passed,
                     other => other.clone(),

@@ -42,7 +42,6 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
         .filter(|(_, schedule)| state.keys.rotation() > 0 && state.keys.is_old_folder(schedule.repository));
     for (resource, _) in exposed.take(WARNINGS_EACH) {
         let message = message::schedule_has_old_key(names.of(&resource.name, resource.id));
-        out.add_coded("backup_schedule_old_key", &message, &message::schedule_new_folder().english())
-            .about(resource.id);
+        out.add_coded("backup_schedule_old_key", &message, message::schedule_new_folder()).about(resource.id);
     }
 }

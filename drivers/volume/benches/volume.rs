@@ -148,7 +148,8 @@ fn enter() -> Result<()> {
     unshare.args(["sh", "-ec", r#"ip link set lo up; "$0""#]).arg(env::current_exe()?);
 
     // Use the same allocator setting as `scpd`.
-    let status = unshare.env(INSIDE, "1").env("MIMALLOC_PURGE_DELAY", "10000").status()?;
+    unshare.envs([("MIMALLOC_PURGE_DELAY", "10000"), ("MIMALLOC_ARENA_PURGE_MULT", "1")]);
+    let status = unshare.env(INSIDE, "1").status()?;
     if status.success() {
         Ok(())
     } else {

@@ -61,18 +61,18 @@ pub use write::VolumeWriter;
 /// keep its buffers.
 async fn return_memory() {
     const INTERVAL: std::time::Duration = std::time::Duration::from_secs(10);
+
+    // SAFETY: this is the C library's signature, and the function has no preconditions.
+    #[allow(unsafe_code, reason = "the C library's allocator has no safe interface")]
+    unsafe extern "C" {
+        safe fn malloc_trim(kept_bytes: usize) -> std::ffi::c_int;
+    }
+
     loop {
         tokio::time::sleep(INTERVAL).await;
-        #[allow(unsafe_code, reason = "the allocator has no safe call for this")]
-        // SAFETY: the functions have no preconditions.
-        unsafe {
-            unsafe extern "C" {
-                fn malloc_trim(kept_bytes: usize) -> std::ffi::c_int;
-            }
-            libmimalloc_sys::mi_collect(true);
-            // Also trim the C library's heap, from which `scpd` allocates large blocks.
-            malloc_trim(0);
-        }
+        mimalloc::collect(true);
+        // Also trim the C library's heap, from which `scpd` allocates large blocks.
+        malloc_trim(0);
     }
 }
 

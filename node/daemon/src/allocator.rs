@@ -3,7 +3,7 @@
 //! mimalloc keeps freed memory with the thread that allocated it, until that thread allocates again. The tasks of a backup or an
 //! upload move between threads, so with time every thread of the runtime would retain a full set of their buffers.
 
-#![allow(unsafe_code, reason = "an allocator and its options have no safe interface")]
+#![allow(unsafe_code, reason = "an allocator and the C library's options have no safe interface")]
 
 use std::{
     alloc::{GlobalAlloc, Layout, System},
@@ -11,7 +11,10 @@ use std::{
     time::Duration,
 };
 
-use mimalloc::MiMalloc;
+use mimalloc::{
+    MiMalloc,
+    sys::{mi_option_arena_purge_mult, mi_option_purge_delay},
+};
 
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator;
@@ -32,21 +35,22 @@ unsafe extern "C" {
 }
 
 /// Delay before freed memory is returned to the kernel, in milliseconds. Under load the memory is needed
-/// again immediately or at the next snapshot. With the default of 10 ms, returning memory and having it
+/// again immediately or at the next snapshot. With a delay of 10 ms, returning memory and having it
 /// zeroed again took a sixth of the CPU time.
 const PURGE_DELAY_MS: c_long = 10_000;
 
 /// Configures both heaps. Call it before any other thread starts.
 pub fn configure() {
-    // The number of `mi_option_purge_delay`, for which the crate has no name.
-    const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;
     const M_TRIM_THRESHOLD: c_int = -1;
     const M_MMAP_THRESHOLD: c_int = -3;
     const M_ARENA_MAX: c_int = -8;
 
+    // mimalloc's delay is the product of these two options.
+    mimalloc::option_set(mi_option_purge_delay, PURGE_DELAY_MS);
+    mimalloc::option_set(mi_option_arena_purge_mult, 1);
+
     // SAFETY: each call sets a number; they are not thread-safe, and there is no other thread yet.
     unsafe {
-        libmimalloc_sys::mi_option_set(PURGE_DELAY, PURGE_DELAY_MS);
         mallopt(M_ARENA_MAX, 1);
         // Raise these thresholds so that the large buffers of transfers are reused from the heap, instead of
         // each needing a new `mmap`.

@@ -1,9 +1,6 @@
 //! Hashes passwords, and derives keys from them, with Argon2id.
 
-use argon2::{
-    Algorithm, Argon2, Params, Version,
-    password_hash::{PasswordHasher, SaltString},
-};
+use argon2::{Algorithm, Argon2, Params, PasswordHasher, Version};
 use scp_client::input::text;
 
 /// The cost parameters of one password hash.
@@ -25,8 +22,8 @@ impl Default for PasswordCost {
 /// Hashes a normalised password into PHC format. Slow: do not call it on async threads.
 pub fn hash(cost: PasswordCost, password: &str) -> Result<String, String> {
     let password = text::password(password);
-    let salt = SaltString::encode_b64(&rand::random::<[u8; 16]>()).map_err(|error| error.to_string())?;
-    let hash = hasher(cost)?.hash_password(password.as_bytes(), &salt);
+    let salt: [u8; 16] = rand::random();
+    let hash = hasher(cost)?.hash_password_with_salt(password.as_bytes(), &salt);
     hash.map(|hash| hash.to_string()).map_err(|error| error.to_string())
 }
 

@@ -6,10 +6,7 @@ use std::{
     time::Duration,
 };
 
-use argon2::{
-    Argon2,
-    password_hash::{PasswordHash, PasswordVerifier},
-};
+use argon2::{Argon2, PasswordHash, PasswordVerifier};
 pub use scp_backend::password::{PasswordCost, hash, key};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},

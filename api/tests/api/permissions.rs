@@ -55,7 +55,7 @@ impl Row {
             target: words
                 .next()
                 .expect("a path")
-                .replace("CHUNK", &format!("{:x}", Sha256::digest("some disk"))),
+                .replace("CHUNK", &data_encoding::HEXLOWER.encode(&Sha256::digest("some disk"))),
             body: words.next().unwrap_or_default().to_owned(),
             told: told.map(str::to_owned),
         }

@@ -81,7 +81,8 @@ async fn an_administrator_reads_a_guarded_project_only_after_two_approvers_agree
 #[tokio::test]
 async fn the_rule_holds_without_a_quorum_and_for_reads_that_are_not_audited() {
     let city = guarded().await;
-    let chunk = format!("/v1/images/debian/pieces/{:x}", Sha256::digest("some disk"));
+    let chunk =
+        format!("/v1/images/debian/pieces/{}", data_encoding::HEXLOWER.encode(&Sha256::digest("some disk")));
     served(city.get("member", &chunk).await);
     opened(city.get("admin", &chunk).await);
     city.cluster.set_quorum(false);

@@ -3,13 +3,8 @@
 //! The library is generic, so it is compiled in the crate that calls it, and encrypts about 1 MB a second unless that crate is
 //! optimised. These functions are not generic: a debug build optimises this crate instead of all of `scp-database`.
 
-use chacha20poly1305::{
-    KeyInit, XChaCha20Poly1305,
-    aead::{
-        Payload,
-        stream::{DecryptorBE32, EncryptorBE32},
-    },
-};
+use aead_stream::{DecryptorBE32, EncryptorBE32};
+use chacha20poly1305::{KeyInit, XChaCha20Poly1305, aead::Payload};
 
 pub const NONCE_BYTES: usize = 19;
 

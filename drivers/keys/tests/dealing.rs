@@ -12,7 +12,7 @@ use std::{
 
 use async_trait::async_trait;
 use futures::FutureExt;
-use rand::{Rng, SeedableRng, rngs::StdRng, seq::IteratorRandom};
+use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IteratorRandom};
 use scp_host::keys::VolumeKey;
 use scp_keys::{City, Custody, Dealer, Part, Share, View};
 use scp_model::{
@@ -317,7 +317,7 @@ impl Simulation {
     fn check_disks(&mut self) {
         let model = self.model();
         let Some(needed) = model.dealing().map(|dealing| usize::from(dealing.threshold)) else { return };
-        let disks = model.holders().into_iter().choose_multiple(&mut model.rng, needed);
+        let disks = model.holders().into_iter().sample(&mut model.rng, needed);
         let custody = self.after_power_cut(&disks).expect("enough shares are left");
         self.assert_has_all_keys(&custody);
         assert!(self.after_power_cut(&disks[1..]).is_none());

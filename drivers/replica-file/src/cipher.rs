@@ -3,7 +3,7 @@
 
 use aes::{
     Aes256, Block,
-    cipher::{BlockDecrypt, BlockEncrypt, KeyInit, inout::InOutBuf},
+    cipher::{BlockCipherDecrypt, BlockCipherEncrypt, KeyInit, inout::InOutBuf},
 };
 
 use crate::{

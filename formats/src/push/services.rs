@@ -1,6 +1,6 @@
 //! The databases and shares of an application.
 
-use rand::Rng;
+use rand::RngExt;
 use scp_client::v1::{
     self, AppBind, AppMount, Database, DatabaseChange, DatabaseCreate, DatabaseUser, Resource, Volume,
     VolumeChange, VolumeCreate,

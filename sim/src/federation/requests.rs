@@ -74,7 +74,7 @@ fn contents(city: &str, image: &str) -> String {
 
 /// The digest of an image, which is also that of its only chunk.
 pub(super) fn digest(city: &str, image: &str) -> String {
-    format!("{:x}", Sha256::digest(contents(city, image)))
+    scp_model::Digest(Sha256::digest(contents(city, image)).into()).to_string()
 }
 
 impl OwnRequest {

@@ -9,7 +9,7 @@
 use std::{fmt::Display, sync::atomic::Ordering, time::Duration};
 
 use bytes::Bytes;
-use rand::Rng;
+use rand::RngExt;
 use reqwest::{Method, RequestBuilder, Response, StatusCode, Url, header};
 use scp_model::{RequestId, backoff::Backoff};
 use serde::{Serialize, de::DeserializeOwned};

@@ -197,7 +197,7 @@ fn finished(said: Option<&str>, key: &str, comment: &str) -> Result<String, KeyE
 
     let inside = PublicKey::from_bytes(&bytes).map_err(|_| KeyError::Damaged)?;
     if let KeyData::Rsa(rsa) = inside.key_data() {
-        let bits = rsa.n.as_positive_bytes().map_or(0, |bytes| 8 * bytes.len());
+        let bits = 8 * rsa.n().as_bytes().len();
         if bits < RSA_BITS_MIN {
             return Err(KeyError::Weak(bits));
         }

@@ -1,5 +1,6 @@
 //! Validates the request for a new VM, and converts it to a command.
 
+use base64ct::{Base64ShaCrypt, Encoding as _};
 use data_encoding::BASE64;
 use scp_model::{
     ImageId, Kind, ProjectId, Resources, Text, VmId,
@@ -15,7 +16,7 @@ use scp_model::{
     volume::{AttachedVolume, REPLICAS, VmDisk, Volume},
 };
 use scp_state::State;
-use sha_crypt::{Sha512Params, sha512_crypt_b64};
+use sha_crypt::{Algorithm, Params, PasswordHasher as _, ShaCrypt};
 use sha2::{Digest, Sha256};
 
 use super::{hardware, network::vm_network, resource::Look};
@@ -279,8 +280,22 @@ pub fn password_hash(vm: VmId, password: Option<&str>, invalid: &mut Invalid) ->
     }
 
     let salt = data_encoding::HEXLOWER.encode(&Sha256::digest(vm.0.as_bytes())[..8]);
-    let hash = sha512_crypt_b64(password.as_bytes(), salt.as_bytes(), &Sha512Params::default());
-    Some(format!("$6${salt}${}", hash.expect("the default number of rounds is valid")))
+    Some(sha512_crypt(password, &salt))
+}
+
+/// Hashes as crypt(3) does for `$6$SALT`. The salt is 16 letters or digits.
+fn sha512_crypt(password: &str, salt: &str) -> String {
+    /// The number of rounds of a hash that states none.
+    const IMPLIED_ROUNDS: u32 = 5_000;
+
+    // The library encodes the salt that it is given, and always states the rounds.
+    let decoded_salt = Base64ShaCrypt::decode_vec(salt).expect("16 letters or digits encode 12 bytes");
+    let rounds = Params::new(IMPLIED_ROUNDS).expect("the number of rounds is valid");
+    let hasher = ShaCrypt::new(Algorithm::Sha512Crypt, rounds);
+    let hash = hasher.hash_password_with_salt(password.as_bytes(), &decoded_salt).expect("the salt is valid");
+
+    let (_, checksum) = hash.as_str().rsplit_once('$').expect("a hash has fields");
+    format!("$6${salt}${checksum}")
 }
 
 #[cfg(test)]

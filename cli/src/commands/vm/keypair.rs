@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use rand::TryRngCore;
+use rand::TryRng;
 use scp_client::v1;
 
 use crate::{
@@ -135,7 +135,7 @@ fn generate(path: &Path, name: &str) -> Result<String> {
     }
 
     let mut secret = [0u8; 32];
-    rand::rngs::OsRng
+    rand::rngs::SysRng
         .try_fill_bytes(&mut secret)
         .map_err(|error| CliError::failed(format!("the system gives no randomness: {error}")))?;
 

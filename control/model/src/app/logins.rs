@@ -48,7 +48,8 @@ impl ClientLogin {
     /// The login of a client that has answered [`CHALLENGE`] by `mysql_native_password`.
     pub fn from_response(user: &str, response: &[u8]) -> Self {
         let digest = Sha1::new().chain_update(user).chain_update([0]).chain_update(response).finalize();
-        Self { user: clipped(user), fingerprint: format!("{digest:x}") }
+        let fingerprint = digest.iter().map(|byte| format!("{byte:02x}")).collect();
+        Self { user: clipped(user), fingerprint }
     }
 }
 

@@ -11,6 +11,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use digest_io::IoWrapper;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -150,9 +151,9 @@ impl Copier<'_> {
 }
 
 fn digest(mut file: File) -> io::Result<[u8; 32]> {
-    let mut hash = Sha256::new();
+    let mut hash = IoWrapper(Sha256::new());
     io::copy(&mut file, &mut hash)?;
-    Ok(hash.finalize().into())
+    Ok(hash.0.finalize().into())
 }
 
 #[cfg(test)]

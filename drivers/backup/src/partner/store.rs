@@ -18,6 +18,7 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
+use digest_io::IoWrapper;
 use scp_host::file::{found, ignore_missing, names, replace, sync_dir};
 use scp_model::{
     Digest, Name, Timestamp,
@@ -376,9 +377,9 @@ pub(super) fn remove(path: &Path, used: &mut u64) -> io::Result<()> {
 }
 
 fn digest_of(path: &Path) -> io::Result<Digest> {
-    let mut hasher = Sha256::new();
+    let mut hasher = IoWrapper(Sha256::new());
     io::copy(&mut File::open(path)?, &mut hasher)?;
-    Ok(Digest(hasher.finalize().into()))
+    Ok(Digest(hasher.0.finalize().into()))
 }
 
 pub(super) fn modified(metadata: &Metadata) -> io::Result<Timestamp> {

@@ -151,7 +151,7 @@ async fn a_folder_collects_no_keys_and_opens_with_more_than_twenty() {
     for number in 0..400 {
         other["username"] = format!("user {number}").into();
         let text = other.to_string();
-        fs::write(keys.join(format!("{:x}", Sha256::digest(&text))), text).expect("writes");
+        fs::write(keys.join(data_encoding::HEXLOWER.encode(&Sha256::digest(&text))), text).expect("writes");
     }
     let ours = fs::read_dir(&keys).expect("lists").flatten().map(|entry| entry.path());
     let mut ours: Vec<_> =

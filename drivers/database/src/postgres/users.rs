@@ -33,7 +33,8 @@ impl Role {
 
 /// The role as which the proxy logs in for clients that have the former password.
 pub(crate) fn former_role(user: &str) -> String {
-    format!("{FORMER_PREFIX}{user:.32}_{:.16x}", Sha256::digest(user))
+    let digest = data_encoding::HEXLOWER.encode(&Sha256::digest(user)[..8]);
+    format!("{FORMER_PREFIX}{user:.32}_{digest}")
 }
 
 /// The statements that bring a user's roles to the desired state, in one transaction. Roles that stay are

@@ -10,8 +10,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use digest_io::IoWrapper;
+use scp_model::Digest;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use sha2::{Digest, Sha256};
+use sha2::{Digest as _, Sha256};
 
 use crate::tool::Context;
 
@@ -61,9 +63,9 @@ impl Entry {
             Ok(found) if found.is_dir() => Ok(Self::Directory),
             Ok(found) if found.is_symlink() => Ok(Self::Link(StoredPath(fs::read_link(path)?))),
             Ok(found) if found.is_file() => {
-                let mut hash = Sha256::new();
+                let mut hash = IoWrapper(Sha256::new());
                 io::copy(&mut BufReader::with_capacity(1 << 16, File::open(path)?), &mut hash)?;
-                let sha256 = format!("{:x}", hash.finalize());
+                let sha256 = Digest(hash.0.finalize().into()).to_string();
                 Ok(Self::File { sha256, is_executable: found.mode() & 0o111 != 0 })
             }
             Ok(_) => Ok(Self::Special),

@@ -6,6 +6,8 @@ use std::{
     process::{Command, ExitCode},
 };
 
+/// The oldest major version of Node.js that builds the console, as under `engines` in `package.json`.
+const NODE_MAJOR_MIN: u32 = 26;
 const LOCK: &str = "package-lock.json";
 const MANUAL: &str = "../docs";
 /// The source files and directories from which the console's bundle is built.
@@ -24,6 +26,8 @@ fn main() -> ExitCode {
 }
 
 fn build(out: &Path) -> io::Result<()> {
+    require_node()?;
+
     let source = out.join("source");
     let bundle = out.join("bundle");
     for directory in [source.join("src"), out.join("docs"), bundle.clone()].iter().filter(|it| it.exists()) {
@@ -63,6 +67,34 @@ fn build(out: &Path) -> io::Result<()> {
     fs::write(out.join("files.rs"), format!("&[\n{}]\n", names.iter().map(row).collect::<String>()))
 }
 
+fn require_node() -> io::Result<()> {
+    let output =
+        Command::new("node").arg("--version").output().map_err(|error| not_started("node", &error))?;
+    let printed = String::from_utf8_lossy(&output.stdout);
+    let version = printed.trim().trim_start_matches('v');
+
+    match version.split('.').next().and_then(|major| major.parse::<u32>().ok()) {
+        Some(major) if major >= NODE_MAJOR_MIN => Ok(()),
+        Some(_) => Err(unusable_node(&format!("the first `node` in PATH is Node.js {version}"))),
+        None => Err(unusable_node(&format!("`node --version` printed {version:?} ({})", output.status))),
+    }
+}
+
+fn not_started(program: &str, error: &io::Error) -> io::Error {
+    if error.kind() == io::ErrorKind::NotFound {
+        unusable_node(&format!("there is no `{program}` in PATH"))
+    } else {
+        io::Error::other(format!("{program} cannot be started: {error}"))
+    }
+}
+
+fn unusable_node(fault: &str) -> io::Error {
+    io::Error::other(format!(
+        "{fault}. Install Node.js {NODE_MAJOR_MIN} or later, with npm, from https://nodejs.org/en/download. \
+         The packages of Debian 12 and 13 are too old"
+    ))
+}
+
 fn copy(from: &Path, to: &Path) -> io::Result<()> {
     if !from.is_dir() {
         return fs::write(to, fs::read(from)?);
@@ -81,9 +113,6 @@ fn run(command: &mut Command, directory: &Path) -> io::Result<()> {
     match command.current_dir(directory).stdout(io::stderr()).status() {
         Ok(status) if status.success() => Ok(()),
         Ok(status) => Err(io::Error::other(format!("{program} failed ({status}); its messages are above"))),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Err(io::Error::other(format!(
-            "{program} is not installed. Install Node.js 18 or later, with npm. On Debian, as root: apt-get install npm"
-        ))),
-        Err(error) => Err(error),
+        Err(error) => Err(not_started(&program, &error)),
     }
 }

@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use fuser::{Filesystem, Notifier, Session, SessionACL};
+use fuser::{Config, Filesystem, Notifier, Session, SessionACL};
 use rustix::{
     io::Errno,
     mount::{MountFlags, UnmountFlags},
@@ -75,7 +75,7 @@ impl Daemon {
             probes.incoming().flatten().for_each(|mut probe| drop(probe.write(b"\n")))
         });
 
-        let mut session = Session::from_fd(filesystem, device, SessionACL::All);
+        let session = Session::from_fd(filesystem, device, SessionACL::All, Config::default())?;
         kernel.get_or_init(|| session.notifier());
         session.run()
     }

@@ -130,7 +130,7 @@ async fn a_share_that_does_not_answer_blocks_neither_the_driver_nor_a_removal() 
     let mut app = node.app(Runtime::Static, &[]);
     let dir = share(&node, &mut app, "uploads", "uploads");
     // The FUSE session is never run, so every access to the share blocks.
-    let _session = fuser::Session::new(EmptyShare, &dir, &[fuser::MountOption::AllowOther]).unwrap();
+    let _session = fuser::Session::new(EmptyShare, &dir, &open_to_all_users()).unwrap();
     node.ensure(&app).await;
 
     let jobs = format!("pgrep -P {} -f MountShare || true", node.supervisor(&app).as_raw_nonzero());
@@ -152,7 +152,7 @@ async fn an_instance_whose_share_has_died_becomes_absent() {
     let node = Node::new();
     let mut app = node.app(Runtime::Static, &[]);
     let dir = share(&node, &mut app, "uploads", "");
-    let _session = fuser::spawn_mount2(EmptyShare, &dir, &[fuser::MountOption::AllowOther]).unwrap();
+    let _session = fuser::spawn_mount(EmptyShare, &dir, &open_to_all_users()).unwrap();
     node.start(&app).await;
     rustix::mount::unmount(&dir, rustix::mount::UnmountFlags::FORCE | rustix::mount::UnmountFlags::DETACH)
         .unwrap();
@@ -162,10 +162,22 @@ async fn an_instance_whose_share_has_died_becomes_absent() {
     node.start(&app).await;
 }
 
+fn open_to_all_users() -> fuser::Config {
+    let mut config = fuser::Config::default();
+    config.acl = fuser::SessionACL::All;
+    config
+}
+
 struct EmptyShare;
 
 impl fuser::Filesystem for EmptyShare {
-    fn getattr(&mut self, _: &fuser::Request<'_>, ino: u64, _: Option<u64>, reply: fuser::ReplyAttr) {
+    fn getattr(
+        &self,
+        _: &fuser::Request,
+        ino: fuser::INodeNo,
+        _: Option<fuser::FileHandle>,
+        reply: fuser::ReplyAttr,
+    ) {
         let time = std::time::UNIX_EPOCH;
         let attributes = fuser::FileAttr {
             ino,

@@ -3,14 +3,16 @@
 //! The file `DISK-OFFSET-LENGTH` exists for any range of a disk, so that `scpd` parses no partition table. Writes, which replay a
 //! journal, stay in memory. Like that of a [backup's view](super::view), the mount has no path, and ends with its descriptor.
 
-use std::{collections::HashMap, ffi::OsStr, io, ops::Range, os::fd::OwnedFd, time::UNIX_EPOCH};
+use std::{collections::HashMap, ffi::OsStr, io, ops::Range, os::fd::OwnedFd, sync::Mutex, time::UNIX_EPOCH};
 
 use bytes::Bytes;
 use fuser::{
-    FUSE_ROOT_ID, FileAttr, FileType, Filesystem, ReplyAttr, ReplyData, ReplyDirectory, ReplyEntry,
-    ReplyOpen, ReplyWrite, Request, consts::FOPEN_KEEP_CACHE,
+    Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo, InitFlags,
+    KernelConfig, LockOwner, OpenFlags, ReplyAttr, ReplyData, ReplyDirectory, ReplyEntry, ReplyOpen,
+    ReplyWrite, Request, WriteFlags,
 };
-use rustix::{io::Errno, mount::MountAttrFlags};
+use rustix::mount::MountAttrFlags;
+use scp_host::lock;
 use tokio::sync::mpsc;
 
 use super::view::{TTL, attributes, mount_detached};
@@ -21,7 +23,7 @@ const BLOCK_BYTES: u64 = 4096;
 const OVERLAY_BYTES_MAX: u64 = 256 << 20;
 /// Maximum number of files, which is far more than a VM has partitions.
 const FILES_MAX: usize = 4096;
-const FIRST_FILE: u64 = FUSE_ROOT_ID + 1;
+const FIRST_FILE: u64 = INodeNo::ROOT.0 + 1;
 
 #[async_trait::async_trait]
 pub trait DiskSource: Sync {
@@ -71,7 +73,7 @@ impl DiskView {
     pub fn mount(sizes: Vec<u64>) -> io::Result<(Self, OwnedFd)> {
         // A queue of one request is enough, because the programs that read the view run one at a time.
         let (sender, requests) = mpsc::channel(1);
-        let server = Server { sizes, files: Vec::new(), requests: sender };
+        let server = Server { sizes, files: Mutex::default(), requests: sender };
         let mount = mount_detached(server, &["allow_other"], MountAttrFlags::MOUNT_ATTR_NOEXEC)?;
         Ok((Self { requests, overlay: HashMap::new() }, mount))
     }
@@ -126,31 +128,33 @@ impl DiskView {
 struct Server {
     sizes: Vec<u64>,
     /// Files by inode number, starting at [`FIRST_FILE`].
-    files: Vec<Extent>,
+    files: Mutex<Vec<Extent>>,
     requests: mpsc::Sender<Transfer>,
 }
 
 impl Server {
-    fn inode_of(&mut self, name: &str) -> Option<u64> {
+    fn inode_of(&self, name: &str) -> Option<u64> {
         let numbers = name.split('-').map(|part| part.parse().ok()).collect::<Option<Vec<u64>>>()?;
         let [disk, offset, length] = numbers[..] else { return None };
         let file = Extent { disk: disk as usize, offset, length };
         let fits = offset.checked_add(length)? <= *self.sizes.get(file.disk)?;
-        if fits && self.files.len() < FILES_MAX && !self.files.contains(&file) {
-            self.files.push(file);
+
+        let mut files = lock(&self.files);
+        if fits && files.len() < FILES_MAX && !files.contains(&file) {
+            files.push(file);
         }
 
-        Some(self.files.iter().position(|known| *known == file)? as u64 + FIRST_FILE)
+        Some(files.iter().position(|known| *known == file)? as u64 + FIRST_FILE)
     }
 
     fn file(&self, inode: u64) -> Option<Extent> {
-        self.files.get(inode.checked_sub(FIRST_FILE)? as usize).copied()
+        lock(&self.files).get(inode.checked_sub(FIRST_FILE)? as usize).copied()
     }
 
     /// The part of a request that lies inside its file.
-    fn extent(&self, inode: u64, offset: i64, length: u64) -> Option<Extent> {
+    fn extent(&self, inode: u64, offset: u64, length: u64) -> Option<Extent> {
         let file = self.file(inode)?;
-        let offset = file.length.min(offset as u64);
+        let offset = file.length.min(offset);
         Some(Extent {
             disk: file.disk,
             offset: file.offset + offset,
@@ -167,35 +171,41 @@ impl Server {
 }
 
 impl Filesystem for Server {
-    fn lookup(&mut self, _: &Request<'_>, _: u64, name: &OsStr, reply: ReplyEntry) {
+    fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
+        // The view serves one transfer at a time, so it takes the parts of a direct one in order.
+        config.remove_capabilities(InitFlags::FUSE_ASYNC_DIO);
+        Ok(())
+    }
+
+    fn lookup(&self, _: &Request, _: INodeNo, name: &OsStr, reply: ReplyEntry) {
         match name.to_str().and_then(|name| self.inode_of(name)) {
-            Some(inode) => reply.entry(&TTL, &self.attributes(inode), 0),
-            None => reply.error(Errno::NOENT.raw_os_error()),
+            Some(inode) => reply.entry(&TTL, &self.attributes(inode), Generation(0)),
+            None => reply.error(Errno::ENOENT),
         }
     }
 
-    fn getattr(&mut self, _: &Request<'_>, inode: u64, _: Option<u64>, reply: ReplyAttr) {
+    fn getattr(&self, _: &Request, INodeNo(inode): INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
         reply.attr(&TTL, &self.attributes(inode));
     }
 
-    fn readdir(&mut self, _: &Request<'_>, _: u64, _: u64, _: i64, reply: ReplyDirectory) {
+    fn readdir(&self, _: &Request, _: INodeNo, _: FileHandle, _: u64, reply: ReplyDirectory) {
         reply.ok();
     }
 
     /// Keeps the kernel's cache across opens, because each run of a program reads the same metadata again.
-    fn open(&mut self, _: &Request<'_>, _: u64, _: i32, reply: ReplyOpen) {
-        reply.opened(0, FOPEN_KEEP_CACHE);
+    fn open(&self, _: &Request, _: INodeNo, _: OpenFlags, _: bool, reply: ReplyOpen) {
+        reply.opened(FileHandle(0), FopenFlags::FOPEN_KEEP_CACHE);
     }
 
     fn read(
-        &mut self,
-        _: &Request<'_>,
-        inode: u64,
-        _: u64,
-        offset: i64,
+        &self,
+        _: &Request,
+        INodeNo(inode): INodeNo,
+        _: FileHandle,
+        offset: u64,
         size: u32,
-        _: i32,
-        _: Option<u64>,
+        _: OpenFlags,
+        _: Option<LockOwner>,
         reply: ReplyData,
     ) {
         if let Some(extent) = self.extent(inode, offset, size.into()) {
@@ -204,15 +214,15 @@ impl Filesystem for Server {
     }
 
     fn write(
-        &mut self,
-        _: &Request<'_>,
-        inode: u64,
-        _: u64,
-        offset: i64,
+        &self,
+        _: &Request,
+        INodeNo(inode): INodeNo,
+        _: FileHandle,
+        offset: u64,
         data: &[u8],
-        _: u32,
-        _: i32,
-        _: Option<u64>,
+        _: WriteFlags,
+        _: OpenFlags,
+        _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
         let length = data.len() as u64;

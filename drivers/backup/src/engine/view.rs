@@ -13,7 +13,7 @@ use std::{
     io,
     os::fd::{AsRawFd, OwnedFd},
     sync::{
-        Arc,
+        Arc, Mutex,
         atomic::{AtomicU64, Ordering},
     },
     time::{Duration, SystemTime, UNIX_EPOCH},
@@ -21,17 +21,16 @@ use std::{
 
 use bytes::Bytes;
 use fuser::{
-    FileAttr, FileType, Filesystem, ReplyAttr, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyOpen,
-    Request, Session, SessionACL, consts::FOPEN_DIRECT_IO,
+    Config, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo, InitFlags,
+    KernelConfig, LockOwner, OpenFlags, ReplyAttr, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry,
+    ReplyOpen, Request, Session, SessionACL,
 };
 use futures::TryStreamExt;
-use rustix::{
-    io::Errno,
-    mount::{
-        FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsconfig_set_flag, fsconfig_set_string,
-        fsmount, fsopen,
-    },
+use rustix::mount::{
+    FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsconfig_set_flag, fsconfig_set_string,
+    fsmount, fsopen,
 };
+use scp_host::lock;
 use tokio::{sync::mpsc, task::JoinSet, time::timeout};
 
 use super::{
@@ -76,7 +75,7 @@ struct Read {
 
 /// Serves a file system on a thread, which ends when the returned mount is closed. `options` are those of FUSE.
 pub(super) fn mount_detached(
-    server: impl Filesystem + Send + 'static,
+    server: impl Filesystem,
     options: &[&str],
     flags: MountAttrFlags,
 ) -> io::Result<OwnedFd> {
@@ -94,13 +93,13 @@ pub(super) fn mount_detached(
     // The thread's result is not checked, because a failed FUSE session causes errors in the program that reads the mount.
     std::thread::Builder::new()
         .name("backup-view".into())
-        .spawn(move || Session::from_fd(server, device, SessionACL::All).run())?;
+        .spawn(move || Session::from_fd(server, device, SessionACL::All, Config::default())?.run())?;
     Ok(mount)
 }
 
 pub(super) fn attributes(ino: u64, kind: FileType, size: u64, time: SystemTime) -> FileAttr {
     FileAttr {
-        ino,
+        ino: INodeNo(ino),
         size,
         blocks: size.div_ceil(512),
         atime: time,
@@ -122,7 +121,12 @@ impl View {
     /// Mounts the tree. Returns the view, and the mount's file descriptor.
     pub(super) fn mount(tree: Arc<Tree>) -> io::Result<(Self, OwnedFd)> {
         let (sender, opened) = mpsc::channel(QUEUE_MAX);
-        let server = Server { tree: tree.clone(), opened: sender, handles: HashMap::new(), last_handle: 0 };
+        let server = Server {
+            tree: tree.clone(),
+            opened: sender,
+            handles: Mutex::default(),
+            next_handle: AtomicU64::new(1),
+        };
         let mount = mount_detached(server, &[], MountAttrFlags::MOUNT_ATTR_RDONLY)?;
         Ok((Self { tree, opened, tasks: JoinSet::new(), failed: Vec::new() }, mount))
     }
@@ -237,8 +241,8 @@ fn entry_of(inode: u64) -> Entry {
 struct Server {
     tree: Arc<Tree>,
     opened: mpsc::Sender<OpenFile>,
-    handles: HashMap<u64, mpsc::Sender<Read>>,
-    last_handle: u64,
+    handles: Mutex<HashMap<FileHandle, mpsc::Sender<Read>>>,
+    next_handle: AtomicU64,
 }
 
 impl Server {
@@ -251,63 +255,77 @@ impl Server {
 }
 
 impl Filesystem for Server {
-    fn lookup(&mut self, _: &Request<'_>, parent: u64, name: &OsStr, reply: ReplyEntry) {
+    fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
+        // A source is a stream, so the parts of a large read must arrive one by one.
+        config.remove_capabilities(InitFlags::FUSE_ASYNC_DIO);
+        Ok(())
+    }
+
+    fn lookup(&self, _: &Request, INodeNo(parent): INodeNo, name: &OsStr, reply: ReplyEntry) {
         match name.to_str().and_then(|name| self.tree.lookup(entry_of(parent), name)) {
-            Some(entry) => reply.entry(&TTL, &self.attributes(entry), 0),
-            None => reply.error(Errno::NOENT.raw_os_error()),
+            Some(entry) => reply.entry(&TTL, &self.attributes(entry), Generation(0)),
+            None => reply.error(Errno::ENOENT),
         }
     }
 
-    fn getattr(&mut self, _: &Request<'_>, ino: u64, _: Option<u64>, reply: ReplyAttr) {
+    fn getattr(&self, _: &Request, INodeNo(ino): INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
         reply.attr(&TTL, &self.attributes(entry_of(ino)));
     }
 
-    fn readdir(&mut self, _: &Request<'_>, ino: u64, _: u64, offset: i64, mut reply: ReplyDirectory) {
+    fn readdir(
+        &self,
+        _: &Request,
+        INodeNo(ino): INodeNo,
+        _: FileHandle,
+        offset: u64,
+        mut reply: ReplyDirectory,
+    ) {
         for ((name, entry), next) in self.tree.list(entry_of(ino), offset as usize).zip(offset + 1..) {
-            if reply.add(inode(entry), next, self.attributes(entry).kind, name) {
+            if reply.add(INodeNo(inode(entry)), next, self.attributes(entry).kind, name) {
                 break;
             }
         }
         reply.ok();
     }
 
-    fn open(&mut self, _: &Request<'_>, ino: u64, _: i32, reply: ReplyOpen) {
+    fn open(&self, _: &Request, INodeNo(ino): INodeNo, _: OpenFlags, _: bool, reply: ReplyOpen) {
         let (sender, reads) = mpsc::channel(QUEUE_MAX);
         // If the view has been dropped, the send fails and so do the file's reads.
         let _ = self.opened.blocking_send(OpenFile { entry: entry_of(ino), reads, first: None });
-        self.last_handle += 1;
-        self.handles.insert(self.last_handle, sender);
-        reply.opened(self.last_handle, FOPEN_DIRECT_IO);
+
+        let handle = FileHandle(self.next_handle.fetch_add(1, Ordering::Relaxed));
+        lock(&self.handles).insert(handle, sender);
+        reply.opened(handle, FopenFlags::FOPEN_DIRECT_IO);
     }
 
     fn read(
-        &mut self,
-        _: &Request<'_>,
-        _: u64,
-        handle: u64,
-        offset: i64,
+        &self,
+        _: &Request,
+        _: INodeNo,
+        handle: FileHandle,
+        offset: u64,
         size: u32,
-        _: i32,
-        _: Option<u64>,
+        _: OpenFlags,
+        _: Option<LockOwner>,
         reply: ReplyData,
     ) {
         // If the read cannot be passed on, its reply is dropped, which reports EIO to restic.
-        if let Some(file) = self.handles.get(&handle) {
-            let _ = file.blocking_send(Read { offset: offset as u64, length: size as usize, reply });
+        if let Some(file) = lock(&self.handles).get(&handle) {
+            let _ = file.blocking_send(Read { offset, length: size as usize, reply });
         }
     }
 
     fn release(
-        &mut self,
-        _: &Request<'_>,
-        _: u64,
-        handle: u64,
-        _: i32,
-        _: Option<u64>,
+        &self,
+        _: &Request,
+        _: INodeNo,
+        handle: FileHandle,
+        _: OpenFlags,
+        _: Option<LockOwner>,
         _: bool,
         reply: ReplyEmpty,
     ) {
-        self.handles.remove(&handle);
+        lock(&self.handles).remove(&handle);
         reply.ok();
     }
 }

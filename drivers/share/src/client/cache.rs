@@ -9,7 +9,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use fuser::Notifier;
+use fuser::{INodeNo, Notifier};
 use nfs3_types::nfs3::fattr3;
 use scp_host::lock;
 use tokio::{task::spawn_blocking, time::Instant};
@@ -79,8 +79,8 @@ impl Cache {
 
         // Ignore errors: an invalidation fails if the kernel has already forgotten the file.
         match stale {
-            Stale::Attributes => drop(kernel.inval_inode(inode, -1, 0)),
-            Stale::Everything => drop(spawn_blocking(move || kernel.inval_inode(inode, 0, 0)).await),
+            Stale::Attributes => drop(kernel.inval_inode(INodeNo(inode), -1, 0)),
+            Stale::Everything => drop(spawn_blocking(move || kernel.inval_inode(INodeNo(inode), 0, 0)).await),
         }
         sizes.update(inode, size).await;
     }

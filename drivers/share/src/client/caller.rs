@@ -1,4 +1,7 @@
-//! The thread that has sent a request. fuser does not pass interrupts on, so its signals are read from `/proc`.
+//! The thread that has sent a request.
+//!
+//! Its signals are read from `/proc`. FUSE's interrupts cannot replace that: the kernel sends one for a request, at the first
+//! signal, and does not say whether that signal or a later one is fatal.
 
 use std::{fs, time::Duration};
 
@@ -15,6 +18,8 @@ const EXIT_WAIT: Duration = Duration::from_secs(30);
 /// The kernel's task flags for a process that is exiting, and for one that was killed by a signal.
 const PF_EXITING: u64 = 0x4;
 const PF_SIGNALED: u64 = 0x400;
+/// The kernel's invalid user and group id. Only the requests of an idmapped mount lack ids, and ours is not one.
+const NO_ID: u32 = u32::MAX;
 
 #[derive(Clone, Copy)]
 pub struct Caller {
@@ -24,8 +29,12 @@ pub struct Caller {
 }
 
 impl Caller {
-    pub fn of(request: &Request<'_>) -> Self {
-        Self { uid: request.uid(), gid: request.gid(), thread: request.pid() }
+    pub fn of(request: &Request) -> Self {
+        Self {
+            uid: request.uid().unwrap_or(NO_ID),
+            gid: request.gid().unwrap_or(NO_ID),
+            thread: request.pid(),
+        }
     }
 
     /// Returns when the caller has been killed. The kernel lets it exit only once its request is answered.
@@ -57,11 +66,6 @@ impl Caller {
             }
             earlier = pending;
         }
-    }
-
-    /// Whether the caller is in `flock`. The fuser crate does not distinguish `flock` from `fcntl` locks.
-    pub fn is_in_flock(self) -> bool {
-        self.read("syscall").split(' ').next().and_then(|number| number.parse().ok()) == Some(libc::SYS_flock)
     }
 
     async fn has_flag(self, flag: u64) -> bool {

@@ -2,11 +2,13 @@
 //!
 //! Every caller sees every file as its own.
 
-use std::{ffi::OsStr, os::unix::ffi::OsStrExt, path::Path, sync::Arc, time::SystemTime};
+use std::{ffi::OsStr, io, os::unix::ffi::OsStrExt, path::Path, sync::Arc, time::SystemTime};
 
 use fuser::{
-    FileAttr, FileType, Filesystem, KernelConfig, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
-    ReplyEmpty, ReplyEntry, ReplyLock, ReplyOpen, ReplyStatfs, ReplyWrite, Request, TimeOrNow, consts,
+    AccessFlags, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo, InitFlags,
+    KernelConfig, LockOwner, LockType, Mode, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate,
+    ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyLock, ReplyOpen, ReplyStatfs, ReplyWrite,
+    Request, SecurityContext, SetAttr, TimeOrNow, WriteFlags,
 };
 use futures::FutureExt;
 use nfs3_types::nfs3::{Nfs3Option, fattr3, ftype3, nfstime3, sattr3, set_atime, set_mtime};
@@ -17,7 +19,7 @@ use super::{
     cache::{self, Stale},
     caller::Caller,
     detached,
-    locks::{Kind, LOSSES, Lock, Range},
+    locks::{Call, Kind, LOSSES, Lock, Range},
     operations::{Entry, Name, Share},
     writes::Write,
 };
@@ -35,7 +37,7 @@ pub struct Mount {
 impl Caller {
     fn view(self, inode: u64, attributes: &fattr3) -> FileAttr {
         FileAttr {
-            ino: inode,
+            ino: INodeNo(inode),
             size: attributes.size,
             blocks: attributes.used / 512,
             atime: (&attributes.atime).into(),
@@ -73,8 +75,8 @@ fn permit(attributes: &fattr3, mask: i32) -> Result<()> {
 
 /// Returns the FUSE flags for an opened file. Appends bypass the page cache, because they must go to the
 /// file's end at the server, and the kernel's cached size may be stale.
-fn open_flags(flags: i32) -> u32 {
-    if flags & libc::O_APPEND == 0 { 0 } else { consts::FOPEN_DIRECT_IO }
+fn open_flags(flags: i32) -> FopenFlags {
+    if flags & libc::O_APPEND == 0 { FopenFlags::empty() } else { FopenFlags::FOPEN_DIRECT_IO }
 }
 
 fn name(parent: u64, name: &OsStr) -> Name {
@@ -106,7 +108,7 @@ macro_rules! spawn {
             };
             match result {
                 Ok($result) => $answer,
-                Err(error) => $reply.error(error.raw_os_error()),
+                Err(error) => $reply.error(fuser::Errno::from_i32(error.raw_os_error())),
             }
         }));
     }};
@@ -115,7 +117,7 @@ macro_rules! spawn {
 fn answer_entry(share: &Share, caller: Caller, name: Name, entry: Entry, reply: ReplyEntry) {
     let time = share.cache.time(caller.uid, &entry.attributes);
     share.inodes().remember(entry.inode, entry.handle, name, !time.is_zero());
-    reply.entry(&time, &caller.view(entry.inode, &entry.attributes), 0);
+    reply.entry(&time, &caller.view(entry.inode, &entry.attributes), Generation(0));
 }
 
 fn answer_attributes(share: &Share, caller: Caller, inode: u64, attributes: &fattr3, reply: ReplyAttr) {
@@ -148,12 +150,12 @@ fn may_write(flags: i32) -> bool {
     flags & libc::O_ACCMODE != libc::O_RDONLY
 }
 
-/// Converts an `fcntl` lock type. Returns `None` for an unlock.
-fn lock_kind(kind: i32) -> Option<Kind> {
+/// Converts a lock type. Returns `None` for an unlock.
+fn lock_kind(kind: LockType) -> Option<Kind> {
     match kind {
-        libc::F_RDLCK => Some(Kind::Shared),
-        libc::F_WRLCK => Some(Kind::Exclusive),
-        _ => None,
+        LockType::Read => Some(Kind::Shared),
+        LockType::Write => Some(Kind::Exclusive),
+        LockType::Unlock => None,
     }
 }
 
@@ -161,31 +163,57 @@ impl Mount {
     pub fn new(share: Arc<Share>, runtime: Handle) -> Self {
         Self { share, runtime }
     }
+
+    /// Takes or releases a lock. `waiting` is the call that waits for the lock; with `None`, a conflict fails at once.
+    fn set_lock(
+        &self,
+        request: &Request,
+        lock: Lock,
+        kind: LockType,
+        waiting: Option<Call>,
+        reply: ReplyEmpty,
+    ) {
+        spawn!(
+            self,
+            request,
+            reply,
+            |share, caller| match (lock_kind(kind), waiting) {
+                (Some(kind), Some(call)) => share.lock(lock, kind, call, caller).await,
+                (Some(kind), None) => share.try_lock(lock, kind).await,
+                (None, _) => share.unlock(lock).await,
+            },
+            |()| reply.ok()
+        );
+    }
 }
 
 impl Filesystem for Mount {
-    fn init(&mut self, _: &Request<'_>, config: &mut KernelConfig) -> std::result::Result<(), i32> {
+    fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
+        // The parts of a large direct write must arrive in order, because those of an append have no offset.
+        config.remove_capabilities(InitFlags::FUSE_ASYNC_DIO);
+
         // Ignore the error: a kernel without this capability is only slower.
-        let _ = config.add_capabilities(consts::FUSE_PARALLEL_DIROPS);
+        let _ = config.add_capabilities(InitFlags::FUSE_PARALLEL_DIROPS);
         let _ = config.set_max_background(64);
         config
-            .add_capabilities(consts::FUSE_POSIX_LOCKS | consts::FUSE_FLOCK_LOCKS)
-            .map_err(|_| libc::ENOSYS)?;
-        config.set_max_write(TRANSFER_BYTES_MAX).map(drop).map_err(|_| libc::EINVAL)
+            .add_capabilities(InitFlags::FUSE_POSIX_LOCKS | InitFlags::FUSE_FLOCK_LOCKS)
+            .map_err(|_| Errno::NOSYS)?;
+        config.set_max_write(TRANSFER_BYTES_MAX).map_err(|_| Errno::INVAL)?;
+        Ok(())
     }
 
-    fn lookup(&mut self, request: &Request<'_>, parent: u64, child: &OsStr, reply: ReplyEntry) {
+    fn lookup(&self, request: &Request, INodeNo(parent): INodeNo, child: &OsStr, reply: ReplyEntry) {
         let name = name(parent, child);
         spawn!(self, request, reply, |share, caller| share.lookup(&name).await, |entry| answer_entry(
             &share, caller, name, entry, reply
         ));
     }
 
-    fn forget(&mut self, _: &Request<'_>, inode: u64, lookups: u64) {
+    fn forget(&self, _: &Request, INodeNo(inode): INodeNo, lookups: u64) {
         self.share.inodes().forget(inode, lookups);
     }
 
-    fn getattr(&mut self, request: &Request<'_>, inode: u64, _: Option<u64>, reply: ReplyAttr) {
+    fn getattr(&self, request: &Request, INodeNo(inode): INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
         spawn!(self, request, reply, |share, caller| share.attributes(inode).await, |found| {
             answer_attributes(&share, caller, inode, &found, reply)
         });
@@ -193,31 +221,22 @@ impl Filesystem for Mount {
 
     /// Changes a file's attributes. A change of owner succeeds and has no effect.
     fn setattr(
-        &mut self,
-        request: &Request<'_>,
-        inode: u64,
-        mode: Option<u32>,
-        _uid: Option<u32>,
-        _gid: Option<u32>,
-        size: Option<u64>,
-        atime: Option<TimeOrNow>,
-        mtime: Option<TimeOrNow>,
-        _: Option<SystemTime>,
-        _: Option<u64>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<u32>,
+        &self,
+        request: &Request,
+        INodeNo(inode): INodeNo,
+        wanted: SetAttr,
+        _: Option<FileHandle>,
+        _: bool,
         reply: ReplyAttr,
     ) {
         let change = sattr3 {
-            mode: optional(mode.map(|mode| mode & 0o7777)),
-            size: optional(size),
-            atime: atime.map_or(set_atime::DONT_CHANGE, |time| match time {
+            mode: optional(wanted.mode.map(|mode| u32::from(mode.bits()))),
+            size: optional(wanted.size),
+            atime: wanted.atime.map_or(set_atime::DONT_CHANGE, |time| match time {
                 TimeOrNow::Now => set_atime::SET_TO_SERVER_TIME,
                 TimeOrNow::SpecificTime(time) => set_atime::SET_TO_CLIENT_TIME(nfs_time(time)),
             }),
-            mtime: mtime.map_or(set_mtime::DONT_CHANGE, |time| match time {
+            mtime: wanted.mtime.map_or(set_mtime::DONT_CHANGE, |time| match time {
                 TimeOrNow::Now => set_mtime::SET_TO_SERVER_TIME,
                 TimeOrNow::SpecificTime(time) => set_mtime::SET_TO_CLIENT_TIME(nfs_time(time)),
             }),
@@ -229,40 +248,32 @@ impl Filesystem for Mount {
         });
     }
 
-    fn access(&mut self, request: &Request<'_>, inode: u64, mask: i32, reply: ReplyEmpty) {
-        spawn!(self, request, reply, |share, caller| permit(&share.attributes(inode).await?, mask), |()| {
-            reply.ok()
-        });
+    fn access(&self, request: &Request, INodeNo(inode): INodeNo, mask: AccessFlags, reply: ReplyEmpty) {
+        spawn!(
+            self,
+            request,
+            reply,
+            |share, caller| permit(&share.attributes(inode).await?, mask.bits()),
+            |()| { reply.ok() }
+        );
     }
 
-    fn readlink(&mut self, request: &Request<'_>, inode: u64, reply: ReplyData) {
+    fn readlink(&self, request: &Request, INodeNo(inode): INodeNo, reply: ReplyData) {
         spawn!(self, request, reply, |share, caller| share.read_link(inode).await, |target| reply
             .data(&target));
     }
 
     fn mknod(
-        &mut self,
-        request: &Request<'_>,
-        parent: u64,
+        &self,
+        request: &Request,
+        INodeNo(parent): INodeNo,
         child: &OsStr,
-        mode: u32,
+        kind: FileType,
+        mode: Mode,
+        _: Mode,
         _: u32,
-        _: u32,
-        reply: ReplyEntry,
-    ) {
-        let name = name(parent, child);
-        spawn!(self, request, reply, |share, caller| share.make_node(&name, mode).await, |entry| {
-            answer_entry(&share, caller, name, entry, reply)
-        });
-    }
-
-    fn mkdir(
-        &mut self,
-        request: &Request<'_>,
-        parent: u64,
-        child: &OsStr,
-        mode: u32,
-        _: u32,
+        _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let name = name(parent, child);
@@ -270,17 +281,40 @@ impl Filesystem for Mount {
             self,
             request,
             reply,
-            |share, caller| share.make_dir(&name, mode).await,
+            |share, caller| share.make_node(&name, kind, mode.bits().into()).await,
+            |entry| { answer_entry(&share, caller, name, entry, reply) }
+        );
+    }
+
+    fn mkdir(
+        &self,
+        request: &Request,
+        INodeNo(parent): INodeNo,
+        child: &OsStr,
+        mode: Mode,
+        _: Mode,
+        _: Owner,
+        _: &[SecurityContext<'_>],
+        reply: ReplyEntry,
+    ) {
+        let name = name(parent, child);
+        spawn!(
+            self,
+            request,
+            reply,
+            |share, caller| share.make_dir(&name, mode.bits().into()).await,
             |entry| answer_entry(&share, caller, name, entry, reply)
         );
     }
 
     fn symlink(
-        &mut self,
-        request: &Request<'_>,
-        parent: u64,
+        &self,
+        request: &Request,
+        INodeNo(parent): INodeNo,
         child: &OsStr,
         target: &Path,
+        _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let name = name(parent, child);
@@ -290,35 +324,43 @@ impl Filesystem for Mount {
         });
     }
 
-    fn link(&mut self, request: &Request<'_>, inode: u64, parent: u64, child: &OsStr, reply: ReplyEntry) {
+    fn link(
+        &self,
+        request: &Request,
+        INodeNo(inode): INodeNo,
+        INodeNo(parent): INodeNo,
+        child: &OsStr,
+        reply: ReplyEntry,
+    ) {
         let name = name(parent, child);
         spawn!(self, request, reply, |share, caller| share.link(inode, &name).await, |entry| answer_entry(
             &share, caller, name, entry, reply
         ));
     }
 
-    fn unlink(&mut self, request: &Request<'_>, parent: u64, child: &OsStr, reply: ReplyEmpty) {
+    fn unlink(&self, request: &Request, INodeNo(parent): INodeNo, child: &OsStr, reply: ReplyEmpty) {
         let name = name(parent, child);
         spawn!(self, request, reply, |share, caller| share.remove(&name).await, |()| reply.ok());
     }
 
-    fn rmdir(&mut self, request: &Request<'_>, parent: u64, child: &OsStr, reply: ReplyEmpty) {
+    fn rmdir(&self, request: &Request, INodeNo(parent): INodeNo, child: &OsStr, reply: ReplyEmpty) {
         let name = name(parent, child);
         spawn!(self, request, reply, |share, caller| share.remove_dir(&name).await, |()| reply.ok());
     }
 
     fn rename(
-        &mut self,
-        request: &Request<'_>,
-        parent: u64,
+        &self,
+        request: &Request,
+        INodeNo(parent): INodeNo,
         child: &OsStr,
-        new_parent: u64,
+        INodeNo(new_parent): INodeNo,
         new_child: &OsStr,
-        flags: u32,
+        flags: RenameFlags,
+        _: Option<Owner>,
         reply: ReplyEmpty,
     ) {
-        if flags != 0 {
-            return reply.error(libc::EINVAL);
+        if !flags.is_empty() {
+            return reply.error(fuser::Errno::EINVAL);
         }
         let from = name(parent, child);
         let to = name(new_parent, new_child);
@@ -326,33 +368,63 @@ impl Filesystem for Mount {
     }
 
     fn create(
-        &mut self,
-        request: &Request<'_>,
-        parent: u64,
+        &self,
+        request: &Request,
+        INodeNo(parent): INodeNo,
         child: &OsStr,
-        mode: u32,
-        _: u32,
-        flags: i32,
+        mode: Mode,
+        _: Mode,
+        OpenFlags(flags): OpenFlags,
+        _: bool,
+        _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let name = name(parent, child);
-        spawn!(self, request, reply, |share, caller| share.create(&name, mode, flags).await, |entry| {
-            share.inodes().remember(entry.inode, entry.handle, name, false);
-            let descriptor = share.inodes().open(entry.inode, may_write(flags));
-            let attributes = caller.view(entry.inode, &entry.attributes);
-            reply.created(&Default::default(), &attributes, 0, descriptor, open_flags(flags));
-        });
+        spawn!(
+            self,
+            request,
+            reply,
+            |share, caller| share.create(&name, mode.bits().into(), flags).await,
+            |entry| {
+                share.inodes().remember(entry.inode, entry.handle, name, false);
+                let descriptor = share.inodes().open(entry.inode, may_write(flags));
+                let attributes = caller.view(entry.inode, &entry.attributes);
+                reply.created(
+                    &Default::default(),
+                    &attributes,
+                    Generation(0),
+                    FileHandle(descriptor),
+                    open_flags(flags),
+                );
+            }
+        );
     }
 
-    fn open(&mut self, request: &Request<'_>, inode: u64, flags: i32, reply: ReplyOpen) {
+    fn open(
+        &self,
+        request: &Request,
+        INodeNo(inode): INodeNo,
+        OpenFlags(flags): OpenFlags,
+        _: bool,
+        reply: ReplyOpen,
+    ) {
         spawn!(self, request, reply, |share, caller| admit(&share, caller, inode, flags).await, |keeps| {
             let descriptor = share.inodes().open(inode, may_write(flags));
-            reply.opened(descriptor, open_flags(flags) | if keeps { consts::FOPEN_KEEP_CACHE } else { 0 });
+            let caching = if keeps { FopenFlags::FOPEN_KEEP_CACHE } else { FopenFlags::empty() };
+            reply.opened(FileHandle(descriptor), open_flags(flags) | caching);
         });
     }
 
     /// Called at each `close`. Releases the process's `fcntl` locks.
-    fn flush(&mut self, request: &Request<'_>, inode: u64, descriptor: u64, closer: u64, reply: ReplyEmpty) {
+    fn flush(
+        &self,
+        request: &Request,
+        INodeNo(inode): INodeNo,
+        FileHandle(descriptor): FileHandle,
+        LockOwner(closer): LockOwner,
+        reply: ReplyEmpty,
+    ) {
         if !self.share.inodes().is_locked_or_written(inode) {
             return reply.ok();
         }
@@ -367,12 +439,12 @@ impl Filesystem for Mount {
 
     /// Called after the last `close` of a descriptor. Releases the locks that belong to the descriptor.
     fn release(
-        &mut self,
-        _: &Request<'_>,
-        inode: u64,
-        closed: u64,
-        _: i32,
-        _: Option<u64>,
+        &self,
+        _: &Request,
+        INodeNo(inode): INodeNo,
+        FileHandle(closed): FileHandle,
+        _: OpenFlags,
+        _: Option<LockOwner>,
         _: bool,
         reply: ReplyEmpty,
     ) {
@@ -390,85 +462,89 @@ impl Filesystem for Mount {
     }
 
     fn getlk(
-        &mut self,
-        request: &Request<'_>,
-        inode: u64,
-        descriptor: u64,
-        owner: u64,
+        &self,
+        request: &Request,
+        INodeNo(inode): INodeNo,
+        FileHandle(descriptor): FileHandle,
+        LockOwner(owner): LockOwner,
         first: u64,
         last: u64,
-        kind: i32,
-        pid: u32,
+        kind: LockType,
         reply: ReplyLock,
     ) {
-        let lock = Lock { inode, owner, descriptor, pid, range: Range { first, last } };
-        let Some(kind) = lock_kind(kind) else { return reply.error(libc::EINVAL) };
+        let lock = Lock { inode, owner, descriptor, pid: 0, range: Range { first, last } };
+        let Some(kind) = lock_kind(kind) else { return reply.error(fuser::Errno::EINVAL) };
         spawn!(self, request, reply, |share, caller| share.conflict(lock, kind).await, |found| match found {
-            Some((range, Kind::Shared)) => reply.locked(range.first, range.last, libc::F_RDLCK, 0),
-            Some((range, Kind::Exclusive)) => reply.locked(range.first, range.last, libc::F_WRLCK, 0),
-            None => reply.locked(first, last, libc::F_UNLCK, 0),
+            Some((range, Kind::Shared)) => reply.locked(range.first, range.last, LockType::Read, 0),
+            Some((range, Kind::Exclusive)) => reply.locked(range.first, range.last, LockType::Write, 0),
+            None => reply.locked(first, last, LockType::Unlock, 0),
         });
     }
 
-    /// Handles `fcntl` locks, and `flock` as a lock on the entire file.
     fn setlk(
-        &mut self,
-        request: &Request<'_>,
-        inode: u64,
-        descriptor: u64,
-        owner: u64,
+        &self,
+        request: &Request,
+        INodeNo(inode): INodeNo,
+        FileHandle(descriptor): FileHandle,
+        LockOwner(owner): LockOwner,
         first: u64,
         last: u64,
-        kind: i32,
+        kind: LockType,
         pid: u32,
         waits: bool,
         reply: ReplyEmpty,
     ) {
         let lock = Lock { inode, owner, descriptor, pid, range: Range { first, last } };
-        spawn!(
-            self,
-            request,
-            reply,
-            |share, caller| match lock_kind(kind) {
-                Some(kind) if waits => share.lock(lock, kind, caller).await,
-                Some(kind) => share.try_lock(lock, kind).await,
-                None => share.unlock(lock).await,
-            },
-            |()| reply.ok()
-        );
+        self.set_lock(request, lock, kind, waits.then_some(Call::Fcntl), reply);
+    }
+
+    /// Handles `flock` as a lock on the entire file.
+    fn flock(
+        &self,
+        request: &Request,
+        INodeNo(inode): INodeNo,
+        FileHandle(descriptor): FileHandle,
+        LockOwner(owner): LockOwner,
+        kind: LockType,
+        pid: u32,
+        waits: bool,
+        reply: ReplyEmpty,
+    ) {
+        let lock = Lock { inode, owner, descriptor, pid, range: Range::ALL };
+        self.set_lock(request, lock, kind, waits.then_some(Call::Flock), reply);
     }
 
     fn read(
-        &mut self,
-        request: &Request<'_>,
-        inode: u64,
-        _: u64,
-        offset: i64,
+        &self,
+        request: &Request,
+        INodeNo(inode): INodeNo,
+        _: FileHandle,
+        offset: u64,
         size: u32,
-        _: i32,
-        _: Option<u64>,
+        _: OpenFlags,
+        _: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        spawn!(self, request, reply, |share, caller| share.read(inode, offset as u64, size).await, |bytes| {
+        spawn!(self, request, reply, |share, caller| share.read(inode, offset, size).await, |bytes| {
             reply.data(&bytes)
         });
     }
 
     fn write(
-        &mut self,
-        request: &Request<'_>,
-        inode: u64,
-        descriptor: u64,
-        offset: i64,
+        &self,
+        request: &Request,
+        INodeNo(inode): INodeNo,
+        FileHandle(descriptor): FileHandle,
+        offset: u64,
         data: &[u8],
-        write_flags: u32,
-        flags: i32,
-        _: Option<u64>,
+        write_flags: WriteFlags,
+        OpenFlags(flags): OpenFlags,
+        _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
         // The kernel may write back a memory-mapped page after the file's last `close`.
-        let is_mapped = write_flags & consts::FUSE_WRITE_CACHE != 0;
-        let offset = (is_mapped || flags & libc::O_APPEND == 0).then_some(offset as u64);
+        let is_mapped = write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
+        let offset = (is_mapped || flags & libc::O_APPEND == 0).then_some(offset);
         let is_urgent = is_mapped || flags & (libc::O_DSYNC | libc::O_DIRECT) != 0;
         let write = Write { descriptor, offset, bytes: data.to_vec() };
         let length = data.len() as u32;
@@ -477,15 +553,29 @@ impl Filesystem for Mount {
         });
     }
 
-    fn fsync(&mut self, request: &Request<'_>, inode: u64, descriptor: u64, _: bool, reply: ReplyEmpty) {
+    fn fsync(
+        &self,
+        request: &Request,
+        INodeNo(inode): INodeNo,
+        FileHandle(descriptor): FileHandle,
+        _: bool,
+        reply: ReplyEmpty,
+    ) {
         spawn!(self, request, reply, |share, caller| share.commit(inode, descriptor).await, |()| reply.ok());
     }
 
-    fn readdir(&mut self, request: &Request<'_>, inode: u64, _: u64, offset: i64, mut reply: ReplyDirectory) {
-        spawn!(self, request, reply, |share, caller| share.list(inode, offset as u64).await, |entries| {
+    fn readdir(
+        &self,
+        request: &Request,
+        INodeNo(inode): INodeNo,
+        _: FileHandle,
+        offset: u64,
+        mut reply: ReplyDirectory,
+    ) {
+        spawn!(self, request, reply, |share, caller| share.list(inode, offset).await, |entries| {
             for entry in entries {
                 let name = OsStr::from_bytes(&entry.name);
-                if reply.add(entry.inode, entry.cookie as i64, file_type(entry.kind), name) {
+                if reply.add(INodeNo(entry.inode), entry.cookie, file_type(entry.kind), name) {
                     break;
                 }
             }
@@ -493,7 +583,7 @@ impl Filesystem for Mount {
         });
     }
 
-    fn statfs(&mut self, request: &Request<'_>, _: u64, reply: ReplyStatfs) {
+    fn statfs(&self, request: &Request, _: INodeNo, reply: ReplyStatfs) {
         spawn!(self, request, reply, |share, caller| share.usage().await, |usage| {
             let [total, free, available] =
                 [usage.tbytes, usage.fbytes, usage.abytes].map(|bytes| bytes / u64::from(BLOCK_BYTES));

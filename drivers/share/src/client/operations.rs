@@ -6,7 +6,7 @@ use std::{
     time::SystemTime,
 };
 
-use fuser::FUSE_ROOT_ID;
+use fuser::{FileType, INodeNo};
 use nfs3_types::{
     nfs3::{self, NFS_PROGRAM, Nfs3Option, diropargs3, fattr3, ftype3, nfs_fh3, nfstime3, sattr3, set_atime},
     xdr_codec::{Opaque, Pack, Unpack, Void},
@@ -132,7 +132,7 @@ impl Share {
     }
 
     pub async fn handle(&self, inode: u64) -> Result<nfs_fh3> {
-        if inode == FUSE_ROOT_ID {
+        if inode == INodeNo::ROOT.0 {
             return Ok(self.nfs.root().await);
         }
         self.inodes().handle(inode).ok_or(Errno::STALE)
@@ -265,11 +265,11 @@ impl Share {
         }
     }
 
-    pub async fn make_node(&self, name: &Name, mode: u32) -> Result<Entry> {
-        let what = match mode & libc::S_IFMT {
-            libc::S_IFREG => return self.create(name, mode, libc::O_EXCL).await,
-            libc::S_IFIFO => nfs3::mknoddata3::NF3FIFO(with_mode(mode)),
-            libc::S_IFSOCK => nfs3::mknoddata3::NF3SOCK(with_mode(mode)),
+    pub async fn make_node(&self, name: &Name, kind: FileType, mode: u32) -> Result<Entry> {
+        let what = match kind {
+            FileType::RegularFile => return self.create(name, mode, libc::O_EXCL).await,
+            FileType::NamedPipe => nfs3::mknoddata3::NF3FIFO(with_mode(mode)),
+            FileType::Socket => nfs3::mknoddata3::NF3SOCK(with_mode(mode)),
             _ => return Err(Errno::PERM),
         };
 
@@ -321,7 +321,7 @@ impl Share {
 
         // Put the hidden name in the share's root directory, where it does not prevent the removal of any directory.
         let name = format!(".nfs{:016x}{:08x}", entry.inode, crate::random()).into_bytes();
-        let hidden = self.place(&Name { parent: FUSE_ROOT_ID, name }).await?;
+        let hidden = self.place(&Name { parent: INodeNo::ROOT.0, name }).await?;
         self.link_at(entry.handle, copy(&hidden)).await?;
 
         let unused = self.inodes().hide(entry.inode, hidden);

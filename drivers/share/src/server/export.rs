@@ -12,9 +12,8 @@ use std::{
 };
 
 use fuser::{
-    FUSE_ROOT_ID, FileAttr, FileType, Filesystem, KernelConfig, ReplyAttr, ReplyData, ReplyEmpty, ReplyOpen,
-    ReplyWrite, Request,
-    consts::{FOPEN_DIRECT_IO, FUSE_ASYNC_DIO},
+    Errno, FallocateFlags, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, INodeNo, KernelConfig,
+    LockOwner, OpenFlags, ReplyAttr, ReplyData, ReplyEmpty, ReplyOpen, ReplyWrite, Request, WriteFlags,
 };
 use rustix::{
     event::{PollFd, PollFlags, poll},
@@ -242,15 +241,15 @@ impl Export {
 }
 
 impl Filesystem for Export {
-    fn init(&mut self, _: &Request<'_>, config: &mut KernelConfig) -> Result<(), i32> {
-        // Without this capability, a loop device sends one request at a time.
-        let _ = config.add_capabilities(FUSE_ASYNC_DIO);
-        config.set_max_write(TRANSFER_BYTES_MAX).map(drop).map_err(|_| libc::EINVAL)
+    fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
+        // fuser asks for `FUSE_ASYNC_DIO`, without which a loop device sends one request at a time.
+        config.set_max_write(TRANSFER_BYTES_MAX).map_err(|_| rustix::io::Errno::INVAL)?;
+        Ok(())
     }
 
-    fn getattr(&mut self, _: &Request<'_>, _: u64, _: Option<u64>, reply: ReplyAttr) {
+    fn getattr(&self, _: &Request, _: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
         let attributes = FileAttr {
-            ino: FUSE_ROOT_ID,
+            ino: INodeNo::ROOT,
             size: self.size,
             blocks: self.size / SECTOR_BYTES,
             atime: UNIX_EPOCH,
@@ -269,46 +268,46 @@ impl Filesystem for Export {
         reply.attr(&Duration::from_secs(u32::MAX.into()), &attributes);
     }
 
-    fn open(&mut self, _: &Request<'_>, _: u64, _: i32, reply: ReplyOpen) {
-        reply.opened(0, FOPEN_DIRECT_IO);
+    fn open(&self, _: &Request, _: INodeNo, _: OpenFlags, _: bool, reply: ReplyOpen) {
+        reply.opened(FileHandle(0), FopenFlags::FOPEN_DIRECT_IO);
     }
 
     fn read(
-        &mut self,
-        _: &Request<'_>,
-        _: u64,
-        _: u64,
-        offset: i64,
+        &self,
+        _: &Request,
+        _: INodeNo,
+        _: FileHandle,
+        offset: u64,
         size: u32,
-        _: i32,
-        _: Option<u64>,
+        _: OpenFlags,
+        _: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        let range = offset as u64..self.size.min(offset as u64 + u64::from(size));
+        let range = offset..self.size.min(offset + u64::from(size));
         if range.is_empty() {
             return reply.data(&[]);
         }
 
         self.queue(move |disk| match disk.read(range) {
             Ok(bytes) => reply.data(&bytes),
-            Err(_) => reply.error(libc::EIO),
+            Err(_) => reply.error(Errno::EIO),
         });
     }
 
     fn write(
-        &mut self,
-        _: &Request<'_>,
-        _: u64,
-        _: u64,
-        offset: i64,
+        &self,
+        _: &Request,
+        _: INodeNo,
+        _: FileHandle,
+        offset: u64,
         data: &[u8],
-        _: u32,
-        _: i32,
-        _: Option<u64>,
+        _: WriteFlags,
+        _: OpenFlags,
+        _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        if offset as u64 + data.len() as u64 > self.size {
-            return reply.error(libc::ENOSPC);
+        if offset + data.len() as u64 > self.size {
+            return reply.error(Errno::ENOSPC);
         }
 
         let bytes = data.to_vec();
@@ -316,31 +315,32 @@ impl Filesystem for Export {
         let user = self.user;
         self.queue(move |disk| {
             let written = match user {
-                User::Ext4 => disk.write(offset as u64, bytes),
-                User::Tgtd => disk.write_durably(offset as u64, bytes),
+                User::Ext4 => disk.write(offset, bytes),
+                User::Tgtd => disk.write_durably(offset, bytes),
             };
             match written {
                 Ok(()) => reply.written(length),
-                Err(_) => reply.error(libc::EIO),
+                Err(_) => reply.error(Errno::EIO),
             }
         });
     }
 
     /// Handles `fallocate`, by which a loop device discards and zeroes.
     fn fallocate(
-        &mut self,
-        _: &Request<'_>,
-        _: u64,
-        _: u64,
-        offset: i64,
-        length: i64,
-        mode: i32,
+        &self,
+        _: &Request,
+        _: INodeNo,
+        _: FileHandle,
+        offset: u64,
+        length: u64,
+        mode: FallocateFlags,
         reply: ReplyEmpty,
     ) {
-        let range = offset as u64..(offset as u64).saturating_add(length as u64);
-        let is_zeroing = mode & (libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_ZERO_RANGE) != 0;
+        let range = offset..offset.saturating_add(length);
+        let is_zeroing =
+            mode.intersects(FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_ZERO_RANGE);
         if self.user != User::Ext4 || !is_zeroing || range.end > self.size || whole_sectors(&range) != range {
-            return reply.error(libc::EOPNOTSUPP);
+            return reply.error(Errno::EOPNOTSUPP);
         }
 
         self.queue(move |disk| {
@@ -349,7 +349,7 @@ impl Filesystem for Export {
         });
     }
 
-    fn fsync(&mut self, _: &Request<'_>, _: u64, _: u64, _: bool, reply: ReplyEmpty) {
+    fn fsync(&self, _: &Request, _: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
         if self.user == User::Tgtd {
             return reply.ok();
         }

@@ -4,15 +4,16 @@ use std::{
     fs::{self, File},
     io,
     os::{fd::AsFd, unix::fs::FileExt},
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
     time::{Duration, UNIX_EPOCH},
 };
 
 use anyhow::{Context, Result};
 use fuser::{
-    FUSE_ROOT_ID, FileAttr, FileType, Filesystem, ReplyAttr, ReplyData, ReplyEmpty, ReplyOpen, ReplyWrite,
-    Request, Session, SessionACL, consts::FOPEN_DIRECT_IO,
+    Config, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, INodeNo, InitFlags, KernelConfig,
+    LockOwner, OpenFlags, ReplyAttr, ReplyData, ReplyEmpty, ReplyOpen, ReplyWrite, Request, Session,
+    SessionACL, WriteFlags,
 };
-use rustix::io::Errno;
 
 use super::{DELAY_MS, IMAGE, SIZE_BYTES};
 use crate::{now, pause};
@@ -29,7 +30,8 @@ pub fn serve() -> Result<()> {
     let _ = rustix::process::configure_io_flusher_behavior(true);
     let image = File::options().read(true).write(true).open(IMAGE).context("there is no disk image here")?;
     let connection = io::stdin().as_fd().try_clone_to_owned()?;
-    Ok(Session::from_fd(Drive { image, has_committed: false }, connection, SessionACL::All).run()?)
+    let drive = Drive { image, has_committed: AtomicBool::new(false) };
+    Ok(Session::from_fd(drive, connection, SessionACL::All, Config::default())?.run()?)
 }
 
 fn delay() -> Duration {
@@ -40,13 +42,19 @@ struct Drive {
     image: File,
     /// Whether an ext4 journal commit block was written since the last flush. One sync flushes both before
     /// and after that block, so the second flush is not delayed.
-    has_committed: bool,
+    has_committed: AtomicBool,
 }
 
 impl Filesystem for Drive {
-    fn getattr(&mut self, _: &Request<'_>, _: u64, _: Option<u64>, reply: ReplyAttr) {
+    fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
+        // Take the loop device's requests one at a time.
+        config.remove_capabilities(InitFlags::FUSE_ASYNC_DIO);
+        Ok(())
+    }
+
+    fn getattr(&self, _: &Request, _: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
         let attributes = FileAttr {
-            ino: FUSE_ROOT_ID,
+            ino: INodeNo::ROOT,
             size: SIZE_BYTES,
             blocks: SIZE_BYTES / 512,
             atime: UNIX_EPOCH,
@@ -65,51 +73,51 @@ impl Filesystem for Drive {
         reply.attr(&Duration::from_secs(u32::MAX.into()), &attributes);
     }
 
-    fn open(&mut self, _: &Request<'_>, _: u64, _: i32, reply: ReplyOpen) {
-        reply.opened(0, FOPEN_DIRECT_IO);
+    fn open(&self, _: &Request, _: INodeNo, _: OpenFlags, _: bool, reply: ReplyOpen) {
+        reply.opened(FileHandle(0), FopenFlags::FOPEN_DIRECT_IO);
     }
 
     fn read(
-        &mut self,
-        _: &Request<'_>,
-        _: u64,
-        _: u64,
-        offset: i64,
+        &self,
+        _: &Request,
+        _: INodeNo,
+        _: FileHandle,
+        offset: u64,
         size: u32,
-        _: i32,
-        _: Option<u64>,
+        _: OpenFlags,
+        _: Option<LockOwner>,
         reply: ReplyData,
     ) {
         let mut bytes = vec![0; size as usize];
-        match self.image.read_exact_at(&mut bytes, offset as u64) {
+        match self.image.read_exact_at(&mut bytes, offset) {
             Ok(()) => reply.data(&bytes),
-            Err(_) => reply.error(Errno::IO.raw_os_error()),
+            Err(_) => reply.error(Errno::EIO),
         }
     }
 
     fn write(
-        &mut self,
-        _: &Request<'_>,
-        _: u64,
-        _: u64,
-        offset: i64,
+        &self,
+        _: &Request,
+        _: INodeNo,
+        _: FileHandle,
+        offset: u64,
         data: &[u8],
-        _: u32,
-        _: i32,
-        _: Option<u64>,
+        _: WriteFlags,
+        _: OpenFlags,
+        _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        self.has_committed |= data.starts_with(&COMMIT_BLOCK);
-        match self.image.write_all_at(data, offset as u64) {
+        self.has_committed.fetch_or(data.starts_with(&COMMIT_BLOCK), Relaxed);
+        match self.image.write_all_at(data, offset) {
             Ok(()) => reply.written(data.len() as u32),
-            Err(_) => reply.error(Errno::IO.raw_os_error()),
+            Err(_) => reply.error(Errno::EIO),
         }
     }
 
     /// Only delays the reply. The image file needs no real sync, because power cuts are simulated and the host keeps running.
-    fn fsync(&mut self, _: &Request<'_>, _: u64, _: u64, _: bool, reply: ReplyEmpty) {
+    fn fsync(&self, _: &Request, _: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
         let started = now();
-        if std::mem::take(&mut self.has_committed) || delay().is_zero() {
+        if self.has_committed.swap(false, Relaxed) || delay().is_zero() {
             return reply.ok();
         }
 

@@ -61,6 +61,13 @@ pub struct Lock {
     pub range: Range,
 }
 
+/// The system call that asks for a lock.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Call {
+    Fcntl,
+    Flock,
+}
+
 pub struct Locks {
     table: Arc<Mutex<Table>>,
     /// When the lease was last renewed; `None` if this node has no locks.
@@ -187,7 +194,7 @@ impl Share {
     }
 
     /// Waits for the lock. The server does not call back, so it is polled. A signal ends the wait.
-    pub async fn lock(&self, lock: Lock, kind: Kind, caller: Caller) -> Result<()> {
+    pub async fn lock(&self, lock: Lock, kind: Kind, call: Call, caller: Caller) -> Result<()> {
         let mut interval = POLL_INTERVAL_MIN;
         let mut interrupted = std::pin::pin!(caller.interrupted());
         let mut refused_at = None;
@@ -199,7 +206,7 @@ impl Share {
             }
 
             let is_upgrade = self.locks.turn().await.0.has_shared(lock);
-            if is_upgrade && caller.is_in_flock() {
+            if is_upgrade && call == Call::Flock {
                 // Release the shared lock before upgrading it, as flock(2) does.
                 self.unlock(lock).await?;
             } else if is_upgrade && refused_at.get_or_insert_with(Instant::now).elapsed() >= UPGRADE_WAIT {

@@ -225,6 +225,15 @@ mod tests {
     }
 
     #[test]
+    fn the_derived_authority_has_the_public_key_that_openssl_computes() {
+        let authority = https_authority(old(), &CityKey::from_bytes([7; 32])).expect("made");
+        let point = certificate::authority_key(authority.certificate()).expect("it is a CA");
+        let expected = "0429a9527fc96d9a01c6dadd867de31cfaa6220232aca2993df4c9385fb33c9a01\
+            1b801fa2edbc184a7524d31550fa850e4179c144608de349191e31964cdbf04b";
+        assert_eq!(data_encoding::HEXLOWER.encode(&point), expected);
+    }
+
+    #[test]
     fn an_authority_that_suits_browsers_signs_for_https_itself() {
         let name = Name::new("Oeiras").expect("a name");
         let authority = Authority::create(CityId::from_u128(1), &name, NOW).expect("made");

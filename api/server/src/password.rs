@@ -142,6 +142,24 @@ mod tests {
         assert!(!verify("no hash at all", "correct horse battery"));
     }
 
+    #[test]
+    fn hashes_and_keys_are_those_of_openssl() {
+        let cost = PasswordCost { memory_kib: 64, passes: 3, lanes: 4 };
+        let foreign =
+            "$argon2id$v=19$m=64,t=3,p=4$c2l4dGVlbiBieXRlcyAuLg$hRUgSZa1oHCYNdfN3+ZBor51Jzu4RAc3dNKn/YuJWls";
+        assert!(verify(foreign, "correct horse battery"));
+
+        let own = hash(cost, "correct horse battery").expect("the cost is within Argon2's range");
+        assert!(own.starts_with("$argon2id$v=19$m=64,t=3,p=4$"), "{own}");
+        assert_eq!(own.len(), foreign.len());
+
+        let key = key(cost, "correct horse battery", b"sixteen bytes ..").expect("the salt is long enough");
+        assert_eq!(
+            data_encoding::HEXLOWER.encode(&key),
+            "8515204996b5a0709835d7cddfe641a2be75273bb844073774d2a7fd8b895a5b"
+        );
+    }
+
     #[tokio::test]
     async fn nobody_costs_a_whole_hash_and_is_never_let_in() {
         let passwords = Passwords::new(CHEAP);

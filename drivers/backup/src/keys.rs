@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use argon2::Argon2;
+use argon2::{Algorithm, Argon2, Params, Version};
 use scp_host::{
     keys::{Keyring, Locked},
     program::{self, Limit},
@@ -21,13 +21,20 @@ use crate::restic::{self, Priority};
 const KEYS_WITHOUT_HINT_MAX: usize = 4;
 /// Key size: 128 bits, which is as much entropy as a passphrase can be expected to have.
 const KEY_BYTES: usize = 16;
+/// Argon2's cost. Other values would give other keys, which existing folders do not have.
+const MEMORY_KIB: u32 = 19 << 10;
+const PASSES: u32 = 2;
+const LANES: u32 = 1;
 
 /// Derives the key with which a city opens backup folders that have this passphrase. Argon2 makes guessing
 /// the passphrase from the key expensive, as restic's scrypt does for the folder itself.
 pub fn derive(city: CityId, passphrase: &str) -> String {
+    let cost = Params::new(MEMORY_KIB, PASSES, LANES, None).expect("the cost is within Argon2's limits");
+    let hasher = Argon2::new(Algorithm::Argon2id, Version::V0x13, cost);
+
     let salt = format!("volume backups of {city}");
     let mut key = [0; KEY_BYTES];
-    let derived = Argon2::default().hash_password_into(passphrase.as_bytes(), salt.as_bytes(), &mut key);
+    let derived = hasher.hash_password_into(passphrase.as_bytes(), salt.as_bytes(), &mut key);
     derived.expect("the lengths are within Argon2's limits");
     data_encoding::HEXLOWER.encode(&key)
 }
@@ -109,4 +116,14 @@ async fn likeliest_first(repository: &Path) -> io::Result<Vec<PathBuf>> {
     }
 
     Ok(keys.into_iter().map(|(_, path)| path).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_derived_key_is_that_of_openssl() {
+        assert_eq!(derive(CityId::from_u128(1), "a passphrase"), "4426ae270ff8ae32c3f866c0d578cc95");
+    }
 }

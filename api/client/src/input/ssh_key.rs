@@ -196,6 +196,11 @@ fn finished(said: Option<&str>, key: &str, comment: &str) -> Result<String, KeyE
     }
 
     let inside = PublicKey::from_bytes(&bytes).map_err(|_| KeyError::Damaged)?;
+    // A key has one encoding, and so one fingerprint. The library also reads numbers with needless leading zeros.
+    if !inside.to_bytes().is_ok_and(|encoded| encoded == bytes) {
+        return Err(KeyError::Damaged);
+    }
+
     if let KeyData::Rsa(rsa) = inside.key_data() {
         let bits = 8 * rsa.n().as_bytes().len();
         if bits < RSA_BITS_MIN {
@@ -301,6 +306,8 @@ mod tests {
         };
         assert!(read(&ed25519(32)).is_ok() && read(&rsa(256)).is_ok());
 
+        let padded = [b"\0\0\0\x07ssh-rsa\0\0\0\x03\x01\0\x01\0\0\x01\x01\0".as_slice(), &[7; 256]].concat();
+
         for (text, expected) in [
             ("", KeyError::Empty),
             ("-----BEGIN OPENSSH PRIVATE KEY-----\n", KeyError::Private),
@@ -317,6 +324,7 @@ mod tests {
             (&ed25519(31), KeyError::Damaged),
             (&ed25519(33), KeyError::Damaged),
             (&format!("{}AAAA", ed25519(32)), KeyError::Damaged),
+            (&format!("ssh-rsa {}", BASE64.encode(&padded)), KeyError::Damaged),
             (&rsa(32), KeyError::Weak(256)),
         ] {
             assert_eq!(read(text), Err(expected), "{text}");

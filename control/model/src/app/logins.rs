@@ -252,3 +252,16 @@ impl HasSecrets for crate::command::NoteLogins {
         self.seen.installed.replace_secrets(replace);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_fingerprint_is_that_of_pythons_hashlib() {
+        assert_eq!(
+            ClientLogin::new("blog", b"secret").fingerprint,
+            "c35059c23bed7ce9d0d70598f2d89dfe49e06d04"
+        );
+    }
+}

@@ -194,4 +194,15 @@ mod tests {
         assert!(seal(&Digest([1; 32]), "full-1", &mut &*text, &mut half, broke).await.is_err());
         assert!(open(&Digest([1; 32]), "full-1", &mut &*half, &mut Vec::new()).await.is_err());
     }
+
+    #[test]
+    fn the_ciphertext_is_that_of_libsodium() {
+        let nonce = std::array::from_fn(|at| at as u8);
+        let mut sealer = Encryptor::new(&key(&Digest([1; 32])), &nonce);
+        let first = sealer.encrypt_next("full-1", b"first").unwrap();
+        let last = sealer.encrypt_last("full-1", b"last").unwrap();
+
+        assert_eq!(data_encoding::HEXLOWER.encode(&first), "75e1c56464b1bcf7a6ffd62d20aae2b93d18e2cc78");
+        assert_eq!(data_encoding::HEXLOWER.encode(&last), "d191dc47eac3f8c2e45ad3ddcb6a77fa8121c9ee");
+    }
 }

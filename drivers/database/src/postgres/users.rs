@@ -162,3 +162,13 @@ impl Postgres {
         self.query(&format!("DROP ROLE {name}")).await.map(drop)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_former_role_keeps_the_name_that_databases_have_stored() {
+        assert_eq!(former_role("ana"), "scp_former_ana_24d4b96f58da6d4a");
+    }
+}

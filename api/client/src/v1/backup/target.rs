@@ -217,8 +217,10 @@ impl BackupTargetAddress {
 /// Parses a host key. Also accepts a line of `ssh-keyscan` or of a `.pub` file.
 fn host_key(line: &str) -> Result<String, Problem> {
     let words: Vec<&str> = line.split_whitespace().collect();
-    let key =
-        words.windows(2).map(|pair| pair.join(" ")).find(|key| ssh_key::PublicKey::from_openssh(key).is_ok());
+    let is_key = |text: &String| {
+        ssh_key::PublicKey::from_openssh(text).is_ok_and(|key| !key.key_data().is_certificate())
+    };
+    let key = words.windows(2).map(|pair| pair.join(" ")).find(is_key);
     key.ok_or_else(|| Problem::invalid_field("host_keys", "must be a public key, as ssh-keyscan prints it"))
 }
 

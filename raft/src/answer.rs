@@ -4,7 +4,7 @@ use openraft::{
     ServerState,
     async_runtime::WatchReceiver,
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError, TransferLeaderRequest, VoteRequest,
+        AppendEntriesRequest, AppendError, TransferLeaderError, TransferLeaderRequest, VoteRequest,
         VoteResponse,
     },
 };
@@ -78,7 +78,7 @@ impl Core {
     }
 
     /// This node's vote, and whether it is for a leader whose lease is still valid.
-    async fn current_vote(&self) -> Result<(Vote, bool), Refusal> {
+    pub(crate) async fn current_vote(&self) -> Result<(Vote, bool), Refusal> {
         let state = self.raft.with_raft_state(|state| (*state.vote_ref(), state.server_state)).await;
         let (vote, role) = state.map_err(|_| Refusal::Stopped)?;
         let is_leased = match role == ServerState::Leader {
@@ -107,9 +107,9 @@ impl Core {
         let request = VoteRequest {
             vote: canvass.ballot.into(),
             last_log_id: canvass.last.map(LogId::from),
-            // Set this flag even without a transfer, to bypass openraft's fixed leader lease; our own lease
+            // Claim a transfer even without one, to bypass openraft's fixed leader lease; our own lease
             // was checked above. openraft still compares the terms and the logs.
-            leadership_transfer: true,
+            leadership_transfer_from: Some(vote),
         };
         self.raft.vote(request).await.map(voted).map_err(|_| Refusal::Stopped)
     }
@@ -131,10 +131,9 @@ impl Core {
         let _renewal = (Some(request.vote) >= self.log.vote()).then(|| self.lease.renew());
         let answer = self.raft.append_entries(request).await.map_err(|_| Refusal::Stopped)?;
         Ok(Response::Append(match answer {
-            AppendEntriesResponse::Success => Appended::Success,
-            AppendEntriesResponse::PartialSuccess(at) => Appended::Partial(at.map(Into::into)),
-            AppendEntriesResponse::Conflict => Appended::Conflict,
-            AppendEntriesResponse::HigherVote(vote) => Appended::HigherVote(vote.into()),
+            Ok(_) => Appended::Success,
+            Err(AppendError::Conflict { .. }) => Appended::Conflict,
+            Err(AppendError::HigherVote(vote)) => Appended::HigherVote(vote.into()),
         }))
     }
 

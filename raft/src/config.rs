@@ -123,6 +123,7 @@ impl Config {
             // Batches are limited by bytes (see `LogReader`); this count only limits the bookkeeping.
             max_payload_entries: 1024,
             enable_tick: false,
+            enable_elect: false,
             max_append_entries: Some(4096),
             // A learner counts as caught up when it is at most this far behind.
             replication_lag_threshold: 1000,
@@ -130,11 +131,11 @@ impl Config {
             // the log's size in bytes.
             snapshot_policy: openraft::SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: u64::MAX >> 1,
-            backoff: "50ms 100ms 200ms ...500ms".into(),
+            backoff: Some("50ms 100ms 200ms ...500ms".into()),
             // Resend entries to a node that returns with a shorter log than it acknowledged. `returning`
             // keeps it from voting meanwhile.
             allow_log_reversion: Some(true),
-            // A restarted leader has to be elected again: its state may be behind what it once acknowledged.
+            // A restarted leader must not start an election before `returning` has found its log complete.
             enable_leader_restore: Some(false),
             ..Default::default()
         }

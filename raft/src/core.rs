@@ -116,8 +116,8 @@ impl Core {
     /// Stops openraft, then the log. Returns the number of the first group (batch of log records) that is not
     /// known to be synced.
     pub(crate) async fn close(&self) -> Option<u64> {
-        if let Err(error) = self.raft.shutdown().await {
-            tracing::error!(%error, "openraft did not end in order");
+        if let Err(error) = self.raft.try_shutdown().await {
+            tracing::warn!(%error, "openraft did not end in order");
         }
         self.log.close().await
     }

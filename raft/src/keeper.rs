@@ -44,6 +44,7 @@ use crate::{
     error::StartError,
     peers::ask,
     raft::Inner,
+    roles::Roles,
     status::{Peer, Role, Status},
     types::Types,
     wire::{Request, Response},
@@ -58,7 +59,6 @@ const SNAPSHOT_SEEN_TIMEOUT: Duration = Duration::from_secs(5);
 const PACE: Duration = Duration::from_millis(50);
 
 type Logs = openraft::alias::WatchReceiverOf<Types, RaftDataMetrics<Types>>;
-type Roles = openraft::alias::WatchReceiverOf<Types, RaftServerMetrics<Types>>;
 
 /// Runs until the node is stopped.
 pub(crate) async fn keep(inner: Arc<Inner>, mut stop: watch::Receiver<bool>) {
@@ -68,24 +68,26 @@ pub(crate) async fn keep(inner: Arc<Inner>, mut stop: watch::Receiver<bool>) {
     let compacting = Arc::new(AtomicBool::new(false));
     while let Some(core) = inner.core() {
         let mut logs = core.raft.data_metrics();
-        let mut roles = core.raft.server_metrics();
+        let mut roles = Roles::watch(&core.raft);
         let mut space = core.log.space();
 
         let grown = core.log.grown();
         let mut standing = core.returning.standing();
         loop {
             let told = Told::now(&core);
-            inner.publish(told.status(&inner, &core));
+            // An openraft that has ended does not mean a stopped node: the condition decides what is published.
+            if told.group.state != ServerState::Shutdown {
+                inner.publish(told.status(&inner, &core));
+            }
 
             match condition(&core) {
                 Condition::Healthy => {}
                 Condition::Failed(why) => {
                     tracing::error!(why, "the disk failed; Raft waits for it");
                     inner.restarting(&why);
-                    // A stop request must not cancel this: after a cancelled shutdown, every call to openraft panics.
-                    let void_from = core.close().await;
+                    let recovered = async { reopen(&inner, core.close().await).await };
                     tokio::select! {
-                        () = reopen(&inner, void_from) => break,
+                        () = recovered => break,
                         () = asked(&mut stop) => return,
                     }
                 }
@@ -160,7 +162,7 @@ struct Told {
 impl Told {
     fn now(core: &Core) -> Self {
         Self {
-            group: core.raft.server_metrics().borrow_watched().clone(),
+            group: Roles::now(&core.raft),
             log: core.raft.data_metrics().borrow_watched().clone(),
             overgrown: core.log.is_overgrown(),
         }
@@ -168,7 +170,6 @@ impl Told {
 
     /// Whether a status built now would differ.
     fn is_old(&self, core: &Core) -> bool {
-        let roles = core.raft.server_metrics();
         let logs = core.raft.data_metrics();
         let told = &self.log;
         let now = logs.borrow_watched();
@@ -177,7 +178,7 @@ impl Told {
             && told.last_applied == now.last_applied
             && told.snapshot == now.snapshot
             && told.replication == now.replication;
-        !same || self.group != *roles.borrow_watched() || self.overgrown != core.log.is_overgrown()
+        !same || self.group != Roles::now(&core.raft) || self.overgrown != core.log.is_overgrown()
     }
 
     /// Converts openraft's metrics into our status type.
@@ -199,7 +200,7 @@ impl Told {
             leader: group.current_leader.filter(|_| core.returning.hears_others()),
             term: group.vote.leader_id.term,
             voters: membership.voter_ids().collect(),
-            learners: membership.learner_ids().collect(),
+            learners: membership.non_write_voter_ids().collect(),
             joint: membership.get_joint_config().len() > 1,
             last_log: index(log.last_log),
             committed: index(log.local_committed),
@@ -231,8 +232,7 @@ enum Condition {
 }
 
 fn condition(core: &Core) -> Condition {
-    // Check for a panic here, because openraft does not notice it: it would keep leading while nothing is
-    // applied any more.
+    // Check for a panic here, because openraft notices it only with the next entry, and reports an ordinary stop.
     if core.applier.has_panicked() {
         return Condition::Panicked;
     }

@@ -55,6 +55,7 @@ mod peers;
 pub mod raft;
 mod reads;
 mod returning;
+mod roles;
 mod seed;
 mod silence;
 #[cfg(any(test, feature = "sim"))]

@@ -3,17 +3,20 @@
 use std::collections::BTreeSet;
 
 use openraft::{
-    ChangeMembers,
+    ChangeMembers, ServerState,
+    async_runtime::WatchReceiver,
     errors::{ChangeMembershipError, ClientWriteError, RaftError},
     raft::ClientWriteResponse,
 };
 use scp_model::NodeId;
+use tokio::time::timeout;
 
 use crate::{
     core::Core,
     error::ChangeError,
     keeper,
     raft::Raft,
+    roles::Roles,
     status::Role,
     types::{LogId, Types},
 };
@@ -29,13 +32,13 @@ impl Raft {
         if status.role == Role::Leader && (status.learners.contains(&node) || status.voters.contains(&node)) {
             return Ok(status.last_log);
         }
-        has_quorum(&core)?;
+        self.await_ready(&core).await?;
         changed(core.raft.add_learner(node, (), false).await)
     }
 
-    /// Replaces the set of voters, using joint consensus. Each given node must be a learner or voter that has
-    /// caught up; omitted voters become learners. If the leader fails halfway, [`Status::joint`] stays true:
-    /// repeat the request at the next leader.
+    /// Replaces the set of voters, using joint consensus unless every old quorum overlaps every new one. Each
+    /// given node must be a learner or voter that has caught up; omitted voters become learners. If the leader
+    /// fails halfway, [`Status::joint`] stays true: repeat the request at the next leader.
     pub async fn change_voters(&self, voters: BTreeSet<NodeId>) -> Result<u64, ChangeError> {
         let core = self.inner.core().ok_or(ChangeError::Stopped)?;
         let status = keeper::status(&self.inner, &core);
@@ -56,7 +59,14 @@ impl Raft {
             }
         }
 
-        has_quorum(&core)?;
+        self.await_ready(&core).await?;
+
+        // A leader of release 0.4 may finish an interrupted change before it has committed an entry of its
+        // own. Going straight to other voters from here could then leave two quorums that do not overlap.
+        if let Some(pending) = interrupted_change(&core, &voters) {
+            changed(core.raft.change_membership(ChangeMembers::ReplaceAllVoters(pending), true).await)?;
+        }
+
         changed(core.raft.change_membership(ChangeMembers::ReplaceAllVoters(voters), true).await)
     }
 
@@ -75,15 +85,37 @@ impl Raft {
         }
 
         let change = ChangeMembers::RemoveNodes(BTreeSet::from([node]));
-        has_quorum(&core)?;
+        self.await_ready(&core).await?;
         changed(core.raft.change_membership(change, false).await)
+    }
+
+    /// Waits until a new leader has committed an entry of its own, before which openraft refuses changes.
+    /// Fails without a quorum: a change that is appended then could be committed much later, when it is outdated.
+    async fn await_ready(&self, core: &Core) -> Result<(), ChangeError> {
+        let mut metrics = core.raft.metrics();
+        let established = async {
+            while is_new_leader(core) && !core.silence.is_silent() && metrics.changed().await.is_ok() {}
+        };
+        // After a timeout, the check below or openraft refuses the change.
+        let _ = timeout(core.log.delays().extend(self.inner.parts.config.call_timeout), established).await;
+
+        if core.silence.is_silent() { Err(ChangeError::NotLeader { leader: None }) } else { Ok(()) }
     }
 }
 
-/// Checks that the leader has a quorum. A membership change that is appended without one could be committed
-/// much later, when it is outdated.
-fn has_quorum(core: &Core) -> Result<(), ChangeError> {
-    if core.silence.is_silent() { Err(ChangeError::NotLeader { leader: None }) } else { Ok(()) }
+/// Whether this node leads, but has committed no entry of its term yet.
+fn is_new_leader(core: &Core) -> bool {
+    let metrics = core.raft.metrics();
+    let metrics = metrics.borrow_watched();
+    let committed_term = metrics.local_committed.map(|id| id.leader_id.term);
+    metrics.state == ServerState::Leader && committed_term != Some(metrics.current_term)
+}
+
+/// The voters that an unfinished change leads to, unless `wanted` finishes or reverts that change.
+fn interrupted_change(core: &Core, wanted: &BTreeSet<NodeId>) -> Option<BTreeSet<NodeId>> {
+    let group = Roles::now(&core.raft);
+    let sets = group.membership_config.membership().get_joint_config();
+    if sets.len() > 1 && !sets.contains(wanted) { sets.last().cloned() } else { None }
 }
 
 fn changed(
@@ -102,6 +134,9 @@ fn changed(
             ChangeMembershipError::EmptyMembership(_)
             | ChangeMembershipError::LearnerNotFound(_)
             | ChangeMembershipError::UnsupportedMembershipTransition(_)
+            | ChangeMembershipError::UnprovenReadWriteIntersection(_)
+            | ChangeMembershipError::WriteVoterWithoutReceiveLogs(_)
+            | ChangeMembershipError::UserDefined(_)
             | ChangeMembershipError::NodeMetadataChanged(_) => ChangeError::Impossible(error.to_string()),
         }),
         Err(RaftError::APIError(

@@ -9,7 +9,7 @@ use openraft::{
     errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable as PeerUnreachable},
     network::RPCOption,
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderError,
+        AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderError,
         TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
@@ -264,7 +264,7 @@ impl RaftNetworkV2<Types> for Client {
         &mut self,
         rpc: AppendEntriesRequest<Types>,
         _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RpcError> {
+    ) -> Result<AppendResult<Types>, RpcError> {
         let request = Request::Append(Append {
             leader: rpc.vote.into(),
             previous: rpc.prev_log_id.map(Into::into),
@@ -279,14 +279,14 @@ impl RaftNetworkV2<Types> for Client {
         };
 
         match answer {
-            Response::Append(Appended::Success) => Ok(AppendEntriesResponse::Success),
-            Response::Append(Appended::Partial(at)) => {
-                Ok(AppendEntriesResponse::PartialSuccess(at.map(LogId::from)))
-            }
-            Response::Append(Appended::Conflict) => Ok(AppendEntriesResponse::Conflict),
-            Response::Append(Appended::HigherVote(ballot)) => {
-                Ok(AppendEntriesResponse::HigherVote(ballot.into()))
-            }
+            Response::Append(Appended::Success) => Ok(Ok(rpc.last_log_id())),
+            Response::Append(Appended::Partial(at)) => Ok(Ok(at.map(LogId::from))),
+            Response::Append(Appended::Conflict) => match rpc.prev_log_id {
+                Some(log_id) => Ok(Err(AppendError::Conflict { log_id, hint: None })),
+                // Entries at the start of the log follow nothing that they could conflict with.
+                None => Err(self.unexpected(answer)),
+            },
+            Response::Append(Appended::HigherVote(ballot)) => Ok(Err(AppendError::HigherVote(ballot.into()))),
             other => Err(self.unexpected(other)),
         }
     }
@@ -353,6 +353,6 @@ fn canvass(rpc: &VoteRequest<Types>) -> Canvass {
     Canvass {
         ballot: rpc.vote.into(),
         last: rpc.last_log_id.map(Into::into),
-        transfer: rpc.leadership_transfer,
+        transfer: rpc.leadership_transfer_from.is_some(),
     }
 }

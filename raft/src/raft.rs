@@ -182,6 +182,9 @@ impl Raft {
             Err(RaftError::APIError(InitializeError::NotInMembers(error))) => {
                 return Err(ChangeError::Impossible(error.to_string()));
             }
+            Err(RaftError::APIError(InitializeError::InvalidMembership(error))) => {
+                return Err(ChangeError::Impossible(error.to_string()));
+            }
             Err(RaftError::Fatal(_)) => return Err(ChangeError::Stopped),
         }
 

@@ -30,6 +30,7 @@ use crate::{
     delays::Delays,
     lease::Lease,
     returning::Standing,
+    roles::Roles,
     types::{Types, Vote},
 };
 
@@ -95,11 +96,11 @@ impl Timers {
 
     /// Runs until openraft has ended.
     pub(crate) async fn run(mut self, mut standing: watch::Receiver<Standing>) -> Result<(), Fatal<Types>> {
-        let mut group = self.raft.server_metrics();
+        let mut group = Roles::watch(&self.raft);
         let mut pulse = None;
         self.read_vote().await?;
         loop {
-            let part = Part::of(&group.borrow_and_update());
+            let part = Part::of(group.latest());
             let part =
                 if *standing.borrow_and_update() == Standing::TakesPart { part } else { Part::Passive };
             pulse = (part == Part::Leader).then(|| pulse.unwrap_or_else(Pulse::begin));

@@ -4,7 +4,6 @@ use std::fmt;
 
 use bytes::Bytes;
 use scp_model::NodeId;
-use serde::{Deserialize, Serialize};
 
 openraft::declare_raft_types!(
     pub Types:
@@ -24,11 +23,11 @@ pub type StoredMembership = openraft::alias::StoredMembershipOf<Types>;
 pub type SnapshotMeta = openraft::alias::SnapshotMetaOf<Types>;
 
 /// A replicated command: bytes that only the state machine understands.
-#[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Default)]
 pub struct Command(pub Bytes);
 
 /// The state machine's response.
-#[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Default)]
 pub struct Answer(pub Vec<u8>);
 
 impl fmt::Debug for Command {

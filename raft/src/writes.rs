@@ -15,7 +15,7 @@ use bytes::Bytes;
 use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
 use openraft::{
     errors::{ClientWriteError, Fatal},
-    raft::WriteResult,
+    raft::{WriteOption, WriteResult},
 };
 use scp_model::Text;
 use tokio::{
@@ -165,7 +165,8 @@ async fn submit(inner: &Arc<Inner>, core: &Core, commands: Vec<Bytes>) -> Result
             continue;
         }
 
-        let submitted = core.raft.client_write_many(commands.iter().cloned().map(Command)).await;
+        let batch = commands.iter().cloned().map(Command);
+        let submitted = core.raft.client_write_many(batch, WriteOption::default()).await;
         let answers = submitted.map_err(|error| WriteError::Unknown { why: Text::of(&error) })?;
         let mut written: Vec<Written> = answers.map(outcome).collect().await;
 

@@ -1,7 +1,6 @@
 //! `--seeds` and `--minutes`: runs one seed per core concurrently, each in its own process.
 //!
-//! The processes are created with `fork`: starting the program again, and building the tables for openraft's statistics (25
-//! MB), would cost an eighth of the time.
+//! The processes are created with `fork`, which saves starting the program again for each seed.
 
 #![allow(unsafe_code, reason = "fork has no safe form")]
 
@@ -32,7 +31,6 @@ const LARGE_PAGE_BYTES: usize = 2 << 20;
 pub fn run(mut seeds: Range<u64>, at_most: Option<Duration>, flags: &Flags) -> Result<ExitCode> {
     advise_large_pages();
     let workers = std::thread::available_parallelism().map_or(1, usize::from);
-    base2histogram::LogScale::get(base2histogram::LogScale::DEFAULT_WIDTH);
 
     let begun = seconds(ClockId::Monotonic);
     let elapsed = || seconds(ClockId::Monotonic) - begun;

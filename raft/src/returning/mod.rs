@@ -257,9 +257,14 @@ impl Core {
             },
         };
 
-        let last_log_id = self.log.last();
-        let request = VoteRequest { vote: Vote::from(ballot), last_log_id, leadership_transfer: true };
-        // This fails only when openraft stops, and then this node is shutting down.
+        // These calls fail only when openraft stops, and then this node is shutting down.
+        let Ok((current, _)) = self.current_vote().await else { return };
+        let request = VoteRequest {
+            vote: Vote::from(ballot),
+            last_log_id: self.log.last(),
+            // After a start, openraft renews the lease of the last leader. Only a transfer bypasses it.
+            leadership_transfer_from: Some(current),
+        };
         let _ = self.raft.vote(request).await;
     }
 }

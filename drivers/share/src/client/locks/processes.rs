@@ -1,8 +1,13 @@
 //! The processes that rely on a lock.
 
-use std::{fs, os::fd::OwnedFd};
+use std::{fs, os::fd::OwnedFd, time::Duration};
 
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+use tokio::{task::JoinSet, time::{Instant, timeout_at}};
+
+/// Maximum wait for the open files of a group's members. Reading them may wait for a process in `exec`, which may be
+/// waiting for us to close one of its files, and that needs the lock table.
+const INSPECTION_WAIT: Duration = Duration::from_secs(1);
 
 /// The process that has requested a lock, and its process group.
 #[derive(Default)]
@@ -19,20 +24,45 @@ impl Processes {
 
     /// Kills the caller, and the members of its process group that have the file open, because `flock` passes
     /// its lock on to a job or a shell.
-    pub fn kill(&self, inode: u64) {
+    pub async fn kill(&self, inode: u64) {
+        let mut inspections = JoinSet::new();
+        for (pid, process) in self.members() {
+            inspections.spawn_blocking(move || has_open(pid, inode).then_some(process));
+        }
+
+        // Find the heirs before killing any, so that none has time to react to another's end.
+        let deadline = Instant::now() + INSPECTION_WAIT;
+        let mut heirs = Vec::new();
+        while let Ok(Some(inspected)) = timeout_at(deadline, inspections.join_next()).await {
+            heirs.extend(inspected.ok().flatten());
+        }
+        self.caller.iter().chain(&heirs).for_each(kill);
+
+        tokio::spawn(async move {
+            while let Some(inspected) = inspections.join_next().await {
+                if let Ok(Some(late_heir)) = inspected {
+                    kill(&late_heir);
+                }
+            }
+        });
+    }
+
+    /// The members of the process group, each with its pidfd.
+    fn members(&self) -> Vec<(Pid, OwnedFd)> {
         let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
         let all = entries.filter_map(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?));
 
-        let heir = |pid: Pid| {
+        let member = |pid: Pid| {
             let process = pidfd_open(pid, PidfdFlags::empty()).ok()?;
-            (Some(group_of(pid)?) == self.group && has_open(pid, inode)).then_some(process)
+            (Some(group_of(pid)?) == self.group).then_some((pid, process))
         };
-        let heirs: Vec<OwnedFd> = all.filter_map(heir).collect();
-        for process in self.caller.iter().chain(&heirs) {
-            // Ignore the error: the process may already have exited.
-            let _ = pidfd_send_signal(process, Signal::KILL);
-        }
+        all.filter_map(member).collect()
     }
+}
+
+fn kill(process: &OwnedFd) {
+    // Ignore the error: the process may already have exited.
+    let _ = pidfd_send_signal(process, Signal::KILL);
 }
 
 /// A process's group. `None` for a kernel thread, whose group 0 rustix's `getpgid` cannot return.

@@ -322,7 +322,7 @@ impl Table {
                     inode = owner.inode,
                     "a lock has expired and is lost; its processes are killed"
                 );
-                holder.processes.kill(owner.inode);
+                holder.processes.kill(owner.inode).await;
                 holder.is_lost = true;
                 self.losses.fetch_add(1, Relaxed);
             }

@@ -174,7 +174,8 @@ fn exit_after(limit: std::time::Duration) {
 /// The default log filter, unless `SCPD_LOG` overrides it. It quietens openraft, which logs every unanswered
 /// message, several a second. The leader already logs once that the node is down.
 const LOG_DEFAULT: &str = "info,openraft=warn,openraft::core::heartbeat=error,openraft::replication=error,\
-                           openraft::engine::handler::replication_handler=error";
+                           openraft::engine::handler::replication_handler=error,\
+                           fuser=error,fuser::reply=warn";
 
 fn log(config: &Config) {
     let filter = EnvFilter::try_from_env("SCPD_LOG").unwrap_or_else(|_| EnvFilter::new(LOG_DEFAULT));

@@ -3,7 +3,10 @@
 use std::{fs, os::fd::OwnedFd, time::Duration};
 
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
-use tokio::{task::JoinSet, time::{Instant, timeout_at}};
+use tokio::{
+    task::JoinSet,
+    time::{Instant, timeout_at},
+};
 
 /// Maximum wait for the open files of a group's members. Reading them may wait for a process in `exec`, which may be
 /// waiting for us to close one of its files, and that needs the lock table.

@@ -80,7 +80,7 @@ pub(crate) async fn keep(inner: Arc<Inner>, mut stop: watch::Receiver<bool>) {
                 inner.publish(told.status(&inner, &core));
             }
 
-            match condition(&core) {
+            match condition(&core, &stop) {
                 Condition::Healthy => {}
                 Condition::Failed(why) => {
                     tracing::error!(why, "the disk failed; Raft waits for it");
@@ -103,7 +103,7 @@ pub(crate) async fn keep(inner: Arc<Inner>, mut stop: watch::Receiver<bool>) {
                 lasts = news(&core, &mut roles, &mut logs, &told) => {
                     // openraft has stopped although the disk is healthy. Unless the stop was requested, one
                     // of its tasks has panicked.
-                    if !lasts && condition(&core) == Condition::Healthy {
+                    if !lasts && condition(&core, &stop) == Condition::Healthy {
                         if !*stop.borrow() {
                             panicked(&inner);
                         }
@@ -231,23 +231,29 @@ enum Condition {
     Panicked,
 }
 
-fn condition(core: &Core) -> Condition {
+fn condition(core: &Core, stop: &watch::Receiver<bool>) -> Condition {
     // Check for a panic here, because openraft notices it only with the next entry, and reports an ordinary stop.
     if core.applier.has_panicked() {
         return Condition::Panicked;
     }
 
     let running = core.raft.metrics().borrow_watched().running_state.clone();
+    let failed = |why: String| match core.applier.too_new() {
+        Some(too_new) => Condition::TooNew(too_new.to_string()),
+        None => Condition::Failed(why),
+    };
+
     match running {
+        // openraft may notice that applying has ended before it receives the error that ended it.
+        Err(Fatal::Stopped) if !*stop.borrow() => {
+            failed("an entry or a snapshot could not be applied".into())
+        }
         Ok(()) | Err(Fatal::Stopped) => {
             let space = core.log.space();
-            let failed = space.borrow().failed.clone();
-            failed.map_or(Condition::Healthy, |error| Condition::Failed(error.to_string()))
+            let failure = space.borrow().failed.clone();
+            failure.map_or(Condition::Healthy, |error| Condition::Failed(error.to_string()))
         }
-        Err(Fatal::StorageError(error)) => match core.applier.too_new() {
-            Some(too_new) => Condition::TooNew(too_new.to_string()),
-            None => Condition::Failed(error.to_string()),
-        },
+        Err(Fatal::StorageError(error)) => failed(error.to_string()),
         Err(Fatal::Panicked) => Condition::Panicked,
     }
 }

@@ -266,6 +266,38 @@ async fn voters_are_replaced_one_joint_step_at_a_time() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_new_leader_changes_the_group_as_soon_as_it_leads() {
+    let mut group = Group::of(3, whole_log).await;
+    group.boot(FOUR, MemDisk::new()).await;
+    group.switch.set_latency(Duration::from_millis(10));
+
+    let _ = group.kill(ONE, Loss::All);
+    let leader = group.leader().await;
+    let status = group.member(leader).status();
+    assert!(status.committed < status.last_log, "its first entry is still on the way: {status:?}");
+
+    group.raft(leader).add_learner(FOUR).await.expect("the change waits for that entry");
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_interrupted_change_of_voters_is_finished_before_another() {
+    let mut group = Group::of(3, whole_log).await;
+    group.add_learner(FOUR).await;
+    group.switch.set_latency(Duration::from_millis(10));
+
+    let first = group.raft(ONE).change_voters(BTreeSet::from([ONE, TWO, FOUR]));
+    timeout(Duration::from_millis(5), first).await.expect_err("it is given up after its first step");
+    sleep(Duration::from_secs(1)).await;
+    let halfway = group.member(ONE).status();
+    assert!(halfway.joint, "{halfway:?}");
+
+    let all = BTreeSet::from([ONE, TWO, THREE, FOUR]);
+    let index = group.raft(ONE).change_voters(all.clone()).await.expect("all have caught up");
+    assert_eq!(index, halfway.last_log + 2, "one entry ends the first change, and one makes the second");
+    group.until(ONE, "has four voters", |status| status.voters == all && !status.joint).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_group_of_one_grows_to_three_and_shrinks_to_one() {
     let group = Group::of(3, whole_log).await;
     let leader = group.leader().await;

@@ -43,7 +43,8 @@ pub fn read_from<T>(
 
     let damaged = |error: zip::result::ZipError| DumpError::Read(error.into());
     let mut zip = zip::ZipArchive::new(file).map_err(damaged)?;
-    let name = only_dump(zip.file_names())?;
+    let names = zip.file_names().collect::<zip::result::ZipResult<Vec<_>>>().map_err(damaged)?;
+    let name = only_dump(names.iter().map(|name| &**name))?;
     unpack(Box::new(zip.by_name(&name).map_err(damaged)?), engine, consume)
 }
 

@@ -103,14 +103,16 @@ impl Search {
 
     fn in_zip(&mut self, file: &mut dyn ReadSeek) -> io::Result<bool> {
         let mut zip = zip::ZipArchive::new(file)?;
+        let names = zip.file_names().map(|name| name.map(String::from));
+        let names = names.collect::<zip::result::ZipResult<Vec<_>>>()?;
+
         // Check all names first, because they are readable even if the contents are encrypted.
-        if zip.file_names().any(is_private_member) {
+        if names.iter().any(|name| is_private_member(name)) {
             return Ok(true);
         }
 
-        for index in 0..zip.len() {
-            let name = zip.name_for_index(index).unwrap_or_default().to_owned();
-            if !is_public_format(&name) && self.in_stream(&name, &mut zip.by_index(index)?)? {
+        for (index, name) in names.iter().enumerate() {
+            if !is_public_format(name) && self.in_stream(name, &mut zip.by_index(index)?)? {
                 return Ok(true);
             }
         }

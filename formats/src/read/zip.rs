@@ -67,7 +67,7 @@ pub(super) fn read(mut reader: impl Read + Seek, builder: &mut Builder) -> Resul
     check_directory(&mut archive, builder)?;
     let page = choose_code_page(&mut archive, builder);
     for index in 0..archive.len() {
-        let place = format!("in {:?}", archive.name_for_index(index).unwrap_or_default());
+        let place = format!("in {:?}", name_at(&archive, index));
         add(&mut archive.by_index(index).map_err(|error| Error::damaged(place, error))?, page, builder)?;
     }
     mark_scripts(builder)?;
@@ -81,14 +81,14 @@ pub(super) fn read(mut reader: impl Read + Seek, builder: &mut Builder) -> Resul
 
 /// Refuses an archive for faults that its central directory reveals, before anything is unpacked.
 fn check_directory(archive: &mut ZipArchive<impl Read + Seek>, builder: &Builder) -> Result<()> {
-    if let Some(name) = archive.name_for_index(builder.limits.entries) {
-        builder.limits.check_entries(archive.len(), name)?;
+    if archive.len() > builder.limits.entries {
+        builder.limits.check_entries(archive.len(), &name_at(archive, builder.limits.entries))?;
     }
 
     let mut bytes = 0_u64;
     let mut unclaimed = archive.central_directory_start();
     for index in 0..archive.len() {
-        let place = format!("in {:?}", archive.name_for_index(index).unwrap_or_default());
+        let place = format!("in {:?}", name_at(archive, index));
         let file = archive.by_index_raw(index).map_err(|error| Error::damaged(place, error))?;
         let name = entry_name(&file, CodePage::default());
         if file.encrypted() {
@@ -115,15 +115,14 @@ fn check_directory(archive: &mut ZipArchive<impl Read + Seek>, builder: &Builder
 
 /// Chooses the code page for the names that are not UTF-8. A damaged entry is reported when it is unpacked.
 fn choose_code_page(archive: &mut ZipArchive<impl Read + Seek>, builder: &mut Builder) -> CodePage {
-    let raw_names =
-        (0..archive.len()).filter_map(|at| Some(archive.by_index_raw(at).ok()?.name_raw().to_vec()));
-    let names: Vec<Vec<u8>> = raw_names.filter(|name| str::from_utf8(name).is_err()).collect();
+    let not_utf8 = archive.file_names_raw().filter(|name| str::from_utf8(name).is_err());
+    let names: Vec<Vec<u8>> = not_utf8.map(<[u8]>::to_vec).collect();
     let Some(example) = names.first() else { return CodePage::default() };
 
     let mut text = String::new();
     let mut searched = 0;
     for index in 0..archive.len() {
-        let extension = path::extension(archive.name_for_index(index).unwrap_or_default());
+        let extension = path::extension(&name_at(archive, index));
         let mut bytes = Vec::new();
         if REFERRING.contains(&&*extension)
             && searched < SEARCHED_BYTES_MAX
@@ -148,6 +147,18 @@ fn choose_code_page(archive: &mut ZipArchive<impl Read + Seek>, builder: &mut Bu
     page
 }
 
+/// The name of an entry before the code page is known, read as UTF-8 or else as code page 437.
+fn name_at(archive: &ZipArchive<impl Read + Seek>, index: usize) -> String {
+    archive.name_for_index(index).and_then(|name| name.ok()).unwrap_or_default().into_owned()
+}
+
+/// Returns an entry's Unix mode. The library ignores the mode in an archive that claims to be from DOS, but tools on
+/// Windows store links and executable files in that way.
+fn mode(file: &ZipFile<'_, impl Read>) -> u32 {
+    let stored = file.external_attributes() >> 16;
+    if stored == 0 { file.unix_mode().unwrap_or_default() } else { stored }
+}
+
 /// Decodes an entry's name. macOS and Linux write UTF-8 without setting its flag.
 fn entry_name(file: &ZipFile<'_, impl Read>, page: CodePage) -> String {
     str::from_utf8(file.name_raw()).map_or_else(|_| page.decode(file.name_raw()), str::to_owned)
@@ -157,7 +168,7 @@ fn add(file: &mut ZipFile<'_, impl Read>, page: CodePage, builder: &mut Builder)
     let raw = entry_name(file, page);
     let Some(name) = builder.admit(&raw)? else { return Ok(()) };
 
-    let mode = file.unix_mode().unwrap_or_default();
+    let mode = mode(file);
     let content = builder.spool(&name, file.size(), file)?;
     let entry = match mode & TYPE_MASK {
         _ if raw.ends_with(['/', '\\']) => Entry::Directory,

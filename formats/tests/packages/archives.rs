@@ -46,6 +46,10 @@ fn modes_links_and_meaningful_folders_are_kept() {
         ("put top/public/index.php x; zipped top", "=public/ public/index.php=x"),
         ("put s/a x; put s/run x; chmod 4700 s/run; mkdir s/empty; zipped s", "=a=x empty/ run*=x"),
         (r##"pyzip 'add("run", "#!/bin/sh"); add("a", "x")'"##, "=a=x run*=#!/bin/sh"),
+        (
+            r#"pyzip 'add("a", "x", 0o100755); add("l", "a", 0o120777); [setattr(i, "create_system", 0) for i in z.filelist]'"#,
+            "=a*=x l->a",
+        ),
         ("put s/a x; put s-b y; zipped s s-b", "=s/ s-b=y s/a=x"),
         ("put s/a x; ln s/a s/b; tar -cf p s", "=a=x b=x"),
         ("put s/a x; mkdir s/d; ln -s ../a s/d/l; tar -cf p s", "=a=x d/ d/l->../a"),

@@ -74,7 +74,7 @@ impl Votes {
         let mut zip = ZipArchive::new(zip)?;
         for index in 0..zip.len() {
             let file = zip.by_index(index)?;
-            let name = file.name().to_owned();
+            let name = file.name()?.into_owned();
             self.count(&name, file, extensions)?;
         }
         Ok(())

@@ -1,6 +1,6 @@
 //! One HTML page without scripts or links to other files, for a reader who is not an engineer.
 
-use maud::{DOCTYPE, Markup, PreEscaped, html};
+use maud::{DOCTYPE, Html, html};
 
 use super::{
     Survey,
@@ -33,7 +33,7 @@ pub fn page(survey: &Survey) -> String {
                 meta name="viewport" content="width=device-width, initial-scale=1";
                 meta http-equiv="Content-Security-Policy" content="default-src 'none'; style-src 'unsafe-inline'";
                 title { "Migration advice" }
-                style { (PreEscaped(STYLE)) }
+                style { (Html::from_already_escaped_const(STYLE)) }
             }
             body { main {
                 h1 { "Migration advice" }
@@ -47,7 +47,7 @@ pub fn page(survey: &Survey) -> String {
     page.into_string()
 }
 
-fn ranking(survey: &Survey) -> Markup {
+fn ranking(survey: &Survey) -> Html {
     html! {
         section {
             h2 { "Where to start" }
@@ -80,7 +80,7 @@ fn ranking(survey: &Survey) -> Markup {
     }
 }
 
-fn application(analysis: &Analysis) -> Markup {
+fn application(analysis: &Analysis) -> Html {
     let capacity = &analysis.capacity;
     let risks = analysis.risks();
     let warnings = analysis.with_severity(Severity::Warning);
@@ -120,7 +120,7 @@ fn application(analysis: &Analysis) -> Markup {
     }
 }
 
-fn findings(heading: &str, findings: &[&Observation]) -> Markup {
+fn findings(heading: &str, findings: &[&Observation]) -> Html {
     html! {
         @if !findings.is_empty() {
             h3 { (heading) }

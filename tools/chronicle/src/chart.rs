@@ -15,7 +15,7 @@
 
 use std::collections::BTreeMap;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::{
     axis::{Scale, px},
@@ -40,8 +40,8 @@ const LETTER: f64 = 6.2;
 
 /// The chart and the labels beside it.
 pub struct Chart {
-    pub labels: Markup,
-    pub marks: Markup,
+    pub labels: Html,
+    pub marks: Html,
     pub width: u64,
     pub height: u64,
     /// Number of chart elements that were omitted because of `MARKS_MAX`.
@@ -54,7 +54,7 @@ struct Band {
     about: String,
     top: u64,
     height: u64,
-    body: Markup,
+    body: Html,
 }
 
 struct Draw<'a> {
@@ -140,7 +140,7 @@ impl<'a> Draw<'a> {
         (x, (self.scale.x(span.to) - x).max(1.5))
     }
 
-    fn grid(&self, height: u64) -> Markup {
+    fn grid(&self, height: u64) -> Html {
         let y = height - SECONDS;
         html! {
             g.grid aria-hidden="true" {
@@ -153,7 +153,7 @@ impl<'a> Draw<'a> {
         }
     }
 
-    fn phases(&self, height: u64) -> Markup {
+    fn phases(&self, height: u64) -> Html {
         let phases = self.record.events.iter().filter_map(|event| match &event.what {
             What::Phase { text } => Some((self.scale.x(event.at), event.at, text)),
             What::Said { .. }
@@ -207,7 +207,7 @@ impl<'a> Draw<'a> {
     }
 
     #[allow(clippy::too_many_arguments, reason = "what, where and what is written on it")]
-    fn term(&self, role: &RoleSpan, y: u64, text: &str) -> Markup {
+    fn term(&self, role: &RoleSpan, y: u64, text: &str) -> Html {
         let (x, width) = self.extent(role.span);
         let name = &self.record.nodes[role.node];
         let class = match (role.role, role.term % 2) {
@@ -271,7 +271,7 @@ impl<'a> Draw<'a> {
     }
 
     #[allow(clippy::too_many_arguments, reason = "what, and where")]
-    fn fault(&self, fault: &FaultSpan, y: u64, height: u64) -> Markup {
+    fn fault(&self, fault: &FaultSpan, y: u64, height: u64) -> Html {
         let (x, width) = self.extent(fault.span);
         let name = &self.record.nodes[fault.node];
         html! {
@@ -283,7 +283,7 @@ impl<'a> Draw<'a> {
     }
 
     /// Draws the applied index as a line, at a resolution of one pixel.
-    fn index(&self, points: &[(Micros, u64)], top: u64) -> Markup {
+    fn index(&self, points: &[(Micros, u64)], top: u64) -> Html {
         let most = self.record.events.iter().filter_map(|event| match &event.what {
             What::Applied { index, .. } => Some(*index),
             What::Said { .. }
@@ -325,7 +325,7 @@ impl<'a> Draw<'a> {
         }
     }
 
-    fn tenants(&mut self, node: usize, tenancies: &'a [Tenancy], top: u64) -> (Markup, u64) {
+    fn tenants(&mut self, node: usize, tenancies: &'a [Tenancy], top: u64) -> (Html, u64) {
         let mut lanes = Lanes::default();
         let mut before: BTreeMap<&str, usize> = BTreeMap::new();
         let mut placed = Vec::new();
@@ -342,7 +342,7 @@ impl<'a> Draw<'a> {
         (body, lanes.0.len() as u64)
     }
 
-    fn tenancy(&self, tenancy: &Tenancy, y: u64) -> Markup {
+    fn tenancy(&self, tenancy: &Tenancy, y: u64) -> Html {
         let Tenancy { vm, epoch, granted, ran, .. } = tenancy;
         let name = &self.record.nodes[tenancy.node];
         let (x, width) = self.extent(tenancy.whole());
@@ -373,7 +373,7 @@ impl<'a> Draw<'a> {
     }
 
     /// Draws a curve for each move of a VM between nodes.
-    fn moves(&mut self) -> Markup {
+    fn moves(&mut self) -> Html {
         let mut places = std::mem::take(&mut self.places);
         places.sort_by_key(|(tenancy, _)| (&tenancy.vm, tenancy.epoch, tenancy.whole()));
 
@@ -389,7 +389,7 @@ impl<'a> Draw<'a> {
         }
     }
 
-    fn curve(&self, from: (&Tenancy, f64), to: (&Tenancy, f64)) -> Markup {
+    fn curve(&self, from: (&Tenancy, f64), to: (&Tenancy, f64)) -> Html {
         let left = from.0.granted.map_or(from.0.whole().to, |granted| granted.to);
         let (x1, x2) = (self.scale.x(left), self.scale.x(to.0.whole().from));
         let path = format!(
@@ -429,7 +429,7 @@ impl<'a> Draw<'a> {
     }
 
     /// Draws one tick for a client's requests that start at the same position.
-    fn tick(&self, operations: &[&Operation], top: u64) -> Markup {
+    fn tick(&self, operations: &[&Operation], top: u64) -> Html {
         let worst = operations.iter().map(|it| it.outcome).max().unwrap_or(Outcome::Ok);
         let x = self.scale.x(operations[0].begun);
         let (class, y, height) = match worst {

@@ -1,7 +1,7 @@
 //! The HTML page: verdict, facts, legend, chart and event lines, in one self-contained file.
 
 use data_encoding::BASE64;
-use maud::{DOCTYPE, Markup, PreEscaped, html};
+use maud::{DOCTYPE, Html, html};
 use sha2::{Digest, Sha256};
 
 use crate::{
@@ -31,7 +31,7 @@ pub fn page(record: &Record) -> String {
                 meta name="viewport" content="width=device-width";
                 meta name="color-scheme" content="light dark";
                 title { (verdict_word(&record.verdict)) ": " (record.title) }
-                style { (PreEscaped(STYLE)) }
+                style { (Html::from_already_escaped_const(STYLE)) }
             }
             body {
                 (head(record))
@@ -39,7 +39,7 @@ pub fn page(record: &Record) -> String {
                 (legend(&spans))
                 (figure(&chart))
                 (lines(record, &rows))
-                script { (PreEscaped(SCRIPT)) }
+                script { (Html::from_already_escaped_const(SCRIPT)) }
             }
         }
     };
@@ -61,7 +61,7 @@ fn verdict_word(verdict: &Verdict) -> &'static str {
     }
 }
 
-fn head(record: &Record) -> Markup {
+fn head(record: &Record) -> Html {
     let (class, symbol) = match record.verdict {
         Verdict::Good => ("good", "✓"),
         Verdict::None => ("none", "?"),
@@ -91,7 +91,7 @@ fn head(record: &Record) -> Markup {
 /// A detail of the run, such as its options, gets its own line if it is longer than this.
 const FACT_MAX: usize = 44;
 
-fn broken(record: &Record, why: &str) -> Markup {
+fn broken(record: &Record, why: &str) -> Html {
     html! {
         section.why {
             details open {
@@ -103,7 +103,7 @@ fn broken(record: &Record, why: &str) -> Markup {
 }
 
 /// Defines an 8×8 pattern for each fault, so that faults can be distinguished without colours.
-fn patterns() -> Markup {
+fn patterns() -> Html {
     html! {
         svg.defs width="0" height="0" aria-hidden="true" focusable="false" {
             defs {
@@ -119,7 +119,7 @@ fn patterns() -> Markup {
     }
 }
 
-fn strokes(fault: Fault) -> Markup {
+fn strokes(fault: Fault) -> Html {
     let d = match fault {
         Fault::Crash => "M0 0L8 8M8 0L0 8",
         Fault::Power => "M0 1H8M0 3H8M0 5H8M0 7H8M1 0V8M5 0V8",
@@ -137,7 +137,7 @@ fn strokes(fault: Fault) -> Markup {
     html! { path d=(d) {} }
 }
 
-fn swatch(name: &str) -> Markup {
+fn swatch(name: &str) -> Html {
     html! {
         svg.swatch width="26" height="14" aria-hidden="true" focusable="false" {
             rect width="26" height="14" fill=(format!("url(#p-{name})")) {}
@@ -157,7 +157,7 @@ const MARKS: [(&str, &str); 8] = [
     ("late", "VM runs longer than granted"),
 ];
 
-fn legend(spans: &Spans) -> Markup {
+fn legend(spans: &Spans) -> Html {
     let count = |fault| spans.faults.iter().filter(|span| span.fault == fault).count();
     html! {
         section.legend aria-label="Legend" {
@@ -185,7 +185,7 @@ fn legend(spans: &Spans) -> Markup {
     }
 }
 
-fn sample(class: &str) -> Markup {
+fn sample(class: &str) -> Html {
     match class {
         "leads" => {
             html! { g.leads.odd { rect width="13" height="14" {} } g.leads.even { rect x="13" width="13" height="14" {} } }
@@ -201,7 +201,7 @@ fn sample(class: &str) -> Markup {
     }
 }
 
-fn tick(outcome: Outcome) -> Markup {
+fn tick(outcome: Outcome) -> Html {
     let (class, y, height) = match outcome {
         Outcome::Ok => ("op ok", 5, 5),
         Outcome::Refused => ("op refused", 3, 9),
@@ -219,7 +219,7 @@ fn tick(outcome: Outcome) -> Markup {
     }
 }
 
-fn figure(chart: &Chart) -> Markup {
+fn figure(chart: &Chart) -> Html {
     let Chart { labels, marks, width, height, left_out } = chart;
     html! {
         section.run aria-label="The run: time across, nodes down" {
@@ -238,7 +238,7 @@ fn figure(chart: &Chart) -> Markup {
     }
 }
 
-fn lines(record: &Record, rows: &[Row]) -> Markup {
+fn lines(record: &Record, rows: &[Row]) -> Html {
     html! {
         section.story {
             details {
@@ -252,7 +252,7 @@ fn lines(record: &Record, rows: &[Row]) -> Markup {
     }
 }
 
-fn line(record: &Record, row: &Row) -> Markup {
+fn line(record: &Record, row: &Row) -> Html {
     let class = match row.kind {
         Kind::Event => "event",
         Kind::Fault => "fault",

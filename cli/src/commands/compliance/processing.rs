@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use maud::{DOCTYPE, PreEscaped, html};
+use maud::{DOCTYPE, Html, html};
 use scp_client::v1;
 
 use crate::{
@@ -113,7 +113,7 @@ fn page(record: &v1::ProcessingRecord) -> String {
     let page = html! {
         (DOCTYPE)
         html lang="en" {
-            head { meta charset="utf-8"; title { (title) } style { (PreEscaped(STYLE)) } }
+            head { meta charset="utf-8"; title { (title) } style { (Html::from_already_escaped_const(STYLE)) } }
             body {
                 h1 { (title) }
                 p { "Controller: " (record.controller.as_deref().unwrap_or(NOT_STATED)) }

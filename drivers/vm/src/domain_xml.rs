@@ -107,7 +107,7 @@ type Xml = Writer<Vec<u8>>;
 
 /// Builds the libvirt domain XML of a VM.
 pub fn build(order: &EnsureVm, record: &Record, paths: Paths<'_>, server: Server) -> String {
-    let mut xml = Writer::new_with_indent(Vec::new(), b' ', 2);
+    let mut xml = Writer::new_with_indent(Vec::new(), ' ', 2);
     let kind = match server.accelerator {
         Accelerator::Kvm => "kvm",
         Accelerator::Tcg => "qemu",

@@ -106,6 +106,11 @@ impl DriverError {
     }
 }
 
+/// Says what is wrong with some XML. The error's own text names only the kind of fault.
+fn xml_fault(error: &quick_xml::Error) -> String {
+    std::error::Error::source(error).unwrap_or(error).to_string()
+}
+
 /// Where image chunks come from: the other nodes, over the mesh.
 #[async_trait]
 pub trait ChunkSource: Send + Sync + 'static {

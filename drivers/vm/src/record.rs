@@ -90,7 +90,7 @@ impl Record {
 
         let mut reader = Reader::from_str(xml);
         loop {
-            let event = reader.read_event().map_err(|cause| RecordError(cause.to_string()))?;
+            let event = reader.read_event().map_err(|cause| RecordError(crate::xml_fault(&cause)))?;
             match event {
                 Event::Start(element) | Event::Empty(element) => {
                     if element.local_name().as_ref() != "vm" {

@@ -1,6 +1,6 @@
 //! An XML document as a tree of local names. Exporters differ in their prefixes, and DTDs are never expanded.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, error::Error as _};
 
 use quick_xml::{
     Reader,
@@ -27,7 +27,7 @@ impl Element {
 
         let mut open: Vec<Self> = Vec::new();
         loop {
-            let more = match reader.read_event().map_err(|error| error.to_string())? {
+            let more = match reader.read_event().map_err(|error| error.source().unwrap_or(&error).to_string())? {
                 Event::Start(_) if open.len() == DEPTH_MAX => {
                     return Err(format!("it has more than {DEPTH_MAX} levels"));
                 }

@@ -231,6 +231,7 @@ pub(super) async fn small_body(mut response: Response) -> Result<Vec<u8>> {
 pub(super) async fn xml<T: DeserializeOwned>(response: Response) -> Result<T> {
     let body = small_body(response).await?;
     quick_xml::de::from_reader(body.as_slice()).map_err(|error| {
-        failed(format!("the S3 server's response cannot be read ({error}). Check the endpoint"))
+        let cause = error.source().unwrap_or(&error);
+        failed(format!("the S3 server's response cannot be read ({cause}). Check the endpoint"))
     })
 }

@@ -293,7 +293,7 @@ impl Hypervisor for Libvirt {
         self.require_running(vm).await?;
         let xml = self.link.run("opening a screen", move |connect| domain::xml(connect, vm)).await;
         let xml = xml.map_err(|error| failed(error.to_string()))?;
-        let socket = screen::socket(&xml).map_err(|error| failed(error.to_string()))?;
+        let socket = screen::socket(&xml).map_err(|error| failed(crate::xml_fault(&error)))?;
         let socket = socket.ok_or(ConsoleError::NoScreen { vm })?;
         UnixStream::connect(socket).await.map_err(|error| failed(error.to_string()))
     }

@@ -169,7 +169,7 @@ impl Libvirt {
     async fn devices(&self, doing: &str, order: &EnsureVm) -> Result<Devices, DriverError> {
         let vm = order.vm;
         let xml = self.link.run(doing, move |connect| domain::xml(connect, vm)).await?;
-        devices(&xml).map_err(|error| DriverError::retryable(doing, error))
+        devices(&xml).map_err(|error| DriverError::retryable(doing, crate::xml_fault(&error)))
     }
 
     /// Unplugs the devices that the guest should no longer have.

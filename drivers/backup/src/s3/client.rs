@@ -11,7 +11,6 @@ use scp_model::{
     backup::target::{TargetCredentials, TargetLocation},
 };
 use serde::{Deserialize, de::DeserializeOwned};
-use time::OffsetDateTime;
 
 use crate::{
     rest::{RepositoryFile, Result},
@@ -132,8 +131,8 @@ impl Bucket {
         })
     }
 
-    pub(super) fn url(&self, file: RepositoryFile) -> Result<Url> {
-        self.address.object_url(&format!("{}{file}", self.prefix)).map_err(failed)
+    pub(super) fn url(&self, file: RepositoryFile) -> Url {
+        self.address.object_url(&format!("{}{file}", self.prefix))
     }
 
     pub(super) async fn send(&self, request: Request) -> Result<Response> {
@@ -177,14 +176,14 @@ impl Bucket {
     }
 
     fn signed(&self, request: &Request) -> Result<RequestBuilder> {
-        let url = request.file.map_or_else(|| Ok(self.address.base_url().clone()), |file| self.url(file))?;
+        let url = request.file.map_or_else(|| self.address.base_url().clone(), |file| self.url(file));
         let query = request.query.iter().map(|(name, value)| (*name, value.as_str()));
         let headers = request.headers.iter().map(|(name, value)| (*name, value.as_str()));
         let key = self.credentials.key();
         let secret = self.credentials.secret();
         let region = self.address.region();
 
-        let now = OffsetDateTime::now_utc();
+        let now = jiff::Timestamp::now();
         let method = request.method;
         let url =
             sign(&now, method, url, key, secret, None, region, SIGNATURE_VALID_S, query, headers.clone());

@@ -67,7 +67,7 @@ impl Bucket {
     async fn revive_object(&self, object: Object) -> Result<()> {
         let Some(original) = visible(&object, None) else { return Ok(()) };
         if self.is_overwritten(&object).await? {
-            let mut source = self.url(object.file)?;
+            let mut source = self.url(object.file);
             source.query_pairs_mut().append_pair("versionId", &original.version_id);
             let source = format!("{}?{}", source.path(), source.query().unwrap_or_default());
             let request = Request::new(Method::Put, "PutObject").object(object.file, "");

@@ -27,26 +27,27 @@ impl Element {
 
         let mut open: Vec<Self> = Vec::new();
         loop {
-            let more = match reader.read_event().map_err(|error| error.source().unwrap_or(&error).to_string())? {
-                Event::Start(_) if open.len() == DEPTH_MAX => {
-                    return Err(format!("it has more than {DEPTH_MAX} levels"));
-                }
-                Event::Start(start) => {
-                    open.push(Self::of(&start)?);
-                    continue;
-                }
-                Event::End(_) => {
-                    let done = open.pop().ok_or("it closes an element that is not open")?;
-                    let Some(parent) = open.last_mut() else { return Ok(done) };
-                    parent.children.push(done);
-                    continue;
-                }
-                Event::Eof => return Err("it ends before its last element".into()),
-                Event::Text(text) => text.into_inner().into_owned(),
-                Event::CData(text) => text.into_inner().into_owned(),
-                Event::GeneralRef(name) => unescaped(&format!("&{};", name.into_inner())),
-                _ => continue,
-            };
+            let more =
+                match reader.read_event().map_err(|error| error.source().unwrap_or(&error).to_string())? {
+                    Event::Start(_) if open.len() == DEPTH_MAX => {
+                        return Err(format!("it has more than {DEPTH_MAX} levels"));
+                    }
+                    Event::Start(start) => {
+                        open.push(Self::of(&start)?);
+                        continue;
+                    }
+                    Event::End(_) => {
+                        let done = open.pop().ok_or("it closes an element that is not open")?;
+                        let Some(parent) = open.last_mut() else { return Ok(done) };
+                        parent.children.push(done);
+                        continue;
+                    }
+                    Event::Eof => return Err("it ends before its last element".into()),
+                    Event::Text(text) => text.into_inner().into_owned(),
+                    Event::CData(text) => text.into_inner().into_owned(),
+                    Event::GeneralRef(name) => unescaped(&format!("&{};", name.into_inner())),
+                    _ => continue,
+                };
 
             if let Some(element) = open.last_mut() {
                 element.text.push_str(&more);

@@ -42,7 +42,7 @@ impl Server {
         }
         symlink(debian, own.join("lower")).context("the server has a system already")?;
 
-        let programs = env::current_exe()?.ancestors().nth(2).map(PathBuf::from);
+        let programs = build_directory(&env::current_exe()?).map(PathBuf::from);
         let repository = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).map(PathBuf::from);
         let binaries = env::var_os("SCP_BINARIES").and_then(|dir| std::path::absolute(dir).ok());
         let shared =
@@ -53,4 +53,10 @@ impl Server {
         let lines: String = shared.map(|dir| format!("{}\n", dir.display())).collect();
         run::write(&own.join("shared"), &lines)
     }
+}
+
+/// Cargo's target directory, which holds a program or a test at different depths. For a program outside of one, its own directory.
+fn build_directory(program: &Path) -> Option<&Path> {
+    let profile = program.ancestors().find(|dir| dir.join(".cargo-lock").exists());
+    profile.unwrap_or(program).parent()
 }

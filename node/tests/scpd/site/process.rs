@@ -55,10 +55,11 @@ impl Scpd {
     }
 }
 
-/// Path of `scpd`. It belongs to the package `scp-daemon`, and cargo puts it above the directory of the tests.
+/// Path of `scpd`. It belongs to the package `scp-daemon`, and cargo puts it in a directory above the tests.
 pub fn program() -> PathBuf {
     let test = std::env::current_exe().expect("the test has a path");
-    let path = test.ancestors().nth(2).expect("the test is in deps/").join("scpd");
-    assert!(path.exists(), "scpd is not built: cargo nextest run --workspace --test scpd");
-    path
+    let mut candidates = test.ancestors().map(|dir| dir.join("scpd"));
+    candidates
+        .find(|path| path.is_file())
+        .expect("scpd is not built: cargo nextest run --workspace --test scpd")
 }

@@ -57,7 +57,7 @@ use crate::{
         image_encryption::{self, ImageEncryption},
         networks::NetworkProbes,
         scrub::{ImageAndCopyScrub, ImageScrub, Shredding},
-        snapshots::SnapshotUpkeep,
+        snapshots::{SnapshotShares, SnapshotUpkeep},
         system_disk::{DiskAccounts, DiskReserves},
         volume_backups::VolumeBackups,
         volume_checks::ImageRepair,
@@ -453,6 +453,11 @@ fn start_workload_services(server: &Server, core: &Core, issuer: &Arc<Issuer>, a
     if let Some(volumes) = server.engines.volumes.clone() {
         core.start_service(ProcessWatchdog::new(volumes.clone()));
         core.start_service(SnapshotUpkeep::new(proposer, &server.engines, fresh.clone(), core.live.clone()));
+        core.start_service(SnapshotShares {
+            me: proposer.me(),
+            published: published.clone(),
+            volumes: volumes.clone(),
+        });
         let published = published.clone();
         let fresh = fresh.clone();
         core.start_service(OldReplicas {

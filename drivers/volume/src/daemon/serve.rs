@@ -329,7 +329,7 @@ impl Connection {
             Kind::PresentChunks if count <= NUMBERS_MAX => store.chunk_digests(chunks).await,
             Kind::FreeBytes => {
                 let disk = rustix::fs::fstatvfs(&self.daemon.file)?;
-                Ok(vec![reserve::room_bytes(&disk)])
+                Ok(vec![reserve::safe_room_bytes(&disk)])
             }
             _ => Err(io::ErrorKind::InvalidInput.into()),
         }

@@ -18,6 +18,7 @@ use crate::{
     snapshots::{
         Destination, HeldSnapshot, Peer, Revert, SnapshotTag, WantedSnapshot,
         protocol::{self, Call},
+        shares::{OwnedReplica, SharedDisk},
         transfer, unsupported,
     },
 };
@@ -102,6 +103,20 @@ impl Volumes {
         let gate_port = self.config.gate.port();
         let wanted = Wanted { volume, as_of, snapshots, identity, gate_port };
         native::request(self.paths(), volume, Request::KeepSnapshots(wanted)).await
+    }
+
+    /// If the disk is nearly full, makes replicas of projects beyond [their share](crate::snapshots::shares) remove their snapshots
+    /// up to index `as_of`, in the background. Call it once in each [interval](crate::snapshots::shares::CHECK_INTERVAL).
+    pub async fn enforce_snapshot_shares(&self, disk: SharedDisk, as_of: u64) -> io::Result<()> {
+        let paths = self.paths().clone();
+        let excess = tokio::task::spawn_blocking(move || disk.excess(&paths)).await??;
+
+        let removals = excess.into_iter().map(async |replica| {
+            let OwnedReplica { volume, project, .. } = replica;
+            tracing::warn!(%volume, %project, "a disk is nearly full; snapshots beyond the project's share are given up");
+            self.keep_snapshots(volume, as_of, &[]).await
+        });
+        join_all(removals).await.into_iter().collect()
     }
 
     /// The snapshots of this node's replica, or `None` if it has no process that supports snapshots.

@@ -2,13 +2,13 @@
 
 use std::{
     fs, io,
-    os::unix::fs::OpenOptionsExt,
+    os::unix::fs::{MetadataExt, OpenOptionsExt},
     path::{Path, PathBuf},
     rc::Rc,
 };
 
 use futures::future::LocalBoxFuture;
-use scp_host::file::{found, ignore_missing};
+use scp_host::file::{found, ignore_missing, names};
 use scp_replica_file::{
     SnapshotDirectory,
     disk::{Disk, Engine, FileDisk},
@@ -19,9 +19,20 @@ use tokio::task::spawn_blocking;
 use super::reserve::Reserving;
 
 const PREFIX: &str = "snapshots-";
+/// The unit in which `stat` counts blocks.
+const SECTOR_BYTES: u64 = 512;
 
 pub(crate) fn path(place: &Path, number: u64) -> PathBuf {
     place.join(format!("{PREFIX}{number:016x}.raw"))
+}
+
+/// The space that the snapshot files take.
+pub(super) fn used_bytes(place: &Path) -> io::Result<u64> {
+    let mut sectors = 0;
+    for name in names(place)?.iter().filter(|name| name.starts_with(PREFIX)) {
+        sectors += found(fs::metadata(place.join(name)))?.map_or(0, |file| file.blocks());
+    }
+    Ok(sectors * SECTOR_BYTES)
 }
 
 /// Removes the snapshot files other than `number`. No process may have the replica open.

@@ -11,6 +11,7 @@
 pub(crate) mod files;
 pub(crate) mod protocol;
 pub(crate) mod reserve;
+pub mod shares;
 pub(crate) mod transfer;
 
 use std::{io, net::IpAddr};

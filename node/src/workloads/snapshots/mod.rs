@@ -5,6 +5,7 @@
 //! ```
 
 mod revert;
+mod shares;
 mod upkeep;
 
 use std::{io, time::Duration};
@@ -30,7 +31,7 @@ use scp_volume::{
 use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
-pub(crate) use self::upkeep::SnapshotUpkeep;
+pub(crate) use self::{shares::SnapshotShares, upkeep::SnapshotUpkeep};
 use crate::{
     consensus::proposer::Proposer,
     peers::wire::{self, TakeSnapshot},

@@ -52,10 +52,10 @@ async fn the_same_bad_sector_on_all_replicas_and_a_power_cut_lose_nothing() {
 }
 
 /// A small ext4 at `disk` in its directory.
-struct SmallDisk(tempfile::TempDir);
+pub(super) struct SmallDisk(pub(super) tempfile::TempDir);
 
 impl SmallDisk {
-    fn shell(&self, script: &str) -> bool {
+    pub(super) fn shell(&self, script: &str) -> bool {
         Command::new("sh")
             .args(["-c", script])
             .current_dir(self.0.path())

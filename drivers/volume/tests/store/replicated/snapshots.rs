@@ -3,16 +3,22 @@
 use std::{fs, io::ErrorKind};
 
 use futures::TryStreamExt;
-use scp_model::{op::StorageOrder, volume::ReplicaFormat};
+use scp_model::{ProjectId, op::StorageOrder, volume::ReplicaFormat};
 use scp_vm::process;
 use scp_volume::{
     Lineage,
     head::orders::Held,
-    snapshots::{Destination, Peer, Revert, SnapshotState, SnapshotTag, WantedSnapshot},
+    snapshots::{
+        Destination, Peer, Revert, SnapshotState, SnapshotTag, WantedSnapshot,
+        shares::{OwnedReplica, SharedDisk},
+    },
 };
 
-use super::{Mirror, SIZE_MIB};
-use crate::{VOLUME, eventually};
+use super::{EPOCH, Mirror, SIZE_MIB, hardship::SmallDisk};
+use crate::{
+    PROGRAM, VOLUME, eventually,
+    pair::{self, Home},
+};
 
 /// A snapshot with a very large id, to check that all 128 bits are preserved.
 const FIRST: SnapshotTag = SnapshotTag { id: u128::MAX - 1, index: 10 };
@@ -84,6 +90,33 @@ impl Mirror {
         .await;
     }
 
+    /// Creates a volume with a snapshot of `mib` written MiB. The first node's replica is on the small disk.
+    async fn with_snapshot_on(disk: &SmallDisk, name: &str, mib: u64) -> Self {
+        let home = Home(tempfile::tempdir().expect("a directory"));
+        let nodes = pair::nodes(home.0.path(), PROGRAM.as_ref()).expect("two nodes");
+        let data = disk.0.path().join("disk").join(name);
+        fs::create_dir(&data).expect("a directory");
+        std::os::unix::fs::symlink(data, &nodes[0].config.paths.data).expect("a link");
+
+        let mirror = Self::of(home, nodes, ReplicaFormat::Plain).await;
+        mirror.hosted().await;
+        assert!(mirror.guest(&[format!("write -P 1 0 {mib}M")]));
+        mirror.take_snapshot(FIRST).await;
+        mirror
+    }
+
+    /// Does what the first node's `scpd` does in each interval.
+    async fn enforce_shares(&self) {
+        let replica = OwnedReplica { volume: VOLUME, epoch: EPOCH, project: ProjectId::from_u128(1) };
+        let disk = SharedDisk { capacity_bytes: u64::MAX, replicas: vec![replica] };
+        self.nodes[0].driver.enforce_snapshot_shares(disk, FIRST.index).await.expect("the disk is checked");
+    }
+
+    async fn first_block_of_snapshot(&self) -> Vec<u8> {
+        let frozen = self.nodes[0].driver.read_snapshot(LINEAGE, FIRST.id, self.address(0)).await;
+        frozen.expect("the replica has its snapshot").read(0, 4096).await.expect("a block").to_vec()
+    }
+
     fn snapshot_files(&self, node: usize) -> Vec<fs::DirEntry> {
         let entries = fs::read_dir(self.path(node).parent().expect("a directory")).expect("its files");
         entries.flatten().filter(|it| it.file_name().to_string_lossy().starts_with("snapshots-")).collect()
@@ -122,6 +155,28 @@ async fn a_revert_writes_only_what_differs_and_keeps_all_snapshots() {
     mirror.assert_snapshot(1, FIRST).await;
     mirror.keep_snapshots(1, SECOND.index, &[], &[]).await;
     eventually(async || mirror.snapshot_files(1).is_empty()).await;
+}
+
+#[tokio::test]
+async fn on_a_full_disk_only_the_project_beyond_its_share_loses_snapshots() {
+    let disk = SmallDisk(tempfile::tempdir().unwrap());
+    assert!(disk.shell("mkdir disk && mke2fs -q -t ext4 -b 4096 image 128M && mount -o loop image disk"));
+    let modest = Mirror::with_snapshot_on(&disk, "modest", 1).await;
+    let greedy = Mirror::with_snapshot_on(&disk, "greedy", 16).await;
+
+    // While there is room, a snapshot may take more than a sixteenth of the disk.
+    assert!(greedy.guest(&["write -P 2 0 16M"]));
+    greedy.enforce_shares().await;
+    assert!(greedy.first_block_of_snapshot().await == [1_u8; 4096]);
+
+    assert!(disk.shell("fallocate -l $(($(stat -f -c '%a * %S' disk))) disk/filler"));
+    modest.enforce_shares().await;
+    greedy.enforce_shares().await;
+    eventually(async || greedy.snapshot_files(0).is_empty()).await;
+
+    assert!(modest.guest(&["write -P 2 0 1M"]));
+    assert!(modest.first_block_of_snapshot().await == [1_u8; 4096]);
+    assert!(greedy.guest(&["read -P 2 0 16M"]));
 }
 
 #[tokio::test]

@@ -322,7 +322,7 @@ mod tests {
         let data = tempfile::tempdir().unwrap();
         let spool = Spool { data: data.path().join("apps"), run: data.path().join("run") };
         let [greedy, other] = [1, 2].map(ResourceId::from_u128);
-        Reserves { size_bytes: 0, raised: [(greedy, u64::MAX)].into() }.publish(data.path()).unwrap();
+        Reserves { raised: [(greedy, u64::MAX)].into(), ..Reserves::default() }.publish(data.path()).unwrap();
         let send = |app| {
             spool.open(app, Spool::PUBLIC_KEY).unwrap();
             let mail = Mail { recipients: vec!["ana@example.org".into()], message: b"hello".to_vec() };

@@ -1,5 +1,6 @@
 //! Tells the [system disk](scp_host::space) what the state has promised, and who stores what on it.
 
+mod added;
 mod reserves;
 
 use std::{
@@ -35,7 +36,7 @@ impl DiskAccounts {
         Self { me, published, data_dir, promised_bytes: Mutex::default() }
     }
 
-    /// What a unit was promised on the system disk, and has not written yet. Overcommit promises only a part of its size.
+    /// What a unit was promised on the system disk, and has not written yet.
     fn unwritten_bytes(&self, state: &State, unit: Unit) -> Option<u64> {
         let (size_mib, dir) = match unit {
             Unit::Replica(id) => (state.spec_of::<Volume>(id)?.size_mib, format!("volumes/{id}")),
@@ -51,9 +52,13 @@ impl DiskAccounts {
             return None;
         }
 
-        let promised_mib = size_mib * 100 / u64::from(state.overcommit.disk_percent);
-        (promised_mib << 20).checked_sub(written_bytes(&self.data_dir.join(dir)))
+        promised_bytes_of(state, size_mib).checked_sub(written_bytes(&self.data_dir.join(dir)))
     }
+}
+
+/// What a volume or database of this size was promised. Overcommit promises only a part of it.
+fn promised_bytes_of(state: &State, size_mib: u64) -> u64 {
+    (size_mib * 100 / u64::from(state.overcommit.disk_percent)) << 20
 }
 
 /// The space of the files below a directory, except links to images.

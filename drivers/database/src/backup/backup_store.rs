@@ -163,7 +163,7 @@ fn has_room(folders: &BackupFolders, dir: &Path) -> io::Result<()> {
     let room = folders.room(dir)?;
     match room.spare_bytes() {
         0 if room.is_share_used_up() => Err(io::Error::other(
-            "the project has used up its share of this server's system disk. Have an administrator add a disk: scpctl storage list",
+            "the project has used up its share of this server's disks. Have an administrator add a disk: scpctl storage list",
         )),
         0 => Err(io::Error::other("the disk of this server is too full for backups")),
         _ => Ok(()),
@@ -309,7 +309,8 @@ mod tests {
         let data = tempfile::tempdir().unwrap();
         let backup_store = data.path().join("backups");
         let [greedy, other] = [1, 2].map(ResourceId::from_u128);
-        let reserves = scp_host::space::Reserves { size_bytes: 0, raised: [(greedy, u64::MAX)].into() };
+        let reserves =
+            scp_host::space::Reserves { raised: [(greedy, u64::MAX)].into(), ..Default::default() };
         reserves.publish(data.path()).unwrap();
 
         let refusal = open(&backup_store, greedy, &["put", "log-1"]).await.unwrap_err();

@@ -8,7 +8,7 @@
 //! STORE/.spills                          empty: added disks may be used
 //! ```
 //! Backups prefer the system disk, which does not fail together with the members' disks. Once they would leave less than a quarter
-//! of it free, each new file goes to the disk with the most space. All functions block.
+//! of it free, each new file goes to the disk with the most room for it. All functions block.
 
 use std::{
     fs, io,
@@ -121,8 +121,11 @@ impl BackupFolders {
         let staying =
             self.disk_ids().into_iter().filter(|disk| !leaving_marker(&self.backup_store, *disk).exists());
         let present = staying.filter(|disk| self.copies(*disk).is_dir());
-        let best = present.filter_map(|disk| Some((space(&self.copies(disk)).ok()?.free_bytes, disk))).max();
-        let Some((_, disk)) = best.filter(|(free, _)| *free > system.free_bytes) else { return Ok(None) };
+        let best =
+            present.filter_map(|disk| Some((space(&self.copies(disk)).ok()?.spare_bytes(), disk))).max();
+        let Some((_, disk)) = best.filter(|(spare, _)| *spare > system.spare_bytes()) else {
+            return Ok(None);
+        };
         let dir = self.copies(disk).join(self.name_on_added());
 
         // Do not create the parents, which exist only while the disk is mounted.

@@ -1,4 +1,4 @@
-//! Publishes what each project's database backups and queued mail must leave free on the system disk.
+//! Publishes what each project's database backups and queued mail must leave free on each disk.
 
 use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
@@ -9,7 +9,7 @@ use scp_host::{
     space::{Accounts, COPIES, Held, Reserves, raised_reserve_bytes},
 };
 use scp_model::{
-    Kind, ProjectId, ResourceId,
+    DiskId, Kind, ProjectId, ResourceId,
     compliance::{holding::Holding, outside::CopyContent},
 };
 use scp_state::State;
@@ -18,7 +18,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::{DiskAccounts, written_bytes};
+use super::{DiskAccounts, added::AddedDisk, written_bytes};
 use crate::startup::services::Service;
 
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -28,10 +28,11 @@ const STEPS_OF_DISK: u64 = 256;
 const COUNT_LIFETIME: Duration = Duration::from_secs(300);
 
 /// When the files were counted, and the free space at that time.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 struct Count {
     at: Instant,
     free_bytes: u64,
+    free_bytes_on_added: BTreeMap<DiskId, u64>,
 }
 
 pub(crate) struct DiskReserves {
@@ -57,7 +58,7 @@ fn owners(state: &State) -> BTreeMap<ResourceId, ProjectId> {
 }
 
 impl DiskAccounts {
-    fn reserves(&self, size_bytes: u64) -> io::Result<Reserves> {
+    fn reserves(&self, size_bytes: u64, added: &[AddedDisk]) -> io::Result<Reserves> {
         let state = self.published.state();
         let owners = owners(&state);
 
@@ -85,23 +86,44 @@ impl DiskAccounts {
                 raised.extend(own.map(|(id, _)| (*id, bytes)));
             }
         }
-        Ok(Reserves { size_bytes, raised })
+
+        let mut raised_on_added = BTreeMap::new();
+        for disk in added {
+            // A disk that cannot be read takes no backups, and has its own warning.
+            let projects = self.raised_on(disk, &state, &owners).unwrap_or_default();
+            let writers =
+                owners.iter().filter_map(|(id, project)| Some(((disk.id, *id), *projects.get(project)?)));
+            raised_on_added.extend(writers);
+        }
+        Ok(Reserves { size_bytes, raised, raised_on_added })
     }
 
     /// Publishes the reserves unless the `last` count is still good, and returns the count that now applies.
     fn publish_reserves(&self, last: Option<Count>) -> io::Result<Option<Count>> {
         let size_bytes = self.size_bytes();
-        let now = Count { at: Instant::now(), free_bytes: free_bytes(&self.data_dir)? };
-        let is_good = last.is_some_and(|last| {
+        let added = self.added_disks(&self.published.state());
+        let measured = added.iter().filter_map(|disk| Some((disk.id, free_bytes(&disk.copies).ok()?)));
+        let now = Count {
+            at: Instant::now(),
+            free_bytes: free_bytes(&self.data_dir)?,
+            free_bytes_on_added: measured.collect(),
+        };
+
+        let is_good = last.as_ref().is_some_and(|last| {
+            let is_steady = |disk: &AddedDisk| {
+                let free_at = |count: &Count| count.free_bytes_on_added.get(&disk.id).copied().unwrap_or(0);
+                free_at(last).abs_diff(free_at(&now)) < disk.size_bytes / STEPS_OF_DISK
+            };
             last.at.elapsed() < COUNT_LIFETIME
                 && last.free_bytes.abs_diff(now.free_bytes) < size_bytes / STEPS_OF_DISK
+                && added.iter().all(is_steady)
         });
         // The size is 0 until the state has this server.
         if is_good || size_bytes == 0 {
             return Ok(last);
         }
 
-        match self.reserves(size_bytes)?.publish(&self.data_dir) {
+        match self.reserves(size_bytes, &added)?.publish(&self.data_dir) {
             // A full disk stops every writer, and has its own warning.
             Err(error) if error.kind() == io::ErrorKind::StorageFull => Ok(Some(now)),
             published => published.map(|()| Some(now)),
@@ -114,9 +136,9 @@ impl Service for DiskReserves {
 
     async fn reconcile(&mut self) -> anyhow::Result<()> {
         let accounts = self.accounts.clone();
-        let last = self.last;
+        let last = self.last.clone();
         let published = spawn_blocking(move || accounts.publish_reserves(last)).await?;
-        self.last = published.context("cannot publish the projects' shares of the system disk")?;
+        self.last = published.context("cannot publish the projects' shares of the disks")?;
         Ok(())
     }
 

@@ -8,7 +8,10 @@ use hyper::{
     header::{self, HeaderName},
     http::request::Parts,
 };
-use scp_model::verdict::traffic::{Answer, Delivery, Purpose, Request};
+use scp_model::verdict::{
+    redirects::{Trail, Turn},
+    traffic::{Answer, Delivery, Purpose, Request},
+};
 use tokio::time::{Instant, sleep};
 
 use super::{forward::Forwarded, headers::FORWARDED_FOR, pages::Failure, visitor::Visitor};
@@ -120,8 +123,8 @@ impl Watch {
         let header = |name: HeaderName| response.headers().get(name).and_then(|value| value.to_str().ok());
 
         if response.status().is_redirection() {
-            let target = own_target(header(header::LOCATION)?, &self.route.host)?;
-            self.deliver(Delivery::Redirect { target });
+            let target = own_target(header(header::LOCATION)?, &self.route.host, self.target())?;
+            self.deliver(Delivery::Redirect { target: &target });
             return None;
         }
         let is_html = header(header::CONTENT_TYPE)?.starts_with("text/html");
@@ -139,8 +142,12 @@ impl Watch {
         self.is_recorded = pool.is_none_or(|pool| pool.record(self.request(pool), answer, self.started));
     }
 
+    fn target(&self) -> &str {
+        self.uri.path_and_query().map_or("/", |target| target.as_str())
+    }
+
     fn request(&self, pool: &Pool) -> Request<'_> {
-        let target = self.uri.path_and_query().map_or("/", |target| target.as_str());
+        let target = self.target();
         let is_front_page = self.is_anonymous
             && self.method == Method::GET
             && target.trim_end_matches('/') == self.route.path;
@@ -156,12 +163,11 @@ impl Watch {
     }
 }
 
-/// The path and the query of a redirect's location; `None` if it is on another host, or relative.
-fn own_target<'a>(location: &'a str, host: &str) -> Option<&'a str> {
-    let location = location.split('#').next()?;
-    let absolute = ["https://", "http://", "//"].into_iter().find_map(|start| location.strip_prefix(start));
-    let target = absolute.map_or(Some(location), |rest| rest.strip_prefix(host))?;
-    target.starts_with('/').then_some(target)
+/// The path and the query to which a redirect leads from the `requested` ones; `None` if they are on another host.
+fn own_target(location: &str, host: &str, requested: &str) -> Option<String> {
+    let mut trail = Trail::new(host, requested, Vec::new());
+    let turn = trail.turn(location, std::iter::empty());
+    (turn == Turn::Follow).then_some(trail.target)
 }
 
 impl Drop for Watch {
@@ -183,8 +189,13 @@ mod tests {
             ("https://shop.example/news", Some("/news")),
             ("https://shop.example.org/news", None),
             ("//town.example/news", None),
+            ("login.php", Some("/shop/login.php")),
+            ("../login.php", Some("/login.php")),
+            ("?page=2", Some("/shop/cart?page=2")),
+            ("mailto:clerk@shop.example", None),
         ] {
-            assert_eq!(own_target(location, "shop.example"), expected, "{location}");
+            let target = own_target(location, "shop.example", "/shop/cart?page=1");
+            assert_eq!(target.as_deref(), expected, "{location}");
         }
     }
 

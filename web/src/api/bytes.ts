@@ -8,7 +8,7 @@ const BLOB_BYTES = 4 << 20;
 export const interrupted = () => new Error(t("The transfer was interrupted. Try again."));
 
 export class ByteReader {
-  private pending: Uint8Array = new Uint8Array();
+  private pending = new Uint8Array();
   private received = 0;
   /** Progress in the other direction also counts. */
   activeAt = Date.now();
@@ -32,7 +32,7 @@ export class ByteReader {
     this.onBytes?.(this.received);
   }
 
-  private shift(count: number): Uint8Array {
+  private shift(count: number): Uint8Array<ArrayBuffer> {
     const head = this.pending.subarray(0, count);
     this.pending = this.pending.subarray(count);
     return head;
@@ -59,7 +59,7 @@ export class ByteReader {
   /** The bytes before the mark, which is skipped. */
   async until(text: string): Promise<Blob> {
     const mark = new TextEncoder().encode(text);
-    const [blobs, parts, start]: [Blob[], Uint8Array[], number] = [[], [], this.received];
+    const [blobs, parts, start]: [Blob[], BlobPart[], number] = [[], [], this.received];
     while (this.find(mark) < 0) {
       parts.push(this.shift(Math.max(this.pending.length - mark.length, 0)));
       if (this.received - start > (blobs.length + 1) * BLOB_BYTES) blobs.push(new Blob(parts.splice(0)));

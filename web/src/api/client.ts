@@ -96,7 +96,7 @@ export const sleep = (ms: number) => new Promise((resolve) => setTimeout(resolve
 /** Returns the operation when it has ended. It outlasts a restart of this server, and so does the wait. */
 async function follow(started: Api["Operation"], onOperation: OnOperation): Promise<Api["Operation"]> {
   let operation = started;
-  for (let seenAt = Date.now(); ; ) {
+  for (let seenAt = Date.now(); ;) {
     onOperation(operation);
     if (operation.phase !== "running") return operation;
     await sleep(500);
@@ -194,7 +194,7 @@ const isCut = (error: unknown) => ["unreachable", "slow_body"].includes(asApiErr
 
 /** Waits until the server answers again. 0: it has lost the upload. */
 async function receivedBytes(id: string): Promise<number> {
-  for (const end = Date.now() + OFFLINE_MS_MAX; Date.now() < end; ) {
+  for (const end = Date.now() + OFFLINE_MS_MAX; Date.now() < end;) {
     await sleep(1000);
     try {
       return (await get<Api["UploadStatus"]>(`/v1/uploads/${id}`)).received_bytes;

@@ -1,5 +1,5 @@
 // Hooks that load data. After a failed reload the last data stays, beside the error.
-import { useEffect, useState } from "preact/hooks";
+import { useEffect, useLayoutEffect, useState } from "preact/hooks";
 import { type ApiError, asApiError, get, url } from "./client";
 import { onEveryChange } from "./live";
 import type { Page } from "./types";
@@ -15,8 +15,9 @@ type Freshness = "live" | "once";
 /** Loads again when `key` changes, and nothing without a key. */
 export function useLoad<T>(key: string | false, load: () => Promise<T>, freshness: Freshness = "live"): Loading<T> {
   const [state, setState] = useState<Loading<T> & { key?: string }>({});
+  // `useEffect` would clean up only after the next paint. Until then, the page of a deleted object could load it again.
   // biome-ignore lint/correctness/useExhaustiveDependencies: the key stands for everything that `load` reads.
-  useEffect(() => {
+  useLayoutEffect(() => {
     if (key === false) return undefined;
     let isCurrent = true;
     const run = () =>

@@ -1,5 +1,5 @@
 // One field of a form, with its label, hint and error.
-import type { ComponentChildren, JSX } from "preact";
+import type { ComponentChildren, InputHTMLAttributes } from "preact";
 import { useId, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { useItems } from "../api/hooks";
 import { t } from "../i18n";
@@ -13,7 +13,7 @@ interface Props {
   onValue(value: string, file?: File): void;
 }
 
-type Shared = Pick<JSX.InputHTMLAttributes, "id" | "name" | "required" | "aria-invalid" | "aria-describedby">;
+type Shared = Pick<InputHTMLAttributes, "id" | "name" | "required" | "aria-invalid" | "aria-describedby">;
 
 export function Input(props: Props) {
   const { name, field, error } = props;
@@ -141,7 +141,8 @@ function Box({ name, field, values, onValue, shared }: Props & { shared: Shared 
   return (
     <input
       {...shared}
-      type={field.type ?? "text"}
+      // Preact's types accept only one literal here, from which they derive the allowed roles.
+      type={(field.type ?? "text") as "text"}
       placeholder={field.placeholder}
       min={field.min}
       max={field.max}

@@ -24,7 +24,7 @@ const LONG_RELOAD_MS = 30_000;
 
 /** Loads more than `count` objects, or all. The previous rows stay while more are loaded. */
 function useObjects<T extends Named>(kind: Kind<T>, path: string, count: number) {
-  const last = useRef<{ path: string; count: number; items: T[] }>();
+  const last = useRef<{ path: string; count: number; items: T[] } | undefined>(undefined);
   const freshUntil = useRef(0);
   useEffect(
     () =>

@@ -13,19 +13,23 @@ export interface Options {
   onLeave(): void;
 }
 
-/** The content security policy admits xterm.js's style elements only with the page's nonce. */
-function documentWithNonce(): Document {
-  const createElement = (tag: string) => {
-    const element = document.createElement(tag);
+/**
+ * The content security policy admits xterm.js's style elements only with the page's nonce. It creates all of them in `open`,
+ * and that of the scroll bar with the real document, whatever its option `documentOverride` says.
+ */
+function openWithNonce(terminal: Terminal, parent: HTMLElement): void {
+  const { createElement } = document;
+  document.createElement = (tag: string) => {
+    const element = createElement.call(document, tag);
     if (tag === "style") element.nonce = document.querySelector<HTMLElement>("meta[name=style-nonce]")?.nonce;
     return element;
   };
-  return new Proxy(document, {
-    get(target, name) {
-      const value = name === "createElement" ? createElement : Reflect.get(target, name);
-      return typeof value === "function" ? value.bind(target) : value;
-    },
-  });
+
+  try {
+    terminal.open(parent);
+  } finally {
+    document.createElement = createElement;
+  }
 }
 
 /** Returns the function that disconnects it. */
@@ -58,15 +62,20 @@ function connect(terminal: Terminal, { path, onState }: Options): () => void {
 export function attach(element: HTMLElement, options: Options): () => void {
   Terminal.strings.promptLabel = options.label;
   const terminal = new Terminal({
-    documentOverride: documentWithNonce(),
     screenReaderMode: options.screenReaderMode,
     fontFamily: getComputedStyle(element).fontFamily,
     fontSize: 14,
-    theme: { background: "#0c1113", foreground: "#dde5e7" },
+    theme: {
+      background: "#0c1113",
+      foreground: "#dde5e7",
+      scrollbarSliderBackground: "#8fa1a7",
+      scrollbarSliderHoverBackground: "#dde5e7",
+      scrollbarSliderActiveBackground: "#dde5e7",
+    },
   });
   const fit = new FitAddon();
   terminal.loadAddon(fit);
-  terminal.open(element);
+  openWithNonce(terminal, element);
   const resizing = new ResizeObserver(() => fit.fit());
   resizing.observe(element);
   terminal.attachCustomKeyEventHandler((event) => {

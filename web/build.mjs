@@ -1,12 +1,11 @@
 // Bundles the console: `node build.mjs OUTDIR` writes OUTDIR/index.html and OUTDIR/assets/NAME-HASH.EXT.
 import { mkdir, readFile, rm, writeFile } from "node:fs/promises";
-import { basename, dirname, join, resolve } from "node:path";
-import { fileURLToPath } from "node:url";
+import { basename, join, resolve } from "node:path";
 import { build } from "esbuild";
 import { catalogs } from "./catalogs.mjs";
 import { manual } from "./manual.mjs";
 
-const here = dirname(fileURLToPath(import.meta.url));
+const here = import.meta.dirname;
 
 export async function bundle(directory) {
   await rm(join(directory, "assets"), { recursive: true, force: true });
@@ -37,6 +36,6 @@ export async function bundle(directory) {
   await writeFile(join(directory, "index.html"), page.replace(/\{\{(\w+)(\.\w+)\}\}/g, asset));
 }
 
-if (basename(process.argv[1] ?? "") === "build.mjs") {
+if (import.meta.main) {
   await bundle(resolve(process.argv[2] ?? join(here, "dist")));
 }

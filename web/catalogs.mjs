@@ -1,14 +1,14 @@
 // Reads the translations, for the bundle and for the checks.
-import { readdirSync, readFileSync } from "node:fs";
-import { transformSync } from "esbuild";
+import { readdirSync, readFileSync, statSync } from "node:fs";
 
 /** The columns of an area's messages. */
 export const LANGUAGES = ["pt", "es", "el"];
 const directory = new URL("src/i18n/", import.meta.url);
 
 function load(path) {
-  const { code } = transformSync(readFileSync(new URL(path, directory), "utf8"), { loader: "ts" });
-  return import(`data:text/javascript,${encodeURIComponent(code)}`);
+  const file = new URL(path, directory);
+  // Node.js imports each URL once, and dev.mjs has to see edits.
+  return import(`${file}?${statSync(file).mtimeMs}`);
 }
 
 /** The common messages of a language, and those of all areas. */

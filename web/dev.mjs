@@ -1,18 +1,19 @@
 // A development server: `node dev.mjs https://localhost:PORT`, with the console's URL that `cargo xtask demo --keep` prints.
 // It bundles the console for each page load, serves it on the loopback with the node's own content security policy, and
 // forwards everything else to the node.
-import { rmSync } from "node:fs";
+import { once } from "node:events";
+import { mkdtempDisposableSync } from "node:fs";
 import { readFile } from "node:fs/promises";
 import { createServer } from "node:http";
 import { request } from "node:https";
 import { tmpdir } from "node:os";
-import { basename, extname, join } from "node:path";
+import { extname, join } from "node:path";
 import { gzipSync } from "node:zlib";
 import { bundle } from "./build.mjs";
 
 let node;
 let bundling;
-const directory = join(tmpdir(), `scp-console-${process.pid}`);
+let directory;
 const TYPES = { ".js": "text/javascript", ".css": "text/css", ".svg": "image/svg+xml", ".png": "image/png" };
 
 function forward(incoming) {
@@ -62,13 +63,15 @@ function upgrade(incoming, client) {
 /** Returns the server's URL. `when` is "once" or "each load". */
 export async function develop(url, when) {
   [node, bundling] = [new URL(url), when];
-  process.on("exit", () => rmSync(directory, { recursive: true, force: true }));
+  const temporary = mkdtempDisposableSync(join(tmpdir(), "scp-console-"));
+  directory = temporary.path;
+  process.on("exit", () => temporary.remove());
   await bundle(directory);
   const server = createServer((incoming, outgoing) =>
     serve(incoming, outgoing).catch((error) => outgoing.writeHead(500).end(String(error))),
   );
-  await new Promise((resolve) => server.on("upgrade", upgrade).listen(0, "127.0.0.1", resolve));
+  await once(server.on("upgrade", upgrade).listen(0, "127.0.0.1"), "listening");
   return `http://localhost:${server.address().port}/`;
 }
 
-if (basename(process.argv[1] ?? "") === "dev.mjs") console.log(await develop(process.argv[2], "each load"));
+if (import.meta.main) console.log(await develop(process.argv[2], "each load"));

@@ -1,15 +1,10 @@
 // Converts ../docs into the module `scp:manual`, which src/manual/pages.d.ts describes.
-import { createHash } from "node:crypto";
-import { existsSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
+import { hash } from "node:crypto";
+import { existsSync, globSync, readFileSync, writeFileSync } from "node:fs";
 import { join, posix } from "node:path";
 import { Marked } from "marked";
 
 const docs = new URL("../docs/", import.meta.url);
-const pagesIn = (directory) =>
-  readdirSync(new URL(directory, docs), { withFileTypes: true }).flatMap((it) => {
-    if (it.isDirectory()) return pagesIn(`${directory}${it.name}/`);
-    return it.name.endsWith(".md") ? [directory + it.name.slice(0, -3)] : [];
-  });
 const escaped = (text) => text.replace(/[&<>"]/g, (it) => `&#${it.charCodeAt(0)};`);
 const plain = (token) => token.tokens?.map(plain).join("") ?? token.text;
 /** As on GitHub. */
@@ -28,7 +23,7 @@ function picture(page, { href, text }) {
   const file = new URL(path, docs);
   if (!/^\w[\w/-]*\.png$/.test(path) || !existsSync(file)) return escaped(text);
   const bytes = readFileSync(file);
-  const name = `${posix.basename(path, ".png")}-${createHash("sha256").update(bytes).digest("hex").slice(0, 8)}.png`;
+  const name = `${posix.basename(path, ".png")}-${hash("sha256", bytes).slice(0, 8)}.png`;
   pictures.set(name, bytes);
   const size = `width="${bytes.readUInt32BE(16)}" height="${bytes.readUInt32BE(20)}"`;
   return `<img src="/assets/${name}" alt="${escaped(text)}" ${size} loading="lazy">`;
@@ -71,7 +66,9 @@ function sectionsOf(page, pages) {
 }
 
 export function readManual() {
-  const pages = pagesIn("").sort();
+  const pages = globSync("**/*.md", { cwd: docs })
+    .map((path) => path.slice(0, -".md".length))
+    .sort();
   return Object.fromEntries(pages.map((page) => [page, sectionsOf(page, pages)]));
 }
 

@@ -1,6 +1,7 @@
 // The city under test. tools/acceptance/src/demo/browser.rs starts this program, and serves its requests.
 import { existsSync, readFileSync, writeFileSync } from "node:fs";
 import { createInterface } from "node:readline";
+import { setTimeout } from "node:timers/promises";
 
 /** `mode`, `url`, `user`, `password`, and the directories `screenshots` and `share`. */
 export const settings = JSON.parse(process.env.SCP_CONSOLE);
@@ -47,10 +48,10 @@ export const log = (text) =>
 export const SOON_MS = 1000 * Number(process.env.SCP_CONSOLE_TIMEOUT_S ?? 120);
 
 export async function until(what, check) {
-  for (const deadline = Date.now() + SOON_MS; Date.now() < deadline; ) {
+  for (const deadline = Date.now() + SOON_MS; Date.now() < deadline;) {
     const found = await check();
     if (found) return found;
-    await new Promise((resolve) => setTimeout(resolve, 500));
+    await setTimeout(500);
   }
   throw new Error(`timed out: ${what}`);
 }

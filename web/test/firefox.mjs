@@ -5,7 +5,6 @@ import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import bundled from "playwright-core/lib/utilsBundle";
 import { SOON_MS, settings, until } from "./city.mjs";
 import { DESKTOP, findings } from "./visitor.mjs";
 
@@ -13,7 +12,8 @@ class Firefox {
   calls = [];
 
   constructor(socket) {
-    this.socket = socket.on("message", (data) => {
+    this.socket = socket;
+    socket.addEventListener("message", ({ data }) => {
       const { id, params, ...reply } = JSON.parse(data);
       this.calls[id]?.(reply);
       if (params?.level === "error") findings.errors.push(`firefox: ${params.text}`);
@@ -125,8 +125,8 @@ export async function inFirefox(run) {
   });
   try {
     await once(child, "spawn");
-    const socket = new bundled.ws(`${await until("Firefox listens", () => /ws:\/\/\S+/.exec(output)?.[0])}/session`);
-    await once(socket, "open");
+    const socket = new WebSocket(`${await until("Firefox listens", () => /ws:\/\/\S+/.exec(output)?.[0])}/session`);
+    await once(socket, "open", { signal: AbortSignal.timeout(SOON_MS) });
     firefox = new Firefox(socket);
     await firefox.start();
     await run(firefox);
@@ -134,7 +134,7 @@ export async function inFirefox(run) {
     await firefox?.screenshot("FAILED").catch(() => undefined);
     throw error;
   } finally {
-    firefox?.socket.terminate();
+    firefox?.socket.close();
     if (child.pid && child.kill("SIGKILL")) await once(child, "exit");
     proxy.close();
     rmSync(profile, { recursive: true, force: true, maxRetries: 5 });

@@ -1,16 +1,11 @@
 // The overview's logic, without a browser: incidents, links to the manual, and the format of recovery codes.
 import assert from "node:assert/strict";
-import { webcrypto } from "node:crypto";
 import { readFileSync } from "node:fs";
-import { transformSync } from "esbuild";
+import { incidentsOf } from "../src/health/incidents.ts";
+import { parseCode } from "../src/health/recovery-code.ts";
+import { TOPICS } from "../src/health/topics.ts";
 
-globalThis.crypto ??= webcrypto;
-function load(name) {
-  const { code } = transformSync(readFileSync(`src/health/${name}.ts`, "utf8"), { loader: "ts" });
-  return import(`data:text/javascript,${encodeURIComponent(code)}`);
-}
-
-for (const [, , section] of (await load("topics")).TOPICS) {
+for (const [, , section] of TOPICS) {
   const [page, anchor] = section.split("/");
   const headings = readFileSync(`../docs/operating/${page}.md`, "utf8").match(/(?<=^#+ ).*/gm);
   const anchors = headings.map((it) =>
@@ -22,7 +17,6 @@ for (const [, , section] of (await load("topics")).TOPICS) {
   assert.ok(!anchor || anchors.includes(anchor), `src/health/topics.ts: the manual has no ${section}`);
 }
 
-const { parseCode } = await load("recovery-code");
 const text = "AAAQE-AYEAU-DAOCA-JBIFQ-YDIOB-4IBCE-QT6XQ-SRAFM";
 const key = "f5e12880ac7cf7b07298d4ab6e42220578365bae220d7129d1d05362d1e72ce5";
 assert.deepEqual(await parseCode(text.toLowerCase().replaceAll("o", "0")), { text, key });
@@ -45,7 +39,7 @@ const status = {
 };
 const runs = (kind, name, node) => ({ kind, item: named(name), node: named(node), phase: "running" });
 const left = (name, time) => ({ kind: "vm_evacuated", time, subject: named(name), details: { node: named("n2") } });
-const [lost, ...others] = (await load("incidents")).incidentsOf(
+const [lost, ...others] = incidentsOf(
   status,
   [runs("vm", "now", "n1"), runs("vm", "earlier", "n1"), runs("database", "db", "n2"), runs("app", "shop", "n1")],
   [left("earlier", "2030-01-01T09:00:00Z"), left("now", time)],

@@ -1,7 +1,7 @@
 // What an administrator does in the console, checked against the city itself.
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
-import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { mkdtempDisposableSync, readFileSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { PASSWORD, power, scpctl, settings, shell, until } from "./city.mjs";
@@ -58,15 +58,13 @@ export async function createVm(admin) {
 }
 
 function archive(version) {
-  const directory = mkdtempSync(join(tmpdir(), "scp-console-"));
+  using directory = mkdtempDisposableSync(join(tmpdir(), "scp-console-"));
   const page = `<?php error_log("${MARKUP}"); if (isset($_POST["to"])) mail($_POST["to"], "Hello", "Hello");
     $db = @pg_connect(getenv("DATABASE_URL") ?: "");
     echo "Guestbook ${version} of ", $db ? pg_fetch_result(pg_query($db, "SELECT name FROM guests"), 0, 0) : "nobody";`;
-  writeFileSync(join(directory, "index.php"), page);
-  execFileSync("zip", ["-q", "guestbook.zip", "index.php"], { cwd: directory });
-  const bytes = [...readFileSync(join(directory, "guestbook.zip"))];
-  rmSync(directory, { recursive: true });
-  return bytes;
+  writeFileSync(join(directory.path, "index.php"), page);
+  execFileSync("zip", ["-q", "guestbook.zip", "index.php"], { cwd: directory.path });
+  return [...readFileSync(join(directory.path, "guestbook.zip"))];
 }
 
 async function dropArchive(admin, version) {

@@ -1,7 +1,7 @@
 // The import of a VM in VMware's layout: from damaged files first, and then from intact ones.
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
-import { mkdtempSync, rmSync } from "node:fs";
+import { mkdtempDisposableSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
 import { scpctl, shell } from "./city.mjs";
@@ -61,7 +61,8 @@ async function importFrom(admin, run, choose) {
 }
 
 export async function importVm(admin) {
-  const cwd = mkdtempSync(join(tmpdir(), "scp-console-"));
+  using directory = mkdtempDisposableSync(join(tmpdir(), "scp-console-"));
+  const cwd = directory.path;
   const run = (script) =>
     execFileSync("bash", ["-ec", script, "export", resolve("../formats/tests/packages/ovf/vmware.ovf")], { cwd });
   const choose = (...names) =>
@@ -69,17 +70,13 @@ export async function importVm(admin) {
       admin,
       names.map((name) => join(cwd, name)),
     );
-  try {
-    run(EXPORT);
-    await importFrom(admin, run, choose);
-    const [sum] = String(run("sha256sum noise")).split(" ");
-    assert.match(
-      await shell("scpctl volume export payroll-disk2 d.raw && head -c 1M d.raw | sha256sum; rm d.raw"),
-      RegExp(sum),
-    );
-  } finally {
-    rmSync(cwd, { recursive: true });
-  }
+  run(EXPORT);
+  await importFrom(admin, run, choose);
+  const [sum] = String(run("sha256sum noise")).split(" ");
+  assert.match(
+    await shell("scpctl volume export payroll-disk2 d.raw && head -c 1M d.raw | sha256sum; rm d.raw"),
+    RegExp(sum),
+  );
   const { hardware, resources, volumes } = await scpctl("vm show payroll");
   assert.deepEqual(
     [hardware.disk_bus, hardware.clock, resources.memory_mib, volumes.length],

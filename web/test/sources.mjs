@@ -1,15 +1,12 @@
 // The house rules that neither the compiler nor the linter checks.
 import assert from "node:assert/strict";
-import { readdirSync, readFileSync } from "node:fs";
+import { globSync, readFileSync } from "node:fs";
 import { catalogOf, LANGUAGES } from "../catalogs.mjs";
 import { readManual } from "../manual.mjs";
 
 const FILE_LINES_MAX = 500;
 const read = (path) => readFileSync(path, "utf8");
-const filesIn = (directory) =>
-  readdirSync(directory, { withFileTypes: true }).flatMap((it) =>
-    it.isDirectory() ? filesIn(`${directory}/${it.name}`) : [`${directory}/${it.name}`],
-  );
+const filesIn = (directory) => globSync(`${directory}/**/*.*`);
 
 const code = filesIn("src").filter((path) => !path.endsWith(".json") && !/i18n\/(\w\w|areas\/.*)\.ts$/.test(path));
 const tooLong = [...code, ...filesIn("test")].filter((path) => read(path).split("\n").length > FILE_LINES_MAX);

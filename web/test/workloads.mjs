@@ -1,13 +1,14 @@
 // What the tasks for applications, databases and backups share.
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
-import { fileURLToPath } from "node:url";
+import { join } from "node:path";
+import { setTimeout } from "node:timers/promises";
 import { PASSWORD, scpctl, shell, until } from "./city.mjs";
 import { openObject } from "./journey.mjs";
 
 /** The address of n1, which no task switches off. */
 export const HOST = "10.77.0.11";
-export const repository = fileURLToPath(new URL("../..", import.meta.url));
+export const repository = join(import.meta.dirname, "../../");
 export const serve = (kind) => shell(`unshare -m bash '${repository}web/test/services.sh' ${kind} '${PASSWORD}'`);
 export const file = (name, content) => ({ name, mimeType: "application/octet-stream", buffer: Buffer.from(content) });
 export const shows = (words, check) => until(`${words}: ${check}`, async () => check(await scpctl(words)));
@@ -41,10 +42,10 @@ export async function downloaded(admin, click) {
 
 /** For work that takes minutes. `until` ends sooner. */
 export async function patiently(words, check) {
-  for (const end = Date.now() + 1_800_000; Date.now() < end; ) {
+  for (const end = Date.now() + 1_800_000; Date.now() < end;) {
     const found = await scpctl(words);
     if (check(found)) return found;
-    await new Promise((resolve) => setTimeout(resolve, 2000));
+    await setTimeout(2000);
   }
   throw new Error(`timed out: ${words}: ${check}`);
 }

@@ -61,8 +61,9 @@ metrics() { curl -s --unix-socket /run/scp/scpd.sock http://localhost/metrics; }
 half_of_memory() { awk '/^MemTotal/ { printf "%dM", $2 / 2048 }' /proc/meminfo; }
 
 # in_setup_page ACTION OPTIONS…: runs web/test/setup.mjs with the values on this server's screen.
+# It needs the Node.js that builds the console, which is newer than Debian's in a row's PATH.
 in_setup_page() {
-    node "$HERE/../../../web/test/setup.mjs" "$1" \
+    PATH=$DEVELOPER_PATH node "$HERE/../../../web/test/setup.mjs" "$1" \
         $(scpctl setup --output json | jq -r '.url, .code, "--fingerprint", .fingerprint') --timeout-s 100 "${@:2}"
 }
 

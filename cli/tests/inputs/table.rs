@@ -62,6 +62,7 @@ impl Row<'_> {
         ]);
 
         command.env_clear().env("PATH", format!("{}:/usr/sbin:/usr/bin:/sbin:/bin", programs.display()));
+        command.envs(std::env::var_os("PATH").map(|path| ("DEVELOPER_PATH", path)));
         command.env("HERE", HERE).env("FOLDER", folder).env("HOME", server.disks());
         command.envs(std::env::var_os("SCP_GUEST_IMAGE").map(|image| ("GUEST_IMAGE", image)));
         command.envs(std::env::var_os("SCP_INSTALLER").map(|image| ("INSTALLER", image)));

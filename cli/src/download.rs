@@ -120,7 +120,7 @@ async fn expected(client: &Client, file: &Url, checksum: Option<&str>, app: &App
 
 /// Builds the HTTP client. Without the city's proxy, it follows `https_proxy`.
 fn http_client(proxy: Option<OutboundProxy>) -> reqwest::Result<Client> {
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    scp_host::install_crypto_provider();
     let client = Client::builder().connect_timeout(CONNECT_TIMEOUT).read_timeout(READ_TIMEOUT);
     let client = client.user_agent(concat!("scpctl/", env!("CARGO_PKG_VERSION")));
     let Some(proxy) = proxy else { return client.build() };

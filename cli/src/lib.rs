@@ -85,8 +85,7 @@ pub fn main() -> u8 {
         matches.value_source("timeout") == Some(clap::parser::ValueSource::DefaultValue);
     let format = global.output;
 
-    // An error means that a provider is already installed, which is fine.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    scp_host::install_crypto_provider();
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return tell(&CliError::failed(format!("no runtime can be started: {error}")), format),

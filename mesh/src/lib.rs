@@ -71,5 +71,6 @@ pub use lane::Lane;
 pub use members::Members;
 pub use mesh::{Mesh, MeshConfig, Ports};
 pub use observe::Observer;
+pub use tls::crypto_provider;
 pub use token::{JoinToken, TokenError};
 pub use transport::{Duplex, MeshError, Refusal, RefusalKind, Service, StreamHandler, Transport};

@@ -141,7 +141,7 @@ mod tests {
         roots.add(certificate::from_pem(trusted).unwrap()).unwrap();
 
         let (leaf, at) = (ParsedCertificate::try_from(&chain[0]).unwrap(), Duration::from_millis(NOW.0));
-        let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms.all;
+        let algorithms = crate::crypto_provider().signature_verification_algorithms.all;
         verify_server_cert_signed_by_trust_anchor(
             &leaf,
             &roots,

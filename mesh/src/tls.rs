@@ -17,7 +17,7 @@ use rustls::{
         Resumption,
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
     },
-    crypto::{CryptoProvider, ring::default_provider},
+    crypto::CryptoProvider,
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime},
     server::danger::{ClientCertVerified, ClientCertVerifier},
 };
@@ -204,8 +204,14 @@ impl ClientCertVerifier for ProvenKey {
     }
 }
 
+/// The cryptography of every TLS connection that a server makes or accepts.
+#[expect(deprecated, reason = "ring has no post-quantum key exchange; deny.toml says why it is our provider")]
+pub fn crypto_provider() -> CryptoProvider {
+    rustls::crypto::ring::default_provider()
+}
+
 fn provider() -> Arc<CryptoProvider> {
-    Arc::new(default_provider())
+    Arc::new(crypto_provider())
 }
 
 /// Builds the accepting side's configuration, for both members and unauthenticated peers.

@@ -14,7 +14,6 @@ use ed25519_dalek::{Signature, VerifyingKey, pkcs8::DecodePublicKey};
 use rustls::{
     RootCertStore,
     client::verify_server_cert_signed_by_trust_anchor,
-    crypto::ring,
     pki_types::{CertificateDer, UnixTime, pem::PemObject},
     server::ParsedCertificate,
 };
@@ -180,6 +179,6 @@ fn is_of_city(chain: &[CertificateDer<'_>], authority: &str, at_ms: u64) -> Resu
     let (certificate, cross) = chain.split_first().ok_or(SignedError::Form)?;
     let parsed = ParsedCertificate::try_from(certificate).map_err(signer)?;
     let at = UnixTime::since_unix_epoch(std::time::Duration::from_millis(at_ms));
-    let algorithms = ring::default_provider().signature_verification_algorithms.all;
+    let algorithms = crate::client::crypto_provider().signature_verification_algorithms.all;
     verify_server_cert_signed_by_trust_anchor(&parsed, &roots, cross, at, algorithms).map_err(signer)
 }

@@ -78,7 +78,7 @@ fn certificates() -> (Arc<rustls::ServerConfig>, String) {
 
     let certificate = node.signed_by(&key, &issuer).unwrap();
     let key = rustls::pki_types::PrivateKeyDer::Pkcs8(key.serialize_der().into());
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(scp_host::crypto_provider());
     let tls = rustls::ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .unwrap()

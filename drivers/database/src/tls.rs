@@ -10,7 +10,6 @@ use std::{
 
 use rustls::{
     ServerConfig,
-    crypto::ring::default_provider,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
 };
 use scp_host::lock;
@@ -61,7 +60,7 @@ impl Certificate {
         let own = CertificateDer::from_pem_slice(pem).ok()?;
         let key = PrivateKeyDer::from_pem_slice(pem).ok()?;
         let digest = Sha256::digest(&own).into();
-        let config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
+        let config = ServerConfig::builder_with_provider(Arc::new(scp_host::crypto_provider()))
             .with_safe_default_protocol_versions();
         let mut config = config.ok()?.with_no_client_auth().with_single_cert(vec![own], key).ok()?;
         config.send_tls13_tickets = 0;

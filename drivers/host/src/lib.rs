@@ -43,6 +43,14 @@ pub mod watchdog;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+pub use scp_mesh::crypto_provider;
+
+/// Makes [`crypto_provider`] the default of this process, for the libraries that configure TLS themselves.
+pub fn install_crypto_provider() {
+    // Fails only if it is installed already.
+    let _ = crypto_provider().install_default();
+}
+
 /// Locks a mutex even if it is poisoned, so that one task's panic does not stop a whole driver.
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)

@@ -117,7 +117,7 @@ impl ResolvesServerCert for Certificate {
 
 /// TLS for HTTPS with the certificate in use.
 pub fn tls(certificate: Certificate) -> Result<Arc<ServerConfig>> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(scp_host::crypto_provider());
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .context("ring supports the default TLS versions")?

@@ -266,8 +266,7 @@ async fn connect(relay: &MailRelay) -> Result<AsyncSmtpConnection> {
 }
 
 fn tls(relay: &MailRelay, host: &str, encryption: Encryption) -> Result<TlsParameters> {
-    // Fails only if the provider is installed already.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    scp_host::install_crypto_provider();
     let own =
         Certificate::from_pem(relay.authority.as_deref().unwrap_or_default().as_bytes()).map_err(flat)?;
     let builder = TlsParameters::builder(host.to_owned()).add_root_certificate(own);

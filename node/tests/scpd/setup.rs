@@ -22,8 +22,7 @@ async fn is_listening(server: &Server) -> bool {
 /// Sends a request with the setup code shown on the server's screen, and checks the TLS certificate against
 /// the fingerprint shown there.
 async fn post(screen: &LocalSetup, route: &str, ticket: Uuid, body: &Value) -> (u16, Value) {
-    // Ignore an error, which only means that a crypto provider is already installed.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    scp_host::install_crypto_provider();
     let client = reqwest::Client::builder().no_proxy().tls_danger_accept_invalid_certs(true).tls_info(true);
     let request = client.build().expect("a client").post(format!("{}setup/{route}", screen.url)).json(body);
     let request = request.header("x-scp-setup-code", screen.code.clone().unwrap_or_default().to_lowercase());

@@ -51,7 +51,7 @@ pub use self::{
     calls::collect,
     console::{Console, ConsoleInput, ConsoleOutput},
     operations::Routes,
-    tls::client_config,
+    tls::{client_config, crypto_provider},
     upload::{FilePart, Upload},
     watch::{Watch, Watched},
 };

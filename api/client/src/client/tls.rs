@@ -12,13 +12,19 @@ use rustls::{
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
         verify_server_cert_signed_by_trust_anchor,
     },
-    crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature},
+    crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature},
     pki_types::{CertificateDer, ServerName, UnixTime, pem::PemObject},
     server::ParsedCertificate,
     time_provider::{DefaultTimeProvider, TimeProvider},
 };
 
 use super::ClientError;
+
+/// The cryptography of the client's connections, and of its checks of certificates.
+#[expect(deprecated, reason = "ring has no post-quantum key exchange; deny.toml says why it is our provider")]
+pub fn crypto_provider() -> CryptoProvider {
+    rustls::crypto::ring::default_provider()
+}
 
 /// TLS configuration that trusts only the CA in `ca_certificate` (PEM).
 pub fn client_config(ca_certificate: &str) -> Result<Arc<ClientConfig>, ClientError> {
@@ -52,7 +58,7 @@ pub(super) fn nobody() -> Result<ClientConfig, ClientError> {
 }
 
 fn trusting(roots: RootCertStore, clock: Arc<dyn TimeProvider>) -> Result<ClientConfig, ClientError> {
-    let provider = Arc::new(ring::default_provider());
+    let provider = Arc::new(crypto_provider());
     let verifier = Arc::new(CityVerifier { roots, provider: provider.clone() });
     let config = ClientConfig::builder_with_details(provider, clock)
         .with_safe_default_protocol_versions()

@@ -148,8 +148,7 @@ pub(crate) fn roots(pem: &str) -> Result<RootCertStore, Text> {
 }
 
 async fn connect(url: &str, ca: &str) -> Result<Ldap, Text> {
-    // Ignore the error, which only means that a crypto provider is already installed.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    scp_host::install_crypto_provider();
     let mut settings = LdapConnSettings::new().set_conn_timeout(TIMEOUT).set_starttls(true);
     if !ca.is_empty() {
         let config = ClientConfig::builder().with_root_certificates(roots(ca)?).with_no_client_auth();

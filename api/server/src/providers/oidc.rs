@@ -312,7 +312,7 @@ mod tests {
 
     #[test]
     fn google_is_asked_for_a_refresh_token_and_its_domain_is_a_group() {
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        scp_host::install_crypto_provider();
         let metadata =
             serde_json::json!({ "issuer": GOOGLE, "authorization_endpoint": "https://login.invalid/" });
         let issuer = Issuer { http: reqwest::Client::new(), settings: Provider::default(), metadata };

@@ -4,7 +4,6 @@ use std::{io, net::Ipv4Addr, sync::Arc};
 
 use rustls::{
     ClientConfig, RootCertStore, ServerConfig,
-    crypto::ring::default_provider,
     pki_types::{PrivatePkcs8KeyDer, ServerName},
 };
 use tokio::net::TcpStream;
@@ -26,7 +25,7 @@ impl Identity {
     fn generate() -> Result<Self, Box<dyn std::error::Error + Send + Sync>> {
         let made = rcgen::generate_simple_self_signed([Ipv4Addr::LOCALHOST.to_string()])?;
         let certificate = made.cert.der().clone();
-        let provider = Arc::new(default_provider());
+        let provider = Arc::new(scp_host::crypto_provider());
         let key = PrivatePkcs8KeyDer::from(made.signing_key.serialize_der());
         let server =
             ServerConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions()?;

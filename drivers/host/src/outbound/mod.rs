@@ -88,8 +88,7 @@ pub fn proxy_for(url: &Url) -> Option<OutboundProxy> {
 /// An HTTP client that uses the proxy and trusts its CA. The CAs in `authority` (PEM) replace the system's. The caller adds a
 /// time-out for responses. Build a client for each job, so that a new CA takes effect.
 pub fn http_client(authority: Option<&str>) -> io::Result<ClientBuilder> {
-    // Fails only if the provider is installed already.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    crate::install_crypto_provider();
     let client = reqwest::Client::builder()
         .proxy(Proxy::custom(|url| proxy_for(url).map(|proxy| url_with_login(&proxy))))
         .connect_timeout(CONNECT_TIMEOUT)

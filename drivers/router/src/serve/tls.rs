@@ -84,7 +84,7 @@ pub(super) fn acceptor(table: watch::Receiver<Arc<Table>>) -> io::Result<TlsAcce
     let own = rcgen::generate_simple_self_signed(["unknown-host.invalid".to_owned()]);
     let own = own.map_err(io::Error::other)?;
     let fallback = Arc::new(certificate::load(&own.cert.pem(), &own.signing_key.serialize_pem())?);
-    let mut config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let mut config = ServerConfig::builder_with_provider(Arc::new(scp_host::crypto_provider()))
         .with_safe_default_protocol_versions()
         .map_err(io::Error::other)?
         .with_no_client_auth()
@@ -95,7 +95,7 @@ pub(super) fn acceptor(table: watch::Receiver<Arc<Table>>) -> io::Result<TlsAcce
 }
 
 pub(crate) fn connector() -> io::Result<TlsConnector> {
-    let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let config = ClientConfig::builder_with_provider(Arc::new(scp_host::crypto_provider()))
         .with_safe_default_protocol_versions()
         .map_err(io::Error::other)?
         .dangerous()
@@ -140,6 +140,6 @@ impl ServerCertVerifier for Unverified {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        ring::default_provider().signature_verification_algorithms.supported_schemes()
+        scp_host::crypto_provider().signature_verification_algorithms.supported_schemes()
     }
 }

@@ -137,7 +137,7 @@ async fn listen(daemon: Arc<Daemon>, entered_city: watch::Receiver<()>) -> Resul
 
     let own = rcgen::generate_simple_self_signed(vec![api.ip().to_string()])?;
     let key = PrivateKeyDer::Pkcs8(own.signing_key.serialize_der().into());
-    let tls = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+    let tls = ServerConfig::builder_with_provider(Arc::new(scp_host::crypto_provider()))
         .with_safe_default_protocol_versions()?
         .with_no_client_auth()
         .with_single_cert(vec![own.cert.der().clone()], key)?;

@@ -4,7 +4,7 @@ use std::{net::SocketAddr, sync::Arc};
 
 use rustls::{
     ClientConfig, RootCertStore, SignatureScheme,
-    crypto::{CryptoProvider, WebPkiSupportedAlgorithms, ring},
+    crypto::{CryptoProvider, WebPkiSupportedAlgorithms},
     pki_types::{CertificateDer, UnixTime, pem::PemObject},
     time_provider::TimeProvider,
 };
@@ -22,7 +22,7 @@ pub enum Program {
 
 impl Program {
     fn provider(self) -> CryptoProvider {
-        let mut provider = ring::default_provider();
+        let mut provider = scp_host::crypto_provider();
         if self == Self::Browser {
             let WebPkiSupportedAlgorithms { all, mapping } = provider.signature_verification_algorithms;
             let known = mapping.iter().filter(|(scheme, _)| *scheme != SignatureScheme::ED25519).copied();

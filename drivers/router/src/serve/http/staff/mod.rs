@@ -149,7 +149,7 @@ fn state_of(cookie: &str) -> String {
 
 fn random_text() -> Result<String, Failure> {
     let mut bytes = [0; 24];
-    let random = rustls::crypto::ring::default_provider().secure_random;
+    let random = scp_host::crypto_provider().secure_random;
     random.fill(&mut bytes).map_err(|_| Failure::LoginUnavailable)?;
     Ok(BASE64URL_NOPAD.encode(&bytes))
 }

@@ -360,7 +360,7 @@ impl Peer {
             (Some(_), Some(new)) => {
                 state.links.drain(..).partition(|link| link.connection.remote_address() == new)
             }
-            (None, _) | (_, None) => (state.links.drain(..).collect(), vec![]),
+            (None, _) | (_, None) => (std::mem::take(&mut state.links), vec![]),
         };
 
         state.links = keep;

@@ -330,7 +330,7 @@ impl LinkRow {
 
         Link {
             address: if has_fixed_address { self.mac() } else { None },
-            mtu: Some(self.mtu).filter(|_| !matches!(kind, Kind::Vlan { .. })),
+            mtu: (!matches!(kind, Kind::Vlan { .. })).then_some(self.mtu),
             is_up: self.flags.contains("UP"),
             is_filtered: (data.nf_call_iptables, data.nf_call_ip6tables) == (Some(1), Some(1)),
             place,

@@ -94,7 +94,7 @@ pub(crate) fn archive(file: &FileEntry, workspace: &Workspace) -> Result<Unpacke
         ));
     } else if zip::has_end_record(&mut reader).map_err(unreadable)? {
         zip::read(reader, &mut builder)?;
-        original = Some(file.clone()).filter(|_| builder.is_verbatim);
+        original = builder.is_verbatim.then(|| file.clone());
     } else if head.starts_with(b"PK") {
         return Err(Error::damaged("at its end", "the ZIP directory is missing"));
     } else {

@@ -188,7 +188,7 @@ mod tests {
         assert!(measures(HistoryKind::Node).len() <= CELLS);
         let (_dir, store) = store();
         for sample in 0..40_u16 {
-            let row = vec![Some(f32::from(sample)).filter(|_| sample != 39)];
+            let row = vec![(sample != 39).then(|| f32::from(sample))];
             store.record(START_S + 15 * u64::from(sample), &[(NODE, row)]).unwrap();
         }
         assert_eq!(values(&store, HistoryRange::Hour, START_S)[37..41], [Some(37.0), Some(38.0), None, None]);

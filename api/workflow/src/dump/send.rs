@@ -262,7 +262,7 @@ impl Import<'_> {
     fn place_flags(&self) -> String {
         let login = self.target.login;
         let project = login.project.as_ref().filter(|project| *project != "default");
-        let database = Some(&login.database).filter(|_| login.is_database_stated);
+        let database = login.is_database_stated.then_some(&login.database);
         let options = [("--project", project), ("--database", database)];
         options.into_iter().filter_map(|(flag, value)| Some(format!(" {flag} {}", quoted(value?)))).collect()
     }

@@ -24,7 +24,7 @@ struct Patterns {
 impl Patterns {
     fn new(serving: &Serving, directory: &str, escape: fn(&str) -> String) -> Self {
         let below = |path: &String| match directory {
-            "" => Some(escape(path)).filter(|_| !path.starts_with('/')),
+            "" => (!path.starts_with('/')).then(|| escape(path)),
             _ => Some(escape(path.strip_prefix(directory)?.strip_prefix('/')?)),
         };
 

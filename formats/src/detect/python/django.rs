@@ -154,7 +154,7 @@ fn evaluate(expression: &str, file: &str, settings: &Assignments) -> Option<Stri
 
 fn literal(assignment: &Assignment) -> Option<&str> {
     let found = LITERAL.captures(&assignment.expression)?;
-    Some(found.get(1)?.as_str()).filter(|_| found[0].len() == assignment.expression.len())
+    (found[0].len() == assignment.expression.len()).then_some(found.get(1)?.as_str())
 }
 
 fn command(index: &Index<'_>, base: &str, settings: &Assignments, found: &mut Detection) {

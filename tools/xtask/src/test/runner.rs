@@ -64,7 +64,7 @@ fn time_of(line: &str) -> Option<(f64, &str, bool)> {
     let (seconds, rest) = rest.split_once("s] ")?;
     let name = rest.split_once(") ").map_or(rest, |(_, name)| name);
     let is_end = matches!(how, "PASS" | "FAIL" | "TIMEOUT" | "SIGABRT" | "SIGKILL" | "SIGSEGV");
-    Some((seconds.trim().parse().ok()?, name, how == "PASS")).filter(|_| is_end)
+    is_end.then_some((seconds.trim().parse().ok()?, name, how == "PASS"))
 }
 
 fn took(seconds: f64, name: &str) {

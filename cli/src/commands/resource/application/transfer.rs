@@ -278,7 +278,7 @@ impl Target {
             let db_name = (named.is_none() && !is_bound).then(|| needed.schema.clone());
             let database = services::database(
                 named.clone().unwrap_or_else(|| owner.database_name(engine, at == 0)),
-                Some(engine).filter(|_| named.is_none()),
+                named.is_none().then_some(engine),
                 BindOptions {
                     db_name,
                     db_user: if is_flagged { self.db_user.clone() } else { None },

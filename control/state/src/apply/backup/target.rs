@@ -264,7 +264,7 @@ impl State {
             return;
         }
 
-        let deleted_at = Some(self.time).filter(|_| !self.has_lost_data(subject));
+        let deleted_at = (!self.has_lost_data(subject)).then_some(self.time);
         let may_return = subject == Subject::Project(project) && !self.is_being_erased(project);
         let last = if may_return { self.saved_project(project).map(|project| project.spec) } else { None };
         for key in keys {

@@ -151,7 +151,11 @@ async fn connect(url: &str, ca: &str) -> Result<Ldap, Text> {
     scp_host::install_crypto_provider();
     let mut settings = LdapConnSettings::new().set_conn_timeout(TIMEOUT).set_starttls(true);
     if !ca.is_empty() {
-        let config = ClientConfig::builder().with_root_certificates(roots(ca)?).with_no_client_auth();
+        let config = ClientConfig::builder_with_provider(scp_host::crypto_provider().into())
+            .with_safe_default_protocol_versions()
+            .expect("the provider supports the default versions")
+            .with_root_certificates(roots(ca)?)
+            .with_no_client_auth();
         settings = settings.set_config(Arc::new(config));
     }
 

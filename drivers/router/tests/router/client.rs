@@ -56,7 +56,11 @@ pub async fn tcp(address: &str) -> TcpStream {
 pub async fn secure<S: Stream>(stream: S, host: &str, root: &str, alpn: &str) -> io::Result<TlsStream<S>> {
     let mut roots = rustls::RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(root.as_bytes()).unwrap()).unwrap();
-    let mut config = rustls::ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+    let mut config = rustls::ClientConfig::builder_with_provider(scp_host::crypto_provider().into())
+        .with_safe_default_protocol_versions()
+        .expect("the provider supports the default versions")
+        .with_root_certificates(roots)
+        .with_no_client_auth();
     config.alpn_protocols = vec![alpn.into()];
     soon(TlsConnector::from(Arc::new(config)).connect(host.to_owned().try_into().unwrap(), stream)).await
 }

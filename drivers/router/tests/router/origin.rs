@@ -109,7 +109,11 @@ impl Origin {
         let own = certificate("inner.invalid");
         let chain = vec![CertificateDer::from_pem_slice(own.chain.as_bytes()).unwrap()];
         let key = PrivateKeyDer::from_pem_slice(own.key.as_bytes()).unwrap();
-        let config = rustls::ServerConfig::builder().with_no_client_auth().with_single_cert(chain, key);
+        let config = rustls::ServerConfig::builder_with_provider(scp_host::crypto_provider().into())
+            .with_safe_default_protocol_versions()
+            .expect("the provider supports the default versions")
+            .with_no_client_auth()
+            .with_single_cert(chain, key);
         Self::with(name, Some(Arc::new(config.unwrap()).into()))
     }
 

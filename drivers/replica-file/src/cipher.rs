@@ -37,7 +37,7 @@ impl Cipher {
     }
 
     pub(crate) fn encrypt(&self, block: u64, bytes: &mut [u8]) {
-        for (block, bytes) in (block..).zip(bytes.chunks_exact_mut(BLOCK)) {
+        for (block, bytes) in (block..).zip(bytes.as_chunks_mut::<BLOCK>().0) {
             self.transform(first_sector(block), bytes, |words| self.data.encrypt_blocks_inout(words));
         }
     }
@@ -45,11 +45,13 @@ impl Cipher {
     /// Decrypts a block. A sector of zeros is a hole, and stays zero. After a power cut, a block can have
     /// both holes and ciphertext.
     pub(crate) fn decrypt(&self, block: u64, bytes: &mut [u8]) {
-        for (block, bytes) in (block..).zip(bytes.chunks_exact_mut(BLOCK)) {
+        for (block, bytes) in (block..).zip(bytes.as_chunks_mut::<BLOCK>().0) {
             let are_holes: [bool; SECTORS] =
                 std::array::from_fn(|at| is_zero(&bytes[at * SECTOR..][..SECTOR]));
             self.transform(first_sector(block), bytes, |words| self.data.decrypt_blocks_inout(words));
-            for (sector, _) in bytes.chunks_exact_mut(SECTOR).zip(are_holes).filter(|(_, is_hole)| *is_hole) {
+            for (sector, _) in
+                bytes.as_chunks_mut::<SECTOR>().0.iter_mut().zip(are_holes).filter(|(_, is_hole)| *is_hole)
+            {
                 sector.fill(0);
             }
         }

@@ -235,11 +235,11 @@ pub(crate) fn unseal(sector: &[u8], position: u64) -> Option<Vec<u64>> {
 }
 
 fn put(bytes: &mut [u8], numbers: impl Iterator<Item = u64>) {
-    bytes.chunks_exact_mut(8).zip(numbers).for_each(|(to, number)| to.copy_from_slice(&number.to_le_bytes()));
+    bytes.as_chunks_mut().0.iter_mut().zip(numbers).for_each(|(to, number)| *to = number.to_le_bytes());
 }
 
 fn numbers(bytes: &[u8]) -> impl Iterator<Item = u64> {
-    bytes.chunks_exact(8).map(|bytes| u64::from_le_bytes(bytes.try_into().expect("a chunk has eight bytes")))
+    bytes.as_chunks().0.iter().copied().map(u64::from_le_bytes)
 }
 
 /// A region's record in the region table, which says whether it is empty, dirty or clean.
@@ -319,7 +319,9 @@ impl Summary {
         let mut bytes = Buffer::zeroed(BLOCK);
         let parts = table[page * TABLE_PAGE_REGIONS..].chunks(SECTOR_NUMBERS);
         let positions = (table_offset(page)..).step_by(SECTOR);
-        for ((sector, part), position) in bytes.chunks_exact_mut(SECTOR).zip(parts).zip(positions) {
+        for ((sector, part), position) in
+            bytes.as_chunks_mut::<SECTOR>().0.iter_mut().zip(parts).zip(positions)
+        {
             seal(sector, position, &part.iter().map(|summary| summary.0).collect::<Vec<_>>());
         }
         bytes
@@ -328,7 +330,9 @@ impl Summary {
     /// Decodes a page of the region table, with `None` for each region whose sector fails its checksum.
     pub(crate) fn decode_page(bytes: &[u8], page: usize) -> Vec<Option<Self>> {
         let mut summaries = Vec::new();
-        for (sector, position) in bytes.chunks_exact(SECTOR).zip((table_offset(page)..).step_by(SECTOR)) {
+        for (sector, position) in
+            bytes.as_chunks::<SECTOR>().0.iter().zip((table_offset(page)..).step_by(SECTOR))
+        {
             let numbers = unseal(sector, position);
             summaries.extend((0..SECTOR_NUMBERS).map(|at| numbers.as_ref().map(|numbers| Self(numbers[at]))));
         }

@@ -120,7 +120,7 @@ fn disk(chunks: u64) -> Vec<u8> {
     let bytes = chunks * CHUNK_BYTES + CHUNK_BYTES / 2;
     let mut disk = vec![0; usize::try_from(bytes).expect("a small disk")];
     // A number at the head of each sector: no two chunks are alike.
-    for (at, sector) in disk.chunks_exact_mut(512).enumerate() {
+    for (at, sector) in disk.as_chunks_mut::<512>().0.iter_mut().enumerate() {
         sector[..8].copy_from_slice(&(at as u64 + 1).to_le_bytes());
     }
     disk

@@ -135,7 +135,7 @@ fn encode(cells: &Cells, step: u64) -> [u8; SLOT_BYTES] {
     let mut slot = [0; SLOT_BYTES];
     slot[..4].copy_from_slice(&(step as u32).to_le_bytes());
 
-    for (bytes, (mean, samples)) in slot[4..].chunks_exact_mut(CELL_BYTES).zip(cells) {
+    for (bytes, (mean, samples)) in slot[4..].as_chunks_mut::<CELL_BYTES>().0.iter_mut().zip(cells) {
         bytes[..4].copy_from_slice(&mean.to_le_bytes());
         bytes[4] = *samples;
     }
@@ -152,7 +152,7 @@ fn decode(slot: &[u8; SLOT_BYTES], step: u64) -> Option<Cells> {
     }
 
     let mut cells = Cells::default();
-    for (cell, bytes) in cells.iter_mut().zip(checked[4..].chunks_exact(CELL_BYTES)) {
+    for (cell, bytes) in cells.iter_mut().zip(checked[4..].as_chunks::<CELL_BYTES>().0) {
         *cell = (f32::from_le_bytes(*bytes.first_chunk()?), bytes[4]);
     }
     Some(cells)

@@ -71,7 +71,7 @@ async fn start_on(server: server::Server, config: &Config) -> Daemon {
 /// Imports an image of two and a half chunks.
 async fn take_image(cluster: &dyn Cluster, project: ProjectId) {
     let mut disk = vec![0; CHUNK_BYTES as usize * 5 / 2];
-    for (number, sector) in disk.chunks_exact_mut(512).enumerate() {
+    for (number, sector) in disk.as_chunks_mut::<512>().0.iter_mut().enumerate() {
         sector[..8].copy_from_slice(&(number as u64 + 1).to_le_bytes());
     }
 

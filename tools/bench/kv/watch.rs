@@ -86,7 +86,7 @@ where
     let begin = Instant::now();
     let left = Arc::new(AtomicU64::new(CHANGES as u64));
     let take = |left: &AtomicU64| {
-        left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok()
+        left.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok()
     };
 
     let mut writers = JoinSet::new();

@@ -206,7 +206,7 @@ async fn next_second() {
 }
 
 async fn beat(file: PathBuf) {
-    for count in 0u64.. {
+    for count in 0..=u64::MAX {
         // Ignore errors: if /run is full, the heartbeat stops and the driver replaces this supervisor.
         let _ = fs::write(&file, count.to_string());
         next_second().await;

@@ -88,7 +88,7 @@ async fn watch(instance: &Instance, prepared: &Prepared) -> Infallible {
     if own.is_none() && prepared.front.is_none() {
         settle(prepared).await;
         report(instance, None);
-        return std::future::pending().await;
+        std::future::pending::<Infallible>().await;
     }
 
     let silence = instance.spec.config.limits.silence;

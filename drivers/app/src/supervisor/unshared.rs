@@ -64,7 +64,7 @@ fn warning(app: &str, document: &Path) -> String {
 pub(super) async fn watch(instance: &Instance) -> Infallible {
     let order = &instance.spec.order;
     if order.program.runtime == Runtime::Oci || order.persistence.is_some() {
-        return std::future::pending().await;
+        std::future::pending::<Infallible>().await;
     }
 
     let upper = instance.paths.written_to_package();

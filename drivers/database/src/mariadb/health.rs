@@ -35,7 +35,7 @@ impl MariaDb {
         // Record that only probes were written, so that the backup does not close a binlog just for them.
         let number = written.first().map_or(0, |line| last(column(line, "at")).1.offset);
         let follows_idle = |idle_until: u64| (idle_until + 1 == number).then_some(number);
-        let _ = self.idle_until.fetch_update(Ordering::Relaxed, Ordering::Relaxed, follows_idle);
+        let _ = self.idle_until.try_update(Ordering::Relaxed, Ordering::Relaxed, follows_idle);
         Ok(())
     }
 

@@ -36,8 +36,12 @@ impl Variable {
         let symbol = exported(&program, &header, name)?.ok_or_else(missing)?;
         // The program is loaded at a random address, which its entry point reveals.
         let vector = fs::read(path("auxv"))?;
-        let entry =
-            vector.chunks_exact(16).find(|pair| number(&pair[..8]) == AT_ENTRY).ok_or_else(missing)?;
+        let entry = vector
+            .as_chunks::<16>()
+            .0
+            .iter()
+            .find(|pair| number(&pair[..8]) == AT_ENTRY)
+            .ok_or_else(missing)?;
         let address = number(&entry[8..]).wrapping_sub(number(&header[24..32])).wrapping_add(symbol);
         let variable = Self { memory, address };
         variable.value().map(|_| variable)
@@ -53,7 +57,7 @@ impl Variable {
 /// The address of an eight-byte symbol, relative to the program's file.
 fn exported(program: &fs::File, header: &[u8], name: &str) -> io::Result<Option<u64>> {
     let table = read(program, number(&header[40..48]), number(&header[60..62]) * SECTION_BYTES as u64)?;
-    let sections: Vec<&[u8]> = table.chunks_exact(SECTION_BYTES).collect();
+    let (sections, _) = table.as_chunks::<SECTION_BYTES>();
     let contents = |section: &[u8]| read(program, number(&section[24..32]), number(&section[32..40]));
     let Some(symbols) = sections.iter().find(|section| number(&section[4..8]) == SHT_DYNSYM) else {
         return Ok(None);
@@ -63,11 +67,11 @@ fn exported(program: &fs::File, header: &[u8], name: &str) -> io::Result<Option<
     let symbols = contents(symbols)?;
     let names = contents(names)?;
     let name = format!("{name}\0");
-    let is_wanted = |symbol: &&[u8]| {
+    let is_wanted = |symbol: &&[u8; SYMBOL_BYTES]| {
         let from_name = names.get(number(&symbol[..4]) as usize..).unwrap_or_default();
         from_name.starts_with(name.as_bytes()) && number(&symbol[16..]) == 8
     };
-    Ok(symbols.chunks_exact(SYMBOL_BYTES).find(is_wanted).map(|symbol| number(&symbol[8..16])))
+    Ok(symbols.as_chunks::<SYMBOL_BYTES>().0.iter().find(is_wanted).map(|symbol| number(&symbol[8..16])))
 }
 
 fn read(file: &fs::File, offset: u64, length: u64) -> io::Result<Vec<u8>> {

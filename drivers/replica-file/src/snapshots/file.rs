@@ -116,10 +116,12 @@ impl SnapshotFile {
 
         for first in (0..pages).step_by(GROUP_PAGES) {
             let bytes = read(&*file.disk, page_offset(first), GROUP_PAGES.min(pages - first) * BLOCK).await?;
-            for (sector, position) in bytes.chunks_exact(SECTOR).zip((page_offset(first)..).step_by(SECTOR)) {
+            for (sector, position) in
+                bytes.as_chunks::<SECTOR>().0.iter().zip((page_offset(first)..).step_by(SECTOR))
+            {
                 let numbers = unseal(sector, position ^ file.number);
                 let numbers = numbers.ok_or_else(|| damage("the records of the snapshots are damaged"))?;
-                for record in numbers.chunks_exact(RECORD_NUMBERS) {
+                for record in numbers.as_chunks::<RECORD_NUMBERS>().0 {
                     file.table.borrow_mut().push(Record::decode(record));
                 }
             }
@@ -146,7 +148,7 @@ impl SnapshotFile {
     fn encode_page(&self, page: usize, records: &[Record]) -> Operation {
         let offset = page_offset(page);
         let mut buffer = Buffer::zeroed(BLOCK);
-        let sectors = buffer.chunks_exact_mut(SECTOR).zip((offset..).step_by(SECTOR));
+        let sectors = buffer.as_chunks_mut::<SECTOR>().0.iter_mut().zip((offset..).step_by(SECTOR));
         for ((sector, position), records) in sectors.zip(records.chunks(SECTOR_RECORDS)) {
             let numbers: Vec<u64> = records.iter().flat_map(|record| record.encode()).collect();
             seal(sector, position ^ self.number, &numbers);
@@ -266,7 +268,7 @@ impl SnapshotFile {
             let cipher = store.cipher();
             buffer[..data.len()].copy_from_slice(data);
 
-            for (block, bytes) in (first_block(version.chunk)..).zip(buffer.chunks_exact_mut(BLOCK)) {
+            for (block, bytes) in (first_block(version.chunk)..).zip(buffer.as_chunks_mut::<BLOCK>().0) {
                 if let Some(cipher) = cipher.as_ref()
                     && !is_zero(bytes)
                 {
@@ -441,8 +443,8 @@ impl SnapshotFile {
 
 /// The digest of a chunk as it is stored.
 fn digest_of(chunk: &[u8]) -> u64 {
-    let entry = |bytes: &[u8]| if is_zero(bytes) { Entry::UNWRITTEN } else { Entry::of(bytes) };
-    Entry::digest(&chunk.chunks_exact(BLOCK).map(entry).collect::<Vec<_>>())
+    let entry = |bytes: &[u8; BLOCK]| if is_zero(bytes) { Entry::UNWRITTEN } else { Entry::of(bytes) };
+    Entry::digest(&chunk.as_chunks::<BLOCK>().0.iter().map(entry).collect::<Vec<_>>())
 }
 
 fn first_block(chunk: u64) -> u64 {

@@ -81,7 +81,7 @@ impl Store {
 
         let mut bad = Vec::new();
         let mut findings = Vec::new();
-        for ((block, entry), bytes) in blocks.clone().zip(entries).zip(buffer.chunks_exact_mut(BLOCK)) {
+        for ((block, entry), bytes) in blocks.clone().zip(entries).zip(buffer.as_chunks_mut::<BLOCK>().0) {
             let mut is_intact =
                 if entry.is_data() { Entry::of(bytes) == entry.intact() } else { !entry.is_damaged() };
             if !is_intact && !entry.is_damaged() {
@@ -159,7 +159,7 @@ impl Store {
         mut data: Buffer,
         lost: &[u64],
     ) -> io::Result<()> {
-        let encode = |(block, bytes): (u64, &mut [u8])| {
+        let encode = |(block, bytes): (u64, &mut [u8; BLOCK])| {
             if let Some(cipher) = self.cipher.as_ref()
                 && !is_zero(bytes)
             {
@@ -168,7 +168,7 @@ impl Store {
             if lost.contains(&block) { Entry::LOST } else { self.entry_of(block, bytes) }
         };
 
-        let entries: Vec<Entry> = blocks.clone().zip(data.chunks_exact_mut(BLOCK)).map(encode).collect();
+        let entries: Vec<Entry> = blocks.clone().zip(data.as_chunks_mut::<BLOCK>().0).map(encode).collect();
         let region = self.region_of(blocks.start).await?;
         let writer = self.writer(&region, &blocks).await?;
         let written = self.write_at(self.position(blocks.start), data).await;

@@ -23,7 +23,7 @@ impl Store {
         let mut table = Vec::new();
         let mut bad = BTreeSet::new();
         let stored = self.read_stored(table_offset(0), header.table_pages() * BLOCK).await?;
-        for (page, bytes) in stored.buffer.chunks_exact(BLOCK).enumerate() {
+        for (page, bytes) in stored.buffer.as_chunks::<BLOCK>().0.iter().enumerate() {
             for summary in Summary::decode_page(bytes, page) {
                 bad.extend(summary.is_none().then_some(page));
                 let is_used = (table.len() as u64) < header.regions();

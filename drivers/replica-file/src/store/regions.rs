@@ -283,7 +283,7 @@ impl Store {
     /// entries stay unverified.
     pub(super) async fn recompute(&self, first_block: u64, entries: &mut [Entry]) -> io::Result<()> {
         let stored = self.read_stored(self.position(first_block), entries.len() * BLOCK).await?;
-        for (at, (entry, bytes)) in entries.iter_mut().zip(stored.buffer.chunks_exact(BLOCK)).enumerate() {
+        for (at, (entry, bytes)) in entries.iter_mut().zip(stored.buffer.as_chunks::<BLOCK>().0).enumerate() {
             let block = first_block + at as u64;
             if entry.is_damaged() || *entry == Entry::UNWRITTEN && self.is_in_image(block) {
                 continue;

@@ -83,7 +83,8 @@ impl SimDisk {
     }
 
     pub fn holding(bytes: &[u8]) -> Rc<Self> {
-        let sectors = (0..).zip(bytes.chunks_exact(SECTOR).map(Rc::from)).collect();
+        let sectors =
+            (0..).zip(bytes.as_chunks::<SECTOR>().0.iter().map(|sector| Rc::from(&sector[..]))).collect();
         Self::with(Contents { sectors, length: bytes.len() as u64 }, 0)
     }
 

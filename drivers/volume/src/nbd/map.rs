@@ -98,7 +98,7 @@ pub async fn blocks(
         loop {
             let chunk = chunk(stream).await?;
             if chunk.kind == BLOCK_STATUS && chunk.data.get(..4) == Some(&context.to_be_bytes()) {
-                for extent in chunk.data[4..].chunks_exact(8) {
+                for extent in chunk.data[4..].as_chunks::<8>().0 {
                     let number = |at: usize| {
                         u32::from_be_bytes(*extent[at..].first_chunk().expect("eight bytes are two numbers"))
                     };

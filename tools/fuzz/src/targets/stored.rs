@@ -109,7 +109,7 @@ async fn damage_and_read(bytes: &[u8]) -> io::Result<()> {
 
     let sectors = disk.sectors();
     let mut is_metadata_intact = true;
-    for change in bytes.chunks_exact(4) {
+    for change in bytes.as_chunks::<4>().0 {
         let offset = sectors[usize::from(change[0]) % sectors.len()] * SECTOR as u64;
         let at = usize::from(u16::from_le_bytes([change[1], change[2]])) % SECTOR;
         is_metadata_intact &= offset >= header.data_offset(0);

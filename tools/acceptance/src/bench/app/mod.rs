@@ -206,16 +206,15 @@ fn timed(browser: &Browser, options: &[&str], paths: &[String], expected: &str) 
     let output = browser.curl(TIMEOUT_S, &[&common[..], &format, options].concat(), paths)?;
     let parts: Vec<&str> = output.split(MARK).collect();
 
-    let time = |pair: &[&str]| {
+    let time = |[response, seconds]: &[&str; 2]| {
         ensure!(
-            pair[0].contains(expected),
-            "the response of {} lacks {expected:?}: {:.200}",
-            browser.host,
-            pair[0]
+            response.contains(expected),
+            "the response of {} lacks {expected:?}: {response:.200}",
+            browser.host
         );
-        Ok(pair[1].parse::<f64>()? * 1e3)
+        Ok(seconds.parse::<f64>()? * 1e3)
     };
-    parts.chunks_exact(2).map(time).collect()
+    parts.as_chunks::<2>().0.iter().map(time).collect()
 }
 
 fn pages(browser: &Browser, path: &str, expected: &str) -> Result<Vec<f64>> {

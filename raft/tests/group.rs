@@ -374,7 +374,7 @@ async fn a_silent_peer_holds_up_no_other() {
 fn writer(group: &Group, node: NodeId, name: usize) -> tokio::task::JoinHandle<()> {
     let raft = group.raft(node).clone();
     tokio::spawn(async move {
-        for number in 0.. {
+        for number in 0..=u64::MAX {
             let write = raft.write(Bytes::from(format!("{name}/{number}")));
             let _ = timeout(Duration::from_millis(200), write).await;
             sleep(Duration::from_millis(40)).await;

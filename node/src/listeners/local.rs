@@ -138,7 +138,7 @@ async fn init(
     let names = names(asked.node_name, asked.zone)?;
     if let Some(password) = &asked.admin_password {
         v1::password_is_acceptable(password)
-            .map_err(|why| LifeError::Invalid { field: "admin_password", why: why.into() })?;
+            .map_err(|why| LifeError::Invalid { field: "admin_password", why })?;
     }
 
     let made = if asked.admin_password.is_none() { Some(make_password()) } else { None };
@@ -292,7 +292,7 @@ fn refusal_to_leave(daemon: &Daemon, error: LifeError) -> Failure {
     });
     // The state's rejections have the node's id.
     let detail = detail.unwrap_or_else(|| error.to_string().replace(&node.to_string(), &name));
-    Failure { error, detail, held }
+    Failure { error: Box::new(error), detail, held }
 }
 
 async fn erase(State(daemon): State<Arc<Daemon>>) -> Result<Json<LocalLeft>, Failure> {
@@ -336,7 +336,7 @@ fn make_password() -> String {
 
 /// An error response of the local socket.
 struct Failure {
-    error: LifeError,
+    error: Box<LifeError>,
     detail: String,
     /// Instructions for resolving what prevents this server from leaving its city.
     held: Option<String>,
@@ -344,7 +344,7 @@ struct Failure {
 
 impl From<LifeError> for Failure {
     fn from(error: LifeError) -> Self {
-        Self { detail: error.to_string(), error, held: None }
+        Self { detail: error.to_string(), error: Box::new(error), held: None }
     }
 }
 
@@ -357,7 +357,7 @@ impl IntoResponse for Failure {
 
 impl Failure {
     fn problem(&self) -> (StatusCode, Problem) {
-        let (status, code, remedy) = match &self.error {
+        let (status, code, remedy) = match &*self.error {
             LifeError::AlreadyMember { .. } => {
                 (StatusCode::CONFLICT, "already_member", "To move it to another city: scpctl leave".into())
             }

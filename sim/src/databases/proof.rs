@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use scp_database::proof::{Proof, may_create, next_number};
-use scp_model::{NodeId, fact::MemberRun, op::Role};
+use scp_model::{NodeId, Text, fact::MemberRun, op::Role};
 use tokio::time::Instant;
 
 use super::{Key, Things};
@@ -20,7 +20,7 @@ pub(super) struct Memory {
     has_recalled: bool,
     recalling_since: Option<Instant>,
     /// Why the last attempt to ask the other members failed.
-    recall_error: Option<String>,
+    recall_error: Option<Text>,
     engine_silent_since: Option<Instant>,
 }
 
@@ -73,7 +73,7 @@ impl Things {
                 return None;
             }
             Ok(false) => {}
-            Err(error) => (memory.recalling_since, memory.recall_error) = (None, Some(error.to_string())),
+            Err(error) => (memory.recalling_since, memory.recall_error) = (None, Some(Text::of(&error))),
         }
 
         Some(memory.recall_error.clone().map_or(MemberRun::Starting, MemberRun::Failing))

@@ -138,13 +138,13 @@ async fn init(
     let names = names(asked.node_name, asked.zone)?;
     if let Some(password) = &asked.admin_password {
         v1::password_is_acceptable(password)
-            .map_err(|why| LifeError::Invalid { field: "admin_password", why })?;
+            .map_err(|why| LifeError::Invalid { field: "admin_password", why: why.into() })?;
     }
 
     let made = if asked.admin_password.is_none() { Some(make_password()) } else { None };
     let password = asked.admin_password.or_else(|| made.clone()).unwrap_or_default();
     let hash = password::hash(PasswordCost::default(), &password)
-        .map_err(|why| LifeError::Invalid { field: "admin_password", why: why.into() })?;
+        .map_err(|why| LifeError::Invalid { field: "admin_password", why })?;
 
     if query.as_deref() == Some(REQUIRE_ENCRYPTION) {
         daemon.require_encryption().await?;

@@ -179,10 +179,7 @@ pub(crate) fn bounded_answer(
 }
 
 fn truncate(text: &mut String, bytes_max: usize) {
-    if text.len() > bytes_max {
-        let at = (0..=bytes_max).rev().find(|at| text.is_char_boundary(*at)).unwrap_or(0);
-        text.truncate(at);
-    }
+    text.truncate(text.floor_char_boundary(bytes_max));
 }
 
 #[cfg(test)]

@@ -51,7 +51,6 @@ pub(crate) fn orphan(unit: Unit, epoch: Epoch) -> Orphan {
 }
 
 fn cut(mut text: String, bytes_max: usize) -> String {
-    let boundary = (0..=bytes_max.min(text.len())).rev().find(|at| text.is_char_boundary(*at));
-    text.truncate(boundary.expect("0 is a boundary of every text"));
+    text.truncate(text.floor_char_boundary(bytes_max));
     text
 }

@@ -34,8 +34,7 @@ impl State {
         changes.truncate(CHANGES_MAX);
 
         for text in changes.iter_mut().flat_map(|change| change.parameters.values_mut()) {
-            let end = (0..=MESSAGE_BYTES_MAX).rfind(|at| text.is_char_boundary(*at));
-            text.truncate(end.unwrap_or(0));
+            text.truncate(text.floor_char_boundary(MESSAGE_BYTES_MAX));
         }
 
         (self.level >= Level::FOURTH && !changes.is_empty()).then_some(changes)

@@ -142,7 +142,7 @@ impl Log {
             return self.mask(text);
         }
 
-        let mut end = (0..=LINE_BYTES_MAX).rfind(|at| text.is_char_boundary(*at)).unwrap_or_default();
+        let mut end = text.floor_char_boundary(LINE_BYTES_MAX);
         for secret in &self.secrets {
             let crossing = text.match_indices(secret).find(|(at, _)| *at < end && at + secret.len() > end);
             end = crossing.map_or(end, |(at, _)| at);

@@ -165,11 +165,7 @@ pub(super) fn clipped(text: &str, limit: usize) -> String {
         return text.into();
     }
 
-    let mut end = limit - ELLIPSIS.len();
-    while !text.is_char_boundary(end) {
-        end -= 1;
-    }
-
+    let end = text.floor_char_boundary(limit - ELLIPSIS.len());
     format!("{}{ELLIPSIS}", &text[..end])
 }
 

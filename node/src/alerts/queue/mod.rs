@@ -132,8 +132,7 @@ fn stage_of(warning: &Warning) -> AlertStage {
 
 /// Truncates a message to the length that the state stores.
 fn cut(text: &str) -> &str {
-    let end = (0..=MESSAGE_BYTES_MAX.min(text.len())).rev().find(|at| text.is_char_boundary(*at));
-    &text[..end.unwrap_or(0)]
+    &text[..text.floor_char_boundary(MESSAGE_BYTES_MAX)]
 }
 
 /// The start of a message without its numbers, which change while the cause stays the same.

@@ -180,7 +180,7 @@ impl Stalls {
 
     async fn watch_volumes(self, me: NodeId, volumes: Volumes, facts: mpsc::Sender<Fact>) {
         let mut silences = BTreeMap::<Process, Silence>::new();
-        for probe in 0.. {
+        for probe in 0..=u64::MAX {
             self.start_if_exited(me, Process::Gateway);
             let probed = self.silent_volume_processes(me);
             sleep(PROBE_INTERVAL).await;

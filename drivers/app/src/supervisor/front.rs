@@ -447,7 +447,7 @@ async fn handshake(
 }
 
 fn value(text: &str) -> io::Result<HeaderValue> {
-    text.parse().map_err(io::Error::other)
+    HeaderValue::from_bytes(text.as_bytes()).map_err(io::Error::other)
 }
 
 fn forget_forwarding(headers: &mut HeaderMap) {

@@ -217,7 +217,8 @@ async fn only_a_trusted_proxy_states_the_address_that_a_network_rule_checks() {
     routing.restricted[0].access = AccessRule { networks, ..AccessRule::default() };
     rig.apply(&routing).await;
     let send = async |router: &str, chain: &str| {
-        let request = Browser::default().request("GET", HOST, "/").header("x-forwarded-for", chain);
+        let request =
+            Browser::default().request("GET", HOST, "/").header("x-forwarded-for", chain.as_bytes());
         Client::over(tcp(router).await).await.send(request, full("")).await
     };
     for chain in ["10.1.2.3", "192.0.2.1, 10.1.2.3:500, 127.0.0.1", "é, ::ffff:10.1.2.3"] {

@@ -65,6 +65,10 @@ async fn http_is_redirected_except_for_challenges() {
     routing.https = Some("127.0.0.1:443".parse().unwrap());
     rig.apply(&routing).await;
     assert_eq!(get("/").await.header("location"), format!("https://{HOST}/"));
+
+    let reply = get("/águeda").await;
+    assert_eq!(reply.status, 301);
+    assert_eq!(reply.headers["location"].as_bytes(), format!("https://{HOST}/águeda").as_bytes());
 }
 
 #[tokio::test]

@@ -96,7 +96,9 @@ pub(super) fn challenge(key_authorization: &str) -> Response<Content> {
 pub(super) fn redirect(head: &Parts, host: &str, https_port: Option<u16>) -> Response<Content> {
     let port = https_port.filter(|port| *port != 443).map(|port| format!(":{port}")).unwrap_or_default();
     let target = head.uri.path_and_query().map(|path| path.as_str()).filter(|path| path.starts_with('/'));
-    let Ok(location) = format!("https://{host}{port}{}", target.unwrap_or("/")).try_into() else {
+    let url = format!("https://{host}{port}{}", target.unwrap_or("/"));
+    // A path can hold UTF-8, which only the conversion from bytes accepts.
+    let Ok(location) = HeaderValue::from_bytes(url.as_bytes()) else {
         return error(Failure::BadHost, host);
     };
 
@@ -110,7 +112,9 @@ pub(super) fn redirect(head: &Parts, host: &str, https_port: Option<u16>) -> Res
 }
 
 pub(super) fn see_other(url: String) -> Response<Content> {
-    let Ok(location) = HeaderValue::try_from(url) else { return error(Failure::NoDestination, "") };
+    let Ok(location) = HeaderValue::from_bytes(url.as_bytes()) else {
+        return error(Failure::NoDestination, "");
+    };
     let mut response = respond(StatusCode::SEE_OTHER, "text/plain", String::new());
     response.headers_mut().insert(header::LOCATION, location);
     response

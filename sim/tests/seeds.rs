@@ -93,7 +93,7 @@ fn rollouts_keep_their_promises() {
 
 #[test]
 fn hung_processes_are_replaced_and_damaged_members_cost_no_row() {
-    let trace = simulate(&["--data-faults", "--seed", "1", "--replay"]);
+    let trace = simulate(&["--data-faults", "--seed", "2", "--replay"]);
     for process in ["the head", "the storage daemon", "the gateway", "the database proxy", "the engine"] {
         let is_replaced = |line: &str| line.contains(process) && line.contains("is replaced after");
         assert!(trace.lines().any(is_replaced), "this seed does not hang {process}");

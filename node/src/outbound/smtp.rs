@@ -267,9 +267,11 @@ async fn connect(relay: &MailRelay) -> Result<AsyncSmtpConnection> {
 
 fn tls(relay: &MailRelay, host: &str, encryption: Encryption) -> Result<TlsParameters> {
     scp_host::install_crypto_provider();
-    let own =
-        Certificate::from_pem(relay.authority.as_deref().unwrap_or_default().as_bytes()).map_err(flat)?;
-    let builder = TlsParameters::builder(host.to_owned()).add_root_certificate(own);
+    let mut builder = TlsParameters::builder(host.to_owned());
+    if let Some(authority) = &relay.authority {
+        builder = builder.add_root_certificate(Certificate::from_pem(authority.as_bytes()).map_err(flat)?);
+    }
+
     builder.dangerous_accept_invalid_certs(encryption == Encryption::BestEffort).build().map_err(flat)
 }
 

@@ -48,7 +48,7 @@ impl SharedDisk {
             return Ok(Vec::new());
         }
 
-        // Measure the files, so that snapshots whose removal is still under way are chosen again, and no others.
+        // Measure the files, so that snapshots whose removal is still in progress are chosen again, and no others.
         let mut usages = Vec::new();
         // Only a replica's process can remove its snapshots.
         let is_running = |replica: &&OwnedReplica| process::find(&paths.copy_pid(replica.volume)).is_some();

@@ -1,7 +1,8 @@
 //! The private files in the directories that a web server of the platform serves, and the paths that are closed.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::LazyLock};
 
+use regex::Regex;
 use scp_model::{
     Text,
     app::{
@@ -10,7 +11,10 @@ use scp_model::{
     },
 };
 
-use super::{Detection, Finding, Topic, index::Index};
+use super::{
+    Detection, Finding, Topic,
+    index::{Index, pattern},
+};
 use crate::{
     Error, Result, path,
     private::{self, is_in_library, is_public_format, is_script, is_worth_naming, served_directories},
@@ -22,6 +26,13 @@ use crate::{
 const NAMES_MAX: usize = 10;
 /// Maximum number of denied files. Each becomes a rule of the web server, and is stored with the release.
 const DENIED_MAX: usize = 100;
+/// A rule of an `.htaccess` that hands files to PHP.
+static PHP_HANDLER: LazyLock<Regex> = LazyLock::new(|| {
+    pattern(concat!(
+        r"(?im)^[ \t]*(?:Add(?:Handler|Type)|<Files.*>[^<#]*(?:SetHandler|ForceType))",
+        r#"[ \t]+"?application/x-httpd-php(?:["\s].*)??$"#,
+    ))
+});
 
 /// Reports the files that must not be served. Those that are recognisable only by content, not by name, are
 /// also added to the deny list.
@@ -99,10 +110,36 @@ fn by_content(index: &Index<'_>, program: &Program, file: &str) -> Option<Privat
     };
 
     match () {
-        () if is_run || is_in_library(file) || is_public_format(file) => None,
+        () if is_run || is_in_library(file) => None,
+        () if ["html", "htm"].contains(&&*path::extension(file)) => {
+            let head = private::read_head(&mut *index.reader(file)?).ok()?;
+            (private::has_php_login(&head) && !runs_page(index, program, file)).then_some(Private::Password)
+        }
+        () if is_public_format(file) => None,
         () if is_script(file) => Some(Private::Script),
         () => private::inspect(file, &mut *index.reader(file)?).ok()?,
     }
+}
+
+/// Whether an `.htaccess` has PHP run a page.
+fn runs_page(index: &Index<'_>, program: &Program, page: &str) -> bool {
+    let is_static = program.static_dirs.values().any(|directory| path::is_within(page, directory));
+    if program.runtime != Runtime::Php || is_static {
+        return false;
+    }
+
+    let extension = path::extension(page);
+    index.own_named(".htaccess").into_iter().any(|htaccess| {
+        let rules = index.text(htaccess);
+        path::is_within(page, path::parent(htaccess))
+            && PHP_HANDLER.find_iter(&rules).any(|rule| names_extension(rule.as_str(), &extension))
+    })
+}
+
+/// Whether a rule has an extension among its words. In a pattern, `html?` stands for both of its forms.
+fn names_extension(rule: &str, extension: &str) -> bool {
+    let rule = rule.to_ascii_lowercase().replace("html?", "htm html");
+    rule.split(|letter: char| !letter.is_ascii_alphanumeric()).any(|word| word == extension)
 }
 
 /// Reads and reports the access rules of the package's former web server.

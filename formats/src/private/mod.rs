@@ -16,6 +16,7 @@ use regex::Regex;
 use scp_client::input::text::decode_lossy;
 use scp_model::app::{Program, Runtime, serving::Private};
 
+pub(crate) use self::password::has_php_login;
 pub use self::{
     archive::{is_archive, is_private_archive},
     password::has_password,
@@ -45,6 +46,10 @@ const PUBLIC_EXTENSIONS: &str = "html htm js mjs map css svg png jpg jpeg gif we
     webm pdf docx xlsx xlsm pptx odt ods odp epub kmz apk gpkg mbtiles";
 /// Extensions of texts that may quote code.
 const DOCUMENTS: &str = "txt md markdown rst csv json xml rss atom eml";
+/// Extensions of open data, translations, templates and source code, in which `password: name` is not a setting.
+const OTHER_TEXTS: &str = "tsv geojson topojson jsonl ndjson jsonld kml gpx gml osm rdf ttl xsd xsl xslt wsdl ics vcf \
+    srt vtt po pot xlf xliff arb ftl strings resx xhtml shtml adoc tex rtf tpl twig hbs ejs pug cjs jsx ts tsx vue \
+    svelte coffee scss sass less c h cpp go rs kt";
 /// A line of Apache's `htpasswd` or `htdigest`, or FileZilla's saved sites.
 static LOGIN_FILE: LazyLock<Regex> = LazyLock::new(|| {
     pattern(concat!(
@@ -79,7 +84,13 @@ pub fn is_script(name: &str) -> bool {
     is_listed(SCRIPTS, &path::extension(name))
 }
 
-/// Whether a file of this name is public, whatever its content.
+/// Whether a name says nothing about what the file holds, so that it may be settings.
+fn is_unknown_format(name: &str) -> bool {
+    let extension = path::extension(name);
+    ![PUBLIC_EXTENSIONS, DOCUMENTS, OTHER_TEXTS, SCRIPTS].iter().any(|list| is_listed(list, &extension))
+}
+
+/// Whether a file of this name is served without a look at its content. Only a push searches pages for PHP.
 pub fn is_public_format(name: &str) -> bool {
     is_listed(PUBLIC_EXTENSIONS, &path::extension(name))
 }
@@ -103,7 +114,7 @@ pub fn by_content(name: &str, head: &[u8]) -> Option<Private> {
         }
         () if is_session(name) || LOGIN_FILE.is_match(&start) => Some(Private::Password),
         () if has_rows(&start) => Some(Private::Dump),
-        () if password::is_in_settings(name, head) => Some(Private::Password),
+        () if !start.contains('\0') && password::is_in_settings(name, head) => Some(Private::Password),
         () => by_marks(&start),
     }
 }

@@ -5,11 +5,15 @@ use std::sync::LazyLock;
 use regex::{Captures, Regex};
 use scp_client::input::text::decode_lossy;
 
-use super::is_listed;
+use super::{is_listed, is_unknown_format};
 use crate::{detect::index::pattern, path};
 
-/// The name of a setting that holds a password.
-const KEY: &str = r"(?P<key>[\w.-]*(?i:pass(?:word|wd|phrase)?|pwd?|senha|contrasena|secret(?:_?key)?))";
+/// The word for password in further languages of Europe.
+const WORDS: &str = "passwort|kennwort|passwuert|wachtwoord|paswoord|mot[_-]?de[_-]?passe|mdp|palavra[_-]?passe|\
+    contraseña|contrasenya|contrasinal|pasahitza|passord|l(?:ö|oe?)senord|adgangskode|kodeord|lykilor[ðd]|salasana|\
+    parool|slapta[žz]odis|jelsz[óo]|lozinka|zaporka|fjal[ëe]kalimi?|pasfhocal|cyfrinair|пароль|парола|лозинка";
+/// Words for password that also mean a word, a dictionary's entry or a code.
+const AMBIGUOUS_WORDS: &str = "parol[aăe]|has[łl]o|heslo|geslo|[şs]ifre|κωδικ[όο]ς|kodikos";
 const QUOTED_VALUE: &str = r#"(?:'(?P<single>[^'\n]*)'|"(?P<double>[^"\n]*)")(?P<joined>\s*[.+])?"#;
 /// Formats that hold settings, whatever the file is called.
 const SETTINGS_FORMATS: &str = "json xml yml yaml toml properties config plist neon";
@@ -27,14 +31,30 @@ const NOT_SETTINGS: [&str; 14] = [
 ];
 /// Types, switches, and the word itself as a label.
 const NOT_PASSWORDS: &str = "string text hidden null none nil true false yes no on off required optional pass password \
-    currentpassword newpassword passwort senha palavrapasse contrasena clave";
+    currentpassword newpassword senha contrasena clave";
 
+/// The name of a setting that holds a password.
+static KEY: LazyLock<String> = LazyLock::new(|| {
+    let usual = "pass(?:word|wd|phrase)?|pwd?|senha|contrasena|secret(?:_?key)?";
+    format!(r"(?P<key>[\w.-]*(?i:{usual}|{WORDS}|{AMBIGUOUS_WORDS}))")
+});
+static WORD: LazyLock<Regex> = LazyLock::new(|| pattern(&format!("^(?:{WORDS}|{AMBIGUOUS_WORDS})$")));
+/// A key and its value that are a label, as in `kennwort=Zugangscode`, or data, as in `parola=casa`.
+static TERM: LazyLock<Regex> = LazyLock::new(|| {
+    pattern(&format!(r"(?:(?:{WORDS})=[A-Z][a-z]|(?:{AMBIGUOUS_WORDS})=)[A-Za-z-]+[:*.?]?$"))
+});
+/// A block of PHP. The last one of a file needs no end.
+static PHP_BLOCK: LazyLock<Regex> = LazyLock::new(|| pattern(r"(?s)<\?(?:(?i:php)|=|\s).*?(?:\?>|\z)"));
+/// A connection to a database that states its user.
+static PHP_LOGIN: LazyLock<Regex> =
+    LazyLock::new(|| pattern(r#"(?:mysqli?_p?connect|mysqli|PDO)\s*\([^,()]+,\s*['"]\w"#));
 static QUOTED: LazyLock<Regex> =
-    LazyLock::new(|| pattern(&format!(r#"{KEY}['"]?\]?\s*(?:=>|[!=]?==?|:|\svalue=)\s*{QUOTED_VALUE}"#)));
+    LazyLock::new(|| pattern(&format!(r#"{}['"]?\]?\s*(?:=>|[!=]?==?|:|\svalue=)\s*{QUOTED_VALUE}"#, *KEY)));
 /// A constant's definition, or the default of a variable.
 static DEFINED: LazyLock<Regex> = LazyLock::new(|| {
     pattern(&format!(
-        r#"(?:define|env|get|Property|put)\s*\(\s*['"]{KEY}['"]\s*(?:,|\)\s*\?[:?])\s*{QUOTED_VALUE}"#
+        r#"(?:define|env|get|Property|put)\s*\(\s*['"]{}['"]\s*(?:,|\)\s*\?[:?])\s*{QUOTED_VALUE}"#,
+        *KEY
     ))
 });
 static CALL: LazyLock<Regex> = LazyLock::new(|| {
@@ -42,7 +62,7 @@ static CALL: LazyLock<Regex> = LazyLock::new(|| {
     pattern(&format!(r"(?:{functions})\s*\([^,()]+,[^,()]+,\s*{QUOTED_VALUE}"))
 });
 static ELEMENT: LazyLock<Regex> =
-    LazyLock::new(|| pattern(&format!(r"<{KEY}>(?:<!\[CDATA\[)?(?P<bare>[^<\]\n]*)(?:\]\]>)?</")));
+    LazyLock::new(|| pattern(&format!(r"<{}>(?:<!\[CDATA\[)?(?P<bare>[^<\]\n]*)(?:\]\]>)?</", *KEY)));
 static URL: LazyLock<Regex> = LazyLock::new(|| pattern(r#"://[^\s/:@'"]*:(?P<bare>[^\s/@'"]+)@"#));
 /// A connection string or an option. Unlike a keyword argument, it is inside a quoted text or follows a separator.
 static KEYWORD: LazyLock<Regex> =
@@ -53,7 +73,10 @@ static CLIENT: LazyLock<Regex> = LazyLock::new(|| {
     )
 });
 static PLAIN: LazyLock<Regex> = LazyLock::new(|| {
-    pattern(&format!(r#"(?m)^[ \t-]*(?:export )?{KEY}[ \t]*[=:][ \t]*(?P<bare>[^\s'"]+)[ \t\r]*(?:$|[#;])"#))
+    pattern(&format!(
+        r#"(?m)^[ \t-]*(?:export )?{}[ \t]*[=:][ \t]*(?P<bare>[^\s'"]+)[ \t\r]*(?:$|[#;])"#,
+        *KEY
+    ))
 });
 static PLACEHOLDER: LazyLock<Regex> = LazyLock::new(|| {
     pattern(
@@ -65,6 +88,7 @@ static PLACEHOLDER: LazyLock<Regex> = LazyLock::new(|| {
 pub(super) fn is_in_settings(name: &str, head: &[u8]) -> bool {
     let own = path::file_name(name).to_ascii_lowercase();
     let is_settings = is_listed(SETTINGS_FORMATS, &path::extension(name))
+        || is_unknown_format(name)
         || SETTINGS_NAMES.iter().any(|part| own.contains(part));
     is_settings && is_in_file(name, head)
 }
@@ -77,7 +101,8 @@ pub(super) fn is_in_file(name: &str, content: &[u8]) -> bool {
     }
 
     let extension = path::extension(name);
-    let is_plain = extension.is_empty() || is_listed(PLAIN_FORMATS, &extension);
+    let is_unknown = is_unknown_format(name) && !is_listed(SETTINGS_FORMATS, &extension);
+    let is_plain = is_unknown || is_listed(PLAIN_FORMATS, &extension);
     let has_key = text.contains("PRIVATE KEY-----\\nMI");
     has_key || has_password(&text) || is_plain && PLAIN.captures_iter(&text).any(|found| is_password(&found))
 }
@@ -86,6 +111,12 @@ pub(super) fn is_in_file(name: &str, content: &[u8]) -> bool {
 pub fn has_password(text: &str) -> bool {
     let forms = [&QUOTED, &DEFINED, &CALL, &ELEMENT, &URL, &KEYWORD, &CLIENT];
     forms.iter().any(|form| form.captures_iter(text).any(|found| is_password(&found)))
+}
+
+/// Whether a page has a block of PHP with a login or a password.
+pub(crate) fn has_php_login(page: &[u8]) -> bool {
+    let text = decode_lossy(page);
+    PHP_BLOCK.find_iter(&text).any(|block| has_password(block.as_str()) || PHP_LOGIN.is_match(block.as_str()))
 }
 
 fn is_translation(name: &str) -> bool {
@@ -111,6 +142,8 @@ fn is_password(found: &Captures<'_>) -> bool {
 
     let has_digit = value.contains(|letter: char| letter.is_ascii_digit());
     let is_prose = !has_digit && !value.is_ascii() || value.contains(' ') && !key.starts_with("db");
-    let is_label = is_listed(NOT_PASSWORDS, &letters(value)) || letters(value) == key;
-    !(is_prose || is_label || PLACEHOLDER.is_match(value))
+    let word = letters(value);
+    let is_label = is_listed(NOT_PASSWORDS, &word) || WORD.is_match(&word) || word == key;
+    let is_term = !key.starts_with("db") && TERM.is_match(&format!("{key}={value}"));
+    !(is_prose || is_label || is_term || PLACEHOLDER.is_match(value))
 }

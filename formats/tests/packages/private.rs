@@ -2,6 +2,7 @@
 
 use scp_formats::{
     Privacy, Request, prepare,
+    private::by_content,
     push::Plan,
     restrictions::{ClosedPaths, unused_paths},
 };
@@ -110,6 +111,51 @@ fn archives_scripts_and_settings_are_private_by_their_content() {
         ),
     ];
     check(&rows, outcome);
+}
+
+#[test]
+fn settings_are_private_under_any_extension_and_in_any_language() {
+    let private = [
+        ("config.dat", "user=camara\npassword=Tulip2009\n"),
+        ("a.xyz", "wachtwoord: tulip\n"),
+        ("zugang", "Passwort = Tulip2009\n"),
+        ("einstellungen.json", r#"{"db":{"benutzer":"camara","kennwort":"Tulip2009"}}"#),
+        ("a.json", r#"{"motDePasse": "tulip"}"#),
+        ("a.json", r#"{"db_heslo": "tulip"}"#),
+        ("a.json", r#"{"Пароль": "tulip"}"#),
+        ("a.xml", "<hasło>Tulip2009</hasło>"),
+    ];
+    let public = [
+        ("rain.dat", "station=12\nrain=3.5\n"),
+        ("film.mkv", "\0\npassword=Tulip2009\n"),
+        ("guide.md", "password=Tulip2009\n"),
+        ("alps.geojson", r#"{"pass": "Brenner"}"#),
+        ("texte.json", r#"{"kennwort": "Zugangscode", "neuesKennwort": "Neues Kennwort"}"#),
+        ("teksten.json", r#"{"password": "Wachtwoord"}"#),
+        ("words.json", r#"{"parola": "casa"}"#),
+    ];
+
+    let is_private = |(name, text): &&(&str, &str)| by_content(name, text.as_bytes()).is_some();
+    assert_eq!(private.iter().find(|case| !is_private(case)), None);
+    assert_eq!(public.iter().find(is_private), None);
+}
+
+#[test]
+fn a_page_with_a_login_in_php_is_private_unless_it_is_run() {
+    const PAGE: &str = r#"site p; put p/old.html '<html><body>\n<?php $senha="Tulip2009";'"#;
+
+    let rows = [
+        ("true", "denied: [old.html] & a password"),
+        (r#"put p/a.htm '<p><? mysql_connect("db", "root", ""); ?>'"#, "denied: [a.htm, old.html]"),
+        (r#"put p/a.html '<pre>&lt;?php $pw = "tulip"; ?&gt;</pre>'"#, "denied: [old.html]"),
+        (r#"put p/a.html '<p><?php echo 1; ?><code>$pw = "tulip";</code>'"#, "denied: [old.html]"),
+        ("put p/.htaccess 'AddType application/x-httpd-php .html'", "denied: []"),
+        (r"put p/.htaccess '<Files *.html>\nSetHandler application/x-httpd-php\n</Files>'", "denied: []"),
+        ("put p/.htaccess '# AddType application/x-httpd-php .html'", "denied: [old.html]"),
+        ("put p/.htaccess 'AddType application/x-httpd-php .phtml'", "denied: [old.html]"),
+        ("put p/a/.htaccess 'AddType application/x-httpd-php .html'", "denied: [old.html]"),
+    ];
+    check(&rows, |script| outcome(&format!("{PAGE}; {script}")));
 }
 
 /// Lists the paths that a push closes, and those that a release of 0.4 loses.

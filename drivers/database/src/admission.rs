@@ -2,7 +2,7 @@
 //! reserved connections and no limits.
 //!
 //! The engine's accounts, limits and sessions are read through the platform's open connection. So the check takes no slot from a
-//! client, and wrong passwords do not affect it.
+//! client, and wrong passwords do not affect it. Only a setting that preloads libraries is tried in a short session.
 
 use std::{io, time::Duration};
 
@@ -86,9 +86,11 @@ pub(crate) async fn check(
         );
     }
 
+    let logins = if bound.is_empty() { possible.as_slice() } else { bound };
     let started_at = Instant::now();
     loop {
-        let refusals = engine.refusals(order).await?;
+        let mut refusals = engine.refusals(order).await?;
+        refusals.extend(engine.refusals_at_start(logins).await?);
         let Some(refusal) = outage(&refusals, bound, &possible) else { return Ok(None) };
         if started_at.elapsed() >= REFUSED_FOR {
             return Ok(Some(refusal.clone()));

@@ -372,6 +372,10 @@ pub(crate) trait Engine: BackupSource {
     async fn write_probe(&self, socket: &Path) -> io::Result<()>;
     /// Why a primary that has applied `asked` refuses some of its clients.
     async fn refusals(&self, asked: &EnsureMember) -> io::Result<Vec<DatabaseRefusal>>;
+    /// The refusals that settings cause for these logins, by making their sessions fail at the start.
+    async fn refusals_at_start(&self, _logins: &[crate::BoundLogin]) -> io::Result<Vec<DatabaseRefusal>> {
+        Ok(Vec::new())
+    }
     /// Undoes an owner's setting that causes this refusal. [`Self::settle`] leaves those, because they can be intended.
     async fn lift(&self, _refusal: &DatabaseRefusal) -> io::Result<()> {
         Ok(())

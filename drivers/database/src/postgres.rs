@@ -13,6 +13,7 @@ mod copy;
 mod extensions;
 mod health;
 pub(crate) mod history;
+mod preload;
 mod routines;
 mod script_guard;
 mod settings;
@@ -44,6 +45,7 @@ use tokio::{
 };
 use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage};
 
+use crate::admission::BoundLogin;
 use crate::engine::{
     ADMIN, Engine, LOOK_EVERY, LeftOver, Mode, Replay, Seen, Site, UPSTREAM_PORT, vitals::STATEMENT_TIMEOUT,
     write_settings,
@@ -124,8 +126,19 @@ impl Postgres {
         self.site.data.join("pg")
     }
 
+    fn socket(&self) -> PathBuf {
+        self.site.data.join(format!("run/.s.PGSQL.{PORT}"))
+    }
+
+    fn own_login(&self, database: &str, options: &str) -> Config {
+        let mut config = Config::new();
+        config.user(ADMIN).dbname(database);
+        config.password(self.site.password()).application_name("scpd").options(options);
+        config
+    }
+
     async fn connect(&self, database: &str) -> io::Result<Client> {
-        let client = self.connect_to(&self.site.data.join(format!("run/.s.PGSQL.{PORT}")), database).await?;
+        let client = self.connect_to(&self.socket(), database).await?;
         // The platform's own statements do not wait for replicas.
         client.batch_execute("SET synchronous_commit TO local").await.map_err(|error| failed(&error))?;
         Ok(client)
@@ -133,9 +146,7 @@ impl Postgres {
 
     async fn connect_to(&self, socket: &Path, database: &str) -> io::Result<Client> {
         let socket = tokio::net::UnixStream::connect(socket).await?;
-        let mut config = Config::new();
-        config.user(ADMIN).dbname(database);
-        config.password(self.site.password()).application_name("scpd").options(settings::OWN_SESSIONS);
+        let config = self.own_login(database, settings::OWN_SESSIONS);
         let (client, connection) = config.connect_raw(socket, NoTls).await.map_err(|error| failed(&error))?;
         tokio::spawn(async move { drop(connection.await) });
         Ok(client)
@@ -415,6 +426,12 @@ impl Engine for Postgres {
 
     async fn refusals(&self, asked: &EnsureMember) -> io::Result<Vec<DatabaseRefusal>> {
         self.find_refusals(asked).await
+    }
+
+    async fn refusals_at_start(&self, logins: &[BoundLogin]) -> io::Result<Vec<DatabaseRefusal>> {
+        let failing =
+            self.failing_preloads(|preload| logins.iter().any(|login| preload.applies_to(login))).await?;
+        Ok(failing.iter().map(preload::Preload::refusal).collect())
     }
 
     async fn lift(&self, refusal: &DatabaseRefusal) -> io::Result<()> {

@@ -1,6 +1,6 @@
 //! Finds why PostgreSQL [refuses clients](crate::admission).
 
-use std::io;
+use std::{collections::BTreeSet, io};
 
 use postgres_protocol::escape::escape_identifier;
 use scp_model::{database::verifiers, op::EnsureMember, verdict::DatabaseRefusal as Refusal};
@@ -69,15 +69,18 @@ impl Postgres {
                 escape_identifier(user),
                 escape_identifier(schema)
             ),
+            Refusal::Disabled { .. } | Refusal::Closed { .. } => {
+                let failing = self.failing_preloads(|preload| preload.refusal() == *refusal).await?;
+                let resets: BTreeSet<String> = failing.into_iter().map(|preload| preload.reset).collect();
+                Vec::from_iter(resets).join("; ")
+            }
             Refusal::DiskFull { .. }
             | Refusal::DiskWasFull { .. }
             | Refusal::NoConnections { .. }
             | Refusal::OtherPassword { .. }
             | Refusal::RestrictedPassword { .. }
-            | Refusal::Disabled { .. }
             | Refusal::UserLimit { .. }
-            | Refusal::Dropped { .. }
-            | Refusal::Closed { .. } => return Ok(()),
+            | Refusal::Dropped { .. } => return Ok(()),
         };
 
         // Neither a tenant's lock nor a missing replica may hold up the restart.

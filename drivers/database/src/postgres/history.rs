@@ -169,7 +169,8 @@ impl BackupSource for Postgres {
         self.start(Mode::Primary).await?;
 
         let tables = format!(
-            "PGOPTIONS=--synchronous_commit=local {} --all --install-missing --host=/data/run --username={ADMIN} --no-password",
+            "PGOPTIONS='--synchronous_commit=local --local_preload_libraries= --session_preload_libraries=' \
+             {} --all --install-missing --host=/data/run --username={ADMIN} --no-password",
             self.program("pg_amcheck")
         );
         self.site.shell(&tables, Stdio::null(), Stdio::null()).await?;

@@ -11,7 +11,8 @@ use super::Postgres;
 
 /// Options that shield the platform's own sessions from the owner's settings.
 pub(super) const OWN_SESSIONS: &str = "-c statement_timeout=0 -c lock_timeout=0 -c idle_in_transaction_session_timeout=0 \
-    -c log_min_duration_statement=-1 -c timezone=UTC -c datestyle=ISO,MDY";
+    -c log_min_duration_statement=-1 -c timezone=UTC -c datestyle=ISO,MDY \
+    -c local_preload_libraries= -c session_preload_libraries= -c idle_session_timeout=0";
 
 /// Settings that take effect only at startup, and that a standby must not set lower than its primary. Each
 /// has the offset in `pg_control` of the primary's value, which no SQL function returns.

@@ -9,6 +9,8 @@ is_working() { probed "$1" | jq -e '.state == "working"'; }
 is_down() { eventually eval "probed $1 | jq -er 'select(.state == \"down\") | .reason, .remedy' >$1.reason && grep '$2' $1.reason" && cat "$1.reason"; }
 # follow_remedy DATABASE: pastes the command, as somebody who knows no password.
 follow_remedy() { env -u PGPASSWORD -u MYSQL_PWD bash -c "$(grep -o 'scpctl .*' "$1.reason")" </dev/null; }
+# restart_ends DATABASE: a setting that is changed before that would be undone by the same restart.
+restart_ends() { eventually shows '^ready  *yes' db show "$1"; }
 
 # take_connections DATABASE: opens sessions until the engine refuses them, and holds them.
 take_connections() {

@@ -14,6 +14,9 @@ use crate::{
     packages::{self, Step},
 };
 
+/// Cargo's arguments that select `scpd` and `scpctl`.
+const PROGRAMS: [&str; 4] = ["--package", "scp-daemon", "--package", "scp-cli"];
+
 /// The workspace's root: two folders above this crate.
 pub fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("tools/acceptance/ lies in the workspace")
@@ -64,7 +67,7 @@ pub fn build_binaries_with(options: &[&str]) -> Result<Binaries> {
     if let Some(dir) = std::env::var_os("SCP_BINARIES").map(PathBuf::from) {
         return binaries_in(&dir);
     }
-    build_programs(&["--package", "scp-daemon", "--package", "scp-cli"], options)?;
+    build_programs(&PROGRAMS, options)?;
     binaries_in(&target_dir()?.join("debug"))
 }
 
@@ -109,23 +112,9 @@ pub fn target_dir() -> Result<PathBuf> {
     Ok(PathBuf::from(dir))
 }
 
-/// Builds one binary in a separate cargo run, so that cargo does not unify its dependencies' features with
-/// those of another binary.
-pub fn build_alone(profile: &str, binary: &str, selection: &[&str]) -> Result<PathBuf> {
-    packages::install(&[Step::Build])?;
-    run(cargo(&["build", "--locked", "--profile", profile, "--bin", binary]).args(selection))?;
-    Ok(target_dir()?.join(profile).join(binary))
-}
-
-/// Builds `scpd` and `scpctl` as they are shipped.
+/// Builds `scpd` and `scpctl` as they are shipped. One run of cargo compiles their common crates once.
 pub fn build_release() -> Result<Binaries> {
-    Ok(Binaries {
-        scpd: build_release_scpd()?,
-        scpctl: build_alone("release", "scpctl", &["--package", "scp-cli"])?,
-    })
-}
-
-/// Builds `scpd` as it is shipped.
-pub fn build_release_scpd() -> Result<PathBuf> {
-    build_alone("release", "scpd", &["--package", "scp-daemon"])
+    packages::install(&[Step::Build])?;
+    run(cargo(&["build", "--locked", "--release", "--bins"]).args(PROGRAMS))?;
+    binaries_in(&target_dir()?.join("release"))
 }

@@ -55,7 +55,10 @@ const WITH_SCPD: [&str; 3] = ["kv", "memory", "router"];
 
 /// Returns the `scpd` to measure: an explicitly given binary, or the release build.
 fn scpd() -> Result<PathBuf> {
-    std::env::var_os("SCP_BENCH_SCPD").map_or_else(cargo::build_release_scpd, |scpd| Ok(scpd.into()))
+    match std::env::var_os("SCP_BENCH_SCPD") {
+        Some(scpd) => Ok(scpd.into()),
+        None => Ok(cargo::build_release()?.scpd),
+    }
 }
 
 /// Returns the installation steps for the software that a benchmark is compared with.

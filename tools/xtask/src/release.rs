@@ -3,7 +3,10 @@
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use scp_acceptance::cargo::{self, Binaries};
+use scp_acceptance::{
+    cargo::{self, Binaries, cargo},
+    packages::{self, Step},
+};
 
 /// Builds both binaries and prints their paths.
 pub fn release() -> Result<()> {
@@ -14,7 +17,12 @@ pub fn release() -> Result<()> {
 
 /// Runs the simulator with these arguments.
 pub fn sim(arguments: &[String]) -> Result<()> {
-    let program = cargo::build_alone("sim", "scp-sim", &["--package", "scp-sim", "--features", "silent"])?;
+    packages::install(&[Step::Build])?;
+    // The simulator is built alone, because its feature `silent` would also silence `scpd`.
+    let mut build = cargo(&["build", "--locked", "--profile", "sim", "--bin", "scp-sim"]);
+    cargo::run(build.args(["--package", "scp-sim", "--features", "silent"]))?;
+
+    let program = cargo::target_dir()?.join("sim/scp-sim");
     let status = Command::new(program).args(arguments).status().context("the simulator does not start")?;
     ensure!(status.success(), "the simulator found something ({status})");
     Ok(())

@@ -30,7 +30,7 @@ const DENIED_MAX: usize = 100;
 static PHP_HANDLER: LazyLock<Regex> = LazyLock::new(|| {
     pattern(concat!(
         r"(?im)^[ \t]*(?:Add(?:Handler|Type)|<Files.*>[^<#]*(?:SetHandler|ForceType))",
-        r#"[ \t]+"?application/x-httpd-php(?:["\s].*)??$"#,
+        r#"[ \t]+"?(?:application/x-httpd-php|php7?-script)(?:["\s].*)??$"#,
     ))
 });
 
@@ -110,25 +110,23 @@ fn by_content(index: &Index<'_>, program: &Program, file: &str) -> Option<Privat
     };
 
     match () {
-        () if is_run || is_in_library(file) => None,
-        () if ["html", "htm"].contains(&&*path::extension(file)) => {
-            let head = private::read_head(&mut *index.reader(file)?).ok()?;
-            (private::has_php_login(&head) && !runs_page(index, program, file)).then_some(Private::Password)
-        }
-        () if is_public_format(file) => None,
+        () if is_run || is_in_library(file) || is_public_format(file) => None,
         () if is_script(file) => Some(Private::Script),
-        () => private::inspect(file, &mut *index.reader(file)?).ok()?,
+        () => {
+            let kind = private::inspect(file, &mut *index.reader(file)?).ok()?;
+            kind.filter(|kind| *kind != Private::Password || !runs_page(index, program, file))
+        }
     }
 }
 
 /// Whether an `.htaccess` has PHP run a page.
 fn runs_page(index: &Index<'_>, program: &Program, page: &str) -> bool {
     let is_static = program.static_dirs.values().any(|directory| path::is_within(page, directory));
-    if program.runtime != Runtime::Php || is_static {
+    let extension = path::extension(page);
+    if program.runtime != Runtime::Php || is_static || extension.is_empty() {
         return false;
     }
 
-    let extension = path::extension(page);
     index.own_named(".htaccess").into_iter().any(|htaccess| {
         let rules = index.text(htaccess);
         path::is_within(page, path::parent(htaccess))

@@ -16,7 +16,6 @@ use regex::Regex;
 use scp_client::input::text::decode_lossy;
 use scp_model::app::{Program, Runtime, serving::Private};
 
-pub(crate) use self::password::has_php_login;
 pub use self::{
     archive::{is_archive, is_private_archive},
     password::has_password,
@@ -40,9 +39,11 @@ const DUMP_MARKS: [&str; 6] = [
 /// Extensions of programs for a server. Sending such a file instead of running it discloses its source.
 const SCRIPTS: &str = "php php3 php4 php5 php6 php7 php8 phtml pht phps phar pl pm cgi fcgi py pyc wsgi rb erb sh bash \
     ps1 bat cmd asp aspx ascx ashx asmx asa asax cshtml vbhtml cs vb cfm cfc jsp jspx jspf java";
-/// Extensions of files whose content is not inspected. Pages may quote a key or a dump, media files are too many to
-/// open, and documents and maps only look like archives and databases.
-const PUBLIC_EXTENSIONS: &str = "html htm js mjs map css svg png jpg jpeg gif webp avif ico woff woff2 ttf otf mp3 mp4 \
+/// Extensions of pages. A page may quote a key, a dump or settings, so only its own PHP code is searched.
+const PAGES: &str = "html htm";
+/// Extensions of files whose content is not inspected. Media files are too many to open, and documents and maps only
+/// look like archives and databases.
+const PUBLIC_EXTENSIONS: &str = "js mjs map css svg png jpg jpeg gif webp avif ico woff woff2 ttf otf mp3 mp4 \
     webm pdf docx xlsx xlsm pptx odt ods odp epub kmz apk gpkg mbtiles";
 /// Extensions of texts that may quote code.
 const DOCUMENTS: &str = "txt md markdown rst csv json xml rss atom eml";
@@ -87,10 +88,12 @@ pub fn is_script(name: &str) -> bool {
 /// Whether a name says nothing about what the file holds, so that it may be settings.
 fn is_unknown_format(name: &str) -> bool {
     let extension = path::extension(name);
-    ![PUBLIC_EXTENSIONS, DOCUMENTS, OTHER_TEXTS, SCRIPTS].iter().any(|list| is_listed(list, &extension))
+    ![PAGES, PUBLIC_EXTENSIONS, DOCUMENTS, OTHER_TEXTS, SCRIPTS]
+        .iter()
+        .any(|list| is_listed(list, &extension))
 }
 
-/// Whether a file of this name is served without a look at its content. Only a push searches pages for PHP.
+/// Whether a file of this name is served without a look at its content.
 pub fn is_public_format(name: &str) -> bool {
     is_listed(PUBLIC_EXTENSIONS, &path::extension(name))
 }
@@ -104,8 +107,13 @@ pub fn read_head(file: impl Read) -> io::Result<Vec<u8>> {
 
 /// Classifies a file other than an archive, for a server that would send it as it is.
 pub fn by_content(name: &str, head: &[u8]) -> Option<Private> {
+    if is_listed(PAGES, &path::extension(name)) {
+        return password::has_php_login(head).then_some(Private::Password);
+    }
+
     let start = beginning(head);
     let first_word = start.trim_start();
+    let is_text = !start.contains('\0');
     let is_document = is_listed(DOCUMENTS, &path::extension(name));
     match () {
         () if starts_php(first_word) || start.starts_with("#!/") => Some(Private::Script),
@@ -114,7 +122,8 @@ pub fn by_content(name: &str, head: &[u8]) -> Option<Private> {
         }
         () if is_session(name) || LOGIN_FILE.is_match(&start) => Some(Private::Password),
         () if has_rows(&start) => Some(Private::Dump),
-        () if !start.contains('\0') && password::is_in_settings(name, head) => Some(Private::Password),
+        () if is_text && password::is_in_settings(name, head) => Some(Private::Password),
+        () if is_text && !is_document && password::has_php_login(head) => Some(Private::Password),
         () => by_marks(&start),
     }
 }

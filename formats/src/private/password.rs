@@ -114,7 +114,7 @@ pub fn has_password(text: &str) -> bool {
 }
 
 /// Whether a page has a block of PHP with a login or a password.
-pub(crate) fn has_php_login(page: &[u8]) -> bool {
+pub(super) fn has_php_login(page: &[u8]) -> bool {
     let text = decode_lossy(page);
     PHP_BLOCK.find_iter(&text).any(|block| has_password(block.as_str()) || PHP_LOGIN.is_match(block.as_str()))
 }

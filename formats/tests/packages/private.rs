@@ -141,6 +141,23 @@ fn settings_are_private_under_any_extension_and_in_any_language() {
 }
 
 #[test]
+fn a_requested_page_is_private_only_by_its_own_php() {
+    let login = r#"<p><?php $password = "tulip"; ?>"#;
+    let private = [("a.html", login), ("A.HTM", login), ("a.shtml", login), ("a.tpl", login)];
+    let public = [
+        ("a.html", r#"<pre>&lt;?php $password = "tulip"; ?&gt;</pre>"#),
+        ("a.html", r#"<?xml version="1.0"?><code>$password = "tulip";</code>"#),
+        ("a.html", "<?php include 'top.html'; ?>"),
+        ("config.html", "<pre>\npassword=Tulip2009\n-- MySQL dump\nINSERT INTO a VALUES (1);\n</pre>"),
+        ("guide.md", login),
+    ];
+
+    let is_private = |(name, text): &&(&str, &str)| by_content(name, text.as_bytes()).is_some();
+    assert_eq!(private.iter().find(|case| !is_private(case)), None);
+    assert_eq!(public.iter().find(is_private), None);
+}
+
+#[test]
 fn a_page_with_a_login_in_php_is_private_unless_it_is_run() {
     const PAGE: &str = r#"site p; put p/old.html '<html><body>\n<?php $senha="Tulip2009";'"#;
 
@@ -151,6 +168,8 @@ fn a_page_with_a_login_in_php_is_private_unless_it_is_run() {
         (r#"put p/a.html '<p><?php echo 1; ?><code>$pw = "tulip";</code>'"#, "denied: [old.html]"),
         ("put p/.htaccess 'AddType application/x-httpd-php .html'", "denied: []"),
         (r"put p/.htaccess '<Files *.html>\nSetHandler application/x-httpd-php\n</Files>'", "denied: []"),
+        ("zip -qj p/a.zip p/old.html; gzip -k p/old.html", "denied: [a.zip, old.html, old.html.gz]"),
+        ("put p/.htaccess 'AddHandler php-script .html'; put p/zugang 'password=tulip'", "denied: [zugang]"),
         ("put p/.htaccess '# AddType application/x-httpd-php .html'", "denied: [old.html]"),
         ("put p/.htaccess 'AddType application/x-httpd-php .phtml'", "denied: [old.html]"),
         ("put p/a/.htaccess 'AddType application/x-httpd-php .html'", "denied: [old.html]"),

@@ -67,11 +67,7 @@ pub(super) fn prepare(site: &Site, launch: &mut Launch) -> io::Result<()> {
     text += &sections;
     text += &format!(
         "Header set {FILE_HEADER} \"expr=%{{escape:%{{REQUEST_FILENAME}}}}\" \"expr=-z reqenv('SCP_DIRECT'){}\"\n",
-        if order.program.runtime == Runtime::Php {
-            " && %{HANDLER} != 'application/x-httpd-php'"
-        } else {
-            ""
-        }
+        unless_run(site)
     );
     launch.server = WebServer::Apache(served);
 
@@ -94,6 +90,17 @@ pub(super) fn prepare(site: &Site, launch: &mut Launch) -> io::Result<()> {
     launch.process.arguments = shell(&command);
     launch.graceful_signal = Some(Signal::WINCH);
     Ok(())
+}
+
+/// The further condition that a file is sent, and not run by one of PHP's handlers.
+fn unless_run(site: &Site) -> String {
+    if site.spec.order.program.runtime != Runtime::Php {
+        return String::new();
+    }
+
+    let is_php7 = php::version(&site.files.programs).is_some_and(|version| version.starts_with("7."));
+    let alias = if is_php7 { "php7-script" } else { "php-script" };
+    format!(" && %{{HANDLER}} != 'application/x-httpd-php' && %{{HANDLER}} != '{alias}'")
 }
 
 fn load(module: &str) -> String {

@@ -123,10 +123,19 @@ impl Guard {
             WebServer::Tomcat(prefix) if headers.contains_key(header::ETAG) => {
                 let path = normalised(&without_parameters(url));
                 let file = format!("{CODE_DIR}{}", path.strip_prefix(prefix).unwrap_or(&path));
+                if file.ends_with('/') {
+                    return self.denies_welcome_page(file.as_ref()).await;
+                }
                 !file.ends_with(".jsp") && self.denies_file(file.as_ref()).await
             }
             WebServer::Tomcat(_) | WebServer::Own => false,
         }
+    }
+
+    /// Whether a page that Tomcat sends for a directory is private.
+    async fn denies_welcome_page(&self, directory: &Path) -> bool {
+        self.denies_file(&directory.join("index.html")).await
+            || self.denies_file(&directory.join("index.htm")).await
     }
 
     /// Whether a file of the sandbox is private by its content. One that exists and cannot be checked is.

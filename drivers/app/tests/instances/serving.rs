@@ -32,6 +32,7 @@ const PRIVATE: &str = "shop.sql backup/2019.SQL.gz a.sql.tar.gz visitors.sqlite 
     .well-known/.secret .well-known-not/a.txt a+b/notes.txt";
 const PUBLIC: &str = "a.pdf a.zip a.csv a.tar.gz sql.txt a.sql.html a.sql/b.txt id_rsa.pub a.php.js catalog blog-1 \
     .well-known/security.txt open/schema.sql open/.hidden one.sql a.keystore";
+const PAGE_WITH_LOGIN: &str = r#"<p><?php $password = "tulip"; echo "run"; ?>"#;
 
 /// Builds a package with the test files below `directory`, and with its serving rules.
 fn package(node: &Node, runtime: Runtime, directory: &str, more: &[(&str, &str)]) -> App {
@@ -99,11 +100,17 @@ async fn the_front_server_denies_private_files() {
     let node = Node::new();
     let server =
         r#"require("http").createServer((_, response) => response.end("routed")).listen(process.env.PORT)"#;
-    let mut app = package(&node, Runtime::Node, "media/", &[("server.js", server)]);
+    let mut app = package(
+        &node,
+        Runtime::Node,
+        "media/",
+        &[("server.js", server), ("media/old/index.html", PAGE_WITH_LOGIN)],
+    );
     app.order.program.command = Some("node server.js".into());
     app.order.program.static_dirs.insert("/m".into(), "media".into());
     node.start(&app).await;
     assert_only_public_files_are_served(&app, "/m").await;
+    assert_eq!(app.status("/m/old/").await, "403");
     assert_eq!(app.get("/m/missing.sql").await, "routed 200");
 }
 
@@ -131,15 +138,19 @@ async fn files_are_denied_by_their_content_whenever_they_were_written() {
         ("cgi-bin/form.pl", "print 1;"),
         ("config.json", r#"{"password": "tulip"}"#),
         ("menu.json", r#"{"password": "Password"}"#),
+        ("old/index.html", PAGE_WITH_LOGIN),
+        ("media/old.htm", PAGE_WITH_LOGIN),
+        ("typed/a.html", PAGE_WITH_LOGIN),
+        ("typed/.htaccess", "AddType application/x-httpd-php .html"),
+        ("handled/a.html", PAGE_WITH_LOGIN),
+        ("handled/.htaccess", "AddHandler php-script .html"),
+        ("guide.html", r#"<pre>&lt;?php $password = "tulip"; ?&gt;</pre>"#),
         ("form.pdf", "%PDF"),
         ("open/tool.py", "print(1)"),
         ("private/residents.csv", "ana"),
         ("nginx.conf", "location /private/ { deny all; }\nlocation /open/ { auth_basic staff; }"),
     ]);
-    sh(
-        &dir,
-        "zip -q a.zip index.php; zip -q forms.zip form.pdf; tar czf 'b é.tgz' cgi-bin; mkdir media; cp *.zip media",
-    );
+    sh(&dir, "zip -q a.zip index.php; zip -q forms.zip form.pdf; tar czf 'b é.tgz' cgi-bin; cp *.zip media");
     let mut app = node.app_of(Runtime::Php, &dir);
     app.order.program.serving = Some(Serving { allowed: ["open".into()].into(), ..Serving::default() });
     app.order.program.static_dirs.insert("/m".into(), "media".into());
@@ -161,6 +172,18 @@ async fn files_are_denied_by_their_content_whenever_they_were_written() {
     for (from, status) in [("forms.zip", "200"), ("a.zip", "403"), ("forms.zip", "200")] {
         assert_eq!(app.get(&format!("/?from={from}&to=later.dat")).await, "page 200");
         assert_eq!(app.status("/later.dat").await, status, "{from}");
+    }
+
+    // No push has listed these pages, as in a release of 0.4.
+    for path in ["/old/", "/old/index.html", "/m/old.htm"] {
+        assert_eq!(app.status(path).await, "403", "{path}");
+    }
+    for path in ["/typed/a.html", "/handled/a.html"] {
+        assert_eq!(app.get(path).await, "<p>run 200", "{path}");
+    }
+    for (from, status) in [("guide.html", "200"), ("old/index.html", "403"), ("guide.html", "200")] {
+        assert_eq!(app.get(&format!("/?from={from}&to=later.html")).await, "page 200");
+        assert_eq!(app.status("/later.html").await, status, "{from}");
     }
 }
 
@@ -276,13 +299,20 @@ async fn tomcat_denies_private_files() {
         &node,
         Runtime::Java,
         "",
-        &[("WEB-INF/web.xml", "<web-app/>"), ("index.html", ""), ("form.pl", "print 1;")],
+        &[
+            ("WEB-INF/web.xml", "<web-app/>"),
+            ("index.html", ""),
+            ("form.pl", "print 1;"),
+            ("old/index.html", PAGE_WITH_LOGIN),
+        ],
     );
     (app.order.memory_mib, app.order.program.prefix) = (384, "/shop".into());
     node.start(&app).await;
 
     assert_only_public_files_are_served(&app, "/shop").await;
-    assert_eq!(app.status("/shop/a/../form.pl;a=b").await, "403");
+    for path in ["/shop/a/../form.pl;a=b", "/shop/old/", "/shop/old/index.html"] {
+        assert_eq!(app.status(path).await, "403", "{path}");
+    }
     assert_eq!(statuses_of_large_requests(&app, "/shop/").await, ["200", "200"]);
     assert_eq!(
         [app.status("/shop/missing.sql").await, app.status("/shop/shop.sql;a=b").await],

@@ -15,7 +15,7 @@ SERVERS=(n1 n2 n3)
 # A daily schedule that is not due during the demo.
 NIGHTLY="0 $(date -ud '+12 hours' +%-H) * * *"
 # Release 0.4 serves these files of the portal, and of WordPress's uploads.
-LEAKS=(portal/backup.zip portal/cleanup.py portal/settings.json wordpress/wp-content/uploads/site.zip)
+LEAKS=(portal/backup.zip portal/cleanup.py portal/settings.json portal/old.html wordpress/wp-content/uploads/site.zip)
 
 # play COMMIT SCPD: the release's commit, and the path of its program.
 play() {
@@ -87,6 +87,7 @@ deploy() {
     zip -qj portal/forms.zip portal/list.txt
     echo 'print("cleaning")' >portal/cleanup.py
     echo '{"user": "portal", "password": "portal-secret"}' >portal/settings.json
+    echo '<p><?php mysql_connect("db", "portal", "portal-secret"); ?>' >portal/old.html
     # Among random bytes, the marker is not compressed.
     openssl rand -hex 16 >marker
     { openssl rand 300000 && cat marker && openssl rand 300000; } >portal/marker.bin

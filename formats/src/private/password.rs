@@ -1,4 +1,7 @@
 //! Finds passwords in settings, code and commands. Labels of forms, placeholders and computed values are not passwords.
+//!
+//! A value such as `Geheim` or `two words` can be a password or a label, so the rest of its file decides. A nearby
+//! host, user or database shows settings. A key whose value is the word for password shows translations.
 
 use std::sync::LazyLock;
 
@@ -14,12 +17,23 @@ const WORDS: &str = "passwort|kennwort|passwuert|wachtwoord|paswoord|mot[_-]?de[
     parool|slapta[žz]odis|jelsz[óo]|lozinka|zaporka|fjal[ëe]kalimi?|pasfhocal|cyfrinair|пароль|парола|лозинка";
 /// Words for password that also mean a word, a dictionary's entry or a code.
 const AMBIGUOUS_WORDS: &str = "parol[aăe]|has[łl]o|heslo|geslo|[şs]ifre|κωδικ[όο]ς|kodikos";
+/// Further words by which a label names a password.
+const LABEL_WORDS: &str = "password|passphrase|passcode|senha|contrasena|clave|(?:zugangs|toegangs)code|geheimzahl|\
+    katasandi|密码|密碼|パスワード|비밀번호";
+/// The other parts of a login, as keys and as labels.
+const LOGIN_WORDS: &str = "(?:host|server|servidor|serveur|serwer|port[ao]?|puerto|poort|db|database|datenbank|banco|\
+    user|login|benutzer|gebruikers?|utilisateur|utilizador|utilizator|usu[aá]rio|utente|u[żz]ytkownik|u[žz]ivatel|\
+    kullan[ıi]c[ıi]|bru[kg]er|anv[äa]ndare?)(?:[_-]?na(?:me|am|mn|vn))?";
+/// Maximum distance between a password and another part of its login. It spans a few indented lines.
+const NEIGHBOUR_BYTES_MAX: usize = 300;
 const QUOTED_VALUE: &str = r#"(?:'(?P<single>[^'\n]*)'|"(?P<double>[^"\n]*)")(?P<joined>\s*[.+])?"#;
 /// Formats that hold settings, whatever the file is called.
 const SETTINGS_FORMATS: &str = "json xml yml yaml toml properties config plist neon";
 /// Parts of the names of settings files in other formats.
 const SETTINGS_NAMES: [&str; 8] =
     ["conf", "setting", "secret", "credential", "passw", "database", "conn", "env"];
+/// Names that translations do not have. They do have `settings`, for the page of that name.
+const ONLY_SETTINGS_NAMES: &str = "config configuration konfiguration appsettings secrets credentials db";
 /// Formats in which a value needs no quotation marks.
 const PLAIN_FORMATS: &str =
     "yml yaml properties neon ini cnf conf cfg env sh bash txt dist example sample local";
@@ -39,10 +53,26 @@ static KEY: LazyLock<String> = LazyLock::new(|| {
     format!(r"(?P<key>[\w.-]*(?i:{usual}|{WORDS}|{AMBIGUOUS_WORDS}))")
 });
 static WORD: LazyLock<Regex> = LazyLock::new(|| pattern(&format!("^(?:{WORDS}|{AMBIGUOUS_WORDS})$")));
-/// A key and its value that are a label, as in `kennwort=Zugangscode`, or data, as in `parola=casa`.
-static TERM: LazyLock<Regex> = LazyLock::new(|| {
-    pattern(&format!(r"(?:(?:{WORDS})=[A-Z][a-z]|(?:{AMBIGUOUS_WORDS})=)[A-Za-z-]+[:*.?]?$"))
+static LABEL: LazyLock<Regex> =
+    LazyLock::new(|| pattern(&format!("{WORDS}|{AMBIGUOUS_WORDS}|{LABEL_WORDS}")));
+/// A key with one capitalised word, as in `kennwort=Geheim` and `kennwort=Anmeldung`.
+static TERM: LazyLock<Regex> =
+    LazyLock::new(|| pattern(&format!(r"(?:{WORDS})=[A-Z][a-z][A-Za-z-]+[:*.?]?$")));
+/// A key and a word that may be data, as in `parola=casa`.
+static ENTRY: LazyLock<Regex> =
+    LazyLock::new(|| pattern(&format!(r"(?:{AMBIGUOUS_WORDS})=[A-Za-z-]+[:*.?]?$")));
+/// A part of a login with a value of one word.
+static LOGIN_PART: LazyLock<Regex> = LazyLock::new(|| {
+    let name = r"[A-Za-z0-9](?:[\w.@:-]*\w)?";
+    let quoted =
+        format!(r#"['"]?\]?\s*(?:=>|[=:,>]|\svalue=)\s*(?:['"]|<!\[CDATA\[)(?P<quoted>{name})['"\]]"#);
+    let element = format!(">(?P<element>{name})</");
+    let bare = format!(r#"['"]?[ \t]*[=:][ \t]*(?:(?P<number>[0-9]+)\b|(?P<bare>{name})[ \t\r]*$)"#);
+    pattern(&format!(r"(?m)(?:\b|_)(?i:(?:db|smtp|ftp)?{LOGIN_WORDS})(?:{quoted}|{element}|{bare})"))
 });
+/// The label of a part of a login, or an example in a form's field.
+static LOGIN_LABEL: LazyLock<Regex> =
+    LazyLock::new(|| pattern(&format!("^{LOGIN_WORDS}$|[.]{LOGIN_WORDS}$|e[xj][ae]mpl|beispiel")));
 /// A block of PHP. The last one of a file needs no end.
 static PHP_BLOCK: LazyLock<Regex> = LazyLock::new(|| pattern(r"(?s)<\?(?:(?i:php)|=|\s).*?(?:\?>|\z)"));
 /// A connection to a database that states its user.
@@ -96,7 +126,7 @@ pub(super) fn is_in_settings(name: &str, head: &[u8]) -> bool {
 /// Whether a file of any text format has a password.
 pub(super) fn is_in_file(name: &str, content: &[u8]) -> bool {
     let text = decode_lossy(content);
-    if text.contains('\0') || is_translation(name) {
+    if text.contains('\0') {
         return false;
     }
 
@@ -104,13 +134,12 @@ pub(super) fn is_in_file(name: &str, content: &[u8]) -> bool {
     let is_unknown = is_unknown_format(name) && !is_listed(SETTINGS_FORMATS, &extension);
     let is_plain = is_unknown || is_listed(PLAIN_FORMATS, &extension);
     let has_key = text.contains("PRIVATE KEY-----\\nMI");
-    has_key || has_password(&text) || is_plain && PLAIN.captures_iter(&text).any(|found| is_password(&found))
+    has_key || Source { text: &text, place: Place::of(name), is_plain }.has_password()
 }
 
 /// Whether code or a command has a password.
 pub fn has_password(text: &str) -> bool {
-    let forms = [&QUOTED, &DEFINED, &CALL, &ELEMENT, &URL, &KEYWORD, &CLIENT];
-    forms.iter().any(|form| form.captures_iter(text).any(|found| is_password(&found)))
+    Source { text, place: Place::Other, is_plain: false }.has_password()
 }
 
 /// Whether a page has a block of PHP with a login or a password.
@@ -119,31 +148,159 @@ pub(super) fn has_php_login(page: &[u8]) -> bool {
     PHP_BLOCK.find_iter(&text).any(|block| has_password(block.as_str()) || PHP_LOGIN.is_match(block.as_str()))
 }
 
-fn is_translation(name: &str) -> bool {
-    let name = name.to_ascii_lowercase();
-    let language = path::file_name(&name).split(['.', '-', '_']).next().unwrap_or_default();
-    let is_named_by_language =
-        language.len() == 2 && name.ends_with(".json") && !["db", "bd"].contains(&language);
-    is_named_by_language || name.split(['/', '_', '.']).any(|part| is_listed(TRANSLATIONS, part))
+/// What a file's path suggests.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Place {
+    Translations,
+    Settings,
+    Other,
+}
+
+impl Place {
+    fn of(name: &str) -> Self {
+        let name = name.to_ascii_lowercase();
+        let words: Vec<&str> = path::file_name(&name).split(['.', '-', '_']).collect();
+        let is_named_by_language = words[0].len() == 2 && words[0] != "bd" && name.ends_with(".json");
+
+        match () {
+            () if name.split(['/', '_', '.']).any(|part| is_listed(TRANSLATIONS, part)) => Self::Translations,
+            () if words.iter().any(|word| is_listed(ONLY_SETTINGS_NAMES, word)) => Self::Settings,
+            () if is_named_by_language => Self::Translations,
+            () => Self::Other,
+        }
+    }
+}
+
+/// What the value of a password's key looks like by itself.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Value {
+    /// A value with a digit, such as `Tulip2009`.
+    WithDigit,
+    /// A value that is rarely a label, such as `tulip`.
+    Likely,
+    /// A capitalised word under a key that is not English, such as `Geheim`.
+    Term,
+    /// Several words, a word that is not ASCII, or a word under an ambiguous key.
+    Prose,
+    /// The word for password, or a text with it.
+    Label,
+}
+
+impl Value {
+    /// Returns `None` for a placeholder, a computed value, and a key that is no setting.
+    fn of(found: &Captures<'_>) -> Option<Self> {
+        let group = |name| found.name(name).map(|group| group.as_str());
+        let value = group("single").or(group("double")).or(group("bare")).unwrap_or_default().trim();
+        let key = letters(group("key").unwrap_or_default());
+        let is_setting = !NOT_SETTINGS.iter().any(|word| key.starts_with(word));
+        if value.is_empty() || group("joined").is_some() || !is_setting || PLACEHOLDER.is_match(value) {
+            return None;
+        }
+
+        let word = letters(value);
+        let pair = format!("{key}={value}");
+        let is_of_database = key.starts_with("db");
+        let has_digit = value.contains(|letter: char| letter.is_ascii_digit());
+        let is_prose = !has_digit && !value.is_ascii()
+            || !is_of_database && (value.contains(' ') || ENTRY.is_match(&pair));
+        let is_term = !is_of_database && TERM.is_match(&pair);
+        let is_fixed = is_listed(NOT_PASSWORDS, &word) || WORD.is_match(&word) || word == key;
+
+        match () {
+            () if (is_fixed || is_prose || is_term) && LABEL.is_match(&word) => Some(Self::Label),
+            () if is_fixed => None,
+            () if is_prose => Some(Self::Prose),
+            () if is_term => Some(Self::Term),
+            () if has_digit => Some(Self::WithDigit),
+            () => Some(Self::Likely),
+        }
+    }
+}
+
+/// How clearly the hosts, ports, users and databases near a value belong to a login, in ascending order.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Neighbours {
+    Absent,
+    /// A word in lower case, which may be a label in an unknown language.
+    Name,
+    /// A value that no language has, such as `localhost`, `3306` or `town_hall`.
+    Technical,
+}
+
+impl Neighbours {
+    fn of(value: &str) -> Self {
+        let is_technical = ["localhost", "root"].contains(&value)
+            || value.contains(|letter: char| letter.is_ascii_digit() || "._".contains(letter));
+
+        match () {
+            () if is_listed(NOT_PASSWORDS, value) || LOGIN_LABEL.is_match(&value.to_lowercase()) => {
+                Self::Absent
+            }
+            () if is_technical => Self::Technical,
+            () if value.starts_with(char::is_lowercase) => Self::Name,
+            () => Self::Absent,
+        }
+    }
+}
+
+/// A text that is searched for passwords.
+struct Source<'a> {
+    text: &'a str,
+    place: Place,
+    /// Whether values need no quotation marks.
+    is_plain: bool,
+}
+
+impl Source<'_> {
+    fn has_password(&self) -> bool {
+        let values = self.values();
+        if values.is_empty() {
+            return false;
+        }
+
+        let has_labels = values.iter().any(|(_, value)| *value == Value::Label);
+        let parts = self.login_parts();
+        values.iter().any(|&(offset, value)| {
+            let first = parts.partition_point(|(start, _)| start + NEIGHBOUR_BYTES_MAX < offset);
+            let near = parts[first..].iter().take_while(|(start, _)| *start <= offset + NEIGHBOUR_BYTES_MAX);
+            let neighbours = near.map(|(_, part)| *part).max().unwrap_or(Neighbours::Absent);
+            let has_login = neighbours != Neighbours::Absent;
+
+            match (self.place, value) {
+                (_, Value::Label) | (Place::Translations, Value::Prose) => false,
+                (Place::Translations, Value::WithDigit) => !has_labels && has_login,
+                (Place::Translations, Value::Likely | Value::Term) => {
+                    !has_labels && neighbours == Neighbours::Technical
+                }
+                (Place::Settings | Place::Other, Value::WithDigit | Value::Likely) => true,
+                (Place::Settings | Place::Other, Value::Term) => !has_labels || has_login,
+                (Place::Settings, Value::Prose) => !has_labels,
+                (Place::Other, Value::Prose) => !has_labels && has_login,
+            }
+        })
+    }
+
+    /// The possible passwords, with their offsets.
+    fn values(&self) -> Vec<(usize, Value)> {
+        let mut forms = vec![&QUOTED, &DEFINED, &CALL, &ELEMENT, &URL, &KEYWORD, &CLIENT];
+        forms.extend(self.is_plain.then_some(&PLAIN));
+
+        let matches = forms.into_iter().flat_map(|form| form.captures_iter(self.text));
+        matches.filter_map(|found| Some((found.get(0)?.start(), Value::of(&found)?))).collect()
+    }
+
+    /// The hosts, ports, users and databases, with their offsets in ascending order.
+    fn login_parts(&self) -> Vec<(usize, Neighbours)> {
+        let parts = LOGIN_PART.captures_iter(self.text).filter_map(|found| {
+            // In code, a bare word is a variable.
+            let bare = found.name("bare").filter(|_| self.is_plain);
+            let value = found.name("quoted").or(found.name("element")).or(found.name("number")).or(bare)?;
+            Some((value.start(), Neighbours::of(value.as_str())))
+        });
+        parts.collect()
+    }
 }
 
 fn letters(text: &str) -> String {
     text.chars().filter(|letter| letter.is_alphanumeric()).collect::<String>().to_lowercase()
-}
-
-fn is_password(found: &Captures<'_>) -> bool {
-    let group = |name| found.name(name).map(|group| group.as_str());
-    let value = group("single").or(group("double")).or(group("bare")).unwrap_or_default().trim();
-    let key = letters(group("key").unwrap_or_default());
-    if value.is_empty() || group("joined").is_some() || NOT_SETTINGS.iter().any(|word| key.starts_with(word))
-    {
-        return false;
-    }
-
-    let has_digit = value.contains(|letter: char| letter.is_ascii_digit());
-    let is_prose = !has_digit && !value.is_ascii() || value.contains(' ') && !key.starts_with("db");
-    let word = letters(value);
-    let is_label = is_listed(NOT_PASSWORDS, &word) || WORD.is_match(&word) || word == key;
-    let is_term = !key.starts_with("db") && TERM.is_match(&format!("{key}={value}"));
-    !(is_prose || is_label || is_term || PLACEHOLDER.is_match(value))
 }

@@ -141,6 +141,41 @@ fn settings_are_private_under_any_extension_and_in_any_language() {
 }
 
 #[test]
+fn a_password_that_looks_like_a_label_is_told_by_the_rest_of_its_file() {
+    let private = [
+        ("zugang.json", r#"{"kennwort": "Geheim"}"#),
+        ("a.json", r#"{"server": "Rathaus", "benutzer": "Verwaltung", "kennwort": "Geheim"}"#),
+        ("a.json", r#"{"benutzer": "amt", "kennwort": "Geheim", "texte": {"kennwort": "Kennwort"}}"#),
+        ("a.json", r#"{"uzivatel": "obec", "heslo": "tulipan"}"#),
+        ("a.json", r#"{"host": "localhost", "password": "correct horse"}"#),
+        ("a.json", r#"{"port": 3306, "password": "Grüße"}"#),
+        ("a.xml", "<db><user>camara</user><senha>coração</senha></db>"),
+        ("a.yml", "db_host: db.intern\nhaslo: tulipan\n"),
+        ("config.json", r#"{"password": "correct horse"}"#),
+        ("wp-config.json", r#"{"password": "tulip"}"#),
+        ("my.json", r#"{"user": "portal", "password": "Tulip2009"}"#),
+        ("messages/smtp.json", r#"{"host": "mail.town.pt", "kennwort": "Geheim"}"#),
+    ];
+    let public = [
+        ("texte.json", r#"{"password": "Passwort"}"#),
+        ("texte.json", r#"{"kennwort": "Zugangscode"}"#),
+        ("texte.json", r#"{"kennwort": "Kennwort", "titelKennwort": "Anmeldung", "benutzer": "Name"}"#),
+        ("texts.json", r#"{"user": "usuario", "host": "smtp.example.org", "password": "Mínimo 8 letras"}"#),
+        ("texts.json", r#"{"password": "Password", "hints": {"user": "j.doe", "password": "8 or more"}}"#),
+        ("config.json", r#"{"host": "api.town.de", "port": 443, "labels": {"password": "Ihr Kennwort"}}"#),
+        ("zh/settings.json", r#"{"user": "用户", "password": "口令"}"#),
+        ("de.json", r#"{"benutzer": "Name", "kennwort": "Losung"}"#),
+        ("en.json", r#"{"password": "Password", "hints": {"user": "j.doe", "password": "secret123"}}"#),
+        ("locales/sw.json", r#"{"user": "mtumiaji", "password": "nenosiri"}"#),
+        ("slovnik.json", r#"[{"heslo": "dum", "strana": 12}, {"heslo": "les", "export": 1}]"#),
+    ];
+
+    let is_private = |(name, text): &&(&str, &str)| by_content(name, text.as_bytes()).is_some();
+    assert_eq!(private.iter().find(|case| !is_private(case)), None);
+    assert_eq!(public.iter().find(is_private), None);
+}
+
+#[test]
 fn a_requested_page_is_private_only_by_its_own_php() {
     let login = r#"<p><?php $password = "tulip"; ?>"#;
     let private = [("a.html", login), ("A.HTM", login), ("a.shtml", login), ("a.tpl", login)];

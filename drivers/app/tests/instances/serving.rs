@@ -137,6 +137,7 @@ async fn files_are_denied_by_their_content_whenever_they_were_written() {
         ("run.php7", "<?php echo 'run';"),
         ("cgi-bin/form.pl", "print 1;"),
         ("config.json", r#"{"password": "tulip"}"#),
+        ("zugang.json", r#"{"kennwort": "Geheim"}"#),
         ("menu.json", r#"{"password": "Password"}"#),
         ("old/index.html", PAGE_WITH_LOGIN),
         ("media/old.htm", PAGE_WITH_LOGIN),
@@ -157,7 +158,7 @@ async fn files_are_denied_by_their_content_whenever_they_were_written() {
     node.start(&app).await;
 
     for name in
-        "a.zip latest b%20%C3%A9.tgz m/a.zip old.php5 cgi-bin/form.pl config.json private/residents.csv"
+        "a.zip latest b%20%C3%A9.tgz m/a.zip old.php5 cgi-bin/form.pl config.json zugang.json private/residents.csv"
             .split(' ')
     {
         assert_eq!(app.status(&format!("/{name}")).await, "403", "{name}");

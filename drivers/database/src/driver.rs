@@ -257,6 +257,7 @@ impl Databases {
 
         // The test write is small enough for a disk on which ordinary writes fail.
         let usage = DiskUsage::of(&self.config.paths.mounted(id))?;
+        probe.last_full.observe(&usage);
         if let Some(full) = probe.last_full.refusal(&usage, order.resources.disk_mib) {
             return Ok(Some(full));
         }
@@ -395,7 +396,8 @@ impl Databases {
 
         let (orders, to_do) = watch::channel(Arc::new(order.clone()));
         let (tells, said) = watch::channel(MemberFact { revision: 0, ..starting(order) });
-        let probe = Probe::new(self.config.paths.run.clone(), order.database);
+        let engine_log = self.config.paths.member(order.database, order.epoch).join("engine.log");
+        let probe = Probe::new(self.config.paths.run.clone(), order.database, engine_log);
 
         let place = MemberHome {
             probe: probe.clone(),

@@ -35,6 +35,7 @@ mod gate;
 mod lease;
 mod mariadb;
 mod member;
+mod no_space;
 mod paced;
 pub mod paths;
 mod place;

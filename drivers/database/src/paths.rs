@@ -11,6 +11,7 @@
 //! RUN/DATABASE/door                where this node's gateway connects to the member
 //! RUN/DATABASE/write, follow       exist while clients may write, and replicas may follow
 //! RUN/DATABASE/archive             a request to archive the log now
+//! RUN/DATABASE/no-space            a client's write has failed: see [`no_space`](crate::no_space)
 //! RUN/certificates/DATABASE.pem    the proxy's certificate for clients
 //! RUN/proxy.sock                   the proxy's socket for commands and API connections
 //! ```

@@ -19,7 +19,7 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use crate::{engine::Engine, paths::running, proxy, texts, usage::LastFull};
+use crate::{engine::Engine, no_space::SpaceErrors, paths::running, proxy, texts, usage::LastFull};
 
 /// Timeout of a probe. A commit of MariaDB takes about eight syncs in a row, and may have to wait for the
 /// commit before it.
@@ -41,12 +41,13 @@ pub(crate) struct Probe {
 }
 
 impl Probe {
-    pub(crate) fn new(run: PathBuf, database: ResourceId) -> Arc<Self> {
+    pub(crate) fn new(run: PathBuf, database: ResourceId, engine_log: PathBuf) -> Arc<Self> {
+        let errors = SpaceErrors::new(engine_log, &running(&run, database));
         Arc::new(Self {
             run,
             database,
             lacks_replica: AtomicBool::new(false),
-            last_full: LastFull::default(),
+            last_full: LastFull::new(errors),
             refusal: std::sync::Mutex::default(),
             last: Mutex::default(),
         })

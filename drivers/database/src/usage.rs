@@ -6,6 +6,8 @@ use scp_host::lock;
 use scp_model::{op::EnsureMember, verdict::DatabaseRefusal};
 use tokio::time::Instant;
 
+use crate::no_space::SpaceErrors;
+
 const WARN_PERCENT: u64 = 80;
 /// Usage at which a disk counts as full. The remaining space is enough to flush memory, and to grow the disk.
 const FULL_PERCENT: u64 = 95;
@@ -43,14 +45,45 @@ impl DiskUsage {
     }
 }
 
-/// When a disk was last seen full, and how many blocks it had then.
-#[derive(Default)]
-pub(crate) struct LastFull(Mutex<Option<(Instant, u64)>>);
+/// The size of a disk at some time.
+#[derive(Clone, Copy)]
+struct Sample {
+    at: Instant,
+    blocks: u64,
+}
+
+impl Sample {
+    fn is_recent(&self) -> bool {
+        self.at.elapsed() < FULL_REMEMBERED_FOR
+    }
+}
+
+struct History {
+    errors: SpaceErrors,
+    latest: Option<Sample>,
+    full: Option<Sample>,
+}
+
+/// When a disk was last full, by a measurement or by a write that failed between two.
+pub(crate) struct LastFull(Mutex<History>);
 
 impl LastFull {
+    pub(crate) fn new(errors: SpaceErrors) -> Self {
+        Self(Mutex::new(History { errors, latest: None, full: None }))
+    }
+
     pub(crate) fn observe(&self, usage: &DiskUsage) {
+        let mut history = lock(&self.0);
+        let now = Sample { at: Instant::now(), blocks: usage.blocks };
+        let previous = history.latest.replace(now);
+        let has_write_failed = history.errors.take();
+
+        // The age of a failure is known only from the previous sample, and the disk may have grown since that.
+        if has_write_failed && let Some(previous) = previous.filter(Sample::is_recent) {
+            history.full = Some(Sample { blocks: previous.blocks, ..now });
+        }
         if usage.is_full() {
-            *lock(&self.0) = Some((Instant::now(), usage.blocks));
+            history.full = Some(now);
         }
     }
 
@@ -60,19 +93,43 @@ impl LastFull {
             return Some(DatabaseRefusal::DiskFull { percent: usage.percent, disk_mib });
         }
 
-        let (at, blocks) = (*lock(&self.0))?;
-        (at.elapsed() < FULL_REMEMBERED_FOR && usage.blocks <= blocks)
-            .then_some(DatabaseRefusal::DiskWasFull { disk_mib })
+        let full = lock(&self.0).full?;
+        (full.is_recent() && usage.blocks <= full.blocks).then_some(DatabaseRefusal::DiskWasFull { disk_mib })
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::no_space::tests::{FAILED, append};
+
+    fn watching(dir: &Path) -> LastFull {
+        LastFull::new(SpaceErrors::new(dir.join("engine.log"), dir))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_write_that_fails_between_two_samples_counts_unless_it_is_old_or_the_disk_has_grown() {
+        let dir = tempfile::tempdir().unwrap();
+        let last_full = watching(dir.path());
+        let after_failure = |blocks| {
+            append(&dir.path().join("engine.log"), FAILED);
+            let usage = DiskUsage { percent: 40, blocks };
+            last_full.observe(&usage);
+            last_full.refusal(&usage, 1024)
+        };
+
+        assert_eq!(after_failure(100), None, "the log may be years old");
+        assert_eq!(after_failure(100), Some(DatabaseRefusal::DiskWasFull { disk_mib: 1024 }));
+        assert_eq!(after_failure(200), None, "the write has failed on the smaller disk");
+
+        tokio::time::advance(FULL_REMEMBERED_FOR).await;
+        assert_eq!(after_failure(200), None, "the member has not been the primary meanwhile");
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_disk_counts_as_full_until_it_has_grown_or_has_had_room_for_a_minute() {
-        let last_full = LastFull::default();
+        let dir = tempfile::tempdir().unwrap();
+        let last_full = watching(dir.path());
         let refusal = |percent, blocks| last_full.refusal(&DiskUsage { percent, blocks }, 1024);
         assert_eq!(refusal(94, 100), None);
         assert_eq!(refusal(95, 100), Some(DatabaseRefusal::DiskFull { percent: 95, disk_mib: 1024 }));

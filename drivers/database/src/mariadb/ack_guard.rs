@@ -40,7 +40,7 @@ use super::{
     identity::last,
     variable::Variable,
 };
-use crate::{engine::Site, paths::running, reach::Stream};
+use crate::{engine::Site, no_space, paths::running, reach::Stream};
 
 const COUNTER_SYMBOL: &str = "rpl_semi_sync_master_no_transactions";
 /// Duration above which a read of the engine's counter of unacknowledged commits is slow. An engine that is
@@ -82,7 +82,14 @@ pub(crate) async fn guard(dir: &Path, engine: Box<dyn Stream>) -> io::Result<Box
         Some(count) => count,
         None => monitor.count().await?,
     };
-    Ok(Box::new(Guarded { engine, monitor, count, held: Bytes::new(), state: State::Open }))
+    Ok(Box::new(Guarded {
+        engine,
+        dir: dir.to_owned(),
+        monitor,
+        count,
+        held: Bytes::new(),
+        state: State::Open,
+    }))
 }
 
 /// Monitors the counter of unacknowledged commits in one MariaDB process.
@@ -204,6 +211,8 @@ enum State {
 
 struct Guarded {
     engine: Box<dyn Stream>,
+    /// The member's runtime directory.
+    dir: PathBuf,
     monitor: Arc<Monitor>,
     /// The counter of unacknowledged commits when the connection was opened, or when its last response was
     /// forwarded.
@@ -232,6 +241,7 @@ impl AsyncRead for Guarded {
                 State::Open if !is_holding => {
                     let start = to.filled().len();
                     ready!(Pin::new(&mut self.engine).poll_read(context, to))?;
+                    no_space::note_answer(&self.dir, &to.filled()[start..]);
                     if to.filled().len() == start
                         || self.monitor.count_now().is_ok_and(|now| now == Some(self.count))
                     {

@@ -12,6 +12,7 @@ if ($mode == 'loop') exit(header('Location: https://' . $_SERVER['HTTP_HOST'] . 
 if ($mode == 'login' && !$page) exit(header('Location: ?page=login'));
 if ($page == 'login') http_response_code(401);
 if ($page == 'broken' || $page == 'news' && $mode == 'query' || $page && $mode == 'pages') http_response_code(500);
+if ($page == 'apply' && $mode == 'form') exit('Database error: the table of applications is missing');
 if ($page == 'news' && $mode == 'hang') sleep(8);
 echo "page $page";
 PHP
@@ -35,11 +36,14 @@ use_office() {
     sleep 0.5
 }
 
-# with_visitors TEXT: uses the office until the first line of status has that text, and prints the status.
+# Three people apply for something.
+apply_at_office() { local who && for who in Ana Rui Eva; do at_office '?page=apply' -m 3 -A "$who" -d "name=$who"; done; sleep 0.5; }
+
+# with_visitors TEXT [USE]: uses the office until the first line of status has that text, and prints the status.
 with_visitors() {
     local end=$((SECONDS + 60))
     until scpctl status >status.txt && head -1 status.txt | grep -q -- "$1" || ((SECONDS >= end)); do
-        use_office >/dev/null 2>&1
+        "${2:-use_office}" >/dev/null 2>&1
     done
     cat status.txt && head -1 status.txt | grep -q -- "$1"
 }

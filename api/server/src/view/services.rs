@@ -159,6 +159,7 @@ fn warn_of_concern(checked: &Checked, names: Names, out: &mut Warnings) {
     let Some(concern) = &checked.verdict.concern else { return };
     let code = match concern {
         Concern::PagesRemoved(_) => "pages_removed",
+        Concern::AssetsMissing(_) => "assets_missing",
         Concern::Slow(_) => "pages_slow",
     };
 

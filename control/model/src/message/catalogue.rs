@@ -83,6 +83,7 @@ crate::catalogue! {
     requests_fail(failures, requests, why) = "{failures} of its last {requests} requests have failed: {why}";
     pages_lost(why) = "pages that have worked are missing ({why})";
     pages_removed(why) = "its new release lacks pages that visitors request ({why})";
+    assets_missing(why) = "images, styles or scripts that have worked are missing ({why})";
     pages_slow(slow, requests) = "{slow} of its last {requests} pages were far slower than usual";
     look_for_lost_pages() = "Look for lost files or rewrite rules, such as those of .htaccess";
     node_off_for_maintenance(name) = "node {name} is off for maintenance";
@@ -91,6 +92,7 @@ crate::catalogue! {
     page_is_blank(method, path) = "{method} {path} returns an empty page";
     page_is_short(method, path) = "{method} {path} returns only a few bytes instead of its usual page";
     page_shows_error(path, phrase) = "GET {path} returns an error's text instead of a page: {phrase}";
+    form_shows_error(method, path) = "{method} {path} answers every submission with an error's text";
     page_hangs(method, path) = "{method} {path} hangs";
     page_unreachable() = "a router cannot connect to it";
     page_redirects_endlessly(path) = "GET {path} redirects in a loop";

@@ -60,6 +60,8 @@ pub enum Cause {
 pub enum Concern {
     /// The live release lacks most of the inner pages that visitors request, and an earlier one had them.
     PagesRemoved(Failing),
+    /// Most of the images, styles and scripts that readers request are gone.
+    AssetsMissing(Failing),
     Slow(Slowness),
 }
 
@@ -67,13 +69,14 @@ impl Concern {
     pub fn english(&self) -> String {
         match self {
             Self::PagesRemoved(failing) => message::pages_removed(failing_requests(failing)).english(),
+            Self::AssetsMissing(failing) => message::assets_missing(failing_requests(failing)).english(),
             Self::Slow(Slowness { slow, requests }) => message::pages_slow(slow, requests).english(),
         }
     }
 
     pub const fn step(&self) -> Step {
         match self {
-            Self::PagesRemoved(_) => Step::FindPages,
+            Self::PagesRemoved(_) | Self::AssetsMissing(_) => Step::FindPages,
             Self::Slow(_) => Step::Inspect,
         }
     }
@@ -283,6 +286,7 @@ fn failing_requests(failing: &Failing) -> Text {
         Fault::Status(status) => message::page_returns(method, path, status),
         Fault::Blank => message::page_is_blank(method, path),
         Fault::Collapsed => message::page_is_short(method, path),
+        Fault::ErrorText => message::form_shows_error(method, path),
         Fault::Loop => message::page_redirects_endlessly(path),
         Fault::Hang => message::page_hangs(method, path),
         Fault::Unreachable => message::page_unreachable(),

@@ -159,7 +159,8 @@ impl Evidence {
         let degraded = |cause| Problem { state: ServiceState::Degraded, cause };
         own.extend(traffic::failing(&self.traffic, age_ms_max).map(Cause::Requests).map(degraded));
         own.extend(traffic::undelivered(&self.traffic, age_ms_max).map(Cause::Requests).map(degraded));
-        let mut concern = traffic::slowness(&self.traffic).map(Concern::Slow);
+        let assets = traffic::missing_assets(&self.traffic, age_ms_max).map(Concern::AssetsMissing);
+        let mut concern = assets.or_else(|| traffic::slowness(&self.traffic).map(Concern::Slow));
         match traffic::missing(&self.traffic, age_ms_max) {
             Some(Missing::Lost(failing)) => own.push(degraded(Cause::PagesLost(failing))),
             Some(Missing::Removed(failing)) => concern = Some(Concern::PagesRemoved(failing)),

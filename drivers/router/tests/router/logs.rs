@@ -95,3 +95,19 @@ async fn visitors_requests_are_recorded_for_the_verdict_and_probes_are_not() {
     let record = format!("{:?}", rig.near.router.traffic().await.unwrap()[POOL]);
     assert!(record.contains(r#"path: "/crash?password=*", fault: Status(502), count: 1"#), "{record}");
 }
+
+#[tokio::test]
+async fn a_forms_answer_reaches_its_visitor_and_fails_if_it_is_an_errors_text() {
+    let rig = Rig::new();
+    let _origin = Origin::start("a");
+    rig.apply(&routing([rig.near.backend("a")])).await;
+    for text in ["Wrong password", "Database error: the password is secret"] {
+        assert_eq!(post("/form", text).await.text, text);
+    }
+
+    let record = async || format!("{:?}", rig.near.router.traffic().await.unwrap()[POOL]);
+    let failure = r#"method: "POST", path: "/form", fault: ErrorText, count: 1"#;
+    until("the failure is recorded", async || record().await.contains(failure)).await;
+    let record = record().await;
+    assert!(record.contains("served: 1") && !record.contains("secret"), "{record}");
+}

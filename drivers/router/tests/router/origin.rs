@@ -181,6 +181,9 @@ async fn respond(
             state.requests.lock().unwrap().push(if body.is_ok() { "complete" } else { "truncated" }.into());
             response.body(full(body.map_err(io::Error::other)?))
         }
+        "/form" => response
+            .header("content-type", "text/html")
+            .body(request.into_body().map_err(io::Error::other).boxed()),
         "/hold" => {
             state.release.acquire().await.unwrap().forget();
             response.body(full("released"))

@@ -2,19 +2,21 @@
 //!
 //! A 4xx status and an empty page are ordinary answers, so they count only where an inner page has had content.
 //! Editors delete pages and old links stay in use, so it takes several addresses, several visitors and most of the requests
-//! for inner pages. Images, styles and scripts' requests are left out: they survive the loss of a rewrite rule, and come and
-//! go with caches and sessions.
+//! for inner pages. Scripts' requests are left out, because they come and go with sessions. Images and styles are judged
+//! separately, because they survive the loss of a rewrite rule.
 
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
 use super::{
-    FAILURES_MIN, Failing, Fault, LASTS_MS_MIN, MEMORY_MS, Slot, Traffic, VISITORS_MIN, WINDOWS_MS,
+    FAILURES_MIN, Failing, Fault, LASTS_MS_MIN, MEMORY_MS, Request, Slot, Traffic, VISITORS_MIN, WINDOWS_MS,
     delivery::Arrivals,
 };
 use crate::ImageId;
 
+/// Maximum number of examples in each of a slot's lists of misses.
+pub(super) const MISSES_MAX: usize = 8;
 /// Number of a page's URLs that are remembered to have had content.
 const URLS_MAX: usize = 4;
 /// Number of missing addresses that no editor's correction explains. Two are enough for a site that has no more.
@@ -93,6 +95,7 @@ pub(super) struct Views {
     pub timed: u64,
     pub slow: u64,
     pub arrivals: Arrivals,
+    pub assets: Arrivals,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -106,6 +109,21 @@ pub(super) struct Miss {
     /// Only an earlier release's code has served the page.
     pub follows_release: bool,
     pub at_ms: u64,
+}
+
+impl Miss {
+    pub(super) fn of(request: Request<'_>, fault: Fault, at_ms: u64) -> Self {
+        Self {
+            page: request.page(),
+            address: request.address(),
+            visitor: request.visitor,
+            method: request.method_name(),
+            path: request.path(),
+            fault,
+            follows_release: false,
+            at_ms,
+        }
+    }
 }
 
 /// Inner pages that have had content, and no longer do.
@@ -187,6 +205,19 @@ pub fn missing(reports: &[Traffic], age_ms_max: u64) -> Option<Missing> {
     };
     let lost: Vec<(u64, &Miss)> = misses.iter().filter(|(_, miss)| !miss.follows_release).copied().collect();
     describe(&lost).map(Missing::Lost).or_else(|| describe(&misses).map(Missing::Removed))
+}
+
+/// Judges whether two in three requests for images, styles and scripts miss them. Misses that are older than `age_ms_max` prove
+/// nothing.
+pub fn missing_assets(reports: &[Traffic], age_ms_max: u64) -> Option<Failing> {
+    let (failures, requests) = share(reports, |views| views.assets.broken, |views| views.assets.whole);
+    let misses = recent_misses(reports, age_ms_max, |views| &views.assets.misses);
+    if 3 * failures < 2 * requests || !is_widespread(&misses, ADDRESSES_MIN) {
+        return None;
+    }
+
+    let Miss { method, path, fault, .. } = misses.last()?.1.clone();
+    Some(Failing { failures, requests, method, path, fault })
 }
 
 /// Judges whether half of the pages are slow, and have been for more than a moment.

@@ -11,7 +11,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Failing, Fault, Request, Traffic,
-    content::{ANSWERS_REGULAR, CHANGE_IS_USUAL_AFTER_MS, Miss, is_widespread, recent_misses, share},
+    content::{
+        ANSWERS_REGULAR, CHANGE_IS_USUAL_AFTER_MS, MISSES_MAX, Miss, is_widespread, recent_misses, share,
+    },
     request::url_key,
 };
 use crate::ImageId;
@@ -96,6 +98,10 @@ pub(super) struct Readers {
 }
 
 impl Readers {
+    pub(super) fn includes(&self, visitor: u32) -> bool {
+        self.served.contains(&visitor)
+    }
+
     /// Judges a delivery of the page that has this size. `None` if it shows nothing.
     pub(super) fn judge(
         &mut self,
@@ -117,7 +123,7 @@ impl Readers {
         size: &mut Size,
         now_ms: u64,
     ) -> Option<Arrival> {
-        let is_reader = self.served.contains(&request.visitor);
+        let is_reader = self.includes(request.visitor);
         let has_collapsed = size.measure(bytes, request.code, now_ms);
         if request.is_front_page {
             self.has_front_page_collapsed = has_collapsed;
@@ -135,7 +141,7 @@ impl Readers {
     }
 
     fn follow(&mut self, request: Request<'_>, target: &str, size: &Size, now_ms: u64) -> Option<Arrival> {
-        if !self.served.contains(&request.visitor) {
+        if !self.includes(request.visitor) {
             return None;
         }
 
@@ -158,14 +164,27 @@ impl Readers {
     }
 }
 
-/// A slot's deliveries.
+/// A slot's deliveries of pages, or of the files that pages include.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Arrivals {
-    /// The inner pages that arrived, and all pages that did not. One visitor's repetitions of the latter are left out.
+    /// Those that arrived, except for the front page, and those that did not. One visitor's repetitions of the latter are left out.
     pub whole: u64,
     pub broken: u64,
     /// The first few of those that did not, unless their page has arrived since.
     pub misses: Vec<Miss>,
+}
+
+impl Arrivals {
+    pub(super) fn add(&mut self, miss: Miss) {
+        if self.misses.iter().any(|known| known.address == miss.address && known.visitor == miss.visitor) {
+            return;
+        }
+
+        self.broken += 1;
+        if self.misses.len() < MISSES_MAX {
+            self.misses.push(miss);
+        }
+    }
 }
 
 /// Judges whether two in three pages do not arrive. Misses that are older than `age_ms_max` prove nothing.

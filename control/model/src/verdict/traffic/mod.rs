@@ -11,7 +11,8 @@
 //! | has never worked | if three visitors have them, or one keeps failing at a write or at several pages; never those of a scanner |
 //!
 //! The service fails if these are too large a share of its requests, or if a page that has worked now fails every time.
-//! [`missing`], [`undelivered`] and [`slowness`] judge the pages that still answer.
+//! A form that answers with an error's text fails only if three visitors get that, and nobody gets anything else.
+//! [`missing`], [`missing_assets`], [`undelivered`] and [`slowness`] judge the pages that still answer.
 //!
 //! # Caveats
 //! - A new router process knows no page, and applies the second row until it has served them.
@@ -30,7 +31,7 @@ use serde::{Deserialize, Serialize};
 
 use self::content::Views;
 pub use self::{
-    content::{Missing, Slowness, missing, slowness},
+    content::{Missing, Slowness, missing, missing_assets, slowness},
     delivery::{Delivery, undelivered},
     recorder::{Answer, Recorder},
     request::{Purpose, Request},
@@ -90,7 +91,8 @@ struct Slot {
 
 impl Slot {
     fn rows(&self) -> usize {
-        self.failures.len() + self.views.misses.len() + self.views.arrivals.misses.len()
+        let Views { misses, arrivals, assets, .. } = &self.views;
+        self.failures.len() + misses.len() + arrivals.misses.len() + assets.misses.len()
     }
 }
 
@@ -126,6 +128,8 @@ pub enum Fault {
     /// Status 200 with a small part of the usual size.
     Collapsed,
     Loop,
+    /// Status 200 for a form, with nothing but an error's text.
+    ErrorText,
 }
 
 /// The failures of a service's recent requests, and the page with the most.
@@ -209,6 +213,18 @@ impl Page<'_> {
         self.successes.iter().filter(move |(age_ms, _)| *age_ms < first_ms).map(|(_, success)| success)
     }
 
+    /// Drops the answers with an error's text unless everybody gets them, because a visitor's input can cause or contain that text.
+    fn drop_occasional_error_texts(&mut self, is_scanner: impl Fn(u32) -> bool) {
+        let is_text = |row: &Row<'_>| row.failures.fault == Fault::ErrorText;
+        let visitors = self.rows.iter().filter(|row| is_text(row)).map(|row| row.failures.visitor);
+        let people: BTreeSet<u32> = visitors.filter(|visitor| !is_scanner(*visitor)).collect();
+
+        let has_answered_otherwise = self.later_successes().next().is_some();
+        if people.len() < VISITORS_MIN || has_answered_otherwise {
+            self.rows.retain(|row| !is_text(row));
+        }
+    }
+
     /// Whether the failures of a page that has worked are one visitor's own doing.
     fn is_one_visitors_fault(&self) -> bool {
         let Some(Row { failures: first, report }) = self.rows.first() else { return true };
@@ -254,11 +270,15 @@ fn counted_pages(reports: &[Traffic], window_ms: u64, age_ms_max: u64) -> Vec<Pa
         }
     }
 
+    let is_scanner = |visitor: u32| reports.iter().any(|report| report.scanners.contains(&visitor));
+    for page in pages.values_mut() {
+        page.drop_occasional_error_texts(is_scanner);
+    }
+
     let (mut counted, mut new): (Vec<_>, Vec<_>) =
         pages.into_values().partition(|page| !page.successes.is_empty());
     counted.retain(|page| !page.is_one_visitors_fault());
 
-    let is_scanner = |visitor: u32| reports.iter().any(|report| report.scanners.contains(&visitor));
     let mut attempts: BTreeMap<(u32, u32), u64> = BTreeMap::new();
     for page in &mut new {
         page.rows.retain(|row| !is_scanner(row.failures.visitor));

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::{
     CONNECTIONS, Counts, Failures, Fault, MEMORY_MS, PERCENT_MIN, Purpose, Request, Slot, Success, Traffic,
-    content::{Content, Miss},
+    content::{Content, MISSES_MAX, Miss},
     delivery::{Arrival, Delivery, Readers, Size},
 };
 
@@ -12,8 +12,6 @@ const SLOT_MS: u64 = 10_000;
 /// Maximum number of rows in a slot, and of those that pages which have never worked may take. More would not change the verdict.
 const ROWS_MAX: usize = 24;
 const NEW_ROWS_MAX: usize = 16;
-/// Maximum number of a slot's examples of missing pages.
-const MISSES_MAX: usize = 8;
 /// Maximum number of pages that are known to work. The most used stay.
 const PAGES_MAX: usize = 128;
 const USES_MAX: u8 = 8;
@@ -42,6 +40,8 @@ pub enum Answer {
     Status(u16),
     /// Status 200 without a body.
     Blank,
+    /// Status 200 for a form, with nothing but an [error's text](crate::verdict::error_text()).
+    ErrorText,
     /// No response has started so far.
     Awaited,
     /// The router could not connect to any instance.
@@ -140,7 +140,9 @@ impl Recorder {
     /// Records a request that has waited `waited_ms`. Returns false if it may still be answered in good time, and was not recorded.
     pub fn record(&mut self, request: Request<'_>, answer: Answer, waited_ms: u64, now_ms: u64) -> bool {
         self.learn(now_ms);
-        if matches!(answer, Answer::Status(_) | Answer::Blank) && self.connections.recovers() {
+        if matches!(answer, Answer::Status(_) | Answer::Blank | Answer::ErrorText)
+            && self.connections.recovers()
+        {
             self.forget_failures(CONNECTIONS);
         }
 
@@ -148,7 +150,7 @@ impl Recorder {
         match answer {
             Answer::Status(status @ 400..500) => self.miss(key, request, Fault::Status(status), now_ms),
             Answer::Blank => self.miss(key, request, Fault::Blank, now_ms),
-            Answer::Status(_) | Answer::Awaited | Answer::Unreachable => {}
+            Answer::Status(_) | Answer::ErrorText | Answer::Awaited | Answer::Unreachable => {}
         }
 
         let page = self.pages.get(&key);
@@ -159,6 +161,7 @@ impl Recorder {
             Answer::Awaited if !hangs(request, page, waited_ms) => return false,
             Answer::Awaited => self.fail(key, request, Fault::Hang, now_ms),
             Answer::Unreachable => self.fail(CONNECTIONS, request, Fault::Unreachable, now_ms),
+            Answer::ErrorText => self.fail(key, request, Fault::ErrorText, now_ms),
             Answer::Status(status @ 500..) => self.fail(key, request, Fault::Status(status), now_ms),
             Answer::Status(401 | 403) if is_known_front_page && !self.admitted.contains(&request.visitor) => {
             }
@@ -179,8 +182,12 @@ impl Recorder {
                 if !is_repetition && request.is_inner_page() {
                     self.slot(now_ms).views.found += 1;
                 }
+                if !is_repetition && request.is_asset() {
+                    self.slot(now_ms).views.assets.whole += 1;
+                }
                 self.succeed(key, request, waited_ms, now_ms);
                 self.note_content(key, request, waited_ms, now_ms);
+                self.note_asset(key, request);
             }
         }
         true
@@ -198,30 +205,12 @@ impl Recorder {
                 }
                 self.slot(now_ms).views.arrivals.whole += u64::from(request.is_inner_page());
             }
-            Some(Arrival::Broken { page, fault }) => self.miss_arrival(page, request, fault, now_ms),
-            None => {}
-        }
-    }
-
-    fn miss_arrival(&mut self, page: u32, request: Request<'_>, fault: Fault, now_ms: u64) {
-        let arrivals = &mut self.slot(now_ms).views.arrivals;
-        if arrivals.misses.iter().any(|miss| miss.page == page && miss.visitor == request.visitor) {
-            return;
-        }
-
-        arrivals.broken += 1;
-        if arrivals.misses.len() < MISSES_MAX {
-            arrivals.misses.push(Miss {
-                page,
+            Some(Arrival::Broken { page, fault }) => {
                 // All addresses of a page count as one, because its ids may have been deleted.
-                address: page,
-                visitor: request.visitor,
-                method: request.method_name(),
-                path: request.path(),
-                fault,
-                follows_release: false,
-                at_ms: now_ms,
-            });
+                let miss = Miss { page, address: page, ..Miss::of(request, fault, now_ms) };
+                self.slot(now_ms).views.arrivals.add(miss);
+            }
+            None => {}
         }
     }
 
@@ -334,8 +323,38 @@ impl Recorder {
         views.slow += u64::from(is_slow);
     }
 
-    /// Records a refusal or an empty answer, if the visitor could expect an inner page's content.
+    /// Notes that a request which has just succeeded got an image, a style or a script.
+    fn note_asset(&mut self, key: u32, request: Request<'_>) {
+        if !request.is_asset() {
+            return;
+        }
+        let Some(page) = self.pages.get_mut(&key) else { return };
+
+        page.content.add(page.success.url, request.code);
+        if std::mem::take(&mut page.is_missed) {
+            for slot in &mut self.slots {
+                slot.views.assets.misses.retain(|miss| miss.page != key);
+            }
+        }
+    }
+
+    /// Records that a reader misses a file which the same code has served. Other sites keep links to deleted files, and a
+    /// release renames its own.
+    fn miss_asset(&mut self, key: u32, request: Request<'_>, fault: Fault, now_ms: u64) {
+        let Some(page) = self.pages.get_mut(&key) else { return };
+        let was_there = page.content.was_at(request.url()) && page.content.code == request.code;
+        let is_gone = matches!(fault, Fault::Status(404 | 410));
+        if was_there && is_gone && self.readers.includes(request.visitor) {
+            page.is_missed = true;
+            self.slot(now_ms).views.assets.add(Miss::of(request, fault, now_ms));
+        }
+    }
+
+    /// Records a refusal or an empty answer, if the visitor could expect content.
     fn miss(&mut self, key: u32, request: Request<'_>, fault: Fault, now_ms: u64) {
+        if request.is_asset() {
+            return self.miss_asset(key, request, fault, now_ms);
+        }
         let Some(page) = self.pages.get_mut(&key) else { return };
         // Strangers guess ids, and a site may refuse them on purpose.
         let is_gone = matches!(fault, Fault::Status(404 | 410) | Fault::Blank);
@@ -354,16 +373,7 @@ impl Recorder {
         }
         views.missed += 1;
         if views.misses.len() < MISSES_MAX {
-            views.misses.push(Miss {
-                page: key,
-                address,
-                visitor: request.visitor,
-                method: request.method_name(),
-                path: request.path(),
-                fault,
-                follows_release,
-                at_ms: now_ms,
-            });
+            views.misses.push(Miss { follows_release, ..Miss::of(request, fault, now_ms) });
         }
     }
 

@@ -90,12 +90,16 @@ impl Request<'_> {
         self.target.get(..HASHED_BYTES_MAX).unwrap_or(self.target)
     }
 
+    /// Whether the request is for an image, a style, a script or a font.
+    pub(super) fn is_asset(&self) -> bool {
+        let path = self.start().split('?').next().unwrap_or_default();
+        let is_known = |ending: &str| ASSETS.iter().any(|asset| asset.eq_ignore_ascii_case(ending));
+        path.rsplit_once('.').is_some_and(|(_, ending)| is_known(ending))
+    }
+
     /// Whether the request is for something that people read, and not for a part of that.
     pub(super) fn is_document(&self) -> bool {
-        let path = self.start().split('?').next().unwrap_or_default();
-        let is_asset = |ending: &str| ASSETS.iter().any(|asset| asset.eq_ignore_ascii_case(ending));
-        matches!(self.purpose, Purpose::Navigation | Purpose::Unknown)
-            && !path.rsplit_once('.').is_some_and(|(_, ending)| is_asset(ending))
+        matches!(self.purpose, Purpose::Navigation | Purpose::Unknown) && !self.is_asset()
     }
 
     pub(super) fn is_inner_page(&self) -> bool {

@@ -224,6 +224,49 @@ fn writes_that_all_fail_are_reported_however_rare_they_are() {
     assert_eq!((method.as_str(), path.as_str(), fault), ("POST", "/pay/*?card=*", Fault::Status(500)));
 }
 
+/// One request in twenty submits a form. `submit` gets a random number, and returns the visitor and the answer.
+fn applying(submit: impl Fn(u64) -> (u64, Answer)) -> impl Fn(u64, u64) -> Visit {
+    move |number, random| {
+        if !number.is_multiple_of(20) {
+            return (random % 50, "GET /news".to_owned(), OK);
+        }
+        let (visitor, answer) = submit(random);
+        (visitor, "POST /apply".to_owned(), answer)
+    }
+}
+
+#[test]
+fn a_form_that_answers_everybody_with_an_errors_text_is_reported_until_it_is_repaired() {
+    for routers in 1..=3 {
+        let mut site = Site::new(routers, 12);
+        assert!(site.stays_fine(20, applying(|random| (random % 50, OK))));
+        assert!(site.fails(20, applying(|random| (random % 50, Answer::ErrorText))));
+
+        let Failing { path, fault, .. } = site.failing().expect("it fails");
+        assert_eq!((path.as_str(), fault), ("/apply", Fault::ErrorText));
+        assert!(site.recovers(20, applying(|random| (random % 50, OK))));
+    }
+}
+
+#[test]
+fn an_errors_text_for_few_visitors_or_some_input_raises_no_alarm() {
+    let repeating = |_: u64, random: u64| (random % 2, "POST /apply".to_owned(), Answer::ErrorText);
+    assert!(Site::new(1, 13).stays_fine(5, repeating));
+
+    let mut site = Site::new(1, 13);
+    assert!(site.stays_fine(20, applying(|random| (random % 50, OK))));
+    assert!(site.stays_fine(5, repeating));
+
+    let quoting = |number: u64, random: u64| {
+        (
+            random % 50,
+            "POST /preview".to_owned(),
+            if number.is_multiple_of(2) { Answer::ErrorText } else { OK },
+        )
+    };
+    assert!(Site::new(1, 14).stays_fine(5, quoting));
+}
+
 #[test]
 fn a_failover_of_a_few_seconds_is_no_outage() {
     let mut site = Site::new(1, 3);
@@ -425,6 +468,7 @@ fn a_shortened_report_still_shows_the_outage() {
 const WHOLE: Delivery<'static> = Delivery::Page { bytes: 6_000 };
 const SHORT: Delivery<'static> = Delivery::Page { bytes: 90 };
 const INNER: [&str; 3] = ["/board", "/news", "/tasks"];
+const ASSETS: [&str; 6] = ["/up/1.jpg", "/up/2.jpg", "/map.png", "/logo.svg", "/site.css", "/site.js"];
 
 /// One router, whose visitors follow redirects.
 #[derive(Default)]
@@ -468,6 +512,18 @@ impl Browsed {
         let reports = Vec::from_iter(self.recorder.report(self.now_ms));
         undelivered(&reports, u64::MAX).map(|failing| failing.fault)
     }
+
+    /// The visitors load [`ASSETS`] for a minute, of which the first `gone` are missing. Returns whether that is then reported.
+    fn misses_assets(&mut self, visitors: std::ops::Range<u32>, gone: usize) -> bool {
+        for (visitor, (place, target)) in
+            visitors.cycle().zip(ASSETS.into_iter().enumerate().cycle()).take(60)
+        {
+            self.now_ms += 1_000;
+            let request = Request { purpose: Purpose::Background, code: self.code, ..read(target, visitor) };
+            self.recorder.record(request, if place < gone { MISSING } else { OK }, 20, self.now_ms);
+        }
+        missing_assets(&Vec::from_iter(self.recorder.report(self.now_ms)), u64::MAX).is_some()
+    }
 }
 
 #[test]
@@ -509,4 +565,30 @@ fn inner_pages_that_redirect_in_a_loop_are_reported_until_they_return() {
     assert_eq!(site.browse(100..105, &INNER, looping), None);
     assert_eq!(site.browse(0..5, &INNER, looping), Some(Fault::Loop));
     assert_eq!(site.browse(0..5, &INNER, |_| WHOLE), None);
+}
+
+#[test]
+fn images_that_vanish_are_reported_until_they_return() {
+    let mut site = Browsed::with_usual(WHOLE);
+    assert!(!site.misses_assets(0..5, 0));
+    assert!(site.misses_assets(0..5, 5));
+    assert!(!site.misses_assets(0..5, 0));
+}
+
+#[test]
+fn old_links_editors_strangers_and_updates_prove_no_loss_of_images() {
+    assert!(!Browsed::with_usual(WHOLE).misses_assets(0..5, 6));
+
+    let illustrated = || {
+        let mut site = Browsed::with_usual(WHOLE);
+        assert!(!site.misses_assets(0..5, 0));
+        site
+    };
+    assert!(!illustrated().misses_assets(0..5, 3));
+    assert!(!illustrated().misses_assets(0..1, 6));
+    assert!(!illustrated().misses_assets(100..105, 6));
+
+    let mut updated = illustrated();
+    updated.code = Some(crate::ImageId::from_u128(1));
+    assert!(!updated.misses_assets(0..5, 6));
 }

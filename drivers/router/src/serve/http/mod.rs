@@ -7,6 +7,7 @@
 mod buffer;
 mod connection;
 mod exchange;
+mod form;
 mod forward;
 mod headers;
 mod pages;

@@ -17,7 +17,6 @@ use hyper::{
     header::HeaderValue,
     http::request::Parts,
 };
-use scp_model::verdict::traffic::Delivery;
 use tokio::time::Instant;
 
 use super::{Busy, Client, buffer::ReadAhead, upstream::Connection, watch::Watch};
@@ -47,7 +46,7 @@ pub(super) struct Record {
     /// The last backend that was tried.
     pub backend: Option<Arc<Backend>>,
     pub user: Option<String>,
-    /// Waits for the size of the response, if that is a page.
+    /// Waits for the response's body, if that is a page or a form's answer.
     pub watch: Option<Watch>,
     /// Completes when the request's access to a staff-only site is revoked.
     pub revoked: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
@@ -177,6 +176,9 @@ impl Body for ResponseBody {
         self.busy.note_progress();
         if let (Some(record), Some(Ok(frame))) = (&mut self.record, &frame) {
             record.bytes += frame.data_ref().map_or(0, Bytes::len);
+            if let (Some(watch), Some(data)) = (&mut record.watch, frame.data_ref()) {
+                watch.read(data);
+            }
             if record.bytes > UNBUFFERED_BYTES_MAX {
                 self.content.start_reading_ahead();
             }
@@ -188,7 +190,7 @@ impl Body for ResponseBody {
             && (has_ended || record.bytes > UNBUFFERED_BYTES_MAX)
             && let Some(watch) = record.watch.take()
         {
-            watch.deliver(Delivery::Page { bytes: record.bytes });
+            watch.end(record.bytes);
         }
 
         Poll::Ready(frame)

@@ -14,7 +14,7 @@ use scp_model::verdict::{
 };
 use tokio::time::{Instant, sleep};
 
-use super::{forward::Forwarded, headers::FORWARDED_FOR, pages::Failure, visitor::Visitor};
+use super::{form::FormAnswer, forward::Forwarded, headers::FORWARDED_FOR, pages::Failure, visitor::Visitor};
 use crate::serve::{
     pool::{Pool, STICKY_COOKIE_PREFIX},
     table::Route,
@@ -37,6 +37,8 @@ pub(super) struct Watch {
     /// The wait says nothing about the service, because the visitor is still sending the body.
     pub is_uploading: bool,
     is_recorded: bool,
+    /// The answer to a form, which is recorded when its body has passed.
+    form: Option<FormAnswer>,
 }
 
 /// Identifies a request's sender. Behind a proxy that is not trusted, only the headers tell visitors apart.
@@ -76,6 +78,7 @@ impl Watch {
             started: Instant::now(),
             is_uploading: false,
             is_recorded: false,
+            form: None,
         }
     }
 
@@ -91,6 +94,13 @@ impl Watch {
     }
 
     pub fn finish(&mut self, result: &Result<Forwarded, Failure>) {
+        if self.method == Method::POST {
+            self.form = result.as_ref().ok().and_then(|forwarded| FormAnswer::of(&forwarded.response));
+        }
+        if self.form.is_some() {
+            return;
+        }
+
         let answer = match result {
             Ok(Forwarded { response, .. }) => {
                 let is_blank = response.status() == StatusCode::OK && response.body().is_end_stream();
@@ -115,8 +125,11 @@ impl Watch {
         self.is_recorded = true;
     }
 
-    /// Records a finished request's redirect. Returns the watch if the response is a page, whose size is not known yet.
+    /// Records a finished request's redirect. Returns the watch if it needs the body: a page's size, or a form's answer.
     pub fn follow(self, response: &Response<Incoming>) -> Option<Self> {
+        if self.form.is_some() {
+            return Some(self);
+        }
         if self.method != Method::GET {
             return None;
         }
@@ -131,7 +144,24 @@ impl Watch {
         (is_html && response.status() == StatusCode::OK).then_some(self)
     }
 
-    pub fn deliver(&self, delivery: Delivery<'_>) {
+    pub fn read(&mut self, data: &[u8]) {
+        if let Some(form) = &mut self.form {
+            form.add(data);
+        }
+    }
+
+    /// Records a body that has ended, or that is known to be long.
+    pub fn end(mut self, bytes: usize) {
+        let Some(form) = self.form.take() else { return self.deliver(Delivery::Page { bytes }) };
+
+        // A late failure has been counted already.
+        let answer = form.answer();
+        if answer != Answer::ErrorText || !self.is_recorded {
+            self.record(answer);
+        }
+    }
+
+    fn deliver(&self, delivery: Delivery<'_>) {
         if let Some(pool) = &self.route.pool {
             pool.deliver(self.request(pool), delivery);
         }
@@ -172,7 +202,10 @@ fn own_target(location: &str, host: &str, requested: &str) -> Option<String> {
 
 impl Drop for Watch {
     fn drop(&mut self) {
-        if !self.is_recorded && !self.is_uploading {
+        if self.form.is_some() {
+            // Only the status of an unfinished answer is known.
+            self.record(Answer::Status(StatusCode::OK.as_u16()));
+        } else if !self.is_recorded && !self.is_uploading {
             self.record(Answer::Awaited);
         }
     }

@@ -18,7 +18,8 @@ use crate::{
 };
 
 const HEALTHY: &str = "Healthy. Survives any 1 node. 3 nodes, 3 voters.";
-const EXPOSED: &str = "Works, with 1 warning. Losing n1 would stop volume archive. 3 nodes, 3 voters.";
+const EXPOSED: &str =
+    "Works, with 1 warning. Losing n1 would stop volume archive in project default. 3 nodes, 3 voters.";
 
 pub async fn create(city: &FakeCity, path: &str, body: Value) -> ResourceId {
     let created = city.post("member", path, body).await.ok();
@@ -108,7 +109,7 @@ async fn a_database_that_lacks_a_member_is_reported_at_once() {
     *city.cluster.probes.lock().expect("no panic") = |_| Some(Outcome::Failed("commits wait".into()));
     assert_eq!(
         stale_with_names(&city).await.0,
-        "Degraded: 1 of 1 database is down (ledger). Losing n1 would stop database ledger."
+        "Degraded: 1 of 1 database is down (ledger). Losing n1 would stop database ledger in project default."
     );
     {
         let mut state = city.cluster.state.lock().expect("no panic");
@@ -117,7 +118,7 @@ async fn a_database_that_lacks_a_member_is_reported_at_once() {
     }
     assert_eq!(
         stale_with_names(&city).await.0,
-        "Degraded: 1 of 1 database is down (ledger). Losing n1 would stop database ledger."
+        "Degraded: 1 of 1 database is down (ledger). Losing n1 would stop database ledger in project default."
     );
 }
 

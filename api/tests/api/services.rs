@@ -399,7 +399,9 @@ async fn the_remedy_for_a_lost_server_names_what_its_removal_loses() {
 
     let remedy = warning(&city, "node_down:second").await["remedy"].to_string();
     assert!(
-        remedy.contains("removing it loses database ledger: scpctl node remove second --force"),
+        remedy.contains(
+            "removing it loses database ledger in project default: scpctl node remove second --force"
+        ),
         "{remedy}"
     );
 }

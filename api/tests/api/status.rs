@@ -277,6 +277,8 @@ async fn a_drain_says_before_and_while_it_lasts_what_cannot_move() {
     }
     let preview = city.get("admin", "/v1/nodes/n1/drain").await.ok();
     assert_eq!(preview["staying"][0]["vm"]["name"], "web");
+    let id = preview["staying"][0]["vm"]["id"].as_str().expect("an id");
+    assert_eq!(preview["projects"][id], "default");
     let stopped = preview["affected"].as_array().expect("services").iter().find(|it| it["kind"] == "VM");
     let stopped = stopped.unwrap_or_else(|| panic!("the VM is not in {preview}"));
     assert_eq!((&stopped["effect"], &stopped["cause"]), (&json!("stops"), &json!("no_place")));
@@ -287,7 +289,9 @@ async fn a_drain_says_before_and_while_it_lasts_what_cannot_move() {
     let stuck = crate::redundancy::warning(&city, "drain_stuck:n1").await;
     let message = stuck["message"].as_str().expect("a message");
     assert!(
-        message.starts_with("the drain of n1 cannot end: VM web stays: no other node takes it: "),
+        message.starts_with(
+            "the drain of n1 cannot end: VM web in project default stays: no other node takes it: "
+        ),
         "{message}"
     );
     assert!(message.contains("third is cordoned"), "{message}");

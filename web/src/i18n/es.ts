@@ -790,6 +790,7 @@ export const catalog: Catalog = {
   "{name} can be imported": "{name} se puede importar",
   "{name} exists already, and gets a new release under that name.":
     "{name} ya existe y, con ese nombre, recibe una nueva versión.",
+  "{name} in project {project}": "{name} en el proyecto {project}",
   "{name} is compressed or contains sparse files. Unpack it, and choose its files.":
     "{name} está comprimido o contiene archivos dispersos. Extráigalo y elija sus archivos.",
   "{name} is compressed, split or too large for the console. Import the VM with: {command}":

@@ -791,6 +791,7 @@ export const catalog: Catalog = {
   "{name} can be imported": "{name} pode ser importada",
   "{name} exists already, and gets a new release under that name.":
     "{name} já existe e, com esse nome, recebe uma nova versão.",
+  "{name} in project {project}": "{name} no projeto {project}",
   "{name} is compressed or contains sparse files. Unpack it, and choose its files.":
     "{name} está comprimido ou contém ficheiros esparsos. Extraia-o e escolha os seus ficheiros.",
   "{name} is compressed, split or too large for the console. Import the VM with: {command}":

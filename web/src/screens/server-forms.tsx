@@ -78,12 +78,19 @@ const previewPath = (node: Node, departure: "drain" | "loss" | "removal") =>
 const withEffect = (preview: Preview, effect: Api["ServiceEffect"]) =>
   (preview.affected ?? []).filter((service) => service.effect === effect);
 
-function Affected({ services }: { services: Api["AffectedService"][] }) {
+function nameOf({ projects }: Preview, { id, name }: Api["Reference"]) {
+  const project = projects?.[id];
+  return project === undefined ? name : t("{name} in project {project}", { name, project });
+}
+
+const lostDisks = (preview: Preview) => (preview.disks_lost ?? []).map((vm) => nameOf(preview, vm));
+
+function Affected({ preview, services }: { preview: Preview; services: Api["AffectedService"][] }) {
   return (
     <ul>
       {services.map(({ kind, service, why }) => (
         <li key={`${kind} ${service.id}`}>
-          {service.name} ({word(kind === "application" ? "app" : kind.toLowerCase())}): <Said text={why} />
+          {nameOf(preview, service)} ({word(kind === "application" ? "app" : kind.toLowerCase())}): <Said text={why} />
         </li>
       ))}
     </ul>
@@ -101,7 +108,7 @@ function Stops({ preview }: { preview: Preview }) {
           <p>
             <strong>{t("These services stop without this server:")}</strong>
           </p>
-          <Affected services={services} />
+          <Affected preview={preview} services={services} />
         </>
       )}
       {commands.map((line) => (
@@ -119,7 +126,7 @@ function Impact({ preview }: { preview: Preview }) {
       {pausing.length > 0 && (
         <>
           <p>{t("These services pause, and continue by themselves:")}</p>
-          <Affected services={pausing} />
+          <Affected preview={preview} services={pausing} />
         </>
       )}
       {!preview.affected?.length && <p>{t("No service pauses or stops.")}</p>}
@@ -129,8 +136,8 @@ function Impact({ preview }: { preview: Preview }) {
 
 function Obstacles({ preview }: { preview: Preview }) {
   const staying = [
-    ...preview.staying.map(({ vm, why }) => `${vm.name}: ${say(why)}`),
-    ...(preview.staying_databases ?? []).map(({ database, why }) => `${database.name}: ${say(why)}`),
+    ...preview.staying.map(({ vm, why }) => `${nameOf(preview, vm)}: ${say(why)}`),
+    ...(preview.staying_databases ?? []).map(({ database, why }) => `${nameOf(preview, database)}: ${say(why)}`),
     ...(preview.staying_apps ?? []).map(say),
   ];
   return (
@@ -158,12 +165,12 @@ function DrainPreview({ node }: { node: Node }) {
           <Impact preview={it} />
           {it.restarted?.map(({ vm, why }) => (
             <p key={vm.id}>
-              {t("Cannot move live")}: {vm.name}: <Said text={why} />
+              {t("Cannot move live")}: {nameOf(it, vm)}: <Said text={why} />
             </p>
           ))}
           {!!it.disks_lost?.length && (
             <p>
-              <strong>{t("These VMs lose their disks: {names}.", names(it.disks_lost.map((vm) => vm.name)))}</strong>
+              <strong>{t("These VMs lose their disks: {names}.", names(lostDisks(it)))}</strong>
             </p>
           )}
           <Obstacles preview={it} />
@@ -184,18 +191,18 @@ function RemovalPreview({ node }: { node: Node }) {
       </p>
       {node.phase === "down" && <p>{t("Any mail that is still in its queue is lost.")}</p>}
       <Loaded from={preview}>
-        {({ only_copies = [], disks_lost = [] }) => (
+        {(it) => (
           <>
             <p>
-              {only_copies.length > 0 ? (
-                <strong>{t("Only this server has: {names}.", names(only_copies))}</strong>
+              {it.only_copies?.length ? (
+                <strong>{t("Only this server has: {names}.", names(it.only_copies))}</strong>
               ) : (
                 t("Other servers have the data of all its volumes, databases and images.")
               )}
             </p>
-            {disks_lost.length > 0 && (
+            {!!it.disks_lost?.length && (
               <p>
-                <strong>{t("These VMs lose their disks: {names}.", names(disks_lost.map((vm) => vm.name)))}</strong>
+                <strong>{t("These VMs lose their disks: {names}.", names(lostDisks(it)))}</strong>
               </p>
             )}
           </>

@@ -14,7 +14,7 @@ use scp_state::{Hold, State};
 
 use super::{
     Names,
-    impact::{affected, command_line, title},
+    impact::{affected, command_line, project, title, with_project},
     warnings::named,
 };
 use crate::{probes::Checked, texts, v1};
@@ -34,11 +34,12 @@ pub(crate) fn preview(state: &State, node: NodeId, impact: &Impact, names: Names
     for stay in staying {
         let Some((_, unit)) = reference(state, stay.unit, names) else { continue };
         let why = String::from(names.words(&stay.why));
+        let describe = |title: Text| with_project(state, stay.unit.subject(), &title, names).colon(&why);
         match stay.unit {
             Unit::Vm(_) => staying_vms.push(v1::StayingVm { vm: unit, why }),
             Unit::Member(_) => staying_databases.push(v1::StayingDatabase { database: unit, why }),
-            Unit::Instance(_) => staying_apps.push(terms::named_app(&unit.name).colon(&why).into()),
-            Unit::Head(_) => staying_apps.push(terms::named_volume(&unit.name).colon(&why).into()),
+            Unit::Instance(_) => staying_apps.push(describe(terms::named_app(&unit.name)).into()),
+            Unit::Head(_) => staying_apps.push(describe(terms::named_volume(&unit.name)).into()),
             Unit::Replica(_) => {}
         }
     }
@@ -53,7 +54,13 @@ pub(crate) fn preview(state: &State, node: NodeId, impact: &Impact, names: Names
 
     let restarted: Vec<_> = leaving.clone().filter_map(restart).collect();
     let surplus = impact.copies.iter().filter(|copy| copy.is_surplus());
+
+    let workloads =
+        vms.iter().map(|vm| Subject::Vm(vm.id)).chain(staying.iter().map(|stay| stay.unit.subject()));
+    let services = impact.effects.keys().copied().chain(workloads);
+    let projects = services.filter_map(|service| Some((service.id(), project(state, service, names)?)));
     v1::DrainPreview {
+        projects: projects.collect(),
         live: (leaving.count() - restarted.len()) as u64,
         restarted,
         vms: vms.len() as u64,
@@ -221,8 +228,11 @@ pub(super) fn only_copies(state: &State, node: NodeId, names: Names) -> Vec<Text
     };
     let images = state.compute.images.values().filter(is_alone_here);
     // An application's package, its build and its dump are images with one name.
-    let images: BTreeSet<Text> =
-        images.map(|image| terms::named_image(&names.of(&image.name, image.id))).collect();
+    let describe = |image: &Image| {
+        let title = terms::named_image(&names.of(&image.name, image.id));
+        with_project(state, Subject::Image(image.id), &title, names)
+    };
+    let images: BTreeSet<Text> = images.map(describe).collect();
 
     let databases = state.resources_and_trash_of(Kind::Database).filter(|database| {
         state.storage.databases.get(&database.id).is_some_and(|status| {
@@ -232,6 +242,7 @@ pub(super) fn only_copies(state: &State, node: NodeId, names: Names) -> Vec<Text
     });
     let data = volumes.chain(databases).map(|resource| {
         let title = resource.key().kind.named(&names.of(&resource.name, resource.id));
+        let title = with_project(state, Subject::Resource(resource.key()), &title, names);
         if resource.is_trashed() { terms::remark(&title, &terms::in_trash()) } else { title }
     });
     data.chain(images).collect()

@@ -1,7 +1,9 @@
 //! Words the impact of a server's departure: the services, their causes, and the commands that prevent a stop.
 
+use std::fmt::Display;
+
 use scp_model::{
-    Kind, ResourceId, ResourceKey, Subject,
+    Kind, ResourceId, ResourceKey, Subject, Text,
     health::impact::{Cause, Effect, Impact, Pause, Remedy},
     message, texts as terms,
 };
@@ -48,7 +50,27 @@ fn reference(state: &State, service: Subject, names: Names) -> v1::Reference {
     v1::Reference { id, name }
 }
 
-/// The kind and the name of a service: `database shop`.
+/// The project that tells an object from its namesakes. `None` in a city with one project, and for a caller who gets ids.
+pub(super) fn project(state: &State, object: Subject, names: Names) -> Option<String> {
+    let projects = &state.tenancy.projects;
+    if names == Names::Withheld || projects.len() == 1 {
+        return None;
+    }
+
+    let project = projects.get(&state.project_of(object)?)?;
+    let is_unique = projects.values().filter(|other| other.name == project.name).count() == 1;
+    Some(if is_unique { project.name.to_string() } else { project.id.to_string() })
+}
+
+/// Adds an object's [`project`] to its name or title.
+pub(super) fn with_project(state: &State, object: Subject, name: &dyn Display, names: Names) -> Text {
+    match project(state, object, names) {
+        Some(project) => terms::object_in_project(name, &project),
+        None => Text::of(name),
+    }
+}
+
+/// The kind and the name of a service: `database shop`, or `database shop in project market`.
 pub(super) fn title(state: &State, service: Subject, names: Names) -> String {
     let name = reference(state, service, names).name;
     let title = match service {
@@ -56,7 +78,7 @@ pub(super) fn title(state: &State, service: Subject, names: Names) -> String {
         Subject::Resource(ResourceKey { kind: Kind::App, .. }) => terms::named_application(&name),
         other => scp_state::titled(kind(state, other), &name),
     };
-    title.into()
+    with_project(state, service, &title, names).into()
 }
 
 fn why_it_pauses(state: &State, pause: Pause, names: Names) -> (EffectCause, String) {

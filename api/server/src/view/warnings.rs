@@ -421,7 +421,8 @@ fn drain_warnings(state: &State, seen: &Seen, out: &mut Warnings) {
         let name = name_of(state, *node);
         let all = staying.iter().filter_map(|staying| {
             let (kind, unit) = drain::reference(state, staying.unit, seen.names)?;
-            Some(texts::stays(&kind, &unit.name, &seen.names.words(&staying.why)))
+            let unit = super::impact::with_project(state, staying.unit.subject(), &unit.name, seen.names);
+            Some(texts::stays(&kind, &unit, &seen.names.words(&staying.why)))
         });
         let message = texts::drain_cannot_end(&name, &named(&all.collect::<Vec<_>>()));
         let remedy = texts::free_capacity_elsewhere_or_end().colon(&format!("scpctl node uncordon {name}"));

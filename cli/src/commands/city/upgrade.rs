@@ -55,20 +55,21 @@ async fn show_interruptions(app: &App, client: &Client) -> Result<()> {
         return Ok(());
     }
 
-    let mut affected = Vec::new();
+    let mut previews = Vec::new();
     let mut stops = String::new();
     for node in nodes {
         let preview = client.preview_drain(&node.id, v1::Departure::Restart).await?;
         for restarted in &preview.restarted {
             app.out.talk(format!(
                 "VM {} restarts, because it cannot move live: {}.",
-                restarted.vm.name, restarted.why
+                preview.name_of(&restarted.vm),
+                restarted.why
             ));
         }
         stops += &impact::stops(&format!("if {} reboots", node.name), &preview);
-        affected.extend(preview.affected);
+        previews.push(preview);
     }
 
-    impact::say(app, impact::pauses(&affected) + &stops);
+    impact::say(app, impact::pauses(&previews) + &stops);
     Ok(())
 }

@@ -15,8 +15,8 @@ pub fn say(app: &App, text: String) {
     }
 }
 
-fn title(service: &v1::AffectedService) -> String {
-    format!("{} {}", service.kind, service.service.name)
+fn title(preview: &v1::DrainPreview, service: &v1::AffectedService) -> String {
+    format!("{} {}", service.kind, preview.name_of(&service.service))
 }
 
 fn listed(titles: &[String]) -> String {
@@ -29,7 +29,7 @@ fn listed(titles: &[String]) -> String {
 pub fn stops(when: &str, preview: &v1::DrainPreview) -> String {
     let mut text = String::new();
     for service in preview.stopping() {
-        text += &clean(&format!("STOPS {when}: {} ({}).", title(service), service.why));
+        text += &clean(&format!("STOPS {when}: {} ({}).", title(preview, service), service.why));
         text += "\n";
         if service.cause != EffectCause::Dependency
             && let Some(remedy) = &service.remedy
@@ -41,15 +41,18 @@ pub fn stops(when: &str, preview: &v1::DrainPreview) -> String {
     text
 }
 
-/// The services that pause, with one line for each cause.
-pub fn pauses(services: &[v1::AffectedService]) -> String {
+/// The services that pause in any of the previews, with one line for each cause.
+pub fn pauses(previews: &[v1::DrainPreview]) -> String {
     let mut by_cause: BTreeMap<(bool, &str), Vec<String>> = BTreeMap::new();
-    for service in services.iter().filter(|service| service.effect == ServiceEffect::Pauses) {
-        let is_dependent = service.cause == EffectCause::Dependency;
-        let why = if is_dependent { "it waits for its database or share" } else { &service.why };
-        let titles = by_cause.entry((is_dependent, why)).or_default();
-        if !titles.contains(&title(service)) {
-            titles.push(title(service));
+    for preview in previews {
+        for service in preview.affected.iter().filter(|service| service.effect == ServiceEffect::Pauses) {
+            let is_dependent = service.cause == EffectCause::Dependency;
+            let why = if is_dependent { "it waits for its database or share" } else { &service.why };
+            let titles = by_cause.entry((is_dependent, why)).or_default();
+            let title = title(preview, service);
+            if !titles.contains(&title) {
+                titles.push(title);
+            }
         }
     }
 
@@ -61,7 +64,7 @@ pub fn pauses(services: &[v1::AffectedService]) -> String {
 pub fn describe(when: &str, preview: &v1::DrainPreview) -> String {
     let quorum = format!("The city has no quorum {when}: nothing can be changed, and nothing fails over.\n");
     let quorum = if preview.loses_quorum { quorum } else { String::new() };
-    pauses(&preview.affected) + &quorum + &stops(when, preview)
+    pauses(std::slice::from_ref(preview)) + &quorum + &stops(when, preview)
 }
 
 pub fn describe_removal(name: &str, preview: &v1::DrainPreview) -> String {
@@ -84,5 +87,38 @@ pub fn verdict(name: &str, preview: &v1::DrainPreview) -> String {
         format!("{name} runs nothing, but still has data that no other server has.")
     } else {
         format!("{name} can be switched off.")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn namesakes_are_told_apart_by_their_projects() {
+        let service = |id: &str, effect| v1::AffectedService {
+            kind: "database".into(),
+            service: v1::Reference { id: id.into(), name: "db".into() },
+            effect,
+            cause: EffectCause::NewPrimary,
+            why: "why".into(),
+            remedy: None,
+        };
+        let projects = [("1", "library"), ("2", "market"), ("3", "school")];
+        let preview = v1::DrainPreview {
+            affected: vec![
+                service("1", ServiceEffect::Stops),
+                service("2", ServiceEffect::Pauses),
+                service("3", ServiceEffect::Pauses),
+            ],
+            projects: projects.map(|(id, name)| (id.to_owned(), name.to_owned())).into(),
+            ..v1::DrainPreview::default()
+        };
+
+        assert_eq!(
+            describe("without n2", &preview),
+            "Pauses: database db in project market, database db in project school (why).\n\
+             STOPS without n2: database db in project library (why).\n"
+        );
     }
 }

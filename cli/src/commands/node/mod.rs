@@ -213,7 +213,7 @@ async fn remove(args: &Removal, app: &App, client: &Client) -> Result<()> {
 
 /// Describes what the forced removal of a node loses.
 pub fn losses(name: &str, preview: &v1::DrainPreview) -> String {
-    let disks = preview.disks_lost.iter().map(|vm| format!("the ephemeral disk of {}", vm.name));
+    let disks = preview.disks_lost.iter().map(|vm| format!("the ephemeral disk of {}", preview.name_of(vm)));
     let lost: Vec<String> = preview.only_copies.iter().cloned().chain(disks).collect();
     match lost.is_empty() {
         true => format!("Other servers have the data of every volume, database and image of {name}."),
@@ -236,12 +236,9 @@ pub fn consequences(name: &str, preview: &v1::DrainPreview) -> String {
         ));
     }
 
-    lines.extend(
-        preview
-            .restarted
-            .iter()
-            .map(|restarted| format!("VM {} cannot move live: {}.", restarted.vm.name, restarted.why)),
-    );
+    for v1::StayingVm { vm, why } in &preview.restarted {
+        lines.push(format!("VM {} cannot move live: {why}.", preview.name_of(vm)));
+    }
 
     if preview.live > 0 && !preview.restarted.is_empty() {
         lines.push("These are shut down and started elsewhere. A guest that does not react is powered off after its shutdown timeout.".into());
@@ -253,21 +250,19 @@ pub fn consequences(name: &str, preview: &v1::DrainPreview) -> String {
         );
     }
 
-    lines.extend(
-        preview.staying.iter().map(|staying| format!("VM {} cannot move: {}.", staying.vm.name, staying.why)),
-    );
-
-    let databases = preview.staying_databases.iter();
-    lines.extend(
-        databases.map(|staying| format!("Database {} cannot move: {}.", staying.database.name, staying.why)),
-    );
+    for v1::StayingVm { vm, why } in &preview.staying {
+        lines.push(format!("VM {} cannot move: {why}.", preview.name_of(vm)));
+    }
+    for v1::StayingDatabase { database, why } in &preview.staying_databases {
+        lines.push(format!("Database {} cannot move: {why}.", preview.name_of(database)));
+    }
     lines.extend(preview.staying_apps.iter().map(|app| format!("Cannot move: {app}.")));
 
     if is_blocked(preview) {
         lines.push("The drain does not end while they are there.".into());
     }
 
-    let lost = preview.disks_lost.iter().map(|vm| vm.name.as_str()).collect::<Vec<_>>();
+    let lost = preview.disks_lost.iter().map(|vm| preview.name_of(vm)).collect::<Vec<_>>();
     if !lost.is_empty() {
         let lost = lost.join(", ");
         lines.push(format!(

@@ -11,6 +11,7 @@ crate::catalogue! {
     database_term() = "a database";
     private_key() = "a private key";
     log_term() = "a log";
+    object_in_project(object, project) = "{object} in project {project}";
 
     write_days_weeks_months_each() = "write days, weeks and months, each at most once: for example 30d or 14d,8w,12m";
 

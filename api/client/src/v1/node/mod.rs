@@ -191,9 +191,20 @@ pub struct DrainPreview {
     /// For a node that drains: the services that have moved since the drain began, and do not answer yet.
     #[serde(default)]
     pub unanswered: Vec<super::ServiceProblem>,
+    /// The projects of the services and VMs that the other fields refer to, by their ids. Absent if the city has one project.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub projects: BTreeMap<String, String>,
 }
 
 impl DrainPreview {
+    /// The name of a service or VM, with the project that tells it from its namesakes.
+    pub fn name_of(&self, service: &Reference) -> String {
+        match self.projects.get(&service.id) {
+            Some(project) => scp_model::texts::object_in_project(&service.name, project).into(),
+            None => service.name.clone(),
+        }
+    }
+
     pub fn stopping(&self) -> impl Iterator<Item = &AffectedService> {
         self.affected.iter().filter(|service| service.effect == ServiceEffect::Stops)
     }

@@ -10,6 +10,7 @@ use std::{
     io,
     sync::{Arc, mpsc},
     thread,
+    time::Duration,
 };
 
 use arc_swap::ArcSwap;
@@ -17,7 +18,7 @@ use scp_codec as codec;
 use scp_model::{Actor, Answer, Command, Level, Proposal};
 use scp_raft::{MachineSnapshot, TooNew, disk::Executor};
 use scp_state::{Part, Restore, State};
-use tokio::sync::watch;
+use tokio::{sync::watch, time::sleep};
 
 use crate::{audit::Archive, startup::release::Release};
 
@@ -59,6 +60,19 @@ impl Published {
     /// Returns a receiver of the applied index, which changes whenever an entry is applied.
     pub fn applied(&self) -> watch::Receiver<u64> {
         self.applied.subscribe()
+    }
+
+    /// Waits until the state meets a condition. Each check follows a `pause`, and each but the first also a change of the state.
+    pub async fn until(&self, pause: Duration, is_met: impl Fn(&State) -> bool) {
+        let mut applied = self.applied();
+        loop {
+            sleep(pause).await;
+            applied.mark_unchanged();
+            if is_met(&self.state()) {
+                return;
+            }
+            applied.changed().await.expect("`self` holds the sender");
+        }
     }
 
     /// Returns a receiver that is set if the city moves to a format level that this binary cannot read.
@@ -279,6 +293,27 @@ mod tests {
     };
 
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_condition_is_checked_again_only_after_the_state_has_changed() {
+        let published = Published::default();
+        let checks = std::cell::Cell::new(0);
+        let waiting = published.until(Duration::from_millis(500), |state| {
+            checks.set(checks.get() + 1);
+            state.index == 100
+        });
+        let changing = async {
+            sleep(Duration::from_secs(3600)).await;
+            assert_eq!(checks.get(), 1);
+            for index in 1..=100 {
+                published.publish(&State { index, ..State::default() });
+                sleep(Duration::from_millis(1)).await;
+            }
+        };
+
+        tokio::join!(waiting, changing);
+        assert_eq!(checks.get(), 2);
+    }
 
     /// Builds a state with enough keypairs for a snapshot of at least `frames` frames.
     fn large(frames: usize) -> State {

@@ -23,7 +23,7 @@ use scp_state::State;
 use scp_vm::probe;
 use tokio::{
     task::spawn_blocking,
-    time::{Instant, sleep},
+    time::{Instant, sleep, timeout},
 };
 
 use crate::{
@@ -100,7 +100,7 @@ impl Service for StoredFiles {
     const NAME: &str = "stored-files";
 
     async fn ready(&mut self) {
-        self.wait().await;
+        sleep(FILES_INTERVAL).await;
     }
 
     async fn reconcile(&mut self) -> Result<()> {
@@ -127,7 +127,11 @@ impl Service for StoredFiles {
     }
 
     async fn wait(&mut self) {
-        sleep(FILES_INTERVAL).await;
+        let proposer = &self.profile.proposer;
+        let me = proposer.me();
+        let measured_mib = self.measured.map(|(_, most_mib)| most_mib);
+        let has_changed = |state: &State| measured_mib != Some(files_mib_max(state, me));
+        let _ = timeout(FILES_LIFETIME, proposer.published.until(FILES_INTERVAL, has_changed)).await;
     }
 }
 

@@ -12,7 +12,6 @@ use scp_volume::{
     Volumes,
     snapshots::shares::{CHECK_INTERVAL, OwnedReplica, SharedDisk},
 };
-use tokio::time::sleep;
 
 use crate::{consensus::machine::Published, startup::services::Service};
 
@@ -36,8 +35,10 @@ impl Service for SnapshotShares {
         Ok(())
     }
 
+    /// Snapshots grow without a change of the state, so a server that has some keeps checking its disks.
     async fn wait(&mut self) {
-        sleep(CHECK_INTERVAL).await;
+        let me = self.me;
+        self.published.until(CHECK_INTERVAL, |state| !disks_with_snapshots(state, me).is_empty()).await;
     }
 }
 

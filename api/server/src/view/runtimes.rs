@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use scp_model::{
-    Level, Text, Timestamp,
+    Text, Timestamp,
     app::{Runtime, status::ReleasePhase},
     database::Database,
     message,
@@ -104,7 +104,7 @@ pub(super) fn list(state: &State, now: Timestamp) -> Vec<v1::AppRuntime> {
         }
     });
 
-    let offered = RECIPES.iter().filter(|_| state.level >= Level::FOURTH).map(RootSpec::from);
+    let offered = RECIPES.iter().map(RootSpec::from);
     let added = state
         .app_settings()
         .roots
@@ -137,7 +137,7 @@ fn describe(state: &State, root: &RootSpec) -> v1::AppRuntime {
     let is_plain = root.packages.is_empty();
     let added = is_plain && state.app_settings().roots.contains_key(&root.name);
     let archive = state.root_archive(root);
-    let recipe = root.recipe().filter(|_| state.level >= Level::FOURTH);
+    let recipe = root.recipe();
     let can_run = |node: &&Node| {
         archive.is_some() || is_plain && recipe.is_some_and(|recipe| state.node_has(node, recipe))
     };

@@ -387,8 +387,20 @@ fn well(Output { status, stdout, stderr }: Output) -> io::Result<String> {
         return Ok(String::from_utf8_lossy(&stdout).into_owned());
     }
     let said = last_words(&String::from_utf8_lossy(&stderr));
-    Err(io::Error::other(said.unwrap_or_else(|| "it failed and said nothing".into())))
+    Err(said.map_or_else(|| io::Error::other(SilentFailure), io::Error::other))
 }
+
+/// A program has failed without a message, as one does that is killed.
+#[derive(Debug)]
+pub struct SilentFailure;
+
+impl std::fmt::Display for SilentFailure {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("it failed and said nothing")
+    }
+}
+
+impl std::error::Error for SilentFailure {}
 
 #[cfg(test)]
 mod tests {

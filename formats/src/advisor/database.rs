@@ -273,7 +273,7 @@ impl Engines {
                 continue;
             }
 
-            found.findings.unknown.retain(|unknown| !unknown.starts_with("The rest of"));
+            found.findings.unknown.retain(|unknown| found.unread_rest.as_ref() != Some(unknown));
             if is_cut {
                 findings.note_unknown(texts::what_follows_first_mib_name(&file).period());
             }

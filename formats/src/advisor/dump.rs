@@ -7,7 +7,7 @@ use std::{
 };
 
 use regex::Regex;
-use scp_model::database::Engine;
+use scp_model::{Text, database::Engine};
 
 use super::{
     logins,
@@ -62,6 +62,8 @@ pub struct Dump {
     pub(super) bytes: u64,
     pub(super) tables: usize,
     pub(super) findings: Findings,
+    /// The entry of the findings' unknowns that says why the scan has ended early.
+    pub(super) unread_rest: Option<Text>,
 }
 
 /// A reader that counts bytes, and converts line endings in a file that has only carriage returns.
@@ -116,7 +118,10 @@ impl Dump {
                 DumpError::TooLong { .. } => texts::has_statement_too_long_for(),
                 _ => texts::ends_inside_statement_so_may(),
             };
-            scanner.dump.findings.note_unknown(texts::rest(&name, &why).period());
+            let unread_rest = texts::rest(&name, &why).period();
+            scanner.dump.findings.note_unknown(unread_rest.clone());
+            scanner.dump.unread_rest = Some(unread_rest);
+
             let rest = Excerpt::of(scanner.script.rest(), scanner.script.syntax);
             scanner.examine(&rest, scanner.line());
         }

@@ -142,9 +142,11 @@ fn php(scope: &Scope<'_>, found: &Versions, settings: &mut Settings, findings: &
 
     for construct in &found.constructs {
         // Omit the class's name, so that all old-style constructors merge into one finding.
-        let is_constructor = construct.description.contains("constructor of");
-        let message =
-            if is_constructor { texts::php_8_does_not_call() } else { construct.description.clone() };
+        let message = if construct.is_constructor {
+            texts::php_8_does_not_call()
+        } else {
+            construct.description.clone()
+        };
 
         let observation = match (construct.removed_in, found.need) {
             (7, Need::Older) => {

@@ -1,6 +1,7 @@
 // Applications: rollout, instances, releases, routes, variables and logs.
 import { useState } from "preact/hooks";
 import { may } from "../api/access";
+import { codeOf } from "../api/coded";
 import { useGet } from "../api/hooks";
 import type { Api, App } from "../api/types";
 import { t } from "../i18n";
@@ -56,7 +57,7 @@ function Rollout({ item, release }: { item: App; release: Api["AppRelease"] }) {
           </li>
         ))}
       </ol>
-      {item.message && !/^release \d+ is \w+$/.test(item.message) && (
+      {item.message && codeOf(item.message)?.code !== "release" && (
         <p class="row">
           <Said text={item.message} />
           <WhyLink route="apps" id={item.id} />

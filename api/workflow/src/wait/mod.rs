@@ -10,6 +10,7 @@ use scp_client::{
     client::{Client, ClientError},
     v1,
 };
+use scp_model::database::fetched::RESTORE_REFUSED;
 use tokio::time::Instant;
 
 pub use self::probe::works;
@@ -67,7 +68,7 @@ async fn await_database(
     let refusal = |database: &v1::Database| {
         let mut messages = database.members.iter().filter_map(|member| member.message.clone());
         let unbuilt = || database.build_failure.clone().filter(|_| database.members.is_empty());
-        messages.find(|message| message.starts_with("the restore is refused")).or_else(unbuilt)
+        messages.find(|message| message.starts_with(RESTORE_REFUSED)).or_else(unbuilt)
     };
 
     if client

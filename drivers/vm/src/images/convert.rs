@@ -411,12 +411,15 @@ impl Job {
 
     /// Builds the error for a rejected source. `error` has the last message of `qemu-img`.
     fn refused(&self, error: &io::Error) -> TakeError {
+        if error.get_ref().is_some_and(|cause| cause.is::<scp_sandbox::SilentFailure>()) {
+            return interrupted("was killed");
+        }
+
         let message: String = error.to_string().chars().filter(|c| !c.is_control()).take(300).collect();
         let message = message.rsplit_once("': ").map_or(&*message, |(_, cause)| cause);
         let name = self.source.name();
         let message = message.trim_start_matches("qemu-img: ");
         let refusal = match self.source {
-            _ if message.contains("said nothing") => return interrupted("was killed"),
             _ if message.contains("truncated") => self.source.truncated(),
             Source::Vhdx if message.contains("check -r all") => Refusal::new(
                 "image_corrupt",

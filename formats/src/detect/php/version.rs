@@ -51,6 +51,8 @@ pub(crate) struct Construct {
     /// The major version that removed the construct: 7 or 8.
     pub removed_in: u8,
     pub description: Text,
+    /// Whether it is a constructor that is named like its class.
+    pub is_constructor: bool,
     /// The called function, or empty if the construct is not a call.
     function: String,
 }
@@ -112,7 +114,15 @@ impl Evidence {
     fn push(&mut self, source: &Source<'_>, offset: usize, removed_in: u8, description: Text) {
         let file = source.file.to_owned();
         let line = source.line(offset);
-        self.constructs.push(Construct { file, line, removed_in, description, function: String::new() });
+        let function = String::new();
+        self.constructs.push(Construct {
+            file,
+            line,
+            removed_in,
+            description,
+            is_constructor: false,
+            function,
+        });
     }
 
     fn add_constructors(&mut self, source: &Source<'_>) {
@@ -127,8 +137,14 @@ impl Evidence {
             if let Some(old) =
                 named(&class[1]).filter(|old| old.get(1).is_none() && named("__construct").is_none())
             {
-                let description = texts::php_does_not_call_constructor(&&class[1]);
-                self.push(source, body.start + old.get_match().start(), 8, description);
+                self.constructs.push(Construct {
+                    file: source.file.to_owned(),
+                    line: source.line(body.start + old.get_match().start()),
+                    removed_in: 8,
+                    description: texts::php_does_not_call_constructor(&&class[1]),
+                    is_constructor: true,
+                    function: String::new(),
+                });
             }
         }
     }
@@ -151,6 +167,7 @@ impl Evidence {
                     line: source.line(offset),
                     removed_in,
                     description: texts::does_not_exist_in_php(&function, &version),
+                    is_constructor: false,
                     function: function.to_owned(),
                 });
             }

@@ -82,6 +82,7 @@ mod tests {
             subject: Subject::City,
             project: None,
             kind: EventKind::SettingsChanged,
+            codes: Default::default(),
         }
     }
 

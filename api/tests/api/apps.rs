@@ -2,17 +2,19 @@
 
 use axum::http::Method;
 use scp_model::{
-    Actor, Command, Report,
+    Actor, Command, Kind, Report, ResourceKey,
     app::{
         InstanceKey, Runtime,
         order::{InstanceFact, InstanceRun, Load},
         settings::AppSupport,
         status::Job,
     },
-    command::{AppStep, StepApp},
+    command::{AppStep, DeleteResource, StepApp},
     database::Engine,
     fact::ReportBatch,
+    message::Codes,
     node::{Evidence, Liveness},
+    texts,
 };
 use serde_json::{Value, json};
 use uuid::Uuid;
@@ -50,7 +52,7 @@ pub fn go_live(city: &FakeCity) {
     let status = || city.cluster.snapshot().apps.statuses.get_min().cloned().expect("an application");
     let ((app, before), node) = (status(), city.cluster.node);
     let take = |step| {
-        let command = Command::StepApp(Box::new(StepApp { app, basis: status().1.revision, step }));
+        let command = Command::StepApp(Box::new(StepApp::new(app, status().1.revision, step)));
         city.cluster.apply_as(Actor::Leader(node), command).result.expect("the step is due");
     };
     take(AppStep::Place { release: before.next.expect("a rollout"), job: Job::Web(0), node });
@@ -58,6 +60,45 @@ pub fn go_live(city: &FakeCity) {
     let key = InstanceKey { app, epoch: *status().1.instances.keys().last().expect("it was placed") };
     report(city, Report::Instance(InstanceFact { key, run: InstanceRun::Healthy(Load::Low) }));
     take(AppStep::Promote);
+}
+
+#[tokio::test]
+async fn a_failed_release_and_its_event_have_the_codes_of_their_cause() {
+    let city = FakeCity::new().await;
+    let runtimes = [(Runtime::Static, "1".into())].into();
+    report(&city, Report::AppSupport(AppSupport { runtimes, ..AppSupport::default() }));
+    push(&city, "member", "shop", json!({})).await.ok();
+
+    let node = city.cluster.node;
+    let status = || city.cluster.snapshot().apps.statuses.get_min().cloned().expect("an application");
+    let (app, pushed) = status();
+    let place = StepApp::new(app, pushed.revision, AppStep::Place { release: 1, job: Job::Web(0), node });
+    let placed = city.cluster.apply_as(Actor::Leader(node), Command::StepApp(Box::new(place)));
+    placed.result.expect("the step is due");
+
+    let why = texts::process_exited(&3);
+    let key = InstanceKey { app, epoch: *status().1.instances.keys().last().expect("it was placed") };
+    let run = InstanceRun::Failed { why: why.clone(), exit_code: Some(3) };
+    report(&city, Report::Codes(why.codes()));
+    report(&city, Report::Instance(InstanceFact { key, run }));
+    report(&city, Report::Codes(Codes::default()));
+
+    let coded = async |target: &str| {
+        let request = city.by("member", Method::GET, target).header("x-scp-messages", "coded");
+        request.send().await.ok()["coded"].clone()
+    };
+    let failure = texts::did_not_start(&"web.0", &why);
+    let of_app = coded("/v1/apps/shop").await;
+
+    // Only the event has the codes once the application is gone.
+    let delete = DeleteResource { key: ResourceKey { kind: Kind::App, id: app } };
+    city.cluster.apply_as(Actor::Local(node), Command::DeleteResource(delete)).result.expect("it is unused");
+    let of_events = coded("/v1/events").await;
+
+    for found in [of_app, of_events] {
+        assert_eq!(found[failure.as_str()]["code"], "did_not_start");
+        assert_eq!(found[why.as_str()], json!({ "code": "process_exited", "parameters": { "status": "3" } }));
+    }
 }
 
 #[tokio::test]

@@ -89,7 +89,7 @@ impl Round<'_> {
             .failure
             .as_ref()
             .filter(|failure| failure.class == FailureClass::Terminal || pace.attempts >= START_TRIES)?;
-        Some(InstanceRun::Failed { why: String::from(&failure.message), exit_code: None })
+        Some(InstanceRun::Failed { why: failure.message.clone(), exit_code: None })
     }
 }
 
@@ -99,7 +99,7 @@ fn clipped(run: InstanceRun) -> InstanceRun {
         InstanceRun::Unhealthy(why) => InstanceRun::Unhealthy(report::message(why).into()),
         InstanceRun::Degraded(why) => InstanceRun::Degraded(report::message(why)),
         InstanceRun::Failed { why, exit_code } => {
-            InstanceRun::Failed { why: report::message(why), exit_code }
+            InstanceRun::Failed { why: report::message(why).into(), exit_code }
         }
         InstanceRun::Starting | InstanceRun::Healthy(_) | InstanceRun::Succeeded => run,
     }

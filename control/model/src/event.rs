@@ -7,8 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Actor, ApiTokenId, Country, DepartmentId, Epoch, FlavorId, ImageId, JoinTokenId, KeypairId, Level, Name,
-    NodeId, ProjectId, ResourceKey, Timestamp, UserId, VmId,
+    NodeId, ProjectId, ResourceKey, Since, Timestamp, UserId, VmId,
     compliance::residency::DataClass,
+    message::Codes,
     node::{Evidence, disk::DiskChange},
     resource::trash::TrashEvent,
     texts,
@@ -28,6 +29,9 @@ pub struct Event {
     /// The project whose users may see the event. If `None`, only the city's operators and auditors may.
     pub project: Option<ProjectId>,
     pub kind: EventKind,
+    /// The codes of the event's [cause](EventKind::cause).
+    #[serde(default, with = "Since::<5>")]
+    pub codes: Codes,
 }
 
 /// The object that an event or other record refers to.
@@ -337,4 +341,20 @@ pub enum EventKind {
     },
     AuthorityReplaced,
     RecoveryCodeUsed,
+}
+
+impl EventKind {
+    /// The sentence in which an agent, the scheduler or the state has explained the event.
+    pub fn cause(&self) -> Option<&str> {
+        if let Self::App(event) = self {
+            return event.cause();
+        }
+        if let Self::VmPhaseChanged { message: Some(why), .. }
+        | Self::ImageReplicaFailed { message: why, .. }
+        | Self::Vm(crate::vm::control::VmEvent::MigrationFailed { why }) = self
+        {
+            return Some(why);
+        }
+        None
+    }
 }

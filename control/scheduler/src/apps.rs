@@ -24,6 +24,7 @@ use scp_model::{
     backoff::Backoff,
     command::{AppStep, CancelTask, StepApp},
     fair::Occupancy,
+    message::Codes,
     texts,
     unit::{Eviction, explain::Obstacle, sandbox::Power},
 };
@@ -70,8 +71,12 @@ const CRON_LATE_MS: u64 = 5 * MINUTE_MS;
 
 pub(crate) fn apps<'a>(round: &Round<'a>, board: &mut Board<'a>, room: usize) -> Vec<Command> {
     let steps = round.state.apps().filter_map(|app| {
-        let step = Plan { round, app }.next_step(board)?;
-        Some(Command::StepApp(Box::new(StepApp { app: app.resource.id, basis: app.status.revision, step })))
+        let mut written = Codes::default();
+        let step = written.record(|| Plan { round, app }.next_step(board))?;
+
+        let codes = round.state.storable_codes(step.cause(), &written);
+        let command = StepApp { app: app.resource.id, basis: app.status.revision, step, codes };
+        Some(Command::StepApp(Box::new(command)))
     });
 
     let overdue = round.state.apps().filter_map(|app| {

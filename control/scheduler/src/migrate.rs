@@ -53,7 +53,7 @@ pub(crate) fn way<'a>(round: &Round<'a>, board: &mut Board<'a>, vm: &'a Vm, is_s
 }
 
 pub(crate) fn begin(vm: &Vm, to: NodeId) -> Command {
-    Command::MigrateVm(MigrateVm { vm: vm.id, step: MigrationStep::Begin { to } })
+    Command::MigrateVm(MigrateVm::new(vm.id, MigrationStep::Begin { to }))
 }
 
 /// Cancels overdue migrations, because a node can hang without being down.
@@ -62,8 +62,10 @@ pub(crate) fn cancel_overdue(round: &Round<'_>) -> Vec<Command> {
     let overdue = round.state.migrations().filter(|(_, migration)| migration.deadline().is_some_and(is_due));
     overdue
         .map(|(vm, migration)| {
-            let step = MigrationStep::Cancel { epoch: migration.epoch, why: texts::took_too_long().into() };
-            Command::MigrateVm(MigrateVm { vm: vm.id, step })
+            let why = texts::took_too_long();
+            let codes = round.state.storable_codes(Some(why.as_str()), &why.codes());
+            let step = MigrationStep::Cancel { epoch: migration.epoch, why: why.into() };
+            Command::MigrateVm(MigrateVm { vm: vm.id, step, codes })
         })
         .collect()
 }

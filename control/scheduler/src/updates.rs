@@ -61,7 +61,7 @@ fn next_app(round: &Round<'_>, is_due: impl Fn(AppRecord<'_>) -> bool) -> Option
     }
 
     let app = outdated().filter(running).find(|app| !has_just_failed(round, *app))?;
-    let step = StepApp { app: app.resource.id, basis: app.status.revision, step: AppStep::Update };
+    let step = StepApp::new(app.resource.id, app.status.revision, AppStep::Update);
     Some(Command::StepApp(Box::new(step)))
 }
 

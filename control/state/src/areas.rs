@@ -20,6 +20,7 @@ use scp_model::{
     },
     database::{DatabaseStatus, Engine},
     image::{Image, Origin},
+    message::Codes,
     node::disk::Disk,
     resource::{annotation::Annotations, label::Labels},
     tenancy::{
@@ -102,6 +103,9 @@ pub struct StorageTables {
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct AppTables {
     pub statuses: OrdMap<ResourceId, Arc<AppStatus>>,
+    /// The codes of each status's [causes](AppStatus::causes). They are a table of their own, because a status can fill a frame
+    /// of a snapshot.
+    pub codes: OrdMap<ResourceId, Codes>,
     /// The node that answers at the router's floating IP. It may have been removed since.
     pub router_node: Option<NodeId>,
     /// The root file systems that the city builds for applications and databases.

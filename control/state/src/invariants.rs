@@ -372,6 +372,8 @@ fn databases_are_sound(state: &State) -> Verdict {
 fn apps_are_sound(state: &State) -> Verdict {
     let known = state.resources_and_trash_of(Kind::App).map(|app| &app.id);
     ensure(known.eq(state.apps.statuses.keys()), || "applications and their statuses do not match".into())?;
+    let codes_have_apps = state.apps.codes.keys().all(|app| state.apps.statuses.contains_key(app));
+    ensure(codes_have_apps, || "codes have outlived their application".into())?;
 
     let missing = state.archives_in_use().into_iter().find(|id| !state.compute.images.contains_key(id));
     ensure(missing.is_none(), || format!("archive {missing:?} is in use and does not exist"))?;

@@ -129,8 +129,12 @@ pub const TOLD_MAX: usize = 100;
 /// Maximum length of a message that a node reports (clipped), or of its reason to run no VMs.
 pub const MESSAGE_BYTES_MAX: usize = 512;
 
-/// Maximum size of the codes in one report of a node (clipped). Enough for dozens of different sentences.
+/// Maximum size of the codes in one report of a node, and of those of one application (clipped). Enough for dozens of different
+/// sentences.
 pub const CODES_BYTES_MAX: usize = 8 << 10;
+
+/// Maximum size of the codes of one cause (clipped): a sentence and one phrase of [`MESSAGE_BYTES_MAX`], each with its parameters.
+pub const CAUSE_CODES_BYTES_MAX: usize = 2 << 10;
 
 /// Maximum number of orphans (VMs that the state does not know) listed for a node. The first ones are kept,
 /// which is enough for a person to see what happened.

@@ -5,9 +5,10 @@
 use std::{collections::BTreeSet, ops::RangeInclusive, str::FromStr};
 
 use scp_model::{
-    DepartmentId, Event, FlavorId, ImageId, KeypairId, Kind, Name, NodeId, ProjectId, PublicKey, ResourceId,
-    ResourceKey, Subject, Timestamp, Unit, UserId, VmId,
+    DepartmentId, Event, FlavorId, ImageId, KeypairId, Kind, Level, Name, NodeId, ProjectId, PublicKey,
+    ResourceId, ResourceKey, Subject, Timestamp, Unit, UserId, VmId,
     image::{Image, Membership, Visibility},
+    message::Codes,
     node::Node,
     resource::Resource,
     tenancy::{ApiToken, CityRole, Department, Keypair, Project, ProjectRole, User},
@@ -19,7 +20,7 @@ use sha2::{Digest as _, Sha256};
 use crate::{
     NameScope, State, Usage,
     feasibility::{self, Room},
-    limits::API_TOKEN_USE_EVERY_MS,
+    limits::{API_TOKEN_USE_EVERY_MS, CAUSE_CODES_BYTES_MAX},
 };
 
 /// The id derived from a node's key: the first eight bytes, big endian, of its SHA-256.
@@ -55,13 +56,22 @@ pub enum Hold {
 }
 
 impl State {
-    /// [Reports](scp_model::message::Codes::report) the codes of the sentences that nodes have sent about their workloads and
-    /// about backup targets.
+    /// [Reports](Codes::report) the codes of the sentences that nodes have sent about their workloads and
+    /// about backup targets, and of the failures of applications. An event has its own codes.
     pub fn report_codes(&self) {
         self.nodes.values().for_each(|node| node.codes.report());
+        self.apps.codes.values().for_each(Codes::report);
 
         let reaches = self.backups.targets.values().flat_map(|target| target.reach.values());
         reaches.filter_map(|reach| reach.fault.as_ref()).for_each(|fault| fault.codes.report());
+    }
+
+    /// The codes of a cause, selected from `known`. There are none below level 5, whose formats have no place for them.
+    pub fn storable_codes(&self, cause: Option<&str>, known: &Codes) -> Codes {
+        if self.level < Level::FIFTH {
+            return Codes::default();
+        }
+        known.of(cause).within(CAUSE_CODES_BYTES_MAX)
     }
 
     /// A copy of the state with its time advanced to `now`. The state's own time advances only with commands.

@@ -270,6 +270,7 @@ fn insert(state: &mut State, row: Row) -> Result<bool, SnapshotError> {
         Row::Database(id, status) => state.storage.databases.insert(id, status).is_none(),
         Row::Engines(node, engines) => state.storage.engines.insert(node, engines).is_none(),
         Row::Disk(node, id, disk) => state.storage.disks.insert((node, id), disk).is_none(),
+        Row::AppCodes(id, codes) => state.apps.codes.insert(id, codes).is_none(),
         Row::App(id, status) => state.apps.statuses.insert(id, Arc::from(status)).is_none(),
         Row::RouterNode(node) => state.apps.router_node.replace(node).is_none(),
         Row::Root(root, built) => state.apps.roots.insert(root, built).is_none(),

@@ -478,16 +478,22 @@ fn state(paths: &Paths) -> io::Result<Option<InstanceRun>> {
 /// Reads an instance's state, given its supervisor's pid. The pid must be looked up before the state is read,
 /// or a supervisor could write its last state and exit in between.
 fn state_with(paths: &Paths, supervisor: Option<rustix::process::Pid>) -> io::Result<Option<InstanceRun>> {
-    match read_json(&paths.state())? {
+    match read_run(&paths.state(), &paths.state_codes())? {
         Some(ended @ (InstanceRun::Succeeded | InstanceRun::Failed { .. })) => Ok(Some(ended)),
-        Some(InstanceRun::Unhealthy(why)) if supervisor.is_some() => {
-            // Ignore errors: without its codes, the sentence only stays English.
-            let codes: Codes = read_json(&paths.state_codes()).ok().flatten().unwrap_or_default();
-            Ok(Some(InstanceRun::Unhealthy(Text::with_codes(why.as_str(), codes.of([why.as_str()])))))
-        }
         run if supervisor.is_some() => Ok(run.or(Some(InstanceRun::Starting))),
-        _ => read_json(&paths.outcome()),
+        _ => read_run(&paths.outcome(), &paths.outcome_codes()),
     }
+}
+
+/// Reads a state that a supervisor has written, with the codes of its cause.
+fn read_run(file: &Path, codes_file: &Path) -> io::Result<Option<InstanceRun>> {
+    let mut run: Option<InstanceRun> = read_json(file)?;
+    if let Some(InstanceRun::Unhealthy(why) | InstanceRun::Failed { why, .. }) = &mut run {
+        // Ignore errors: without its codes, the sentence only stays English.
+        let codes: Codes = read_json(codes_file).ok().flatten().unwrap_or_default();
+        *why = Text::with_codes(why.as_str(), codes.of([why.as_str()]));
+    }
+    Ok(run)
 }
 
 /// The fields of a [`Spec`] that name its archives. The others are not read, because an earlier release may have written the file.

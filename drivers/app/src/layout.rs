@@ -266,7 +266,7 @@ impl Paths {
         self.run.join("state")
     }
 
-    /// The codes of the sentence in the state of an unhealthy instance.
+    /// The codes of the sentence in the state of an unhealthy or failed instance.
     pub(crate) fn state_codes(&self) -> PathBuf {
         self.run.join("state-codes")
     }
@@ -322,6 +322,11 @@ impl Paths {
     /// File with the outcome that a task is given if its supervisor is gone.
     pub(crate) fn outcome(&self) -> PathBuf {
         self.data.join("outcome")
+    }
+
+    /// The codes of the sentence in the outcome of an interrupted task.
+    pub(crate) fn outcome_codes(&self) -> PathBuf {
+        self.data.join("outcome-codes")
     }
 
     /// File that holds the delay before the next restart of an image's entry point.

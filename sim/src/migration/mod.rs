@@ -197,7 +197,7 @@ impl MigrationRig {
             7 => {
                 let epoch = self.vm().migration().map(|migration| migration.epoch).unwrap_or_default();
                 let step = MigrationStep::Cancel { epoch, why: "it was cancelled".into() };
-                self.ask(Command::MigrateVm(MigrateVm { vm: VM, step }));
+                self.ask(Command::MigrateVm(MigrateVm::new(VM, step)));
             }
             8 => {
                 let action = if self.vm().control.is_paused { VmAction::Unpause } else { VmAction::Pause };
@@ -219,7 +219,7 @@ impl MigrationRig {
             0..15 => self.machines.work(node),
             15..20 => self.schedule(),
             20..23 if self.state().migration_target(self.vm()).is_ok() && self.vm().migration().is_none() => {
-                self.ask(Command::MigrateVm(MigrateVm { vm: VM, step: MigrationStep::Begin { to: node } }));
+                self.ask(Command::MigrateVm(MigrateVm::new(VM, MigrationStep::Begin { to: node })));
             }
             23 if self.rng.chance(400) => self.bring_back(),
             _ if self.away == Some(node) => {}

@@ -66,6 +66,6 @@ fn destination(call: &Call, vm: &Vm, wanted: Option<&str>) -> Result<NodeId, Pro
 }
 
 async fn commit(mut call: Call, vm: VmId, step: MigrationStep) -> Answer {
-    call.commit(Command::MigrateVm(MigrateVm { vm, step })).await?;
+    call.commit(Command::MigrateVm(MigrateVm::new(vm, step))).await?;
     call.one(Subject::Vm(vm), &view::vm(&call.state, call.made(call.state.compute.vms.get(&vm))?))
 }

@@ -15,7 +15,7 @@ use scp_model::{
 };
 use scp_state::{State, apps::AppRecord};
 
-use super::{node_reference, stored};
+use super::node_reference;
 use crate::{texts, v1};
 
 pub(super) fn reference(state: &State, kind: Kind, id: ResourceId) -> v1::Reference {
@@ -185,10 +185,7 @@ pub(super) fn standing(state: &State, app: AppRecord<'_>) -> (v1::AppPhase, Opti
     });
 
     let trouble = unhealthy(app).or_else(|| {
-        status
-            .failures
-            .as_ref()
-            .map(|failures| texts::instance_did_not_start(&stored::cause(&failures.why)).into())
+        status.failures.as_ref().map(|failures| texts::instance_did_not_start(&failures.why).into())
     });
     match (app.spec.power, status.next.zip(status.newest())) {
         (Power::Stopped, _) if status.instances.values().any(Instance::is_web) => {
@@ -242,7 +239,7 @@ fn instance(state: &State, epoch: Epoch, instance: &Instance) -> v1::AppInstance
         InstanceRun::Healthy(Load::High) => ("healthy", Some("high"), None),
         InstanceRun::Degraded(why) => ("degraded", None, Some(why.clone())),
         InstanceRun::Unhealthy(why) => ("unhealthy", None, Some(why.into())),
-        InstanceRun::Failed { why, .. } => ("failed", None, Some(stored::cause(why).into())),
+        InstanceRun::Failed { why, .. } => ("failed", None, Some(why.into())),
     };
 
     let addresses = state.port_of_instance(instance).into_iter().flat_map(|(_, port)| &port.addresses);
@@ -282,7 +279,7 @@ fn release_failure(state: &State, app: AppRecord<'_>, why: &str) -> String {
             )
         })
     };
-    with_remedy().unwrap_or_else(|| stored::release_failure(why).into())
+    with_remedy().unwrap_or_else(|| why.to_owned())
 }
 
 fn release(
@@ -329,7 +326,7 @@ pub(crate) fn task(number: u64, task: &Task) -> v1::AppTask {
         TaskPhase::Pending => ("pending", None, None),
         TaskPhase::Running => ("running", None, None),
         TaskPhase::Succeeded => ("succeeded", None, Some(0)),
-        TaskPhase::Failed { why, exit_code } => ("failed", Some(stored::cause(why).into()), *exit_code),
+        TaskPhase::Failed { why, exit_code } => ("failed", Some(why.clone()), *exit_code),
     };
 
     v1::AppTask {

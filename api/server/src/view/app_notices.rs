@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use super::{
     Names,
     app::{degraded, healthy, why_unavailable},
-    node_reference, stored,
+    node_reference,
     verdict::certificate_replacement,
     warnings::{WARNINGS_EACH, Warnings},
 };
@@ -46,24 +46,21 @@ pub(super) fn sentence(state: &State, subject: &Text, event: &AppEvent) -> Text 
         AppEvent::ReleaseCreated { release } => texts::event_has_new_release(subject, release),
         AppEvent::ReleaseLive { release } => texts::event_serves_release(subject, release),
         AppEvent::ReleaseFailed { release, why } => {
-            texts::event_could_not_roll_out_release(subject, release, &stored::release_failure(why))
+            texts::event_could_not_roll_out_release(subject, release, why)
         }
         AppEvent::InstancePlaced { job, release, node } => {
             terms::event_starts_release_on_node(subject, &job.label(), release, &name(*node))
         }
-        AppEvent::InstanceUnhealthy { job, node, why } => texts::event_has_unhealthy_instance_on_node(
-            subject,
-            &job.label(),
-            &name(*node),
-            &stored::cause(why),
-        ),
+        AppEvent::InstanceUnhealthy { job, node, why } => {
+            texts::event_has_unhealthy_instance_on_node(subject, &job.label(), &name(*node), why)
+        }
         AppEvent::InstanceFailed { job, node, why } => {
-            terms::event_lost_on_node(subject, &job.label(), &name(*node), &stored::cause(why))
+            terms::event_lost_on_node(subject, &job.label(), &name(*node), why)
         }
         AppEvent::TaskCreated { task } => texts::event_has_new_task(subject, task),
         AppEvent::TaskEnded { task, failure: None } => texts::event_has_finished_task(subject, task),
         AppEvent::TaskEnded { task, failure: Some(why) } => {
-            texts::event_could_not_finish_task(subject, task, &stored::cause(why))
+            texts::event_could_not_finish_task(subject, task, why)
         }
         AppEvent::Scaled { instances } => texts::event_scales_to_instances_because_load(subject, instances),
     }

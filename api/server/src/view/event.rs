@@ -12,10 +12,12 @@ use scp_model::{
 use scp_state::State;
 use serde_json::{Map, Value, json};
 
-use super::{app_notices, node_reference, stored, trash, vm_phase};
+use super::{app_notices, node_reference, trash, vm_phase};
 use crate::{texts, v1};
 
 pub(crate) fn event(state: &State, event: &Event) -> v1::Event {
+    event.codes.report();
+
     let details = match details(state, &event.kind) {
         Value::Object(details) => details,
         _ => Map::new(),
@@ -317,7 +319,7 @@ fn down_sentence(subject: &Text, evidence: &Evidence) -> Text {
 fn phase_sentence(name: &str, phase: VmPhase, message: Option<&str>) -> Text {
     let word = json!(vm_phase(phase));
     let is_in_phase = terms::vm(&name, &word.as_str().unwrap_or_default());
-    match message.map(stored::cause) {
+    match message {
         Some(why) if phase == VmPhase::Crashed => terms::vm_is_crashed(&name, &why),
         Some(why) => is_in_phase.colon(&why),
         None => is_in_phase,

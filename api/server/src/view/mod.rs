@@ -39,7 +39,6 @@ mod server_health;
 pub(crate) mod services;
 mod status;
 mod storage;
-mod stored;
 mod tenancy;
 pub(crate) mod theft;
 mod trash;

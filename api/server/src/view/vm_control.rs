@@ -63,9 +63,7 @@ pub(super) fn event_sentence(subject: &Text, event: &VmEvent) -> Text {
         VmEvent::MigrationStarted { to } => texts::event_being_migrated_to(subject, to),
         VmEvent::Migrated { from: Some(from), to } => texts::event_has_moved_live_from_to(subject, from, to),
         VmEvent::Migrated { from: None, to } => texts::event_has_moved_live_to(subject, to),
-        VmEvent::MigrationFailed { why } => {
-            texts::event_has_not_moved_live(subject, &super::stored::cause(why))
-        }
+        VmEvent::MigrationFailed { why } => texts::event_has_not_moved_live(subject, why),
     }
 }
 

@@ -129,7 +129,7 @@ pub enum InstanceRun {
     Succeeded,
     /// A build or task has failed, or a web instance did not become healthy. It is not started again.
     Failed {
-        why: String,
+        why: Text,
         exit_code: Option<i32>,
     },
     /// One of the web instance's services has failed, for the given reason. The instance still gets requests.

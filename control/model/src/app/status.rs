@@ -55,6 +55,27 @@ impl AppStatus {
         })
     }
 
+    /// Why releases, tasks and instances have failed.
+    pub fn causes(&self) -> Vec<&str> {
+        let mut causes: Vec<&str> = self.failures.iter().map(|failures| failures.why.as_str()).collect();
+        for release in self.releases.values() {
+            if let ReleasePhase::Failed(why) = &release.phase {
+                causes.push(why);
+            }
+        }
+        for task in self.tasks.values() {
+            if let TaskPhase::Failed { why, .. } = &task.phase {
+                causes.push(why);
+            }
+        }
+        for instance in self.instances.values() {
+            if let InstanceRun::Failed { why, .. } = &instance.run {
+                causes.push(why);
+            }
+        }
+        causes
+    }
+
     /// The newest release, which matches the application's current template.
     pub fn newest(&self) -> Option<&Release> {
         self.releases.get(&self.next.or(self.live)?)
@@ -257,4 +278,20 @@ pub enum AppEvent {
     TaskCreated { task: u64 },
     TaskEnded { task: u64, failure: Option<String> },
     Scaled { instances: u8 },
+}
+
+impl AppEvent {
+    pub fn cause(&self) -> Option<&str> {
+        match self {
+            Self::ReleaseFailed { why, .. }
+            | Self::InstanceUnhealthy { why, .. }
+            | Self::InstanceFailed { why, .. } => Some(why),
+            Self::TaskEnded { failure, .. } => failure.as_deref(),
+            Self::ReleaseCreated { .. }
+            | Self::ReleaseLive { .. }
+            | Self::InstancePlaced { .. }
+            | Self::TaskCreated { .. }
+            | Self::Scaled { .. } => None,
+        }
+    }
 }

@@ -11,6 +11,7 @@ use crate::{
         status::Job,
     },
     image::{ImageContent, Visibility},
+    message::Codes,
 };
 
 /// Stores a package or a runtime's root file system. Proposed by the node that has the bytes on disk.
@@ -38,6 +39,16 @@ pub struct StepApp {
     pub app: ResourceId,
     pub basis: u64,
     pub step: AppStep,
+    /// The codes of the step's `why`.
+    #[serde(default, with = "Since::<5>")]
+    pub codes: Codes,
+}
+
+impl StepApp {
+    /// A step without codes.
+    pub fn new(app: ResourceId, basis: u64, step: AppStep) -> Self {
+        Self { app, basis, step, codes: Codes::default() }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -72,6 +83,21 @@ pub enum AppStep {
     /// Creates a release that differs from the live release only in a newer root file system. Refused during
     /// a rollout.
     Update,
+}
+
+impl AppStep {
+    pub fn cause(&self) -> Option<&str> {
+        match self {
+            Self::Abandon { why, .. } | Self::FailRollout { why } => Some(why),
+            Self::Place { .. }
+            | Self::Drain(_)
+            | Self::Remove(_)
+            | Self::Promote
+            | Self::Scale(_)
+            | Self::RunCron { .. }
+            | Self::Update => None,
+        }
+    }
 }
 
 /// Runs a command once, with the live release.

@@ -43,6 +43,10 @@ impl Codes {
         self.0.insert(english, message);
     }
 
+    pub fn merge(&mut self, other: Self) {
+        self.0.extend(other.0);
+    }
+
     /// The entries of `sentences` and of their phrases, and no others.
     pub fn of<'a>(&'a self, sentences: impl IntoIterator<Item = &'a str>) -> Self {
         let mut found = Self::default();

@@ -1,5 +1,4 @@
-//! Causes that the state stores as English, in events, releases and tasks. The API words them again for their codes, so a
-//! cause that was stored before its entry was reworded stays English.
+//! Causes that agents, supervisors and the scheduler report, and that the state stores in events, releases and tasks.
 
 crate::catalogue! {
     vm_waits_for_log() = "waits until the node has caught up with the Raft log";

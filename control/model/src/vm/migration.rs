@@ -13,7 +13,7 @@ use std::{collections::BTreeSet, net::SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Epoch, NodeId, ResourceId, Resources, Timestamp, VmId, op::EnsureVm};
+use crate::{Epoch, NodeId, ResourceId, Resources, Since, Timestamp, VmId, message::Codes, op::EnsureVm};
 
 /// How long the destination node has to prepare for a migration, in milliseconds. It may have to fetch the
 /// image in the VM's CD drive.
@@ -79,6 +79,16 @@ impl Migration {
 pub struct MigrateVm {
     pub vm: VmId,
     pub step: MigrationStep,
+    /// The codes of the step's `why`.
+    #[serde(default, with = "Since::<5>")]
+    pub codes: Codes,
+}
+
+impl MigrateVm {
+    /// A step without codes.
+    pub fn new(vm: VmId, step: MigrationStep) -> Self {
+        Self { vm, step, codes: Codes::default() }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

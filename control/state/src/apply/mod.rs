@@ -49,8 +49,11 @@ mod tenancy;
 mod vm;
 mod volume;
 
+use std::collections::BTreeSet;
+
 use scp_model::{
-    Actor, Answer, Command, Event, EventKind, Level, ProjectId, Proposal, Rejection, Subject, Timestamp,
+    Actor, Answer, Command, Event, EventKind, Level, ProjectId, Proposal, Rejection, ResourceId, Subject,
+    Text, Timestamp, message::Codes,
 };
 
 pub use self::vm::connect::{default_group, derived_id, root_volume_id};
@@ -87,11 +90,24 @@ struct Change<'a> {
     /// The actor with its address and API token.
     requester: Actor,
     events: Vec<Event>,
+    /// The codes of the causes that the command may store. They come from the command or the state, and never from a
+    /// [recording](Codes::record), which differs between servers.
+    codes: Codes,
+    /// The applications whose causes may have changed.
+    changed_apps: BTreeSet<ResourceId>,
 }
 
 impl<'a> Change<'a> {
     fn new(state: &'a mut State, index: u64, requester: Actor) -> Self {
-        Self { state, index, actor: requester.without_address(), requester, events: Vec::new() }
+        Self {
+            state,
+            index,
+            actor: requester.without_address(),
+            requester,
+            events: Vec::new(),
+            codes: Codes::default(),
+            changed_apps: BTreeSet::new(),
+        }
     }
 
     fn now(&self) -> Timestamp {
@@ -110,6 +126,13 @@ impl<'a> Change<'a> {
         made
     }
 
+    /// Takes the codes of a cause that the state has worded itself, and returns the sentence to store.
+    fn note_cause(&mut self, why: impl Into<Text>) -> String {
+        let why: Text = why.into();
+        self.codes.merge(why.codes());
+        why.into()
+    }
+
     fn tell_projects(&mut self, kind: &EventKind) {
         for project in self.state.tenancy.projects.keys().copied().collect::<Vec<_>>() {
             self.event(Subject::Project(project), Some(project), kind.clone());
@@ -121,7 +144,8 @@ impl<'a> Change<'a> {
         let index = self.index;
         let time = self.state.time;
         let actor = self.actor;
-        self.events.push(Event { sequence, index, time, actor, subject, project, kind });
+        let codes = self.state.storable_codes(kind.cause(), &self.codes);
+        self.events.push(Event { sequence, index, time, actor, subject, project, kind, codes });
     }
 }
 
@@ -169,6 +193,7 @@ impl State {
         change.advance_erasures();
         if result.is_ok() {
             change.settle_migrations();
+            change.settle_app_codes();
             if let Some(changes) = rerouting {
                 change.tell_projects(&EventKind::Rerouted { changes });
             }
@@ -304,6 +329,7 @@ mod tests {
                 subject: Subject::City,
                 project: None,
                 kind: EventKind::SettingsChanged,
+                codes: Codes::default(),
             };
             state.publish(&[event]);
         }

@@ -31,8 +31,17 @@ use crate::{
 
 impl Effect for ReportBatch {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
-        change.state.known_node(self.node)?;
+        let known_codes = change.state.known_node(self.node)?.codes.clone();
         at_most("reports in one batch", self.reports.len(), REPORTS_MAX)?;
+
+        // The codes may follow the reports that need them, and a node does not repeat those that the state has.
+        change.codes = known_codes;
+        for report in &self.reports {
+            if let Report::Codes(codes) = report {
+                change.codes = codes.within(CODES_BYTES_MAX);
+            }
+        }
+
         if scp_mutant::on("report-order") {
             let mut reports: Vec<&Report> = self.reports.iter().collect();
             // Seeded bug: apply the reports in hash order, which differs from process to process.

@@ -17,6 +17,7 @@ use scp_model::{
     database::{DatabaseStatus, Engine},
     encryption::keys::{Dealing, ProjectKey},
     image::{Image, Origin, ReplicaStatus},
+    message::Codes,
     node::{Node, disk::Disk},
     operation::Operation,
     resource::{Resource, annotation::Annotations, label::Labels},
@@ -109,6 +110,7 @@ pub(super) enum Row {
     PinnedKey(ResourceId, u64),
     LeftFolder(ResourceId),
     FailedLogins(String, FailedLogins),
+    AppCodes(ResourceId, Codes),
 }
 
 /// The eviction of a VM, in the format of the first level.
@@ -188,6 +190,7 @@ pub(super) enum RowOf<'a> {
     PinnedKey(ResourceId, u64),
     LeftFolder(ResourceId),
     FailedLogins(&'a str, FailedLogins),
+    AppCodes(ResourceId, &'a Codes),
 }
 
 /// The parts of the state that exist only once.

@@ -26,7 +26,7 @@ pub(super) fn rows(state: &State) -> impl Iterator<Item = RowOf<'_>> {
     let quotas = state.tenancy.resource_quotas.iter();
     let known_from =
         (state.residency.holdings_known_from > Timestamp(0)).then_some(state.residency.holdings_known_from);
-    let tables: [Rows<'_>; 42] = [
+    let tables: [Rows<'_>; 43] = [
         Box::new(std::iter::once(RowOf::Head(Box::new(head)))),
         Box::new(level.into_iter()),
         Box::new(state.city.iter().map(RowOf::City)),
@@ -50,6 +50,7 @@ pub(super) fn rows(state: &State) -> impl Iterator<Item = RowOf<'_>> {
         Box::new(state.storage.engines.iter().map(|(id, engines)| RowOf::Engines(*id, engines))),
         Box::new(state.storage.disks.iter().map(|((node, id), disk)| RowOf::Disk(*node, *id, disk))),
         Box::new(state.apps.statuses.iter().map(|(id, status)| RowOf::App(*id, status))),
+        Box::new(state.apps.codes.iter().map(|(id, codes)| RowOf::AppCodes(*id, codes))),
         Box::new(state.apps.router_node.map(RowOf::RouterNode).into_iter()),
         Box::new(state.apps.roots.iter().map(|(root, built)| RowOf::Root(root, built))),
         Box::new(state.operations.all().map(|operation| RowOf::Operation(operation))),

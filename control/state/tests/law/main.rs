@@ -5,6 +5,7 @@ mod app_data;
 mod audit;
 mod backup_targets;
 mod begin_again;
+mod causes;
 mod extremes;
 mod formats;
 mod golden;

@@ -48,6 +48,7 @@ use scp_model::{
         CODE_DIR,
         order::{InstanceRun, Work},
     },
+    texts,
 };
 use tokio::{
     signal::unix::{SignalKind, signal},
@@ -55,12 +56,7 @@ use tokio::{
     time::{Instant, sleep, sleep_until},
 };
 
-use self::{
-    net::Network,
-    persistent::Syncer,
-    sandbox::{Exit, Sandbox},
-    tls::Identity,
-};
+use self::{net::Network, persistent::Syncer, sandbox::Sandbox, tls::Identity};
 use crate::{
     filesystem::{self, Filesystem},
     job::{Job, Transfer},
@@ -146,7 +142,7 @@ async fn supervise(instance: &Arc<Instance>) -> io::Result<()> {
     if instance.spec.order.work == Work::Stage {
         tokio::select! {
             staged = stage(instance) => {
-                instance.finish(staged.map_or_else(|error| failed(error.to_string()), |()| InstanceRun::Succeeded))?;
+                instance.finish(staged.map_or_else(|error| failed(Text::of(&error)), |()| InstanceRun::Succeeded))?;
             }
             _ = terminate.recv() => return Ok(()),
         }
@@ -159,9 +155,9 @@ async fn supervise(instance: &Arc<Instance>) -> io::Result<()> {
     };
 
     let mut ended = match &prepared {
-        Err(error) => Some(failed(error.to_string())),
+        Err(error) => Some(failed(Text::of(&error))),
         Ok(prepared) => tokio::select! {
-            ended = work(instance, prepared) => Some(ended.unwrap_or_else(|error| failed(error.to_string()))),
+            ended = work(instance, prepared) => Some(ended.unwrap_or_else(|error| failed(Text::of(&error)))),
             why = broken(instance, prepared) => {
                 instance.log.note(&why);
                 None
@@ -181,7 +177,7 @@ async fn supervise(instance: &Arc<Instance>) -> io::Result<()> {
         if let Some(syncer) = &prepared.syncer
             && let Err(error) = syncer.sync().await
         {
-            ended = ended.map(|_| failed(error.to_string()));
+            ended = ended.map(|_| failed(Text::of(&error)));
         }
     }
 
@@ -195,7 +191,7 @@ async fn supervise(instance: &Arc<Instance>) -> io::Result<()> {
     filesystem::release(&instance.paths).await
 }
 
-fn failed(why: String) -> InstanceRun {
+fn failed(why: Text) -> InstanceRun {
     InstanceRun::Failed { why, exit_code: None }
 }
 
@@ -294,13 +290,13 @@ async fn work(instance: &Arc<Instance>, prepared: &Prepared) -> io::Result<Insta
         Work::Terminal { .. } => terminal::serve(instance, prepared).await?,
         Work::Stage => unreachable!("staging needs no sandbox"),
     };
-    Ok(outcome(&exit, "the command"))
+    Ok(outcome(exit.code, exit.cause("the command", texts::task_exited)))
 }
 
-fn outcome(exit: &Exit, subject: &str) -> InstanceRun {
-    match exit.code {
+fn outcome(exit_code: i32, why: Text) -> InstanceRun {
+    match exit_code {
         0 => InstanceRun::Succeeded,
-        code => InstanceRun::Failed { why: format!("{subject} {}", exit.description), exit_code: Some(code) },
+        code => InstanceRun::Failed { why, exit_code: Some(code) },
     }
 }
 
@@ -315,7 +311,7 @@ async fn build(instance: &Instance, prepared: &Prepared) -> io::Result<InstanceR
 
     if exit.code != 0 && spec.order.program.is_pulled() {
         let why = runtime::build::pull_failure(&prepared.sandbox.root());
-        return Ok(InstanceRun::Failed { why, exit_code: Some(exit.code) });
+        return Ok(InstanceRun::Failed { why: why.into(), exit_code: Some(exit.code) });
     }
 
     if exit.code == 0 {
@@ -332,7 +328,7 @@ async fn build(instance: &Instance, prepared: &Prepared) -> io::Result<InstanceR
         pack.await.context("cannot pack the build's result")?;
     }
 
-    Ok(outcome(&exit, "the build"))
+    Ok(outcome(exit.code, exit.cause("the build", texts::build_exited)))
 }
 
 /// Waits until the instance is so broken that it must be replaced, and returns the reason.
@@ -380,26 +376,30 @@ impl Instance {
         fs::rename(temporary, self.paths.state())
     }
 
-    /// The state of an unhealthy instance, without its secrets. Also leaves the codes of `why` for the driver.
     fn unhealthy(&self, why: &Text) -> InstanceRun {
+        InstanceRun::Unhealthy(self.reportable(why, &self.paths.state_codes()))
+    }
+
+    /// A cause without the instance's secrets. Also leaves its codes in `codes_file`, for the driver.
+    fn reportable(&self, why: &Text, codes_file: &Path) -> Text {
         let masked = self.log.mask(why);
         if let Ok(codes) = serde_json::to_vec(&why.codes().of([masked.as_str()])) {
             // Ignore errors: without its codes, the sentence only stays English.
-            let _ = fs::write(self.paths.state_codes(), codes);
+            let _ = fs::write(codes_file, codes);
         }
-        InstanceRun::Unhealthy(masked.into())
+        masked.into()
     }
 
     /// Records durably that a task or terminal has started. The driver then never treats it as absent, so it does not run twice.
     fn record_start(&self) -> io::Result<()> {
-        let why = scp_model::texts::task_interrupted();
-        replace(&self.paths.outcome(), &serde_json::to_vec(&failed(why.into()))?)?;
+        let why = self.reportable(&texts::task_interrupted(), &self.paths.outcome_codes());
+        replace(&self.paths.outcome(), &serde_json::to_vec(&failed(why))?)?;
         self.paths.data.ancestors().skip(1).take(3).try_for_each(sync_dir)
     }
 
     fn finish(&self, mut ended: InstanceRun) -> io::Result<()> {
         if let InstanceRun::Failed { why, .. } = &mut ended {
-            *why = self.log.mask(why);
+            *why = self.reportable(why, &self.paths.state_codes());
             self.log.note(&format!("failed: {why}"));
         } else {
             self.log.note("exited with status 0");

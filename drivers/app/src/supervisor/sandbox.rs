@@ -19,6 +19,7 @@ use rustix::{
         waitpid,
     },
 };
+use scp_model::Text;
 use scp_sandbox::{Bind, Custom, Group, Process, ProcessOutput};
 use tokio::{
     net::unix::pipe,
@@ -58,8 +59,18 @@ pub(super) struct Running<'a> {
 pub(super) struct Exit {
     /// Exit code as a shell reports it: 128 and above for a signal.
     pub(super) code: i32,
-    /// Description as the predicate of a sentence, such as `exited with status 3`.
-    pub(super) description: String,
+    /// What the code alone does not show, as the predicate of a sentence, such as `was killed by signal 9`.
+    description: Option<String>,
+}
+
+impl Exit {
+    /// Why `subject` has ended. `exited` words an ordinary exit from its status.
+    pub(super) fn cause(&self, subject: &str, exited: fn(&dyn std::fmt::Display) -> Text) -> Text {
+        match &self.description {
+            Some(description) => format!("{subject} {description}").into(),
+            None => exited(&self.code),
+        }
+    }
 }
 
 /// Returns a pidfd, which becomes readable when the process exits. It is wrapped as a `pipe::Receiver`,
@@ -268,10 +279,10 @@ impl Running<'_> {
         let code =
             status.and_then(WaitStatus::exit_status).or(signal.map(|signal| 128 + signal)).unwrap_or(255);
         let description = match signal {
-            _ if code != 0 && self.ran_out_of_memory() => self.sandbox.instance.out_of_memory(),
-            Some(signal) => format!("was killed by signal {signal}"),
-            None if code == 127 => "exited with status 127: a command was not found".into(),
-            None => format!("exited with status {code}"),
+            _ if code != 0 && self.ran_out_of_memory() => Some(self.sandbox.instance.out_of_memory()),
+            Some(signal) => Some(format!("was killed by signal {signal}")),
+            None if code == 127 => Some("exited with status 127: a command was not found".into()),
+            None => None,
         };
         Exit { code, description }
     }

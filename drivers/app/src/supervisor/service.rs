@@ -9,6 +9,7 @@ use scp_model::{
         order::{EnsureInstance, InstanceRun, Load},
         service::{ARGUMENT_PREFIX, STOP_GRACE_S, Service},
     },
+    texts,
 };
 use tokio::time::{Instant, sleep, timeout};
 
@@ -57,7 +58,7 @@ async fn run(instance: &Instance, prepared: &Prepared) -> io::Result<InstanceRun
     let mut running = prepared.sandbox.start(&prepared.launch.process).await?;
     instance.report(&InstanceRun::Starting)?;
     tokio::select! {
-        exit = running.exit() => Ok(outcome(&exit, "the process")),
+        exit = running.exit() => Ok(outcome(exit.code, exit.cause("the process", texts::process_exited))),
         never = watch(instance, prepared) => match never {},
     }
 }

@@ -71,7 +71,7 @@ pub(super) async fn serve(instance: &Instance, prepared: &Prepared) -> io::Resul
         };
 
         if !instance.spec.order.waits_for_services {
-            return Ok(InstanceRun::Failed { why: why.into(), exit_code });
+            return Ok(InstanceRun::Failed { why, exit_code });
         }
 
         watch.end_and_pause(&why, &mut backoff).await;
@@ -87,9 +87,7 @@ pub(super) async fn serve(instance: &Instance, prepared: &Prepared) -> io::Resul
 }
 
 fn process_ended(exit: &Exit) -> Text {
-    let english = format!("the process {}", exit.description);
-    let plain_exit = texts::process_exited(&exit.code);
-    if plain_exit == english { plain_exit } else { english.into() }
+    exit.cause("the process", texts::process_exited)
 }
 
 async fn before<T>(deadline: impl Future<Output = ()>, work: impl Future<Output = T>) -> Result<T, ()> {

@@ -44,7 +44,11 @@ async fn a_task_reports_its_exit_status_and_sees_nothing_of_the_node() {
     assert_eq!(node.log(&task), expected);
 
     let failed = InstanceRun::Failed { why: "the command exited with status 3".into(), exit_code: Some(3) };
-    assert_eq!(node.run(&node.task(&app, "exit 3")).await, failed);
+    let run = node.run(&node.task(&app, "exit 3")).await;
+    assert_eq!(run, failed);
+
+    let codes = scp_model::texts::task_exited(&3).codes();
+    assert!(matches!(run, InstanceRun::Failed { why, .. } if why.codes() == codes));
 }
 
 async fn a_task_never_runs_twice_and_a_web_instance_is_absent_after_a_reboot() {
@@ -61,7 +65,8 @@ async fn a_task_never_runs_twice_and_a_web_instance_is_absent_after_a_reboot() {
     }
     until("the instance to be absent", async || node.state(&web).is_none().then_some(())).await;
     until("its sandbox to end", async || (web.get("/").await == " 000").then_some(())).await;
-    let is_interrupted = |run| matches!(run, InstanceRun::Failed { why, .. } if why.contains("interrupted"));
+    let codes = scp_model::texts::task_interrupted().codes();
+    let is_interrupted = |run| matches!(run, InstanceRun::Failed { why, .. } if why.codes() == codes);
     until("the task to fail", async || is_interrupted(node.state(&task)?).then_some(())).await;
 
     // Simulate a reboot: no process, mount or file in /run is left.

@@ -202,7 +202,7 @@ impl Node {
     /// Runs an instance that must fail, and returns the reason.
     pub async fn failure(&self, app: &App) -> String {
         match self.run(app).await {
-            InstanceRun::Failed { why, .. } => why,
+            InstanceRun::Failed { why, .. } => why.into(),
             other => panic!("{other:?}"),
         }
     }

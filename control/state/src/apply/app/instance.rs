@@ -163,7 +163,7 @@ impl Change<'_> {
             let count = status.failures.as_ref().map_or(1, |failures| failures.count.saturating_add(1));
             status.failures = Some(Failures { count, node, why: why.clone() });
             let instance = status.instances.get_mut(&key.epoch).expect(KNOWN);
-            instance.run = InstanceRun::Failed { why: why.clone(), exit_code };
+            instance.run = InstanceRun::Failed { why: why.as_str().into(), exit_code };
             instance.since = now;
             return self.app_event(key.app, AppEvent::InstanceFailed { job, node, why });
         }
@@ -222,6 +222,7 @@ impl Change<'_> {
 
     fn set_run(&mut self, key: InstanceKey, run: InstanceRun) {
         let now = self.now();
+        self.changed_apps.insert(key.app);
         let status = Arc::make_mut(self.state.apps.statuses.get_mut(&key.app).expect(KNOWN));
         let instance = status.instances.get_mut(&key.epoch).expect(KNOWN);
         if instance.run == InstanceRun::Starting

@@ -10,10 +10,10 @@ mod instance;
 mod logins;
 mod step;
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, mem, sync::Arc};
 
 use scp_model::{
-    Epoch, EventKind, Kind, Name, Rejection, ResourceId, ResourceKey, Subject, Timestamp,
+    Epoch, EventKind, Kind, Level, Name, Rejection, ResourceId, ResourceKey, Subject, Text, Timestamp,
     app::{
         App, InstanceKey, Scale, Template,
         status::{AppEvent, AppStatus, Release, ReleasePhase, Task, TaskPhase},
@@ -28,7 +28,7 @@ use super::{
     Change, Effect, Verdict,
     check::{bytes_within, invalid, room_for},
 };
-use crate::limits::{COMMAND_BYTES_MAX, RELEASES_KEPT, TASKS_ACTIVE_MAX, TASKS_KEPT};
+use crate::limits::{CODES_BYTES_MAX, COMMAND_BYTES_MAX, RELEASES_KEPT, TASKS_ACTIVE_MAX, TASKS_KEPT};
 
 pub(super) const KNOWN: &str = "an application that changes is known";
 
@@ -97,9 +97,34 @@ impl Change<'_> {
     /// Returns the application's status for modification, and starts a new revision so that earlier scheduler
     /// plans become stale.
     pub(super) fn app_status(&mut self, id: ResourceId) -> &mut AppStatus {
+        self.changed_apps.insert(id);
         let status = Arc::make_mut(self.state.apps.statuses.entry(id).or_default());
         status.revision = self.index;
         status
+    }
+
+    /// Stores the codes of the changed applications' new causes, and drops those of the causes that are gone.
+    pub(super) fn settle_app_codes(&mut self) {
+        if self.state.level < Level::FIFTH {
+            return;
+        }
+
+        for id in mem::take(&mut self.changed_apps) {
+            let Some(status) = self.state.apps.statuses.get(&id) else { continue };
+            let stored = self.state.apps.codes.get(&id).cloned().unwrap_or_default();
+            let mut known = stored.clone();
+            known.merge(self.codes.clone());
+
+            let codes = known.of(status.causes()).within(CODES_BYTES_MAX);
+            if codes == stored {
+                continue;
+            }
+            if codes.is_empty() {
+                self.state.apps.codes.remove(&id);
+            } else {
+                self.state.apps.codes.insert(id, codes);
+            }
+        }
     }
 
     /// Handles a new application, or a change of its spec.
@@ -205,8 +230,8 @@ impl Change<'_> {
     }
 
     /// Marks a release as failed, if it is being rolled out.
-    pub(super) fn fail_release(&mut self, id: ResourceId, number: u64, why: impl Into<String>) {
-        let why: String = why.into();
+    pub(super) fn fail_release(&mut self, id: ResourceId, number: u64, why: impl Into<Text>) {
+        let why = self.note_cause(why);
         let status = self.app_status(id);
         if status.next.take_if(|next| *next == number).is_none() {
             return;
@@ -301,6 +326,7 @@ impl Change<'_> {
     pub(super) fn end_app(&mut self, id: ResourceId) {
         self.remove_instances(id);
         self.state.apps.statuses.remove(&id);
+        self.state.apps.codes.remove(&id);
     }
 
     /// Fails the work that was waiting or running when the city's backup was made, because it may have run
@@ -313,6 +339,7 @@ impl Change<'_> {
             status.tasks.keys().for_each(|number| self.fail_task(id, *number, WHY, None));
             status.next.into_iter().for_each(|number| self.fail_release(id, number, WHY));
         }
+        self.settle_app_codes();
     }
 
     fn remove_instances(&mut self, app: ResourceId) {

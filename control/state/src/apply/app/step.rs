@@ -40,6 +40,7 @@ impl Effect for StepApp {
 
         let key = |epoch: Epoch| InstanceKey { app: id, epoch };
         let now = change.now();
+        change.codes = self.codes.clone();
         match &self.step {
             AppStep::Place { release, job, node } => change.place_instance(id, *release, *job, *node),
             AppStep::Drain(epoch) => {

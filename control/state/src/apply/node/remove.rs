@@ -57,7 +57,10 @@ impl Effect for RemoveNode {
                 Unit::Replica(volume) => change.drop_replica(volume, self.node),
                 Unit::Head(volume) => change.settle_head(volume),
                 Unit::Member(database) => change.lose_member(database, self.node),
-                Unit::Instance(key) => change.abandon_instance(key, &texts::server_removed()),
+                Unit::Instance(key) => {
+                    let why = change.note_cause(texts::server_removed());
+                    change.abandon_instance(key, &why);
+                }
             }
         }
         let evicted: Vec<Unit> = change.state.evictions_on(self.node).map(|eviction| eviction.unit).collect();

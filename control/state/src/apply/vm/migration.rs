@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 
 use scp_model::{
-    Epoch, NodeId, ResourceId, Resources, Unit, VmId,
+    Epoch, NodeId, ResourceId, Resources, Text, Unit, VmId,
     compliance::holding::Holding,
     node::processor::{GuestCpu, NAMES_MAX, Processor},
     texts,
@@ -41,6 +41,7 @@ impl Effect for MigrateVm {
                 if vm.migration().is_none_or(|migration| migration.epoch != *epoch) {
                     return Err(wrong_state(&vm, "not being copied to another server"));
                 }
+                change.codes = self.codes.clone();
                 change.fail_migration(vm.id, why);
                 Ok(())
             }
@@ -132,6 +133,7 @@ impl Change<'_> {
             .migrations()
             .filter_map(|(vm, migration)| Some((vm.id, broken_premise(state, vm, migration)?)));
         for (vm, why) in broken.collect::<Vec<_>>() {
+            let why = self.note_cause(why);
             self.fail_migration(vm, &why);
         }
     }
@@ -163,7 +165,9 @@ impl Change<'_> {
                 self.hand_over(&vm, migration, closed);
             }
             MigrationReport::Failed(why) if node == migration.from || node == migration.to => {
-                self.fail_migration(id, &format!("{}: {why}", self.node_name(node)));
+                let on_node = texts::explanation(&self.node_name(node), why);
+                let why = self.note_cause(on_node);
+                self.fail_migration(id, &why);
             }
             MigrationReport::Ready | MigrationReport::HandOver { .. } | MigrationReport::Failed(_) => {}
         }
@@ -237,7 +241,7 @@ impl Change<'_> {
 }
 
 /// Why a migration cannot be handed over any more.
-fn broken_premise(state: &State, vm: &Vm, migration: &Migration) -> Option<String> {
+fn broken_premise(state: &State, vm: &Vm, migration: &Migration) -> Option<Text> {
     let (from, to) = state.nodes.get(&migration.from).zip(state.nodes.get(&migration.to))?;
     // The volume heads that wait on the destination have the migration's epoch. If a volume has got a newer
     // head since, its replicas would refuse the waiting one.
@@ -247,7 +251,7 @@ fn broken_premise(state: &State, vm: &Vm, migration: &Migration) -> Option<Strin
     };
 
     if !from.is_up() {
-        return Some(texts::down(&from.profile.name).into());
+        return Some(texts::down(&from.profile.name));
     }
     if vm.generation != migration.generation || state.takes(vm) != migration.takes {
         return Some("the VM was changed".into());
@@ -263,5 +267,5 @@ fn broken_premise(state: &State, vm: &Vm, migration: &Migration) -> Option<Strin
     // Check the destination with zero resources, because the VM's capacity is already reserved there.
     let rival = || state.group_on(vm.spec.project, vm.spec.anti_affinity.as_ref()?, to.id).next();
     let obstacle = feasibility::obstacle(state, vm, Resources::default(), to, Room::of(state, to), rival)?;
-    Some(format!("{} {obstacle}", to.profile.name))
+    Some(format!("{} {obstacle}", to.profile.name).into())
 }

@@ -16,8 +16,10 @@ use scp_model::{
     },
     command::*,
     image::{ImageContent, ImageFormat, Visibility},
+    message::Codes,
     settings::outbound::OutboundProxy,
     site::{Certificate, Front, Issued, LoadBalancer, Site},
+    texts,
     unit::sandbox::Power,
 };
 
@@ -58,6 +60,7 @@ pub fn command(world: &mut World, line: &Line<'_>) -> Option<Command> {
 
 /// Parses the commands that the scheduler proposes.
 pub fn planned(world: &mut World, line: &Line<'_>) -> Option<Command> {
+    let mut codes = Codes::default();
     let step = match line.verb {
         "delete-archive" => {
             return Some(Command::DeleteArchive(DeleteArchive { id: archive(world, line.subject(0)) }));
@@ -81,6 +84,12 @@ pub fn planned(world: &mut World, line: &Line<'_>) -> Option<Command> {
         "drain-instance" => AppStep::Drain(instance(world, line, 0).epoch),
         "remove-instance" => AppStep::Remove(instance(world, line, 0).epoch),
         "abandon" => AppStep::Abandon { epoch: instance(world, line, 0).epoch, why: "it is lost".into() },
+        // As `abandon`, with a cause that has codes.
+        "lose-instance" => {
+            let why = texts::server_lost(&"a");
+            codes = why.codes();
+            AppStep::Abandon { epoch: instance(world, line, 0).epoch, why: why.into() }
+        }
         "promote" => AppStep::Promote,
         "scale" => AppStep::Scale(number(line.subject(1))),
         "cron" => {
@@ -92,7 +101,12 @@ pub fn planned(world: &mut World, line: &Line<'_>) -> Option<Command> {
 
     let app = id(world, Kind::App, line.subject(0));
     let known = world.state.app(app).map_or(0, |app| app.status.revision);
-    Some(Command::StepApp(Box::new(StepApp { app, basis: line.number("basis").unwrap_or(known), step })))
+    Some(Command::StepApp(Box::new(StepApp {
+        app,
+        basis: line.number("basis").unwrap_or(known),
+        step,
+        codes,
+    })))
 }
 
 /// Parses `report NODE runtimes`, and `report NODE instance APP RELEASE JOB healthy`.

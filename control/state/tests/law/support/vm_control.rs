@@ -89,7 +89,7 @@ pub fn migrate(world: &mut World, line: &Line<'_>) -> Command {
         Some(node) => MigrationStep::Begin { to: world.node(node) },
         None => MigrationStep::Cancel { epoch: last_migration(world, vm), why: "it was cancelled".into() },
     };
-    Command::MigrateVm(MigrateVm { vm, step })
+    Command::MigrateVm(MigrateVm::new(vm, step))
 }
 
 /// Parses `report NODE processor model=NAME`, and `report NODE cpu|ready|hand-over|arrived VM`.

@@ -20,7 +20,7 @@ use futures::future::join_all;
 use rustix::process::{Pid, Signal, kill_process};
 use scp_host::file::{ignore_missing, make_dir, make_private_dir, replace};
 use scp_model::{
-    Name,
+    Name, Text,
     app::{
         order::InstanceRun,
         service::{STOP_GRACE_S_MAX, ServiceFact, log_source},
@@ -74,7 +74,7 @@ pub(super) async fn supervise(instance: &Arc<Instance>, terminate: &mut unix::Si
 
     let ended = match prepared {
         Ok((group, syncer)) => group.run(&syncer, terminate).await,
-        Err(error) => Some(failed(error.to_string())),
+        Err(error) => Some(failed(Text::of(&error))),
     };
     let Some(ended) = ended else { return Ok(()) };
     instance.finish(ended)?;
@@ -199,7 +199,7 @@ impl Group<'_> {
 
             self.changed.notify_waiters();
             let last =
-                self.run_once(name, &spec).await.unwrap_or_else(|error| Some(failed(error.to_string())));
+                self.run_once(name, &spec).await.unwrap_or_else(|error| Some(failed(Text::of(&error))));
             let pause = self.roster.borrow_mut().end(name, last, Instant::now());
             self.changed.notify_waiters();
 

@@ -192,8 +192,10 @@ impl Roster {
                 "the process exited with status 0".to_owned(),
                 policy == RestartPolicy::Always && !member.is_one_shot,
             ),
-            Some(InstanceRun::Failed { why, exit_code: None }) => (why, is_proven),
-            Some(InstanceRun::Failed { why, .. }) => (why, policy != RestartPolicy::Never || is_recovering),
+            Some(InstanceRun::Failed { why, exit_code: None }) => (why.into(), is_proven),
+            Some(InstanceRun::Failed { why, .. }) => {
+                (why.into(), policy != RestartPolicy::Never || is_recovering)
+            }
             _ => ("its supervisor has ended".to_owned(), true),
         };
 
@@ -255,7 +257,7 @@ impl Roster {
             let fatal = self.trouble(|member| {
                 matches!(member.phase, Phase::Failed | Phase::Unhealthy) || member.crashes >= CRASHES_MAX
             });
-            return fatal.map_or(InstanceRun::Starting, failed);
+            return fatal.map_or(InstanceRun::Starting, |why| failed(why.into()));
         }
 
         let trouble = self.trouble(|_| true);

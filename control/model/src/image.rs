@@ -219,7 +219,7 @@ impl Image {
 
     /// The owning project; `None` for the city.
     pub fn owner(&self) -> Option<ProjectId> {
-        (!self.is_built_root()).then_some(self.project)
+        if self.is_built_root() { None } else { Some(self.project) }
     }
 
     /// Whether the image belongs to the project, is public, or is shared with the project.

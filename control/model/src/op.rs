@@ -96,7 +96,10 @@ impl Op {
             Self::EnsureMember(order) => OpSubject::Unit(Unit::Member(order.database)),
             Self::EnsureInstance(order) => OpSubject::Unit(Unit::Instance(order.key)),
             Self::StoreBuild(key) => OpSubject::Unit(Unit::Instance(*key)),
-            Self::Migrate(op) => OpSubject::Unit(Unit::Vm(op.key().0)),
+            Self::Migrate(op) => {
+                let (vm, _) = op.key();
+                OpSubject::Unit(Unit::Vm(vm))
+            }
             Self::RemoveUnit { unit, .. } => OpSubject::Unit(*unit),
             Self::RemoveDisk { disk } => OpSubject::Disk(*disk),
         }

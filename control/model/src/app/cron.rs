@@ -24,7 +24,9 @@ pub fn split_zone(schedule: &str) -> (Option<&str>, &str) {
 
 /// Prefixes a schedule with its time zone, if one is given.
 pub fn in_zone(schedule: &str, zone: Option<&str>) -> String {
-    zone.map_or_else(|| schedule.to_owned(), |zone| format!("{ZONE_PREFIX}{zone} {}", split_zone(schedule).1))
+    let Some(zone) = zone else { return schedule.to_owned() };
+    let (_, fields) = split_zone(schedule);
+    format!("{ZONE_PREFIX}{zone} {fields}")
 }
 
 /// A time zone's offsets from UTC around its latest change. The default is UTC.
@@ -105,7 +107,10 @@ fn field(text: &str, what: &str, range: RangeInclusive<u8>, names: &[&str]) -> R
 
     let mut bits = 0;
     for part in text.split(',') {
-        let (span, step) = part.split_once('/').map_or((part, None), |(span, step)| (span, Some(step)));
+        let (span, step) = match part.split_once('/') {
+            Some((span, step)) => (span, Some(step)),
+            None => (part, None),
+        };
         let (first, last) = match span.split_once('-') {
             _ if span == "*" => (least, most),
             Some((first, last)) => (number(first)?, number(last)?),
@@ -146,12 +151,12 @@ impl Schedule {
         let seconds = i64::try_from(at.0 / 1000).unwrap_or(i64::MAX);
         let Ok(at) = time::OffsetDateTime::from_unix_timestamp(seconds) else { return false };
 
-        let has = |bits: u64, value: u8| bits >> value & 1 == 1;
-        let day = has(self.days, at.day());
-        let weekday = has(self.weekdays, at.weekday().number_days_from_sunday());
-        has(self.minutes, at.minute())
-            && has(self.hours, at.hour())
-            && has(self.months, at.month().into())
+        let has_bit = |bits: u64, value: u8| bits >> value & 1 == 1;
+        let day = has_bit(self.days, at.day());
+        let weekday = has_bit(self.weekdays, at.weekday().number_days_from_sunday());
+        has_bit(self.minutes, at.minute())
+            && has_bit(self.hours, at.hour())
+            && has_bit(self.months, at.month().into())
             && if self.is_either_day { day || weekday } else { day && weekday }
     }
 }

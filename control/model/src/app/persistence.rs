@@ -82,7 +82,7 @@ impl Conflicts {
     }
 
     pub fn from_word(word: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|it| it.word() == word)
+        Self::ALL.into_iter().find(|candidate| candidate.word() == word)
     }
 }
 

@@ -180,19 +180,22 @@ impl Program {
 
     /// The service that receives the application's requests, and without which the application is unavailable.
     pub fn routed_service(&self) -> Option<Name> {
-        match self.is_composed() {
-            true => self
-                .services
-                .iter()
-                .find(|(_, service)| service.http_port.is_some())
-                .map(|(name, _)| name.clone()),
-            false => Name::new(WEB).ok().filter(|_| !self.services.is_empty()),
+        if self.is_composed() {
+            let (name, _) = self.services.iter().find(|(_, service)| service.http_port.is_some())?;
+            Some(name.clone())
+        } else if self.services.is_empty() {
+            None
+        } else {
+            Name::new(WEB).ok()
         }
     }
 
     /// The service whose image is used for a task that does not specify a service.
     pub fn default_service(&self) -> Option<Name> {
-        self.routed_service().or_else(|| self.services.keys().next().cloned()).filter(|_| self.is_composed())
+        if !self.is_composed() {
+            return None;
+        }
+        self.routed_service().or_else(|| self.services.keys().next().cloned())
     }
 
     /// All services. If the application has workers, its main process is included as [`WEB`], and starts
@@ -226,7 +229,7 @@ impl Program {
 impl Template {
     /// The memory limit of each sandbox of a web instance.
     pub fn memory_limits_mib(&self) -> impl Iterator<Item = u64> {
-        let own = (!self.program.is_composed()).then_some(self.memory_mib);
+        let own = if self.program.is_composed() { None } else { Some(self.memory_mib) };
         self.program.services.values().map(|service| service.memory_mib.unwrap_or(self.memory_mib)).chain(own)
     }
 

@@ -157,12 +157,12 @@ impl SavedRecord {
     /// subnet is restored with its network.
     fn serves(&self) -> Vec<Subject> {
         match &self.spec {
-            SavedSpec::Resource(Spec::Subnet(it)) => vec![resource(Kind::Network, it.network)],
-            SavedSpec::Resource(Spec::Router(it)) => {
-                it.networks.iter().map(|id| resource(Kind::Network, *id)).collect()
+            SavedSpec::Resource(Spec::Subnet(subnet)) => vec![resource(Kind::Network, subnet.network)],
+            SavedSpec::Resource(Spec::Router(router)) => {
+                router.networks.iter().map(|id| resource(Kind::Network, *id)).collect()
             }
-            SavedSpec::Resource(Spec::FloatingIp(it)) => {
-                let ports = it.forwards.iter().map(|forward| forward.port).chain(it.port);
+            SavedSpec::Resource(Spec::FloatingIp(floating)) => {
+                let ports = floating.forwards.iter().map(|forward| forward.port).chain(floating.port);
                 ports.map(|id| resource(Kind::Port, id)).collect()
             }
             _ => Vec::new(),

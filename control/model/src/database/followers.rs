@@ -118,7 +118,8 @@ impl Followers {
             Some(bound) => bound.asked.clone(),
             None => self.choose(wanted, look),
         };
-        (self.asked.as_ref().map(|(asked, _)| asked) != Some(&next)).then_some(next)
+        let is_repeated = self.asked.as_ref().map(|(asked, _)| asked) == Some(&next);
+        if is_repeated { None } else { Some(next) }
     }
 
     fn choose(&mut self, wanted: &ReplicationSpec<'_>, look: &Look) -> Asked {
@@ -176,10 +177,10 @@ impl Followers {
             self.settled_at = Some(look.position);
         }
 
-        let has = |node: &NodeId, position: Option<u64>| {
+        let has_reached = |node: &NodeId, position: Option<u64>| {
             position.is_some_and(|position| look.followers.get(node) >= Some(&position))
         };
-        let is_level = |node: &&NodeId| has(node, before);
+        let is_level = |node: &&NodeId| has_reached(node, before);
         let level: BTreeSet<NodeId> =
             wanted.others.difference(wanted.confirmed).filter(is_level).copied().collect();
         let (news, binds) = match (wanted.acks, asked) {
@@ -189,7 +190,7 @@ impl Followers {
                 (News { level, lost }, false)
             }
             (Acks::Joining(_), Asked::AnyOf(asked))
-                if asked.iter().all(|node| has(node, self.settled_at)) =>
+                if asked.iter().all(|node| has_reached(node, self.settled_at)) =>
             {
                 (News { level: asked, lost: BTreeSet::new() }, true)
             }
@@ -197,7 +198,8 @@ impl Followers {
             (Acks::AnyOf(members), Asked::AnyOf(asked)) => {
                 let is_alone =
                     wanted.may_be_alone && self.away_less_than(ALONE_AFTER_MS, members, look).is_empty();
-                let lost: BTreeSet<NodeId> = match asked.iter().any(|node| has(node, self.settled_at)) {
+                let lost: BTreeSet<NodeId> = match asked.iter().any(|node| has_reached(node, self.settled_at))
+                {
                     true => wanted.confirmed.difference(&asked).copied().collect(),
                     false if is_alone => wanted.confirmed.clone(),
                     false => BTreeSet::new(),

@@ -34,7 +34,10 @@ pub fn parse(text: &str) -> Option<String> {
         None => text.to_owned(),
         Some((language, country)) => {
             let is_country = country.len() == 2 && country.bytes().all(|byte| byte.is_ascii_lowercase());
-            is_country.then(|| format!("{language}-{}", country.to_ascii_uppercase()))?
+            if !is_country {
+                return None;
+            }
+            format!("{language}-{}", country.to_ascii_uppercase())
         }
     };
     mariadb_collation(&locale).map(|_| locale)
@@ -48,7 +51,8 @@ pub fn mariadb_collation(locale: &str) -> Option<String> {
 
 /// Whether a language sorts by Unicode's default rules.
 pub fn has_default_order(locale: &str) -> bool {
-    mariadb_collation(locale).is_some_and(|name| name.contains(LANGUAGES[0].0))
+    let (first_language, _) = LANGUAGES[0];
+    mariadb_collation(locale).is_some_and(|name| name.contains(first_language))
 }
 
 /// Like [`parse`], with a message for users.

@@ -92,7 +92,16 @@ pub fn opened<T: HasSecrets + Clone, E>(
     let mut value = value.clone();
     let mut failure = None;
     value.replace_secrets(&mut |secret| {
-        is_sealed(secret).then(|| open(secret))?.map_err(|error| failure = Some(error)).ok()
+        if !is_sealed(secret) {
+            return None;
+        }
+        match open(secret) {
+            Ok(plain) => Some(plain),
+            Err(error) => {
+                failure = Some(error);
+                None
+            }
+        }
     });
     failure.map_or(Ok(value), Err)
 }
@@ -194,14 +203,17 @@ impl HasSecrets for Spec {
     fn secrets(&self) -> Vec<&[u8]> {
         match self {
             Self::App(app) => [app.template.secrets(), app.logins.secrets()].concat(),
-            Self::Certificate(it) => it.issued.iter().map(|issued| issued.key.as_bytes()).collect(),
-            Self::AppSettings(it) => {
-                let account = it.acme.iter().flat_map(|acme| acme.keys());
-                it.wildcard
+            Self::Certificate(certificate) => {
+                certificate.issued.iter().map(|issued| issued.key.as_bytes()).collect()
+            }
+            Self::AppSettings(settings) => {
+                let account = settings.acme.iter().flat_map(|acme| acme.keys());
+                settings
+                    .wildcard
                     .iter()
                     .map(|issued| &issued.key)
                     .chain(account)
-                    .chain(it.outbound_secrets())
+                    .chain(settings.outbound_secrets())
                     .map(String::as_bytes)
                     .collect()
             }
@@ -229,13 +241,14 @@ impl HasSecrets for Spec {
                 app.template.replace_secrets(replace);
                 app.logins.replace_secrets(replace);
             }
-            Self::Certificate(it) => {
-                it.issued.iter_mut().for_each(|issued| issued.key.replace_secrets(replace))
+            Self::Certificate(certificate) => {
+                certificate.issued.iter_mut().for_each(|issued| issued.key.replace_secrets(replace))
             }
-            Self::AppSettings(it) => {
-                it.wildcard.iter_mut().for_each(|issued| issued.key.replace_secrets(replace));
-                it.outbound_secrets_mut().for_each(|secret| secret.replace_secrets(replace));
-                it.acme
+            Self::AppSettings(settings) => {
+                settings.wildcard.iter_mut().for_each(|issued| issued.key.replace_secrets(replace));
+                settings.outbound_secrets_mut().for_each(|secret| secret.replace_secrets(replace));
+                settings
+                    .acme
                     .iter_mut()
                     .flat_map(|acme| acme.keys_mut())
                     .for_each(|key| key.replace_secrets(replace));
@@ -274,12 +287,12 @@ impl HasSecrets for Resource {
 
 impl HasSecrets for Entry {
     fn secrets(&self) -> Vec<&[u8]> {
-        if let Self::Credential(it) = self { it.blob.0.secrets() } else { Vec::new() }
+        if let Self::Credential(credential) = self { credential.blob.0.secrets() } else { Vec::new() }
     }
 
     fn replace_secrets(&mut self, replace: &mut Replace<'_>) {
-        if let Self::Credential(it) = self {
-            it.blob.0.replace_secrets(replace);
+        if let Self::Credential(credential) = self {
+            credential.blob.0.replace_secrets(replace);
         }
     }
 }

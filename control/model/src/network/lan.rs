@@ -49,6 +49,6 @@ impl Lan {
         let allows = |allowance: &Allowance| {
             allowance.to.contains(to) && allowance.protocol.has(payload, IpFamily::V4)
         };
-        (!self.reaches_servers && !self.allowed.iter().any(allows)).then_some(Step::Servers)
+        if self.reaches_servers || self.allowed.iter().any(allows) { None } else { Some(Step::Servers) }
     }
 }

@@ -84,8 +84,10 @@ impl IpRange {
 
     /// The address at index `place`, starting at 0; `None` if the range is smaller.
     pub fn nth(self, place: u128) -> Option<IpAddr> {
-        (place < self.size())
-            .then(|| address_of(self.first.is_ipv4(), number(self.first).saturating_add(place)))
+        if place >= self.size() {
+            return None;
+        }
+        Some(address_of(self.first.is_ipv4(), number(self.first).saturating_add(place)))
     }
 
     /// The index of an address in the range.

@@ -73,7 +73,10 @@ impl GroupRule {
     pub fn per_family(direction: RuleDirection, rule: Rule) -> Vec<Self> {
         let new = |family, peer| Self::new(direction, family, rule.protocol, peer);
         match rule.from {
-            Source::Range(range) => vec![new(IpFamily::of(range), (range.prefix() > 0).then_some(rule.from))],
+            Source::Range(range) => {
+                let peer = if range.prefix() > 0 { Some(rule.from) } else { None };
+                vec![new(IpFamily::of(range), peer)]
+            }
             Source::Group(_) => IpFamily::BOTH.map(|family| new(family, Some(rule.from))).into(),
             Source::GroupIn(group, family) => vec![new(family, Some(Source::Group(group)))],
         }

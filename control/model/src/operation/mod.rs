@@ -175,9 +175,9 @@ pub struct SnapshotVm {
 impl Work {
     pub fn project(&self) -> Option<ProjectId> {
         match self {
-            Self::CopyImage(it) => Some(it.project),
-            Self::SnapshotVm(it) => Some(it.project),
-            Self::Workflow(it) => it.project,
+            Self::CopyImage(copy) => Some(copy.project),
+            Self::SnapshotVm(snapshot) => Some(snapshot.project),
+            Self::Workflow(workflow) => workflow.project,
         }
     }
 
@@ -214,18 +214,18 @@ impl Work {
     /// The object that receives the result.
     pub fn subject(&self) -> Subject {
         match self {
-            Self::CopyImage(it) => Subject::Project(it.project),
-            Self::SnapshotVm(it) => Subject::Vm(it.vm),
-            Self::Workflow(it) => it.subject,
+            Self::CopyImage(copy) => Subject::Project(copy.project),
+            Self::SnapshotVm(snapshot) => Subject::Vm(snapshot.vm),
+            Self::Workflow(workflow) => workflow.subject,
         }
     }
 
     /// The name of the result.
     pub fn name(&self) -> &Name {
         match self {
-            Self::CopyImage(it) => &it.name,
-            Self::SnapshotVm(it) => &it.name,
-            Self::Workflow(it) => &it.name,
+            Self::CopyImage(copy) => &copy.name,
+            Self::SnapshotVm(snapshot) => &snapshot.name,
+            Self::Workflow(workflow) => &workflow.name,
         }
     }
 
@@ -234,13 +234,13 @@ impl Work {
         let resource = |kind, id| Some(Subject::Resource(ResourceKey { kind, id }));
         match self {
             Self::CopyImage(CopyImage { source: CopySource::Volume(id), .. }) => resource(Kind::Volume, *id),
-            Self::CopyImage(CopyImage { source: CopySource::Backup(it), .. })
-            | Self::SnapshotVm(SnapshotVm { backup: Some(it), .. }) => {
-                resource(Kind::BackupSchedule, it.schedule)
+            Self::CopyImage(CopyImage { source: CopySource::Backup(backup), .. })
+            | Self::SnapshotVm(SnapshotVm { backup: Some(backup), .. }) => {
+                resource(Kind::BackupSchedule, backup.schedule)
             }
             Self::CopyImage(CopyImage { source: CopySource::City(_), .. }) => None,
-            Self::SnapshotVm(it) => Some(Subject::Vm(it.vm)),
-            Self::Workflow(it) => Some(it.subject)
+            Self::SnapshotVm(snapshot) => Some(Subject::Vm(snapshot.vm)),
+            Self::Workflow(workflow) => Some(workflow.subject)
                 .filter(|subject| !matches!(subject, Subject::City | Subject::Project(_) | Subject::Node(_))),
         }
     }
@@ -368,7 +368,7 @@ impl Operation {
 
     /// The archives and images that the operation reads or has written.
     pub fn files(&self) -> impl Iterator<Item = ImageId> {
-        let uploaded = if let Work::Workflow(it) = &self.work { &it.files[..] } else { &[] };
+        let uploaded = if let Work::Workflow(workflow) = &self.work { &workflow.files[..] } else { &[] };
         let image = |subject: &Subject| if let Subject::Image(id) = subject { Some(*id) } else { None };
         uploaded.iter().copied().chain(self.created.iter().filter_map(image))
     }

@@ -47,8 +47,11 @@ impl TryFrom<String> for LabelValue {
         if !(1..=LABEL_VALUE_BYTES_MAX).contains(&text.len()) {
             return Err(LabelError::Length(text.len()));
         }
-        if let Some(c) = control_character(&text).or_else(|| text.contains(',').then_some(',')) {
-            return Err(LabelError::Character(c));
+        if let Some(character) = control_character(&text) {
+            return Err(LabelError::Character(character));
+        }
+        if text.contains(',') {
+            return Err(LabelError::Character(','));
         }
         if text.trim() != text { Err(LabelError::Edge) } else { Ok(Self(text)) }
     }

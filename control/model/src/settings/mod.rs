@@ -126,7 +126,7 @@ impl SettingsChange {
             requires_second_factor: self.requires_second_factor.unwrap_or(old.requires_second_factor),
             update_hour: self.update_hour.unwrap_or(old.update_hour),
             update_window_h: self.update_window_h.unwrap_or(old.update_window_h),
-            update_requested_at: self.updates_now.then_some(now).or(old.update_requested_at),
+            update_requested_at: if self.updates_now { Some(now) } else { old.update_requested_at },
             restricts_hosts: self.restricts_hosts.unwrap_or(old.restricts_hosts),
         }
     }

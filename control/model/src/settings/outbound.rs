@@ -43,11 +43,11 @@ pub fn covers(exception: &str, host: &str) -> bool {
     };
 
     match (block(exception), address) {
-        (Some((IpAddr::V4(base), prefix)), IpAddr::V4(it)) => {
-            (base.to_bits() ^ it.to_bits()).leading_zeros() >= prefix
+        (Some((IpAddr::V4(base), prefix)), IpAddr::V4(address)) => {
+            (base.to_bits() ^ address.to_bits()).leading_zeros() >= prefix
         }
-        (Some((IpAddr::V6(base), prefix)), IpAddr::V6(it)) => {
-            (base.to_bits() ^ it.to_bits()).leading_zeros() >= prefix
+        (Some((IpAddr::V6(base), prefix)), IpAddr::V6(address)) => {
+            (base.to_bits() ^ address.to_bits()).leading_zeros() >= prefix
         }
         _ => false,
     }
@@ -57,7 +57,10 @@ pub fn covers(exception: &str, host: &str) -> bool {
 pub fn block(text: &str) -> Option<(IpAddr, u32)> {
     let base: IpAddr = text.split('/').next()?.parse().ok()?;
     let bits: u32 = if base.is_ipv4() { 32 } else { 128 };
-    let prefix = text.split_once('/').map_or(Some(bits), |(_, prefix)| prefix.parse().ok())?;
+    let prefix: u32 = match text.split_once('/') {
+        Some((_, prefix)) => prefix.parse().ok()?,
+        None => bits,
+    };
     (prefix <= bits).then_some((base, prefix))
 }
 

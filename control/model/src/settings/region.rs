@@ -62,10 +62,10 @@ impl RegionSettings {
     /// Sets the values that are given. `UTC` and an empty text restore the defaults.
     pub fn change(&mut self, time_zone: Option<&str>, locale: Option<&str>) {
         if let Some(zone) = time_zone {
-            self.time_zone = (!["", UTC].contains(&zone)).then(|| zone.to_owned());
+            self.time_zone = if ["", UTC].contains(&zone) { None } else { Some(zone.to_owned()) };
         }
         if let Some(locale) = locale {
-            self.locale = (!locale.is_empty()).then(|| locale.to_owned());
+            self.locale = if locale.is_empty() { None } else { Some(locale.to_owned()) };
         }
     }
 }

@@ -267,23 +267,33 @@ impl Entry {
         };
         match self {
             Self::Domain(_) | Self::Service(_) | Self::Role(_) | Self::Policy(_) => Vec::new(),
-            Self::Region(it) => region(&it.parent_region_id).into_iter().collect(),
-            Self::Endpoint(it) => {
-                region(&it.region_id).into_iter().chain([entry(EntryKind::Service, &it.service_id)]).collect()
+            Self::Region(child) => region(&child.parent_region_id).into_iter().collect(),
+            Self::Endpoint(endpoint) => region(&endpoint.region_id)
+                .into_iter()
+                .chain([entry(EntryKind::Service, &endpoint.service_id)])
+                .collect(),
+            Self::Group(group) if group.domain_id == DEFAULT_DOMAIN => Vec::new(),
+            Self::Group(group) => vec![entry(EntryKind::Domain, &group.domain_id)],
+            Self::Membership(membership) => {
+                vec![entry(EntryKind::Group, &membership.group_id), Target::User(membership.user_id)]
             }
-            Self::Group(it) if it.domain_id == DEFAULT_DOMAIN => Vec::new(),
-            Self::Group(it) => vec![entry(EntryKind::Domain, &it.domain_id)],
-            Self::Membership(it) => vec![entry(EntryKind::Group, &it.group_id), Target::User(it.user_id)],
-            Self::Assignment(it) => {
-                let holder = match &it.holder {
+            Self::Assignment(assignment) => {
+                let holder = match &assignment.holder {
                     Holder::User(user) => Target::User(*user),
                     Holder::Group(group) => entry(EntryKind::Group, group),
                 };
-                vec![Target::Project(it.project_id), holder, entry(EntryKind::Role, &it.role_id)]
+                vec![
+                    Target::Project(assignment.project_id),
+                    holder,
+                    entry(EntryKind::Role, &assignment.role_id),
+                ]
             }
-            Self::Credential(it) => {
-                it.project_id.map(Target::Project).into_iter().chain([Target::User(it.user_id)]).collect()
-            }
+            Self::Credential(credential) => credential
+                .project_id
+                .map(Target::Project)
+                .into_iter()
+                .chain([Target::User(credential.user_id)])
+                .collect(),
         }
     }
 }

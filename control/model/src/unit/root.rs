@@ -220,7 +220,9 @@ impl Recipe {
         let mut included = packages(self.software, self.version);
         included.extend(["ca-certificates", "netbase", "tzdata"].map(String::from));
         // Debian 13 has moved names such as `Europe/Kiev` to `tzdata-legacy`.
-        included.extend((self.suite >= Suite::Trixie).then(|| "tzdata-legacy".into()));
+        if self.suite >= Suite::Trixie {
+            included.push("tzdata-legacy".into());
+        }
         included.extend(self.optional_packages().split_whitespace().map(String::from));
         included.extend(further.iter().cloned());
 
@@ -242,13 +244,17 @@ impl Recipe {
         ];
 
         let suite = self.suite.codename();
-        let sources = mirror.map(|url| url.trim_end_matches('/')).into_iter().flat_map(|url| {
-            [
-                format!("deb {url} {suite} main"),
-                format!("deb {url} {suite}-updates main"),
-                format!("deb {url}-security {suite}-security main"),
-            ]
-        });
+        let sources = match mirror {
+            Some(url) => {
+                let url = url.trim_end_matches('/');
+                vec![
+                    format!("deb {url} {suite} main"),
+                    format!("deb {url} {suite}-updates main"),
+                    format!("deb {url}-security {suite}-security main"),
+                ]
+            }
+            None => Vec::new(),
+        };
 
         let target = [format!("--include={}", included.join(",")), "--".into(), suite.into(), "-".into()];
         options.into_iter().map(String::from).chain(target).chain(sources).collect()

@@ -123,7 +123,7 @@ impl VmSpec {
 
     /// The image that the VM's disk was created from.
     pub fn base_image(&self) -> Option<ImageId> {
-        (!self.has_blank_disk).then_some(self.image)
+        if self.has_blank_disk { None } else { Some(self.image) }
     }
 
     /// The images that have to exist as long as the VM has this spec.

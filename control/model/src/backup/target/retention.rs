@@ -45,16 +45,21 @@ impl Series<'_> {
     /// each period that is retained, newest period first.
     fn periods(&self, count: u16, length_ms: u64, number: fn(Timestamp) -> u64) -> Vec<Vec<usize>> {
         let mut periods = BTreeMap::<u64, Vec<usize>>::new();
-        for (position, (from, until)) in self.backups.iter().enumerate().filter(|(_, it)| it.1 <= self.now) {
-            (number(*from)..=number(*until))
-                .for_each(|period| periods.entry(period).or_default().push(position));
+        for (position, &(from, until)) in self.backups.iter().enumerate() {
+            if until > self.now {
+                continue;
+            }
+            for period in number(from)..=number(until) {
+                periods.entry(period).or_default().push(position);
+            }
         }
 
         let count = u64::from(count);
         let expected = (count * length_ms).div_ceil(self.every_ms.max(length_ms));
         let ranked = periods.into_iter().rev().zip(0u64..);
-        let kept = ranked.filter(|(period, rank)| *rank <= expected || period.0 + count >= number(self.now));
-        kept.map(|(period, _)| period.1).collect()
+        let kept =
+            ranked.filter(|((period, _), rank)| *rank <= expected || period + count >= number(self.now));
+        kept.map(|((_, positions), _)| positions).collect()
     }
 }
 
@@ -89,16 +94,25 @@ impl BackupRetention {
     /// backup.
     pub fn retained(self, backups: &[RestoreRange], every_ms: u64, now: Timestamp) -> BTreeSet<usize> {
         let series = Series { backups, every_ms, now };
-        let mut kept: BTreeSet<usize> = (0..backups.len()).filter(|index| backups[*index].1 > now).collect();
+        let range_end = |index: usize| {
+            let (_, until) = backups[index];
+            until
+        };
+        let is_pitr_range = |index: usize| {
+            let (from, until) = backups[index];
+            from < until
+        };
+
+        let mut kept: BTreeSet<usize> = (0..backups.len()).filter(|index| range_end(*index) > now).collect();
         let days = series.periods(self.days.max(1), DAY_MS, day);
         for of_day in &days {
             kept.extend(of_day.first().into_iter().chain(of_day.last()));
-            kept.extend(of_day.iter().filter(|index| backups[**index].0 < backups[**index].1));
+            kept.extend(of_day.iter().filter(|index| is_pitr_range(**index)));
         }
 
         let recent: BTreeSet<usize> = days.iter().take(2).flatten().copied().collect();
         let mut hours = BTreeSet::new();
-        kept.extend(recent.iter().filter(|index| hours.insert(backups[**index].1.0 / HOUR_MS)));
+        kept.extend(recent.iter().filter(|index| hours.insert(range_end(**index).0 / HOUR_MS)));
         kept.extend(recent.iter().rev().take(RECENT_KEPT));
 
         if self.weeks > 0 {
@@ -139,8 +153,9 @@ impl FromStr for BackupRetention {
 /// This format must stay stable, because two-person approvals store the text and are matched to commands by it.
 impl fmt::Display for BackupRetention {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let parts =
-            [(self.days, 'd'), (self.weeks, 'w'), (self.months, 'm')].into_iter().filter(|it| it.0 > 0);
+        let parts = [(self.days, 'd'), (self.weeks, 'w'), (self.months, 'm')]
+            .into_iter()
+            .filter(|(count, _)| *count > 0);
         f.write_str(&parts.map(|(count, unit)| format!("{count}{unit}")).collect::<Vec<_>>().join(","))
     }
 }

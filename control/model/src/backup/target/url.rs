@@ -20,8 +20,10 @@ impl TargetLocation {
         }
 
         if url.starts_with('/') {
-            let path =
-                Some(normalised(url)?).filter(|it| !it.is_empty()).ok_or_else(texts::must_be_folder_below)?;
+            let path = normalised(url)?;
+            if path.is_empty() {
+                return Err(texts::must_be_folder_below());
+            }
             return Ok(Self::Folder { path: format!("/{path}") });
         }
 
@@ -105,40 +107,44 @@ fn is_word(text: &str, punctuation: &str) -> bool {
 }
 
 fn host_and_port(text: &str) -> Result<(&str, Option<u16>), Text> {
-    let form = texts::write_host_as_name_name;
+    let malformed = texts::write_host_as_name_name;
 
-    let (host, port) = match text.rsplit_once(':').filter(|_| !text.ends_with(']')) {
-        Some((host, port)) => {
-            (host, Some(port.parse::<u16>().ok().filter(|port| *port > 0).ok_or_else(form)?))
+    let (host, port) = match text.rsplit_once(':') {
+        Some((host, port)) if !text.ends_with(']') => {
+            let port = port.parse::<u16>().ok().filter(|port| *port > 0).ok_or_else(malformed)?;
+            (host, Some(port))
         }
-        None => (text, None),
+        Some(_) | None => (text, None),
     };
 
     match host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
         Some(address) if address.parse::<Ipv6Addr>().is_ok() => Ok((address, port)),
         None if is_word(host, ".-_") => Ok((host, port)),
-        Some(_) | None => Err(form()),
+        Some(_) | None => Err(malformed()),
     }
 }
 
 fn sftp(authority: &str, path: &str) -> Result<TargetLocation, Text> {
-    let form = || texts::needs_user_folder().colon(&"sftp://USER@HOST/PATH");
+    let malformed = || texts::needs_user_folder().colon(&"sftp://USER@HOST/PATH");
 
-    let (user, address) = authority.rsplit_once('@').ok_or_else(form)?;
+    let (user, address) = authority.rsplit_once('@').ok_or_else(malformed)?;
     if user.contains(':') {
         return Err(texts::must_not_contain_password_or());
     }
 
     let (host, port) = host_and_port(address)?;
     if !is_word(user, ".-_@") || matches!(path, "" | "~") {
-        return Err(form());
+        return Err(malformed());
     }
 
     Ok(TargetLocation::Sftp {
         user: user.into(),
         host: host.to_ascii_lowercase(),
         port: port.unwrap_or(SSH_PORT),
-        path: path.strip_prefix("~/").map_or_else(|| format!("/{path}"), str::to_owned),
+        path: match path.strip_prefix("~/") {
+            Some(relative) => relative.to_owned(),
+            None => format!("/{path}"),
+        },
         host_keys: Vec::new(),
     })
 }

@@ -62,10 +62,9 @@ impl FromStr for Day {
             return Err(ResidencyError::Day);
         }
 
-        let year = year.parse().ok();
-        let month = month.parse().ok();
-        let day = day.parse().ok();
-        let day = year.zip(month).zip(day).and_then(|((year, month), day)| Self::new(year, month, day));
-        day.ok_or(ResidencyError::Day)
+        let (Ok(year), Ok(month), Ok(day)) = (year.parse(), month.parse(), day.parse()) else {
+            return Err(ResidencyError::Day);
+        };
+        Self::new(year, month, day).ok_or(ResidencyError::Day)
     }
 }

@@ -371,8 +371,8 @@ macro_rules! as_text {
         }
 
         impl From<$kind> for String {
-            fn from(it: $kind) -> Self {
-                it.to_string()
+            fn from(value: $kind) -> Self {
+                value.to_string()
             }
         }
     )*};

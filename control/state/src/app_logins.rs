@@ -83,7 +83,8 @@ impl AppRecord<'_> {
     pub fn may_tighten_logins(self, now: Timestamp) -> bool {
         let status = &self.status.logins;
         let scan = self.status.live.and_then(|live| status.scans.get(&live));
-        let Some((scan, since)) = scan.zip(status.observed_since) else { return false };
+        let Some(scan) = scan else { return false };
+        let Some(since) = status.observed_since else { return false };
 
         let has_run = |job: &Name| {
             let is_proof = |task: &Task| task.phase == TaskPhase::Succeeded && task.created_at > since;

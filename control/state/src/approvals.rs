@@ -103,10 +103,10 @@ impl State {
             return Ok(Vec::new());
         }
 
-        let fence = if let Command::Amend(it) = command { it.fence } else { None };
-        if fence
-            .zip(self.running_recovery())
-            .is_some_and(|(fence, operation)| fence.operation == operation.id)
+        if let Command::Amend(amend) = command
+            && let Some(fence) = amend.fence
+            && let Some(recovery) = self.running_recovery()
+            && fence.operation == recovery.id
         {
             return Ok(Vec::new());
         }
@@ -122,11 +122,12 @@ impl State {
     /// project. Such steps need no approval: they show the user no data, and could not be approved in time.
     fn is_blind_restore(&self, command: &Command) -> bool {
         let Command::Amend(amend) = command else { return false };
-        let operation = amend.fence.and_then(|fence| self.operations.running.get(&fence.operation));
-        operation.zip(self.project_of_command(unamended(command))).is_some_and(|(operation, project)| {
-            operation.work.is(OperationKind::BackupProof)
-                || operation.work.recreates() && operation.created.contains(&Subject::Project(project))
-        })
+        let Some(fence) = amend.fence else { return false };
+        let Some(operation) = self.operations.running.get(&fence.operation) else { return false };
+        let Some(project) = self.project_of_command(unamended(command)) else { return false };
+
+        operation.work.is(OperationKind::BackupProof)
+            || operation.work.recreates() && operation.created.contains(&Subject::Project(project))
     }
 
     fn need(
@@ -204,7 +205,10 @@ impl State {
 
     /// The project whose resources a command creates or works on.
     pub(crate) fn project_of_command(&self, command: &Command) -> Option<ProjectId> {
-        created(command).map_or_else(|| self.project_concerned(command), |(_, project)| project)
+        match created(command) {
+            Some((_, project)) => project,
+            None => self.project_concerned(command),
+        }
     }
 
     /// Whether the command changes only a project's description and metadata, such as its purpose and legal
@@ -287,8 +291,10 @@ impl State {
                 let or_project = |class: Option<DataClass>| class.unwrap_or(self.class_of_project(project));
                 let before = or_project(self.residency.data_classes.get(&subject).copied());
                 let after = or_project(set.class);
-                (after < before)
-                    .then(|| (Guarded::LoosenPolicy, format!("declare {title} to be {after} data")))?
+                if after >= before {
+                    return None;
+                }
+                (Guarded::LoosenPolicy, format!("declare {title} to be {after} data"))
             }
             Command::SetTrashRetention(set) if set.retention_s < self.trash_retention_s(project) => (
                 Guarded::LoosenPolicy,
@@ -305,9 +311,10 @@ impl State {
         let reach =
             |schedule: &BackupSchedule| u32::from(schedule.keep) * u32::from(schedule.every.minutes());
         let is_less = after.every.minutes() > before.every.minutes() || reach(after) < reach(before);
-        is_less.then(|| {
-            format!("let {title} keep {} backups, one every {} minutes", after.keep, after.every.minutes())
-        })
+        if !is_less {
+            return None;
+        }
+        Some(format!("let {title} keep {} backups, one every {} minutes", after.keep, after.every.minutes()))
     }
 
     fn loosened(&self, set: &SetDataRules, title: &str) -> Option<String> {
@@ -323,15 +330,15 @@ impl State {
     fn changed_rule(&self, set: &SetTwoPersonRule) -> Option<String> {
         // An empty set switches the rule off. That is a change even if all of the rule's approvers were
         // deleted, because such a rule is still in force.
-        if self.tenancy.approvers.get(&set.project)
-            == Some(&set.approvers).filter(|approvers| !approvers.is_empty())
-        {
+        let wanted = if set.approvers.is_empty() { None } else { Some(&set.approvers) };
+        if self.tenancy.approvers.get(&set.project) == wanted {
             return None;
         }
 
         let owner = set.project.map_or("the city".into(), |project| self.title(Subject::Project(project)));
-        let name = |user: &UserId| {
-            self.name_of(Subject::User(*user)).map_or_else(|| user.to_string(), ToString::to_string)
+        let name = |user: &UserId| match self.name_of(Subject::User(*user)) {
+            Some(name) => name.to_string(),
+            None => user.to_string(),
         };
         let names: Vec<String> = set.approvers.iter().map(name).collect();
         Some(match names.is_empty() {
@@ -460,8 +467,8 @@ pub(crate) fn unamended(command: &Command) -> &Command {
 fn is_upkeep(command: &Command) -> bool {
     // Changing an operation needs no approval, because each of its steps is checked separately. Cancelling is
     // the exception: it deletes what the operation has created.
-    if let Command::ChangeOperation(it) = command {
-        return it.change != scp_model::operation::OperationChange::Cancel;
+    if let Command::ChangeOperation(operation) = command {
+        return operation.change != scp_model::operation::OperationChange::Cancel;
     }
 
     matches!(

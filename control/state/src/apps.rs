@@ -105,12 +105,14 @@ impl State {
     /// A site's routes: its own first, and then its name below the city's domain.
     pub fn routes_of(&self, site: &Site) -> Vec<Route> {
         let domain = &self.app_settings().domain;
-        let own = site
-            .subdomain
-            .iter()
-            .filter(|_| !site.omits_default_route)
-            .map(|label| Route { host: format!("{label}.{domain}"), path: String::new() });
-        site.routes.iter().cloned().chain(own).collect()
+        let mut routes: Vec<Route> = Vec::new();
+        routes.extend(site.routes.iter().cloned());
+        if !site.omits_default_route
+            && let Some(label) = &site.subdomain
+        {
+            routes.push(Route { host: format!("{label}.{domain}"), path: String::new() });
+        }
+        routes
     }
 
     /// The `Host` header of a health check.
@@ -151,9 +153,9 @@ impl State {
             used.extend(app.and_then(|app| Some(app.publication.as_ref()?.package)));
             used.extend(status.instances.values().filter_map(Instance::root));
             for release in status.releases.values() {
-                used.extend(
-                    [Some(release.template.package), release.code, release.root].into_iter().flatten(),
-                );
+                used.insert(release.template.package);
+                used.extend(release.code);
+                used.extend(release.root);
             }
         }
         used

@@ -181,13 +181,13 @@ fn previous(state: &State, proposal: &Proposal, command: &Command) -> Option<Aud
     }
 
     Some(match command {
-        Command::UpdateUser(it) if it.city_roles.is_some() => {
-            AuditPrevious::CityRoles(state.tenancy.users.get(&it.id)?.city_roles.clone())
+        Command::UpdateUser(update) if update.city_roles.is_some() => {
+            AuditPrevious::CityRoles(state.tenancy.users.get(&update.id)?.city_roles.clone())
         }
-        Command::SetQuota(it) => AuditPrevious::Quota(state.tenancy.projects.get(&it.project)?.quota),
-        Command::ChangeResource(it) => {
+        Command::SetQuota(set) => AuditPrevious::Quota(state.tenancy.projects.get(&set.project)?.quota),
+        Command::ChangeResource(change) => {
             let mut spec =
-                state.resources.get(&ResourceKey { kind: it.spec.kind(), id: it.id })?.spec.clone();
+                state.resources.get(&ResourceKey { kind: change.spec.kind(), id: change.id })?.spec.clone();
             Digester { salt: proposal.request, level: state.level }.spec(&mut spec);
             AuditPrevious::Spec(Box::new(spec))
         }
@@ -198,8 +198,7 @@ fn previous(state: &State, proposal: &Proposal, command: &Command) -> Option<Aud
 /// The project that a command concerns. A user's role in a project concerns that project.
 fn concerned(command: &Command) -> Option<ProjectId> {
     let Command::UpdateUser(update) = command else { return None };
-    let mut projects = update.grants.keys();
-    projects.next().copied().filter(|_| projects.next().is_none())
+    if update.grants.len() == 1 { update.grants.keys().next().copied() } else { None }
 }
 
 /// Name and owner of what a command creates.

@@ -249,7 +249,11 @@ impl State {
     pub fn old_key_hold(&self, target: &Name) -> Option<Message> {
         let known = self.backups.targets.get(target)?;
         let has_old_key = self.level < Level::FIFTH && known.access.rotation < self.keys.rotation();
-        (has_old_key && !known.settings.accepts_old_key).then(|| message::target_has_old_key(target))
+        if has_old_key && !known.settings.accepts_old_key {
+            Some(message::target_has_old_key(target))
+        } else {
+            None
+        }
     }
 
     /// Why a backup run cannot take place in a target.
@@ -260,16 +264,16 @@ impl State {
 
     /// Why nothing is sent to a repository.
     pub fn sending_hold(&self, key: &RepositoryKey, now: Timestamp) -> Option<Message> {
-        self.backup_hold(&key.target).or_else(|| self.bars_from_target(key, now)).or_else(|| {
-            let hold = self.old_key_hold(&key.target)?;
-            let due_from = self.backups.targets.get(&key.target)?.state_due_from;
-            let city = self
-                .backups
-                .repositories
-                .get(key)
-                .and_then(|repository| repository.objects.get(&Subject::City));
-            (key.project.is_some() || city.map_or(0, |status| status.saved_index) >= due_from).then_some(hold)
-        })
+        if let Some(hold) = self.backup_hold(&key.target).or_else(|| self.bars_from_target(key, now)) {
+            return Some(hold);
+        }
+
+        let hold = self.old_key_hold(&key.target)?;
+        let due_from = self.backups.targets.get(&key.target)?.state_due_from;
+        let repository = self.backups.repositories.get(key);
+        let city = repository.and_then(|repository| repository.objects.get(&Subject::City));
+        let saved_index = city.map_or(0, |status| status.saved_index);
+        if key.project.is_some() || saved_index >= due_from { Some(hold) } else { None }
     }
 
     /// Why nothing is deleted from a target now.
@@ -279,8 +283,10 @@ impl State {
 
     pub(crate) fn restore_hold(&self, target: &Name) -> Option<Message> {
         let mut running = self.operations.running.values();
-        let reader =
-            running.find(|it| matches!(&it.work, Work::Workflow(it) if it.target.as_ref() == Some(target)));
+        let reader = running.find(|operation| match &operation.work {
+            Work::Workflow(workflow) => workflow.target.as_ref() == Some(target),
+            Work::CopyImage(_) | Work::SnapshotVm(_) => false,
+        });
         reader.or(self.running_recovery()).map(|operation| message::target_in_use(operation.id))
     }
 }

@@ -69,7 +69,10 @@ impl State {
 
     /// Whether a schedule keeps backups of a deleted volume past their retention.
     fn has_expired_backups(&self, schedule: &BackupSchedule, now: Timestamp) -> bool {
-        let mut volumes = schedule.volumes.iter().filter(|it| !self.may_be_only_copy(it.1)).map(|it| it.0);
-        volumes.any(|volume| self.spec_of::<Volume>(*volume).is_none() && schedule.has_expired(*volume, now))
+        schedule.volumes.iter().any(|(volume, backups)| {
+            !self.may_be_only_copy(backups)
+                && self.spec_of::<Volume>(*volume).is_none()
+                && schedule.has_expired(*volume, now)
+        })
     }
 }

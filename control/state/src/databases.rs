@@ -16,6 +16,11 @@ use crate::State;
 const RESTORES_MAX: usize = 32;
 
 impl State {
+    /// A database's spec and its status; `None` if either is missing.
+    pub fn database_with_status(&self, id: ResourceId) -> Option<(&Database, &DatabaseStatus)> {
+        Some((self.spec_of::<Database>(id)?, self.storage.databases.get(&id)?))
+    }
+
     /// The logical database that clients use by default. A restored database keeps the name from the original
     /// database, through any number of restores; `None` if the original is gone.
     pub fn main_schema(&self, mut id: ResourceId) -> Option<&Name> {
@@ -46,10 +51,7 @@ impl State {
 
     /// Whether a database has a primary that serves, a replica if its commits need one, and no failing probe.
     pub fn takes_writes(&self, id: ResourceId) -> bool {
-        let Some((database, status)) = self.spec_of::<Database>(id).zip(self.storage.databases.get(&id))
-        else {
-            return false;
-        };
+        let Some((database, status)) = self.database_with_status(id) else { return false };
 
         let is_up = |node: &NodeId| self.nodes.get(node).is_some_and(|node| node.is_up());
         let primary = status.primary.filter(is_up).and_then(|node| status.members.get(&node));
@@ -60,7 +62,7 @@ impl State {
 
     /// The role that the member on `node` should have now.
     pub fn role_of(&self, id: ResourceId, node: NodeId) -> Option<Role> {
-        let (database, status) = self.spec_of::<Database>(id).zip(self.storage.databases.get(&id))?;
+        let (database, status) = self.database_with_status(id)?;
         if status.is_dormant {
             return Some(Role::Dormant);
         }

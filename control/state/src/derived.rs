@@ -330,20 +330,27 @@ pub(crate) fn release_images(state: &mut State, spec: &VmSpec) {
 }
 
 /// The images that a unit needs on its node.
-fn images_of(state: &State, unit: Unit) -> impl Iterator<Item = ImageId> + use<> {
-    let mut cd = None;
-    let (image, archives) = match unit {
+fn images_of(state: &State, unit: Unit) -> Vec<ImageId> {
+    let mut images = Vec::new();
+    match unit {
         Unit::Vm(id) => {
-            let spec = state.compute.vms.get(&id).map(|vm| &vm.spec);
-            cd = spec.and_then(|spec| spec.hardware.cd_drive.image());
-            (spec.filter(|_| state.root_of(id).is_none()).and_then(|spec| spec.base_image()), None)
+            if let Some(vm) = state.compute.vms.get(&id) {
+                if state.root_of(id).is_none() {
+                    images.extend(vm.spec.base_image());
+                }
+                images.extend(vm.spec.hardware.cd_drive.image());
+            }
         }
-        Unit::Replica(volume) => (state.base_image_of(volume), None),
-        Unit::Instance(key) => (None, state.instance(key).map(|instance| instance.archives.clone())),
-        Unit::Head(volume) => (state.revert_of(volume).and_then(|revert| revert.image()), None),
-        Unit::Member(_) => (None, None),
-    };
-    image.into_iter().chain(cd).chain(archives.into_iter().flatten())
+        Unit::Replica(volume) => images.extend(state.base_image_of(volume)),
+        Unit::Instance(key) => {
+            if let Some(instance) = state.instance(key) {
+                images.extend(instance.archives.iter().copied());
+            }
+        }
+        Unit::Head(volume) => images.extend(state.revert_of(volume).and_then(|revert| revert.image())),
+        Unit::Member(_) => {}
+    }
+    images
 }
 
 fn seat_beside(state: &mut State, unit: Unit, node: NodeId) {

@@ -107,7 +107,9 @@ impl State {
             added.sort_by_key(|(_, mib)| Reverse(*mib));
             for (_, mib) in &mut added {
                 let moved = reserve.min(*mib);
-                (*mib, reserve, on_system) = (*mib - moved, reserve - moved, on_system.saturating_sub(moved));
+                *mib -= moved;
+                reserve -= moved;
+                on_system = on_system.saturating_sub(moved);
             }
         }
 
@@ -121,7 +123,10 @@ impl State {
 
     /// Free space on the system disk, which stores the images.
     pub fn free_on_system(&self, node: &Node) -> u64 {
-        self.rooms_on(node).map_or_else(|| self.free(node).disk_mib, |rooms| rooms.system_mib)
+        match self.rooms_on(node) {
+            Some(rooms) => rooms.system_mib,
+            None => self.free(node).disk_mib,
+        }
     }
 
     /// Free space on one disk of a node; `None` selects the system disk.
@@ -152,16 +157,20 @@ impl State {
         let on_system =
             if matches!(unit, Unit::Member(_)) { self.member_needs(size, Some(node)) } else { size };
         let is_system_full = rooms.system_mib < on_system.disk_mib;
-        apart.choose(size_mib).or_else(|| rooms.choose(size_mib).filter(|_| is_system_full))
+        match apart.choose(size_mib) {
+            Some(disk) => Some(disk),
+            None if is_system_full => rooms.choose(size_mib),
+            None => None,
+        }
     }
 
     /// The nodes that have a replica of a volume or a member of a database, each with its disk.
     pub fn disks_of(&self, unit: Unit) -> Vec<(NodeId, Option<DiskId>)> {
         let disks = match unit {
             Unit::Replica(id) => (self.storage.volumes.get(&id))
-                .map(|status| status.replicas.iter().map(|(node, it)| (*node, it.disk)).collect()),
+                .map(|status| status.replicas.iter().map(|(node, replica)| (*node, replica.disk)).collect()),
             Unit::Member(id) => (self.storage.databases.get(&id))
-                .map(|status| status.members.iter().map(|(node, it)| (*node, it.disk)).collect()),
+                .map(|status| status.members.iter().map(|(node, member)| (*node, member.disk)).collect()),
             Unit::Vm(_) | Unit::Head(_) | Unit::Instance(_) => None,
         };
         disks.unwrap_or_default()
@@ -184,7 +193,10 @@ impl State {
             return false;
         }
         let present = self.disks_of(unit).into_iter().find(|(holder, _)| *holder == node);
-        let disk = present.map_or_else(|| self.disk_for(unit, node, size_mib), |(_, disk)| disk);
+        let disk = match present {
+            Some((_, disk)) => disk,
+            None => self.disk_for(unit, node, size_mib),
+        };
         self.san_of(node, disk).is_some_and(|san| self.sans_beside(unit, node).contains(san))
     }
 
@@ -206,7 +218,8 @@ impl State {
     pub fn members_on(&self, node: NodeId, disk: Option<DiskId>) -> impl Iterator<Item = ResourceId> + '_ {
         self.units_on(node).filter_map(move |unit| {
             let Unit::Member(id) = unit else { return None };
-            (self.storage.databases.get(&id)?.members.get(&node)?.disk == disk).then_some(id)
+            let member = self.storage.databases.get(&id)?.members.get(&node)?;
+            (member.disk == disk).then_some(id)
         })
     }
 
@@ -221,7 +234,8 @@ impl State {
         self.units_on(node).filter_map(move |unit| {
             let Unit::Replica(volume) = unit else { return None };
             let status = self.storage.volumes.get(&volume)?;
-            (status.replicas.get(&node)?.disk == Some(disk)).then_some((volume, status))
+            let replica = status.replicas.get(&node)?;
+            (replica.disk == Some(disk)).then_some((volume, status))
         })
     }
 }

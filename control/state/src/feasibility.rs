@@ -76,7 +76,10 @@ pub fn obstacle_of_replica(
 
 /// The first check that a node fails for a replica of an image, which needs no allocation.
 pub fn obstacle_of_image(state: &State, image: ImageId, node: &Node) -> Option<Obstacle> {
-    ban(state, Holding::Image(image), node).or_else(|| (!node.is_up()).then_some(Obstacle::Down))
+    if let Some(ban) = ban(state, Holding::Image(image), node) {
+        return Some(ban);
+    }
+    if node.is_up() { None } else { Some(Obstacle::Down) }
 }
 
 /// The data policy clause that forbids creating a new image on a node, if any.
@@ -111,19 +114,18 @@ pub fn obstacle_of_member(
         let recipe = database.recipe();
         if state.level >= Level::FOURTH && node.app_support.suite.is_some() {
             let is_built = state.root_archive(&recipe.into()).is_some() && has_sandboxes(node);
-            return (!is_built && !state.node_has(node, recipe)).then(|| no_root(node, &recipe.into()));
+            let is_available = is_built || state.node_has(node, recipe);
+            return if is_available { None } else { Some(no_root(node, &recipe.into())) };
         }
         let Some(has) = state.engine_on(node.id, engine).map(|version| engine.major(version)) else {
             return Some(Obstacle::NoEngine { engine: engine.word().into() });
         };
 
         let needs = engine.major(state.engine_on(status.primary?, engine)?);
-        let word = || engine.word().into();
-        (has != needs).then(|| Obstacle::OtherVersion {
-            engine: word(),
-            has: has.into(),
-            needs: needs.into(),
-        })
+        if has == needs {
+            return None;
+        }
+        Some(Obstacle::OtherVersion { engine: engine.word().into(), has: has.into(), needs: needs.into() })
     };
 
     let needs = state.member_needs(database.resources, Some(node.id));
@@ -217,11 +219,18 @@ pub fn has_server_programs(state: &State, volume: ResourceId, node: &Node) -> bo
 /// The first check that a node does not pass for the server of a share or an exported volume. A cordoned node may
 /// serve one, because it has a replica already.
 pub fn obstacle_of_share_server(state: &State, volume: ResourceId, node: &Node) -> Option<Obstacle> {
+    if let Some(ban) = ban(state, Holding::Unit(Unit::Head(volume)), node) {
+        return Some(ban);
+    }
+    if !node.is_up() {
+        return Some(Obstacle::Down);
+    }
+    if has_server_programs(state, volume, node) {
+        return None;
+    }
+
     let engine = if state.export_of(volume).is_some() { "iSCSI target" } else { "NFS server" };
-    let missing = || Obstacle::NoEngine { engine: engine.into() };
-    ban(state, Holding::Unit(Unit::Head(volume)), node)
-        .or_else(|| (!node.is_up()).then_some(Obstacle::Down))
-        .or_else(|| (!has_server_programs(state, volume, node)).then(missing))
+    Some(Obstacle::NoEngine { engine: engine.into() })
 }
 
 /// Why a node accepts nothing at all. A draining node is cordoned too; the drain is reported as the reason.
@@ -246,7 +255,11 @@ fn misfit<'a>(vm: &Vm, node: &Node, rival: impl FnOnce() -> Option<&'a Vm>) -> O
     if let Some(wants) = vm.spec.zone.as_ref().filter(|wants| *wants != has) {
         return Some(Obstacle::Zone { wants: wants.clone(), has: has.clone() });
     }
-    let group = vm.spec.anti_affinity.as_ref().filter(|_| !scp_mutant::on("anti-affinity-ignored"))?;
+
+    let group = vm.spec.anti_affinity.as_ref()?;
+    if scp_mutant::on("anti-affinity-ignored") {
+        return None;
+    }
     rival().map(|rival| Obstacle::AntiAffinity { group: group.clone(), vm: rival.spec.name.clone() })
 }
 
@@ -263,7 +276,10 @@ fn separation(state: &State, vm: &Vm, node: &Node) -> Option<Obstacle> {
         members.filter(|(_, _, at, id)| *id != vm.id && state.nodes.get(at).is_some_and(stays))
     };
 
-    let (.., mate) = mates().next().filter(|_| mates().all(|(_, _, at, _)| *at != node.id))?;
+    let (.., mate) = mates().next()?;
+    if mates().any(|(_, _, at, _)| *at == node.id) {
+        return None;
+    }
     Some(Obstacle::Affinity { group: group.clone(), vm: state.compute.vms.get(mate)?.spec.name.clone() })
 }
 
@@ -286,7 +302,7 @@ pub fn shortage(needs: Resources, Room { offered, free }: Room) -> Option<Obstac
     let needs = needs.disk_mib;
     let free = free.disk_mib;
     let total = offered.disk_mib;
-    (needs > free).then_some(Obstacle::Disk { needs, free, total })
+    if needs > free { Some(Obstacle::Disk { needs, free, total }) } else { None }
 }
 
 /// Checks that each item fits on a single disk, which enough total space does not guarantee. The items are
@@ -295,13 +311,16 @@ fn fits_on_no_disk(
     state: &State,
     node: &Node,
     on_system_mib: u64,
-    copies: impl Iterator<Item = u64>,
+    mut copies: impl Iterator<Item = u64>,
 ) -> Option<Obstacle> {
-    let mut rooms = state.rooms_on(node).filter(|_| !scp_mutant::on("capacity-ignored"))?;
+    let mut rooms = state.rooms_on(node)?;
+    if scp_mutant::on("capacity-ignored") {
+        return None;
+    }
+
     let Some(left) = rooms.system_mib.checked_sub(on_system_mib) else {
         return Some(Obstacle::SystemDisk { needs: on_system_mib, free: rooms.system_mib });
     };
     rooms.system_mib = left;
-    let mut copies = copies;
     copies.find_map(|needs| rooms.take(needs).err().map(|free| Obstacle::OneDisk { needs, free }))
 }

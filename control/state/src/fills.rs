@@ -26,9 +26,12 @@ impl State {
 
     /// The image from which a volume's replicas read unwritten blocks.
     pub fn base_image_of(&self, volume: ResourceId) -> Option<ImageId> {
-        let own =
-            self.spec_of::<Volume>(volume)?.base_image().filter(|_| self.restored_mib(volume).is_none());
-        own.or_else(|| self.storage.volumes.get(&volume)?.former_image)
+        if let Some(image) = self.spec_of::<Volume>(volume)?.base_image()
+            && self.restored_mib(volume).is_none()
+        {
+            return Some(image);
+        }
+        self.storage.volumes.get(&volume)?.former_image
     }
 
     pub(crate) fn restored_mib(&self, volume: ResourceId) -> Option<u64> {
@@ -59,7 +62,7 @@ impl State {
     ) -> Result<(), Rejection> {
         let unit = Unit::Replica(volume);
         let data_mib = data_bytes.div_ceil(1 << 20);
-        let mut most = None::<u64>;
+        let mut most_free = None::<u64>;
         for node in self.nodes.values().filter(|node| feasibility::refusal(node).is_none()) {
             if feasibility::ban(self, Holding::Unit(unit), node).is_some() {
                 continue;
@@ -67,15 +70,19 @@ impl State {
 
             // A disk with a replica from an earlier restore attempt is a candidate even if it looks full,
             // because that replica's space is reused.
-            let placed = self.disks_of(unit).into_iter().find(|it| it.0 == node.id).map(|it| it.1);
+            let placed =
+                self.disks_of(unit).into_iter().find(|(holder, _)| *holder == node.id).map(|(_, disk)| disk);
             let own = placed.or(self.evictions.get(&(node.id, unit)).map(|eviction| eviction.disk));
             for disk in self.disks_that_reserve(node, size_mib).into_iter().chain(own) {
-                let measured = measured_mib(node.id, disk).filter(|_| own != Some(disk)).unwrap_or(u64::MAX);
-                most = most.max(Some(self.space_for_data(volume, node, disk).min(measured)));
+                let measured = match measured_mib(node.id, disk) {
+                    Some(measured) if own != Some(disk) => measured,
+                    Some(_) | None => u64::MAX,
+                };
+                most_free = most_free.max(Some(self.space_for_data(volume, node, disk).min(measured)));
             }
         }
 
-        match most {
+        match most_free {
             None => Err(message::no_disk_for_size(name, size_mib).limit_reached()),
             Some(free) if free < data_mib => {
                 Err(message::no_disk_for_data(name, data_mib, free).limit_reached())

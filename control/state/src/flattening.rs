@@ -34,9 +34,7 @@ impl State {
 
     /// Whether all replicas have the image's data, and the volume has not released the image yet.
     pub(crate) fn has_copied_image(&self, id: ResourceId) -> bool {
-        let Some((volume, status)) = self.spec_of::<Volume>(id).zip(self.storage.volumes.get(&id)) else {
-            return false;
-        };
+        let Some((volume, status)) = self.volume_with_status(id) else { return false };
 
         volume.flattening == Flattening::InProgress
             && status.fill.is_none()
@@ -81,8 +79,10 @@ impl State {
             (before, asked) => before == asked,
         };
 
-        let why = "cannot be taken back, and ends when all replicas have the image's data";
-        let refused = || Rejection::Invalid { field: "flattening".into(), why: why.into() };
-        is_allowed.then_some(asked.flattening).ok_or_else(refused)
+        if !is_allowed {
+            let why = "cannot be taken back, and ends when all replicas have the image's data";
+            return Err(Rejection::Invalid { field: "flattening".into(), why: why.into() });
+        }
+        Ok(asked.flattening)
     }
 }

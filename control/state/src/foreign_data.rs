@@ -28,8 +28,10 @@ use crate::{State, approvals::is_as_strict, residency::Part};
 fn escaped_clause(class: Option<DataClass>, owner: &DataRules, holder: &DataRules) -> Option<Forbidden> {
     let clauses = &owner.policy.clauses;
     let at = clauses.iter().position(|clause| clause.class <= class.unwrap_or(owner.class()))?;
-    (!is_as_strict(holder, owner))
-        .then(|| Forbidden { clause: at as u64 + 1, sentence: clauses[at].sentence() })
+    if is_as_strict(holder, owner) {
+        return None;
+    }
+    Some(Forbidden { clause: at as u64 + 1, sentence: clauses[at].sentence() })
 }
 
 impl State {
@@ -109,7 +111,11 @@ impl State {
             return None;
         };
 
-        let owner = copy.project.as_ref().filter(|_| self.tenancy.projects.contains_key(&holder))?.0;
+        let &(owner, _) = copy.project.as_ref()?;
+        if !self.tenancy.projects.contains_key(&holder) {
+            return None;
+        }
+
         let in_force = |id: ProjectId| self.residency.projects.get(&id).cloned().unwrap_or_default().rules;
         let escaped = |of_owner: &DataRules, of_holder: &DataRules| {
             escaped_clause(self.class_under(copy, of_owner), of_owner, of_holder)
@@ -127,7 +133,8 @@ impl State {
     /// entry names only that owner's object, so no project learns the names of another's objects.
     fn list_for_owners(&mut self, source: Subject, project: ProjectId, place: &CopyPlace) {
         for part in self.foreign_parts(source, project) {
-            let mut objects = [source].into_iter().chain(self.sources_of(source).into_iter().map(|it| it.0));
+            let mut objects =
+                [source].into_iter().chain(self.sources_of(source).into_iter().map(|(subject, _)| subject));
             let own = objects.find(|subject| self.project_of(*subject) == Some(part.project));
             self.record_departure(own.unwrap_or(Subject::Project(part.project)), place.clone(), None);
         }
@@ -205,9 +212,12 @@ impl State {
         let mut found = BTreeSet::new();
         for object in objects {
             for (source, usage) in self.sources_of(object) {
-                let projects = self.project_of(source).zip(self.project_of(object));
-                let foreign = projects.filter(|(owner, holder)| owner != holder);
-                found.extend(foreign.map(|(_, holder)| (source, holder, usage)));
+                if let Some(owner) = self.project_of(source)
+                    && let Some(holder) = self.project_of(object)
+                    && owner != holder
+                {
+                    found.insert((source, holder, usage));
+                }
             }
         }
 

@@ -27,7 +27,8 @@ impl State {
     /// Names a volume's encryption key; `None` if the volume is not encrypted.
     pub fn key_of_volume(&self, id: ResourceId) -> Option<KeyName> {
         let volume = self.resources.get(&ResourceKey { kind: Kind::Volume, id })?;
-        Some(KeyName { project: volume.project.filter(|_| is_encrypted(volume))?, resource: id })
+        let project = volume.project?;
+        if is_encrypted(volume) { Some(KeyName { project, resource: id }) } else { None }
     }
 
     /// Whether UEFI variables are encrypted before they are stored in the state.
@@ -106,10 +107,10 @@ impl State {
 
     /// Checks that the city can encrypt new data.
     pub(crate) fn can_encrypt(&self) -> Result<(), Rejection> {
-        let refused = || {
-            let why = texts::city_has_no_recovery_code().colon(&"scpctl encryption enable");
-            Rejection::Invalid { field: "encrypted".into(), why: why.into() }
-        };
-        self.keys.is_enabled().then_some(()).ok_or_else(refused)
+        if self.keys.is_enabled() {
+            return Ok(());
+        }
+        let why = texts::city_has_no_recovery_code().colon(&"scpctl encryption enable");
+        Err(Rejection::Invalid { field: "encrypted".into(), why: why.into() })
     }
 }

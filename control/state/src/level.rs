@@ -53,12 +53,13 @@ impl State {
     pub fn level_within_reach(&self, now: Timestamp) -> Option<Level> {
         let present = self.nodes.values().filter(|node| is_present(node, now));
         let lowest = present.map(|node| Level(node.profile.protocol)).min()?;
-        (lowest > self.level && !self.may_roll_back(now)).then_some(lowest)
+        if lowest > self.level && !self.may_roll_back(now) { Some(lowest) } else { None }
     }
 
     /// Whether the latest upgrade operation may still return a server to its previous release.
     fn may_roll_back(&self, now: Timestamp) -> bool {
-        let upgrades = self.operations.all().filter(|it| it.work.is(OperationKind::CityUpgrade));
+        let upgrades =
+            self.operations.all().filter(|operation| operation.work.is(OperationKind::CityUpgrade));
         // Ignore an upgrade that ended before it installed packages, because it would hide an earlier upgrade
         // that may still roll back.
         let relevant = upgrades.filter(|operation| {

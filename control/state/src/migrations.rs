@@ -78,18 +78,21 @@ impl State {
     /// Why this running guest cannot migrate live to the node, apart from the obstacles that apply to placing
     /// any VM there.
     pub fn why_not_live_on(&self, vm: &Vm, node: &Node) -> Option<&'static str> {
-        let processor = node.processor.as_deref().zip(vm.control.cpu.as_deref());
+        let can_run = match (node.processor.as_deref(), vm.control.cpu.as_deref()) {
+            (Some(processor), Some(cpu)) => processor.can_run(cpu),
+            _ => false,
+        };
         let is_closing = |volume| self.evictions.contains_key(&(node.id, Unit::Head(volume)));
-        Some(match () {
-            () if vm.node() == Some(node.id) => "runs it already",
-            () if !processor.is_some_and(|(processor, cpu)| processor.can_run(cpu)) => {
-                "has another processor than the guest was started with"
-            }
-            () if self.volumes_of(vm.id).any(|(volume, _)| is_closing(volume.id)) => {
-                "has not closed a volume of it yet"
-            }
-            () => return None,
-        })
+
+        if vm.node() == Some(node.id) {
+            Some("runs it already")
+        } else if !can_run {
+            Some("has another processor than the guest was started with")
+        } else if self.volumes_of(vm.id).any(|(volume, _)| is_closing(volume.id)) {
+            Some("has not closed a volume of it yet")
+        } else {
+            None
+        }
     }
 
     /// Why a VM cannot move live to this node, as a clause that follows the node's name.

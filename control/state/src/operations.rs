@@ -40,7 +40,9 @@ impl OperationTables {
 
     /// The running operation that creates this database from the backups of another one.
     pub fn database_restore(&self, database: ResourceId) -> Option<&Arc<Operation>> {
-        self.running.get(&OperationId(database.0)).filter(|it| it.work.is(OperationKind::DatabaseRestore))
+        self.running
+            .get(&OperationId(database.0))
+            .filter(|operation| operation.work.is(OperationKind::DatabaseRestore))
     }
 
     /// Makes a database's restore irreversible, because the database now admits clients.
@@ -82,7 +84,7 @@ impl State {
         }
 
         let visibility = match work {
-            Work::CopyImage(it) => it.visibility,
+            Work::CopyImage(copy) => copy.visibility,
             Work::SnapshotVm(_) | Work::Workflow(_) => Visibility::Private,
         };
 

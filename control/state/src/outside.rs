@@ -82,7 +82,7 @@ impl State {
     pub fn transfers_broken_by(&self, project: ProjectId, rules: &DataRules) -> Vec<String> {
         let transfers = self.outside_copies().filter(|(_, copy)| {
             matches!(copy.place, CopyPlace::City { .. } | CopyPlace::Vault { .. })
-                && copy.project.as_ref().is_some_and(|it| it.0 == project)
+                && copy.project.as_ref().is_some_and(|(id, _)| *id == project)
                 || matches!(copy.place, CopyPlace::Project { .. })
         });
 
@@ -165,10 +165,8 @@ impl State {
 
     /// Records an outside copy for a holding that ends although its data remains at `place`. Called before the holding ends.
     fn leave_behind(&mut self, node: NodeId, holding: Holding, place: impl FnOnce(Name) -> CopyPlace) {
-        let Some((known, held)) = self.nodes.get(&node).zip(self.residency.holdings.get(&(node, holding)))
-        else {
-            return;
-        };
+        let Some(known) = self.nodes.get(&node) else { return };
+        let Some(held) = self.residency.holdings.get(&(node, holding)) else { return };
 
         let of_project = || held.project.map(|project| self.class_of_project(project));
         self.add_outside(OutsideCopy {
@@ -235,7 +233,7 @@ impl State {
     pub(crate) fn resume_holding(&mut self, holding: Holding, node: NodeId) {
         let left = self.outside_copies().filter(|(_, copy)| {
             copy.content == CopyContent::Holding(holding)
-                && copy.place.server().is_some_and(|it| it.0 == node)
+                && copy.place.server().is_some_and(|(server, _)| server == node)
         });
         for number in left.map(|(number, _)| number).collect::<Vec<_>>() {
             self.end_outside(number, None);
@@ -251,7 +249,9 @@ impl State {
     /// Records a node's audit entries up to `last_index` as an outside copy, because they contain user data
     /// and secrets in full, and not as digests.
     pub(crate) fn list_old_audit_files(&mut self, node: NodeId, last_index: u64) {
-        let Some((known, city)) = self.nodes.get(&node).zip(self.city.as_ref()) else { return };
+        let Some(known) = self.nodes.get(&node) else { return };
+        let Some(city) = &self.city else { return };
+
         self.add_outside(OutsideCopy {
             content: CopyContent::AuditEntries { last_index },
             name: city.name.clone(),

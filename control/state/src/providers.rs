@@ -113,10 +113,14 @@ impl State {
     /// All of a provider's settings except the secret, as `key=value`. Approvals store these texts, so they
     /// must stay stable.
     pub fn provider_settings(&self, provider: &Provider) -> Vec<String> {
-        let ca = (!provider.ca.is_empty()).then(|| Digest(Sha256::digest(&provider.ca).into()).to_string());
+        let ca = if provider.ca.is_empty() {
+            String::new()
+        } else {
+            Digest(Sha256::digest(&provider.ca).into()).to_string()
+        };
         let settings = [
             ("urls", provider.urls.join(",")),
-            ("ca", ca.unwrap_or_default()),
+            ("ca", ca),
             ("account", provider.account.clone()),
             ("base", provider.base.clone()),
             ("group_base", provider.group_base.clone()),

@@ -3,7 +3,6 @@
 use scp_model::{
     Kind, ProjectId, ResourceId, ResourceKey, Subject,
     app::status::Release,
-    database::Database,
     image::Image,
     message::{self, Message},
 };
@@ -60,10 +59,8 @@ impl State {
     /// Whether a database is lost, or its restore is incomplete. A database that is created from backups
     /// counts as incomplete until its primary first serves, which gives it a generation or a full backup.
     pub(crate) fn database_awaits_data(&self, id: ResourceId) -> bool {
-        let known = self.spec_of::<Database>(id).zip(self.storage.databases.get(&id));
-        known.is_some_and(|(spec, status)| {
-            let has_served = status.generation > 0 || status.backup.full_at.0 > 0;
-            status.is_lost() || status.is_restoring || spec.from.is_some() && !has_served
-        })
+        let Some((spec, status)) = self.database_with_status(id) else { return false };
+        let has_served = status.generation > 0 || status.backup.full_at.0 > 0;
+        status.is_lost() || status.is_restoring || spec.from.is_some() && !has_served
     }
 }

@@ -24,8 +24,8 @@ impl State {
     /// does.
     pub fn rerouting(&self, command: &Command) -> Option<Vec<Message>> {
         let after = match command {
-            Command::CreateResource(it) => &it.spec,
-            Command::ChangeResource(it) => &it.spec,
+            Command::CreateResource(create) => &create.spec,
+            Command::ChangeResource(change) => &change.spec,
             _ => return None,
         };
 
@@ -37,27 +37,33 @@ impl State {
             text.truncate(text.floor_char_boundary(MESSAGE_BYTES_MAX));
         }
 
-        (self.level >= Level::FOURTH && !changes.is_empty()).then_some(changes)
+        if self.level >= Level::FOURTH && !changes.is_empty() { Some(changes) } else { None }
     }
 
     /// One message for each difference in the mail relay, outbound proxy, mirrors or runtimes.
     pub fn reroutings(&self, before: &AppSettings, after: &AppSettings) -> Vec<Message> {
         let mut changes = Vec::new();
         if before.mail != after.mail {
-            changes.push(after.mail.as_ref().map_or_else(message::remove_mail_relay, |mail| {
-                message::set_mail_relay(without_login(&mail.url), &mail.sender)
-            }));
-            let oauth = after.mail.iter().flat_map(|mail| &mail.oauth);
-            changes.extend(
-                oauth.map(|oauth| message::set_mail_oauth(without_login(&oauth.token_url), &oauth.client_id)),
-            );
-            let authority = after.mail.as_ref().and_then(|mail| mail.authority.as_deref());
-            changes.extend(authority.map(digest_of).map(message::trust_mail_authority));
+            match &after.mail {
+                Some(mail) => {
+                    changes.push(message::set_mail_relay(without_login(&mail.url), &mail.sender));
+                    if let Some(oauth) = &mail.oauth {
+                        changes
+                            .push(message::set_mail_oauth(without_login(&oauth.token_url), &oauth.client_id));
+                    }
+                    if let Some(authority) = mail.authority.as_deref() {
+                        changes.push(message::trust_mail_authority(digest_of(authority)));
+                    }
+                }
+                None => changes.push(message::remove_mail_relay()),
+            }
         }
 
         if before.outbound_proxy != after.outbound_proxy {
-            let removed = || vec![message::remove_outbound_proxy()];
-            changes.extend(after.outbound_proxy.as_ref().map_or_else(removed, describe_proxy));
+            match &after.outbound_proxy {
+                Some(proxy) => changes.extend(describe_proxy(proxy)),
+                None => changes.push(message::remove_outbound_proxy()),
+            }
         }
 
         let old = &before.registries;
@@ -94,11 +100,16 @@ impl State {
 }
 
 fn describe_proxy(proxy: &OutboundProxy) -> Vec<Message> {
-    let listed = |names: &[String]| (!names.is_empty()).then(|| names.join(", "));
     let mut messages = vec![message::set_outbound_proxy(&proxy.url)];
-    messages.extend(proxy.authority.as_deref().map(digest_of).map(message::trust_proxy_authority));
-    messages.extend(listed(&proxy.exceptions).map(message::set_proxy_exceptions));
-    messages.extend(listed(&proxy.build_domains).map(message::set_proxy_build_domains));
+    if let Some(authority) = proxy.authority.as_deref() {
+        messages.push(message::trust_proxy_authority(digest_of(authority)));
+    }
+    if !proxy.exceptions.is_empty() {
+        messages.push(message::set_proxy_exceptions(proxy.exceptions.join(", ")));
+    }
+    if !proxy.build_domains.is_empty() {
+        messages.push(message::set_proxy_build_domains(proxy.build_domains.join(", ")));
+    }
     messages
 }
 

@@ -84,8 +84,9 @@ impl State {
 
     fn parts_of_volume(&self, id: ResourceId) -> Vec<Part> {
         let resource = self.resources.get(&ResourceKey { kind: Kind::Volume, id });
-        let known = resource.and_then(|resource| resource.project).zip(self.spec_of::<Volume>(id));
-        known.map(|(project, volume)| self.volume_parts(project, id, volume)).unwrap_or_default()
+        let Some(project) = resource.and_then(|resource| resource.project) else { return Vec::new() };
+        let Some(volume) = self.spec_of::<Volume>(id) else { return Vec::new() };
+        self.volume_parts(project, id, volume)
     }
 
     /// The data class for a copy of a volume: the more sensitive of the volume's own class and its image's.
@@ -113,7 +114,7 @@ impl State {
     fn parts_of_vm(&self, id: VmId) -> Vec<Part> {
         let Some(vm) = self.compute.vms.get(&id) else { return Vec::new() };
         let own = Part { project: vm.spec.project, class: self.class_of(Subject::Vm(id)) };
-        let image = self.root_of(id).is_none().then(|| self.image_part(vm.spec.image)).flatten();
+        let image = if self.root_of(id).is_none() { self.image_part(vm.spec.image) } else { None };
         let volumes = self.volumes_of(id).flat_map(|(volume, _)| self.parts_of_volume(volume.id));
         let cd = vm.spec.hardware.cd_drive.image().and_then(|image| self.image_part(image));
         std::iter::once(own).chain(image).chain(cd).chain(volumes).collect()
@@ -350,12 +351,16 @@ impl State {
     /// A current or past holding of a volume, which names its owner after its deletion. Always `None` below level 4, whose
     /// servers do not look for one.
     pub(crate) fn trace_of_volume(&self, volume: ResourceId) -> Option<&Held> {
+        if self.level < Level::FOURTH {
+            return None;
+        }
+
         let kinds = [Holding::VolumeBackup(volume), Holding::Unit(Unit::Replica(volume))];
         let keys = kinds.iter().flat_map(|kind| self.nodes.keys().map(|node| (*node, *kind)));
         let current = keys.filter_map(|key| self.residency.holdings.get(&key));
         let past =
             self.residency.past_holdings.iter().rev().filter(|holding| kinds.contains(&holding.holding));
-        current.chain(past.map(|holding| &holding.held)).next().filter(|_| self.level >= Level::FOURTH)
+        current.chain(past.map(|holding| &holding.held)).next()
     }
 
     fn owner_of(&self, holding: Holding) -> Option<(Option<ProjectId>, Name)> {

@@ -33,11 +33,11 @@ impl State {
     /// Refuses a command that creates an object with the id of a deleted one.
     pub(crate) fn takes_no_retired_id(&self, command: &Command) -> Result<(), Rejection> {
         // A restored object may reuse its id, because the logs and metrics under that id are its own.
-        if matches!(command, Command::Amend(it) if it.restores.is_some()) {
+        if matches!(command, Command::Amend(amend) if amend.restores.is_some()) {
             return Ok(());
         }
 
-        let fence = if let Command::Amend(it) = command { it.fence } else { None };
+        let fence = if let Command::Amend(amend) = command { amend.fence } else { None };
         let command = unamended(command);
 
         if self.level < Level::FOURTH {
@@ -102,7 +102,7 @@ impl State {
         let retired = &mut self.tenancy.retired_ids;
         if retired.len() > RETIRED_IDS_MAX {
             let mut indices: Vec<u64> = retired.values().copied().collect();
-            let oldest_kept = *indices.select_nth_unstable(RETIRED_IDS_MAX / 2).1;
+            let (_, &mut oldest_kept, _) = indices.select_nth_unstable(RETIRED_IDS_MAX / 2);
             *retired =
                 retired.iter().filter(|(_, at)| **at > oldest_kept).map(|(id, at)| (*id, *at)).collect();
         }

@@ -66,7 +66,10 @@ impl State {
     /// The archive of the root file system that a new instance of the program would use.
     pub fn archive_for(&self, program: &Program) -> Option<ImageId> {
         let is_known_to_all = self.level >= Level::FOURTH || program.root.is_some();
-        self.root_archive(&program.root_spec().filter(|_| is_known_to_all)?)
+        if !is_known_to_all {
+            return None;
+        }
+        self.root_archive(&program.root_spec()?)
     }
 
     /// The nodes that can run applications or databases.
@@ -225,7 +228,7 @@ impl State {
         // waiting for a server that is down.
         let is_served =
             nodes.any(serves) || (self.sandbox_nodes().any(serves) && self.sandbox_nodes().all(serves));
-        (!is_served && self.root_archive(&root).is_none()).then_some(root)
+        if is_served || self.root_archive(&root).is_some() { None } else { Some(root) }
     }
 
     /// Whether an instance of the live release runs code that has been updated since it started.
@@ -281,10 +284,10 @@ impl State {
         }
 
         let is_down = |member: &Member| matches!(member.phase, MemberPhase::Starting | MemberPhase::Failing);
-        members
-            .iter()
-            .any(|member| is_down(member) && is_recent(member))
-            .then_some(UpdateObstacle::Restarting)
+        if members.iter().any(|member| is_down(member) && is_recent(member)) {
+            return Some(UpdateObstacle::Restarting);
+        }
+        None
     }
 
     /// Whether the archive must be copied to every node that runs sandboxes, because database members do not

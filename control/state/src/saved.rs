@@ -23,7 +23,7 @@ impl State {
 
     /// The test restore that created this temporary object, if any.
     pub fn proof_of(&self, subject: Subject) -> Option<&Operation> {
-        self.restorer_of(subject).filter(|it| it.work.is(OperationKind::BackupProof))
+        self.restorer_of(subject).filter(|operation| operation.work.is(OperationKind::BackupProof))
     }
 
     /// Whether a service must not start or admit clients yet, because its restore or import is still running
@@ -37,18 +37,19 @@ impl State {
     pub fn held_by_operation(&self, subject: Subject) -> Option<&Operation> {
         let is_workload = matches!(subject, Subject::Vm(_))
             || matches!(subject, Subject::Resource(key) if key.kind == Kind::App);
-        self.operations.running.values().map(|operation| &**operation).find(|it| {
-            let holds = it.work.recreates() && !it.work.is(OperationKind::BackupProof)
-                || it.work.is(OperationKind::ProjectImport) && is_workload;
-            holds && !it.is_published && it.created.contains(&subject)
+        self.operations.running.values().map(|operation| &**operation).find(|operation| {
+            let holds = operation.work.recreates() && !operation.work.is(OperationKind::BackupProof)
+                || operation.work.is(OperationKind::ProjectImport) && is_workload;
+            holds && !operation.is_published && operation.created.contains(&subject)
         })
     }
 
     /// The temporary objects of a project's test restores. They do not count against its quota.
     pub(crate) fn proof_objects(&self, project: ProjectId) -> impl Iterator<Item = Subject> {
         let running = self.operations.running.values();
-        let proofs = running
-            .filter(move |it| it.work.is(OperationKind::BackupProof) && it.work.project() == Some(project));
+        let proofs = running.filter(move |operation| {
+            operation.work.is(OperationKind::BackupProof) && operation.work.project() == Some(project)
+        });
         proofs
             .flat_map(|proof| proof.created.iter().copied())
             .filter(move |created| self.name_of(*created).is_some())
@@ -175,17 +176,19 @@ impl State {
             Spec::App(app) => {
                 let status = self.apps.statuses.get(&resource.id)?;
                 if let Some(live) = status.live.and_then(|live| status.releases.get(&live)) {
-                    (app.template, code) = (live.template.clone(), live.code);
+                    app.template = live.template.clone();
+                    code = live.code;
                 }
             }
             Spec::Alert(alert) => alert.told.clear(),
             // Do not save a database's keys and backup history, because a restored database gets its own.
-            Spec::Database(it) => {
-                it.secret = Digest::default();
-                it.encryption = Encryption::Off;
-                it.from = None;
-                (it.former_versions, it.restored_at) = (Vec::new(), Timestamp(0));
-                it.main_schema = self.main_schema(resource.id).cloned();
+            Spec::Database(database) => {
+                database.secret = Digest::default();
+                database.encryption = Encryption::Off;
+                database.from = None;
+                database.former_versions = Vec::new();
+                database.restored_at = Timestamp(0);
+                database.main_schema = self.main_schema(resource.id).cloned();
             }
             _ => {}
         }

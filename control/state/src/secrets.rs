@@ -36,7 +36,9 @@ impl State {
             SecretHolder::Provider(name) => (secret::key_of(None), self.provider(name)?.secret.0.secrets()),
             SecretHolder::User(id) => (secret::key_of_user(*id), self.tenancy.users.get(id)?.totp.secrets()),
             SecretHolder::Credential(id) => match self.entry(&EntryKind::Credential.key(id))? {
-                entry @ Entry::Credential(it) => (secret::key_of_user(it.user_id), entry.secrets()),
+                entry @ Entry::Credential(credential) => {
+                    (secret::key_of_user(credential.user_id), entry.secrets())
+                }
                 _ => return None,
             },
         })
@@ -44,9 +46,9 @@ impl State {
 
     /// The distinct secrets of a record that are not sealed, in the order of their first occurrence.
     pub fn clear_secrets_of(&self, holder: &SecretHolder) -> Vec<&[u8]> {
-        let all = self.secrets_of(holder).map(|(_, all)| all);
+        let Some((_, all)) = self.secrets_of(holder) else { return Vec::new() };
         let mut seen = BTreeSet::new();
-        all.into_iter().flatten().filter(|value| secret::is_clear(value) && seen.insert(*value)).collect()
+        all.into_iter().filter(|value| secret::is_clear(value) && seen.insert(*value)).collect()
     }
 
     /// The records with a secret that is not sealed.

@@ -18,10 +18,15 @@ impl State {
     /// What a file counts against the disk quota. A snapshot in the replicas counts with the blocks that only it holds, or with
     /// its volume's size while it is copied into a file.
     pub fn counted_mib(&self, image: &Image) -> u64 {
-        match self.snapshot_of(image).filter(|_| image.is_in_replicas()) {
-            Some(snapshot) if snapshot.is_leaving => image.content.virtual_size_bytes.div_ceil(1 << 20),
-            Some(snapshot) => snapshot.saved_mib,
-            None => image.content.size_bytes.div_ceil(1 << 20),
+        match self.snapshot_of(image) {
+            Some(snapshot) if image.is_in_replicas() => {
+                if snapshot.is_leaving {
+                    image.content.virtual_size_bytes.div_ceil(1 << 20)
+                } else {
+                    snapshot.saved_mib
+                }
+            }
+            Some(_) | None => image.content.size_bytes.div_ceil(1 << 20),
         }
     }
 

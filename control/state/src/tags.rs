@@ -56,9 +56,8 @@ impl State {
             Subject::Image(id) => {
                 let image = self.compute.images.get(&id)?;
                 // Mix the settings in outside the hash, so that the ETags of release 0.2 stay unchanged.
-                let settings = (image.settings != Default::default()).then(|| number(&image.settings));
-                number(&(image.id, &image.name, self.residency.data_classes.get(&subject), labels))
-                    ^ settings.unwrap_or_default()
+                let settings = if image.settings == Default::default() { 0 } else { number(&image.settings) };
+                number(&(image.id, &image.name, self.residency.data_classes.get(&subject), labels)) ^ settings
             }
             Subject::Vm(id) => {
                 let vm = self.compute.vms.get(&id)?;

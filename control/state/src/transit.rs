@@ -40,14 +40,15 @@ impl State {
         match key.kind {
             Kind::App => self.parts_of_app(key.id),
             Kind::LoadBalancer => {
-                let found = self.resources.get(&key).zip(self.spec_of::<LoadBalancer>(key.id));
-                let members =
-                    found.into_iter().flat_map(|(resource, balancer)| self.balanced_vms(resource, balancer));
+                let Some(resource) = self.resources.get(&key) else { return Vec::new() };
+                let Some(balancer) = self.spec_of::<LoadBalancer>(key.id) else { return Vec::new() };
+                let members = self.balanced_vms(resource, balancer).into_iter();
                 members.flat_map(|vm| self.parts_of_subject(Subject::Vm(vm.id))).collect()
             }
-            Kind::BackupSchedule => self
-                .spec_of::<BackupSchedule>(key.id)
-                .map_or_else(Vec::new, |schedule| self.parts_of_schedule(self.project_of(subject), schedule)),
+            Kind::BackupSchedule => match self.spec_of::<BackupSchedule>(key.id) {
+                Some(schedule) => self.parts_of_schedule(self.project_of(subject), schedule),
+                None => Vec::new(),
+            },
             _ => Vec::new(),
         }
     }
@@ -121,8 +122,9 @@ impl State {
         let forbidden =
             self.forbids_parts(&[Part { project, class: Some(class) }], self.location(node), self.time);
         forbidden.map_or(Ok(()), |forbidden| {
-            let (what, node, country) =
-                (format!("{class} data"), node.profile.name.clone(), node.profile.country);
+            let what = format!("{class} data");
+            let country = node.profile.country;
+            let node = node.profile.name.clone();
             Err(Rejection::DataForbidden { what, node, country, forbidden })
         })
     }
@@ -137,6 +139,7 @@ impl State {
     /// If `country` is a common mistake for a country code, such as `UK`, returns advice on what to use
     /// instead. A wrong code that the city, a server or a partner already has stays usable.
     pub fn misnomer(&self, country: Country) -> Option<Text> {
-        country.misnomer().filter(|_| !self.countries().contains(&country))
+        let misnomer = country.misnomer()?;
+        if self.countries().contains(&country) { None } else { Some(misnomer) }
     }
 }

@@ -52,8 +52,11 @@ impl State {
     pub(crate) fn is_id_kept(&self, subject: Subject) -> bool {
         let volume =
             if let Subject::Vm(vm) = subject { Unit::Replica(root_volume_id(vm)).subject() } else { subject };
-        self.trashed(subject).is_some()
-            || matches!(volume, Subject::Resource(key) if self.resources.get(&key).is_some_and(|it| it.is_purged()))
+        if self.trashed(subject).is_some() {
+            return true;
+        }
+        let Subject::Resource(key) = volume else { return false };
+        self.resources.get(&key).is_some_and(|resource| resource.is_purged())
     }
 
     /// The additional volumes that entered the trash with the VM of `entry`, and have not left it since.
@@ -79,7 +82,8 @@ impl State {
 
     /// Whether the subject is a resource in the trash, either as its own entry or as the disk of a VM.
     pub fn is_trashed(&self, subject: Subject) -> bool {
-        matches!(subject, Subject::Resource(key) if self.resources.get(&key).is_some_and(|it| it.is_trashed()))
+        let Subject::Resource(key) = subject else { return false };
+        self.resources.get(&key).is_some_and(|resource| resource.is_trashed())
     }
 
     /// Whether a holding is data that its owner has deleted, and that is kept so that it can be restored.
@@ -200,8 +204,7 @@ impl State {
                 hosts + replicas.map_or(0, |root| self.possible_placements(root))
             }
             Subject::Resource(ResourceKey { kind: Kind::Volume, id }) => {
-                let found = self.spec_of::<Volume>(id).zip(self.storage.volumes.get(&id));
-                let Some((volume, status)) = found else { return 0 };
+                let Some((volume, status)) = self.volume_with_status(id) else { return 0 };
                 let fits = |node: &&Node| {
                     status.replicas.contains_key(&node.id) && !node.draining
                         || feasibility::obstacle_of_replica(self, id, volume, node, Room::of(self, node))
@@ -210,8 +213,7 @@ impl State {
                 nodes.filter(fits).take(volume.replicas.into()).count()
             }
             Subject::Resource(ResourceKey { kind: Kind::Database, id }) => {
-                let found = self.spec_of::<Database>(id).zip(self.storage.databases.get(&id));
-                let Some((database, status)) = found else { return 0 };
+                let Some((database, status)) = self.database_with_status(id) else { return 0 };
                 let fits = |node: &&Node| {
                     let room = Room::of(self, node);
                     let needs = self.member_needs(database.resources, Some(node.id));

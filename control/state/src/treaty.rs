@@ -211,7 +211,10 @@ fn read(given: &str) -> Result<Document, TreatyError> {
         None => Ok(document),
         Some(at) => Err(TreatyError::Changed {
             line: at + 1,
-            was: meant.get(at).map_or_else(|| "nothing".into(), |line| format!("{line:?}")),
+            was: match meant.get(at) {
+                Some(line) => format!("{line:?}"),
+                None => "nothing".into(),
+            },
         }),
     }
 }

@@ -47,8 +47,8 @@ impl State {
 
     /// VMs placed on a node.
     pub fn vms_on(&self, node: NodeId) -> impl Iterator<Item = &Vm> {
-        let of = |id: u128| (node, Unit::Vm(VmId::from_u128(id)));
-        let seats = self.derived.seats.range(of(0)..=of(u128::MAX));
+        let key = |id: u128| (node, Unit::Vm(VmId::from_u128(id)));
+        let seats = self.derived.seats.range(key(0)..=key(u128::MAX));
         seats.filter_map(|(_, unit)| match unit {
             Unit::Vm(vm) => self.compute.vms.get(vm),
             Unit::Replica(_) | Unit::Head(_) | Unit::Member(_) | Unit::Instance(_) => None,

@@ -61,9 +61,9 @@ impl State {
     /// Whether a server that is up has an image's data.
     pub fn is_image_reachable(&self, image: &Image) -> bool {
         let is_up = |node: NodeId| self.nodes.get(&node).is_some_and(|node| node.is_up());
-        match self.snapshot_of(image).filter(|_| image.is_in_replicas()) {
-            Some(snapshot) => snapshot.holders.iter().copied().any(is_up),
-            None => image.holders().any(is_up),
+        match self.snapshot_of(image) {
+            Some(snapshot) if image.is_in_replicas() => snapshot.holders.iter().copied().any(is_up),
+            Some(_) | None => image.holders().any(is_up),
         }
     }
 
@@ -85,16 +85,12 @@ impl State {
 
     /// A snapshot image that depends on this volume's replicas: its data is stored in them, or a revert is reading it from them.
     pub fn dependent_image(&self, volume: ResourceId) -> Option<&Image> {
-        let mut held = self
-            .storage
-            .volumes
-            .get(&volume)?
-            .snapshots
-            .iter()
-            .filter(|snapshot| !snapshot.holders.is_empty());
+        let snapshots = &self.storage.volumes.get(&volume)?.snapshots;
+        let mut held = snapshots.iter().filter(|snapshot| !snapshot.holders.is_empty());
         held.find_map(|snapshot| {
             let image = self.compute.images.get(&snapshot.image()?)?;
-            (image.is_in_replicas() || self.is_revert_source(volume, snapshot.id)).then_some(image)
+            let depends_on_volume = image.is_in_replicas() || self.is_revert_source(volume, snapshot.id);
+            depends_on_volume.then_some(image)
         })
     }
 

@@ -14,6 +14,11 @@ use scp_model::{
 use crate::State;
 
 impl State {
+    /// A volume's spec and its status; `None` if either is missing.
+    pub fn volume_with_status(&self, id: ResourceId) -> Option<(&Volume, &VolumeStatus)> {
+        Some((self.spec_of::<Volume>(id)?, self.storage.volumes.get(&id)?))
+    }
+
     /// The volumes of a VM, the boot volume first.
     pub fn volumes_of(&self, vm: VmId) -> impl Iterator<Item = (&Resource, &Volume)> {
         let from = Bound::Included((vm, false, ResourceId::from_u128(0)));
@@ -89,14 +94,17 @@ impl State {
     /// The head from which replicas accept writes: the current one, or one that is shutting down cleanly.
     pub fn served(&self, volume: ResourceId) -> Option<Serves> {
         let status = self.storage.volumes.get(&volume)?;
-        let present = status.head.map(|head| Serves { epoch: head.epoch, node: head.node });
-        present.or_else(|| {
-            // If the volume's contents were discarded, do not serve its old head, which may still be writing
-            // a revert.
-            let is_new = status.contents == Contents::Untouched && self.level >= scp_model::Level::FOURTH;
-            let node = self.holdout(Unit::Head(volume)).filter(|_| !is_new)?.id;
-            Some(Serves { epoch: status.epoch, node })
-        })
+        if let Some(head) = status.head {
+            return Some(Serves { epoch: head.epoch, node: head.node });
+        }
+
+        // If the volume's contents were discarded, do not serve its old head, which may still be writing
+        // a revert.
+        if status.contents == Contents::Untouched && self.level >= scp_model::Level::FOURTH {
+            return None;
+        }
+        let node = self.holdout(Unit::Head(volume))?.id;
+        Some(Serves { epoch: status.epoch, node })
     }
 
     /// Whether losing this node would lose acknowledged writes of the volume.

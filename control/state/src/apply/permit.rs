@@ -77,7 +77,7 @@ fn speaker(command: &Command) -> Speaker {
         Command::UseSecondFactor(_) | Command::SealSecrets(_) | Command::ReplaceAuthority(_) => {
             Speaker::Owner
         }
-        Command::ChangeOperation(it) => match it.change {
+        Command::ChangeOperation(operation) => match operation.change {
             OperationChange::Start { .. } | OperationChange::Assign { .. } | OperationChange::Cancel => {
                 Speaker::Owner
             }

@@ -93,7 +93,7 @@ fn take(change: &mut Change<'_>, node: NodeId, report: &Report) {
         Report::ReplicaStorage { volume, epoch, storage } => {
             change.replica_storage_seen(*volume, node, *epoch, *storage);
         }
-        Report::HeadLost { volume, epoch } => change.head_lost(*volume, (node, *epoch)),
+        Report::HeadLost { volume, epoch } => change.head_lost(*volume, node, *epoch),
         Report::HeadClosed { volume, epoch } => change.head_closed(*volume, node, *epoch),
         Report::Member(fact) => change.member_seen(node, fact),
         Report::Engines(engines) => {

@@ -31,21 +31,24 @@ impl State {
                 // Describe the user by name, because the id differs in each attempt and would never match an
                 // approval.
                 let name = &create.name;
-                let what = format!("create the administrator {name}");
-                let admin = self.need(None, Guarded::Grant, Subject::City, what);
+                let mut needs = Vec::new();
+                if create.city_roles.contains(&CityRole::Admin) {
+                    let what = format!("create the administrator {name}");
+                    needs.extend(self.need(None, Guarded::Grant, Subject::City, what));
+                }
+
                 let roles = create.grants.iter().filter_map(|(project, role)| {
                     self.role_need(actor, *project, *role, Subject::City, &format!("the new user {name}"))
                 });
-                admin
-                    .filter(|_| create.city_roles.contains(&CityRole::Admin))
-                    .into_iter()
-                    .chain(roles)
-                    .collect()
+                needs.extend(roles);
+                needs
             }
             Command::UpdateUser(update) => {
-                let password =
-                    update.password_hash.iter().flat_map(|_| takeover(update.id, "set the password of"));
-                self.promotion_needs(actor, update).into_iter().chain(password).collect()
+                let mut needs = self.promotion_needs(actor, update);
+                if update.password_hash.is_some() {
+                    needs.extend(takeover(update.id, "set the password of"));
+                }
+                needs
             }
             Command::SetTotp(set) => takeover(set.user, "change the second factor of"),
             Command::CreateApiToken(create) => takeover(create.user, "create an API token of"),
@@ -110,6 +113,10 @@ impl State {
         subject: Subject,
         who: &str,
     ) -> Option<ApprovalNeed> {
+        if self.role_in_project(actor, project) == Some(ProjectRole::Manager) {
+            return None;
+        }
+
         let word = match role {
             ProjectRole::Reader => "reader",
             ProjectRole::Member => "member",
@@ -117,8 +124,7 @@ impl State {
         };
 
         let what = format!("make {who} a {word} of {}", self.title(Subject::Project(project)));
-        let need = self.need(Some(project), Guarded::Grant, subject, what);
-        need.filter(|_| self.role_in_project(actor, project) != Some(ProjectRole::Manager))
+        self.need(Some(project), Guarded::Grant, subject, what)
     }
 
     /// The approvals needed to take over an account: one for each two-person rule under which the account has privileges.
@@ -130,16 +136,24 @@ impl State {
             .filter(|(_, approvers)| approvers.contains(&user.id))
             .map(|(rule, _)| *rule);
 
-        let granted = user.grants.keys().filter_map(|project| Some(self.two_person_rule(Some(*project))?.0));
+        let granted = user
+            .grants
+            .keys()
+            .filter_map(|project| self.two_person_rule(Some(*project)))
+            .map(|(rule, _)| rule);
         let requests = self
             .tenancy
             .approvals
             .values()
             .filter(|approval| approval.requester == Some(user.id) && self.time < approval.expires_at);
 
-        let city = user.city_roles.contains(&CityRole::Admin).then_some(None);
-        let rules: BTreeSet<_> =
-            named.chain(granted).chain(requests.map(|approval| approval.need.rule)).chain(city).collect();
+        let mut rules: BTreeSet<_> =
+            named.chain(granted).chain(requests.map(|approval| approval.need.rule)).collect();
+        if user.city_roles.contains(&CityRole::Admin) {
+            // The city's rule is the one without a project.
+            rules.insert(None);
+        }
+
         let subject = Subject::User(user.id);
         let what = format!("{what} {}", self.title(subject));
         rules.into_iter().filter_map(|rule| self.need(rule, Guarded::Grant, subject, what.clone())).collect()

@@ -77,7 +77,10 @@ impl State {
                     || after.every_s > before.every_s
                     || !after.retention.includes(before.retention)
                     || (after.is_paused && !before.is_paused);
-                is_weaker.then_some(Guarded::DeleteBackups)?
+                if !is_weaker {
+                    return None;
+                }
+                Guarded::DeleteBackups
             }
             Some(_) | None => Guarded::LoosenPolicy,
         };
@@ -92,8 +95,12 @@ impl State {
         )];
 
         messages.extend(after.country.map(message::declare_target_country));
-        messages.extend(after.is_paused.then(|| message::stop_backups(name)));
-        messages.extend(after.accepts_old_key.then(|| message::accept_old_key(name)));
+        if after.is_paused {
+            messages.push(message::stop_backups(name));
+        }
+        if after.accepts_old_key {
+            messages.push(message::accept_old_key(name));
+        }
         Some((action, messages))
     }
 }

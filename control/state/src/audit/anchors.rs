@@ -26,7 +26,7 @@ impl State {
     pub fn audit_witnesses(&self) -> impl Iterator<Item = (&Resource, &AuditWitness)> {
         self.each::<Treaty>().filter_map(|(treaty, _)| {
             let (at, witness) = self.audit.witnesses.get(&treaty.id)?;
-            (*at >= treaty.created_at).then_some((treaty, witness))
+            if *at >= treaty.created_at { Some((treaty, witness)) } else { None }
         })
     }
 

@@ -95,10 +95,10 @@ pub(super) fn emptied(command: &Command) -> Option<Command> {
             let (scans, seen) = Default::default();
             Some(Command::NoteLogins(Box::new(NoteLogins { scans, seen, ..**note })))
         }
-        Command::ChangeTarget(it) => emptied_target(it.clone()).map(Command::ChangeTarget),
-        Command::ReportTarget(it) => emptied_backup_report(it.clone()).map(Command::ReportTarget),
-        Command::ChangeLogins(it) => emptied_logins(it.clone()).map(Command::ChangeLogins),
-        Command::ChangeOperation(it) => emptied_operation(it.clone()).map(Command::ChangeOperation),
+        Command::ChangeTarget(change) => emptied_target(change.clone()).map(Command::ChangeTarget),
+        Command::ReportTarget(report) => emptied_backup_report(report.clone()).map(Command::ReportTarget),
+        Command::ChangeLogins(change) => emptied_logins(change.clone()).map(Command::ChangeLogins),
+        Command::ChangeOperation(change) => emptied_operation(change.clone()).map(Command::ChangeOperation),
         Command::Amend(amend) => {
             let command = Some(emptied(amend.command.as_ref()?)?);
             Some(Command::Amend(Box::new(Amend { command, ..Amend::clone(amend) })))
@@ -164,23 +164,29 @@ impl Digester {
         }
 
         Some(match command {
-            Command::CreateUser(it) => {
-                Command::CreateUser(changed(it, |it| self.text(&mut it.password_hash)))
+            Command::CreateUser(create) => {
+                Command::CreateUser(changed(create, |create| self.text(&mut create.password_hash)))
             }
-            Command::UpdateUser(it) => {
-                Command::UpdateUser(changed(it, |it| self.optional(&mut it.password_hash)))
+            Command::UpdateUser(update) => {
+                Command::UpdateUser(changed(update, |update| self.optional(&mut update.password_hash)))
             }
-            Command::CreateVm(it) if !it.spec.user_data.is_empty() => {
-                Command::CreateVm(changed(it, |it| it.spec.user_data = self.short(&it.spec.user_data).into()))
+            Command::CreateVm(create) if !create.spec.user_data.is_empty() => {
+                Command::CreateVm(changed(create, |create| {
+                    create.spec.user_data = self.short(&create.spec.user_data).into()
+                }))
             }
-            Command::CreateResource(it) => Command::CreateResource(changed(it, |it| self.spec(&mut it.spec))),
-            Command::ChangeResource(it) => Command::ChangeResource(changed(it, |it| self.spec(&mut it.spec))),
-            Command::RunTask(it) => Command::RunTask(changed(it, |it| self.text(&mut it.command))),
-            Command::Amend(it) => Command::Amend(changed(it, |it| {
-                if let Some(command) = it.command.as_ref().and_then(|command| self.command(command)) {
-                    it.command = Some(command);
+            Command::CreateResource(create) => {
+                Command::CreateResource(changed(create, |create| self.spec(&mut create.spec)))
+            }
+            Command::ChangeResource(change) => {
+                Command::ChangeResource(changed(change, |change| self.spec(&mut change.spec)))
+            }
+            Command::RunTask(task) => Command::RunTask(changed(task, |task| self.text(&mut task.command))),
+            Command::Amend(amend) => Command::Amend(changed(amend, |amend| {
+                if let Some(command) = amend.command.as_ref().and_then(|command| self.command(command)) {
+                    amend.command = Some(command);
                 }
-                it.annotations.iter_mut().for_each(|change| self.annotations(change));
+                amend.annotations.iter_mut().for_each(|change| self.annotations(change));
             })),
             _ => return None,
         })
@@ -196,7 +202,9 @@ impl Digester {
                 database.from.iter_mut().for_each(|from| from.secret = self.digest(&from.secret.0));
             }
             Spec::BackupSchedule(schedule) => self.text(&mut schedule.key),
-            Spec::Certificate(it) => it.issued.iter_mut().for_each(|issued| self.text(&mut issued.key)),
+            Spec::Certificate(certificate) => {
+                certificate.issued.iter_mut().for_each(|issued| self.text(&mut issued.key))
+            }
             Spec::Alert(alert) => {
                 // A webhook's URL is often its password.
                 self.text(&mut alert.address);
@@ -254,8 +262,12 @@ impl Digester {
 
     fn settings(self, settings: &mut AppSettings) {
         settings.outbound_secrets_mut().for_each(|secret| self.text(secret));
-        settings.wildcard.iter_mut().for_each(|issued| self.text(&mut issued.key));
-        settings.mail.iter_mut().for_each(|relay| self.url(&mut relay.url));
+        if let Some(issued) = &mut settings.wildcard {
+            self.text(&mut issued.key);
+        }
+        if let Some(relay) = &mut settings.mail {
+            self.url(&mut relay.url);
+        }
         settings.acme.iter_mut().flat_map(|acme| acme.keys_mut()).for_each(|key| self.text(key));
 
         let registries = &mut settings.registries;
@@ -274,7 +286,11 @@ impl Digester {
 
     fn annotations(self, change: &mut AnnotationChange) {
         self.optional(&mut change.description);
-        change.metadata.values_mut().chain(change.attributes.values_mut()).for_each(|it| self.optional(it));
+        change
+            .metadata
+            .values_mut()
+            .chain(change.attributes.values_mut())
+            .for_each(|value| self.optional(value));
     }
 
     fn optional(self, text: &mut Option<String>) {

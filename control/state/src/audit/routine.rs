@@ -15,18 +15,18 @@ pub(crate) fn is_routine(proposal: &Proposal) -> bool {
     match (proposal.actor, &proposal.command) {
         (Actor::Node(_), Command::Report(batch)) => batch.reports.iter().all(is_progress),
         (Actor::Node(_), Command::NoteLogins(note)) => note.seen.installed.is_empty(),
-        (Actor::Leader(_), Command::StepApp(it)) => {
-            matches!(it.step, AppStep::RunCron { .. } | AppStep::Place { job: Job::Task(_), .. })
+        (Actor::Leader(_), Command::StepApp(step)) => {
+            matches!(step.step, AppStep::RunCron { .. } | AppStep::Place { job: Job::Task(_), .. })
         }
-        (Actor::Node(_), Command::ChangeOperation(it)) => {
-            matches!(it.change, OperationChange::Claim { .. } | OperationChange::Update { .. })
+        (Actor::Node(_), Command::ChangeOperation(operation)) => {
+            matches!(operation.change, OperationChange::Claim { .. } | OperationChange::Update { .. })
         }
-        (_, Command::ChangeOperation(it)) => it.change == OperationChange::Renew,
+        (_, Command::ChangeOperation(operation)) => operation.change == OperationChange::Renew,
         // The login itself has an entry.
-        (_, Command::ChangeLogins(it)) => {
-            matches!(**it, ChangeLogins::CountFailure { .. } | ChangeLogins::ForgetFailures { .. })
+        (_, Command::ChangeLogins(logins)) => {
+            matches!(**logins, ChangeLogins::CountFailure { .. } | ChangeLogins::ForgetFailures { .. })
         }
-        (Actor::Node(_), Command::ReportTarget(it)) => match &it.report {
+        (Actor::Node(_), Command::ReportTarget(target)) => match &target.report {
             TargetReport::Reach(_) | TargetReport::Locks(_) => true,
             TargetReport::Protection(_) => false,
             TargetReport::Repository(_, report) => !matches!(

@@ -81,7 +81,8 @@ impl Plan<'_> {
                 None => has_new_object || status.saved_index < follows || self.lacks_image(backup),
             };
 
-        let damaged_at = repository.and_then(|repository| repository.status.damage.as_ref()).map(|it| it.0);
+        let damaged_at =
+            repository.and_then(|repository| repository.status.damage.as_ref()).map(|(since, _)| *since);
         let rereads = status.saved_at.is_some()
             && (now.since_ms(status.reread_at) >= REREAD_MS || Some(status.reread_at) < damaged_at);
         let mut needed = backup.parts.iter().flat_map(|part| &part.uses).chain([&item]);
@@ -218,10 +219,9 @@ impl State {
     }
 
     fn project_standings(&self, key: &RepositoryKey, now: Timestamp) -> Vec<ItemStanding> {
-        let known = key.project.zip(self.backup_plan(key, now));
-        known
-            .map(|(project, plan)| plan.of_project(&self.backup_items(project), key.owner()))
-            .unwrap_or_default()
+        let Some(project) = key.project else { return Vec::new() };
+        let Some(plan) = self.backup_plan(key, now) else { return Vec::new() };
+        plan.of_project(&self.backup_items(project), key.owner())
     }
 
     /// The backup status of every item that goes to a target, with the city's state last. Empty while the
@@ -271,7 +271,8 @@ impl State {
             let entries = history.entries(item);
             let last = &entries.iter().rfind(|entry| entry.backup.at <= now)?.backup;
             let count = entries.iter().filter(|entry| entry.backup.earliest() == last.earliest()).count();
-            (last.item.kind == SavedKind::Database && count < SHIPMENTS_MAX).then_some((database.id, last.at))
+            let is_due = last.item.kind == SavedKind::Database && count < SHIPMENTS_MAX;
+            is_due.then_some((database.id, last.at))
         };
         saved.filter_map(|standing| shipment(standing.item)).collect()
     }
@@ -286,10 +287,9 @@ impl State {
             // are on hold, schedule a listing of its snapshots (`Index`), which claims it instead.
             let may_exist = self.creation_time(key.owner()) <= target.added_at
                 && self.bars_from_target(key, now).is_none();
-            let hold = self
-                .backup_hold(&key.target)
-                .or_else(|| self.old_key_hold(&key.target).filter(|_| may_exist));
-            return Vec::from_iter(hold.map(|_| RepositoryTask::Index));
+            let is_on_hold = self.backup_hold(&key.target).is_some()
+                || may_exist && self.old_key_hold(&key.target).is_some();
+            return if is_on_hold { vec![RepositoryTask::Index] } else { Vec::new() };
         };
 
         let status = &repository.status;
@@ -301,8 +301,8 @@ impl State {
 
         if self.is_obsolete(key, repository, now) {
             let is_unlocked = is_writable && status.locked_until.is_none_or(|until| until <= now);
-            let task = Some(RepositoryTask::Remove);
-            return Vec::from_iter(task.filter(|task| is_unlocked && is_due(*task, HOUR_MS)));
+            let may_remove = is_unlocked && is_due(RepositoryTask::Remove, HOUR_MS);
+            return if may_remove { vec![RepositoryTask::Remove] } else { Vec::new() };
         }
 
         let has_backups = is_writable && !repository.catalog.is_empty();
@@ -321,7 +321,7 @@ impl State {
         tasks
             .into_iter()
             .filter(|(task, every_ms, applies)| *applies && is_due(*task, *every_ms))
-            .map(|it| it.0)
+            .map(|(task, ..)| task)
             .collect()
     }
 

@@ -60,7 +60,12 @@ fn abandoned(history: &BackupHistory<'_>, now: Timestamp) -> Vec<Digest> {
             || history.intact(item).last().is_some_and(|newest| newest.backup.at >= entry.backup.at)
     };
 
-    let old = repository.status.broken.iter().filter(|it| now.since_ms(*it.1) >= WEEK_MS).map(|it| *it.0);
+    let old = repository
+        .status
+        .broken
+        .iter()
+        .filter(|(_, since)| now.since_ms(**since) >= WEEK_MS)
+        .map(|(id, _)| *id);
     old.filter(|id| {
         !repository.expired.contains(id) && repository.catalog.get(id).is_none_or(|entry| is_replaced(entry))
     })
@@ -80,9 +85,12 @@ impl State {
 
     /// The snapshots that the worker has to report as expired.
     pub fn expiring_backups(&self, key: &RepositoryKey, now: Timestamp) -> Vec<Digest> {
-        let target =
-            self.backups.targets.get(&key.target).filter(|_| self.deletion_hold(&key.target).is_none());
-        let Some((target, history)) = target.zip(self.backup_history(key)) else { return Vec::new() };
+        let Some(target) = self.backups.targets.get(&key.target) else { return Vec::new() };
+        if self.deletion_hold(&key.target).is_some() {
+            return Vec::new();
+        }
+
+        let Some(history) = self.backup_history(key) else { return Vec::new() };
         if !self.may_expire(key) {
             return abandoned(&history, now);
         }
@@ -148,8 +156,10 @@ impl State {
 
     /// The expired snapshots that the worker has to remove from the repository now.
     pub fn snapshots_to_forget(&self, key: &RepositoryKey) -> Vec<Digest> {
-        let repository =
-            self.backups.repositories.get(key).filter(|_| self.deletion_hold(&key.target).is_none());
-        repository.map(|repository| repository.expired.iter().copied().collect()).unwrap_or_default()
+        let Some(repository) = self.backups.repositories.get(key) else { return Vec::new() };
+        if self.deletion_hold(&key.target).is_some() {
+            return Vec::new();
+        }
+        repository.expired.iter().copied().collect()
     }
 }

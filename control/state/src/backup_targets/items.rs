@@ -97,11 +97,12 @@ impl State {
         let apps = project.into_iter().flat_map(|project| self.resources_in(project.id, Kind::App));
         let parts = apps.map(|app| Subject::Resource(app.key())).chain(self.stores_of(item));
         let parts = parts.filter(|part| *part != item && self.backup_item_of(*part) == Some(item));
-        let has_images = matches!(item, Subject::Project(_) | Subject::City);
-        let images = has_images
-            .then(|| self.images_to_back_up(project.map(|project| project.id)))
-            .into_iter()
-            .flatten();
+        let images = if matches!(item, Subject::Project(_) | Subject::City) {
+            let images = self.images_to_back_up(project.map(|project| project.id));
+            images.filter(|image| !image.is_lost()).map(|image| image.content.digest).collect()
+        } else {
+            Default::default()
+        };
 
         Some(BackupDescription {
             city: self.city.as_ref()?.id,
@@ -116,7 +117,7 @@ impl State {
             size_bytes: 0,
             data_bytes: 0,
             consistency: None,
-            images: images.filter(|image| !image.is_lost()).map(|image| image.content.digest).collect(),
+            images,
         })
     }
 
@@ -204,8 +205,8 @@ impl State {
     /// Whether an item consists of volumes that nobody has written to.
     pub(super) fn is_untouched(&self, item: Subject) -> bool {
         let is_untouched = |store: &Subject| {
-            matches!(store, Subject::Resource(key)
-                if self.storage.volumes.get(&key.id).is_some_and(|it| it.contents == Contents::Untouched))
+            let Subject::Resource(key) = store else { return false };
+            self.storage.volumes.get(&key.id).is_some_and(|status| status.contents == Contents::Untouched)
         };
         let stores = self.stores_of(item);
         !stores.is_empty() && stores.iter().all(is_untouched)

@@ -135,7 +135,7 @@ impl<'a> BackupHistory<'a> {
             return None;
         }
 
-        let services = self.series.iter().filter(|it| *it.0 != owner);
+        let services = self.series.iter().filter(|(subject, _)| **subject != owner);
         let ends = services
             .filter_map(|(subject, all)| deleted_at(subject).or(all.last().map(|entry| entry.backup.at)));
         self.point(owner, Some(ends.max().filter(|at| *at < newest.at)?))

@@ -54,6 +54,16 @@ pub struct ChosenBackup {
     pub vanished: Option<Timestamp>,
 }
 
+/// The stages of a recovery, in the order in which they run.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum RecoveryStage {
+    Archives,
+    Databases,
+    Shares,
+    Images,
+    OtherVolumes,
+}
+
 /// The repositories of one project, or of the city.
 struct Sources<'a> {
     state: &'a State,
@@ -202,7 +212,7 @@ impl<'a> Sources<'a> {
 
 impl State {
     pub fn running_recovery(&self) -> Option<&Arc<Operation>> {
-        self.operations.running.values().find(|it| it.work.is(OperationKind::CityRecovery))
+        self.operations.running.values().find(|operation| operation.work.is(OperationKind::CityRecovery))
     }
 
     /// The number of servers that have to become ready before a pending recovery starts by itself.
@@ -229,12 +239,11 @@ impl State {
     /// Whether a rebuilt city's repository is still as the lost city left it: with that city's restic locks,
     /// and perhaps with files that an intruder has deleted.
     pub fn is_inherited(&self, key: &RepositoryKey) -> bool {
-        let known = self.backups.lineage.ancestors.last().zip(self.backups.targets.get(&key.target));
+        let Some(city) = self.backups.lineage.ancestors.last() else { return false };
+        let Some(target) = self.backups.targets.get(&key.target) else { return false };
         !self.is_listed(key)
-            && known.is_some_and(|(city, target)| {
-                city.target.is_some()
-                    && target.added_at.max(self.creation_time(key.owner())) <= city.rebuilt_at
-            })
+            && city.target.is_some()
+            && target.added_at.max(self.creation_time(key.owner())) <= city.rebuilt_at
     }
 
     /// Whether a repository belongs to a project of which the state knows nothing.
@@ -268,27 +277,27 @@ impl State {
     pub fn recovery_plan(&self, choice: &RecoveryChoice) -> Vec<LostObject> {
         let mut lost = Vec::new();
         for project in self.tenancy.projects.keys().copied().map(Some).chain([None]) {
-            let images = self.lost_images(project);
-            lost.extend(
-                images.map(|image| (if image.is_archive { 0 } else { 3 }, project, Subject::Image(image.id))),
-            );
+            for image in self.lost_images(project) {
+                let stage = if image.is_archive { RecoveryStage::Archives } else { RecoveryStage::Images };
+                lost.push((stage, project, Subject::Image(image.id)));
+            }
         }
 
         for store in self.resources_of(Kind::Database).chain(self.resources_of(Kind::Volume)) {
             let key = store.key();
             let subject = Subject::Resource(store.key());
-            let rank = match self.saved_object(subject).map(|object| object.kind) {
+            let stage = match self.saved_object(subject).map(|object| object.kind) {
                 None => continue,
-                Some(SavedKind::Database) => 1,
-                Some(SavedKind::Share) => 2,
-                Some(_) => 4,
+                Some(SavedKind::Database) => RecoveryStage::Databases,
+                Some(SavedKind::Share) => RecoveryStage::Shares,
+                Some(_) => RecoveryStage::OtherVolumes,
             };
             if self.is_store_lost(key) || self.is_being_recovered(key) {
-                lost.push((rank, store.project, subject));
+                lost.push((stage, store.project, subject));
             }
         }
 
-        lost.retain(|it| !it.1.is_some_and(|project| self.is_being_erased(project)));
+        lost.retain(|(_, project, _)| !project.is_some_and(|project| self.is_being_erased(project)));
         lost.sort();
 
         let mut sources = BTreeMap::new();

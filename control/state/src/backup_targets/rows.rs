@@ -27,15 +27,17 @@ impl BackupTables {
         let targets =
             self.targets.iter().map(|(name, target)| BackupRow::Target(name.clone(), target.clone()));
 
-        let repositories = self.repositories.iter().flat_map(|(key, it)| {
-            std::iter::once(BackupRow::Repository(key.clone(), it.status.clone()))
-                .chain(
-                    it.objects
-                        .iter()
-                        .map(move |(id, status)| BackupRow::Object(key.clone(), *id, status.clone())),
-                )
-                .chain(it.catalog.values().map(move |entry| BackupRow::Entry(key.clone(), entry.clone())))
-                .chain(it.expired.iter().map(move |snapshot| BackupRow::Expired(key.clone(), *snapshot)))
+        let repositories = self.repositories.iter().flat_map(|(key, repository)| {
+            let status = BackupRow::Repository(key.clone(), repository.status.clone());
+            let objects = repository
+                .objects
+                .iter()
+                .map(move |(id, status)| BackupRow::Object(key.clone(), *id, status.clone()));
+            let entries =
+                repository.catalog.values().map(move |entry| BackupRow::Entry(key.clone(), entry.clone()));
+            let expired =
+                repository.expired.iter().map(move |snapshot| BackupRow::Expired(key.clone(), *snapshot));
+            std::iter::once(status).chain(objects).chain(entries).chain(expired)
         });
         lineage.into_iter().chain(targets).chain(repositories)
     }
@@ -45,8 +47,10 @@ impl BackupTables {
     pub(crate) fn insert(&mut self, row: BackupRow) -> bool {
         let repositories = &mut self.repositories;
         match row {
-            BackupRow::Lineage(it) => *std::mem::replace(&mut self.lineage, it) == CityLineage::default(),
-            BackupRow::Target(name, it) => self.targets.insert(name, it).is_none(),
+            BackupRow::Lineage(lineage) => {
+                *std::mem::replace(&mut self.lineage, lineage) == CityLineage::default()
+            }
+            BackupRow::Target(name, target) => self.targets.insert(name, target).is_none(),
             BackupRow::Repository(key, status) => {
                 self.targets.contains_key(&key.target)
                     && repositories.insert(key, Repository { status, ..Repository::default() }).is_none()

@@ -23,7 +23,8 @@ pub(super) fn families(state: &State, network: ResourceId) -> Vec<Vec<&Subnet>> 
     let users = state.users_of(ResourceKey { kind: Kind::Network, id: network });
     let mut families: Vec<Vec<(_, &Subnet)>> = Vec::new();
     for (created_at, subnet) in users.filter_map(|user| Some((user.created_at, Subnet::of(&user.spec)?))) {
-        match families.iter_mut().find(|family| family[0].1.range.is_ipv4() == subnet.range.is_ipv4()) {
+        let is_same_family = |(_, other): &(_, &Subnet)| other.range.is_ipv4() == subnet.range.is_ipv4();
+        match families.iter_mut().find(|family| is_same_family(&family[0])) {
             Some(family) => family.push((created_at, subnet)),
             None => families.push(vec![(created_at, subnet)]),
         }
@@ -109,7 +110,9 @@ fn exact(
     }
 
     for new in asked.addresses.difference(own) {
-        subnet_with(all, *new).map_or(Ok(()), |subnet| is_free(state, subnet, *new))?;
+        if let Some(subnet) = subnet_with(all, *new) {
+            is_free(state, subnet, *new)?;
+        }
     }
 
     let mut addresses = asked.addresses.clone();
@@ -118,7 +121,11 @@ fn exact(
         let subnet =
             subnet.ok_or_else(|| invalid("addresses", format!("{id} is no subnet of the network")))?;
         let kept = own.difference(&addresses).copied().find(|at| subnet.range.contains(*at));
-        addresses.insert(kept.map_or_else(|| next_address(state, subnet, &addresses), Ok)?);
+        let address = match kept {
+            Some(address) => address,
+            None => next_address(state, subnet, &addresses)?,
+        };
+        addresses.insert(address);
     }
     Ok(addresses)
 }
@@ -134,16 +141,12 @@ pub(super) fn is_free(state: &State, subnet: &Subnet, wanted: IpAddr) -> Result<
         return Err(invalid("addresses", format!("{wanted} means all of {}", subnet.range)));
     }
 
-    match state.derived.resources.addresses.get(&(subnet.network, wanted)) {
-        None => Ok(()),
-        Some(key) => {
-            let by = state
-                .resources
-                .get(key)
-                .map_or_else(|| key.to_string(), |resource| resource.name.to_string());
-            Err(invalid("addresses", texts::given_wanted_by(&wanted, &by)))
-        }
-    }
+    let Some(key) = state.derived.resources.addresses.get(&(subnet.network, wanted)) else { return Ok(()) };
+    let holder = match state.resources.get(key) {
+        Some(resource) => resource.name.to_string(),
+        None => key.to_string(),
+    };
+    Err(invalid("addresses", texts::given_wanted_by(&wanted, &holder)))
 }
 
 /// The first address of the subnet's pools that is neither allocated nor in `taken`.

@@ -19,7 +19,8 @@ impl State {
     /// Whether a project's alert receives nothing, because the user who added it can no longer see the project.
     pub fn is_alert_paused(&self, resource: &Resource) -> bool {
         let added_by = Alert::of(&resource.spec).and_then(|alert| alert.added_by);
-        let Some((project, user)) = resource.project.zip(added_by) else { return false };
+        let Some(project) = resource.project else { return false };
+        let Some(user) = added_by else { return false };
         !self.tenancy.users.get(&user).is_some_and(|user| {
             user.enabled && (user.grants.contains_key(&project) || user.city_roles.contains(&CityRole::Admin))
         })

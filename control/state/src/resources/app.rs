@@ -94,12 +94,11 @@ pub(super) fn live_user_of(state: &State, key: ResourceKey) -> Option<String> {
     let mut running = state.apps().filter(|app| app.spec.power == Power::Running);
     running.find_map(|app| {
         let live = app.status.live?;
-        app.status
-            .releases
-            .get(&live)?
-            .template
-            .uses(key)
-            .then(|| format!("app {}, until release {live} is replaced", app.resource.name))
+        let release = app.status.releases.get(&live)?;
+        if !release.template.uses(key) {
+            return None;
+        }
+        Some(format!("app {}, until release {live} is replaced", app.resource.name))
     })
 }
 
@@ -172,7 +171,10 @@ fn template(state: &State, project: Option<ProjectId>, asked: &Template) -> Resu
 
     template_fits(state.level, asked)?;
     let is_variable = |name: &str| {
-        let name = name.split_once('/').filter(|it| asked.program.has_service(it.0)).map_or(name, |it| it.1);
+        let name = match name.split_once('/') {
+            Some((service, variable)) if asked.program.has_service(service) => variable,
+            Some(_) | None => name,
+        };
         name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
             && name.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c))
     };
@@ -314,7 +316,8 @@ fn cron(level: Level, asked: &App) -> Result<(), Rejection> {
         if job.schedule.len() > 200 {
             return Err(invalid("schedule", "has more than 200 bytes"));
         }
-        let fields = if level >= Level::FOURTH { split_zone(&job.schedule).1 } else { job.schedule.as_str() };
+        let (_, without_zone) = split_zone(&job.schedule);
+        let fields = if level >= Level::FOURTH { without_zone } else { job.schedule.as_str() };
         fields.parse::<Schedule>().map_err(|why| invalid("schedule", why))?;
         if !(1..=COMMAND_BYTES_MAX).contains(&job.command.len()) {
             return Err(invalid("command", format!("has 1 to {COMMAND_BYTES_MAX} bytes")));

@@ -54,7 +54,7 @@ fn composed(template: &Template) -> Result<(), Rejection> {
         ("login_file", program.serving.as_ref().is_some_and(|serving| serving.login_file.is_some())),
     ];
 
-    if let Some((field, _)) = unsupported.into_iter().find(|it| it.1) {
+    if let Some((field, _)) = unsupported.into_iter().find(|(_, is_set)| *is_set) {
         return Err(message::not_with_services().invalid(field));
     }
 
@@ -65,9 +65,9 @@ fn composed(template: &Template) -> Result<(), Rejection> {
     }
 }
 
-fn settings(template: &Template, name: &Name, it: &Service) -> Result<(), Rejection> {
+fn settings(template: &Template, name: &Name, service: &Service) -> Result<(), Rejection> {
     let is_composed = template.program.is_composed();
-    if !is_composed && !is_worker(name, it) {
+    if !is_composed && !is_worker(name, service) {
         return Err(message::not_a_worker(name).invalid(FIELD));
     }
 
@@ -76,26 +76,26 @@ fn settings(template: &Template, name: &Name, it: &Service) -> Result<(), Reject
             && text.chars().all(|c| c.is_ascii_alphanumeric() || "._-/:@[]".contains(c))
     };
 
-    let is_test = match &it.check.test[..] {
+    let is_test = match &service.check.test[..] {
         [] => true,
         [kind] => kind == "NONE",
         [kind, rest @ ..] => kind == "CMD" || kind == "CMD-SHELL" && rest.len() == 1,
     };
 
     let rules = [
-        ("image", !is_composed || it.image.as_deref().is_some_and(is_reference)),
+        ("image", !is_composed || service.image.as_deref().is_some_and(is_reference)),
         ("healthcheck", is_test),
-        ("http_port", it.http_port != Some(0)),
-        ("working_dir", it.working_dir.as_deref().is_none_or(is_plain)),
+        ("http_port", service.http_port != Some(0)),
+        ("working_dir", service.working_dir.as_deref().is_none_or(is_plain)),
     ];
 
-    if let Some((setting, _)) = rules.into_iter().find(|it| !it.1) {
+    if let Some((setting, _)) = rules.into_iter().find(|(_, is_valid)| !is_valid) {
         return Err(message::service_setting_invalid(name, setting).invalid(FIELD));
     }
 
     let ranges = [
-        ("memory_mib", it.memory_mib, MEMORY_MIB),
-        ("stop_grace_s", it.stop_grace_s.map(u64::from), 0..=u64::from(STOP_GRACE_S_MAX)),
+        ("memory_mib", service.memory_mib, MEMORY_MIB),
+        ("stop_grace_s", service.stop_grace_s.map(u64::from), 0..=u64::from(STOP_GRACE_S_MAX)),
     ];
 
     for (setting, value, range) in ranges {
@@ -105,7 +105,7 @@ fn settings(template: &Template, name: &Name, it: &Service) -> Result<(), Reject
         }
     }
 
-    let arguments = it.entrypoint.iter().chain(&it.command).flatten().chain(&it.check.test);
+    let arguments = service.entrypoint.iter().chain(&service.command).flatten().chain(&service.check.test);
     let mut needed = arguments
         .filter(|argument| argument.starts_with(ARGUMENT_PREFIX))
         .map(|argument| format!("{name}/{argument}"));

@@ -89,8 +89,10 @@ fn may_be_on(state: &State, volume: ResourceId, node: NodeId) -> Result<(), Reje
     };
 
     let key = ResourceKey { kind: Kind::Volume, id: volume };
-    let name =
-        state.resources.get(&key).map_or_else(|| volume.to_string(), |resource| resource.name.to_string());
+    let name = match state.resources.get(&key) {
+        Some(resource) => resource.name.to_string(),
+        None => volume.to_string(),
+    };
 
     Err(Rejection::DataForbidden {
         what: format!("a backup of volume {name}"),
@@ -107,8 +109,11 @@ impl State {
         project: Option<ProjectId>,
         schedule: &'a BackupSchedule,
     ) -> impl Iterator<Item = (&'a Resource, &'a Volume)> {
-        let vm =
-            schedule.volume.filter(|_| schedule.has_all_disks).and_then(|id| self.spec_of::<Volume>(id)?.vm);
+        let vm = if schedule.has_all_disks {
+            schedule.volume.and_then(|id| self.spec_of::<Volume>(id)?.vm)
+        } else {
+            None
+        };
         self.each::<Volume>().filter(move |(resource, volume)| {
             let is_named = schedule.volume.is_none_or(|named| named == resource.id);
             resource.project == project

@@ -113,7 +113,8 @@ fn has_room_to_grow(
         let mut free =
             offered.minus(allocated.minus(Resources { disk_mib: on_added, ..Resources::default() }));
         if let Some(added) = disk.and_then(|disk| state.storage.disks.get(&(node.id, disk))) {
-            (offered.disk_mib, free.disk_mib) = (state.offered_on(added), state.free_on(node, disk));
+            offered.disk_mib = state.offered_on(added);
+            free.disk_mib = state.free_on(node, disk);
         }
 
         Some(format!("{} {}", node.profile.name, shortage(now.minus(before), Room { offered, free })?))
@@ -174,7 +175,10 @@ fn outside(state: &State, before: Option<&Outside>, asked: &Outside) -> Result<O
         return Ok(Outside { external: given.external, address: given.address, ..asked.clone() });
     }
 
-    let external = asked.external.map_or_else(|| external_with_room(state), Ok)?;
+    let external = match asked.external {
+        Some(external) => external,
+        None => external_with_room(state)?,
+    };
     let address = free_address(state, external, asked.address)?;
     Ok(Outside { external: Some(external), address: Some(address), ..asked.clone() })
 }

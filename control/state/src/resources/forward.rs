@@ -33,10 +33,10 @@ pub(super) fn check(state: &State, draft: &Draft<'_>, asked: &FloatingIp) -> Res
 
     if asked.port.is_some() {
         let key = ResourceKey { kind: Kind::FloatingIp, id: draft.id };
-        let name = state
-            .resources
-            .get(&key)
-            .map_or_else(|| draft.id.to_string(), |resource| resource.name.to_string());
+        let name = match state.resources.get(&key) {
+            Some(resource) => resource.name.to_string(),
+            None => draft.id.to_string(),
+        };
 
         let is_whole = draft.own::<FloatingIp>().is_some_and(|before| before.port.is_some());
         let why = match is_whole {

@@ -65,7 +65,9 @@ impl ResourceIndex {
         if resource.is_purged() {
             return Ok(());
         }
-        if let Some((trashed, project)) = resource.trashed.as_ref().zip(resource.project) {
+        if let Some(trashed) = &resource.trashed
+            && let Some(project) = resource.project
+        {
             self.trash.insert((trashed.expires_at, key));
             self.trash_of.insert((project, trashed.deleted_at, key));
             if let Some(vm) = &trashed.vm {
@@ -150,7 +152,9 @@ impl ResourceIndex {
             self.volumes_from.remove(&(image, key.id));
         }
 
-        if let Some((trashed, project)) = resource.trashed.as_ref().zip(resource.project) {
+        if let Some(trashed) = &resource.trashed
+            && let Some(project) = resource.project
+        {
             self.trash.remove(&(trashed.expires_at, key));
             self.trash_of.remove(&(project, trashed.deleted_at, key));
             if let Some(vm) = &trashed.vm {
@@ -254,13 +258,13 @@ fn hosts_of(resource: &Resource) -> impl Iterator<Item = (String, Option<String>
 
 fn share_address(volume: &Volume) -> Option<(ResourceId, IpAddr)> {
     let share = volume.share?;
-    share.network.zip(share.address.map(IpAddr::V4))
+    Some((share.network?, IpAddr::V4(share.address?)))
 }
 
 /// The database's external network and address.
 fn outside(database: &Database) -> Option<(ResourceId, Ipv4Addr)> {
     let outside = database.outside.as_ref()?;
-    outside.external.zip(outside.address)
+    Some((outside.external?, outside.address?))
 }
 
 /// The quota that a resource uses, in addition to counting as one of its kind.

@@ -37,7 +37,10 @@ pub(super) fn export(state: &State, draft: &Draft<'_>, asked: IscsiExport) -> Re
     }
 
     is_unused(state, asked.volume)?;
-    let external = asked.external.map_or_else(|| external_with_room(state), Ok)?;
+    let external = match asked.external {
+        Some(external) => external,
+        None => external_with_room(state)?,
+    };
     let address = Some(free_address(state, external, asked.address)?);
     let inner_address = share_address(state, Share { network: asked.network, ..Share::default() })?.address;
     Ok(IscsiExport { external: Some(external), address, inner_address, ..asked })

@@ -98,7 +98,7 @@ pub(crate) fn complete(state: &State, draft: &Draft<'_>, spec: Spec) -> Result<S
 /// Why a resource cannot be deleted, other than being used by another resource.
 pub(crate) fn held_by(state: &State, resource: &Resource) -> Option<String> {
     match &resource.spec {
-        Spec::Subnet(it) => subnet::user_of(state, it),
+        Spec::Subnet(subnet) => subnet::user_of(state, subnet),
         Spec::Port(_) if state.derived.instance_ports.contains_key(&resource.id) => {
             Some("an instance of an application".into())
         }

@@ -35,8 +35,11 @@ fn next_number(state: &State) -> Result<NetNumber, Rejection> {
 
 pub(super) fn network(state: &State, draft: &Draft<'_>, asked: Network) -> Result<Network, Rejection> {
     bridged::check_network(draft, &asked)?;
-    let number = draft.own::<Network>().and_then(|network| network.number);
-    Ok(Network { number: Some(number.map_or_else(|| next_number(state), Ok)?), ..asked })
+    let number = match draft.own::<Network>().and_then(|network| network.number) {
+        Some(number) => number,
+        None => next_number(state)?,
+    };
+    Ok(Network { number: Some(number), ..asked })
 }
 
 /// Checks that a range does not overlap another network behind the same router.
@@ -82,8 +85,11 @@ pub(super) fn validate_router(state: &State, draft: &Draft<'_>, asked: Router) -
     check_interfaces(state, &asked)?;
     inside::check_routes(state, draft, &asked)?;
 
-    let number = before.and_then(|router| router.number);
-    Ok(Router { number: Some(number.map_or_else(|| next_number(state), Ok)?), ..asked })
+    let number = match before.and_then(|router| router.number) {
+        Some(number) => number,
+        None => next_number(state)?,
+    };
+    Ok(Router { number: Some(number), ..asked })
 }
 
 fn check_interfaces(state: &State, router: &Router) -> Result<(), Rejection> {
@@ -119,7 +125,10 @@ fn check_interfaces(state: &State, router: &Router) -> Result<(), Rejection> {
 impl State {
     /// Returns this network and all other networks that are attached to its router.
     pub fn joined_networks(&self, network: ResourceId) -> BTreeSet<ResourceId> {
-        self.router_of(network).map_or_else(|| [network].into(), |(_, router)| router.networks.clone())
+        match self.router_of(network) {
+            Some((_, router)) => router.networks.clone(),
+            None => BTreeSet::from([network]),
+        }
     }
 
     /// The subnets of a network, with their ids.

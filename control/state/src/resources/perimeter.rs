@@ -37,12 +37,11 @@ impl fmt::Display for RangeConflict {
 /// The subnets of a node's mesh and API addresses; the address alone until the node has reported its interfaces.
 fn server_ranges(node: &Node) -> impl Iterator<Item = IpRange> {
     [node.profile.mesh_address.ip(), node.profile.api_address.ip()].into_iter().filter_map(|address| {
-        let reported = node
-            .interfaces
-            .iter()
-            .find(|interface| interface.address == address)
-            .map(|interface| interface.subnet);
-        reported.or_else(|| IpRange::new(address, 32).ok().filter(|_| address.is_ipv4()))
+        match node.interfaces.iter().find(|interface| interface.address == address) {
+            Some(interface) => Some(interface.subnet),
+            None if address.is_ipv4() => IpRange::new(address, 32).ok(),
+            None => None,
+        }
     })
 }
 
@@ -60,7 +59,10 @@ impl State {
     /// The server or external network that a subnet's range overlaps, if any. A subnet of a bridged network
     /// is exempt, because it is itself part of an external network.
     pub fn subnet_conflict(&self, subnet: &Subnet) -> Option<RangeConflict> {
-        self.range_conflict(subnet.range).filter(|_| self.bridged_to(subnet.network).is_none())
+        if self.bridged_to(subnet.network).is_some() {
+            return None;
+        }
+        self.range_conflict(subnet.range)
     }
 
     /// The part of a node's network configuration that derives from the city's servers and external networks.

@@ -43,7 +43,7 @@ impl State {
     fn ignored_group(&self, port: ResourceId) -> Option<ResourceId> {
         let app = self.app(self.derived.instance_ports.get(&port)?.app)?;
         let default = self.find_resource(Kind::SecurityGroup, app.resource.project, "default")?;
-        (!app.spec.site.access.is_public()).then_some(default.id)
+        if app.spec.site.access.is_public() { None } else { Some(default.id) }
     }
 
     /// The connections that a port's security groups let its guest open. `None` allows all, as without any
@@ -57,7 +57,8 @@ impl State {
             rules.extend(rules_by_id(group, RuleDirection::Egress));
         }
 
-        (!port.groups.is_empty() && !rules.is_superset(&everything())).then_some(Policy { rules })
+        let is_unrestricted = port.groups.is_empty() || rules.is_superset(&everything());
+        if is_unrestricted { None } else { Some(Policy { rules }) }
     }
 
     /// The member addresses of each security group that these rules refer to.

@@ -83,11 +83,11 @@ pub(crate) fn from_backup(
     project: ProjectId,
     mut spec: Spec,
 ) -> Result<Spec, Rejection> {
-    let has = |kind, id| has(state, project, kind, id);
+    let exists = |kind, id| has(state, project, kind, id);
     match &mut spec {
         Spec::Router(router) => {
-            router.networks.retain(|id| has(Kind::Network, *id) && state.router_of(*id).is_none());
-            router.options.interfaces.retain(|subnet, _| has(Kind::Subnet, *subnet));
+            router.networks.retain(|id| exists(Kind::Network, *id) && state.router_of(*id).is_none());
+            router.options.interfaces.retain(|subnet, _| exists(Kind::Subnet, *subnet));
         }
         Spec::LoadBalancer(LoadBalancer { front: Front::Http(site), .. }) => {
             *site = super::site::restored(state, key, project, site.clone());
@@ -117,14 +117,14 @@ pub(crate) fn keep_addresses(created: &mut Spec, chosen: Spec) {
 /// Prepares a resource that belongs to a restored VM, such as a port, by dropping its references to missing
 /// objects. Returns `None` if it cannot be recreated.
 pub(crate) fn part(state: &State, project: ProjectId, spec: Spec) -> Option<Spec> {
-    let has = |kind, id| has(state, project, kind, id);
+    let exists = |kind, id| has(state, project, kind, id);
     match spec {
         Spec::SecurityGroup(mut group) => {
-            group.forget_groups(|id| !has(Kind::SecurityGroup, id));
+            group.forget_groups(|id| !exists(Kind::SecurityGroup, id));
             Some(Spec::SecurityGroup(group))
         }
-        Spec::Port(mut port) if has(Kind::Network, port.network) => {
-            port.groups.retain(|group| has(Kind::SecurityGroup, *group));
+        Spec::Port(mut port) if exists(Kind::Network, port.network) => {
+            port.groups.retain(|group| exists(Kind::SecurityGroup, *group));
             port.mac.take_if(|mac| {
                 state.derived.resources.macs.contains_key(&(port.network, *mac))
                     || bridged::has_mac(state, port.network, *mac)
@@ -143,8 +143,8 @@ pub(crate) fn part(state: &State, project: ProjectId, spec: Spec) -> Option<Spec
         }
         Spec::FloatingIp(mut floating) => {
             let (external, address) = floating_address(state, floating.external, floating.address)?;
-            floating.forwards.retain(|forward| has(Kind::Port, forward.port));
-            let port = floating.port.filter(|port| has(Kind::Port, *port));
+            floating.forwards.retain(|forward| exists(Kind::Port, forward.port));
+            let port = floating.port.filter(|port| exists(Kind::Port, *port));
             let leads_somewhere = port.is_some() || !floating.forwards.is_empty();
             let floating = FloatingIp { external, address: Some(address), port, ..floating };
             leads_somewhere.then_some(Spec::FloatingIp(floating))

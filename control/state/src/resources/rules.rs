@@ -37,12 +37,20 @@ pub fn open_egress() -> [GroupRule; 2] {
 
 /// Every rule of the group with this id.
 pub fn all_rules(id: ResourceId, group: &SecurityGroup) -> Vec<(ResourceId, GroupRule)> {
-    let members = group.admits_members.then_some(Rule { protocol: Protocol::Any, from: Source::Group(id) });
-    let ingress = members.into_iter().chain(group.rules.iter().copied());
-    let ingress = ingress.flat_map(|rule| GroupRule::per_family(RuleDirection::Ingress, rule));
-    let egress = open_egress().into_iter().filter(|_| !group.restricts_egress);
+    let mut rules: Vec<GroupRule> = Vec::new();
+    if !group.restricts_egress {
+        rules.extend(open_egress());
+    }
+    if group.admits_members {
+        let members = Rule { protocol: Protocol::Any, from: Source::Group(id) };
+        rules.extend(GroupRule::per_family(RuleDirection::Ingress, members));
+    }
+    for rule in &group.rules {
+        rules.extend(GroupRule::per_family(RuleDirection::Ingress, *rule));
+    }
+
     let mut all = group.rules_by_id.clone();
-    for rule in egress.chain(ingress) {
+    for rule in rules {
         all.entry(rule_id(id, &rule)).or_insert(rule);
     }
 

@@ -124,7 +124,7 @@ impl State {
         self.ports_of(vm).find_map(|(port, spec)| {
             let is_open = self.router_of(spec.network).is_some_and(|(_, router)| router.has_way_out);
             let is_public = self.floating_address_of(port.id).is_some();
-            (is_open || is_public).then(|| (port, self.joined_by(spec.network).id))
+            if is_open || is_public { Some((port, self.joined_by(spec.network).id)) } else { None }
         })
     }
 
@@ -139,8 +139,11 @@ impl State {
     fn trace_bridged(&self, from: VmId, to: IpAddr, payload: Payload) -> Option<Trace> {
         let local = self.ports_of(from).find(|(_, port)| self.subnet_with(port.network, to).is_some());
         let is_routed = to.is_ipv4() && to != METADATA && self.way_out(from).is_none();
-        let routed =
-            self.bridged_port(from).filter(|_| is_routed).map(|(resource, port, _)| (resource, port));
+        let routed = if is_routed {
+            self.bridged_port(from).map(|(resource, port, _)| (resource, port))
+        } else {
+            None
+        };
         let (resource, port) = local.or(routed)?;
         let blocker = self.lan_of(port.network)?.blocker(to, payload);
         let sent = Trace::Bridged { port: resource.id, blocker, node: self.node_of(from) };
@@ -173,14 +176,15 @@ impl State {
         let routed =
             self.ports_of(from).find_map(|(port, spec)| Some((port, self.route_to(spec.network, to)?)));
         let local = self.ports_of(from).find(|(_, spec)| self.subnet_with(spec.network, to).is_some());
-        let sender = local.map(|(port, _)| port).or(routed.map(|(port, _)| port));
-        let sender = sender.or(self.way_out(from).map(|(port, _)| port).filter(|_| !is_inside));
+        let way_out = if is_inside { None } else { self.way_out(from).map(|(port, _)| port) };
+        let sender = local.map(|(port, _)| port).or(routed.map(|(port, _)| port)).or(way_out);
 
         // Egress rules do not apply to the router's DHCP and DNS.
         let is_exempt = own.is_some_and(|subnet| subnet.gateway == Some(to))
             && matches!(payload, Payload::Tcp(53) | Payload::Udp(53 | 67 | 547));
-        if let Some(stopped) =
-            sender.filter(|_| !is_exempt).and_then(|port| self.stopped_at(port.id, to, payload))
+        if !is_exempt
+            && let Some(port) = sender
+            && let Some(stopped) = self.stopped_at(port.id, to, payload)
         {
             return stopped;
         }
@@ -200,9 +204,10 @@ impl State {
         let any = || self.nodes.values().max_by_key(|node| node.profile.compute.runs_vms());
         let server = node.and_then(|node| self.nodes.get(&node)).or_else(any);
         let project = port.project.and_then(|project| self.tenancy.projects.get(&project));
-        let step = server
-            .zip(project)
-            .and_then(|(server, project)| self.perimeter_of(server).judge(&project.egress, to, payload));
+        let step = match (server, project) {
+            (Some(server), Some(project)) => self.perimeter_of(server).judge(&project.egress, to, payload),
+            _ => None,
+        };
         Trace::Perimeter { router, step, node }
     }
 
@@ -278,7 +283,10 @@ impl State {
         let subnets: Vec<_> =
             subnets.filter_map(|own| Some((*own, self.subnet_with(port.network, *own)?))).collect();
         let passes = subnets.iter().any(|(_, subnet)| subnet.range.contains(other) || self.is_routed(subnet));
-        subnets.first().filter(|_| !passes).map(|(own, _)| NoWay::Unrouted(*own))
+        if passes {
+            return None;
+        }
+        subnets.first().map(|(own, _)| NoWay::Unrouted(*own))
     }
 
     /// Why a packet does not get past the sender's port and subnet.
@@ -352,7 +360,7 @@ impl State {
             return self.trace_inside(from, to, payload);
         }
 
-        let bridged = self.bridged_port(from).filter(|_| self.way_out(from).is_none());
+        let bridged = if self.way_out(from).is_none() { self.bridged_port(from) } else { None };
         let sender = self.way_out(from).map(|(port, _)| port).or(bridged.map(|(port, _, _)| port));
         let Some(sender) = sender else { return Trace::NoWay(NoWay::Enclosed(from)) };
 
@@ -366,7 +374,11 @@ impl State {
             return stopped;
         }
 
-        let floating = self.floating_address_of(sender.id).or_else(|| forwarded().filter(|_| from == to));
+        let floating = match self.floating_address_of(sender.id) {
+            Some(address) => Some(address),
+            None if from == to => forwarded(),
+            None => None,
+        };
         let server = self.node_of(from).and_then(|node| self.nodes.get(&node)).or(self.nodes.values().next());
         let own = floating.map(IpAddr::V4).or(bridged.map(|(_, _, address)| address));
         match own.or(server.map(|server| server.profile.mesh_address.ip())) {

@@ -42,7 +42,9 @@ pub(super) fn front(state: &State, id: ResourceId, front: PrivateFront) -> Resul
 
 /// Refuses a TCP port that another load balancer has at the same VIP port.
 pub(super) fn check_listener(state: &State, id: ResourceId, new: &LoadBalancer) -> Result<(), Rejection> {
-    let Some((vip, port)) = new.vip_port().zip(new.private_port()) else { return Ok(()) };
+    let Some(vip) = new.vip_port() else { return Ok(()) };
+    let Some(port) = new.private_port() else { return Ok(()) };
+
     match state
         .balancers_at(vip)
         .find(|(resource, other)| resource.id != id && other.private_port() == Some(port))

@@ -103,7 +103,9 @@ pub(super) fn volume(state: &State, draft: &Draft<'_>, asked: Volume) -> Result<
 /// Checks that giving the volume another image loses no snapshot. Replicas that hold snapshots are
 /// overwritten instead of replaced, so they must be writable and allowed to store the new image's data.
 fn loses_no_snapshot(state: &State, draft: &Draft<'_>, asked: &Volume) -> Result<(), Rejection> {
-    let Some((image, project)) = state.dependent_image(draft.id).zip(draft.project) else { return Ok(()) };
+    let Some(image) = state.dependent_image(draft.id) else { return Ok(()) };
+    let Some(project) = draft.project else { return Ok(()) };
+
     let status = &state.storage.volumes[&draft.id];
     let parts = state.volume_parts(project, draft.id, asked);
     let mut nodes = status.replicas.keys().filter_map(|node| state.nodes.get(node));
@@ -239,11 +241,11 @@ fn running(user: &Text, stop: &str) -> String {
 /// Checks that the residency rules allow the volume's data on its VM's node, because the VM is not moved. The
 /// same applies to nodes that have yet to remove an earlier placement of the VM.
 fn may_be_beside_vm(state: &State, draft: &Draft<'_>, asked: &Volume) -> Result<(), Rejection> {
-    let vm = asked.vm.and_then(|vm| state.compute.vms.get(&vm));
     if state.residency.projects.is_empty() {
         return Ok(());
     }
-    let Some((vm, project)) = vm.zip(draft.project) else { return Ok(()) };
+    let Some(vm) = asked.vm.and_then(|vm| state.compute.vms.get(&vm)) else { return Ok(()) };
+    let Some(project) = draft.project else { return Ok(()) };
     let parts = state.volume_parts(project, draft.id, asked);
 
     let holding = Holding::Unit(Unit::Vm(vm.id));

@@ -24,8 +24,9 @@ impl Change<'_> {
         }
 
         let source = self.state.last_app_of_origin(&resource.spec, resource.project);
-        let source = source.filter(|source| !source.access.is_public());
-        let Some((source, project)) = source.zip(resource.project) else { return };
+        let Some(source) = source.filter(|source| !source.access.is_public()) else { return };
+        let Some(project) = resource.project else { return };
+
         let users: Vec<ResourceKey> = self.state.users_of(share).map(Resource::key).collect();
         for user in users.into_iter().filter(|user| user.id != source.id) {
             self.reattach(project, user, |spec| match spec {

@@ -61,7 +61,7 @@ impl State {
             let mut change = Change::new(&mut state, self.index, operation.actor);
             change.undo(&mut Operation::clone(operation));
             let added =
-                |state: &Self| state.evictions.keys().find(|it| !self.evictions.contains_key(*it)).copied();
+                |state: &Self| state.evictions.keys().find(|key| !self.evictions.contains_key(*key)).copied();
             while let Some((node, unit)) = added(change.state) {
                 change.drop_eviction(node, unit);
                 change.settle(unit);
@@ -89,14 +89,13 @@ impl Change<'_> {
         }
 
         let create = |change: &mut Self| change.create_restored(command, &restoration.details);
-        match work.project().filter(|_| work.is(OperationKind::BackupProof)) {
-            Some(project) => self.without_quota(project, create)?,
-            None => create(self)?,
+        match work.project() {
+            Some(project) if work.is(OperationKind::BackupProof) => self.without_quota(project, create)?,
+            Some(_) | None => create(self)?,
         }
 
-        let Some((class, project)) = restoration.class.zip(self.state.project_of(subject)) else {
-            return Ok(());
-        };
+        let Some(class) = restoration.class else { return Ok(()) };
+        let Some(project) = self.state.project_of(subject) else { return Ok(()) };
 
         // If setting the object's saved data class is refused, the object gets its project's most sensitive
         // class. The refusal is therefore an error only if that class is less sensitive than the saved one.
@@ -109,32 +108,36 @@ impl Change<'_> {
         let mut project = self.state.known_project(id)?.clone();
         let tenancy = &mut self.state.tenancy;
         let any = u64::MAX;
-        let before = (tenancy.projects.clone(), tenancy.resource_quotas.clone());
+        let projects_before = tenancy.projects.clone();
+        let quotas_before = tenancy.resource_quotas.clone();
         project.quota =
             Quota { vms: any, vcpus: any, memory_mib: any, disk_mib: any, images: any, keypairs: any };
         tenancy.projects.insert(id, project);
         tenancy.resource_quotas.extend(Kind::ALL.map(|kind| ((id, kind), any)));
 
         let created = create(self);
-        (self.state.tenancy.projects, self.state.tenancy.resource_quotas) = before;
+        self.state.tenancy.projects = projects_before;
+        self.state.tenancy.resource_quotas = quotas_before;
         created
     }
 
     fn create_restored(&mut self, command: &Command, details: &RestoredDetails) -> Verdict {
         match (command, details) {
-            (Command::CreateProject(it), RestoredDetails::Project(saved)) => {
-                it.apply(self)?;
-                self.restore_policies(it.id, saved)
+            (Command::CreateProject(create), RestoredDetails::Project(saved)) => {
+                create.apply(self)?;
+                self.restore_policies(create.id, saved)
             }
-            (Command::CreateArchive(it), _) => self.recreate_archive(it),
-            (Command::CreateImage(it), RestoredDetails::Image(settings)) => self.recreate_image(it, settings),
-            (Command::CreateVm(it), RestoredDetails::Vm { control, owned }) => {
-                self.recreate_vm(it, control)?;
-                self.attach_restored(it, control, owned)
+            (Command::CreateArchive(create), _) => self.recreate_archive(create),
+            (Command::CreateImage(create), RestoredDetails::Image(settings)) => {
+                self.recreate_image(create, settings)
             }
-            (Command::CreateResource(it), RestoredDetails::Resource { made_for, code }) => {
-                self.recreate_resource(it, *made_for)?;
-                code.iter().for_each(|code| self.make_live(it.id, *code));
+            (Command::CreateVm(create), RestoredDetails::Vm { control, owned }) => {
+                self.recreate_vm(create, control)?;
+                self.attach_restored(create, control, owned)
+            }
+            (Command::CreateResource(create), RestoredDetails::Resource { made_for, code }) => {
+                self.recreate_resource(create, *made_for)?;
+                code.iter().for_each(|code| self.make_live(create.id, *code));
                 Ok(())
             }
             _ => effect(command).apply(self),
@@ -144,7 +147,8 @@ impl Change<'_> {
     fn restore_policies(&mut self, id: ProjectId, saved: &SavedProject) -> Verdict {
         let tenancy = &mut self.state.tenancy;
         if let Some(project) = tenancy.projects.get_mut(&id) {
-            (project.egress, project.trash_retention_s) = (saved.egress.clone(), saved.trash_retention_s);
+            project.egress = saved.egress.clone();
+            project.trash_retention_s = saved.trash_retention_s;
         }
         tenancy
             .resource_quotas
@@ -179,11 +183,16 @@ impl Change<'_> {
 
         let compute = &mut self.state.compute;
         if let Some(image) = compute.images.get_mut(&create.id) {
-            (image.content, image.pending) = (create.content.clone(), None);
+            image.content = create.content.clone();
+            image.pending = None;
             image.settings = ImageSettings { members: Default::default(), ..settings.clone() };
         }
-        compute.origins.extend(create.origin.clone().map(|origin| (create.id, origin)));
-        compute.uefi_images.extend((create.firmware == Firmware::Uefi).then_some(create.id));
+        if let Some(origin) = &create.origin {
+            compute.origins.insert(create.id, origin.clone());
+        }
+        if create.firmware == Firmware::Uefi {
+            compute.uefi_images.insert(create.id);
+        }
         Ok(())
     }
 
@@ -252,7 +261,10 @@ impl Change<'_> {
             self.reset_store(id, StoreKind::Tpm);
         }
 
-        self.state.compute.nesting.extend(control.has_nesting.then_some(Subject::Vm(id)));
+        if control.has_nesting {
+            self.state.compute.nesting.insert(Subject::Vm(id));
+        }
+
         self.event(Subject::Vm(id), Some(project), EventKind::VmCreated { name: spec.name });
         Ok(())
     }
@@ -305,7 +317,8 @@ impl Change<'_> {
             let disks = control.devices.iter().filter(|device| device.kind == Kind::Volume);
             own.disk_slots = disks.map(|device| Some(device.id)).collect();
             own.has_lost_port = has_no_port;
-            (own.is_locked, own.shutdown_timeout_s) = (control.is_locked, control.shutdown_timeout_s);
+            own.is_locked = control.is_locked;
+            own.shutdown_timeout_s = control.shutdown_timeout_s;
         }
 
         Ok(())

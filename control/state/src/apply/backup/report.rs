@@ -94,7 +94,7 @@ impl State {
         let city = entry.backup.city;
         (self.city.as_ref().is_some_and(|own| own.id == city)
             || self.backups.lineage.ancestor(city).is_some())
-            && entry.backup.project.as_ref().map(|it| it.0) == key.project
+            && entry.backup.project.as_ref().map(|(id, _)| *id) == key.project
     }
 
     fn accepts_report(&self, key: &RepositoryKey, node: NodeId, report: &RepositoryReport) -> Verdict {
@@ -137,7 +137,7 @@ impl State {
             self.outside_copies().filter(|(_, copy)| copy.content == CopyContent::Object(key.owner()));
         copies
             .find(|(_, copy)| matches!(&copy.place, CopyPlace::Target { identity, .. } if identity == own))
-            .map(|it| it.0)
+            .map(|(number, _)| number)
     }
 
     /// The repository that an outside copy stands for, if the city still maintains it.
@@ -387,11 +387,12 @@ impl Repository {
 
     fn make_due(&mut self, item: Subject) {
         let status = self.objects.entry(item).or_default();
-        (status.turn, status.saved_at) = (Timestamp(0), None);
+        status.turn = Timestamp(0);
+        status.saved_at = None;
     }
 
     fn set_damage(&mut self, why: Option<&str>, now: Timestamp) {
-        let since = self.status.damage.as_ref().map_or(now, |it| it.0);
+        let since = self.status.damage.as_ref().map_or(now, |(since, _)| *since);
         self.status.damage = why.map(|why| (since, clipped(why, MESSAGE_BYTES_MAX)));
 
         if why.is_some() {

@@ -92,8 +92,10 @@ fn settings_are_acceptable(settings: &TargetSettings) -> Verdict {
         ("at_minute", u64::from(settings.at_minute), 0, WEEK_MS / MINUTE_MS - 1),
     ];
 
-    if let Some((field, value, min, max)) = ranges.into_iter().find(|it| !(it.2..=it.3).contains(&it.1)) {
-        return Err(message::out_of_range(value, min, max).invalid(field));
+    for (field, value, min, max) in ranges {
+        if !(min..=max).contains(&value) {
+            return Err(message::out_of_range(value, min, max).invalid(field));
+        }
     }
     if !(settings.every_ms()..=RETENTION_DAYS_MAX * DAY_MS).contains(&settings.retention.span_ms()) {
         return Err(message::retention_out_of_range().invalid("keep"));
@@ -201,9 +203,10 @@ impl State {
     /// or removed stay deleted.
     fn request_revival(&mut self, name: &Name) -> Verdict {
         let is_locked = matches!(self.target_mut(name)?.access.protection, TargetProtection::Locked { .. });
-        refuse(
-            (!is_locked).then(|| message::target_retains_nothing(name)).or_else(|| self.restore_hold(name)),
-        )?;
+        if !is_locked {
+            return Err(message::target_retains_nothing(name).invalid("target"));
+        }
+        refuse(self.restore_hold(name))?;
 
         for key in self.repositories_of(name) {
             let is_erased = key.project.is_some_and(|project| self.residency.erasures.contains_key(&project));
@@ -264,7 +267,7 @@ impl State {
             return;
         }
 
-        let deleted_at = (!self.has_lost_data(subject)).then_some(self.time);
+        let deleted_at = if self.has_lost_data(subject) { None } else { Some(self.time) };
         let may_return = subject == Subject::Project(project) && !self.is_being_erased(project);
         let last = if may_return { self.saved_project(project).map(|project| project.spec) } else { None };
         for key in keys {
@@ -338,7 +341,9 @@ impl State {
         each(&mut self.backups.targets, |target| {
             target.reach.clear();
             target.locks = Default::default();
-            (target.added_at, target.requested_at, target.state_due_from) = (now, now, 0);
+            target.added_at = now;
+            target.requested_at = now;
+            target.state_due_from = 0;
         });
 
         each(&mut self.backups.repositories, |repository| {
@@ -392,8 +397,8 @@ impl BackupTables {
             status.done_at.values_mut().chain(status.broken.values_mut()).for_each(back);
             status.failures.values_mut().for_each(|failure| back(&mut failure.at));
 
-            status.damage.iter_mut().for_each(|it| back(&mut it.0));
-            status.vanished.iter_mut().for_each(|it| back(&mut it.0));
+            status.damage.iter_mut().for_each(|(since, _)| back(since));
+            status.vanished.iter_mut().for_each(|(at, _)| back(at));
             each(&mut repository.objects, |status| {
                 if status.turn > to {
                     status.turn = Timestamp(0);

@@ -64,7 +64,8 @@ impl Effect for ChangeVault {
                 };
 
                 let vault = change.state.residency.vaults.entry(city.clone()).or_insert_with(new);
-                (vault.settings, vault.backup_request) = (settings.clone(), Some(index));
+                vault.settings = settings.clone();
+                vault.backup_request = Some(index);
             }
             VaultChange::Remove => {
                 change.vault(city)?;
@@ -106,7 +107,9 @@ impl Effect for ReportVault {
             VaultReport::BackedUp { request, run } => {
                 let vault = change.vault(partner)?;
                 vault.backup_request.take_if(|open| Some(*open) == *request);
-                vault.complete_at = vault.complete_at.max((run.failed == 0).then_some(run.started_at));
+                if run.failed == 0 {
+                    vault.complete_at = vault.complete_at.max(Some(run.started_at));
+                }
                 vault.last_backup = Some(bounded(run));
             }
             VaultReport::Removed { before } => {
@@ -160,7 +163,8 @@ impl Change<'_> {
     fn list_sent(&mut self, partner: &Name, subjects: &[Subject], until: Timestamp) -> Verdict {
         let state = &*self.state;
         let now = self.now();
-        let country = state.vault_treaty(partner, now).map_err(stale)?.1.country;
+        let (_, treaty) = state.vault_treaty(partner, now).map_err(stale)?;
+        let country = treaty.country;
         if let Some(why) = subjects.iter().find_map(|subject| state.bars_from_vault(partner, *subject, now)) {
             return Err(Rejection::Forbidden { why });
         }
@@ -177,13 +181,13 @@ impl Change<'_> {
         let listed: std::collections::BTreeMap<_, _> = listed.collect();
         let place = |until| CopyPlace::Vault { name: partner.clone(), until };
         for subject in subjects {
-            let known = listed.get(subject).copied();
-            match known.and_then(|it| Some((it, self.state.residency.outside.get_mut(&it.0)?))) {
-                Some(((_, before, class), copy)) => {
-                    copy.place = place(before.max(until));
-                    copy.class = class;
-                }
-                None => self.state.record_departure(*subject, place(until), Some(country)),
+            if let Some(&(number, listed_until, class)) = listed.get(subject)
+                && let Some(copy) = self.state.residency.outside.get_mut(&number)
+            {
+                copy.place = place(listed_until.max(until));
+                copy.class = class;
+            } else {
+                self.state.record_departure(*subject, place(until), Some(country));
             }
         }
 
@@ -199,9 +203,11 @@ impl Change<'_> {
         let key = ResourceKey { kind: Kind::Volume, id };
         let resource = self.state.known_resource(key)?;
         let is_lost = self.state.storage.volumes.get(&id).is_some_and(|status| status.is_lost());
-        let known =
-            if is_lost { self.state.spec_of::<Volume>(id).copied().zip(resource.project) } else { None };
-        let (before, project) = known.ok_or_else(|| stale("the volume is not lost"))?;
+        let (before, project) = match (self.state.spec_of::<Volume>(id), resource.project) {
+            (Some(before), Some(project)) if is_lost => (*before, project),
+            _ => return Err(stale("the volume is not lost")),
+        };
+
         let mut volume = Volume { image: None, reverts: before.reverts + 1, ..before };
         if let Some((image, content)) = image {
             let name = Name::new(format!("restored-{image}")).expect("a word and an id are a name");
@@ -232,9 +238,9 @@ impl Change<'_> {
 
         let is_flattened =
             self.state.spec_of::<Volume>(id).is_some_and(|volume| volume.flattening != Flattening::Off);
-        match volume.image.filter(|_| is_flattened) {
-            Some(id) => RetireImage { id }.apply(self),
-            None => Ok(()),
+        match volume.image {
+            Some(id) if is_flattened => RetireImage { id }.apply(self),
+            Some(_) | None => Ok(()),
         }
     }
 

@@ -255,7 +255,8 @@ impl Effect for DecideApproval {
         let is_approved = approval.agreed.len() >= AGREEMENTS;
         if is_approved {
             let valid_ms = if approval.need.action == Guarded::Access { ACCESS_MS } else { SINGLE_USE_MS };
-            (approval.valid_from, approval.expires_at) = (Some(now), now.plus_ms(valid_ms));
+            approval.valid_from = Some(now);
+            approval.expires_at = now.plus_ms(valid_ms);
         }
         change.state.tenancy.approvals.insert(number, approval);
         change.approval_event(project, ApprovalEvent::Agreed { number, is_approved });

@@ -251,13 +251,13 @@ impl Change<'_> {
     fn drop_images_and_keypairs(&mut self, project: ProjectId) {
         let images =
             self.state.compute.images.values().filter(|image| image.project == project && !image.is_deleted);
-        for id in images.map(|it| it.id).collect::<Vec<_>>() {
+        for id in images.map(|image| image.id).collect::<Vec<_>>() {
             RetireImage { id }.apply(self).expect("no image was protected when the project was frozen");
         }
         self.drop_archives_of(project);
 
         let keypairs = self.state.tenancy.keypairs.values().filter(|keypair| keypair.project == project);
-        for id in keypairs.map(|it| it.id).collect::<Vec<_>>() {
+        for id in keypairs.map(|keypair| keypair.id).collect::<Vec<_>>() {
             DeleteKeypair { id }.apply(self).expect("the keypair was listed above");
         }
     }

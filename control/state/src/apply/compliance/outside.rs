@@ -18,8 +18,10 @@ use crate::{
 impl Change<'_> {
     /// The actor as the audit log names it.
     pub(in crate::apply) fn actor_name(&self) -> String {
-        let name =
-            |subject: Subject| self.state.name_of(subject).map_or_else(|| subject.id(), ToString::to_string);
+        let name = |subject: Subject| match self.state.name_of(subject) {
+            Some(name) => name.to_string(),
+            None => subject.id(),
+        };
         match self.actor {
             Actor::User(user, _) | Actor::Program { user, .. } => name(Subject::User(user)),
             Actor::Node(node) | Actor::Leader(node) => format!("node {}", name(Subject::Node(node))),

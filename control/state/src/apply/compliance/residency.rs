@@ -132,16 +132,14 @@ impl Effect for SetDataClass {
             None => drop(change.state.residency.data_classes.remove(&subject)),
         }
 
-        let there = change.state.misplaced_by(now).into_iter().zip(known);
-        let new = there.map(|(there, known)| {
+        for (after, known) in change.state.misplaced_by(now).into_iter().zip(known) {
             let is_new = |misplaced: &Misplaced| !known.contains(&(misplaced.node, misplaced.holding));
-            there.into_iter().filter(is_new).collect::<Vec<_>>()
-        });
-
-        if let Some(new) = new.into_iter().find(|new| !new.is_empty()) {
-            let rejection = misplaced(change.state, &new);
-            change.state.residency.data_classes = before;
-            return Err(rejection);
+            let new: Vec<Misplaced> = after.into_iter().filter(is_new).collect();
+            if !new.is_empty() {
+                let rejection = misplaced(change.state, &new);
+                change.state.residency.data_classes = before;
+                return Err(rejection);
+            }
         }
 
         change.event(subject, Some(project), EventKind::DataClassSet { class });
@@ -207,13 +205,15 @@ impl State {
 
     /// The subject's display name, such as `vm shop`, or its id if it no longer exists.
     pub fn title(&self, subject: Subject) -> String {
-        self.name_of(subject).map_or_else(|| subject.to_string(), |name| titled(subject.kind(), name).into())
+        match self.name_of(subject) {
+            Some(name) => titled(subject.kind(), name).into(),
+            None => subject.to_string(),
+        }
     }
 
     /// Describes a misplaced holding: `copy of volume shop on n3 (clause 1: …)`.
     pub fn describe(&self, misplaced: &Misplaced) -> String {
-        let node =
-            self.nodes.get(&misplaced.node).map_or_else(String::new, |node| node.profile.name.to_string());
+        let node = self.nodes.get(&misplaced.node).map_or("", |node| node.profile.name.as_str());
         let name = self
             .residency
             .holdings

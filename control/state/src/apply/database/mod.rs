@@ -58,8 +58,7 @@ pub(super) fn known(
     state: &State,
     id: ResourceId,
 ) -> Result<(&Database, &DatabaseStatus), scp_model::Rejection> {
-    let known = state.spec_of::<Database>(id).zip(state.storage.databases.get(&id));
-    known.ok_or_else(|| stale(format!("{} is gone", Unit::Member(id).subject())))
+    state.database_with_status(id).ok_or_else(|| stale(format!("{} is gone", Unit::Member(id).subject())))
 }
 
 pub(super) fn is_current(status: &DatabaseStatus, basis: u64) -> Verdict {
@@ -366,11 +365,13 @@ impl Change<'_> {
         if fact.health.oom_kills > member.health.oom_kills {
             member.oom_killed_at = Some(now);
         }
-        (member.sequence, member.health) = (member.sequence.max(fact.sequence), health_of(fact));
+        member.sequence = member.sequence.max(fact.sequence);
+        member.health = health_of(fact);
 
         if status.is_restoring && phase == MemberPhase::Serving {
             // The new revision tells the primary to admit clients.
-            (status.is_restoring, status.revision) = (false, self.index);
+            status.is_restoring = false;
+            status.revision = self.index;
             self.state.operations.publish_database_restore(id);
         }
 
@@ -432,8 +433,10 @@ impl Change<'_> {
             self.confirm(id, node, true);
         }
 
-        for node in away.into_iter().filter(|_| is_enough) {
-            self.confirm(id, node, false);
+        if is_enough {
+            for node in away {
+                self.confirm(id, node, false);
+            }
         }
         self.let_go(id);
     }

@@ -43,7 +43,8 @@ impl State {
 
     fn started_from(&self, files: ResourceId) -> Option<(ResourceId, &DatabaseStatus)> {
         self.storage.databases.iter().find_map(|(id, status)| {
-            (self.spec_of::<Database>(*id)?.from.as_ref()?.of == files).then_some((*id, status))
+            let origin = self.spec_of::<Database>(*id)?.from.as_ref()?;
+            if origin.of == files { Some((*id, status)) } else { None }
         })
     }
 }

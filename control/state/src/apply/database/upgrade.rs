@@ -129,7 +129,10 @@ impl State {
         let phase = match (&upgrade.phase, report.map(|report| &report.outcome)) {
             (UpgradePhase::Resyncing, _) => {
                 let is_backed_up = database.period().contains(status.backup.full_at);
-                (is_backed_up && self.takes_writes(id)).then_some(UpgradePhase::Done)?
+                if !is_backed_up || !self.takes_writes(id) {
+                    return None;
+                }
+                UpgradePhase::Done
             }
             (UpgradePhase::Converting, Some(UpgradeOutcome::Converted(until))) => {
                 return Some(UpgradeStep::Commit(*until));

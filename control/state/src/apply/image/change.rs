@@ -48,7 +48,10 @@ impl Effect for FillImage {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         // Also find a snapshot that was deleted, because a new volume may still wait for its data.
         let snapshot = change.state.compute.images.get(&self.id).filter(|image| image.is_in_replicas());
-        let image = snapshot.map_or_else(|| change.state.known_image(self.id), Ok)?;
+        let image = match snapshot {
+            Some(snapshot) => snapshot,
+            None => change.state.known_image(self.id)?,
+        };
         is_still(image, &self.basis)?;
         sizes_are_possible(&self.content)?;
 

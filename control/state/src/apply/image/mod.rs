@@ -112,7 +112,8 @@ impl Change<'_> {
     /// Records the data of an image, and its first replica.
     pub(super) fn store_image(&mut self, id: ImageId, content: &ImageContent, node: NodeId) {
         let image = self.state.compute.images.get_mut(&id).expect("an image that gets data is known");
-        (image.content, image.pending) = (content.clone(), None);
+        image.content = content.clone();
+        image.pending = None;
         image.replicas.insert(node, ReplicaStatus::Held);
         self.state.begin_holding(Holding::Image(id), node);
         derived::settle_copy(self.state, id, node);

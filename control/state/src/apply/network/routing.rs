@@ -21,8 +21,8 @@ impl Effect for ServeShare {
     /// Moves the share's server. The new head's epoch fences the former server.
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let state = &*change.state;
-        let status = state.storage.volumes.get(&self.volume).filter(|_| state.needs_server(self.volume));
-        if status.is_none_or(|status| status.revision != self.basis) {
+        let status = state.storage.volumes.get(&self.volume);
+        if status.is_none_or(|status| !state.needs_server(self.volume) || status.revision != self.basis) {
             return Err(stale("the share has changed meanwhile"));
         }
 

@@ -12,7 +12,6 @@ use scp_model::{
     command::{AddDisk, RemoveDisk},
     node::disk::{Disk, DiskChange, DiskSeen},
     resource::{Resource, trash::PurgeReason},
-    volume::Volume,
 };
 
 use crate::{
@@ -123,9 +122,7 @@ fn databases_lost_with(state: &State, node: NodeId, disk: DiskId) -> Vec<&Resour
 
 /// Whether the volume has another replica that can be resynced, or some node can take a new replica.
 fn can_be_copied(state: &State, id: ResourceId) -> bool {
-    let Some((volume, status)) = state.spec_of::<Volume>(id).zip(state.storage.volumes.get(&id)) else {
-        return false;
-    };
+    let Some((volume, status)) = state.volume_with_status(id) else { return false };
 
     status.replicas.len() > 1
         || state.nodes.values().filter(|node| !status.replicas.contains_key(&node.id)).any(|node| {

@@ -13,17 +13,17 @@ impl Change<'_> {
     /// operation fails.
     pub(super) fn note_maintenance(&self, operation: &mut Operation, command: &Command) {
         match command {
-            Command::DrainNode(it) => {
-                if let Some(node) = self.state.nodes.get(&it.node).filter(|node| !node.draining) {
+            Command::DrainNode(drain) => {
+                if let Some(node) = self.state.nodes.get(&drain.node).filter(|node| !node.draining) {
                     operation.drained =
                         Some(SetNodeSchedulable { node: node.id, schedulable: node.schedulable });
                 }
             }
-            Command::StepDatabase(it)
-                if matches!(it.step, DatabaseStep::Upgrade { .. } | DatabaseStep::Revert) =>
+            Command::StepDatabase(step)
+                if matches!(step.step, DatabaseStep::Upgrade { .. } | DatabaseStep::Revert) =>
             {
-                operation.upgraded = Some(it.database);
-                operation.is_published |= it.step == DatabaseStep::Revert;
+                operation.upgraded = Some(step.database);
+                operation.is_published |= step.step == DatabaseStep::Revert;
             }
             _ => {}
         }

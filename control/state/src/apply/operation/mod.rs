@@ -275,23 +275,24 @@ impl Change<'_> {
         let created = created.filter(|subject| self.state.name_of(*subject).is_none());
         operation.created.extend(created);
 
-        if let Some(Command::ChangeResource(it)) = command
-            && let (Spec::Database(new), Some(old)) = (&it.spec, self.state.spec_of::<Database>(it.id))
+        if let Some(Command::ChangeResource(change)) = command
+            && let (Spec::Database(new), Some(old)) =
+                (&change.spec, self.state.spec_of::<Database>(change.id))
         {
             let added = new.users.keys().filter(|name| !old.users.contains_key(*name));
-            operation.database_users.extend(added.map(|name| (it.id, name.to_string())));
+            operation.database_users.extend(added.map(|name| (change.id, name.to_string())));
         }
 
         if let Some(command) = command {
             self.note_maintenance(&mut operation, command);
         }
 
-        match created.filter(|_| fence.fills) {
-            Some(created) => self.whole(|change| {
+        match created {
+            Some(created) if fence.fills => self.whole(|change| {
                 step(change)?;
                 change.reserve_for_fill(fence.operation, created)
             })?,
-            None => step(self)?,
+            Some(_) | None => step(self)?,
         }
 
         operation.is_published |= fence.publishes;
@@ -424,11 +425,17 @@ impl Change<'_> {
 
     /// Removes a database user, unless an application has been bound with it meanwhile.
     fn remove_database_user(&mut self, id: ResourceId, user: &str) -> Option<()> {
-        let mut bindings = self.state.apps().flat_map(|app| app.spec.template.databases.values());
-        let is_unused = bindings.all(|binding| binding.database != id || binding.user.as_str() != user);
-        drop(bindings);
+        let is_bound = self
+            .state
+            .apps()
+            .flat_map(|app| app.spec.template.databases.values())
+            .any(|binding| binding.database == id && binding.user.as_str() == user);
+        if is_bound {
+            return None;
+        }
+
         let basis = self.state.resources.get(&ResourceKey { kind: Kind::Database, id })?.generation;
-        let mut database = self.state.spec_of::<Database>(id).filter(|_| is_unused)?.clone();
+        let mut database = self.state.spec_of::<Database>(id)?.clone();
         database.users.retain(|name, _| name.as_str() != user);
         ChangeResource { id, basis, spec: Spec::Database(database) }.apply(self).ok()
     }

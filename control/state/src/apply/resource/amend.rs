@@ -28,14 +28,14 @@ impl Effect for Amend {
     }
 }
 
-fn amend(it: &Amend, change: &mut Change<'_>) -> Verdict {
-    let command = it.command.as_ref();
-    if command.is_some_and(|command| audit::subject_of(command) != it.subject) {
+fn amend(amendment: &Amend, change: &mut Change<'_>) -> Verdict {
+    let command = amendment.command.as_ref();
+    if command.is_some_and(|command| audit::subject_of(command) != amendment.subject) {
         return Err(invalid("subject", "is not what the command works on"));
     }
 
-    if let Some(tag) = it.tag {
-        let subject = it.subject;
+    if let Some(tag) = amendment.tag {
+        let subject = amendment.subject;
         match change.state.tag(subject) {
             None => return Err(Rejection::NotFound { subject }),
             Some(now) if now != tag => return Err(Rejection::Changed { subject }),
@@ -43,11 +43,11 @@ fn amend(it: &Amend, change: &mut Change<'_>) -> Verdict {
         }
     }
 
-    let is_there = change.state.name_of(it.subject).is_some();
+    let is_there = change.state.name_of(amendment.subject).is_some();
     change.whole(|change| {
         if let Some(command) = command {
-            match &it.restores {
-                Some(restoration) => change.recreate(it, command, restoration)?,
+            match &amendment.restores {
+                Some(restoration) => change.recreate(amendment, command, restoration)?,
                 None => effect(command).apply(change)?,
             }
             // This repeats an earlier creation. Leave the object's labels alone, because they may have
@@ -57,17 +57,23 @@ fn amend(it: &Amend, change: &mut Change<'_>) -> Verdict {
             }
         }
 
-        if let Some(last_app) = it.restores.as_ref().and_then(|restoration| restoration.last_app.clone()) {
-            change.state.set_last_app(it.subject, last_app);
+        if let Some(last_app) =
+            amendment.restores.as_ref().and_then(|restoration| restoration.last_app.clone())
+        {
+            change.state.set_last_app(amendment.subject, last_app);
         }
-        if let Some(annotations) = &it.annotations {
-            change.annotate(it.subject, annotations, if is_there { Age::Existing } else { Age::New })?;
+        if let Some(annotations) = &amendment.annotations {
+            change.annotate(
+                amendment.subject,
+                annotations,
+                if is_there { Age::Existing } else { Age::New },
+            )?;
         }
-        if it.protects {
-            SetProtection { subject: it.subject, is_protected: true }.apply(change)?;
+        if amendment.protects {
+            SetProtection { subject: amendment.subject, is_protected: true }.apply(change)?;
         }
 
-        change.label(it.subject, &it.labels)
+        change.label(amendment.subject, &amendment.labels)
     })
 }
 

@@ -78,8 +78,12 @@ impl Effect for ChangeResource {
         }
 
         // Refuse to detach a volume from a paused guest, which can neither flush its cache nor release the disk.
-        let detached = from.filter(|_| from != to && volumes.is_some());
-        detached.into_iter().try_for_each(|vm| change.state.is_not_paused(vm))?;
+        if from != to
+            && volumes.is_some()
+            && let Some(vm) = from
+        {
+            change.state.is_not_paused(vm)?;
+        }
 
         let apply = |change: &mut Change<'_>, spec: Spec| {
             let draft = Draft {
@@ -108,13 +112,13 @@ impl Effect for ChangeResource {
         }
 
         let is_share = |spec: &Spec| Volume::of(spec).is_some_and(|volume| volume.share.is_some());
-        match before.project.filter(|_| is_share(&self.spec) && !is_share(&before.spec)) {
-            None => apply(change, self.spec.clone()),
-            Some(project) => change.whole(|change| {
+        match before.project {
+            Some(project) if is_share(&self.spec) && !is_share(&before.spec) => change.whole(|change| {
                 let mut spec = self.spec.clone();
                 change.fill_in_home(project, &mut spec)?;
                 apply(change, spec)
             }),
+            Some(_) | None => apply(change, self.spec.clone()),
         }
     }
 }
@@ -259,11 +263,12 @@ impl Change<'_> {
     pub(super) fn respec(&mut self, key: ResourceKey, spec: Spec) {
         self.state.record_last_app(key);
         let before = self.state.resources.get(&key).and_then(|before| Volume::of(&before.spec)).copied();
-        let class = before
-            .and_then(|_| self.state.dependent_image(key.id))
-            .and_then(|_| self.state.class_of_copy(key.id));
+        let has_dependent_image = before.is_some() && self.state.dependent_image(key.id).is_some();
+        let class = if has_dependent_image { self.state.class_of_copy(key.id) } else { None };
 
-        if let Some((volume, before)) = Volume::of(&spec).zip(before) {
+        if let Some(volume) = Volume::of(&spec)
+            && let Some(before) = before
+        {
             if volume.is_reverted_from(&before) {
                 self.start_from(key.id, volume.image);
             }

@@ -102,7 +102,8 @@ impl Change<'_> {
         let usage = self.state.derived.usage.get_mut(&project).expect("a project has its usage");
         usage.resources.disk_mib -= spec.resources.disk_mib;
         let restored = self.state.compute.vms.get_mut(&id).expect("the VM was inserted above");
-        (restored.created_at, restored.control.stores) = (vm.created_at, vm.stores.clone());
+        restored.created_at = vm.created_at;
+        restored.control.stores = vm.stores.clone();
         if vm.has_nesting {
             self.state.compute.nesting.insert(Subject::Vm(id));
         }
@@ -127,8 +128,10 @@ impl Change<'_> {
             if self.state.spec_of::<Port>(*port).is_some_and(|port| port.vm == Some(id)) {
                 self.reattach(project, ResourceKey { kind: Kind::FloatingIp, id: *floating }, |spec| {
                     match spec {
-                        Spec::FloatingIp(it) if it.port.is_none() && it.forwards.is_empty() => {
-                            Some(Spec::FloatingIp(FloatingIp { port: Some(*port), ..it }))
+                        Spec::FloatingIp(unattached)
+                            if unattached.port.is_none() && unattached.forwards.is_empty() =>
+                        {
+                            Some(Spec::FloatingIp(FloatingIp { port: Some(*port), ..unattached }))
                         }
                         _ => None,
                     }

@@ -166,7 +166,7 @@ impl State {
     fn root_deleted_with(&self, vm: VmId) -> Option<ResourceId> {
         let Some(id) = self.boot_volume_of(vm) else { return self.root_of(vm) };
         let volume = self.resources.get(&ResourceKey { kind: Kind::Volume, id })?;
-        (self.level >= Level::FIFTH && volume.made_for == Some(vm)).then_some(id)
+        if self.level >= Level::FIFTH && volume.made_for == Some(vm) { Some(id) } else { None }
     }
 
     fn former_disks(&self, vm: VmId) -> Vec<FormerDisk> {
@@ -217,7 +217,8 @@ impl Change<'_> {
         others.into_iter().for_each(|key| self.trash_resource(key, None));
 
         let state = &*self.state;
-        let Some((vm, root)) = state.compute.vms.get(&id).zip(root) else { return };
+        let Some(vm) = state.compute.vms.get(&id) else { return };
+        let Some(root) = root else { return };
 
         let mut own = self.made_for(id);
         own.retain(|key| key.kind != Kind::Volume && !self.outlives(*key, id));
@@ -233,8 +234,8 @@ impl Change<'_> {
 
         let floating_ips = state.ports_of(id).filter_map(|(port, _)| {
             let floating = *state.derived.resources.floating_of.get(&port.id)?;
-            (!own.contains(&ResourceKey { kind: Kind::FloatingIp, id: floating }))
-                .then_some((floating, port.id))
+            let is_own = own.contains(&ResourceKey { kind: Kind::FloatingIp, id: floating });
+            if is_own { None } else { Some((floating, port.id)) }
         });
 
         // Eject the CD, so that a VM in the trash does not block the deletion of the CD's image.
@@ -273,10 +274,12 @@ impl Change<'_> {
         self.release_name(&entry);
         let deleted_at = self.now();
         let expires_at = deleted_at.plus_ms(self.state.trash_retention_s(project).saturating_mul(1000));
-        (entry.made_for, entry.generation) = (None, entry.generation + 1);
+        entry.made_for = None;
+        entry.generation += 1;
 
         if let Spec::Volume(volume) = &mut entry.spec {
-            (volume.vm, volume.is_root) = (None, vm.is_some());
+            volume.vm = None;
+            volume.is_root = vm.is_some();
         }
         entry.trashed = Some(Box::new(Trashed { deleted_at, expires_at, vm, is_purged: false }));
 

@@ -1,7 +1,7 @@
 //! Applies the commands for departments.
 
 use scp_model::{
-    EventKind, Name, ProjectId, Rejection, Subject,
+    EventKind, Name, Rejection, Subject,
     command::{CreateDepartment, DeleteDepartment},
     tenancy::Department,
     texts,
@@ -52,8 +52,6 @@ impl Effect for DeleteDepartment {
 }
 
 fn a_project_of(state: &State, delete: &DeleteDepartment) -> Option<Name> {
-    let of = |(_, project): (&ProjectId, &scp_model::tenancy::Project)| {
-        (project.department == delete.id).then(|| project.name.clone())
-    };
-    state.tenancy.projects.iter().find_map(of)
+    let project = state.tenancy.projects.values().find(|project| project.department == delete.id)?;
+    Some(project.name.clone())
 }

@@ -59,8 +59,8 @@ impl Effect for ChangeDirectory {
 
 fn check_bounds(state: &State, key: &EntryKey, entry: &Entry) -> Verdict {
     let (is_filed, most) = match entry {
-        Entry::Membership(it) => (it.key() == *key, RELATIONS_MAX),
-        Entry::Assignment(it) => (it.key() == *key, RELATIONS_MAX),
+        Entry::Membership(membership) => (membership.key() == *key, RELATIONS_MAX),
+        Entry::Assignment(assignment) => (assignment.key() == *key, RELATIONS_MAX),
         _ => (entry.kind() == key.kind, ENTRIES_MAX),
     };
 

@@ -113,9 +113,12 @@ fn contents(state: &State, project: ProjectId) -> Option<String> {
     let images =
         images.saturating_sub(volumes.flat_map(|volume| state.former_contents(volume.id)).count() as u64);
     let connected = resource::contents(state, project);
-    let empty = vms == 0 && images == 0 && keypairs == 0 && connected.is_empty();
+    if vms == 0 && images == 0 && keypairs == 0 && connected.is_empty() {
+        return None;
+    }
+
     let parts = [counted(vms, "VM"), counted(images, "image"), counted(keypairs, "keypair")];
-    (!empty).then(|| format!("its {}", [parts.to_vec(), connected].concat().join(", ")))
+    Some(format!("its {}", [parts.to_vec(), connected].concat().join(", ")))
 }
 
 /// Deletes the project's unused networks, routers and security groups, its backup schedules and its alerts. Dependent

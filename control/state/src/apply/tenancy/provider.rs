@@ -197,7 +197,8 @@ fn leave(change: &mut Change<'_>, mut user: User) {
 /// Stores a changed user of an identity provider, with the roles that follow from the user's groups.
 fn store(change: &mut Change<'_>, mut user: User) {
     let id = user.id;
-    let (Some(account), Some(before)) = (&user.external, change.state.tenancy.users.get(&id)) else { return };
+    let Some(account) = &user.external else { return };
+    let Some(before) = change.state.tenancy.users.get(&id) else { return };
     (user.city_roles, user.grants) = change.state.mapped_roles(account);
     if user == *before {
         return;

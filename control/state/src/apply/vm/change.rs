@@ -172,7 +172,8 @@ impl Change<'_> {
 
         let vm = self.state.compute.vms.get_mut(&id).expect("a VM that is resized is known");
         let spec = Arc::make_mut(&mut vm.spec);
-        (spec.flavor, spec.resources) = (size.flavor.clone(), size.resources);
+        spec.flavor = size.flavor.clone();
+        spec.resources = size.resources;
 
         let project = vm.spec.project;
         self.event(subject, Some(project), EventKind::VmResized { flavor: size.flavor.clone() });
@@ -241,9 +242,9 @@ fn may_come_to(state: &State, vm: &Vm, node: NodeId) -> bool {
 /// Explains, node by node, why the VM fits nowhere; `None` if some node can take it.
 fn no_room(state: &State, vm: &Vm) -> Option<String> {
     // A disk that is a file on the VM's server cannot leave that server.
-    let is_bound = vm.node().filter(|_| state.root_of(vm.id).is_none());
+    let bound_to = if state.root_of(vm.id).is_none() { vm.node() } else { None };
     let mut lacks = Vec::new();
-    for node in state.nodes.values().filter(|node| is_bound.is_none_or(|own| own == node.id)) {
+    for node in state.nodes.values().filter(|node| bound_to.is_none_or(|own| own == node.id)) {
         let obstacle = match vm.node() == Some(node.id) {
             true => in_place(state, vm)?,
             false => state.obstacle(vm, node)?,
@@ -253,7 +254,11 @@ fn no_room(state: &State, vm: &Vm) -> Option<String> {
 
     let more = lacks.len().saturating_sub(NODES_NAMED_MAX);
     lacks.truncate(NODES_NAMED_MAX);
-    lacks.extend((more > 0).then(|| format!("and {more} more have no room either")));
-    lacks.extend(is_bound.map(|_| "its disk is a file of that server, and stays there".to_owned()));
+    if more > 0 {
+        lacks.push(format!("and {more} more have no room either"));
+    }
+    if bound_to.is_some() {
+        lacks.push("its disk is a file of that server, and stays there".to_owned());
+    }
     Some(lacks.join("; "))
 }

@@ -40,8 +40,10 @@ impl State {
 
     fn resource_of_project(&self, key: ResourceKey, project: ProjectId) -> Result<Resource, Rejection> {
         let resource = self.known_resource(key)?;
-        let own = (resource.project == Some(project)).then(|| (*resource).clone());
-        own.ok_or(Rejection::NotFound { subject: Subject::Resource(key) })
+        if resource.project != Some(project) {
+            return Err(Rejection::NotFound { subject: Subject::Resource(key) });
+        }
+        Ok((*resource).clone())
     }
 
     fn is_unattached(&self, key: ResourceKey, vm: Option<VmId>) -> Verdict {

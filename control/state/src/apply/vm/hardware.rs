@@ -96,10 +96,12 @@ impl Change<'_> {
 
     /// Checks that a newly inserted CD image may be stored on the VM's node, because the VM stays there.
     fn may_read_cd(&self, vm: &Vm, hardware: Hardware) -> Verdict {
-        let node = vm.node().and_then(|node| self.state.nodes.get(&node));
-        let inserted =
-            if hardware.cd_drive != vm.spec.hardware.cd_drive { hardware.cd_drive.image() } else { None };
-        let Some((node, image)) = node.zip(inserted) else { return Ok(()) };
+        if hardware.cd_drive == vm.spec.hardware.cd_drive {
+            return Ok(());
+        }
+        let Some(image) = hardware.cd_drive.image() else { return Ok(()) };
+        let Some(node) = vm.node().and_then(|node| self.state.nodes.get(&node)) else { return Ok(()) };
+
         match feasibility::ban(self.state, Holding::Image(image), node) {
             Some(obstacle) => Err(unfit(format!("the CD of vm {}", vm.spec.name), node, obstacle)),
             None => Ok(()),
@@ -182,7 +184,8 @@ impl Change<'_> {
                 ..stores.get(kind).clone()
             };
 
-            let bytes = store.contents.0.len() + store.passphrase.as_ref().map_or(0, |it| it.0.len());
+            let bytes =
+                store.contents.0.len() + store.passphrase.as_ref().map_or(0, |passphrase| passphrase.0.len());
             if store.contents.0.is_empty() {
                 self.reset_store(vm.id, kind);
             } else {
@@ -211,7 +214,8 @@ impl Change<'_> {
         let store = vm.control.stores.get_mut(kind);
         let fits = (1..=STORE_BYTES_MAX).contains(&seen.contents.0.len());
         if fits && store.serial == seen.serial && store.epoch <= seen.epoch {
-            (store.epoch, store.contents) = (seen.epoch, seen.contents.clone());
+            store.epoch = seen.epoch;
+            store.contents = seen.contents.clone();
             store.lacks_2023_cas = seen.lacks_2023_cas;
             if kind == StoreKind::Variables {
                 store.is_encrypted = seen.is_encrypted;

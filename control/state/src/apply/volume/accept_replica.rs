@@ -2,10 +2,7 @@
 //! the accepted one: a better replica that returns before then is still preferred.
 
 use scp_model::{
-    EventKind, Kind, Rejection, ResourceKey, Subject,
-    command::AcceptReplica,
-    texts,
-    volume::{Defect, Volume},
+    EventKind, Kind, Rejection, ResourceKey, Subject, command::AcceptReplica, texts, volume::Defect,
 };
 
 use crate::{
@@ -19,9 +16,9 @@ impl Effect for AcceptReplica {
         let subject = Subject::Resource(ResourceKey { kind: Kind::Volume, id: self.volume });
         state.is_not_filling(self.volume)?;
 
-        let known = state.spec_of::<Volume>(self.volume).zip(state.storage.volumes.get(&self.volume));
-        let ((volume, status), name) =
-            known.zip(state.name_of(subject)).ok_or(Rejection::NotFound { subject })?;
+        let (volume, status) =
+            state.volume_with_status(self.volume).ok_or(Rejection::NotFound { subject })?;
+        let name = state.name_of(subject).ok_or(Rejection::NotFound { subject })?;
         let node = &state.known_node(self.node)?.profile.name;
         let see = format!("see: scpctl volume show {name}");
         let refuse = |why: String| Err(invalid("node", texts::clauses(&why, &see)));
@@ -40,7 +37,9 @@ impl Effect for AcceptReplica {
         }
 
         // The VM must be stopped, because a running guest has cached data that the replica lacks.
-        volume.vm.into_iter().try_for_each(|vm| resources::is_stopped(state, self.volume, vm))?;
+        if let Some(vm) = volume.vm {
+            resources::is_stopped(state, self.volume, vm)?;
+        }
 
         let project = state.project_of(subject);
         let status = change.state.storage.volumes.get_mut(&self.volume).expect("the volume was found above");

@@ -1,11 +1,6 @@
 //! Adds a volume's replica to a node or removes it, if the scheduler's plan still fits the state.
 
-use scp_model::{
-    Subject, Unit,
-    command::AssignReplica,
-    message,
-    volume::{REPLICAS_MAX, Volume},
-};
+use scp_model::{Subject, Unit, command::AssignReplica, message, volume::REPLICAS_MAX};
 
 use crate::{
     apply::{
@@ -18,9 +13,7 @@ use crate::{
 impl Effect for AssignReplica {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let state = &*change.state;
-        let Some((volume, status)) =
-            state.spec_of::<Volume>(self.volume).zip(state.storage.volumes.get(&self.volume))
-        else {
+        let Some((volume, status)) = state.volume_with_status(self.volume) else {
             return Err(stale(format!("{} is gone", Unit::Replica(self.volume).subject())));
         };
 

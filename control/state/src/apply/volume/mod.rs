@@ -160,8 +160,8 @@ impl Change<'_> {
             }
         }
 
-        let used = before.base_image().filter(|_| self.state.restored_mib(id).is_none());
-        if let Some(image) = used
+        if let Some(image) = before.base_image()
+            && self.state.restored_mib(id).is_none()
             && volume.base_image().is_none()
         {
             let nodes: Vec<NodeId> = self.state.storage.volumes[&id].replicas.keys().copied().collect();
@@ -360,7 +360,8 @@ impl Change<'_> {
         let is_news = |replica: &&mut Replica| replica.is_in_sync && replica.defect != defect;
         let Some(replica) = status.replicas.get_mut(&node).filter(is_news) else { return };
         if status.revision == revision {
-            (replica.defect, status.revision) = (defect, self.index);
+            replica.defect = defect;
+            status.revision = self.index;
             self.settle_head(id);
         }
     }
@@ -390,12 +391,12 @@ impl Change<'_> {
     }
 
     /// Handles a head that exited on its own, as its node has verified.
-    pub(super) fn head_lost(&mut self, id: ResourceId, head: (NodeId, Epoch)) {
+    pub(super) fn head_lost(&mut self, id: ResourceId, node: NodeId, epoch: Epoch) {
         let Some(status) = self.state.storage.volumes.get_mut(&id) else { return };
-        if status.head.is_some_and(|known| (known.node, known.epoch) == head) {
+        if status.head.is_some_and(|head| head.node == node && head.epoch == epoch) {
             status.head = None;
-            derived::unseat(self.state, Unit::Head(id), head.0);
-            self.state.end_holding(Holding::Unit(Unit::Head(id)), head.0);
+            derived::unseat(self.state, Unit::Head(id), node);
+            self.state.end_holding(Holding::Unit(Unit::Head(id)), node);
             self.settle_head(id);
         }
     }
@@ -408,7 +409,7 @@ impl Change<'_> {
         if is_last && status.contents == Contents::MayDiffer {
             note_closed(status);
         }
-        self.head_lost(id, (node, epoch));
+        self.head_lost(id, node, epoch);
     }
 
     /// Called when a node comes up or goes down: its volumes may be opened now, or have to move.
@@ -473,12 +474,15 @@ fn place_of_head(state: &State, id: ResourceId, status: &VolumeStatus) -> Option
         || status.reverting.is_some()
         || state.has_copied_image(id)
         || replicas.any(|(node, replica)| needs_resync(replica) && is_there((node, replica)));
+    if !has_work {
+        return None;
+    }
 
     // If a residency policy bars the head from every node with a current replica, the head runs on the node
     // of a new replica, and reads the current ones over the network.
     let others = status.replicas.iter().filter(|replica| state.level >= Level::THIRD && is_there(*replica));
     let mut candidates = state.openable(status).chain(others.map(|(node, _)| *node));
-    has_work.then(|| head.or_else(|| candidates.find(may_be_on))).flatten()
+    head.or_else(|| candidates.find(may_be_on))
 }
 
 /// A volume that would be lost with a node.

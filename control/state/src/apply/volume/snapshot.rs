@@ -69,8 +69,10 @@ impl State {
         snapshot.ok_or_else(|| message::snapshot_not_taken().stale())?.owner = SnapshotOwner::Image(image);
 
         let spec = *self.spec_of::<Volume>(volume).expect("the volume was found above");
-        let vm = spec.vm.filter(|_| spec.is_root).and_then(|vm| self.compute.vms.get(&vm));
-        if vm.is_some_and(|vm| self.firmware_of(&vm.spec) == Firmware::Uefi) {
+        if spec.is_root
+            && let Some(vm) = spec.vm.and_then(|vm| self.compute.vms.get(&vm))
+            && self.firmware_of(&vm.spec) == Firmware::Uefi
+        {
             self.compute.uefi_images.insert(image);
         }
 
@@ -173,8 +175,11 @@ impl Change<'_> {
                     && status.replicas.get(&node).is_some_and(|current| current.epoch == replica) =>
             {
                 let holders = &mut status.snapshots[index].holders;
-                holders.remove(&node);
-                holders.extend(is_held.then_some(node));
+                if is_held {
+                    holders.insert(node);
+                } else {
+                    holders.remove(&node);
+                }
             }
             (SnapshotReport::Discard, Some(_)) if status.reverting.is_none_or(|revert| revert.id != id) => {
                 status.snapshots.retain(|snapshot| snapshot.id != id || snapshot.image().is_some());
@@ -206,11 +211,11 @@ impl Change<'_> {
         let volumes: Vec<_> =
             own.map(|resource| resource.id).filter(|volume| self.state.has_snapshot(*volume, id)).collect();
         for volume in volumes {
-            if let Some(it) = self.state.snapshot_mut(volume, id)
-                && it.is_taken
-                && matches!(it.owner, SnapshotOwner::Unclaimed | SnapshotOwner::Export(_))
+            if let Some(snapshot) = self.state.snapshot_mut(volume, id)
+                && snapshot.is_taken
+                && matches!(snapshot.owner, SnapshotOwner::Unclaimed | SnapshotOwner::Export(_))
             {
-                it.owner = SnapshotOwner::Export(download.id);
+                snapshot.owner = SnapshotOwner::Export(download.id);
             }
             self.settle_snapshots(volume);
         }
@@ -218,7 +223,8 @@ impl Change<'_> {
 
     /// Removes the snapshots of a download that has ended.
     pub(in crate::apply) fn settle_download(&mut self, download: OperationId) {
-        let volumes: Vec<_> = self.state.export_snapshots(download).iter().map(|it| it.0).collect();
+        let volumes: Vec<_> =
+            self.state.export_snapshots(download).iter().map(|(volume, _)| *volume).collect();
         volumes.into_iter().for_each(|volume| self.settle_snapshots(volume));
     }
 

@@ -96,7 +96,7 @@ impl<'a> Board<'a> {
                 zones.insert(at, (name, next));
                 at
             });
-            let zone = zones[at].1;
+            let (_, zone) = zones[at];
             Slot { node, offered: state.offered(node), free: state.free_beside(node, *allocated), zone }
         });
 
@@ -237,7 +237,10 @@ impl<'a> Board<'a> {
     fn separation(&self, vm: &'a Vm, node: NodeId) -> Option<Obstacle> {
         let group = vm.spec.affinity.as_ref()?;
         let (home, mate) = self.homes.get(&(vm.spec.project, group))?;
-        (*home != node).then(|| Obstacle::Affinity { group: group.clone(), vm: mate.spec.name.clone() })
+        if *home == node {
+            return None;
+        }
+        Some(Obstacle::Affinity { group: group.clone(), vm: mate.spec.name.clone() })
     }
 
     pub(crate) fn rank(&self, vm: &'a Vm, slot: &Slot<'_>) -> Rank {

@@ -84,14 +84,21 @@ fn next_step<'a>(
         })));
     }
 
-    let is_planned = replacement(round, id, database, status).filter(|is_planned| {
-        !(*is_planned && status.is_converting() || scp_mutant::on("primary-never-replaced"))
-    });
-    let replace = |is_planned| {
-        Command::ReplacePrimary(ReplacePrimary { database: id, is_planned, basis: status.revision })
-    };
-    let member = || (!status.is_converting()).then(|| next_member(id, status, round, board))?;
-    is_planned.map(replace).or_else(member)
+    if let Some(is_planned) = replacement(round, id, database, status) {
+        let awaits_conversion = is_planned && status.is_converting();
+        if !awaits_conversion && !scp_mutant::on("primary-never-replaced") {
+            return Some(Command::ReplacePrimary(ReplacePrimary {
+                database: id,
+                is_planned,
+                basis: status.revision,
+            }));
+        }
+    }
+
+    if status.is_converting() {
+        return None;
+    }
+    next_member(id, status, round, board)
 }
 
 /// Plans the next step for databases in the trash. Their engines are stopped (dormant), except while their
@@ -101,17 +108,18 @@ fn next_step_in_trash<'a>(
     round: &Round<'a>,
     board: &mut Board<'a>,
 ) -> Option<Command> {
-    let set = |database, status: &DatabaseStatus, is_dormant| {
+    let set_dormant = |database, status: &DatabaseStatus, is_dormant| {
         Command::SetDormant(SetDormant { database, is_dormant, basis: status.revision })
     };
     let mut is_turn_taken = false;
     for (id, status) in trashed.iter().filter(|(_, status)| !status.is_dormant) {
         let is_steady =
             status.members.values().all(|member| round.view.now.since_ms(member.since) >= AWAKE_MS_MIN);
-        let is_done = || is_steady && !is_unsettled(*id, status, round);
-        let step = next_step(*id, status, round, board).or_else(|| is_done().then(|| set(*id, status, true)));
-        if step.is_some() {
-            return step;
+        if let Some(step) = next_step(*id, status, round, board) {
+            return Some(step);
+        }
+        if is_steady && !is_unsettled(*id, status, round) {
+            return Some(set_dormant(*id, status, true));
         }
 
         // A running database delays the dormant ones for `TURN_MS`, unless its primary is failing: each
@@ -129,7 +137,7 @@ fn next_step_in_trash<'a>(
             && round.state.obstacle_to_waking(*id).is_none()
             && (is_unsettled(*id, status, round) || can_move())
     })?;
-    Some(set(*id, status, false))
+    Some(set_dormant(*id, status, false))
 }
 
 /// Whether the database's engines still have work to do: choosing or moving the primary, syncing or removing
@@ -169,7 +177,7 @@ fn replacement(
         }
         let former = status.former?;
         let is_late = round.view.now.since_ms(status.since) >= switchover_limit_ms(status, former);
-        return (is_late || !is_there(former)).then_some(false);
+        return if is_late || !is_there(former) { Some(false) } else { None };
     };
 
     if !status.can_fail_over(database, is_there) {

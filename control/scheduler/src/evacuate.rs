@@ -127,10 +127,11 @@ fn send_away<'a>(round: &Round<'a>, vm: &'a Vm, board: &mut Board<'a>) -> Vec<Co
     let Some(node) = board.best(vm, unfit) else { return Vec::new() };
     board.bind(vm, node);
 
-    let evacuation = Command::EvacuateVm(EvacuateVm { vm: vm.id, epoch: placement.epoch });
-    let gone = round.state.nodes.get(&placement.node).is_some_and(|node| !node.is_up());
-    let binding = Command::BindVm(BindVm { vm: vm.id, node, basis: vm.generation });
-    std::iter::once(evacuation).chain(gone.then_some(binding)).collect()
+    let mut commands = vec![Command::EvacuateVm(EvacuateVm { vm: vm.id, epoch: placement.epoch })];
+    if round.state.nodes.get(&placement.node).is_some_and(|node| !node.is_up()) {
+        commands.push(Command::BindVm(BindVm { vm: vm.id, node, basis: vm.generation }));
+    }
+    commands
 }
 
 fn braked_nodes(state: &State, view: &View) -> BTreeSet<NodeId> {
@@ -170,8 +171,8 @@ pub(crate) fn large_first(vms: &mut [&Vm]) {
 /// Finds a member of the VM's anti-affinity group that should run but does not. The VM is not moved until
 /// that member runs.
 pub(crate) fn silent_mate<'a>(state: &'a State, vm: &Vm) -> Option<&'a Vm> {
-    let group = group_of(vm)?;
-    state.group(group.0, group.1).map(|(_, mate)| mate).find(|mate| mate.id != vm.id && !answers(mate))
+    let (project, group) = group_of(vm)?;
+    state.group(project, group).map(|(_, mate)| mate).find(|mate| mate.id != vm.id && !answers(mate))
 }
 
 fn answers(vm: &Vm) -> bool {

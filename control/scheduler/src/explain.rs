@@ -84,7 +84,7 @@ pub fn explain_app(state: &State, id: ResourceId) -> Option<CopiesExplanation> {
     let board = Board::new(state);
     let name = &app.resource.name;
     let status = app.status;
-    let Some((number, release)) = status.next.or(status.live).zip(status.newest()) else {
+    let (Some(number), Some(release)) = (status.next.or(status.live), status.newest()) else {
         let summary = texts::has_no_release_works(name).period();
         let remedy = Some(texts::see_scpctl_app_releases_scpctl(name));
         return Some(explained(summary, Vec::new(), remedy));
@@ -216,7 +216,7 @@ fn failing_members(copies: Replicated<'_>, holders: &[&NodeVerdict]) -> Option<(
         }
     }
 
-    (!causes.is_empty()).then(|| (working, Text::sentences(&causes)))
+    if causes.is_empty() { None } else { Some((working, Text::sentences(&causes))) }
 }
 
 fn verdicts<'a>(board: &Board<'a>, obstacle: impl Fn(&Slot<'a>) -> Option<Obstacle>) -> Vec<NodeVerdict> {
@@ -235,7 +235,10 @@ fn is_waiting(state: &State, vm: &Vm) -> bool {
 }
 
 fn hold_of<'a>(state: &'a State, vm: &Vm, now: Timestamp) -> Option<(&'a Node, EvacuationHold)> {
-    let node = state.nodes.get(&vm.node()?).filter(|_| vm.spec.power == Power::Running)?;
+    if vm.spec.power != Power::Running {
+        return None;
+    }
+    let node = state.nodes.get(&vm.node()?)?;
     Some((node, state.evacuation_hold(node, now)?))
 }
 
@@ -260,7 +263,10 @@ fn summary(state: &State, vm: &Vm, feasible: usize, now: Timestamp) -> Text {
 
     if let Some(placement) = vm.placement {
         let node = state.nodes.get(&placement.node);
-        let on = node.map_or_else(|| placement.node.to_string(), |node| node.profile.name.to_string());
+        let on = match node {
+            Some(node) => node.profile.name.to_string(),
+            None => placement.node.to_string(),
+        };
         let since = lasting(now.since_ms(placement.since));
 
         if feasible > 0

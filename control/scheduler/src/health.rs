@@ -71,17 +71,18 @@ pub(crate) fn health(state: &State, view: &View, room: usize) -> Vec<Command> {
         let node = known.id;
         match suspicions.get(&node) {
             Some(suspicion) if settled && known.is_up() && node != view.me => {
-                let enough = is_enough(state, view, suspicion);
-                let evidence = &suspicion.evidence;
-                enough.then(|| Command::MarkNodeDown(MarkNodeDown { node, evidence: evidence.clone() }))
+                if !is_enough(state, view, suspicion) {
+                    return None;
+                }
+                Some(Command::MarkNodeDown(MarkNodeDown { node, evidence: suspicion.evidence.clone() }))
             }
             Some(_) => None,
             None => {
-                let back = !known.is_up() && (view.heard.contains(&node) || node == view.me);
+                let is_back = !known.is_up() && (view.heard.contains(&node) || node == view.me);
                 // The city's format level may have risen while the node was down. The node is then marked up
                 // only after it reports a release that can read this level.
-                let back = back && level::knows(known, state.level);
-                back.then_some(Command::MarkNodeUp(MarkNodeUp { node }))
+                let is_back = is_back && level::knows(known, state.level);
+                is_back.then_some(Command::MarkNodeUp(MarkNodeUp { node }))
             }
         }
     };

@@ -63,23 +63,25 @@ impl<'a> Copies<'a> {
     fn missing(&self) -> Vec<NodeId> {
         let answers = |node: &NodeId| self.is_up(*node) && !self.round.is_suspected(*node);
         let state = self.round.state;
-        let all = self.is_for_all().then(|| state.sandbox_nodes().map(|node| node.id));
-        let used: BTreeSet<NodeId> =
-            state.copies_missing(self.image.id).chain(all.into_iter().flatten()).collect();
-        let mut ask: Vec<NodeId> = used
+        let mut used: BTreeSet<NodeId> = state.copies_missing(self.image.id).collect();
+        if self.is_for_all() {
+            used.extend(state.sandbox_nodes().map(|node| node.id));
+        }
+
+        let mut targets: Vec<NodeId> = used
             .into_iter()
             .filter(|node| answers(node) && self.may_ask(*node) && self.may_be_on(*node))
             .collect();
 
         let counted = self.counted();
-        let mut chosen: Vec<NodeId> = counted.iter().chain(&ask).copied().collect();
+        let mut chosen: Vec<NodeId> = counted.iter().chain(&targets).copied().collect();
         while chosen.len() < IMAGE_REPLICAS {
             let Some(next) = self.best_beside(&chosen) else { break };
             chosen.push(next);
-            ask.push(next);
+            targets.push(next);
         }
 
-        ask
+        targets
     }
 
     /// Returns a node that has a copy but is not allowed to, once all other required copies exist.
@@ -89,11 +91,13 @@ impl<'a> Copies<'a> {
         }
 
         let stays = |node: &NodeId| self.is_up(*node) && self.may_be_on(*node);
-        let is_elsewhere = self.image.holders().any(|node| stays(&node));
+        if !self.image.holders().any(|node| stays(&node)) {
+            return None;
+        }
+
         let is_used =
             |node: &NodeId| self.round.state.derived.image_users_on.contains_key(&(self.image.id, *node));
-        let mut leaving = self.image.replicas.keys().filter(|node| !self.may_be_on(**node) && !is_used(node));
-        leaving.next().copied().filter(|_| is_elsewhere)
+        self.image.replicas.keys().find(|node| !self.may_be_on(**node) && !is_used(node)).copied()
     }
 
     fn is_for_all(&self) -> bool {

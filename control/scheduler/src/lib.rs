@@ -96,7 +96,7 @@ pub fn plan_liveness(state: &State, view: &View) -> Vec<Command> {
 pub fn plan(state: &State, view: &View) -> Vec<Command> {
     // Where data may be stored depends on the date, but the state only has the time of its last command. So
     // use a copy at the current time, which is cheap because only pointers are copied.
-    let today = (!state.residency.projects.is_empty()).then(|| state.at(view.now));
+    let today = if state.residency.projects.is_empty() { None } else { Some(state.at(view.now)) };
     let state = today.as_ref().unwrap_or(state);
 
     let suspected = view.suspicions.iter().map(|suspicion| suspicion.node).collect();

@@ -139,21 +139,39 @@ impl Class {
     }
 }
 
+/// The properties that all nodes of a class share. Classes are sorted by these fields, in this order.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct ClassKey {
+    zone: usize,
+    is_emulated: bool,
+    memory_mib: u64,
+    vcpus: u64,
+}
+
+impl ClassKey {
+    fn of(slot: &Slot<'_>) -> Self {
+        Self {
+            zone: slot.zone,
+            is_emulated: slot.is_emulated(),
+            memory_mib: slot.offered.memory_mib,
+            vcpus: slot.offered.vcpus,
+        }
+    }
+}
+
 impl NodeOrder {
     pub(crate) fn of(slots: &[Slot<'_>]) -> Self {
-        let mut open: Vec<((usize, bool), Resources, Entry)> = slots
+        let mut open: Vec<(ClassKey, Entry)> = slots
             .iter()
             .enumerate()
             .filter(|(_, slot)| slot.takes_vms())
-            .map(|(at, slot)| ((slot.zone, slot.is_emulated()), slot.offered, Entry::of(at, slot)))
+            .map(|(at, slot)| (ClassKey::of(slot), Entry::of(at, slot)))
             .collect();
-
-        let size = |kind: (usize, bool), offered: Resources| (kind, offered.memory_mib, offered.vcpus);
-        open.sort_unstable_by_key(|(kind, offered, entry)| (size(*kind, *offered), *entry));
+        open.sort_unstable();
 
         let mut order = Self { classes: Vec::new(), class_of: vec![None; slots.len()] };
-        for group in open.chunk_by(|a, b| size(a.0, a.1) == size(b.0, b.1)) {
-            order.append(group.iter().map(|(_, _, entry)| *entry).collect());
+        for group in open.chunk_by(|(left, _), (right, _)| left == right) {
+            order.append(group.iter().map(|(_, entry)| *entry).collect());
         }
         order
     }

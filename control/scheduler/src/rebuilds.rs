@@ -41,8 +41,8 @@ fn replicated<'a>(round: &Round<'a>, unit: Unit) -> Option<Replicated<'a>> {
 /// The two nodes of the rebuild that a command starts; `None` if it starts none.
 fn source_and_destination(round: &Round<'_>, command: &Command) -> Option<[NodeId; 2]> {
     let (unit, destination) = match command {
-        Command::AssignReplica(it) if it.wanted => (Unit::Replica(it.volume), it.node),
-        Command::AssignMember(it) if it.wanted => (Unit::Member(it.database), it.node),
+        Command::AssignReplica(assign) if assign.wanted => (Unit::Replica(assign.volume), assign.node),
+        Command::AssignMember(assign) if assign.wanted => (Unit::Member(assign.database), assign.node),
         _ => return None,
     };
 
@@ -70,7 +70,8 @@ fn rebuilds_on(round: &Round<'_>, node: NodeId) -> usize {
 
 /// Whether a node sends or receives this data in a rebuild or a resync.
 fn takes_part(round: &Round<'_>, data: Data<'_>, node: NodeId) -> bool {
-    let (state, Some(from)) = (round.state, source(round, data)) else { return false };
+    let state = round.state;
+    let Some(from) = source(round, data) else { return false };
     let is_active = |to: NodeId, since: Timestamp, size_mib: u64| {
         let expected_s =
             size_mib.saturating_mul(REBUILDS_MAX as u64) / u64::from(state.settings.background_mib_s.max(1));

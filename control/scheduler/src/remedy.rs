@@ -173,11 +173,14 @@ pub(crate) fn start_server(name: &Name) -> Text {
 
 /// Suggests adding a disk, for a volume or a VM on a volume that lacks nothing else.
 fn add_disk<'a>(board: &Board<'a>, unit: impl Placeable<'a>) -> Option<Text> {
+    if !unit.uses_added_disks(board) {
+        return None;
+    }
+
     let lacks_disk = |slot: &&Slot<'_>| {
         matches!(unit.obstacle(board, slot), Some(Obstacle::Disk { .. } | Obstacle::OneDisk { .. }))
     };
-    let slots = unit.candidates(board).filter(|_| unit.uses_added_disks(board));
-    let best = slots.filter(lacks_disk).min_by_key(|slot| unit.rank(board, slot))?;
+    let best = unit.candidates(board).filter(lacks_disk).min_by_key(|slot| unit.rank(board, slot))?;
     let name = &best.node.profile.name;
 
     let needs = unit.needs(board).disk_mib;

@@ -14,16 +14,20 @@ use crate::{Round, apps::persistent::Resident};
 pub(crate) fn routing(round: &Round<'_>, earlier: &[Command], room: usize) -> Vec<Command> {
     // Scan all volumes only in cities whose nodes serve shares.
     let has_servers = round.state.nodes.values().any(|node| node.app_support.serves_shares);
-    let volumes = has_servers.then(|| round.state.each::<Volume>()).into_iter().flatten();
-    let shares = volumes.filter(|(_, volume)| volume.share.is_some());
-    let exported = round.state.each::<IscsiExport>().map(|(_, export)| export.volume);
-    let shares = shares.map(|(resource, _)| resource.id).chain(exported);
+    let mut shares: Vec<ResourceId> = Vec::new();
+    if has_servers {
+        let shared = round.state.each::<Volume>().filter(|(_, volume)| volume.share.is_some());
+        shares.extend(shared.map(|(resource, _)| resource.id));
+    }
+    shares.extend(round.state.each::<IscsiExport>().map(|(_, export)| export.volume));
 
     // Skip a share whose replicas change in this round, because that would make the plan stale. A new share
     // therefore has all its replicas before it is first written to.
-    let changes = |id| earlier.iter().any(|it| matches!(it, Command::AssignReplica(it) if it.volume == id));
-    let shares = shares.filter(|id| !changes(*id)).filter_map(|id| share_server(round, id));
-    router_address(round).into_iter().chain(shares).take(room).collect()
+    let changes = |id| {
+        earlier.iter().any(|command| matches!(command, Command::AssignReplica(assign) if assign.volume == id))
+    };
+    let servers = shares.into_iter().filter(|id| !changes(*id)).filter_map(|id| share_server(round, id));
+    router_address(round).into_iter().chain(servers).take(room).collect()
 }
 
 /// Chooses the node that serves a share. A persistent application's share moves only while no instance runs,

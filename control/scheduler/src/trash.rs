@@ -124,12 +124,10 @@ fn free_memory(round: &Round<'_>) -> Option<Command> {
         .find(|(id, status)| !status.is_dormant && state.is_trashed(Unit::Member(**id).subject()))?;
 
     let supposed = state.without_trash(|takes| Resources { disk_mib: 0, ..takes });
-    let helps = !placements(round, &supposed).is_empty();
-    helps.then_some(Command::SetDormant(SetDormant {
-        database: *id,
-        is_dormant: true,
-        basis: status.revision,
-    }))
+    if placements(round, &supposed).is_empty() {
+        return None;
+    }
+    Some(Command::SetDormant(SetDormant { database: *id, is_dormant: true, basis: status.revision }))
 }
 
 /// Purges an entry whose space the replacement of a lost replica needs.
@@ -190,11 +188,11 @@ fn placements(round: &Round<'_>, supposed: &State) -> Vec<(NodeId, Command)> {
 /// The node whose capacity a command takes.
 fn destination(state: &State, command: &Command) -> Option<NodeId> {
     match command {
-        Command::BindVm(it) => Some(it.node),
-        Command::AssignReplica(it) if it.wanted => Some(it.node),
-        Command::AssignMember(it) if it.wanted => Some(it.node),
-        Command::EvacuateVm(it) => {
-            let vm = state.compute.vms.get(&it.vm)?;
+        Command::BindVm(bind) => Some(bind.node),
+        Command::AssignReplica(assign) if assign.wanted => Some(assign.node),
+        Command::AssignMember(assign) if assign.wanted => Some(assign.node),
+        Command::EvacuateVm(evacuate) => {
+            let vm = state.compute.vms.get(&evacuate.vm)?;
             Board::new(state).best(vm, |node| Some(node) == vm.node())
         }
         _ => None,

@@ -50,7 +50,7 @@ pub fn choose_voters(state: &State, view: &VoterView) -> Option<BTreeSet<NodeId>
     }
 
     let chosen: BTreeSet<NodeId> = chosen.iter().map(|node| node.id).collect();
-    (has_quorum(state, &chosen) && chosen != view.voters).then_some(chosen)
+    if has_quorum(state, &chosen) && chosen != view.voters { Some(chosen) } else { None }
 }
 
 /// Whether a majority of the voters is up.

@@ -29,7 +29,8 @@ pub(super) fn abandoned_disks(round: &Round<'_>) -> Vec<Command> {
 
     let uploads: Vec<&Image> = state.compute.images.values().filter(is_upload).collect();
     let is_importing = |project: ProjectId| {
-        let mut imports = state.operations.all().filter(|it| it.work.is(OperationKind::ProjectImport));
+        let mut imports =
+            state.operations.all().filter(|operation| operation.work.is(OperationKind::ProjectImport));
         uploads.iter().any(|upload| upload.project == project && is_recent(upload.created_at))
             || imports
                 .any(|import| import.work.project() == Some(project) && import.ended_at.is_none_or(is_recent))
@@ -68,8 +69,12 @@ fn keeps_files(round: &Round<'_>, operation: &Operation) -> bool {
         return age_ms < EXPORT_KEPT_MS;
     }
 
-    let mut downloads =
-        round.state.operations.running.values().filter(|it| it.work.is(OperationKind::ExportDownload));
+    let mut downloads = round
+        .state
+        .operations
+        .running
+        .values()
+        .filter(|operation| operation.work.is(OperationKind::ExportDownload));
     age_ms < ARCHIVE_UNUSED_MS
         || downloads
             .any(|download| download.work.project() == work.project() && download.started_at <= ended_at)

@@ -70,15 +70,18 @@ impl<'a> Plan<'_, 'a> {
 
         let on_same_node =
             |node: NodeId| staying.iter().filter(|(_, instance)| instance.node == node).count();
-        let surplus = staying.iter().filter(|_| staying.len() > wanted);
-        let surplus = surplus.max_by_key(|(epoch, instance)| {
-            (!self.is_serving(instance), on_same_node(instance.node), Reverse(*epoch))
-        });
+        let surplus = if staying.len() > wanted {
+            staying.iter().max_by_key(|(epoch, instance)| {
+                (!self.is_serving(instance), on_same_node(instance.node), Reverse(*epoch))
+            })
+        } else {
+            None
+        };
 
         // At the limit of twice the desired instances, no replacement can start. Drain an unhealthy instance
         // to make room for one.
         let sick = leaving.iter().find(|(_, instance)| !instance.is_healthy() && !may_grow);
-        let replaced = leaving.first().filter(|_| self.serving(&staying) > 0);
+        let replaced = if self.serving(&staying) > 0 { leaving.first() } else { None };
         let keeps_one = |(_, instance): &&Placed<'a>| {
             !instance.is_healthy() || self.serving(&staying) > usize::from(self.is_serving(instance))
         };
@@ -105,7 +108,9 @@ impl<'a> Plan<'_, 'a> {
         let release = self.app.status.releases.get(&release);
         release.is_some_and(|release| release.template.has_services())
             && web.iter().all(|(_, instance)| !instance.is_healthy())
-            && web.iter().any(|(_, instance)| instance.node != web[0].1.node)
+            && web
+                .first()
+                .is_some_and(|(_, first)| web.iter().any(|(_, instance)| instance.node != first.node))
     }
 
     /// Whether adding an instance and then removing one would spread the instances better.

@@ -46,8 +46,12 @@ impl<'r, 'a> Resident<'r, 'a> {
         let [next, live] =
             [app.status.next, app.status.live].map(|release| plan.template(release?).filter(is_local));
         // Choose the share's server for the live release, until the next release starts to take over the files.
-        let next = next.filter(|_| live.is_none() || plan.is_switching());
-        Some(Self { template: next.or(live)?, plan })
+        let template = match (next, live) {
+            (Some(next), None) => next,
+            (Some(next), Some(_)) if plan.is_switching() => next,
+            (_, live) => live?,
+        };
+        Some(Self { template, plan })
     }
 
     /// Whether a sandbox on the node uses the share's file system, or may still do so.
@@ -127,7 +131,8 @@ impl<'a> Plan<'_, 'a> {
 
     /// Whether some node can take the release's instance once the instances of other releases have ended.
     fn fits_alone(&self, release: u64) -> bool {
-        let (state, Some(template)) = (self.round.state, self.template(release)) else { return false };
+        let state = self.round.state;
+        let Some(template) = self.template(release) else { return false };
         let fits = |node: &Node| {
             let ending = self.rivals_of(release).filter(|(_, instance)| instance.node == node.id);
             let room = Room::of(state, node);
@@ -148,7 +153,8 @@ impl<'a> Plan<'_, 'a> {
     /// may start.
     pub(super) fn is_switching(&self) -> bool {
         let status = self.app.status;
-        let Some((number, release)) = status.next.zip(status.newest()) else { return false };
+        let Some(number) = status.next else { return false };
+        let Some(release) = status.newest() else { return false };
         let has_begun =
             || self.instances().any(|(_, instance)| instance.release == number && instance.job.merges());
 
@@ -166,19 +172,16 @@ impl<'a> Plan<'_, 'a> {
     /// Plans the next step of a release that takes over the files. `job` is the release command or the first
     /// web instance.
     pub(super) fn take_over(&self, board: &mut Board<'a>, number: u64, job: Job) -> Option<AppStep> {
-        let own = |job: Job| {
-            self.instances().find(|(_, instance)| instance.release == number && instance.job == job)
-        };
-
         if self.app.status.needs_staging(number) {
             let is_busy = self.instances().any(|(_, instance)| instance.job == Job::Stage);
             let staging = if is_busy { None } else { self.place(board, number, Job::Stage) };
             return staging.or_else(|| self.fail_if_overdue(board, number, Job::Stage));
         }
 
-        if let Some(placed) = own(job) {
-            let is_ready = placed.1.is_web() && self.is_serving(placed.1);
-            return self.relapsed(&[placed]).or(is_ready.then_some(AppStep::Promote));
+        let own = self.instances().find(|(_, instance)| instance.release == number && instance.job == job);
+        if let Some((epoch, instance)) = own {
+            let is_ready = instance.is_web() && self.is_serving(instance);
+            return self.relapsed(&[(epoch, instance)]).or(is_ready.then_some(AppStep::Promote));
         }
         if !self.is_switching() {
             return self.fail_if_overdue(board, number, job);
@@ -209,7 +212,7 @@ impl<'a> Plan<'_, 'a> {
         let Some((epoch, instance)) =
             self.instances().find(|(_, instance)| instance.release == live && instance.is_web())
         else {
-            return self.may_start(live).then(|| self.place(board, live, Job::Web(0)))?;
+            return if self.may_start(live) { self.place(board, live, Job::Web(0)) } else { None };
         };
 
         let state = self.round.state;
@@ -219,6 +222,6 @@ impl<'a> Plan<'_, 'a> {
         let must_stop = state.server_of(share) != Some(node.id)
             || self.is_sick(live, instance)
             || is_leaving && self.can_move(template, share);
-        (must_stop && instance.draining_since.is_none()).then_some(AppStep::Drain(epoch))
+        if must_stop && instance.draining_since.is_none() { Some(AppStep::Drain(epoch)) } else { None }
     }
 }

@@ -132,8 +132,12 @@ impl<'a> Plan<'_, 'a> {
             })
         };
 
-        let drain = old.iter().find(makes_room).map(|(epoch, _)| AppStep::Drain(*epoch));
-        drain.filter(|_| self.has_data(number)).or_else(|| self.fail_if_overdue(board, number, Job::Web(0)))
+        if let Some((epoch, _)) = old.iter().find(makes_room)
+            && self.has_data(number)
+        {
+            return Some(AppStep::Drain(*epoch));
+        }
+        self.fail_if_overdue(board, number, Job::Web(0))
     }
 
     /// Treats a new instance that was healthy and now crashes like one that never started.

@@ -29,10 +29,8 @@ impl Round<'_> {
         for unit in state.units_on(self.me).collect::<Vec<_>>() {
             let Unit::Member(id) = unit else { continue };
             let key = ResourceKey { kind: Kind::Database, id };
-            let Some((resource, status)) = state.resources.get(&key).zip(state.storage.databases.get(&id))
-            else {
-                continue;
-            };
+            let Some(resource) = state.resources.get(&key) else { continue };
+            let Some(status) = state.storage.databases.get(&id) else { continue };
 
             // Remove the remains of an earlier placement first.
             if !self.is_removing(unit) {
@@ -74,9 +72,8 @@ impl Round<'_> {
         if fact.is_some_and(has_order) || !self.may_serve {
             return;
         }
-        let Some((database, role)) = Database::of(&resource.spec).zip(self.state.role_of(id, me)) else {
-            return;
-        };
+        let Some(database) = Database::of(&resource.spec) else { return };
+        let Some(role) = self.state.role_of(id, me) else { return };
 
         let peers = status.members.keys().filter(|node| **node != me);
         let order = EnsureMember {
@@ -96,7 +93,7 @@ impl Round<'_> {
                 .state
                 .city
                 .iter()
-                .flat_map(|it| it.database_extensions.clone())
+                .flat_map(|city| city.database_extensions.clone())
                 .collect(),
             locale: database.effective_locale().cloned(),
             sort_orders: database.sort_orders.clone(),
@@ -180,9 +177,9 @@ fn endpoint(
     routers: &[(ResourceId, NetNumber)],
 ) -> Endpoint {
     let place = |node: NodeId| place_of(state, node);
-    let follows = match state.role_of(id, me).filter(|_| status.members.contains_key(&me)) {
-        Some(Role::Replica { of, .. }) => place(of),
-        Some(Role::Primary { .. } | Role::Halted | Role::Dormant) | None => None,
+    let follows = match state.role_of(id, me) {
+        Some(Role::Replica { of, .. }) if status.members.contains_key(&me) => place(of),
+        Some(Role::Replica { .. } | Role::Primary { .. } | Role::Halted | Role::Dormant) | None => None,
     };
 
     let serves = |node: &NodeId| state.nodes.get(node).is_some_and(|node| node.is_up() && !node.draining);
@@ -195,16 +192,20 @@ fn endpoint(
         .filter(|(network, _)| Some(*network) == database.network)
         .flat_map(|(_, router)| database.addresses.iter().map(|address| (*router, *address)))
         .collect();
+
+    let handing_over = if status.is_planned { status.former.and_then(place) } else { None };
+    let witnesses = if database.durability == Durability::Local {
+        Vec::new()
+    } else {
+        status.confirmed().filter_map(place).collect()
+    };
+
     Endpoint {
         engine: database.engine,
         term: status.term,
         primary: status.primary.and_then(place),
-        handing_over: status.former.filter(|_| status.is_planned).and_then(place),
-        witnesses: status
-            .confirmed()
-            .filter(|_| database.durability != Durability::Local)
-            .filter_map(place)
-            .collect(),
+        handing_over,
+        witnesses,
         replicas: replicas.filter_map(|(node, _)| place(*node)).collect(),
         users: database.users.clone(),
         follows,

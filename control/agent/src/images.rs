@@ -158,10 +158,10 @@ impl Round<'_> {
             self.ask(Op::EnsureImage(EnsureImage { image: image.id, content, sources }));
         }
 
-        let pace = self.memory.pace(OpSubject::Image(image.id)).filter(|_| assigned);
-        let failed = pace.and_then(|pace| Some((pace.attempts, pace.failure.as_ref()?)));
-        if let Some((attempts, failure)) = failed
-            && (failure.class == FailureClass::Terminal || attempts >= FETCH_TRIES)
+        if assigned
+            && let Some(pace) = self.memory.pace(OpSubject::Image(image.id))
+            && let Some(failure) = &pace.failure
+            && (failure.class == FailureClass::Terminal || pace.attempts >= FETCH_TRIES)
         {
             let message = report::message(failure.message.clone());
             self.queue_report(Report::ImageFailed { image: image.id, message });

@@ -117,7 +117,8 @@ impl OpKey {
             Op::EnsureInstance(_) => Self::EnsureInstance,
             Op::StoreBuild(_) => Self::StoreBuild,
             Op::Migrate(op) => {
-                Self::Migrate { epoch: op.key().1, is_abort: matches!(**op, MigrationOp::Abort { .. }) }
+                let (_, epoch) = op.key();
+                Self::Migrate { epoch, is_abort: matches!(**op, MigrationOp::Abort { .. }) }
             }
             Op::EnsureReplica(order) => {
                 let serves = order.serves.map(|head| head.epoch);

@@ -95,11 +95,11 @@ impl<'a> Round<'a> {
                 self.report_migration(vm, migration, MigrationReport::Failed(report::message(why.clone())));
             }
             None | Some(MigrationRun::Receiving | MigrationRun::Aborted) => {
-                let known = vm.placement.zip(self.state.nodes.get(&migration.to));
                 if !self.may_serve {
                     return;
                 }
-                let Some((placement, to)) = known else { return };
+                let Some(placement) = vm.placement else { return };
+                let Some(to) = self.state.nodes.get(&migration.to) else { return };
 
                 let send = SendVm {
                     vm: vm.id,

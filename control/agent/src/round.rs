@@ -230,8 +230,10 @@ impl<'a> Round<'a> {
             None
         } else if has_data {
             Some(crate::vm::stop(self.state, vm, epoch))
+        } else if self.shuts_down_for_trash(vm) {
+            Some(crate::vm::stop_for_trash(self.state, vm, epoch))
         } else {
-            self.shuts_down_for_trash(vm).then(|| crate::vm::stop_for_trash(self.state, vm, epoch))
+            None
         }
     }
 
@@ -315,9 +317,9 @@ impl<'a> Round<'a> {
     }
 
     fn tell_gone(&mut self) {
-        self.memory.forced.retain(|guest| {
-            self.world.vms.contains_key(guest)
-                || self.state.evictions.contains_key(&(self.me, Unit::Vm(guest.0)))
+        self.memory.forced.retain(|&(vm, epoch)| {
+            self.world.vms.contains_key(&(vm, epoch))
+                || self.state.evictions.contains_key(&(self.me, Unit::Vm(vm)))
         });
 
         let evicted = self.state.evictions_on(self.me).map(|eviction| (eviction.unit, eviction.epoch));
@@ -403,16 +405,21 @@ impl<'a> Round<'a> {
 
     /// One project can have its class's limit of ops in progress. Other projects then [still get some](fair).
     fn has_room(&self, op: &Op) -> bool {
-        let (class, most) = class_of(op);
-        let running = || self.memory.in_flight.values().filter(|other| class_of(other).0 == class);
+        let (class, limit) = class_of(op);
+        let running = || {
+            self.memory.in_flight.values().filter(|other| {
+                let (other_class, _) = class_of(other);
+                other_class == class
+            })
+        };
         let taken = running().count();
-        if taken < most {
+        if taken < limit {
             return true;
         }
 
         let project = self.project_of(op);
         let held = running().filter(|other| self.project_of(other) == project).count();
-        Occupancy { total: fair::total_for(most as u64), taken: taken as u64, held: held as u64 }.admits(1)
+        Occupancy { total: fair::total_for(limit as u64), taken: taken as u64, held: held as u64 }.admits(1)
     }
 
     fn project_of(&self, op: &Op) -> Option<ProjectId> {

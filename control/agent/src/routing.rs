@@ -160,7 +160,8 @@ impl Builder<'_> {
 
         let serving = serving(app);
         let web = app.status.instances.iter().filter(|(_, instance)| instance.is_web());
-        let placed = web.filter_map(|(epoch, it)| backend(*epoch, it.node, !serving.contains(epoch)));
+        let placed =
+            web.filter_map(|(epoch, instance)| backend(*epoch, instance.node, !serving.contains(epoch)));
 
         // Keep an evicted instance among the router's backends so that it can finish its requests, unless its node is down.
         let unit = |epoch| Unit::Instance(InstanceKey { app: id, epoch: Epoch(epoch) });
@@ -291,7 +292,8 @@ impl Builder<'_> {
                 });
 
                 if port != APPEND_LOCK_PORT
-                    && let Some(((_, router), address)) = router.zip(share.open_address())
+                    && let Some((_, router)) = router
+                    && let Some(address) = share.open_address()
                 {
                     let address = (IpAddr::V4(address), port).into();
                     let namespace = Some(router.namespace());
@@ -316,8 +318,10 @@ impl Builder<'_> {
         let state = self.state;
         let me = self.node.id;
         let volume = export.volume;
-        let inner = export.inner().filter(|_| state.server_of(volume) == Some(me));
-        let Some((network, address)) = inner else { return };
+        let Some((network, address)) = export.inner() else { return };
+        if state.server_of(volume) != Some(me) {
+            return;
+        }
         let Some(router) = network::router_of(state, network) else { return };
 
         let pool = format!("iscsi-{volume}");
@@ -342,7 +346,9 @@ impl Builder<'_> {
     fn certificates(&mut self) {
         // The web console's ACME certificate is validated over HTTP, so the router must listen even if the
         // city has no applications.
-        if let Some((_, console)) = self.state.console_certificate().filter(|(_, it)| it.is_acme) {
+        if let Some((_, console)) = self.state.console_certificate()
+            && console.is_acme
+        {
             self.routing.http = Some(everywhere(self.state.app_settings().http_port));
             self.routing.challenges.extend(console.challenge.clone());
         }
@@ -351,23 +357,23 @@ impl Builder<'_> {
             return;
         }
 
-        let of = |host: String, it: &Issued| HostCertificate {
+        let for_host = |host: String, issued: &Issued| HostCertificate {
             hosts: vec![host],
-            chain: it.chain.clone(),
-            key: it.key.clone(),
+            chain: issued.chain.clone(),
+            key: issued.key.clone(),
         };
 
         for (_, certificate) in self.state.each::<Certificate>() {
-            self.routing
-                .certificates
-                .extend(certificate.issued.as_ref().map(|issued| of(certificate.host.clone(), issued)));
+            if let Some(issued) = &certificate.issued {
+                self.routing.certificates.push(for_host(certificate.host.clone(), issued));
+            }
             self.routing.challenges.extend(certificate.challenge.clone());
         }
 
         let settings = self.state.app_settings();
-        self.routing.certificates.extend(
-            settings.wildcard.as_ref().map(|wildcard| of(format!("*.{}", settings.domain), wildcard)),
-        );
+        if let Some(wildcard) = &settings.wildcard {
+            self.routing.certificates.push(for_host(format!("*.{}", settings.domain), wildcard));
+        }
     }
 }
 
@@ -375,6 +381,7 @@ impl Builder<'_> {
 /// returns all of them, because they may still answer.
 pub fn serving(app: AppRecord<'_>) -> BTreeSet<Epoch> {
     let live = || app.status.live.into_iter().flat_map(|live| app.status.web_of(live));
-    let healthy: BTreeSet<Epoch> = live().filter(|(_, it)| it.is_healthy()).map(|(epoch, _)| epoch).collect();
+    let healthy: BTreeSet<Epoch> =
+        live().filter(|(_, instance)| instance.is_healthy()).map(|(epoch, _)| epoch).collect();
     if healthy.is_empty() { live().map(|(epoch, _)| epoch).collect() } else { healthy }
 }

@@ -192,6 +192,7 @@ impl<'a> Round<'a> {
             None => Root::Local(self.local_disk(vm)?),
         };
         let nested_virtualisation = self.state.compute.nesting.contains(&Subject::Vm(vm.id));
+        let cpu = if nested_virtualisation { None } else { cpu };
 
         Ok(vm::Parts {
             resources: self.state.size(vm),
@@ -202,7 +203,7 @@ impl<'a> Round<'a> {
             cards: crate::network::cards(self.state, vm),
             nested_virtualisation,
             firmware: self.state.firmware_of(&vm.spec),
-            devices: self.devices(vm, cpu.filter(|_| !nested_virtualisation))?,
+            devices: self.devices(vm, cpu)?,
         })
     }
 

@@ -15,10 +15,7 @@ impl Round<'_> {
         let state = self.state;
         for unit in state.units_on(self.me).collect::<Vec<_>>() {
             let (Unit::Replica(id) | Unit::Head(id)) = unit else { continue };
-            let Some((volume, status)) = state.spec_of::<Volume>(id).zip(state.storage.volumes.get(&id))
-            else {
-                continue;
-            };
+            let Some((volume, status)) = state.volume_with_status(id) else { continue };
             let Some(epoch) = state.grant(unit, self.me) else { continue };
 
             // Remove the remains of an earlier placement first.
@@ -71,8 +68,9 @@ impl Round<'_> {
 
         // The damaged blocks may belong to the volume's base image. Repairing those needs an intact copy of
         // the image on this node.
-        let is_damaged = replica.storage.damaged_blocks > 0;
-        self.images_needed.extend(self.state.base_image_of(id).filter(|_| is_damaged));
+        if replica.storage.damaged_blocks > 0 {
+            self.images_needed.extend(self.state.base_image_of(id));
+        }
 
         let is_as_wanted = is_as_wanted && file.is_none_or(|file| has_received(file, storage));
         if is_as_wanted && fact.is_some_and(|fact| fact.accepted == accepted) || !self.may_serve {

@@ -32,8 +32,11 @@ impl Builder<'_> {
         let state = self.state;
         let numbers: Vec<u16> =
             state.balancers_at(id).filter_map(|(_, balancer)| balancer.private_port()).collect();
-        let address = ipv4(&port.addresses).filter(|_| !numbers.is_empty() && !state.is_port_disabled(port));
-        let Some(to) = address else { return Vec::new() };
+        let Some(to) = ipv4(&port.addresses) else { return Vec::new() };
+        if numbers.is_empty() || state.is_port_disabled(port) {
+            return Vec::new();
+        }
+
         let is_routed = state
             .subnets_of(port.network)
             .any(|subnet| subnet.range.contains(to.into()) && state.is_routed(subnet));

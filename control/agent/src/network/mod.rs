@@ -172,7 +172,8 @@ struct Builder<'a> {
 
 impl Builder<'_> {
     fn build(mut self, domain: &Domain) -> Router {
-        (self.router.has_way_out, self.router.domain) = (domain.has_way_out, domain.name.clone());
+        self.router.has_way_out = domain.has_way_out;
+        self.router.domain = domain.name.clone();
         self.router.lan = domain.networks.first().and_then(|network| self.state.lan_of(*network));
         self.add_inner_ranges(domain);
 
@@ -283,13 +284,8 @@ impl Builder<'_> {
                 && state.router_at(key.id).is_none()
                 && !state.is_vip_port(key.id)
         };
-        state
-            .derived
-            .resources
-            .addresses
-            .get(&(network, address))
-            .is_none_or(is_reserved_only)
-            .then_some(address)
+        let holder = state.derived.resources.addresses.get(&(network, address));
+        if holder.is_none_or(is_reserved_only) { Some(address) } else { None }
     }
 
     /// Adds the floating IPs that have port forwards, whether this node or another one answers for them.
@@ -376,7 +372,10 @@ impl Builder<'_> {
     fn port(&mut self, segment: &mut Segment, resource: &Resource, port: &Port) {
         let state = self.state;
         let vm = port.vm.and_then(|vm| state.compute.vms.get(&vm));
-        let name = vm.map_or_else(|| resource.name.clone(), |vm| vm.spec.name.clone());
+        let name = match vm {
+            Some(vm) => vm.spec.name.clone(),
+            None => resource.name.clone(),
+        };
         let addresses: Vec<IpAddr> = port.addresses.iter().copied().collect();
         let hostname = name.hostname();
         if hostname != name {
@@ -393,7 +392,9 @@ impl Builder<'_> {
 
         let instance = state.derived.instance_ports.get(&resource.id).and_then(|key| state.instance(*key));
         let node = vm.and_then(Vm::node).or(instance.map(|instance| instance.node));
-        let Some((node, mac)) = node.zip(port.mac) else { return };
+        let Some(node) = node else { return };
+        let Some(mac) = port.mac else { return };
+
         let pairs = self.pairs(port, mac);
         if node == self.me {
             self.floating_of_pairs(port.network, &pairs);
@@ -467,7 +468,8 @@ impl Builder<'_> {
         let floating = |address: IpAddr| {
             let id = self.state.derived.resources.addresses.get(&(network, address))?.id;
             let floating = self.floating(id, self.state.spec_of::<Port>(id)?)?;
-            matches!(floating.leads_to, LeadsTo::Port(target) if address == target).then_some(floating)
+            let leads_here = matches!(floating.leads_to, LeadsTo::Port(target) if address == target);
+            leads_here.then_some(floating)
         };
         let found: Vec<Floating> = addresses.into_iter().filter_map(floating).collect();
         self.router.floating.extend(found);

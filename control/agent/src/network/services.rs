@@ -20,7 +20,8 @@ impl Builder<'_> {
         let public = public.and_then(|outside| Some((outside, self.state.duty(id, self.me)?)));
         if let Some((outside, duty)) = public
             && let Some(uplink) = self.uplinks.iter().position(|network| outside.external == Some(*network))
-            && let Some((address, to)) = outside.address.zip(ipv4(&database.addresses))
+            && let Some(address) = outside.address
+            && let Some(to) = ipv4(&database.addresses)
         {
             self.add_duty(duty, Floating { address, uplink, leads_to: same_ports(to, &ports) });
         }

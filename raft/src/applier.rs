@@ -117,7 +117,9 @@ impl Applier {
         let applied = self.lock();
         let mut meta =
             SnapshotMeta { last_log_id: applied.last, last_membership: applied.membership.clone() };
-        if let Some(last) = meta.last_log_id.as_mut().filter(|_| scp_mutant::on("snapshot-claims-too-much")) {
+        if let Some(last) = &mut meta.last_log_id
+            && scp_mutant::on("snapshot-claims-too-much")
+        {
             last.index += 1;
         }
         if scp_mutant::on("snapshot-without-membership") {
@@ -248,7 +250,9 @@ impl RaftSnapshotBuilder<Types> for SyncBuilder {
             let mut builder = self.0.lock().expect("no one panics while holding it");
             match &mut *builder {
                 Builder::Ready(file) => return Ok(snapshot(file.clone())),
-                Builder::Capture { applier, captured } => captured.take().map(|it| (applier.clone(), it)),
+                Builder::Capture { applier, captured } => {
+                    captured.take().map(|capture| (applier.clone(), capture))
+                }
             }
         };
 

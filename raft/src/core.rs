@@ -132,8 +132,13 @@ impl Core {
     pub(crate) fn read_only(&self) -> Option<String> {
         let space = self.log.space();
         let space = space.borrow();
-        let disk = space.failed.as_ref().or(space.full.as_ref()).map(ToString::to_string);
-        disk.or_else(|| self.log.is_overgrown().then(|| "no snapshot could be taken for too long".to_owned()))
+        if let Some(error) = space.failed.as_ref().or(space.full.as_ref()) {
+            return Some(error.to_string());
+        }
+        if self.log.is_overgrown() {
+            return Some("no snapshot could be taken for too long".to_owned());
+        }
+        None
     }
 
     /// Checks that the log can accept entries. On a full disk, a follower uses up to three quarters of its
@@ -146,8 +151,8 @@ impl Core {
     fn used_up(&self) -> Option<String> {
         let space = self.log.space();
         let space = space.borrow();
-        let full = space.full.as_ref().filter(|_| space.reserve < self.config.segment_bytes / 4);
-        full.map(ToString::to_string)
+        let full = space.full.as_ref()?;
+        if space.reserve < self.config.segment_bytes / 4 { Some(full.to_string()) } else { None }
     }
 
     /// Returns the reason if the local log cannot accept any more entries, not even those that the other nodes have committed.
@@ -183,9 +188,10 @@ impl Core {
 
         // Use the commit index only if it is from the current term. Until a new leader commits an entry of
         // its own, it may not know all that its predecessor committed.
-        let own = |id: &&LogId| id.committed_leader_id().term == metrics.current_term;
-        let index = metrics.local_committed.as_ref().filter(own).map(|id| id.index);
-        let confirmed = metrics.last_quorum_acked.as_ref().map(|at| (**at).elapsed());
-        index.zip(confirmed).ok_or(Refusal::NoQuorum)
+        let is_of_current_term = |id: &&LogId| id.committed_leader_id().term == metrics.current_term;
+        let committed =
+            metrics.local_committed.as_ref().filter(is_of_current_term).ok_or(Refusal::NoQuorum)?;
+        let confirmed_at = metrics.last_quorum_acked.as_ref().ok_or(Refusal::NoQuorum)?;
+        Ok((committed.index, (**confirmed_at).elapsed()))
     }
 }

@@ -197,7 +197,7 @@ impl Told {
             },
             // Report no leader until this node listens to its peers, because the one that it followed before
             // its restart may be outdated.
-            leader: group.current_leader.filter(|_| core.returning.hears_others()),
+            leader: if core.returning.hears_others() { group.current_leader } else { None },
             term: group.vote.leader_id.term,
             voters: membership.voter_ids().collect(),
             learners: membership.non_write_voter_ids().collect(),

@@ -103,7 +103,7 @@ impl Timers {
             let part = Part::of(group.latest());
             let part =
                 if *standing.borrow_and_update() == Standing::TakesPart { part } else { Part::Passive };
-            pulse = (part == Part::Leader).then(|| pulse.unwrap_or_else(Pulse::begin));
+            pulse = if part == Part::Leader { Some(pulse.unwrap_or_else(Pulse::begin)) } else { None };
 
             let due = match &pulse {
                 Some(pulse) => Some(pulse.due(&self.raft.metrics().borrow_watched(), &self.config)),
@@ -190,7 +190,8 @@ impl Timers {
             let _ = self.raft.handle_transfer_leader(TransferLeaderRequest::new(vote, leader, None)).await?;
         }
 
-        (self.attempted_at, self.timeout) = (Instant::now(), self.config.random_election_timeout());
+        self.attempted_at = Instant::now();
+        self.timeout = self.config.random_election_timeout();
         self.voted_at.get_or_insert(self.attempted_at);
         self.raft.trigger().elect(part != Part::OnlyVoter).await
     }

@@ -36,7 +36,10 @@ pub(crate) fn segment_name(sequence: u64) -> String {
 
 fn parse_segment_name(name: &str) -> Option<u64> {
     let digits = name.strip_prefix(SEGMENT_PREFIX)?;
-    (digits.len() == 16).then(|| u64::from_str_radix(digits, 16).ok()).flatten()
+    if digits.len() != 16 {
+        return None;
+    }
+    u64::from_str_radix(digits, 16).ok()
 }
 
 /// The contents recovered from the log.

@@ -113,7 +113,7 @@ impl Log {
     pub(crate) async fn close(&self) -> Option<u64> {
         let committed = {
             let mut memory = self.lock();
-            std::mem::take(&mut memory.committed_is_new).then_some(memory.committed).flatten()
+            if std::mem::take(&mut memory.committed_is_new) { memory.committed } else { None }
         };
         if let Some(at) = committed {
             let _ = self.write(vec![Record::Committed(at.into())]).await;

@@ -228,7 +228,8 @@ impl WriterLoop {
                 });
                 // Keep reporting the previous error until a spare segment exists, because the new attempt may
                 // still be in progress.
-                asked.err().or(before.filter(|_| !self.writer.has_spare()))
+                let previous = if self.writer.has_spare() { None } else { before };
+                asked.err().or(previous)
             }
         };
 

@@ -230,10 +230,12 @@ impl Core {
         let last = if only_asker_votes { committed } else { self.log.last().map(Position::from) };
         let live = metrics.replication.as_ref().and_then(|matched| matched.get(&from).copied().flatten());
         let noted = returning.memory().confirmed.get(&from).copied();
-        let confirmed = live.map(Position::from).max(noted).max(committed.filter(|_| only_asker_votes));
+        let implied = if only_asker_votes { committed } else { None };
+        let confirmed = live.map(Position::from).max(noted).max(implied);
         let index = |at: Option<Position>| at.map_or(0, |at| at.index);
 
-        let lost = confirmed.filter(|_| confirmed > theirs).map(|at| at.index).max(lost);
+        let newly_lost = if confirmed > theirs { confirmed.map(|at| at.index) } else { None };
+        let lost = newly_lost.max(lost);
         let known = returning.memory().old_copies.get(&from).map(|(copy, _)| *copy);
         if lost.is_some() || known.is_some() {
             let confirmed = lost.or(known.and_then(|copy| copy.confirmed));
@@ -309,7 +311,8 @@ async fn ask_others(inner: &Arc<Inner>) -> BTreeSet<NodeId> {
 
         // openraft's metrics list no members until its core task has run, and with no members it would seem that all
         // peers have answered. Wait for a no-op request: the task publishes its metrics before it handles one.
-        if members_of(&core).1.is_empty() && core.raft.with_raft_state(|_| ()).await.is_err() {
+        let (_, members) = members_of(&core);
+        if members.is_empty() && core.raft.with_raft_state(|_| ()).await.is_err() {
             sleep(PAUSE).await;
             continue;
         }
@@ -328,7 +331,9 @@ async fn ask_others(inner: &Arc<Inner>) -> BTreeSet<NodeId> {
             answers: &answers,
         };
 
-        if let (Some(missing), false) = (case.missing(), case.is_copy) {
+        if let Some(missing) = case.missing()
+            && !case.is_copy
+        {
             remember_old_copy(inner).await;
             tracing::warn!(has = ?own, confirmed = ?missing, "this node's log is an old copy: it takes no part yet");
         }

@@ -389,7 +389,7 @@ impl DiskFile for MemFile {
         self.disk.lock().alive()?;
         let data = self.data();
         let found = data.live.get(offset as usize, into);
-        found.then_some(()).ok_or_else(|| DiskError::Failed("read beyond the end".into()))
+        if found { Ok(()) } else { Err(DiskError::Failed("read beyond the end".into())) }
     }
 
     fn sync(&self) -> Result<(), DiskError> {

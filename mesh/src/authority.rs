@@ -364,13 +364,13 @@ pub(crate) fn serial(public_key: &[u8], now: Timestamp) -> SerialNumber {
 }
 
 fn validity(now: Timestamp, length_ms: u64) -> Result<(OffsetDateTime, OffsetDateTime), AuthorityError> {
-    let at = |ms: u64| {
+    let date_of = |ms: u64| {
         let seconds = i64::try_from(ms / 1000).unwrap_or(i64::MAX);
         OffsetDateTime::from_unix_timestamp(seconds).map_err(|error| AuthorityError::Issue {
             why: format!("the clock is beyond what certificates can say: {error}"),
         })
     };
-    Ok((at(now.0.saturating_sub(BACKDATE_MS))?, at(now.0.saturating_add(length_ms))?))
+    Ok((date_of(now.0.saturating_sub(BACKDATE_MS))?, date_of(now.0.saturating_add(length_ms))?))
 }
 
 fn alternative_names(given: &[String], addresses: &[IpAddr]) -> Result<Vec<SanType>, AuthorityError> {

@@ -76,9 +76,10 @@ pub(crate) async fn request(shared: &Arc<Shared>, call: Call, body: Bytes) -> Re
         let peer = checked_peer(shared, call, &body)?;
         let _permit = permit(peer.asking(call.lane)).await;
         let (mut streams, _used) = begin(shared, call, Kind::Request, &body, &progress).await?;
+        let (send, receive) = &mut streams;
         let broken = |error| broken(call.peer, &error);
-        streams.0.finish().map_err(|_| broken(WireError::Read(std::io::ErrorKind::NotConnected.into())))?;
-        let answer = wire::read_answer(&mut streams.1, call.lane.limits().bytes_max).await;
+        send.finish().map_err(|_| broken(WireError::Read(std::io::ErrorKind::NotConnected.into())))?;
+        let answer = wire::read_answer(receive, call.lane.limits().bytes_max).await;
         let answer = answer.map_err(broken)?;
         answer.map(Bytes::from).map_err(|refusal| MeshError::Refused { peer: call.peer, refusal })
     };
@@ -91,7 +92,8 @@ pub(crate) async fn open(shared: &Arc<Shared>, call: Call, opening: Bytes) -> Re
         let peer = checked_peer(shared, call, &opening)?;
         let permit = permit(peer.streams_out.clone()).await;
         let (mut streams, used) = begin(shared, call, Kind::Stream, &opening, &progress).await?;
-        let answer = wire::read_answer(&mut streams.1, call.lane.limits().bytes_max).await;
+        let (_, receive) = &mut streams;
+        let answer = wire::read_answer(receive, call.lane.limits().bytes_max).await;
         let answer = answer.map_err(|error| broken(call.peer, &error))?;
         answer.map_err(|refusal| MeshError::Refused { peer: call.peer, refusal })?;
         let held = Arc::new((permit, used));
@@ -195,7 +197,9 @@ async fn link(shared: &Arc<Shared>, peer: &Arc<Peer>) -> Result<Arc<Link>, MeshE
         // This cannot fail, because the sender lives in `peer`, which we hold.
         let _ = outcomes.changed().await;
         let outcome = outcomes.borrow_and_update().clone();
-        if let (true, Some(failure)) = (outcome.count > asked_at, outcome.failure) {
+        if outcome.count > asked_at
+            && let Some(failure) = outcome.failure
+        {
             return Err(failure);
         }
     }
@@ -324,15 +328,15 @@ pub(crate) fn send(shared: &Arc<Shared>, peer: NodeId, lane: Lane, message: Byte
     };
 
     let permit = known.asking(lane).try_acquire_owned().map_err(|_| MeshError::Busy { peer })?;
-    let waits = shared.clone();
+    let task_shared = shared.clone();
     shared.spawn(async move {
         // Ignore send errors: heartbeats and gossip are repeated periodically.
         if lane == Lane::Probe {
-            if let Ok(Ok(link)) = timeout(PROBE_TIMEOUT, self::link(&waits, &known)).await {
+            if let Ok(Ok(link)) = timeout(PROBE_TIMEOUT, self::link(&task_shared, &known)).await {
                 let _ = probe_out(&link, &message);
             }
         } else {
-            let _ = timeout(MESSAGE_TIMEOUT, message_to(&waits, &known, link, lane, &message)).await;
+            let _ = timeout(MESSAGE_TIMEOUT, message_to(&task_shared, &known, link, lane, &message)).await;
         }
         drop(permit);
     });

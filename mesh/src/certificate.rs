@@ -186,10 +186,10 @@ pub(crate) fn validity(der: &[u8]) -> Result<(Timestamp, Timestamp), Certificate
 pub fn has_addresses(der: &[u8], addresses: &[IpAddr]) -> bool {
     let Ok(parsed) = parse(der) else { return false };
     let Ok(Some(names)) = parsed.subject_alternative_name() else { return false };
-    let has = |bytes: &[u8]| names.value.general_names.contains(&GeneralName::IPAddress(bytes));
+    let is_listed = |bytes: &[u8]| names.value.general_names.contains(&GeneralName::IPAddress(bytes));
     addresses.iter().all(|address| match address {
-        IpAddr::V4(address) => has(&address.octets()),
-        IpAddr::V6(address) => has(&address.octets()),
+        IpAddr::V4(address) => is_listed(&address.octets()),
+        IpAddr::V6(address) => is_listed(&address.octets()),
     })
 }
 

@@ -202,7 +202,10 @@ const MEMBERS: &str = "members";
 const ENCRYPTION_REQUIRED: &str = "encryption-required";
 
 fn city_key_file(authority: Option<Digest>) -> String {
-    authority.map_or_else(|| CITY_KEY.to_owned(), |fingerprint| format!("{CITY_KEY}.{fingerprint}"))
+    match authority {
+        Some(fingerprint) => format!("{CITY_KEY}.{fingerprint}"),
+        None => CITY_KEY.to_owned(),
+    }
 }
 
 impl IdentityDirectory {
@@ -260,11 +263,8 @@ impl IdentityDirectory {
     pub fn forget_city(&self) -> Result<(), IdentityError> {
         let names = fs::read_dir(&self.path).into_iter().flatten().flatten().map(|entry| entry.file_name());
         let keys = names.filter(|name| name.to_string_lossy().starts_with(CITY_KEY));
-        for name in [NODE_CERTIFICATE, AUTHORITY_CERTIFICATE, HTTPS, BROWSERS, MEMBERS, ENCRYPTION_REQUIRED]
-            .map(Into::into)
-            .into_iter()
-            .chain(keys)
-        {
+        let files = [NODE_CERTIFICATE, AUTHORITY_CERTIFICATE, HTTPS, BROWSERS, MEMBERS, ENCRYPTION_REQUIRED];
+        for name in files.map(Into::into).into_iter().chain(keys) {
             Self::remove_if_present(self.path.join(name))?;
         }
 
@@ -362,12 +362,12 @@ impl IdentityDirectory {
         let path = self.path.join(name);
         let temporary = self.path.join(format!("{name}.new"));
 
-        let at = |path: &Path| {
+        let error_at = |path: &Path| {
             let path = path.to_path_buf();
             move |source| IdentityError::File { path, source }
         };
-        write_synced(&temporary, bytes).map_err(at(&temporary))?;
-        fs::rename(&temporary, &path).map_err(at(&path))?;
+        write_synced(&temporary, bytes).map_err(error_at(&temporary))?;
+        fs::rename(&temporary, &path).map_err(error_at(&path))?;
         self.sync_directory()
     }
 

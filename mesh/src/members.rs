@@ -97,7 +97,10 @@ impl Members {
     /// this node's certificate.
     pub(crate) fn newest<'a>(&'a self, own: &'a [u8]) -> &'a [u8] {
         let is_listed = self.authorities.iter().any(|authority| **authority == *own);
-        self.authorities.first().filter(|_| is_listed).map_or(own, |it| it)
+        match self.authorities.first() {
+            Some(newest) if is_listed => newest,
+            Some(_) | None => own,
+        }
     }
 
     /// Parses `leaf` if its key is a member's, and any current or former CA of the city issued it.

@@ -144,7 +144,8 @@ type Streams = (quinn::SendStream, quinn::RecvStream);
 
 async fn request(shared: Arc<Shared>, peer: Arc<Peer>, link: Arc<Link>, mut streams: Streams) {
     let used = link.enter();
-    let opening = timeout(OPENING_TIMEOUT, read_opening(&peer, &link, &mut streams.1));
+    let (send, receive) = &mut streams;
+    let opening = timeout(OPENING_TIMEOUT, read_opening(&peer, &link, receive));
     let opened = match opening.await {
         Ok(Ok(opened)) => opened,
         Ok(Err(refusal)) => return refuse(streams, &refusal).await,
@@ -155,22 +156,22 @@ async fn request(shared: Arc<Shared>, peer: Arc<Peer>, link: Arc<Link>, mut stre
     let deadline = preamble.deadline + DEADLINE_GRACE;
 
     // An error means that the caller is gone.
-    let _ = streams.0.set_priority(preamble.lane.priority());
+    let _ = send.set_priority(preamble.lane.priority());
     match preamble.kind {
         Kind::Request => {
             // The caller would not read a response after the deadline.
             let answering = shared.ports.service.answer(link.peer, preamble.lane, body);
             let Ok(answer) = timeout(deadline, answering).await else { return give_up(streams) };
             let answer = wire::bounded_answer(preamble.lane, answer);
-            reply(&mut streams.0, answer.as_deref()).await;
-            let _ = streams.0.finish();
+            reply(send, answer.as_deref()).await;
+            let _ = send.finish();
         }
         Kind::Stream => {
             let accepting = shared.ports.service.stream(link.peer, body);
             let Ok(accepted) = timeout(deadline, accepting).await else { return give_up(streams) };
             match accepted {
                 Ok(handler) => {
-                    reply(&mut streams.0, Ok(&[])).await;
+                    reply(send, Ok(&[])).await;
                     handler(duplex(streams, Arc::new((permit, used)))).await;
                 }
                 Err(refusal) => refuse(streams, &refusal).await,
@@ -247,17 +248,19 @@ async fn reply(send: &mut quinn::SendStream, answer: Result<&[u8], &Refusal>) {
 }
 
 async fn refuse(mut streams: Streams, refusal: &Refusal) {
+    let (send, receive) = &mut streams;
     // Tell the caller to stop sending the rest of the request.
-    let _ = streams.1.stop(0u32.into());
-    reply(&mut streams.0, Err(refusal)).await;
-    let _ = streams.0.finish();
+    let _ = receive.stop(0u32.into());
+    reply(send, Err(refusal)).await;
+    let _ = send.finish();
 }
 
 /// Resets the stream, to tell the caller that no response will come. A stream that is merely dropped would
 /// look like an empty response.
 fn give_up(mut streams: Streams) {
+    let (send, _) = &mut streams;
     // An error means that the caller is gone already.
-    let _ = streams.0.reset(0u32.into());
+    let _ = send.reset(0u32.into());
 }
 
 async fn messages(shared: &Arc<Shared>, peer: &Arc<Peer>, link: &Arc<Link>) {

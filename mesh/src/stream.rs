@@ -44,7 +44,8 @@ pub async fn connect_over<S: AsyncRead + AsyncWrite + Unpin>(
         tls::dialer(identity.chain(), identity.key.to_tls(), ALPN_VOLUME).map_err(io::Error::other)?;
     let name = ServerName::try_from(tls::server_name(node)).map_err(io::Error::other)?;
     let stream = TlsConnector::from(Arc::new(config)).connect(name, stream).await?;
-    judge(identity, members, stream.get_ref().1.peer_certificates().unwrap_or_default()).map_err(refused)?;
+    let (_, connection) = stream.get_ref();
+    judge(identity, members, connection.peer_certificates().unwrap_or_default()).map_err(refused)?;
     Ok(stream)
 }
 
@@ -66,8 +67,9 @@ pub async fn accept_over<S: AsyncRead + AsyncWrite + Unpin>(
     let config =
         tls::acceptor(identity.chain(), identity.key.to_tls(), &[ALPN_VOLUME]).map_err(io::Error::other)?;
     let stream = TlsAcceptor::from(Arc::new(config)).accept(stream).await?;
-    let node = judge(identity, members, stream.get_ref().1.peer_certificates().unwrap_or_default())
-        .map_err(refused)?;
+    let (_, connection) = stream.get_ref();
+    let node =
+        judge(identity, members, connection.peer_certificates().unwrap_or_default()).map_err(refused)?;
     Ok((node, stream))
 }
 

@@ -142,8 +142,10 @@ impl JoinToken {
             return Err(TokenError::Mistyped);
         }
 
-        let (Some((&[format], rest)), true) = (body.split_first_chunk::<1>(), body.len() == BODY_BYTES)
-        else {
+        if body.len() != BODY_BYTES {
+            return Err(TokenError::Mistyped);
+        }
+        let Some((&[format], rest)) = body.split_first_chunk::<1>() else {
             return Err(TokenError::Mistyped);
         };
         if format != FORMAT {

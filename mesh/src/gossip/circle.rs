@@ -173,9 +173,10 @@ fn first_hand(chitchat: &Chitchat, known: &BTreeMap<NodeId, Seen>) -> BTreeMap<N
     let mut newest: BTreeMap<NodeId, (&ChitchatId, &NodeState)> = BTreeMap::new();
     for (id, state) in chitchat.node_states() {
         let Some(node) = node_of(id) else { continue };
-        let known = newest.entry(node).or_insert((id, state));
-        if id.generation_id > known.0.generation_id {
-            *known = (id, state);
+        let (newest_id, newest_state) = newest.entry(node).or_insert((id, state));
+        if id.generation_id > newest_id.generation_id {
+            *newest_id = id;
+            *newest_state = state;
         }
     }
 
@@ -183,9 +184,10 @@ fn first_hand(chitchat: &Chitchat, known: &BTreeMap<NodeId, Seen>) -> BTreeMap<N
     let ours = chitchat.self_chitchat_id();
     let seen = |node: NodeId, id: &ChitchatId, state: &NodeState| {
         let version = Version { incarnation: id.generation_id, number: state.max_version() };
-        let same = known.get(&node).filter(|known| known.version == version);
-        let read = || Arc::new(bounded(state.key_values()));
-        let facts = same.map_or_else(read, |known| known.facts.clone());
+        let facts = match known.get(&node) {
+            Some(known) if known.version == version => known.facts.clone(),
+            Some(_) | None => Arc::new(bounded(state.key_values())),
+        };
         Seen { alive: id == ours || live.contains(id), version, facts }
     };
     newest.into_iter().map(|(node, (id, state))| (node, seen(node, id, state))).collect()

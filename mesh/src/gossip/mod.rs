@@ -348,7 +348,9 @@ impl Task {
     /// Joins and leaves gossip groups according to the member list, and restarts any that have stopped.
     async fn take_part(&mut self) {
         let mut wanted = BTreeSet::from([Circle::Cell(self.place.cell)]);
-        wanted.extend(self.place.corresponds.then_some(Circle::CityWide));
+        if self.place.corresponds {
+            wanted.insert(Circle::CityWide);
+        }
         self.circles.retain(|circle, membership| wanted.contains(circle) && membership.is_running());
 
         for circle in wanted {

@@ -90,9 +90,9 @@ pub(super) fn stranger_config(
     params.distinguished_name = DistinguishedName::new();
     params.serial_number = Some(rcgen::SerialNumber::from(vec![1]));
 
-    let at = |ms: u64| time::OffsetDateTime::from_unix_timestamp(i64::try_from(ms / 1000).unwrap_or(0));
-    params.not_before = at(now.0).map_err(|error| error.to_string())?;
-    params.not_after = at(now.plus_ms(3_600_000).0).map_err(|error| error.to_string())?;
+    let date_of = |ms: u64| time::OffsetDateTime::from_unix_timestamp(i64::try_from(ms / 1000).unwrap_or(0));
+    params.not_before = date_of(now.0).map_err(|error| error.to_string())?;
+    params.not_after = date_of(now.plus_ms(3_600_000).0).map_err(|error| error.to_string())?;
 
     let certificate = params.self_signed(&pair).map_err(|error| error.to_string())?;
     let chain = vec![certificate.der().clone()];

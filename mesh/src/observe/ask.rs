@@ -74,7 +74,8 @@ impl Observer {
 
         let mut until = Instant::now() + timeout;
         while let Ok(Some((at, silence))) = timeout_at(until, answers.next()).await {
-            evidence[at].1 = silence;
+            let (_, observed_silence) = &mut evidence[at];
+            *observed_silence = silence;
             if is_settled(&evidence, asked) {
                 until = until.min(Instant::now() + LAST_CALL);
             }

@@ -47,7 +47,8 @@ impl OwnTime {
     /// Called every [`TICK_MS`]. Returns the time lost in a gap between two calls, which was our own stall.
     pub(super) fn tick(&mut self, now: u64) -> u64 {
         let lost = self.lateness(now);
-        (self.last_tick, self.ticks) = (now, self.ticks + 1);
+        self.last_tick = now;
+        self.ticks += 1;
         lost
     }
 

@@ -175,7 +175,8 @@ impl Senses {
 
     /// On an observer: how long the subject has been silent. Returns `None` while our own loop is stalled.
     fn judge(&self, subject: NodeId, now: u64) -> Option<u64> {
-        self.hearing.silence(subject, now).filter(|_| self.own.lateness(now) == 0)
+        let silence = self.hearing.silence(subject, now)?;
+        if self.own.lateness(now) == 0 { Some(silence) } else { None }
     }
 
     /// Returns the nodes to probe, and those to report to the leader.
@@ -222,7 +223,8 @@ impl Observer {
     pub fn silence(&self, peer: NodeId) -> Option<u64> {
         let senses = self.shared.senses();
         let now = self.shared.now();
-        senses.inquiry.silence(peer, now).filter(|_| senses.own.lateness(now) == 0)
+        let silence = senses.inquiry.silence(peer, now)?;
+        if senses.own.lateness(now) == 0 { Some(silence) } else { None }
     }
 
     /// How many milliseconds of silence are tolerated from `peer` because of recent stalls under load. Zero in an idle city.
@@ -359,7 +361,9 @@ async fn beat(shared: &Shared) {
         let late = shared.senses().tick(shared.now(), duties.leader == Some(us));
         late.ask.iter().for_each(|node| shared.say(*node, &Word::Question));
 
-        if let (Some(leader), [_, ..]) = (duties.leader, &late.alarm[..]) {
+        if let Some(leader) = duties.leader
+            && !late.alarm.is_empty()
+        {
             shared.say(leader, &Word::Alarm(late.alarm));
         }
     }

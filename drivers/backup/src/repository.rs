@@ -95,13 +95,13 @@ fn identity(folder: &str) -> Option<Digest> {
 /// Returns whether a folder exists, and which repository is in it. A share whose server is gone never
 /// responds, so the check runs on a dedicated thread.
 pub async fn look(folder: &str) -> Option<Option<Digest>> {
-    let (tell, seen) = oneshot::channel();
+    let (sender, receiver) = oneshot::channel();
     let folder = folder.to_owned();
     std::thread::spawn(move || {
-        let looked = Path::new(&folder).is_dir().then(|| identity(&folder));
-        let _ = tell.send(looked);
+        let found = if Path::new(&folder).is_dir() { Some(identity(&folder)) } else { None };
+        let _ = sender.send(found);
     });
-    seen.await.ok().flatten()
+    receiver.await.ok().flatten()
 }
 
 /// Creates the repository if there is none yet, and adds the key unless the repository has it.

@@ -196,7 +196,8 @@ fn is_absent(line: &str) -> bool {
 /// Describes the first pack that restic tried to load and did not find.
 pub(super) fn lost_pack(messages: &str) -> Option<String> {
     messages.lines().filter(|line| is_absent(line)).find_map(|line| {
-        let (pack, _) = line.split_once("Load(<data/")?.1.split_once('>')?;
+        let (_, rest) = line.split_once("Load(<data/")?;
+        let (pack, _) = rest.split_once('>')?;
         Some(format!("pack {pack} does not exist"))
     })
 }

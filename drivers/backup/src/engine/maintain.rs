@@ -265,7 +265,8 @@ fn corrupt_pack(line: &str) -> Option<Digest> {
 
 fn corrupt_snapshot(line: &str) -> Option<String> {
     let is_final = line.starts_with("error: ") && line.ends_with("invalid data returned");
-    let (prefix, _) = line.split_once("<snapshot/")?.1.split_once('>')?;
+    let (_, rest) = line.split_once("<snapshot/")?;
+    let (prefix, _) = rest.split_once('>')?;
     is_final.then(|| prefix.to_owned())
 }
 

@@ -221,7 +221,8 @@ impl Backup {
     pub async fn read_file(&self, path: &str) -> Result<Bytes> {
         let file_bytes = self.file_bytes(path)?;
         let piece = Piece { path: path.to_owned(), file_bytes, range: 0..file_bytes, base: 0 };
-        Ok(self.clone().read(piece).await?.1)
+        let (_, bytes) = self.clone().read(piece).await?;
+        Ok(bytes)
     }
 
     /// Streams a file. Nothing is read before the stream is polled. Its errors wrap an [`Error`].
@@ -310,7 +311,11 @@ impl Piece {
         let base = segment.index * SEGMENT_BYTES;
         let file_bytes = map.segment_bytes(segment.index);
         let range = wanted.start.saturating_sub(base)..wanted.end.saturating_sub(base).min(file_bytes);
-        (!range.is_empty()).then(|| Self { path: segment_path(volume, segment), file_bytes, range, base })
+        if range.is_empty() {
+            return None;
+        }
+
+        Some(Self { path: segment_path(volume, segment), file_bytes, range, base })
     }
 
     fn read(&self, root: &Path) -> io::Result<Bytes> {

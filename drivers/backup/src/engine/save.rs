@@ -136,7 +136,10 @@ impl Repository {
 
         let arguments = ["backup", ".", "--json", "--quiet", "--host=scp", "--ignore-inode"];
         let mut command = self.command(Priority::Background, ENTER, &arguments);
-        command.arg(parent.map_or_else(|| "--force".to_owned(), |parent| format!("--parent={parent}")));
+        match parent {
+            Some(parent) => command.arg(format!("--parent={parent}")),
+            None => command.arg("--force"),
+        };
         command.args(options.tags.iter().map(|tag| format!("--tag={tag}"))).stdin(mount);
         restic::set_time(&mut command, options.time)?;
 

@@ -154,7 +154,7 @@ pub async fn fetch_host_keys(host: &str, port: u16) -> Result<Vec<String>> {
     let output = program::output(scan.kill_on_drop(true), SCAN_LIMIT).await;
     let output = output.map_err(|error| Error::of_tool(PACKAGE, error))?;
     let text = String::from_utf8_lossy(&output.stdout);
-    let keys = text.lines().filter_map(|line| Some(line.split_once(' ')?.1.to_owned()));
+    let keys = text.lines().filter_map(|line| line.split_once(' ')).map(|(_host, key)| key.to_owned());
     let mut keys: Vec<String> = keys.filter(|key| fingerprint(key).is_some()).collect();
     keys.sort();
 

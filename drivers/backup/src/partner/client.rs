@@ -117,7 +117,8 @@ impl Storage for PartnerStorage {
             stream::iter(offsets).map(move |offset| spawn(storage.clone().read_part(file, offset..end)));
         let rest = reads.buffered(IN_FLIGHT_PER_FILE).map(move |read| -> Result<Bytes> {
             let part = read.map_err(failed)??;
-            Ok(part.ok_or_else(|| failed(format!("{file} was deleted while it was read")))?.1)
+            let (_, bytes) = part.ok_or_else(|| failed(format!("{file} was deleted while it was read")))?;
+            Ok(bytes)
         });
         Ok(Some(Contents { size, chunks: stream::iter([Ok(first)]).chain(rest).boxed() }))
     }

@@ -47,7 +47,8 @@ impl Retention {
 
         if earlier.len() > EARLIER_PERIODS_MAX {
             earlier.truncate(EARLIER_PERIODS_MAX);
-            earlier[EARLIER_PERIODS_MAX - 1].1 = limits.now;
+            let (_, ended_at) = &mut earlier[EARLIER_PERIODS_MAX - 1];
+            *ended_at = limits.now;
         }
 
         Self { lock_s, earlier, keep_s_max: limits.keep_s_max }
@@ -93,7 +94,10 @@ impl Expiry<'_> {
 
         let mut has_city = false;
         for directory in key_directories(self.root)?.into_iter().map(Some).chain([None]) {
-            let top = directory.map_or_else(|| self.root.to_owned(), |name| self.root.join(name.to_string()));
+            let top = match directory {
+                Some(name) => self.root.join(name.to_string()),
+                None => self.root.to_owned(),
+            };
             for project in parsed_names(&top.join("projects"))?.into_iter().map(Some).chain([None]) {
                 let dir = self.root.join(RepositoryName::new(directory, project).to_string());
                 self.remove_files(&dir, &retention)?;

@@ -117,7 +117,11 @@ impl<'a> HostedTarget<'a> {
             View::Current => !self.path_in(HIDDEN, file).try_exists()?,
             View::History { to } => file.kind != FileKind::Lock && to.is_none_or(|to| stored_at <= to),
         };
-        Ok(is_visible.then_some(FileEntry { name: file.name, size: metadata.len(), stored_at }))
+        if !is_visible {
+            return Ok(None);
+        }
+
+        Ok(Some(FileEntry { name: file.name, size: metadata.len(), stored_at }))
     }
 
     fn list(
@@ -166,9 +170,9 @@ impl<'a> HostedTarget<'a> {
         length: u64,
     ) -> io::Result<RepositoryReply> {
         let opened = found(File::open(self.path(file)))?;
-        let Some((opened, FileEntry { size, .. })) = opened.zip(self.entry(file, view)?) else {
-            return Ok(RepositoryReply::Missing);
-        };
+        let entry = self.entry(file, view)?;
+        let Some(opened) = opened else { return Ok(RepositoryReply::Missing) };
+        let Some(FileEntry { size, .. }) = entry else { return Ok(RepositoryReply::Missing) };
 
         // Record a use of the repository when its config is read, which restic does whenever it opens one.
         // Only log a failure, because a disk that has become read-only must still serve restores.

@@ -101,7 +101,8 @@ fn with_holes(backup: &Backup, saved: &SavedVolume) -> Result<ByteStream> {
         let zeros = zeros.clone();
         position = offset + bytes.len() as u64;
         let hole = starts.map(move |at| zeros.slice(..ZEROS_BYTES.min((offset - at) as usize)));
-        stream::iter(hole.chain((!bytes.is_empty()).then_some(bytes)).map(io::Result::Ok))
+        let data = if bytes.is_empty() { None } else { Some(bytes) };
+        stream::iter(hole.chain(data).map(io::Result::Ok))
     });
     Ok(pieces.try_flatten().boxed())
 }

@@ -176,7 +176,10 @@ impl Bucket {
     }
 
     fn signed(&self, request: &Request) -> Result<RequestBuilder> {
-        let url = request.file.map_or_else(|| self.address.base_url().clone(), |file| self.url(file));
+        let url = match request.file {
+            Some(file) => self.url(file),
+            None => self.address.base_url().clone(),
+        };
         let query = request.query.iter().map(|(name, value)| (*name, value.as_str()));
         let headers = request.headers.iter().map(|(name, value)| (*name, value.as_str()));
         let key = self.credentials.key();

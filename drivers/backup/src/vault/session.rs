@@ -93,7 +93,10 @@ impl Session {
         let bytes = file.bytes;
         let fetches = (0..bytes).step_by(CHUNK_BYTES).zip(file.chunks).filter_map(move |(offset, name)| {
             let length = (bytes - offset).min(CHUNK_BYTES as u64);
-            let name = name.filter(|_| offset + length > cursor)?;
+            let name = name?;
+            if offset + length <= cursor {
+                return None;
+            }
             Some(spawn(
                 session.clone().get_chunk(Some(name), length as usize).map_ok(move |chunk| (offset, chunk)),
             ))

@@ -93,8 +93,10 @@ pub async fn excluded(identity: &Path, node: NodeId) {
         }
         let Ok(now) = load_identity(identity) else { continue };
 
-        let lists = now.members.as_ref().zip(before.as_ref().and_then(|loaded| loaded.members.as_ref()));
-        if lists.is_some_and(|(now, before)| now.excludes(node, before)) {
+        if let Some(members) = &now.members
+            && let Some(earlier) = before.as_ref().and_then(|loaded| loaded.members.as_ref())
+            && members.excludes(node, earlier)
+        {
             return;
         }
 

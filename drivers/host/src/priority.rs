@@ -91,7 +91,7 @@ impl Class {
             ("I/O priority", set_io_level(self.io_level)),
             ("OOM score", fs::write("/proc/self/oom_score_adj", self.oom_score_adj.to_string())),
         ];
-        outcomes.into_iter().filter_map(|(setting, outcome)| outcome.is_err().then_some(setting)).collect()
+        outcomes.into_iter().filter(|(_, outcome)| outcome.is_err()).map(|(setting, _)| setting).collect()
     }
 
     /// Builds a command in which a shell applies the settings, because a `pre_exec` hook would fork all of
@@ -142,7 +142,10 @@ impl ControlGroup {
 
     fn parse(memberships: &str, controller: &str) -> Option<Self> {
         let in_hierarchy = |wanted: &str| {
-            let mut lines = memberships.lines().filter_map(|line| line.split_once(':')?.1.split_once(":/"));
+            let mut lines = memberships.lines().filter_map(|line| {
+                let (_id, rest) = line.split_once(':')?;
+                rest.split_once(":/")
+            });
             let (_, name) = lines
                 .find(|(controllers, _)| controllers.split(',').any(|controller| controller == wanted))?;
             Some(Self { root: Path::new(HIERARCHIES).join(wanted), name: name.into() })

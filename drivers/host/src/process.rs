@@ -34,10 +34,11 @@ const LOG_BYTES_MAX: u64 = 256 << 10;
 
 /// When a process started, in clock ticks since boot. This distinguishes it from a later process with the
 /// same pid.
-fn began(pid: u32) -> Option<u64> {
+fn start_time(pid: u32) -> Option<u64> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     // The name in parentheses may contain spaces, so fields are counted from after it.
-    let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split(' ').collect();
+    let (_, after_name) = stat.rsplit_once(") ")?;
+    let fields: Vec<&str> = after_name.split(' ').collect();
     let state = fields.first()?;
     let threads = fields.get(17)?;
     let started = fields.get(19)?;
@@ -95,7 +96,8 @@ fn bound_logs_within(dir: &Path, depth: u32) -> io::Result<()> {
     // Ignore read errors, because a directory can be removed with its volume or database at any time.
     // Symbolic links are not followed.
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
-        let (path, Ok(kind)) = (entry.path(), entry.file_type()) else { continue };
+        let path = entry.path();
+        let Ok(kind) = entry.file_type() else { continue };
         let is_log = path.extension().is_some_and(|extension| extension == "log")
             && path.with_extension("pid").exists();
         if kind.is_dir() && depth > 0 {
@@ -119,9 +121,10 @@ fn rotate(path: &Path) -> io::Result<()> {
 
 /// Whether a process runs another file than the one that is installed at `program` now, as after an upgrade.
 pub fn is_outdated(pid: Pid, program: &Path) -> bool {
-    let file = |path: &Path| fs::metadata(path).ok().map(|file| (file.dev(), file.ino()));
-    let running = file(format!("/proc/{}/exe", pid.as_raw_nonzero()).as_ref());
-    running.zip(file(program)).is_some_and(|(running, installed)| running != installed)
+    let file_id = |path: &Path| fs::metadata(path).ok().map(|file| (file.dev(), file.ino()));
+    let running = file_id(format!("/proc/{}/exe", pid.as_raw_nonzero()).as_ref());
+    let installed = file_id(program);
+    running.is_some() && installed.is_some() && running != installed
 }
 
 /// Whether the process in a pid file is alive, and runs what `command` would start now.
@@ -135,8 +138,8 @@ pub fn runs(file: &Path, command: &Command) -> bool {
 
 /// Records the identity of a process in `file`.
 pub fn note(pid: u32, file: &Path) -> io::Result<()> {
-    let began = began(pid).unwrap_or_default();
-    crate::file::write_private(file, format!("{pid} {began}"))
+    let start_time = start_time(pid).unwrap_or_default();
+    crate::file::write_private(file, format!("{pid} {start_time}"))
 }
 
 /// Returns the process in a pid file, if it is alive.
@@ -156,11 +159,17 @@ pub fn find(file: &Path) -> Option<Pid> {
     // Open the pidfd before checking the start time, so that it cannot belong to a later process with the
     // same pid.
     let handle = pidfd_open(pid, PidfdFlags::empty());
-    let is_found = began(number) == Some(since);
+    let is_found = start_time(number) == Some(since);
     let mut found = found();
     found.retain(|_, handle| is_running(handle));
-    found.extend(handle.ok().filter(|_| is_found).map(|handle| ((number, since), handle)));
-    is_found.then_some(pid)
+    if !is_found {
+        return None;
+    }
+
+    if let Ok(handle) = handle {
+        found.insert((number, since), handle);
+    }
+    Some(pid)
 }
 
 /// The pidfd of each process that was found, by number and start time. Polling it is much cheaper than reading `/proc`.

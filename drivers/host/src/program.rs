@@ -207,7 +207,8 @@ struct Process {
 impl Process {
     fn read(pid: u32) -> Option<Self> {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-        let (name, fields) = stat.split_once('(')?.1.rsplit_once(") ")?;
+        let (_, after_pid) = stat.split_once('(')?;
+        let (name, fields) = after_pid.rsplit_once(") ")?;
         Some(Self {
             pid,
             parent: fields.split(' ').nth(1)?.parse().ok()?,

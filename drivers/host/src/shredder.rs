@@ -175,7 +175,8 @@ fn open_unused(path: &Path) -> io::Result<Option<File>> {
         Err(error) => {
             Err(io::Error::new(io::ErrorKind::Unsupported, format!("it cannot be locked: {error}")))
         }
-        Ok(()) => Ok((seen.is_dir() || file.metadata()?.nlink() == 1).then_some(file)),
+        Ok(()) if seen.is_dir() || file.metadata()?.nlink() == 1 => Ok(Some(file)),
+        Ok(()) => Ok(None),
     }
 }
 

@@ -61,7 +61,8 @@ pub fn raised_reserve_bytes(
     if held.backups_and_mail_bytes > little {
         return Some(tenth.max(promised_to_others().saturating_add(backup_reserve_bytes(size_bytes))));
     }
-    (held.files_bytes.saturating_add(held.backups_and_mail_bytes) > little).then_some(tenth)
+    let held_bytes = held.files_bytes.saturating_add(held.backups_and_mail_bytes);
+    if held_bytes > little { Some(tenth) } else { None }
 }
 
 /// The system disk at one moment.

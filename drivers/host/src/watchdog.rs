@@ -55,8 +55,13 @@ impl Watchdog {
     /// Records the outcome of a probe. Returns whether the process is hung and must be killed.
     pub fn is_hung(&mut self, pid_file: &Path, has_answered: bool) -> bool {
         let before = self.silent.remove(pid_file);
-        let Some(pid) = (!has_answered).then(|| process::find(pid_file)).flatten() else { return false };
-        let mut silence = before.filter(|(known, _)| *known == pid).map(|(_, it)| it).unwrap_or_default();
+        if has_answered {
+            return false;
+        }
+
+        let Some(pid) = process::find(pid_file) else { return false };
+        let mut silence =
+            before.filter(|(known, _)| *known == pid).map(|(_, silence)| silence).unwrap_or_default();
         let is_hung = silence.is_hung(activity(pid, patience::is_overloaded));
         self.silent.insert(pid_file.to_owned(), (pid, silence));
         is_hung

@@ -138,9 +138,10 @@ impl Request {
             host: url.host_str().filter(is_plain)?.to_owned(),
             port: url.port_or_known_default()?,
             method: method.to_owned(),
-            path: url
-                .query()
-                .map_or_else(|| url.path().to_owned(), |query| format!("{}?{query}", url.path())),
+            path: match url.query() {
+                Some(query) => format!("{}?{query}", url.path()),
+                None => url.path().to_owned(),
+            },
             headers: lines.filter(is_forwarded).collect(),
         })
     }

@@ -66,8 +66,12 @@ fn proxy_variable(text: &str) -> Option<Url> {
 
 /// The decoded user and password of a URL.
 pub fn login_of(url: &Url) -> Option<(String, String)> {
+    if url.username().is_empty() {
+        return None;
+    }
+
     let decode = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
-    (!url.username().is_empty()).then(|| (decode(url.username()), decode(url.password().unwrap_or_default())))
+    Some((decode(url.username()), decode(url.password().unwrap_or_default())))
 }
 
 /// The proxy's URL with its password, for programs that run no tenant's code.

@@ -132,7 +132,10 @@ impl Custody {
         let Some(dealing) = &view.keys.dealing else { return Ok(()) };
         let unlocked = match self.is_unlocked(dealing) {
             true => Ok(()),
-            false => self.collect(city, dealing, &view.members).await.and_then(|it| self.adopt(dealing, it)),
+            false => {
+                let collected = self.collect(city, dealing, &view.members).await;
+                collected.and_then(|secret| self.adopt(dealing, secret))
+            }
         };
 
         // Fill the keyring even if unlocking failed, because the earlier secrets in memory still unwrap the

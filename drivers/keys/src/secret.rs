@@ -89,9 +89,13 @@ impl Secret {
     pub(crate) fn combine(shares: &BTreeMap<NodeId, Self>) -> Self {
         let weight = |node: NodeId| -> Scalar {
             let others = shares.keys().filter(|other| **other != node).map(|other| x_of(*other));
-            let (above, below) =
-                others.fold((Scalar::ONE, Scalar::ONE), |sums, x| (sums.0 * x, sums.1 * (x - x_of(node))));
-            above * below.invert()
+            let mut numerator = Scalar::ONE;
+            let mut denominator = Scalar::ONE;
+            for x in others {
+                numerator *= x;
+                denominator *= x - x_of(node);
+            }
+            numerator * denominator.invert()
         };
         Self(shares.iter().map(|(node, share)| share.scalar() * weight(*node)).sum::<Scalar>().to_bytes())
     }

@@ -139,7 +139,7 @@ impl VerifiedImage {
                 let end = self.length().saturating_sub(offset).min(data.len() as u64) as usize;
                 data[end..].fill(0);
                 let matches = data.chunks(BLOCK).zip(expected).map(|(bytes, entry)| checksum(bytes) == entry);
-                blocks.zip(matches).filter_map(|(block, is_intact)| (!is_intact).then_some(block)).collect()
+                blocks.zip(matches).filter(|(_, is_intact)| !is_intact).map(|(block, _)| block).collect()
             }
             Err(error) if is_unreadable(error) => blocks.collect(),
             Err(_) => Vec::new(),
@@ -152,8 +152,8 @@ impl VerifiedImage {
         // Drop the cached checksums, because the mismatch may be caused by one of them and not by the data.
         self.pages.borrow_mut().clear();
 
-        let room = LISTED_MAX - self.damaged.borrow().len();
-        self.damaged.borrow_mut().extend(bad.into_iter().take(room));
+        let free_slots = LISTED_MAX - self.damaged.borrow().len();
+        self.damaged.borrow_mut().extend(bad.into_iter().take(free_slots));
         Err(io::Error::new(io::ErrorKind::InvalidData, ImageDamage))
     }
 }

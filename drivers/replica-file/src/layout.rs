@@ -231,7 +231,8 @@ pub(crate) fn seal(sector: &mut [u8], position: u64, numbers: &[u64]) {
 
 pub(crate) fn unseal(sector: &[u8], position: u64) -> Option<Vec<u64>> {
     let (body, checksum) = sector.split_at(SECTOR - 8);
-    (XxHash3_64::oneshot_with_seed(position, body).to_le_bytes() == checksum).then(|| numbers(body).collect())
+    let is_intact = XxHash3_64::oneshot_with_seed(position, body).to_le_bytes() == checksum;
+    if is_intact { Some(numbers(body).collect()) } else { None }
 }
 
 fn put(bytes: &mut [u8], numbers: impl Iterator<Item = u64>) {

@@ -79,7 +79,7 @@ impl<'a> Remains<'a> {
             }
         }
 
-        (!has_data).then_some(true)
+        if has_data { None } else { Some(true) }
     }
 
     /// Writes a new header, durably. The arguments are its fields. A scrub is due afterwards.

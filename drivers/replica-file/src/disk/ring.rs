@@ -135,7 +135,10 @@ impl Drop for Driver {
     /// Starts a thread that waits for the operations in flight. Their files stay open, and so locked, until
     /// they have completed.
     fn drop(&mut self) {
-        let Some(mut uring) = self.uring.take().filter(|_| !self.in_flight.is_empty()) else { return };
+        let Some(mut uring) = self.uring.take() else { return };
+        if self.in_flight.is_empty() {
+            return;
+        }
 
         // Leak the jobs if no thread can be started, because the kernel may still use their buffers.
         let mut in_flight = ManuallyDrop::new(std::mem::take(&mut self.in_flight));

@@ -162,7 +162,7 @@ impl Replica {
             .borrow()
             .points
             .values()
-            .map(|it| it.1)
+            .map(|(_, point)| *point)
             .find(|snapshot| snapshot.spec.id == id && snapshot.is_complete)?;
         Some(DurableSnapshot { spec: point.spec, file, serial: point.serial })
     }

@@ -50,7 +50,9 @@ impl Record {
     pub(super) fn encode(self) -> [u64; RECORD_NUMBERS] {
         match self {
             Self::Free => [0; RECORD_NUMBERS],
-            Self::Version(it) => [(it.serial << 8) | 1, it.chunk, it.checksum, it.digest, 0],
+            Self::Version(version) => {
+                [(version.serial << 8) | 1, version.chunk, version.checksum, version.digest, 0]
+            }
             Self::Point(Point { spec, serial, is_complete, is_verified }) => {
                 let first = (serial << 8) | (u64::from(is_verified) << 3) | (u64::from(is_complete) << 2) | 2;
                 [first, (spec.id >> 64) as u64, spec.id as u64, spec.index, spec.size_bytes]
@@ -135,7 +137,9 @@ impl Table {
                 if self.versions.insert((version.chunk, version.serial), slot).is_none() {
                     *self.counts.entry(version.serial).or_default() += u64::from(version.checksum != 0);
                 }
-                self.lost.extend((version.digest == UNKNOWN_DIGEST).then_some(version.chunk));
+                if version.digest == UNKNOWN_DIGEST {
+                    self.lost.insert(version.chunk);
+                }
                 version.serial & !1
             }
         };
@@ -153,7 +157,7 @@ impl Table {
 
     /// The version that the snapshot with this serial reads, and its slot. `None` if it reads the store.
     pub(super) fn find(&self, chunk: u64, serial: u64) -> Option<(usize, Version)> {
-        let slot = *self.versions.range((chunk, serial)..(chunk + 1, 0)).next()?.1;
+        let (_, &slot) = self.versions.range((chunk, serial)..(chunk + 1, 0)).next()?;
         Some((slot, self.version_in(slot)?))
     }
 
@@ -169,12 +173,14 @@ impl Table {
     /// Hides the versions that no snapshot reads, and returns their slots in ascending order.
     pub(super) fn take_garbage(&mut self) -> Vec<usize> {
         let mut garbage = Vec::new();
-        let mut previous = (u64::MAX, 0_u64);
+        let mut previous_chunk = u64::MAX;
+        let mut previous_serial = 0_u64;
         let points = &self.points;
-        self.versions.retain(|key, slot| {
-            let first = if previous.0 == key.0 { previous.1 + 1 } else { 0 };
-            previous = *key;
-            let is_read = points.range(first..=key.1).next().is_some();
+        self.versions.retain(|&(chunk, serial), slot| {
+            let first = if previous_chunk == chunk { previous_serial + 1 } else { 0 };
+            previous_chunk = chunk;
+            previous_serial = serial;
+            let is_read = points.range(first..=serial).next().is_some();
             if !is_read {
                 garbage.push(*slot);
             }
@@ -194,8 +200,9 @@ impl Table {
     pub(super) fn describe(&self, point: Point) -> SnapshotInfo {
         let next = self.points.range(point.serial + 1..).next().map_or(u64::MAX, |(serial, _)| *serial);
         let chunks: u64 = self.counts.range(point.serial..next).map(|(_, count)| *count).sum();
-        let is_lost =
-            |chunk: &u64| self.find(*chunk, point.serial).is_some_and(|it| it.1.digest == UNKNOWN_DIGEST);
+        let is_lost = |chunk: &u64| {
+            self.find(*chunk, point.serial).is_some_and(|(_, version)| version.digest == UNKNOWN_DIGEST)
+        };
 
         SnapshotInfo {
             spec: point.spec,

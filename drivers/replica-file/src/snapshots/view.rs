@@ -109,7 +109,8 @@ impl DurableSnapshot {
             return Err(io::Error::other("the snapshot is not receiving this chunk"));
         }
 
-        let is_lost = self.file.find(chunk, self.serial).is_some_and(|it| it.1.digest == UNKNOWN_DIGEST);
+        let is_lost =
+            self.file.find(chunk, self.serial).is_some_and(|(_, version)| version.digest == UNKNOWN_DIGEST);
         if !is_lost && self.read_part(store, range).await.is_ok_and(|present| present[..] == *data) {
             return self.ensure_exists();
         }

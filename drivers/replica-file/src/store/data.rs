@@ -90,7 +90,9 @@ impl Store {
                 is_intact = Entry::of(bytes) == entry.intact();
             }
 
-            bad.extend((!is_intact).then_some(block));
+            if !is_intact {
+                bad.push(block);
+            }
             if is_intact == entry.is_damaged() {
                 findings.push((block, if is_intact { entry.intact() } else { entry.damaged() }));
             }
@@ -202,10 +204,13 @@ impl Store {
             return self.flush().await;
         }
 
-        match self.journal.as_ref().filter(|_| covers_image).map(|journal| journal.record(blocks)) {
-            Some(Err(_)) => self.flush().await,
-            Some(Ok(())) | None => Ok(()),
+        if covers_image
+            && let Some(journal) = &self.journal
+            && journal.record(blocks).is_err()
+        {
+            return self.flush().await;
         }
+        Ok(())
     }
 
     /// Computes a block's checksum entry from its bytes on disk.

@@ -25,7 +25,9 @@ impl Store {
         let stored = self.read_stored(table_offset(0), header.table_pages() * BLOCK).await?;
         for (page, bytes) in stored.buffer.as_chunks::<BLOCK>().0.iter().enumerate() {
             for summary in Summary::decode_page(bytes, page) {
-                bad.extend(summary.is_none().then_some(page));
+                if summary.is_none() {
+                    bad.insert(page);
+                }
                 let is_used = (table.len() as u64) < header.regions();
                 table.push(summary.unwrap_or(if is_used { Summary::DIRTY } else { Summary::EMPTY }));
             }

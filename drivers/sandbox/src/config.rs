@@ -87,17 +87,17 @@ fn mounts(sandbox: &Sandbox) -> Vec<Value> {
     // Keep `noexec` if it is set, because Debian mounts /run with it and a user namespace cannot drop it.
     let is_noexec =
         statvfs(&sandbox.data).is_ok_and(|stats| stats.f_flag.contains(StatVfsMountFlags::NOEXEC));
+    let mut data_options = WRITABLE.to_vec();
+    if is_noexec {
+        data_options.push("noexec");
+    }
+
     let mut mounts = kernel_mounts(sandbox.memory_mib);
     mounts.extend([
         mount("/tmp", "tmpfs", "tmpfs", &["nosuid", "nodev", "mode=1777", &tmpfs_size(sandbox.memory_mib)]),
         mount("/var/tmp", "tmpfs", "tmpfs", &["nosuid", "nodev", "mode=1777", "size=16m"]),
         mount("/run", "tmpfs", "tmpfs", &["nosuid", "nodev", "mode=1777", "size=16m"]),
-        mount(
-            "/data",
-            "bind",
-            &sandbox.data.to_string_lossy(),
-            &[&WRITABLE[..], is_noexec.then_some("noexec").as_slice()].concat(),
-        ),
+        mount("/data", "bind", &sandbox.data.to_string_lossy(), &data_options),
     ]);
     mounts.extend(bind(&tree.join("usr"), "/usr"));
 
@@ -138,14 +138,17 @@ pub(crate) fn resources(memory_mib: u64, vcpus: u64) -> Value {
 /// Forbids swap, and sets an I/O weight in proportion to the vCPUs. These limits are not in [`resources`],
 /// because runc refuses to start a sandbox on a kernel that lacks one of them.
 pub(crate) fn limit_swap_and_io(first: Pid, resources: &Value) {
-    if let Some((group, bytes)) = ControlGroup::of(first, "memory").zip(resources["memory"]["limit"].as_u64())
+    if let Some(group) = ControlGroup::of(first, "memory")
+        && let Some(bytes) = resources["memory"]["limit"].as_u64()
     {
         group.set(&["memory.swap.max"], 0);
         // cgroup v1 limits the sum of memory and swap.
         group.set(&["memory.memsw.limit_in_bytes"], bytes);
     }
 
-    if let Some((group, quota)) = ControlGroup::of(first, "blkio").zip(resources["cpu"]["quota"].as_u64()) {
+    if let Some(group) = ControlGroup::of(first, "blkio")
+        && let Some(quota) = resources["cpu"]["quota"].as_u64()
+    {
         group.set_io_weight(100 * quota / PERIOD);
     }
 }

@@ -39,7 +39,8 @@ impl Group {
     pub fn memory_bytes(&self) -> Option<u64> {
         let counters = self.read("memory.stat")?;
         let pairs = counters.lines().filter_map(|line| line.split_once(' '));
-        pairs.filter(|it| matches!(it.0, "anon" | "rss" | "shmem")).map(|it| it.1.parse::<u64>().ok()).sum()
+        let counted = pairs.filter(|(name, _)| matches!(*name, "anon" | "rss" | "shmem"));
+        counted.map(|(_, bytes)| bytes.parse::<u64>().ok()).sum()
     }
 
     pub fn cpu_time(&self) -> Option<Duration> {

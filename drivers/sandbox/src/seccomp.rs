@@ -75,9 +75,12 @@ pub(crate) fn filter() -> io::Result<Value> {
     let is_listed = |name: &String| !NOT_KNOWN.contains(&name.as_str()) && !REFUSED.contains(&name.as_str());
     let kept = syscalls.into_iter().filter(applies).filter_map(|rule| {
         let names: Vec<String> = rule.names.into_iter().filter(is_listed).collect();
+        if names.is_empty() {
+            return None;
+        }
+
         let args = rule.args.unwrap_or_default();
-        let kept = json!({ "names": names, "action": rule.action, "errnoRet": rule.errno_ret, "args": args });
-        (!names.is_empty()).then_some(kept)
+        Some(json!({ "names": names, "action": rule.action, "errnoRet": rule.errno_ret, "args": args }))
     });
 
     let processes =

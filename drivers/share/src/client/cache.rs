@@ -47,7 +47,8 @@ struct Users {
 /// Identifies the content of a file; `None` if it has changed recently.
 pub fn version(attributes: &fattr3) -> Option<(SystemTime, u64)> {
     let changed = SystemTime::from(&attributes.ctime);
-    changed.elapsed().is_ok_and(|age| age >= QUIET_TIME).then_some((changed, attributes.size))
+    let is_quiet = changed.elapsed().is_ok_and(|age| age >= QUIET_TIME);
+    if is_quiet { Some((changed, attributes.size)) } else { None }
 }
 
 impl Cache {

@@ -544,7 +544,7 @@ impl Filesystem for Mount {
     ) {
         // The kernel may write back a memory-mapped page after the file's last `close`.
         let is_mapped = write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
-        let offset = (is_mapped || flags & libc::O_APPEND == 0).then_some(offset);
+        let offset = if is_mapped || flags & libc::O_APPEND == 0 { Some(offset) } else { None };
         let is_urgent = is_mapped || flags & (libc::O_DSYNC | libc::O_DIRECT) != 0;
         let write = Write { descriptor, offset, bytes: data.to_vec() };
         let length = data.len() as u32;

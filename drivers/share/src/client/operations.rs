@@ -414,7 +414,11 @@ impl Share {
     pub async fn write_at(&self, inode: u64, mut offset: u64, mut bytes: &[u8]) -> Result<()> {
         while !bytes.is_empty() {
             let count = self.write_some(inode, offset, bytes).await?;
-            bytes = bytes.get(count as usize..).filter(|_| count > 0).ok_or(Errno::IO)?;
+            if count == 0 {
+                return Err(Errno::IO);
+            }
+
+            bytes = bytes.get(count as usize..).ok_or(Errno::IO)?;
             offset += u64::from(count);
         }
         Ok(())

@@ -128,7 +128,10 @@ impl Disk {
         let mut has_failed = false;
         loop {
             let idle = lock(&self.idle).pop();
-            let head = idle.map_or_else(|| Head::connect(Path::new(HEAD_SOCKET)), Ok);
+            let head = match idle {
+                Some(head) => Ok(head),
+                None => Head::connect(Path::new(HEAD_SOCKET)),
+            };
             match head.and_then(|mut head| Ok((request(&mut head)?, head))) {
                 Ok((result, head)) => {
                     lock(&self.idle).push(head);
@@ -164,7 +167,10 @@ impl Disk {
         let range = offset..offset + bytes.len() as u64;
         if SUPERBLOCK.start <= range.start && range.end <= SUPERBLOCK.end {
             let collected = lock(&self.superblock).take();
-            let mut superblock = collected.map_or_else(|| self.read(SUPERBLOCK), Ok)?;
+            let mut superblock = match collected {
+                Some(superblock) => superblock,
+                None => self.read(SUPERBLOCK)?,
+            };
             superblock[(offset - SUPERBLOCK.start) as usize..][..bytes.len()].copy_from_slice(&bytes);
             *lock(&self.superblock) = Some(superblock);
             return Ok(());

@@ -247,8 +247,10 @@ fn failure(head: &Server, record: &Record, files: &Files) -> Option<&'static str
         Some("its volume has a new head")
     } else if !files.device().exists() {
         Some("its start was not completed")
+    } else if pid_files.iter().any(|file| process::find(file).is_none()) {
+        Some("one of its processes has ended")
     } else {
-        pid_files.iter().any(|file| process::find(file).is_none()).then_some("one of its processes has ended")
+        None
     }
 }
 

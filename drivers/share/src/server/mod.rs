@@ -116,7 +116,10 @@ impl Files {
         let socket_inode = rustix::fs::fstat(&socket)?.st_ino;
         let is_only_local = user == export::User::Ext4 && server.local_use == LocalUse::Only;
         let record = Record { epoch: server.epoch, size, socket_inode, is_only_local };
-        self.0.parent().into_iter().chain([&*self.0]).try_for_each(scp_host::file::make_dir)?;
+        if let Some(parent) = self.0.parent() {
+            scp_host::file::make_dir(parent)?;
+        }
+        scp_host::file::make_dir(&self.0)?;
         scp_host::file::replace(&self.0.join("server.json"), &serde_json::to_vec(&record)?)?;
         // The namespace stays when the server is replaced: the router may hold it open.
         if Namespace::open(namespace).is_err() {
@@ -315,8 +318,10 @@ impl Shares {
                     && files.user_files().is_empty()
                     && files.export().process().is_outdated(&self.config.program);
                 let reason = reason_to_replace(server, &record, state, answer.is_ok(), &files).await;
-                let Some(reason) = reason.or(is_outdated.then_some("scpd was upgraded")) else {
-                    return verdict(&files, answer);
+                let reason = match reason {
+                    Some(reason) => reason,
+                    None if is_outdated => "scpd was upgraded",
+                    None => return verdict(&files, answer),
                 };
                 tracing::warn!(volume = %server.volume, reason, "replacing a share's server");
 

@@ -79,21 +79,24 @@ pub struct Locks {
 
 /// Exclusive access to the lock table. Work on it is [`detached`], because an abandoned call would leave its
 /// outcome unknown.
-struct Turn(OwnedMutexGuard<Table>, Arc<std::sync::Mutex<Option<Instant>>>);
+struct Turn {
+    table: OwnedMutexGuard<Table>,
+    renewed: Arc<std::sync::Mutex<Option<Instant>>>,
+}
 
 impl Drop for Turn {
     fn drop(&mut self) {
-        *lock(&self.1) = self.0.has_locks().then_some(self.0.session.renewed);
+        *lock(&self.renewed) = if self.table.has_locks() { Some(self.table.session.renewed) } else { None };
     }
 }
 
 fn errno(failure: Failure) -> Errno {
     // Compare with NFS 3's constants, because NFS 4 uses the same numbers for POSIX errors.
-    let is = |status: nfsstat3| failure == Failure::Status(status as u32);
+    let has_status = |status: nfsstat3| failure == Failure::Status(status as u32);
     match () {
-        () if is(nfsstat3::NFS3ERR_NOSPC) || is(nfsstat3::NFS3ERR_DQUOT) => Errno::NOSPC,
-        () if is(nfsstat3::NFS3ERR_IO) => Errno::IO,
-        () if is(nfsstat3::NFS3ERR_STALE) => Errno::STALE,
+        () if has_status(nfsstat3::NFS3ERR_NOSPC) || has_status(nfsstat3::NFS3ERR_DQUOT) => Errno::NOSPC,
+        () if has_status(nfsstat3::NFS3ERR_IO) => Errno::IO,
+        () if has_status(nfsstat3::NFS3ERR_STALE) => Errno::STALE,
         () => {
             tracing::warn!(?failure, "the share's server refuses a call on a locked file");
             Errno::NOLCK
@@ -109,7 +112,7 @@ impl Locks {
     }
 
     async fn turn(&self) -> Turn {
-        let turn = Turn(self.table.clone().lock_owned().await, self.renewed.clone());
+        let turn = Turn { table: self.table.clone().lock_owned().await, renewed: self.renewed.clone() };
         self.used.notify_one();
         turn
     }
@@ -119,8 +122,9 @@ impl Locks {
         loop {
             self.used.notified().await;
             sleep(RENEW_INTERVAL).await;
-            let mut turn = Turn(self.table.clone().lock_owned().await, self.renewed.clone());
-            if turn.0.renew().await.is_err() || turn.0.session.is_open() {
+            let mut turn =
+                Turn { table: self.table.clone().lock_owned().await, renewed: self.renewed.clone() };
+            if turn.table.renew().await.is_err() || turn.table.session.is_open() {
                 self.used.notify_one();
             }
         }
@@ -139,7 +143,7 @@ impl Locks {
     pub async fn confirm(&self) {
         if lock(&self.renewed).is_some_and(|at| at.elapsed() >= LEASE_TIME / 2) {
             let mut turn = self.turn().await;
-            let _ = detached(async move { turn.0.renew().await }).await;
+            let _ = detached(async move { turn.table.renew().await }).await;
         }
     }
 
@@ -147,7 +151,7 @@ impl Locks {
     pub async fn write(&self, inode: u64, offset: u64, bytes: &[u8]) -> Result<Option<u32>> {
         let mut turn = self.turn().await;
         let bytes = bytes.to_vec();
-        detached(async move { turn.0.write(inode, offset, &bytes).await }).await.map_err(errno)
+        detached(async move { turn.table.write(inode, offset, &bytes).await }).await.map_err(errno)
     }
 
     /// Tries to take a lock. Returns whether it was granted, and whether the file has just been reserved for
@@ -155,12 +159,14 @@ impl Locks {
     async fn try_lock(&self, file: nfs_fh3, lock: Lock, kind: Kind, reserves: bool) -> Result<(bool, bool)> {
         let mut turn = self.turn().await;
         let attempt = async move {
-            let reserves = reserves && !turn.0.has_holder(lock.inode, NODE);
+            let reserves = reserves && !turn.table.has_holder(lock.inode, NODE);
             let range = Range { first: NODE_BYTE, last: NODE_BYTE };
-            if reserves && !turn.0.lock(&file, Lock { owner: NODE, range, ..lock }, Kind::Exclusive).await? {
+            if reserves
+                && !turn.table.lock(&file, Lock { owner: NODE, range, ..lock }, Kind::Exclusive).await?
+            {
                 return Ok((false, false));
             }
-            Ok((turn.0.lock(&file, lock, kind).await?, reserves))
+            Ok((turn.table.lock(&file, lock, kind).await?, reserves))
         };
         detached(attempt).await.map_err(errno)
     }
@@ -177,9 +183,12 @@ impl Share {
 
         // Drop cached content, because until now another node may have changed the file, or an SQLite
         // database and its log.
-        let stale = match is_reserved {
-            true => self.inodes().locked_or_written(),
-            false => is_granted.then_some(lock.inode).into_iter().collect(),
+        let stale = if is_reserved {
+            self.inodes().locked_or_written()
+        } else if is_granted {
+            vec![lock.inode]
+        } else {
+            Vec::new()
         };
         for inode in stale {
             self.cache.invalidate(inode, Stale::Everything, None).await;
@@ -205,7 +214,7 @@ impl Share {
                 result => return result,
             }
 
-            let is_upgrade = self.locks.turn().await.0.has_shared(lock);
+            let is_upgrade = self.locks.turn().await.table.has_shared(lock);
             if is_upgrade && call == Call::Flock {
                 // Release the shared lock before upgrading it, as flock(2) does.
                 self.unlock(lock).await?;
@@ -230,7 +239,7 @@ impl Share {
         }
 
         let mut turn = self.locks.turn().await;
-        let result = detached(async move { turn.0.unlock(lock).await }).await;
+        let result = detached(async move { turn.table.unlock(lock).await }).await;
         self.locks.unlocked.notify_waiters();
         result.map_err(errno)
     }
@@ -239,7 +248,7 @@ impl Share {
     pub async fn conflict(&self, lock: Lock, kind: Kind) -> Result<Option<(Range, Kind)>> {
         let file = self.handle(lock.inode).await?;
         let mut turn = self.locks.turn().await;
-        detached(async move { turn.0.test(&file, lock, kind).await }).await.map_err(errno)
+        detached(async move { turn.table.test(&file, lock, kind).await }).await.map_err(errno)
     }
 
     /// Releases the locks for whose owner and descriptor `is_closed` returns true. The caller must not cancel
@@ -251,14 +260,14 @@ impl Share {
 
         self.flush_all().await;
         let mut turn = self.locks.turn().await;
-        for (owner, descriptor) in turn.0.owners(inode) {
+        for (owner, descriptor) in turn.table.owners(inode) {
             if owner != NODE && is_closed(owner, descriptor) {
-                turn.0.release(inode, owner).await;
+                turn.table.release(inode, owner).await;
             }
         }
 
-        if matches!(turn.0.owners(inode)[..], [(NODE, _)]) {
-            turn.0.release(inode, NODE).await;
+        if matches!(turn.table.owners(inode)[..], [(NODE, _)]) {
+            turn.table.release(inode, NODE).await;
         }
         self.locks.unlocked.notify_waiters();
     }

@@ -57,7 +57,8 @@ impl Processes {
 
         let member = |pid: Pid| {
             let process = pidfd_open(pid, PidfdFlags::empty()).ok()?;
-            (Some(group_of(pid)?) == self.group).then_some((pid, process))
+            let group = group_of(pid)?;
+            if self.group == Some(group) { Some((pid, process)) } else { None }
         };
         all.filter_map(member).collect()
     }

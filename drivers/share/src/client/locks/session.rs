@@ -41,9 +41,13 @@ impl Session {
 
     pub async fn open(&mut self) -> Result<(), Failure> {
         let mut results = self.call_alone(Operations::exchange_id(self.name)).await?;
-        let (client, [sequence]) = results.long().zip(results.words()).ok_or(MALFORMED)?;
+        let client = results.long().ok_or(MALFORMED)?;
+        let [sequence] = results.words::<1>().ok_or(MALFORMED)?;
         let id = self.call_alone(Operations::create_session(client, sequence)).await?.fixed();
-        (self.client, self.current) = (client, Some((id.ok_or(MALFORMED)?, 1)));
+        let id = id.ok_or(MALFORMED)?;
+
+        self.client = client;
+        self.current = Some((id, 1));
         Ok(())
     }
 

@@ -79,7 +79,7 @@ impl Holder {
         &mut self,
         session: &mut Session,
         owner: Owner,
-        lock: (Range, Kind),
+        (range, kind): (Range, Kind),
         reclaims: bool,
     ) -> Result<Option<u64>, Failure> {
         let open = match self.open {
@@ -96,7 +96,7 @@ impl Holder {
             }
         };
 
-        let start = Operations::on(&self.file).lock(lock.0, lock.1, reclaims);
+        let start = Operations::on(&self.file).lock(range, kind, reclaims);
         let operations = match &self.locks {
             Some(locks) => start.for_known_owner(locks),
             None => start.for_new_owner(owner, &open),
@@ -174,7 +174,7 @@ impl Table {
     pub fn owners(&self, inode: u64) -> Vec<(u64, u64)> {
         self.holders
             .range((inode, 0)..=(inode, u64::MAX))
-            .map(|(key, holder)| (key.1, holder.descriptor))
+            .map(|(&(_, owner), holder)| (owner, holder.descriptor))
             .collect()
     }
 
@@ -252,11 +252,12 @@ impl Table {
     /// the number of bytes written, or `None` if the file is not locked.
     pub async fn write(&mut self, inode: u64, offset: u64, bytes: &[u8]) -> Result<Option<u32>, Failure> {
         let mut results = in_session!(self, {
-            let holders = self.holders.range((inode, 0)..=(inode, u64::MAX)).map(|it| it.1);
+            let holders = self.holders.range((inode, 0)..=(inode, u64::MAX)).map(|(_, holder)| holder);
             if holders.clone().any(|holder| holder.is_lost) {
                 return Err(LOST);
             }
-            let mut opens = holders.filter(|it| it.has_locks()).filter_map(|it| Some((&it.file, it.open?)));
+            let locking = holders.filter(|holder| holder.has_locks());
+            let mut opens = locking.filter_map(|holder| Some((&holder.file, holder.open?)));
             let Some((file, open)) = opens.next() else { return Ok(None) };
             self.session.call(Operations::on(file).write_durably(&open, offset, bytes).and_change()).await
         })?;
@@ -300,12 +301,15 @@ impl Table {
     }
 
     async fn start_session(&mut self) -> Result<(), Failure> {
-        self.holders.values_mut().for_each(|holder| (holder.open, holder.locks) = (None, None));
+        for holder in self.holders.values_mut() {
+            holder.open = None;
+            holder.locks = None;
+        }
         self.session.open().await?;
 
         let session = &mut self.session;
         let mut expired = Vec::new();
-        for (&(inode, number), holder) in self.holders.iter_mut().filter(|it| !it.1.is_lost) {
+        for (&(inode, number), holder) in self.holders.iter_mut().filter(|(_, holder)| !holder.is_lost) {
             let owner = Owner { client: session.client, inode, number };
             if holder.has_expired || !holder.restore(session, owner, true).await? {
                 holder.has_expired = true;

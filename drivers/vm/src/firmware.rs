@@ -149,8 +149,11 @@ impl StoreFiles {
 
     /// When the guest last wrote to the store; `None` if the store has no file.
     pub fn modified(&self, kind: StoreKind, store: &FirmwareStore) -> Option<SystemTime> {
-        let file = self.is_current(kind, store).then(|| self.file(kind))?;
-        fs::symlink_metadata(file).and_then(|found| found.modified()).ok()
+        if !self.is_current(kind, store) {
+            return None;
+        }
+
+        fs::symlink_metadata(self.file(kind)).and_then(|found| found.modified()).ok()
     }
 
     /// The contents of a store whose [`Self::modified`] is known, or `None` if the guest is writing to it.

@@ -37,7 +37,8 @@ impl FrozenGuest {
     /// frozen.
     pub async fn of(mut process: Child) -> Option<Self> {
         let mut guest = Self { output: BufReader::new(process.stdout.take()?).lines(), process };
-        guest.prints(FROZEN, FREEZE_MAX + 2 * AGENT_TIMEOUT).await.then_some(guest)
+        let is_frozen = guest.prints(FROZEN, FREEZE_MAX + 2 * AGENT_TIMEOUT).await;
+        is_frozen.then_some(guest)
     }
 
     /// Returns whether the file systems were frozen without interruption until now.

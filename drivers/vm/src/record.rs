@@ -70,7 +70,9 @@ impl Record {
 
         attributes.extend(self.started_at.map(|at| ("started_at", at.0.to_string())));
         attributes.extend(self.cpu.map(|cpu| ("cpu", cpu.to_string())));
-        attributes.extend(self.is_migrated.then(|| (MIGRATED, "yes".into())));
+        if self.is_migrated {
+            attributes.push((MIGRATED, "yes".into()));
+        }
         attributes
     }
 

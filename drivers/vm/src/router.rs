@@ -55,8 +55,8 @@ impl Drivers {
         }
 
         let is_started = |fact: &Fact| {
-            let Fact::Vm(it) = fact else { return false };
-            it.vm == order.vm && matches!(it.run, RunState::Running | RunState::Paused)
+            let Fact::Vm(observed) = fact else { return false };
+            observed.vm == order.vm && matches!(observed.run, RunState::Running | RunState::Paused)
         };
         if digests.is_empty() || self.hypervisor.observe().await?.iter().any(is_started) {
             return Ok(());

@@ -61,7 +61,7 @@ fn vendor_data(setup: &GuestSetup) -> Option<String> {
         text += "growpart:\n  mode: \"off\"\nresize_rootfs: false\n";
     }
 
-    (!text.is_empty()).then(|| format!("#cloud-config\n{text}"))
+    if text.is_empty() { None } else { Some(format!("#cloud-config\n{text}")) }
 }
 
 fn meta_data(order: &EnsureVm) -> Result<String, SeedError> {

@@ -271,7 +271,8 @@ impl EncryptedFiles {
     }
 
     fn link(&self, disk: &Disk, file: &Path, to: &Path) -> io::Result<()> {
-        let (parent, name) = to.parent().zip(to.file_name()).expect("a file has a name in a directory");
+        let parent = to.parent().expect("a file has a name in a directory");
+        let name = to.file_name().expect("a file has a name in a directory");
         let to = parent.canonicalize()?.join(name);
         let usual_path = to.strip_prefix(&self.top).unwrap_or(&to);
         let name = percent_encode(usual_path.as_os_str().as_bytes(), ESCAPED).to_string();
@@ -280,10 +281,10 @@ impl EncryptedFiles {
         let _turn = lock(&self.unfinished);
         self.note_refusal(disk, disk.link(file, &target))?;
 
-        let half = self.dir.join("link.new");
-        ignore_missing(fs::remove_file(&half))?;
-        symlink(target, &half)?;
-        fs::rename(half, &to)?;
+        let new_link = self.dir.join("link.new");
+        ignore_missing(fs::remove_file(&new_link))?;
+        symlink(target, &new_link)?;
+        fs::rename(new_link, &to)?;
         sync_dir(parent)
     }
 

@@ -140,7 +140,8 @@ pub async fn open(_config: HypervisorConfig) -> (Arc<dyn Hypervisor>, watch::Rec
 
 /// A compute capability that never changes.
 pub fn settled(compute: Compute) -> watch::Receiver<Compute> {
-    watch::channel(compute).1
+    let (_, receiver) = watch::channel(compute);
+    receiver
 }
 
 #[cfg(feature = "libvirt")]
@@ -192,7 +193,10 @@ impl Driver for Absent {
             // is gone.
             Op::RemoveVm { vm, .. } => Err(self.refusal(&format!("removing VM {vm}"))),
             Op::EnsureVm(order) => Err(self.refusal(&format!("starting VM {}", order.vm))),
-            Op::Migrate(op) => Err(self.refusal(&format!("migrating VM {}", op.key().0))),
+            Op::Migrate(op) => {
+                let (vm, _) = op.key();
+                Err(self.refusal(&format!("migrating VM {vm}")))
+            }
             Op::StopVm { vm, .. } => Err(self.refusal(&format!("stopping VM {vm}"))),
             Op::RebootVm { vm, .. } => Err(self.refusal(&format!("rebooting VM {vm}"))),
             Op::EnsureImage(_)

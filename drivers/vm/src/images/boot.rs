@@ -39,18 +39,18 @@ const TYPES_AT: [usize; 4] = [450, 466, 482, 498];
 /// Returns the firmware that can boot a disk, judging by its first bytes, or why none can. BIOS is chosen if
 /// both can.
 pub fn firmware(disk: &[u8]) -> Result<Firmware, String> {
-    let stands = |at: usize, mark: &[u8]| disk.get(at..).is_some_and(|rest| rest.starts_with(mark));
+    let has_mark_at = |at: usize, mark: &[u8]| disk.get(at..).is_some_and(|rest| rest.starts_with(mark));
     let has_code = disk.iter().take(BOOT_CODE_BYTES).any(|byte| *byte != 0);
-    let has_table = stands(510, b"\x55\xaa");
+    let has_table = has_mark_at(510, b"\x55\xaa");
     if has_table && has_code {
         return Ok(Firmware::Bios);
     }
-    if let Some((_, _, name)) = FILE_SYSTEMS.iter().find(|(at, mark, _)| stands(*at, mark)) {
+    if let Some((_, _, name)) = FILE_SYSTEMS.iter().find(|(at, mark, _)| has_mark_at(*at, mark)) {
         return Err(format!("it is {name} alone, without a boot loader"));
     }
 
     let entries = disk.get(ENTRIES_AT..).unwrap_or_default();
-    let has_efi_partition = match stands(512, b"EFI PART") {
+    let has_efi_partition = match has_mark_at(512, b"EFI PART") {
         true => entries.chunks(ENTRY_BYTES).any(|entry| entry.starts_with(EFI_PARTITION)),
         false => has_table && TYPES_AT.iter().any(|at| disk.get(*at) == Some(&EFI_TYPE)),
     };

@@ -83,11 +83,11 @@ const CONVERTIBLE: [(usize, &[u8], Source); 4] = [
 
 /// Detects the format of a file that starts with `head`. A fixed VHD starts like a raw disk.
 pub fn detect(head: &[u8]) -> Detected {
-    let stands = |at: usize, bytes: &[u8]| head.get(at..).is_some_and(|rest| rest.starts_with(bytes));
-    if let Some((_, _, source)) = CONVERTIBLE.iter().find(|it| stands(it.0, it.1)) {
+    let has_bytes_at = |at: usize, bytes: &[u8]| head.get(at..).is_some_and(|rest| rest.starts_with(bytes));
+    if let Some((_, _, source)) = CONVERTIBLE.iter().find(|&&(at, bytes, _)| has_bytes_at(at, bytes)) {
         return Detected::Convertible(*source);
     }
-    if let Some(mark) = MARKS.iter().find(|mark| stands(mark.at, mark.bytes)) {
+    if let Some(mark) = MARKS.iter().find(|mark| has_bytes_at(mark.at, mark.bytes)) {
         return Detected::Foreign(mark.foreign);
     }
 
@@ -99,7 +99,7 @@ pub fn detect(head: &[u8]) -> Detected {
     }
 
     // The first volume descriptor of ISO 9660 or of UDF, in sector 16.
-    if stands(0x8001, b"CD001") || stands(0x8001, b"BEA01") {
+    if has_bytes_at(0x8001, b"CD001") || has_bytes_at(0x8001, b"BEA01") {
         return Detected::Iso;
     }
 

@@ -84,11 +84,13 @@ fn check_vmdk(head: &[u8]) -> Result<(), Refusal> {
     let capacity = number(12);
     let descriptor_sector = number(28);
     let start = usize::try_from(descriptor_sector).unwrap_or(usize::MAX).saturating_mul(SECTOR_BYTES);
-    let text = head.get(start..).filter(|_| start > 0).and_then(|rest| rest.split(|byte| *byte == 0).next());
+    let descriptor = if start > 0 { head.get(start..) } else { None };
+    let text = descriptor.and_then(|rest| rest.split(|byte| *byte == 0).next());
     let text = String::from_utf8_lossy(text.unwrap_or_default());
     let value = |key: &str| {
         let mut pairs = text.lines().filter_map(|line| line.split_once('='));
-        pairs.find(|pair| pair.0.trim() == key).map(|pair| pair.1.trim().trim_matches('"'))
+        let (_, value) = pairs.find(|(name, _)| name.trim() == key)?;
+        Some(value.trim().trim_matches('"'))
     };
 
     let has_parent = value("parentCID").is_some_and(|id| !id.eq_ignore_ascii_case("ffffffff"));

@@ -209,7 +209,11 @@ pub fn digest_of(bytes: &[u8]) -> Digest {
 /// Splits a manifest into its digests. Returns `None` if its length is not a multiple of a digest's.
 pub fn manifest_digests(manifest: &[u8]) -> Option<Vec<Digest>> {
     let (digests, rest) = manifest.as_chunks::<32>();
-    rest.is_empty().then(|| digests.iter().map(|digest| Digest(*digest)).collect())
+    if !rest.is_empty() {
+        return None;
+    }
+
+    Some(digests.iter().map(|digest| Digest(*digest)).collect())
 }
 
 /// Size of the chunk at `index` in a file of `size_bytes`.
@@ -310,8 +314,10 @@ impl Store {
             Storage::Plain => None,
         };
         let number = self.temporary.fetch_add(1, Ordering::Relaxed);
-        let plain_path = || self.dir.join("tmp").join(number.to_string());
-        let path = encrypted.as_ref().map_or_else(plain_path, |file| file.path().to_owned());
+        let path = match &encrypted {
+            Some(file) => file.path().to_owned(),
+            None => self.dir.join("tmp").join(number.to_string()),
+        };
 
         let file =
             File::options().read(true).write(true).create_new(encrypted.is_none()).mode(0o600).open(&path)?;

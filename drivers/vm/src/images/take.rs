@@ -196,20 +196,26 @@ fn cut_short(head: &[u8], file_bytes: u64) -> Option<Refusal> {
 
     let gpt = head.get(512..1024).filter(|header| header.starts_with(b"EFI PART"));
     // The backup GPT header is in the disk's last sector, so its position gives the disk's size.
-    let of_gpt = gpt
+    let gpt_sectors = gpt
         .and_then(|header| header[32..].first_chunk())
         .map_or(0, |last| u64::from_le_bytes(*last).saturating_add(1));
-    let all = table.chunks(16).all(|entry| matches!(entry[0], 0 | 0x80));
-    let needed = if all { table.chunks(16).map(sectors).max().unwrap_or(0).max(of_gpt) } else { of_gpt };
+    let has_valid_flags = table.chunks(16).all(|entry| matches!(entry[0], 0 | 0x80));
+    let needed = if has_valid_flags {
+        table.chunks(16).map(sectors).max().unwrap_or(0).max(gpt_sectors)
+    } else {
+        gpt_sectors
+    };
     let needed = needed.saturating_mul(512);
 
-    (needed > file_bytes).then(|| {
-        let why = format!(
-            "the disk is cut short: its partitions need {needed} bytes, and the file has {file_bytes}. Download it \
-             again, whole; if only zeros are missing at its end: `truncate -s {needed} FILE`"
-        );
-        Refusal::new("image_corrupt", why)
-    })
+    if needed <= file_bytes {
+        return None;
+    }
+
+    let why = format!(
+        "the disk is cut short: its partitions need {needed} bytes, and the file has {file_bytes}. Download it \
+         again, whole; if only zeros are missing at its end: `truncate -s {needed} FILE`"
+    );
+    Some(Refusal::new("image_corrupt", why))
 }
 
 /// Garbage-collects the chunks of a failed import, also if the upload was interrupted.

@@ -181,7 +181,9 @@ impl Files {
     fn link_cd(&self, order: &EnsureVm) -> io::Result<()> {
         let dir = self.dir(order.vm, order.epoch);
         let cd = self.cd(order);
-        if let Some((digest, link)) = order.devices.cd.zip(cd.as_ref()) {
+        if let Some(digest) = order.devices.cd
+            && let Some(link) = &cd
+        {
             link_base(&self.bases.join(format!("{digest}.img")), link)?;
         }
         let links =

@@ -81,7 +81,10 @@ impl Shared {
     fn with_connection<T>(&self, work: impl FnOnce(&Connect) -> Result<T, Error>) -> Result<T, Error> {
         self.ensure_events()?;
         let idle = lock(&self.idle).pop();
-        let session = idle.filter(Session::is_alive).map_or_else(|| Session::open(&self.uri), Ok)?;
+        let session = match idle.filter(Session::is_alive) {
+            Some(session) => session,
+            None => Session::open(&self.uri)?,
+        };
         let result = work(&session.connect);
         lock(&self.idle).push(session);
         result

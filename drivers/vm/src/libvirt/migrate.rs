@@ -107,10 +107,11 @@ impl Libvirt {
         }
         self.prepare(&doing, order, order.reboots).await?;
 
-        let root = match &order.root {
-            Root::Volume(disk) => Some(*disk),
-            Root::Local(_) => None,
+        let mut disks = match &order.root {
+            Root::Volume(disk) => vec![*disk],
+            Root::Local(_) => Vec::new(),
         };
+        disks.extend(order.volumes.iter().copied());
 
         let socket = self.config.uri.split(['?', '&']).find_map(|part| part.strip_prefix("socket="));
         let offer = Offer {
@@ -118,7 +119,7 @@ impl Libvirt {
             vm,
             libvirt: PathBuf::from(socket.unwrap_or(LIBVIRT_SOCKET)),
             places: self.places(vm, epoch),
-            disks: root.into_iter().chain(order.volumes.iter().copied()).collect(),
+            disks,
         };
 
         Directory::of(epoch).publish(&offer).map_err(|error| disk_error(&doing, &error))?;
@@ -132,7 +133,9 @@ impl Libvirt {
         let link = Arc::downgrade(&self.link);
         let connections = self.config.connections.clone();
         tokio::spawn(async move {
-            while let Some(link) = link.upgrade().filter(|_| Directory::of(epoch).is_published()) {
+            while let Some(link) = link.upgrade()
+                && Directory::of(epoch).is_published()
+            {
                 let found = link.run("receiving a guest", move |connect| domain::find(connect, vm)).await;
                 if matches!(found, Ok(Some(found)) if found.is_held) {
                     // Ignore errors: connecting the taps is retried when the guest is resumed.

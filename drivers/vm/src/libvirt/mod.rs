@@ -220,13 +220,16 @@ async fn look_again(link: &Weak<Link>, doing: &str) -> Result<Vec<Fact>, DriverE
 impl Driver for Libvirt {
     async fn carry_out(&self, op: &Op) -> Result<Vec<Fact>, DriverError> {
         let is_send = matches!(op, Op::Migrate(op) if matches!(**op, MigrationOp::Send(_)));
-        if let (OpSubject::Unit(Unit::Vm(vm)), false) = (op.subject(), is_send) {
+        if let OpSubject::Unit(Unit::Vm(vm)) = op.subject()
+            && !is_send
+        {
             self.senders.abort(vm).await;
         }
 
         match op {
             Op::Migrate(op) => {
-                let _turn = self.turn(op.key().0).await;
+                let (vm, _) = op.key();
+                let _turn = self.turn(vm).await;
                 self.migrate(op).await
             }
             Op::EnsureVm(order) => {

@@ -118,33 +118,33 @@ fn devices(xml: &str) -> Result<Devices, quick_xml::Error> {
 impl Libvirt {
     /// Hot-plugs the wanted devices into a running guest.
     pub(super) async fn plug(&self, doing: &str, order: &EnsureVm) -> Result<(), DriverError> {
-        let root = match &order.root {
-            Root::Volume(disk) => Some(*disk),
-            Root::Local(_) => None,
+        let mut disks: Vec<VolumeDisk> = match &order.root {
+            Root::Volume(disk) => vec![*disk],
+            Root::Local(_) => Vec::new(),
         };
-        let disks: Vec<VolumeDisk> = root.into_iter().chain(order.volumes.iter().copied()).collect();
+        disks.extend(order.volumes.iter().copied());
         let cards: BTreeSet<String> = order.cards.iter().map(|card| mac_text(card.mac)).collect();
         self.unplug(doing, order, &disks, &cards).await?;
 
-        let has = self.devices(doing, order).await?;
+        let attached = self.devices(doing, order).await?;
         let hardware = order.devices.hardware;
         let cd = self.files.cd(order);
         self.files.prepare_cd(doing, order).await?;
 
         // Only the CD can be changed in a running guest. The drive itself is added or removed at the next start.
-        if has.has_cd_drive && has.cd != cd {
+        if attached.has_cd_drive && attached.cd != cd {
             let vm = order.vm;
             let drive = cd_device(cd.as_deref());
             self.link.run(doing, move |connect| domain::change_cd(connect, vm, &drive)).await?;
         }
 
         for disk in &disks {
-            match has.volumes.get(&disk.volume) {
-                Some(there) => self.grow(doing, order, there, disk.size_mib << 20).await?,
+            match attached.volumes.get(&disk.volume) {
+                Some(device) => self.grow(doing, order, device, disk.size_mib << 20).await?,
                 None => {
-                    let has = self.devices(doing, order).await?;
+                    let attached = self.devices(doing, order).await?;
                     let target =
-                        further_targets(hardware.disk_bus).find(|target| !has.targets.contains(target));
+                        further_targets(hardware.disk_bus).find(|target| !attached.targets.contains(target));
                     let target = target.ok_or_else(|| no_room(doing, order))?;
                     let device = volume_device(&self.config.volumes, disk.volume, &target);
                     self.attach(doing, order, device).await?;
@@ -154,7 +154,7 @@ impl Libvirt {
 
         let connections = &self.config.connections;
         let taps = connections.taps(order.vm).await?;
-        for card in order.cards.iter().filter(|card| !has.cards.contains_key(&mac_text(card.mac))) {
+        for card in order.cards.iter().filter(|card| !attached.cards.contains_key(&mac_text(card.mac))) {
             let tap = taps.iter().find(|tap| tap.port == card.port);
             let tap = tap.ok_or_else(|| DriverError::retryable(doing, "its port is not there yet"))?;
             connections.prepare_one(order.vm, card.port).await?;

@@ -90,7 +90,10 @@ impl Sender {
         let dir = Directory::of(self.order.epoch);
         let outcome = self.send(&dir, abort).await;
         dir.remove();
-        outcome.map_or_else(MigrationRun::Failed, |()| MigrationRun::Sent)
+        match outcome {
+            Ok(()) => MigrationRun::Sent,
+            Err(why) => MigrationRun::Failed(why),
+        }
     }
 
     async fn send(&self, dir: &Directory, abort: impl Future<Output = ()>) -> Outcome {
@@ -228,7 +231,9 @@ async fn stall(sent: &AtomicU64, memory_mib: u64, accelerator: Accelerator) -> &
 fn qemu_process(vm: VmId) -> Option<String> {
     let pid = fs::read_to_string(format!("/run/libvirt/qemu/{}.pid", domain_name(vm))).ok()?;
     let file = format!("/proc/{}/cmdline", pid.trim().parse::<u32>().ok()?);
-    String::from_utf8_lossy(&fs::read(&file).ok()?).contains(&domain_name(vm)).then_some(file)
+    let command_line = fs::read(&file).ok()?;
+    let runs_vm = String::from_utf8_lossy(&command_line).contains(&domain_name(vm));
+    runs_vm.then_some(file)
 }
 
 /// Returns once the guest has arrived, which is tenths of a second before libvirt's call finishes its
@@ -238,7 +243,9 @@ fn qemu_process(vm: VmId) -> Option<String> {
 /// connection. So if the source process has exited, and that same connection then shows that the destination
 /// has finished, the source never ran again.
 async fn has_arrived(vm: VmId, process: Option<String>, destination: oneshot::Receiver<Weak<Connection>>) {
-    if let Some((process, destination)) = process.zip(destination.await.ok()) {
+    if let Ok(destination) = destination.await
+        && let Some(process) = process
+    {
         let has_ended = || match fs::read(&process) {
             Ok(bytes) => bytes.is_empty(),
             Err(error) => error.kind() == io::ErrorKind::NotFound,

@@ -329,8 +329,13 @@ impl Copies {
         let required = order.required.unwrap_or(Mark::EMPTY);
         let defect = files.check(required);
         let lacks_image = native::flatten::lacks_image(&self.paths.copy(volume, order.epoch), order);
-        let defect = defect?.or(lacks_image.then_some(Defect::Outdated));
-        if let Some(defect) = defect.filter(|_| defect != files.defect()) {
+        let mut defect = defect?;
+        if defect.is_none() && lacks_image {
+            defect = Some(Defect::Outdated);
+        }
+        if let Some(defect) = defect
+            && files.defect() != Some(defect)
+        {
             tracing::warn!(%volume, "the replica's file {defect}; it is not used until it has been resynced");
         }
 
@@ -500,7 +505,8 @@ pub fn export_of(epoch: Epoch) -> String {
 
 /// Whether a head may write to this node's replica.
 pub fn admits(paths: &Paths, volume: ResourceId, head: (NodeId, Epoch)) -> bool {
-    served(paths, volume) == Some(Serves { node: head.0, epoch: head.1 })
+    let (node, epoch) = head;
+    served(paths, volume) == Some(Serves { node, epoch })
 }
 
 #[cfg(test)]

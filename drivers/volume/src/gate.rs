@@ -307,7 +307,8 @@ impl Gate {
             before.abort();
         }
 
-        self.store.reset(volume, Serves { node: head.0, epoch: head.1 }).await
+        let (node, epoch) = head;
+        self.store.reset(volume, Serves { node, epoch }).await
     }
 }
 

@@ -68,6 +68,7 @@ pub(crate) async fn serve(
     head: (NodeId, Epoch),
 ) -> io::Result<()> {
     let daemon = fs::read(paths.running(volume).join("copy.pid"))?;
+    let (_, epoch) = head;
     let session = Session { paths, volume, head, daemon };
     let greeting =
         session.run(|files| Ok(Greeting { proof: files.proof()?, witnesses: files.witnesses()? })).await?;
@@ -75,7 +76,7 @@ pub(crate) async fn serve(
 
     loop {
         stream.flush().await?;
-        let mark = Mark { epoch: head.1, flush: stream.read_u64().await? };
+        let mark = Mark { epoch, flush: stream.read_u64().await? };
         if native::is_serving(paths, volume) {
             native::request(paths, volume, Request::Checkpoint).await?;
         }

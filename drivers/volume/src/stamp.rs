@@ -87,7 +87,7 @@ impl Stamp {
     /// Builds the stamp for a replica's data file, and syncs that file.
     fn of(disk: &Path, mark: Mark) -> io::Result<Self> {
         // Read the header before the sync, so that what was read is durable afterwards.
-        let header = native::is_native(disk).then(|| native::header_of(disk)).transpose()?;
+        let header = if native::is_native(disk) { Some(native::header_of(disk)?) } else { None };
         let disk = fs::File::open(disk)?;
         let file = disk.metadata()?;
 
@@ -166,15 +166,21 @@ impl ReplicaFiles {
         let stamp = read_stamp(&self.stamp_path())?;
         let Some(file) = found(fs::metadata(&disk))? else {
             let was_marked = stamp.is_some_and(|stamp| stamp.mark > Mark::EMPTY);
-            return Ok((required > Mark::EMPTY || was_marked || disk.is_symlink()).then_some(Defect::Missing));
+            let should_exist = required > Mark::EMPTY || was_marked || disk.is_symlink();
+            return Ok(should_exist.then_some(Defect::Missing));
         };
 
-        let header =
-            native::is_native(&disk).then(|| scp_replica_file::Header::verify(&fs::File::open(&disk)?));
-        let header = match header.transpose() {
-            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(Some(Defect::Truncated)),
-            Err(error) if scp_replica_file::is_damage(&error) => return Ok(Some(Defect::Corrupt)),
-            header => header?,
+        let header = if native::is_native(&disk) {
+            match fs::File::open(&disk).and_then(|file| scp_replica_file::Header::verify(&file)) {
+                Ok(header) => Some(header),
+                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
+                    return Ok(Some(Defect::Truncated));
+                }
+                Err(error) if scp_replica_file::is_damage(&error) => return Ok(Some(Defect::Corrupt)),
+                Err(error) => return Err(error),
+            }
+        } else {
+            None
         };
 
         let is_truncated = match (&stamp, header) {
@@ -205,7 +211,7 @@ impl ReplicaFiles {
             }
         }
 
-        Ok((!self.mark()?.covers(required)).then_some(Defect::Outdated))
+        if self.mark()?.covers(required) { Ok(None) } else { Ok(Some(Defect::Outdated)) }
     }
 
     /// Whether the data file was restored or replaced without its stamp, in which case the stamp says nothing
@@ -281,7 +287,7 @@ impl ReplicaFiles {
 
     pub(crate) fn defect(&self) -> Option<Defect> {
         let (epoch, defect): (Epoch, Option<Defect>) = read(&self.running.join("defect")).ok()??;
-        defect.filter(|_| epoch == self.epoch)
+        if epoch == self.epoch { defect } else { None }
     }
 
     /// Records an administrator's acceptance of the replica, from the replicated state. Repeating an
@@ -333,8 +339,8 @@ impl ReplicaFiles {
         let inode = fs::metadata(file_in(&self.dir))?.ino();
         let stamp =
             read_stamp(&self.stamp_path())?.filter(|stamp| !stamp.is_doubtful && stamp.inode == inode);
-        let both = stamp.zip(found(fs::metadata(snapshots))?);
-        Ok(both.is_some_and(|(stamp, file)| changed_at(&file) <= stamp.written_at + FILE_LAG_MAX))
+        let Some(file) = found(fs::metadata(snapshots))? else { return Ok(false) };
+        Ok(stamp.is_some_and(|stamp| changed_at(&file) <= stamp.written_at + FILE_LAG_MAX))
     }
 
     fn set_opened(&self, proof: Proof) -> io::Result<()> {
@@ -440,10 +446,10 @@ fn overwrite(path: &Path, stamp: &Stamp) -> io::Result<()> {
     target.write_all_at(&stamp.encode()?, 0)?;
     target.sync_data()?;
 
-    match path.parent().filter(|_| is_new) {
-        Some(dir) => sync_dir(dir),
-        None => Ok(()),
+    if is_new && let Some(dir) = path.parent() {
+        sync_dir(dir)?;
     }
+    Ok(())
 }
 
 /// Whether a qcow2 file without a stamp refers to clusters beyond its end.

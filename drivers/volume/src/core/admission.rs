@@ -118,14 +118,18 @@ impl Core {
                 {
                     *comparison = Comparison::Due;
                 }
-                ready.extend(evidence.offer.map(|_| *node));
+                if evidence.offer.is_some() {
+                    ready.push(*node);
+                }
             } else if selection.admitted.contains(node) {
                 evidence.needs_comparison = false;
                 ready.push(*node);
             } else if selection.superseded.contains(node) {
                 evidence.is_superseded = true;
                 evidence.needs_comparison = true;
-            } else if let Some(proof) = admitted.filter(|_| opening.is_some()) {
+            } else if let Some(proof) = admitted
+                && opening.is_some()
+            {
                 // The previous head closed gracefully, leaving its replicas equal. So when this absent
                 // replica returns, it must have the same mark (numbered flush) as the admitted one.
                 evidence.mark = proof.mark;

@@ -193,7 +193,10 @@ impl Core {
             };
 
             let range = command.changes().expect("only writes are sent in their order");
-            let mut sent = replica.sent.iter().filter_map(|sent| known(sent)?.1.range());
+            let mut sent = replica.sent.iter().filter_map(|sent| {
+                let (_, command) = known(sent)?;
+                command.range()
+            });
             if replica.sent.len() >= SENT_MAX || sent.any(|sent| sent.overlaps(range)) {
                 return;
             }

@@ -99,7 +99,7 @@ impl Core {
 
     pub(super) fn ask(&mut self, command: Command, origin: Origin) -> Ticket {
         let ticket = self.next_ticket();
-        let mark = (origin != Origin::Guest).then(|| self.marking.next());
+        let mark = if origin == Origin::Guest { None } else { Some(self.marking.next()) };
         self.marking.is_due &= origin != Origin::Own;
         self.requests.insert(ticket, Request::new(command, origin, mark));
 
@@ -235,8 +235,9 @@ impl Core {
     fn damaged_everywhere(&mut self, ticket: Ticket) {
         let are_in_sync = self.replicas.values().all(|replica| replica.role == Role::InSync);
         let request = self.requests.get_mut(&ticket).expect("the read was found before");
-        let Some(range) = request.command.range().filter(|_| request.zeroes_damage && are_in_sync) else {
-            return self.finish(ticket, Err(IO_ERROR));
+        let range = match request.command.range() {
+            Some(range) if request.zeroes_damage && are_in_sync => range,
+            Some(_) | None => return self.finish(ticket, Err(IO_ERROR)),
         };
         *request = Request::new(Command::Zero(range), request.origin, None);
 
@@ -270,7 +271,8 @@ impl Core {
         let Some(request) = self.requests.get_mut(&ticket) else { return };
         request.forget(node);
 
-        if let Some((mark, Replica { evidence, .. })) = request.mark.zip(self.replicas.get_mut(&node))
+        if let Some(mark) = request.mark
+            && let Some(Replica { evidence, .. }) = self.replicas.get_mut(&node)
             && evidence.admitted.is_some()
         {
             evidence.mark = evidence.mark.max(mark);
@@ -347,16 +349,19 @@ impl Core {
 
     /// Records that all writes acknowledged before the flush began are durable on all replicas.
     fn flushed(&mut self, began: u64) {
-        let covered = self.requests.iter_mut().filter(|(_, request)| {
-            request.command.changes().is_some() && request.is_answered && request.moment < began
-        });
-        let covered: Vec<Ticket> = covered
-            .filter_map(|(ticket, request)| {
+        let mut finished = Vec::new();
+        for (ticket, request) in &mut self.requests {
+            if request.command.changes().is_some() && request.is_answered && request.moment < began {
                 request.is_flushed = true;
-                request.open.is_empty().then_some(*ticket)
-            })
-            .collect();
-        covered.into_iter().for_each(|ticket| self.forget(ticket));
+                if request.open.is_empty() {
+                    finished.push(*ticket);
+                }
+            }
+        }
+
+        for ticket in finished {
+            self.forget(ticket);
+        }
     }
 
     /// Sends the result to the requester, and forgets the request.

@@ -147,9 +147,13 @@ impl Core {
     pub fn recall_witnesses(&mut self, node: NodeId, record: WitnessRecord) {
         let Some(replica) = self.replicas.get_mut(&node) else { return };
         let decode = |[witness, epoch, flush, condition]: [u64; 4]| {
+            if condition == 0 {
+                return None;
+            }
+
             let mark = Some(Mark { epoch: Epoch(epoch), flush });
             let required = Requirement { mark, has_surviving_guest: condition != MAY_RESTART };
-            (condition != 0).then_some((NodeId(witness), required))
+            Some((NodeId(witness), required))
         };
         replica.evidence.recorded_witnesses =
             record.as_chunks::<4>().0.iter().copied().filter_map(decode).collect();

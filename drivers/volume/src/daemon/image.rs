@@ -119,7 +119,8 @@ impl Image {
 
     pub(super) fn need(&self) -> Option<ImageNeed> {
         match self.damaged_blocks() {
-            0 => (!self.disk.has_checksums()).then_some(ImageNeed::Checksums),
+            0 if self.disk.has_checksums() => None,
+            0 => Some(ImageNeed::Checksums),
             _ => Some(ImageNeed::Repair),
         }
     }

@@ -115,9 +115,13 @@ impl Daemon {
             return Some(Offer { export: Export::Conversion, size, is_writable: false });
         }
 
-        let name = name.strip_suffix(COMPARED).filter(|_| !self.config.is_modified).unwrap_or(name);
+        let name = if self.config.is_modified { name } else { name.strip_suffix(COMPARED).unwrap_or(name) };
         let export = Export::Head(*self.cuts.borrow());
-        (name == export_of(self.head.get()?)).then_some(Offer { export, size, is_writable: true })
+        if name != export_of(self.head.get()?) {
+            return None;
+        }
+
+        Some(Offer { export, size, is_writable: true })
     }
 }
 
@@ -260,9 +264,11 @@ impl Connection {
 
         // Refuse access to unverified blocks (left in doubt by a crash) only if the client is a head, because
         // only a head can resolve them with the other replicas.
-        for needed in kind.needs(range.clone()).filter(|_| matches!(offer.export, Export::Head(_))) {
-            if store.has_unverified(needed).await? {
-                return Err(io::Error::other(Unverified));
+        if matches!(offer.export, Export::Head(_)) {
+            for needed in kind.needs(range.clone()) {
+                if store.has_unverified(needed).await? {
+                    return Err(io::Error::other(Unverified));
+                }
             }
         }
 

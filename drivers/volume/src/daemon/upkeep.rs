@@ -129,7 +129,11 @@ pub(super) async fn scrub(daemon: Rc<Daemon>) {
 /// Returns the node's scrub lock, if a scrub is due and no other replica holds the lock.
 fn weekly_turn(daemon: &Daemon, scrub: Scrub) -> Option<fs::File> {
     let is_due = scrub.offset > 0 || now_s().abs_diff(scrub.ended_at) >= SCRUB_INTERVAL_S;
-    let lock = is_due.then(|| scp_host::file::create_private(&daemon.config.scrub_lock))?.ok()?;
+    if !is_due {
+        return None;
+    }
+
+    let lock = scp_host::file::create_private(&daemon.config.scrub_lock).ok()?;
     flock(&lock, FlockOperation::NonBlockingLockExclusive).ok().map(|()| lock)
 }
 
@@ -160,7 +164,9 @@ async fn pass(daemon: &Daemon, began: Scrub, share: Option<f64>) -> io::Result<(
         offset = next;
         background::spend(bytes).await;
 
-        if let Some((share, rate)) = share.zip(background::bytes_per_s()) {
+        if let Some(rate) = background::bytes_per_s()
+            && let Some(share) = share
+        {
             tokio::time::sleep_until(started + Duration::from_secs_f64(bytes as f64 / (share * rate as f64)))
                 .await;
         }

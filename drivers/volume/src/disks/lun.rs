@@ -150,7 +150,9 @@ pub(super) async fn connect(lun: Lun) -> Result<PathBuf, String> {
     for _ in 0..DEVICE_POLLS_MAX {
         let unit = unit_of(&lun);
         let device = unit.as_deref().and_then(block_device).filter(|device| device.exists());
-        if let Some((unit, device)) = unit.zip(device) {
+        if let Some(unit) = unit
+            && let Some(device) = device
+        {
             return write_attribute(unit.join("rescan"), "1".into()).await.map(|()| device);
         }
         tokio::time::sleep(POLL_INTERVAL).await;

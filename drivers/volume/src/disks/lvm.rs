@@ -23,7 +23,8 @@ pub(super) async fn ensure(group: &str, size_mib: u64) -> Result<String, String>
 
     let volume = format!("{group}/{NAME}");
     let size = format!("{size_mib}m");
-    let arguments: (&str, &[&str]) = match step(&listed, size_mib).map_err(|why| format!("{volume} {why}"))? {
+    let step = step(&listed, size_mib).map_err(|why| format!("{volume} {why}"))?;
+    let (program, arguments): (&str, &[&str]) = match step {
         // Free extents can still carry the signatures of deleted logical volumes, which must be wiped.
         Step::Create => (
             "lvcreate",
@@ -32,14 +33,16 @@ pub(super) async fn ensure(group: &str, size_mib: u64) -> Result<String, String>
         Step::Grow => ("lvextend", &["--size", &size, &volume]),
         Step::Keep => ("lvchange", &["--activate", "y", &volume]),
     };
-    run(arguments.0, arguments.1).await.map(|_| format!("/dev/{volume}"))
+    run(program, arguments).await.map(|_| format!("/dev/{volume}"))
 }
 
 fn step(listed: &str, size_mib: u64) -> Result<Step, String> {
     let mut rows = listed.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
     let Some(row) = rows.find(|row| row.first() == Some(&NAME)) else { return Ok(Step::Create) };
     let number = |column: usize| row.get(column).and_then(|text| text.parse::<u64>().ok());
-    let (size, extent) = number(1).zip(number(2)).ok_or("has a size that lvs does not print")?;
+    let unreadable = "has a size that lvs does not print";
+    let size = number(1).ok_or(unreadable)?;
+    let extent = number(2).ok_or(unreadable)?;
 
     if !row.get(3).is_some_and(|tags| tags.split(',').any(|tag| tag == TAG)) {
         return Err("exists, and the platform did not create it. Rename it, or add it by its path".into());

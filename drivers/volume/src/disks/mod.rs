@@ -240,11 +240,14 @@ impl Disks {
         scp_host::file::make_durable_dir(&copies)?;
 
         let own = self.dir.join(disk.to_string());
-        let room = rustix::fs::statvfs(&copies)?;
-        let size_mib = (room.f_blocks.saturating_mul(room.f_frsize) >> 20) * (100 - KEPT_PERCENT) / 100;
+        let stats = rustix::fs::statvfs(&copies)?;
+        let size_mib = (stats.f_blocks.saturating_mul(stats.f_frsize) >> 20) * (100 - KEPT_PERCENT) / 100;
 
         let login = self.note(disk).login;
-        let name = login.as_ref().map_or_else(|| device::lasting_name(device), |login| login.lun.to_string());
+        let name = match &login {
+            Some(login) => login.lun.to_string(),
+            None => device::lasting_name(device),
+        };
         let note = Note { name, size_mib, login };
         if note != self.note(disk) {
             replace(&own.join("disk.json"), &serde_json::to_vec(&note)?)?;

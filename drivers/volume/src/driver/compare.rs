@@ -99,11 +99,12 @@ impl Volumes {
     }
 
     async fn connect_to_replica(&self, volume: ResourceId, peer: Peer) -> io::Result<Box<dyn Stream>> {
-        if peer.0 == self.config.me {
+        let (node, ip) = peer;
+        if node == self.config.me {
             return Ok(Box::new(protocol::connect(self.paths(), volume).await?));
         }
-        let address = SocketAddr::new(peer.1, self.config.gate.port());
-        let mut stream = gate::reach(&self.config.identity, peer.0, address).await?;
+        let address = SocketAddr::new(ip, self.config.gate.port());
+        let mut stream = gate::reach(&self.config.identity, node, address).await?;
         Call::Read(volume).send(&mut stream).await?;
         Ok(Box::new(stream))
     }

@@ -44,9 +44,9 @@ impl Volumes {
             (process, is_running && matches!(timeout(PROBE_INTERVAL, self.ping(process)).await, Ok(Ok(()))))
         });
 
-        for (it, has_answered) in join_all(probes).await {
-            if Supervised::at(self.pid_file(it)).kill_if_hung(watchdog, has_answered) {
-                tracing::warn!(process = ?it, "a volume process does not answer; it is killed and replaced");
+        for (process, has_answered) in join_all(probes).await {
+            if Supervised::at(self.pid_file(process)).kill_if_hung(watchdog, has_answered) {
+                tracing::warn!(?process, "a volume process does not answer; it is killed and replaced");
             }
         }
     }

@@ -41,18 +41,21 @@ impl LastHead {
 }
 
 /// Guard that exists from before a head is recorded until its process has started.
-pub(super) struct Starting<'a>(&'a Volumes, ResourceId);
+pub(super) struct Starting<'a> {
+    volumes: &'a Volumes,
+    volume: ResourceId,
+}
 
 impl Drop for Starting<'_> {
     fn drop(&mut self) {
-        lock(&self.0.starting).remove(&self.1);
+        lock(&self.volumes.starting).remove(&self.volume);
     }
 }
 
 impl Volumes {
     pub(super) fn begin_start(&self, volume: ResourceId) -> Starting<'_> {
         lock(&self.starting).insert(volume);
-        Starting(self, volume)
+        Starting { volumes: self, volume }
     }
 
     pub(super) fn is_starting(&self, volume: ResourceId) -> bool {

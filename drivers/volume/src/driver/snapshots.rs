@@ -76,11 +76,12 @@ impl Volumes {
     }
 
     async fn take_in(&self, tag: SnapshotTag, volume: ResourceId, peer: Peer) -> io::Result<()> {
-        if peer.0 == self.config.me {
+        let (node, ip) = peer;
+        if node == self.config.me {
             return protocol::take(self.paths(), volume, tag).await;
         }
-        let address = SocketAddr::new(peer.1, self.config.gate.port());
-        let mut stream = gate::reach(&self.config.identity, peer.0, address).await?;
+        let address = SocketAddr::new(ip, self.config.gate.port());
+        let mut stream = gate::reach(&self.config.identity, node, address).await?;
         Call::Take(volume, tag).send(&mut stream).await
     }
 
@@ -96,7 +97,7 @@ impl Volumes {
         protocol::ensure_supported(self.paths(), volume)?;
         let mut snapshots = wanted.to_vec();
         for snapshot in &mut snapshots {
-            snapshot.sources.retain(|source| source.0 != self.config.me);
+            snapshot.sources.retain(|(node, _)| *node != self.config.me);
         }
 
         let identity = self.config.identity.clone();
@@ -127,7 +128,8 @@ impl Volumes {
 
     /// Opens a snapshot for reading. Fails with [`io::ErrorKind::NotFound`] if the replica lacks it.
     pub async fn read_snapshot(&self, lineage: Lineage, id: u128, from: Peer) -> io::Result<FrozenVolume> {
-        if from.0 == self.config.me {
+        let (node, _) = from;
+        if node == self.config.me {
             let stream =
                 patience::timeout(REPLY_TIMEOUT, protocol::connect(self.paths(), lineage.volume)).await??;
             return FrozenVolume::open_snapshot(stream, lineage, id).await;

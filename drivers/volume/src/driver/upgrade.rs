@@ -47,11 +47,10 @@ impl Volumes {
     /// have been replaced. Call it only on a node that can reach the city and has the volume's key, because the agent
     /// may have to start the replica.
     pub async fn replace_replica(&self, volume: ResourceId, earlier: &[Peer]) -> io::Result<()> {
-        for peer in earlier {
-            let asked = Box::pin(self.ensure_replaced_on(*peer, volume));
+        for &(node, ip) in earlier {
+            let asked = Box::pin(self.ensure_replaced_on((node, ip), volume));
             let answer = patience::timeout(ANSWERED_WITHIN, asked).await?;
-            answer
-                .map_err(|error| io::Error::other(format!("the replica on {} is first: {error}", peer.0)))?;
+            answer.map_err(|error| io::Error::other(format!("the replica on {node} is first: {error}")))?;
         }
 
         let paths = self.paths().clone();

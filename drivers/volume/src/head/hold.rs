@@ -62,8 +62,8 @@ impl Head {
     /// Once the head is ready, starts the requests that it queued while it waited on a live migration's
     /// destination. Returns whether the head has closed.
     pub(super) fn release_early(&mut self) -> bool {
-        let early = self.early.take_if(|_| self.core.sync().is_ready);
-        early.into_iter().flatten().any(|request| self.take(request))
+        let Some(early) = self.early.take_if(|_| self.core.sync().is_ready) else { return false };
+        early.into_iter().any(|request| self.take(request))
     }
 
     /// Ends a hold. Returns whether the head has closed.

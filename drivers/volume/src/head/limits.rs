@@ -28,7 +28,11 @@ impl Throttle {
     fn admit(&mut self, now: Instant, bytes: u32) -> Instant {
         let costs = [(1.0, self.limits.iops), (f64::from(bytes) / f64::from(1 << 20), self.limits.mib_per_s)];
         let mut start = now;
-        for (paid_at, (cost, limit)) in self.paid_at.iter_mut().zip(costs).filter(|(_, cost)| cost.1 > 0) {
+        for (paid_at, (cost, limit)) in self.paid_at.iter_mut().zip(costs) {
+            if limit == 0 {
+                continue;
+            }
+
             let before = paid_at.unwrap_or(now).max(now);
             start = start.max(now + (before - now).saturating_sub(BURST));
             *paid_at = Some(before + Duration::from_secs_f64(cost / f64::from(limit)));

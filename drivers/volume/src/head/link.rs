@@ -131,7 +131,7 @@ pub(super) struct Link {
 impl Link {
     /// Maintains the link until the event receiver is gone.
     pub(super) async fn keep(self, events: mpsc::UnboundedSender<Event>) {
-        let mut told = String::new();
+        let mut last_logged = String::new();
         let mut switched = None;
         loop {
             let (sender, sent) = mpsc::unbounded_channel();
@@ -161,7 +161,10 @@ impl Link {
                         return;
                     }
 
-                    ended.map_or_else(|error| error.to_string(), |()| "it is not needed any more".into())
+                    match ended {
+                        Ok(()) => "it is not needed any more".into(),
+                        Err(error) => error.to_string(),
+                    }
                 }
                 Err(error) => error.to_string(),
             };
@@ -170,9 +173,9 @@ impl Link {
                 return;
             }
 
-            if why != told {
+            if why != last_logged {
                 tracing::warn!(node = %self.node, %why, "not connected to a copy");
-                told = why;
+                last_logged = why;
             }
 
             let pause = if in_flight.lock().is_full { FULL_PAUSE } else { PAUSE };

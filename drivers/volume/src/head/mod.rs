@@ -472,8 +472,9 @@ impl Head {
     }
 
     fn compare(&self, node: NodeId, with: NodeId) {
-        let of = |node: NodeId| self.links.get(&node).map(|(link, _)| link.clone());
-        let Some((one, other)) = of(node).zip(of(with)) else { return };
+        let link_to = |node: NodeId| self.links.get(&node).map(|(link, _)| link.clone());
+        let Some(one) = link_to(node) else { return };
+        let Some(other) = link_to(with) else { return };
 
         let events = self.events.clone();
         let settlement = self.settlement(with);

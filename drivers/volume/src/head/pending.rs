@@ -99,8 +99,9 @@ impl InFlight {
                 return Err(io::Error::other(format!("it owes an answer for {} s", age.as_secs())));
             }
 
-            if let Some(ping) =
-                ping.as_mut().filter(|_| age >= PING_AFTER && !scp_mutant::on("silent-server-awaited"))
+            if let Some(ping) = ping.as_mut()
+                && age >= PING_AFTER
+                && !scp_mutant::on("silent-server-awaited")
             {
                 if slowest_at.elapsed() > SLOW_PING_LASTS {
                     slowest = Duration::ZERO;

@@ -267,8 +267,8 @@ impl Head {
                 continue;
             }
 
-            let link = self.links.get(&node).map(|(link, _)| link.clone());
-            let Some((link, settlement)) = link.zip(self.settlement(node)) else { continue };
+            let Some(link) = self.links.get(&node).map(|(link, _)| link.clone()) else { continue };
+            let Some(settlement) = self.settlement(node) else { continue };
             if is_due {
                 self.unswept.remove(&node);
                 self.spawn_step(settlement.replica.clone(), async move {
@@ -293,7 +293,8 @@ impl Head {
     }
 
     fn record_witnesses(&mut self, node: NodeId) {
-        let Some((settlement, witnesses)) = self.settlement(node).zip(self.core.witness_record(node)) else {
+        let (Some(settlement), Some(witnesses)) = (self.settlement(node), self.core.witness_record(node))
+        else {
             self.recorded.remove(&node);
             return;
         };

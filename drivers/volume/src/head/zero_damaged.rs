@@ -15,9 +15,10 @@ pub(super) type Outcome = Result<Vec<u64>, String>;
 impl Head {
     pub(super) fn zero_damaged(&self, done: oneshot::Sender<Outcome>) {
         // Any replica's list will do, because it includes the blocks that are damaged on all replicas.
-        let link = self.links.values().next().filter(|_| self.core.sync().is_ready);
-        let Some((link, _)) = link else { return drop(done.send(Err("the volume is not open yet".into()))) };
-        let link = link.clone();
+        let link = match self.links.values().next() {
+            Some((link, _)) if self.core.sync().is_ready => link.clone(),
+            Some(_) | None => return drop(done.send(Err("the volume is not open yet".into()))),
+        };
         let events = self.events.clone();
         tokio::spawn(async move {
             let zeroed = run(&link, &events).await;
@@ -32,7 +33,11 @@ async fn run(link: &Link, events: &mpsc::UnboundedSender<Event>) -> io::Result<V
         let (answers, mut answer) = Answers::channel();
         drop(events.send(Event::ReadOrZero { offset, answers }));
         match answer.recv().await {
-            Some((reply, read)) if reply.error == 0 => zeroed.extend(read.is_empty().then_some(offset)),
+            Some((reply, read)) if reply.error == 0 => {
+                if read.is_empty() {
+                    zeroed.push(offset);
+                }
+            }
             // Return the blocks zeroed so far; the next request will report the failure.
             _ if !zeroed.is_empty() => break,
             Some(_) => {

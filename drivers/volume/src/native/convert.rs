@@ -57,8 +57,16 @@ const RETRY_BACKOFF: Backoff = Backoff::from_millis(1_000, 3_600_000);
 /// Progress is rounded down to this, because each change costs an entry in the Raft log.
 const STEP_PERCENT: u64 = 5;
 
+/// The replica that a conversion produces.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Target {
+    epoch: Epoch,
+    format: ReplicaFormat,
+    flattens: bool,
+}
+
 struct Entry {
-    target: (Epoch, ReplicaFormat, bool),
+    target: Target,
     is_over: Arc<AtomicBool>,
     percent: Arc<AtomicU8>,
 }
@@ -92,7 +100,8 @@ impl Conversions {
 
     pub(super) fn start(&self, copies: &Copies, order: &EnsureReplica) {
         let volume = order.volume;
-        let target = (order.epoch, order.storage.format, order.storage.flattens);
+        let target =
+            Target { epoch: order.epoch, format: order.storage.format, flattens: order.storage.flattens };
         if self.entries().get(&volume).is_some_and(|entry| entry.target == target) {
             return;
         }
@@ -123,7 +132,7 @@ impl Conversions {
                 });
 
                 match result.await.unwrap_or_else(|error| Err(io::Error::other(error))) {
-                    Ok(()) => tracing::info!(%volume, format = ?target.1, "a replica was converted"),
+                    Ok(()) => tracing::info!(%volume, format = ?target.format, "a replica was converted"),
                     Err(_) if conversion.ensure_wanted().is_err() => {}
                     Err(error) => {
                         tracing::warn!(%volume, %error, "a replica cannot be converted; this is tried again");
@@ -159,7 +168,7 @@ impl Conversion {
     /// the converted file would end that snapshot.
     async fn lock_unless_frozen(&self) -> io::Result<Option<Turn>> {
         let turn = self.lock().await?;
-        Ok((!frozen::is_frozen(&self.copies.paths, self.order.volume)).then_some(turn))
+        if frozen::is_frozen(&self.copies.paths, self.order.volume) { Ok(None) } else { Ok(Some(turn)) }
     }
 
     fn dir(&self) -> PathBuf {
@@ -207,7 +216,9 @@ impl Conversion {
             source.first_round = map::Selection::Data;
         }
 
-        let store = self.copies.create_store(&target, &place, source.connect().await?.1).await?;
+        let (stream, size) = source.connect().await?;
+        let store = self.copies.create_store(&target, &place, size).await?;
+        drop(stream);
         drop(turn);
         let replica = Replica::open(store, Box::new(Directory { place, engine: Engine::threads() })).await?;
         self.copy(&source, &replica).await?;
@@ -240,8 +251,8 @@ impl Conversion {
     /// Returns the snapshots that the old file has and the converted file lacks. No new snapshot can be taken
     /// while the caller holds the replica's lock.
     fn missing_snapshots(&self, replica: &Replica) -> Vec<SnapshotTag> {
-        let tags = Status::read(&self.copies.paths, self.order.volume).map(|status| status.tags);
-        tags.into_iter().flatten().filter(|tag| replica.find_snapshot(tag.id).is_none()).collect()
+        let Some(status) = Status::read(&self.copies.paths, self.order.volume) else { return Vec::new() };
+        status.tags.into_iter().filter(|tag| replica.find_snapshot(tag.id).is_none()).collect()
     }
 
     async fn copy_snapshots(&self, replica: &Replica) -> io::Result<()> {

@@ -109,10 +109,12 @@ pub(super) fn repair_unpacked(paths: &Paths, image: &Path, digest: Digest, raw: 
 pub fn scrub_unpacked(paths: &Paths, bases: &Path) -> io::Result<()> {
     let mut outcome = Ok(());
     for entry in found(fs::read_dir(shared_dir(paths)))?.into_iter().flatten().flatten() {
-        let digest =
-            entry.file_name().to_str().and_then(|text| text.split_once('-')?.0.parse::<Digest>().ok());
-        let image = digest.map(|digest| bases.join(format!("{digest}.img"))).filter(|path| path.exists());
-        if let Some((image, digest)) = image.zip(digest) {
+        let name = entry.file_name();
+        let Some((digest, _)) = name.to_str().and_then(|name| name.split_once('-')) else { continue };
+        let Ok(digest) = digest.parse::<Digest>() else { continue };
+
+        let image = bases.join(format!("{digest}.img"));
+        if image.exists() {
             outcome = outcome.and(repair_unpacked(paths, &image, digest, &entry.path()));
         }
     }

@@ -77,7 +77,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Checksums<S> {
             tokio::try_join!(self.request(kind, from, count), other.request(kind, from, count))?;
         Ok((0..)
             .zip(own.into_iter().zip(others))
-            .filter(|(_, pair)| pair.0 != pair.1)
+            .filter(|(_, (own, other))| own != other)
             .map(|(at, _)| at)
             .collect())
     }

@@ -158,9 +158,10 @@ impl Assembly {
     }
 
     pub(super) fn add(&mut self, chunk: &Chunk) -> io::Result<()> {
-        let (DATA | HOLE, Some((offset, data))) = (chunk.kind, chunk.data.split_first_chunk()) else {
+        if !matches!(chunk.kind, DATA | HOLE) {
             return Ok(());
-        };
+        }
+        let Some((offset, data)) = chunk.data.split_first_chunk() else { return Ok(()) };
 
         let at = usize::try_from(u64::from_be_bytes(*offset).wrapping_sub(self.from)).unwrap_or(usize::MAX);
         let length = match (chunk.kind, data.first_chunk()) {

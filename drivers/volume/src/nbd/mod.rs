@@ -98,7 +98,10 @@ impl Kind {
         let changes = matches!(self, Self::Write | Self::Zero | Self::Trim);
         let edges = [range.start, range.end].into_iter();
         let edges = edges.filter(move |edge| changes && !edge.is_multiple_of(BLOCK_BYTES));
-        (self == Self::Read).then_some(range).into_iter().chain(edges.map(|edge| edge - 1..edge))
+        let partial_blocks = edges.map(|edge| edge - 1..edge);
+
+        let read = if self == Self::Read { Some(range) } else { None };
+        read.into_iter().chain(partial_blocks)
     }
 
     /// Whether the request only queries a replica's metadata. Such a request can take long, and fencing need not wait for it.

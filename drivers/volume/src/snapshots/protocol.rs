@@ -114,11 +114,12 @@ pub(crate) fn ensure_supported(paths: &Paths, volume: ResourceId) -> io::Result<
 pub(crate) async fn read(
     identity: &Path,
     gate_port: u16,
-    from: Peer,
+    peer: Peer,
     lineage: Lineage,
     id: u128,
 ) -> io::Result<FrozenVolume> {
-    let reached = gate::reach(identity, from.0, SocketAddr::new(from.1, gate_port));
+    let (node, ip) = peer;
+    let reached = gate::reach(identity, node, SocketAddr::new(ip, gate_port));
     let mut stream = patience::timeout(REPLY_TIMEOUT, reached).await??;
     Call::Read(lineage.volume).send(&mut stream).await?;
     FrozenVolume::open_snapshot(stream, lineage, id).await

@@ -214,7 +214,7 @@ pub(crate) async fn revert(
 /// Fails unless the source is in sync, because only then do its digests describe the volume.
 async fn ensure_current(paths: &Paths, revert: Revert) -> io::Result<()> {
     let head = orders::ask(&paths.head_socket(revert.volume)).await?;
-    let node = revert.from.0;
+    let (node, _) = revert.from;
     let is_lost = head.sync.lost.contains(&node) || head.sync.refused.contains(&node);
     if head.epoch == revert.head && head.sync.revision == revert.revision && !is_lost {
         return Ok(());

@@ -102,15 +102,17 @@ impl ReplicaFiles {
         if !is_complete {
             return Ok(());
         }
-        let Some((remains, generation)) = Remains::of(&file).zip(stamp.generation) else { return Ok(()) };
+        let Some(remains) = Remains::of(&file) else { return Ok(()) };
+        let Some(generation) = stamp.generation else { return Ok(()) };
 
         let key = match stamp.key {
             Some(key) => Some(key),
-            None => cipher()?.map_or(Some(0), |cipher| {
-                remains
+            None => match cipher()? {
+                Some(cipher) => remains
                     .is_encrypted_with(&cipher)
-                    .map(|is_encrypted| if is_encrypted { cipher.fingerprint() } else { 0 })
-            }),
+                    .map(|is_encrypted| if is_encrypted { cipher.fingerprint() } else { 0 }),
+                None => Some(0),
+            },
         };
         let Some(key) = key else { return Ok(()) };
 

@@ -50,7 +50,10 @@ pub fn notice(status: &v1::Status, batch: &Batch, link: &str) -> Notice {
 /// Returns the node's name, or its ID if the city has no name for it.
 fn name_of_sender(status: &v1::Status) -> String {
     let by = &status.answered_by;
-    status.nodes.iter().find(|node| node.id == *by).map_or_else(|| by.clone(), |node| node.name.clone())
+    match status.nodes.iter().find(|node| node.id == *by) {
+        Some(node) => node.name.clone(),
+        None => by.clone(),
+    }
 }
 
 /// Extracts the command with which a remedy ends.

@@ -54,7 +54,10 @@ pub(super) async fn call_as(
         return deliver(post(direct.resolve_to_addrs(&host, &checked), url)?, notice).await;
     };
     let tunnel = Loopback::tunnel(proxy, &first.to_string(), port).map_err(|error| error.to_string())?;
-    let authority = url.port().map_or_else(|| host.clone(), |port| format!("{host}:{port}"));
+    let authority = match url.port() {
+        Some(port) => format!("{host}:{port}"),
+        None => host.clone(),
+    };
     url.set_port(Some(tunnel.port)).map_err(|()| "it has no host".to_owned())?;
     let request = post(direct.resolve(&host, (Ipv4Addr::LOCALHOST, tunnel.port).into()), url)?;
     deliver(request.header(HOST, authority), notice).await

@@ -168,8 +168,13 @@ fn mail(from: Option<&str>, to: &str, notice: &Notice) -> Result<Message, String
 
     // The ID is the same on every server, so a mail client shows a warning once even if two servers sent it.
     let identity = data_encoding::HEXLOWER.encode(&Sha256::digest(identity)[..16]);
+    let sender = match from {
+        Some(from) => from.to_owned(),
+        None => format!("scpd@{domain}"),
+    };
+
     let message = Message::builder()
-        .from(address(from.map_or_else(|| format!("scpd@{domain}"), str::to_owned))?)
+        .from(address(sender)?)
         .to(address(to.to_owned())?)
         .subject(subject(notice))
         .message_id(Some(format!("<{identity}@{domain}>")))

@@ -97,6 +97,11 @@ impl Archive {
 
 /// Parses the name of an [`AuditFile`] into the size, the original file name and the first index.
 fn parse(name: &str) -> Option<(usize, &str, u64)> {
-    let (size_bytes, own_name) = name.split_once('-').filter(|_| !name.contains('/'))?.1.split_once('-')?;
+    if name.contains('/') {
+        return None;
+    }
+
+    let (_, rest) = name.split_once('-')?;
+    let (size_bytes, own_name) = rest.split_once('-')?;
     Some((size_bytes.parse().ok()?, own_name, file::first_index(Path::new(own_name))?))
 }

@@ -120,11 +120,10 @@ impl Walk<'_> {
     /// Checks a log whose oldest entries are missing. That is legitimate only if they have expired.
     fn judge_cut(&mut self, now: Timestamp) {
         let is_old = self.oldest.is_some_and(|time| now.since_ms(time) + CLOCK_SLACK_MS > RETENTION_MS);
-        let Some(Cut { first, file, follows }) =
-            self.cut.take().filter(|_| !is_old && self.bytes < FULL_BYTES)
-        else {
+        let Some(Cut { first, file, follows }) = self.cut.take() else { return };
+        if is_old || self.bytes >= FULL_BYTES {
             return;
-        };
+        }
 
         if follows {
             let why = format!("the entries before {first} were removed before they expired");

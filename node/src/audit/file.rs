@@ -156,7 +156,7 @@ pub fn read(path: &Path) -> io::Result<Contents> {
     let mut contents = Contents {
         beginning: None,
         pieces: Vec::new(),
-        torn_at: bytes.is_empty().then_some(0),
+        torn_at: if bytes.is_empty() { Some(0) } else { None },
         bytes: bytes.len() as u64,
     };
 
@@ -167,7 +167,7 @@ pub fn read(path: &Path) -> io::Result<Contents> {
             Ok((VERSION, payload, after)) => (Ok(payload), Some(after)),
             Ok((_, _, after)) => (Err("it is of another version".to_owned()), Some(after)),
             Err(error) => {
-                let after = next(rest);
+                let after = next_frame(rest);
                 if after.is_none() && is_torn(&error, rest) {
                     contents.torn_at = Some((bytes.len() - rest.len()) as u64);
                     break;
@@ -200,13 +200,15 @@ fn is_torn(error: &CodecError, rest: &[u8]) -> bool {
 }
 
 /// Finds the next valid frame after a damaged one, whose length field cannot be trusted.
-fn next(rest: &[u8]) -> Option<&[u8]> {
+fn next_frame(rest: &[u8]) -> Option<&[u8]> {
     let is_frame = |from: &[u8]| {
-        let header = codec::Header::parse(from, FRAME_BYTES_MAX).ok()?;
-        let payload = from.get(codec::HEADER_BYTES..codec::HEADER_BYTES + header.length)?;
-        (header.version == VERSION && header.length > 0 && header.verify(payload).is_ok()).then_some(())
+        let Ok(header) = codec::Header::parse(from, FRAME_BYTES_MAX) else { return false };
+        let Some(payload) = from.get(codec::HEADER_BYTES..codec::HEADER_BYTES + header.length) else {
+            return false;
+        };
+        header.version == VERSION && header.length > 0 && header.verify(payload).is_ok()
     };
-    (1..rest.len()).map(|at| &rest[at..]).find(|from| is_frame(from).is_some())
+    (1..rest.len()).map(|at| &rest[at..]).find(|from| is_frame(from))
 }
 
 /// Reads the index of a damaged entry, which is its first field.

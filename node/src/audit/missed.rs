@@ -103,8 +103,8 @@ fn end(path: &Path) -> io::Result<(u64, Digest)> {
     });
 
     let first = file::first_index(path).unwrap_or_default();
-    let begins = contents.beginning.map_or_else(Digest::default, |beginning| beginning.head);
-    Ok(last.unwrap_or((first.saturating_sub(1), begins)))
+    let first_head = contents.beginning.map(|beginning| beginning.head).unwrap_or_default();
+    Ok(last.unwrap_or((first.saturating_sub(1), first_head)))
 }
 
 /// Reads the local entries that another node is missing in `gap`.
@@ -144,7 +144,11 @@ fn page_of(path: &Path, gap: &Gap) -> io::Result<Option<Page>> {
     let mut bytes = 0;
     let mut page: Option<Page> = None;
     for (before, record) in records.into_iter().rev() {
-        let Some(head) = before.filter(|_| record.index > gap.after && bytes < PAGE_BYTES) else { break };
+        let Some(head) = before else { break };
+        if record.index <= gap.after || bytes >= PAGE_BYTES {
+            break;
+        }
+
         bytes += record.proposal.len() + record.note.len();
         let page = page.get_or_insert_with(|| Page { head, records: Vec::new() });
         page.head = head;

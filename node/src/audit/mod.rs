@@ -119,7 +119,10 @@ impl Archive {
         }
 
         let Audited { note, redacted, starts_file, before, head } = audited;
-        let proposal = redacted.map_or_else(|| Bytes::copy_from_slice(proposal), Bytes::from);
+        let proposal = match redacted {
+            Some(redacted) => Bytes::from(redacted),
+            None => Bytes::copy_from_slice(proposal),
+        };
         let note = note.into();
         let record = Record { index, proposal, note, covers_notes: before.covers_notes, head };
         let entry = Encoded { index, before: before.head, head, frame: file::encode(&record), starts_file };

@@ -32,8 +32,11 @@ impl Archive {
 
         let days = now.since_ms(oldest) * 100 / percent / DAY_MS;
         let promised = RETENTION_MS / DAY_MS;
-        Ok((days < promised)
-            .then(|| format!("it is {percent}% full, and has space for {days} days instead of {promised}")))
+        if days >= promised {
+            return Ok(None);
+        }
+
+        Ok(Some(format!("it is {percent}% full, and has space for {days} days instead of {promised}")))
     }
 }
 

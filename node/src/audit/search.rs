@@ -110,7 +110,10 @@ impl<'a> Newest<'a> {
     /// Builds the search result. Entries before a gap cannot be verified against the state, so any gap after
     /// the first result makes it incomplete.
     pub fn found(self, check: AuditCheck) -> AuditFound {
-        let start = self.entries.back().filter(|_| self.more).map_or(self.too_old, |entry| entry.index);
+        let start = match self.entries.back() {
+            Some(entry) if self.more => entry.index,
+            Some(_) | None => self.too_old,
+        };
         let has_gap = check.missing.iter().any(|(_, before)| *before > start);
         let is_incomplete = has_gap || self.unreadable > start || !check.changed.is_empty();
         AuditFound { entries: self.entries.into(), more: self.more, is_incomplete, check: Some(check) }

@@ -42,9 +42,9 @@ impl Gaps {
     /// Replaces the tracked gaps with `missing`. Entries up to index `complete_after` do not count as
     /// missing, because they may never have been written.
     pub fn update(&mut self, missing: &[(u64, u64)], complete_after: Option<u64>) {
-        let gaps = missing.iter().filter_map(|gap| Some((gap.0.max(complete_after?), gap.1)));
+        let gaps = missing.iter().filter_map(|&(after, before)| Some((after.max(complete_after?), before)));
         let seen = |gap| (gap, self.0.get(&gap).copied().unwrap_or(Some(Instant::now())));
-        self.0 = gaps.filter(|gap| gap.0 + 1 < gap.1).map(seen).collect();
+        self.0 = gaps.filter(|&(after, before)| after + 1 < before).map(seen).collect();
     }
 
     /// Describes the first gap that has lasted too long.

@@ -77,8 +77,12 @@ impl About {
         let BackupDescription { city, item, .. } = &self.backup;
         let mut tags =
             vec![format!("city:{city}"), format!("kind:{}", item.kind.word()), format!("name:{}", item.name)];
-        tags.extend(self.backup.project.is_some().then(|| format!("id:{}", item.subject.id())));
-        tags.extend(self.backup.chain.as_ref().map(|chain| format!("chain:{}", chain.started_at.0)));
+        if self.backup.project.is_some() {
+            tags.push(format!("id:{}", item.subject.id()));
+        }
+        if let Some(chain) = &self.backup.chain {
+            tags.push(format!("chain:{}", chain.started_at.0));
+        }
         tags
     }
 }

@@ -84,7 +84,7 @@ impl Saver<'_> {
         loop {
             let bytes = images.values().map(|image| image.content.size_bytes).sum::<u64>()
                 + contents.audit.iter().map(|file| file.size_bytes).sum::<u64>()
-                + contents.files.iter().map(|it| it.1.len() as u64).sum::<u64>();
+                + contents.files.iter().map(|(_, bytes)| bytes.len() as u64).sum::<u64>();
             about.backup.size_bytes = bytes;
             about.backup.data_bytes = bytes;
             about.backup.images = images.values().map(|image| image.content.digest).collect();
@@ -140,7 +140,8 @@ fn open_image(backups: Backups, image: Arc<Image>) -> BoxFuture<'static, io::Res
 fn city_contents(backups: &Backups, state: &State, key: &RepositoryKey) -> Result<Contents> {
     let me = backups.proposer.me();
     let now = backups.now();
-    let left_out: Vec<ProjectId> = state.left_out_of_target(&key.target, now).iter().map(|it| it.0).collect();
+    let left_out: Vec<ProjectId> =
+        state.left_out_of_target(&key.target, now).iter().map(|(project, _)| *project).collect();
     let saved = if left_out.is_empty() { state.clone() } else { state.without_projects(&left_out, me)? };
     let mut file = Vec::new();
     crate::consensus::backup::write(&saved, &mut file)?;

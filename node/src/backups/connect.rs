@@ -65,8 +65,10 @@ impl Readers {
         let state = self.backups.state();
         let entry = state.backups.repositories.get(&self.key).and_then(|known| known.catalog.get(&snapshot));
         // A snapshot that has just entered or left the catalog is most likely among the newest.
-        let directory =
-            entry.map_or_else(|| state.sending_directory(&self.key.target), |entry| entry.directory);
+        let directory = match entry {
+            Some(entry) => entry.directory,
+            None => state.sending_directory(&self.key.target),
+        };
 
         let reader = self.reader(directory).await?;
         Ok(self.connection.run(reader.open(snapshot)).await?)

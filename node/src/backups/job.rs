@@ -83,7 +83,8 @@ impl Work {
             (Self::Backups, !state.backups_due_in(key, now).is_empty()),
             (Self::Logs, repository.is_some() && key.project.is_some()),
         ];
-        tasks.chain(others.into_iter().filter(|it| it.1).map(|it| it.0)).collect()
+        let others_due = others.into_iter().filter(|(_, is_due)| *is_due).map(|(work, _)| work);
+        tasks.chain(others_due).collect()
     }
 
     /// Whether the work is permitted. A running job is cancelled when this becomes false.
@@ -167,7 +168,7 @@ impl Backups {
     /// out by itself if it makes no progress.
     pub fn progress(&self, target: &Name) -> Vec<BackupProgress> {
         let activities = lock(&self.activities.0);
-        let own = activities.iter().filter(|(id, _)| id.0.target == *target);
+        let own = activities.iter().filter(|((key, _), _)| key.target == *target);
         let progress = own.map(|(_, progress)| {
             let done_bytes = match progress.total_bytes {
                 0 => progress.started.elapsed().as_secs(),

@@ -236,7 +236,12 @@ impl Job {
         let extra_s = if is_partner { 0 } else { LOCK_EXTRA_S };
         let lock_ms =
             (self.backups.lock_s(&target.access.location, target.settings.retention) + extra_s) * 1000;
-        Ok(remains.then(|| self.backups.now().plus_ms(if is_first { lock_ms + HOUR_MS } else { DAY_MS })))
+        if !remains {
+            return Ok(None);
+        }
+
+        let wait_ms = if is_first { lock_ms + HOUR_MS } else { DAY_MS };
+        Ok(Some(self.backups.now().plus_ms(wait_ms)))
     }
 
     /// Whether the location retains deleted data of a repository, after destroying what a bucket has unlocked.

@@ -148,8 +148,8 @@ impl TargetHandle {
 
         // Report the fault if its kind has changed. Compare its text only for a new probe result: the state
         // truncates long texts, so they would differ, and be reported, at every call.
-        let has_kind =
-            stored.map(|it| it.map(|it| it.kind)) == Some(probed.fault.as_ref().map(|fault| fault.kind));
+        let stored_kind = stored.map(|fault| fault.map(|fault| fault.kind));
+        let has_kind = stored_kind == Some(probed.fault.as_ref().map(|fault| fault.kind));
         if !has_kind || (is_new && stored != Some(probed.fault.as_ref())) {
             self.report(TargetReport::Reach(probed.fault.clone())).await?;
         }
@@ -185,7 +185,8 @@ impl TargetHandle {
         let (fault, valid_for) = match &found {
             Ok(_) => (None, INTERVAL),
             Err(error) => {
-                let pause = RETRY_BACKOFF.after(pause.filter(|_| !self.is_awaited()));
+                let last_pause = if pause.is_some() && self.is_awaited() { None } else { pause };
+                let pause = RETRY_BACKOFF.after(last_pause);
                 let (kind, valid_for) = classify(error, started.elapsed(), pause);
                 let why = explained_with(error, recorded);
                 let keeps_codes = self.backups.state().level >= Level::FIFTH;

@@ -193,7 +193,8 @@ impl OpenBackup for Snapshot {
     }
 
     fn database(&self) -> io::Result<DatabaseDescription> {
-        Ok(self.saved_database()?.1.description)
+        let (_, saved) = self.saved_database()?;
+        Ok(saved.description)
     }
 
     async fn fetch_database(

@@ -122,7 +122,9 @@ pub async fn read(
     let (name, mut access) = known
         .map(|(name, target)| (name.clone(), target.access.clone()))
         .context("the repositories `city` and `recovery` belong to different targets")?;
-    search.warnings.extend(state.old_key_hold(&name).map(|_| STOPPED.to_owned()));
+    if state.old_key_hold(&name).is_some() {
+        search.warnings.push(STOPPED.to_owned());
+    }
 
     if request.address.is_some() {
         let custody = Custody::new(temporary.path().to_owned());
@@ -132,7 +134,8 @@ pub async fn read(
         search.relocate(&mut access, location);
     }
 
-    state.expect_recovery(&name, access, request.to.map(|time| time.0).into_iter().chain(as_of).min())?;
+    let time_limits = [request.to.map(|time| time.0), as_of];
+    state.expect_recovery(&name, access, time_limits.into_iter().flatten().min())?;
     if let Some(until) = as_of {
         state.distrust_backups_after(until);
     }
@@ -329,7 +332,7 @@ impl Search<'_> {
     fn relocate(&mut self, access: &mut TargetAccess, location: TargetLocation) {
         match (&access.location, &location) {
             (TargetLocation::Sftp { host_keys: old, .. }, TargetLocation::Sftp { host_keys: new, .. }) => {
-                if !new.iter().any(|it| old.contains(it)) {
+                if !new.iter().any(|key| old.contains(key)) {
                     let why = "the target's SSH host key differs from the one that the lost city had pinned";
                     self.warnings.push(format!("{why}. Unless the host was reinstalled, change the login"));
                 }

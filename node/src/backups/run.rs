@@ -63,7 +63,9 @@ impl Job {
             items.extend(stopped.map(|due| (due.item, Some(due.ticket))));
         }
 
-        items.retain(|it| run.as_ref().is_none_or(|run| run.item != it.0));
+        if let Some(run) = &run {
+            items.retain(|(item, _)| run.item != *item);
+        }
         items
     }
 
@@ -166,7 +168,8 @@ impl Saver<'_> {
             self.earlier(&state).into_iter().filter(|entry| entry.directory == self.job.target.directory);
         let parent =
             earlier.max_by_key(|entry| entry.backup.chain.as_ref().map(|chain| chain.started_at) == start);
-        parent.filter(|_| self.ticket.is_none_or(|ticket| !ticket.rereads)).map(|entry| entry.snapshot)
+        let rereads = self.ticket.is_some_and(|ticket| ticket.rereads);
+        if rereads { None } else { parent.map(|entry| entry.snapshot) }
     }
 
     /// Builds a file tree with the backup's description and the item's settings.

@@ -180,11 +180,13 @@ impl Worker {
     }
 
     fn key(&self, id: JobId) -> RepositoryKey {
-        RepositoryKey { target: self.target.name.clone(), project: id.0 }
+        let (project, _) = id;
+        RepositoryKey { target: self.target.name.clone(), project }
     }
 
     fn permits(&self, id: JobId, state: &State, now: Timestamp) -> bool {
-        id.1.is_permitted(state, &self.key(id), self.target.backups.proposer.me(), now)
+        let (_, work) = id;
+        work.is_permitted(state, &self.key(id), self.target.backups.proposer.me(), now)
     }
 
     /// Collects the jobs that have ended, and cancels those that are no longer permitted. A cancelled job
@@ -209,18 +211,22 @@ impl Worker {
     }
 
     fn record(&mut self, id: JobId, outcome: Result<()>) {
+        let (project, work) = id;
         let record = self.records.entry(id).or_default();
         let before = record.failure.take();
         if let Err(error) = outcome {
             let why = format!("{error:#}");
-            tracing::warn!(name = %self.target.name, work = ?id.1, %why, "work on a backup target failed, and is retried");
-            let since = before.as_ref().map_or_else(Instant::now, |failure| failure.since);
+            tracing::warn!(name = %self.target.name, ?work, %why, "work on a backup target failed, and is retried");
+            let since = match &before {
+                Some(failure) => failure.since,
+                None => Instant::now(),
+            };
             record.failure =
                 Some(Failure { since, pause: JOB_RETRY.after(before.map(|failure| failure.pause)), why });
             record.started = Some(Instant::now());
-        } else if matches!(id.1, Work::Backups | Work::Index | Work::Repair) {
-            self.make_due((id.0, Work::Expire));
-            self.make_due((id.0, Work::Forget));
+        } else if matches!(work, Work::Backups | Work::Index | Work::Repair) {
+            self.make_due((project, Work::Expire));
+            self.make_due((project, Work::Forget));
         }
     }
 
@@ -244,12 +250,16 @@ impl Worker {
             record.failure.take_if(|_| !due.contains(id) && !self.running.contains_key(id));
         }
         due.retain(|id| !self.is_paused(*id, state));
-        due.sort_by_key(|id| (id.1, self.records.get(id).and_then(|record| record.started)));
+        due.sort_by_key(|id| {
+            let (_, work) = *id;
+            (work, self.records.get(id).and_then(|record| record.started))
+        });
 
         for id in admit(self.running.keys().copied().collect(), &due) {
+            let (_, work) = id;
             let backups = self.target.backups.clone();
             let started = Instant::now();
-            let job = Job { backups, target: self.target.clone(), key: self.key(id), work: id.1, started };
+            let job = Job { backups, target: self.target.clone(), key: self.key(id), work, started };
             self.running.insert(id, AbortOnDropHandle::new(tokio::spawn(job.execute())));
             self.records.entry(id).or_default().started = Some(started);
         }
@@ -263,7 +273,9 @@ impl Worker {
             }
         }
 
-        due.extend(self.target.has_new_files.load(Ordering::Relaxed).then_some((None, Work::Lock)));
+        if self.target.has_new_files.load(Ordering::Relaxed) {
+            due.push((None, Work::Lock));
+        }
         due.retain(|id| self.permits(*id, state, now));
         due
     }
@@ -274,10 +286,11 @@ impl Worker {
         let repository = state.backups.repositories.get(&self.key(id));
         let awaits_prune = repository
             .is_some_and(|repository| !repository.status.done_at.contains_key(&RepositoryTask::Prune));
+        let (_, work) = id;
         match failure {
             Some(failure) => started.elapsed() < failure.pause,
-            None if id.1 == Work::Forget && awaits_prune => false,
-            None => started.elapsed() < id.1.interval(),
+            None if work == Work::Forget && awaits_prune => false,
+            None => started.elapsed() < work.interval(),
         }
     }
 }
@@ -288,13 +301,18 @@ fn admit(mut running: Vec<JobId>, due: &[JobId]) -> Vec<JobId> {
     let earlier = running.len();
     let mut unlisted = Vec::new();
     for &(project, work) in due {
-        let is_blocked = running.iter().any(|it| it.0 == project && work.waits_for(it.1));
+        let is_blocked = running
+            .iter()
+            .any(|&(other_project, other_work)| other_project == project && work.waits_for(other_work));
         // A project's backups wait for its `Index` job, whose listing determines which backups still exist.
         if is_blocked || (work == Work::Backups && unlisted.contains(&project)) {
             continue;
         }
 
-        let others = running.iter().filter(|it| it.0.is_some() && it.1 == work).count();
+        let others = running
+            .iter()
+            .filter(|(other_project, other_work)| other_project.is_some() && *other_work == work)
+            .count();
         if project.is_none() || others < work.jobs_max() {
             running.push((project, work));
         } else if work == Work::Index {

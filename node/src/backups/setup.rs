@@ -86,7 +86,7 @@ impl Backups {
             let mut codes = Codes::default();
             let ended = patience::timeout(TEST_TIMEOUT, codes.record_future(work)).await.ok();
             let found = ended.with_context(texts::location_does_not_answer_check);
-            found.and_then(|it| it).map_err(|error| explained_with(&error, codes))
+            found.flatten().map_err(|error| explained_with(&error, codes))
         });
 
         let outcome =
@@ -111,7 +111,8 @@ async fn execute(backups: Backups, test: TargetTest) -> Result<TargetFindings> {
     // If the location is a known target, perform any pending undelete before the test. The undelete may have
     // been waiting for these new credentials.
     let known = backups.state().backups.targets.clone();
-    let name = known.iter().find(|(_, target)| target.access.location == location).map(|it| it.0.clone());
+    let name =
+        known.iter().find(|(_, target)| target.access.location == location).map(|(name, _)| name.clone());
     if let Some(name) = name {
         revive_identity(&backups, &name, &connection).await?;
     }

@@ -206,10 +206,9 @@ fn has_live_head(state: &State, ids: &[ResourceId]) -> bool {
 /// counts even if its server is cut off, since it may still write.
 fn had_no_head(before: &State, after: &State, ids: &[ResourceId]) -> bool {
     ids.iter().all(|id| {
-        let both = before.storage.volumes.get(id).zip(after.storage.volumes.get(id));
-        both.is_some_and(|(before, after)| {
-            before.head.is_none() && after.head.is_none() && before.epoch == after.epoch
-        })
+        let Some(before) = before.storage.volumes.get(id) else { return false };
+        let Some(after) = after.storage.volumes.get(id) else { return false };
+        before.head.is_none() && after.head.is_none() && before.epoch == after.epoch
     })
 }
 

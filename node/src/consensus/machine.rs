@@ -157,7 +157,8 @@ impl scp_raft::Machine for Machine {
 
         // Only `UpdateNode` can raise the city's format level, possibly above what this build supports, so
         // keep the state from before it.
-        let before = matches!(proposal.command, Command::UpdateNode(_)).then(|| self.state.clone());
+        let before =
+            if matches!(proposal.command, Command::UpdateNode(_)) { Some(self.state.clone()) } else { None };
         let applied = self.state.apply_logged(index, &proposal, payload);
         if let Some(before) = before
             && self.state.level > self.release.known
@@ -166,7 +167,9 @@ impl scp_raft::Machine for Machine {
             return Err(self.too_old(raised.level));
         }
 
-        if let (Some(archive), Some(audited)) = (&self.audit, applied.audit) {
+        if let Some(archive) = &self.audit
+            && let Some(audited) = applied.audit
+        {
             archive.keep(index, payload, *audited);
         }
 

@@ -73,7 +73,11 @@ impl QuorumContact {
 
         let is_recorded = node.outage_hold.is_some_and(|hold| hold.since >= ended_at);
         let duration_ms = OUTAGE_HOLD_MS.checked_sub(age_ms)?;
-        (!was_seen && !is_recorded).then_some(OutageHold { since: now, duration_ms })
+        if was_seen || is_recorded {
+            return None;
+        }
+
+        Some(OutageHold { since: now, duration_ms })
     }
 }
 

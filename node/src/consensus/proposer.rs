@@ -130,7 +130,8 @@ impl Proposer {
         self.clock.ready_to_propose(&state).await;
 
         let time = self.clock.bounded(proposal.time, &state);
-        let command = sealed.or_else(|| (time != proposal.time).then(|| proposal.command.clone()));
+        let command =
+            if sealed.is_none() && time != proposal.time { Some(proposal.command.clone()) } else { sealed };
         let bounded = command.map(|command| Proposal { time, command, ..*proposal });
 
         let entry = machine::to_entry(state.level, bounded.as_ref().unwrap_or(proposal));

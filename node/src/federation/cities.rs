@@ -189,9 +189,8 @@ impl Cities {
 
     /// Serves an incoming link from another city's node. Returns when the link has closed.
     pub async fn serve(self: Arc<Self>, link: CityLink) {
-        let Some((state, proposer)) = self.state().zip(self.proposer.get()) else {
-            return link.close("this node is starting");
-        };
+        let Some(proposer) = self.proposer.get() else { return link.close("this node is starting") };
+        let state = proposer.published.state();
 
         let now = proposer.clock.now();
         let mut treaties = state.each::<Treaty>();
@@ -276,10 +275,10 @@ impl Cities {
         let question = &outgoing.question;
         let state = self.state().ok_or_else(|| internal("this node is starting"))?;
         let key = ResourceKey { kind: Kind::Treaty, id: question.treaty };
-        let known = state.resources.get(&key).zip(state.spec_of::<Treaty>(question.treaty));
-
         let deleted = || ClusterError::NotFound { why: "the treaty was deleted during this request".into() };
-        let (resource, treaty) = known.ok_or_else(deleted)?;
+        let resource = state.resources.get(&key).ok_or_else(deleted)?;
+        let treaty = state.spec_of::<Treaty>(question.treaty).ok_or_else(deleted)?;
+
         let unreachable =
             |why: String| ClusterError::CityUnreachable { city: resource.name.clone(), why: why.into() };
         let asked = timeout(ANSWER_TIMEOUT, self.ask_any_server(&state, treaty, &outgoing)).await;
@@ -322,14 +321,19 @@ impl Cities {
     }
 
     fn is_in_force(&self, treaty: ResourceId) -> bool {
-        let Some((state, proposer)) = self.state().zip(self.proposer.get()) else { return false };
+        let Some(proposer) = self.proposer.get() else { return false };
+        let state = proposer.published.state();
         state.spec_of::<Treaty>(treaty).is_some_and(|treaty| treaty.is_in_force(proposer.clock.now()))
     }
 
     /// Opens a stream over the link of another node of this city. The leader is tried first, because it keeps
     /// a link open.
     async fn through_others(&self, state: &State, treaty: ResourceId) -> Option<Duplex> {
-        let proposer = self.proposer.get().filter(|_| !scp_mutant::on("links-not-shared"))?;
+        let proposer = self.proposer.get()?;
+        if scp_mutant::on("links-not-shared") {
+            return None;
+        }
+
         let opening = wire::pack(&Opening::City { treaty }).ok()?;
         let leader = proposer.raft.status().borrow().leader;
         let mut nodes: Vec<_> =
@@ -400,10 +404,11 @@ impl Cities {
     }
 
     async fn note(&self, id: ResourceId, addresses: Vec<SocketAddr>) {
-        let Some((state, proposer)) = self.state().zip(self.proposer.get()) else { return };
+        let Some(proposer) = self.proposer.get() else { return };
+        let state = proposer.published.state();
         let key = ResourceKey { kind: Kind::Treaty, id };
-        let known = state.resources.get(&key).zip(state.spec_of::<Treaty>(id));
-        let Some((resource, treaty)) = known else { return };
+        let Some(resource) = state.resources.get(&key) else { return };
+        let Some(treaty) = state.spec_of::<Treaty>(id) else { return };
         let addresses = if addresses.is_empty() { treaty.addresses.clone() } else { addresses };
 
         let is_of_successor =
@@ -442,8 +447,8 @@ async fn send_over(link: &CityLink, outgoing: &Outgoing) -> Result<http::Respons
 /// Sends one query on its own stream.
 async fn send(stream: Duplex, outgoing: &Outgoing) -> Result<http::Response<Body>, String> {
     let Outgoing { question, body } = outgoing;
-    let shaken = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await;
-    let (mut sender, connection) = shaken.map_err(|error| error.to_string())?;
+    let connected = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await;
+    let (mut sender, connection) = connected.map_err(|error| error.to_string())?;
     tokio::spawn(async move {
         if let Err(error) = connection.await {
             tracing::debug!(%error, "an answer of another city broke off");
@@ -457,8 +462,11 @@ async fn send(stream: Duplex, outgoing: &Outgoing) -> Result<http::Response<Body
         headers.extend(question.headers.clone());
     }
 
-    let request =
-        request.body(body.clone().map_or_else(Body::empty, Body::from)).map_err(|error| error.to_string())?;
+    let body = match body.clone() {
+        Some(bytes) => Body::from(bytes),
+        None => Body::empty(),
+    };
+    let request = request.body(body).map_err(|error| error.to_string())?;
     let answer = sender.send_request(request).await.map_err(|error| error.to_string())?;
     Ok(answer.map(Body::new))
 }

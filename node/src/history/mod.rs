@@ -146,13 +146,14 @@ impl Service for Sampler {
 
 /// Builds a row from two readings: gauges unchanged, and counters as rates since the previous reading.
 fn row(object: Object, before: Option<&(Instant, Reading)>, now: &(Instant, Reading)) -> Row {
+    let (read_at, reading) = now;
     let value = |column: usize, nature: Nature| {
-        let value = (*now.1.get(column)?)?;
+        let value = (*reading.get(column)?)?;
         match nature {
             Nature::Gauge => Some(value),
             Nature::Counter => {
                 let (then, earlier) = before?;
-                let rate = (value - (*earlier.get(column)?)?) / now.0.duration_since(*then).as_secs_f64();
+                let rate = (value - (*earlier.get(column)?)?) / read_at.duration_since(*then).as_secs_f64();
                 Some(rate).filter(|rate| rate.is_finite() && *rate >= 0.0)
             }
         }

@@ -37,7 +37,7 @@ fn numbers(text: &str) -> Vec<f64> {
 }
 
 fn sum(pairs: impl Iterator<Item = (f64, f64)>) -> Option<(f64, f64)> {
-    pairs.reduce(|sum, pair| (sum.0 + pair.0, sum.1 + pair.1))
+    pairs.reduce(|(first_sum, second_sum), (first, second)| (first_sum + first, second_sum + second))
 }
 
 /// Returns the CPUs' total busy seconds, and the number of CPUs. Guest time is not added, because
@@ -62,7 +62,9 @@ fn disks(diskstats: &str, counts: impl Fn(&str) -> bool) -> Option<(f64, f64)> {
     sum(diskstats.lines().filter_map(|line| {
         let words: Vec<&str> = line.split_whitespace().collect();
         let bytes = |at: usize| Some(words.get(at)?.parse::<f64>().ok()? * SECTOR_BYTES);
-        bytes(5).zip(bytes(9)).filter(|_| counts(words[2]))
+        let read = bytes(5)?;
+        let written = bytes(9)?;
+        if counts(words[2]) { Some((read, written)) } else { None }
     }))
 }
 

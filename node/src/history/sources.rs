@@ -40,7 +40,7 @@ pub(super) async fn read(
     }
 
     let (vms, volumes, databases, apps) =
-        join4(all(vms), all(volumes), all(databases), apps(engines, state)).await;
+        join4(take_samples(vms), take_samples(volumes), take_samples(databases), apps(engines, state)).await;
     [vms, volumes, databases, apps].into_iter().flatten().collect()
 }
 
@@ -49,42 +49,50 @@ async fn sample(object: Object, reading: impl Future<Output = Option<Reading>>) 
     Some((object, (Instant::now(), reading)))
 }
 
-async fn all(samples: Vec<impl Future<Output = Option<Sample>>>) -> Vec<Sample> {
+async fn take_samples(samples: Vec<impl Future<Output = Option<Sample>>>) -> Vec<Sample> {
     let taken = stream::iter(samples).buffer_unordered(ASKED_AT_ONCE).take_until(sleep(SAMPLED_WITHIN));
     taken.collect::<Vec<_>>().await.into_iter().flatten().collect()
 }
 
 async fn vm(engines: &Engines, state: &State, id: VmId) -> Option<Reading> {
     let vm = state.compute.vms.get(&id).filter(|vm| vm.status.phase == VmPhase::Running)?;
-    let it = engines.hypervisor.stats(id).await.ok()?;
-    let mut reading = vec![Some(it.cpu_time_ms as f64 / 1000.0)];
+    let stats = engines.hypervisor.stats(id).await.ok()?;
+    let mut reading = vec![Some(stats.cpu_time_ms as f64 / 1000.0)];
     let vcpus = state.size(vm).vcpus;
-    let memory = it.memory_rss_kib << 10;
-    let whole = [vcpus, memory, it.disk_read_bytes, it.disk_write_bytes, it.net_rx_bytes, it.net_tx_bytes];
-    reading.extend(whole.map(|value| Some(value as f64)));
+    let memory = stats.memory_rss_kib << 10;
+    let integers = [
+        vcpus,
+        memory,
+        stats.disk_read_bytes,
+        stats.disk_write_bytes,
+        stats.net_rx_bytes,
+        stats.net_tx_bytes,
+    ];
+    reading.extend(integers.map(|value| Some(value as f64)));
     Some(reading)
 }
 
 async fn volume(engines: &Engines, id: ResourceId) -> Option<Reading> {
-    let it = engines.volumes.as_ref()?.traffic(id).await.ok()?;
-    Some([it.read_bytes, it.written_bytes, it.reads, it.writes].map(|value| Some(value as f64)).into())
+    let traffic = engines.volumes.as_ref()?.traffic(id).await.ok()?;
+    let counters = [traffic.read_bytes, traffic.written_bytes, traffic.reads, traffic.writes];
+    Some(counters.map(|value| Some(value as f64)).into())
 }
 
 async fn database(engines: &Engines, state: &State, id: ResourceId, me: NodeId) -> Option<Reading> {
     let databases = engines.databases.as_ref()?;
     let status = state.storage.databases.get(&id)?;
-    let it = databases.activity(id).await.ok()?;
+    let activity = databases.activity(id).await.ok()?;
 
     // Count transactions only on the primary, because MariaDB's replicas also count those that they apply.
     let transactions = if status.primary == Some(me) { databases.transactions(id).await.ok() } else { None };
     // Take the larger lag, because the engine's figure omits the time for which a replica is disconnected.
-    let lag_ms = it.behind_ms.unwrap_or_default().max(status.members.get(&me)?.health.lag_s * 1000);
+    let lag_ms = activity.behind_ms.unwrap_or_default().max(status.members.get(&me)?.health.lag_s * 1000);
     Some(vec![
-        Some(it.connections as f64),
+        Some(activity.connections as f64),
         transactions.map(|count| count as f64),
         Some(lag_ms as f64 / 1000.0),
-        Some(it.used_mib as f64 * MIB),
-        Some(it.storage_mib as f64 * MIB),
+        Some(activity.used_mib as f64 * MIB),
+        Some(activity.storage_mib as f64 * MIB),
     ])
 }
 

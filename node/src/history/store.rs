@@ -118,8 +118,9 @@ fn add(path: &Path, at_s: u64, row: &Row) -> io::Result<()> {
     for range in HistoryRange::ALL {
         let step = at_s / range.step_s();
         let mut slot = [0; SLOT_BYTES];
-        let is_whole = file.read_at(&mut slot, offset(range, step))? == SLOT_BYTES;
-        let mut cells = decode(&slot, step).filter(|_| is_whole).unwrap_or_default();
+        let is_complete = file.read_at(&mut slot, offset(range, step))? == SLOT_BYTES;
+        let stored = if is_complete { decode(&slot, step) } else { None };
+        let mut cells = stored.unwrap_or_default();
         for ((mean, samples), value) in cells.iter_mut().zip(row) {
             let Some(value) = value else { continue };
             *samples = samples.saturating_add(1);

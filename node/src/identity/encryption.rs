@@ -230,7 +230,7 @@ impl Service for Dealing {
         self.log_share_fault();
         let peers = &self.peers;
         let state = self.peers.proposer.published.state();
-        self.seen = self.can_act(&state).then(|| state.clone());
+        self.seen = if self.can_act(&state) { Some(state.clone()) } else { None };
         if self.seen.is_none() {
             return Ok(());
         }

@@ -71,7 +71,11 @@ impl Issuer {
     pub fn authority_in_use(&self) -> Option<String> {
         let identity = self.directory.load().ok()??;
         let https = self.directory.load_https().ok()??;
-        (identity.authority_der() == https.authority_der()).then(|| identity.authority_pem().to_owned())
+        if identity.authority_der() != https.authority_der() {
+            return None;
+        }
+
+        Some(identity.authority_pem().to_owned())
     }
 
     /// Stores the city key for a CA that is about to replace the current one ([`StoreCityKey`]). Only voters may send it.

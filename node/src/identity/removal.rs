@@ -91,7 +91,8 @@ fn removal_of(state: &State, unit: Unit, node: NodeId) -> Option<Command> {
         Unit::Member(database) => {
             let status = state.storage.databases.get(&database)?;
             let removal = AssignMember { database, node, wanted: false, basis: status.revision };
-            (!status.members.get(&node)?.is_leaving).then_some(Command::AssignMember(removal))
+            let member = status.members.get(&node)?;
+            if member.is_leaving { None } else { Some(Command::AssignMember(removal)) }
         }
         Unit::Vm(_) | Unit::Head(_) | Unit::Instance(_) => None,
     }
@@ -194,8 +195,9 @@ fn needs_vote_of(state: &State, voters: &BTreeSet<NodeId>, node: NodeId) -> Opti
         return None;
     }
 
-    let name = |id: &NodeId| {
-        state.nodes.get(id).map_or_else(|| id.to_string(), |node| node.profile.name.to_string())
+    let name = |id: &NodeId| match state.nodes.get(id) {
+        Some(node) => node.profile.name.to_string(),
+        None => id.to_string(),
     };
     let down: Vec<String> = down.iter().map(name).collect();
     let remedy = if down.is_empty() {

@@ -95,31 +95,29 @@ fn destination(state: &State, command: &Command) -> Option<(SecretHolder, KeyNam
     let resource = |id, spec: &scp_model::resource::Spec| ResourceKey { kind: spec.kind(), id };
     let (holder, key, secrets) = match command {
         Command::Amend(amend) => return destination(state, amend.command.as_ref()?),
-        Command::CreateVm(it) => {
-            (SecretHolder::Vm(it.id), secret::key_of(Some(it.spec.project)), it.spec.secrets())
+        Command::CreateVm(create) => {
+            (SecretHolder::Vm(create.id), secret::key_of(Some(create.spec.project)), create.spec.secrets())
         }
-        Command::CreateResource(it) => {
-            (SecretHolder::Resource(resource(it.id, &it.spec)), secret::key_of(it.project), it.spec.secrets())
+        Command::CreateResource(create) => {
+            let key = resource(create.id, &create.spec);
+            (SecretHolder::Resource(key), secret::key_of(create.project), create.spec.secrets())
         }
-        Command::ChangeResource(it) => {
-            let key = resource(it.id, &it.spec);
-            (
-                SecretHolder::Resource(key),
-                secret::key_of(state.resources.get(&key)?.project),
-                it.spec.secrets(),
-            )
+        Command::ChangeResource(change) => {
+            let key = resource(change.id, &change.spec);
+            let project = state.resources.get(&key)?.project;
+            (SecretHolder::Resource(key), secret::key_of(project), change.spec.secrets())
         }
         Command::NoteLogins(note) => {
             let key = ResourceKey { kind: Kind::App, id: note.app };
             (SecretHolder::Resource(key), secret::key_of(state.resources.get(&key)?.project), note.secrets())
         }
-        Command::SetTotp(it) => {
-            (SecretHolder::User(it.user), secret::key_of_user(it.user), it.secret.secrets())
+        Command::SetTotp(totp) => {
+            (SecretHolder::User(totp.user), secret::key_of_user(totp.user), totp.secret.secrets())
         }
-        Command::ChangeDirectory(it) => {
-            let entry @ Entry::Credential(credential) = it.entry.as_ref()? else { return None };
+        Command::ChangeDirectory(change) => {
+            let entry @ Entry::Credential(credential) = change.entry.as_ref()? else { return None };
             (
-                SecretHolder::Credential(it.key.id.clone()),
+                SecretHolder::Credential(change.key.id.clone()),
                 secret::key_of_user(credential.user_id),
                 entry.secrets(),
             )
@@ -133,19 +131,20 @@ fn destination(state: &State, command: &Command) -> Option<(SecretHolder, KeyNam
 fn replace_in(command: &mut Command, replace: &mut secret::Replace<'_>) {
     match command {
         Command::Amend(amend) => amend.command.iter_mut().for_each(|command| replace_in(command, replace)),
-        Command::CreateVm(it) => it.spec.replace_secrets(replace),
-        Command::CreateResource(it) => it.spec.replace_secrets(replace),
-        Command::ChangeResource(it) => it.spec.replace_secrets(replace),
+        Command::CreateVm(create) => create.spec.replace_secrets(replace),
+        Command::CreateResource(create) => create.spec.replace_secrets(replace),
+        Command::ChangeResource(change) => change.spec.replace_secrets(replace),
         Command::NoteLogins(note) => note.replace_secrets(replace),
-        Command::SetTotp(it) => it.secret.replace_secrets(replace),
-        Command::ChangeDirectory(it) => it.entry.replace_secrets(replace),
+        Command::SetTotp(totp) => totp.secret.replace_secrets(replace),
+        Command::ChangeDirectory(change) => change.entry.replace_secrets(replace),
         _ => {}
     }
 }
 
 /// Returns the command with its new secrets sealed, or `None` if it needs no change.
 pub(crate) async fn sealed(proposer: &Proposer, command: &Command) -> Result<Option<Command>, ClusterError> {
-    let (state, Some(custody)) = (proposer.published.state(), &proposer.custody) else { return Ok(None) };
+    let state = proposer.published.state();
+    let Some(custody) = &proposer.custody else { return Ok(None) };
     let Some((holder, key, mut new)) = destination(&state, command) else { return Ok(None) };
     let stored =
         state.secrets_of(&holder).filter(|(known, _)| *known == key).map(|(_, all)| all).unwrap_or_default();
@@ -198,8 +197,11 @@ pub(crate) async fn sealed_value(
     key: KeyName,
     value: String,
 ) -> Result<String, Unreadable> {
-    let custody = proposer.custody.as_ref().filter(|_| proposer.published.state().seals_secrets());
-    let Some(custody) = custody else { return Ok(value) };
+    let Some(custody) = &proposer.custody else { return Ok(value) };
+    if !proposer.published.state().seals_secrets() {
+        return Ok(value);
+    }
+
     Box::pin(await_project_key(proposer, custody, key.project)).await;
     Ok(seal(&custody.keyring(), key, value.as_bytes())?)
 }
@@ -264,7 +266,7 @@ impl OpensSecrets {
         let template = template.map_err(|error| DriverError::retryable(doing, error))?;
         order.env = scp_agent::environment_of(&state, order.key, &template).ok_or_else(gone)?;
         order.databases =
-            template.databases.into_iter().filter(|it| order.databases.contains_key(&it.0)).collect();
+            template.databases.into_iter().filter(|(name, _)| order.databases.contains_key(name)).collect();
         Ok(())
     }
 }

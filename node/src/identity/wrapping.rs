@@ -55,7 +55,7 @@ impl Wrapping {
         }
 
         let holders: Vec<SecretHolder> = state.holders_of_clear_secrets().collect();
-        self.searched = holders.is_empty().then(|| (state.index, Instant::now()));
+        self.searched = if holders.is_empty() { Some((state.index, Instant::now())) } else { None };
 
         let mut outcome = Ok(());
         for holder in holders.into_iter().take(SEALED_A_ROUND_MAX) {

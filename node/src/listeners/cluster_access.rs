@@ -368,7 +368,7 @@ impl Credentials for ClusterAccess {
     fn join_hint(&self) -> JoinHint {
         let present = crate::identity::issuer::fingerprint(&self.proposer.published.state());
         JoinHint {
-            ca_fingerprint: present.map_or(self.join_hint.ca_fingerprint, |it| it.0),
+            ca_fingerprint: present.map_or(self.join_hint.ca_fingerprint, |digest| digest.0),
             ..self.join_hint
         }
     }

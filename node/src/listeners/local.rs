@@ -281,15 +281,18 @@ fn refusal_to_leave(daemon: &Daemon, error: LifeError) -> Failure {
     let Some(member) = daemon.member() else { return error.into() };
     let state = member.proposer.published.state();
     let node = member.proposer.me();
-    let name =
-        state.nodes.get(&node).map_or_else(|| node.to_string(), |known| known.profile.name.to_string());
+    let name = match state.nodes.get(&node) {
+        Some(known) => known.profile.name.to_string(),
+        None => node.to_string(),
+    };
 
     let impact = crate::identity::removal::impact(&member.proposer, &state, node, Departure::Removal);
     let is_held = matches!(error, LifeError::Leave(Rejection::InUse { .. }));
     let advice = if is_held { advise_leaving(&state, node, &impact) } else { None };
-    let (detail, held) = advice.map_or((None, None), |RemovalAdvice { detail, remedy }| {
-        (detail.map(String::from), Some(remedy.into()))
-    });
+    let (detail, held) = match advice {
+        Some(RemovalAdvice { detail, remedy }) => (detail.map(String::from), Some(remedy.into())),
+        None => (None, None),
+    };
     // The state's rejections have the node's id.
     let detail = detail.unwrap_or_else(|| error.to_string().replace(&node.to_string(), &name));
     Failure { error: Box::new(error), detail, held }

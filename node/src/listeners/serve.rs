@@ -61,8 +61,11 @@ impl Certificate {
             .console_certificate()
             .filter(|(_, certificate)| certificate.host == host.trim_end_matches('.'))?;
         let issued = certificate.issued.as_ref()?;
-        if let Some(parsed) = self.console.load_full().filter(|parsed| parsed.0 == issued.chain) {
-            return Some(parsed.1.clone());
+        if let Some(parsed) = self.console.load_full()
+            && let (chain, key) = &*parsed
+            && *chain == issued.chain
+        {
+            return Some(key.clone());
         }
 
         // Errors are not expected here: the same parser accepted the certificate before it was stored.

@@ -173,7 +173,8 @@ impl Session {
             return Ok(Some(refusal));
         }
 
-        let rewritten = self.relay.rewrites_from.then(|| rewrite_from(message, &self.relay.sender));
+        let rewritten =
+            if self.relay.rewrites_from { Some(rewrite_from(message, &self.relay.sender)) } else { None };
         let message = rewritten.as_deref().unwrap_or(message);
         // Strip the final line ending, because lettre adds its own.
         let sent = self.connection.message(message.strip_suffix(b"\r\n").unwrap_or(message));
@@ -234,7 +235,8 @@ async fn connect(relay: &MailRelay) -> Result<AsyncSmtpConnection> {
         connected.await.map_err(flat).with_context(texts::cannot_connect_relay)
     };
     let parameters = || tls(relay, host, encryption);
-    let mut connection = open((encryption == Encryption::Implicit).then(parameters).transpose()?).await?;
+    let implicit_tls = if encryption == Encryption::Implicit { Some(parameters()?) } else { None };
+    let mut connection = open(implicit_tls).await?;
 
     let starts_tls = match encryption {
         Encryption::Implicit => false,
@@ -252,7 +254,10 @@ async fn connect(relay: &MailRelay) -> Result<AsyncSmtpConnection> {
     let (mechanisms, credentials) = match (&relay.oauth, login_of(&url)) {
         (Some(client), login) => {
             let token = oauth::token(client).await.with_context(texts::cannot_get_oauth_token)?;
-            let mailbox = login.map_or_else(|| relay.sender.clone(), |(user, _)| user);
+            let mailbox = match login {
+                Some((user, _)) => user,
+                None => relay.sender.clone(),
+            };
             (vec![Mechanism::Xoauth2], Credentials::new(mailbox, token))
         }
         (None, Some((user, password))) if !password.is_empty() => {
@@ -290,29 +295,32 @@ fn rewrite_from(message: &[u8], sender: &str) -> Vec<u8> {
     let mut headers = Vec::<Vec<u8>>::new();
     let mut length = 0;
     for line in message.split_inclusive(|byte| *byte == b'\n') {
-        match headers.last_mut().filter(|_| matches!(line[0], b' ' | b'\t')) {
-            Some(folded) => folded.extend_from_slice(line),
-            None if line.contains(&b':') => headers.push(line.to_vec()),
-            None => break,
+        let is_continuation = matches!(line[0], b' ' | b'\t');
+        if is_continuation && let Some(folded) = headers.last_mut() {
+            folded.extend_from_slice(line);
+        } else if line.contains(&b':') {
+            headers.push(line.to_vec());
+        } else {
+            break;
         }
         length += line.len();
     }
 
-    let is = |header: &[u8], name: &str| {
+    let is_named = |header: &[u8], name: &str| {
         header.get(..name.len()).is_some_and(|start| start.eq_ignore_ascii_case(name.as_bytes()))
     };
     let original = headers
         .iter()
-        .find(|header| is(header, "from:"))
+        .find(|header| is_named(header, "from:"))
         .map(|header| header["from:".len()..].to_vec())
         .unwrap_or_default();
-    headers.retain(|header| !is(header, "from:") && !is(header, "sender:"));
+    headers.retain(|header| !is_named(header, "from:") && !is_named(header, "sender:"));
 
     let name = original.iter().rposition(|byte| *byte == b'<').map(|end| &original[..end]);
     let name = name.filter(|name| !name.contains(&b'@')).unwrap_or(b" ".as_slice());
     headers.push([b"From:".as_slice(), name, format!("<{sender}>\r\n").as_bytes()].concat());
 
-    if original.contains(&b'@') && !headers.iter().any(|header| is(header, "reply-to:")) {
+    if original.contains(&b'@') && !headers.iter().any(|header| is_named(header, "reply-to:")) {
         headers.push([b"Reply-To:".as_slice(), original.as_slice()].concat());
     }
 

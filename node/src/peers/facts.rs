@@ -123,7 +123,9 @@ impl Facts {
         } = measured;
 
         let count = self.proposer.raft.recent_elections();
-        problems.extend((count >= FREQUENT_ELECTIONS).then_some(ServerProblem::FrequentElections { count }));
+        if count >= FREQUENT_ELECTIONS {
+            problems.push(ServerProblem::FrequentElections { count });
+        }
 
         let gauges = [
             (live::UPTIME, uptime_s.to_string()),

@@ -139,7 +139,9 @@ impl Finder {
         let known = node.profile.mesh_address;
         let told = self.told.lock().unwrap_or_else(PoisonError::into_inner).get(&node.id).copied();
         let heard = heard.iter().filter(|(id, _)| *id == node.id).map(|(_, address)| *address);
-        let mut places: Vec<SocketAddr> = [known].into_iter().chain(told).chain(heard).collect();
+        let mut places = vec![known];
+        places.extend(told);
+        places.extend(heard);
 
         let name = node.profile.name.to_string();
         let port = known.port();

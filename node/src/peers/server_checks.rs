@@ -137,15 +137,18 @@ impl ServerChecks {
 
         let mut checks = self.checks();
         // If this node itself was stalled, do not count the missed responses against any server.
-        let goes_on = checks.looked_at.is_some_and(|at| now - at < PAUSE_MAX);
+        let has_run_steadily = checks.looked_at.is_some_and(|at| now - at < PAUSE_MAX);
         checks.looked_at = Some(now);
 
         let before = std::mem::take(&mut checks.of);
         for node in state.nodes.values().filter(in_question) {
-            let known = if goes_on { before.get(&node.id) } else { None };
+            let known = if has_run_steadily { before.get(&node.id) } else { None };
             let is_due = known.is_none_or(|check| now - check.asked_at >= INTERVAL);
             let there_at = known.map_or(now, |check| check.there_at);
-            let asked_at = known.filter(|_| !is_due).map_or(now, |check| check.asked_at);
+            let asked_at = match known {
+                Some(check) if !is_due => check.asked_at,
+                Some(_) | None => now,
+            };
             checks.of.insert(node.id, Check { asked_at, there_at });
             if is_due {
                 self.ask(node.id, address_of(node));
@@ -161,8 +164,8 @@ impl ServerChecks {
             gone_at.since_ms(*announced) < GONE_WITHIN_MS
         });
 
-        let there = checks.of.iter().filter(|(_, check)| now - check.there_at < GONE_AFTER);
-        there.map(|(node, _)| *node).chain(checks.announced.keys().copied()).collect()
+        let responsive = checks.of.iter().filter(|(_, check)| now - check.there_at < GONE_AFTER);
+        responsive.map(|(node, _)| *node).chain(checks.announced.keys().copied()).collect()
     }
 
     fn ask(&self, node: NodeId, address: SocketAddr) {

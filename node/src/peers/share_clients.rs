@@ -19,7 +19,8 @@ pub(super) async fn list(proposer: &Proposer, id: ResourceId) -> Result<Vec<IpAd
     let share = state.spec_of::<Volume>(id).and_then(|volume| volume.share).unwrap_or_default();
     let router =
         networks_here(&state, proposer.me()).into_iter().find(|(network, _)| Some(*network) == share.network);
-    let Some(((_, router), address)) = router.zip(share.address) else { return Ok(Vec::new()) };
+    let Some((_, router)) = router else { return Ok(Vec::new()) };
+    let Some(address) = share.address else { return Ok(Vec::new()) };
 
     let mut ss = Command::new("ss");
     ss.args(["--net", &router.namespace(), "--no-header", "--tcp", "--numeric"]);

@@ -49,8 +49,11 @@ impl DiskProbe {
             return Some(ServerProblem::HungDisk { disk });
         }
 
-        self.is_slow
-            .then(|| ServerProblem::SlowDisk { disk, sync_ms: self.median().as_millis() as u64 / 10 * 10 })
+        if !self.is_slow {
+            return None;
+        }
+
+        Some(ServerProblem::SlowDisk { disk, sync_ms: self.median().as_millis() as u64 / 10 * 10 })
     }
 
     fn record(&mut self, sample: Duration) {

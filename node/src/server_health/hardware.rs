@@ -18,9 +18,10 @@ pub(super) fn degraded() -> Vec<ServerProblem> {
 /// Parses `/proc/mdstat`. The line after an array's name has one character for each member, as in `[U_]`.
 fn degraded_arrays(mdstat: &str) -> Vec<ServerProblem> {
     let arrays = mdstat.lines().zip(mdstat.lines().skip(1)).filter_map(|(line, next)| {
-        let array = line.split_once(" : ")?.0;
-        let members = next.trim_end().strip_suffix(']')?.rsplit_once('[')?.1;
-        members.contains('_').then(|| ServerProblem::RaidDegraded { array: array.trim().into() })
+        let (array, _) = line.split_once(" : ")?;
+        let (_, members) = next.trim_end().strip_suffix(']')?.rsplit_once('[')?;
+        let lacks_member = members.contains('_');
+        lacks_member.then(|| ServerProblem::RaidDegraded { array: array.trim().into() })
     });
     arrays.collect()
 }
@@ -48,8 +49,12 @@ fn failing(smartctl: impl Fn(&[&str]) -> Value) -> Vec<ServerProblem> {
         let device = found["name"].as_str()?;
         let device_type = found["type"].as_str()?;
         let health = smartctl(&["--health", "--nocheck=standby", "--device", device_type, device]);
-        (health["smart_status"]["passed"] == false)
-            .then(|| ServerProblem::SmartFailing { device: device.into(), device_type: device_type.into() })
+        let is_failing = health["smart_status"]["passed"] == false;
+        if !is_failing {
+            return None;
+        }
+
+        Some(ServerProblem::SmartFailing { device: device.into(), device_type: device_type.into() })
     });
     failing.collect()
 }

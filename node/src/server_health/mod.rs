@@ -95,7 +95,7 @@ impl Measure for ServerMonitor {
         let (disk_mib_free, disks_mib_free, old_heads) = tokio::join!(
             self.system_space.run(SPACE_TIMEOUT, system),
             self.added_space.run(SPACE_TIMEOUT, move || free_mib(&added)),
-            self.old_heads.run(SPACE_TIMEOUT, move || volumes.map_or(0, |it| it.old_heads().len())),
+            self.old_heads.run(SPACE_TIMEOUT, move || volumes.map_or(0, |volumes| volumes.old_heads().len())),
         );
 
         if let Some(mounted) = &disks_mib_free {

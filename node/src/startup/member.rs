@@ -292,8 +292,14 @@ async fn start_core(
 
 /// The name that the city most likely uses for this server.
 fn name(config: &Config) -> String {
-    let name = config.names.name.clone().map_or_else(host_name, Ok);
-    name.map_or_else(|_| "NAME".to_owned(), |name| name.to_string())
+    if let Some(name) = &config.names.name {
+        return name.to_string();
+    }
+
+    match host_name() {
+        Ok(name) => name.to_string(),
+        Err(_) => "NAME".to_owned(),
+    }
 }
 
 /// The services that every node runs.
@@ -342,7 +348,10 @@ fn start_city_services(start: &Start, core: &Core, cluster: &Arc<dyn Cluster>, a
     }
 
     let scrub = ImageScrub(start.server.images.clone());
-    core.start_service(ImageAndCopyScrub(scrub, start.server.engines.volumes.clone()));
+    core.start_service(ImageAndCopyScrub {
+        image_scrub: scrub,
+        volumes: start.server.engines.volumes.clone(),
+    });
 
     if let Some(volumes) = start.server.engines.volumes.clone() {
         core.start_service(ImageRepair::new(
@@ -401,7 +410,7 @@ fn start_backups(
 async fn start_jobs(start: &Start, core: &Core, backups: &Backups) -> Option<Arc<dyn scp_backend::Jobs>> {
     let jobs = crate::workloads::jobs::open(&start.config, start.server.engines.apps.as_ref()).await;
     core.service.start_serving_files(crate::backups::files::FileReader::new(backups.clone(), jobs.clone()));
-    jobs.map(|it| it as _)
+    jobs.map(|jobs| jobs as _)
 }
 
 /// Starts the backups to partner cities, and returns the HTTP route that receives the partners' backups.

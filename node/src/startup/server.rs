@@ -103,7 +103,9 @@ impl Server {
 
         let mut driver = Drivers::new(images.clone(), hypervisor.clone());
         let apps = apps(config, &images, volumes.clone(), networks.clone())?;
-        if let Some((apps, databases)) = apps.clone().zip(databases.clone()) {
+        if let Some(apps) = apps.clone()
+            && let Some(databases) = databases.clone()
+        {
             driver = driver.with(
                 Arc::new(VolumesAndShares(apps.clone())),
                 databases,

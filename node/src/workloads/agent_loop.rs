@@ -163,7 +163,7 @@ impl AgentLoop {
     fn codes_report(&self, state: &scp_state::State, codes: &Codes) -> Option<Report> {
         let known = &state.nodes.get(&self.proposer.me())?.codes;
         let codes = codes.within(scp_state::limits::CODES_BYTES_MAX);
-        (state.level >= Level::FIFTH && *known != codes).then_some(Report::Codes(codes))
+        if state.level >= Level::FIFTH && *known != codes { Some(Report::Codes(codes)) } else { None }
     }
 
     fn now(&self) -> Timestamp {
@@ -200,7 +200,9 @@ impl AgentLoop {
         let driver = self.driver.clone();
 
         let (wait, cancelled) = oneshot::channel();
-        waits.extend(op.waits_for_guest().then(|| (op.subject(), wait)));
+        if op.waits_for_guest() {
+            waits.insert(op.subject(), wait);
+        }
         running.spawn(async move {
             let outcome = tokio::select! {
                 biased;
@@ -270,7 +272,10 @@ fn summary(op: &Op) -> String {
         Op::RebootVm { vm, epoch, .. } => format!("reboot vm {vm} epoch {}", epoch.0),
         Op::RemoveVm { vm, epoch } => format!("remove vm {vm} epoch {}", epoch.0),
         Op::EnsureReplica(order) => {
-            let head = order.serves.map_or_else(|| "nobody".into(), |head| format!("epoch {}", head.epoch.0));
+            let head = match order.serves {
+                Some(head) => format!("epoch {}", head.epoch.0),
+                None => "nobody".into(),
+            };
             format!("ensure copy of volume {} for {head}", order.volume)
         }
         Op::EnsureHead(order) => {
@@ -297,7 +302,8 @@ fn summary(op: &Op) -> String {
                 MigrationOp::Send(_) => "send",
                 MigrationOp::Abort { .. } => "stop sending",
             };
-            format!("{step} vm {} in migration {}", op.key().0, op.key().1.0)
+            let (vm, epoch) = op.key();
+            format!("{step} vm {vm} in migration {}", epoch.0)
         }
         Op::StoreBuild(key) => format!("store the build of app {} epoch {}", key.app, key.epoch.0),
         Op::RemoveUnit { unit, epoch } => format!("remove {unit} epoch {}", epoch.0),

@@ -124,8 +124,15 @@ impl FirmwareReports {
         let mut stores = BTreeMap::new();
         for vm in state.vms_on(me).chain(leaving) {
             let Some(epoch) = state.firmware_epoch(vm.id, me) else { continue };
-            let variables = (state.firmware_of(&vm.spec) == Firmware::Uefi).then_some(StoreKind::Variables);
-            for kind in variables.into_iter().chain(vm.spec.hardware.has_tpm.then_some(StoreKind::Tpm)) {
+            let mut kinds = Vec::new();
+            if state.firmware_of(&vm.spec) == Firmware::Uefi {
+                kinds.push(StoreKind::Variables);
+            }
+            if vm.spec.hardware.has_tpm {
+                kinds.push(StoreKind::Tpm);
+            }
+
+            for kind in kinds {
                 let store = vm.control.stores.get(kind);
                 stores.insert((vm.id, epoch, kind, store.serial), store.clone());
             }
@@ -156,7 +163,8 @@ impl FirmwareReports {
             let Some(modified) = files.modified(kind, &current).filter(|at| Some(*at) != known) else {
                 return Ok(None);
             };
-            let settled = modified.elapsed().is_ok_and(|age| age > SETTLED_AFTER).then_some(modified);
+            let is_settled = modified.elapsed().is_ok_and(|age| age > SETTLED_AFTER);
+            let settled = is_settled.then_some(modified);
             files.read(kind).map(|contents| Some((settled, contents?)))
         });
         let Some((modified, contents)) = read.await?? else { return Ok(()) };
@@ -198,8 +206,9 @@ impl Service for FirmwareReports {
 
         let mut outcome = Ok(());
         for (key, store) in stores {
+            let (vm, ..) = key;
             let reported = self.report(key, store).await;
-            let what = || format!("cannot save the UEFI variables or TPM state of VM {}", key.0);
+            let what = || format!("cannot save the UEFI variables or TPM state of VM {vm}");
             outcome = outcome.and(reported.with_context(what));
         }
 

@@ -51,7 +51,10 @@ pub(crate) struct JobSandboxes {
 /// Removes the jobs of an earlier process. Returns `None` if this process is not `scpd` or does not run as
 /// root.
 pub(crate) async fn open(config: &Config, apps: Option<&Arc<Applications>>) -> Option<Arc<JobSandboxes>> {
-    config.reader.filter(|_| rustix::process::geteuid().is_root())?;
+    if config.reader.is_none() || !rustix::process::geteuid().is_root() {
+        return None;
+    }
+
     let sandboxes = Sandboxes { run: std::path::absolute(config.socket.with_file_name("jobs")).ok()? };
     for entry in fs::read_dir(sandboxes.run.join("data")).into_iter().flatten().flatten() {
         remove(sandboxes.clone(), entry.file_name().to_string_lossy().into()).await;

@@ -89,14 +89,20 @@ impl Service for Leftovers {
             return Ok(());
         }
 
-        let look = move || {
+        let erase = move || -> io::Result<Vec<u64>> {
             remove_erased(&state, &data_dir)?;
-            let gone = checks.iter().map(|(number, check)| Ok(check.settle(&data_dir)?.then_some(*number)));
-            gone.filter_map(io::Result::transpose).collect::<io::Result<Vec<u64>>>()
+            let mut gone = Vec::new();
+            for (number, check) in &checks {
+                if check.settle(&data_dir)? {
+                    gone.push(*number);
+                }
+            }
+            Ok(gone)
         };
 
-        let copies =
-            tokio::task::spawn_blocking(look).await?.context("data that was left behind cannot be erased")?;
+        let copies = tokio::task::spawn_blocking(erase)
+            .await?
+            .context("data that was left behind cannot be erased")?;
         if !copies.is_empty() {
             let confirm = Command::ConfirmErasure(ConfirmErasure { copies, node: Some(me) });
             self.proposer.command(Actor::Node(me), confirm).await?.result?;
@@ -130,11 +136,11 @@ impl Leftovers {
                 && matches!(copy.place, CopyPlace::Server { node, .. } if node == self.proposer.me())
         });
 
-        match self.databases.as_ref().filter(|_| is_awaited) {
-            Some(databases) => {
+        match &self.databases {
+            Some(databases) if is_awaited => {
                 databases.remove_test_restore().await.context("a test restore cannot be erased")
             }
-            None => Ok(true),
+            Some(_) | None => Ok(true),
         }
     }
 }
@@ -160,9 +166,10 @@ fn is_erased(state: &State, database: ResourceId) -> bool {
 fn remove_erased(state: &State, data_dir: &Path) -> io::Result<()> {
     let stored = names(&scp_database::paths::backup_store(&data_dir.join("databases")))?;
     let erased = stored.iter().filter_map(|name| name.parse().ok()).filter(|id| is_erased(state, *id));
-    erased
-        .map(|database| Check::Backups { database, has_expired: true })
-        .try_for_each(|it| it.settle(data_dir).map(drop))
+    for database in erased {
+        Check::Backups { database, has_expired: true }.settle(data_dir)?;
+    }
+    Ok(())
 }
 
 impl Check {

@@ -47,26 +47,31 @@ pub type Visits = mpsc::Receiver<(TcpStream, ResourceId, VmId)>;
 #[derive(Clone, Default)]
 struct ConnectionCounts(Arc<Mutex<BTreeMap<VmId, u32>>>);
 
-struct ConnectionPermit(ConnectionCounts, VmId);
+struct ConnectionPermit {
+    counts: ConnectionCounts,
+    vm: VmId,
+}
 
 impl ConnectionCounts {
     fn take(&self, vm: VmId) -> Option<ConnectionPermit> {
         let mut taken = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let count = taken.entry(vm).or_default();
-        (*count < CONNECTIONS_MAX).then(|| {
-            *count += 1;
-            ConnectionPermit(self.clone(), vm)
-        })
+        if *count >= CONNECTIONS_MAX {
+            return None;
+        }
+
+        *count += 1;
+        Some(ConnectionPermit { counts: self.clone(), vm })
     }
 }
 
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        let mut taken = self.0.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(count) = taken.get_mut(&self.1) {
+        let mut taken = self.counts.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(count) = taken.get_mut(&self.vm) {
             *count -= 1;
             if *count == 0 {
-                taken.remove(&self.1);
+                taken.remove(&self.vm);
             }
         }
     }

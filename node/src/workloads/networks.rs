@@ -129,10 +129,13 @@ impl InForce {
 
 /// Describes what prevents networks on this server, and how to fix it.
 fn describe(missing: &[Missing]) -> Option<String> {
-    let told: Vec<String> =
+    if missing.is_empty() {
+        return None;
+    }
+
+    let items: Vec<String> =
         missing.iter().map(|missing| format!("{} (as root: {})", missing.what, missing.command)).collect();
-    (!told.is_empty())
-        .then(|| format!("VMs could not be connected here: this server lacks {}", told.join(", ")))
+    Some(format!("VMs could not be connected here: this server lacks {}", items.join(", ")))
 }
 
 impl TenantNetworks {

@@ -90,9 +90,13 @@ async fn announce(proposer: &Proposer) {
 /// elsewhere by then.
 pub fn guests_begin_by_themselves() -> Option<String> {
     let text = fs::read_to_string(GUESTS).unwrap_or_default();
-    starts_guests(&text).then(|| {
-        format!("libvirt-guests would start VMs by itself, also those that run elsewhere by then. Set ON_BOOT=ignore in {GUESTS}")
-    })
+    if !starts_guests(&text) {
+        return None;
+    }
+
+    Some(format!(
+        "libvirt-guests would start VMs by itself, also those that run elsewhere by then. Set ON_BOOT=ignore in {GUESTS}"
+    ))
 }
 
 /// Whether a configuration of libvirt-guests starts guests at boot. Debian's default does not.

@@ -80,7 +80,10 @@ impl Service for ImageScrub {
 }
 
 /// Runs [`ImageScrub`], then checks the unpacked copies that the clones of qcow2 images read.
-pub(crate) struct ImageAndCopyScrub(pub(crate) ImageScrub, pub(crate) Option<Arc<scp_volume::Volumes>>);
+pub(crate) struct ImageAndCopyScrub {
+    pub(crate) image_scrub: ImageScrub,
+    pub(crate) volumes: Option<Arc<scp_volume::Volumes>>,
+}
 
 impl Service for ImageAndCopyScrub {
     const NAME: &str = ImageScrub::NAME;
@@ -88,17 +91,19 @@ impl Service for ImageAndCopyScrub {
     const DEADLINE: Duration = INTERVAL;
 
     async fn ready(&mut self) {
-        self.0.ready().await;
+        self.image_scrub.ready().await;
     }
 
     async fn reconcile(&mut self) -> Result<()> {
-        self.0.reconcile().await?;
-        let (images, Some(volumes)) = (self.0.0.clone(), self.1.clone()) else { return Ok(()) };
+        self.image_scrub.reconcile().await?;
+
+        let Some(volumes) = self.volumes.clone() else { return Ok(()) };
+        let images = self.image_scrub.0.clone();
         let scrub = move || scp_volume::scrub_unpacked(volumes.paths(), &images.bases());
         Ok(tokio::task::spawn_blocking(scrub).await??)
     }
 
     async fn wait(&mut self) {
-        self.0.wait().await;
+        self.image_scrub.wait().await;
     }
 }

@@ -89,7 +89,10 @@ pub async fn freeze(
 
     captured.await.map_err(|error| {
         let state = proposer.published.state();
-        let name = state.compute.vms.get(&vm).map_or_else(|| vm.to_string(), |vm| vm.spec.name.to_string());
+        let name = match state.compute.vms.get(&vm) {
+            Some(vm) => vm.spec.name.to_string(),
+            None => vm.to_string(),
+        };
         let why =
             format!("the disks of VM {name} cannot be taken at one instant: {error}; see: scpctl status");
         ClusterError::refused(why)
@@ -230,7 +233,11 @@ pub(crate) fn failed(why: impl ToString) -> io::Error {
 
 pub(crate) fn about(state: &State, id: ResourceId, why: impl std::fmt::Display) -> io::Error {
     let volume = state.resources.get(&scp_model::ResourceKey { kind: scp_model::Kind::Volume, id });
-    failed(format!("volume {}: {why}", volume.map_or_else(|| id.to_string(), |it| it.name.to_string())))
+    let name = match volume {
+        Some(volume) => volume.name.to_string(),
+        None => id.to_string(),
+    };
+    failed(format!("volume {name}: {why}"))
 }
 
 async fn send<T: Serialize>(

@@ -250,8 +250,9 @@ async fn freeze_replica(
 }
 
 pub(crate) fn share_server(state: &State, volume: ResourceId) -> Option<NodeId> {
-    let server = state.server_of(volume).filter(|_| state.is_share_in_use(volume));
-    server.filter(|node| state.nodes.get(node).is_some_and(Node::is_up))
+    let server = state.server_of(volume)?;
+    let is_serving = state.is_share_in_use(volume) && state.nodes.get(&server).is_some_and(Node::is_up);
+    is_serving.then_some(server)
 }
 
 pub(crate) async fn sync(

@@ -108,7 +108,8 @@ pub(super) fn rank(warning: &Warning) -> Rank {
 /// announced as resolved.
 pub(super) fn hidden_by(id: &str) -> Vec<String> {
     let mut parts = id.split(':');
-    let (Some(code), Some(about)) = (parts.next(), parts.next()) else { return Vec::new() };
+    let Some(code) = parts.next() else { return Vec::new() };
+    let Some(about) = parts.next() else { return Vec::new() };
     let worse: &[&str] = match code {
         "disk_fills_up" => &["disk_full", "disk_faulty"],
         "disk_full" => &["disk_faulty"],

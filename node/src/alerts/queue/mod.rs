@@ -186,7 +186,8 @@ impl Queue {
         }
 
         self.spells.retain(|key, spell| {
-            let is_sent = told.get(&key.0).is_some_and(|told| told.stage >= key.1);
+            let (id, stage) = key;
+            let is_sent = told.get(id).is_some_and(|told| told.stage >= *stage);
             if present.contains(key) {
                 spell.unsent_ms += spell.since.map_or(0, |_| now.since_ms(spell.last_at));
                 spell.since.get_or_insert(now);
@@ -197,7 +198,7 @@ impl Queue {
 
             if is_sent {
                 spell.unsent_ms = 0;
-                if situation.may_conceal(&key.0) {
+                if situation.may_conceal(id) {
                     spell.last_at = now;
                 }
             }
@@ -208,7 +209,8 @@ impl Queue {
         self.announced.retain(|earlier| now.since_ms(earlier.at) < REMEMBERED * delay_ms);
 
         let is_recent_outage = |key: &(String, AlertStage)| {
-            key.1 == AlertStage::Critical && !self.has_waited(self.spells[key].first_at, LONG)
+            let (_, stage) = key;
+            *stage == AlertStage::Critical && !self.has_waited(self.spells[key].first_at, LONG)
         };
         if present.iter().any(is_recent_outage) {
             self.outage_at = now;
@@ -247,7 +249,7 @@ impl Queue {
     /// Whether a critical warning is waiting for its delay, so that others with the same cause can still join its notice.
     pub fn is_gathering(&self) -> bool {
         let waits = |spell: &Spell| spell.since.is_some_and(|since| !self.has_waited(since, 1));
-        self.spells.iter().any(|(key, spell)| key.1 == AlertStage::Critical && waits(spell))
+        self.spells.iter().any(|((_, stage), spell)| *stage == AlertStage::Critical && waits(spell))
     }
 
     /// The notices that are due, the most important first.
@@ -296,7 +298,11 @@ impl Queue {
     pub fn eased(&self, told: &Records) -> Changes {
         let lowered = told.iter().filter_map(|(id, record)| {
             let stage = self.stage_now(id, record);
-            (stage < record.stage).then(|| (id.clone(), Some(Told { stage, ..record.clone() })))
+            if stage < record.stage {
+                Some((id.clone(), Some(Told { stage, ..record.clone() })))
+            } else {
+                None
+            }
         });
         lowered.collect()
     }
@@ -358,7 +364,7 @@ impl Queue {
             // A warning that has led an earlier notice keeps its own end.
             let leads =
                 warning.id == lead.id || told.get(&warning.id).is_some_and(|before| before.cause.is_none());
-            let cause = (!leads).then(|| situation.cause_among(warning, warnings).id.clone());
+            let cause = if leads { None } else { Some(situation.cause_among(warning, warnings).id.clone()) };
             Told {
                 cause,
                 stage: stage_of(warning),
@@ -418,10 +424,11 @@ fn end(mut members: Vec<(&String, &Told)>) -> Batch {
         remedy: None,
     });
 
+    let (_, lead) = members[0];
     Batch {
         event: NoticeEvent::Ended,
         severity: Severity::Warning,
-        since: members[0].1.since,
+        since: lead.since,
         warnings: lines.collect(),
         changes: members.iter().map(|(id, _)| ((*id).clone(), None)).collect(),
     }

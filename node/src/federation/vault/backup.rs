@@ -110,8 +110,9 @@ impl Run {
 
         let state = self.state();
         let vault = state.residency.vaults.get(partner).ok_or_else(|| failed("the vault was removed"))?;
+        let (_, treaty) = state.vault_treaty(partner, self.now()).map_err(failed)?;
         let base = TargetSettings {
-            country: Some(state.vault_treaty(partner, self.now()).map_err(failed)?.1.country),
+            country: Some(treaty.country),
             at_minute: minute_of_week(vault.complete_at.unwrap_or(vault.added_at)),
             ..TargetSettings::default()
         };

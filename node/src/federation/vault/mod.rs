@@ -103,7 +103,8 @@ impl Vaults {
         let state = self.proposer.published.state();
         let known = state.resources.get(&ResourceKey { kind: Kind::Treaty, id: treaty });
         let city = known.ok_or("it has left the treaty")?.name.clone();
-        let id = state.vault_treaty(&city, self.proposer.clock.now())?.1.city;
+        let (_, terms) = state.vault_treaty(&city, self.proposer.clock.now())?;
+        let id = terms.city;
         let hosted = state.residency.hosted_vaults.get(&city).filter(|vault| vault.city == id).ok_or_else(|| {
             format!("it has no vault for this city. Its administrator runs: scpctl backup vault host {city} --quota SIZE")
         })?;

@@ -250,10 +250,10 @@ impl Run {
                 Some(_) | None => None,
             };
 
-            let why = problem.map_or_else(
-                || "the operation has not succeeded".to_owned(),
-                |problem| problem.reason.unwrap_or(problem.detail).into(),
-            );
+            let why: String = match problem {
+                Some(problem) => problem.reason.unwrap_or(problem.detail).into(),
+                None => "the operation has not succeeded".to_owned(),
+            };
             return Err(failed(format!("{why}. See: scpctl operation show {id}")));
         }
     }

@@ -56,8 +56,8 @@ fn is_backup_due(state: &State, partner: &Name, vault: &Vault, now: Timestamp) -
 
 /// Whether the vault's backup target has started a run since the vault's last run ended.
 pub(super) fn has_new_turn(state: &State, partner: &Name, vault: &Vault, now: Timestamp) -> bool {
-    let both = state.target_in(partner).zip(vault.last_backup.as_ref());
-    both.is_some_and(|((_, target), last)| target.turn(now) > last.ended_at)
+    let Some((_, target)) = state.target_in(partner) else { return false };
+    vault.last_backup.as_ref().is_some_and(|last| target.turn(now) > last.ended_at)
 }
 
 fn lacks_target(state: &State, partner: &Name) -> bool {

@@ -254,7 +254,10 @@ async fn start(
 
         let outcome = match result {
             Ok(done) => json!({ "done": done }),
-            Err(failure) => json!({ "problem": failure.problem().1, "has_city": session.daemon.has_city() }),
+            Err(failure) => {
+                let (_, problem) = failure.problem();
+                json!({ "problem": problem, "has_city": session.daemon.has_city() })
+            }
         };
         session.attempt.send_replace(Some(Attempt { ticket, outcome: Some(outcome) }));
     });

@@ -38,11 +38,10 @@ pub(super) struct AcmeOrders(pub(super) Proposer);
 
 /// When a certificate is to be ordered next.
 fn next_order(certificate: &Certificate, created_at: Timestamp) -> Timestamp {
-    let needed_at = certificate
-        .issued
-        .as_ref()
-        .filter(|_| !certificate.is_interim)
-        .map_or(created_at, Issued::renewal_at);
+    let needed_at = match &certificate.issued {
+        Some(issued) if !certificate.is_interim => issued.renewal_at(),
+        Some(_) | None => created_at,
+    };
     after_pause(needed_at, certificate.failure.as_ref())
 }
 
@@ -69,7 +68,7 @@ fn due(state: &State, now: Timestamp) -> Option<(ResourceId, Option<ProjectId>, 
     let (at, resource, certificate) = ordered
         .map(|(resource, certificate)| (next_order(certificate, resource.created_at), resource, certificate))
         .min_by_key(|(at, ..)| *at)?;
-    (at <= now).then(|| (resource.id, resource.project, certificate.host.clone()))
+    if at <= now { Some((resource.id, resource.project, certificate.host.clone())) } else { None }
 }
 
 fn is_renewal(state: &State, id: ResourceId) -> bool {
@@ -219,7 +218,11 @@ impl AcmeOrders {
 
         // Record the result, unless a user has changed the request meanwhile.
         let record = |before: &AppSettings| {
-            let mut settings = Some(before.clone()).filter(|it| it.domain == domain)?;
+            if before.domain != domain {
+                return None;
+            }
+
+            let mut settings = before.clone();
             let order = settings
                 .acme
                 .as_mut()
@@ -227,7 +230,10 @@ impl AcmeOrders {
                 .wildcard
                 .as_mut()?;
             match outcome {
-                Ok(issued) => (*order, settings.wildcard) = (WildcardOrder::default(), Some(issued)),
+                Ok(issued) => {
+                    *order = WildcardOrder::default();
+                    settings.wildcard = Some(issued);
+                }
                 Err(error) => order.failure = Some((now, clipped(&format!("{error:#}")))),
             }
 
@@ -241,7 +247,8 @@ impl AcmeOrders {
 }
 
 fn inspected(issued: &scp_router::acme::Issued) -> Result<Issued> {
-    Ok(inspect_certificate(&issued.chain, &issued.key).map_err(anyhow::Error::msg)?.0)
+    let (inspected, _hosts) = inspect_certificate(&issued.chain, &issued.key).map_err(anyhow::Error::msg)?;
+    Ok(inspected)
 }
 
 impl Service for AcmeOrders {

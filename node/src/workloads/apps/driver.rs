@@ -126,13 +126,17 @@ impl Applications {
                     Some((_, Some(at))) if at <= Instant::now() => (true, None),
                     Some((_, at)) => (false, at),
                 };
-                news.extend(is_due.then(|| Fact::Instance(InstanceFact { key, run: run.clone() })));
+                if is_due {
+                    news.push(Fact::Instance(InstanceFact { key, run: run.clone() }));
+                }
                 known.insert(key, (run, repeat_at));
             }
 
             news.extend(before.into_keys().map(|key| Fact::UnitGone { unit: Unit::Instance(key) }));
             let former = std::mem::replace(&mut support, self.support());
-            news.extend((former != support).then(|| Fact::AppSupport(support.clone())));
+            if former != support {
+                news.push(Fact::AppSupport(support.clone()));
+            }
             // Drop facts that do not fit in the channel. The next observation finds them again.
             news.into_iter().for_each(|fact| drop(events.try_send(fact)));
         }

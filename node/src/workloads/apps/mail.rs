@@ -121,8 +121,9 @@ pub(super) struct MailQueues {
 impl MailQueues {
     /// Returns the key that encrypts an application's mail queue, or `None` if this node lacks the city's secret.
     async fn key(&self, state: &State, name: KeyName) -> Option<Digest> {
-        let Some(custody) = self.proposer.custody.as_ref().filter(|_| state.keys.is_enabled()) else {
-            return Some(Spool::PUBLIC_KEY);
+        let custody = match &self.proposer.custody {
+            Some(custody) if state.keys.is_enabled() => custody,
+            Some(_) | None => return Some(Spool::PUBLIC_KEY),
         };
         if !state.keys.projects.contains_key(&name.project) {
             Box::pin(await_project_key(&self.proposer, custody, name.project)).await;

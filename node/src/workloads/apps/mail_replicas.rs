@@ -133,7 +133,10 @@ impl MailReplicas {
             }
         }
 
-        failure.filter(|_| due.iter().any(|id| !self.holders.contains_key(id))).map_or(Ok(()), Err)
+        match failure {
+            Some(error) if due.iter().any(|id| !self.holders.contains_key(id)) => Err(error),
+            Some(_) | None => Ok(()),
+        }
     }
 
     async fn copy(&mut self, id: MailId, node: NodeId) -> Result<()> {
@@ -161,7 +164,8 @@ impl MailReplicas {
 
         for node in peers {
             let is_wanted = |id: &MailId| {
-                self.holders.get(id).is_none_or(|it| it.0 == node) && may_hold(state, node, id.app)
+                self.holders.get(id).is_none_or(|(holder, _)| *holder == node)
+                    && may_hold(state, node, id.app)
             };
             let ids: BTreeSet<MailId> = queue.keys().copied().filter(is_wanted).collect();
             if self.retained.get(&node) == Some(&ids) || self.failed_at.contains_key(&node) {
@@ -175,7 +179,7 @@ impl MailReplicas {
                 continue;
             };
 
-            self.holders.retain(|id, it| it.0 != node || held.contains(id));
+            self.holders.retain(|id, (holder, _)| *holder != node || held.contains(id));
             self.retained.insert(node, ids);
         }
     }

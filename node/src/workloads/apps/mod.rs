@@ -357,10 +357,15 @@ fn find_support() -> AppSupport {
 /// Parses a certificate chain and its key. Returns them in the form that the state stores, with the host
 /// names that the certificate is valid for.
 pub fn inspect_certificate(chain: &str, key: &str) -> Result<(Issued, Vec<String>), String> {
-    let it = scp_router::inspect(chain, key).map_err(|error| error.to_string())?;
-    let not_before = it.not_before;
-    let not_after = it.not_after;
-    Ok((Issued { chain: it.chain, key: key.to_owned(), issuer: it.issuer, not_before, not_after }, it.hosts))
+    let inspected = scp_router::inspect(chain, key).map_err(|error| error.to_string())?;
+    let issued = Issued {
+        chain: inspected.chain,
+        key: key.to_owned(),
+        issuer: inspected.issuer,
+        not_before: inspected.not_before,
+        not_after: inspected.not_after,
+    };
+    Ok((issued, inspected.hosts))
 }
 
 /// The services other than volumes that other nodes reach through the gateway. `volumes` gives the volumes'

@@ -119,10 +119,10 @@ impl Applications {
         let Some(logins) = scp_host::lock(&self.staff_logins).upgrade() else {
             return Outcome::Unknown("this node is starting".into());
         };
-        logins
-            .check_directory(name)
-            .await
-            .map_or_else(|why| Outcome::Failed(Text::of(&why)), |()| Outcome::Passed)
+        match logins.check_directory(name).await {
+            Ok(()) => Outcome::Passed,
+            Err(why) => Outcome::Failed(Text::of(&why)),
+        }
     }
 
     /// The router's records of visitors' requests. If they do not fit a reply, the longest are shortened, so that

@@ -44,10 +44,13 @@ pub(super) struct RootBuilder {
 impl RootBuilder {
     fn next_due(&self) -> Option<RootSpec> {
         let state = self.proposer.published.state();
+        if !freshness::is_caught_up(&self.fresh) {
+            return None;
+        }
+
         let is_mine =
             |root: &RootSpec| state.builder_of(root).is_some_and(|builder| builder.id == self.proposer.me());
-        let due = freshness::is_caught_up(&self.fresh).then(|| state.roots_due(self.proposer.clock.now()))?;
-        due.into_iter().find(is_mine)
+        state.roots_due(self.proposer.clock.now()).into_iter().find(is_mine)
     }
 
     async fn build(&self, root: &RootSpec) -> io::Result<RootOutcome> {
@@ -215,7 +218,7 @@ impl Applications {
         let links = fs::read_dir(self.databases.roots()).into_iter().flatten().flatten();
         let linked = links.filter_map(|entry| Some(Root { tree: fs::read_link(entry.path()).ok()? }));
         let used =
-            linked.chain(self.databases.sandboxes().roots()).filter_map(|it| it.digest()?.parse().ok());
+            linked.chain(self.databases.sandboxes().roots()).filter_map(|root| root.digest()?.parse().ok());
         used.chain(state.roots_in_use().iter().filter_map(|root| state.root_digest(root))).collect()
     }
 }
@@ -231,13 +234,11 @@ fn needed_packages(state: &State, me: NodeId, in_use: &BTreeSet<RootSpec>) -> St
         }
         Unit::Member(id) => {
             let status = state.storage.databases.get(&id).filter(|status| !status.is_dormant)?;
-            status
-                .members
-                .get(&me)?
-                .health
-                .root
-                .is_none()
-                .then(|| Some(state.spec_of::<Database>(id)?.recipe()))?
+            if status.members.get(&me)?.health.root.is_some() {
+                return None;
+            }
+
+            Some(state.spec_of::<Database>(id)?.recipe())
         }
         Unit::Vm(_) | Unit::Replica(_) | Unit::Head(_) => None,
     });

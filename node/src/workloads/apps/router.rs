@@ -134,8 +134,9 @@ impl Service for RouterConfiguration {
     }
 
     async fn wait(&mut self) {
-        let Some((known, _)) = self.order.as_ref().filter(|_| freshness::is_caught_up(&self.fresh)) else {
-            return tokio::time::sleep(CERTIFY_INTERVAL).await;
+        let known = match &self.order {
+            Some((known, _)) if freshness::is_caught_up(&self.fresh) => known,
+            Some(_) | None => return tokio::time::sleep(CERTIFY_INTERVAL).await,
         };
 
         let changed = async {

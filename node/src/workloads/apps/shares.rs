@@ -160,8 +160,9 @@ impl Service for ShareProcesses {
     }
 
     async fn wait(&mut self) {
-        let Some(known) = self.known.as_ref().filter(|_| !self.has_failed) else {
-            return tokio::time::sleep(ROUND_INTERVAL).await;
+        let known = match &self.known {
+            Some(known) if !self.has_failed => known,
+            Some(_) | None => return tokio::time::sleep(ROUND_INTERVAL).await,
         };
 
         let mut applied = self.published.applied();

@@ -20,7 +20,7 @@ fn changed_mounts(state: &State, key: InstanceKey) -> Option<&Vec<Mount>> {
     let app = state.app(key.app)?;
     let own = &app.status.releases.get(&state.instance(key)?.release)?.template;
     let wanted = &app.spec.template;
-    (own.package == wanted.package && own.mounts != wanted.mounts).then_some(&wanted.mounts)
+    if own.package == wanted.package && own.mounts != wanted.mounts { Some(&wanted.mounts) } else { None }
 }
 
 impl Applications {

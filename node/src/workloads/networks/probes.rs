@@ -103,7 +103,7 @@ impl TenantNetworks {
         let fault = published.and_then(|published| {
             let state = published.state();
             let me = state.nodes.values().find(|node| node.profile.mesh_address.ip() == self.own_address)?;
-            state.uplink_fault(me.id, external.or(state.app_settings().address.map(|it| it.0))?)
+            state.uplink_fault(me.id, external.or(state.app_settings().address.map(|(network, _)| network))?)
         });
 
         match fault {

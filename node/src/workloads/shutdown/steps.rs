@@ -45,12 +45,13 @@ impl Node {
         for pass in 0..GUEST_PASSES_MAX {
             let state = self.proposer.published.state();
             let stop = |fact| match fact {
-                Fact::Vm(it) if matches!(it.run, RunState::Running | RunState::Paused) => {
-                    let grace_ms = ms_until(deadline).min(1000 * u64::from(state.shutdown_timeout_s(it.vm)));
+                Fact::Vm(running) if matches!(running.run, RunState::Running | RunState::Paused) => {
+                    let grace_ms =
+                        ms_until(deadline).min(1000 * u64::from(state.shutdown_timeout_s(running.vm)));
                     Some(Op::StopVm {
-                        vm: it.vm,
-                        epoch: it.epoch,
-                        generation: it.generation,
+                        vm: running.vm,
+                        epoch: running.epoch,
+                        generation: running.generation,
                         grace_ms,
                         reaction_ms: None,
                     })
@@ -99,8 +100,10 @@ impl Node {
         let Some(apps) = self.engines.apps.clone() else { return Vec::new() };
         let facts = InstanceDriver(apps).observe().await.unwrap_or_default();
         let running = facts.into_iter().filter_map(|fact| match fact {
-            Fact::Instance(it) if !matches!(it.run, InstanceRun::Succeeded | InstanceRun::Failed { .. }) => {
-                Some(it.key)
+            Fact::Instance(instance)
+                if !matches!(instance.run, InstanceRun::Succeeded | InstanceRun::Failed { .. }) =>
+            {
+                Some(instance.key)
             }
             _ => None,
         });

@@ -135,10 +135,10 @@ impl Snapshots {
         holders.sort_by_key(|node| *node != self.proposer.me());
 
         let mut failure = ClusterError::NotFound { why: "no server that is up has the snapshot".into() };
-        for from in peers(&state, &holders) {
-            match volumes.read_snapshot(lineage(&state, volume), id.0.as_u128(), from).await {
+        for (node, ip) in peers(&state, &holders) {
+            match volumes.read_snapshot(lineage(&state, volume), id.0.as_u128(), (node, ip)).await {
                 Ok(frozen) => return Ok(frozen),
-                Err(error) => failure = ClusterError::NodeUnreachable { node: from.0, why: Text::of(&error) },
+                Err(error) => failure = ClusterError::NodeUnreachable { node, why: Text::of(&error) },
             }
         }
         Err(failure)
@@ -217,8 +217,10 @@ impl Snapshots {
         let holds: Vec<_> = volumes.iter().map(|volume| self.hold(*volume)).collect();
         let holds = try_join_all(holds).await?;
         let state = self.proposer.published.state();
-        let replicas: Vec<_> =
-            volumes.iter().zip(&holds).map(|(volume, it)| (*volume, peers(&state, &it.0.sources))).collect();
+        let mut replicas = Vec::new();
+        for (volume, (held, _)) in volumes.iter().zip(&holds) {
+            replicas.push((*volume, peers(&state, &held.sources)));
+        }
         let holders = driver(&self.engines)?
             .take_snapshot(SnapshotTag { id: id.0.as_u128(), index }, &replicas)
             .await?;

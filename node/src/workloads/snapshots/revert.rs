@@ -59,7 +59,7 @@ fn fullest(state: &State, status: &VolumeStatus, live: &LiveNodes) -> Option<(No
         };
         Some((node, free_mib << 20))
     });
-    measured.min_by_key(|it| it.1)
+    measured.min_by_key(|(_, free_bytes)| *free_bytes)
 }
 
 impl Snapshots {

@@ -126,10 +126,16 @@ fn tasks_due(state: &State, me: NodeId) -> Vec<Task> {
     for unit in state.units_on(me) {
         let (Unit::Replica(volume) | Unit::Head(volume)) = unit else { continue };
         let Some(status) = state.storage.volumes.get(&volume) else { continue };
-        if let Some((it, head)) = status.reverting.zip(status.head.filter(|head| head.node == me))
-            && revert::is_due(state, it, me)
+        if let Some(reverting) = status.reverting
+            && let Some(head) = status.head
+            && head.node == me
+            && revert::is_due(state, reverting, me)
         {
-            due.push(Task::Revert(revert::Step { volume, head: head.epoch, is_checked: it.is_checked }));
+            due.push(Task::Revert(revert::Step {
+                volume,
+                head: head.epoch,
+                is_checked: reverting.is_checked,
+            }));
         }
 
         let copied =
@@ -191,9 +197,8 @@ impl Snapshots {
         let driver = driver(&self.engines)?;
         let me = self.proposer.me();
         let Some(status) = state.storage.volumes.get(&volume) else { return Ok(()) };
-        let Some((replica, held)) = status.replicas.get(&me).zip(driver.snapshots(volume)) else {
-            return Ok(());
-        };
+        let Some(held) = driver.snapshots(volume) else { return Ok(()) };
+        let Some(replica) = status.replicas.get(&me) else { return Ok(()) };
 
         let mut wanted = Vec::new();
         let mut reports = Vec::new();
@@ -238,9 +243,11 @@ impl Snapshots {
     async fn copy(&self, volume: ResourceId, id: ImageId, image: ImageId) -> Result<()> {
         let frozen = self.open(volume, id).await?;
         let me = self.proposer.me();
-        let content = self.engines.images.take_disk(image, frozen.into_contents().1).await?;
+        let (_, contents) = frozen.into_contents();
+        let content = self.engines.images.take_disk(image, contents).await?;
 
-        let firmware = self.engines.images.firmware(image).await.and_then(|it| it.ok()).unwrap_or_default();
+        let firmware =
+            self.engines.images.firmware(image).await.and_then(|detected| detected.ok()).unwrap_or_default();
         let fill = FillImage {
             id: image,
             basis: Pending::InReplicas,

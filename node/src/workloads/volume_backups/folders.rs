@@ -138,9 +138,12 @@ pub async fn open(
     custody: Option<Arc<Custody>>,
     order: OpenFolder,
 ) -> Result<OpenedFolder, ClusterError> {
-    let Some(custody) = custody.filter(|_| proposer.published.state().keys.is_enabled()) else {
-        let (repository, key) = find_and_prepare(proposer, &Keyring::default(), order).await?;
-        return Ok(OpenedFolder { repository, key, wrapped_key: None });
+    let custody = match custody {
+        Some(custody) if proposer.published.state().keys.is_enabled() => custody,
+        Some(_) | None => {
+            let (repository, key) = find_and_prepare(proposer, &Keyring::default(), order).await?;
+            return Ok(OpenedFolder { repository, key, wrapped_key: None });
+        }
     };
 
     let name = order.schedule;

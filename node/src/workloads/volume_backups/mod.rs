@@ -376,11 +376,10 @@ impl VolumeBackups {
         let state = self.proposer.published.state();
         let known = state.spec_of::<BackupSchedule>(id).map(|known| &known.volumes);
         for (&volume, saved) in known.into_iter().flatten() {
-            let gone = state.spec_of::<Volume>(volume).is_none().then(|| self.proposer.clock.now());
-            let ages_at = gone.filter(|_| !state.may_be_only_copy(saved));
-            if repository.forget(id, volume, schedule.every, schedule.keep, ages_at).await? == 0
-                && gone.is_some()
-            {
+            let is_gone = state.spec_of::<Volume>(volume).is_none();
+            let may_age = is_gone && !state.may_be_only_copy(saved);
+            let ages_at = if may_age { Some(self.proposer.clock.now()) } else { None };
+            if repository.forget(id, volume, schedule.every, schedule.keep, ages_at).await? == 0 && is_gone {
                 self.note(id, |schedule| drop(schedule.volumes.remove(&volume))).await;
             }
         }

@@ -197,7 +197,7 @@ impl Repository {
 
     /// Returns restic's output. A restic that makes no progress is killed.
     async fn finish(&self, child: Child) -> Result<String> {
-        said(self.progress.watch(child.id(), child.wait_with_output()).await?.map_err(failed)?)
+        stdout_or_error(self.progress.watch(child.id(), child.wait_with_output()).await?.map_err(failed)?)
     }
 
     /// Removes the locks of processes that have exited.
@@ -207,9 +207,9 @@ impl Repository {
 
     async fn snapshots(&self, tags: Option<&str>) -> Result<Vec<Snapshot>> {
         let tags: Vec<&str> = tags.into_iter().flat_map(|tags| ["--tag", tags]).collect();
-        let said = self.run(&[&["snapshots", "--json", "--no-lock"], &tags[..]].concat()).await?;
+        let json = self.run(&[&["snapshots", "--json", "--no-lock"], &tags[..]].concat()).await?;
         // restic prints `null` instead of an empty list if there are no snapshots.
-        serde_json::from_str::<Option<Vec<Snapshot>>>(&said).map(Option::unwrap_or_default).map_err(failed)
+        serde_json::from_str::<Option<Vec<Snapshot>>>(&json).map(Option::unwrap_or_default).map_err(failed)
     }
 
     /// Backups that can be restored.
@@ -308,14 +308,14 @@ fn consistency_tag(consistency: SnapshotConsistency) -> &'static str {
 
 fn saved(snapshot: &Snapshot) -> Option<SavedVolume> {
     let tag = |word: &str| snapshot.tags.iter().find_map(|tag| tag.strip_prefix(word));
-    let has = |word: &str| snapshot.tags.iter().any(|tag| tag == word);
+    let has_tag = |wanted: &str| snapshot.tags.iter().any(|tag| tag == wanted);
     let name = tag("name:").or_else(|| snapshot.image_name())?;
 
     let set = || {
         let mut consistencies =
             [SnapshotConsistency::Crash, SnapshotConsistency::FileSystem, SnapshotConsistency::Stopped]
                 .into_iter();
-        let consistency = consistencies.find(|consistency| has(consistency_tag(*consistency)))?;
+        let consistency = consistencies.find(|consistency| has_tag(consistency_tag(*consistency)))?;
         Some(BackupSet { vm: tag("vm:")?.parse().ok()?, consistency, disks: tag("disks:")?.parse().ok()? })
     };
 
@@ -326,16 +326,16 @@ fn saved(snapshot: &Snapshot) -> Option<SavedVolume> {
         name: Name::new(name).ok()?,
         at: snapshot.time,
         size_bytes: tag("bytes:")?.parse().ok()?,
-        boots: has("boots"),
+        boots: has_tag("boots"),
         set: set(),
         last_app: tag(APP_TAG)
             .and_then(|text| serde_json::from_slice(&BASE64URL_NOPAD.decode(text.as_bytes()).ok()?).ok()),
     };
 
-    (!has(UNFINISHED)).then_some(saved)
+    if has_tag(UNFINISHED) { None } else { Some(saved) }
 }
 
-fn said(output: Output) -> Result<String> {
+fn stdout_or_error(output: Output) -> Result<String> {
     match output.status.success() {
         true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
         false => Err(error_from_stderr(&String::from_utf8_lossy(&output.stderr))),

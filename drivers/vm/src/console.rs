@@ -110,14 +110,14 @@ impl Consoles {
 fn open_hub(guest: UnixStream) -> Seat {
     let (input, mut typed) = mpsc::channel::<Bytes>(INPUT_MAX);
     let (output, _) = broadcast::channel(BLOCKS_BEHIND_MAX);
-    let said = output.clone();
+    let to_viewers = output.clone();
     tokio::spawn(async move {
         let (mut from_guest, mut to_guest) = guest.into_split();
         let listen = async move {
             let mut block = vec![0u8; BLOCK_BYTES];
             while let Ok(count @ 1..) = from_guest.read(&mut block).await {
                 // Having no receiver is not an error: the last viewer is just leaving.
-                let _ = said.send(Bytes::copy_from_slice(&block[..count]));
+                let _ = to_viewers.send(Bytes::copy_from_slice(&block[..count]));
             }
         };
 

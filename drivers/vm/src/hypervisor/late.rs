@@ -107,7 +107,7 @@ impl Late {
             tokio::time::sleep(LOOK_AGAIN).await;
             // Stop once the driver has been dropped: no hypervisor is needed any more.
             let Some(late) = late.upgrade() else { return };
-            match late.look().await {
+            match late.try_open().await {
                 Ok(_) => return,
                 Err(reason) => tracing::debug!(%reason, "there is no hypervisor yet"),
             }
@@ -115,14 +115,14 @@ impl Late {
     }
 
     /// The hypervisor, or why there is none. Attempts do not overlap.
-    async fn look(&self) -> Result<&Arc<dyn Hypervisor>, String> {
+    async fn try_open(&self) -> Result<&Arc<dyn Hypervisor>, String> {
         self.found.get_or_try_init(async || self.adopt((self.open)().await)).await
     }
 
     /// Publishes the result of an attempt, and forwards the events of its driver.
     fn adopt(&self, opened: Result<Opened, String>) -> Result<Arc<dyn Hypervisor>, String> {
         let (driver, compute) = opened.inspect_err(|reason| {
-            self.tell(Compute::None { reason: reason.clone() });
+            self.publish(Compute::None { reason: reason.clone() });
         })?;
         tracing::info!(?compute, "the hypervisor of this server is there now");
 
@@ -135,12 +135,12 @@ impl Late {
                 }
             });
         }
-        self.tell(compute);
+        self.publish(compute);
         Ok(driver)
     }
 
     /// Publishes the capabilities, and wakes the watchers only if they have changed.
-    fn tell(&self, compute: Compute) {
+    fn publish(&self, compute: Compute) {
         self.compute.send_if_modified(|told| {
             let news = *told != compute;
             *told = compute;
@@ -156,7 +156,7 @@ impl Late {
                 Ok(Arc::new(Absent { reason }))
             }
             (None, Held::Vms) => {
-                let found = self.look().await.cloned();
+                let found = self.try_open().await.cloned();
                 found.map_err(|reason| DriverError::retryable("reaching the hypervisor", reason))
             }
         }

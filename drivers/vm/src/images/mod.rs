@@ -243,8 +243,8 @@ impl Driver for Images {
     async fn observe(&self) -> Result<Vec<Fact>, DriverError> {
         self.on_disk("looking at the images", |store| {
             let held = store.records(Kind::Held)?;
-            let whole = held.into_iter().filter(|(_, content)| store.has_base(content));
-            let facts = whole.map(|(image, held)| {
+            let complete = held.into_iter().filter(|(_, content)| store.has_base(content));
+            let facts = complete.map(|(image, held)| {
                 [Fact::ImageHeld { image }, Fact::ImageDigest { image, digest: held.digest }]
             });
             Ok(facts.flatten().collect())

@@ -37,7 +37,7 @@ pub async fn second_opinion(path: &Path, virtual_bytes: u64) -> Result<Result<()
         tracing::warn!("qemu-img is not installed: the image was checked by its header only");
         return Ok(Ok(()));
     };
-    if let Err(refusal) = judge_info(&info, virtual_bytes) {
+    if let Err(refusal) = check_info(&info, virtual_bytes) {
         return Ok(Err(refusal));
     }
     let Some(check) = qemu_img(&["check", "-f", "qcow2"], path).await? else { return Ok(Ok(())) };
@@ -65,7 +65,7 @@ fn is_cut_short(output: &std::process::Output) -> bool {
     String::from_utf8_lossy(&output.stderr).contains("exceeding the end of the file")
 }
 
-fn judge_info(output: &std::process::Output, virtual_bytes: u64) -> Result<(), Refusal> {
+fn check_info(output: &std::process::Output, virtual_bytes: u64) -> Result<(), Refusal> {
     if !output.status.success() {
         return Err(Refusal::header(format!("qemu-img cannot open it: {}", tail(output))));
     }
@@ -89,10 +89,13 @@ fn judge_info(output: &std::process::Output, virtual_bytes: u64) -> Result<(), R
 
 /// The end of the child's output, as one line.
 fn tail(output: &std::process::Output) -> String {
-    let said =
+    let printed =
         String::from_utf8_lossy(if output.stderr.is_empty() { &output.stdout } else { &output.stderr });
-    let line =
-        said.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or("it was ended for taking too long");
+    let line = printed
+        .lines()
+        .rev()
+        .find(|line| !line.trim().is_empty())
+        .unwrap_or("it was ended for taking too long");
     line.chars().filter(|c| !c.is_control()).take(200).collect()
 }
 

@@ -256,8 +256,8 @@ impl Files {
 
 /// Grows the overlay if the VM was given a larger disk while its guest was off.
 async fn grow_overlay(doing: &str, disk: &RootDisk, overlay: &Path) -> Result<(), DriverError> {
-    let has = qcow2_size(overlay).map_err(|error| disk_error(doing, &error))?;
-    if has >= disk.size_bytes {
+    let current_bytes = qcow2_size(overlay).map_err(|error| disk_error(doing, &error))?;
+    if current_bytes >= disk.size_bytes {
         return Ok(());
     }
     qemu_img(doing, &["resize", "-q", "-f", "qcow2"], overlay, disk.size_bytes).await

@@ -80,7 +80,7 @@ impl Libvirt {
         };
         let mut facts = vec![fact(vm, epoch, run)];
         if !matches!(op, MigrationOp::Send(_)) {
-            facts.extend(self.told(&format!("migrating VM {vm}"), vm).await?);
+            facts.extend(self.current_facts(&format!("migrating VM {vm}"), vm).await?);
         }
 
         Ok(facts)

@@ -113,7 +113,7 @@ impl Libvirt {
         link.run(doing, |connect| connect.get_hyp_version()).await?;
 
         let (facts, events) = mpsc::channel(EVENTS_MAX);
-        tokio::spawn(tell(Arc::downgrade(&link), woken, facts.clone()));
+        tokio::spawn(forward_events(Arc::downgrade(&link), woken, facts.clone()));
         Ok(Self {
             link,
             files,
@@ -176,10 +176,10 @@ impl Libvirt {
 }
 
 /// Turns libvirt's events into facts until the driver is dropped.
-async fn tell(link: Weak<Link>, mut woken: mpsc::Receiver<Wake>, facts: mpsc::Sender<Fact>) {
+async fn forward_events(link: Weak<Link>, mut woken: mpsc::Receiver<Wake>, facts: mpsc::Sender<Fact>) {
     let doing = "following libvirt's events";
     while let Some(wake) = woken.recv().await {
-        let told = match wake {
+        let observed = match wake {
             Wake::Domain(vm) => match link.upgrade() {
                 Some(link) => link
                     .run(doing, move |connect| domain::fact_of(connect, vm))
@@ -187,19 +187,19 @@ async fn tell(link: Weak<Link>, mut woken: mpsc::Receiver<Wake>, facts: mpsc::Se
                     .map(|fact| vec![fact.unwrap_or(Fact::VmGone { vm })]),
                 None => return,
             },
-            Wake::Closed => look_again(&link, doing).await,
+            Wake::Closed => observe_after_outage(&link, doing).await,
         };
 
-        match told {
+        match observed {
             // Ignore a full or closed queue: the next observation reports these facts too.
-            Ok(told) => told.into_iter().for_each(|fact| drop(facts.try_send(fact))),
+            Ok(observed) => observed.into_iter().for_each(|fact| drop(facts.try_send(fact))),
             Err(error) => tracing::debug!(%error, "a hint of libvirt came to nothing"),
         }
     }
 }
 
 /// Observes everything again as soon as libvirtd is back after an outage.
-async fn look_again(link: &Weak<Link>, doing: &str) -> Result<Vec<Fact>, DriverError> {
+async fn observe_after_outage(link: &Weak<Link>, doing: &str) -> Result<Vec<Fact>, DriverError> {
     tracing::warn!("the connection to libvirt ended; guests go on running");
     loop {
         let Some(link) = link.upgrade() else { return Ok(Vec::new()) };

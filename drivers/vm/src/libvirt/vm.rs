@@ -111,7 +111,7 @@ impl Libvirt {
             self.pause(&doing, order).await?;
         }
 
-        self.told(&doing, order.vm).await
+        self.current_facts(&doing, order.vm).await
     }
 
     /// Pauses the guest. A paused guest cannot release a device, so device changes wait until it is resumed,
@@ -288,7 +288,7 @@ impl Libvirt {
             self.bring_down(&doing, vm, Duration::from_millis(grace_ms), reaction).await?;
         }
 
-        self.told(&doing, vm).await
+        self.current_facts(&doing, vm).await
     }
 
     pub(super) async fn reboot(
@@ -312,7 +312,7 @@ impl Libvirt {
             if noted != record {
                 self.write(&doing, noted).await?;
             }
-            return self.told(&doing, vm).await;
+            return self.current_facts(&doing, vm).await;
         }
 
         let power = if state.is_active() { Power::Rebooting } else { record.power };
@@ -320,7 +320,7 @@ impl Libvirt {
         // A guest that is off needs no reboot, because its next start is a fresh boot anyway.
         if !state.is_active() {
             self.write(&doing, noted).await?;
-            return self.told(&doing, vm).await;
+            return self.current_facts(&doing, vm).await;
         }
 
         // Count the reboot only when the guest is off, so that an interrupted one is repeated.
@@ -328,10 +328,10 @@ impl Libvirt {
         self.bring_down(&doing, vm, Duration::from_millis(grace_ms), None).await?;
         self.write(&doing, noted).await?;
 
-        let off = self.told(&doing, vm).await?;
+        let off = self.current_facts(&doing, vm).await?;
         self.settle_variables(&doing, vm, epoch).await?;
         self.run(&doing, noted).await?;
-        Ok(crate::record::rebooted(&off, self.told(&doing, vm).await?))
+        Ok(crate::record::rebooted(&off, self.current_facts(&doing, vm).await?))
     }
 
     /// Moves the UEFI variables to memory if the definition has come to expect them there while the guest ran.
@@ -477,7 +477,7 @@ impl Libvirt {
     }
 
     /// Reads back the VM's current state as facts.
-    pub(super) async fn told(&self, doing: &str, vm: VmId) -> Result<Vec<Fact>, DriverError> {
+    pub(super) async fn current_facts(&self, doing: &str, vm: VmId) -> Result<Vec<Fact>, DriverError> {
         let fact = self.link.run(doing, move |connect| domain::fact_of(connect, vm)).await?;
         Ok(vec![fact.unwrap_or(Fact::VmGone { vm })])
     }

@@ -177,8 +177,8 @@ async fn run_guest(disk: &Path, accelerator: Accelerator, deadline: Duration) ->
     judge(kind, output.status.code(), &output.stdout, &output.stderr)
 }
 
-fn judge(kind: &str, code: Option<i32>, said: &[u8], complaint: &[u8]) -> Result<(), String> {
-    if code == Some(CONTENT) && said == b"O" {
+fn judge(kind: &str, code: Option<i32>, stdout: &[u8], complaint: &[u8]) -> Result<(), String> {
+    if code == Some(CONTENT) && stdout == b"O" {
         return Ok(());
     }
     let complaint = String::from_utf8_lossy(complaint);
@@ -208,9 +208,9 @@ fn kernel() -> String {
 }
 
 async fn qemu_version() -> Result<String, String> {
-    let said = program::run(Command::new(QEMU).arg("--version").env("PATH", SEARCH_PATH)).await;
-    let said = said.map_err(|error| error.to_string())?;
-    said.lines().next().map(str::to_owned).ok_or_else(|| format!("{QEMU} does not tell its version"))
+    let output = program::run(Command::new(QEMU).arg("--version").env("PATH", SEARCH_PATH)).await;
+    let output = output.map_err(|error| error.to_string())?;
+    output.lines().next().map(str::to_owned).ok_or_else(|| format!("{QEMU} does not tell its version"))
 }
 
 /// This server's physical resources, with the disk that holds `dir`.

@@ -37,14 +37,14 @@ const SAVED: &str = "saved";
 /// the timeout of a control request.
 const SETTLED_WITHIN: Duration = Duration::from_secs(15);
 
-async fn has(monitor: &mut Monitor, node: &str) -> io::Result<bool> {
+async fn has_node(monitor: &mut Monitor, node: &str) -> io::Result<bool> {
     let nodes = monitor.order("query-named-block-nodes", json!({ "flat": true })).await?;
     Ok(nodes.as_array().into_iter().flatten().any(|known| known["node-name"] == node))
 }
 
 /// The block node that heads write to.
 pub(crate) async fn top(monitor: &mut Monitor) -> io::Result<&'static str> {
-    Ok(if has(monitor, FILTER).await? { FILTER } else { NODE })
+    Ok(if has_node(monitor, FILTER).await? { FILTER } else { NODE })
 }
 
 fn saved_file(paths: &Paths, volume: ResourceId) -> io::Result<PathBuf> {
@@ -72,7 +72,7 @@ pub async fn freeze(paths: &Paths, volume: ResourceId) -> io::Result<()> {
     let before = served(paths, volume);
     take_away(paths, volume, &mut monitor).await?;
 
-    let begun = begin(paths, volume, &mut monitor).await;
+    let begun = export_snapshot(paths, volume, &mut monitor).await;
     if begun.is_err() {
         take_away(paths, volume, &mut monitor).await?;
     }
@@ -81,7 +81,7 @@ pub async fn freeze(paths: &Paths, volume: ResourceId) -> io::Result<()> {
     begun
 }
 
-async fn begin(paths: &Paths, volume: ResourceId, monitor: &mut Monitor) -> io::Result<()> {
+async fn export_snapshot(paths: &Paths, volume: ResourceId, monitor: &mut Monitor) -> io::Result<()> {
     let nodes = monitor.order("query-named-block-nodes", json!({ "flat": true })).await?;
     let copy = nodes.as_array().into_iter().flatten().find(|node| node["node-name"] == NODE);
     let size = copy.and_then(|copy| copy["image"]["virtual-size"].as_u64());
@@ -130,7 +130,7 @@ pub(crate) async fn thaw(paths: &Paths, volume: ResourceId) -> io::Result<()> {
 }
 
 async fn take_away(paths: &Paths, volume: ResourceId, monitor: &mut Monitor) -> io::Result<()> {
-    if !has(monitor, SAVED).await? {
+    if !has_node(monitor, SAVED).await? {
         return remove_saved(paths, volume);
     }
 
@@ -138,7 +138,7 @@ async fn take_away(paths: &Paths, volume: ResourceId, monitor: &mut Monitor) -> 
     cut_off(paths, volume, monitor).await?;
 
     for node in [EXPORT, FILTER, SAVED] {
-        if has(monitor, node).await? {
+        if has_node(monitor, node).await? {
             monitor.order("blockdev-del", json!({ "node-name": node })).await?;
         }
     }

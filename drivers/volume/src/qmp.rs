@@ -33,12 +33,12 @@ impl Monitor {
 
         let answer = async {
             while let Some(line) = self.lines.next_line().await? {
-                let said: Value = serde_json::from_str(&line)?;
-                if let Some(answer) = said.get("return") {
+                let message: Value = serde_json::from_str(&line)?;
+                if let Some(answer) = message.get("return") {
                     return Ok(answer.clone());
                 }
 
-                if let Some(error) = said.get("error") {
+                if let Some(error) = message.get("error") {
                     return Err(io::Error::other(format!(
                         "{what}: {}",
                         error["desc"].as_str().unwrap_or("failed")

@@ -63,7 +63,10 @@ pub async fn there(
 }
 
 /// Requests a snapshot. Fails with [`io::ErrorKind::ResourceBusy`] while the replica has another reader.
-async fn ask(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), volume: ResourceId) -> io::Result<()> {
+async fn request_snapshot(
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    volume: ResourceId,
+) -> io::Result<()> {
     stream.write_all(format!("freeze {volume}\n").as_bytes()).await?;
     stream.flush().await?;
     gate::answer(stream).await.map_err(|error| match error.to_string() == gate::BUSY {
@@ -83,7 +86,7 @@ pub struct FrozenVolume {
 impl FrozenVolume {
     pub(crate) async fn here(paths: &Paths, lineage: Lineage) -> io::Result<Self> {
         let mut stream = UnixStream::connect(paths.gate_socket()).await?;
-        ask(&mut stream, lineage.volume).await?;
+        request_snapshot(&mut stream, lineage.volume).await?;
         Self::open(stream, lineage).await
     }
 
@@ -94,7 +97,7 @@ impl FrozenVolume {
         lineage: Lineage,
     ) -> io::Result<Self> {
         let mut stream = patience::timeout(REPLY_TIMEOUT, gate::reach(identity, node, gate)).await??;
-        ask(&mut stream, lineage.volume).await?;
+        request_snapshot(&mut stream, lineage.volume).await?;
         Self::open(stream, lineage).await
     }
 

@@ -93,7 +93,7 @@ impl Core {
         let copy =
             Copy { range, target, source: Some(source), excluded: vec![target], is_checksum_only: false };
         self.copies.insert(ticket, copy);
-        self.tell(source, ticket, Command::Read(range));
+        self.send_command(source, ticket, Command::Read(range));
     }
 
     /// Takes a range to copy that no request is using.
@@ -119,7 +119,7 @@ impl Core {
         }
     }
 
-    pub(super) fn tell(&mut self, node: NodeId, ticket: Ticket, command: Command) {
+    pub(super) fn send_command(&mut self, node: NodeId, ticket: Ticket, command: Command) {
         self.send(node, ticket, Action::Send { node, ticket, of: ticket, command });
     }
 
@@ -139,7 +139,7 @@ impl Core {
                     ticket,
                     Action::ExpectChecksum { node: target, ticket, offset: range.from },
                 ),
-                false => self.tell(target, ticket, Command::Write(range)),
+                false => self.send_command(target, ticket, Command::Write(range)),
             };
         }
 

@@ -79,7 +79,7 @@ impl Core {
         let copy = self.copies.get_mut(&ticket).expect("the copy was found before");
         if let Some(next) = next {
             copy.source = Some(next);
-            self.tell(next, ticket, Command::Read(range));
+            self.send_command(next, ticket, Command::Read(range));
         } else if is_resync && range == block_at(range.from) && !is_checksum_only {
             copy.is_checksum_only = true;
             self.send(source, ticket, Action::ReadChecksum { node: source, ticket, offset: range.from });

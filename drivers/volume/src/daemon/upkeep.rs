@@ -111,9 +111,9 @@ pub(super) async fn scrub(daemon: Rc<Daemon>) {
     loop {
         let scrub = daemon.store().header().scrub;
         let result = if scrub.requested > scrub.completed {
-            pass(&daemon, scrub, None).await
+            run_scrub_pass(&daemon, scrub, None).await
         } else if let Some(_turn) = weekly_turn(&daemon, scrub) {
-            pass(&daemon, scrub, Some(WEEKLY_SHARE)).await
+            run_scrub_pass(&daemon, scrub, Some(WEEKLY_SHARE)).await
         } else {
             let _ = timeout(SCRUB_STEP, daemon.check_requested.notified()).await;
             Ok(())
@@ -138,7 +138,7 @@ fn weekly_turn(daemon: &Daemon, scrub: Scrub) -> Option<fs::File> {
 }
 
 /// Continues a scrub pass to its end, or until a newer check request restarts it.
-async fn pass(daemon: &Daemon, began: Scrub, share: Option<f64>) -> io::Result<()> {
+async fn run_scrub_pass(daemon: &Daemon, began: Scrub, share: Option<f64>) -> io::Result<()> {
     let store = daemon.store();
     let mut offset = began.offset;
     let mut stored_at = Instant::now();

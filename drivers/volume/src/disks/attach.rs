@@ -62,7 +62,7 @@ impl Disks {
 
         // Mount any previously added disk on this LUN that was missing, for example because its password had
         // changed.
-        let is_on_lun = |disk: &DiskId| self.note(*disk).login.is_some_and(|login| login.lun == *lun);
+        let is_on_lun = |disk: &DiskId| self.read_note(*disk).login.is_some_and(|login| login.lun == *lun);
         for disk in added(&self.dir).into_iter().filter(is_on_lun).filter(|disk| !self.is_mounted(*disk)) {
             if let Err(error) = self.mount(disk).await {
                 tracing::warn!(%disk, %lun, error, "the LUN does not have the disk that it had before");
@@ -74,12 +74,12 @@ impl Disks {
 
     /// The iSCSI logins of all added disks.
     pub(super) fn logins(&self) -> Vec<Login> {
-        added(&self.dir).into_iter().filter_map(|disk| self.note(disk).login).collect()
+        added(&self.dir).into_iter().filter_map(|disk| self.read_note(disk).login).collect()
     }
 
     /// Logs in again, as after a reboot. The login continues in the background: a SAN that is down delays no other disk.
     pub(super) async fn reconnect(&self, disk: DiskId) -> Result<(), String> {
-        let Note { login: Some(Login { lun, .. }), .. } = self.note(disk) else { return Ok(()) };
+        let Note { login: Some(Login { lun, .. }), .. } = self.read_note(disk) else { return Ok(()) };
         let mut logins = self.logging_in.lock().await;
         let login = logins.entry(disk).or_insert_with(|| tokio::spawn(lun::connect(lun.clone())));
         let fault =

@@ -53,15 +53,15 @@ struct Signatures {
 
 /// Lists all disks in the kernel's order.
 pub async fn devices(paths: &Paths) -> Result<Vec<Device>, String> {
-    let said = run("lsblk", &["--json", "--bytes", "--paths", "--output", COLUMNS]).await?;
-    let blocks = blocks_in(&said)?;
+    let json = run("lsblk", &["--json", "--bytes", "--paths", "--output", COLUMNS]).await?;
+    let blocks = blocks_in(&json)?;
     let mut devices = Vec::new();
     for block in blocks.iter().filter(|block| block.is_disk()) {
         let in_use = match block.use_by_kernel(paths) {
             Some(in_use) => Some(in_use),
             None => {
-                let said = run("wipefs", &["--json", "--no-act", &block.name]).await?;
-                use_by_signature(&block.name, &said)?
+                let json = run("wipefs", &["--json", "--no-act", &block.name]).await?;
+                use_by_signature(&block.name, &json)?
             }
         };
 
@@ -79,7 +79,7 @@ pub async fn devices(paths: &Paths) -> Result<Vec<Device>, String> {
 
 /// Parses whole disks, arrays and logical volumes from the output of `lsblk`. Each is listed once, although
 /// `lsblk` shows an array below each of its disks.
-fn blocks_in(said: &str) -> Result<Vec<Block>, String> {
+fn blocks_in(json: &str) -> Result<Vec<Block>, String> {
     fn gather(blocks: Vec<Block>, all: &mut Vec<Block>) {
         for block in blocks {
             gather(block.children.clone(), all);
@@ -89,9 +89,9 @@ fn blocks_in(said: &str) -> Result<Vec<Block>, String> {
         }
     }
 
-    let told: Blocks = serde_json::from_str(said).map_err(|error| format!("lsblk: {error}"))?;
+    let parsed: Blocks = serde_json::from_str(json).map_err(|error| format!("lsblk: {error}"))?;
     let mut all = Vec::new();
-    gather(told.blockdevices, &mut all);
+    gather(parsed.blockdevices, &mut all);
     all.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(all)
 }
@@ -173,13 +173,13 @@ fn empty_lvm(path: &str) -> String {
     format!("vgremove $(pvs --noheadings --options vg_name {path}); pvremove {path}")
 }
 
-fn use_by_signature(path: &str, said: &str) -> Result<Option<DeviceUse>, String> {
+fn use_by_signature(path: &str, json: &str) -> Result<Option<DeviceUse>, String> {
     // For an empty disk, some releases print nothing at all.
-    let told: Signatures = match said.trim() {
+    let parsed: Signatures = match json.trim() {
         "" => return Ok(None),
-        said => serde_json::from_str(said).map_err(|error| format!("wipefs: {error}"))?,
+        json => serde_json::from_str(json).map_err(|error| format!("wipefs: {error}"))?,
     };
-    let Some(Signature { kind, label }) = told.signatures.first() else { return Ok(None) };
+    let Some(Signature { kind, label }) = parsed.signatures.first() else { return Ok(None) };
 
     let wipe = format!("wipefs --all {path}");
     let (what, empty_with) = match kind.as_str() {

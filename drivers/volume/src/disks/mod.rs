@@ -79,8 +79,8 @@ pub(crate) fn added(disks: &Path) -> Vec<DiskId> {
 /// Free space on each disk that is present, in MiB.
 pub fn free_mib(disks: &Path) -> BTreeMap<DiskId, u64> {
     let free = |disk: DiskId| {
-        let room = rustix::fs::statvfs(copies_dir(disks, disk)).ok()?;
-        Some((disk, room.f_bavail.saturating_mul(room.f_frsize) >> 20))
+        let stats = rustix::fs::statvfs(copies_dir(disks, disk)).ok()?;
+        Some((disk, stats.f_bavail.saturating_mul(stats.f_frsize) >> 20))
     };
     added(disks).into_iter().filter_map(free).collect()
 }
@@ -145,7 +145,7 @@ impl Disks {
         for disk in added(&self.dir) {
             let used = timeout(MOUNT_WITHIN, self.use_disk(disk)).await;
             let fault = used.unwrap_or_else(|_| Err("it does not answer".into())).err();
-            let Note { name, size_mib, .. } = self.note(disk);
+            let Note { name, size_mib, .. } = self.read_note(disk);
             all.push((disk, DiskSeen { name, size_mib, fault }));
         }
 
@@ -187,7 +187,7 @@ impl Disks {
         self.dir.join(disk.to_string()).join("mount")
     }
 
-    fn note(&self, disk: DiskId) -> Note {
+    fn read_note(&self, disk: DiskId) -> Note {
         let text = fs::read(self.dir.join(disk.to_string()).join("disk.json")).unwrap_or_default();
         serde_json::from_slice(&text).unwrap_or_default()
     }
@@ -210,7 +210,7 @@ impl Disks {
         make_dir(&at).map_err(|error| error.to_string())?;
 
         // With `_netdev`, systemd unmounts the disk before it stops the network.
-        let network = if self.note(disk).login.is_some() { ",_netdev" } else { "" };
+        let network = if self.read_note(disk).login.is_some() { ",_netdev" } else { "" };
         let flags = format!("nodev,nosuid,noexec,noatime{network}");
         let options = ["-t", "xfs", "-o", &flags, device, &at.to_string_lossy()];
         let mounted = run("mount", &options).await;
@@ -220,7 +220,7 @@ impl Disks {
             return Err("it was mounted, and is not there".into());
         }
 
-        self.settle(disk, Path::new(device)).map_err(|error| error.to_string())
+        self.record_mounted(disk, Path::new(device)).map_err(|error| error.to_string())
     }
 
     /// Deletes the replicas that were removed while the disk was missing.
@@ -235,7 +235,7 @@ impl Disks {
     }
 
     /// Records a disk that was just mounted.
-    fn settle(&self, disk: DiskId, device: &Path) -> io::Result<()> {
+    fn record_mounted(&self, disk: DiskId, device: &Path) -> io::Result<()> {
         let copies = copies_dir(&self.dir, disk);
         scp_host::file::make_durable_dir(&copies)?;
 
@@ -243,13 +243,13 @@ impl Disks {
         let stats = rustix::fs::statvfs(&copies)?;
         let size_mib = (stats.f_blocks.saturating_mul(stats.f_frsize) >> 20) * (100 - KEPT_PERCENT) / 100;
 
-        let login = self.note(disk).login;
+        let login = self.read_note(disk).login;
         let name = match &login {
             Some(login) => login.lun.to_string(),
             None => device::lasting_name(device),
         };
         let note = Note { name, size_mib, login };
-        if note != self.note(disk) {
+        if note != self.read_note(disk) {
             replace(&own.join("disk.json"), &serde_json::to_vec(&note)?)?;
         }
 
@@ -259,9 +259,9 @@ impl Disks {
     /// Checks that the disk is writable.
     async fn check(&self, disk: DiskId) -> Result<(), String> {
         let begin = || {
-            let (told, outcome) = watch::channel(None);
+            let (sender, outcome) = watch::channel(None);
             let file = self.mountpoint(disk).join("alive");
-            tokio::task::spawn_blocking(move || told.send(Some(written(&file))));
+            tokio::task::spawn_blocking(move || sender.send(Some(written(&file))));
             Check { begun: Instant::now(), outcome }
         };
 
@@ -321,17 +321,17 @@ impl Disks {
             }
         };
 
-        let Note { name, size_mib, .. } = self.note(disk);
+        let Note { name, size_mib, .. } = self.read_note(disk);
         Ok((disk, DiskSeen { name, size_mib, fault: None }))
     }
 
     async fn grow(&self, disk: DiskId, device: &Device, login: Option<Login>) -> Result<(), String> {
         run("xfs_growfs", &[&self.mountpoint(disk).to_string_lossy()]).await?;
-        let known = self.note(disk);
+        let known = self.read_note(disk);
         let note = Note { login: login.or(known.login), ..known };
         let noted = || {
             replace(&self.dir.join(disk.to_string()).join("disk.json"), &serde_json::to_vec(&note)?)?;
-            self.settle(disk, Path::new(&device.path))
+            self.record_mounted(disk, Path::new(&device.path))
         };
         noted().map_err(|error| error.to_string())
     }
@@ -379,7 +379,7 @@ impl Disks {
             run("wipefs", &["--all", device.trim()]).await?;
         }
 
-        let login = self.note(disk).login;
+        let login = self.read_note(disk).login;
         self.forget(disk).map_err(|error| error.to_string())?;
 
         if let Some(task) = self.logging_in.lock().await.remove(&disk) {

@@ -31,11 +31,11 @@ pub(super) async fn run(program: &str, arguments: &[&str]) -> Result<String, Str
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
 
-    let said = [output.stderr, output.stdout].concat();
-    let said = String::from_utf8_lossy(&said);
+    let printed = [output.stderr, output.stdout].concat();
+    let printed = String::from_utf8_lossy(&printed);
     let is_cause =
         |line: &&str| !line.is_empty() && !PREAMBLES.iter().any(|preamble| line.starts_with(preamble));
-    let first = said.lines().map(str::trim).find(is_cause).unwrap_or("it failed");
+    let first = printed.lines().map(str::trim).find(is_cause).unwrap_or("it failed");
     // Most tools prefix their messages with their own name.
     let first = first.strip_prefix(program).map_or(first, |rest| rest.trim_start_matches([':', ' ']));
     Err(format!("{program}: {first}"))

@@ -26,7 +26,7 @@ use crate::{
 };
 
 /// Maximum number of a guest's requests in flight; further ones wait. QEMU issues at most 16 concurrently.
-const ASKED_MAX: usize = 64;
+const IN_FLIGHT_MAX: usize = 64;
 /// The buffer holds 16 small requests. Most of a large one bypasses it without being copied.
 const BUFFER_BYTES: usize = 80 << 10;
 /// A guest that sends no request for this long is idle.
@@ -100,7 +100,7 @@ pub(super) fn serve(
             let size = size.clone();
             let events = events.clone();
             tokio::spawn(async move {
-                if let Err(error) = speak(stream, size, events).await {
+                if let Err(error) = serve_connection(stream, size, events).await {
                     tracing::info!(%error, "a guest's connection ended");
                 }
             });
@@ -110,7 +110,7 @@ pub(super) fn serve(
     Ok(())
 }
 
-async fn speak(
+async fn serve_connection(
     mut stream: UnixStream,
     mut sized: watch::Receiver<u64>,
     events: mpsc::UnboundedSender<Event>,
@@ -124,11 +124,11 @@ async fn speak(
     let (from, to) = stream.into_split();
     let (sender, answers) = mpsc::unbounded_channel();
 
-    let room = Arc::new(Semaphore::new(ASKED_MAX));
+    let room = Arc::new(Semaphore::new(IN_FLIGHT_MAX));
     let answers_given = Answers { sender, room: room.clone() };
     tokio::select! {
-        ended = answer(to, answers) => ended,
-        ended = ask(from, size, &events, answers_given) => ended,
+        ended = write_replies(to, answers) => ended,
+        ended = read_requests(from, size, &events, answers_given) => ended,
         () = grown_and_at_rest(sized, &room) => Ok(()),
         () = events.closed() => Ok(()),
     }
@@ -144,13 +144,13 @@ async fn grown_and_at_rest(mut size: watch::Receiver<u64>, room: &Semaphore) {
     let mut since = Instant::now();
     while since.elapsed() < AT_REST {
         tokio::time::sleep(LOOK_EVERY).await;
-        if room.available_permits() < ASKED_MAX {
+        if room.available_permits() < IN_FLIGHT_MAX {
             since = Instant::now();
         }
     }
 }
 
-async fn ask(
+async fn read_requests(
     from: impl AsyncRead + Unpin,
     size: u64,
     events: &mpsc::UnboundedSender<Event>,
@@ -262,7 +262,7 @@ async fn read_payload(from: impl AsyncRead + Unpin, bytes: u32) -> io::Result<By
     Ok(payload.into())
 }
 
-async fn answer(
+async fn write_replies(
     to: impl AsyncWrite + Unpin,
     mut answers: mpsc::UnboundedReceiver<(Reply, Bytes)>,
 ) -> io::Result<()> {

@@ -79,7 +79,7 @@ impl Sent {
     }
 
     /// Records the request as pending.
-    fn begin(self, in_flight: &InFlight) -> io::Result<(Request, Bytes)> {
+    fn record_pending(self, in_flight: &InFlight) -> io::Result<(Request, Bytes)> {
         let ticket = self.ticket;
         let kind = self.kind;
         let range = self.range;
@@ -130,7 +130,7 @@ pub(super) struct Link {
 
 impl Link {
     /// Maintains the link until the event receiver is gone.
-    pub(super) async fn keep(self, events: mpsc::UnboundedSender<Event>) {
+    pub(super) async fn maintain(self, events: mpsc::UnboundedSender<Event>) {
         let mut last_logged = String::new();
         let mut switched = None;
         loop {
@@ -149,7 +149,7 @@ impl Link {
                     }
 
                     tracing::info!(node = %self.node, ?proof, "connected to a copy");
-                    let ended = self.speak(connection, sent, &in_flight, &events).await;
+                    let ended = self.exchange(connection, sent, &in_flight, &events).await;
                     if ended.as_ref().is_err_and(|error| error.kind() != io::ErrorKind::TimedOut) {
                         switched = self.await_switch().await;
                     }
@@ -265,16 +265,17 @@ impl Link {
     }
 
     async fn allocation(&self) -> io::Result<Allocation> {
-        Allocation::read(|| self.look(), &copy::export_of(self.epoch)).await
+        Allocation::read(|| self.open_extra_connection(), &copy::export_of(self.epoch)).await
     }
 
     /// Returns `None` if the replica cannot be compared by checksums.
     pub(super) async fn checksums(&self) -> io::Result<Option<Checksums<Box<dyn Stream>>>> {
-        Checksums::open_to_compare(self.look().await?, &copy::export_of(self.epoch)).await
+        Checksums::open_to_compare(self.open_extra_connection().await?, &copy::export_of(self.epoch)).await
     }
 
     pub(super) async fn damage(&self, offset: u64) -> io::Result<Vec<u64>> {
-        Checksums::open(self.look().await?, &copy::export_of(self.epoch)).await?.damage(offset).await
+        let stream = self.open_extra_connection().await?;
+        Checksums::open(stream, &copy::export_of(self.epoch)).await?.damage(offset).await
     }
 
     /// Repeatedly lists the replica's damaged blocks for the head to repair.
@@ -293,7 +294,7 @@ impl Link {
     }
 
     /// Opens a connection to the replica in addition to the one for writes.
-    async fn look(&self) -> io::Result<Box<dyn Stream>> {
+    async fn open_extra_connection(&self) -> io::Result<Box<dyn Stream>> {
         if self.node == self.me {
             return Ok(Box::new(UnixStream::connect(self.paths.copy_socket(self.volume)).await?));
         }
@@ -313,7 +314,7 @@ impl Link {
     }
 
     /// Passes requests and answers until the connection breaks, or the head has dropped its sender.
-    async fn speak(
+    async fn exchange(
         &self,
         Connection { data, ping, marks, .. }: Connection,
         sent: mpsc::UnboundedReceiver<Sent>,
@@ -395,7 +396,7 @@ async fn pass_directly(
     loop {
         tokio::select! {
             next = sent.recv() => match next {
-                Some(next) => direct.requests.send(next.begin(in_flight)?).map_err(|_| closed())?,
+                Some(next) => direct.requests.send(next.record_pending(in_flight)?).map_err(|_| closed())?,
                 None => return Ok(()),
             },
             outcome = direct.outcomes.recv() => complete(outcome.ok_or_else(closed)?)?,
@@ -428,7 +429,7 @@ async fn write(
     while let Some(next) = sent.recv().await {
         let mut next = Some(next);
         while let Some(one) = next {
-            let (request, bytes) = one.begin(in_flight)?;
+            let (request, bytes) = one.record_pending(in_flight)?;
             to.write_all(&request.to_bytes()).await?;
             if request.kind.has_payload() {
                 to.write_all(&bytes).await?;

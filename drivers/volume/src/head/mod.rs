@@ -270,7 +270,7 @@ async fn serve(config: Config, said: watch::Sender<Said>, local: host::Local) ->
 
         head.sweep();
         head.grow();
-        head.tell();
+        head.publish_status();
     }
 }
 
@@ -372,7 +372,7 @@ impl Head {
                 identity: self.config.identity.clone(),
             };
 
-            let task = tokio::spawn(link.clone().keep(self.events.clone())).abort_handle();
+            let task = tokio::spawn(link.clone().maintain(self.events.clone())).abort_handle();
             if let Some((_, before)) = self.links.insert(*node, (link, task)) {
                 before.abort();
                 self.senders.remove(node);
@@ -515,7 +515,7 @@ impl Head {
     }
 
     /// Publishes the head's status if it has changed.
-    fn tell(&mut self) {
+    fn publish_status(&mut self) {
         let mut sync: HeadSync = self.core.sync();
         let missing_mib: u64 = self.core.missing_bytes() >> 20;
         sync.size_mib = *self.size.borrow() >> 20;

@@ -151,7 +151,7 @@ async fn write_line(to: &mut (impl AsyncWriteExt + Unpin), value: impl Serialize
     to.write_all(line.as_bytes()).await
 }
 
-async fn tell<T: DeserializeOwned>(socket: &Path, told: &Told, within: Duration) -> io::Result<T> {
+async fn call_head<T: DeserializeOwned>(socket: &Path, told: &Told, within: Duration) -> io::Result<T> {
     let answer = async {
         let mut stream = UnixStream::connect(socket).await?;
         stream.write_all(format!("{}\n", serde_json::to_string(told)?).as_bytes()).await?;
@@ -163,23 +163,25 @@ async fn tell<T: DeserializeOwned>(socket: &Path, told: &Told, within: Duration)
 }
 
 pub async fn order(socket: &Path, order: &EnsureHead) -> io::Result<Said> {
-    tell(socket, &Told::Order(Box::new(order.clone())), ANSWERED_WITHIN).await
+    call_head(socket, &Told::Order(Box::new(order.clone())), ANSWERED_WITHIN).await
 }
 
 pub async fn ask(socket: &Path) -> io::Result<Said> {
-    tell(socket, &Told::Ask, ANSWERED_WITHIN).await
+    call_head(socket, &Told::Ask, ANSWERED_WITHIN).await
 }
 
 pub async fn traffic(socket: &Path) -> io::Result<Traffic> {
-    tell(socket, &Told::Count, ANSWERED_WITHIN).await
+    call_head(socket, &Told::Count, ANSWERED_WITHIN).await
 }
 
 pub(crate) async fn zero_damaged(socket: &Path) -> io::Result<Vec<u64>> {
-    tell::<zero_damaged::Outcome>(socket, &Told::ZeroDamaged, ZEROED_WITHIN).await?.map_err(io::Error::other)
+    call_head::<zero_damaged::Outcome>(socket, &Told::ZeroDamaged, ZEROED_WITHIN)
+        .await?
+        .map_err(io::Error::other)
 }
 
 pub(crate) async fn probe(socket: &Path) -> io::Result<()> {
-    match tell::<Result<(), Fault>>(socket, &Told::Probe, 2 * ANSWERED_WITHIN).await {
+    match call_head::<Result<(), Fault>>(socket, &Told::Probe, 2 * ANSWERED_WITHIN).await {
         Ok(outcome) => Ok(outcome?),
         Err(_) => Err(io::Error::other(texts::volume_head_does_not_answer())),
     }
@@ -201,7 +203,7 @@ pub async fn close(socket: &Path) -> io::Result<()> {
 
     tokio::select! {
         biased;
-        closed = tell::<Said>(socket, &Told::Close, CLOSED_WITHIN) => closed.map(drop),
+        closed = call_head::<Said>(socket, &Told::Close, CLOSED_WITHIN) => closed.map(drop),
         blocked = blocked => blocked,
     }
 }

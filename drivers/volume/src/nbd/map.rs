@@ -85,14 +85,14 @@ pub async fn blocks(
     selection: Selection<'_>,
 ) -> io::Result<Blocks> {
     let (size, context) = client::open_with_context(stream, export, selection.context()).await?;
-    ask(stream, Request { kind: Kind::Flush, handle: 0, from: 0, bytes: 0 }).await?;
+    send_request(stream, Request { kind: Kind::Flush, handle: 0, from: 0, bytes: 0 }).await?;
     while !chunk(stream).await?.is_last {}
 
     let mut blocks = Blocks::default();
     let mut from = 0;
     while from < size {
         let bytes = u32::try_from((size - from).min(ASKED_BYTES)).expect("it is at most a GiB");
-        ask(stream, Request { kind: Kind::BlockStatus, handle: 0, from, bytes }).await?;
+        send_request(stream, Request { kind: Kind::BlockStatus, handle: 0, from, bytes }).await?;
 
         let began = from;
         loop {
@@ -121,7 +121,7 @@ pub async fn blocks(
     }
 
     // Disconnect gracefully, or the replica would log an error.
-    ask(stream, Request { kind: Kind::Disconnect, handle: 0, from: 0, bytes: 0 }).await?;
+    send_request(stream, Request { kind: Kind::Disconnect, handle: 0, from: 0, bytes: 0 }).await?;
     Ok(blocks)
 }
 
@@ -132,7 +132,7 @@ pub async fn read(
     bytes: u64,
 ) -> io::Result<Bytes> {
     let length = u32::try_from(bytes).map_err(io::Error::other)?;
-    ask(stream, Request { kind: Kind::Read, handle: 0, from, bytes: length }).await?;
+    send_request(stream, Request { kind: Kind::Read, handle: 0, from, bytes: length }).await?;
 
     let mut assembly = Assembly::new(from, length);
     loop {
@@ -185,7 +185,7 @@ impl Assembly {
     }
 }
 
-async fn ask(stream: &mut (impl AsyncWrite + Unpin), request: Request) -> io::Result<()> {
+async fn send_request(stream: &mut (impl AsyncWrite + Unpin), request: Request) -> io::Result<()> {
     stream.write_all(&request.to_bytes()).await?;
     stream.flush().await
 }

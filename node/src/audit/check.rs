@@ -79,17 +79,17 @@ pub fn check(
 
         walk.file = path.display().to_string();
         walk.check.files += 1;
-        walk.begin(contents.beginning, file::first_index(&path).unwrap_or_default());
+        walk.check_beginning(contents.beginning, file::first_index(&path).unwrap_or_default());
         walk.bytes += contents.torn_at.unwrap_or(contents.bytes);
         walk.follow(contents, visit);
     }
 
-    walk.judge_cut(now);
+    walk.check_cut(now);
     Ok(walk.finish())
 }
 
 impl Walk<'_> {
-    fn begin(&mut self, beginning: Option<Beginning>, first: u64) {
+    fn check_beginning(&mut self, beginning: Option<Beginning>, first: u64) {
         let Some(beginning) = beginning else {
             self.fault(Some(first), "the beginning of its file was changed");
             self.head = None;
@@ -118,7 +118,7 @@ impl Walk<'_> {
     }
 
     /// Checks a log whose oldest entries are missing. That is legitimate only if they have expired.
-    fn judge_cut(&mut self, now: Timestamp) {
+    fn check_cut(&mut self, now: Timestamp) {
         let is_old = self.oldest.is_some_and(|time| now.since_ms(time) + CLOCK_SLACK_MS > RETENTION_MS);
         let Some(Cut { first, file, follows }) = self.cut.take() else { return };
         if is_old || self.bytes >= FULL_BYTES {

@@ -80,7 +80,7 @@ pub fn newest_gap(dir: &Path, joined: &mut BTreeSet<PathBuf>) -> io::Result<Opti
 
         if let Some(beginning) = file::beginning(path)?.filter(|beginning| !beginning.follows) {
             let (after, head) = match at.checked_sub(1) {
-                Some(before) => end(&files[before])?,
+                Some(before) => last_entry(&files[before])?,
                 None => (0, Digest::default()),
             };
             if head != beginning.head {
@@ -95,7 +95,7 @@ pub fn newest_gap(dir: &Path, joined: &mut BTreeSet<PathBuf>) -> io::Result<Opti
     Ok(None)
 }
 
-fn end(path: &Path) -> io::Result<(u64, Digest)> {
+fn last_entry(path: &Path) -> io::Result<(u64, Digest)> {
     let contents = file::read(path)?;
     let last = contents.pieces.iter().rev().find_map(|piece| match piece {
         Piece::Record(record) => Some((record.index, record.head)),

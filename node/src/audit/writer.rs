@@ -122,7 +122,7 @@ impl Writer {
 
     fn carry_out(&mut self, order: WriterRequest) {
         match order {
-            WriterRequest::Keep(entry) => self.keep(entry),
+            WriterRequest::Keep(entry) => self.queue_entry(entry),
             WriterRequest::Restored { index, head } => self.restored(index, head),
             WriterRequest::Write { to_disk, done } => {
                 self.write();
@@ -130,7 +130,7 @@ impl Writer {
                     && let Some(open) = &self.file
                     && let Err(error) = open.file.sync_data()
                 {
-                    self.tell(Some(error.to_string()));
+                    self.report_trouble(Some(error.to_string()));
                 }
                 // The caller may have stopped waiting.
                 let _ = done.send(());
@@ -138,7 +138,7 @@ impl Writer {
         }
     }
 
-    fn keep(&mut self, Encoded { index, before, head, frame, starts_file }: Encoded) {
+    fn queue_entry(&mut self, Encoded { index, before, head, frame, starts_file }: Encoded) {
         let follows = self.end.head == Some(before);
         let is_full = |open: &Open| {
             let is_old = open.since.elapsed().is_ok_and(|age| age > FILE_AGE_MAX);
@@ -149,8 +149,8 @@ impl Writer {
             self.write();
             // Check for a gap again: if the write above failed, it dropped the pending entries.
             let follows = self.end.head == Some(before);
-            if let Err(error) = self.begin(index, Beginning { head: before, follows }) {
-                self.tell(Some(error.to_string()));
+            if let Err(error) = self.start_file(index, Beginning { head: before, follows }) {
+                self.report_trouble(Some(error.to_string()));
                 return;
             }
         }
@@ -170,13 +170,13 @@ impl Writer {
         }
 
         self.write();
-        match self.begin(index + 1, Beginning { head, follows: false }) {
+        match self.start_file(index + 1, Beginning { head, follows: false }) {
             Ok(()) => self.end = End { index, head: Some(head) },
-            Err(error) => self.tell(Some(error.to_string())),
+            Err(error) => self.report_trouble(Some(error.to_string())),
         }
     }
 
-    fn begin(&mut self, index: u64, beginning: Beginning) -> io::Result<()> {
+    fn start_file(&mut self, index: u64, beginning: Beginning) -> io::Result<()> {
         if let Some(before) = self.file.take() {
             before.file.sync_data()?;
         }
@@ -201,7 +201,7 @@ impl Writer {
             Ok(()) => {
                 open.bytes += self.waiting.len() as u64;
                 self.written = self.end;
-                self.tell(None);
+                self.report_trouble(None);
             }
             Err(error) => {
                 // Truncate the partial write, which would look like damage. If that fails too, verification
@@ -212,21 +212,21 @@ impl Writer {
                 }
                 self.file = None;
                 self.end = self.written;
-                self.tell(Some(error.to_string()));
+                self.report_trouble(Some(error.to_string()));
             }
         }
 
         self.waiting.clear();
     }
 
-    fn tell(&self, trouble: Option<String>) {
-        let mut told = self.trouble.lock().unwrap_or_else(PoisonError::into_inner);
-        if told.is_none()
+    fn report_trouble(&self, trouble: Option<String>) {
+        let mut current = self.trouble.lock().unwrap_or_else(PoisonError::into_inner);
+        if current.is_none()
             && let Some(why) = trouble.as_ref()
         {
             tracing::warn!(why, "the audit log is not written on this node; the city goes on");
         }
-        *told = trouble;
+        *current = trouble;
     }
 }
 

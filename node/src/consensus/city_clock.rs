@@ -250,14 +250,14 @@ async fn compare(proposer: &Proposer, may_be_alone: bool) {
 /// How far another node's clock is ahead of this server's.
 async fn off_ms(proposer: &Proposer, node: NodeId, own: Reading) -> Option<i64> {
     let began = Instant::now();
-    let time = ask(&*proposer.transport, node).await?.plus_ms(millis(began.elapsed()) / 2);
+    let time = query_time(&*proposer.transport, node).await?.plus_ms(millis(began.elapsed()) / 2);
     i64::try_from(i128::from(time.0) - i128::from(own.now().0)).ok()
 }
 
 /// Queries a node's time. If a wrong clock makes our certificate seem expired, the only request allowed is a
 /// certificate renewal, so fall back to that and read the new certificate's time of issue. This also works
 /// with nodes of the previous release.
-async fn ask(transport: &dyn Transport, node: NodeId) -> Option<Timestamp> {
+async fn query_time(transport: &dyn Transport, node: NodeId) -> Option<Timestamp> {
     if let Ok(time) = wire::call(transport, node, GetClock {}, ASK_TIMEOUT).await {
         return Some(time);
     }

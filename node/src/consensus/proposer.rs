@@ -151,7 +151,7 @@ impl Proposer {
             Some(leader) if leader == self.me() => propose_here(&self.raft, entry).await,
             Some(leader) => ask_leader(&self.raft, &*self.transport, leader, Propose { entry }).await?,
         };
-        judge(proposed)
+        answer_or_retry(proposed)
     }
 
     /// Gets proposals committed and applied, in this order unless some have to be retried. The results are in
@@ -251,7 +251,7 @@ pub(crate) async fn attempt_many(
 
     let is_hidden = scp_mutant::on("rejection-hidden") && leader != Some(transport.node());
     let hide = |answer: Answer| if is_hidden { Answer { result: Ok(()), ..answer } } else { answer };
-    proposed.into_iter().map(|proposed| judge(proposed).map(hide)).collect()
+    proposed.into_iter().map(|proposed| answer_or_retry(proposed).map(hide)).collect()
 }
 
 async fn ask_leader<R: Request>(
@@ -287,7 +287,7 @@ async fn replaced(raft: &Raft, leader: NodeId) {
 }
 
 /// Converts the leader's outcome into an answer, or into an error that says whether to retry.
-fn judge(proposed: Proposed) -> Result<Answer, Try> {
+fn answer_or_retry(proposed: Proposed) -> Result<Answer, Try> {
     match proposed {
         Proposed::Applied(answer) => {
             machine::from_answer(&answer).map_err(|error| Try::Never(internal(&error)))

@@ -198,7 +198,7 @@ impl Cities {
         match known {
             Some((resource, treaty)) if treaty.is_in_force(now) => {
                 tracing::info!(city = %resource.name, address = %link.remote_address(), "another city is linked");
-                self.keep(resource.id, link).await;
+                self.serve_link(resource.id, link).await;
             }
             Some(_) => link.close("the treaty is suspended, or its time is over"),
             None => link.close(NO_TREATY_HERE),
@@ -206,7 +206,7 @@ impl Cities {
     }
 
     /// Keeps a link and serves its requests until it closes.
-    async fn keep(self: Arc<Self>, treaty: ResourceId, link: CityLink) {
+    async fn serve_link(self: Arc<Self>, treaty: ResourceId, link: CityLink) {
         lock(&self.links).entry(treaty).or_default().push(link.clone());
         while let Some(stream) = link.accept().await {
             let Some(router) = self.router.load_full() else { break };
@@ -245,7 +245,7 @@ impl Cities {
         while let Some(dialed) = dials.next().await {
             match dialed {
                 Ok(link) => {
-                    tokio::spawn(self.clone().keep(treaty, link.clone()));
+                    tokio::spawn(self.clone().serve_link(treaty, link.clone()));
                     return Ok(link);
                 }
                 Err(error) => refusals.push(error.to_string()),
@@ -392,10 +392,10 @@ impl Cities {
         };
 
         lock(&self.cut).remove(&treaty);
-        let said =
-            answer.headers().get(v1::ADDRESSES).and_then(|said| said.to_str().ok()).unwrap_or_default();
-        let addresses: Vec<SocketAddr> = said.split(',').filter_map(|text| text.parse().ok()).collect();
-        self.note(treaty, addresses).await;
+        let listed =
+            answer.headers().get(v1::ADDRESSES).and_then(|header| header.to_str().ok()).unwrap_or_default();
+        let addresses: Vec<SocketAddr> = listed.split(',').filter_map(|text| text.parse().ok()).collect();
+        self.record_addresses(treaty, addresses).await;
 
         match self.open_link(treaty) {
             Some(link) => drop(timeout(TENDED_EVERY, link.closed()).await),
@@ -403,7 +403,7 @@ impl Cities {
         }
     }
 
-    async fn note(&self, id: ResourceId, addresses: Vec<SocketAddr>) {
+    async fn record_addresses(&self, id: ResourceId, addresses: Vec<SocketAddr>) {
         let Some(proposer) = self.proposer.get() else { return };
         let state = proposer.published.state();
         let key = ResourceKey { kind: Kind::Treaty, id };

@@ -142,7 +142,8 @@ impl Contacts {
             Some(Contact::Silent(_) | Contact::Answers(_)) | None => ASK_TIMEOUT,
         };
 
-        let answers = join_all(asked.map(async |node| (node, self.ask(node, timeout(&node)).await))).await;
+        let answers =
+            join_all(asked.map(async |node| (node, self.probe_contact(node, timeout(&node)).await))).await;
         let now = self.proposer.clock.now();
         let live = self.live.all();
         known.answered_at.retain(|node, _| state.nodes.contains_key(node));
@@ -159,7 +160,7 @@ impl Contacts {
     }
 
     /// Returns `None` if the node did not respond.
-    async fn ask(&self, node: NodeId, within: Duration) -> Option<Contact> {
+    async fn probe_contact(&self, node: NodeId, within: Duration) -> Option<Contact> {
         let error = match wire::call(&*self.proposer.transport, node, GetStanding {}, within).await {
             Ok(standing) => return Some(Contact::Answers(Some(standing))),
             Err(CallError::Format(_)) => return Some(Contact::Answers(None)),

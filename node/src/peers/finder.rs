@@ -74,7 +74,7 @@ impl Service for PeerAddresses {
             panic!("this server has no longer the address {}", self.own);
         }
 
-        self.finder.look(&mut self.turns).await;
+        self.finder.find_missing(&mut self.turns).await;
         Ok(())
     }
 
@@ -104,7 +104,7 @@ impl Finder {
         PeerAddresses { finder: self, own, here_at: Instant::now(), turns: BTreeMap::new() }
     }
 
-    async fn look(&self, turns: &mut BTreeMap<NodeId, usize>) {
+    async fn find_missing(&self, turns: &mut BTreeMap<NodeId, usize>) {
         let state = self.proposer.published.state();
         let me = self.proposer.me();
         let connected: BTreeSet<NodeId> = self.mesh.connected().into_iter().collect();
@@ -116,7 +116,7 @@ impl Finder {
             return;
         }
 
-        let heard = self.ask(&connected).await;
+        let heard = self.query_addresses(&connected).await;
         join_all(missing.into_iter().map(|node| self.places(node, &heard))).await.into_iter().for_each(
             |(node, places)| {
                 let turn = turns.entry(node).or_default();
@@ -127,7 +127,7 @@ impl Finder {
     }
 
     /// Asks the reachable nodes at which addresses they are connected to the others.
-    async fn ask(&self, connected: &BTreeSet<NodeId>) -> Vec<(NodeId, SocketAddr)> {
+    async fn query_addresses(&self, connected: &BTreeSet<NodeId>) -> Vec<(NodeId, SocketAddr)> {
         let answers = join_all(connected.iter().take(MISSING_MAX).map(async |node| {
             wire::call(&*self.proposer.transport, *node, GetWhereabouts {}, ASK_TIMEOUT).await.ok()
         }));

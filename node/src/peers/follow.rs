@@ -53,7 +53,7 @@ impl Follow {
                 || authority(&seen) != authority(&state)
             {
                 self.addresses(&seen, &state);
-                self.tell(&state, now_leading, voters);
+                self.publish(&state, now_leading, voters);
                 seen = (*state).clone();
                 leader = now_leading;
             }
@@ -79,7 +79,7 @@ impl Follow {
         }
     }
 
-    fn tell(&self, state: &State, leader: Option<NodeId>, voters: std::collections::BTreeSet<NodeId>) {
+    fn publish(&self, state: &State, leader: Option<NodeId>, voters: std::collections::BTreeSet<NodeId>) {
         if state.city.is_none() {
             return;
         }

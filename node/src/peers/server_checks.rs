@@ -151,7 +151,7 @@ impl ServerChecks {
             };
             checks.of.insert(node.id, Check { asked_at, there_at });
             if is_due {
-                self.ask(node.id, address_of(node));
+                self.start_check(node.id, address_of(node));
             }
         }
 
@@ -168,7 +168,7 @@ impl ServerChecks {
         responsive.map(|(node, _)| *node).chain(checks.announced.keys().copied()).collect()
     }
 
-    fn ask(&self, node: NodeId, address: SocketAddr) {
+    fn start_check(&self, node: NodeId, address: SocketAddr) {
         let answer = (self.ask)(node, address);
         let checks = self.checks.clone();
         tokio::spawn(async move {

@@ -215,11 +215,11 @@ impl Daemon {
         self.member.store(Some(member.clone()));
         self.entered_city.send_replace(());
 
-        let mut told = member.proposer.published.too_new();
+        let mut published = member.proposer.published.too_new();
         let too_new = self.too_new.clone();
         tokio::spawn(async move {
             // Ignore a closed channel: this `RunningNode` has stopped, and the next one gets its own watcher.
-            if let Ok(known) = told.wait_for(Option::is_some).await {
+            if let Ok(known) = published.wait_for(Option::is_some).await {
                 too_new.send_replace(known.clone());
             }
         });

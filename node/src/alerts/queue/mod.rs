@@ -273,7 +273,7 @@ impl Queue {
 
         let mut batches = Vec::new();
         if critical.iter().any(|warning| self.is_due(warning, situation)) {
-            let mut outage = self.begin(&critical, situation, told);
+            let mut outage = self.begun_batch(&critical, situation, told);
             let has_loss = critical.iter().any(|warning| costs_replicas(warning));
             let is_related = |warning: &Warning| {
                 is_lost_server(warning) || has_loss && Class::of(warning) == Class::Repairing
@@ -284,7 +284,7 @@ impl Queue {
             batches.push(outage);
         }
         let ripe = others.into_iter().filter(|warning| self.is_due(warning, situation));
-        batches.extend(ripe.map(|warning| self.begin(&[warning], situation, told)));
+        batches.extend(ripe.map(|warning| self.begun_batch(&[warning], situation, told)));
 
         // An end is decided from the records, which the notices above are about to change.
         if batches.is_empty() {
@@ -353,7 +353,7 @@ impl Queue {
     }
 
     /// Builds the notice of warnings of one severity. The first of them leads it.
-    fn begin(&self, warnings: &[&Warning], situation: &Situation<'_>, told: &Records) -> Batch {
+    fn begun_batch(&self, warnings: &[&Warning], situation: &Situation<'_>, told: &Records) -> Batch {
         let lead = warnings[0];
         let since = |warning: &Warning| {
             let seen = self.spell(&warning.id, stage_of(warning)).and_then(|spell| spell.since);

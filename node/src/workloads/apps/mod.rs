@@ -338,10 +338,10 @@ pub fn start_acme(core: &Core) {
 
 /// Detects what this server can run for applications. It reads dpkg's database, so call it seldom.
 fn find_support() -> AppSupport {
-    let has = |program: &str| {
+    let is_installed = |program: &str| {
         ["/usr/bin", "/usr/sbin", "/sbin"].iter().any(|dir| Path::new(dir).join(program).exists())
     };
-    let runtimes = if has("runc") { scp_app::runtimes() } else { Default::default() };
+    let runtimes = if is_installed("runc") { scp_app::runtimes() } else { Default::default() };
 
     AppSupport {
         builds_roots: runtimes.contains_key(&scp_model::app::Runtime::Oci) && scp_app::can_build_roots(),
@@ -349,8 +349,10 @@ fn find_support() -> AppSupport {
         outdated: Default::default(),
         unserved: Default::default(),
         runtimes,
-        serves_shares: has("ganesha.nfsd") && has("rpcbind") && Path::new("/dev/fuse").exists(),
-        serves_iscsi: has("tgtd") && Path::new("/dev/fuse").exists(),
+        serves_shares: is_installed("ganesha.nfsd")
+            && is_installed("rpcbind")
+            && Path::new("/dev/fuse").exists(),
+        serves_iscsi: is_installed("tgtd") && Path::new("/dev/fuse").exists(),
     }
 }
 

@@ -112,7 +112,7 @@ fn servers(proposer: &Proposer, state: &State) -> Vec<NodeId> {
 }
 
 /// Sends a request to another server.
-async fn ask<R: Request>(
+async fn call_server<R: Request>(
     proposer: &Proposer,
     node: NodeId,
     request: R,
@@ -174,7 +174,7 @@ async fn find_and_prepare(
         let request = LookAtFolder { folder: folder.clone() };
         match *node == proposer.me() {
             true => (*node, look_here(&folder).await),
-            false => (*node, ask(proposer, *node, request, LOOK_TIMEOUT).await.ok().flatten()),
+            false => (*node, call_server(proposer, *node, request, LOOK_TIMEOUT).await.ok().flatten()),
         }
     });
 
@@ -232,7 +232,7 @@ async fn find_and_prepare(
     let request = PrepareFolder { folder, passphrase, key: key.clone() };
     let prepared = match node == proposer.me() {
         true => prepare_here(&request).await,
-        false => ask(proposer, node, request, KEYS_TIMEOUT).await?,
+        false => call_server(proposer, node, request, KEYS_TIMEOUT).await?,
     };
     Ok((prepared.map_err(refused)?, key))
 }
@@ -248,7 +248,7 @@ pub async fn list(
     for node in servers(proposer, &state) {
         let listed = match node == proposer.me() {
             true => list_here(&state, keyring, schedule).await.map_err(refused),
-            false => ask(proposer, node, ListBackups { schedule }, OPEN_TIMEOUT).await,
+            false => call_server(proposer, node, ListBackups { schedule }, OPEN_TIMEOUT).await,
         };
         match listed {
             Ok(backups) => return Ok(backups),

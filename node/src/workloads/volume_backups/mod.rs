@@ -181,13 +181,13 @@ impl VolumeBackups {
             // If the schedule still names this node as running it, from before a restart, clear that. It
             // would keep the other servers from running backups in the folder.
             if schedule.run.is_some_and(|run| run.node == self.me()) {
-                self.note(id, |schedule| schedule.run = None).await;
+                self.record_change(id, |schedule| schedule.run = None).await;
             }
             return;
         }
 
         let run = BackupRun { node: self.me(), since: self.proposer.clock.now() };
-        if !self.note(id, |schedule| schedule.run = Some(run)).await {
+        if !self.record_change(id, |schedule| schedule.run = Some(run)).await {
             return;
         }
 
@@ -197,7 +197,7 @@ impl VolumeBackups {
         if let Err(error) = ended {
             tracing::warn!(%error, schedule = %id, "a run of backups ended early");
         }
-        self.note(id, |schedule| schedule.run = None).await;
+        self.record_change(id, |schedule| schedule.run = None).await;
     }
 
     /// Opens a schedule's repository, and removes the locks that ended runs have left.
@@ -275,7 +275,7 @@ impl VolumeBackups {
                 of(schedule, *volume).failure = Some(failure.clone());
             }
         };
-        self.note(id, noted).await;
+        self.record_change(id, noted).await;
     }
 
     /// Captures the volumes of a VM at the same instant, if possible.
@@ -323,7 +323,7 @@ impl VolumeBackups {
                     known.failure = None;
                     known.checked_at = Some(now);
                 };
-                self.note(id, noted).await;
+                self.record_change(id, noted).await;
             }
         }
 
@@ -380,7 +380,7 @@ impl VolumeBackups {
             let may_age = is_gone && !state.may_be_only_copy(saved);
             let ages_at = if may_age { Some(self.proposer.clock.now()) } else { None };
             if repository.forget(id, volume, schedule.every, schedule.keep, ages_at).await? == 0 && is_gone {
-                self.note(id, |schedule| drop(schedule.volumes.remove(&volume))).await;
+                self.record_change(id, |schedule| drop(schedule.volumes.remove(&volume))).await;
             }
         }
 
@@ -389,7 +389,7 @@ impl VolumeBackups {
 
     /// Records a change in the state, and returns whether that succeeded. Concurrent changes by others are
     /// preserved.
-    async fn note(&self, id: ResourceId, change: impl Fn(&mut BackupSchedule)) -> bool {
+    async fn record_change(&self, id: ResourceId, change: impl Fn(&mut BackupSchedule)) -> bool {
         for _ in 0..TRIES {
             let state = self.proposer.published.state();
             let key = ResourceKey { kind: Kind::BackupSchedule, id };

@@ -165,10 +165,13 @@ fn decode(path: &Path, bytes: &[u8]) -> Result<String> {
 
 fn parse(path: &Path, text: &str) -> Result<Contexts> {
     toml::from_str(text).map_err(|error| {
-        let place = error.span().map_or_else(String::new, |span| {
-            let before = &text[..span.start.min(text.len())];
-            format!(" at line {}", before.matches('\n').count() + 1)
-        });
+        let place = match error.span() {
+            Some(span) => {
+                let before = &text[..span.start.min(text.len())];
+                format!(" at line {}", before.matches('\n').count() + 1)
+            }
+            None => String::new(),
+        };
         CliError::new(Exit::Usage, "config", format!("{} cannot be understood{place}", path.display()))
             .because(error.message())
             .remedy(format!(

@@ -40,7 +40,8 @@ pub fn file_name(url: &Url) -> &str {
 fn digest(text: &str) -> Option<String> {
     let text = text.trim().to_ascii_lowercase();
     let hex = text.strip_prefix("sha256:").or_else(|| text.strip_prefix("sha512:")).unwrap_or(&text);
-    ([64, 128].contains(&hex.len()) && hex.bytes().all(|c| c.is_ascii_hexdigit())).then(|| hex.to_owned())
+    let is_digest = [64, 128].contains(&hex.len()) && hex.bytes().all(|c| c.is_ascii_hexdigit());
+    if is_digest { Some(hex.to_owned()) } else { None }
 }
 
 /// Finds the digest of the file `name` in a checksum file. Accepts the output of `sha256sum`, with or without
@@ -48,10 +49,11 @@ fn digest(text: &str) -> Option<String> {
 fn digest_in(list: &str, name: &str) -> Option<String> {
     let of_line = |line: &str| {
         let (listed, hex) = match line.rsplit_once(") = ") {
-            Some((start, hex)) => (start.split_once('(')?.1, hex),
+            Some((start, hex)) => start.split_once('(').map(|(_, listed)| (listed, hex))?,
             None => line.trim().split_once([' ', '\t']).map(|(hex, listed)| (listed, hex))?,
         };
-        digest(hex).filter(|_| listed.trim().trim_start_matches('*').trim_start_matches("./") == name)
+        let listed = listed.trim().trim_start_matches('*').trim_start_matches("./");
+        if listed == name { digest(hex) } else { None }
     };
 
     let list = list.trim_start_matches('\u{feff}');
@@ -149,8 +151,10 @@ pub async fn verified(url: &Url, checksum: Option<&str>, app: &App) -> Result<Na
     let mut response = get(&client, url).await.map_err(|error| failed(url, error))?;
     app.out.talk(format!("Downloading {}.", file_name(url)));
 
-    let length = response.content_length().filter(|_| app.out.animated());
-    let bar = length.map_or_else(ProgressBar::hidden, crate::commands::image::bar);
+    let bar = match response.content_length() {
+        Some(length) if app.out.animated() => crate::commands::image::bar(length),
+        _ => ProgressBar::hidden(),
+    };
     while let Some(chunk) = response.chunk().await.map_err(|error| failed(url, error))? {
         hash.update(&chunk);
         file.write_all(&chunk).map_err(no_space)?;

@@ -145,13 +145,16 @@ pub fn write_report(path: &Path, content: impl AsRef<[u8]>) -> Result<()> {
         File::open(folder_of(&path))?.sync_all()
     };
 
-    let written = match is_replaceable(path).then(replace) {
-        Some(Err(error)) if !matches!(error.kind(), PermissionDenied | ResourceBusy) => Err(error),
-        Some(Ok(())) => Ok(()),
-        // A device, a mounted file, or a file whose directory or owner is somebody else's, is written in place.
-        None | Some(Err(_)) => fs::write(path, &content),
-    };
-    written.map_err(|error| CliError::file(path, &error))
+    let failed = |error: io::Error| CliError::file(path, &error);
+    if is_replaceable(path) {
+        match replace() {
+            Err(error) if matches!(error.kind(), PermissionDenied | ResourceBusy) => {}
+            replaced => return replaced.map_err(failed),
+        }
+    }
+
+    // A device, a mounted file, or a file whose directory or owner is somebody else's, is written in place.
+    fs::write(path, &content).map_err(failed)
 }
 
 #[cfg(test)]

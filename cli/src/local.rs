@@ -138,7 +138,7 @@ impl Local {
     }
 
     fn absent(&self, reason: &str, is_connect: bool) -> CliError {
-        let out = CliError::new(
+        let error = CliError::new(
             Exit::Unavailable,
             "unreachable",
             format!("scpd does not answer on {}", self.socket.display()),
@@ -146,13 +146,13 @@ impl Local {
         .because(reason);
 
         if reason.contains("ermission denied") {
-            return CliError { exit: Exit::Denied, ..out }.remedy("the socket is root's: run it with sudo");
+            return CliError { exit: Exit::Denied, ..error }.remedy("the socket is root's: run it with sudo");
         }
         if is_connect {
-            return out.remedy("start it: systemctl start scpd (or, without systemd: scpd &)");
+            return error.remedy("start it: systemctl start scpd (or, without systemd: scpd &)");
         }
 
-        out.remedy("see the log of scpd: journalctl -u scpd -n 50 (or its scpd.log)")
+        error.remedy("see the log of scpd: journalctl -u scpd -n 50 (or its scpd.log)")
     }
 }
 

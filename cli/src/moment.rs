@@ -28,8 +28,11 @@ fn shown_in(time: Time, zone: &TimeZone) -> String {
     let Some(local) = instant.map(|instant| instant.to_zoned_datetime(zone.clone())) else {
         return time.to_string();
     };
-    let name = zone.iana_name().filter(|_| local.offset() != Offset::UTC).map(|name| format!("{name}; "));
-    format!("{} ({}{time})", local.strftime("%F %T %Z"), name.unwrap_or_default())
+    let name = match zone.iana_name() {
+        Some(name) if local.offset() != Offset::UTC => format!("{name}; "),
+        _ => String::new(),
+    };
+    format!("{} ({name}{time})", local.strftime("%F %T %Z"))
 }
 
 /// `TZ`, or else this machine's zone. A mistyped `TZ` is an error: falling back to UTC would restore the wrong hour.
@@ -82,7 +85,7 @@ fn parse(text: &str, now: &ZonedDateTime) -> Result<ZonedDateTime, String> {
         let base = now.with_time_zone(TimeZone::fixed(offset));
         let parsed =
             if text.is_empty() { None } else { parse_datetime::parse_datetime_at_date(base, text).ok() };
-        parsed.and_then(|it| it.into_zoned()).ok_or_else(|| format!("this is not a time; {EXAMPLES}"))
+        parsed.and_then(|parsed| parsed.into_zoned()).ok_or_else(|| format!("this is not a time; {EXAMPLES}"))
     };
 
     let offset = zone.to_offset(now.timestamp());

@@ -83,7 +83,9 @@ pub fn in_error(mut error: CliError, command: &Command) -> CliError {
 
     // In `why`, the lines about invalid fields come after the optional line with the reason.
     let lines = error.why.iter_mut().skip(problem.reason.iter().count());
-    lines.zip(&renamed.invalid).for_each(|(line, invalid)| *line = problem::field_line(invalid));
+    for (line, invalid) in lines.zip(&renamed.invalid) {
+        *line = problem::field_line(invalid);
+    }
 
     // Replace the summary too, unless it says more than the list of fields.
     if Problem::invalid(problem.invalid).detail == error.what {
@@ -101,16 +103,19 @@ fn why(invalid: &InvalidField) -> String {
         _ => return invalid.why.to_string(),
     };
 
-    match invalid.min.zip(invalid.max) {
-        Some((min, max)) => format!("must be between {} and {}", shown(min), shown(max)),
-        None => invalid.why.to_string(),
+    match (invalid.min, invalid.max) {
+        (Some(min), Some(max)) => format!("must be between {} and {}", shown(min), shown(max)),
+        _ => invalid.why.to_string(),
     }
 }
 
 pub fn seconds(number: u64) -> String {
     let units = [(86_400, "d"), (3600, "h"), (60, "m")];
     let unit = units.iter().find(|(length, _)| number != 0 && number.is_multiple_of(*length));
-    unit.map_or_else(|| format!("{number}s"), |(length, unit)| format!("{}{unit}", number / length))
+    match unit {
+        Some((length, unit)) => format!("{}{unit}", number / length),
+        None => format!("{number}s"),
+    }
 }
 
 #[cfg(test)]

@@ -45,11 +45,11 @@ impl Disk {
 
     /// Returns a remark if a number without a unit gives an implausibly small disk.
     fn remark(self) -> Option<String> {
-        let is_odd = !self.has_unit && self.mib < DISK_MIB_USUAL;
         let mib = self.mib;
-        is_odd.then(|| {
-            format!("warning: a disk of {mib} MiB: a size without a unit is in MiB. For GiB write {mib}G")
-        })
+        if self.has_unit || mib >= DISK_MIB_USUAL {
+            return None;
+        }
+        Some(format!("warning: a disk of {mib} MiB: a size without a unit is in MiB. For GiB write {mib}G"))
     }
 }
 

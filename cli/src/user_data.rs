@@ -104,7 +104,10 @@ fn fault_in_config(text: &str) -> Option<String> {
 
     // An empty document is accepted, such as a file with only comments.
     let settings = serde_yaml_ng::from_str::<Option<BTreeMap<String, IgnoredAny>>>(text);
-    settings.is_err().then(|| "below #cloud-config it has no settings (NAME: VALUE)".into())
+    match settings {
+        Ok(_) => None,
+        Err(_) => Some("below #cloud-config it has no settings (NAME: VALUE)".into()),
+    }
 }
 
 #[cfg(test)]

@@ -207,7 +207,8 @@ pub async fn restarted(app: &App, client: &Client, name: &str, ordered: Instant)
     scp_workflow::wait::until(app, name, "check the server's console", || async {
         let node = client.get_node(name).await?;
         let is_new = node.live.as_ref().is_some_and(|live| began_within(live, ordered.elapsed()));
-        Ok((is_new && node.phase != v1::NodePhase::Down).then_some(()).ok_or("restarting".into()))
+        let is_back = is_new && node.phase != v1::NodePhase::Down;
+        Ok(if is_back { Ok(()) } else { Err("restarting".into()) })
     })
     .await
 }
@@ -251,7 +252,9 @@ pub async fn database_restarted(app: &App, client: &Client, id: &str) -> Result<
             .members
             .iter()
             .find(|member| member.up && matches!(member.phase.as_str(), "starting" | "failing"));
-        let Some(member) = stopped else { return Ok(spec.ready.then_some(()).ok_or("restarting".into())) };
+        let Some(member) = stopped else {
+            return Ok(if spec.ready { Ok(()) } else { Err("restarting".into()) });
+        };
         let message = member.message.as_ref().map(|message| format!(": {message}")).unwrap_or_default();
         Ok(Err(format!("{} is {}{message}", member.node.name, member.phase)))
     })

@@ -116,7 +116,8 @@ pub(crate) async fn follow<T>(
     request: impl AsyncFnOnce(&Client) -> client::Result<T>,
 ) -> Result<T> {
     let (sender, mut seen) = tokio::sync::mpsc::unbounded_channel();
-    let client = app.client().await?.clone().with_observer(move |it| drop(sender.send(it.clone())));
+    let client =
+        app.client().await?.clone().with_observer(move |operation| drop(sender.send(operation.clone())));
     let mut shown = Shown { app, bar: None, last: None, working_at: Instant::now() };
     let mut request = std::pin::pin!(request(&client));
     let outcome = loop {
@@ -194,9 +195,10 @@ impl Shown<'_> {
             _ if operation.phase != OperationPhase::Running => None,
             None if !operation.may_cancel => Some("This continues after Ctrl-C.".into()),
             None => Some(format!("This continues after Ctrl-C. To stop it: scpctl operation cancel {id}")),
-            Some(before) => (1..attempts)
-                .contains(&before.attempts)
-                .then(|| format!("It was interrupted, and starts again on {}.", runner.name)),
+            Some(before) if (1..attempts).contains(&before.attempts) => {
+                Some(format!("It was interrupted, and starts again on {}.", runner.name))
+            }
+            Some(_) => None,
         });
 
         let before = before.map(|operation| operation.report).unwrap_or_default();
@@ -221,12 +223,14 @@ impl Shown<'_> {
             bar.set_position(done_bytes);
         }
 
-        match report.waiting_for.filter(|_| !app.global.is_timeout_default) {
-            Some(what) if self.working_at.elapsed() >= app.wait_limit() => {
+        if !app.global.is_timeout_default
+            && let Some(what) = report.waiting_for
+        {
+            if self.working_at.elapsed() >= app.wait_limit() {
                 return Err(wait::timeout(app, &what));
             }
-            Some(_) => {}
-            None => self.working_at = Instant::now(),
+        } else {
+            self.working_at = Instant::now();
         }
 
         Ok(())
@@ -266,7 +270,7 @@ fn row(operation: &Operation) -> [String; 6] {
 }
 
 pub(crate) fn show(operation: &Operation) -> String {
-    let error = operation.error.as_ref().filter(|_| operation.phase == OperationPhase::Failed);
+    let error = if operation.phase == OperationPhase::Failed { operation.error.as_ref() } else { None };
     let further = [
         ("project", operation.project.as_ref().map(|project| project.name.clone())),
         ("started by", Some(operation.started_by.clone())),

@@ -165,7 +165,10 @@ fn overcommitted(ratios: Option<&v1::Overcommit>) -> String {
 }
 
 fn name_of(status: &v1::Status, id: &str) -> String {
-    status.nodes.iter().find(|node| node.id == id).map_or_else(|| id.to_owned(), |node| node.name.clone())
+    match status.nodes.iter().find(|node| node.id == id) {
+        Some(node) => node.name.clone(),
+        None => id.to_owned(),
+    }
 }
 
 fn brief(nodes: &[v1::NodeBrief]) -> String {

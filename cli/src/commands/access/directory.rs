@@ -129,7 +129,7 @@ fn request(settings: &Settings, app: &App) -> Result<v1::DirectorySettings> {
         urls: settings.url.clone(),
         ca: settings.ca.as_deref().map(|path| files::certificates(path, CA_FILE_BYTES_MAX)).transpose()?,
         account: settings.account.clone(),
-        secret: needs_secret.then(secret).transpose()?,
+        secret: if needs_secret { Some(secret()?) } else { None },
         base: settings.base.clone(),
         group_base: settings.group_base.clone(),
         user_filter: settings.user_filter.clone(),
@@ -145,11 +145,12 @@ fn request(settings: &Settings, app: &App) -> Result<v1::DirectorySettings> {
 pub async fn run(command: &Command, app: &App) -> Result<()> {
     let client = app.slow_client().await?;
     match command {
-        Command::Add(it) => {
-            app.out.data(&client.add_login_directory(&it.name, &request(it, app)?).await?, show)
+        Command::Add(settings) => {
+            app.out.data(&client.add_login_directory(&settings.name, &request(settings, app)?).await?, show)
         }
-        Command::Set(it) => {
-            app.out.data(&client.change_login_directory(&it.name, &request(it, app)?).await?, show)
+        Command::Set(settings) => {
+            let changed = client.change_login_directory(&settings.name, &request(settings, app)?).await?;
+            app.out.data(&changed, show)
         }
         Command::Show { name } => app.out.data(&client.login_directory(name).await?, show),
         Command::List => app.out.data(&client.login_directories().await?.items, |all| {

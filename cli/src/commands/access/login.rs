@@ -71,8 +71,8 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
 
     // With both `--node` and `--ca` but no `--context`, the user is logging in to another city, so do not
     // reuse the current context.
-    let fresh = app.global.context.is_none() && app.global.node.is_some() && args.ca.is_some();
-    let mut context = if fresh { Context::default() } else { known.unwrap_or_default() };
+    let is_other_city = app.global.context.is_none() && app.global.node.is_some() && args.ca.is_some();
+    let mut context = if is_other_city { Context::default() } else { known.unwrap_or_default() };
     if let Some(path) = &args.ca {
         context.ca = Some(authority(path)?);
     }
@@ -106,8 +106,11 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         .await;
     }
 
-    let city = status.map_or_else(|_| "city".to_owned(), |status| status.city);
-    let name = match (app.global.context.clone(), fresh) {
+    let city = match status {
+        Ok(status) => status.city,
+        Err(_) => "city".to_owned(),
+    };
+    let name = match (app.global.context.clone(), is_other_city) {
         (Some(name), _) => name,
         (None, true) => city.clone(),
         (None, false) => wanted.unwrap_or_else(|| city.clone()),

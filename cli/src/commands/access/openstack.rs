@@ -103,14 +103,18 @@ async fn configure(config: &Config, app: &App) -> Result<()> {
     let city = client.status().await?.city;
     let node = node(app).await?;
     let project = project(app).await?;
-    let default_file = || Ok::<_, CliError>(contexts::path()?.with_file_name(format!("{city}-ca.pem")));
-    let cacert = save(&config.ca_file.clone().map_or_else(default_file, Ok)?, &authority(app).await?)?;
+    let ca_file = match &config.ca_file {
+        Some(file) => file.clone(),
+        None => contexts::path()?.with_file_name(format!("{city}-ca.pem")),
+    };
+    let cacert = save(&ca_file, &authority(app).await?)?;
 
     let is_root = client.whoami().await?.user.is_none();
-    let suffix = uuid::Uuid::new_v4().as_fields().0;
+    let default_user = if is_root { Some("admin".to_owned()) } else { None };
+    let (suffix, ..) = uuid::Uuid::new_v4().as_fields();
     let request = v1::ApiTokenCreate {
         name: config.name.clone().unwrap_or_else(|| format!("openstack-{suffix:08x}")),
-        user: config.user.clone().or_else(|| is_root.then(|| "admin".to_owned())),
+        user: config.user.clone().or(default_user),
         project: Some(project.clone()),
         role: config.role.map(Into::into),
         lifetime_s: config.expires,

@@ -112,7 +112,10 @@ async fn make_api_token(name: &str, create: &Create, app: &App) -> Result<()> {
     let made = app.client().await?.create_api_token(&order).await?;
     app.out.data(&made, |made| format!("{}\n", made.token))?;
 
-    let end = made.expires_at.map_or_else(|| "it is revoked".to_owned(), |end| end.to_string());
+    let end = match made.expires_at {
+        Some(end) => end.to_string(),
+        None => "it is revoked".to_owned(),
+    };
     app.out.talk(format!("Valid until {end}. It is not shown again. Pass it to programs as SCP_TOKEN."));
     Ok(())
 }

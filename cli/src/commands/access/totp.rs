@@ -58,7 +58,10 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                     Some(file) => terminal::password("Secret", Some(file), app.out)?,
                     None => terminal::secret("Secret", "--secret-file FILE")?,
                 },
-                code: code.clone().map_or_else(typed_code, Ok)?,
+                code: match code {
+                    Some(code) => code.clone(),
+                    None => typed_code()?,
+                },
             };
 
             let codes = client.enable_totp(&user, &request).await?.recovery_codes;

@@ -94,7 +94,7 @@ impl TargetLogin {
 fn variable(text: &str, name: &str) -> Result<String> {
     let pairs = text.lines().filter_map(|line| line.trim().trim_start_matches("export ").split_once('='));
     let values: Vec<&str> =
-        pairs.filter(|it| it.0.trim().eq_ignore_ascii_case(name)).map(|it| it.1).collect();
+        pairs.filter(|(key, _)| key.trim().eq_ignore_ascii_case(name)).map(|(_, value)| value).collect();
     match values[..] {
         [value] => Ok(value.trim().trim_matches(['"', '\'']).to_owned()),
         _ => Err(CliError::usage(format!("--credentials-file needs exactly one line {name}=VALUE"))),

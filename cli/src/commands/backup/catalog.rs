@@ -70,7 +70,10 @@ async fn services(order: &List, app: &App) -> Result<Vec<ServiceBackups>> {
     }
 
     let client = app.client().await?;
-    let project = order.name.as_deref().map_or_else(|| app.project(), |name| app.within(name));
+    let project = match order.name.as_deref() {
+        Some(name) => app.within(name),
+        None => app.project(),
+    };
     let project = if order.all_projects { None } else { project };
     match client
         .service_backups(&ServiceBackupsQuery { project, name: order.name.clone(), consistency: None })
@@ -106,10 +109,15 @@ fn print<T: Serialize>(
         return app.out.data(&older, |older| rows(older));
     }
 
-    let all: Vec<_> = older.iter().map(|it| json!(it)).chain(services.iter().map(|it| json!(it))).collect();
+    let mut all: Vec<_> = older.iter().map(|item| json!(item)).collect();
+    all.extend(services.iter().map(|service| json!(service)));
+
     let mut tables = vec![service_rows(services)];
     tables.extend(services.iter().filter(|service| !service.restore_points.is_empty()).map(point_rows));
-    tables.extend((!older.is_empty()).then(|| rows(older)));
+    if !older.is_empty() {
+        tables.push(rows(older));
+    }
+
     app.out.data(&all, |_| tables.join("\n"))
 }
 
@@ -138,7 +146,10 @@ fn service_rows(services: &[ServiceBackups]) -> String {
 fn point_rows(service: &ServiceBackups) -> String {
     let rows = service.restore_points.iter().map(|point| {
         [
-            point.from.map_or_else(|| point.at.to_string(), |from| format!("{from} to {}", point.at)),
+            match point.from {
+                Some(from) => format!("{from} to {}", point.at),
+                None => point.at.to_string(),
+            },
             point.target.clone(),
             bytes(point.data_bytes),
             bytes(point.added_bytes),

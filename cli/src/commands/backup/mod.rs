@@ -154,6 +154,6 @@ fn new_passphrase(file: Option<&Path>, app: &App) -> Result<String> {
 pub fn read(path: &Path, passphrase_file: Option<&Path>, app: &App) -> Result<(Vec<u8>, Option<String>)> {
     let backup = files::bytes(path, BACKUP_BYTES_MAX)?;
     let is_encrypted = backup.starts_with(ENCRYPTED_BACKUP.as_bytes());
-    let passphrase = is_encrypted.then(|| passphrase(passphrase_file, app));
-    Ok((backup, passphrase.transpose()?))
+    let passphrase = if is_encrypted { Some(passphrase(passphrase_file, app)?) } else { None };
+    Ok((backup, passphrase))
 }

@@ -158,10 +158,13 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         Command::Remove { name, yes, force } => {
             let BackupTarget { url, deleting, removal_losses, .. } = client.get_backup_target(name).await?;
             if *force {
-                let unfinished = (deleting > 0)
-                    .then(|| "backups that are still being deleted stay in the target".to_owned());
-                for loss in removal_losses.into_iter().chain(unfinished) {
+                for loss in removal_losses {
                     app.out.talk(format!("warning: after the removal, {loss}"));
+                }
+                if deleting > 0 {
+                    app.out.talk(
+                        "warning: after the removal, backups that are still being deleted stay in the target",
+                    );
                 }
             }
 
@@ -217,11 +220,11 @@ async fn add(name: &str, request: &BackupTargetSet, app: &App) -> Result<()> {
     let (target, password) = wait::until(app, name, "repeat the command", poll).await?;
     let added = Added { target, password };
     app.out.data(&added, |added| {
-        fields(
-            details(&added.target)
-                .into_iter()
-                .chain(added.password.clone().map(|password| ("password", password))),
-        )
+        let mut rows = details(&added.target);
+        if let Some(password) = &added.password {
+            rows.push(("password", password.clone()));
+        }
+        fields(rows)
     })?;
     app.out.talk(format!(
         "Keep the recovery code and the password outside the server room. The code rebuilds the city; with the password, restic \
@@ -235,7 +238,9 @@ async fn change(order: &Change, app: &App) -> Result<()> {
     let client = app.slow_client().await?;
     let name = &order.name;
     let mut request = order.settings.request(order.login.given(order.url.as_deref(), app)?);
-    request.paused = request.paused.or(order.resume.then_some(false));
+    if order.resume && request.paused.is_none() {
+        request.paused = Some(false);
+    }
 
     let poll = async || client.change_backup_target(name, &request).await.map(tested);
     let (target, _) = wait::until(app, name, "repeat the command", poll).await?;
@@ -279,7 +284,10 @@ async fn finish(mut target: BackupTarget, app: &App) -> Result<BackupTarget> {
 
         match client.get_backup_target(&name).await.map_err(CliError::from) {
             Ok(next) if next.run == target.run => target = next,
-            Ok(next) => (target, advanced_at) = (next, Instant::now()),
+            Ok(next) => {
+                target = next;
+                advanced_at = Instant::now();
+            }
             Err(CliError { exit: Exit::Unavailable, .. }) => {}
             Err(error) => return Err(error),
         }

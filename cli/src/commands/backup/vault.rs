@@ -238,7 +238,7 @@ async fn finish(vault: Vault, work: Work, app: &App) -> Result<()> {
 pub(super) fn duration(seconds: u64) -> String {
     let (scale, unit) = [(86_400, "d"), (3600, "h"), (60, "m")]
         .into_iter()
-        .find(|it| seconds.is_multiple_of(it.0))
+        .find(|(scale, _)| seconds.is_multiple_of(*scale))
         .unwrap_or((1, "s"));
     format!("{}{unit}", seconds / scale)
 }
@@ -269,7 +269,9 @@ fn show(vault: &Vault) -> String {
     ];
 
     for (noun, is_due, last) in runs {
-        rows.extend(is_due.then(|| (noun, "is running".to_owned())));
+        if is_due {
+            rows.push((noun, "is running".to_owned()));
+        }
         rows.extend(last.iter().map(|run| (noun, format!("{}: {}", run.ended_at, result(run)))));
         rows.extend(last.iter().flat_map(|run| &run.failures).map(|why| ("failed", why.clone())));
     }

@@ -254,8 +254,10 @@ async fn backups_named(name: &str, app: &App, named: Named) -> Result<Vec<(Strin
         match client.backups(&schedule.id).await {
             Ok(list) => {
                 let is_schedule = name == schedule.name || name == schedule.id;
-                let own_volume =
-                    schedule.spec.volume.as_ref().filter(|_| is_schedule).map(|volume| &volume.id);
+                let own_volume = match &schedule.spec.volume {
+                    Some(volume) if is_schedule => Some(&volume.id),
+                    _ => None,
+                };
 
                 // Filter the list, because it has all backups in the folder, including those of other schedules.
                 let own = |Backup { volume, .. }: &Backup| match named {
@@ -333,14 +335,14 @@ pub(super) async fn restore(order: &Restore, app: &App) -> Result<()> {
             .remedy(format!("see which there are: scpctl backup list {}", order.volume)));
     };
 
-    let old = &backup.volume.name;
-    match backup.set.as_ref().filter(|_| order.all_disks) {
-        Some(set) => restore_set(schedule, backup, &set.vm, order, app).await,
-        None => {
-            let name = order.new.clone().unwrap_or_else(|| format!("{old}-restored"));
-            restore_one(schedule, backup, name, order, app).await
-        }
+    if order.all_disks
+        && let Some(set) = &backup.set
+    {
+        return restore_set(schedule, backup, &set.vm, order, app).await;
     }
+
+    let name = order.new.clone().unwrap_or_else(|| format!("{}-restored", backup.volume.name));
+    restore_one(schedule, backup, name, order, app).await
 }
 
 fn has_all_disks(backup: &Backup) -> bool {

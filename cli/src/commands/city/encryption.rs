@@ -108,8 +108,10 @@ async fn put_in_force(
     }
 
     wait::until(app, "the recovery code", "scpctl encryption show", async || {
-        let waiting = || "waiting for the servers to store their shares".to_owned();
-        Ok(is_in_force().await?.then_some(()).ok_or_else(waiting))
+        if is_in_force().await? {
+            return Ok(Ok(()));
+        }
+        Ok(Err("waiting for the servers to store their shares".to_owned()))
     })
     .await
 }

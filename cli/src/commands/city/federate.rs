@@ -213,7 +213,7 @@ fn other_party(document: &str, own: &str) -> Option<(String, String)> {
         let text = |field: &str| table.get(role)?.get(field)?.as_str().map(clean);
         Some((text("city")?, text("key")?))
     };
-    [party("accepted"), party("offered")].into_iter().flatten().find(|(city, _)| city != own)
+    ["accepted", "offered"].into_iter().filter_map(party).find(|(city, _)| city != own)
 }
 
 /// Writes a treaty file. Never overwrites an existing file, which may be the only signed copy.

@@ -83,15 +83,18 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
 fn advice_on_keys(encryption: &scp_client::v1::Encryption) -> Option<&'static str> {
     let servers = &encryption.servers;
     let shares_left = servers.iter().filter(|server| server.holds_share && server.unlocked.is_some()).count();
+    let has_lost_member = servers.iter().any(|server| server.unlocked.is_none());
+
     if !encryption.enabled {
         None
     } else if servers.iter().all(|server| server.unlocked != Some(true)) {
         Some("Encrypted volumes and databases need the recovery code now: scpctl encryption unlock")
-    } else {
-        let has_lost_member = servers.iter().any(|server| server.unlocked.is_none());
-        (has_lost_member && shares_left < usize::from(encryption.threshold)).then_some(
+    } else if has_lost_member && shares_left < usize::from(encryption.threshold) {
+        Some(
             "Until the lost servers are removed, a restart of this server needs the recovery code: scpctl encryption show",
         )
+    } else {
+        None
     }
 }
 

@@ -137,5 +137,9 @@ pub async fn maintenance(command: &Maintenance, app: &App) -> Result<()> {
 }
 
 fn maintenance_field(settings: &CitySettings) -> (&'static str, String) {
-    ("maintenance", settings.maintenance_until.map_or_else(|| "off".into(), |end| format!("until {end}")))
+    let state = match settings.maintenance_until {
+        Some(end) => format!("until {end}"),
+        None => "off".into(),
+    };
+    ("maintenance", state)
 }

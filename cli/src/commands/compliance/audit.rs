@@ -185,15 +185,20 @@ fn countersigned(countersignature: &v1::AuditCountersignature) -> String {
 }
 
 /// Prints a statement that a city has signed for a partner.
-pub fn print_statement(app: &App, said: &v1::AuditStatement) -> Result<()> {
-    let of = |city: &v1::Reference, hash: &v1::AuditHash| {
+pub fn print_statement(app: &App, statement: &v1::AuditStatement) -> Result<()> {
+    let entry_of = |city: &v1::Reference, hash: &v1::AuditHash| {
         format!("entry {} of {}: {}", hash.entry, city.name, hash.hash)
     };
 
-    app.out.data(said, |said| {
-        let countersigns = said.countersigns.as_ref().map(|it| ("countersigns", of(&said.partner, it)));
-        let lacks = said.lacks.as_ref().map(|it| ("lacks", of(&said.city, it)));
-        fields([Some(("latest", of(&said.city, &said.latest))), countersigns, lacks].into_iter().flatten())
+    app.out.data(statement, |statement| {
+        let mut rows = vec![("latest", entry_of(&statement.city, &statement.latest))];
+        if let Some(hash) = &statement.countersigns {
+            rows.push(("countersigns", entry_of(&statement.partner, hash)));
+        }
+        if let Some(hash) = &statement.lacks {
+            rows.push(("lacks", entry_of(&statement.city, hash)));
+        }
+        fields(rows)
     })
 }
 
@@ -238,10 +243,10 @@ fn rows(entries: &[v1::AuditEntry]) -> String {
             [
                 entry.index.to_string(),
                 entry.time.to_string(),
-                entry
-                    .api_token
-                    .as_ref()
-                    .map_or_else(|| entry.who.clone(), |token| format!("{} ({token})", entry.who)),
+                match &entry.api_token {
+                    Some(token) => format!("{} ({token})", entry.who),
+                    None => entry.who.clone(),
+                },
                 entry.address.clone().unwrap_or_default(),
                 entry.what.clone(),
                 entry.project.as_ref().map(|project| project.name.clone()).unwrap_or_default(),

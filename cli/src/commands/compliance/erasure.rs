@@ -164,10 +164,9 @@ fn render(erasure: &v1::ProjectErasure) -> String {
     });
 
     let mut parts = vec![fields(head.into_iter().filter_map(|(name, value)| Some((name, value?))))];
-    parts.extend(
-        (!erasure.erased.is_empty())
-            .then(|| table(["ERASED", "NAME", "PLACE", "AT", "CONFIRMED BY"], erased)),
-    );
+    if !erasure.erased.is_empty() {
+        parts.push(table(["ERASED", "NAME", "PLACE", "AT", "CONFIRMED BY"], erased));
+    }
     parts.push(table(["LEFT", "NAME", "PLACE", "EXPECTED END", "KEPT"], left));
     parts.join("\n")
 }

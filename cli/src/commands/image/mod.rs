@@ -140,7 +140,12 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             let file = file.as_deref().expect("without a volume the command line requires a file");
             let link = download::url(&file.to_string_lossy())?;
             let named = link.as_ref().map_or(file, |link| Path::new(download::file_name(link)));
-            let about = about(app, name.clone().map_or_else(|| stem(named), Ok)?, *public, *firmware);
+            let name = match name {
+                Some(name) => name.clone(),
+                None => stem(named)?,
+            };
+            let about = about(app, name, *public, *firmware);
+
             match &link {
                 Some(link) => {
                     let downloaded = download::verified(link, checksum.as_deref(), app).await?;
@@ -420,7 +425,10 @@ fn state(image: &v1::Image) -> String {
 }
 
 fn size(image: &v1::Image) -> String {
-    bytes(image.snapshot_mib.filter(|_| image.in_replicas).map_or(image.size_bytes, |mib| mib << 20))
+    match image.snapshot_mib {
+        Some(mib) if image.in_replicas => bytes(mib << 20),
+        _ => bytes(image.size_bytes),
+    }
 }
 
 fn format(image: &v1::Image) -> &'static str {

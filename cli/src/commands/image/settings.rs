@@ -65,12 +65,18 @@ pub async fn apply(set: &Set, app: &App) -> Result<v1::Image> {
 
 /// The settings that differ from the default.
 pub fn rows(image: &v1::Image) -> impl Iterator<Item = (&'static str, String)> {
-    let size = |label, mib: u64| (mib > 0).then(|| (label, bytes(mib << 20)));
-    let rows = [
-        image.protected.then(|| ("protected", "yes".into())),
-        size("min disk", image.min_disk_mib),
-        size("min memory", image.min_memory_mib),
-        (!image.shared_with.is_empty()).then(|| ("shared with", image.shared_with.join(", "))),
-    ];
-    rows.into_iter().flatten()
+    let mut rows = Vec::new();
+    if image.protected {
+        rows.push(("protected", "yes".to_owned()));
+    }
+    if image.min_disk_mib > 0 {
+        rows.push(("min disk", bytes(image.min_disk_mib << 20)));
+    }
+    if image.min_memory_mib > 0 {
+        rows.push(("min memory", bytes(image.min_memory_mib << 20)));
+    }
+    if !image.shared_with.is_empty() {
+        rows.push(("shared with", image.shared_with.join(", ")));
+    }
+    rows.into_iter()
 }

@@ -59,17 +59,17 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
 
 /// The rows of `show` for the annotations that are set.
 pub fn rows(annotations: Option<&v1::Annotations>) -> Vec<(&'static str, String)> {
-    let Some(it) = annotations else { return Vec::new() };
+    let Some(annotations) = annotations else { return Vec::new() };
     let pairs = |items: &BTreeMap<String, String>| {
         items.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join("\n")
     };
     let rows = [
-        ("display name", it.display_name.clone().unwrap_or_default()),
-        ("description", it.description.clone().unwrap_or_default()),
-        ("metadata", pairs(&it.metadata)),
-        ("tags", it.tags.join(", ")),
-        ("attributes", pairs(&it.attributes)),
-        ("created by", it.creator.as_ref().map(|user| user.name.clone()).unwrap_or_default()),
+        ("display name", annotations.display_name.clone().unwrap_or_default()),
+        ("description", annotations.description.clone().unwrap_or_default()),
+        ("metadata", pairs(&annotations.metadata)),
+        ("tags", annotations.tags.join(", ")),
+        ("attributes", pairs(&annotations.attributes)),
+        ("created by", annotations.creator.as_ref().map(|user| user.name.clone()).unwrap_or_default()),
     ];
     rows.into_iter().filter(|(_, value)| !value.is_empty()).collect()
 }

@@ -37,7 +37,8 @@ pub fn label(text: &str) -> std::result::Result<(String, Option<String>), String
     let pair = text.split_once('=').or_else(|| Some((text.strip_suffix('-')?, "")));
     let (key, value) = pair.ok_or("is a name and a value, such as team=water")?;
     Name::new(key).map_err(|error| error.to_string())?;
-    Ok((key.to_owned(), (!value.is_empty()).then(|| value.to_owned())))
+    let value = if value.is_empty() { None } else { Some(value.to_owned()) };
+    Ok((key.to_owned(), value))
 }
 
 /// Sets the labels of an object whose kind is named as in the API, and shows the object.
@@ -55,6 +56,10 @@ pub async fn set<T: DeserializeOwned + Serialize>(
 
 /// The labels row for `show`, if there are any labels.
 pub fn row(labels: &BTreeMap<String, String>) -> Option<(&'static str, String)> {
+    if labels.is_empty() {
+        return None;
+    }
+
     let pairs: Vec<String> = labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
-    (!pairs.is_empty()).then(|| ("labels", pairs.join(", ")))
+    Some(("labels", pairs.join(", ")))
 }

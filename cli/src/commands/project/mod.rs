@@ -168,7 +168,7 @@ impl Limits {
             images: self.images,
             keypairs: self.keypairs,
         };
-        (set != v1::QuotaSet::default()).then_some(set)
+        if set == v1::QuotaSet::default() { None } else { Some(set) }
     }
 }
 

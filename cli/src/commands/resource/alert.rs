@@ -105,7 +105,7 @@ async fn owner(app: &App) -> Result<Option<String>> {
     }
     let caller = app.client().await?.whoami().await?;
     let is_administrator = caller.user.is_none() || caller.city_roles.contains(&CityRole::Admin);
-    Ok((!is_administrator).then_some(project))
+    Ok(if is_administrator { None } else { Some(project) })
 }
 
 pub async fn run(command: &Command, app: &App) -> Result<()> {

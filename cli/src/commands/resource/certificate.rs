@@ -117,11 +117,12 @@ impl Shown for Certificate {
     const CREATE: &str = "certificate set HOST --certificate FILE --key FILE";
 
     fn columns(&self) -> [String; 3] {
-        let state = match (self.issued.as_ref().filter(|_| !self.interim), &self.failure) {
-            (Some(_), None) => "issued",
-            (Some(_), Some(_)) => "renewal failed",
-            (None, None) => "pending",
-            (None, Some(_)) => "failed",
+        let is_issued = self.issued.is_some() && !self.interim;
+        let state = match (is_issued, &self.failure) {
+            (true, None) => "issued",
+            (true, Some(_)) => "renewal failed",
+            (false, None) => "pending",
+            (false, Some(_)) => "failed",
         };
 
         let expires = self.issued.as_ref().map(|issued| issued.expires_at.to_string()).unwrap_or_default();
@@ -134,10 +135,10 @@ impl Shown for Certificate {
             ("host", self.host.clone()),
             ("source", source),
             ("state", state),
-            ("issuer", self.issued.as_ref().map(|it| it.issuer.clone()).unwrap_or_default()),
+            ("issuer", self.issued.as_ref().map(|issued| issued.issuer.clone()).unwrap_or_default()),
             ("expires", expires),
             ("failure", self.failure.clone().unwrap_or_default()),
-            ("warnings", self.issued.as_ref().map(|it| it.warnings.join("\n")).unwrap_or_default()),
+            ("warnings", self.issued.as_ref().map(|issued| issued.warnings.join("\n")).unwrap_or_default()),
         ]
     }
 }
@@ -196,7 +197,7 @@ async fn set_console(request: &v1::ConsoleCertificateSet, app: &App) -> Result<C
     let what = format!("the certificate of {}", set.host);
     let found = wait::until(app, &what, "scpctl certificate console", async || {
         let found = client.console_certificate().await?;
-        Ok(is_order_over(&found).then_some(found).ok_or("being ordered".into()))
+        Ok(if is_order_over(&found) { Ok(found) } else { Err("being ordered".into()) })
     })
     .await?;
     check_order(&found, "the servers", &format!("scpctl certificate console {}", found.host)).map(|()| found)
@@ -207,12 +208,8 @@ pub async fn wildcard_issued(app: &App) -> Result<v1::AppSettings> {
     let client = app.client().await?;
     let found = wait::until(app, "the wildcard certificate", "scpctl app settings", async || {
         let found = client.app_settings().await?;
-        Ok(found
-            .acme_wildcard
-            .as_ref()
-            .is_none_or(is_order_over)
-            .then_some(found)
-            .ok_or("being ordered".into()))
+        let is_over = found.acme_wildcard.as_ref().is_none_or(is_order_over);
+        Ok(if is_over { Ok(found) } else { Err("being ordered".into()) })
     })
     .await?;
 
@@ -232,17 +229,21 @@ fn is_order_over(certificate: &Certificate) -> bool {
 /// host name must resolve to, and `command` retries the order.
 fn check_order(certificate: &Certificate, target: &str, command: &str) -> Result<()> {
     let host = &certificate.host;
-    match certificate.failure.as_ref().filter(|_| certificate.issued.is_none() || certificate.interim) {
-        None => Ok(()),
-        Some(why) => Err(CliError::failed(format!("ACME issued no certificate for {host}"))
+    let is_issued = certificate.issued.is_some() && !certificate.interim;
+    if !is_issued && let Some(why) = &certificate.failure {
+        return Err(CliError::failed(format!("ACME issued no certificate for {host}"))
             .because(why)
-            .remedy(format!("check that the name resolves to {target}, then: {command} --wait"))),
+            .remedy(format!("check that the name resolves to {target}, then: {command} --wait")));
     }
+    Ok(())
 }
 
 /// The host name of a route.
 pub fn host(route: &str) -> String {
-    route.parse::<scp_model::site::Route>().map_or_else(|_| route.to_owned(), |route| route.host)
+    match route.parse::<scp_model::site::Route>() {
+        Ok(parsed) => parsed.host,
+        Err(_) => route.to_owned(),
+    }
 }
 
 async fn all<T: v1::ResourceKind>(project: Option<&Reference>, app: &App) -> Result<Vec<Resource<T>>> {
@@ -263,7 +264,7 @@ pub async fn issued(set: &Resource<Certificate>, app: &App) -> Result<Resource<C
     let remedy = format!("scpctl certificate show {}", set.name);
     let found = wait::until(app, &format!("the certificate of {host}"), &remedy, async || {
         let found = client.get_resource::<Certificate>(&set.id, None).await?;
-        Ok(is_order_over(&found.spec).then_some(found).ok_or("being ordered".into()))
+        Ok(if is_order_over(&found.spec) { Ok(found) } else { Err("being ordered".into()) })
     })
     .await?;
     check_order(&found.spec, "the router", &format!("scpctl certificate set {host}")).map(|()| found)

@@ -141,16 +141,15 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             super::change::<FloatingIp>(app, name, &change).await
         }
         Command::Forward { name, port, vm, remove } => {
-            let new = port.iter().zip(vm).map(|(port, vm)| {
+            let mut forward = Vec::new();
+            if let Some(port) = port
+                && let Some(vm) = vm
+            {
                 let (vm, to) = vm_and_port(vm);
-                PortForwardCreate { port: port.clone(), vm, to }
-            });
+                forward.push(PortForwardCreate { port: port.clone(), vm, to });
+            }
 
-            let change = FloatingIpChange {
-                forward: new.collect(),
-                remove: remove.clone(),
-                ..FloatingIpChange::default()
-            };
+            let change = FloatingIpChange { forward, remove: remove.clone(), ..FloatingIpChange::default() };
             super::change::<FloatingIp>(app, name, &change).await?;
 
             if port.is_some() {

@@ -95,7 +95,7 @@ pub async fn create(order: &Create, app: &App) -> Result<()> {
         made = wait::until(app, "the iSCSI export", &remedy, async || {
             let export = client.get_resource::<IscsiExport>(&id, None).await?;
             let is_served = export.spec.served_by.is_some();
-            Ok(is_served.then_some(export).ok_or_else(|| "waiting for a server".to_owned()))
+            Ok(if is_served { Ok(export) } else { Err("waiting for a server".to_owned()) })
         })
         .await?;
         super::volume::wait_until_served(app, &create.volume).await?;

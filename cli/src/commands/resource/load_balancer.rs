@@ -161,13 +161,17 @@ impl Options {
             round_robin: self.round_robin,
             monitor: Some(monitor).filter(|monitor| *monitor != HealthMonitor::default()),
             member_port: self.member_port,
-            selector: (!self.selector.is_empty()).then(|| self.selector.iter().cloned().collect()),
+            selector: if self.selector.is_empty() {
+                None
+            } else {
+                Some(self.selector.iter().cloned().collect())
+            },
             health_path: self.health_path.clone(),
             sticky: self.sticky,
             add_routes: self.route.clone(),
             allow_http: self.allow_http,
             staff_only: self.staff.change(),
-            allow: (!self.allow.is_empty()).then(|| self.allow.clone()),
+            allow: if self.allow.is_empty() { None } else { Some(self.allow.clone()) },
             ..LoadBalancerChange::default()
         }
     }
@@ -200,7 +204,9 @@ impl Shown for LoadBalancer {
 
         rows.extend(self.network.iter().map(|network| ("network", network.name.clone())));
         rows.extend(self.vip_port.iter().map(|port| ("vip port", port.name.clone())));
-        rows.extend(self.round_robin.then(|| ("algorithm", "round robin".into())));
+        if self.round_robin {
+            rows.push(("algorithm", "round robin".into()));
+        }
         rows.extend(self.monitor.as_ref().and_then(timing).map(|timing| ("checked", timing)));
 
         if self.protocol == "http" {
@@ -212,10 +218,11 @@ impl Shown for LoadBalancer {
                 ("access", staff::describe(self.staff_only.as_ref())),
             ]);
         } else {
-            rows.push((
-                "allowed",
-                self.allow.as_ref().map_or_else(|| "everybody".into(), |ranges| ranges.join(", ")),
-            ));
+            let allowed = match &self.allow {
+                Some(ranges) => ranges.join(", "),
+                None => "everybody".into(),
+            };
+            rows.push(("allowed", allowed));
         }
 
         rows
@@ -259,11 +266,15 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         }
         Command::Set { name, options, no_selector, remove_route } => {
             let mut change = LoadBalancerChange { remove_routes: remove_route.clone(), ..options.change() };
-            change.selector = change.selector.or(no_selector.then(Default::default));
+            if *no_selector {
+                change.selector.get_or_insert_default();
+            }
             (name, change)
         }
-        Command::Add(it) => (&it.name, LoadBalancerChange { add_members: it.members.clone(), ..none }),
-        Command::Remove(it) => (&it.name, LoadBalancerChange { remove_members: it.members.clone(), ..none }),
+        Command::Add(args) => (&args.name, LoadBalancerChange { add_members: args.members.clone(), ..none }),
+        Command::Remove(args) => {
+            (&args.name, LoadBalancerChange { remove_members: args.members.clone(), ..none })
+        }
     };
 
     finish(&client.change_resource(name, app.within(name).as_deref(), &change).await?, &change, app).await
@@ -291,7 +302,7 @@ async fn finish(resource: &Resource<LoadBalancer>, change: &LoadBalancerChange, 
         crate::wait::until(app, &resource.name, &format!("scpctl lb show {}", resource.id), async || {
             let members = client.load_balancer_health(&resource.id, None).await?.members;
             let serves = members.is_empty() || members.iter().any(|member| member.healthy == Some(true));
-            Ok(serves.then_some(()).ok_or("no member has passed its health check".into()))
+            Ok(if serves { Ok(()) } else { Err("no member has passed its health check".into()) })
         })
         .await?;
     }

@@ -142,8 +142,12 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         Command::Set { name, options } => {
             super::change::<Network>(app, name, &NetworkChange { settings: options.settings() }).await
         }
-        Command::Allow(it) => change_egress(app, EgressChange { allow: it.rules(), revoke: vec![] }).await,
-        Command::Revoke(it) => change_egress(app, EgressChange { allow: vec![], revoke: it.rules() }).await,
+        Command::Allow(egress) => {
+            change_egress(app, EgressChange { allow: egress.rules(), revoke: vec![] }).await
+        }
+        Command::Revoke(egress) => {
+            change_egress(app, EgressChange { allow: vec![], revoke: egress.rules() }).await
+        }
         Command::Encryption { switch } => super::network_encryption::run(app, *switch).await,
         Command::Allowed => {
             app.out.data(&app.client().await?.get_egress(app.project().as_deref()).await?, allowed)

@@ -35,22 +35,29 @@ pub fn state(encryption: TunnelEncryption) -> &'static str {
     }
 }
 
-fn row(it: &NodeTunnels) -> [String; 6] {
-    let driver = match it.driver {
+fn row(tunnels: &NodeTunnels) -> [String; 6] {
+    let driver = match tunnels.driver {
         None => "not reported",
         Some(NetworkDriver::Kernel) => "kernel",
         Some(NetworkDriver::Ovs) => "ovs",
         Some(NetworkDriver::OvsUserspace) => "ovs (userspace)",
     };
 
-    let traffic = match (it.blocks_clear_text, &it.wireguard_key) {
+    let traffic = match (tunnels.blocks_clear_text, &tunnels.wireguard_key) {
         (true, Some(_)) => "encrypted",
         (true, None) => "blocked",
         (false, _) => "clear text",
     };
 
-    let [mirror, sflow] = [&it.mirror, &it.sflow].map(|it| it.clone().unwrap_or_default());
-    [it.node.name.clone(), driver.into(), yes_no(it.wireguard_key.is_some()), traffic.into(), mirror, sflow]
+    let [mirror, sflow] = [&tunnels.mirror, &tunnels.sflow].map(|target| target.clone().unwrap_or_default());
+    [
+        tunnels.node.name.clone(),
+        driver.into(),
+        yes_no(tunnels.wireguard_key.is_some()),
+        traffic.into(),
+        mirror,
+        sflow,
+    ]
 }
 
 fn show(tunnels: &Tunnels) -> String {

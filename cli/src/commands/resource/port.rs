@@ -88,7 +88,7 @@ impl Shown for Port {
 }
 
 pub async fn run(command: &Command, app: &App) -> Result<()> {
-    let belong = async |port: &str, vm: &str| {
+    let set_vm = async |port: &str, vm: &str| {
         let before = app.client().await?.get_resource::<Port>(port, app.within(port).as_deref()).await?;
         let change = PortChange { vm: Some(vm.into()), ..PortChange::default() };
         super::change::<Port>(app, port, &change).await?;
@@ -116,11 +116,13 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         }
         Command::Set { name, security_groups, options } => {
             let settings = options.settings();
-            let security_groups =
-                list(security_groups.as_ref()).or((settings.port_security == Some(false)).then(Vec::new));
+            let mut security_groups = list(security_groups.as_ref());
+            if security_groups.is_none() && settings.port_security == Some(false) {
+                security_groups = Some(Vec::new());
+            }
             super::change::<Port>(app, name, &PortChange { vm: None, security_groups, settings }).await
         }
-        Command::Attach { port, vm } => belong(port, vm).await,
-        Command::Detach { port } => belong(port, "").await,
+        Command::Attach { port, vm } => set_vm(port, vm).await,
+        Command::Detach { port } => set_vm(port, "").await,
     }
 }

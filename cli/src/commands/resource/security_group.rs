@@ -88,9 +88,10 @@ fn egress_lines(rules: &[GroupRule]) -> String {
         let has_twin = egress()
             .any(|other| (&other.allow, &other.peer) == (&rule.allow, &rule.peer) && other.ipv6 != rule.ipv6);
         let family = if rule.ipv6 == Some(true) { "::/0" } else { "0.0.0.0/0" };
-        match rule.peer.as_deref().or((!has_twin).then_some(family)) {
-            Some(to) => format!("{} to {to}", rule.allow),
-            None => rule.allow.clone(),
+        match &rule.peer {
+            Some(peer) => format!("{} to {peer}", rule.allow),
+            None if has_twin => rule.allow.clone(),
+            None => format!("{} to {family}", rule.allow),
         }
     };
 
@@ -101,7 +102,10 @@ fn egress_lines(rules: &[GroupRule]) -> String {
 fn descriptions(rules: &[GroupRule]) -> Option<(&'static str, String)> {
     let described = rules.iter().filter(|rule| !rule.description.is_empty());
     let lines: BTreeSet<_> = described.map(|rule| format!("{}: {}", rule.allow, rule.description)).collect();
-    (!lines.is_empty()).then(|| ("rule descriptions", Vec::from_iter(lines).join("\n")))
+    if lines.is_empty() {
+        return None;
+    }
+    Some(("rule descriptions", Vec::from_iter(lines).join("\n")))
 }
 
 /// Builds one rule for each argument in `allow`, such as `tcp:22`.

@@ -53,7 +53,7 @@ impl Shown for ServerGroup {
     }
 
     fn left_behind(&self) -> Option<String> {
-        (!self.members.is_empty()).then(|| "Its VMs keep their placement rule.".to_owned())
+        if self.members.is_empty() { None } else { Some("Its VMs keep their placement rule.".to_owned()) }
     }
 }
 

@@ -231,10 +231,11 @@ async fn create(args: &Create, app: &App) -> Result<()> {
         client.change_resource(name, app.within(name).as_deref(), &change).await?
     } else {
         let is_blank = args.from_volume.is_none() && args.from_image.is_none();
+        let default_size_mib = if is_blank { Some(scp_formats::push::SHARE_SIZE_MIB) } else { None };
         let order = VolumeCreate {
             name: name.clone(),
             project: app.project(),
-            size_mib: size_mib.or(is_blank.then_some(scp_formats::push::SHARE_SIZE_MIB)),
+            size_mib: size_mib.or(default_size_mib),
             image: args.from_image.clone(),
             replicas: args.replicas,
             share: true,
@@ -254,7 +255,8 @@ async fn create(args: &Create, app: &App) -> Result<()> {
         wait::volume(app, client, &made.id).await?;
         made = wait::until(app, "the share", &format!("scpctl volume explain {name}"), async || {
             let found = client.get_resource::<Volume>(&made.id, None).await?;
-            Ok(found.spec.written_on.is_some().then_some(found).ok_or("waiting for a server".into()))
+            let is_served = found.spec.written_on.is_some();
+            Ok(if is_served { Ok(found) } else { Err("waiting for a server".into()) })
         })
         .await?;
     }

@@ -20,9 +20,12 @@ pub struct StaffOptions {
 
 impl StaffOptions {
     pub fn change(&self) -> Option<StaffOnly> {
-        let list = |given: &Option<Vec<String>>| given.clone().or_else(|| self.no_staff_only.then(Vec::new));
+        let list = |given: &Option<Vec<String>>| match given {
+            None if self.no_staff_only => Some(Vec::new()),
+            _ => given.clone(),
+        };
         let change = StaffOnly { groups: list(&self.staff_group), networks: list(&self.staff_network) };
-        Some(change).filter(|change| *change != StaffOnly::default())
+        if change == StaffOnly::default() { None } else { Some(change) }
     }
 
     /// Merges these options into the staff-only rule that a new application inherits. The options take precedence.

@@ -170,7 +170,9 @@ pub enum Command {
 }
 
 fn copy(replica: &VolumeReplica) -> String {
-    if let Some((disk, why)) = replica.disk.as_ref().zip(replica.disk_fault.as_ref()) {
+    if let Some(disk) = &replica.disk
+        && let Some(why) = &replica.disk_fault
+    {
         return format!("{} (its disk {disk} cannot be used: {why})", replica.node.name);
     }
 
@@ -298,7 +300,7 @@ async fn encrypt(app: &App, volume: &str) -> Result<()> {
             let is_done = found.spec.encryption == EncryptionState::Encrypted;
             let progress = super::volume_check::conversion(&found.spec);
             let state = progress.unwrap_or_else(|| "its replicas are being encrypted".into());
-            Ok(is_done.then_some(found).ok_or(state))
+            Ok(if is_done { Ok(found) } else { Err(state) })
         })
         .await?;
     }

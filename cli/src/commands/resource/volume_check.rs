@@ -24,7 +24,7 @@ fn by_node(volume: &Volume, count: fn(&VolumeReplica) -> u64) -> Option<String> 
     let replicas = volume.replicas.iter().filter(|replica| count(replica) > 0);
     let parts: Vec<String> =
         replicas.map(|replica| format!("{} on {}", count(replica), replica.node.name)).collect();
-    (!parts.is_empty()).then(|| parts.join(", "))
+    if parts.is_empty() { None } else { Some(parts.join(", ")) }
 }
 
 fn is_qcow2(replica: &VolumeReplica) -> bool {
@@ -45,11 +45,11 @@ pub(super) fn details(volume: &Volume) -> impl Iterator<Item = (&'static str, St
         .filter(|replica| is_qcow2(replica))
         .map(|replica| replica.node.name.as_str())
         .collect();
+    let unconverted =
+        if old.is_empty() { None } else { Some(format!("on {} (not converted yet)", old.join(", "))) };
+
     let rows = [
-        (
-            "without checksums",
-            (!old.is_empty()).then(|| format!("on {} (not converted yet)", old.join(", "))),
-        ),
+        ("without checksums", unconverted),
         ("conversion", conversion(volume)),
         ("damaged blocks", by_node(volume, |replica| replica.damaged_blocks)),
         ("repaired blocks", by_node(volume, |replica| replica.repaired_blocks)),
@@ -65,23 +65,25 @@ pub(super) async fn run(app: &App, name: &str) -> Result<()> {
     let before = client.change_resource::<Volume>(name, app.within(name).as_deref(), &change).await?;
     let is_pending = |replica: &&VolumeReplica| replica.checked < before.spec.checks;
 
-    let progress = Cell::new((0, Instant::now()));
+    let last_damaged = Cell::new(0);
+    let progressed_at = Cell::new(Instant::now());
     let after = wait::until(app, "the check", &format!("scpctl volume show {name}"), async || {
         let volume = client.get_resource::<Volume>(&before.id, None).await?;
         let replicas = &volume.spec.replicas;
         let reading = replicas.iter().filter(is_pending).find(|replica| replica.up && !is_qcow2(replica));
         let damaged = sum(&volume.spec, |replica| replica.damaged_blocks);
-        if reading.is_some() || damaged != progress.get().0 {
-            progress.set((damaged, Instant::now()));
+        if reading.is_some() || damaged != last_damaged.get() {
+            last_damaged.set(damaged);
+            progressed_at.set(Instant::now());
         }
 
         let has_source = is_clone(&volume.spec) || replicas.iter().filter(|replica| replica.up).count() > 1;
-        let may_repair = has_source && progress.get().1.elapsed() < REPAIRED_WITHIN;
-        let state = match reading {
-            Some(replica) => Some(format!("reading the replica on {}", replica.node.name)),
-            None => (damaged > 0 && may_repair).then(|| format!("repairing {damaged} blocks")),
-        };
-        Ok(state.map_or(Ok(volume), Err))
+        let may_repair = has_source && progressed_at.get().elapsed() < REPAIRED_WITHIN;
+        Ok(match reading {
+            Some(replica) => Err(format!("reading the replica on {}", replica.node.name)),
+            None if damaged > 0 && may_repair => Err(format!("repairing {damaged} blocks")),
+            None => Ok(volume),
+        })
     })
     .await?;
 

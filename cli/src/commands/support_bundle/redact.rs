@@ -104,7 +104,10 @@ fn split_record(line: &str) -> Option<(&str, &str)> {
 /// A record of `scpd --log-json` in text form.
 fn from_json(line: &str) -> Option<String> {
     let record: Value = serde_json::from_str(line).ok()?;
-    let plain = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+    let plain = |value: &Value| match value.as_str() {
+        Some(text) => text.to_owned(),
+        None => value.to_string(),
+    };
     let fields = record.get("fields")?.as_object()?;
     let mut text = format!("{} {} ", plain(&record["timestamp"]), plain(&record["level"]));
     if let Some(id) = record["span"]["request_id"].as_str() {

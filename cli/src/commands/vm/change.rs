@@ -88,9 +88,13 @@ pub async fn rename(name: &str, to: &str, app: &App) -> Result<()> {
     let project = app.within(name);
     let change = v1::VmChange { name: Some(to.to_owned()), ..v1::VmChange::default() };
     let vm = client.change_vm(name, project.as_deref(), &change).await?;
+    let hostname = match scp_model::Name::new(to) {
+        Ok(name) => name.hostname().to_string(),
+        Err(_) => to.to_owned(),
+    };
+
     app.out.talk(format!(
-        "VM {name} is called {to}, also in DNS. The guest's own host name stays until it is changed inside: hostnamectl set-hostname {}",
-        scp_model::Name::new(to).map_or_else(|_| to.to_owned(), |name| name.hostname().to_string()),
+        "VM {name} is called {to}, also in DNS. The guest's own host name stays until it is changed inside: hostnamectl set-hostname {hostname}"
     ));
     app.out.data(&vm, show)
 }

@@ -91,8 +91,8 @@ pub async fn attached(
 async fn again(vm: &str, app: &App) -> Result<Option<Console>> {
     let client = app.client().await?;
     let project = app.within(vm);
-    let begun = tokio::time::Instant::now();
-    let mut said = None;
+    let started_at = tokio::time::Instant::now();
+    let mut reported_phase = None;
     loop {
         let now = client.get_vm(vm, project.as_deref()).await.map_err(CliError::from);
         match &now {
@@ -111,9 +111,9 @@ async fn again(vm: &str, app: &App) -> Result<Option<Console>> {
                 app.out.talk(format!("\nVM {vm} is stopped. Start it: scpctl vm start {vm}"));
                 return Ok(None);
             }
-            Ok(current) if said != Some(current.phase) => {
+            Ok(current) if reported_phase != Some(current.phase) => {
                 app.out.talk(format!("\nVM {vm} is {}. Ctrl-C stops waiting.", phase(current.phase)));
-                said = Some(current.phase);
+                reported_phase = Some(current.phase);
             }
             Ok(_) => {}
             Err(error) if error.exit == Exit::Unavailable => app.out.detail(&error.what),
@@ -124,7 +124,8 @@ async fn again(vm: &str, app: &App) -> Result<Option<Console>> {
             Err(_) => {}
         }
 
-        if begun.elapsed() > AGAIN_WITHIN || now.as_ref().is_err_and(|error| error.exit != Exit::Unavailable)
+        if started_at.elapsed() > AGAIN_WITHIN
+            || now.as_ref().is_err_and(|error| error.exit != Exit::Unavailable)
         {
             let error = now.err().unwrap_or_else(|| CliError::failed(format!("VM {vm} does not run")));
             return Err(error.remedy(format!("see why: scpctl explain {vm}")));

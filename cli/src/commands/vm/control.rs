@@ -50,8 +50,12 @@ pub enum Command {
 pub struct ShutdownTimeout(Option<u32>);
 
 fn shutdown_timeout(text: &str) -> std::result::Result<ShutdownTimeout, String> {
-    let seconds = (text != "default").then(|| crate::quantity::timeout(text)).transpose()?;
-    Ok(ShutdownTimeout(seconds.map(|seconds| u32::try_from(seconds).expect("a timeout is at most a day"))))
+    if text == "default" {
+        return Ok(ShutdownTimeout(None));
+    }
+
+    let seconds = crate::quantity::timeout(text)?;
+    Ok(ShutdownTimeout(Some(u32::try_from(seconds).expect("a timeout is at most a day"))))
 }
 
 pub async fn run(command: &Command, app: &App) -> Result<()> {
@@ -114,17 +118,22 @@ async fn act(name: &str, action: &v1::VmAction, outcome: &str, app: &App) -> Res
 
 /// The rows of `vm show` for the shutdown timeout, affinity, lock, unconfirmed resize and live migration.
 pub fn rows(vm: &v1::Vm) -> impl Iterator<Item = (&'static str, String)> + use<> {
-    let resize = vm.resized_from.as_ref().map(|flavor| ("resized from", format!("{flavor}, not confirmed")));
-    let affinity = vm.affinity.clone().map(|group| ("affinity", group));
-    let migration =
-        vm.migration.as_deref().map(|migration| ("live migration", super::migrate::describe(migration)));
-    let timeout = vm.shutdown_timeout_s.map(|seconds| {
-        ("shutdown", format!("within {}", crate::output::duration_ms(1000 * u64::from(seconds))))
-    });
-    timeout
-        .into_iter()
-        .chain(affinity)
-        .chain(vm.locked.then(|| ("locked", "yes".to_owned())))
-        .chain(resize)
-        .chain(migration)
+    let mut rows = Vec::new();
+    if let Some(seconds) = vm.shutdown_timeout_s {
+        let timeout = crate::output::duration_ms(1000 * u64::from(seconds));
+        rows.push(("shutdown", format!("within {timeout}")));
+    }
+    if let Some(group) = &vm.affinity {
+        rows.push(("affinity", group.clone()));
+    }
+    if vm.locked {
+        rows.push(("locked", "yes".to_owned()));
+    }
+    if let Some(flavor) = &vm.resized_from {
+        rows.push(("resized from", format!("{flavor}, not confirmed")));
+    }
+    if let Some(migration) = vm.migration.as_deref() {
+        rows.push(("live migration", super::migrate::describe(migration)));
+    }
+    rows.into_iter()
 }

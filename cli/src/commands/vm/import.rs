@@ -289,8 +289,9 @@ fn request(order: &Import, machine: &Machine, app: &App) -> Result<v1::VmImport>
     let given = order.hardware.change();
     let has_secure_boot = machine.secure_boot && given.firmware != Some(v1::Firmware::Bios);
     let secure_boot = given.secure_boot.or(has_secure_boot.then_some(true));
+    let exported_firmware = if secure_boot == Some(true) { None } else { machine.firmware };
     let hardware = v1::HardwareChange {
-        firmware: given.firmware.or(machine.firmware.filter(|_| secure_boot != Some(true))),
+        firmware: given.firmware.or(exported_firmware),
         disk_bus: given.disk_bus.or(Some(v1::DiskBus::Sata)),
         nic_model: given.nic_model.or(Some(v1::NicModel::E1000e)),
         secure_boot,
@@ -309,7 +310,7 @@ fn request(order: &Import, machine: &Machine, app: &App) -> Result<v1::VmImport>
         allow: rules(&order.allow, None),
         public: order.public,
         disk_replicas: order.replicas,
-        labels: order.labels.iter().filter_map(|it| Some((it.0.clone(), it.1.clone()?))).collect(),
+        labels: order.labels.iter().filter_map(|(key, value)| Some((key.clone(), value.clone()?))).collect(),
         hardware,
         ..Default::default()
     };

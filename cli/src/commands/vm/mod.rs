@@ -266,8 +266,9 @@ async fn change(app: &App, names: &[String], change: Change) -> Result<()> {
         };
         app.out.talk(format!("VM {} {what}.", vm.name));
 
-        if let (Change::Stop, v1::VmPhase::Running | v1::VmPhase::Stopping, Some(seconds)) =
-            (change, vm.phase, vm.shutdown_timeout_s)
+        if change == Change::Stop
+            && matches!(vm.phase, v1::VmPhase::Running | v1::VmPhase::Stopping)
+            && let Some(seconds) = vm.shutdown_timeout_s
         {
             let time = duration_ms(1000 * u64::from(seconds));
             app.out.talk(format!(
@@ -372,7 +373,8 @@ pub fn show(vm: &v1::Vm) -> String {
         v1::Power::Stopped => "stopped",
     };
 
-    let image = (!vm.image.id.is_empty()).then(|| format!("{} ({})", vm.image.name, vm.image.id));
+    let image =
+        if vm.image.id.is_empty() { String::new() } else { format!("{} ({})", vm.image.name, vm.image.id) };
     let about = [
         ("name", vm.name.clone()),
         ("id", vm.id.clone()),
@@ -384,7 +386,7 @@ pub fn show(vm: &v1::Vm) -> String {
         ("node", node.unwrap_or_default()),
         ("epoch", vm.epoch.map(|epoch| epoch.to_string()).unwrap_or_default()),
         ("flavor", flavor),
-        ("image", image.unwrap_or_default()),
+        ("image", image),
         ("floating IP", vm.floating_ip.clone().unwrap_or_default()),
         ("addresses", vm.addresses.join(", ")),
         ("mac", vm.mac.clone()),
@@ -412,7 +414,7 @@ pub fn show(vm: &v1::Vm) -> String {
 
 /// The forwarded ports of shared floating IPs at which the VM is reached.
 fn forwards(vm: &v1::Vm) -> Option<(&'static str, String)> {
-    let told = |forward: &v1::VmForward| {
+    let describe = |forward: &v1::VmForward| {
         format!(
             "{} {}",
             forward.address,
@@ -420,8 +422,8 @@ fn forwards(vm: &v1::Vm) -> Option<(&'static str, String)> {
         )
     };
 
-    let told: Vec<String> = vm.forwards.iter().map(told).collect();
-    (!told.is_empty()).then(|| ("forwarded ports", told.join(", ")))
+    let forwards: Vec<String> = vm.forwards.iter().map(describe).collect();
+    if forwards.is_empty() { None } else { Some(("forwarded ports", forwards.join(", "))) }
 }
 
 fn usage(stats: &v1::VmStats) -> String {

@@ -52,7 +52,8 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
                     app.out.talk("warning: a connection from another user of this machine was refused");
                     continue;
                 }
-                let (client, id) = (client.clone(), vm.id.clone());
+                let client = client.clone();
+                let id = vm.id.clone();
                 let _ = stream.set_nodelay(true);
                 viewers.spawn(async move { client.screen(&id, None).await?.carry(stream).await });
             }

@@ -162,9 +162,12 @@ impl Server {
 fn own_address(text: &str) -> std::result::Result<IpAddr, String> {
     let found = address::read(text);
     let text = found.server.trim_matches(['[', ']']);
-    text.parse().ok().filter(|_| found.port.is_none()).ok_or_else(|| {
-        "this server's own IP address is needed, without a port, for example 10.0.0.1 (ip address shows it)".into()
-    })
+    match text.parse::<IpAddr>() {
+        Ok(address) if found.port.is_none() => Ok(address),
+        _ => Err(
+            "this server's own IP address is needed, without a port, for example 10.0.0.1 (ip address shows it)".into(),
+        ),
+    }
 }
 
 /// Timeout for getting a token after `init`. It is short, because HTTPS is already up by then, and the token
@@ -238,7 +241,7 @@ async fn begin_again(file: &Path, args: &Args, app: &App) -> Result<()> {
     spinner.finish_and_clear();
 
     let begun = begun?;
-    let shown_code = given.is_none().then(RecoveryCode::generate);
+    let shown_code = if given.is_none() { Some(RecoveryCode::generate()) } else { None };
     let shown = WithCode { answer: &begun, recovery_code: shown_code.as_ref().map(RecoveryCode::reveal) };
     app.out.data(&shown, |shown| show(&begun.city, shown.recovery_code.as_deref()))?;
 

@@ -97,22 +97,24 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
 
 async fn add(app: &App, client: &Client, order: &Add) -> Result<()> {
     let node = &order.node;
-    let word = order.device.as_deref().unwrap_or_default();
+    let device = order.device.as_deref().unwrap_or_default();
     let mut request =
         v1::DiskAdd { san: order.san.clone(), overwrite: order.overwrite, ..Default::default() };
-    if let Some((group, size)) = order.lvm.clone().zip(order.size) {
+    if let Some(group) = order.lvm.clone()
+        && let Some(size) = order.size
+    {
         let size_mib = size.mib_with_warning(app.out);
         let question =
             format!("Use {} of volume group {group} on {node}? It cannot shrink later.", mib(size_mib));
         terminal::confirm(&question, order.yes)?;
         request.lvm = Some(v1::LogicalVolume { group, size_mib });
-    } else if word.contains("://") {
-        let lun: Lun = word.parse().map_err(|why| CliError::usage(format!("the LUN's URL {why}")))?;
+    } else if device.contains("://") {
+        let lun: Lun = device.parse().map_err(|why| CliError::usage(format!("the LUN's URL {why}")))?;
         let condition = if order.overwrite { "unless it has a known format" } else { "if it is empty" };
         terminal::confirm(&format!("Log {node} in to {lun}, and format the LUN {condition}?"), order.yes)?;
         request.device = lun.to_string();
     } else {
-        request.device = confirm_device(client, order, word).await?;
+        request.device = confirm_device(client, order, device).await?;
     }
 
     if let Some(user) = order.chap_user.clone() {
@@ -254,9 +256,10 @@ fn rows(disks: &[v1::Disk]) -> String {
         disks.iter().map(|disk| {
             [
                 disk.node.name.clone(),
-                disk.san
-                    .as_ref()
-                    .map_or_else(|| disk.name.clone(), |san| format!("{} (SAN {san})", disk.name)),
+                match &disk.san {
+                    Some(san) => format!("{} (SAN {san})", disk.name),
+                    None => disk.name.clone(),
+                },
                 mib(disk.size_mib),
                 disk.unused_mib.map(mib).unwrap_or_else(|| "?".into()),
                 format!("{} of {}", mib(disk.allocated_mib), mib(disk.offered_mib)),

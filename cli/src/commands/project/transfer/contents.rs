@@ -66,11 +66,11 @@ pub async fn download(
     }
 
     match item {
-        Item::Image(it) if it.is_iso || it.format == v1::ImageFormat::Qcow2 => {
-            image(it, parts, &scratch.join(OUTPUT), app).await
+        Item::Image(source) if source.is_iso || source.format == v1::ImageFormat::Qcow2 => {
+            image(source, parts, &scratch.join(OUTPUT), app).await
         }
-        Item::Image(it) => {
-            image(it, parts, &raw, app).await?;
+        Item::Image(source) => {
+            image(source, parts, &raw, app).await?;
             convert(scratch).await
         }
         Item::Volume(_) => convert(scratch).await,
@@ -78,16 +78,16 @@ pub async fn download(
             let scratch = scratch.to_owned();
             blocking(move || share_tar::write(&scratch, RAW, &output)).await
         }
-        Item::Dump(it, inner) => {
+        Item::Dump(database, inner) => {
             let path = files::reference(&scratch.join(OUTPUT));
             let user = dumps.user.clone();
-            let request = ProjectDump { name: it.id.clone(), database: inner.into(), user, path };
+            let request = ProjectDump { name: database.id.clone(), database: inner.into(), user, path };
             dumps.download(Request::ProjectExport(request), scratch.join(OUTPUT), app).await
         }
-        Item::Package(it) | Item::Built(it) => {
+        Item::Package(source) | Item::Built(source) => {
             let built = matches!(item, Item::Built(_));
-            let query = v1::AppPackageQuery { project: None, release: it.spec.release, built };
-            let request = app.client().await?.app_package(&it.id, &query);
+            let query = v1::AppPackageQuery { project: None, release: source.spec.release, built };
+            let request = app.client().await?.app_package(&source.id, &query);
             application::save_to(request, &output, &scratch.join(OUTPUT)).await
         }
     }

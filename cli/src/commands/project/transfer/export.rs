@@ -393,9 +393,11 @@ impl Directory {
                         self.journal.snapshots.ensure_not_cancelled(project, app).await?;
                     }
                     app.out.talk(format!("{title} failed: {}", error.what));
-                    lost.extend(
-                        self.journal.snapshots.of(*item).filter(|_| error.exit == Exit::NotFound).cloned(),
-                    );
+                    if error.exit == Exit::NotFound
+                        && let Some(snapshot) = self.journal.snapshots.of(*item)
+                    {
+                        lost.push(snapshot.clone());
+                    }
                     failures.push((item.object(), error));
                 }
             }
@@ -463,8 +465,10 @@ impl Directory {
         let parts = self.parts()?;
         let out = app.out;
         let snapshot = self.journal.snapshots.of(item).cloned();
-        let taken_at =
-            snapshot.as_ref().map_or_else(|| v1::Time(Timestamp(now_ms())), |snapshot| snapshot.taken_at);
+        let taken_at = match &snapshot {
+            Some(snapshot) => snapshot.taken_at,
+            None => v1::Time(Timestamp(now_ms())),
+        };
         let snapshot = snapshot.as_ref().map(|snapshot| snapshot.id.as_str());
         contents::download(item, snapshot, &scratch, &parts, dumps, app).await?;
 

@@ -43,8 +43,11 @@ pub struct Partial {
 
 impl Partial {
     pub fn open(path: PathBuf) -> io::Result<Self> {
-        let cursor = fs::read_to_string(path.with_extension(CURSOR)).ok().filter(|_| path.exists());
-        let offset = cursor.and_then(|text| text.parse().ok()).unwrap_or(0);
+        let offset = match fs::read_to_string(path.with_extension(CURSOR)) {
+            Ok(cursor) if path.exists() => cursor.parse().unwrap_or(0),
+            _ => 0,
+        };
+
         let file = File::options().write(true).create(true).truncate(false).mode(0o600).open(&path)?;
         file.set_len(offset)?;
         let mut partial = Self { path, file, offset, saved_at: Instant::now() };

@@ -84,12 +84,14 @@ fn append_tree(archive: &mut tar::Builder<impl Write>, root: &Path) -> io::Resul
 
 /// Removes a directory, even if a share's modes forbid writing in parts of it.
 pub fn remove_tree(root: &Path) -> io::Result<()> {
-    let mut pending = Vec::from_iter(root.exists().then(|| root.to_owned()));
+    let mut pending = if root.exists() { vec![root.to_owned()] } else { Vec::new() };
     while let Some(dir) = pending.pop() {
         fs::set_permissions(&dir, Permissions::from_mode(0o700))?;
         for entry in fs::read_dir(&dir)? {
             let entry = entry?;
-            pending.extend(entry.file_type()?.is_dir().then(|| entry.path()));
+            if entry.file_type()?.is_dir() {
+                pending.push(entry.path());
+            }
         }
     }
 

@@ -131,16 +131,19 @@ impl Writer<'_> {
 
     /// Lists the features that have no counterpart in OpenStack's core services.
     fn omissions(&mut self) {
-        let it = self.description;
-        let bridged = it.networks.iter().filter(|network| network.spec.external_network.is_some());
-        let forwarding = it.floating_ips.iter().filter(|floating_ip| !floating_ip.spec.forwards.is_empty());
-        let objects = (it.apps.iter().map(|app| ("app", &app.name)))
-            .chain(it.databases.iter().map(|database| ("database", &database.name)))
-            .chain(it.shares.iter().map(|share| ("share", &share.name)))
-            .chain(it.load_balancers.iter().map(|balancer| ("load balancer", &balancer.name)))
+        let description = self.description;
+        let bridged = description.networks.iter().filter(|network| network.spec.external_network.is_some());
+        let forwarding =
+            description.floating_ips.iter().filter(|floating_ip| !floating_ip.spec.forwards.is_empty());
+        let diskless = description.vms.iter().filter(|vm| description.disks_of(vm).is_none());
+
+        let objects = (description.apps.iter().map(|app| ("app", &app.name)))
+            .chain(description.databases.iter().map(|database| ("database", &database.name)))
+            .chain(description.shares.iter().map(|share| ("share", &share.name)))
+            .chain(description.load_balancers.iter().map(|balancer| ("load balancer", &balancer.name)))
             .chain(bridged.map(|network| ("bridged network", &network.name)))
             .chain(forwarding.map(|floating_ip| ("the forwarded ports of floating IP", &floating_ip.name)))
-            .chain(it.vms.iter().filter(|vm| it.disks_of(vm).is_none()).map(|vm| ("vm", &vm.name)));
+            .chain(diskless.map(|vm| ("vm", &vm.name)));
 
         self.text.push_str(
             "\n# Not in this configuration; see project.json:\n#   users, roles, labels and user data\n",
@@ -159,31 +162,34 @@ impl Writer<'_> {
             self.resource(NETWORK, &network.name, body.maybe("port_security_enabled", port_security));
         }
 
-        for it in description.subnets.iter().filter(|subnet| description.has_network(&subnet.spec.network)) {
-            let settings = &it.spec.settings;
-            let is_ipv6 = it.spec.range.contains(':');
-            let has_gateway = settings.default_route != Some(false) && !it.spec.gateway.is_empty();
+        for subnet in
+            description.subnets.iter().filter(|subnet| description.has_network(&subnet.spec.network))
+        {
+            let settings = &subnet.spec.settings;
+            let is_ipv6 = subnet.spec.range.contains(':');
+            let has_gateway = settings.default_route != Some(false) && !subnet.spec.gateway.is_empty();
 
             let pools = settings.pools.iter().flatten().filter_map(|pool| pool.split_once('-'));
             let pools = pools.map(|(start, end)| Body::default().text("start", start).text("end", end));
             let servers = settings.dns_servers.as_ref().filter(|servers| !servers.is_empty());
             let mode = (is_ipv6 && settings.dhcp != Some(false)).then(|| string("dhcpv6-stateful"));
-            let body = Body::named(&it.name)
-                .set("network_id", id(NETWORK, &it.spec.network.name))
-                .text("cidr", &it.spec.range)
+            let body = Body::named(&subnet.name)
+                .set("network_id", id(NETWORK, &subnet.spec.network.name))
+                .text("cidr", &subnet.spec.range)
                 .set("ip_version", if is_ipv6 { 6 } else { 4 })
                 .maybe("ipv6_address_mode", mode.as_ref())
                 .maybe("ipv6_ra_mode", mode.as_ref())
-                .maybe("gateway_ip", has_gateway.then(|| string(&it.spec.gateway)))
+                .maybe("gateway_ip", has_gateway.then(|| string(&subnet.spec.gateway)))
                 .maybe("no_gateway", (!has_gateway).then_some(true))
                 .maybe("enable_dhcp", settings.dhcp)
-                .maybe("dns_nameservers", servers.map(|all| list(all.iter().map(|it| string(it)))))
+                .maybe("dns_nameservers", servers.map(|all| list(all.iter().map(|server| string(server)))))
                 .blocks("allocation_pool", pools);
-            self.resource(SUBNET, &it.name, body);
+            self.resource(SUBNET, &subnet.name, body);
 
             for (route, number) in routes(settings.routes.as_deref()).zip(1..) {
-                let body = route.set("subnet_id", id(SUBNET, &it.name));
-                self.resource("openstack_networking_subnet_route_v2", &format!("{}-{number}", it.name), body);
+                let body = route.set("subnet_id", id(SUBNET, &subnet.name));
+                let label = format!("{}-{number}", subnet.name);
+                self.resource("openstack_networking_subnet_route_v2", &label, body);
             }
         }
     }
@@ -221,12 +227,16 @@ impl Writer<'_> {
         }
     }
 
-    fn security_group(&mut self, it: &Resource<v1::SecurityGroup>) {
+    fn security_group(&mut self, security_group: &Resource<v1::SecurityGroup>) {
         // Rename the security group `default`, because OpenStack's Neutron reserves that name.
-        let name = if it.name.eq_ignore_ascii_case("default") { "exported-default" } else { &it.name };
-        self.resource(GROUP, &it.name, Body::named(name).set("delete_default_rules", true));
+        let name = if security_group.name.eq_ignore_ascii_case("default") {
+            "exported-default"
+        } else {
+            &security_group.name
+        };
+        self.resource(GROUP, &security_group.name, Body::named(name).set("delete_default_rules", true));
 
-        for (rule, number) in it.spec.all_rules.iter().zip(1..) {
+        for (rule, number) in security_group.spec.all_rules.iter().zip(1..) {
             let (protocol, range) = rule.allow.split_once(':').unwrap_or((&rule.allow, ""));
             let (first, last) = range.split_once(['-', '/']).unzip();
             let first = first.unwrap_or(range).parse::<u16>().ok();
@@ -242,7 +252,7 @@ impl Writer<'_> {
             let prefix = rule.peer.as_deref().filter(|peer| peer.contains(['/', ':']));
             let group = if prefix.is_none() { rule.peer.as_deref() } else { None };
             let body = Body::default()
-                .set("security_group_id", id(GROUP, &it.name))
+                .set("security_group_id", id(GROUP, &security_group.name))
                 .text("direction", if rule.egress { "egress" } else { "ingress" })
                 .text("ethertype", if rule.ipv6 == Some(true) { "IPv6" } else { "IPv4" })
                 .maybe("protocol", protocol.map(string))
@@ -251,21 +261,22 @@ impl Writer<'_> {
                 .maybe("remote_ip_prefix", prefix.map(string))
                 .maybe("remote_group_id", group.map(|name| id(GROUP, name)))
                 .maybe("description", (!rule.description.is_empty()).then(|| string(&rule.description)));
-            self.resource("openstack_networking_secgroup_rule_v2", &format!("{}-{number}", it.name), body);
+            let label = format!("{}-{number}", security_group.name);
+            self.resource("openstack_networking_secgroup_rule_v2", &label, body);
         }
     }
 
-    fn port(&mut self, it: &Resource<v1::Port>) {
-        let port = &it.spec;
+    fn port(&mut self, resource: &Resource<v1::Port>) {
+        let port = &resource.spec;
         let subnets = &self.description.subnets;
         let fixed = port.addresses.iter().filter_map(|address| {
-            let has_it = |range: &str| {
-                let range = range.parse::<scp_model::network::IpRange>().ok();
-                range.zip(address.parse().ok()).is_some_and(|(range, address)| range.contains(address))
+            let contains_address = |range: &str| {
+                let Ok(range) = range.parse::<scp_model::network::IpRange>() else { return false };
+                address.parse().is_ok_and(|address| range.contains(address))
             };
-            let subnet = subnets
-                .iter()
-                .find(|subnet| subnet.spec.network.id == port.network.id && has_it(&subnet.spec.range))?;
+            let subnet = subnets.iter().find(|subnet| {
+                subnet.spec.network.id == port.network.id && contains_address(&subnet.spec.range)
+            })?;
             Some(Body::default().set("subnet_id", id(SUBNET, &subnet.name)).text("ip_address", address))
         });
 
@@ -275,7 +286,7 @@ impl Writer<'_> {
         });
         let groups = list(port.security_groups.iter().map(|group| id(GROUP, &group.name)));
 
-        let body = Body::named(&it.name)
+        let body = Body::named(&resource.name)
             .set("network_id", id(NETWORK, &port.network.name))
             .text("mac_address", &port.mac)
             .maybe("admin_state_up", port.settings.enabled)
@@ -284,7 +295,8 @@ impl Writer<'_> {
             true => body.set("no_security_groups", true),
             false => body.set("security_group_ids", groups),
         };
-        self.resource(PORT, &it.name, body.blocks("fixed_ip", fixed).blocks("allowed_address_pairs", pairs));
+        let body = body.blocks("fixed_ip", fixed).blocks("allowed_address_pairs", pairs);
+        self.resource(PORT, &resource.name, body);
     }
 
     fn image(&mut self, label: &str, name: &str, item: Item<'_>, hardware: v1::Hardware) {
@@ -296,16 +308,17 @@ impl Writer<'_> {
             (hardware.nic_model == v1::NicModel::E1000e, "hw_vif_model = \"e1000e\""),
         ];
 
-        let properties: Vec<&str> = properties.into_iter().filter(|it| it.0).map(|it| it.1).collect();
+        let properties: Vec<&str> =
+            properties.into_iter().filter(|(applies, _)| *applies).map(|(_, line)| line).collect();
+        let properties =
+            if properties.is_empty() { None } else { Some(format!("{{ {} }}", properties.join(", "))) };
+
         let body = Body::named(name)
             .set("local_file_path", format!("\"${{path.module}}/{path}\""))
             .text("container_format", "bare")
             .text("disk_format", if path.ends_with(".iso") { "iso" } else { "qcow2" })
             .text("visibility", "private")
-            .maybe(
-                "properties",
-                (!properties.is_empty()).then(|| format!("{{ {} }}", properties.join(", "))),
-            );
+            .maybe("properties", properties);
         self.resource(IMAGE, label, body);
     }
 

@@ -55,12 +55,12 @@ struct Identity {
 
 impl Identity {
     fn of(file: &File) -> io::Result<Self> {
-        let it = file.metadata()?;
+        let metadata = file.metadata()?;
         Ok(Self {
-            device: it.dev(),
-            inode: it.ino(),
-            size_bytes: it.len(),
-            changed_at: [it.ctime(), it.ctime_nsec()],
+            device: metadata.dev(),
+            inode: metadata.ino(),
+            size_bytes: metadata.len(),
+            changed_at: [metadata.ctime(), metadata.ctime_nsec()],
         })
     }
 }
@@ -106,7 +106,10 @@ fn listed_text(dir: &Path, name: &str, checksums: &Checksums) -> Result<String> 
 /// Reads the export's signed checksum list. The signature is verified with the CA certificate `authority`, or
 /// else with the certificate in the export.
 fn signed_list(dir: &Path, authority: Option<&str>) -> Result<(v1::ExportStatement, Checksums)> {
-    let authority = authority.map_or_else(|| text(dir, AUTHORITY), |given| Ok(given.to_owned()))?;
+    let authority = match authority {
+        Some(given) => given.to_owned(),
+        None => text(dir, AUTHORITY)?,
+    };
     let said =
         signed::verify(&text(dir, SIGNATURE)?, &authority).map_err(|error| refused(SIGNATURE, error))?;
     let Said::Export(statement) = said else { return Err(refused(SIGNATURE, "it is not about an export")) };
@@ -214,12 +217,14 @@ impl Verified {
 /// Checks early for contents that the city would refuse. The city also checks each upload itself.
 fn check_contents(item: Item<'_>, file: &File, path: &Path) -> io::Result<()> {
     match item {
-        Item::Image(it) if it.is_iso => Ok(()),
+        Item::Image(image) if image.is_iso => Ok(()),
         Item::Image(_) => check_qcow2(file, IMAGE_BYTES_MAX),
-        Item::Volume(it) => check_qcow2(file, it.spec.size_mib.saturating_mul(1 << 20).min(IMAGE_BYTES_MAX)),
+        Item::Volume(volume) => {
+            check_qcow2(file, volume.spec.size_mib.saturating_mul(1 << 20).min(IMAGE_BYTES_MAX))
+        }
         Item::Share(_) => share_tar::check(file),
-        Item::Dump(it, _) => {
-            let engine = if it.spec.engine == "mysql" { Engine::MariaDb } else { Engine::Postgres };
+        Item::Dump(database, _) => {
+            let engine = if database.spec.engine == "mysql" { Engine::MariaDb } else { Engine::Postgres };
             let options = dump::Options { engine, only: None, is_edited: false, owner: None };
             let (checked, killed) =
                 with_limit(Limit::PROGRESS, || dump::translate(path, &options, &mut io::sink()));

@@ -55,7 +55,7 @@ pub fn run(args: &Args, app: &App) -> Result<()> {
     }
 
     let may_be_folder = args.folder.unwrap_or(args.package.is_dir() && args.dump.is_none());
-    let folder = may_be_folder.then(|| advisor::list_folder(&args.package)).transpose()?;
+    let folder = if may_be_folder { Some(advisor::list_folder(&args.package)?) } else { None };
     let survey = match folder.filter(|folder| folder.is_collection || args.folder.is_some()) {
         Some(folder) => {
             let survey = survey(args, &folder.members, app)?;

@@ -63,18 +63,18 @@ pub async fn publish(args: &Publish, app: &App) -> Result<()> {
     let client = app.client().await?;
     let source = find(&args.name, app).await?;
     let release = settled_release(&source)?;
-    let it = &source.spec;
+    let spec = &source.spec;
     let query = v1::AppPackageQuery { release: Some(release), ..Default::default() };
     let stored = save(client.app_package(&source.id, &query), push::temporary_file()?).await?;
     let mut package = Package::open(stored.path())?;
-    let commands = [&it.program.command, &it.program.build_command, &it.program.release_command];
+    let commands = [&spec.program.command, &spec.program.build_command, &spec.program.release_command];
     let commands: Vec<&String> =
-        commands.into_iter().flatten().chain(it.cron.values().map(|job| &job.command)).collect();
+        commands.into_iter().flatten().chain(spec.cron.values().map(|job| &job.command)).collect();
     check_commands(&source, &commands)?;
 
     let omitted = package.remove_private(&Privacy {
-        program: Program::try_from(&it.program).map_err(CliError::failed)?,
-        shared: it.mounts.iter().map(|mount| mount.path.clone()).collect(),
+        program: Program::try_from(&spec.program).map_err(CliError::failed)?,
+        shared: spec.mounts.iter().map(|mount| mount.path.clone()).collect(),
         written: written_paths(&source, app).await?,
         omit: args.omit.clone(),
         keep: args.keep.clone(),
@@ -276,7 +276,10 @@ pub async fn install(args: &Install, app: &App) -> Result<()> {
 
     let blueprint = Blueprint {
         staff_only: None,
-        name: args.target.new_name.as_ref().map_or_else(|| name.to_owned(), ToString::to_string),
+        name: match &args.target.new_name {
+            Some(new_name) => new_name.to_string(),
+            None => name.to_owned(),
+        },
         package,
         is_persistent: scp_formats::push::can_write(&entry.program),
         program: v1::AppProgram { overlays: Vec::new(), ..entry.program },
@@ -290,7 +293,7 @@ pub async fn install(args: &Install, app: &App) -> Result<()> {
         cron: entry.cron,
         memory_mib: entry.memory_mib,
         vcpus: entry.vcpus,
-        origin: (city != own).then(|| v1::AppOriginSet { city: city.to_owned(), document }),
+        origin: if city == own { None } else { Some(v1::AppOriginSet { city: city.to_owned(), document }) },
     };
 
     args.target.deploy(blueprint, app.project(), app).await

@@ -150,8 +150,10 @@ fn split(path: &Path) -> Result<(String, String)> {
         return Ok((quoted(&Path::new(".").join(path).to_string_lossy()), ".".into()));
     };
     let dir = Path::new(".").join(path.parent().unwrap_or(Path::new("")));
-    let text = dir.to_str().zip(name.to_str()).ok_or_else(|| CliError::usage("the path is not UTF-8"))?;
-    Ok((quoted(text.0), text.1.to_owned()))
+    match (dir.to_str(), name.to_str()) {
+        (Some(dir), Some(name)) => Ok((quoted(dir), name.to_owned())),
+        _ => Err(CliError::usage("the path is not UTF-8")),
+    }
 }
 
 async fn get(found: &Application, path: &Path, local: Option<&Path>, app: &App) -> Result<()> {
@@ -246,8 +248,8 @@ async fn put(found: &Application, local: &Path, path: &Path, existing: Existing,
 async fn convert(args: &ModeArgs, app: &App) -> Result<()> {
     let found = find(&args.name, app).await?;
     let name = &found.name;
-    let it = &found.spec;
-    let share = match (args.mode, &it.persistent_share) {
+    let spec = &found.spec;
+    let share = match (args.mode, &spec.persistent_share) {
         (Mode::Persistent, Some(_)) | (Mode::Disposable, None) => return app.out.data(&found, show),
         (Mode::Persistent, None) => {
             let question = format!(
@@ -257,7 +259,7 @@ async fn convert(args: &ModeArgs, app: &App) -> Result<()> {
             terminal::confirm(&question, args.yes)?;
 
             let owner = scp_workflow::push::share_owner(&found, app).await?;
-            let size_mib = args.share_size.unwrap_or(persistent_share_mib(&it.program, 0, 0));
+            let size_mib = args.share_size.unwrap_or(persistent_share_mib(&spec.program, 0, 0));
             scp_workflow::push::create_shares(&owner, [owner.own_share()].into(), Some(size_mib), app)
                 .await?;
             owner.own_share()

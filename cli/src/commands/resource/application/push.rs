@@ -170,6 +170,8 @@ impl Args {
     fn request(&self) -> Request {
         let shared = self.shared.iter().filter(|path| !path.is_empty());
         let shared = shared.map(|path| SharedDirectory { path: path.clone(), share: None });
+        let allow_private = self.allow_private.iter().filter(|path| !path.is_empty()).cloned();
+
         let flags = Settings {
             name: self.name.clone(),
             runtime: self.runtime.clone(),
@@ -182,12 +184,11 @@ impl Args {
             vcpus: self.vcpus,
             env: self.env.iter().cloned().collect(),
             databases: Some(self.db.clone()).filter(|all| !all.is_empty()),
-            shared: (!self.shared.is_empty()).then(|| shared.collect()),
+            shared: if self.shared.is_empty() { None } else { Some(shared.collect()) },
             share_size_mib: self.share_size,
             prefix: self.prefix.clone(),
             overlays: self.overlay.iter().cloned().collect(),
-            allow_private: (!self.allow_private.is_empty())
-                .then(|| self.allow_private.iter().filter(|path| !path.is_empty()).cloned().collect()),
+            allow_private: if self.allow_private.is_empty() { None } else { Some(allow_private.collect()) },
             health: self.health_check.clone(),
             compose: self.compose.stated(),
             routes: Some(self.route.clone()).filter(|all| !all.is_empty()),
@@ -236,7 +237,7 @@ impl Args {
             let flags = if is_first { self.binding.clone() } else { BindOptions::default() };
             let any_login = flags.any_login.or(wanted.any_login);
             let scheme = flags.scheme.or(wanted.scheme);
-            let stated = self.database.db_setting.iter().filter(|_| is_first).cloned();
+            let stated = if is_first { self.database.db_setting.clone() } else { Vec::new() };
             let db_setting = wanted.settings.into_iter().chain(stated).collect();
 
             let binding = BindOptions {
@@ -273,8 +274,12 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         name.ok_or_else(|| CliError::usage("the application has no name").remedy("add --name NAME"))?;
     let existing = find_if_any::<v1::App>(app, &name, app.project().as_deref()).await?;
     let before = existing.as_ref().map(|app| &app.spec);
-    let network = before.and_then(|before| before.network.as_ref());
-    if network.zip(args.network.as_ref()).is_some_and(|(has, asked)| has.name != *asked && has.id != *asked) {
+    if let Some(before) = before
+        && let Some(network) = &before.network
+        && let Some(wanted) = &args.network
+        && network.name != *wanted
+        && network.id != *wanted
+    {
         return Err(CliError::usage(format!("{name} is in another network, which cannot change"))
             .remedy("leave --network out, or push the package under another name"));
     }
@@ -450,21 +455,21 @@ pub async fn upload(file: &Path, about: &v1::PackageUpload, app: &App) -> Result
 
 pub async fn report(pushed: &Application, app: &App) -> Result<()> {
     let name = &pushed.name;
-    let it = &pushed.spec;
-    it.warnings.iter().for_each(|warning| app.out.talk(format!("warning: {warning}")));
-    app.out.talk(match (it.next_release, it.release) {
+    let spec = &pushed.spec;
+    spec.warnings.iter().for_each(|warning| app.out.talk(format!("warning: {warning}")));
+    app.out.talk(match (spec.next_release, spec.release) {
         (Some(next), _) => format!("Release {next} is being rolled out. See how far: scpctl app show {name}"),
         (None, live) => format!("Release {} of {name} is live.", live.unwrap_or_default()),
     });
 
-    let host = it.routes.first().and_then(|route| route.split('/').next());
+    let host = spec.routes.first().and_then(|route| route.split('/').next());
     if let Some(host) = host {
-        app.out.talk(format!("{host} must resolve to {}.", it.router_addresses.join(" or ")));
+        app.out.talk(format!("{host} must resolve to {}.", spec.router_addresses.join(" or ")));
         let city = app.client().await?.app_settings().await;
         if !city.is_ok_and(|city| CertificateSource::of(host, None, &city) == CertificateSource::Wildcard) {
             app.out.talk("Unless it has a certificate of its own, clients must trust the city's CA: scpctl app ca --browsers");
         }
-    } else if !it.default_route {
+    } else if !spec.default_route {
         app.out.talk(format!("It has no route. To give it one: scpctl app set {name} --default-route"));
     }
 

@@ -45,7 +45,8 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
     let found = match command {
         Command::Add { name, route, files, allow_http } => {
             let files = files.read()?;
-            (change.add_routes, change.allow_http) = (vec![route.clone()], allow_http.then_some(true));
+            change.add_routes = vec![route.clone()];
+            change.allow_http = allow_http.then_some(true);
 
             let found = change::apply(name, &change, false, app).await?;
             let host = certificate::host(route);

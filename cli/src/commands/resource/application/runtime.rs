@@ -82,9 +82,10 @@ pub struct BuildOptions {
 }
 
 pub fn package(text: &str) -> std::result::Result<String, &'static str> {
-    is_package_name(text)
-        .then(|| text.to_owned())
-        .ok_or("write the name of a Debian package, such as imagemagick")
+    if !is_package_name(text) {
+        return Err("write the name of a Debian package, such as imagemagick");
+    }
+    Ok(text.to_owned())
 }
 
 pub async fn run(command: &RuntimeCommand, app: &App) -> Result<()> {

@@ -121,7 +121,7 @@ async fn set(args: &Args, app: &App) -> Result<()> {
         trusted_proxies: args
             .trusted_proxy
             .as_ref()
-            .map(|all| all.iter().filter(|it| !it.is_empty()).cloned().collect()),
+            .map(|all| all.iter().filter(|proxy| !proxy.is_empty()).cloned().collect()),
         address: args.address.clone(),
         mail_relay: match args.mail_relay.as_deref() {
             Some("-") => Some(read("-")?.trim().into()),

@@ -18,14 +18,16 @@ fn database(database: &v1::AppDatabase) -> String {
 /// Formats the list of an application's variables, without the internal ones that hold its services' command arguments.
 fn variables(all: &[String]) -> String {
     let marker = format!("/{ARGUMENT_PREFIX}");
-    all.iter().map(String::as_str).filter(|it| !it.contains(&marker)).collect::<Vec<_>>().join(", ")
+    all.iter().map(String::as_str).filter(|name| !name.contains(&marker)).collect::<Vec<_>>().join(", ")
 }
 
 fn service(service: &v1::AppServiceStatus) -> String {
     let used = service.memory_used_mib.map(|used| format!("{} of ", mib(used))).unwrap_or_default();
     let mut parts =
         vec![format!("{}: {}", service.name, service.phase), format!("{used}{}", mib(service.memory_mib))];
-    parts.extend((service.restarts > 0).then(|| format!("restarts: {}", service.restarts)));
+    if service.restarts > 0 {
+        parts.push(format!("restarts: {}", service.restarts));
+    }
     parts.extend(service.message.iter().chain(&service.image).cloned());
     parts.join(", ")
 }
@@ -84,17 +86,23 @@ impl Shown for v1::App {
             ("plain http", yes_no(self.allow_http)),
             ("access", super::super::staff::describe(self.staff_only.as_ref())),
             ("release", self.release.map(|number| number.to_string()).unwrap_or_default()),
-            ("published", self.published_release.map(|it| format!("release {it}")).unwrap_or_default()),
+            (
+                "published",
+                self.published_release.map(|number| format!("release {number}")).unwrap_or_default(),
+            ),
             ("origin", self.origin.as_ref().map(origin).unwrap_or_default()),
             ("runtime", self.runtime.clone()),
-            ("version", self.runtime_version.clone().filter(|it| *it != self.runtime).unwrap_or_default()),
+            (
+                "version",
+                self.runtime_version.clone().filter(|version| *version != self.runtime).unwrap_or_default(),
+            ),
             ("packages", self.packages.join(", ")),
             ("command", program.command.clone().unwrap_or_default()),
             ("document root", program.document_root.clone()),
             ("prefix", program.prefix.clone()),
             (
                 "private files allowed",
-                self.serving.as_ref().map(|it| it.allowed.join(", ")).unwrap_or_default(),
+                self.serving.as_ref().map(|serving| serving.allowed.join(", ")).unwrap_or_default(),
             ),
             (
                 "closed paths",
@@ -116,7 +124,7 @@ impl Shown for v1::App {
                 "files",
                 self.persistent_share
                     .as_ref()
-                    .map_or("disposable".into(), |it| format!("persistent, on share {it}")),
+                    .map_or("disposable".into(), |share| format!("persistent, on share {share}")),
             ),
             ("shared", lines(self.mounts.iter().map(mount))),
             ("env", variables(&self.env)),
@@ -139,7 +147,9 @@ impl Shown for v1::App {
         commands.sort();
         commands.dedup();
 
-        (!commands.is_empty())
-            .then(|| format!("Its databases and shares stay. To delete them too: {}", commands.join("; ")))
+        if commands.is_empty() {
+            return None;
+        }
+        Some(format!("Its databases and shares stay. To delete them too: {}", commands.join("; ")))
     }
 }

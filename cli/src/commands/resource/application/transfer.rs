@@ -165,7 +165,10 @@ pub fn settled_release(application: &Application) -> Result<u64> {
 
 pub async fn download(args: &Download, app: &App) -> Result<()> {
     let source = find(&args.name, app).await?;
-    let release = args.release.or(source.spec.release).map_or_else(|| settled_release(&source), Ok)?;
+    let release = match args.release.or(source.spec.release) {
+        Some(release) => release,
+        None => settled_release(&source)?,
+    };
     let path = args.file.clone().unwrap_or_else(|| format!("{}-{release}.tar.zst", source.name).into());
     let folder = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let file = NamedTempFile::new_in(folder).map_err(|error| CliError::file(folder, &error))?;
@@ -183,7 +186,10 @@ pub async fn promote(args: &Promote, app: &App) -> Result<()> {
     let release = settled_release(&source)?;
     app.client().await?.get_project(&args.to).await?;
 
-    let name = args.target.new_name.as_ref().map_or_else(|| source.name.clone(), ToString::to_string);
+    let name = match &args.target.new_name {
+        Some(name) => name.to_string(),
+        None => source.name.clone(),
+    };
     if find_if_any::<v1::App>(app, &name, Some(&args.to)).await?.is_some_and(|app| app.id == source.id) {
         return Err(CliError::usage(format!("{name} is in the project {} already", args.to)).remedy(
             format!(
@@ -196,8 +202,8 @@ pub async fn promote(args: &Promote, app: &App) -> Result<()> {
     app.out.talk(format!("Promoting release {release} of {} to the project {}.", source.name, args.to));
     let query = v1::AppPackageQuery { project: None, release: Some(release), built: true };
     let package = save(app.client().await?.app_package(&source.id, &query), push::temporary_file()?).await?;
-    let it = source.spec;
-    for path in &it.program.overlays {
+    let spec = source.spec;
+    for path in &spec.program.overlays {
         app.out.talk(format!("warning: {path} was laid over the package, and goes along as it is"));
     }
 
@@ -207,7 +213,7 @@ pub async fn promote(args: &Promote, app: &App) -> Result<()> {
         any_login: database.any_login,
         scheme: database.scheme,
     };
-    let stated = it.databases.iter().filter(|bound| bound.any_login_stated);
+    let stated = spec.databases.iter().filter(|bound| bound.any_login_stated);
 
     let blueprint = Blueprint {
         stated_any_logins: stated.map(|bound| bound.engine.clone()).collect(),
@@ -215,19 +221,19 @@ pub async fn promote(args: &Promote, app: &App) -> Result<()> {
         package,
         // Do not build again, because a second build could install dependency versions other than the tested
         // ones.
-        program: v1::AppProgram { needs_build: false, build_command: None, ..it.program },
-        runtime_version: it.runtime_version,
-        packages: it.packages,
-        serving: it.serving,
-        databases: it.databases.into_iter().map(database).collect(),
-        is_persistent: it.persistent_share.is_some(),
-        shared: it.mounts.into_iter().map(|mount| mount.path).collect(),
-        variables: it.env,
-        staff_only: it.staff_only,
-        cron: it.cron,
-        memory_mib: it.memory_mib,
-        vcpus: it.vcpus,
-        origin: it.origin.map(|origin| v1::AppOriginSet { city: origin.city, document: origin.document }),
+        program: v1::AppProgram { needs_build: false, build_command: None, ..spec.program },
+        runtime_version: spec.runtime_version,
+        packages: spec.packages,
+        serving: spec.serving,
+        databases: spec.databases.into_iter().map(database).collect(),
+        is_persistent: spec.persistent_share.is_some(),
+        shared: spec.mounts.into_iter().map(|mount| mount.path).collect(),
+        variables: spec.env,
+        staff_only: spec.staff_only,
+        cron: spec.cron,
+        memory_mib: spec.memory_mib,
+        vcpus: spec.vcpus,
+        origin: spec.origin.map(|origin| v1::AppOriginSet { city: origin.city, document: origin.document }),
     };
 
     args.target.deploy(blueprint, Some(args.to.clone()), app).await
@@ -270,7 +276,7 @@ impl Target {
                 continue;
             }
 
-            let named = stated.name.as_ref().filter(|_| is_flagged).map(ToString::to_string);
+            let named = if is_flagged { stated.name.as_ref().map(ToString::to_string) } else { None };
             let db_setting = if is_flagged { self.database.db_setting.clone() } else { Vec::new() };
 
             // Use the source's logical database name only when creating a database. An existing database may
@@ -335,8 +341,13 @@ impl Target {
         let shares = mounts.iter().map(|mount| mount.share.clone()).chain(persistent_share.clone()).collect();
 
         // Estimate the unpacked size: a package compresses to about a quarter.
-        let needed = || persistent_share_mib(&blueprint.program, 4 * size_bytes, 0);
-        let share_size_mib = self.share_size.or_else(|| persistent_share.is_some().then(needed));
+        let share_size_mib = match self.share_size {
+            None if persistent_share.is_some() => {
+                Some(persistent_share_mib(&blueprint.program, 4 * size_bytes, 0))
+            }
+            stated => stated,
+        };
+
         let mut cron = blueprint.cron;
         cron.retain(|job, _| before.is_none_or(|before| !before.cron.contains_key(job)));
 
@@ -355,7 +366,7 @@ impl Target {
             persistent_share,
             conflicts: self.merge.conflicts.clone(),
             running: Some(true),
-            staff_only: self.staff.change_over(blueprint.staff_only.filter(|_| before.is_none())),
+            staff_only: self.staff.change_over(if before.is_none() { blueprint.staff_only } else { None }),
             cron,
             ..AppChange::default()
         };

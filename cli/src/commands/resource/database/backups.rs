@@ -47,7 +47,10 @@ pub(super) async fn restore(
     app: &App,
 ) -> Result<()> {
     let source = find(name, app).await?;
-    let new = new.map_or_else(|| format!("{}-restored", source.name), str::to_owned);
+    let new = match new {
+        Some(new) => new.to_owned(),
+        None => format!("{}-restored", source.name),
+    };
     if let Some(at) = at {
         app.out.talk(format!("{new} is being restored from {name} as of {}.", crate::moment::shown(at)));
     }

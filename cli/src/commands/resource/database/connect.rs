@@ -27,7 +27,9 @@ pub async fn run(login: DatabaseLogin, listen: Option<u16>, arguments: &[String]
                 let mut client = target.mariadb("mariadb");
                 // Request utf8mb4 explicitly, because the client maps a UTF-8 locale to utf8mb3, which lacks
                 // emoji.
-                client.args(is_utf8_locale().then_some("--default-character-set=utf8mb4"));
+                if is_utf8_locale() {
+                    client.arg("--default-character-set=utf8mb4");
+                }
                 target.run(client.arg(&target.login.database).args(arguments))
             }
         };

@@ -32,7 +32,10 @@ fn member(primary: Option<&str>, member: &DatabaseMember) -> String {
 }
 
 fn backups(backup: &DatabaseBackup) -> String {
-    let checked = backup.checked_at.map_or_else(|| "not yet".into(), |at| format!("at {at}"));
+    let checked = match backup.checked_at {
+        Some(at) => format!("at {at}"),
+        None => "not yet".into(),
+    };
     format!("full backup at {}, PITR until {}; test restore {checked}", backup.full_at, backup.until)
 }
 
@@ -50,13 +53,13 @@ impl Shown for Database {
     const LOSS: Option<&str> = Some("all that is in it");
 
     fn columns(&self) -> [String; 3] {
-        let well = self
+        let healthy = self
             .members
             .iter()
             .filter(|member| member.up && ["serving", "following"].contains(&member.phase.as_str()));
         [
             self.engine.clone(),
-            format!("{} of {}", well.count(), self.wanted_members),
+            format!("{} of {}", healthy.count(), self.wanted_members),
             self.primary.as_ref().map_or_else(|| "(is being chosen)".into(), |primary| primary.name.clone()),
         ]
     }
@@ -68,21 +71,33 @@ impl Shown for Database {
 
         let aside = self.backup.as_ref().map(|backup| backup.aside.as_slice()).unwrap_or_default();
         let name = self.dns_name.split('.').next().unwrap_or_default();
+        let upgrade = match (&self.upgrade, &self.awaited_runtime) {
+            (Some(upgrade), Some(runtime)) => {
+                format!("from {} to {}: waiting for the runtime {runtime}", upgrade.from, upgrade.to)
+            }
+            (Some(upgrade), None) => scp_workflow::upgrade::describe(upgrade),
+            (None, _) => String::new(),
+        };
+        let from_outside = match &self.public {
+            Some(public) => outside(public, self.port),
+            None => "not at all".into(),
+        };
+        let backup_size = match &self.backup {
+            Some(backup) if backup.size_mib > 0 => format!("up to {} on each holder", mib(backup.size_mib)),
+            _ => String::new(),
+        };
+
         vec![
             ("engine", format!("{} ({})", self.engine, self.product)),
             ("ready", yes_no(self.ready)),
-            (
-                "upgrade",
-                self.upgrade.as_ref().map_or_else(String::new, |it| match &self.awaited_runtime {
-                    Some(runtime) => {
-                        format!("from {} to {}: waiting for the runtime {runtime}", it.from, it.to)
-                    }
-                    None => scp_workflow::upgrade::describe(it),
-                }),
-            ),
+            ("upgrade", upgrade),
             (
                 "write error",
-                self.members.iter().filter(is_primary).filter_map(|it| it.write_error.clone()).collect(),
+                self.members
+                    .iter()
+                    .filter(is_primary)
+                    .filter_map(|member| member.write_error.clone())
+                    .collect(),
             ),
             ("members", members.collect::<Vec<_>>().join(", ")),
             ("no more, as", self.obstacle.clone().unwrap_or_default()),
@@ -93,10 +108,7 @@ impl Shown for Database {
             ("encrypted", crate::commands::city::encryption::state(self.encryption)),
             ("safe when", safety(self.durability).into()),
             ("for VMs", format!("{}:{} ({} for reading only)", self.dns_name, self.port, self.read_port)),
-            (
-                "from outside",
-                self.public.as_ref().map_or_else(|| "not at all".into(), |it| outside(it, self.port)),
-            ),
+            ("from outside", from_outside),
             ("addresses", self.addresses.join(", ")),
             ("network", name_of(self.network.as_ref())),
             ("users", self.users.join(", ")),
@@ -118,14 +130,7 @@ impl Shown for Database {
             ),
             ("events", paused_events(self, name)),
             ("backups", self.backup.as_ref().map_or_else(|| "none yet".into(), backups)),
-            (
-                "backups take",
-                self.backup
-                    .iter()
-                    .filter(|it| it.size_mib > 0)
-                    .map(|it| format!("up to {} on each holder", mib(it.size_mib)))
-                    .collect(),
-            ),
+            ("backups take", backup_size),
             ("set aside", set_aside(aside, name)),
         ]
     }

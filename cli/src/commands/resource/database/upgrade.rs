@@ -44,12 +44,9 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         let project = database.project.map(|project| project.id);
         let phase = Some("running".into());
         let query = v1::ListQuery { name: Some(name.clone()), project, phase, ..Default::default() };
-        let running = client
-            .list_operations(query)
-            .await?
-            .items
-            .into_iter()
-            .find(|it| it.kind == OperationKind::DatabaseUpgrade.name());
+        let operations = client.list_operations(query).await?.items;
+        let running =
+            operations.into_iter().find(|operation| operation.kind == OperationKind::DatabaseUpgrade.name());
         let running =
             running.ok_or_else(|| CliError::usage(format!("no upgrade of {name} is in progress")))?;
         return app.out.data(&client.cancel_operation(&running.id).await?, operation::show);

@@ -97,11 +97,11 @@ pub async fn run(command: &UserCommand, app: &App) -> Result<()> {
 
     let client = app.client().await?;
     let database = client.change_resource::<Database>(name, app.within(name).as_deref(), &order).await?;
-    let told = Created { url: url(&database, user, &password), password, database };
+    let created = Created { url: url(&database, user, &password), password, database };
 
     // Print the password before any waiting, which may fail.
-    app.out.data(&told, |told| {
-        fields([("user", user.clone()), ("url", told.url.clone()), ("password", told.password.clone())])
+    app.out.data(&created, |created| {
+        fields([("user", user.clone()), ("url", created.url.clone()), ("password", created.password.clone())])
     })?;
     app.out.talk("The password is shown this once.");
 
@@ -109,7 +109,7 @@ pub async fn run(command: &UserCommand, app: &App) -> Result<()> {
         app.out.talk(format!("The former one stays valid. {finish}"));
     }
     if app.global.wait {
-        wait::ready_database(app, client, &told.database.id).await?;
+        wait::ready_database(app, client, &created.database.id).await?;
     }
 
     Ok(())

@@ -73,18 +73,25 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     let export = Verified::read(&args.dir, authority.as_deref(), &args.without, app.out);
     let export = export.map_err(|error| error.because("nothing was created"))?;
 
-    let said = &export.statement;
+    let statement = &export.statement;
     let description = &export.description;
     app.out.talk(format!(
         "The export is intact: project {} of the city {} ({}), by {} on {}.",
-        description.project.name, said.city.name, said.country, said.exported_by, said.answered_at
+        description.project.name,
+        statement.city.name,
+        statement.country,
+        statement.exported_by,
+        statement.answered_at
     ));
-    said.controller.iter().for_each(|controller| app.out.talk(format!("Controller: {controller}")));
+    statement.controller.iter().for_each(|controller| app.out.talk(format!("Controller: {controller}")));
     if authority.is_none() {
         app.out.talk("warning: its origin is not verified. For that, get that city's CA certificate, and add --ca FILE");
     }
 
-    let name = args.new_name.as_ref().map_or_else(|| description.project.name.clone(), ToString::to_string);
+    let name = match &args.new_name {
+        Some(name) => name.to_string(),
+        None => description.project.name.clone(),
+    };
     let left_out =
         args.without.iter().map(|omitted| format!("{}: left out with --without", omitted.replace('/', " ")));
     let mut report = Report {

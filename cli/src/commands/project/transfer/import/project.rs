@@ -95,8 +95,10 @@ impl<'a> Import<'a> {
             checked.map_err(|error| CliError::not_found(error.what).remedy(error.remedy))?;
         }
 
-        let qualified =
-            args.department.as_ref().map_or_else(|| name.into(), |department| format!("{department}/{name}"));
+        let qualified = match &args.department {
+            Some(department) => format!("{department}/{name}"),
+            None => name.to_owned(),
+        };
         let project = match found(client.get_project(&qualified).await)? {
             Some(project) => project,
             None => create(args, export, name, app).await?,
@@ -191,20 +193,21 @@ impl<'a> Import<'a> {
         ]
         .concat();
 
-        for it in description::list_vms(client, project).await? {
-            if !self.is_marked(&it.labels)
-                && source.vms.iter().any(|vm| vm.name.eq_ignore_ascii_case(&it.name))
+        for existing in description::list_vms(client, project).await? {
+            if !self.is_marked(&existing.labels)
+                && source.vms.iter().any(|vm| vm.name.eq_ignore_ascii_case(&existing.name))
             {
-                taken.push(format!("vm {}", it.name));
+                taken.push(format!("vm {}", existing.name));
             }
         }
 
         // Recognise images and keypairs of an earlier import by their contents, because they get the import's
         // label only after their creation.
-        for it in description::list_images(client, project).await? {
-            let same = source.images.iter().find(|image| image.name.eq_ignore_ascii_case(&it.name));
-            if same.is_some_and(|image| self.export.checksums[&Item::Image(image).path()] != it.digest) {
-                taken.push(format!("image {}", it.name));
+        for existing in description::list_images(client, project).await? {
+            let same = source.images.iter().find(|image| image.name.eq_ignore_ascii_case(&existing.name));
+            if same.is_some_and(|image| self.export.checksums[&Item::Image(image).path()] != existing.digest)
+            {
+                taken.push(format!("image {}", existing.name));
             }
         }
 

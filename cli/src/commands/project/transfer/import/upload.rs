@@ -37,16 +37,16 @@ const TOO_SLOW: &str = "the uploads take longer than the city keeps them";
 impl Files for Import<'_> {
     async fn provide(&self, item: Item<'_>) -> Result<String> {
         match item {
-            Item::Image(it) => self.upload_disk(item, it.name.clone(), Some(it.firmware)).await,
+            Item::Image(image) => self.upload_disk(item, image.name.clone(), Some(image.firmware)).await,
             Item::Volume(_) => {
                 let digest = checksums::of_bytes(format!("{} {}", self.mark, item.path()).as_bytes());
                 let id = self.upload_disk(item, format!("{TEMPORARY_PREFIX}{digest:.16}"), None).await?;
-                let labels =
-                    v1::LabelsSet::from([(UPLOAD_LABEL.0.to_owned(), Some(UPLOAD_LABEL.1.to_owned()))]);
+                let (key, value) = UPLOAD_LABEL;
+                let labels = v1::LabelsSet::from([(key.to_owned(), Some(value.to_owned()))]);
                 self.client.label::<serde_json::Value>("images", &id, None, &labels).await?;
                 Ok(id)
             }
-            Item::Package(it) | Item::Built(it) => self.upload_package(item, it.name.clone()).await,
+            Item::Package(app) | Item::Built(app) => self.upload_package(item, app.name.clone()).await,
             Item::Share(_) | Item::Dump(..) => Ok(files::reference(&self.export.file(item)?)),
         }
     }

@@ -160,7 +160,8 @@ fn former_authorities(trusted: &str) -> impl Iterator<Item = (Time, String)> {
 
 /// Parses a document without checking its signature. The caller must have it verified elsewhere.
 pub fn unverified(text: &str) -> Option<Said> {
-    Said::read(text.split_once(CERTIFICATE)?.0)
+    let (statement, _) = text.split_once(CERTIFICATE)?;
+    Said::read(statement)
 }
 
 fn key_of(certificate: &CertificateDer<'_>) -> Option<VerifyingKey> {

@@ -26,7 +26,8 @@ impl Client {
         app: &str,
         query: &AppPackageQuery,
     ) -> Result<impl Stream<Item = Result<Bytes>> + use<>> {
-        Ok(self.download(routes::app_package::call(app).query(query)).await?.1)
+        let (_, chunks) = self.download(routes::app_package::call(app).query(query)).await?;
+        Ok(chunks)
     }
 
     /// Returns a document for [`crate::signed::verify`].
@@ -37,7 +38,8 @@ impl Client {
 
     /// Downloads the tar.zst archive of a published application.
     pub async fn catalog_package(&self, name: &str) -> Result<impl Stream<Item = Result<Bytes>> + use<>> {
-        Ok(self.download(routes::catalog_package::call(name)).await?.1)
+        let (_, chunks) = self.download(routes::catalog_package::call(name)).await?;
+        Ok(chunks)
     }
 
     /// Returns a certificate of the city's CA for browsers. It can vouch only for the applications' domain,

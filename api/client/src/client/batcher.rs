@@ -113,7 +113,7 @@ impl Client {
         }
 
         let body =
-            (!body.is_empty()).then(|| serde_json::from_slice::<Box<RawValue>>(body)).transpose().ok()?;
+            if body.is_empty() { None } else { Some(serde_json::from_slice::<Box<RawValue>>(body).ok()?) };
         let path = match url.query() {
             Some(query) => format!("{}?{query}", url.path()),
             None => url.path().to_owned(),
@@ -182,8 +182,10 @@ impl Client {
 
         // If a batch is refused as a whole, as by a busy node, none of it is executed.
         let status = response.status();
-        let refused = || Attempt::Refused(format!("{address}: it takes no batches now: {status}"));
-        status.is_success().then_some(response).ok_or_else(refused)
+        if !status.is_success() {
+            return Err(Attempt::Refused(format!("{address}: it takes no batches now: {status}")));
+        }
+        Ok(response)
     }
 }
 
@@ -213,6 +215,9 @@ async fn tell(mut answer: Response, mut callers: Vec<Option<oneshot::Sender<Atte
 
 fn read(line: &Bytes) -> Option<(usize, (StatusCode, Bytes))> {
     let Line { at, status, body } = serde_json::from_slice(line).ok()?;
-    let body = body.map_or_else(Bytes::new, |body| line.slice_ref(body.get().as_bytes()));
+    let body = match body {
+        Some(body) => line.slice_ref(body.get().as_bytes()),
+        None => Bytes::new(),
+    };
     Some((at, (StatusCode::from_u16(status).ok()?, body)))
 }

@@ -178,8 +178,11 @@ impl Client {
             return response.map_err(|problem| ClientError::Problem(Box::new(problem)));
         }
 
-        let key =
-            (call.method != Method::GET).then(|| self.request.unwrap_or_else(|| RequestId(Uuid::now_v7())));
+        let key = if call.method == Method::GET {
+            None
+        } else {
+            Some(self.request.unwrap_or_else(|| RequestId(Uuid::now_v7())))
+        };
         let deadline = Instant::now() + self.deadline;
         let mut backoff = Pauses::default();
 
@@ -207,7 +210,7 @@ impl Client {
                 Ok((status, body)) => {
                     let is_hopeless = failures.problem.insert(problem(status, &body)).code == "no_quorum"
                         && no_quorum_since.get_or_insert_with(Instant::now).elapsed() >= self.quorum_deadline;
-                    pause |= true;
+                    pause = true;
                     if is_hopeless || !worth_repeating(status) {
                         break;
                     }

@@ -71,7 +71,8 @@ impl FromStr for RecoveryCode {
 
         let checked = BASE32_NOPAD.decode(&letters).ok().and_then(|bytes| {
             let (random, check) = bytes.split_first_chunk::<RANDOM_BYTES>()?;
-            Some(Self(*random)).filter(|code| code.public_key().0.starts_with(check))
+            let code = Self(*random);
+            if code.public_key().0.starts_with(check) { Some(code) } else { None }
         });
         checked.ok_or_else(texts::recovery_code_has_typing_mistake)
     }

@@ -95,11 +95,11 @@ fn limit_reached(detail: Text) -> Problem {
 }
 
 fn unapproved(detail: Text, need: &ApprovalNeed) -> Problem {
-    let remedy = match need.project.filter(|_| need.action == Guarded::Access) {
-        Some(project) => texts::request_access().colon(&format!("scpctl approval request {project}")),
-        None => {
-            "Repeat it with scpctl, which opens a request. See the open ones: scpctl approval list".into()
+    let remedy = match need.project {
+        Some(project) if need.action == Guarded::Access => {
+            texts::request_access().colon(&format!("scpctl approval request {project}"))
         }
+        _ => "Repeat it with scpctl, which opens a request. See the open ones: scpctl approval list".into(),
     };
 
     let messages = need.messages.iter().map(Into::into).collect();

@@ -73,35 +73,35 @@ impl From<AppClosedPath> for ClosedPath {
 
 impl From<&Program> for AppProgram {
     fn from(program: &Program) -> Self {
-        let it = program.clone();
+        let program = program.clone();
         Self {
-            runtime: it.runtime.word().into(),
-            root: it.root.map(|root| root.to_string()),
-            needs_build: it.needs_build,
-            build_command: it.build_command,
-            release_command: it.release_command,
-            command: it.command,
-            document_root: it.document_root,
-            prefix: it.prefix,
-            static_dirs: it.static_dirs,
-            writable: it.writable.into_iter().collect(),
-            php_settings: it.php_settings,
-            inner_tls: it.has_inner_tls,
-            health_check: match it.health.kind {
+            runtime: program.runtime.word().into(),
+            root: program.root.map(|root| root.to_string()),
+            needs_build: program.needs_build,
+            build_command: program.build_command,
+            release_command: program.release_command,
+            command: program.command,
+            document_root: program.document_root,
+            prefix: program.prefix,
+            static_dirs: program.static_dirs,
+            writable: program.writable.into_iter().collect(),
+            php_settings: program.php_settings,
+            inner_tls: program.has_inner_tls,
+            health_check: match program.health.kind {
                 HealthKind::Automatic => None,
                 HealthKind::Http { path } => Some(path),
                 HealthKind::Port => Some("port".into()),
                 HealthKind::Process => Some("process".into()),
             },
-            health_timeout_s: Some(it.health.timeout_s),
-            services: it
+            health_timeout_s: Some(program.health.timeout_s),
+            services: program
                 .services
                 .into_iter()
                 .map(|(name, service)| (name.to_string(), service.into()))
                 .collect(),
-            database_hosts: it.database_hosts.iter().map(ToString::to_string).collect(),
-            overlays: it.overlays.into_iter().collect(),
-            closed_paths: it.closed_paths.into_iter().map(Into::into).collect(),
+            database_hosts: program.database_hosts.iter().map(ToString::to_string).collect(),
+            overlays: program.overlays.into_iter().collect(),
+            closed_paths: program.closed_paths.into_iter().map(Into::into).collect(),
         }
     }
 }
@@ -110,12 +110,12 @@ impl TryFrom<&AppProgram> for Program {
     type Error = String;
 
     fn try_from(program: &AppProgram) -> Result<Self, String> {
-        let it = program.clone();
+        let program = program.clone();
         let words = Runtime::ALL.map(Runtime::word).join(", ");
         let runtime =
-            Runtime::from_word(&it.runtime).ok_or_else(|| format!("the runtime is one of {words}"))?;
+            Runtime::from_word(&program.runtime).ok_or_else(|| format!("the runtime is one of {words}"))?;
 
-        let kind = match it.health_check.as_deref() {
+        let kind = match program.health_check.as_deref() {
             None => HealthKind::Automatic,
             Some("port") => HealthKind::Port,
             Some("process") => HealthKind::Process,
@@ -126,7 +126,7 @@ impl TryFrom<&AppProgram> for Program {
         };
 
         let mut services = BTreeMap::new();
-        for (name, service) in it.services {
+        for (name, service) in program.services {
             let service = Service::try_from(service).map_err(|why| format!("service {name}: {why}"))?;
             services.insert(service_name(&name)?, service);
         }
@@ -134,27 +134,27 @@ impl TryFrom<&AppProgram> for Program {
         Ok(Self {
             runtime,
             services,
-            database_hosts: it
+            database_hosts: program
                 .database_hosts
                 .iter()
                 .map(|host| service_name(host))
                 .collect::<Result<_, _>>()?,
-            root: it.root.map(scp_model::Name::new).transpose().map_err(|error| error.to_string())?,
-            needs_build: it.needs_build || it.build_command.is_some(),
-            build_command: it.build_command,
-            release_command: it.release_command,
-            command: it.command,
-            document_root: it.document_root,
-            prefix: it.prefix,
-            static_dirs: it.static_dirs,
-            writable: it.writable.into_iter().collect(),
-            php_settings: it.php_settings,
-            has_inner_tls: it.inner_tls,
-            overlays: it.overlays.into_iter().collect(),
-            closed_paths: it.closed_paths.into_iter().map(Into::into).collect(),
+            root: program.root.map(scp_model::Name::new).transpose().map_err(|error| error.to_string())?,
+            needs_build: program.needs_build || program.build_command.is_some(),
+            build_command: program.build_command,
+            release_command: program.release_command,
+            command: program.command,
+            document_root: program.document_root,
+            prefix: program.prefix,
+            static_dirs: program.static_dirs,
+            writable: program.writable.into_iter().collect(),
+            php_settings: program.php_settings,
+            has_inner_tls: program.inner_tls,
+            overlays: program.overlays.into_iter().collect(),
+            closed_paths: program.closed_paths.into_iter().map(Into::into).collect(),
             health: HealthCheck {
                 kind,
-                timeout_s: it.health_timeout_s.unwrap_or(HealthCheck::default().timeout_s),
+                timeout_s: program.health_timeout_s.unwrap_or(HealthCheck::default().timeout_s),
             },
             ..Self::default()
         })

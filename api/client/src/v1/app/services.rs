@@ -111,16 +111,16 @@ impl AppService {
 }
 
 fn word_of<T: PartialEq>(words: &[(&str, T)], value: &T) -> String {
-    words.iter().find(|it| it.1 == *value).map_or("", |it| it.0).to_owned()
+    words.iter().find(|(_, known)| known == value).map_or("", |(word, _)| *word).to_owned()
 }
 
 fn value_of<T: Copy>(words: &[(&str, T)], word: &str) -> Result<T, String> {
-    let all = || words.iter().map(|it| it.0).collect::<Vec<_>>().join(", ");
-    words
-        .iter()
-        .find(|it| it.0 == word)
-        .map(|it| it.1)
-        .ok_or_else(|| format!("{word:?} is not one of {}", all()))
+    if let Some((_, value)) = words.iter().find(|(known, _)| *known == word) {
+        return Ok(*value);
+    }
+
+    let known: Vec<&str> = words.iter().map(|(known, _)| *known).collect();
+    Err(format!("{word:?} is not one of {}", known.join(", ")))
 }
 
 pub(super) fn service_name(text: &str) -> Result<Name, String> {
@@ -139,29 +139,29 @@ impl From<ServiceMount> for AppServiceMount {
 }
 
 impl From<Service> for AppService {
-    fn from(it: Service) -> Self {
-        let ServiceCheck { test, interval_ms, timeout_ms, start_period_ms, retries } = it.check;
+    fn from(service: Service) -> Self {
+        let ServiceCheck { test, interval_ms, timeout_ms, start_period_ms, retries } = service.check;
         Self {
-            image: it.image,
-            entrypoint: it.entrypoint,
-            command: it.command,
-            user: it.user,
-            working_dir: it.working_dir,
-            http_port: it.http_port,
-            aliases: it.aliases.iter().map(ToString::to_string).collect(),
-            depends_on: it
+            image: service.image,
+            entrypoint: service.entrypoint,
+            command: service.command,
+            user: service.user,
+            working_dir: service.working_dir,
+            http_port: service.http_port,
+            aliases: service.aliases.iter().map(ToString::to_string).collect(),
+            depends_on: service
                 .depends_on
                 .iter()
                 .map(|(on, condition)| (on.to_string(), word_of(&CONDITIONS, condition)))
                 .collect(),
             healthcheck: AppServiceCheck { test, interval_ms, timeout_ms, start_period_ms, retries },
-            restart: Some(word_of(&POLICIES, &it.restart)),
-            mounts: it.mounts.into_iter().map(|(path, mount)| (path, mount.into())).collect(),
-            read_only: it.is_read_only,
-            init: it.has_init,
-            stop_signal: it.stop_signal,
-            stop_grace_s: it.stop_grace_s,
-            memory_mib: it.memory_mib,
+            restart: Some(word_of(&POLICIES, &service.restart)),
+            mounts: service.mounts.into_iter().map(|(path, mount)| (path, mount.into())).collect(),
+            read_only: service.is_read_only,
+            init: service.has_init,
+            stop_signal: service.stop_signal,
+            stop_grace_s: service.stop_grace_s,
+            memory_mib: service.memory_mib,
         }
     }
 }

@@ -105,7 +105,10 @@ impl SavedFile {
 
 impl SavedPath {
     pub fn new(bytes: &[u8]) -> Self {
-        String::from_utf8(bytes.to_vec()).map_or_else(|error| Self::Bytes(error.into_bytes()), Self::Text)
+        match String::from_utf8(bytes.to_vec()) {
+            Ok(text) => Self::Text(text),
+            Err(error) => Self::Bytes(error.into_bytes()),
+        }
     }
 
     pub fn as_path(&self) -> &Path {

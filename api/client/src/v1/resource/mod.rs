@@ -68,8 +68,7 @@ macro_rules! kinds {
 
         impl $create {
             pub fn head(&self) -> NewResource<'_> {
-                let (id, project) = (self.id.as_deref(), self.project.as_deref());
-                NewResource { id, name: &self.name, project }
+                NewResource { id: self.id.as_deref(), name: &self.name, project: self.project.as_deref() }
             }
         }
     )*};

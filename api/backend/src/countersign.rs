@@ -36,7 +36,10 @@ pub async fn statement(
     let refused = |why: &str| ClusterError::refused(why);
     let state = cluster.read(Consistency::Linearizable).await?.state;
     let treaty = state.spec_of::<Treaty>(id).filter(|treaty| treaty.is_in_force(cluster.now()));
-    let (treaty, city) = treaty.zip(state.city.as_ref()).ok_or_else(|| refused("no treaty is in force"))?;
+    let (Some(treaty), Some(city)) = (treaty, &state.city) else {
+        return Err(refused("no treaty is in force"));
+    };
+
     let newest = cluster.search_audit(newest_up_to(state.index, None)).await?.entries.pop();
     let newest = newest.filter(|entry| entry.hash == state.audit_head);
     let newest = newest.ok_or_else(|| refused("this server lacks the newest entry of the audit log"))?;
@@ -50,7 +53,7 @@ pub async fn statement(
         .resources
         .get(&ResourceKey { kind: Kind::Treaty, id })
         .map(|resource| resource.name.to_string());
-    let said = v1::AuditStatement {
+    let statement = v1::AuditStatement {
         controller: state.residency.controller.clone(),
         city: v1::Reference { id: city.id.to_string(), name: city.name.to_string() },
         answered_at: cluster.now().into(),
@@ -61,7 +64,7 @@ pub async fn statement(
     };
 
     let certificate = cluster.certificate()?;
-    Ok(signed::sign(&Said::AuditHash(Box::new(said)), &certificate, |message| cluster.sign(message)))
+    Ok(signed::sign(&Said::AuditHash(Box::new(statement)), &certificate, |message| cluster.sign(message)))
 }
 
 /// Asks the partner for its statement, verifies it, and returns the command that stores it.

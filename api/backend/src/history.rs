@@ -177,9 +177,19 @@ fn series_of(kind: HistoryKind) -> &'static [Series] {
 
 impl Merge {
     fn of(self, values: impl Iterator<Item = f32>) -> Option<f32> {
-        let (count, sum, max) = values
-            .fold((0.0, 0.0, 0.0), |(count, sum, max), value| (count + 1.0, sum + value, value.max(max)));
-        (count > 0.0).then(|| match self {
+        let mut count: f32 = 0.0;
+        let mut sum: f32 = 0.0;
+        let mut max: f32 = 0.0;
+        for value in values {
+            count += 1.0;
+            sum += value;
+            max = value.max(max);
+        }
+
+        if count == 0.0 {
+            return None;
+        }
+        Some(match self {
             Self::Sum => sum,
             Self::Mean => sum / count,
             Self::Max => max,

@@ -12,8 +12,9 @@ pub async fn fitting_flavor(wanted: v1::Resources, ask: &str, host: &dyn Host) -
     let flavors = collect(v1::ListQuery::default(), |query| client.list_flavors(query)).await?;
 
     let size = |flavor: &v1::Flavor| (flavor.resources.memory_mib, flavor.resources.vcpus);
-    let fitting =
-        flavors.into_iter().filter(|flavor| size(flavor).0 >= *memory_mib && size(flavor).1 >= *vcpus);
+    let fitting = flavors
+        .into_iter()
+        .filter(|flavor| flavor.resources.memory_mib >= *memory_mib && flavor.resources.vcpus >= *vcpus);
     let smallest = fitting.min_by_key(|flavor| (size(flavor), flavor.nested_virtualisation));
     if let Some(exact) = smallest.as_ref().filter(|flavor| size(flavor) == (*memory_mib, *vcpus)) {
         return Ok(exact.id.clone());

@@ -55,26 +55,26 @@ impl Request {
     pub fn files(&mut self) -> Vec<&mut String> {
         match self {
             Self::NodeRestart(_) => Vec::new(),
-            Self::Push(it) => it
+            Self::Push(request) => request
                 .databases
                 .iter_mut()
                 .filter_map(|database| Some(&mut database.dump.as_mut()?.file))
                 .collect(),
-            Self::DumpImport(it) => vec![&mut it.dump.file],
+            Self::DumpImport(request) => vec![&mut request.dump.file],
             Self::DumpExport(_) | Self::ProjectExport(_) => Vec::new(),
-            Self::ProjectImport(it) => it.files.values_mut().collect(),
+            Self::ProjectImport(request) => request.files.values_mut().collect(),
         }
     }
 
     /// Executes the steps, and returns the operation's result.
     pub fn run<'a>(&'a self, host: &'a dyn Host) -> BoxFuture<'a, Result<Value>> {
         match self {
-            Self::NodeRestart(it) => boxed(restart::run(it, host)),
-            Self::Push(it) => boxed(push::run(it, host)),
-            Self::DumpImport(it) => boxed(dump::import(it, host)),
-            Self::DumpExport(it) => boxed(dump::export(it, host)),
-            Self::ProjectImport(it) => boxed(project::import::run(it, host)),
-            Self::ProjectExport(it) => boxed(project::export::run(it, host)),
+            Self::NodeRestart(request) => boxed(restart::run(request, host)),
+            Self::Push(request) => boxed(push::run(request, host)),
+            Self::DumpImport(request) => boxed(dump::import(request, host)),
+            Self::DumpExport(request) => boxed(dump::export(request, host)),
+            Self::ProjectImport(request) => boxed(project::import::run(request, host)),
+            Self::ProjectExport(request) => boxed(project::export::run(request, host)),
         }
     }
 }

@@ -44,8 +44,8 @@ impl<'a> Tail<'a> {
     fn unseen(&mut self, mut lines: Vec<AppLogLine>, now_us: u64) -> Vec<AppLogLine> {
         // A response that reached the line limit omits older lines. Never request those again, or they would
         // be printed out of order.
-        let cut =
-            lines.first().filter(|_| Some(lines.len() as u64) == self.query.lines).map(|line| line.time_us);
+        let is_full = Some(lines.len() as u64) == self.query.lines;
+        let cut = if is_full { lines.first().map(|line| line.time_us) } else { None };
         let overlap = lines.last().map(|line| line.time_us.saturating_sub(OVERLAP_US));
         let since =
             now_us.saturating_sub(WINDOW_US).max(cut.max(overlap).max(self.query.since_us).unwrap_or(0));

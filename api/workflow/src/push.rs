@@ -139,23 +139,23 @@ impl From<WantedDatabase> for PushDatabase {
 
 impl PushDatabase {
     fn wanted(&self) -> WantedDatabase {
-        let it = self.clone();
+        let database = self.clone();
         WantedDatabase {
             engine: Engine::ALL.into_iter().find(|engine| Some(engine.word()) == self.engine.as_deref()),
-            name: it.name,
-            schema: it.schema,
-            user: it.user,
-            any_login: it.any_login,
-            until_logins_found: it.until_logins_found,
-            logins: it.logins,
-            scheme: it.scheme,
-            memory_mib: it.memory_mib,
-            storage_mib: it.storage_mib,
-            version: it.version,
-            locale: it.locale,
-            extension: it.extension,
-            settings: it.settings.into_iter().collect(),
-            has_dump: it.dump.is_some(),
+            name: database.name,
+            schema: database.schema,
+            user: database.user,
+            any_login: database.any_login,
+            until_logins_found: database.until_logins_found,
+            logins: database.logins,
+            scheme: database.scheme,
+            memory_mib: database.memory_mib,
+            storage_mib: database.storage_mib,
+            version: database.version,
+            locale: database.locale,
+            extension: database.extension,
+            settings: database.settings.into_iter().collect(),
+            has_dump: database.dump.is_some(),
         }
     }
 }
@@ -309,7 +309,9 @@ pub async fn bind(owner: &Owner<'_>, wanted: &PushDatabase, host: &dyn Host) -> 
     }
 
     let role = if bind.user.is_some() { wanted.user.as_ref() } else { None };
-    role.map_or(Ok(()), |role| check_user_is_new(&database, role, host))?;
+    if let Some(role) = role {
+        check_user_is_new(&database, role, host)?;
+    }
 
     let mut row_security = database.spec.row_security.clone();
     if let Some(change) = change {
@@ -327,7 +329,9 @@ pub async fn bind(owner: &Owner<'_>, wanted: &PushDatabase, host: &dyn Host) -> 
         && !default_owner.is_among(&roles)
     {
         Err(default_owner.refusal(&format!("the database {}", database.name), &roles))
-    } else if let Some((dump, mut importer)) = wanted.dump.as_ref().zip(user) {
+    } else if let Some(dump) = &wanted.dump
+        && let Some(mut importer) = user
+    {
         // The dump may restrict the stated user, so another one imports it.
         if role.is_some() {
             importer = owner.import_user();
@@ -372,15 +376,14 @@ fn default_owner(
         (None, None) | (Some(_), _) => return None,
     };
 
+    if !is_default_user(user, owner.name) {
+        return None;
+    }
+
     let of_compose_file = wanted.logins.iter().map(|login| &login.user);
     let stated_users =
         wanted.stated_users.iter().chain(of_compose_file).chain(owner.login_users).cloned().collect();
-
-    is_default_user(user, owner.name).then(|| DefaultOwner {
-        app: owner.name.into(),
-        user: user.clone(),
-        stated_users,
-    })
+    Some(DefaultOwner { app: owner.name.into(), user: user.clone(), stated_users })
 }
 
 async fn remove_user(database: &Resource<Database>, user: &str, host: &dyn Host) -> Result<()> {
@@ -412,9 +415,11 @@ async fn create_database(owner: &Owner<'_>, wanted: &WantedDatabase, host: &dyn 
     let existing = found(existing)?;
 
     // All major versions have two digits, so string comparison is correct.
-    let versions =
-        existing.as_ref().and_then(|existing| existing.spec.version.as_ref()).zip(wanted.version.as_ref());
-    if let Some((present, needed)) = versions.filter(|it| it.0 < it.1) {
+    if let Some(existing) = &existing
+        && let Some(present) = &existing.spec.version
+        && let Some(needed) = &wanted.version
+        && present < needed
+    {
         host.say(format!("warning: the database {name} has version {present}, and the application expects a later one: scpctl db upgrade {name} --to {needed}"));
     }
 
@@ -488,12 +493,18 @@ pub async fn create_shares(
 }
 
 async fn warn_if_unplaceable<T: ResourceKind>(id: &str, host: &dyn Host) -> Result<()> {
-    if let Ok(it) = host.client().await?.explain_copies::<T>(id, None).await
-        && !it.nodes.iter().any(|verdict| verdict.feasible)
+    if let Ok(placement) = host.client().await?.explain_copies::<T>(id, None).await
+        && !placement.nodes.iter().any(|verdict| verdict.feasible)
     {
-        let causes =
-            it.nodes.iter().filter_map(|node| Some(format!("  {} {}", node.node.name, node.why.as_ref()?)));
-        [it.summary].into_iter().chain(causes).chain(it.remedy).for_each(|line| host.say(line));
+        host.say(placement.summary);
+        for verdict in &placement.nodes {
+            if let Some(why) = &verdict.why {
+                host.say(format!("  {} {why}", verdict.node.name));
+            }
+        }
+        if let Some(remedy) = placement.remedy {
+            host.say(remedy);
+        }
     }
     Ok(())
 }

@@ -171,7 +171,7 @@ async fn stale_on(client: &Client, node: &str) -> std::result::Result<Vec<String
         let is_primary = database.spec.primary.as_ref().is_some_and(|primary| primary.id == node);
         !is_primary && database.spec.members.iter().any(|member| member.node.id == node && !member.confirmed)
     });
-    Ok(volumes.map(|it| it.id).chain(databases.map(|it| it.id)).collect())
+    Ok(volumes.map(|volume| volume.id).chain(databases.map(|database| database.id)).collect())
 }
 
 /// Refuses a restart that would harm the city. Returns all nodes.

@@ -54,11 +54,11 @@ pub fn describe(upgrade: &DatabaseUpgrade) -> String {
 fn obstacles(database: &Database) -> String {
     let failing =
         database.members.iter().filter(|member| member.phase == "failing" || !member.up).map(|member| {
-            format!(
-                "on {}, {}",
-                member.node.name,
-                member.message.as_deref().filter(|_| member.up).unwrap_or("the server is down")
-            )
+            let why = match member.message.as_deref() {
+                Some(message) if member.up => message,
+                _ => "the server is down",
+            };
+            format!("on {}, {why}", member.node.name)
         });
     failing.chain(database.obstacle.clone()).flat_map(|why| ["; ".into(), why]).collect()
 }

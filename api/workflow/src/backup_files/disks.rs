@@ -46,12 +46,12 @@ pub(super) fn find(order: &FileSearch, tools: &Tools, notes: &mut Vec<String>) -
 
     // A file is certainly absent only if all partitions were searched. Ignore unsearched FAT partitions here,
     // because every UEFI guest has one for booting.
-    let is_certain = !lacking.is_empty() && unread.iter().all(|it| it.0 == "vfat");
-    let unread = unread.into_iter().map(|it| it.1);
+    let is_certain = !lacking.is_empty() && unread.iter().all(|(format, _)| *format == "vfat");
+    let unread = unread.into_iter().map(|(_, note)| note);
     if found.len() > 1 {
         let error =
             Error::new(Exit::Refused, "ambiguous", format!("several file systems have {}", order.path));
-        let candidates = found.iter().map(|it| it.0.clone()).chain(unread);
+        let candidates = found.iter().map(|&(title, _)| title.clone()).chain(unread);
         return Err(candidates.fold(error, Error::because).remedy("add the options of one of them"));
     }
 
@@ -100,12 +100,14 @@ fn partitions(order: &FileSearch, tools: &Tools) -> io::Result<Vec<Partition>> {
         if ranges.is_empty() {
             ranges.push((None, 0, disk.size_bytes));
         }
-        ranges.retain(|it| order.partition.is_none() || it.0 == order.partition);
+        if order.partition.is_some() {
+            ranges.retain(|(number, ..)| *number == order.partition);
+        }
 
         for (number, offset, length) in ranges {
             let device = device(index, offset, length.min(disk.size_bytes.saturating_sub(offset)));
-            let format =
-                tools.text("blkid", &["-p", "-o", "value", "-s", "TYPE", &device])?.0.trim().to_owned();
+            let (format, _) = tools.text("blkid", &["-p", "-o", "value", "-s", "TYPE", &device])?;
+            let format = format.trim().to_owned();
             let option = number.map(|number| format!(" --partition {number}")).unwrap_or_default();
             let title = format!("--disk {}{option} ({format}, {})", disk.name, bytes(length));
             if !matches!(format.as_str(), "" | "swap") {

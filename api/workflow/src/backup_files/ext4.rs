@@ -177,8 +177,8 @@ pub(super) fn parse_stat(text: &str) -> Option<(Stat, u64)> {
     let modified_at = Some(Time(Timestamp(seconds * 1000 + (extra >> 2) / 1_000_000)));
     let file =
         SavedFile { size_bytes, modified_at, ..SavedFile::new(kind, number(text, "Mode:", 8)? as u32) };
-    let obstacle =
-        (number(text, "Flags:", 16)? & ENCRYPTED_FLAG != 0).then_some("the guest has encrypted it");
+    let is_encrypted = number(text, "Flags:", 16)? & ENCRYPTED_FLAG != 0;
+    let obstacle = is_encrypted.then_some("the guest has encrypted it");
     Some((Stat { file, obstacle }, size))
 }
 

@@ -70,6 +70,9 @@ impl Frame {
 /// Windows path.
 pub fn from_windows(path: &str) -> Option<String> {
     let rest = path.strip_prefix(|c: char| c.is_ascii_alphabetic()).and_then(|rest| rest.strip_prefix(':'));
-    let rest = rest.or((path.contains('\\') && !path.contains('/')).then_some(path))?;
-    Some(rest.replace('\\', "/"))
+    match rest {
+        Some(rest) => Some(rest.replace('\\', "/")),
+        None if path.contains('\\') && !path.contains('/') => Some(path.replace('\\', "/")),
+        None => None,
+    }
 }

@@ -49,10 +49,12 @@ impl Shares {
             };
 
             let is_image = template.program.runtime == Runtime::Oci && !template.program.is_composed();
-            image_share = is_image.then_some(persistence.share);
-
-            let own = ["/", HOME_DIR].into_iter().chain(image_share.is_none().then_some(CODE_DIR));
-            mounts.extend(own.map(|path| mount(path, directory_of(path))));
+            mounts.extend(["/", HOME_DIR].map(|path| mount(path, directory_of(path))));
+            if is_image {
+                image_share = Some(persistence.share);
+            } else {
+                mounts.push(mount(CODE_DIR, directory_of(CODE_DIR)));
+            }
 
             let inherited =
                 persistence.inherited.iter().filter(|path| !Path::new(path).starts_with(DIRECTORY));
@@ -101,8 +103,9 @@ impl Shares {
             let mut id = Vec::<u8>::new();
             tree.copy(&current, size_bytes, &mut id)?;
             let upper = format!("{DIRECTORY}/roots/{}/upper", String::from_utf8_lossy(&id));
-            root.layers
-                .extend(on_share(&mut tree, order, share, &upper)?.into_iter().flat_map(|it| it.layers));
+            if let Some(found) = on_share(&mut tree, order, share, &upper)? {
+                root.layers.extend(found.layers);
+            }
         }
 
         tree.mounts = mounts;

@@ -36,7 +36,8 @@ pub(super) fn device(disk: usize, offset: u64, length: u64) -> String {
 
 /// The rest of the line after the first occurrence of a label.
 pub(super) fn field<'a>(text: &'a str, label: &str) -> Option<&'a str> {
-    Some(text.split_once(label)?.1.lines().next()?.trim())
+    let (_, rest) = text.split_once(label)?;
+    Some(rest.lines().next()?.trim())
 }
 
 /// The first word after a label, as a number.

@@ -81,9 +81,8 @@ impl Tree {
         }
 
         for mount in &self.mounts {
-            let Some(name) = mount.path.strip_prefix(&node.path).ok().and_then(|it| it.iter().next()) else {
-                continue;
-            };
+            let Ok(below) = mount.path.strip_prefix(&node.path) else { continue };
+            let Some(name) = below.iter().next() else { continue };
             let child = children.entry(name.to_owned()).or_insert_with_key(empty);
             if child.path == mount.path {
                 child.layers.clone_from(&mount.layers);

@@ -105,10 +105,8 @@ impl Printed<'_> {
             let mut seen = BTreeSet::new();
             let edits_before = edits.len();
             for (at, member) in self.members(server, listed.len()).await?.split_terminator(',').enumerate() {
-                let (Some((is_found, hex)), Some(token)) = (member.split_at_checked(1), listed.get(at))
-                else {
-                    break;
-                };
+                let Some((is_found, hex)) = member.split_at_checked(1) else { break };
+                let Some(token) = listed.get(at) else { break };
                 is_numbered |= is_found != "1" || hex.is_empty() || !seen.insert(hex.to_owned());
                 has_empty_member |= hex.is_empty();
                 edits.extend(self.replacement(token, hex));
@@ -180,7 +178,10 @@ impl Printed<'_> {
 
         let stored = self.of_default(server, &expression).await?;
         let loaded = if self.token(1) == b"float" { f64::from(printed as f32) } else { printed };
-        Ok((stored.parse() != Ok(loaded)).then_some((start..start + length, stored)))
+        if stored.parse() == Ok(loaded) {
+            return Ok(None);
+        }
+        Ok(Some((start..start + length, stored)))
     }
 
     async fn text_default(&self, server: &mut TcpStream, token: &Token) -> io::Result<Option<Edit>> {
@@ -202,6 +203,6 @@ impl Printed<'_> {
     fn replacement(&self, token: &Token, hex: &str) -> Option<Edit> {
         let inner = &self.text[token.range.start + 1..token.range.end - 1];
         let is_exact = !self.may_be_inexact(token) || inner.is_ascii() && HEXUPPER.encode(inner) == hex;
-        (!is_exact).then(|| (token.range.clone(), format!("X'{hex}'")))
+        if is_exact { None } else { Some((token.range.clone(), format!("X'{hex}'"))) }
     }
 }

@@ -115,11 +115,9 @@ impl<'a> RowsQuery<'a> {
     }
 
     fn exact(&self, known: &[Column]) -> String {
-        let expression = |name: &&str| {
-            known
-                .iter()
-                .find(|column| column.name == *name)
-                .map_or_else(|| (*name).to_owned(), Column::expression)
+        let expression = |name: &&str| match known.iter().find(|column| column.name == *name) {
+            Some(column) => column.expression(),
+            None => (*name).to_owned(),
         };
 
         let columns: Vec<String> = match self.columns[..] {
@@ -217,7 +215,8 @@ impl Session {
     /// Forwards one request from `mariadb-dump` to the server. All earlier responses have been read by then,
     /// so the relay can first run its own queries on the same connection.
     async fn pass(&mut self, mut packet: Packet) -> io::Result<()> {
-        if let (1, [low, high, ..]) = (packet.number, &packet.body[..])
+        if packet.number == 1
+            && let [low, high, ..] = &packet.body[..]
             && u16::from_le_bytes([*low, *high]) & OPAQUE != 0
         {
             return Err(io::Error::other("mariadb-dump asks for TLS or compression within the tunnel"));
@@ -280,9 +279,10 @@ impl Session {
             let _ = self.findings.send(Finding::Warning(warning));
         }
 
-        let query =
-            || format!("\x03SELECT '' AS `Table`, X'{}' AS `Create Table`", HEXUPPER.encode(&exact.text));
-        Ok((exact.text != printed).then(query))
+        if exact.text == printed {
+            return Ok(None);
+        }
+        Ok(Some(format!("\x03SELECT '' AS `Table`, X'{}' AS `Create Table`", HEXUPPER.encode(&exact.text))))
     }
 }
 

@@ -143,10 +143,10 @@ fn export_mariadb(target: &Target, mut output: &File) -> Result<()> {
             for warning in copied.map_err(io_failed)? {
                 target.context.say(&format!("warning: {warning}"));
             }
-            status
-                .success()
-                .then_some(())
-                .ok_or_else(|| Error::failed(texts::program_ended_with_error(&"mariadb-dump")))
+            if !status.success() {
+                return Err(Error::failed(texts::program_ended_with_error(&"mariadb-dump")));
+            }
+            Ok(())
         });
 
     relay.abort();
@@ -242,7 +242,8 @@ impl Session {
         psql.args(["--no-psqlrc", "--quiet", "--no-align", "--tuples-only", "--field-separator=\t"]);
         let mut child =
             target.spawn(psql.arg("--set=ON_ERROR_STOP=1").stdin(Stdio::piped()).stdout(Stdio::piped()))?;
-        let (input, output) = child.stdin.take().zip(child.stdout.take()).expect("both are pipes");
+        let input = child.stdin.take().expect("its input is a pipe");
+        let output = child.stdout.take().expect("its output is a pipe");
         Ok(Self { child, input, output: BufReader::new(output), end: format!("{}\n", uuid::Uuid::new_v4()) })
     }
 

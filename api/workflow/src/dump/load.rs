@@ -215,16 +215,19 @@ impl Import<'_> {
                 self.adopt_sort_order(&report.region)?;
             }
 
-            let first = [
-                load.attempt.map(|attempt| {
-                    format!("{ENDS_WITH_CLIENT}; SET application_name = {}", session(attempt))
-                }),
-                load.dump.replace_data.then(|| "DROP OWNED BY CURRENT_USER".to_owned()),
-                load.attempt.map(|_| format!("CREATE SCHEMA {marker}")),
-                self.record_statement(report)?,
-            ];
+            let mut statements = Vec::new();
+            if let Some(attempt) = load.attempt {
+                statements.push(format!("{ENDS_WITH_CLIENT}; SET application_name = {}", session(attempt)));
+            }
+            if load.dump.replace_data {
+                statements.push("DROP OWNED BY CURRENT_USER".to_owned());
+            }
+            if load.attempt.is_some() {
+                statements.push(format!("CREATE SCHEMA {marker}"));
+            }
+            statements.extend(self.record_statement(report)?);
 
-            let first = first.into_iter().flatten().collect::<Vec<_>>().join("; ");
+            let first = statements.join("; ");
             self.send_to_postgres(&first, report, || self.save(COMMITTING))?;
         }
 
@@ -403,7 +406,10 @@ fn archived_settings(target: &Target, mut archive: impl Read + Send + 'static) -
 
 /// What follows `SET` in each `ALTER DATABASE … SET`.
 pub(super) fn postgres_settings(sql: &str) -> impl Iterator<Item = &str> {
-    sql.lines().filter_map(|line| Some(line.strip_prefix("ALTER DATABASE ")?.split_once(" SET ")?.1))
+    sql.lines().filter_map(|line| {
+        let (_, setting) = line.strip_prefix("ALTER DATABASE ")?.split_once(" SET ")?;
+        Some(setting)
+    })
 }
 
 /// Reads the database's settings from a dump's leading comments. Stops at the first statement, because row

@@ -32,8 +32,10 @@ impl Import<'_> {
 
         // An exported project keeps its order, and never takes that of the importing city.
         let is_restore = self.load.purpose == Purpose::Restore;
-        let unstated = (is_restore && login.engine == Engine::Postgres).then_some(&SortOrder::CodePoints);
-        region.sort_order.as_ref().or(unstated)
+        match &region.sort_order {
+            None if is_restore && login.engine == Engine::Postgres => Some(&SortOrder::CodePoints),
+            stated => stated.as_ref(),
+        }
     }
 
     /// The locale that a logical database of PostgreSQL should have, if it has another.
@@ -48,7 +50,7 @@ impl Import<'_> {
 
         let present = self.target.query(ICU_LOCALE).map_err(|error| error.because(nothing_imported()))?;
         let present = if present.is_empty() { CODE_POINTS } else { present.as_str() };
-        Ok((!present.eq_ignore_ascii_case(wanted)).then(|| wanted.to_owned()))
+        Ok(if present.eq_ignore_ascii_case(wanted) { None } else { Some(wanted.to_owned()) })
     }
 
     /// The locale with which the platform should recreate the logical database before the import. Its users cannot do that.
@@ -57,7 +59,7 @@ impl Import<'_> {
             return Ok(None);
         }
         let Some(locale) = self.missing_locale(region)? else { return Ok(None) };
-        Ok((!self.target.has_contents()?).then_some(locale))
+        Ok(if self.target.has_contents()? { None } else { Some(locale) })
     }
 
     /// Sets the collation of a logical database of MariaDB without contents. Warns if either engine keeps another sort order.

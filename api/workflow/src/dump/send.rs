@@ -156,10 +156,9 @@ impl Import<'_> {
         client.args(["--skip-force", "--max-allowed-packet=1G", "--default-character-set=utf8mb4"]);
 
         // The dump may come from a package or an export of somebody else, and must not read this machine's files.
-        client.args(
-            (self.load.purpose != Purpose::Import || self.load.attempt.is_some())
-                .then_some("--local-infile=0"),
-        );
+        if self.load.purpose != Purpose::Import || self.load.attempt.is_some() {
+            client.arg("--local-infile=0");
+        }
 
         let start = format!("{first} SELECT '{STARTED}';");
         let Sent { progress, status, translated } =
@@ -203,7 +202,9 @@ impl Import<'_> {
         end: impl Fn(&mut dyn Write, &mpsc::Receiver<()>) -> io::Result<()>,
     ) -> Result<Sent> {
         let mut child = self.target.spawn(client.stdin(Stdio::piped()).stdout(Stdio::piped()))?;
-        let (stdin, stdout) = child.stdin.take().zip(child.stdout.take()).expect("both are pipes");
+        let stdin = child.stdin.take().expect("its input is a pipe");
+        let stdout = child.stdout.take().expect("its output is a pipe");
+
         std::thread::scope(|scope| {
             let (reached_end, executed) = mpsc::channel();
             let watching = scope.spawn(move || self.watch(stdout, &reached_end));

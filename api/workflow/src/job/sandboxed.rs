@@ -99,7 +99,7 @@ pub fn main() -> io::Result<()> {
 
 async fn forward(listener: TcpListener) -> io::Result<()> {
     loop {
-        let mut client = listener.accept().await?.0;
+        let (mut client, _) = listener.accept().await?;
         let runner = open(&Ask::Database)?;
         client.set_nodelay(true).and(runner.set_nonblocking(true))?;
         let mut runner = tokio::net::UnixStream::from_std(runner)?;
@@ -148,7 +148,10 @@ impl Context for Sandbox {
     }
 
     fn errors(&self) -> Stdio {
-        self.errors.try_clone().map_or_else(|_| Stdio::inherit(), Stdio::from)
+        match self.errors.try_clone() {
+            Ok(errors) => Stdio::from(errors),
+            Err(_) => Stdio::inherit(),
+        }
     }
 
     fn say(&self, text: &str) {
@@ -183,12 +186,18 @@ impl Read for StoredInput {
             return Ok(0);
         }
 
-        let connection = self.connection.take().map_or_else(|| open(&Ask::Input(self.position)), Ok)?;
+        let connection = match self.connection.take() {
+            Some(connection) => connection,
+            None => open(&Ask::Input(self.position))?,
+        };
         let count = self.connection.insert(connection).read(buffer)?;
         self.position += count as u64;
 
         // Treat an early end as an error, so that a lost runner does not look like the end of the file.
-        Some(count).filter(|count| *count > 0).ok_or_else(|| io::ErrorKind::ConnectionAborted.into())
+        if count == 0 {
+            return Err(io::ErrorKind::ConnectionAborted.into());
+        }
+        Ok(count)
     }
 }
 

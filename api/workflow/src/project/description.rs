@@ -71,26 +71,28 @@ pub enum Item<'a> {
 impl Item<'_> {
     pub fn path(self) -> String {
         match self {
-            Self::Image(it) => format!("images/{}.{}", it.name, if it.is_iso { "iso" } else { "qcow2" }),
-            Self::Volume(it) => format!("volumes/{}.qcow2", it.name),
-            Self::Share(it) => format!("shares/{}.tar", it.name),
-            Self::Dump(it, inner) => {
-                let ending = if it.spec.engine == "mysql" { "sql" } else { "dump" };
-                format!("databases/{}/{inner}.{ending}", it.name)
+            Self::Image(image) => {
+                format!("images/{}.{}", image.name, if image.is_iso { "iso" } else { "qcow2" })
             }
-            Self::Package(it) => format!("apps/{}/package.tar.zst", it.name),
-            Self::Built(it) => format!("apps/{}/built.tar.zst", it.name),
+            Self::Volume(volume) => format!("volumes/{}.qcow2", volume.name),
+            Self::Share(share) => format!("shares/{}.tar", share.name),
+            Self::Dump(database, inner) => {
+                let ending = if database.spec.engine == "mysql" { "sql" } else { "dump" };
+                format!("databases/{}/{inner}.{ending}", database.name)
+            }
+            Self::Package(app) => format!("apps/{}/package.tar.zst", app.name),
+            Self::Built(app) => format!("apps/{}/built.tar.zst", app.name),
         }
     }
 
     /// The `KIND/NAME` of the object that this file belongs to, as given to `--without`.
     pub fn object(self) -> String {
         match self {
-            Self::Image(it) => format!("image/{}", it.name),
-            Self::Volume(it) => format!("volume/{}", it.name),
-            Self::Share(it) => format!("share/{}", it.name),
-            Self::Dump(it, _) => format!("database/{}", it.name),
-            Self::Package(it) | Self::Built(it) => format!("app/{}", it.name),
+            Self::Image(image) => format!("image/{}", image.name),
+            Self::Volume(volume) => format!("volume/{}", volume.name),
+            Self::Share(share) => format!("share/{}", share.name),
+            Self::Dump(database, _) => format!("database/{}", database.name),
+            Self::Package(app) | Self::Built(app) => format!("app/{}", app.name),
         }
     }
 
@@ -98,11 +100,11 @@ impl Item<'_> {
     /// downloaded file is outdated.
     pub fn version(self) -> String {
         match self {
-            Self::Image(it) if it.in_replicas => it.id.clone(),
-            Self::Image(it) => it.digest.clone(),
-            Self::Volume(it) | Self::Share(it) => format!("{} {}", it.id, it.spec.size_mib),
-            Self::Dump(it, _) => it.id.clone(),
-            Self::Package(it) | Self::Built(it) => format!("{} {:?}", it.id, it.spec.release),
+            Self::Image(image) if image.in_replicas => image.id.clone(),
+            Self::Image(image) => image.digest.clone(),
+            Self::Volume(volume) | Self::Share(volume) => format!("{} {}", volume.id, volume.spec.size_mib),
+            Self::Dump(database, _) => database.id.clone(),
+            Self::Package(app) | Self::Built(app) => format!("{} {:?}", app.id, app.spec.release),
         }
     }
 }
@@ -232,7 +234,9 @@ impl Description {
         let mut items = Vec::new();
         for app in &self.apps {
             items.push(Item::Package(app));
-            items.extend(app.spec.program.needs_build.then_some(Item::Built(app)));
+            if app.spec.program.needs_build {
+                items.push(Item::Built(app));
+            }
         }
 
         for database in &self.databases {
@@ -248,19 +252,23 @@ impl Description {
     pub fn leave_out(&mut self, object: &str) -> Result<()> {
         let (kind, name) = object.split_once('/').unwrap_or_default();
         let is_found = match kind {
-            "image" => remove(&mut self.images, |it| it.name == name),
-            "volume" => remove(&mut self.volumes, |it| it.name == name),
-            "share" => remove(&mut self.shares, |it| it.name == name),
-            "database" | "db" => remove(&mut self.databases, |it| it.name == name),
-            "vm" => remove(&mut self.vms, |it| it.name == name),
-            "app" => remove(&mut self.apps, |it| it.name == name),
-            "lb" => remove(&mut self.load_balancers, |it| it.name == name),
+            "image" => remove(&mut self.images, |image| image.name == name),
+            "volume" => remove(&mut self.volumes, |volume| volume.name == name),
+            "share" => remove(&mut self.shares, |share| share.name == name),
+            "database" | "db" => remove(&mut self.databases, |database| database.name == name),
+            "vm" => remove(&mut self.vms, |vm| vm.name == name),
+            "app" => remove(&mut self.apps, |app| app.name == name),
+            "lb" => remove(&mut self.load_balancers, |balancer| balancer.name == name),
             _ => {
                 return Err(Error::usage(format!("--without {object} is not KIND/NAME"))
                     .remedy("the kinds are app, database, image, lb, share, vm and volume"));
             }
         };
-        is_found.then_some(()).ok_or_else(|| Error::not_found(format!("the project has no {kind} {name}")))
+
+        if !is_found {
+            return Err(Error::not_found(format!("the project has no {kind} {name}")));
+        }
+        Ok(())
     }
 
     /// The exported volumes of a VM, in the guest's order. `None` if its boot volume is not exported.
@@ -290,13 +298,13 @@ impl Description {
     pub async fn note_omissions(&mut self, client: &Client) -> Result<()> {
         let id = &self.project.id;
         let notes = &mut self.not_exported;
-        for it in self.images.extract_if(.., |image| image.pending.is_some()) {
-            notes.push(format!("image {}: it has no data", it.name));
+        for image in self.images.extract_if(.., |image| image.pending.is_some()) {
+            notes.push(format!("image {}: it has no data", image.name));
         }
 
         let is_unreleased = |app: &v1::App| app.release.is_none() && app.next_release.is_none();
-        for it in self.apps.extract_if(.., |app| is_unreleased(&app.spec)) {
-            notes.push(format!("app {}: it has no live release", it.name));
+        for app in self.apps.extract_if(.., |app| is_unreleased(&app.spec)) {
+            notes.push(format!("app {}: it has no live release", app.name));
         }
 
         for app in &self.apps {
@@ -321,12 +329,15 @@ impl Description {
             ));
         }
 
-        for it in list::<v1::BackupSchedule>(client, id).await? {
-            notes.push(format!("backup schedule {}, and its backups in {}", it.name, it.spec.folder));
+        for schedule in list::<v1::BackupSchedule>(client, id).await? {
+            notes.push(format!(
+                "backup schedule {}, and its backups in {}",
+                schedule.name, schedule.spec.folder
+            ));
         }
 
-        for it in list::<v1::IscsiExport>(client, id).await? {
-            notes.push(format!("iSCSI export {} of volume {}", it.name, it.spec.volume.name));
+        for export in list::<v1::IscsiExport>(client, id).await? {
+            notes.push(format!("iSCSI export {} of volume {}", export.name, export.spec.volume.name));
         }
 
         for entry in collect(query(id), |query| client.list_trash(query)).await? {
@@ -344,8 +355,8 @@ impl Description {
     /// Fails if an application has a release that is not live yet. The export would otherwise combine the
     /// live release's package with the newer release's settings.
     pub fn require_settled(&self) -> Result<()> {
-        let Some(it) = self.apps.iter().find(|app| app.spec.next_release.is_some()) else { return Ok(()) };
-        let name = &it.name;
+        let Some(app) = self.apps.iter().find(|app| app.spec.next_release.is_some()) else { return Ok(()) };
+        let name = &app.name;
         let project = &self.project.name;
         Err(Error::new(Exit::Refused, "no_live_release", format!("app {name} has a release that is not live yet"))
             .remedy(format!(
@@ -357,13 +368,18 @@ impl Description {
 fn vm_omissions(vm: &v1::Vm, volumes: &[Resource<v1::Volume>]) -> String {
     let is_boot_disk =
         |disk: &v1::Reference| volumes.iter().any(|volume| volume.id == disk.id && volume.spec.boots);
-    let lacks = [
-        (!vm.volumes.iter().any(is_boot_disk), "the disk that it boots from, which is ephemeral or left out"),
-        (vm.hardware.tpm, "the keys in its TPM"),
-        (vm.hardware.firmware == v1::Firmware::Uefi, "its UEFI variables"),
-        (true, "its console log"),
-    ];
 
-    let lacks: Vec<&str> = lacks.into_iter().filter(|it| it.0).map(|it| it.1).collect();
+    let mut lacks = Vec::new();
+    if !vm.volumes.iter().any(is_boot_disk) {
+        lacks.push("the disk that it boots from, which is ephemeral or left out");
+    }
+    if vm.hardware.tpm {
+        lacks.push("the keys in its TPM");
+    }
+    if vm.hardware.firmware == v1::Firmware::Uefi {
+        lacks.push("its UEFI variables");
+    }
+    lacks.push("its console log");
+
     format!("vm {}: {}", vm.name, lacks.join("; "))
 }

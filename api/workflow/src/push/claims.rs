@@ -67,12 +67,13 @@ pub fn inherited_rule_warning(
 ) -> Option<String> {
     let was_public = before.is_none_or(|before| before.staff_only.is_none());
     let is_stated = change.staff_only.as_ref().is_some_and(|stated| stated.restricts_after(None));
-    let name = &after.name;
+    if !was_public || is_stated || after.spec.staff_only.is_none() {
+        return None;
+    }
 
-    (was_public && !is_stated && after.spec.staff_only.is_some()).then(|| {
-        let command = format!("scpctl app set {name} --no-staff-only");
-        terms::warning_text(&texts::app_inherits_staff_rule(name)).colon(&command).into()
-    })
+    let name = &after.name;
+    let command = format!("scpctl app set {name} --no-staff-only");
+    Some(terms::warning_text(&texts::app_inherits_staff_rule(name)).colon(&command).into())
 }
 
 /// Whether a push was refused only because it lacks [`AppPush::take_over`].

@@ -29,8 +29,10 @@ pub async fn drained(host: &dyn Host, client: &Client, id: &str) -> Result<v1::N
 fn serving(node: &v1::Node, staying: usize) -> Option<String> {
     let instances = to_usize(node.app_instances);
     let shares = to_usize(node.shares_served);
-    (instances + shares > staying)
-        .then(|| format!("{} and {} still to move", count(instances, "app instance"), count(shares, "share")))
+    if instances + shares <= staying {
+        return None;
+    }
+    Some(format!("{} and {} still to move", count(instances, "app instance"), count(shares, "share")))
 }
 
 /// Names the guests that the last drain of a node had to switch off.
@@ -54,7 +56,10 @@ pub async fn warn_of_forced_stops(host: &dyn Host, client: &Client, node: &str) 
 
     for id in forced {
         // Fall back to the id, because an operator may not be allowed to see the names of tenants' VMs.
-        let name = client.get_vm(id, None).await.map_or_else(|_| id.to_owned(), |vm| vm.name);
+        let name = match client.get_vm(id, None).await {
+            Ok(vm) => vm.name,
+            Err(_) => id.to_owned(),
+        };
         let forced = texts::event_did_not_shut_down_switched(&terms::named_virtual_machine(&name));
         host.say(terms::warning_text(&forced).period().into());
     }
@@ -69,9 +74,11 @@ pub async fn emptied(host: &dyn Host, client: &Client, name: &str, preview: &v1:
         let node = client.get_node(name).await?;
         let vms = to_usize(node.vms).saturating_sub(preview.staying.len());
         let primaries = to_usize(node.database_primaries).saturating_sub(preview.staying_databases.len());
-        let what = format!("{} and {} still to move", count(vms, "VM"), count(primaries, "database"));
-        let left =
-            (vms + primaries > 0).then_some(what).or_else(|| serving(&node, preview.staying_apps.len()));
+        let left = if vms + primaries > 0 {
+            Some(format!("{} and {} still to move", count(vms, "VM"), count(primaries, "database")))
+        } else {
+            serving(&node, preview.staying_apps.len())
+        };
         Ok(left.map_or(Ok(()), Err))
     })
     .await

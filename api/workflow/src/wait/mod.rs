@@ -66,9 +66,11 @@ async fn await_database(
     awaited: Awaited,
 ) -> Result<v1::Resource<v1::Database>> {
     let refusal = |database: &v1::Database| {
+        if database.members.is_empty() {
+            return database.build_failure.clone();
+        }
         let mut messages = database.members.iter().filter_map(|member| member.message.clone());
-        let unbuilt = || database.build_failure.clone().filter(|_| database.members.is_empty());
-        messages.find(|message| message.starts_with(RESTORE_REFUSED)).or_else(unbuilt)
+        messages.find(|message| message.starts_with(RESTORE_REFUSED))
     };
 
     if client

@@ -107,13 +107,14 @@ pub async fn follow(changed: Application, host: &dyn Host) -> Result<Application
     let client = host.client().await?.clone().with_consistency(v1::Consistency::Linearizable);
     let is_stopped = matches!(changed.spec.phase, AppPhase::Stopped | AppPhase::Stopping);
     let id = changed.id.clone();
-    let release = changed.spec.next_release.filter(|_| !is_stopped);
+    let release = if is_stopped { None } else { changed.spec.next_release };
     let start = Instant::now();
     let mut now = changed;
     let mut progress = Progress::new(&id, release, host);
     // For a persistent application, start reading the log immediately. The job that stages the release's
     // files may already have finished, and its output would be missed.
-    progress.read_at = release.and(now.spec.persistent_share.as_ref()).map(|_| start);
+    progress.read_at =
+        if release.is_some() && now.spec.persistent_share.is_some() { Some(start) } else { None };
 
     // Why the last request got no answer, such as a city without a leader.
     let mut outage: Option<Error> = None;
@@ -159,7 +160,10 @@ pub async fn follow(changed: Application, host: &dyn Host) -> Result<Application
 
         sleep(POLL).await;
         match client.get_resource(&id, None).await.map_err(Error::from) {
-            Ok(found) => (now, outage) = (found, None),
+            Ok(found) => {
+                now = found;
+                outage = None;
+            }
             Err(error) if error.exit == Exit::Unavailable => outage = Some(error),
             Err(error) => return Err(error),
         }
@@ -289,9 +293,9 @@ impl<'a> Progress<'a> {
             self.said.clone_from(what);
         }
 
-        for it in now.spec.instances.iter().filter(|instance| Some(instance.release) == self.release) {
-            if self.phases.insert(it.epoch, it.phase.clone()).as_ref() != Some(&it.phase) {
-                self.host.say(format!("  {}", instance(it)));
+        for current in now.spec.instances.iter().filter(|instance| Some(instance.release) == self.release) {
+            if self.phases.insert(current.epoch, current.phase.clone()).as_ref() != Some(&current.phase) {
+                self.host.say(format!("  {}", instance(current)));
             }
         }
     }

@@ -93,7 +93,7 @@ impl Import<'_> {
                 };
                 self.create(source, &request).await?
             }
-            Progress::Incomplete(it) => it,
+            Progress::Incomplete(made) => made,
             Progress::Complete => return Ok(()),
         };
 
@@ -154,20 +154,20 @@ impl Import<'_> {
 
     pub(super) async fn database(&self, source: &Resource<v1::Database>) -> Result<()> {
         let client = self.client;
-        let it = &source.spec;
+        let spec = &source.spec;
         let name = &source.name;
         let owner = DatabaseUser { name: name.clone(), password: new_password() };
         let request = v1::DatabaseCreate {
-            engine: it.engine.clone(),
-            version: it.version.clone(),
-            members: Some(it.wanted_members),
-            vcpus: Some(it.vcpus),
-            memory_mib: Some(it.memory_mib),
-            storage_mib: Some(it.storage_mib),
-            durability: it.durability,
-            network: self.network_of(it.network.as_ref()),
+            engine: spec.engine.clone(),
+            version: spec.version.clone(),
+            members: Some(spec.wanted_members),
+            vcpus: Some(spec.vcpus),
+            memory_mib: Some(spec.memory_mib),
+            storage_mib: Some(spec.storage_mib),
+            durability: spec.durability,
+            network: self.network_of(spec.network.as_ref()),
             password: owner.password.clone(),
-            locale: it.locale.clone(),
+            locale: spec.locale.clone(),
             ..Default::default()
         };
 
@@ -180,21 +180,21 @@ impl Import<'_> {
         let first = DatabaseChange {
             members: is_alone.then_some(1),
             user: Some(owner.clone()),
-            settings: kept_settings(it, &made.spec),
+            settings: kept_settings(spec, &made.spec),
             ..Default::default()
         };
 
-        let inner = it.databases.iter().filter(|database| !made.spec.databases.contains(database));
+        let inner = spec.databases.iter().filter(|database| !made.spec.databases.contains(database));
         let inner =
             inner.map(|database| DatabaseChange { database: Some(database.clone()), ..Default::default() });
 
-        let extensions = it
+        let extensions = spec
             .extensions
             .iter()
             .map(|extension| DatabaseChange { extension: Some(extension.clone()), ..Default::default() });
 
         let users =
-            it.users.iter().filter(|user| !made.spec.users.contains(user)).map(|name| DatabaseChange {
+            spec.users.iter().filter(|user| !made.spec.users.contains(user)).map(|name| DatabaseChange {
                 user: Some(DatabaseUser { name: name.clone(), password: new_password() }),
                 ..Default::default()
             });
@@ -203,7 +203,7 @@ impl Import<'_> {
         }
 
         let made = wait::database(self.host, client, &made.id).await?;
-        for schema in &it.databases {
+        for schema in &spec.databases {
             let item = Item::Dump(source, schema);
             let login = DatabaseLogin::of(&made, schema, &owner);
             let file = Dump { file: self.files.provide(item).await?, name: item.path(), ..Dump::default() };

@@ -63,19 +63,25 @@ impl Import<'_> {
             all.iter().map(|resource| (&resource.name, &resource.annotations))
         }
 
-        let it = self.source;
-        let networks = of(&it.networks).chain(of(&it.subnets)).chain(of(&it.routers)).chain(of(&it.ports));
-        let others = of(&it.security_groups).chain(of(&it.floating_ips)).chain(of(&it.server_groups));
-        let services = of(&it.volumes).chain(of(&it.databases)).chain(of(&it.load_balancers));
+        let source = self.source;
+        let networks = of(&source.networks)
+            .chain(of(&source.subnets))
+            .chain(of(&source.routers))
+            .chain(of(&source.ports));
+        let others =
+            of(&source.security_groups).chain(of(&source.floating_ips)).chain(of(&source.server_groups));
+        let services = of(&source.volumes).chain(of(&source.databases)).chain(of(&source.load_balancers));
         let all = (networks.chain(others).chain(services))
-            .chain(it.vms.iter().map(|vm| (&vm.name, &vm.annotations)))
-            .chain(it.images.iter().map(|image| (&image.name, &image.annotations)));
+            .chain(source.vms.iter().map(|vm| (&vm.name, &vm.annotations)))
+            .chain(source.images.iter().map(|image| (&image.name, &image.annotations)));
 
         let has_names = |annotations: &v1::Annotations| {
             annotations.display_name.is_some() || !annotations.tags.is_empty()
         };
-        let named: Vec<&str> =
-            all.filter(|it| it.1.as_ref().is_some_and(has_names)).map(|it| it.0.as_str()).collect();
+        let named: Vec<&str> = all
+            .filter(|(_, annotations)| annotations.as_ref().is_some_and(has_names))
+            .map(|(name, _)| name.as_str())
+            .collect();
         if !named.is_empty() {
             self.note(format!(
                 "display names and tags of OpenStack's API are not imported: {}",
@@ -93,16 +99,19 @@ impl Import<'_> {
                 None
             };
 
-            let limit = |volume: &v1::Volume| volume.iops_limit.or(volume.mib_per_s_limit);
+            let has_limit =
+                |volume: &v1::Volume| volume.iops_limit.is_some() || volume.mib_per_s_limit.is_some();
+            let has_lost_limits = has_limit(&before.spec) && !has_limit(&now.spec);
+            let has_new_id = is_data_disk && before.id != now.id;
             let address = |volume: &v1::Volume| {
                 volume.share.as_ref().and_then(|share| share.address.clone()).unwrap_or_default()
             };
+
             vec![
                 lost_encryption(before.spec.encryption, now.spec.encryption),
-                (is_data_disk && before.id != now.id)
-                    .then(|| "it has a new id, and so a new name in a guest".into()),
+                has_new_id.then(|| "it has a new id, and so a new name in a guest".into()),
                 image.map(|image| format!("it depends on the image {}", image.name)),
-                limit(&before.spec).filter(|_| limit(&now.spec).is_none()).map(|_| "it has no limits".into()),
+                has_lost_limits.then(|| "it has no limits".into()),
                 changed("its size in MiB", before.spec.size_mib, now.spec.size_mib),
                 changed("its address", address(&before.spec), address(&now.spec)),
             ]
@@ -129,7 +138,7 @@ impl Import<'_> {
         let router = |before: &Resource<v1::Router>, _: &Resource<v1::Router>| {
             let external =
                 before.spec.settings.external_network.as_ref().filter(|network| !network.is_empty());
-            vec![external.map(|it| format!("its external network {it} belongs to the other city"))]
+            vec![external.map(|network| format!("its external network {network} belongs to the other city"))]
         };
         self.compare("router", &source.routers, router).await?;
 
@@ -159,9 +168,12 @@ impl Import<'_> {
             let before = &before.spec;
             let now = &now.spec;
             let mut all = routes(own_routes(&before.routes), &now.routes, &now.router_addresses);
-            all.push(before.port.zip(now.port).and_then(|(before, now)| changed("its port", before, now)));
-            let addresses = before.address.as_ref().zip(now.address.as_ref());
-            all.push(addresses.and_then(|(before, now)| changed("its address", before, now)));
+            if let (Some(before), Some(now)) = (before.port, now.port) {
+                all.push(changed("its port", before, now));
+            }
+            if let (Some(before), Some(now)) = (&before.address, &now.address) {
+                all.push(changed("its address", before, now));
+            }
             all
         };
         self.compare("lb", &source.load_balancers, balancer).await

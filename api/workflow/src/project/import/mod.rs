@@ -118,15 +118,17 @@ impl ProjectImport {
         for item in self.description.items() {
             let is_needed = match item {
                 Item::Image(_) => true,
-                Item::Volume(it) => matches!(import.progress_of(it).await?, Progress::Missing),
-                Item::Share(it) => import.needs_filling(it).await?,
-                Item::Dump(it, _) => import.needs_filling(it).await?,
-                Item::Package(it) if it.spec.program.needs_build => false,
-                Item::Package(it) | Item::Built(it) => {
-                    matches!(import.progress_of(it).await?, Progress::Missing)
+                Item::Volume(volume) => matches!(import.progress_of(volume).await?, Progress::Missing),
+                Item::Share(share) => import.needs_filling(share).await?,
+                Item::Dump(database, _) => import.needs_filling(database).await?,
+                Item::Package(app) if app.spec.program.needs_build => false,
+                Item::Package(app) | Item::Built(app) => {
+                    matches!(import.progress_of(app).await?, Progress::Missing)
                 }
             };
-            needed.extend(is_needed.then_some(item));
+            if is_needed {
+                needed.push(item);
+            }
         }
 
         Ok(needed)
@@ -383,7 +385,7 @@ impl<'a> Import<'a> {
     ) -> Result<Option<Resource<T>>> {
         match self.progress_of(source).await? {
             Progress::Missing => self.create(source, request).await.map(Some),
-            Progress::Incomplete(it) => Ok(Some(it)),
+            Progress::Incomplete(made) => Ok(Some(made)),
             Progress::Complete => Ok(None),
         }
     }

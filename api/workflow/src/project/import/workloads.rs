@@ -68,7 +68,7 @@ impl Import<'_> {
                     })
                     .await?
             }
-            Progress::Incomplete(it) => it,
+            Progress::Incomplete(made) => made,
             Progress::Complete => return Ok(()),
         };
 
@@ -109,7 +109,7 @@ impl Import<'_> {
                 };
                 self.create_with_id(Some(&source.id), create).await?
             }
-            Progress::Incomplete(it) => it,
+            Progress::Incomplete(made) => made,
             Progress::Complete => return Ok(()),
         };
 
@@ -137,8 +137,10 @@ impl Import<'_> {
             (self.keypairs_of(source).count() < source.ssh_keys.len(), "an SSH key is only on its disk"),
         ];
 
-        for (_, difference) in differences.into_iter().filter(|it| it.0) {
-            self.note(format!("vm {}: {difference}", source.name));
+        for (applies, difference) in differences {
+            if applies {
+                self.note(format!("vm {}: {difference}", source.name));
+            }
         }
     }
 
@@ -153,19 +155,20 @@ impl Import<'_> {
     /// Builds the request for a VM. Omits the user data, because cloud-init may take the VM for a new
     /// instance, and run it again on a disk that already has data.
     async fn vm_request(&self, source: &v1::Vm, disks: &[&Resource<v1::Volume>]) -> Result<v1::VmCreate> {
-        let it = &source.hardware;
+        let exported = &source.hardware;
         let size = |resources: &v1::Resources| (resources.vcpus, resources.memory_mib);
-        let cd = it.cdrom.as_ref().and_then(|cd| self.source.images.iter().find(|image| image.id == cd.id));
+        let cd =
+            exported.cdrom.as_ref().and_then(|cd| self.source.images.iter().find(|image| image.id == cd.id));
         let hardware = v1::HardwareChange {
-            firmware: Some(it.firmware),
-            disk_bus: Some(it.disk_bus),
-            nic_model: Some(it.nic_model),
-            secure_boot: Some(it.secure_boot),
-            tpm: Some(it.tpm),
-            clock: Some(it.clock),
-            cd_drive: Some(it.cd_drive),
+            firmware: Some(exported.firmware),
+            disk_bus: Some(exported.disk_bus),
+            nic_model: Some(exported.nic_model),
+            secure_boot: Some(exported.secure_boot),
+            tpm: Some(exported.tpm),
+            clock: Some(exported.clock),
+            cd_drive: Some(exported.cd_drive),
             cdrom: cd.map(|image| image.name.clone()),
-            boot: Some(it.boot),
+            boot: Some(exported.boot),
         };
 
         let flavor = match found(self.client.get_flavor(&source.flavor).await)? {
@@ -209,9 +212,9 @@ impl Import<'_> {
 
     async fn application(&self, source: &Resource<v1::App>) -> Result<()> {
         let client = self.client;
-        let it = &source.spec;
+        let spec = &source.spec;
         let name = &source.name;
-        if self.lacks_data(it) {
+        if self.lacks_data(spec) {
             self.note(format!("app {name} is not imported: one of its databases or shares is missing"));
             return Ok(());
         }
@@ -219,7 +222,7 @@ impl Import<'_> {
         let made = match self.progress_of(source).await? {
             Progress::Missing => {
                 self.host.say(format!("Creating app {name}."));
-                let network = self.network_of(it.network.as_ref());
+                let network = self.network_of(spec.network.as_ref());
                 let settings = self.app_settings(source).await?;
                 self.create(source, &v1::AppCreate { network, settings, ..Default::default() }).await?
             }
@@ -231,7 +234,7 @@ impl Import<'_> {
             Progress::Complete => return Ok(()),
         };
 
-        for route in if it.default_route { own_routes(&it.routes) } else { &it.routes } {
+        for route in if spec.default_route { own_routes(&spec.routes) } else { &spec.routes } {
             let change = v1::AppChange { add_routes: vec![route.clone()], ..Default::default() };
             let added = client.change_resource::<v1::App>(&made.id, None, &change).await;
             self.attempt(&format!("the route {route}"), added)?;
@@ -252,13 +255,13 @@ impl Import<'_> {
     /// Builds an application's settings, and creates a user for it in each of its databases.
     async fn app_settings(&self, source: &Resource<v1::App>) -> Result<v1::AppChange> {
         let client = self.client;
-        let it = &source.spec;
-        let item = if it.program.needs_build { Item::Built(source) } else { Item::Package(source) };
+        let spec = &source.spec;
+        let item = if spec.program.needs_build { Item::Built(source) } else { Item::Package(source) };
         let package = self.files.provide(item).await?;
 
-        let owner = Owner::new(&source.name, None, self.project_id(), &it.program);
+        let owner = Owner::new(&source.name, None, self.project_id(), &spec.program);
         let mut binds = Vec::new();
-        for bound in &it.databases {
+        for bound in &spec.databases {
             let database =
                 client.get_resource::<v1::Database>(&bound.database.name, Some(&self.project.id)).await?;
 
@@ -286,32 +289,32 @@ impl Import<'_> {
 
         let variables = self.request.app_variables.get(&source.name).into_iter().flatten();
         let is_stopped =
-            self.request.stopped || matches!(it.phase, v1::AppPhase::Stopped | v1::AppPhase::Stopping);
+            self.request.stopped || matches!(spec.phase, v1::AppPhase::Stopped | v1::AppPhase::Stopping);
         Ok(v1::AppChange {
             package: Some(package),
             // Do not build the exported release again, because a second build could install other versions of its dependencies.
-            program: Some(v1::AppProgram { needs_build: false, build_command: None, ..it.program.clone() }),
-            runtime_version: it.runtime_version.clone().or_else(|| original_version(&it.program)),
-            packages: Some(it.packages.clone()).filter(|packages| !packages.is_empty()),
-            serving: it.serving.clone(),
-            stated: Some(it.stated.clone()).filter(|stated| !stated.is_empty()),
+            program: Some(v1::AppProgram { needs_build: false, build_command: None, ..spec.program.clone() }),
+            runtime_version: spec.runtime_version.clone().or_else(|| original_version(&spec.program)),
+            packages: Some(spec.packages.clone()).filter(|packages| !packages.is_empty()),
+            serving: spec.serving.clone(),
+            stated: Some(spec.stated.clone()).filter(|stated| !stated.is_empty()),
             env: variables.map(|(name, value)| (name.clone(), Some(value.clone()))).collect(),
-            time_zone: Some(it.time_zone.as_deref().unwrap_or(scp_model::settings::region::UTC).into()),
-            locale: Some(it.locale.clone().unwrap_or_default()),
-            memory_mib: Some(it.memory_mib),
-            vcpus: Some(it.vcpus),
+            time_zone: Some(spec.time_zone.as_deref().unwrap_or(scp_model::settings::region::UTC).into()),
+            locale: Some(spec.locale.clone().unwrap_or_default()),
+            memory_mib: Some(spec.memory_mib),
+            vcpus: Some(spec.vcpus),
             bind: binds,
-            mounts: Some(it.mounts.clone()),
-            persistent_share: it.persistent_share.clone(),
-            inherited_directories: it.inherited_directories.clone(),
-            min_instances: Some(it.min_instances),
-            max_instances: Some(it.max_instances),
+            mounts: Some(spec.mounts.clone()),
+            persistent_share: spec.persistent_share.clone(),
+            inherited_directories: spec.inherited_directories.clone(),
+            min_instances: Some(spec.min_instances),
+            max_instances: Some(spec.max_instances),
             running: Some(!is_stopped),
-            default_route: Some(it.default_route),
-            staff_only: it.staff_only.clone().or_else(|| self.stays_public(it)),
-            allow_http: Some(it.allow_http),
-            security_groups: Some(it.security_groups.iter().map(|group| group.name.clone()).collect()),
-            cron: it.cron.clone(),
+            default_route: Some(spec.default_route),
+            staff_only: spec.staff_only.clone().or_else(|| self.stays_public(spec)),
+            allow_http: Some(spec.allow_http),
+            security_groups: Some(spec.security_groups.iter().map(|group| group.name.clone()).collect()),
+            cron: spec.cron.clone(),
             ..Default::default()
         })
     }
@@ -320,18 +323,20 @@ impl Import<'_> {
     fn stays_public(&self, app: &v1::App) -> Option<v1::StaffOnly> {
         let has_data = !app.databases.is_empty() || !app.mounts.is_empty() || app.persistent_share.is_some();
         let has_rules = self.source.apps.iter().any(|other| other.spec.staff_only.is_some());
-        (has_data && has_rules)
-            .then(|| v1::StaffOnly { groups: Some(Vec::new()), networks: Some(Vec::new()) })
+        if !has_data || !has_rules {
+            return None;
+        }
+        Some(v1::StaffOnly { groups: Some(Vec::new()), networks: Some(Vec::new()) })
     }
 
     /// Imports a floating IP. It gets a new address, because the old one belongs to the exporting city.
     async fn floating_ip(&self, source: &Resource<v1::FloatingIp>) -> Result<()> {
-        let it = &source.spec;
+        let spec = &source.spec;
         let client = self.client;
         let external =
-            found(client.get_resource::<v1::ExternalNetwork>(&it.external_network.name, None).await)?;
+            found(client.get_resource::<v1::ExternalNetwork>(&spec.external_network.name, None).await)?;
 
-        let port = it.port.as_ref().map(|port| port.name.clone());
+        let port = spec.port.as_ref().map(|port| port.name.clone());
         let request = v1::FloatingIpCreate {
             external_network: external.map(|network| network.id),
             port,
@@ -339,7 +344,7 @@ impl Import<'_> {
         };
 
         let Some(made) = self.begin(source, &request).await? else { return Ok(()) };
-        for forward in it
+        for forward in spec
             .forwards
             .iter()
             .filter(|forward| !made.spec.forwards.iter().any(|there| there.port == forward.port))
@@ -356,43 +361,43 @@ impl Import<'_> {
     }
 
     async fn load_balancer(&self, source: &Resource<v1::LoadBalancer>) -> Result<()> {
-        let it = &source.spec;
+        let spec = &source.spec;
         let is_selected = |member: &v1::Reference| {
             let has_labels =
-                |vm: &v1::Vm| it.selector.iter().all(|(key, value)| vm.labels.get(key) == Some(value));
-            !it.selector.is_empty() && self.source.vms.iter().any(|vm| vm.id == member.id && has_labels(vm))
+                |vm: &v1::Vm| spec.selector.iter().all(|(key, value)| vm.labels.get(key) == Some(value));
+            !spec.selector.is_empty() && self.source.vms.iter().any(|vm| vm.id == member.id && has_labels(vm))
         };
 
-        let members = it.members.iter().filter(|member| self.has_vm(member) && !is_selected(member));
+        let members = spec.members.iter().filter(|member| self.has_vm(member) && !is_selected(member));
         let everybody = || vec![scp_model::network::IpRange::ALL_IPV4.to_string()];
         let settings = v1::LoadBalancerChange {
-            member_port: Some(it.member_port),
+            member_port: Some(spec.member_port),
             add_members: members.map(|member| member.name.clone()).collect(),
-            selector: Some(it.selector.clone()),
-            health_path: it.health_path.clone(),
-            sticky: Some(it.sticky),
-            staff_only: it.staff_only.clone(),
-            allow: (it.protocol == "tcp").then(|| it.allow.clone().unwrap_or_else(everybody)),
-            allow_http: Some(it.allow_http),
-            round_robin: Some(it.round_robin),
-            monitor: it.monitor.clone(),
+            selector: Some(spec.selector.clone()),
+            health_path: spec.health_path.clone(),
+            sticky: Some(spec.sticky),
+            staff_only: spec.staff_only.clone(),
+            allow: (spec.protocol == "tcp").then(|| spec.allow.clone().unwrap_or_else(everybody)),
+            allow_http: Some(spec.allow_http),
+            round_robin: Some(spec.round_robin),
+            monitor: spec.monitor.clone(),
             ..Default::default()
         };
 
-        let network = self.network_of(it.network.as_ref());
-        if network.is_none() && it.network.is_some() {
+        let network = self.network_of(spec.network.as_ref());
+        if network.is_none() && spec.network.is_some() {
             self.note(format!("lb {} is not imported: its network is missing", source.name));
             return Ok(());
         }
 
         // A load balancer without a private network listens on the city's shared routers. Keep its exported port only if it is in
         // the range that tenants may choose; other ports need an operator. The port may still be taken in this city.
-        let port = it.port.filter(|port| network.is_some() || BALANCER_PORTS.contains(port));
+        let port = spec.port.filter(|port| network.is_some() || BALANCER_PORTS.contains(port));
         let mut request = v1::LoadBalancerCreate {
-            protocol: it.protocol.clone(),
+            protocol: spec.protocol.clone(),
             port,
             network,
-            vip_port: it.vip_port.as_ref().map(|port| port.name.clone()),
+            vip_port: spec.vip_port.as_ref().map(|port| port.name.clone()),
             settings,
             ..Default::default()
         };
@@ -403,7 +408,7 @@ impl Import<'_> {
         }
 
         let Some(made) = made? else { return Ok(()) };
-        for route in own_routes(&it.routes) {
+        for route in own_routes(&spec.routes) {
             let change = v1::LoadBalancerChange { add_routes: vec![route.clone()], ..Default::default() };
             let added = self.client.change_resource::<v1::LoadBalancer>(&made.id, None, &change).await;
             self.attempt(&format!("the route {route}"), added)?;

@@ -47,8 +47,10 @@ impl Query {
 
     /// Takes a boolean parameter. One without a value counts as true.
     pub(super) fn flag(&mut self, key: &str) -> Result<Option<bool>> {
-        let parse = |text: String| {
-            truth(&text).or(text.is_empty().then_some(true)).ok_or_else(|| invalid(key, &text, "a boolean"))
+        let parse = |text: String| match truth(&text) {
+            Some(value) => Ok(value),
+            None if text.is_empty() => Ok(true),
+            None => Err(invalid(key, &text, "a boolean")),
         };
         self.take(key).map(parse).transpose()
     }
@@ -74,8 +76,12 @@ impl Query {
         let limit = self.number("limit")?.filter(|limit| *limit > 0 || !is_neutron_like);
 
         // Keystone's and Neutron's clients expect complete lists unless they set a limit.
-        let most = (!is_neutron_like && service != Service::Identity).then_some(LIMIT_MAX);
-        let limit = limit.into_iter().chain(most).min().map(|limit| limit as usize);
+        let limit = if is_neutron_like || service == Service::Identity {
+            limit
+        } else {
+            Some(limit.unwrap_or(LIMIT_MAX).min(LIMIT_MAX))
+        };
+        let limit = limit.map(|limit| limit as usize);
         let offset = self.number("offset")?.unwrap_or_default() as usize;
         let is_reverse = self.flag("page_reverse")?.unwrap_or_default();
 
@@ -184,7 +190,7 @@ impl Page {
 
         for (key, is_descending) in self.order.iter().rev() {
             let mut keyed: Vec<_> = items.into_iter().map(|item| (field(&item, key), item)).collect();
-            keyed.sort_by(|a, b| if *is_descending { compare(&b.0, &a.0) } else { compare(&a.0, &b.0) });
+            keyed.sort_by(|(a, _), (b, _)| if *is_descending { compare(b, a) } else { compare(a, b) });
             items = keyed.into_iter().map(|(_, item)| item).collect();
         }
 

@@ -48,7 +48,8 @@ impl Service {
 
         let lines = headers.get_all(API_VERSION).into_iter().filter_map(|line| line.to_str().ok());
         let mut items = lines.flat_map(|line| line.split(',')).filter_map(|item| item.trim().split_once(' '));
-        let legacy = || headers.get(NOVA_API_VERSION).filter(|_| self == Self::Compute)?.to_str().ok();
+        let legacy =
+            || if self == Self::Compute { headers.get(NOVA_API_VERSION)?.to_str().ok() } else { None };
         let named = items.find(|(service, _)| service.eq_ignore_ascii_case(name));
         let requested = named.map(|(_, version)| version.trim()).or_else(legacy).unwrap_or(supported);
         if requested == supported || requested == "latest" {

@@ -73,7 +73,8 @@ pub(super) async fn attach(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
         return Err(Fault::bad_request("Invalid input for device: it is a path such as /dev/vdc."));
     }
 
-    let volume = volume::find(&os, &body.volume)?.0.id;
+    let (volume, _) = volume::find(&os, &body.volume)?;
+    let volume = volume.id;
     Status::of(&os.state, vm).allows("attach_volume", &super::ACCEPTS_DEVICES)?;
 
     let vm = vm.id;
@@ -91,7 +92,8 @@ pub(super) async fn detach(mut os: Os, Ids(id, volume): Ids) -> Reply {
         if Some(find(os, os.vm(&id)?, &volume)?) == os.state.root_of(vm) {
             return Err(Fault::bad_request("Cannot detach a root device volume."));
         }
-        Ok(set_vm(os, volume::find(os, &volume)?.0, ""))
+        let (resource, _) = volume::find(os, &volume)?;
+        Ok(set_vm(os, resource, ""))
     };
     os.change(request).await?;
     super::wait_for_guest(&mut os, vm).await?;

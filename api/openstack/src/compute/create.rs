@@ -205,11 +205,12 @@ fn port(os: &Os, nic: &Nic, named: &[ResourceId], default: ResourceId) -> Result
 
     let network = nic.uuid.as_deref().map(|id| super::own::<Network>(os, os.project, "Network", id));
     let network = network.transpose().map_err(invalid)?.map(|(network, _)| network.id);
-    let default = (named.is_empty() && interfaces::has_port_security(os, network)).then_some(default);
+    let needs_default = named.is_empty() && interfaces::has_port_security(os, network);
+    let groups = if needs_default { vec![default] } else { named.to_vec() };
     Ok(VmPort {
         network: network.map(|id| id.to_string()),
         addresses: nic.fixed_ip.iter().map(ToString::to_string).collect(),
-        security_groups: Some(named.iter().chain(&default).map(ToString::to_string).collect()),
+        security_groups: Some(groups.iter().map(ToString::to_string).collect()),
         ..VmPort::default()
     })
 }

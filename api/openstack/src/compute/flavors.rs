@@ -14,8 +14,10 @@ use crate::{Envelope, Fault, Id, Ids, Os, Query, Reply, Result, V1, empty, input
 const CHOSEN_ID: &str = "id";
 
 pub(crate) fn id_of(state: &State, flavor: &Flavor) -> String {
-    let chosen = state.annotations(Subject::Flavor(flavor.id)).attribute(CHOSEN_ID);
-    chosen.map_or_else(|| flavor.id.to_string(), str::to_owned)
+    match state.annotations(Subject::Flavor(flavor.id)).attribute(CHOSEN_ID) {
+        Some(chosen) => chosen.to_owned(),
+        None => flavor.id.to_string(),
+    }
 }
 
 pub(crate) fn find<'a>(os: &'a Os, id: &str) -> Result<&'a Flavor> {

@@ -39,7 +39,8 @@ fn view(os: &Os, resource: &Resource, floating: &FloatingIp) -> Value {
 pub(super) async fn list(os: Os, query: Query) -> Reply {
     query.finish()?;
     let own = os.resources::<FloatingIp>().filter(|(resource, _)| resource.project == Some(os.project));
-    ok(&json!({ "floating_ips": own.map(|(it, floating)| view(&os, it, floating)).collect::<Vec<_>>() }))
+    let views: Vec<_> = own.map(|(resource, floating)| view(&os, resource, floating)).collect();
+    ok(&json!({ "floating_ips": views }))
 }
 
 pub(super) async fn show(os: Os, Id(id): Id) -> Reply {
@@ -95,7 +96,8 @@ fn find<'a>(os: &'a Os, vm: &Vm, address: Ipv4Addr) -> Result<(&'a Resource, &'a
 }
 
 pub(super) async fn associate(os: &mut Os, vm: &Vm, body: Association) -> Result<()> {
-    let id = find(os, vm, body.address)?.0.id.to_string();
+    let (floating, _) = find(os, vm, body.address)?;
+    let id = floating.id.to_string();
     let is_target = |port: &Port| match body.fixed_address {
         Some(fixed) => port.addresses.contains(&fixed.into()),
         None => port.addresses.iter().any(std::net::IpAddr::is_ipv4),

@@ -76,7 +76,8 @@ pub(super) async fn create(mut os: Os, body: Envelope) -> Reply {
 }
 
 pub(super) async fn delete(mut os: Os, Id(id): Id) -> Reply {
-    let id = os.resource::<ServerGroup>("Server group", &id)?.0.id;
+    let (group, _) = os.resource::<ServerGroup>("Server group", &id)?;
+    let id = group.id;
     os.run(V1::delete(format!("/v1/server-groups/{id}"))).await?;
     empty(StatusCode::NO_CONTENT)
 }

@@ -42,8 +42,10 @@ fn actions(os: &Os, vm: &Vm) -> impl Iterator<Item = Value> {
         events.filter_map(|event| Some((event.index, (event, action(event)?)))).collect();
     let created_by = os.state.annotations(Subject::Vm(vm.id)).attribute(CREATE_REQUEST);
     by_index.into_values().rev().map(move |(event, action)| {
-        let request = if action == "create" { created_by } else { None };
-        let request = request.map_or_else(|| Uuid::from_u128(event.index.into()).to_string(), str::to_owned);
+        let request = match created_by {
+            Some(request) if action == "create" => request.to_owned(),
+            _ => Uuid::from_u128(event.index.into()).to_string(),
+        };
 
         let user = match event.actor {
             Actor::User(user, _) | Actor::Program { user, .. } => user.0,

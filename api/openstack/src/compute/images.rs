@@ -150,9 +150,12 @@ pub(super) async fn back_up(os: &mut Os, vm: &Vm, body: NewBackup) -> Reply {
 /// complete, and only complete backups count.
 pub(crate) async fn rotate_backups(os: &mut Os, new: ImageId, kept: usize) -> Result<()> {
     let series = |image: &Image| {
+        if image::status(os, image) != "active" {
+            return None;
+        }
         let metadata = &os.state.annotations(Subject::Image(image.id)).metadata;
         let properties = [SERVER, TYPE, BACKUP_TYPE].map(|key| metadata.get(key));
-        (image::status(os, image) == "active").then_some((image.project, properties))
+        Some((image.project, properties))
     };
 
     let Some(own) = series(image::find(os, &new.to_string())?) else { return Ok(()) };

@@ -56,11 +56,13 @@ fn network_view(os: &Os, network: &Resource) -> Value {
 }
 
 pub(super) async fn list_networks(os: Os) -> Reply {
-    ok(&json!({ "networks": networks(&os, os.project).map(|it| network_view(&os, it)).collect::<Vec<_>>() }))
+    let views: Vec<_> = networks(&os, os.project).map(|network| network_view(&os, network)).collect();
+    ok(&json!({ "networks": views }))
 }
 
 pub(super) async fn show_network(os: Os, Id(id): Id) -> Reply {
-    ok(&json!({ "network": network_view(&os, os.resource::<Network>("Network", &id)?.0) }))
+    let (network, _) = os.resource::<Network>("Network", &id)?;
+    ok(&json!({ "network": network_view(&os, network) }))
 }
 
 fn view(os: &Os, resource: &Resource, port: &Port) -> Value {
@@ -80,7 +82,8 @@ fn find<'a>(os: &'a Os, vm: &str, id: &str) -> Result<(&'a Resource, &'a Port)> 
 
 pub(super) async fn list(os: Os, Id(id): Id) -> Reply {
     let ports = view::ports(&os.state, os.vm(&id)?).into_iter();
-    ok(&json!({ "interfaceAttachments": ports.map(|(it, port)| view(&os, it, port)).collect::<Vec<_>>() }))
+    let views: Vec<_> = ports.map(|(resource, port)| view(&os, resource, port)).collect();
+    ok(&json!({ "interfaceAttachments": views }))
 }
 
 pub(super) async fn show(os: Os, Ids(id, port): Ids) -> Reply {
@@ -118,12 +121,15 @@ async fn new_port(os: &mut Os, project: ProjectId, body: NewInterface) -> Result
         if body.net_id.is_some() || !body.fixed_ips.is_empty() {
             return Err(Fault::bad_request("A port has its own network and addresses."));
         }
-        let id = super::own::<Port>(os, project, "Port", id)?.0.id;
-        return Ok((NewPort { id: NewPortId::Existing(id), ..NewPort::default() }, id));
+        let (port, _) = super::own::<Port>(os, project, "Port", id)?;
+        return Ok((NewPort { id: NewPortId::Existing(port.id), ..NewPort::default() }, port.id));
     }
 
     let network = match &body.net_id {
-        Some(id) => Some(super::own::<Network>(os, project, "Network", id)?.0.id),
+        Some(id) => {
+            let (network, _) = super::own::<Network>(os, project, "Network", id)?;
+            Some(network.id)
+        }
         None => only_network(os, project).map_err(|fault| fault.with_status(400))?,
     };
 
@@ -146,7 +152,8 @@ pub(super) async fn attach(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
 }
 
 pub(super) async fn detach(mut os: Os, Ids(id, port): Ids) -> Reply {
-    let port = find(&os, &id, &port)?.0.id;
+    let (port, _) = find(&os, &id, &port)?;
+    let port = port.id;
     let (vm, _) = changeable(&os, &id, "detach_interface")?;
     os.commit(vm_control::command(vm, VmAction::RemovePort(port)), None).await?;
     super::wait_for_guest(&mut os, vm).await?;

@@ -38,9 +38,10 @@ struct Row {
 /// Returns a project's limits, or the default limits if `project` is `None`.
 fn rows(os: &Os, project: Option<ProjectId>) -> BTreeMap<&'static str, Row> {
     let state = &os.state;
-    let quota = project
-        .and_then(|id| state.tenancy.projects.get(&id))
-        .map_or_else(Quota::default, |project| project.quota);
+    let quota = match project.and_then(|id| state.tenancy.projects.get(&id)) {
+        Some(project) => project.quota,
+        None => Quota::default(),
+    };
     let usage = project.map(|id| state.usage_of(id)).unwrap_or_default();
     let own = [
         ("instances", quota.vms, usage.vms),
@@ -118,7 +119,9 @@ fn changes(os: &Os, project: ProjectId, mut body: Map<String, Value>) -> Result<
         }
     }
 
-    requests.extend((!fields.is_empty()).then(|| V1::put(path, &fields)));
+    if !fields.is_empty() {
+        requests.push(V1::put(path, &fields));
+    }
     Ok(requests)
 }
 

@@ -176,7 +176,10 @@ fn links(os: &Os, collection: &str, id: &str) -> [Link; 2] {
 /// The id in a `flavorRef`, which is an id, a number or a URL.
 fn reference_id(reference: &Value) -> String {
     let last = reference.as_str().and_then(|text| text.rsplit('/').next());
-    last.map_or_else(|| reference.to_string(), str::to_owned)
+    match last {
+        Some(id) => id.to_owned(),
+        None => reference.to_string(),
+    }
 }
 
 fn check_name(name: &str) -> Result<()> {
@@ -189,8 +192,8 @@ fn check_name(name: &str) -> Result<()> {
 /// Finds a resource that belongs to `project`. The check matters for administrators, who also see other
 /// projects' resources, which a server cannot use.
 fn own<'a, T: Of>(os: &'a Os, project: ProjectId, noun: &str, id: &str) -> Result<(&'a Resource, &'a T)> {
-    let found = os.resource::<T>(noun, id)?;
-    if found.0.project == Some(project) { Ok(found) } else { Err(Fault::not_found(noun, id)) }
+    let (resource, spec) = os.resource::<T>(noun, id)?;
+    if resource.project == Some(project) { Ok((resource, spec)) } else { Err(Fault::not_found(noun, id)) }
 }
 
 /// Waits until a running guest's devices have been attached or detached, or until the request is near its

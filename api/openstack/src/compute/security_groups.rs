@@ -86,17 +86,22 @@ fn rule_view(os: &Os, rule: &Value) -> Value {
         Some(_) => (json!(-1), json!(-1)),
     };
 
-    let or = |key: &str, default: Value| if rule[key].is_null() { default } else { rule[key].clone() };
+    let field_or = |key: &str, default: Value| if rule[key].is_null() { default } else { rule[key].clone() };
     let peer = rule["remote_group_id"].as_str().and_then(|id| SecurityGroups::view(os, id).ok());
     let everything = if rule["ethertype"] == "IPv6" { "::/0" } else { "0.0.0.0/0" };
+    let (ip_range, group) = match peer {
+        Some(peer) => (json!({}), json!({ "name": peer["name"], "tenant_id": peer["project_id"] })),
+        None => (json!({ "cidr": field_or("remote_ip_prefix", json!(everything)) }), json!({})),
+    };
+
     json!({
         "id": rule["id"],
         "parent_group_id": rule["security_group_id"],
         "ip_protocol": rule["protocol"],
-        "from_port": or("port_range_min", first),
-        "to_port": or("port_range_max", last),
-        "ip_range": if peer.is_some() { json!({}) } else { json!({ "cidr": or("remote_ip_prefix", json!(everything)) }) },
-        "group": peer.map_or_else(|| json!({}), |it| json!({ "name": it["name"], "tenant_id": it["project_id"] })),
+        "from_port": field_or("port_range_min", first),
+        "to_port": field_or("port_range_max", last),
+        "ip_range": ip_range,
+        "group": group,
     })
 }
 

@@ -66,9 +66,19 @@ impl Filter {
             return Err(Fault::unsupported("A list of deleted servers"));
         }
 
-        let mut keys =
-            vec!["image", "flavor", "uuid", "user_id", "key_name", "availability_zone", RESERVATION];
-        keys.extend(["vm_state"].into_iter().chain(os.is_admin().then_some("host")));
+        let mut keys = vec![
+            "image",
+            "flavor",
+            "uuid",
+            "user_id",
+            "key_name",
+            "availability_zone",
+            RESERVATION,
+            "vm_state",
+        ];
+        if os.is_admin() {
+            keys.push("host");
+        }
 
         Ok(Self {
             project,
@@ -118,7 +128,8 @@ fn field<'a>(os: &'a Os, viewer: &Viewer<'a>, vm: &'a Vm, key: &str) -> Value {
         "host" => json!(view::host(state, vm)),
         "key_name" => json!(viewer.key_name(vm)),
         "flavor" => json!(viewer.flavor_id(vm)),
-        "image" => json!(state.boot_volume_of(vm.id).is_none().then(|| vm.spec.image.to_string())),
+        "image" if state.boot_volume_of(vm.id).is_some() => Value::Null,
+        "image" => json!(vm.spec.image.to_string()),
         "user_id" => json!(os.creator(subject)),
         RESERVATION => json!(state.annotations(subject).attribute(RESERVATION)),
         _ => json!(vm.id.to_string()),

@@ -51,20 +51,23 @@ fn server(os: &Os, vm: &Vm, period: Period) -> Value {
 fn report(os: &Os, project: ProjectId, period: Period) -> Option<Value> {
     let vms = os.state.vms_of(project).filter(|vm| vm.created_at <= period.end);
     let servers: Vec<Value> = vms.map(|vm| server(os, vm, period)).collect();
+    if servers.is_empty() {
+        return None;
+    }
+
     let number = |server: &Value, key: &str| server[key].as_f64().unwrap_or_default();
     let total =
         |key: &str| servers.iter().map(|server| number(server, "hours") * number(server, key)).sum::<f64>();
-    let report = json!({
+    Some(json!({
         "tenant_id": hex(project.0),
         "start": time::micros(period.start),
         "stop": time::micros(period.end),
-        "total_hours": servers.iter().map(|it| number(it, "hours")).sum::<f64>(),
+        "total_hours": servers.iter().map(|server| number(server, "hours")).sum::<f64>(),
         "total_vcpus_usage": total("vcpus"),
         "total_memory_mb_usage": total("memory_mb"),
         "total_local_gb_usage": total("local_gb"),
         "server_usages": servers,
-    });
-    (!servers.is_empty()).then_some(report)
+    }))
 }
 
 pub(super) async fn show(os: Os, Id(id): Id, query: Query) -> Reply {

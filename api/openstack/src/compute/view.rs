@@ -286,9 +286,11 @@ impl<'a> Viewer<'a> {
             user_id: hex(annotations.creator.unwrap_or_default().0),
             metadata: &annotations.metadata,
             host_id: host_id(vm),
-            image: match vm.spec.base_image().filter(|_| state.boot_volume_of(vm.id).is_none()) {
-                None => Image::None(""),
-                Some(image) => Image::Of(reference("images", image.to_string())),
+            image: match vm.spec.base_image() {
+                Some(image) if state.boot_volume_of(vm.id).is_none() => {
+                    Image::Of(reference("images", image.to_string()))
+                }
+                _ => Image::None(""),
             },
             flavor: reference("flavors", self.flavor_id(vm).to_owned()),
             created: time::seconds(vm.created_at),

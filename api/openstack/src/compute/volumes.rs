@@ -30,8 +30,11 @@ fn view(os: &Os, resource: &Resource, spec: &Volume) -> Value {
     let mut view: Value = fields.into_iter().map(|(key, from)| (key, cinder[from].clone())).collect();
 
     // Nova shows an empty object for a volume that is not attached.
-    view["attachments"] =
-        json!([spec.vm.map_or_else(|| json!({}), |vm| attachments::view(&os.state, vm, resource.id))]);
+    let attachment = match spec.vm {
+        Some(vm) => attachments::view(&os.state, vm, resource.id),
+        None => json!({}),
+    };
+    view["attachments"] = json!([attachment]);
     view
 }
 

@@ -48,7 +48,7 @@ fn recorded(state: &State, instance: &Resource) -> impl Iterator<Item = Backup> 
 fn expires_at(os: &Os, backup: &Backup) -> Option<Timestamp> {
     let database = os.state.spec_of::<Database>(backup.instance);
     let is_kept = database.is_some_and(|database| database.kept_moments.contains(&backup.at));
-    (!is_kept).then(|| backup.at.plus_ms(BACKUP_RETENTION_MS))
+    if is_kept { None } else { Some(backup.at.plus_ms(BACKUP_RETENTION_MS)) }
 }
 
 fn has_expired(os: &Os, backup: &Backup) -> bool {
@@ -94,7 +94,7 @@ fn view(os: &Os, backup: &Backup) -> Result<Value> {
         "name": backup.name,
         "description": backup.description,
         "instance_id": backup.instance.to_string(),
-        "project_id": instance.project.map(|it| hex(it.0)),
+        "project_id": instance.project.map(|project| hex(project.0)),
         "status": status,
         "datastore": catalog::datastore_at(os, instance, database, backup.at),
         "created": timestamp(backup.at),
@@ -122,7 +122,8 @@ async fn list(os: Os, mut query: Query) -> Reply {
 }
 
 async fn list_of_instance(os: Os, Id(id): Id, query: Query) -> Reply {
-    let views = of(&os, super::find(&os, &id)?.0).map(|backup| view(&os, &backup)).collect::<Result<_>>()?;
+    let (instance, _) = super::find(&os, &id)?;
+    let views = of(&os, instance).map(|backup| view(&os, &backup)).collect::<Result<_>>()?;
     reply_with_list(&os, "backups", "id", query, views)
 }
 
@@ -146,7 +147,8 @@ async fn create(mut os: Os, body: Envelope) -> Reply {
     let BackupBody { name, instance: text, description, incremental } = body.open("backup")?;
     description.iter().chain([&name]).try_for_each(|text| input::check_length("backup", text))?;
 
-    let instance = find_own(&os, &text)?.0.id;
+    let (resource, _) = find_own(&os, &text)?;
+    let instance = resource.id;
     let has_base = |state: &State| {
         state.storage.databases.get(&instance).is_some_and(|database| database.backup.full_at.0 > 0)
     };
@@ -163,7 +165,8 @@ async fn create(mut os: Os, body: Envelope) -> Reply {
     let record = serde_json::to_string(&backup).expect("a backup is plain data");
     let mut annotations =
         AnnotationChange::default().attribute(&format!("{PREFIX}{}", backup.id), Some(record));
-    let expired = recorded(&os.state, find_own(&os, &text)?.0).filter(|backup| has_expired(&os, backup));
+    let (resource, _) = find_own(&os, &text)?;
+    let expired = recorded(&os.state, resource).filter(|backup| has_expired(&os, backup));
     annotations.attributes.extend(expired.map(|backup| (format!("{PREFIX}{}", backup.id), None)));
 
     let backup_after = (incremental != Some(true)).then(|| backup.at.into());
@@ -178,7 +181,8 @@ async fn create(mut os: Os, body: Envelope) -> Reply {
 
     // Wait, because MariaDB restores only to whole seconds, and the backup must not contain what the client
     // does next.
-    if super::find(&os, &text)?.1.engine == Engine::Mysql {
+    let (_, database) = super::find(&os, &text)?;
+    if database.engine == Engine::Mysql {
         tokio::time::sleep(Duration::from_millis(1000 - backup.at.0 % 1000)).await;
     }
 
@@ -188,10 +192,10 @@ async fn create(mut os: Os, body: Envelope) -> Reply {
 async fn delete(mut os: Os, Id(id): Id) -> Reply {
     let backup = find(&os, &id)?;
     let instance = backup.instance.to_string();
-    let is_shared =
-        of(&os, find_own(&os, &instance)?.0).any(|other| other.at == backup.at && other.id != backup.id);
+    let (resource, _) = find_own(&os, &instance)?;
+    let is_shared = of(&os, resource).any(|other| other.at == backup.at && other.id != backup.id);
 
-    let release_moment = (!is_shared).then(|| backup.at.into());
+    let release_moment = if is_shared { None } else { Some(backup.at.into()) };
     let annotations = AnnotationChange::default().remove_attribute(&format!("{PREFIX}{}", backup.id));
     change(&mut os, &instance, &v1::DatabaseChange { release_moment, ..Default::default() }, annotations)
         .await?;

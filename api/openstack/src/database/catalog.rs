@@ -27,7 +27,10 @@ pub(super) fn routes() -> Router<Cloud> {
 
 /// Finds the flavor for a `flavorRef`, which is an ID as text or as a number.
 pub(super) fn referenced_flavor<'a>(os: &'a Os, reference: &Value) -> Result<&'a Flavor> {
-    let id = reference.as_str().map_or_else(|| reference.to_string(), str::to_owned);
+    let id = match reference.as_str() {
+        Some(id) => id.to_owned(),
+        None => reference.to_string(),
+    };
     flavors::find(os, &id).map_err(|fault| fault.with_status(400))
 }
 

@@ -163,7 +163,8 @@ fn user_view(database: &Database, name: &Name) -> Value {
 }
 
 async fn list_databases(os: Os, Id(id): Id, query: Query) -> Reply {
-    reply_with_list(&os, "databases", "name", query, database_views(find(&os, &id)?.1))
+    let (_, database) = find(&os, &id)?;
+    reply_with_list(&os, "databases", "name", query, database_views(database))
 }
 
 async fn add_databases(os: Os, Id(id): Id, body: Envelope) -> Reply {

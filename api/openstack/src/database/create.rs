@@ -94,9 +94,11 @@ pub(super) async fn create(mut os: Os, body: Envelope) -> Reply {
 
     let network = match body.nics.as_slice() {
         [] => None,
-        [nic] => Some(
-            os.resource::<Network>("Network", &nic.network_id).map_err(|error| error.with_status(400))?.0.id,
-        ),
+        [nic] => {
+            let found = os.resource::<Network>("Network", &nic.network_id);
+            let (network, _) = found.map_err(|error| error.with_status(400))?;
+            Some(network.id)
+        }
         _ => return Err(Fault::unsupported("An instance in several networks")),
     };
 

@@ -47,9 +47,9 @@ fn find<'a>(os: &'a Os, id: &str) -> Result<(&'a Resource, &'a Database)> {
 
 /// An instance that the caller may change.
 fn find_own<'a>(os: &'a Os, id: &str) -> Result<(&'a Resource, &'a Database)> {
-    let found = find(os, id)?;
-    os.may(Action::ResourceManage, found.0.project.map_or(Scope::City, Scope::Project))?;
-    Ok(found)
+    let (resource, database) = find(os, id)?;
+    os.may(Action::ResourceManage, resource.project.map_or(Scope::City, Scope::Project))?;
+    Ok((resource, database))
 }
 
 /// Builds a paginated list response in Trove's format, which puts the next page's link under `links`. `id`
@@ -102,14 +102,14 @@ fn view(os: &Os, resource: &Resource, database: &Database) -> Value {
     let mut view = json!({
         "id": resource.id.to_string(),
         "name": os.state.display_name(subject),
-        "tenant_id": resource.project.map(|it| hex(it.0)),
+        "tenant_id": resource.project.map(|project| hex(project.0)),
         "status": status,
         "operating_status": if takes_writes { "HEALTHY" } else { "UNKNOWN" },
         "flavor": { "id": catalog::flavor_of(os, resource, database), "links": [] },
         "volume": { "size": database.resources.disk_mib.div_ceil(1 << 10) },
         "datastore": catalog::datastore_of(os, resource, database),
         "hostname": os.state.database_name(resource),
-        "ip": addresses.iter().map(|it| &it["address"]).collect::<Vec<_>>(),
+        "ip": addresses.iter().map(|entry| &entry["address"]).collect::<Vec<_>>(),
         "addresses": addresses,
         "access": { "is_public": outside.is_some(), "allowed_cidrs": allowed },
         "created": timestamp(resource.created_at),
@@ -149,7 +149,8 @@ async fn change(
     change: &v1::DatabaseChange,
     annotations: AnnotationChange,
 ) -> Result<()> {
-    let path = format!("/v1/databases/{}", find_own(os, id)?.0.id);
+    let (resource, _) = find_own(os, id)?;
+    let path = format!("/v1/databases/{}", resource.id);
     os.change(|_| Ok(V1::patch(&path, change).annotations(annotations.clone()))).await
 }
 
@@ -187,7 +188,8 @@ struct Update {
 }
 
 async fn update(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
-    let outside = find_own(&os, &id)?.1.outside.as_ref();
+    let (_, database) = find_own(&os, &id)?;
+    let outside = database.outside.as_ref();
     let before = outside.map(|outside| outside.from.iter().map(ToString::to_string).collect());
     let body: Update = body.open("instance")?;
     let public = body.access.unwrap_or_default().public(before)?;

@@ -227,8 +227,15 @@ fn with_credential<'a>(
     let is_named = given.id.as_ref().is_none_or(|id| id.parse() == Ok(token.id))
         && given.name.as_ref().is_none_or(|name| name == state.display_name(Subject::ApiToken(token.id)))
         && given.user.as_ref().is_none_or(|user| user.find(state).is_some_and(|user| user.id == token.user));
-    let user = state.tenancy.users.get(&token.user).filter(|_| is_named).ok_or_else(refused)?;
-    let scope = token.limits.project.map_or_else(|| default_scope(state, user.id), TokenScope::Project);
+    if !is_named {
+        return Err(refused());
+    }
+
+    let user = state.tenancy.users.get(&token.user).ok_or_else(refused)?;
+    let scope = match token.limits.project {
+        Some(project) => TokenScope::Project(project),
+        None => default_scope(state, user.id),
+    };
     let scoped = Scoped { methods: APPLICATION_CREDENTIAL, scope, api_token: Some(token.id) };
     Ok(Login { user, claims: claims(server, state, user, token.expires_at), scoped, is_confined: false })
 }
@@ -269,10 +276,9 @@ impl RequestedScope {
     fn resolve(self, state: &State, has_role: impl Fn(TokenScope) -> bool) -> Result<TokenScope> {
         let mut candidates = match self {
             Self::Unscoped => vec![TokenScope::None],
-            Self::System { all } => all.then_some(TokenScope::System).into_iter().collect(),
-            Self::Domain(domain) => {
-                domain.is(state, DEFAULT_DOMAIN).then_some(TokenScope::Domain).into_iter().collect()
-            }
+            Self::System { all: true } => vec![TokenScope::System],
+            Self::Domain(domain) if domain.is(state, DEFAULT_DOMAIN) => vec![TokenScope::Domain],
+            Self::System { all: false } | Self::Domain(_) => Vec::new(),
             Self::Project { id, name, domain } => {
                 let projects: Vec<ProjectId> = match id {
                     Some(id) => id.parse().into_iter().collect(),

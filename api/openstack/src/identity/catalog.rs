@@ -47,7 +47,7 @@ fn expanded(url: &str, user: UserId, project: Option<ProjectId>) -> Option<Strin
         }
     }
 
-    (!url.contains("%(")).then_some(url)
+    if url.contains("%(") { None } else { Some(url) }
 }
 
 /// Builds a token's service catalog. Without a project, Keystone is the only platform service that accepts
@@ -107,7 +107,7 @@ pub(super) fn own_endpoints(origin: &str) -> Vec<Value> {
 pub(super) fn check_service(service: &CatalogService) -> Result<()> {
     match service.r#type.trim() {
         "" => Err(Fault::bad_request("Invalid input for type: the service needs one.")),
-        kind if SERVICES.iter().any(|own| own.0 == kind) => {
+        kind if SERVICES.iter().any(|(own, ..)| *own == kind) => {
             Err(Fault::conflict(format!("The platform itself has the service of the type {kind}.")))
         }
         _ => Ok(()),

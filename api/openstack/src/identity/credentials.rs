@@ -107,9 +107,15 @@ fn role(os: &Os, requested: &[NamedRole]) -> Result<Option<Role>> {
 }
 
 pub(super) async fn create(mut os: Os, Id(user): Id, body: Envelope) -> Reply {
-    let project = token_project(&os).filter(|_| user.parse() == Ok(os.user)).ok_or_else(|| {
-        Fault::forbidden("Users create only their own application credentials, with a token for a project.")
-    })?;
+    let is_own = user.parse() == Ok(os.user);
+    let project = match token_project(&os) {
+        Some(project) if is_own => project,
+        _ => {
+            return Err(Fault::forbidden(
+                "Users create only their own application credentials, with a token for a project.",
+            ));
+        }
+    };
     os.may(Action::ApiTokenManage, Scope::User(os.user))?;
 
     let body: CredentialBody = body.open("application_credential")?;

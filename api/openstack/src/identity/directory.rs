@@ -272,7 +272,10 @@ impl Collection {
     async fn update(self, mut os: Os, id: String, body: Envelope) -> Reply {
         os.may(Action::UserManage, Scope::City)?;
         let given = self.given(body)?;
-        ok(&self.write(&mut os, &id, &given, |os| self.find(os, &id).map(|it| fields_of(os, it))).await?)
+        let written = self
+            .write(&mut os, &id, &given, |os| self.find(os, &id).map(|entry| fields_of(os, entry)))
+            .await?;
+        ok(&written)
     }
 
     async fn delete(self, mut os: Os, id: String) -> Reply {

@@ -88,9 +88,11 @@ fn finish_lookup(mut query: Query, view: &Value) -> Result<()> {
 }
 
 fn check_no_options(options: Option<&Map<String, Value>>) -> Result<()> {
-    let set =
-        options.into_iter().flatten().find(|(_, value)| !matches!(value, Value::Null | Value::Bool(false)));
-    set.map_or(Ok(()), |(key, _)| Err(Fault::unsupported(&format!("The option {}", shown(key)))))
+    let Some(options) = options else { return Ok(()) };
+    match options.iter().find(|(_, value)| !matches!(value, Value::Null | Value::Bool(false))) {
+        Some((key, _)) => Err(Fault::unsupported(&format!("The option {}", shown(key)))),
+        None => Ok(()),
+    }
 }
 
 /// Checks that a name is not empty and is unique regardless of case, as Keystone requires.

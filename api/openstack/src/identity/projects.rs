@@ -134,7 +134,7 @@ pub(super) async fn create(mut os: Os, body: Envelope) -> Reply {
     let name = body.name.unwrap_or_default();
 
     let tenancy = &os.state.tenancy;
-    let only = tenancy.departments.keys().next().copied().filter(|_| tenancy.departments.len() == 1);
+    let only = if tenancy.departments.len() == 1 { tenancy.departments.keys().next().copied() } else { None };
     let department = tenancy.projects.get(&os.project).map(|project| project.department).or(only);
     let department = department.ok_or_else(|| {
         Fault::bad_request(

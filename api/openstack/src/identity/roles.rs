@@ -157,12 +157,17 @@ pub(super) async fn assignment(mut os: Os, method: Method, Path(path): Path<Assi
         (Role::Reader, None) => Some(v1::CityRole::Auditor),
         _ => None,
     };
-    city_role.map_or(Ok(()), |_| os.may(Action::UserManage, Scope::City))?;
+    if city_role.is_some() {
+        os.may(Action::UserManage, Scope::City)?;
+    }
 
     let assigned = Role::shown(&os, user, project);
     let is_held = match project {
         Some(_) => assigned == Some(role),
-        None => city_role.is_some_and(|role| view::grants(user).0.contains(&role)),
+        None => city_role.is_some_and(|role| {
+            let (city_roles, _) = view::grants(user);
+            city_roles.contains(&role)
+        }),
     };
 
     match method {
@@ -177,9 +182,11 @@ pub(super) async fn assignment(mut os: Os, method: Method, Path(path): Path<Assi
 
     if let Some(city_role) = city_role {
         os.change(|os| {
-            let mut roles = view::grants(users::by_id(os, &path.user)?).0;
+            let (mut roles, _) = view::grants(users::by_id(os, &path.user)?);
             roles.retain(|role| *role != city_role);
-            roles.extend((method == Method::PUT).then_some(city_role));
+            if method == Method::PUT {
+                roles.push(city_role);
+            }
             let request = V1::patch(format!("/v1/users/{id}"), &json!({ "city_roles": roles }));
             Ok(request.if_match(os.state.tag(Subject::User(id))))
         })

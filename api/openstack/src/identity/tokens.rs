@@ -41,7 +41,7 @@ const METHODS: [(u8, &str); 5] = [
 pub(super) fn catalog_origin(mut query: Query, origin: &str) -> Result<Option<&str>> {
     let is_omitted = query.take("nocatalog").is_some();
     query.finish()?;
-    Ok((!is_omitted).then_some(origin))
+    Ok(if is_omitted { None } else { Some(origin) })
 }
 
 pub(super) fn view(
@@ -52,7 +52,7 @@ pub(super) fn view(
     catalog_origin: Option<&str>,
 ) -> Value {
     let methods: Vec<_> =
-        METHODS.iter().filter(|(bit, _)| scoped.methods & bit != 0).map(|it| it.1).collect();
+        METHODS.iter().filter(|(bit, _)| scoped.methods & bit != 0).map(|(_, name)| *name).collect();
     let mut user = reference(state, Subject::User(claims.user), claims.user.0);
     user["password_expires_at"] = Value::Null;
 

@@ -176,12 +176,15 @@ impl Transfer {
                 None => cluster.firmware(id).await.and_then(Result::ok).unwrap_or_default(),
             };
 
-        let checksums = self.hashes.as_ref().filter(|_| !self.is_converted).map(|hashes| {
-            let hashes = hashes.lock().unwrap_or_else(PoisonError::into_inner);
-            let md5 = hashes.md5.clone().finalize();
-            let sha512 = hashes.sha512.clone().finish();
-            Checksums { md5: HEXLOWER.encode(&md5), sha512: HEXLOWER.encode(sha512.as_ref()) }
-        });
+        let checksums = match &self.hashes {
+            Some(hashes) if !self.is_converted => {
+                let hashes = hashes.lock().unwrap_or_else(PoisonError::into_inner);
+                let md5 = hashes.md5.clone().finalize();
+                let sha512 = hashes.sha512.clone().finish();
+                Some(Checksums { md5: HEXLOWER.encode(&md5), sha512: HEXLOWER.encode(sha512.as_ref()) })
+            }
+            _ => None,
+        };
 
         let fill = FillImage {
             id,
@@ -213,15 +216,21 @@ pub(super) async fn upload(mut os: Os, Id(id): Id, headers: HeaderMap, request: 
     if headers.get(header::CONTENT_TYPE).is_some_and(|value| value != "application/octet-stream") {
         return Err(Fault::new(415, "An image's data has the type application/octet-stream."));
     }
+
     let status = status(&os, &image);
-    let Some(before) = image.pending.filter(|_| status != "saving") else {
-        return Err(Fault::conflict(format!("Image {id} is {status}, and its data cannot be replaced.")));
+    let before = match image.pending {
+        Some(pending) if status != "saving" => pending,
+        _ => {
+            return Err(Fault::conflict(format!("Image {id} is {status}, and its data cannot be replaced.")));
+        }
     };
+
     let declared = os.state.annotations(Subject::Image(image.id));
     let declared = declared.attribute(CONTAINER_FORMAT).and(declared.attribute(DISK_FORMAT));
     let declared = declared.and_then(Declared::named).ok_or_else(|| {
         Fault::bad_request("Set the image's disk_format and container_format before its data.")
     })?;
+
     let Image { id, project, name, visibility, .. } = image;
     may_be_here(&os, &About { id, project, name, visibility })?;
     let announced = announced_size(&headers)?;
@@ -247,6 +256,7 @@ pub(super) async fn upload(mut os: Os, Id(id): Id, headers: HeaderMap, request: 
         hashes.md5.update(bytes);
         hashes.sha512.update(bytes);
     }));
+
     let task = tokio::spawn(async move {
         let _place = place;
         progress(&mut os, id, before, transfer.claim.clone()).await?;

@@ -95,9 +95,12 @@ impl Edit {
             _ => return Err(Fault::unsupported(&format!("The visibility {}", shown(&name)))),
         });
 
-        let members =
-            image.filter(|_| name != "shared").into_iter().flat_map(|image| image.settings.members.keys());
-        self.changes.extend(members.map(|member| ImageChange::Member(*member, None)));
+        if name != "shared"
+            && let Some(image) = image
+        {
+            let members = image.settings.members.keys();
+            self.changes.extend(members.map(|member| ImageChange::Member(*member, None)));
+        }
         self.attribute(VISIBILITY, Some(name));
         Ok(())
     }
@@ -202,12 +205,17 @@ pub(super) fn patch(os: &Os, image: &Image, headers: &HeaderMap, body: &[u8]) ->
 
 /// Parses a step of the form `{"op": "add", "path": "/key"}`.
 fn named_operation(step: &Map<String, Value>) -> Option<(&str, &str)> {
-    step.get("op")?.as_str().zip(step.get("path")?.as_str())
+    let operation = step.get("op")?.as_str()?;
+    let path = step.get("path")?.as_str()?;
+    Some((operation, path))
 }
 
 /// Parses a step of the form `{"add": "/key"}`.
 fn keyed_operation(step: &Map<String, Value>) -> Option<(&str, &str)> {
-    let (operation, path) = step.iter().next().filter(|_| step.len() == 1)?;
+    if step.len() != 1 {
+        return None;
+    }
+    let (operation, path) = step.iter().next()?;
     Some((operation, path.as_str()?))
 }
 

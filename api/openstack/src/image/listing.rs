@@ -20,11 +20,13 @@ pub(super) async fn list(os: Os, mut query: Query) -> Reply {
     }
 
     let is_listed = |image: &&Image| {
-        let membership = image.settings.members.get(&os.project);
         let is_foreign = image.project != os.project && image.visibility == Visibility::Private;
-        membership
-            .filter(|_| is_foreign)
-            .is_none_or(|member| member_status == "all" || status_name(*member) == member_status)
+        match image.settings.members.get(&os.project) {
+            Some(membership) if is_foreign => {
+                member_status == "all" || status_name(*membership) == member_status
+            }
+            _ => true,
+        }
     };
 
     let mut views: Vec<Value> = visible(&os).filter(is_listed).map(|image| view(&os, image)).collect();
@@ -32,8 +34,10 @@ pub(super) async fn list(os: Os, mut query: Query) -> Reply {
 
     let paged = page.of(&os, views, |view, key| view[key].clone())?;
     let mut body = json!({ "images": paged.items, "first": "/v2/images", "schema": "/v2/schemas/images" });
-    if let Some(next) = paged.next.as_deref().and_then(|next| next.split_once('?')) {
-        body["next"] = format!("/v2/images?{}", next.1).into();
+    if let Some(next) = &paged.next
+        && let Some((_, next_query)) = next.split_once('?')
+    {
+        body["next"] = format!("/v2/images?{next_query}").into();
     }
     ok(&body)
 }
@@ -80,8 +84,10 @@ fn filter(mut query: Query, views: &mut Vec<Value>) -> Result<()> {
 
 /// Applies a time filter such as `gte:2026-01-31T12:00:00Z`.
 fn filter_by_time(views: &mut Vec<Value>, key: &str, text: &str) -> Result<()> {
-    let (operator, at) =
-        text.split_once(':').filter(|_| text.starts_with(char::is_alphabetic)).unwrap_or(("eq", text));
+    let (operator, at) = match text.split_once(':') {
+        Some((operator, at)) if text.starts_with(char::is_alphabetic) => (operator, at),
+        _ => ("eq", text),
+    };
     let holds = match operator {
         "eq" => Ordering::is_eq,
         "neq" => Ordering::is_ne,

@@ -108,10 +108,12 @@ pub(super) async fn answer(mut os: Os, Ids(id, text): Ids, Envelope(body): Envel
     let body: Answer = typed("member", body.into())?;
     let all = [Membership::Pending, Membership::Accepted, Membership::Rejected];
     let membership = all.into_iter().find(|membership| status_name(*membership) == body.status);
-    let membership = membership.filter(|_| body.member.as_ref().is_none_or(|member| *member == text));
-    let membership = membership
-        .ok_or_else(|| Fault::bad_request("A member's status is pending, accepted or rejected."))?;
-    set(&mut os, image, project, Some(membership)).await?;
+    let is_same_member = body.member.as_ref().is_none_or(|member| *member == text);
+    if membership.is_none() || !is_same_member {
+        return Err(Fault::bad_request("A member's status is pending, accepted or rejected."));
+    }
+
+    set(&mut os, image, project, membership).await?;
     ok(&view(&os, find(&os, &id)?, project))
 }
 

@@ -158,6 +158,11 @@ pub(super) fn view(os: &Os, image: &Image) -> Value {
     }
     .unzip();
 
+    let disk_format = match content {
+        Some(content) => Some(format_name(content.format)),
+        None => annotations.attribute(DISK_FORMAT),
+    };
+
     let mut view = json!({
         "id": id.to_string(),
         "name": Some(os.state.display_name(subject)).filter(|name| !name.is_empty()),
@@ -166,11 +171,11 @@ pub(super) fn view(os: &Os, image: &Image) -> Value {
         "owner": hex(image.project.0),
         "protected": image.settings.is_protected,
         "os_hidden": annotations.attribute(HIDDEN) == Some("true"),
-        "disk_format": content.map(|it| format_name(it.format)).or(annotations.attribute(DISK_FORMAT)),
+        "disk_format": disk_format,
         "container_format": content.map(|_| "bare").or(annotations.attribute(CONTAINER_FORMAT)),
-        "size": content.map(|it| it.size_bytes),
-        "virtual_size": content.map(|it| it.virtual_size_bytes),
-        "checksum": image.checksums.as_ref().map(|it| &it.md5),
+        "size": content.map(|content| content.size_bytes),
+        "virtual_size": content.map(|content| content.virtual_size_bytes),
+        "checksum": image.checksums.as_ref().map(|checksums| &checksums.md5),
         "os_hash_algo": hash_name,
         "os_hash_value": hash,
         "min_disk": image.settings.min_disk_mib.div_ceil(1 << 10),

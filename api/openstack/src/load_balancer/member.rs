@@ -51,12 +51,11 @@ fn view(balancer: Balancer<'_>, vm: &Vm, health: &[v1::MemberHealth]) -> Value {
 /// All members of a pool, with the results of their health checks.
 async fn views(os: &mut Os, pool: &str) -> Result<Vec<Value>> {
     let balancer = parts::find(os, Part::Pool, pool)?;
-    let request = balancer
-        .has(Part::Monitor)
-        .then(|| V1::get(format!("/v1/load-balancers/{}/health", balancer.resource.id)));
-    let health = match request {
-        Some(request) => os.fetch::<v1::LoadBalancerHealth>(request).await?.members,
-        None => Vec::new(),
+    let health = if balancer.has(Part::Monitor) {
+        let request = V1::get(format!("/v1/load-balancers/{}/health", balancer.resource.id));
+        os.fetch::<v1::LoadBalancerHealth>(request).await?.members
+    } else {
+        Vec::new()
     };
 
     let balancer = parts::find(os, Part::Pool, pool)?;

@@ -98,18 +98,20 @@ fn view(balancer: Balancer<'_>) -> Value {
         .filter(|balancer| balancer.has(Part::Listener))
         .map(|balancer| balancer.operating_status());
     let status = statuses.reduce(|one, other| if one == other { one } else { "DEGRADED" });
+    let subnet = private.and_then(|(network, address)| subnet_at(os, network, address.into()));
+
     let view = json!({
         "id": resource.id.to_string(),
         "name": os.state.display_name(subject),
         "description": annotations.description,
         "tags": annotations.tags,
-        "project_id": resource.project.map(|it| hex(it.0)),
+        "project_id": resource.project.map(|project| hex(project.0)),
         "provisioning_status": "ACTIVE",
         "operating_status": status.unwrap_or("OFFLINE"),
         "vip_port_id": spec.vip_port().map(|port| port.to_string()),
         "vip_address": private.map(|(_, address)| address.to_string()).or_else(public),
         "vip_network_id": network,
-        "vip_subnet_id": private.and_then(|(network, at)| subnet_at(os, network, at.into())).map(|it| it.id.to_string()),
+        "vip_subnet_id": subnet.map(|subnet| subnet.id.to_string()),
         "listeners": references(Part::Listener),
         "pools": references(Part::Pool),
         "created_at": time::seconds(resource.created_at),
@@ -169,7 +171,10 @@ impl NewBalancer {
             (Some(id), None) if os.resource::<ExternalNetwork>("Network", id).is_ok() => {
                 return self.public_front(os, id);
             }
-            (Some(id), _) => os.resource::<Network>("Network", id)?.0.id,
+            (Some(id), _) => {
+                let (network, _) = os.resource::<Network>("Network", id)?;
+                network.id
+            }
             (None, Some(subnet)) => subnet.network,
             (None, None) => {
                 return Err(Fault::bad_request("A load balancer needs vip_subnet_id or vip_network_id."));
@@ -246,7 +251,9 @@ async fn create(mut os: Os, body: Envelope) -> Reply {
 
     let annotations = Texts { name: body.name, description: body.description, tags: body.tags }.change();
     let committed = commit(&mut os, Some(project), front, annotations).await;
-    if let Some(port) = port.filter(|_| committed.is_err()) {
+    if committed.is_err()
+        && let Some(port) = port
+    {
         // Ignore a failed cleanup: the port stays visible, so its owner can delete it.
         let _ = Ports::delete(&mut os, &port.to_string()).await;
     }

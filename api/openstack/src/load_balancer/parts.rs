@@ -143,7 +143,7 @@ impl<'a> Balancer<'a> {
     }
 
     pub(super) fn references(self, part: Part) -> Vec<Value> {
-        self.has(part).then(|| json!({ "id": self.id_of(part) })).into_iter().collect()
+        if self.has(part) { vec![json!({ "id": self.id_of(part) })] } else { Vec::new() }
     }
 
     /// Returns the operating status, derived from the phases of the member VMs. Health check results are
@@ -164,7 +164,7 @@ impl<'a> Balancer<'a> {
         let common = json!({
             "id": self.id_of(part),
             "name": self.attribute(part, "name").unwrap_or_default(),
-            "project_id": resource.project.map(|it| hex(it.0)),
+            "project_id": resource.project.map(|project| hex(project.0)),
             "provisioning_status": "ACTIVE",
             "operating_status": self.operating_status(),
             "created_at": time::seconds(resource.created_at),

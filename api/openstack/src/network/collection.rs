@@ -158,7 +158,10 @@ impl Common {
 
     /// The owner of a new object: the project that the body names, else that of its `parent`, else the token's.
     pub(super) fn owner(&self, os: &Os, parent: Option<&Resource>) -> Result<ProjectId> {
-        if self.project_id.as_ref().zip(self.tenant_id.as_ref()).is_some_and(|(one, other)| one != other) {
+        if let Some(project_id) = &self.project_id
+            && let Some(tenant_id) = &self.tenant_id
+            && project_id != tenant_id
+        {
             return Err(Fault::bad_request("'project_id' and 'tenant_id' do not match."));
         }
 

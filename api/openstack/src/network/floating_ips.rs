@@ -71,12 +71,13 @@ fn floating_view(os: &Os, resource: &Resource, floating: &FloatingIp) -> Value {
         Value::Object(fields.into_iter().map(|field| (field.to_owned(), port[field].clone())).collect())
     });
 
+    let router = port.and_then(|port| os.state.router_of(port.network));
     let own = json!({
         "floating_ip_address": floating.address,
         "floating_network_id": floating.external.to_string(),
         "port_id": floating.port.map(|id| id.to_string()),
         "fixed_ip_address": port.and_then(|port| floating.target(port)),
-        "router_id": port.and_then(|port| os.state.router_of(port.network)).map(|(it, _)| it.id.to_string()),
+        "router_id": router.map(|(router, _)| router.id.to_string()),
         "status": if port.is_some() || !floating.forwards.is_empty() { "ACTIVE" } else { "DOWN" },
         "port_details": details,
     });
@@ -150,14 +151,16 @@ impl Collection for FloatingIps {
             floating.port.is_some() && (body.port_id.is_some() || common.description.is_none());
         let key = resource.key();
         let target = body.target(os, floating.external)?;
-        match target.or_else(|| disassociates.then(|| json!({ "vm": "" }))) {
+        match target {
             Some(change) => common.update(os, key.kind, key.id, change).await,
+            None if disassociates => common.update(os, key.kind, key.id, json!({ "vm": "" })).await,
             None => os.annotate(scp_model::Subject::Resource(key), common.changes()?).await,
         }
     }
 
     async fn delete(os: &mut Os, id: &str) -> Result<()> {
-        let id = os.resource::<FloatingIp>("Floating IP", id)?.0.id;
+        let (resource, _) = os.resource::<FloatingIp>("Floating IP", id)?;
+        let id = resource.id;
         os.run(V1::delete(path(Kind::FloatingIp, id))).await
     }
 }

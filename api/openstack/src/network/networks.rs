@@ -62,7 +62,10 @@ impl Body {
         let vlan = vlan(os, id);
         let has_other_type = self.network_type.as_deref().is_some_and(|asked| asked != network_type(vlan));
         if has_other_type || self.segmentation_id.is_some_and(|id| Some(id) != vlan.map(u32::from)) {
-            let actual = vlan.map_or_else(|| "flat".to_owned(), |vlan| format!("VLAN {vlan}"));
+            let actual = match vlan {
+                Some(vlan) => format!("VLAN {vlan}"),
+                None => "flat".to_owned(),
+            };
             return Err(Fault::bad_request(format!("External network {name} is {actual}.")));
         }
 
@@ -153,11 +156,12 @@ pub(super) fn external_network<'a>(os: &'a Os, id: &str) -> Result<&'a Resource>
     if os.resource::<Network>("Network", id).is_ok() {
         return Err(Fault::bad_request(format!("Network {id} is not a valid external network.")));
     }
-    Ok(os.resource::<ExternalNetwork>("Network", id)?.0)
+    let (resource, _) = os.resource::<ExternalNetwork>("Network", id)?;
+    Ok(resource)
 }
 
 pub(super) fn any_network<'a>(os: &'a Os, id: &str) -> Result<&'a Resource> {
-    external_network(os, id).or_else(|_| Ok(own_network(os, id)?.0))
+    external_network(os, id).or_else(|_| own_network(os, id).map(|(resource, _)| resource))
 }
 
 impl Collection for Networks {

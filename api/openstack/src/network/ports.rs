@@ -125,7 +125,8 @@ impl Body {
                 None => pair.ip_address.clone(),
             };
 
-        let fixed_ips = self.fixed_ips.as_ref().map(|all| all.iter().map(|it| it.for_v1(os, network)));
+        let fixed_ips =
+            self.fixed_ips.as_ref().map(|all| all.iter().map(|fixed_ip| fixed_ip.for_v1(os, network)));
         Ok(json!({
             "enabled": self.admin_state_up,
             "port_security": self.port_security_enabled,
@@ -250,7 +251,7 @@ fn is_interface(id: &str) -> Fault {
 
 /// Handles an update of a router interface's port. Such a port is read-only, so only an update that changes nothing succeeds.
 fn update_interface(os: &Os, id: &str, now: &Value, body: &Value) -> Result<()> {
-    let router = os.resource::<Router>("Port", now["device_id"].as_str().unwrap_or_default())?.0;
+    let (router, _) = os.resource::<Router>("Port", now["device_id"].as_str().unwrap_or_default())?;
     may_manage(os, router.project.unwrap_or_default())?;
 
     let is_same = |field: &String, value: &Value| match (field.as_str(), value.as_array().map(Vec::as_slice))
@@ -371,7 +372,8 @@ impl Collection for Ports {
             // Pass the port's current addresses explicitly. Otherwise the update would allocate an address in
             // any address family whose subnet was added after the port was created.
             if body.fixed_ips.is_none() {
-                change["settings"]["fixed_ips"] = json!(os.resource::<Port>("Port", id)?.1.addresses);
+                let (_, port) = os.resource::<Port>("Port", id)?;
+                change["settings"]["fixed_ips"] = json!(port.addresses);
             }
             Ok(V1::patch(&route, &change).annotations(annotations.clone()))
         };
@@ -384,7 +386,9 @@ impl Collection for Ports {
             return Err(is_interface(id));
         }
 
-        let id = os.resource::<Port>("Port", id)?.0.id;
+        let (resource, _) = os.resource::<Port>("Port", id)?;
+        let id = resource.id;
+
         // Do not detach the floating IP of a load balancer's port, because deleting that port is refused
         // anyway.
         let floating = os.state.derived.resources.floating_of.get(&id).copied();

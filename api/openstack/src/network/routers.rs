@@ -187,7 +187,7 @@ fn interface_view(os: &Os, id: &str, subnet: ResourceId) -> Result<Value> {
         "subnet_id": subnet.to_string(),
         "subnet_ids": [subnet.to_string()],
         "port_id": interface_id(resource.id, router, subnet).to_string(),
-        "network_id": os.state.spec_of::<Subnet>(subnet).map(|it| it.network.to_string()),
+        "network_id": os.state.spec_of::<Subnet>(subnet).map(|spec| spec.network.to_string()),
         "project_id": project,
         "tenant_id": project,
     }))
@@ -215,7 +215,10 @@ async fn add_interface(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
     let (resource, router) = managed(&os, &id)?;
     let body: Interface = input::typed("interface", body.0.into())?;
     let (subnet, port) = match (given(body.subnet_id.as_deref()), given(body.port_id.as_deref())) {
-        (Some(subnet), None) => (own_subnet(&os, subnet)?.0.id, None),
+        (Some(subnet), None) => {
+            let (subnet, _) = own_subnet(&os, subnet)?;
+            (subnet.id, None)
+        }
         (None, Some(port)) => {
             subnet_of_port(&os, port).map(|(subnet, port)| (subnet, Some(port.to_string())))?
         }

@@ -56,8 +56,11 @@ impl Body {
 
     /// The protocol as it was written, in lower case, or `None` for any.
     fn protocol_name(&self) -> Option<String> {
-        let text = self.protocol.as_str().map_or_else(|| self.protocol.to_string(), str::to_ascii_lowercase);
-        Some(text).filter(|text| is_set(&self.protocol) && text != "any")
+        let text = match self.protocol.as_str() {
+            Some(name) => name.to_ascii_lowercase(),
+            None => self.protocol.to_string(),
+        };
+        if is_set(&self.protocol) && text != "any" { Some(text) } else { None }
     }
 
     fn protocol(&self) -> Result<Protocol> {

@@ -45,7 +45,11 @@ fn future_default(os: &Os, project: ProjectId) -> Option<Resource> {
 
     let (id, group) = default_group(project);
     let is_taken = os.state.resources.contains_key(&ResourceKey { kind: Kind::SecurityGroup, id });
-    (stored_default(os, project).is_none() && !is_taken).then(|| Resource {
+    if stored_default(os, project).is_some() || is_taken {
+        return None;
+    }
+
+    Some(Resource {
         id,
         name: Name::new(DEFAULT).expect("`default` is a name"),
         project: Some(project),

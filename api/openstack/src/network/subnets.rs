@@ -144,14 +144,17 @@ fn attributes(subnet: &Subnet, excluded: Vec<IpRange>) -> Value {
     let pools =
         if options.pools.is_empty() { pools_without(*range, excluded) } else { options.pools.clone() };
     let mode = (!range.is_ipv4() && !options.has_no_dhcp).then_some(IPV6_MODE);
+    let pools: Vec<_> = pools.iter().map(|pool| json!({ "start": pool.first, "end": pool.last })).collect();
+    let gateway = if options.has_no_gateway { None } else { *gateway };
+
     json!({
         "network_id": network.to_string(),
         "cidr": range.to_string(),
         "ip_version": if range.is_ipv4() { 4 } else { 6 },
-        "gateway_ip": gateway.filter(|_| !options.has_no_gateway),
+        "gateway_ip": gateway,
         "enable_dhcp": !options.has_no_dhcp,
         "dns_nameservers": options.dns_servers,
-        "allocation_pools": pools.iter().map(|it| json!({ "start": it.first, "end": it.last })).collect::<Vec<_>>(),
+        "allocation_pools": pools,
         "host_routes": route_views(&options.routes),
         "ipv6_address_mode": mode,
         "ipv6_ra_mode": mode,
@@ -263,7 +266,8 @@ impl Collection for Subnets {
     }
 
     async fn delete(os: &mut Os, id: &str) -> Result<()> {
-        let id = own_subnet(os, id)?.0.id;
+        let (subnet, _) = own_subnet(os, id)?;
+        let id = subnet.id;
         let deleted = os.run(V1::delete(path(Kind::Subnet, id))).await;
         deleted.map_err(|fault| if fault.is(Code::InUse) { fault.of_type("SubnetInUse") } else { fault })
     }

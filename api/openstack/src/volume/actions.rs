@@ -19,7 +19,8 @@ use crate::{
 };
 
 pub(super) async fn act(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
-    let subject = Subject::Resource(find(&os, &id)?.0.key());
+    let (resource, _) = find(&os, &id)?;
+    let subject = Subject::Resource(resource.key());
     let (action, body) = body.single()?;
     if action != "os-show_image_metadata" {
         find_own(&os, &id)?;
@@ -123,7 +124,8 @@ struct Extend {
 /// Extends a volume. An attached one grows too, which Cinder allows from microversion 3.42 on.
 async fn extend(os: &mut Os, id: &str, body: Extend) -> Result<()> {
     let size_mib = u64::from(body.new_size.ok_or_else(|| missing("new_size"))?) << 10;
-    if size_mib <= find(os, id)?.1.size_mib {
+    let (_, volume) = find(os, id)?;
+    if size_mib <= volume.size_mib {
         return Err(Fault::bad_request("Invalid input for new_size: it has to exceed the volume's size."));
     }
     change(os, id, &["available", "in-use"], &json!({ "size_mib": size_mib }), &AnnotationChange::default())

@@ -62,7 +62,10 @@ struct Start {
 fn from_image(os: &Os, image: &Image, annotations: AnnotationChange) -> Start {
     let view = image::view(os, image);
     let mut metadata = os.state.annotations(Subject::Image(image.id)).metadata.clone();
-    let text = |key: &str| view[key].as_str().map_or_else(|| view[key].to_string(), str::to_owned);
+    let text = |key: &str| match view[key].as_str() {
+        Some(text) => text.to_owned(),
+        None => view[key].to_string(),
+    };
     let fields = ["container_format", "disk_format", "min_disk", "min_ram", "size", "checksum"];
     let fields = fields.map(|key| (key, key)).into_iter().chain([("image_id", "id"), ("image_name", "name")]);
     metadata
@@ -296,16 +299,23 @@ impl VolumeBody {
         Ok(match given.map(|id| id.as_deref().filter(|id| !id.is_empty())) {
             [None, None, None] => Source::Blank,
             [Some(text), None, None] => {
-                let named = || {
+                let only_named = || {
                     let mut named = image::visible(os)
                         .filter(|image| os.state.display_name(Subject::Image(image.id)) == text);
-                    named.next().filter(|_| named.next().is_none())
+                    let first = named.next()?;
+                    if named.next().is_some() { None } else { Some(first) }
                 };
-                let found = image::find(os, text).or_else(|fault| named().ok_or(fault));
+                let found = image::find(os, text).or_else(|fault| only_named().ok_or(fault));
                 Source::Image(found.map_err(|fault| fault.with_status(400))?.id)
             }
-            [None, Some(id), None] => Source::Snapshot(snapshots::find(os, id)?.0.id),
-            [None, None, Some(id)] => Source::Volume(find(os, id)?.0.id),
+            [None, Some(id), None] => {
+                let (snapshot, _) = snapshots::find(os, id)?;
+                Source::Snapshot(snapshot.id)
+            }
+            [None, None, Some(id)] => {
+                let (volume, _) = find(os, id)?;
+                Source::Volume(volume.id)
+            }
             _ => {
                 return Err(Fault::bad_request(
                     "A volume has at most one of imageRef, snapshot_id and source_volid.",

@@ -62,7 +62,7 @@ fn type_view(replicas: u8) -> Value {
 
 async fn list_types(os: Os, mut query: Query) -> Reply {
     let is_private = query.take("is_public").is_some_and(|text| input::truth(&text) == Some(false));
-    let views = (1..=REPLICAS_MAX).rev().filter(|_| !is_private).map(type_view).collect();
+    let views = if is_private { Vec::new() } else { (1..=REPLICAS_MAX).rev().map(type_view).collect() };
     os.list("volume_types", query, views, &["id", "name"])
 }
 

@@ -50,8 +50,14 @@ pub(super) fn routes() -> Router<Cloud> {
         .route("/volumes/{id}", get(show).put(update).delete(delete))
         .route("/volumes/{id}/encryption", get(encryption))
         .route("/volumes/{id}/action", post(actions::act))
-        .merge(metadata::routes("volumes", |os, id| Ok(Subject::Resource(find(os, id)?.0.key()))))
-        .merge(metadata::routes("snapshots", |os, id| Ok(Subject::Image(snapshots::find(os, id)?.0.id))))
+        .merge(metadata::routes("volumes", |os, id| {
+            let (resource, _) = find(os, id)?;
+            Ok(Subject::Resource(resource.key()))
+        }))
+        .merge(metadata::routes("snapshots", |os, id| {
+            let (image, _) = snapshots::find(os, id)?;
+            Ok(Subject::Image(image.id))
+        }))
         .merge(snapshots::routes())
         .merge(info::routes())
 }
@@ -62,15 +68,15 @@ fn is_shown(state: &State, volume: &Volume) -> bool {
 }
 
 pub(super) fn find<'a>(os: &'a Os, id: &str) -> Result<(&'a Resource, &'a Volume)> {
-    let found = os.resource::<Volume>("Volume", id)?;
-    if is_shown(&os.state, found.1) { Ok(found) } else { Err(Fault::not_found("Volume", id)) }
+    let (resource, volume) = os.resource::<Volume>("Volume", id)?;
+    if is_shown(&os.state, volume) { Ok((resource, volume)) } else { Err(Fault::not_found("Volume", id)) }
 }
 
 /// A volume that the caller may change.
 fn find_own<'a>(os: &'a Os, id: &str) -> Result<(&'a Resource, &'a Volume)> {
-    let found = find(os, id)?;
-    os.may(Action::ResourceManage, Scope::Project(project_of(found.0)))?;
-    Ok(found)
+    let (resource, volume) = find(os, id)?;
+    os.may(Action::ResourceManage, Scope::Project(project_of(resource)))?;
+    Ok((resource, volume))
 }
 
 pub(super) fn subject(id: ResourceId) -> Subject {
@@ -258,7 +264,8 @@ async fn show(os: Os, Id(id): Id) -> Reply {
 /// Returns a volume's encryption metadata. The platform encrypts volumes itself, so no key is in a key
 /// manager.
 async fn encryption(os: Os, Id(id): Id) -> Reply {
-    ok(&match find(&os, &id)?.1.is_encrypted {
+    let (_, volume) = find(&os, &id)?;
+    ok(&match volume.is_encrypted {
         true => json!({ "encryption_key_id": null, "provider": "scp", "control_location": "back-end" }),
         false => json!({ "encryption_key_id": null }),
     })
@@ -287,7 +294,8 @@ impl Update {
 }
 
 async fn update(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
-    let subject = Subject::Resource(find(&os, &id)?.0.key());
+    let (resource, _) = find(&os, &id)?;
+    let subject = Subject::Resource(resource.key());
     os.annotate(subject, body.open::<Update>("volume")?.change()?).await?;
     let (resource, volume) = find(&os, &id)?;
     ok(&json!({ "volume": basic_view(&os, resource, volume) }))

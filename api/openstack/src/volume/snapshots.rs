@@ -143,13 +143,15 @@ async fn create(mut os: Os, body: Envelope) -> Reply {
 }
 
 async fn update(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
-    let subject = Subject::Image(find(&os, &id)?.0.id);
+    let (image, _) = find(&os, &id)?;
+    let subject = Subject::Image(image.id);
     os.annotate(subject, body.open::<Update>("snapshot")?.change()?).await?;
     ok(&basic_view(&os, &id)?)
 }
 
 pub(crate) async fn delete(mut os: Os, Id(id): Id) -> Reply {
-    let id = find(&os, &id)?.0.id;
+    let (snapshot, _) = find(&os, &id)?;
+    let id = snapshot.id;
     image::delete(&mut os, id).await?;
     empty(StatusCode::ACCEPTED)
 }

@@ -88,7 +88,7 @@ async fn list(client: &Client, url: &Url) -> reqwest::Result<String> {
 
 /// Returns the file's expected digest. `checksum` is a digest, or the URL or path of a checksum file. If it
 /// is `None`, the usual checksum files beside the download are tried.
-async fn expected(client: &Client, file: &Url, checksum: Option<&str>, app: &App) -> Result<String> {
+async fn expected_digest(client: &Client, file: &Url, checksum: Option<&str>, app: &App) -> Result<String> {
     let name = file_name(file);
     let missing = |what: String| {
         CliError::usage(what)
@@ -140,7 +140,7 @@ fn http_client(proxy: Option<OutboundProxy>) -> reqwest::Result<Client> {
 /// Returns the verified file, in the directory for temporary files.
 pub async fn verified(url: &Url, checksum: Option<&str>, app: &App) -> Result<NamedTempFile> {
     let client = http_client(app.local()?.outbound_proxy().await).map_err(|error| failed(url, error))?;
-    let expected = expected(&client, url, checksum, app).await?;
+    let expected = expected_digest(&client, url, checksum, app).await?;
     let mut hash: Box<dyn DynDigest + Send> =
         if expected.len() == 64 { Box::new(Sha256::default()) } else { Box::new(Sha512::default()) };
 

@@ -39,7 +39,7 @@ pub async fn run(matches: &ArgMatches, app: &App) -> Result<()> {
     let mut cities = vec![own];
     cities.extend(treaties.await?.into_iter().map(|treaty| treaty.name));
 
-    let answers = join_all(cities.into_iter().map(|city| ask(app, city, matches))).await;
+    let answers = join_all(cities.into_iter().map(|city| run_in_city(app, city, matches))).await;
     match app.out.format {
         Format::Table => answers.iter().try_for_each(|answer| app.out.raw(section(answer).as_bytes()))?,
         Format::Json => app.out.data(&answers.iter().map(entry).collect::<Vec<_>>(), |_| String::new())?,
@@ -58,7 +58,7 @@ pub async fn run(matches: &ArgMatches, app: &App) -> Result<()> {
     }
 }
 
-async fn ask(app: &App, city: String, matches: &ArgMatches) -> Answer {
+async fn run_in_city(app: &App, city: String, matches: &ArgMatches) -> Answer {
     let asking = async {
         let app = app.of_city(&city);
         // Build a separate `Command` for this city. This should not fail, because the same arguments were parsed at startup.

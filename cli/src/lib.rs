@@ -88,7 +88,9 @@ pub fn main() -> u8 {
     scp_host::install_crypto_provider();
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
-        Err(error) => return tell(&CliError::failed(format!("no runtime can be started: {error}")), format),
+        Err(error) => {
+            return print_error(&CliError::failed(format!("no runtime can be started: {error}")), format);
+        }
     };
 
     let app = App::new(global, city);
@@ -102,7 +104,7 @@ pub fn main() -> u8 {
     runtime.shutdown_background();
     match result {
         Ok(()) => 0,
-        Err(error) => tell(&option_names::in_error(error, &option_names::typed(&matches)), format),
+        Err(error) => print_error(&option_names::in_error(error, &option_names::typed(&matches)), format),
     }
 }
 
@@ -172,7 +174,7 @@ async fn run(command: Command, app: &App) -> Result<()> {
     }
 }
 
-fn tell(error: &CliError, format: Format) -> u8 {
+fn print_error(error: &CliError, format: Format) -> u8 {
     if error.silent {
         return 0;
     }

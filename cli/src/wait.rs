@@ -108,7 +108,7 @@ pub async fn vm(app: &App, client: &Client, id: &str, goal: Goal) -> Result<Opti
     let mut progress = Progress::new(app, format!("VM {id}"));
     let mut named = id.to_owned();
     loop {
-        let vm = look(client, id, &mut progress).await?;
+        let vm = poll_vm(client, id, &mut progress).await?;
         if let Some(Some(vm)) = &vm {
             progress.name = format!("VM {}", vm.name);
             named.clone_from(&vm.name);
@@ -135,7 +135,7 @@ pub async fn vm(app: &App, client: &Client, id: &str, goal: Goal) -> Result<Opti
                 progress.done();
                 let error =
                     CliError::failed(format!("{} cannot reach the requested state: {why}", progress.name));
-                return Err(told(app, client, id, &named, error).await);
+                return Err(print_explanation(app, client, id, &named, error).await);
             }
             Some(Verdict::Waiting(what)) => progress.say(&what),
             // No node responds at the moment; the last known status still stands.
@@ -145,7 +145,7 @@ pub async fn vm(app: &App, client: &Client, id: &str, goal: Goal) -> Result<Opti
         if Instant::now() >= deadline {
             progress.done();
             let error = timeout(app, &format!("{} is {}", progress.name, progress.last));
-            return Err(told(app, client, id, &named, error).await);
+            return Err(print_explanation(app, client, id, &named, error).await);
         }
 
         pause(&mut watch, deadline).await;
@@ -153,7 +153,7 @@ pub async fn vm(app: &App, client: &Client, id: &str, goal: Goal) -> Result<Opti
 }
 
 /// Polls once; `None` if the city is unavailable at the moment (a leader is being elected).
-async fn look(client: &Client, id: &str, progress: &mut Progress<'_>) -> Result<Option<Option<v1::Vm>>> {
+async fn poll_vm(client: &Client, id: &str, progress: &mut Progress<'_>) -> Result<Option<Option<v1::Vm>>> {
     match client.get_vm(id, None).await {
         Ok(vm) => Ok(Some(Some(vm))),
         Err(error) => {
@@ -180,7 +180,7 @@ async fn pause(watch: &mut Watch, deadline: Instant) {
 }
 
 /// Prints the output of `scpctl explain` for the VM to stderr, and returns `error`.
-async fn told(app: &App, client: &Client, id: &str, named: &str, error: CliError) -> CliError {
+async fn print_explanation(app: &App, client: &Client, id: &str, named: &str, error: CliError) -> CliError {
     match client.explain_vm(id, None).await {
         Ok(explanation) => app.out.talk(explain::render(&explanation).trim_end()),
         Err(_) => app.out.detail("there is no explanation of it"),

@@ -133,12 +133,12 @@ impl From<scp_formats::Error> for Error {
 impl From<ovf::Error> for Error {
     fn from(error: ovf::Error) -> Self {
         let ovf::Error { kind, what, why, remedy } = error;
-        let told = match kind {
+        let converted = match kind {
             ovf::ErrorKind::Invalid => Self::usage(what),
             ovf::ErrorKind::Unpacking => Self::failed(what),
             ovf::ErrorKind::File(kind) => Self { what, ..Self::file(Path::new(""), &kind.into()) },
         };
-        Self { why: why.into_iter().collect(), remedy, ..told }
+        Self { why: why.into_iter().collect(), remedy, ..converted }
     }
 }
 

@@ -156,14 +156,14 @@ pub async fn wait_for_resync(
 
 type Replicated = (Vec<v1::Resource<Volume>>, Vec<v1::Resource<Database>>);
 
-async fn replicated(client: &Client) -> std::result::Result<Replicated, ClientError> {
+async fn list_replicated(client: &Client) -> std::result::Result<Replicated, ClientError> {
     let volumes = collect(v1::ListQuery::default(), |query| client.list_resources(query)).await?;
     Ok((volumes, collect(v1::ListQuery::default(), |query| client.list_resources(query)).await?))
 }
 
 /// The volumes and databases whose replica on a node is not in sync, by id.
 async fn stale_on(client: &Client, node: &str) -> std::result::Result<Vec<String>, ClientError> {
-    let (volumes, databases) = replicated(client).await?;
+    let (volumes, databases) = list_replicated(client).await?;
     let volumes = volumes.into_iter().filter(|volume| {
         volume.spec.replicas.iter().any(|replica| replica.node.id == node && !replica.in_sync)
     });

@@ -134,7 +134,7 @@ pub(crate) async fn follow<T>(
     app.waiting(None);
 
     outcome.map_err(|error| match shown.last {
-        Some(operation) => explained(error, &operation),
+        Some(operation) => add_outcome(error, &operation),
         None => error,
     })
 }
@@ -150,7 +150,7 @@ pub(crate) async fn follow_through_outages(operation: Operation, app: &App) -> R
 }
 
 /// Adds the operation's outcome to an error.
-fn explained(mut error: CliError, operation: &Operation) -> CliError {
+fn add_outcome(mut error: CliError, operation: &Operation) -> CliError {
     if operation.phase == OperationPhase::Running {
         if error.exit != Exit::Timeout {
             error.why.push("the operation continues on the servers".into());

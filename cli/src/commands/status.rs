@@ -30,10 +30,10 @@ pub struct Args {}
 pub async fn run(_: &Args, app: &App) -> Result<()> {
     let client = app.client().await?;
     let deadline = Instant::now() + VERDICT_WITHIN;
-    let (mut status, mut reader) = ask(app, client).await?;
+    let (mut status, mut reader) = fetch_status(app, client).await?;
     while awaits_probes(&status) && Instant::now() < deadline {
         sleep(VERDICT_POLL).await;
-        (status, reader) = ask(app, client).await?;
+        (status, reader) = fetch_status(app, client).await?;
     }
 
     // Tenants may not see machines; the brief list in the status is all there is then.
@@ -54,7 +54,7 @@ fn awaits_probes(status: &v1::Status) -> bool {
 }
 
 /// Fetches the freshest status that the city can give.
-async fn ask(app: &App, client: &Client) -> Result<(v1::Status, Client)> {
+async fn fetch_status(app: &App, client: &Client) -> Result<(v1::Status, Client)> {
     match client.status().await {
         // The node responded from its local state, so the remaining requests must not wait for a quorum.
         Ok(status) if status.health == v1::Health::Unavailable => {

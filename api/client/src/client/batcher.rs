@@ -153,7 +153,7 @@ impl Client {
         };
 
         let refused = match answered {
-            Ok(answer) => return tell(answer, callers).await,
+            Ok(answer) => return deliver_responses(answer, callers).await,
             Err(refused) => refused,
         };
 
@@ -199,7 +199,7 @@ struct Line<'a> {
 
 /// Delivers each change's result to its caller. Callers without a result when the response ends get a
 /// lost-request error.
-async fn tell(mut answer: Response, mut callers: Vec<Option<oneshot::Sender<Attempted>>>) {
+async fn deliver_responses(mut answer: Response, mut callers: Vec<Option<oneshot::Sender<Attempted>>>) {
     let mut text = BytesMut::new();
     while let Ok(Ok(Some(more))) = timeout(SILENCE_MAX, answer.chunk()).await {
         text.extend_from_slice(&more);

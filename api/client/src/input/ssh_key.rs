@@ -144,7 +144,7 @@ fn of_line(line: &str) -> Result<String, KeyError> {
     }
     let rest = rest.trim_start();
     let (key, comment) = rest.split_once(' ').unwrap_or((rest, ""));
-    finished(Some(first), key, comment.trim_start())
+    checked_line(Some(first), key, comment.trim_start())
 }
 
 /// Explains why a line does not start with a key type.
@@ -176,11 +176,11 @@ fn of_putty(lines: &[String]) -> Result<String, KeyError> {
         continued = (header.is_some() || continued) && line.ends_with('\\');
     }
 
-    finished(None, &key, comment)
+    checked_line(None, &key, comment)
 }
 
 /// Builds the `authorized_keys` line, after checking that the type encoded in the key matches the declared type `said`.
-fn finished(said: Option<&str>, key: &str, comment: &str) -> Result<String, KeyError> {
+fn checked_line(said: Option<&str>, key: &str, comment: &str) -> Result<String, KeyError> {
     let bytes = BASE64.decode(key.as_bytes()).map_err(|_| KeyError::Damaged)?;
     let inner =
         bytes.split_first_chunk().and_then(|(length, rest)| rest.get(..u32::from_be_bytes(*length) as usize));

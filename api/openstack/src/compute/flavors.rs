@@ -47,7 +47,7 @@ fn detail(os: &Os, flavor: &Flavor) -> Value {
     view
 }
 
-fn listed(os: &Os, mut query: Query, view: fn(&Os, &Flavor) -> Value) -> Reply {
+fn reply_with_list(os: &Os, mut query: Query, view: fn(&Os, &Flavor) -> Value) -> Reply {
     let page = query.page(os, &["id", "flavorid", "name", "memory_mb", "vcpus", "root_gb", "created_at"])?;
     let min_disk = query.number("minDisk")?.unwrap_or_default();
     let min_ram = query.number("minRam")?.unwrap_or_default();
@@ -78,11 +78,11 @@ fn listed(os: &Os, mut query: Query, view: fn(&Os, &Flavor) -> Value) -> Reply {
 }
 
 pub(super) async fn list(os: Os, query: Query) -> Reply {
-    listed(&os, query, summary)
+    reply_with_list(&os, query, summary)
 }
 
 pub(super) async fn list_details(os: Os, query: Query) -> Reply {
-    listed(&os, query, detail)
+    reply_with_list(&os, query, detail)
 }
 
 pub(super) async fn show(os: Os, Id(id): Id) -> Reply {

@@ -60,7 +60,7 @@ fn detail(os: &Os, image: &Image) -> Value {
     view
 }
 
-fn listed(os: &Os, mut query: Query, view: fn(&Os, &Image) -> Value) -> Reply {
+fn reply_with_list(os: &Os, mut query: Query, view: fn(&Os, &Image) -> Value) -> Reply {
     let page = query.page(os, &[])?;
     let name = query.take("name");
     let wanted_status = query.take("status");
@@ -91,11 +91,11 @@ fn listed(os: &Os, mut query: Query, view: fn(&Os, &Image) -> Value) -> Reply {
 }
 
 pub(super) async fn list(os: Os, query: Query) -> Reply {
-    listed(&os, query, summary)
+    reply_with_list(&os, query, summary)
 }
 
 pub(super) async fn list_details(os: Os, query: Query) -> Reply {
-    listed(&os, query, detail)
+    reply_with_list(&os, query, detail)
 }
 
 pub(super) async fn show(os: Os, Id(id): Id) -> Reply {

@@ -136,7 +136,11 @@ fn field<'a>(os: &'a Os, viewer: &Viewer<'a>, vm: &'a Vm, key: &str) -> Value {
     }
 }
 
-fn listed<'a, V: Serialize>(os: &'a Os, mut query: Query, view: impl Fn(&Viewer<'a>, &'a Vm) -> V) -> Reply {
+fn reply_with_list<'a, V: Serialize>(
+    os: &'a Os,
+    mut query: Query,
+    view: impl Fn(&Viewer<'a>, &'a Vm) -> V,
+) -> Reply {
     let page = query.page(os, &SORT_KEYS)?;
     let filter = Filter::take(os, &mut query)?;
     query.finish()?;
@@ -154,11 +158,11 @@ fn listed<'a, V: Serialize>(os: &'a Os, mut query: Query, view: impl Fn(&Viewer<
 }
 
 pub(super) async fn list(os: Os, query: Query) -> Reply {
-    listed(&os, query, |_, vm| view::summary(&os, vm))
+    reply_with_list(&os, query, |_, vm| view::summary(&os, vm))
 }
 
 pub(super) async fn list_details(os: Os, query: Query) -> Reply {
-    listed(&os, query, |viewer, vm| viewer.server(vm, Detail::Extended))
+    reply_with_list(&os, query, |viewer, vm| viewer.server(vm, Detail::Extended))
 }
 
 pub(super) async fn show(os: Os, Id(id): Id) -> Reply {

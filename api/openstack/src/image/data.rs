@@ -166,7 +166,7 @@ impl Transfer {
         let file = NewFile { id, project: self.project, format, expected_bytes: self.expected_bytes };
         let content = tokio::select! {
             content = store(os, file, bytes) => content?,
-            () = deleted(os, id) => return Err(Fault::new(410, "The image was deleted while its data arrived.")),
+            () = until_deleted(os, id) => return Err(Fault::new(410, "The image was deleted while its data arrived.")),
         };
 
         let firmware =
@@ -199,7 +199,7 @@ impl Transfer {
 }
 
 /// Resolves when the image no longer exists.
-async fn deleted(os: &Os, id: ImageId) {
+async fn until_deleted(os: &Os, id: ImageId) {
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let snapshot = os.cluster().read(Consistency::Stale).await;

@@ -62,7 +62,7 @@ async fn views(os: &mut Os, pool: &str) -> Result<Vec<Value>> {
     Ok(balancer.members().into_iter().map(|vm| view(balancer, vm, &health)).collect())
 }
 
-async fn one(os: &mut Os, pool: &str, id: &str) -> Result<Value> {
+async fn member_view(os: &mut Os, pool: &str, id: &str) -> Result<Value> {
     let found = views(os, pool).await?.into_iter().find(|view| view["id"] == id);
     Ok(json!({ "member": found.ok_or_else(|| Fault::not_found("Member", id))? }))
 }
@@ -79,7 +79,7 @@ async fn list(mut os: Os, Id(pool): Id, query: Query) -> Reply {
 }
 
 async fn show(mut os: Os, Ids(pool, id): Ids) -> Reply {
-    ok(&one(&mut os, &pool, &id).await?)
+    ok(&member_view(&mut os, &pool, &id).await?)
 }
 
 #[derive(Deserialize)]
@@ -135,7 +135,7 @@ async fn create(mut os: Os, Id(pool): Id, body: Envelope) -> Reply {
         Part::Member(vm).texts(&[("name", &body.name)])
     })
     .await?;
-    created(&one(&mut os, &pool, &member).await?)
+    created(&member_view(&mut os, &pool, &member).await?)
 }
 
 #[derive(Deserialize)]
@@ -148,7 +148,7 @@ async fn update(mut os: Os, Ids(pool, id): Ids, body: Envelope) -> Reply {
     let (balancer, vm) = find(&os, &pool, &id)?;
     let body: Update = open(body, "member", &fixed())?;
     edit(&mut os, balancer, |_, _| Part::Member(vm).texts(&[("name", &body.name)])).await?;
-    ok(&one(&mut os, &pool, &id).await?)
+    ok(&member_view(&mut os, &pool, &id).await?)
 }
 
 async fn delete(mut os: Os, Ids(pool, id): Ids) -> Reply {

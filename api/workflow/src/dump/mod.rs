@@ -185,11 +185,11 @@ async fn run_load(login: &Login, mut load: Load, host: &dyn Host) -> Result<Outc
     }
 
     let job = |load: &Load| Job::ImportDump(login.clone(), load.clone());
-    let mut outcome = watched(job(&load), login, &load.dump.file, host).await?;
+    let mut outcome = run_while_reachable(job(&load), login, &load.dump.file, host).await?;
     if let Some(order) = outcome.needed_sort_order.take() {
         region::request_sort_order(login, order, host).await?;
         load.has_requested_sort_order = true;
-        outcome = watched(job(&load), login, &load.dump.file, host).await?;
+        outcome = run_while_reachable(job(&load), login, &load.dump.file, host).await?;
     }
 
     if load.purpose != Purpose::Restore {
@@ -201,13 +201,13 @@ async fn run_load(login: &Login, mut load: Load, host: &dyn Host) -> Result<Outc
 pub async fn export(request: &DumpExport, host: &dyn Host) -> Result<Outcome> {
     let temporary = request.from.add_temporary_user(host).await?;
     let login = temporary.as_ref().unwrap_or(&request.from).resolve(host).await?;
-    let outcome = watched(Job::ExportDump(login.clone()), &login, &request.path, host).await;
+    let outcome = run_while_reachable(Job::ExportDump(login.clone()), &login, &request.path, host).await;
     remove_temporary_user(temporary, host).await?;
     outcome
 }
 
 /// Runs a job until it ends, or until its database has been unreachable for longer than the wait limit of `host`.
-async fn watched(job: Job, login: &Login, file: &str, host: &dyn Host) -> Result<Outcome> {
+async fn run_while_reachable(job: Job, login: &Login, file: &str, host: &dyn Host) -> Result<Outcome> {
     let client = host.client().await?;
     if host.attempt().is_some_and(|attempt| attempt.number > 1) {
         // On a retry, wait for the database first. The lost server that ran the previous attempt may also

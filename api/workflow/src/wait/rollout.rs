@@ -237,7 +237,7 @@ fn unplaceable(what: String, explanation: &v1::CopiesExplanation) -> Error {
 struct Progress<'a> {
     host: &'a dyn Host,
     release: Option<u64>,
-    said: String,
+    last_message: String,
     /// The last phase printed for each instance, keyed by the instance's epoch.
     phases: BTreeMap<u64, String>,
     tail: Tail<'a>,
@@ -252,9 +252,18 @@ impl<'a> Progress<'a> {
         let query = AppLogQuery { lines: Some(logs::LINES_MAX), release, ..AppLogQuery::default() };
         let tail = Tail::new(v1::App::PATH, id, query);
         let now = Instant::now();
-        let said = String::new();
+        let last_message = String::new();
         let phases = BTreeMap::new();
-        Self { host, release, said, phases, tail, read_at: None, explained_at: now, placeable_at: now }
+        Self {
+            host,
+            release,
+            last_message,
+            phases,
+            tail,
+            read_at: None,
+            explained_at: now,
+            placeable_at: now,
+        }
     }
 
     async fn print(&mut self, now: &Application, verdict: &Verdict) {
@@ -287,10 +296,10 @@ impl<'a> Progress<'a> {
         }
 
         if let Verdict::Waiting(what) = verdict
-            && *what != self.said
+            && *what != self.last_message
         {
             self.host.say(format!("{}: {what}", now.name));
-            self.said.clone_from(what);
+            self.last_message.clone_from(what);
         }
 
         for current in now.spec.instances.iter().filter(|instance| Some(instance.release) == self.release) {

@@ -194,7 +194,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                 .await?;
             app.out.data(&users, |users| rows(users))
         }
-        Command::Show(Name { name }) => tell(app, &app.client().await?.get_user(name).await?).await,
+        Command::Show(Name { name }) => print_user(app, &app.client().await?.get_user(name).await?).await,
         Command::Set { name, person } => describe(app, &name.name, person).await,
         Command::Create { name, password, city, grant, person } => {
             let order = v1::UserCreate {
@@ -206,7 +206,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                 city_roles: city.iter().map(|role| (*role).into()).collect(),
                 grants: grant.clone(),
             };
-            tell(app, &app.client().await?.create_user(&order).await?).await
+            print_user(app, &app.client().await?.create_user(&order).await?).await
         }
         Command::Password { name, password, current_password_file } => {
             set_password(app, name.as_deref(), password, current_password_file.as_deref()).await
@@ -252,7 +252,7 @@ async fn describe(app: &App, name: &str, person: &Person) -> Result<()> {
     let full_name = person.full_name.clone();
     let email = person.email.clone();
     let update = v1::UserUpdate { full_name, email, ..v1::UserUpdate::default() };
-    tell(app, &app.client().await?.update_user(name, &update).await?).await
+    print_user(app, &app.client().await?.update_user(name, &update).await?).await
 }
 
 async fn enable(app: &App, name: &str, enabled: bool) -> Result<()> {
@@ -375,7 +375,7 @@ async fn projects(app: &App) -> Result<Vec<v1::Project>> {
     Ok(collect(v1::ListQuery::default(), |query| client.list_projects(query)).await.unwrap_or_default())
 }
 
-async fn tell(app: &App, user: &v1::User) -> Result<()> {
+async fn print_user(app: &App, user: &v1::User) -> Result<()> {
     let projects = projects(app).await?;
     app.out.data(user, |user| show(user, &projects))
 }

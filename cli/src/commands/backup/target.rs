@@ -201,7 +201,7 @@ async fn await_deletions(name: &str, app: &App) -> Result<()> {
     wait::until(app, name, "the target is not removed: repeat the command", poll).await
 }
 
-fn tested(result: BackupTargetResult) -> std::result::Result<(BackupTarget, Option<String>), String> {
+fn test_outcome(result: BackupTargetResult) -> std::result::Result<(BackupTarget, Option<String>), String> {
     let BackupTargetResult { target, password, .. } = result;
     target.map(|target| (target, password)).ok_or_else(|| "testing the location".into())
 }
@@ -216,7 +216,7 @@ struct Added {
 /// Adds a backup target. Its password is printed before waiting for the first backup, because that wait may fail.
 async fn add(name: &str, request: &BackupTargetSet, app: &App) -> Result<()> {
     let client = app.slow_client().await?;
-    let poll = async || client.add_backup_target(name, request).await.map(tested);
+    let poll = async || client.add_backup_target(name, request).await.map(test_outcome);
     let (target, password) = wait::until(app, name, "repeat the command", poll).await?;
     let added = Added { target, password };
     app.out.data(&added, |added| {
@@ -242,7 +242,7 @@ async fn change(order: &Change, app: &App) -> Result<()> {
         request.paused = Some(false);
     }
 
-    let poll = async || client.change_backup_target(name, &request).await.map(tested);
+    let poll = async || client.change_backup_target(name, &request).await.map(test_outcome);
     let (target, _) = wait::until(app, name, "repeat the command", poll).await?;
     let target = if order.end_recovery { client.end_recovery(name).await? } else { target };
     app.out.data(&target, show)

@@ -168,10 +168,10 @@ fn describe(app: &App, found: &v1::AuditList) {
     export
         .countersignatures
         .iter()
-        .for_each(|countersignature| app.out.talk(countersigned(countersignature)));
+        .for_each(|countersignature| app.out.talk(describe_countersignature(countersignature)));
 }
 
-fn countersigned(countersignature: &v1::AuditCountersignature) -> String {
+fn describe_countersignature(countersignature: &v1::AuditCountersignature) -> String {
     clean(&match (&countersignature.conflict, &countersignature.ours) {
         (Some(conflict), _) => format!("Conflict: {conflict}."),
         (None, Some(ours)) => {
@@ -265,7 +265,7 @@ async fn verify(args: &Verify, app: &App) -> Result<()> {
     let query = v1::AuditCheckQuery { all_nodes: args.all_nodes };
     let client = app.client().await?.clone().with_deadline(CHECK_TIMEOUT);
     let checks = client.check_audit(&query).await?;
-    app.out.data(&checks, |checks| checked(&checks.items))?;
+    app.out.data(&checks, |checks| describe_checks(&checks.items))?;
 
     for check in &checks.items {
         let node = &check.node.name;
@@ -281,7 +281,7 @@ async fn verify(args: &Verify, app: &App) -> Result<()> {
     checks
         .countersignatures
         .iter()
-        .for_each(|countersignature| app.out.talk(countersigned(countersignature)));
+        .for_each(|countersignature| app.out.talk(describe_countersignature(countersignature)));
 
     if let Some(bad) = checks.items.iter().find(|check| !check.is_unchanged) {
         return Err(fault(bad));
@@ -301,7 +301,7 @@ async fn verify(args: &Verify, app: &App) -> Result<()> {
     }
 }
 
-fn checked(checks: &[v1::AuditCheck]) -> String {
+fn describe_checks(checks: &[v1::AuditCheck]) -> String {
     table(
         ["NODE", "ENTRIES", "FROM", "TO", "RESULT", "OLDEST ENTRY"],
         checks.iter().map(|check| {

@@ -49,7 +49,7 @@ pub async fn policy(app: &App, project: &str, rules: &Rules) -> Result<()> {
         Some(set) => client.set_data_rules(project, &set).await?,
         None => now,
     };
-    told(app, &now)
+    print_rules(app, &now)
 }
 
 /// How sensitive one thing is.
@@ -77,7 +77,7 @@ pub async fn classify(app: &App, args: &Classify) -> Result<()> {
     Ok(())
 }
 
-fn told(app: &App, data: &v1::ProjectData) -> Result<()> {
+fn print_rules(app: &App, data: &v1::ProjectData) -> Result<()> {
     app.out.data(data, show)?;
     if data.next.is_some() {
         app.out.talk(

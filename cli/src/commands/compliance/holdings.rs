@@ -102,8 +102,8 @@ pub async fn run(args: &Where, app: &App) -> Result<()> {
         return Ok(());
     }
 
-    let said = client.get_where(&query).await?;
-    told(app, &said)
+    let statement = client.get_where(&query).await?;
+    print_holdings(app, &statement)
 }
 
 async fn confirm_erased(app: &App, wanted: &[String], listed: &v1::Where) -> Result<()> {
@@ -147,18 +147,18 @@ pub async fn verify(args: &Verify, app: &App) -> Result<()> {
     };
 
     let file = files::shown(&args.file);
-    let (said, replaced_at) = signed::verify_with_age(&text, &authority).map_err(|error| {
+    let (statement, replaced_at) = signed::verify_with_age(&text, &authority).map_err(|error| {
         CliError::failed(format!("{file} is not what the city signed: {error}"))
             .remedy("ask for a new one: scpctl where --signed FILE, or scpctl audit export FILE")
     })?;
 
-    let (city, at) = match &said {
-        Said::Where(said) => (&said.city.name, said.answered_at),
-        Said::Audit(said) => (&said.city.name, said.answered_at),
-        Said::AuditHash(said) => (&said.city.name, said.answered_at),
+    let (city, at) = match &statement {
+        Said::Where(statement) => (&statement.city.name, statement.answered_at),
+        Said::Audit(statement) => (&statement.city.name, statement.answered_at),
+        Said::AuditHash(statement) => (&statement.city.name, statement.answered_at),
         Said::Origin(entry) => (&entry.city, entry.answered_at),
-        Said::Export(said) => (&said.city.name, said.answered_at),
-        Said::Erasure(said) => (&said.city.name, said.answered_at),
+        Said::Export(statement) => (&statement.city.name, statement.answered_at),
+        Said::Erasure(statement) => (&statement.city.name, statement.answered_at),
     };
     app.out.talk(format!("{file} is what the city {city} signed on {at}, unchanged."));
 
@@ -168,14 +168,16 @@ pub async fn verify(args: &Verify, app: &App) -> Result<()> {
         ));
     }
 
-    match &said {
-        Said::Where(said) => told(app, said),
-        Said::Erasure(said) => super::erasure::print(app, said),
-        Said::Audit(said) => audit::print_export(app, said),
-        Said::AuditHash(said) => audit::print_statement(app, said),
-        Said::Export(said) => {
-            app.out.talk(format!("{} exported the project {}.", said.exported_by, said.project.name));
-            app.out.data(said, |_| format!("{}  SHA256SUMS\n", crate::output::clean(&said.checksums)))
+    match &statement {
+        Said::Where(statement) => print_holdings(app, statement),
+        Said::Erasure(statement) => super::erasure::print(app, statement),
+        Said::Audit(statement) => audit::print_export(app, statement),
+        Said::AuditHash(statement) => audit::print_statement(app, statement),
+        Said::Export(statement) => {
+            app.out
+                .talk(format!("{} exported the project {}.", statement.exported_by, statement.project.name));
+            app.out
+                .data(statement, |_| format!("{}  SHA256SUMS\n", crate::output::clean(&statement.checksums)))
         }
         Said::Origin(entry) => {
             app.out.data(entry, |_| format!("{}  {}\n", entry.digest, crate::output::clean(&entry.name)))
@@ -191,32 +193,35 @@ async fn authority(app: &App) -> Result<String> {
     })
 }
 
-fn told(app: &App, said: &v1::Where) -> Result<()> {
-    app.out.data(said, |said| rows(&said.holdings))?;
-    let countries: BTreeSet<&str> = said.holdings.iter().map(country).collect();
+fn print_holdings(app: &App, statement: &v1::Where) -> Result<()> {
+    app.out.data(statement, |statement| rows(&statement.holdings))?;
+    let countries: BTreeSet<&str> = statement.holdings.iter().map(country).collect();
     let countries = countries.into_iter().collect::<Vec<_>>().join(", ");
-    app.out.talk(format!("{} in {countries}.", count(said.holdings.len(), "holding")));
+    app.out.talk(format!("{} in {countries}.", count(statement.holdings.len(), "holding")));
 
-    if !said.not_listed.is_empty() {
-        app.out.talk(format!("Not listed: {}.", said.not_listed.join("; ")));
+    if !statement.not_listed.is_empty() {
+        app.out.talk(format!("Not listed: {}.", statement.not_listed.join("; ")));
     }
 
-    let outside =
-        said.holdings.iter().filter(|holding| holding.outside.is_some() && holding.until.is_none()).count();
+    let outside = statement
+        .holdings
+        .iter()
+        .filter(|holding| holding.outside.is_some() && holding.until.is_none())
+        .count();
     if outside > 0 {
         app.out.talk(format!(
             "The city does not manage {outside} of them. Once one is erased: scpctl where --confirm-erased NUMBER"
         ));
     }
 
-    if let Some(controller) = &said.controller {
+    if let Some(controller) = &statement.controller {
         app.out.talk(format!("Controller: {controller}"));
     }
-    if said.at < said.known_from {
-        app.out.talk(format!("What ended before {} is not known any more.", said.known_from));
+    if statement.at < statement.known_from {
+        app.out.talk(format!("What ended before {} is not known any more.", statement.known_from));
     }
 
-    for holding in said.holdings.iter().filter(|holding| holding.until.is_none()) {
+    for holding in statement.holdings.iter().filter(|holding| holding.until.is_none()) {
         if let Some(forbidden) = &holding.forbidden {
             let kind = kind(&holding.kind);
             let name = &holding.name;
@@ -228,7 +233,7 @@ fn told(app: &App, said: &v1::Where) -> Result<()> {
         }
     }
 
-    said.warnings.iter().for_each(|warning| app.out.talk(format!("Soon: {warning}.")));
+    statement.warnings.iter().for_each(|warning| app.out.talk(format!("Soon: {warning}.")));
     Ok(())
 }
 

@@ -311,8 +311,11 @@ async fn upload(app: &App, parts: &[FilePart], given: &Path, about: v1::ImageUpl
 
     if app.global.wait {
         image = wait::replicated(app, client, &image.id).await?;
-        let later =
-            if image.replicas_held < image.replicas_wanted { later(client).await } else { String::new() };
+        let later = if image.replicas_held < image.replicas_wanted {
+            describe_missing_replicas(client).await
+        } else {
+            String::new()
+        };
         app.out.talk(format!("It is on {} of {} nodes{later}.", image.replicas_held, image.replicas_wanted));
     }
 
@@ -320,7 +323,7 @@ async fn upload(app: &App, parts: &[FilePart], given: &Path, about: v1::ImageUpl
 }
 
 /// Describes the nodes that lack an image, by name if the user may see nodes.
-async fn later(client: &Client) -> String {
+async fn describe_missing_replicas(client: &Client) -> String {
     let nodes = collect(v1::ListQuery::default(), |query| client.list_nodes(query)).await.unwrap_or_default();
     let down: Vec<_> =
         nodes.into_iter().filter(|node| node.phase == v1::NodePhase::Down).map(|node| node.name).collect();

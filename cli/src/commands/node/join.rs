@@ -113,14 +113,14 @@ async fn caught_up(app: &App, joined: &LocalJoined) -> Result<()> {
     let client = Client::unix(app.socket())?.with_deadline(ANSWER_TIMEOUT);
     let spinner = app.spinner(format!("{} catches up with {}", joined.node_name, joined.city));
 
-    let begun = Instant::now();
-    let deadline = begun + Duration::from_secs(app.global.timeout);
+    let started_at = Instant::now();
+    let deadline = started_at + Duration::from_secs(app.global.timeout);
     let mut last = None;
     loop {
         match client.get_node(&joined.node).await {
             Ok(node) if node.phase != v1::NodePhase::Down => {
                 let known = node.role != v1::NodeRole::Subscriber;
-                if known || begun.elapsed() >= ROLE_TIMEOUT {
+                if known || started_at.elapsed() >= ROLE_TIMEOUT {
                     spinner.finish_and_clear();
                     app.out.detail(format!("{} is a {}", node.name, node::role(node.role)));
                     return Ok(());

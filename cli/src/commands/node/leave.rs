@@ -66,7 +66,10 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     }
 
     if !left.remnants.is_empty() {
-        app.out.talk(format!("This stays on {name}:\n{}\nTo remove it: scpctl leave --erase", listed(&left)));
+        app.out.talk(format!(
+            "This stays on {name}:\n{}\nTo remove it: scpctl leave --erase",
+            list_remnants(&left)
+        ));
     }
 
     Ok(())
@@ -75,7 +78,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
 async fn erase(app: &App, name: &str) -> Result<()> {
     let left = app.local()?.erase().await?;
     if !left.remnants.is_empty() {
-        return Err(CliError::failed(format!("this could not be erased:\n{}", listed(&left)))
+        return Err(CliError::failed(format!("this could not be erased:\n{}", list_remnants(&left)))
             .remedy("make it available, and repeat: scpctl leave --erase"));
     }
 
@@ -86,7 +89,7 @@ async fn erase(app: &App, name: &str) -> Result<()> {
     Ok(())
 }
 
-fn listed(left: &LocalLeft) -> String {
+fn list_remnants(left: &LocalLeft) -> String {
     let lines: Vec<String> = left
         .remnants
         .iter()

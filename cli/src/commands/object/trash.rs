@@ -234,7 +234,7 @@ async fn purge(app: &App, entries: &[TrashEntry], yes: bool) -> Result<()> {
     }
 
     if terminal::is_there() {
-        terminal::confirm(&format!("Purge {}? This cannot be undone.", named(entries)), yes)?;
+        terminal::confirm(&format!("Purge {}? This cannot be undone.", describe_entries(entries)), yes)?;
     }
 
     for entry in entries {
@@ -254,18 +254,24 @@ pub async fn delete_project(app: &App, project: &str, yes: bool) -> Result<()> {
     if entries.is_empty() {
         client.delete_project(&id).await?;
     } else {
-        terminal::confirm(&format!("Delete {project}, and purge {} from its trash?", named(&entries)), yes)?;
+        terminal::confirm(
+            &format!("Delete {project}, and purge {} from its trash?", describe_entries(&entries)),
+            yes,
+        )?;
         client.delete_for_good("projects", &id).await?;
     }
 
-    let purged =
-        if entries.is_empty() { String::new() } else { format!(" Purged with it: {}.", named(&entries)) };
+    let purged = if entries.is_empty() {
+        String::new()
+    } else {
+        format!(" Purged with it: {}.", describe_entries(&entries))
+    };
     app.out.talk(format!("Project {project} is deleted.{purged}"));
     Ok(())
 }
 
 /// Formats entries as `vm web, volume archive`, or as their number.
-fn named(entries: &[TrashEntry]) -> String {
+fn describe_entries(entries: &[TrashEntry]) -> String {
     const NAMED_MAX: usize = 5;
     match entries.len() {
         ..=NAMED_MAX => entries

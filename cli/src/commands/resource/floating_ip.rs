@@ -93,11 +93,11 @@ impl Shown for FloatingIp {
 
 /// Formats the forwards as `tcp:443 to web, tcp:2222 to db:22`.
 fn forwards(floating: &FloatingIp) -> String {
-    let told = floating
+    let described = floating
         .forwards
         .iter()
         .map(|forwarded| forward(&forwarded.port, forwarded.to, &name_of(forwarded.vm.as_ref())));
-    told.collect::<Vec<_>>().join(", ")
+    described.collect::<Vec<_>>().join(", ")
 }
 
 /// Formats a port forward as `tcp:2222 to db:22`. The VM's port is omitted if it equals the external port,

@@ -136,7 +136,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         Command::Trace(trace) => {
             let (to, packet) = trace.target();
             let query = NetworkTraceQuery { from: trace.from.clone(), to, packet, project: app.project() };
-            app.out.data(&app.client().await?.network_trace(&query).await?, judged)
+            app.out.data(&app.client().await?.network_trace(&query).await?, show_trace)
         }
         Command::Create(wanted) => create(app, wanted).await,
         Command::Set { name, options } => {
@@ -150,16 +150,16 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         }
         Command::Encryption { switch } => super::network_encryption::run(app, *switch).await,
         Command::Allowed => {
-            app.out.data(&app.client().await?.get_egress(app.project().as_deref()).await?, allowed)
+            app.out.data(&app.client().await?.get_egress(app.project().as_deref()).await?, show_egress)
         }
     }
 }
 
 async fn change_egress(app: &App, change: EgressChange) -> Result<()> {
-    app.out.data(&app.client().await?.change_egress(app.project().as_deref(), &change).await?, allowed)
+    app.out.data(&app.client().await?.change_egress(app.project().as_deref(), &change).await?, show_egress)
 }
 
-fn allowed(egress: &Egress) -> String {
+fn show_egress(egress: &Egress) -> String {
     let project = &egress.project.name;
     if egress.allowed.is_empty() {
         return format!("Project {project} has no allowances in the servers' network.\n");
@@ -172,7 +172,7 @@ fn allowed(egress: &Egress) -> String {
     table(["PROJECT", "TO", "PROTOCOL"], rows)
 }
 
-fn judged(trace: &NetworkTrace) -> String {
+fn show_trace(trace: &NetworkTrace) -> String {
     fields([
         ("verdict", if trace.is_allowed { "allowed" } else { "blocked" }.into()),
         ("why", trace.why.clone()),

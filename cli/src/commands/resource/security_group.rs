@@ -114,7 +114,7 @@ pub fn rules(allow: &[String], from: Option<&str>) -> Vec<SecurityRule> {
     allow.iter().map(rule).collect()
 }
 
-fn told(rule: &SecurityRule) -> String {
+fn describe_rule(rule: &SecurityRule) -> String {
     match &rule.from {
         Some(from) => format!("{} from {from}", rule.allow),
         None => rule.allow.clone(),
@@ -126,12 +126,12 @@ impl Shown for SecurityGroup {
     const CREATE: &str = "security-group create NAME --allow tcp:80";
 
     fn columns(&self) -> [String; 3] {
-        let rules: Vec<String> = self.rules.iter().map(told).collect();
+        let rules: Vec<String> = self.rules.iter().map(describe_rule).collect();
         [rules.join(", "), yes_no(self.admits_members), self.ports.to_string()]
     }
 
     fn details(&self) -> Vec<(&'static str, String)> {
-        let rules: Vec<String> = self.rules.iter().map(told).collect();
+        let rules: Vec<String> = self.rules.iter().map(describe_rule).collect();
         let members = yes_no(self.admits_members);
         let mut rows = vec![("allows", rules.join("\n")), ("allows out", egress_lines(&self.all_rules))];
         rows.extend(descriptions(&self.all_rules));

@@ -56,7 +56,7 @@ pub async fn run(vm: &str, app: &App) -> Result<()> {
         match attached(console.input, console.output, &mut stdin, interactive, app.out).await? {
             Ended::ByPerson if interactive => app.out.talk("\nLeft the console; the VM keeps running."),
             Ended::ByGuest if interactive => {
-                console = match again(vm, app).await? {
+                console = match reconnect(vm, app).await? {
                     Some(console) => console,
                     None => return Ok(()),
                 };
@@ -88,7 +88,7 @@ pub async fn attached(
 
 /// Reopens the console of a VM that has stopped or moved, once it runs again; `None` if it stays stopped.
 /// Either outcome is reported.
-async fn again(vm: &str, app: &App) -> Result<Option<Console>> {
+async fn reconnect(vm: &str, app: &App) -> Result<Option<Console>> {
     let client = app.client().await?;
     let project = app.within(vm);
     let started_at = tokio::time::Instant::now();

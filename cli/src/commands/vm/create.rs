@@ -139,7 +139,7 @@ pub async fn run(order: &Create, app: &App) -> Result<()> {
         match client.create_with::<v1::Vm>("vms", &request, query).await {
             Ok(vm) => {
                 app.out.talk(format!("VM {} is created ({}).", vm.name, vm.id));
-                tell_hostname(&vm.name, app.out);
+                print_hostname(&vm.name, app.out);
                 made.push(vm);
             }
             Err(error) => return Err(ended_at(&name, order.count, error.into(), &made, app.out)),
@@ -189,7 +189,7 @@ fn ended_at(name: &str, count: u16, error: CliError, made: &[v1::Vm], out: Out) 
 }
 
 /// Prints the guest's host name, which can only have letters, digits and hyphens.
-fn tell_hostname(name: &str, out: Out) {
+fn print_hostname(name: &str, out: Out) {
     if let Ok(name) = scp_model::Name::new(name)
         && let inside = name.hostname()
         && inside != name

@@ -66,7 +66,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         args.vm.rsplit_once('@').map_or((None, args.vm.as_str()), |(user, vm)| (Some(user), vm));
     let client = app.client().await?;
     if args.proxy {
-        return carry(connected(name, args.port, app).await?).await;
+        return relay(connect_with_retries(name, args.port, app).await?).await;
     }
 
     let vm = client.get_vm(name, app.within(name).as_deref()).await?;
@@ -99,7 +99,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
 }
 
 /// Connects with retries, because a guest that was just started takes some time to listen.
-async fn connected(vm: &str, port: u16, app: &App) -> Result<Console> {
+async fn connect_with_retries(vm: &str, port: u16, app: &App) -> Result<Console> {
     let client = app.client().await?;
     let vm = client.get_vm(vm, app.within(vm).as_deref()).await?;
     let patient = client.clone().with_deadline(ANSWER_WITHIN);
@@ -148,7 +148,7 @@ fn quoted(word: &str) -> String {
 }
 
 /// Relays bytes in both directions until one side ends.
-async fn carry(connection: Console) -> Result<()> {
+async fn relay(connection: Console) -> Result<()> {
     let Console { mut input, mut output } = connection;
     let mut stdin = tokio::io::stdin();
     let mut stdout = tokio::io::stdout();

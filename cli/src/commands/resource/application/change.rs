@@ -184,7 +184,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         }
         Command::Unbind { name, database } => (name, AppChange { unbind: vec![database.clone()], ..none }),
         Command::Mount(mount) => {
-            let mounts = Some(mounted(mount, app).await?);
+            let mounts = Some(mounts_with_new(mount, app).await?);
             (&mount.name, AppChange { mounts, staff_only: mount.staff.change(), ..none })
         }
         Command::Unmount { name, path } => {
@@ -240,7 +240,7 @@ fn directory(path: &str) -> &str {
 }
 
 /// Returns all mounts of the application, including the new one.
-async fn mounted(args: &Mount, app: &App) -> Result<Vec<AppMount>> {
+async fn mounts_with_new(args: &Mount, app: &App) -> Result<Vec<AppMount>> {
     let found = find(&args.name, app).await?;
     let path = directory(&args.path).to_owned();
     let mut mounts = found.spec.mounts.clone();

@@ -365,7 +365,8 @@ impl Package {
     }
 
     fn adopt(&mut self, unpacked: Unpacked, name: &str, depth: usize) -> Result<()> {
-        (self.tree, self.original) = (unpacked.tree, unpacked.original);
+        self.tree = unpacked.tree;
+        self.original = unpacked.original;
         self.warnings.extend(unpacked.warnings);
 
         let entries = self.tree.entries.len();
@@ -397,7 +398,9 @@ impl Package {
             ));
         }
 
-        if let Some((name, file)) = self.wrapped_archive().filter(|_| depth < NESTING_MAX) {
+        if let Some((name, file)) = self.wrapped_archive()
+            && depth < NESTING_MAX
+        {
             let within = |error: Error| Error { message: texts::explanation(&name, &error).into(), ..error };
             let unpacked = read::archive(&file, &self.workspace).map_err(within)?;
             return self.adopt(unpacked, &name, depth + 1).map_err(within);
@@ -466,7 +469,10 @@ impl Package {
 
         let (name, file) = {
             let mut others = self.tree.files().filter(|(name, _)| !is_companion(name));
-            let (name, file) = others.next().filter(|_| others.next().is_none())?;
+            let (name, file) = others.next()?;
+            if others.next().is_some() {
+                return None;
+            }
             (name.to_owned(), file.clone())
         };
 

@@ -218,7 +218,9 @@ fn configure(
 
     let mut package = open_package(request, start, archive, manifest_file.as_ref(), &mut manifest)?;
     let toml = if toml.is_some() { toml } else { Source::packaged(&package, &TOML)? };
-    if let (Some(file), None) = (&toml, &from_toml) {
+    if from_toml.is_none()
+        && let Some(file) = &toml
+    {
         from_toml = Some(parse_toml(&file.name, &file.text)?);
     }
     let mut from_toml = from_toml.unwrap_or_default();
@@ -254,7 +256,7 @@ fn configure(
         warnings.extend(parsed.warnings);
     }
     warnings.extend(renamed_archive_warning(package.kind(), &stated));
-    let overlays = start.map(|_| stated.overlay_files()).unwrap_or_default();
+    let overlays = if start.is_some() { stated.overlay_files() } else { Vec::new() };
     Ok(Prepared {
         package: package.with_overlays(&overlays)?,
         stated,
@@ -280,7 +282,9 @@ fn open_package(
     manifest: &mut Manifest,
 ) -> Result<Package> {
     let mut location = start.map(Path::to_owned).unwrap_or_default();
-    if let (Some(file), Some(path)) = (manifest_file, &manifest.path) {
+    if let Some(file) = manifest_file
+        && let Some(path) = &manifest.path
+    {
         match (&file.local, &mut archive) {
             (Some(local), None) if request.manifest.is_none() || request.path.is_none() => {
                 location = manifest_target(request, local, path)?;
@@ -291,7 +295,10 @@ fn open_package(
         }
     }
 
-    archive.map_or_else(|| request.open(&location), Ok)
+    match archive {
+        Some(package) => Ok(package),
+        None => request.open(&location),
+    }
 }
 
 /// Maps each setting to the file that stated it. `sources` are ordered highest first.
@@ -408,8 +415,10 @@ fn narrow(package: &mut Package, file: &str, path: &str) -> Result<Option<String
     let inside =
         path::normalise(path).map_err(|fault| Error::settings(format!("{file}: path: {path:?} {fault}")))?;
     let is_found = inside.is_empty() || package.kind() != Kind::Files || package.narrow(&inside)?;
-    Ok((!is_found)
-        .then(|| format!("{file}: path: {path:?} is not in the archive, so the whole archive is used")))
+    if is_found {
+        return Ok(None);
+    }
+    Ok(Some(format!("{file}: path: {path:?} is not in the archive, so the whole archive is used")))
 }
 
 fn vars(request: &Request) -> Result<BTreeMap<String, String>> {
@@ -451,8 +460,12 @@ pub(crate) fn archive_name(file: &str) -> Option<Name> {
 /// The words of a text up to a version, joined by hyphens.
 fn name_of(text: &str, is_version: impl Fn(&str) -> bool) -> Option<Name> {
     let text = text.to_lowercase();
+    if !text.is_ascii() {
+        return None;
+    }
+
     let mut words = text.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
-    let first = words.next().filter(|_| text.is_ascii())?;
+    let first = words.next()?;
     let rest = words.take_while(|word| !is_version(word));
     Name::new([first].into_iter().chain(rest).collect::<Vec<_>>().join("-")).ok()
 }

@@ -23,10 +23,11 @@ pub struct Workspace {
 
 impl Workspace {
     pub fn temporary_file(&self) -> Result<File> {
-        self.directory
-            .as_ref()
-            .map_or_else(tempfile::tempfile, tempfile::tempfile_in)
-            .map_err(Error::temporary)
+        let file = match &self.directory {
+            Some(directory) => tempfile::tempfile_in(directory),
+            None => tempfile::tempfile(),
+        };
+        file.map_err(Error::temporary)
     }
 
     pub(crate) fn check_running(&self) -> Result<()> {

@@ -15,7 +15,8 @@ pub(super) fn analyse(prepared: &Prepared, composition: &Composition, input: &In
     // Plan without the findings, so that the size is known even if the Compose file would be refused.
     match Plan::composed(prepared, &Composition { findings: Vec::new(), ..composition.clone() }, None) {
         Ok(plan) => {
-            (sizes.memory_mib, sizes.share_size_mib) = (Some(plan.memory_mib(None)), plan.share_size_mib())
+            sizes.memory_mib = Some(plan.memory_mib(None));
+            sizes.share_size_mib = plan.share_size_mib();
         }
         Err(error) => {
             findings.all.push(Observation {

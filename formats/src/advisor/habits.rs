@@ -180,7 +180,7 @@ pub(super) fn scheduled_jobs(scope: &Scope<'_>, settings: &mut Settings, finding
             };
 
             let schedule = entry[1].split_whitespace().collect::<Vec<_>>().join(" ");
-            let job = job(scope, &schedule, &entry[2], jobs.len()).filter(|_| is_crontab(file));
+            let job = if is_crontab(file) { job(scope, &schedule, &entry[2], jobs.len()) } else { None };
             let observation = match (&job, &settings.cron) {
                 (Some(job), _) => Observation {
                     advice: texts::schedules_in_application_time_zone(),

@@ -164,8 +164,12 @@ impl<'a> Report<'a> {
         for url in URL.captures_iter(&source.text) {
             let offset = url.get_match().start();
             self.host(offset, &url[3]);
-            url.get(1).inspect(|user| self.user(offset, user.as_str()));
-            url.get(2).inspect(|password| self.password(offset, password.as_str()));
+            if let Some(user) = url.get(1) {
+                self.user(offset, user.as_str());
+            }
+            if let Some(password) = url.get(2) {
+                self.password(offset, password.as_str());
+            }
         }
 
         for call in CONNECT.captures_iter(&source.text).filter(|call| !call[2].starts_with("sqlite")) {
@@ -173,12 +177,16 @@ impl<'a> Report<'a> {
             if call.get(1).is_none() {
                 self.host(offset, &call[2]);
             }
-            call.get(3).inspect(|user| self.user(offset, user.as_str()));
-            call.get(4).inspect(|password| self.password(offset, password.as_str()));
+            if let Some(user) = call.get(3) {
+                self.user(offset, user.as_str());
+            }
+            if let Some(password) = call.get(4) {
+                self.password(offset, password.as_str());
+            }
         }
 
         for (offset, string) in
-            source.strings_from(0).filter(|it| it.1.contains("dbname=") && !it.1.contains(':'))
+            source.strings_from(0).filter(|(_, string)| string.contains("dbname=") && !string.contains(':'))
         {
             for keyword in KEYWORD_STRING.captures_iter(string) {
                 match &keyword[1] {

@@ -147,6 +147,7 @@ pub fn analyse(input: &Input<'_>) -> Result<Analysis> {
             Observation::warning(Subject::Settings, texts::symbolic_link_leads_to_nothing(), advice);
         findings.add(warning.at(SourceLine::file(link)));
     }
+
     let mut settings = detection.settings_under(input.stated);
     settings.name = Some(input.name.clone());
     let runtime = settings.runtime.as_ref().map(|choice| choice.runtime);
@@ -154,6 +155,7 @@ pub fn analyse(input: &Input<'_>) -> Result<Analysis> {
 
     let runtime = versions::inspect(&scope, &detection, &mut settings, &mut findings);
     adopt(&detection, input.stated, &mut findings);
+
     let mut native = native::Native::new(&scope);
     let mut engines = database::Engines::new(&scope);
     for (file, syntax) in &sources {
@@ -167,9 +169,11 @@ pub fn analyse(input: &Input<'_>) -> Result<Analysis> {
         habits::windows(&scope, &source, &mut findings);
         habits::uploads(&source, &settings, &mut findings);
     }
+
     native.conclude(&mut findings);
     habits::scheduled_jobs(&scope, &mut settings, &mut findings);
     let database = engines.conclude(&scope, input, &mut settings, &mut findings);
+
     if verdict::is_persistent(input, &settings, &findings) {
         // Drop the shared directories, because configuring any would make the application disposable instead
         // of persistent. List those outside the package as `writable` instead, or they would be read-only.
@@ -177,7 +181,9 @@ pub fn analyse(input: &Input<'_>) -> Result<Analysis> {
             settings.shared.take().into_iter().flatten().filter(|directory| directory.path.starts_with('/'));
         if settings.runtime != Some(Runtime::Oci.into()) {
             let outside: Vec<String> = outside.map(|directory| directory.path).collect();
-            settings.writable = settings.writable.take().or((!outside.is_empty()).then_some(outside));
+            if settings.writable.is_none() && !outside.is_empty() {
+                settings.writable = Some(outside);
+            }
         }
     } else {
         std::mem::take(&mut findings.unless_persistent).into_iter().for_each(|finding| findings.add(finding));
@@ -202,15 +208,20 @@ fn server_syntax(file: &str, runtime: Option<Runtime>) -> Option<Syntax> {
 /// files.
 fn detect_or_guess(input: &Input<'_>, index: &Index<'_>, findings: &mut Findings) -> Result<Detection> {
     let count = |extension: &str| index.own_with_extension(&[extension]).len();
-    let main = LANGUAGES.into_iter().filter(|it| count(it.0) > 0).max_by_key(|it| count(it.0));
-    if main.is_some_and(|it| it.2 == Some(Runtime::Ruby)) {
+    let main = LANGUAGES
+        .into_iter()
+        .filter(|&(extension, ..)| count(extension) > 0)
+        .max_by_key(|&(extension, ..)| count(extension));
+    if matches!(main, Some((_, _, Some(Runtime::Ruby)))) {
         findings.note_unknown(texts::what_code_needs_risks_in().period());
     }
 
+    let may_be_static =
+        || main.is_none_or(|(extension, _, runtime)| runtime.is_some() || count(extension) < count("html"));
     let refusal = match detect(input.files, input.stated) {
         Ok(found) if found.settings.runtime != Some(Runtime::Static.into()) => return Ok(found),
         // Accept the detection as a static site, unless the HTML pages merely accompany code in a language that has no runtime.
-        Ok(found) if main.is_none_or(|it| it.2.is_some() || count(it.0) < count("html")) => return Ok(found),
+        Ok(found) if may_be_static() => return Ok(found),
         Ok(_) => None,
         Err(error) => Some(error),
     };
@@ -228,7 +239,12 @@ fn detect_or_guess(input: &Input<'_>, index: &Index<'_>, findings: &mut Findings
         Some((_, _, Some(runtime))) => runtime,
         None if index.has("package.json") => Runtime::Node,
         None if index.has("Dockerfile") => Runtime::Oci,
-        None => return refusal.map_or_else(|| Ok(Detection::default()), Err),
+        None => {
+            return match refusal {
+                Some(error) => Err(error),
+                None => Ok(Detection::default()),
+            };
+        }
     };
 
     let message = refusal.map(|error| error.message).unwrap_or_default();

@@ -315,7 +315,9 @@ impl Native {
     }
 
     pub fn conclude(mut self, findings: &mut Findings) {
-        for (name, mut places) in self.central_uses.into_iter().filter(|it| it.1.len() >= CENTRAL_FILES_MIN) {
+        for (name, mut places) in
+            self.central_uses.into_iter().filter(|(_, places)| places.len() >= CENTRAL_FILES_MIN)
+        {
             let (need, package) = match PROGRAMS.iter().find(|(known, _)| *known == name) {
                 Some((_, package)) => (lacks_program(name), (*package).to_owned()),
                 None => (lacks_extension(name), extension_package(name)),

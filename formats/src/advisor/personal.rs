@@ -92,8 +92,10 @@ pub(super) fn words(name: &str) -> Vec<String> {
             spaced.push(' ');
         }
         was_lower = letter.is_lowercase();
-        let plain =
-            |c: char| ACCENTED.chars().zip(PLAIN.chars()).find(|pair| pair.0 == c).map_or(c, |pair| pair.1);
+        let plain = |c: char| {
+            let mut pairs = ACCENTED.chars().zip(PLAIN.chars());
+            pairs.find(|(accented, _)| *accented == c).map_or(c, |(_, plain)| plain)
+        };
         spaced.extend(letter.to_lowercase().map(plain));
     }
 

@@ -76,10 +76,13 @@ fn paas(analysis: &Analysis, package: &str, dump: Option<&str>) -> Plan {
             &managed_database(analysis, database.name.as_ref().map_or(&analysis.name, |name| name.as_str()));
     }
 
-    let import =
-        dump.filter(|_| stated.is_some()).map(|dump| format!(" --import {dump}")).unwrap_or_default();
     script += &format!("scpctl app push {package} --config scp.toml");
-    script += &format!("{import}\n");
+    if stated.is_some()
+        && let Some(dump) = dump
+    {
+        script += &format!(" --import {dump}");
+    }
+    script.push('\n');
 
     let files = vec![
         PlanFile { name: "scp.toml", text: settings.to_toml() },
@@ -147,8 +150,8 @@ fn vm_script(analysis: &Analysis, dump: Option<&str>) -> String {
     }
 
     let mut files = "package.tar.zst";
-    if let (MigrationPath::IaasDbaas, Some(engine)) =
-        (analysis.path, analysis.database.as_ref().and_then(|database| database.engine))
+    if analysis.path == MigrationPath::IaasDbaas
+        && let Some(engine) = analysis.database.as_ref().and_then(|database| database.engine)
     {
         script += &(managed_database(analysis, name) + &database_login(name, engine, dump) + "\n");
         files = "package.tar.zst database.env";
@@ -156,12 +159,12 @@ fn vm_script(analysis: &Analysis, dump: Option<&str>) -> String {
 
     let vms: Vec<String> = (1..=analysis.vm_count()).map(|number| format!("{name}-{number}")).collect();
     let vms = vms.join(" ");
-    let (copy_dump, dump_argument) = match dump.filter(|_| guest::local_engine(analysis).is_some()) {
-        Some(dump) => (
+    let (copy_dump, dump_argument) = match dump {
+        Some(dump) if guest::local_engine(analysis).is_some() => (
             format!("    in_vm test -e {LOGIN_FILE} </dev/null || in_vm 'umask 077; cat >dump' <{dump}\n"),
             " dump",
         ),
-        None => (String::new(), ""),
+        _ => (String::new(), ""),
     };
 
     script += &format!(
@@ -190,7 +193,10 @@ done
 "#
     );
 
-    if let (MigrationPath::Iaas, None, Some(dump)) = (analysis.path, guest::local_engine(analysis), dump) {
+    if analysis.path == MigrationPath::Iaas
+        && guest::local_engine(analysis).is_none()
+        && let Some(dump) = dump
+    {
         script += &format!(
             "in_vm 'umask 077; cat >dump' <{dump}\necho \"The dump is the file dump in $vm: load it into the database there.\"\n"
         );

@@ -82,7 +82,9 @@ pub(super) fn in_sql(
     let start = |captures: &Captures<'_>| captures.get_match().start();
     for setting in SETTING.captures_iter(sql).filter(|captures| is_statement(start(captures))) {
         let engine = if setting.get(1).is_some() { Engine::Postgres } else { Engine::Mysql };
-        found.extend(server_setting(engine, &setting[2].to_lowercase()).map(|it| (start(&setting), it)));
+        if let Some(observation) = server_setting(engine, &setting[2].to_lowercase()) {
+            found.push((start(&setting), observation));
+        }
     }
 
     for extension in EXTENSION.captures_iter(sql).filter(|captures| is_statement(start(captures))) {

@@ -53,9 +53,10 @@ impl FoundPackage {
         let file = self.package.file_name()?.to_string_lossy().to_lowercase();
         let latin = |letter: char| {
             let mut rules = LETTERS.split_whitespace().filter_map(|rule| rule.split_once('='));
-            rules
-                .find(|(from, _)| from.contains(letter))
-                .map_or_else(|| letter.to_string(), |(_, to)| to.to_owned())
+            match rules.find(|(from, _)| from.contains(letter)) {
+                Some((_, to)) => to.to_owned(),
+                None => letter.to_string(),
+            }
         };
         crate::prepare::archive_name(
             &file.replace("ου", "ou").replace("ού", "ou").chars().map(latin).collect::<String>(),

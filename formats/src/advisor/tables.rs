@@ -93,7 +93,7 @@ pub(super) fn definitions(sql: &str) -> Vec<Table> {
                 Some(quoted) => quoted.split_once(['`', '"', ']'])?,
                 None => item
                     .split_once(char::is_whitespace)
-                    .filter(|it| !CONSTRAINTS.contains(&&*it.0.to_lowercase()))?,
+                    .filter(|(first, _)| !CONSTRAINTS.contains(&&*first.to_lowercase()))?,
             };
             let rest = rest.trim_start().to_lowercase();
             let is_flag = ["bool", "tinyint", "smallint", "bit"].iter().any(|flag| rest.starts_with(flag));
@@ -105,7 +105,8 @@ pub(super) fn definitions(sql: &str) -> Vec<Table> {
             })
         };
 
-        let columns = items(&sql[head.end()..]).0.into_iter().filter_map(column).collect();
+        let (definitions, _) = items(&sql[head.end()..]);
+        let columns = definitions.into_iter().filter_map(column).collect();
         Table { name: plain_name(&create[1]), offset: head.start(), columns }
     };
     CREATE.captures_iter(sql).map(table).collect()
@@ -135,7 +136,8 @@ impl Table {
             true => Observation::warning(Subject::PersonalData, message, texts::article_9_gdpr_may_apply()),
             false => Observation::note(Subject::PersonalData, message),
         };
-        Some((found.first()?.0.offset, observation))
+        let (first_column, _) = found.first()?;
+        Some((first_column.offset, observation))
     }
 }
 

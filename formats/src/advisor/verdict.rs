@@ -113,7 +113,9 @@ fn reasons(analysis: &Analysis) -> Vec<Text> {
     let blockers = analysis.findings.iter().filter(|finding| finding.severity == Severity::Blocker);
     let mut reasons: Vec<Text> =
         blockers.take(REASONS_MAX).map(|finding| sentence(&finding.message)).collect();
-    if let (MigrationPath::Paas, Some(runtime)) = (analysis.path, &analysis.runtime) {
+    if analysis.path == MigrationPath::Paas
+        && let Some(runtime) = &analysis.runtime
+    {
         reasons.push(texts::runtime_fits_nothing_found_needs(&runtime).period());
     }
 

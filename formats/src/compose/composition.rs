@@ -61,11 +61,13 @@ impl Prepared {
             |name: &&str| self.package.kind() == Kind::Files && self.package.tree().file(name).is_some();
         let file = self.stated.compose.file.as_deref().or_else(|| FILES.into_iter().find(is_present));
         let has_options = self.stated.compose != v1::ComposeOptions::default();
+        let is_implied = || match before {
+            Some(before) => is_composed(&before.program),
+            None => self.has_no_code(),
+        };
+
         match file.map(str::to_owned) {
-            Some(file)
-                if has_options
-                    || before.map_or_else(|| self.has_no_code(), |before| is_composed(&before.program)) =>
-            {
+            Some(file) if has_options || is_implied() => {
                 self.stated.compose.file = Some(file);
                 self.stated.compose.variables.append(&mut self.vars);
                 self.compose(before)?;
@@ -102,13 +104,19 @@ impl Prepared {
         let read_file = |file: &str| self.project_file(file);
         let mut project = super::read(&read_file, name, options)?;
         let databases = project.replace_databases(options, before, &|path| self.has_files(path), &read_file);
-        let web = options.web.as_ref().or_else(|| before.filter(|_| !options.reset)?.stated.get(WEB_KEY));
+        let recorded_web = match before {
+            Some(before) if !options.reset => before.stated.get(WEB_KEY),
+            _ => None,
+        };
+        let web = options.web.as_ref().or(recorded_web);
         project.is_staff_only = self.is_staff_only(before);
         project.route(web.map(String::as_str), before);
 
         let closed_paths = project.closed_paths();
         let mut record = databases.record.clone();
-        record.extend(web.map(|web| (WEB_KEY.to_owned(), web.clone())));
+        if let Some(web) = web {
+            record.insert(WEB_KEY.to_owned(), web.clone());
+        }
 
         if project.services.is_empty() {
             let remedy = texts::list_application_containers_under_key();
@@ -155,7 +163,7 @@ impl Prepared {
     /// as `.gitkeep` do not count.
     fn has_files(&self, directory: &str) -> bool {
         let Some(folder) = &self.folder else {
-            let mut names = self.package.tree().files().map(|it| it.0);
+            let mut names = self.package.tree().files().map(|(name, _)| name);
             return names
                 .any(|name| path::is_within(name, directory) && !path::file_name(name).starts_with('.'));
         };
@@ -207,7 +215,8 @@ impl Project {
             if let Some(image) = &mut spec.image {
                 // Drop the tag, because skopeo refuses an image name with both a tag and a digest.
                 if let Some((_, digest)) = image.split_once('@') {
-                    *image = format!("{}@{digest}", split_tag(image).0);
+                    let (repository, _) = split_tag(image);
+                    *image = format!("{repository}@{digest}");
                 }
                 let runs = texts::runs_image(image);
                 let message = match spec.http_port {

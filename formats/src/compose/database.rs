@@ -79,7 +79,8 @@ impl Service {
         let is_server = program.is_none_or(|program| {
             program.starts_with('-') || matches!(program.as_str(), "postgres" | "mysqld" | "mariadbd")
         });
-        match path::file_name(self.image().0) {
+        let (repository, _) = self.image();
+        match path::file_name(repository) {
             "postgres" | "postgresql" | "postgis" | "pgvector" | "timescaledb" if is_server => {
                 Some(Engine::Postgres)
             }
@@ -143,7 +144,8 @@ impl Service {
     /// catalogs that 12 dropped.
     fn version(&self, engine: Engine) -> Option<&'static str> {
         let numbers = |text: &str| text.split('.').map_while(|part| part.parse().ok()).collect::<Vec<u32>>();
-        let mut wanted = numbers(self.image().1.split('-').next()?);
+        let (_, tag) = self.image();
+        let mut wanted = numbers(tag.split('-').next()?);
         let (length, oldest) = if engine == Engine::Postgres { (1, 12) } else { (2, 10) };
         wanted.truncate(length);
         wanted.first().filter(|major| **major >= oldest)?;
@@ -188,7 +190,10 @@ fn is_listed(list: &str, word: &str) -> bool {
 
 /// The database in a URL such as `postgres://user@HOST:5432/NAME?options`.
 fn database_in<'a>(url: &'a str, host: &str) -> Option<&'a str> {
-    let (authority, rest) = url.contains("://").then(|| LoginUrl::read(url).place())?.split_once('/')?;
+    if !url.contains("://") {
+        return None;
+    }
+    let (authority, rest) = LoginUrl::read(url).place().split_once('/')?;
     rest.split('?').next().filter(|path| !path.is_empty() && authority.split(':').next() == Some(host))
 }
 
@@ -251,17 +256,18 @@ impl Project {
     ) -> Option<(Form, Engine)> {
         let service = &self.services[name];
         let earlier = before.and_then(|before| self.earlier(name, before));
-        let engine = service.engine().or(earlier.map(|it| it.1))?;
+        let engine = service.engine().or(earlier.map(|(_, engine)| engine))?;
         let lists = [(Form::Container, &options.containers), (Form::Managed, &options.managed)];
-        let stated = lists.iter().find(|list| list.1.iter().any(|listed| listed == name)).map(|list| list.0);
+        let stated =
+            lists.iter().find(|(_, names)| names.iter().any(|listed| listed == name)).map(|(form, _)| *form);
         let obstacle = self.obstacle(name, engine, has_files);
         let detected = if obstacle.is_some() { Form::Container } else { Form::Managed };
-        let form = earlier.map(|it| it.0).or(stated).unwrap_or(detected);
+        let form = earlier.map(|(form, _)| form).or(stated).unwrap_or(detected);
 
         let place = &service.place;
         let report = &mut self.report;
         if stated.is_some_and(|stated| stated != form)
-            || earlier.is_some_and(|it| it.0 == Form::Managed && it.1 != engine)
+            || matches!(earlier, Some((Form::Managed, earlier_engine)) if earlier_engine != engine)
         {
             let remedy = texts::push_file_under_another_name();
             report.refuse(place, texts::data_in_another_kind_database(), remedy);
@@ -308,11 +314,9 @@ impl Project {
         }
 
         let engine = service.engine()?;
-        if program
-            .services
-            .iter()
-            .any(|(other, it)| other == name || !self.services.contains_key(other) && service.shares_data(it))
-        {
+        if program.services.iter().any(|(other, spec)| {
+            other == name || !self.services.contains_key(other) && service.shares_data(spec)
+        }) {
             return Some((Form::Container, engine));
         }
 
@@ -322,8 +326,11 @@ impl Project {
             .stated
             .iter()
             .filter_map(|(key, text)| Some((key.strip_prefix("database.")?, Form::parse(text)?)));
-        let (present, gone): (Vec<_>, Vec<_>) = records.partition(|it| self.services.contains_key(it.0));
-        gone.into_iter().map(|it| it.1).find(|old| old.1 == engine && present.iter().all(|it| it.1 != *old))
+        let (present, gone): (Vec<_>, Vec<_>) =
+            records.partition(|(recorded, _)| self.services.contains_key(*recorded));
+        let is_taken = |choice: (Form, Engine)| present.iter().any(|(_, taken)| *taken == choice);
+        let mut choices = gone.into_iter().map(|(_, choice)| choice);
+        choices.find(|&(form, old_engine)| old_engine == engine && !is_taken((form, old_engine)))
     }
 
     /// Returns a reason why a managed database might not be able to replace the container, if there is one.
@@ -357,7 +364,7 @@ impl Project {
             }
         }
 
-        for (target, mount) in service.spec.mounts.iter().filter(|it| it.1.kind != TMPFS) {
+        for (target, mount) in service.spec.mounts.iter().filter(|(_, mount)| mount.kind != TMPFS) {
             if !DATA_DIRECTORIES.iter().any(|directory| path::is_within(target, directory)) {
                 return Some(texts::mounts_target(&target));
             }
@@ -366,7 +373,7 @@ impl Project {
             }
         }
 
-        let others = || self.services.iter().filter(|it| it.0 != name).map(|it| it.1);
+        let others = || self.services.iter().filter(|(other, _)| *other != name).map(|(_, other)| other);
         let values = || others().flat_map(|other| other.env.values());
         let hosts = || service.spec.aliases.iter().map(String::as_str).chain([name]);
         let is_other = |url: &String| {
@@ -405,11 +412,12 @@ fn managed(service: &Service, engine: Engine, before: Option<&v1::App>, read_fil
         before.is_some_and(|before| before.databases.iter().any(|database| database.engine == engine.word()));
     let settings = service.time_zone(engine).into_iter().chain(service.settings(engine).unwrap_or_default());
 
+    let (repository, _) = service.image();
     let stock = StockDatabase {
         // Set the schema's name only if the database does not exist yet, as the official container image does.
-        schema: service.schema(engine).filter(|_| !is_bound).cloned(),
+        schema: if is_bound { None } else { service.schema(engine).cloned() },
         version: service.version(engine).map(str::to_owned),
-        extension: service.image().0.ends_with("/postgis").then(|| "postgis".to_owned()),
+        extension: repository.ends_with("/postgis").then(|| "postgis".to_owned()),
         // Match the official image, which sorts by en_US.utf8.
         locale: (engine == Engine::Postgres).then(|| "en-US".to_owned()),
         settings: settings.collect(),

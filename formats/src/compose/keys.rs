@@ -101,9 +101,10 @@ pub(super) const FILE: Table = &[
 impl Report {
     /// Reports the YAML keys that the parser has not consumed. `table` says whether each is ignored, warned about or refused.
     pub fn remaining(&mut self, keys: Map, table: Table) {
-        for (key, node) in keys.into_iter().filter(|it| !it.0.starts_with("x-")) {
+        for (key, node) in keys.into_iter().filter(|(key, _)| !key.starts_with("x-")) {
             let place = &node.place;
-            match table.iter().find(|row| row.0.split(' ').any(|listed| listed == key)).map(|row| &row.1) {
+            let row = table.iter().find(|(names, _)| names.split(' ').any(|listed| listed == key));
+            match row.map(|(_, treatment)| treatment) {
                 Some(Refused(_) | Warned(_)) if node.is_off() => {}
                 Some(Ignored(why)) => self.note(place, texts::ignored_because(&why())),
                 Some(Warned(why)) => self.warn(place, texts::ignored_why(&why()), ""),

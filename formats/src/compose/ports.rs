@@ -56,12 +56,12 @@ pub(super) fn read(node: Option<Node>, report: &mut Report) -> Vec<Port> {
         let protocol = if protocol.is_empty() { "tcp".to_owned() } else { protocol.to_lowercase() };
         let is_valid = matches!(protocol.as_str(), "tcp" | "udp" | "sctp")
             && (published.is_empty() || range(&published).is_some());
-        match range(&target).filter(|it| is_valid && it.0 > 0) {
-            Some((first, last)) => {
+        match range(&target) {
+            Some((first, last)) if is_valid && first > 0 => {
                 let address = address.trim_matches(['[', ']']).to_owned();
                 ports.push(Port { first, last, published, address, protocol, place });
             }
-            None => report.expected(&place, texts::port_or_published_port_such()),
+            _ => report.expected(&place, texts::port_or_published_port_such()),
         }
     }
     ports
@@ -69,7 +69,9 @@ pub(super) fn read(node: Option<Node>, report: &mut Report) -> Vec<Port> {
 
 fn range(text: &str) -> Option<(u16, u16)> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
-    Some((first.parse::<u16>().ok()?, last.parse::<u16>().ok()?)).filter(|it| it.0 <= it.1)
+    let first: u16 = first.parse().ok()?;
+    let last: u16 = last.parse().ok()?;
+    (first <= last).then_some((first, last))
 }
 
 impl Project {
@@ -81,7 +83,10 @@ impl Project {
         };
 
         for (name, service) in &mut self.services {
-            service.spec.http_port = chosen.as_ref().filter(|it| it.0 == *name).map(|it| it.1);
+            service.spec.http_port = match &chosen {
+                Some((routed, port)) if routed == name => Some(*port),
+                _ => None,
+            };
             for Port { first, last, protocol, place, .. } in &service.ports {
                 if service.spec.http_port != Some(*first) || protocol != "tcp" || first != last {
                     let end = if first == last { String::new() } else { format!("-{last}") };
@@ -94,18 +99,24 @@ impl Project {
     }
 
     fn stated_port(&mut self, stated: &str) -> Option<(String, u16)> {
-        let port = stated.split_once(':').and_then(|it| Some((it.0.to_owned(), it.1.parse::<u16>().ok()?)));
-        let port = port.filter(|it| it.1 > 0 && self.services.contains_key(&it.0));
-        if port.is_none() && stated != "none" {
+        if let Some((service, port)) = stated.split_once(':')
+            && let Ok(port) = port.parse::<u16>()
+            && port > 0
+            && self.services.contains_key(service)
+        {
+            return Some((service.to_owned(), port));
+        }
+
+        if stated != "none" {
             let remedy = texts::write_service_port_with_port();
             self.report.refuse(&self.place, texts::web_names_no_port_service(&stated), remedy);
         }
-        port
+        None
     }
 
     fn detected_port(&mut self, before: Option<&v1::App>) -> Option<(String, u16)> {
         let mut candidates: Vec<(&String, &Port)> = Vec::new();
-        for (name, service) in self.services.iter().filter(|it| it.1.engine().is_none()) {
+        for (name, service) in self.services.iter().filter(|(_, service)| service.engine().is_none()) {
             let is_http = |port: &&Port| {
                 port.protocol == "tcp" && !NOT_HTTP.contains(&port.first) && !INTERNAL.contains(&port.first)
             };
@@ -113,10 +124,13 @@ impl Project {
         }
         // Prefer the service that was published before. An update must not expose another, such as a database
         // console that was added to the file.
-        let earlier =
-            before.and_then(|before| before.program.services.iter().find(|it| it.1.http_port.is_some()));
-        if let Some((name, _)) = earlier.filter(|it| self.services.contains_key(it.0)) {
-            candidates.retain(|it| it.0 == name);
+        let earlier = before.and_then(|before| {
+            before.program.services.iter().find(|(_, service)| service.http_port.is_some())
+        });
+        if let Some((routed, _)) = earlier
+            && self.services.contains_key(routed)
+        {
+            candidates.retain(|(name, _)| *name == routed);
         }
 
         // Docker publishes no port of a service that is only in internal networks.
@@ -146,11 +160,11 @@ impl Project {
             candidates.clear();
         }
 
-        if candidates.iter().any(|it| it.1.published == "80") {
-            candidates.retain(|it| it.1.published == "80");
+        if candidates.iter().any(|(_, port)| port.published == "80") {
+            candidates.retain(|(_, port)| port.published == "80");
         }
         let mut distinct: BTreeSet<(String, u16)> =
-            candidates.iter().map(|it| (it.0.clone(), it.1.first)).collect();
+            candidates.iter().map(|&(name, port)| (name.clone(), port.first)).collect();
         let remedy = texts::name_service_http_port_with();
         match distinct.len() {
             1 => return distinct.pop_first(),
@@ -159,12 +173,9 @@ impl Project {
             }
             0 => self.report.warn(&self.place, texts::no_http_port_published_so(), remedy),
             _ => {
-                let all: Vec<String> = distinct.iter().map(|it| format!("{}:{}", it.0, it.1)).collect();
-                self.report.refuse(
-                    &candidates[0].1.place,
-                    texts::only_one_can_get_route(&all.join(", ")),
-                    remedy,
-                );
+                let all: Vec<String> = distinct.iter().map(|(name, port)| format!("{name}:{port}")).collect();
+                let (_, first_port) = candidates[0];
+                self.report.refuse(&first_port.place, texts::only_one_can_get_route(&all.join(", ")), remedy);
             }
         }
         None

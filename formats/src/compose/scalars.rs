@@ -26,8 +26,8 @@ pub(super) fn image(text: &str) -> Option<String> {
 
 /// Splits a full image reference into the name and the tag, which may be empty.
 pub(super) fn split_tag(image: &str) -> (&str, &str) {
-    let named = image.split_once('@').map_or(image, |it| it.0);
-    named.rsplit_once(':').filter(|it| !it.1.contains('/')).unwrap_or((named, ""))
+    let named = image.split_once('@').map_or(image, |(named, _)| named);
+    named.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).unwrap_or((named, ""))
 }
 
 /// Parses a duration such as `1m30s`.

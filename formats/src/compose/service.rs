@@ -162,8 +162,10 @@ fn joined(networks: &Map) -> impl Iterator<Item = &str> {
 
 /// Notes in each service which others share no network with it. `managed` has the ports of the services that become managed databases.
 pub(super) fn separate(services: &mut BTreeMap<String, Service>, managed: &BTreeMap<String, u16>) {
-    let entry =
-        |name: &String| managed.get(name).map_or_else(|| name.clone(), |port| format!("{name}:{port}"));
+    let entry = |name: &String| match managed.get(name) {
+        Some(port) => format!("{name}:{port}"),
+        None => name.clone(),
+    };
     let all: Vec<(String, BTreeSet<String>)> =
         services.iter().map(|(name, service)| (entry(name), service.networks.clone())).collect();
 
@@ -335,7 +337,7 @@ pub(super) fn connect(services: &mut BTreeMap<String, Service>, report: &mut Rep
     let names: BTreeSet<String> = services.keys().cloned().collect();
     let mut hosts: BTreeMap<String, String> = names.iter().map(|name| (name.clone(), name.clone())).collect();
     for (name, Service { spec, place, optional, .. }) in services.iter_mut() {
-        let linked = links.iter().filter(|it| it.0 == *name).map(|it| it.1.clone());
+        let linked = links.iter().filter(|(target, _)| target == name).map(|(_, alias)| alias.clone());
         for alias in std::mem::take(&mut spec.aliases).into_iter().chain(linked) {
             match hosts.get(&alias) {
                 Some(owner) if owner == name => {}

@@ -89,7 +89,11 @@ impl Reader<'_> {
 
     /// The value of `${inside}`, or `None` if it is malformed.
     fn braced(&mut self, inside: &str, scope: &Scope<'_>, depth: usize) -> Option<String> {
-        let (name, rest) = Some(inside.split_at(name_length(inside))).filter(|it| !it.0.is_empty())?;
+        let (name, rest) = inside.split_at(name_length(inside));
+        if name.is_empty() {
+            return None;
+        }
+
         let value = self.lookup(name, scope).filter(|value| !(value.is_empty() && rest.starts_with(':')));
         let place = Place { key: "".into(), ..scope.place.clone() };
         if rest.is_empty() {
@@ -215,7 +219,8 @@ fn template(text: &str) -> Option<(String, &str)> {
     let mut characters = text.chars();
     let Some(quote) = characters.next().filter(|c| ['"', '\''].contains(c)) else {
         let (line, rest) = text.split_once('\n').unwrap_or((text, ""));
-        return Some((line.split_once(" #").map_or(line, |it| it.0).trim_end().to_owned(), rest));
+        let uncommented = line.split_once(" #").map_or(line, |(before, _)| before);
+        return Some((uncommented.trim_end().to_owned(), rest));
     };
 
     let mut value = String::new();
@@ -225,9 +230,9 @@ fn template(text: &str) -> Option<(String, &str)> {
             '\\' => match characters.next()? {
                 c if c == quote => value.push(c),
                 '$' if quote == '"' => value += "$$",
-                c => match "abfnrtv\\".find(c).filter(|_| quote == '"') {
-                    Some(at) => value.push(char::from(b"\x07\x08\x0c\n\r\t\x0b\\"[at])),
-                    None => value.extend(['\\', c]),
+                c => match "abfnrtv\\".find(c) {
+                    Some(at) if quote == '"' => value.push(char::from(b"\x07\x08\x0c\n\r\t\x0b\\"[at])),
+                    _ => value.extend(['\\', c]),
                 },
             },
             c => value.push(c),

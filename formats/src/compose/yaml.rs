@@ -38,7 +38,7 @@ pub(super) fn parse(file: &str, text: &str) -> Result<Node> {
     config::yaml_limits::check(text).map_err(|why| Error::settings(format!("{file} {why}")))?;
     check_anchors(file, text)?;
 
-    let breaks: Vec<usize> = text.match_indices('\n').map(|it| it.0).collect();
+    let breaks: Vec<usize> = text.match_indices('\n').map(|(offset, _)| offset).collect();
     let seed = Seed { text, breaks: &breaks, place: Place { file: file.into(), line: 1, key: "".into() } };
     seed.deserialize(serde_yaml_ng::Deserializer::from_str(text)).map_err(|error| {
         let cause = error.to_string().replace(char::is_control, "?");
@@ -207,7 +207,10 @@ impl Node {
                         Value::List(vec![Self::new(node.place.clone(), text)])
                     }
                     ("extra_hosts", Value::Map(hosts)) => {
-                        Value::List(hosts.into_iter().flat_map(|it| Self::host_items(&it.0, it.1)).collect())
+                        let items = hosts
+                            .into_iter()
+                            .flat_map(|(host, addresses)| Self::host_items(&host, addresses));
+                        Value::List(items.collect())
                     }
                     ("environment" | "depends_on" | "networks" | "labels", Value::List(items))
                         if items.iter().all(|item| item.text().is_some()) =>

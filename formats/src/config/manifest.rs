@@ -224,12 +224,14 @@ impl Reader<'_> {
         for (key, value) in value.as_mapping().ok_or("expected lines of `NAME: value`")? {
             let key = values::env_name(&self.scalar(key)?)?;
             // A number is taken as it is written, so that 1.10 stays 1.10.
-            let literals = self.lines_of(&key).filter_map(|(_, rest)| rest.split_whitespace().next());
+            let literals = || self.lines_of(&key).filter_map(|(_, rest)| rest.split_whitespace().next());
             let is_same =
                 |literal: &&str| serde_yaml_ng::from_str::<Value>(literal).is_ok_and(|read| read == *value);
-            let literal = literals.take(if value.is_number() { usize::MAX } else { 0 }).find(is_same);
-            let text = literal.map_or_else(|| self.scalar(value), |literal| Ok(literal.to_owned()));
-            let text = text.map_err(|fault| format!("{key}: {fault}"))?;
+            let literal = if value.is_number() { literals().find(is_same) } else { None };
+            let text = match literal {
+                Some(literal) => literal.to_owned(),
+                None => self.scalar(value).map_err(|fault| format!("{key}: {fault}"))?,
+            };
             pairs.insert(key, text);
         }
         Ok(pairs)

@@ -82,7 +82,8 @@ impl<'de> Visitor<'de> for Counter<'_> {
 
     /// Counts a tagged YAML value.
     fn visit_enum<A: EnumAccess<'de>>(self, tagged: A) -> Result<(), A::Error> {
-        tagged.variant_seed(self)?.1.newtype_variant_seed(self)
+        let (_, variant) = tagged.variant_seed(self)?;
+        variant.newtype_variant_seed(self)
     }
 }
 

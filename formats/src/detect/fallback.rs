@@ -58,14 +58,16 @@ fn php(source: &Source<'_>) -> Vec<Range<usize>> {
     };
     let mut ranges: Vec<Range<usize>> = tests.take(TESTS_MAX).filter_map(guarded).collect();
 
+    if ranges.is_empty() {
+        return ranges;
+    }
+
     // Also treat a function as fallback code if only fallback code refers to it.
-    for function in
-        FUNCTION.captures_iter(&source.code).take(if ranges.is_empty() { 0 } else { FUNCTIONS_MAX })
-    {
+    for function in FUNCTION.captures_iter(&source.code).take(FUNCTIONS_MAX) {
         let head = function.get_match();
         let name = &function[1];
-        let mut uses =
-            source.text.match_indices(name).map(|it| it.0).filter(|at| !head.range().contains(at)).peekable();
+        let mentions = source.text.match_indices(name).map(|(at, _)| at);
+        let mut uses = mentions.filter(|at| !head.range().contains(at)).peekable();
         if uses.peek().is_some() && uses.all(|at| ranges.iter().any(|range| range.contains(&at))) {
             ranges.push(source.rest_of_block(head.end()));
         }
@@ -125,12 +127,9 @@ fn python(source: &Source<'_>) -> Vec<Range<usize>> {
         let indent = handler[1].len();
         let is_inside = |line: &str| line.trim().is_empty() || line.len() - line.trim_start().len() > indent;
         let lines = source.code[start..].split_inclusive('\n').enumerate();
-        start
-            ..start
-                + lines
-                    .take_while(|(at, line)| *at == 0 || is_inside(line))
-                    .map(|it| it.1.len())
-                    .sum::<usize>()
+        let handler_lines = lines.take_while(|(number, line)| *number == 0 || is_inside(line));
+        let length: usize = handler_lines.map(|(_, line)| line.len()).sum();
+        start..start + length
     };
     PYTHON_HANDLER.captures_iter(&source.code).take(TESTS_MAX).map(block).collect()
 }

@@ -71,7 +71,9 @@ pub(super) fn inspect(
     if is_default_php {
         warn_of_version(found);
     }
-    written.extend(mentioned.into_iter().filter(|_| has_write_call));
+    if has_write_call {
+        written.extend(mentioned);
+    }
     written
 }
 

@@ -43,7 +43,7 @@ impl Requirement {
     pub fn admits(&self, series: &str) -> bool {
         let series = numbers(series);
         let named = NUMBER.find_iter(&self.constraint).map(|found| numbers(found.as_str()));
-        named.filter(|it| it.starts_with(&series)).chain([series.clone()]).any(|version| {
+        named.filter(|version| version.starts_with(&series)).chain([series.clone()]).any(|version| {
             [0, 99].into_iter().any(|rest| {
                 constraint::admits(
                     &self.constraint,

@@ -71,7 +71,12 @@ pub(super) fn choose(index: &Index<'_>, stated: &Settings, found: &mut Detection
         (Kind::Files, _) if wanted == Some(Runtime::Oci) => {
             return Err(Error::detection(texts::package_not_image_archive_has()));
         }
-        (Kind::Files, _) => return wanted.map_or_else(|| from_files(index, stated, found), Ok),
+        (Kind::Files, _) => {
+            return match wanted {
+                Some(runtime) => Ok(runtime),
+                None => from_files(index, stated, found),
+            };
+        }
         (Kind::War, file) => (Runtime::Java, texts::java_web_application_war(), file),
         (Kind::Jar, file) => (Runtime::Java, texts::java_archive_jar(), file),
         (Kind::Oci, file) => (Runtime::Oci, texts::oci_image(), file),
@@ -212,7 +217,7 @@ fn static_root(index: &Index<'_>) -> Option<(String, String)> {
         .find_map(|line| path::normalise(line.strip_prefix("root:")?.trim().trim_matches(['"', '\''])).ok());
 
     // Next to a `package.json`, the root's `index.html` is a bundler's input, so prefer the built output.
-    let built = || index.has("package.json").then(|| built_root(index)).flatten();
+    let built = || if index.has("package.json") { built_root(index) } else { None };
     let named = named.or_else(built).and_then(|root| with_page(&root));
     named.or_else(|| [""].into_iter().chain(STATIC_ROOTS).find_map(with_page)).or_else(|| {
         with_page(&only_shallowest(index, "index.html").filter(|root| !root.contains("templates"))?)

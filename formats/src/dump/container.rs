@@ -115,7 +115,8 @@ fn from_archive<T>(archive: Archive<'_>, engine: Engine, consume: Consumer<'_, T
     }
 
     let mut child = command.spawn().map_err(DumpError::NoPgRestore)?;
-    let (mut stdin, mut stdout) = child.stdin.take().zip(child.stdout.take()).expect("both are pipes");
+    let mut stdin = child.stdin.take().expect("both are pipes");
+    let mut stdout = child.stdout.take().expect("both are pipes");
     let (consumed, copied) = std::thread::scope(|scope| {
         let copying = scope.spawn(move || match archive {
             Archive::Stream(input) => io::copy(input, &mut stdin).map(drop),

@@ -193,7 +193,7 @@ fn allow_engine_substitution(statement: &mut Statement, report: &mut Report) {
 
 fn convert_storage(statement: &mut Statement, report: &mut Report) {
     // Look for table options only after the column list, because inside the list the same words could be column names.
-    let columns = statement.find("(").filter(|_| statement.starts("CREATE"));
+    let columns = if statement.starts("CREATE") { statement.find("(") } else { None };
     let options = columns.and_then(|open| statement.closing(open)).unwrap_or(0);
     let query = statement.find("SELECT").unwrap_or(usize::MAX);
     let find = |statement: &Statement, pattern: &str| {

@@ -413,7 +413,7 @@ impl Translation<'_> {
             self.hash(&row);
 
             let is_end = matches!(&row[..], b"\\.\n" | b"\\.\r\n" | b"\\.");
-            if let Some(command) = command.take().filter(|_| !is_end) {
+            if !is_end && let Some(command) = command.take() {
                 self.write(&[&command[..], b";\n"].concat())?;
                 is_sent = true;
             }
@@ -483,6 +483,10 @@ fn backslash_escapes(statement: &Statement) -> Option<bool> {
     if statement.starts("SET standard_conforming_strings =|TO ?") {
         return Some(statement.name(3) == "off");
     }
-    let at = statement.starts("SET").then(|| statement.find("sql_mode = ?"))??;
+    if !statement.starts("SET") {
+        return None;
+    }
+
+    let at = statement.find("sql_mode = ?")?;
     Some(!statement.name(at + 2).to_ascii_uppercase().contains("NO_BACKSLASH_ESCAPES"))
 }

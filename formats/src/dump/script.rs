@@ -112,7 +112,11 @@ impl<'a> Script<'a> {
     /// Finds a delimiter inside a word. A delimiter can consist of word characters, and still ends the word,
     /// as in `END$$`.
     fn word_before_delimiter(&self, at: usize) -> Option<usize> {
-        let rest = (self.delimiter != b";").then_some(&self.rest()[at..])?;
+        if self.delimiter == b";" {
+            return None;
+        }
+
+        let rest = &self.rest()[at..];
         let belongs = |end: &usize| {
             lexer::is_word_byte(&rest[*end]) && (*end == 0 || !rest[*end..].starts_with(&self.delimiter))
         };

@@ -37,7 +37,10 @@ struct Audience {
 
 impl Audience {
     fn is_in(&self, database: Option<&String>) -> bool {
-        self.database.as_ref().zip(database).is_none_or(|(named, selected)| named == selected)
+        match (&self.database, database) {
+            (Some(named), Some(selected)) => named == selected,
+            _ => true,
+        }
     }
 }
 

@@ -123,7 +123,9 @@ struct Statements {
 impl Statements {
     fn add_login(&mut self, user: &Value, password: &Value) {
         self.is_computed |= user.is_computed() || password.is_computed();
-        if let Some((user, password)) = user.word().zip(password.known()) {
+        if let Some(user) = user.word()
+            && let Some(password) = password.known()
+        {
             self.logins.push(ClientLogin::new(user, password.as_bytes()));
         }
     }

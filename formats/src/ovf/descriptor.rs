@@ -47,7 +47,7 @@ impl<'a> Device<'a> {
     fn includes(&self, item: &Element) -> bool {
         let is_same = |name: &str| self.field(name) == item.field(name);
         let is_override = item.attribute("configuration").is_some()
-            || self.0.iter().any(|it| it.attribute("configuration").is_some());
+            || self.0.iter().any(|own| own.attribute("configuration").is_some());
         item.field("InstanceID").is_some()
             && is_same("InstanceID")
             && is_same("ResourceType")
@@ -191,7 +191,7 @@ fn devices(items: Vec<&Element>) -> Vec<Device<'_>> {
         match devices.iter().position(|device| device.includes(item)) {
             Some(at) => {
                 devices[at].0.insert(0, item);
-                devices[at].0.sort_by_key(|it| it.attribute("configuration").is_none());
+                devices[at].0.sort_by_key(|item| item.attribute("configuration").is_none());
             }
             None => devices.push(Device(vec![item])),
         }
@@ -244,15 +244,19 @@ fn guest(system: &Element) -> Guest {
     let names = [os.attribute("osType"), os.field("OSType"), os.field("Description")];
     for name in names.into_iter().flatten() {
         let name = name.to_ascii_lowercase().replace(' ', "");
-        if let Some(version) = name.split_once("windows").map(|it| it.1).or(name.strip_prefix("win")) {
+        if let Some(version) =
+            name.split_once("windows").map(|(_, version)| version).or(name.strip_prefix("win"))
+        {
             let is_old = BEFORE_VISTA.into_iter().any(|old| version.starts_with(old));
             return if is_old { Guest::WindowsBeforeVista } else { Guest::Windows };
         }
     }
 
     // Use the numeric OS id (`CIM_OperatingSystem.OSType`) only if there is no OS name, which is more reliable.
-    let id = os.attribute("id").filter(|_| names.iter().all(Option::is_none));
-    match id.and_then(|id| id.parse::<u16>().ok()) {
+    if names.iter().any(Option::is_some) {
+        return Guest::Other;
+    }
+    match os.attribute("id").and_then(|id| id.parse::<u16>().ok()) {
         Some(15..=18 | 58 | 63 | 67 | 69..=72 | 75) => Guest::WindowsBeforeVista,
         Some(73 | 74 | 76 | 77 | 103 | 105 | 113..=116) => Guest::Windows,
         _ => Guest::Other,
@@ -337,12 +341,12 @@ fn disks(
         disks.push(((!is_boot, position.unwrap_or(usize::MAX)), disk));
     }
 
-    disks.sort_by_key(|disk| disk.0);
+    disks.sort_by_key(|(rank, _)| *rank);
     if disks.is_empty() {
         return Err("its VM has no disk".into());
     }
 
-    Ok(disks.into_iter().map(|disk| disk.1).collect())
+    Ok(disks.into_iter().map(|(_, disk)| disk).collect())
 }
 
 /// The id of the file in a drive. VirtualBox lists the images of CDs in the `DiskSection`.

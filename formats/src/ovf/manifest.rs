@@ -34,8 +34,8 @@ pub struct Digest {
 /// Parses a manifest into digests, keyed by file name in [composed Unicode form](super::composed).
 pub fn read(text: &str) -> Result<BTreeMap<String, Digest>, String> {
     let entry = |line: &str| {
-        let ((algorithm, rest), hex) =
-            line.rsplit_once('=').and_then(|it| Some((it.0.split_once('(')?, it.1)))?;
+        let (subject, hex) = line.rsplit_once('=')?;
+        let (algorithm, rest) = subject.split_once('(')?;
         let algorithm = Algorithm::named(algorithm)?;
         let name = rest.trim_end().strip_suffix(')')?.trim_start_matches("./");
         Some((super::composed(name), Digest { algorithm, hex: hex.trim().to_ascii_lowercase() }))
@@ -44,8 +44,8 @@ pub fn read(text: &str) -> Result<BTreeMap<String, Digest>, String> {
     let lines = text.trim_start_matches('\u{feff}').trim_end_matches('\0').lines().zip(1..);
     let wrong = |number| format!("line {number} is not SHA1, SHA256 or SHA512, a file name and a digest");
     lines
-        .filter(|line| !line.0.trim().is_empty())
-        .map(|line| entry(line.0).ok_or_else(|| wrong(line.1)))
+        .filter(|(line, _)| !line.trim().is_empty())
+        .map(|(line, number)| entry(line).ok_or_else(|| wrong(number)))
         .collect()
 }
 

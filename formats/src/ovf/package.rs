@@ -159,8 +159,9 @@ impl Medium {
 
     /// The parts to upload, and the temporary file that they are in if the medium is compressed.
     pub fn unpacked(&self, observer: &dyn Observer) -> Result<(Vec<FilePart>, Option<NamedTempFile>)> {
-        let Some(first) = self.data.first().filter(|_| self.is_gzip) else {
-            return Ok((self.data.iter().map(PackageFile::part).collect(), None));
+        let first = match self.data.first() {
+            Some(first) if self.is_gzip => first,
+            _ => return Ok((self.data.iter().map(PackageFile::part).collect(), None)),
         };
         observer.say(format!("Decompressing {}.", first.name));
 

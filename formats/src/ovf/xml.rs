@@ -90,5 +90,8 @@ impl Element {
 
 /// Resolves XML entities. One that XML does not predefine stays as it is written.
 fn unescaped(text: &str) -> String {
-    unescape(text).map_or_else(|_| text.to_owned(), Into::into)
+    match unescape(text) {
+        Ok(plain) => plain.into(),
+        Err(_) => text.to_owned(),
+    }
 }

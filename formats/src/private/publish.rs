@@ -107,7 +107,10 @@ impl<'a> Review<'a> {
         let mut directories = Vec::new();
         let mut add = |path: &str, reason, with_code: Option<Holds>| {
             let has_code = path.is_empty() || code_in(&index, path).is_some();
-            let holds = with_code.filter(|_| has_code).unwrap_or(Holds::OnlyData);
+            let holds = match with_code {
+                Some(holds) if has_code => holds,
+                _ => Holds::OnlyData,
+            };
             directories.push(DataDirectory { path: path.to_owned(), reason, holds });
         };
 

@@ -44,15 +44,21 @@ impl Plan {
         let earlier =
             before.and_then(|before| Program::try_from(&before.program).ok()).map(|program| program.health);
         let is_kept = |key: &str| !prepared.reset.iter().any(|reset| reset == key);
-        let timeout_s = earlier.as_ref().map(|it| it.timeout_s).filter(|_| is_kept("health_timeout"));
+        let timeout_s = match &earlier {
+            Some(check) if is_kept("health_timeout") => check.timeout_s,
+            _ => HEALTH_TIMEOUT_S,
+        };
+        let health = match earlier {
+            Some(check) if check.kind != HealthKind::Process && is_kept("health") => Some(check.kind),
+            _ => None,
+        };
+
         let mut settings = prepared.stated.clone().over(Settings {
             runtime: Some(Runtime::Oci.into()),
             env: all.env.clone(),
             databases: Some(all.databases.managed.clone()),
-            health: earlier
-                .map(|it| it.kind)
-                .filter(|kind| *kind != HealthKind::Process && is_kept("health")),
-            health_timeout_s: timeout_s.or(Some(HEALTH_TIMEOUT_S)),
+            health,
+            health_timeout_s: Some(timeout_s),
             ..Settings::default()
         });
 
@@ -196,13 +202,16 @@ fn check_settings(stated: &Settings) -> Result<()> {
         ("databases", stated.databases.is_some()),
         ("overlay", !stated.overlays.is_empty()),
     ];
-    let mut keys: Vec<String> = others.iter().filter(|it| it.1).map(|it| it.0.to_owned()).collect();
+    let mut keys: Vec<String> =
+        others.iter().filter(|(_, is_stated)| *is_stated).map(|&(key, _)| key.to_owned()).collect();
 
     let mut rest = stated.clone();
     rest.runtime.take_if(|runtime| runtime.runtime == Runtime::Oci);
     rest.shared.take_if(|shared| shared.is_empty());
     rest.retain_recorded(|key| {
-        keys.extend((!key.starts_with("health")).then(|| key.to_owned()));
+        if !key.starts_with("health") {
+            keys.push(key.to_owned());
+        }
         true
     });
 
@@ -250,11 +259,16 @@ fn changes(before: &v1::AppProgram, now: &v1::AppProgram) -> Vec<String> {
             continue;
         };
 
-        if let Some((from, to)) = old.image.as_ref().zip(new.image.as_ref()).filter(|it| it.0 != it.1) {
+        if let Some(from) = &old.image
+            && let Some(to) = &new.image
+            && from != to
+        {
             lines.push(texts::image_changes_from(&name, &from, &to).into());
         }
 
-        for (target, mount) in old.mounts.iter().filter(|it| !it.1.read_only && it.1.kind != "tmpfs") {
+        for (target, mount) in
+            old.mounts.iter().filter(|(_, mount)| !mount.read_only && mount.kind != "tmpfs")
+        {
             if new
                 .mounts
                 .get(target)

@@ -179,8 +179,11 @@ impl Plan {
 
     /// The names of the shares that have to exist.
     pub fn shares(&self, owner: &Owner<'_>, before: Option<&v1::App>) -> BTreeSet<String> {
-        let new = self.is_newly_persistent().then(|| owner.own_share());
-        let persistent = new.or_else(|| before?.persistent_share.clone());
+        let persistent = if self.is_newly_persistent() {
+            Some(owner.own_share())
+        } else {
+            before.and_then(|before| before.persistent_share.clone())
+        };
         self.mounts(owner, before).into_iter().map(|mount| mount.share).chain(persistent).collect()
     }
 
@@ -208,7 +211,8 @@ impl Plan {
         let has_share =
             is_persistent || settings.shared.iter().flatten().any(|directory| directory.share.is_none());
         let default_instances = if is_persistent { 1 } else { Scale::default().max };
-        let instances = bounds(settings.instances).1.unwrap_or(default_instances);
+        let (_, max_instances) = bounds(settings.instances);
+        let instances = max_instances.unwrap_or(default_instances);
 
         v1::CapacityQuery {
             share_mib: if has_share { self.share_size_mib().unwrap_or(SHARE_SIZE_MIB) } else { 0 },
@@ -226,8 +230,10 @@ impl Plan {
     pub fn into_change(self, owner: &Owner<'_>, before: Option<&v1::App>) -> AppChange {
         let mounts = self.mounts(owner, before);
         let is_new = self.is_newly_persistent();
-        let guessed = self.settings.shared.iter().flatten().filter(|_| is_new);
-        let inherited_directories = guessed.map(|directory| directory.path.clone()).collect();
+        let inherited_directories = match &self.settings.shared {
+            Some(guessed) if is_new => guessed.iter().map(|directory| directory.path.clone()).collect(),
+            _ => Vec::new(),
+        };
         let Self { settings, program, serving, recorded, .. } = self;
         let (min_instances, max_instances) = bounds(settings.instances);
 
@@ -262,7 +268,10 @@ impl Plan {
             max_instances,
             running: Some(true),
             add_routes: settings.routes.unwrap_or_default(),
-            remove_routes: before.filter(|_| has_no_route).map(own_routes).unwrap_or_default(),
+            remove_routes: match before {
+                Some(before) if has_no_route => own_routes(before),
+                _ => Vec::new(),
+            },
             default_route: has_no_route.then_some(false),
             cron: jobs
                 .map(|job| {

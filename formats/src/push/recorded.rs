@@ -63,7 +63,9 @@ impl Record {
             {
                 // Do not reset shared directories: a directory stays shared until an explicit list leaves it
                 // out.
-                record.dropped.extend((key != "shared").then(|| key.clone()));
+                if key != "shared" {
+                    record.dropped.push(key.clone());
+                }
             } else if !record.is_dropped(key) {
                 record.kept.insert(key.clone(), source.clone());
             }

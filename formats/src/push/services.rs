@@ -159,7 +159,7 @@ impl<'a> Owner<'a> {
         let is_number = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
         let is_restored = |name: &&str| {
             let numbers = name.strip_prefix(stated).and_then(|rest| rest.strip_prefix("-r"));
-            numbers.is_some_and(|it| it.split("-r").all(is_number))
+            numbers.is_some_and(|numbers| numbers.split("-r").all(is_number))
         };
         self.bound
             .iter()
@@ -275,8 +275,10 @@ impl<'a> Owner<'a> {
             ..DatabaseChange::default()
         };
 
-        let (own, password) =
-            user.clone().filter(|_| bound.is_none()).map(|user| (user.name, user.password)).unzip();
+        let (own, password) = match &user {
+            Some(user) if bound.is_none() => (Some(user.name.clone()), Some(user.password.clone())),
+            _ => (None, None),
+        };
         let bind = AppBind {
             database: database.id.clone(),
             user: own,
@@ -321,15 +323,21 @@ impl<'a> Owner<'a> {
                 |old: &&AppMount| old.path == directory.path && named.iter().all(|name| *name == old.share);
             let is_alone =
                 named.is_some() && shared.iter().filter(|other| other.share == directory.share).count() == 1;
-            let kept = before.iter().find(is_same).cloned();
 
-            kept.or_else(|| self.mount_in_place(&directory.path).filter(|_| named.is_none())).unwrap_or_else(
-                || AppMount {
-                    path: directory.path.clone(),
-                    share: named.clone().unwrap_or_else(|| self.own_share()),
-                    directory: if is_alone { "" } else { directory.path.trim_start_matches('/') }.into(),
-                },
-            )
+            if let Some(kept) = before.iter().find(is_same) {
+                return kept.clone();
+            }
+            if named.is_none()
+                && let Some(in_place) = self.mount_in_place(&directory.path)
+            {
+                return in_place;
+            }
+
+            AppMount {
+                path: directory.path.clone(),
+                share: named.unwrap_or_else(|| self.own_share()),
+                directory: if is_alone { "" } else { directory.path.trim_start_matches('/') }.into(),
+            }
         };
         shared.iter().map(mount).collect()
     }
@@ -352,7 +360,7 @@ impl<'a> Owner<'a> {
 
     /// Creates a share that does not exist, and grows the application's own to `size_mib`.
     pub fn share_step(&self, name: &str, found: Option<&Volume>, size_mib: Option<u64>) -> ShareStep {
-        let size_mib = size_mib.filter(|_| name == self.own_share());
+        let size_mib = if name == self.own_share() { size_mib } else { None };
         match found {
             Some(found) if size_mib > Some(found.size_mib) && found.share.is_some() => {
                 ShareStep::Grow(VolumeChange { size_mib, ..VolumeChange::default() })

@@ -54,8 +54,8 @@ impl CodePage {
             parts.iter().take(NAMES_MAX).filter(|part| text.contains(&page.decode(part))).count()
         };
         let scores: Vec<(Self, usize)> = PAGES.iter().map(|page| (*page, score(*page))).collect();
-        let most = scores.iter().map(|it| it.1).max().unwrap_or_default();
-        let mut best = scores.into_iter().filter(|it| it.1 == most).map(|it| it.0);
+        let most = scores.iter().map(|(_, score)| *score).max().unwrap_or_default();
+        let mut best = scores.into_iter().filter(|(_, score)| *score == most).map(|(page, _)| page);
         let first = best.next().unwrap_or_default();
         (first, best.all(|other| parts.iter().all(|part| other.decode(part) == first.decode(part))))
     }

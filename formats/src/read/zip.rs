@@ -161,7 +161,10 @@ fn mode(file: &ZipFile<'_, impl Read>) -> u32 {
 
 /// Decodes an entry's name. macOS and Linux write UTF-8 without setting its flag.
 fn entry_name(file: &ZipFile<'_, impl Read>, page: CodePage) -> String {
-    str::from_utf8(file.name_raw()).map_or_else(|_| page.decode(file.name_raw()), str::to_owned)
+    match str::from_utf8(file.name_raw()) {
+        Ok(name) => name.to_owned(),
+        Err(_) => page.decode(file.name_raw()),
+    }
 }
 
 fn add(file: &mut ZipFile<'_, impl Read>, page: CodePage, builder: &mut Builder) -> Result<()> {

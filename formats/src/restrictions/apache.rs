@@ -36,7 +36,7 @@ pub(super) fn read(text: &str) -> Vec<(Option<usize>, Scope)> {
             return vec![(Some(number), Scope::Unknown)];
         }
     }
-    found.dedup_by(|later, earlier| later.1 == earlier.1);
+    found.dedup_by(|(_, later), (_, earlier)| later == earlier);
     found
 }
 

@@ -102,10 +102,11 @@ fn audience(settings: &Element) -> Option<Admits> {
     let is_unreadable = any("handlers", &|element| has(element, "accessPolicy", "None"));
 
     let authorized = descendants(settings, "authorization").into_iter().filter_map(authorization).min();
-    (needs_login || needs_address)
-        .then_some(Admits::Some)
-        .or(authorized)
-        .or(is_unreadable.then_some(Admits::Nobody))
+    match authorized {
+        _ if needs_login || needs_address => Some(Admits::Some),
+        None if is_unreadable => Some(Admits::Nobody),
+        authorized => authorized,
+    }
 }
 
 /// Reads the rules of ASP.NET (`allow`, `deny`) and those of IIS (`add`, `remove`, `clear`).

@@ -77,7 +77,8 @@ fn parse(text: &str, source: usize) -> Option<Vec<Directive>> {
         }
     }
 
-    open.pop().filter(|_| open.is_empty()).map(|top| top.block)
+    let top = open.pop()?;
+    if open.is_empty() { Some(top.block) } else { None }
 }
 
 impl Directive {
@@ -106,7 +107,10 @@ impl Directive {
         let condition = self.denying_condition()?;
         let test = condition.strip_prefix("$uri ").or(condition.strip_prefix("$request_uri "))?;
         let (operator, operand) = test.split_once(' ')?;
-        Some(Location::new(operator, operand).filter(|_| ["=", "~", "~*"].contains(&operator))?.paths())
+        if !["=", "~", "~*"].contains(&operator) {
+            return None;
+        }
+        Some(Location::new(operator, operand)?.paths())
     }
 }
 
@@ -181,7 +185,7 @@ impl Location {
     /// The pattern with which this location is an exception to another.
     fn exception(&self) -> Option<String> {
         let mut paths = self.paths();
-        paths.patterns.pop().filter(|_| paths.except.is_none())
+        if paths.except.is_some() { None } else { paths.patterns.pop() }
     }
 
     /// Whether nginx prefers this location to a sibling, leaving aside the order of regular expressions.

@@ -35,7 +35,10 @@ pub(super) fn port(analysis: &Analysis) -> u16 {
 
 /// The database engine to install in the VM itself, if any.
 pub(super) fn local_engine(analysis: &Analysis) -> Option<Engine> {
-    analysis.database.as_ref()?.engine.filter(|_| analysis.path == MigrationPath::Iaas)
+    if analysis.path != MigrationPath::Iaas {
+        return None;
+    }
+    analysis.database.as_ref()?.engine
 }
 
 fn packages(analysis: &Analysis) -> Vec<&str> {

@@ -48,7 +48,7 @@ impl Account {
             let is_member = |group: &&Vec<&str>| {
                 row.is_some_and(|row| group[3].split(',').any(|member| member == row[0]))
             };
-            let groups = groups.iter().filter(is_member).filter_map(|it| id(it[2])).collect();
+            let groups = groups.iter().filter(is_member).filter_map(|group| id(group[2])).collect();
             User { uid, gid: row.and_then(|row| id(row[3])).unwrap_or(0), groups }
         } else {
             let gid = groups

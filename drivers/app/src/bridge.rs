@@ -70,7 +70,7 @@ pub(crate) fn endpoint(order: &EnsureInstance) -> Option<(String, Ipv4Addr)> {
         return None;
     }
     let own = order.service.as_ref()?;
-    let (host, _) = SERVICES.zip(order.program.services.keys()).find(|it| it.1 == own)?;
+    let (host, _) = SERVICES.zip(order.program.services.keys()).find(|(_, service)| *service == own)?;
     Some((namespace(order.key, own), address(order, host)))
 }
 

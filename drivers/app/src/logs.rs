@@ -207,7 +207,7 @@ fn secrets(order: &EnsureInstance) -> Vec<String> {
     let is_secret = |name: &str| {
         // A Compose service's variable is named `SERVICE/NAME`. Strip the service, or one such as `keycloak`
         // would make all its variables look like secrets.
-        let name = name.split_once('/').map_or(name, |it| it.1).to_uppercase();
+        let name = name.split_once('/').map_or(name, |(_, variable)| variable).to_uppercase();
         SECRET_NAMES.iter().any(|part| name.contains(part))
     };
     let named = order.env.iter().filter(|(name, _)| is_secret(name)).flat_map(|(_, value)| value.lines());

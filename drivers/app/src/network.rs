@@ -30,7 +30,10 @@ pub(crate) fn path(key: InstanceKey) -> PathBuf {
 
 /// Path of the network namespace in which the sandbox runs.
 pub(crate) fn sandbox_path(order: &EnsureInstance) -> PathBuf {
-    bridge::endpoint(order).map_or_else(|| path(order.key), |it| Path::new(NAMES).join(it.0))
+    match bridge::endpoint(order) {
+        Some((namespace, _)) => Path::new(NAMES).join(namespace),
+        None => path(order.key),
+    }
 }
 
 pub(crate) async fn ip(arguments: &str) -> io::Result<String> {

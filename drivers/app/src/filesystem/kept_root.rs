@@ -58,7 +58,12 @@ const OWN_DIRS: [&str; 6] = ["proc", "dev", "sys", "run", "tmp", "var/tmp"];
 
 /// The ID under which this instance's root is kept, or `None` if the root is discarded with the instance.
 pub(crate) fn name(order: &EnsureInstance, image: Option<&ImageConfig>) -> Option<String> {
-    let id = image.filter(|_| order.program.honours_image && order.local_share().is_some())?.id.clone()?;
+    let image = image?;
+    if !order.program.honours_image || order.local_share().is_none() {
+        return None;
+    }
+
+    let id = image.id.clone()?;
     Some(prefix(order) + &id)
 }
 

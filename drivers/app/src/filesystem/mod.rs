@@ -95,7 +95,10 @@ pub(crate) async fn unpack(spec: &Spec) -> io::Result<Sources> {
     disk::create(spec).await.context("cannot create the instance's disk")?;
 
     let mut added_root = None;
-    if !is_image && let Some((digest, archive)) = spec.order.root.zip(spec.inputs.root.as_ref()) {
+    if !is_image
+        && let Some(digest) = spec.order.root
+        && let Some(archive) = &spec.inputs.root
+    {
         let root = unpack_root(&spec.config, digest, archive).await;
         added_root = Some(root.context("cannot unpack the runtime")?);
     }
@@ -138,7 +141,8 @@ pub(crate) fn prepare(spec: &Spec, sources: Sources) -> io::Result<Filesystem> {
 
     let root = Tree::rooted(&root_dir, None)?;
     let stated_user = image.as_ref().and_then(|image| image.user.as_deref()).unwrap_or_default();
-    let account = (content == Content::OwnedImage).then(|| Account::find(&root, stated_user)).transpose()?;
+    let account =
+        if content == Content::OwnedImage { Some(Account::find(&root, stated_user)?) } else { None };
     let own = Tree::rooted(
         &root_dir,
         Some(spec.first_id + account.as_ref().map_or(USER, |account| account.user.uid)),
@@ -267,9 +271,12 @@ fn write_etc(spec: &Spec, root: &Tree, image: Option<&ImageConfig>) -> io::Resul
     if let Some(card) = &spec.order.card {
         // If the sandbox has its own DNS server, list no other: musl queries all servers concurrently, and
         // takes the first answer.
-        let servers = card.addresses.iter().filter(|_| own.is_none());
-        resolver.extend(servers.map(|server| format!("nameserver {}\n", server.gateway)));
-        resolver.extend((!card.domain.is_empty()).then(|| format!("search {}\n", card.domain)));
+        if own.is_none() {
+            resolver.extend(card.addresses.iter().map(|server| format!("nameserver {}\n", server.gateway)));
+        }
+        if !card.domain.is_empty() {
+            resolver += &format!("search {}\n", card.domain);
+        }
     }
 
     let switch = "passwd: files\ngroup: files\nhosts: files dns\n";

@@ -67,7 +67,7 @@ pub(super) fn link_node(paths: &Paths, root: &Tree) -> io::Result<Vec<Bind>> {
 /// The existing paths below `dir` that match a pattern of [`NODE_ETC`].
 fn matches(dir: &Path, pattern: &str) -> Vec<PathBuf> {
     if pattern.is_empty() {
-        return dir.exists().then(|| dir.to_owned()).into_iter().collect();
+        return if dir.exists() { vec![dir.to_owned()] } else { Vec::new() };
     }
 
     let (first, rest) = pattern.split_once('/').unwrap_or((pattern, ""));
@@ -86,8 +86,10 @@ pub(super) fn lend_msmtp(root: &Tree) -> io::Result<Vec<Bind>> {
     root.link("usr/sbin/sendmail", &format!("{PLATFORM_DIR}/bin/sendmail"))?;
     let libraries = PathBuf::from(format!("/usr/lib/{}-linux-gnu", std::env::consts::ARCH));
     let msmtp = Path::new("/usr/bin/msmtp");
-    let loader = matches(&libraries, "ld-linux*").pop();
-    let Some(loader) = loader.filter(|_| msmtp.exists() && !root.has(msmtp)) else { return Ok(Vec::new()) };
+    let Some(loader) = matches(&libraries, "ld-linux*").pop() else { return Ok(Vec::new()) };
+    if !msmtp.exists() || root.has(msmtp) {
+        return Ok(Vec::new());
+    }
 
     let lent = format!("{PLATFORM_DIR}/node");
     let loader = loader.file_name().unwrap_or_default().display();

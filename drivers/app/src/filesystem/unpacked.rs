@@ -90,9 +90,16 @@ impl Content {
 /// Returns the instance's archives that this node has not yet unpacked for the user ids starting at
 /// `first_id`.
 pub(crate) fn to_unpack(config: &Config, order: &EnsureInstance, first_id: u32) -> Vec<Digest> {
-    let is_missing = !is_unpacked(config, &Content::of_code(order).name(order.code, first_id));
-    let root = order.root.filter(|root| find_root(config, *root).is_none());
-    is_missing.then_some(order.code).into_iter().chain(root).collect()
+    let mut missing = Vec::new();
+    if !is_unpacked(config, &Content::of_code(order).name(order.code, first_id)) {
+        missing.push(order.code);
+    }
+    if let Some(root) = order.root
+        && find_root(config, root).is_none()
+    {
+        missing.push(root);
+    }
+    missing
 }
 
 /// The directory into which an instance's package or image was unpacked.

@@ -129,7 +129,12 @@ pub(crate) async fn create(spec: &Spec, bundle: &Path) -> io::Result<()> {
 
         // If only one user writes to the volume, transfer its files to that user. The root user is exempt,
         // because it may have given files to user 1000 on purpose.
-        let heir = writers.first().filter(|it| writers.len() == 1 && ![0, USER].contains(&it.0));
+        let heir = match writers.first() {
+            Some(&(uid, gid)) if writers.len() == 1 && ![0, USER].contains(&uid) => {
+                Some((spec.first_id + uid, spec.first_id + gid))
+            }
+            _ => None,
+        };
         let job = MountShare {
             share: paths.local_share(),
             directory: source.to_string_lossy().into_owned(),
@@ -138,7 +143,7 @@ pub(crate) async fn create(spec: &Spec, bundle: &Path) -> io::Result<()> {
             seed: format!("/proc/{}/fd/{}", std::process::id(), seed.unwrap_or(&empty).as_raw_fd()).into(),
             owner: spec.owner(),
             keeps_owners: seed.is_some(),
-            heir: heir.map(|it| (spec.first_id + it.0, spec.first_id + it.1)),
+            heir,
             epoch: spec.order.key.epoch.0,
         };
         Job::SeedShare(job).run(&spec.config).await.context("cannot prepare the source of a mount")?;
@@ -151,7 +156,9 @@ pub(crate) async fn create(spec: &Spec, bundle: &Path) -> io::Result<()> {
 pub(crate) fn mount(spec: &Spec, image: &ImageConfig) -> io::Result<()> {
     let order = &spec.order;
     let paths = spec.paths();
-    let Some((name, service)) = order.service.as_ref().zip(order.own_service()) else { return Ok(()) };
+    let Some(name) = &order.service else { return Ok(()) };
+    let Some(service) = order.own_service() else { return Ok(()) };
+
     let share = Tree::without_links(&paths.local_share(), None)?;
     let root = Tree::rooted(&paths.root(), Some(spec.first_id))?;
     let mut mounts = mounts_of(name, service, image)?;
@@ -168,7 +175,9 @@ pub(crate) fn mount(spec: &Spec, image: &ImageConfig) -> io::Result<()> {
         let source = mount.source.map(|path| open(&share, &path)).transpose();
         let mounted = source.and_then(|source| attach(spec, &root, source, &target));
         let mounted = mounted.context(format_args!("cannot mount /{}", target.display()))?;
-        read_only.extend(mount.is_read_only.then_some(mounted));
+        if mount.is_read_only {
+            read_only.push(mounted);
+        }
     }
 
     if service.is_read_only {

@@ -99,13 +99,16 @@ pub(super) fn extract(reader: impl Read, kind: Kind, budget: &mut Budget) -> io:
 
         let path = Path::new("/").join(relative(entry.path()?)?);
         let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else { continue };
-        match name.to_str().and_then(|name| name.strip_prefix(WHITEOUT)).filter(|_| kind != Kind::Plain) {
+        let is_layer = kind != Kind::Plain;
+        let whiteout =
+            if is_layer { name.to_str().and_then(|name| name.strip_prefix(WHITEOUT)) } else { None };
+        match whiteout {
             Some(OPAQUE) => remove_earlier(parent, &in_layer),
             Some("" | "." | "..") => Ok(()),
             Some(name) if in_layer.contains(&parent.join(name)) => Ok(()),
             Some(name) => remove_any(&parent.join(name)),
             None => {
-                if kind != Kind::Plain {
+                if is_layer {
                     in_layer.extend(path.ancestors().map(Path::to_owned));
                 }
 

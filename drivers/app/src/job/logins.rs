@@ -66,7 +66,9 @@ fn relevant_files() -> BTreeMap<String, String> {
             entries_left -= 1;
             let path = entry.path();
             if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-                pending.extend(logins::is_searched(&entry.file_name().to_string_lossy()).then_some(path));
+                if logins::is_searched(&entry.file_name().to_string_lossy()) {
+                    pending.push_back(path);
+                }
                 continue;
             }
 

@@ -149,8 +149,9 @@ impl MountShare {
     /// interrupted run.
     fn hand_over(&self, share: &Tree, path: &Path, heir: (u32, u32)) -> io::Result<()> {
         let dir = share.dir(path)?;
-        let uid = Some(heir.0);
-        let gid = Some(heir.1);
+        let (heir_uid, heir_gid) = heir;
+        let uid = Some(heir_uid);
+        let gid = Some(heir_gid);
         for entry in fs::read_dir(through(&dir))? {
             let entry = entry?;
             let metadata = entry.metadata()?;

@@ -91,10 +91,12 @@ async fn proxy_options(mirror: Option<&str>) -> io::Result<(Vec<String>, Option<
 
     let mirror = mirror.and_then(|url| Url::parse(url).ok());
     let domain = mirror.as_ref().and_then(Url::host_str).unwrap_or("debian.org");
-    let forwarder = proxy.serves(domain).then(|| Loopback::for_domain(proxy, domain)).transpose()?;
-    let url = forwarder
-        .as_ref()
-        .map_or_else(|| "DIRECT".to_owned(), |forwarder| format!("http://127.0.0.1:{}", forwarder.port));
+    let forwarder = if proxy.serves(domain) { Some(Loopback::for_domain(proxy, domain)?) } else { None };
+    let url = match &forwarder {
+        Some(forwarder) => format!("http://127.0.0.1:{}", forwarder.port),
+        None => "DIRECT".to_owned(),
+    };
+
     let mut options = NAMES.map(|name| format!("{name} \"{url}\";")).to_vec();
     options.push("Acquire::http::Pipeline-Depth \"0\";".to_owned());
     Ok((options, forwarder))
@@ -151,10 +153,10 @@ impl RootBuild {
         command.args(["--mount", "sh", "-c", ENTER, "sh"]).arg(&self.dir).args(options).args(&self.arguments);
 
         let is_proxy = |name: &std::ffi::OsStr| name.to_string_lossy().to_lowercase().ends_with("_proxy");
-        command
-            .env_clear()
-            .env("PATH", "/usr/sbin:/usr/bin")
-            .envs(std::env::vars_os().filter(|it| is_proxy(&it.0) && outbound::setting().is_none()));
+        command.env_clear().env("PATH", "/usr/sbin:/usr/bin");
+        if outbound::setting().is_none() {
+            command.envs(std::env::vars_os().filter(|(name, _)| is_proxy(name)));
+        }
 
         let child =
             command.stdin(Stdio::piped()).stdout(output).stderr(Stdio::piped()).kill_on_drop(true).spawn();
@@ -192,7 +194,10 @@ async fn follow(mut child: Child) -> io::Result<BTreeSet<String>> {
     let silent = |_| io::Error::other("mmdebstrap has stopped making progress");
     while let Some(line) = timeout(SILENT_MAX, lines.next_segment()).await.map_err(silent)?? {
         let line = String::from_utf8_lossy(&line);
-        if let Some((mut start, pid)) = child.stdin.take_if(|_| line.is_empty()).zip(child.id()) {
+        if line.is_empty()
+            && let Some(mut start) = child.stdin.take()
+            && let Some(pid) = child.id()
+        {
             for map in ["uid_map", "gid_map"] {
                 fs::write(format!("/proc/{pid}/{map}"), format!("0 {FIRST_ID} {IDS}\n"))?;
             }

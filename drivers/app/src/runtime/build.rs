@@ -50,7 +50,7 @@ pub(crate) fn pull_failure(root: &Tree) -> String {
         }
         None => format!(
             "cannot pull {image}: {}",
-            known.map_or("the log has skopeo's message", |failure| failure.1)
+            known.map_or("the log has skopeo's message", |(_, explanation)| *explanation)
         ),
     }
 }
@@ -61,7 +61,8 @@ fn dialled_address(error: &str) -> Option<SocketAddrV4> {
         return None;
     }
     let (_, rest) = error.split_once("dial tcp ")?;
-    rest.split_once(": ")?.0.parse().ok()
+    let (address, _) = rest.split_once(": ")?;
+    address.parse().ok()
 }
 
 pub(super) async fn prepare(site: &Site<'_>, registries: &Registries, launch: &mut Launch) -> io::Result<()> {

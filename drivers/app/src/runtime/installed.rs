@@ -39,7 +39,8 @@ fn installed(runtime: Runtime, node: &Tree) -> Option<String> {
     let target = |link: &str| Some(fs::canonicalize(link).ok()?.to_str()?.to_owned());
     let is_installed = match runtime {
         _ if !node.has(INIT) => false,
-        Runtime::Php => return super::php::version(node).filter(|_| has_apache),
+        Runtime::Php if has_apache => return super::php::version(node),
+        Runtime::Php => false,
         Runtime::Java if node.has(CATALINA) && migration_tool(node).is_some() => {
             return Some(target("/usr/bin/java")?.split('-').nth(1).unwrap_or_default().to_owned());
         }
@@ -85,11 +86,13 @@ pub(crate) fn check(spec: &Spec) -> io::Result<()> {
     let has_root = order.root.and(spec.inputs.root.as_ref()).is_some();
     let support =
         || AppSupport { runtimes: runtimes(), suite: Some(scp_host::os::suite()), ..Default::default() };
-    if if has_root { Path::new(INIT).exists() } else { support().serves(program) } {
+    let is_available = if has_root { Path::new(INIT).exists() } else { support().serves(program) };
+    if is_available {
         return Ok(());
     }
 
-    Err(io::Error::other(match program.root_spec().filter(|_| !has_root) {
+    let missing_root = if has_root { None } else { program.root_spec() };
+    Err(io::Error::other(match missing_root {
         Some(root) if root.recipe().is_none() => {
             format!("the city has no runtime {root}; an administrator adds it: scpctl app runtime add {root}")
         }

@@ -174,12 +174,15 @@ fn environment(site: &Site) -> io::Result<BTreeMap<String, String>> {
     let order = &site.spec.order;
     let mut defaults = vec![("PATH", PATH)];
     // As under Docker, set no locale for a service, because its image may lack that locale.
-    defaults.extend((!order.program.is_composed()).then_some(("LANG", "C.UTF-8")));
-    defaults.extend(order.program.is_composed().then(|| ("HOSTNAME", site.spec.hostname())));
+    if order.program.is_composed() {
+        defaults.push(("HOSTNAME", site.spec.hostname()));
+    } else {
+        defaults.push(("LANG", "C.UTF-8"));
+    }
     defaults.extend(site.files.root_env.iter().filter_map(|pair| pair.split_once('=')));
-    defaults.extend(
-        order.env.get(scp_model::settings::region::TIME_ZONE_VARIABLE).map(|zone| ("TZ", zone.as_str())),
-    );
+    if let Some(zone) = order.env.get(scp_model::settings::region::TIME_ZONE_VARIABLE) {
+        defaults.push(("TZ", zone.as_str()));
+    }
     defaults.extend([("HOME", site.spec.home()), ("USER", "user")]);
 
     let trust = ["SSL_CERT_FILE", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE", "NODE_EXTRA_CA_CERTS", "PIP_CERT"];

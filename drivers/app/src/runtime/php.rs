@@ -105,7 +105,10 @@ pub(super) fn directive_value(value: &str) -> String {
         "on" | "yes" | "true" => "1".to_owned(),
         "off" | "no" | "false" => "0".to_owned(),
         _ if value.len() > EXPRESSION_BYTES_MAX => value.to_owned(),
-        _ => error_mask(value).map_or_else(|| value.to_owned(), |mask| mask.to_string()),
+        _ => match error_mask(value) {
+            Some(mask) => mask.to_string(),
+            None => value.to_owned(),
+        },
     }
 }
 

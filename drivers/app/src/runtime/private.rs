@@ -54,7 +54,7 @@ pub(super) fn apache(serving: &Serving, served: &str, directory: &str) -> String
     fn escape(text: &str) -> String {
         let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'/';
         text.bytes()
-            .map(|it| if is_plain(it) { char::from(it).to_string() } else { format!(r"\x{it:02x}") })
+            .map(|byte| if is_plain(byte) { char::from(byte).to_string() } else { format!(r"\x{byte:02x}") })
             .collect()
     }
 
@@ -76,6 +76,6 @@ pub(super) fn tomcat(serving: &Serving) -> String {
 
     let Patterns { private, allowed } = Patterns::new(serving, "", escape);
     let mut text = format!("RewriteCond %{{SERVLET_PATH}} ^/(?:{})$\n", private.join("|"));
-    text.extend(allowed.iter().map(|it| format!("RewriteCond %{{SERVLET_PATH}} !^/{it}$\n")));
+    text.extend(allowed.iter().map(|pattern| format!("RewriteCond %{{SERVLET_PATH}} !^/{pattern}$\n")));
     text + "RewriteCond %{SERVLET_PATH} -f\nRewriteRule (?s).* - [F]\n"
 }

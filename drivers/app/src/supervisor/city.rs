@@ -74,7 +74,10 @@ fn write(instance: &Instance, platform: &Tree) -> io::Result<()> {
     platform.write("ca-certificates.crt", bundle, 0o644)?;
 
     // msmtp uses this sender for a mail without a From header.
-    let sender = city.mail.map_or_else(|| format!("{}@localhost", order.name), |relay| relay.sender);
+    let sender = match city.mail {
+        Some(relay) => relay.sender,
+        None => format!("{}@localhost", order.name),
+    };
     let sender = shlex::try_quote(&sender).map_err(io::Error::other)?;
     platform.write("bin/sendmail", include_str!("sendmail.sh").replace("SENDER", &sender), 0o755)
 }

@@ -123,7 +123,9 @@ pub(super) fn question(query: &[u8]) -> Option<(String, usize)> {
 
 pub(super) fn find(hosts: &str, name: &str) -> Option<Ipv4Addr> {
     let mut lines = hosts.lines().filter_map(|line| line.split_once(' '));
-    lines.find(|it| it.1.split(' ').any(|host| host.eq_ignore_ascii_case(name)))?.0.parse().ok()
+    let (address, _) =
+        lines.find(|(_, names)| names.split(' ').any(|host| host.eq_ignore_ascii_case(name)))?;
+    address.parse().ok()
 }
 
 /// Builds the reply to `query`, which ends with its question. Without an address, it reports a failure.

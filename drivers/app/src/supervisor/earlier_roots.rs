@@ -30,9 +30,8 @@ const PATHS_NAMED_MAX: usize = 8;
 /// not see. Rejects the release if they include documents, such as uploads, or a volume.
 pub(super) async fn check(instance: &Arc<Instance>, files: &Filesystem) -> io::Result<()> {
     let order = &instance.spec.order;
-    let Some((persistence, image)) = order.persistence.as_ref().zip(files.image.as_ref()) else {
-        return Ok(());
-    };
+    let Some(persistence) = &order.persistence else { return Ok(()) };
+    let Some(image) = &files.image else { return Ok(()) };
 
     let named = order.mounts.iter().map(|mount| &mount.path).chain(&order.program.writable);
     let kept: Vec<PathBuf> =
@@ -58,7 +57,9 @@ pub(super) async fn check(instance: &Arc<Instance>, files: &Filesystem) -> io::R
         instance.log.note(&format!("warning: this release starts {loss}. To get them back: {keep}"));
     }
 
-    if let Some(document) = document.filter(|_| order.merge == Some(Conflicts::Refuse)) {
+    if let Some(document) = document
+        && order.merge == Some(Conflicts::Refuse)
+    {
         let dir = document.parent().filter(|dir| dir.parent().is_some()).unwrap_or(Path::new("/DIRECTORY"));
         return Err(io::Error::other(format!(
             "this release would start without {}, which the application has written outside the image's volumes. Keep its \
@@ -77,7 +78,9 @@ pub(super) async fn check(instance: &Arc<Instance>, files: &Filesystem) -> io::R
     }
 
     let more = paths.split_off(paths.len().min(PATHS_NAMED_MAX)).len();
-    paths.extend((more > 0).then(|| format!("{more} more")));
+    if more > 0 {
+        paths.push(format!("{more} more"));
+    }
     instance.log.note(&format!(
         "warning: this release starts without the files that the application has written outside the image's volumes: {}. \
          They return with a rollback. To copy them: scpctl app files get {name} {EARLIER_DIR}/{id}",
@@ -168,8 +171,11 @@ fn find(share: &Path, next: Option<String>, mut kept: Vec<PathBuf>) -> io::Resul
 /// Returns the mounts that let a task see the files written to other images' roots.
 pub(super) async fn mounts(instance: &Instance, files: &Filesystem) -> io::Result<Vec<Mount>> {
     let order = &instance.spec.order;
-    let own = if order.work != Work::Web { kept_root::name(order, files.image.as_ref()) } else { None };
-    let Some((own, share)) = own.zip(order.local_share()) else { return Ok(Vec::new()) };
+    if order.work == Work::Web {
+        return Ok(Vec::new());
+    }
+    let Some(own) = kept_root::name(order, files.image.as_ref()) else { return Ok(Vec::new()) };
+    let Some(share) = order.local_share() else { return Ok(Vec::new()) };
 
     let dir = instance.spec.share_dir(share)?;
     let prefix = kept_root::prefix(order);

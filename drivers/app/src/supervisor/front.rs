@@ -388,9 +388,11 @@ impl Connection {
         }
 
         let stream = self.open(source).await?;
-        match self.server.tls.as_ref().filter(|_| self.server.has_secure_process) {
-            Some(identity) => handshake(identity.connect(stream).await?).await,
-            None => handshake(stream).await,
+        match &self.server.tls {
+            Some(identity) if self.server.has_secure_process => {
+                handshake(identity.connect(stream).await?).await
+            }
+            _ => handshake(stream).await,
         }
     }
 
@@ -459,9 +461,9 @@ fn forget_forwarding(headers: &mut HeaderMap) {
 /// Adds the prefix to a redirect within the application, for a process that does not know the prefix.
 fn with_prefix(location: &HeaderValue, host: Option<&HeaderValue>, prefix: &str) -> Option<String> {
     let location = location.to_str().ok()?;
-    let path = match location.split_once("://").filter(|_| !location.starts_with('/')) {
-        Some((_, rest)) => rest.strip_prefix(host?.to_str().ok()?)?,
-        None => location,
+    let path = match location.split_once("://") {
+        Some((_, rest)) if !location.starts_with('/') => rest.strip_prefix(host?.to_str().ok()?)?,
+        _ => location,
     };
     let is_moved =
         path.starts_with('/') && !path.starts_with("//") && below(path.split('?').next()?, prefix).is_none();

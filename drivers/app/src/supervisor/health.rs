@@ -102,9 +102,10 @@ pub(super) async fn check(instance: &Instance, prepared: &Prepared, depth: Depth
         };
 
         let location = answer.headers.get(header::LOCATION).and_then(|location| location.to_str().ok());
-        let Some(location) = location.filter(|_| answer.status.is_redirection() && depth == Depth::Redirects)
-        else {
-            return check_answer(instance, &trail, &answer);
+        let should_follow = answer.status.is_redirection() && depth == Depth::Redirects;
+        let location = match location {
+            Some(location) if should_follow => location,
+            _ => return check_answer(instance, &trail, &answer),
         };
 
         let cookies =

@@ -99,7 +99,9 @@ impl EntryPoint {
         }
 
         let image = files.image.as_ref()?;
-        image.reference.iter().for_each(|reference| instance.log.note(&format!("image {reference}")));
+        if let Some(reference) = &image.reference {
+            instance.log.note(&format!("image {reference}"));
+        }
 
         let stated = image.stop_signal.as_deref().filter(|signal| !signal.is_empty()).unwrap_or("TERM");
         let word = stated.to_uppercase();
@@ -119,7 +121,7 @@ impl EntryPoint {
 
         Some(Self {
             ports: image.tcp_ports(),
-            stop_signal: found.map_or(Signal::TERM, |it| it.1),
+            stop_signal: found.map_or(Signal::TERM, |(_, signal)| signal),
             check: check.and_then(|check| Check::new(instance, check)),
         })
     }

@@ -40,7 +40,7 @@ impl Network {
             node: File::open("/proc/thread-self/ns/net")?,
             instance: File::open(crate::network::path(order.key))?,
             sandbox: File::open(crate::network::sandbox_path(order))?,
-            address: crate::bridge::endpoint(order).map_or(Ipv4Addr::LOCALHOST, |it| it.1),
+            address: crate::bridge::endpoint(order).map_or(Ipv4Addr::LOCALHOST, |(_, address)| address),
         })
     }
 
@@ -179,8 +179,10 @@ pub(super) fn ports(process: Pid, state: TcpState) -> Vec<u16> {
 
     let port = |line: &str| {
         let fields: Vec<&str> = line.split_whitespace().take(4).collect();
-        let is_wanted = u8::from_str_radix(fields.get(3)?, 16) == Ok(state as u8);
-        u16::from_str_radix(fields.get(1)?.rsplit(':').next()?, 16).ok().filter(|_| is_wanted)
+        if u8::from_str_radix(fields.get(3)?, 16) != Ok(state as u8) {
+            return None;
+        }
+        u16::from_str_radix(fields.get(1)?.rsplit(':').next()?, 16).ok()
     };
     (read("tcp") + &read("tcp6")).lines().filter_map(port).collect()
 }

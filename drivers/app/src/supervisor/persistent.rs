@@ -139,8 +139,13 @@ pub(super) async fn mount(instance: &Instance, files: &Filesystem) -> io::Result
     };
 
     // Mount no home directory for an image with its own user: the image may have files at that path.
-    let mut mounts = Vec::from_iter(files.account.is_none().then(|| mount(HOME_DIR)));
-    mounts.extend(files.image.is_none().then(|| mount(CODE_DIR)));
+    let mut mounts = Vec::new();
+    if files.account.is_none() {
+        mounts.push(mount(HOME_DIR));
+    }
+    if files.image.is_none() {
+        mounts.push(mount(CODE_DIR));
+    }
 
     let volumes = files.image.iter().flat_map(|image| image.volumes());
     let mut others = std::collections::BTreeSet::new();

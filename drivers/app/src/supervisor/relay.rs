@@ -89,8 +89,10 @@ pub(super) fn listen(instance: &Arc<Instance>, files: &Filesystem) -> io::Result
     }
 
     // An image binds its ports on all addresses, so the relays must leave those ports free.
-    let exposed =
-        files.image.as_ref().filter(|_| shared.is_none()).map(|image| image.tcp_ports()).unwrap_or_default();
+    let exposed = match &files.image {
+        Some(image) if shared.is_none() => image.tcp_ports(),
+        _ => Vec::new(),
+    };
     for (scheme, port) in [("http", 80), ("https", 443)] {
         if !order.hosts.is_empty() && !order.is_isolated && !exposed.contains(&port) {
             // Send the application's id, so that the router refuses other tenants' hosts, whose applications
@@ -112,7 +114,8 @@ impl Target {
 
     async fn relay(self: Arc<Self>, mut client: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<()> {
         let connected = UnixStream::connect(&self.socket).await;
-        if let (Err(error), false) = (&connected, self.is_down.swap(connected.is_err(), Ordering::Relaxed)) {
+        let was_down = self.is_down.swap(connected.is_err(), Ordering::Relaxed);
+        if !was_down && let Err(error) = &connected {
             self.instance.log.note(&format!("cannot reach the server's {}: {error}", self.name));
         }
         let mut server = connected?;

@@ -37,7 +37,9 @@ pub(super) fn reveal_arguments(order: &mut EnsureInstance) {
             }
         }
     }
-    order.env.retain(|name, _| !name.split_once('/').is_some_and(|it| it.1.starts_with(ARGUMENT_PREFIX)));
+    order.env.retain(|name, _| {
+        !name.split_once('/').is_some_and(|(_, variable)| variable.starts_with(ARGUMENT_PREFIX))
+    });
 }
 
 /// Runs the service's process until it exits.

@@ -118,7 +118,10 @@ impl StaticFiles {
         }
 
         let is_current = text(header::IF_RANGE).is_none_or(|known| known == tag);
-        let range = text(header::RANGE).filter(|_| is_current).and_then(|range| parse_range(range, length));
+        let range = match text(header::RANGE) {
+            Some(range) if is_current => parse_range(range, length),
+            _ => None,
+        };
         if let Some(Range { start, end }) = range {
             let span = format!("bytes {start}-{}/{length}", end - 1);
             response = response.status(StatusCode::PARTIAL_CONTENT).header(header::CONTENT_RANGE, span);

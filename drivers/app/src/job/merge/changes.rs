@@ -31,7 +31,7 @@ pub(super) fn list(tree: &Path) -> io::Result<Vec<FileChange>> {
     let app = tree.join(APP);
     let mut changes = Vec::new();
     let mut present = std::collections::BTreeSet::from([PathBuf::new()]);
-    for path in manifest.versions.keys().filter(|it| it.0.iter().all(|name| name != PYTHON_CACHE)) {
+    for path in manifest.versions.keys().filter(|path| path.0.iter().all(|name| name != PYTHON_CACHE)) {
         if !path.0.parent().is_some_and(|dir| present.contains(dir)) {
             continue;
         }
@@ -91,8 +91,10 @@ pub(super) fn written_to_root(
             Ok(found) if found.is_file() || found.is_symlink() => {
                 let group: PathBuf = path.iter().take(GROUP_DEPTH).collect();
                 let slash = if group == path { "" } else { "/" };
-                let sum = groups.entry(format!("{}{slash}", shown.join(group).display())).or_default();
-                *sum = (sum.0 + 1, sum.1 + found.len());
+                let (files, size_bytes) =
+                    groups.entry(format!("{}{slash}", shown.join(group).display())).or_default();
+                *files += 1;
+                *size_bytes += found.len();
             }
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 return Err(error).context(path.display());
@@ -118,8 +120,8 @@ fn added(dir: &Path, shown: &Path, is_new: impl Fn(&Path) -> bool) -> io::Result
         return Ok(changes);
     }
 
-    let (files, size_bytes) =
-        changes.iter().fold((0, 0), |sum, change| (sum.0 + change.files, sum.1 + change.size_bytes));
+    let files = changes.iter().map(|change| change.files).sum();
+    let size_bytes = changes.iter().map(|change| change.size_bytes).sum();
     let path = shown.join("*").to_string_lossy().into_owned();
     Ok(vec![FileChange { path, change: ChangeKind::Added, files, size_bytes }])
 }

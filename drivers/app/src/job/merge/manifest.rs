@@ -93,7 +93,9 @@ pub(super) fn list(root: &Path) -> io::Result<Files> {
         for child in fs::read_dir(root.join(&dir)).context(dir.display())? {
             let path = dir.join(child?.file_name());
             let entry = Entry::read(&root.join(&path))?;
-            pending.extend((entry == Entry::Directory).then(|| path.clone()));
+            if entry == Entry::Directory {
+                pending.push(path.clone());
+            }
             files.insert(StoredPath(path), entry);
         }
     }
@@ -150,7 +152,9 @@ impl Manifest {
 
     /// Starts a merge. From now on each path may have the old or the new version.
     pub(super) fn start_merge(&mut self, code: &str, package: &Files) {
-        if let Some(merged) = self.code.take().filter(|_| self.previous.as_deref() != Some(code)) {
+        if let Some(merged) = self.code.take()
+            && self.previous.as_deref() != Some(code)
+        {
             self.previous = Some(merged);
             self.resolved = BTreeMap::new();
         }
@@ -163,10 +167,11 @@ impl Manifest {
             let new = package.get(path).unwrap_or(&Entry::Absent);
             // When a file is replaced by one of another type, the path is briefly absent.
             let is_replaced = versions.iter().any(|old| discriminant(old) != discriminant(new));
-            for version in std::iter::once(new).chain(is_replaced.then_some(&Entry::Absent)) {
-                if !versions.contains(version) {
-                    versions.push(version.clone());
-                }
+            if !versions.contains(new) {
+                versions.push(new.clone());
+            }
+            if is_replaced && !versions.contains(&Entry::Absent) {
+                versions.push(Entry::Absent);
             }
         }
     }

@@ -234,8 +234,10 @@ impl Merge<'_> {
     fn prepare(&self) -> io::Result<Result<Ready, Report>> {
         let mut manifest = Manifest::read(&self.tree.join(MANIFEST))?;
         let staging = self.tree.join(STAGING);
-        let files =
-            read_json(&self.staged().join(FILE_LIST))?.map_or_else(|| manifest::list(self.package), Ok)?;
+        let files = match read_json::<Files>(&self.staged().join(FILE_LIST))? {
+            Some(files) => files,
+            None => manifest::list(self.package)?,
+        };
         let app = self.tree.join(APP);
 
         let conflicts = self.release.conflicts;

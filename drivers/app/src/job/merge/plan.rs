@@ -145,7 +145,11 @@ impl Planner<'_> {
     /// Whether the application's version of a file can be restored: this merge rolls back the merge that
     /// replaced it, and the saved version still exists.
     fn can_restore(&self, path: &StoredPath) -> bool {
-        match self.manifest.resolved.get(path).filter(|_| self.is_undo) {
+        if !self.is_undo {
+            return false;
+        }
+
+        match self.manifest.resolved.get(path) {
             Some(Original::Saved(saved)) => self.tree.join(&saved.0).symlink_metadata().is_ok(),
             Some(Original::Deleted) => true,
             Some(Original::Kept) | None => false,
@@ -191,10 +195,10 @@ impl Planner<'_> {
     /// changed, even if its main file equals the package's.
     fn has_journal(&self, path: &StoredPath) -> bool {
         let [wal, journal, _] = journals(&path.0).map(StoredPath);
-        [wal, journal].iter().any(|it| {
-            let file = self.app.join(&it.0);
+        [wal, journal].iter().any(|log| {
+            let file = self.app.join(&log.0);
             file.symlink_metadata().is_ok_and(|found| found.len() > 0)
-                && !Entry::read(&file).is_ok_and(|found| self.manifest.knows(it, &found))
+                && !Entry::read(&file).is_ok_and(|found| self.manifest.knows(log, &found))
         })
     }
 
